@@ -5,6 +5,7 @@ It writes the release's runs, answers and public surface to ``tests/released/COM
 
 from __future__ import annotations
 
+import dataclasses
 import json
 import linecache
 import lzma
@@ -20,6 +21,9 @@ CUSTOM = """
 import jax
 import jax.numpy as jnp
 import numpy as np
+from flax import nnx
+
+from workbench import Model, merge_rule
 
 
 def bigram(*, width=8):
@@ -45,7 +49,28 @@ def ramps(seed, learner, n):
 
 def halved(v, w, state):
     return 0.5 * (w @ v), state
+
+
+@merge_rule
+def heaviest(v, w, state):
+    return v[w.argmax()]
+
+
+def lookup(rngs):
+    table = nnx.Sequential(nnx.Embed(256, 4, rngs=rngs), nnx.Linear(4, 256, rngs=rngs))
+    return Model(table, kinds={"*.kernel": "head"})
 """
+RESUMED = (
+    "custom_model",
+    "custom_data",
+    "faults",
+    "imported_rule",
+    "imported_model",
+    "published_model",
+    "saved_twice",
+    "articles",
+)
+"""Runs that keep their checkpoints."""
 FAULTS = """
 fault = [
     { kind = "kill", learner = 1, at_s = 1.0, down_s = 0.5 },
@@ -63,32 +88,70 @@ def custom_parts():
     return namespace
 
 
+def relocatable(config):
+    """Name the published model by a relative path, so that the run works wherever the archive is unpacked."""
+    model = dataclasses.replace(config.model, pretrained=os.path.relpath(config.model.pretrained))
+    return dataclasses.replace(config, model=model)
+
+
 def train_runs(small):
     """Train in the working folder; return the names of the finished runs."""
+    import corpora
+
     import workbench as wb
     from workbench.config import load
     from workbench.config.methods import METHODS
 
     Path("counting.bin").write_bytes(bytes(n % 256 for n in range(4096)))
     Path("faults.toml").write_text(FAULTS, encoding="utf-8")
-    parts, small = custom_parts(), {**small, "rounds": 12}
-    images = {key: value for key, value in small.items() if key not in ("data.source", "data.path", "model.context")}
+    corpora.write_inputs()
+    parts, small = custom_parts(), {**small, "rounds": 12, "data.files": "all"}
+    images = {key: value for key, value in small.items() if not key.startswith(("data.", "model.context"))}
     custom = {**small, "model": parts["bigram"], "snapshot_every": 4}
+    sizes = ("model.layers", "model.width", "model.heads", "model.kv_heads", "model.mlp")
+    text = {**small, "data.files": "text", "snapshot_every": 4}
+    published = {key: value for key, value in text.items() if key not in sizes}
+    published |= {"model.pretrained": "inputs/llama", "data.path": "inputs/documents.jsonl"}
     configs = {name: load(**small).set(method=name) for name in METHODS} | {
         "custom_model": load(**custom, fragmentation="strided", inner={"optimizer": "muon"}),
         "custom_data": load(**custom, data=parts["ramps"], inner={"accumulation": 2}),
         "custom_rule": load(**small, merge=parts["halved"], outer="optax(name='muon')", weights="discounted"),
         "moe": load(**{**small, "fragments": 4}, model="moe", inner={"accumulation": 2}),
         "vit": load(**images, model="vit"),
+        "imported_rule": load(**small, merge=parts["heaviest"], snapshot_every=4),
+        "imported_model": load(**{**custom, "model": parts["lookup"]}),
+        "published_model": relocatable(load(**published)),
+        "saved_twice": relocatable(load(**{**published, "data.path": "inputs/saved-twice"})),
+        "articles": load(**{**text, "data.path": "inputs/articles"}),
     }
     for name, config in configs.items():
         wb.train_virtual(config, name)
     faulty = load(**small).set(rounds=24, quorum=1, codec="int4", fold="delay_corrected", snapshot_every=8)
     wb.train_virtual(faulty, "faults", faults="faults.toml")
     for run in [*configs, "faults"]:
-        if run not in ("custom_model", "custom_data", "faults"):  # the others are not resumed
+        if run not in RESUMED:
             shutil.rmtree(Path(run, "snapshots"), ignore_errors=True)
+    wb.export("published_model", "safetensors", "exported.safetensors")
+    with wb.launch(load(**small).set(learners=2), "mirrored", mirror="mirror") as run:
+        run.wait()
+    shutil.rmtree("mirrored")
     return [*configs, "faults"]
+
+
+def import_paths(surface):
+    """Return the modules of the release that is imported, and the arguments of each name that users import."""
+    import imports
+
+    import workbench as wb
+
+    root = Path(wb.__file__).parents[1]
+    modules = imports.module_names(root)
+    pairs = imports.documented_imports(root) | imports.stored_imports(".")
+    return {
+        "modules": modules,
+        "exported": sorted(f"{module}:{name}" for module, name in imports.exported_names(modules)),
+        "imported": {f"{module}:{name}": surface.arguments_at(module, name) for module, name in pairs},
+    }
 
 
 def public_surface(surface):
@@ -109,7 +172,11 @@ def freeze(commit, folder):
     import surface
 
     os.chdir(folder)
+    os.environ["XDG_CACHE_HOME"] = str(folder / "cache")
     runs = train_runs(make_runs.SMALL)
+    for path in Path("cache/workbench").iterdir():
+        if path.name != "data":  # the token cache has a format; compiled programs are for one machine
+            shutil.rmtree(path)
     (HERE / commit).mkdir(exist_ok=True)
     with tarfile.open(HERE / commit / "runs.tar.xz", "w:xz", preset=9) as archive:
         for path in sorted(Path().iterdir()):
@@ -118,6 +185,7 @@ def freeze(commit, folder):
         what_if = make_runs.ask("what-if", "faults", "--set", "merge=mean", "--out", f"{scratch}/answer")
     frozen = {
         "surface": public_surface(surface),
+        "imports": import_paths(surface),
         "replay": {run: make_runs.ask("replay", run, "--trust") for run in runs},
         "inspect": surface.shape(make_runs.ask("inspect", "faults")),
         "what-if": surface.shape(what_if),

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import importlib
 import inspect
 import io
 import json
@@ -81,6 +82,12 @@ def arguments_of(function: Callable[..., Any]) -> dict[str, Any]:
             entry["default"] = repr(one.default) if isinstance(one.default, PLAIN) else "an object"
         found[one.name] = entry
     return found
+
+
+def arguments_at(module: str, name: str) -> dict[str, Any]:
+    """Return the arguments of what ``from module import name`` gives; none if it cannot be called."""
+    value = getattr(importlib.import_module(module), name)
+    return arguments_of(value) if callable(value) else {}
 
 
 def members_of(thing: Any) -> dict[str, Any]:

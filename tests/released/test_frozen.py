@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import importlib
 import json
 import lzma
 import os
 import shutil
 import tarfile
 
+import numpy as np
 import pytest
 
 import workbench as wb
 from tests.released import surface
-from tests.released.freeze import HERE, public_surface
+from tests.released.freeze import HERE, RESUMED, public_surface
 from tests.released.make_runs import ask
 from tests.released.test_stored_runs import unlike
 from workbench.config import parts
@@ -22,6 +24,8 @@ from workbench.training.environment import fingerprint
 
 FROZEN = {path.parent.name: json.loads(lzma.decompress(path.read_bytes())) for path in HERE.glob("*/frozen.json.xz")}
 RUNS = [(commit, run) for commit in sorted(FROZEN) for run in FROZEN[commit]["replay"]]
+RECENT = [commit for commit in sorted(FROZEN) if "imports" in FROZEN[commit]]
+"""Releases that were frozen with their import paths, a mirror, a token cache and an export."""
 
 
 @pytest.fixture(autouse=True)
@@ -57,8 +61,7 @@ def test_a_run_replays_as_recorded(commit, run):
     assert list(unlike(recorded["json"], ask("replay", run, "--trust")["json"], in_its_environment(run))) == []
 
 
-@pytest.mark.parametrize("commit", sorted(FROZEN))
-@pytest.mark.parametrize("run", ["custom_model", "custom_data", "faults"])
+@pytest.mark.parametrize(("commit", "run"), [(commit, run) for commit, run in RUNS if run in RESUMED])
 def test_a_run_that_was_cut_off_resumes(commit, run, tmp_path):
     copy = shutil.copytree(run, tmp_path / "run")
     shutil.rmtree(copy / "tape")
@@ -69,3 +72,45 @@ def test_a_run_that_was_cut_off_resumes(commit, run, tmp_path):
     assert tape.wb.summary()["merges"] > wb.open_tape(run).wb.summary()["merges"]
     assert wb.replay(tape, trust=True).report.bit_exact or not in_its_environment(run)
     assert rerun_machines(tape).equal
+
+
+@pytest.mark.parametrize("commit", RECENT)
+def test_modules_and_exported_names_can_be_imported(commit):
+    frozen = FROZEN[commit]["imports"]
+    modules = {name: importlib.import_module(name) for name in frozen["modules"]}
+    exported = [path.split(":") for path in frozen["exported"]]
+    assert [(module, name) for module, name in exported if not hasattr(modules[module], name)] == []
+
+
+@pytest.mark.parametrize("commit", RECENT)
+def test_imports_of_manual_apps_and_stored_code_keep_their_arguments(commit):
+    frozen = FROZEN[commit]["imports"]["imported"]
+    assert {"workbench.algorithms.own_parts:merge_rule", "workbench.models.custom:Model"} <= set(frozen)
+    assert surface.missing(frozen, {path: surface.arguments_at(*path.split(":")) for path in frozen}) == []
+
+
+@pytest.mark.parametrize("commit", RECENT)
+def test_a_mirror_opens_with_all_its_merges(commit):
+    tape = wb.open_tape(f"file://{os.getcwd()}/mirror")
+    assert tape.wb.summary()["merges"] == 12
+    assert rerun_machines(tape).equal
+
+
+@pytest.mark.parametrize("commit", RECENT)
+def test_an_export_starts_a_run_with_its_weights(commit, tmp_path):
+    data = {"data.path": "inputs/documents.jsonl", "data.tokenizer": "inputs/llama"}
+    config = wb.RunConfig().set({"model.pretrained": "exported.safetensors", **data})
+    config = config.set({"model.context": 8, "inner.batch": 2, "inner.rate": 0.0, "eval_batches": 1})
+    wb.train_virtual(config.set(learners=2, period=4, fragments=2, rounds=2), tmp_path / "run")
+    np.testing.assert_equal(wb.load_weights(tmp_path / "run"), wb.load_weights("published_model"))
+
+
+@pytest.mark.parametrize("commit", RECENT)
+def test_a_token_cache_serves_its_run_without_tokenizing_again(commit, tmp_path, monkeypatch):
+    cache = shutil.copytree("cache", tmp_path / "cache")
+    monkeypatch.setenv("XDG_CACHE_HOME", str(cache))
+    token_files = sorted(cache.rglob("*.bin"))
+    assert token_files
+    report = wb.replay("published_model").report
+    assert report.bit_exact or not in_its_environment("published_model")
+    assert sorted(cache.rglob("*.bin")) == token_files
