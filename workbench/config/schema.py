@@ -88,6 +88,8 @@ OTHER_FRAGMENTS = "the rounds of the tape would be of other fragments"
 DECODER = ("model.kind", "decoder", "moe")
 EXPERTS = ("model.kind", "moe")
 VISION = ("model.kind", "vit")
+LLAMA_BLOCKS = ("model.kind", "decoder", "moe", "vit")
+SCALED_ROPE = ("model.rope_scaling", "llama3")
 OWN_DATA = ("data.source", "path")
 BUILT_IN = ("model.own", "")
 DECAYS = ("inner.schedule", "cosine", "wsd")
@@ -130,8 +132,8 @@ class ModelConfig:
     classes: int = setting(10, "vision transformer: classes of images", 2, 65536, acts_with=VISION)
     pretrained: str = setting(
         "",
-        "checkpoint whose weights, architecture and tokenizer are taken: a Llama or GPT-2 as hf:OWNER/NAME or a "
-        "folder, a run, or a run's safetensors export",
+        "checkpoint whose weights, architecture and tokenizer are taken: a Llama, Mistral, Qwen or GPT-2 as "
+        "hf:OWNER/NAME or a folder, a run, or a run's safetensors export",
     )
     own: str = setting("", "a model of your own, as FILE.py:NAME; the sizes above have no effect then", slot="models")
     rope_base: float = setting(10_000.0, "base of the rotary position embedding (RoPE)", 1, 1e12, acts_with=DECODER)
@@ -165,6 +167,51 @@ class ModelConfig:
         "TF32, or three bf16 passes; highest: float32",
         choices=("default", "high", "highest"),
     )
+    head_dim: int = setting(0, "size of an attention head; 0: width over heads", 0, 65536, acts_with=LLAMA_BLOCKS)
+    qkv_bias: bool = setting(False, "biases of queries, keys and values, as in Qwen2.5", acts_with=LLAMA_BLOCKS)
+    qk_norm: bool = setting(False, "RMSNorm of each head's query and key, as in Qwen3", acts_with=LLAMA_BLOCKS)
+    rope_scaling: str = setting(
+        "none",
+        "scaling of RoPE's frequencies; llama3: the low ones are divided by model.rope_factor",
+        choices=("none", "llama3"),
+        acts_with=DECODER,
+    )
+    rope_factor: float = setting(8.0, "llama3 scaling: divisor of the low frequencies", 1, 1e6, acts_with=SCALED_ROPE)
+    rope_original_context: int = setting(
+        8192, "llama3 scaling: context before it was extended [tokens]", 1, 10**9, acts_with=SCALED_ROPE
+    )
+    rope_low_freq_factor: float = setting(
+        1.0,
+        "llama3 scaling: a frequency with fewer periods in the original context is low",
+        1e-6,
+        1e6,
+        acts_with=SCALED_ROPE,
+    )
+    rope_high_freq_factor: float = setting(
+        4.0,
+        "llama3 scaling: a frequency with more periods in the original context is kept",
+        1e-6,
+        1e6,
+        acts_with=SCALED_ROPE,
+    )
+    sliding_window: int = setting(
+        0,
+        "attention window of a Mistral [tokens], which limits model.context and is kept in an export; 0: none",
+        0,
+        10**9,
+        acts_with=("model.kind", "decoder"),
+    )
+    hf_type: str = setting(
+        "llama",
+        "model_type of an export for transformers; if it lacks one of the decoder's options, the first that has them",
+        choices=("llama", "mistral", "qwen2", "qwen3"),
+        acts_with=("model.kind", "decoder"),
+    )
+
+    @property
+    def head_size(self) -> int:
+        """Features of an attention head."""
+        return self.head_dim or self.width // self.heads
 
 
 @dataclass(frozen=True)
