@@ -31,9 +31,30 @@ for name in request["models"]:
         "ids": inputs.input_ids[0].tolist(),
         "logits": model(**inputs).logits[0].tolist(),
         "greedy": tokenizer.decode(greedy, skip_special_tokens=True),
+        "class": type(model).__name__,
+        "generation": model.generation_config.to_diff_dict() | {"transformers_version": None},
+        "tokenizer": {name: getattr(tokenizer, name) for name in request["tokenizer_settings"]},
         "losses": [model(batch, labels=batch).loss.item() for batch in torch.tensor(request["batches"])],
     })
 print(json.dumps(results))
+"""
+TOKENIZER_SETTINGS = ("padding_side", "truncation_side", "model_max_length", "special_tokens_map", "chat_template")
+RANDOM_CHECKPOINTS = """
+import json, sys, torch
+from transformers import AutoConfig, AutoModelForCausalLM, GenerationConfig, PreTrainedTokenizerFast
+
+torch.set_grad_enabled(False)
+torch.set_num_threads(1)
+torch.manual_seed(0)
+request = json.load(sys.stdin)
+for folder, config in request["configs"].items():
+    model = AutoModelForCausalLM.from_config(AutoConfig.for_model(**config))
+    for name, param in model.named_parameters():  # transformers' own biases are 0 and its norm weights 1
+        param.normal_(float("norm" in name), 0.3)
+    model.generation_config = GenerationConfig(**request["generation"])
+    model.save_pretrained(folder)
+    PreTrainedTokenizerFast(**request["tokenizer"]).save_pretrained(folder)
+print("null")
 """
 TENSORBOARD = """
 import json, sys
@@ -52,9 +73,18 @@ def _run(script: str, request: Any) -> Any:
 
 
 def transformers_outputs(models: list[Any], prompt: str, batches: Any = ()) -> list[dict[str, Any]]:
-    """Return for each model the prompt's ``ids``, ``logits`` and 8 ``greedy`` tokens, and the ``losses`` of batches."""
+    """Return for each model the prompt's ``ids``, ``logits`` and 8 ``greedy`` tokens, and the ``losses`` of batches.
+
+    ``class``, ``generation`` and ``tokenizer`` are the model's class and its settings as they were loaded.
+    """
     request = {"models": [str(model) for model in models], "prompt": prompt, "batches": np.asarray(batches).tolist()}
-    return _run(TRANSFORMERS, request)
+    return _run(TRANSFORMERS, request | {"tokenizer_settings": TOKENIZER_SETTINGS})
+
+
+def write_random_checkpoints(configs: dict[Path, Any], generation: dict[str, Any], tokenizer: dict[str, Any]) -> None:
+    """Have transformers save a model in each folder, from the arguments of its configuration classes and tokenizer."""
+    by_folder = {str(folder): config for folder, config in configs.items()}
+    _run(RANDOM_CHECKPOINTS, {"configs": by_folder, "generation": generation, "tokenizer": tokenizer})
 
 
 def tensorboard_scalars(*folders: Path) -> list[dict[str, list[list[float]]]]:

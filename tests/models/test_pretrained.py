@@ -59,11 +59,11 @@ def test_set_completes_a_configuration_as_the_command_does(tmp_path: Path) -> No
     [
         (tiny_llama, "rope_scaling", {"rope_type": "llama3", "factor": 32}),
         (tiny_llama, "attention_bias", True),
-        (tiny_llama, "head_dim", 8),
+        (tiny_llama, "head_dim", "8"),
         (tiny_llama, "hidden_act", "gelu"),
         (tiny_llama, "quantization_config", {"bits": 4}),
         (tiny_llama, "hidden_size", "16"),
-        (tiny_llama, "model_type", "qwen2"),
+        (tiny_llama, "model_type", "gemma3_text"),
         (tiny_gpt2, "tie_word_embeddings", False),
         (tiny_gpt2, "scale_attn_by_inverse_layer_idx", True),
         (tiny_gpt2, "scale_attn_weights", False),

@@ -25,12 +25,12 @@ PRODUCTS = 8
 def flops_per_token(model: ModelConfig) -> int:
     """Return the FLOPs of a decoder's forward and backward pass for one token.
 
-    They are 6 for each weight of a matrix, and 12 x layers x width x context for attention. Rematerialisation does not
-    count (Chowdhery et al., "PaLM", arXiv 2204.02311, appendix B).
+    They are 6 for each weight of a matrix, and 12 x layers x heads x head size x context for attention.
+    Rematerialisation does not count (Chowdhery et al., "PaLM", arXiv 2204.02311, appendix B).
     """
-    kv_width = model.width // model.heads * model.kv_heads
-    layer = model.width * (2 * model.width + 2 * kv_width + 3 * model.mlp)
-    return 6 * (model.layers * layer + model.vocab * model.width) + 12 * model.layers * model.width * model.context
+    query_width, kv_width = model.heads * model.head_size, model.kv_heads * model.head_size
+    layer = model.width * (2 * query_width + 2 * kv_width + 3 * model.mlp)
+    return 6 * (model.layers * layer + model.vocab * model.width) + 12 * model.layers * query_width * model.context
 
 
 def datasheet_peak(device_kind: str, dtype: str) -> float | None:

@@ -12,6 +12,13 @@ from workbench.config.schema import ConfigError
 
 HUB = "hf:"
 CONFIG, TOKENIZER, WEIGHTS = FILES = ("config.json", "tokenizer.json", "model.safetensors")
+GENERATION_CONFIG = "generation_config.json"
+TOKENIZER_CONFIG = "tokenizer_config.json"
+SPECIAL_TOKENS = "special_tokens_map.json"
+CHAT_TEMPLATE = "chat_template.jinja"
+"""File of the chat template in transformers 5; earlier versions kept it in `TOKENIZER_CONFIG`."""
+SETTINGS_FILES = (GENERATION_CONFIG, TOKENIZER_CONFIG, SPECIAL_TOKENS, CHAT_TEMPLATE)
+"""Optional files of a published model, whose content an export keeps."""
 NO_PACKAGES = "this needs more packages; type pip install huggingface_hub safetensors 'tokenizers<1'"
 JSON_BYTES_MAX = 16 << 20
 
@@ -40,6 +47,22 @@ def file_of(name: str, file: str) -> Path:
         # The first line has only the HTTP status; the reason, such as a gated repository, follows.
         reason = " ".join(str(error).split())
         raise ConfigError(f"{name}: cannot download {file}: {reason:.600}") from error
+
+
+def optional_file(name: str, file: str) -> Path | None:
+    """Return `file_of`, or None if the model has no such file; `ConfigError` if the hub cannot be asked."""
+    if not name.startswith(HUB):
+        return Path(name, file) if Path(name, file).is_file() else None
+    from huggingface_hub import try_to_load_from_cache
+
+    try:
+        return file_of(name, file)
+    except ConfigError:
+        # The cache notes the hub's answer that a file does not exist, and gives None if it never had an answer.
+        repository, _, revision = name.removeprefix(HUB).partition("@")
+        if try_to_load_from_cache(repository, file, revision=revision or None) is None:
+            raise
+        return None
 
 
 def read_json(path: Path) -> dict[str, Any]:

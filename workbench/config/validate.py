@@ -14,7 +14,7 @@ from workbench.config.load import diff, preset
 from workbench.config.machine import DATA, MODEL, parse_cores, parse_mesh
 from workbench.config.methods import PRESETS, is_joint
 from workbench.config.parts import least_quorum, read_part
-from workbench.config.schema import WITH_MOMENTUM, ConfigError, RunConfig
+from workbench.config.schema import WITH_MOMENTUM, ConfigError, ModelConfig, RunConfig
 
 SCHEDULE_KEYS = ("inner.rate", "inner.schedule", "inner.warmup", "inner.final_fraction", "inner.decay_fraction")
 OUTER_KEYS = ("outer", "outer_rate", "outer_momentum")
@@ -175,14 +175,7 @@ def _check_protocol(c: RunConfig) -> None:
 
 def _check_model(config: RunConfig) -> None:
     m, data = config.model, config.data
-    if m.width % m.heads or (m.width // m.heads) % 2:
-        raise _conflict(
-            "model.width",
-            f"model.width = {m.width} over model.heads = {m.heads} must give a whole, even head size (RoPE turns "
-            "pairs)",
-        )
-    if m.heads % m.kv_heads:
-        raise _conflict("model.heads", f"model.heads = {m.heads} must be a multiple of model.kv_heads = {m.kv_heads}")
+    _check_attention(m)
     if m.kind == "moe" and m.chosen > m.experts:
         raise _conflict(
             "model.chosen",
@@ -196,6 +189,32 @@ def _check_model(config: RunConfig) -> None:
         raise _conflict("data.source", "data.source = 'path' needs data.path (or --data PATH)")
     if data.source != "path" and data.path:
         raise _conflict("data.path", f"data.path = {data.path!r} needs data.source = 'path' (or --data PATH)")
+
+
+def _check_attention(m: ModelConfig) -> None:
+    if m.head_dim % 2:
+        raise _conflict("model.head_dim", f"model.head_dim = {m.head_dim} must be even (RoPE turns pairs)")
+    if not m.head_dim and (m.width % m.heads or m.head_size % 2):
+        raise _conflict(
+            "model.width",
+            f"model.width = {m.width} over model.heads = {m.heads} must give a whole, even head size (RoPE turns "
+            "pairs)",
+        )
+    if m.heads % m.kv_heads:
+        raise _conflict("model.heads", f"model.heads = {m.heads} must be a multiple of model.kv_heads = {m.kv_heads}")
+    if m.rope_scaling == "llama3" and m.rope_high_freq_factor <= m.rope_low_freq_factor:
+        raise _conflict(
+            "model.rope_high_freq_factor",
+            f"model.rope_high_freq_factor = {m.rope_high_freq_factor:g} must be above model.rope_low_freq_factor = "
+            f"{m.rope_low_freq_factor:g}",
+        )
+    if 0 < m.sliding_window < m.context:
+        raise _conflict(
+            "model.sliding_window",
+            f"model.sliding_window = {m.sliding_window} would act within model.context = {m.context}, and attention "
+            f"has no window here; allowed: model.context up to {m.sliding_window}, or model.sliding_window=0 for a "
+            "model with full attention",
+        )
 
 
 def _check_task(config: RunConfig) -> None:

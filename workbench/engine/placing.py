@@ -73,7 +73,11 @@ def parameters_of(model: ModelConfig) -> int:
         facts = facts_of(model.pretrained)
         width = facts["n_embd"]
         return (facts["vocab_size"] + facts["n_positions"] + 2) * width + facts["n_layer"] * (12 * width + 13) * width
-    attention = 2 * model.width**2 + 2 * model.width * (model.width // model.heads * model.kv_heads)
+    attention = 2 * model.width * (model.heads + model.kv_heads) * model.head_size
+    if model.qkv_bias:
+        attention += (model.heads + 2 * model.kv_heads) * model.head_size
+    if model.qk_norm:
+        attention += 2 * model.head_size
     experts, routers = (model.experts, model.experts * model.width) if model.kind == "moe" else (1, 0)
     layer = attention + experts * 3 * model.width * model.mlp + routers + 2 * model.width
     return model.layers * layer + (1 if model.tie_embeddings else 2) * model.vocab * model.width + model.width

@@ -10,16 +10,11 @@ from workbench.config import ModelConfig
 from workbench.config.completing import facts_of
 from workbench.models.blocks import apply_blocks
 from workbench.models.gathers import embed
-from workbench.models.layers import DTYPES, Measures, attend, matrix, scale, table
+from workbench.models.layers import DTYPES, Measures, attend, bias, matrix, scale, table
 from workbench.models.losses import mean_loss
 
 INIT_STD = 0.02
 """Standard deviation of the initial embeddings."""
-
-
-def bias(width: int) -> nnx.Param:
-    """Declare a bias (width,), initially 0."""
-    return nnx.Param(jnp.zeros(width, jnp.float32), kind="vector", mean=0.0, deviation=0.0)
 
 
 class Affine(nnx.Module):

@@ -9,6 +9,8 @@ LLAMA_NAMES = {
     "query": "q_proj",
     "key": "k_proj",
     "value": "v_proj",
+    "query_norm": "q_norm",
+    "key_norm": "k_norm",
     "output": "o_proj",
     "mlp_norm": "post_attention_layernorm",
     "gate": "gate_proj",
@@ -24,17 +26,20 @@ BUFFERS = (".attn.bias", ".attn.masked_bias", ".rotary_emb.inv_freq")
 
 
 def hf_name(kind: str, name: str) -> str:
-    """Return the name of a tensor in ``LlamaForCausalLM`` or ``GPT2LMHeadModel``.
+    """Return the name of a tensor in ``LlamaForCausalLM`` and its kin, or ``GPT2LMHeadModel``.
 
     >>> hf_name("decoder", "layers.3.attention.query")
     'model.layers.3.self_attn.q_proj.weight'
+    >>> hf_name("decoder", "layers.3.attention.key_bias")
+    'model.layers.3.self_attn.k_proj.bias'
     """
     if kind == "gpt2":
         return PREFIXES[kind] + name
     if name == "head":
         return HEAD
-    path = ".".join(LLAMA_NAMES.get(part, part) for part in name.removesuffix(".scale").split("."))
-    return f"{PREFIXES[kind]}{path}.weight"
+    module = name.removesuffix(".scale").removesuffix("_bias")
+    path = ".".join(LLAMA_NAMES.get(part, part) for part in module.split("."))
+    return f"{PREFIXES[kind]}{path}.{'bias' if name.endswith('_bias') else 'weight'}"
 
 
 def is_transposed(kind: str, name: str) -> bool:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
+from functools import partial
 from typing import Any
 
 import jax
@@ -13,10 +14,11 @@ import numpy as np
 from flax import nnx
 
 from workbench.algorithms.draws import sub_seed
-from workbench.config import ModelConfig
+from workbench.config import ConfigError, ModelConfig
 from workbench.models.gathers import take_distinct
 
 ROPE_BASE = 10_000.0
+NORM_EPS = 1e-6
 DTYPES = {"float32": jnp.float32, "bf16": jnp.bfloat16}
 """Dtypes of activations by ``model.dtype``; params are float32, and cast where they are used."""
 
@@ -44,6 +46,11 @@ def table(entries: int, width: int, deviation: float = 1.0) -> nnx.Param:
 def scale(width: int) -> nnx.Param:
     """Declare the factors (width,) of a normalisation, initially 1."""
     return _declared((width,), "vector", 0.0, mean=1.0)
+
+
+def bias(width: int) -> nnx.Param:
+    """Declare a bias (width,), initially 0."""
+    return nnx.Param(jnp.zeros(width, jnp.float32), kind="vector", mean=0.0, deviation=0.0)
 
 
 def _declared(shape: tuple[int, ...], kind: str, deviation: float, mean: float = 0.0) -> nnx.Param:
@@ -96,15 +103,49 @@ def as_numbers(measures: Measures) -> dict[str, Any]:
     return {name: np.asarray(value).tolist() for name, value in measures.items()}
 
 
-def rotary(x: jax.Array, positions: jax.Array, base: float = ROPE_BASE) -> jax.Array:
+class RMSNorm(nnx.Module):
+    """Normalisation of the last axis by its root mean square: ``x / sqrt(mean(x^2) + eps) * scale``.
+
+    Zhang and Sennrich, "Root Mean Square Layer Normalization", arXiv 1910.07467.
+    """
+
+    def __init__(self, width: int, eps: float = NORM_EPS) -> None:
+        self.eps = eps
+        self.scale = scale(width)
+
+    def __call__(self, x: jax.Array) -> jax.Array:
+        inverse = jax.lax.rsqrt(jnp.mean(jnp.square(x.astype(jnp.float32)), axis=-1, keepdims=True) + self.eps)
+        return (x * inverse * self.scale[...]).astype(x.dtype)
+
+
+def llama3_scaled(frequencies: jax.Array, config: ModelConfig) -> jax.Array:
+    """Return RoPE's frequencies (size / 2,) [rad/token] as Llama 3.1 and later scale them for a longer context.
+
+    One with fewer than ``rope_low_freq_factor`` periods in the original context is divided by ``rope_factor``, and one
+    with more than ``rope_high_freq_factor`` is kept. Between them the two results are interpolated linearly.
+    """
+    periods = config.rope_original_context * frequencies / (2 * math.pi)
+    low, high = config.rope_low_freq_factor, config.rope_high_freq_factor
+    kept = jnp.clip((periods - low) / (high - low), 0, 1)
+    return (1 - kept) * frequencies / config.rope_factor + kept * frequencies
+
+
+def rotary(
+    x: jax.Array,
+    positions: jax.Array,
+    base: float = ROPE_BASE,
+    scaling: Callable[[jax.Array], jax.Array] | None = None,
+) -> jax.Array:
     """Rotate pairs of features by an angle proportional to the position (RoPE, Su et al., arXiv 2104.09864).
 
     Features ``i`` and ``i + size / 2`` of a head are a pair; their angle is ``position * base ** (-2 i / size)``. So
     the product of a query at position a and a key at position b depends only on a - b. ``x`` is (batch, position, head,
-    size) with an even ``size``.
+    size) with an even ``size``. ``scaling`` maps the frequencies (size / 2,) to those that are used.
     """
     half = x.shape[-1] // 2
     frequencies = base ** (-jnp.arange(half, dtype=jnp.float32) / half)
+    if scaling is not None:
+        frequencies = scaling(frequencies)
     angles = positions.astype(jnp.float32)[:, None] * frequencies
     cosine, sine = jnp.cos(angles)[:, None, :], jnp.sin(angles)[:, None, :]
     first, second = x[..., :half], x[..., half:]
@@ -140,27 +181,46 @@ def attend(query: jax.Array, key: jax.Array, value: jax.Array, config: ModelConf
 class Attention(nnx.Module):
     """Grouped-query attention block: projections, rotary positions, causal softmax, output projection.
 
-    In a vision transformer, each position sees all others, and positions are part of the input.
+    ``qkv_bias`` adds biases to the three projections, and ``qk_norm`` normalises each head's query and key before they
+    are rotated. In a vision transformer, each position sees all others, and positions are part of the input.
     """
 
     def __init__(self, config: ModelConfig) -> None:
         self.config = config
-        self.size = config.width // config.heads
+        self.size = config.head_size
         self.query = matrix(config.width, config.heads * self.size)
         self.key = matrix(config.width, config.kv_heads * self.size)
         self.value = matrix(config.width, config.kv_heads * self.size)
         self.output = matrix(config.heads * self.size, config.width)
+        if config.qkv_bias:
+            self.query_bias = bias(config.heads * self.size)
+            self.key_bias = bias(config.kv_heads * self.size)
+            self.value_bias = bias(config.kv_heads * self.size)
+        if config.qk_norm:
+            self.query_norm = RMSNorm(self.size, config.norm_eps)
+            self.key_norm = RMSNorm(self.size, config.norm_eps)
 
     def __call__(self, x: jax.Array) -> jax.Array:
         batch, length, _ = x.shape
         positions = jnp.arange(length)
         config = self.config
+        if 0 < config.sliding_window < length:  # custom batches need not keep to model.context
+            line = f"sequences of {length} tokens are longer than model.sliding_window = {config.sliding_window}"
+            raise ConfigError(line, code="conflict", key="model.sliding_window")
         query, key, value = (
             linear(x, weight, config).reshape(batch, length, -1, self.size)
             for weight in (self.query, self.key, self.value)
         )
+        if config.qkv_bias:
+            query, key, value = (
+                heads + offset[...].reshape(-1, self.size).astype(x.dtype)
+                for heads, offset in ((query, self.query_bias), (key, self.key_bias), (value, self.value_bias))
+            )
+        if config.qk_norm:
+            query, key = self.query_norm(query), self.key_norm(key)
         if config.kind != "vit":
-            query, key = rotary(query, positions, config.rope_base), rotary(key, positions, config.rope_base)
+            scaling = partial(llama3_scaled, config=config) if config.rope_scaling == "llama3" else None
+            query, key = (rotary(heads, positions, config.rope_base, scaling) for heads in (query, key))
         return linear(attend(query, key, value, config).reshape(batch, length, -1), self.output, config)
 
 

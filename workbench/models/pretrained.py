@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from pathlib import Path
 
 import ml_dtypes  # noqa: F401 - registers bfloat16 with numpy, for safetensors
 import numpy as np
 
 from workbench.config import ConfigError, ModelConfig, RunConfig
-from workbench.config.hub import WEIGHTS, file_of, open_safetensors, read_json
+from workbench.config.hub import SETTINGS_FILES, WEIGHTS, file_of, open_safetensors, optional_file, read_json
 from workbench.config.pretrained import checkpoint_settings, facts_of, is_export, is_run
 from workbench.config.tokenizer import load_tokenizer, tokenizer_file
 from workbench.models.hf_layout import BUFFERS, EMBEDDINGS, HEAD, PREFIXES, hf_name, is_transposed
 
 INDEX = f"{WEIGHTS}.index.json"
 DTYPES = ("F64", "F32", "F16", "BF16")
-FIXED = ("kind", "layers", "width", "heads", "kv_heads", "mlp", "vocab", "tie_embeddings")
+FIXED = ("kind", "layers", "width", "heads", "kv_heads", "mlp", "vocab", "tie_embeddings", "qkv_bias", "qk_norm")
 """Fields of `ModelConfig` that trained weights do not allow to change."""
 
 
@@ -114,6 +115,9 @@ def check_pretrained(run: RunConfig, names: Iterable[str]) -> None:
     _check_tokenizer(run.data.tokenizer, settings.get("data.tokenizer", ""))
     if not config.own:
         _check_all_used(Checkpoint(config), names)
+    with suppress(ConfigError):  # into the hub's cache, so that an export has them without a network
+        for file in SETTINGS_FILES:
+            optional_file(config.pretrained, file)
 
 
 def _check_tokenizer(name: str, original: str) -> None:

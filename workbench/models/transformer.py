@@ -11,30 +11,24 @@ from flax import nnx
 from workbench.config import ModelConfig
 from workbench.models.blocks import apply_blocks
 from workbench.models.gathers import embed
-from workbench.models.layers import DTYPES, Attention, Experts, Measures, linear, matrix, scale, table, with_gradient_of
+from workbench.models.layers import (
+    DTYPES,
+    Attention,
+    Experts,
+    Measures,
+    RMSNorm,
+    linear,
+    matrix,
+    table,
+    with_gradient_of,
+)
 from workbench.models.losses import head_loss, mean_loss
 
-NORM_EPS = 1e-6
 HEAD_GAIN = 0.5
 """Gain of the head: logits of an untrained model have variance 1/4, close to uniform but not flat."""
 COLOURS = 3
 LABEL_BYTES = 2
 """A picture is a row of bytes: its pixels (y, x, colour), then its class, little-endian."""
-
-
-class RMSNorm(nnx.Module):
-    """Normalisation of the last axis by its root mean square: ``x / sqrt(mean(x^2) + eps) * scale``.
-
-    Zhang and Sennrich, "Root Mean Square Layer Normalization", arXiv 1910.07467.
-    """
-
-    def __init__(self, width: int, eps: float = NORM_EPS) -> None:
-        self.eps = eps
-        self.scale = scale(width)
-
-    def __call__(self, x: jax.Array) -> jax.Array:
-        inverse = jax.lax.rsqrt(jnp.mean(jnp.square(x.astype(jnp.float32)), axis=-1, keepdims=True) + self.eps)
-        return (x * inverse * self.scale[...]).astype(x.dtype)
 
 
 class GatedMLP(nnx.Module):
@@ -68,7 +62,7 @@ class Block(nnx.Module):
 
 
 class Decoder(nnx.Module):
-    """Causal language model with the architecture of Llama."""
+    """Causal language model with the architecture of Llama; options make it a Mistral or a Qwen."""
 
     def __init__(self, config: ModelConfig) -> None:
         self.config = config

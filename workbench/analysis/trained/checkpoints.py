@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 from pathlib import Path
 from typing import Any
 
@@ -14,17 +15,27 @@ from workbench.analysis.trained.loading import (
     origin_json,
     run_tokenizer,
 )
-from workbench.config import ConfigError, ModelConfig
-from workbench.config.architectures import GPT2_DROPOUT, GPT2_SIZES, LLAMA_KEYS
-from workbench.config.hub import CONFIG, FILES, TOKENIZER, WEIGHTS
+from workbench.analysis.trained.source_settings import (
+    generation_settings,
+    tokenizer_settings,
+    warn_if_out_of_reach,
+    with_stop_token,
+)
+from workbench.config import ConfigError, ModelConfig, RunConfig
+from workbench.config.architectures import GPT2_DROPOUT, GPT2_SIZES
+from workbench.config.families import decoder_config
+from workbench.config.hub import CONFIG, FILES, GENERATION_CONFIG, TOKENIZER, TOKENIZER_CONFIG, WEIGHTS
 from workbench.config.pretrained import facts_of
 from workbench.models.hf_layout import PREFIXES, hf_name, is_transposed
 from workbench.tape.weights import RunWeights, save_tensors
 
-TOKENIZER_CONFIG = "tokenizer_config.json"
-CHAT_TEMPLATE = "chat_template.jinja"
-"""File of the chat template in transformers 5; earlier versions kept it in `TOKENIZER_CONFIG`."""
-HF_FILES = (*FILES, TOKENIZER_CONFIG)
+logger = logging.getLogger(__name__)
+
+HF_FILES = (*FILES, TOKENIZER_CONFIG, GENERATION_CONFIG)
+QWEN2_PATTERN = (
+    r"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?\p{L}+|\p{N}| ?[^\s\p{L}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+"
+)
+"""Pattern by which Qwen's tokenizer splits a text into words."""
 ORBAX_FILES = (
     "_*METADATA",
     "_sharding",
@@ -43,11 +54,14 @@ def write_hf(weights: RunWeights, out: Path, run_folder: Path | None, tokenizer_
         what = "a custom model" if model.own else f"model.kind = {model.kind}"
         raise ConfigError(f"transformers has no architecture for {what}; allowed: --format safetensors or orbax")
     tokenizer = run_tokenizer(weights.config, run_folder, tokenizer_name)
-    _write_tokenizer(tokenizer, model, out)
-    config = _gpt2_config(model) if model.kind == "gpt2" else _llama_config(model)
-    bos_id = origin_json(model, CONFIG).get("bos_token_id", tokenizer.eos_id)
-    config |= {"bos_token_id": bos_id, "eos_token_id": tokenizer.eos_id, "torch_dtype": "float32"}
-    _write_json(out / CONFIG, config)
+    config = _gpt2_config(model) if model.kind == "gpt2" else _decoder_config(model)
+    warn_if_out_of_reach(model)
+    _write_tokenizer(tokenizer, weights.config, out)
+    if config["model_type"] == "qwen2":
+        _warn_unless_qwen2_tokenizer(out / TOKENIZER)
+    _write_json(out / CONFIG, {**config, **_special_token_ids(model, tokenizer.eos_id), "torch_dtype": "float32"})
+    if origin_file(model, CONFIG):
+        _write_json(out / GENERATION_CONFIG, generation_settings(model, tokenizer.eos_id))
     tensors = {
         hf_name(model.kind, name): param.T if is_transposed(model.kind, name) else param
         for name, param in weights.params.items()
@@ -57,14 +71,19 @@ def write_hf(weights: RunWeights, out: Path, run_folder: Path | None, tokenizer_
     save_tensors(tensors, out / WEIGHTS, {"format": "pt", **provenance})
 
 
-def _llama_config(model: ModelConfig) -> dict[str, Any]:
-    return {
-        "architectures": ["LlamaForCausalLM"],
-        "model_type": "llama",
-        "hidden_act": "silu",
-        "max_position_embeddings": context_length(model),
-        **{key: getattr(model, field) for field, key in LLAMA_KEYS.items()},
+def _special_token_ids(model: ModelConfig, eos_id: int | None) -> dict[str, Any]:
+    published = origin_json(model, CONFIG)
+    token_ids = {
+        "bos_token_id": published.get("bos_token_id", eos_id),
+        "eos_token_id": with_stop_token(published.get("eos_token_id"), eos_id),
     }
+    if published.get("pad_token_id") is not None:
+        token_ids["pad_token_id"] = published["pad_token_id"]
+    return token_ids
+
+
+def _decoder_config(model: ModelConfig) -> dict[str, Any]:
+    return {**decoder_config(model), "max_position_embeddings": context_length(model)}
 
 
 def _gpt2_config(model: ModelConfig) -> dict[str, Any]:
@@ -79,20 +98,28 @@ def _gpt2_config(model: ModelConfig) -> dict[str, Any]:
     }
 
 
-def _write_tokenizer(source: RunTokenizer, model: ModelConfig, out: Path) -> None:
-    tokenizer = inference_tokenizer(source.tokenizer, model)
-    published = origin_json(model, TOKENIZER_CONFIG)
-    if template := origin_file(model, CHAT_TEMPLATE):
-        published["chat_template"] = template.read_text(encoding="utf-8")
+def _write_tokenizer(source: RunTokenizer, config: RunConfig, out: Path) -> None:
+    tokenizer = inference_tokenizer(source.tokenizer, config.model)
     (out / TOKENIZER).write_text(tokenizer.to_str(), encoding="utf-8")
-    config: dict[str, Any] = {
+    settings = {
+        # This class takes tokenizer.json as it is, while a model's own may rebuild it and give other ids than training.
         "tokenizer_class": "PreTrainedTokenizerFast",
         "model_input_names": ["input_ids", "attention_mask"],
         "clean_up_tokenization_spaces": False,
-        "eos_token": None if source.eos_id is None else tokenizer.id_to_token(source.eos_id),
-        **{key: published[key] for key in ("bos_token", "pad_token", "unk_token", "chat_template") if key in published},
+        **tokenizer_settings(config),
     }
-    _write_json(out / TOKENIZER_CONFIG, config)
+    if not settings.get("eos_token"):
+        settings["eos_token"] = None if source.eos_id is None else tokenizer.id_to_token(source.eos_id)
+    _write_json(out / TOKENIZER_CONFIG, settings)
+
+
+def _warn_unless_qwen2_tokenizer(path: Path) -> None:
+    pre_tokenizer = json.loads(path.read_bytes())["pre_tokenizer"]
+    if json.dumps(QWEN2_PATTERN) not in json.dumps(pre_tokenizer):
+        logger.warning(
+            "the tokenizer is not Qwen's, but AutoTokenizer of transformers 5 splits text as Qwen does for every qwen2 "
+            "model, which gives other ids; load it with PreTrainedTokenizerFast.from_pretrained"
+        )
 
 
 def _write_json(path: Path, content: dict[str, Any]) -> None:

@@ -17,6 +17,7 @@ from workbench.analysis.trained.loading import (
     load_weights,
     run_tokenizer,
 )
+from workbench.analysis.trained.source_settings import as_list, generation_settings, warn_if_out_of_reach
 from workbench.config import ConfigError, RunConfig
 from workbench.models.generation import generate, sample_token
 from workbench.training.process_setup import REPLAY, prepare_process
@@ -43,7 +44,7 @@ def sample(
     prompt : str
         An empty one starts a new document.
     max_new_tokens : int
-        Sampling also stops at the end-of-document token.
+        Sampling also stops at the end-of-document token, and wherever the published model stops that was fine-tuned.
     temperature : float
         0 is greedy decoding.
     top_k : int
@@ -78,7 +79,11 @@ def sample(
         what = "a custom model" if model.own else "an image classifier"
         raise ConfigError(f"cannot sample text from {what}; wb.load_weights(RUN) returns its params")
     encoding = run_tokenizer(weights.config, folder_of(run), tokenizer)
+    warn_if_out_of_reach(model)
+    generation = generation_settings(model, encoding.eos_id)
+    stop_ids, stop_strings = as_list(generation["eos_token_id"]), as_list(generation.get("stop_strings"))
     window = context_length(model)
+    window = min(window, model.sliding_window or window)
     bos_ids, prompt_ids = _encode(prompt, inference_tokenizer(encoding.tokenizer, model), window)
     if not (start := [*bos_ids, *prompt_ids]):
         if encoding.eos_id is None:
@@ -92,11 +97,15 @@ def sample(
 
     ids = list(prompt_ids)
     for count, token in enumerate(islice(generate(model, weights.params, start, window, choose), max_new_tokens)):
-        if token == encoding.eos_id:
+        if token in stop_ids:
             break
         ids.append(token)
         if progress is not None:
             progress(count + 1, max_new_tokens)
+        if stop_strings:
+            continuation = encoding.tokenizer.decode(ids[len(prompt_ids) :], skip_special_tokens=False)
+            if any(stop in continuation for stop in stop_strings):
+                break
     return encoding.tokenizer.decode(ids, skip_special_tokens=False)
 
 

@@ -1,0 +1,158 @@
+"""Llama 3.2, Mistral, Qwen2.5 and Qwen3 go in and come out as transformers computes them."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+from types import SimpleNamespace
+
+import numpy as np
+import pytest
+from tokenizers import Regex, Tokenizer, decoders, models, normalizers, pre_tokenizers
+
+import workbench as wb
+from tests.reference import needs_reference, transformers_outputs, write_random_checkpoints
+from workbench.analysis.trained.checkpoints import QWEN2_PATTERN
+from workbench.config import from_toml, load
+from workbench.datasets import DataLoader, open_text
+from workbench.models.building import initial_values
+from workbench.models.generation import logits_fn
+
+pytestmark = needs_reference
+
+SIZES = {
+    "num_hidden_layers": 2,
+    "hidden_size": 16,
+    "num_attention_heads": 4,
+    "num_key_value_heads": 2,
+    "intermediate_size": 24,
+    "vocab_size": 264,  # padded beyond the tokenizer's, as Qwen's is
+    "max_position_embeddings": 128,
+    "bos_token_id": 256,
+    "eos_token_id": 256,
+}
+# The four frequencies of a head have 10, 2.2, 0.5 and 0.1 periods in 64 tokens: kept, interpolated, and two divided.
+LLAMA3 = {"factor": 32.0, "low_freq_factor": 1.0, "high_freq_factor": 4.0, "original_max_position_embeddings": 64}
+FAMILIES = {
+    "llama": {
+        "head_dim": 8,
+        "rope_parameters": {"rope_type": "llama3", "rope_theta": 500.0, **LLAMA3},
+        "tie_word_embeddings": True,
+    },
+    "mistral": {"sliding_window": 64, "rms_norm_eps": 1e-2},
+    "qwen2": {"rope_parameters": {"rope_type": "default", "rope_theta": 1e6}, "tie_word_embeddings": True},
+    "qwen3": {"head_dim": 6, "rms_norm_eps": 1e-2},
+}
+GENERATION = {"eos_token_id": [257, 256], "pad_token_id": 256, "do_sample": True, "temperature": 0.6, "top_p": 0.9}
+TOKENIZER = {
+    "eos_token": "<|endoftext|>",
+    "pad_token": "<|endoftext|>",
+    "extra_special_tokens": ["<|im_end|>"],
+    "padding_side": "left",
+    "truncation_side": "left",
+    "model_max_length": 512,
+    "chat_template": "{% for message in messages %}{{ message.content }}<|im_end|>{% endfor %}",
+}
+PROMPT = "The keeper lit 12 lamps, and wrote down the weather."
+SHORT = {"learners": 2, "rounds": 8, "period": 4, "fragments": 4, "eval_every": 4, "eval_batches": 1}
+each_family = pytest.mark.parametrize("family", FAMILIES)
+
+
+def save_qwen_tokenizer(path):
+    symbols = sorted(pre_tokenizers.ByteLevel.alphabet())
+    tokenizer = Tokenizer(models.BPE({symbol: index for index, symbol in enumerate(symbols)}, []))
+    tokenizer.normalizer = normalizers.NFC()
+    words = pre_tokenizers.Split(Regex(QWEN2_PATTERN), "isolated")
+    byte_level = pre_tokenizers.ByteLevel(add_prefix_space=False, use_regex=False)
+    tokenizer.pre_tokenizer = pre_tokenizers.Sequence([words, byte_level])
+    tokenizer.decoder = decoders.ByteLevel()
+    tokenizer.add_special_tokens(["<|endoftext|>", "<|im_end|>"])
+    tokenizer.save(str(path))
+    return str(path)
+
+
+@pytest.fixture(scope="module")
+def tuned(tmp_path_factory):
+    """For each family its source, a run from it, that run's export, and what transformers makes of both folders."""
+    root = tmp_path_factory.mktemp("families")
+    configs = {root / family: {"model_type": family, **SIZES, **keys} for family, keys in FAMILIES.items()}
+    tokenizer = {"tokenizer_file": save_qwen_tokenizer(root / "tokenizer.json"), **TOKENIZER}
+    write_random_checkpoints(configs, GENERATION, tokenizer)
+    (root / "text.txt").write_text(" ".join(map(str, range(5000))))
+    settings = {**SHORT, "data": str(root / "text.txt"), "model.context": 24, "inner.rate": 1e-2, "inner.warmup": 0}
+    cases = {}
+    for family in FAMILIES:
+        run = wb.train_virtual(out=root / f"{family}-run", model=str(root / family), **settings)
+        export = wb.export(run.path, "hf", root / f"{family}-export")
+        cases[family] = SimpleNamespace(source=root / family, run=run, export=export, settings=settings)
+    config = from_toml(run.tape.attrs["config"])
+    batches = DataLoader(config, open_text(config.data, run.path)).validation_batches()
+    folders = [folder for case in cases.values() for folder in (case.source, case.export)]
+    outputs = iter(transformers_outputs(folders, PROMPT, batches))
+    for case in cases.values():
+        case.of_source, case.of_export = next(outputs), next(outputs)
+    return cases
+
+
+@each_family
+def test_logits_equal_those_of_transformers(family, tuned):
+    case = tuned[family]
+    model = load(model=str(case.source)).set({"model.context": 24}).model
+    logits = logits_fn(model)(initial_values(model, 0), np.array([case.of_source["ids"]]))[0]
+    difference = np.abs(logits - np.array(case.of_source["logits"])).max()
+    print(f"{family}: largest difference of logits {difference:.1e}")
+    assert difference < 1e-4
+
+
+def test_the_llama_checkpoint_shows_its_rope_scaling(tuned):
+    case = tuned["llama"]
+    model = replace(load(model=str(case.source)).model, rope_scaling="none")
+    logits = logits_fn(model)(initial_values(model, 0), np.array([case.of_source["ids"]]))[0]
+    assert np.abs(logits - np.array(case.of_source["logits"])).max() > 0.1
+
+
+@each_family
+def test_the_export_has_its_own_architecture_and_our_validation_loss(family, tuned):
+    case = tuned[family]
+    ours, theirs = case.run.tape["evals"]["loss"].values[-1], np.mean(case.of_export["losses"])
+    print(f"{family}: validation loss ours {ours:.6f}, transformers {theirs:.6f}")
+    assert case.of_export["class"] == case.of_source["class"] == f"{family.capitalize()}ForCausalLM"
+    assert ours == pytest.approx(theirs, abs=1e-5)
+    assert ours < np.mean(case.of_source["losses"]) - 0.1
+    assert replace(load(model=str(case.export)).model, pretrained=str(case.source)) == load(model=case.source).model
+
+
+@each_family
+def test_every_tensor_is_trained(family, tuned):
+    weights = wb.load_weights(tuned[family].run.path)
+    initial = initial_values(weights.config.model, 0)
+    assert [name for name, param in weights.params.items() if np.array_equal(param, initial[name])] == []
+
+
+@each_family
+def test_the_export_keeps_generation_and_tokenizer_settings(family, tuned):
+    case = tuned[family]
+    assert case.of_export["generation"] == case.of_source["generation"]
+    assert GENERATION.items() <= case.of_export["generation"].items()
+    assert case.of_export["tokenizer"] == case.of_source["tokenizer"]
+    assert case.of_export["tokenizer"]["model_max_length"] == 512
+    assert case.of_export["ids"] == case.of_source["ids"]
+
+
+def test_greedy_text_equals_that_of_transformers(tuned):
+    case = tuned["qwen3"]
+    assert wb.sample(case.run.path, PROMPT, max_new_tokens=8, temperature=0) == case.of_export["greedy"]
+
+
+@each_family
+def test_a_run_replays_bit_for_bit(family, tuned):
+    assert wb.replay(tuned[family].run.path).bit_exact
+
+
+def test_a_run_starts_from_a_run_of_a_new_family(tuned, tmp_path):
+    case = tuned["qwen2"]
+    child = wb.train_virtual(out=tmp_path / "run", model=str(case.run.path), **case.settings)
+    assert child.tape.attrs["initial_digest"] == f"{case.run.digest:016x}"
+    export = wb.export(child.path, "hf", tmp_path / "export")
+    for file in ("config.json", "generation_config.json", "tokenizer_config.json"):
+        assert json.loads((export / file).read_text()) == json.loads((case.export / file).read_text())
