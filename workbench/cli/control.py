@@ -156,19 +156,19 @@ def target_of(words: list[str], action: str) -> int | str:
 
 
 def settings_of(words: list[str]) -> dict[str, Any]:
-    from workbench.config.as_typed import known_key
-    from workbench.config.load import TYPED, parse_set
+    from workbench.config.as_typed import each_setting, known_key
+    from workbench.config.load import TYPED, parse_sets
     from workbench.protocol.settings import require_live
 
     example = "give KEY=VALUE, for example grace_gamma=0.5"
     if not words:
         raise ConfigError(f"set (nothing): {example}")
-    for word in words:
+    for word in each_setting(words, TYPED):
         key, equals, _ = word.partition("=")
         if not equals:
             raise ConfigError(f"set {word} has no value; {example}")
         require_live(known_key(key.strip(), TYPED))
-    return dict(parse_set(word) for word in words)
+    return parse_sets(words)
 
 
 def add_checkpoint(parser: options.Parser) -> None:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from workbench.cli import options, output
 from workbench.cli.words import count, percent, plural, tenths, word
 from workbench.config import ConfigError
+from workbench.config.as_typed import each_setting
 from workbench.config.files import typed
 from workbench.progress import reporting
 
@@ -88,7 +89,7 @@ def numbers_of(arguments: argparse.Namespace) -> dict[str, Any]:
     """Return the numbers of the cluster from the flags: a value by name, or a list of several."""
     given = {"chips": arguments.chips, "learners": arguments.learners, "mtbi_years": arguments.mtbi_years}
     texts = {name: text for name, text in given.items() if text is not None}
-    for item in arguments.sets:
+    for item in each_setting(arguments.sets, ()):
         name, separator, text = item.partition("=")
         if not separator:
             raise ConfigError(f"--set {item[:80]} has no value; type --set KEY=VALUE")

@@ -13,7 +13,7 @@ from workbench.config import ConfigError, RunConfig, flatten, presets, to_toml
 from workbench.config.files import typed
 from workbench.config.hand_over import with_rare_hand_overs
 from workbench.config.keys import SETTINGS, allowed
-from workbench.config.load import given_keys, origins, parse_set, typed_keys
+from workbench.config.load import given_keys, origins, parse_sets, typed_keys
 from workbench.config.methods import planned_merges
 from workbench.config.validate import idle_in
 from workbench.datasets.discovery import check_exists
@@ -152,7 +152,7 @@ def _config_of(arguments: argparse.Namespace, under: Simulated | None) -> tuple[
         raise ConfigError("--baseline RUN takes everything from RUN; --set KEY=VALUE is all that can go with it")
     tape = open_tape(arguments.baseline)
     arguments.clock = arguments.clock or str(tape.attrs.get("clock") or "real")
-    return baseline(tape).set(dict(map(parse_set, arguments.sets))), config_of(tape)
+    return baseline(tape).set(parse_sets(arguments.sets)), config_of(tape)
 
 
 def _config_under(arguments: argparse.Namespace, under: Simulated) -> RunConfig:
@@ -297,7 +297,7 @@ def run_resume(arguments: argparse.Namespace) -> int:
     path, snapshot, trust = arguments.run, arguments.snapshot, arguments.trust
     if snapshot is not None and snapshot < 1:
         raise ConfigError(f"--checkpoint {snapshot}; allowed: the number of a checkpoint, from 1")
-    settings, faults = dict(map(parse_set, arguments.sets)), not arguments.no_faults
+    settings, faults = parse_sets(arguments.sets), not arguments.no_faults
     for key in settings:
         require_live(key)
     if arguments.keys is not None and arguments.listen is None:

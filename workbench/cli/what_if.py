@@ -17,7 +17,7 @@ from workbench.cli.compare import format_of, titled
 from workbench.cli.words import plural
 from workbench.config import ConfigError, from_toml
 from workbench.config.files import typed
-from workbench.config.load import parse_set
+from workbench.config.load import parse_sets
 from workbench.progress import reporting
 from workbench.views.words import figure_text
 
@@ -79,7 +79,7 @@ def run_what_if(arguments: argparse.Namespace) -> int:
     runs from the start on the recorded step times, links and failures.
     """
     path = arguments.run
-    values = dict(parse_set(text) for text in arguments.sets)
+    values = parse_sets(arguments.sets)
     moved = all_moved(arguments.move)
 
     from workbench.replay.counterfactual.asking import what_if

@@ -8,6 +8,7 @@ import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
+from workbench.config.data_paths import missing_paths
 from workbench.config.schema import ConfigError, RunConfig, declared
 
 SLOT_KEYS = frozenset(
@@ -63,6 +64,13 @@ SEVERAL_MEANINGS: Mapping[str, str] = {
 }
 """Ambiguous names, with the keys that they may mean."""
 
+_SEPARATOR = re.compile(r"\s*[,;\s]\s*(?=(?P<name>[A-Za-z_][\w.-]*)\s*=)(?![^()]*\))")
+"""What stands between two settings; not within the parentheses around a part's options."""
+_QUOTED_OR_COMMENTED = re.compile(r"""'[^']*'|"[^"]*"|[^=]*\s#.*""")
+_MESH = re.compile(r"((data|model)=\d+[,\s]*)+")
+_FREE_TEXT = ("data.validation", "data.text_field", "data.eos_token")
+"""Settings whose value may be any text, and names no file that could be looked for."""
+
 _FACTORS = {"": 1, "k": 1_000, "K": 1_000, "M": 1_000_000}
 _THOUSANDS = re.compile(r"[+-]?\d{1,3}(,\d{3})+")
 
@@ -116,16 +124,50 @@ def with_known_keys(values: Mapping[str, Any], keys: Collection[str]) -> dict[st
 def each_setting(texts: Iterable[str], keys: Collection[str]) -> Iterator[str]:
     """Yield every ``KEY=VALUE``, also from texts with several; a key may be an option of another key's value.
 
+    An unknown name is yielded as a setting too, so that its error names it, unless it is part of the value before it.
+
     >>> list(each_setting(["quorum=3,grace=fixed", "virtual.slow=1,2"], ["quorum", "grace", "virtual.slow"]))
     ['quorum=3', 'grace=fixed', 'virtual.slow=1,2']
     >>> list(each_setting(["merge=trimmed merge.trim=0.1"], ["merge"]))
     ['merge=trimmed', 'merge.trim=0.1']
+    >>> list(each_setting(["inner.mesh=data=2,model=2 qourum=2"], ["inner.mesh", "quorum"]))
+    ['inner.mesh=data=2,model=2', 'qourum=2']
     """
     for text in texts:
-        parts = re.split(r"\s*[,;\s]\s*(?=[A-Za-z_][\w.-]*\s*=)(?![^()]*\))", text.strip())
-        names = [part.partition("=")[0].strip() for part in parts]
-        known = all(known_key(name, keys) in keys or name.rpartition(".")[0] in keys for name in names)
-        yield from parts if len(parts) > 1 and known else [text]
+        rest = text.strip()
+        while separator := _end_of_setting(rest, keys):
+            yield rest[: separator.start()]
+            rest = rest[separator.end() :]
+        yield rest
+
+
+def _end_of_setting(text: str, keys: Collection[str]) -> re.Match[str] | None:
+    """Return the separator after the first setting of a text; None if the text is one setting."""
+    candidates: list[re.Match[str] | None] = []
+    for separator in _SEPARATOR.finditer(text):
+        candidates.append(separator)
+        name = separator["name"]
+        if known_key(name, keys) in keys or name.rpartition(".")[0] in keys:
+            break
+    else:
+        candidates.append(None)
+    for end in reversed(candidates[1:]):
+        name, _, value = text[: end.start() if end else None].partition("=")
+        if _is_one_value(known_key(name.strip(), keys), value.strip(), keys):
+            return end
+    return candidates[0]
+
+
+def _is_one_value(key: str, value: str, keys: Collection[str]) -> bool:
+    """Return whether a value in which ``NAME=`` occurs is meant as it stands."""
+    if _QUOTED_OR_COMMENTED.fullmatch(value):
+        return True
+    if key == "inner.mesh":
+        return bool(_MESH.fullmatch(value))
+    if key in _FREE_TEXT:
+        return not any(nearest(separator["name"], keys) for separator in _SEPARATOR.finditer(value))
+    file = re.sub(r"(?<=\.py):\w+(\(.*\))?$", "", value)
+    return not missing_paths(file)
 
 
 def word_of(text: str, choices: Sequence[str]) -> str:

@@ -6,7 +6,7 @@ All sources have the same dotted keys (``learners``, ``model.width``). A later s
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -51,7 +51,7 @@ def load(
     >>> load("tiny-4", sets=["grace=none"], learners=3).learners
     3
     """
-    sources = _resolved(toml, {"preset": preset} if preset else {}, dict(_parsed(sets)), _as_asked(overrides))
+    sources = _resolved(toml, {"preset": preset} if preset else {}, parse_sets(sets), _as_asked(overrides))
     changes = completed({key: value for source in sources for key, value in source.items()})
     base = preset_values(changes.get("preset", ""))
     return replace(build(base), changes) if METHOD in changes else build({**base, **changes})
@@ -74,7 +74,7 @@ def _parts_in(base: Mapping[str, Any], changes: Mapping[str, Any]) -> Callable[[
 
 def origins(toml: str | Path | None = None, sets: Iterable[str] = ()) -> dict[str, str]:
     """Return the source of each value that is not a default, by key: ``preset NAME``, the file, ``command line``."""
-    changes, typed = _resolved(toml, dict(_parsed(sets)))
+    changes, typed = _resolved(toml, parse_sets(sets))
     preset, method = ({**changes, **typed}.get(name, "") for name in ("preset", METHOD))
     return {
         **dict.fromkeys(preset_values(preset), f"preset {preset}"),
@@ -89,13 +89,13 @@ def given_keys(toml: str | Path | None = None, sets: Iterable[str] = ()) -> froz
 
     All others have the value of a preset or the default.
     """
-    given = {**(_read_file(Path(toml)) if toml is not None else {}), **dict(_parsed(sets))}
+    given = {**(_read_file(Path(toml)) if toml is not None else {}), **parse_sets(sets)}
     return frozenset({*given, *method_keys(given.get(METHOD, ""))} - {METHOD})
 
 
 def typed_keys(toml: str | Path | None = None, sets: Iterable[str] = ()) -> frozenset[str]:
     """Return the dotted keys that a file or ``--set`` texts name themselves."""
-    return frozenset(key for source in _resolved(toml, dict(_parsed(sets))) for key in source)
+    return frozenset(key for source in _resolved(toml, parse_sets(sets)) for key in source)
 
 
 def method_keys(name: str) -> frozenset[str]:
@@ -149,8 +149,9 @@ def key_of(group: str, value: Any) -> str:
     )
 
 
-def _parsed(sets: Iterable[str]) -> Iterator[tuple[str, Any]]:
-    return map(parse_set, each_setting(sets, TYPED))
+def parse_sets(texts: Iterable[str]) -> dict[str, Any]:
+    """Return the values of ``--set`` texts by key; each text may hold several settings."""
+    return dict(map(parse_set, each_setting(texts, TYPED)))
 
 
 def replace(config: RunConfig, changes: Mapping[str, Any]) -> RunConfig:
