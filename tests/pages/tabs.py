@@ -7,11 +7,14 @@ from pathlib import Path
 from typing import Any
 
 from tests.engine.real_runs import until
+from tests.pages.pixels import coloured_width
 
 GUARD_MS = 120_000
-OWN_MARKUP = re.compile(r"<.?(a|b|p|td|div|span|button|table)[ >]|&(nbsp|lt|amp|#\d+);")
+OWN_MARKUP = re.compile(r"<.?(a|b|p|h2|ul|li|tr|td|div|span|code|svg|button|table|details)[ >]|&(nbsp|lt|amp|#\d+);")
 """HTML of the pages that shows as text, because it was escaped once too often."""
 WIDTHS = (1280, 800)
+DRAWN_FROM = 0.15
+"""Share of a figure's width that its lines must cross; a legend's samples or a toolbar cover less than a tenth."""
 BROKEN = """() => {
     const found = [];
     const visit = root => root.querySelectorAll("*").forEach(one => {
@@ -31,13 +34,20 @@ BROKEN = """() => {
 """Numbers and words in cells of tables that are broken between lines."""
 FIGURES = '[...Bokeh.index.query(one => one.model.type === "Figure")].map(one => one.model)'
 """Figures that are shown now: documents know of those before them for a while."""
+WEBGL_FIGURES = f"""() => !window.Bokeh ? []
+    : {FIGURES}.filter(figure => figure.output_backend === "webgl").map(figure => figure.title?.text)"""
 FRESH = """try { if (!sessionStorage.begun) { sessionStorage.begun = 1; localStorage.clear(); } } catch { }"""
 """Makes a tab forget what others chose. All share one context, which loads and compiles the pages' scripts once."""
 CHROMIUM = ("chromium", "chromium-browser", "google-chrome")
 ARGUMENTS = [
-    "--no-sandbox", "--disable-gpu", "--disable-3d-apis", "--disable-quic", "--no-first-run",
-    "--disable-background-networking", "--disable-component-update", "--disable-sync",
-]  # fmt: skip
+    "--no-sandbox",
+    "--disable-quic",
+    "--no-first-run",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-sync",
+]
+"""Flags that keep the browser off the network. None changes how it draws: users have WebGL, so the tests have it."""
 
 
 class Tab:
@@ -66,7 +76,7 @@ class Tab:
 
     def strangers(self, port: int) -> list[str]:
         """Return the addresses that the page requested from other servers."""
-        ours = (f"http://localhost:{port}/", f"ws://localhost:{port}/", "data:", "blob:")
+        ours = (f"http://localhost:{port}/", f"ws://localhost:{port}/", "data:", "blob:", "file:")
         return [url for url in self.asked if not url.startswith(ours)]
 
     def cell(self, learner: int, *states: str) -> Any:
@@ -83,6 +93,11 @@ class Tab:
         """Wait for a field to show a value."""
         field = self.page.get_by_label(label, exact=True)
         until(lambda: field.input_value() == value, f"{label} shows {value}")
+
+    def drawn(self, title: str) -> None:
+        """Wait for the figure with this title to show its lines on the screen."""
+        frame = self.page.get_by_role("img", name=f"figure: {title}")
+        until(lambda: coloured_width(frame.screenshot()) > DRAWN_FROM, f"{title} has lines")
 
     def run_row(self, name: str) -> Any:
         """Return a row of the table of runs."""
@@ -121,9 +136,11 @@ class Tab:
     def close(self, port: int) -> None:
         """Close it; it asked nobody but the server, and nothing went wrong in it."""
         overescaped = self.page.get_by_text(OWN_MARKUP).all_inner_texts()
+        webgl_figures = self.page.evaluate(WEBGL_FIGURES)
         self.page.close()
         if self._own is not None:
             self._own.close()
         assert overescaped == []
+        assert webgl_figures == []
         assert self.errors == [], self.errors
         assert self.strangers(port) == []

@@ -23,6 +23,7 @@ from tests.pages.tabs import Tab
 from workbench.config import to_toml
 from workbench.pages.addresses import address_in
 from workbench.tape import open_tape
+from workbench.views.training import METRICS
 
 pytestmark = pytest.mark.browser
 
@@ -106,7 +107,7 @@ def test_two_merge_rules_are_compared_on_a_text_of_ones_own(
     pages: Served, browser: Any, root: Path, proxied: str, pictures: Path | None, tmp_path: Path
 ) -> None:
     (root / "begin").mkdir()
-    (root / "begin" / "config.toml").write_text(to_toml(tiny(2, 6, eval_every=6)), encoding="utf-8")
+    (root / "begin" / "config.toml").write_text(to_toml(tiny(2, 6, eval_every=2)), encoding="utf-8")
     tab, port = Tab(browser), int(proxied.split(":")[2].split("/")[0])
     page = tab.page
     page.goto(f"{proxied}?token={pages.control}")
@@ -147,10 +148,14 @@ def test_two_merge_rules_are_compared_on_a_text_of_ones_own(
     page.get_by_text("Results: 4 of 4 runs").wait_for(timeout=LIMIT_MS)
     page.locator(".answer", has_text="rda").wait_for()
     page.locator(".caveat").first.wait_for()
-    page.get_by_role("img", name="figure: Gradient norm").wait_for()
+    for title, _ in METRICS.values():
+        tab.drawn(title)
     tab.picture(pictures, "new")
     cell = page.locator("table.sweep tr", has_text="rda").get_by_role("link").last
     tape = open_tape(root.parent / address_in(cell.get_attribute("href")).run)
     assert Path(tape.encoding["source"]).parent.name == "rules" and "merge-rda_seed-1" in str(tape.name)
     assert float(cell.inner_text()) == pytest.approx(float(tape["evals"]["loss"][-1]), abs=1e-4)
+    page.goto(f"{proxied}?token={pages.control}&page=new&run=rules")  # all figures at once, as after a reload
+    for title, _ in METRICS.values():
+        tab.drawn(title)
     tab.close(port)

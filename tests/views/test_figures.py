@@ -13,7 +13,7 @@ import holoviews as hv
 import numpy as np
 import pytest
 import xarray as xr
-from bokeh.models import BasicTickFormatter, NumeralTickFormatter
+from bokeh.models import BasicTickFormatter, NumeralTickFormatter, Plot
 from bokeh.models.renderers import GlyphRenderer
 
 from tests.analysis.runs import began, ended, joined, merged, rec, step
@@ -96,6 +96,19 @@ def test_almost_nothing_is_drawn_with_ranges_and_a_word(name: str, run: Any) -> 
     if run is nothing:
         (word,) = made.traverse(lambda one: one, [hv.Labels])
         assert len(str(word["text"][0])) > 8
+
+
+@pytest.mark.parametrize("name", [*FIGURES, "training_curves"])
+def test_figures_are_drawn_on_canvas(name: str) -> None:
+    panels = drawn(getattr(views, name)(faulty())).select({"type": Plot})
+    assert {panel.output_backend for panel in panels} == {"canvas"}
+
+
+def test_a_saved_page_has_no_webgl_and_the_users_own_plots_keep_it() -> None:
+    own = hv.Curve([1.0, 2.0])
+    page = views.to_html({"composed": views.loss(faulty()) * own, "own": own})
+    assert '"output_backend":"webgl"' not in page
+    assert drawn(own).output_backend == "webgl"
 
 
 @pytest.mark.parametrize("name", sorted(FROM_DATASETS))

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import holoviews as hv
 import numpy as np
 from bokeh.document import Document
-from bokeh.models import BasicTicker, BasicTickFormatter, Node, NumeralTickFormatter
+from bokeh.models import BasicTicker, BasicTickFormatter, Node, NumeralTickFormatter, Plot
 from bokeh.models.annotations import Label
 from bokeh.models.glyph import Glyph
 
@@ -164,7 +164,18 @@ def rendered(figure: Any) -> Any:
     """Return the Bokeh figure, detached from the document that HoloViews shares among all figures."""
     plot = hv.renderer("bokeh").get_plot(figure)
     plot.document = Document()
+    for panel in plot.state.select({"type": Plot}):  # also a figure that the user has composed or made
+        draw_on_canvas(panel)
     return plot.state
+
+
+def draw_on_canvas(figure: Plot) -> None:
+    """Turn off WebGL, HoloViews' default, for one figure; the renderer's setting belongs to the user.
+
+    With some WebGL implementations, figures that share a page come out with axes and without lines.
+    """
+    if figure.output_backend == "webgl":
+        figure.output_backend = "canvas"
 
 
 def dims(x: Axis, y: Axis, *more: str) -> tuple[list[hv.Dimension], list[hv.Dimension]]:
@@ -225,6 +236,7 @@ class Finish:
 
     def __call__(self, plot: Any, element: Any) -> None:
         figure = plot.state
+        draw_on_canvas(figure)
         dress(figure, self.theme)
         if figure.title is not None:
             figure.title.text_font_style = "normal"
