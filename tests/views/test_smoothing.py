@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from tests.views.runs import faulty
@@ -13,7 +13,15 @@ from workbench.views.lines import smoothed
 
 @given(st.floats(-1e6, 1e6), st.integers(1, 50), st.floats(0.0, 0.99))
 def test_a_series_of_equal_values_stays_as_it_is(value: float, count: int, smooth: float) -> None:
-    assert np.allclose(smoothed(np.full(count, value), smooth), value, rtol=1e-9)
+    assert (smoothed(np.full(count, value), smooth) == value).all()
+
+
+@given(st.lists(st.floats(-1e6, 1e6), min_size=1, max_size=50), st.floats(0, 0.999))
+@example([5.304401397705078, 5.2], 0.9)
+def test_the_average_begins_at_the_first_value_and_stays_within_the_values(values: list[float], smooth: float) -> None:
+    means = smoothed(np.array(values), smooth)
+    assert means[0] == values[0]
+    assert min(values) <= means.min() and means.max() <= max(values)
 
 
 def test_every_value_has_the_weight_that_the_formula_gives() -> None:

@@ -81,16 +81,19 @@ def smoothed(values: Array, smooth: float) -> Array:
     values: (value,) values that are not finite are skipped
     smooth: weight of the past, from 0 (the values themselves) to below 1
 
-    >>> smoothed(np.array([2.0, 2.0, 2.0]), 0.9).round(12).tolist(), smoothed(np.array([0.0, 3.0]), 0.5).tolist()
+    >>> smoothed(np.array([2.0, 2.0, 2.0]), 0.9).tolist(), smoothed(np.array([0.0, 3.0]), 0.5).tolist()
     ([2.0, 2.0, 2.0], [0.0, 2.0])
     """
     check_smooth(smooth)
-    total, weight, found = 0.0, 0.0, []
+    mean, weight, means = 0.0, 0.0, []
     for value in np.asarray(values, float).tolist():
         if math.isfinite(value):
-            total, weight = smooth * total + (1 - smooth) * value, smooth * weight + (1 - smooth)
-        found.append(total / weight if weight > 0 else math.nan)
-    return np.array(found, float)
+            weight = smooth * weight + 1
+            low, high = sorted((mean, value))
+            moved = (1 - 1 / weight) * mean + value / weight
+            mean = min(max(moved, low), high)  # rounding must not carry it beyond the values
+        means.append(mean if weight > 0 else math.nan)
+    return np.array(means, float)
 
 
 def check_smooth(smooth: float) -> None:
