@@ -68,10 +68,9 @@ def report(recording: Recording, at: Address, theme: str, lanes: Lanes) -> File:
     drawn = {
         heading: getattr(views, name)(tape, theme=theme, **options.get(name, {})) for heading, name in names.items()
     }
-    text = views.to_html(
-        drawn, f"{recording.path.name}: report", theme, before=str(tape_card(tape)) + _at_cursor(recording, at),
-        sentences={heading: caption(name) for heading, name in names.items()},
-    )  # fmt: skip
+    summary = join([tape_card(tape), _at_cursor(recording, at)])
+    sentences = {heading: caption(name) for heading, name in names.items()}
+    text = views.to_html(drawn, f"{recording.path.name}: report", theme, before=summary, sentences=sentences)
     return "-report.html", "text/html", text.encode()
 
 
