@@ -4,7 +4,14 @@ WORKBENCH_RUNS names the folders of runs (default: ``runs``). The links with the
 visit, or at the start with ``--warm``.
 """
 
-from workbench.pages.session import show
-from workbench.pages.site import site_of_environment
+from workbench.pages.failures import startup_failure
 
-show(site_of_environment()).servable()
+try:
+    from workbench.pages.session import show
+    from workbench.pages.site import site_of_environment
+
+    page = show(site_of_environment())
+except Exception as error:  # Panel would serve a blank page
+    page = startup_failure(error)
+
+page.servable()

@@ -6,7 +6,19 @@ loads no plotting library. These imports are declared as exceptions in ``pyproje
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
+
+
+@contextmanager
+def _pointing_to_doctor() -> Iterator[None]:
+    """Add the next step to the traceback that a cell shows when a library cannot be imported."""
+    try:
+        yield
+    except ImportError as error:
+        error.add_note("Run `workbench doctor`: it checks the installation and says how to mend it.")
+        raise
 
 
 def html(obj: object) -> str:
@@ -16,6 +28,7 @@ def html(obj: object) -> str:
     return str(card_of(obj))
 
 
+@_pointing_to_doctor()
 def live_card(run: Any, every_s: float) -> Any:
     """Return a Panel pane with the card of a `Run`, refreshed every ``every_s`` seconds."""
     from workbench.views.run_card import live
@@ -23,6 +36,7 @@ def live_card(run: Any, every_s: float) -> Any:
     return live(run, every_s)
 
 
+@_pointing_to_doctor()
 def explorer(tape: Any, cursor: int | None, out: Any) -> Any:
     """Return the replay page of a tape as a Panel object."""
     from workbench.pages.notebook import Explorer
@@ -30,6 +44,7 @@ def explorer(tape: Any, cursor: int | None, out: Any) -> Any:
     return Explorer(tape, cursor, out)
 
 
+@_pointing_to_doctor()
 def dashboard(run: Any) -> Any:
     """Return the live page of a `Run` as a Panel object."""
     from workbench.pages.notebook import Dashboard

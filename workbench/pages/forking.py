@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import re
 import signal
 import subprocess
@@ -113,7 +114,14 @@ class Fork(Job):
 
     def run(self) -> None:
         super().run()
-        self.said = f"✕ {page_words(self.trouble)}" if self.trouble else self._tell(self)
+        if self.trouble:
+            self.said = f"✕ {page_words(self.trouble)}"
+            return
+        try:
+            self.said = self._tell(self)
+        except Exception as error:  # nobody awaits this thread, and the page would say "comparing" for ever
+            logging.getLogger(__name__).exception("a what-if could not be compared")
+            self.said = f"✕ {type(error).__name__}: {error}; workbench doctor checks the installation"
 
     @property
     def state(self) -> str:

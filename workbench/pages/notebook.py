@@ -14,7 +14,7 @@ from workbench.pages.access import new_access
 from workbench.pages.addresses import LIVE, REPLAY, Address
 from workbench.pages.components import style
 from workbench.pages.components.hosts import KernelHost, ServerHost
-from workbench.pages.components.widgets import Browser
+from workbench.pages.components.widgets import Browser, Component
 from workbench.pages.folders import Folders
 from workbench.pages.live.page import LiveView
 from workbench.pages.replay.page import ReplayView
@@ -44,6 +44,11 @@ class _Frame:
         browser.heard, browser.embedded = self._heard, True
         self._notice = style.pane("", visible=False)
         self.layout = style.cell(self._notice, *parts, browser)
+        failures = session.host.failures
+        failures.attach(self.layout)
+        for component in self.layout.select(Component):  # Panel's exception handler belongs to the user here
+            if component.heard is not None:
+                component.heard = failures.guarded(component.heard)
 
     def _heard(self, message: dict[str, Any]) -> None:
         if isinstance(self._host, KernelHost):

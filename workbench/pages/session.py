@@ -17,6 +17,7 @@ from workbench.pages.addresses import AXES, COMPARE, LIVE, REPLAY, START, Addres
 from workbench.pages.components import style
 from workbench.pages.components.hosts import Host, ServerHost
 from workbench.pages.components.widgets import Browser
+from workbench.pages.failures import cause_of, failure_html
 from workbench.pages.site import Site
 from workbench.tape import TapeError
 from workbench.views.markup import html
@@ -43,6 +44,11 @@ class Session(NamedTuple):
     def may_control(self) -> bool:
         """Whether the buttons of this tab work."""
         return self.role == "control"
+
+    @property
+    def share_token(self) -> str:
+        """Token of the links that are copied for others: read-only, whatever this tab may do."""
+        return "" if self.embedded else self.site.access.view
 
     def link(self, page: str, run: str = "", event: int = -1, others: tuple[str, ...] = ()) -> str:
         axis = "tokens" if page == COMPARE else AXES[0]
@@ -86,16 +92,15 @@ def show(site: Site) -> Any:
         return style.page(style.header("", "", []), style.card(token_form(request.arguments)), Browser())
     address = address_of(request.arguments)
     session = Session(site, role, token, address, unread(request.arguments, address), ServerHost(document))
-    maker: Callable[[Session], Any] = import_module(f"workbench.pages.{address.page}.page").make
+    pn.config.exception_handler = session.host.failures.report  # of this session alone
     document.title = f"{session.address.run or 'runs'} – workbench"
     try:
-        page = maker(session)
+        page = import_module(f"workbench.pages.{address.page}.page").make(session)
     except (ConfigError, TapeError, OSError) as error:
         return style.page(*trouble_parts(session, str(error)))
     except Exception as error:
-        logging.getLogger(__name__).exception("a page could not be made")
-        said = f"This page could not be made: {type(error).__name__}. The server's log says where."
-        return style.page(*trouble_parts(session, said))
+        return style.page(*failure_parts(session, error))
+    session.host.failures.attach(page)
     if session.unread and address.page != REPLAY:  # the replay page checks its address itself
         page.insert(1, unread_banner(session.unread))
     return page
@@ -109,6 +114,13 @@ def unread_banner(said: Sequence[str]) -> Any:
 def trouble_parts(session: Session, sentence: str, badge: str = "") -> list[Any]:
     way_on = html('<a href="{}">Choose another run</a>', session.link(START))
     return [session.header(session.address.run, badge), style.banner(sentence, way_on, bad=True), Browser()]
+
+
+def failure_parts(session: Session, error: Exception) -> list[Any]:
+    """Log an unexpected error, and return the parts of a page that shows it."""
+    logging.getLogger(__name__).error("a page could not be made", exc_info=error)
+    cause = failure_html("This page could not be made.", cause_of(error))
+    return [session.header(session.address.run), style.pane(cause), Browser()]
 
 
 def opening(
@@ -132,6 +144,8 @@ def opening(
             whole[:] = made(found, theme)
         except (TapeError, ConfigError, OSError) as error:
             whole[:] = trouble_parts(session, str(error), "✕ cannot be opened")
+        except Exception as error:
+            whole[:] = failure_parts(session, error)
 
     pn.state.onload(fill)
     return whole

@@ -105,7 +105,9 @@ class _Compare:
         self._theme = theme
         self.curves = CurveGrid(session, theme)
         self._drawn: Any = None
-        self.browser = Browser(sheet=sheet_of(*SHEET), commands=COMMANDS, picture="comparison")
+        self.browser = Browser(
+            sheet=sheet_of(*SHEET), commands=COMMANDS, picture="comparison", share_token=session.share_token
+        )
         self.browser.heard = self._heard
         self.strip = Scrubber(margin=(4, 6), label="cursor on all runs")
         self.strip.heard = self._dragged

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import logging
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
@@ -14,6 +13,8 @@ import panel as pn
 from panel.io.callbacks import PeriodicCallback
 from panel.io.notebook import block_comm, push_notebook
 from panel.io.state import set_curdoc
+
+from workbench.pages.failures import FailureNotice
 
 Callback = Callable[[], Any]
 """A function or a coroutine function."""
@@ -29,6 +30,9 @@ class Timer(Protocol):
 
 class Host(Protocol):
     """Runs callbacks where they may change Bokeh models, and sends the changes to the browser."""
+
+    failures: FailureNotice
+    """Shows the errors that callbacks raise."""
 
     def soon(self, callback: Callback) -> None: ...
 
@@ -47,14 +51,15 @@ class ServerHost:
 
     def __init__(self, document: Any) -> None:
         self._document = document
+        self.failures = FailureNotice()
 
     def soon(self, callback: Callback) -> None:
         if getattr(self._document, "session_context", None):  # a thread may finish after its tab was closed
-            self._document.add_next_tick_callback(callback)
+            self._document.add_next_tick_callback(self.failures.guarded(callback))
 
     def every(self, callback: Callback, period_ms: int) -> Timer:
         # In the background: otherwise each call tells the browser twice whether the server is busy.
-        timer = PeriodicCallback(callback=callback, period=period_ms, background=True)
+        timer = PeriodicCallback(callback=self.failures.guarded(callback), period=period_ms, background=True)
         timer.start()
         return timer
 
@@ -76,6 +81,7 @@ class KernelHost:
     """
 
     def __init__(self) -> None:
+        self.failures = FailureNotice()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._output: Any = None
         self._heard_s = -UNSEEN_S
@@ -115,11 +121,8 @@ class KernelHost:
         task.add_done_callback(self._tasks.discard)
 
     async def _run(self, callback: Callback) -> None:
-        try:
-            if inspect.isawaitable(result := callback()):
-                await result
-        except Exception:
-            logging.getLogger(__name__).exception("a pane could not be updated")
+        if inspect.isawaitable(result := self.failures.guarded(callback)()):
+            await result
         push_notebook(self._output)
 
 
@@ -153,7 +156,7 @@ def after_event(widget: Any, callback: Callback) -> None:
         loop.call_soon(_without_document, callback)
         loop.call_soon(push_notebook, widget)
     else:  # changes of figures need the document's lock
-        pn.state.curdoc.add_next_tick_callback(callback)
+        pn.state.execute(callback, schedule=True)  # its errors go to the session's exception handler
 
 
 def _without_document(callback: Callback) -> None:

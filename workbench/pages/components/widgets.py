@@ -129,7 +129,7 @@ SIGNS = [[sign, ", ".join(word for word in STATES if STATES[word] == sign)] for 
 """Each sign of learners with the states that it stands for."""
 
 TAKE = {
-    "link": ("copy link", "the address of this view"),
+    "link": ("copy link", "a read-only address of this view"),
     "code": ("copy as code", "lines for a notebook that open this view"),
     "png": ("PNG", "images of the figures as they stand"),
     "svg": ("SVG", "the figures as they stand, for papers"),
@@ -168,6 +168,7 @@ class Browser(Component):
     wear, seen: theme to switch to; tag of the part to scroll to
     text, file: text to copy (``title``, ``text``); file to save (``name``, ``type``, ``data`` in base64)
     picture: name of the pictures that are saved
+    share_token: token that "copy link" puts in the place of the address's own; "": the link has none
     embedded: the view is a pane in a notebook or in another app: it handles only its own keys and clicks, leaves the
       address alone, and sends ``{"ping": True}`` every few seconds
     pong: counts the answers to pings; -1 asks for no more
@@ -186,6 +187,7 @@ class Browser(Component):
     file = param.Dict(default={})
     picture = param.String(default="workbench")
     notice = param.String(default="")
+    share_token = param.String(default="")
     embedded = param.Boolean(default=False)
     pong = param.Integer(default=0)
 

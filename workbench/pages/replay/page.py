@@ -125,7 +125,7 @@ class ReplayView:
         self._shown, self._busy = Address(), False
         self._begun_s: float | None = None
         name = session.address.run.rpartition("/")[2]
-        self.browser = Browser(sheet=sheet_of(*SHEET), places=EXAMPLE, picture=name)
+        self.browser = Browser(sheet=sheet_of(*SHEET), places=EXAMPLE, picture=name, share_token=session.share_token)
         self.browser.heard = self._heard
         self._unfolded, self._late, at = False, "", self.at
         self._ranged: tuple[float, float] | None = None

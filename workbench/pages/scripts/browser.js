@@ -190,10 +190,15 @@ function connect(model, cell) {
     if (model.notice && localStorage.getItem("workbench-notices") === "on" && Notification.permission === "granted")
       new Notification("workbench: " + model.picture, { body: model.notice });
   });
+  const copyLink = () => {  // the token of this tab may be the control token
+    const link = new URL(window.location.href);
+    if (model.share_token) link.searchParams.set("token", model.share_token); else link.searchParams.delete("token");
+    copied("Read-only link to this view", link.href);
+  };
   const own = {
     notify,
     theme: turn, sheet, png: () => picture("png"), svg: () => picture("svg"), load,
-    link: () => copied("Link to this view", window.location.href),
+    link: copyLink,
     commands: () => openPalette(dialog, model.commands, act, model.places),
   };
   const act = said => { if (Object.hasOwn(own, said.do || "")) own[said.do](); else model.send_msg(said); };

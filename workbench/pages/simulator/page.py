@@ -191,7 +191,7 @@ class _Simulator:
         self._recommended, self._problems = 1, dict[str, str]()
         self._codes: dict[str, str] = {}
         self._shown: tuple[Plan, Case, bool] | None = None
-        self.browser = Browser(commands=COMMANDS, picture="simulator")
+        self.browser = Browser(commands=COMMANDS, picture="simulator", share_token=session.share_token)
         self.browser.heard = self._heard
         self.trainer = Trainer(session, self.browser)
         self.answer = style.pane(
