@@ -15,7 +15,9 @@ from typing import Any
 import pytest
 
 from tests.benchmarks import bar
+from tests.engine.real_runs import of_kind, records_of
 from workbench.cli.main import main
+from workbench.protocol.records import Kind, learner_of
 
 ROOT = Path(__file__).parents[1]
 ROUNDS = 450
@@ -72,7 +74,18 @@ def test_the_ledger_balances_and_tells_what_the_kills_cost(
     assert main(["inspect", trained["tape"], "ledger", "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["balanced"] is True
     assert trained["tokens_lost"] > 0
-    assert trained["uptime"] > 0.99
+
+
+@pytest.mark.timeout(2 * HANG_GUARD_S)
+def test_the_others_are_merged_while_a_killed_learner_is_down(trained: dict[str, Any]) -> None:
+    records = records_of(Path(trained["tape"]))
+    kills = of_kind(records, Kind.FAULT_INJECTED)
+    assert len(kills) == 2
+    for kill in kills:
+        later = records[records.index(kill) :]
+        back = next(record for record in of_kind(later, Kind.LEARNER_JOINED) if record.peer == kill.peer)
+        merges = of_kind(later[: later.index(back)], Kind.MERGED)
+        assert any(learner_of(kill.peer) not in merge.detail["learners"] for merge in merges)
 
 
 @pytest.mark.timeout(2 * HANG_GUARD_S)

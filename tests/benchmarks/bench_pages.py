@@ -35,6 +35,7 @@ from workbench.tape.journal import read_journal
 
 RUNS, LEARNERS, EVENTS = 300, 32, 48_000
 START_LIMIT_S, SORT_LIMIT_S, CLICK_LIMIT_S, SCRUB_LIMIT_S = 1.0, 0.2, 0.3, 0.2
+KILLS, KILL_SHOWN_LIMIT_S = 3, 1.0
 LEAST_MERGES = 0.97
 """Least merges with an open page, over those without."""
 PAIRS, WINDOW_S, SETTLE_S = 16, 6.0, 3.0
@@ -65,8 +66,13 @@ def run(pairs: int = PAIRS, window_s: float = WINDOW_S) -> list[Row]:
         browser = playwright.chromium.launch(executable_path=chromium, args=ARGUMENTS)
         folder = Path(name)
         try:
-            return [*_start(folder / "many", browser), *_tape(folder / "runs", browser),
-                    *_cell(folder / "runs", browser), *_live(folder / "live", browser, pairs, window_s)]  # fmt: skip
+            return [
+                *_start(folder / "many", browser),
+                *_tape(folder / "runs", browser),
+                *_cell(folder / "runs", browser),
+                *_kills(folder / "kills", browser),
+                *_live(folder / "live", browser, pairs, window_s),
+            ]
         finally:
             browser.close()
 
@@ -168,6 +174,27 @@ def _cell(root: Path, browser: Any) -> list[Row]:
         steps = [float(page.evaluate(step, ("]", "ArrowRight", "[")[number % 3])) for number in range(MOVES)]
         page.close()
     return [_limited("  a step in a cell of JupyterLab", steps, CLICK_LIMIT_S)]
+
+
+def _kills(root: Path, browser: Any) -> list[Row]:
+    """Time from the request to kill a learner until its cell on the live page says that it is down."""
+    root.mkdir()
+    config = preset("tiny-4").set(learners=2, rounds=10**6, eval_every=0)
+    took = []
+    with launch(config, root / "run") as run, served(root) as address:
+        run.wait(rounds=1)
+        page = _page(browser)
+        page.goto(f"{address}&page=live&run={root.name}/run")
+        cell = page.locator('.cell[data-learner="1"]')
+        for _ in range(KILLS):
+            cell.and_(page.locator('[data-state="training"]')).wait_for()
+            began = time.monotonic()
+            run.kill(1, down_s=600.0)
+            cell.evaluate("cell => until(() => {}, () => cell.dataset.state === 'down')")
+            took.append(time.monotonic() - began)
+            run.revive(1)
+        page.close()
+    return [_limited("a killed learner is shown", took, KILL_SHOWN_LIMIT_S)]
 
 
 def _live(root: Path, browser: Any, pairs: int, window_s: float) -> list[Row]:

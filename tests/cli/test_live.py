@@ -10,7 +10,6 @@ import sys
 import termios
 import textwrap
 import threading
-import time
 from pathlib import Path
 from typing import Any
 
@@ -20,9 +19,8 @@ from tests.cli.test_live_picture import learner, status
 from tests.engine.real_runs import GUARD_S, tiny
 from workbench.cli import live
 from workbench.config import ConfigError, to_toml
+from workbench.engine.launch import attach
 from workbench.tape import open_tape
-
-SHOWN_WITHIN_S = 2.0
 
 
 class Shown:
@@ -120,28 +118,27 @@ RAISES = """
 
 def test_a_learner_that_raises_is_shown_with_its_log_and_the_run_goes_on(tmp_path: Path) -> None:
     (tmp_path / "sitecustomize.py").write_text(textwrap.dedent(RAISES))
-    (tmp_path / "config.toml").write_text(to_toml(tiny(learners=2, rounds=100)))
+    (tmp_path / "config.toml").write_text(to_toml(tiny(learners=2)))
     run = tmp_path / "run"
     root = str(Path(__file__).parents[2])
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join((str(tmp_path), root))}
     words = ["train", "--clock", "real", "--config", str(tmp_path / "config.toml"), "--out", str(run), "--json"]
     log = run / "logs" / "L1.log"
-    told: list[tuple[str, float]] = []
     with subprocess.Popen(
         [sys.executable, "-m", "workbench.cli.main", *words], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
         env=environment, cwd=root,
     ) as process:  # fmt: skip
         assert process.stderr is not None
-        for line in process.stderr:
-            if "L1 failed" in line:
-                told.append((line.strip(), time.time() - log.stat().st_mtime))
-        assert process.stdout is not None
-        out = process.stdout.read()
-    line, took = told[0]
-    print(f"shown {took:.2f} s after it was logged")
+        line = next(line.strip() for line in process.stderr if "L1 failed" in line)  # while the endless run goes on
+        running = attach(run)
+        try:
+            merges = running.status()["merges"] + 10
+            running.wait(rounds=merges, timeout_s=GUARD_S)
+        finally:
+            running.stop()
+        out, _ = process.communicate(timeout=GUARD_S)
     assert re.fullmatch(rf"L1 failed \(start \d\): RuntimeError: planned in step 3; {re.escape(str(log))}", line)
-    assert took < 10 * SHOWN_WITHIN_S
     assert "RuntimeError: planned in step 3" in log.read_text()
     assert process.returncode == 0
-    assert json.loads(out)["merges"] == 100, "the others went on, and stdout is JSON alone"
+    assert json.loads(out)["merges"] >= merges, "the others went on, and stdout is JSON alone"
     assert open_tape(run).wb.closed

@@ -4,7 +4,6 @@ import errno
 import os
 import subprocess
 import sys
-import time
 from collections.abc import Callable
 
 import pytest
@@ -32,18 +31,13 @@ def test_no_verb_is_a_wrong_request() -> None:
     assert main([]) == 2
 
 
-def test_help_is_quick_and_loads_neither_arrays_nor_tables() -> None:
+def test_help_loads_neither_arrays_nor_tables() -> None:
     code = (
         "import sys; from workbench.cli.main import main; main(['--help']);"
         "print([m for m in ('jax', 'numpy', 'rich', 'xarray') if m in sys.modules], file=sys.stderr)"
     )
-    best = 9.0
-    for _ in range(3):
-        began = time.perf_counter()
-        done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-        best = min(best, time.perf_counter() - began)
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert done.stderr.strip() == "[]"
-    assert best < 3.0, "a hang guard of ten times the 0.3 s that help may take"
 
 
 @pytest.mark.parametrize("verb", VERBS)

@@ -6,6 +6,7 @@ import os
 import signal
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -14,7 +15,7 @@ import psutil
 
 from workbench.config import RunConfig
 from workbench.engine.launch import Run
-from workbench.protocol.records import Kind, Record, process_of
+from workbench.protocol.records import Kind, Record, learner_of, process_of
 from workbench.tape.journal import read_journal
 
 GUARD_S = 120.0
@@ -59,6 +60,12 @@ def records_of(run: Path) -> list[Record]:
 def of_kind(records: list[Record], kind: Kind) -> list[Record]:
     """Records of one kind."""
     return [record for record in records if record.kind == kind]
+
+
+def steps_between(records: list[Record], start_ns: int, end_ns: int) -> Counter[int]:
+    """Number of steps that each learner ended within a time."""
+    steps = of_kind(records, Kind.STEP_ENDED)
+    return Counter(learner_of(step.process) for step in steps if start_ns < step.time_ns < end_ns)
 
 
 class Journal:

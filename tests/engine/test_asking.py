@@ -7,6 +7,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from types import SimpleNamespace
 
 import pytest
 from msgspec import structs
@@ -56,18 +57,21 @@ def test_facts_come_with_the_runs_own_time(transport: str) -> None:
     assert before <= found.origin_ns + FACTS.now_ns <= time.monotonic_ns()
 
 
-def test_the_clock_is_read_from_the_answer_that_came_quickest() -> None:
-    """A busy syncer tells its time and sends it a tenth of a second later: half of that is an error."""
-    told = [0.1] * 4 + [0.0] * READINGS
-    began = time.monotonic_ns()
+def test_the_clock_is_read_from_the_answer_that_came_quickest(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A busy syncer reads its clock and sends the time later: half of that delay is an error."""
+    origin_ns = 10**9
+    delays_ns = [10**8] * (READINGS + 1)
+    delays_ns[READINGS // 2] = 2000
+    clock = SimpleNamespace(now_ns=origin_ns, monotonic=time.monotonic, monotonic_ns=lambda: clock.now_ns)
+    monkeypatch.setattr(finding, "time", clock)
 
     def answer(question: Ask) -> Facts:
-        now = time.monotonic_ns() - began
-        time.sleep(told.pop(0))
-        return structs.replace(FACTS, now_ns=now)
+        facts = structs.replace(FACTS, now_ns=clock.now_ns - origin_ns)
+        clock.now_ns += delays_ns.pop(0)
+        return facts
 
-    found = asked("tcp", answer)
-    assert abs(found.origin_ns - began) <= found.way_ns < 100_000_000
+    reading = asked("tcp", answer)
+    assert (reading.origin_ns, reading.way_ns) == (origin_ns + 1000, 2000)
 
 
 def test_a_refusal_comes_as_it_was_said() -> None:

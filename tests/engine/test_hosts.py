@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.engine.hands import ByHand
-from tests.engine.real_runs import tiny, until
+from tests.engine.real_runs import GUARD_S, tiny, until
 from workbench.config import ConfigError
 from workbench.engine.remote.access import client_keys, make_key_folder
 from workbench.engine.remote.finding import Limit, NoAnswer
@@ -83,12 +83,13 @@ def test_the_others_end_with_the_first_host(port: int, monkeypatch: pytest.Monke
 
 def test_the_way_to_the_service_of_jax_stays_open_without_it() -> None:
     with socket.create_server(("127.0.0.1", 0)) as service:
-        way = socket.create_connection(("127.0.0.1", lasting_way(*service.getsockname())), timeout=0.2)
+        way = socket.create_connection(("127.0.0.1", lasting_way(*service.getsockname())), timeout=GUARD_S)
         with way, service.accept()[0] as there:
             way.sendall(b"here")
             there.sendall(there.recv(4))
             assert way.recv(4) == b"here"
             there.close()
+            way.settimeout(0.2)
             with pytest.raises(TimeoutError):
                 way.recv(1)
 

@@ -18,7 +18,7 @@ from tests.training.test_custom_models import DECODER, config_of, learner_of
 from workbench.config.load import asked
 from workbench.engine.learner_driver import LearnerDriver
 from workbench.protocol import events
-from workbench.protocol.actions import Leave
+from workbench.protocol.actions import CopyState, Leave, StartStep
 from workbench.protocol.messages import Pull
 from workbench.protocol.records import Kind
 
@@ -103,3 +103,23 @@ def test_the_machine_is_woken_for_heartbeats_while_a_pull_waits_for_an_accelerat
     assert answered.wait(GUARD_S) and handled == [events.Woken, events.Received, events.Disconnected]
     machine.handle = lambda now, event: [Leave("ended")]
     driver.give(events.Woken())
+
+
+def test_a_donor_gets_its_next_step_while_its_state_is_being_copied():
+    copying, released, copied = threading.Event(), threading.Event(), threading.Event()
+
+    def arrays(fragmentation):
+        copying.set()
+        released.wait(GUARD_S)
+        return Mock(to_bytes=lambda: np.zeros(8, np.uint8))
+
+    step = StartStep(1, 0, 2, 1, 1.0, 0, 1.0)
+    handle = Mock(side_effect=[[CopyState(1, False)], [step], []])
+    machine = Mock(handle=handle, state=SimpleNamespace(learner=0))
+    driver = LearnerDriver(machine, Mock(wake=copied.set), Mock(hold=lambda captured: Mock(arrays=arrays)), 0)
+    driver.give(events.Woken())
+    assert copying.wait(GUARD_S)
+    driver.give(events.Woken())
+    assert driver._jobs.get_nowait() is step and not copied.is_set()
+    released.set()
+    assert copied.wait(GUARD_S) and isinstance(handle.call_args.args[1], events.StateCopied)

@@ -7,7 +7,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from tests.engine.real_runs import GUARD_S, Journal, of_kind, records_of, tiny, until
+from tests.engine.real_runs import GUARD_S, Journal, of_kind, records_of, steps_between, tiny, until
+from tests.paced.sitecustomize import STEP_S
 from workbench.analysis.metrics.participation import participation_of, windows
 from workbench.analysis.tables import tables_of
 from workbench.config import ConfigError
@@ -19,7 +20,12 @@ from workbench.replay.machines import rerun_machines
 from workbench.tape import open_tape
 
 CUT_S = 3.0
+SLOW_FACTOR, SLOW_STEPS = 3.0, 10
 PLAN = FaultPlan((Fault("lose_up", 0, 1, at_merge=10, count=3), Fault("delay", 0, 0, at_round=1, delay_ns=10**6)))
+
+
+def slowed_steps(records: list[Record]) -> list[Record]:
+    return [r for r in of_kind(records, Kind.STEP_ENDED) if r.process == process_of(2) and r.detail["injected_ns"]]
 
 
 @pytest.fixture(scope="module")
@@ -29,8 +35,10 @@ def struck(tmp_path_factory: pytest.TempPathFactory) -> Path:
     with launch(tiny(period=12, quarantine_after=0), path, faults=PLAN) as run:
         run.wait(rounds=20, timeout_s=GUARD_S)
         run.cut(1, CUT_S)
-        run.slow(2, 3.0, for_s=1.0)
+        run.slow(2, SLOW_FACTOR)
         journal = Journal(run.path)
+        until(lambda: len(slowed_steps(journal.records())) >= SLOW_STEPS, "slow steps are on the tape")
+        run.heal(2)
         until(lambda: journal.ended("slow", 2) and journal.ended("cut", 1), "both are over")
         until(lambda: journal.has_merged(1, Kind.LEARNER_LOST), "the learner that was cut off is merged again")
         for kind in ("nan", "corrupt", "shape", "random"):
@@ -80,22 +88,19 @@ def test_a_learner_that_is_cut_off_trains_on_and_comes_back_as_the_same_process(
     lost = [r.reason for r in of_kind(records, Kind.LEARNER_LOST) if r.peer == process_of(1)]
     assert lost[0] == "heartbeat"
     joined = [(r.reason, r.value) for r in of_kind(records, Kind.LEARNER_JOINED) if r.peer == process_of(1)]
-    assert joined == [("process", 1.0), ("rejoin", 1.0)]
-    steps = [r for r in of_kind(records, Kind.STEP_ENDED) if r.process == process_of(1)]
-    meanwhile = [r for r in steps if began.time_ns < r.time_ns < over.time_ns]
-    assert len(meanwhile) > 10, "it trained on"
+    assert joined[0] == ("process", 1.0) and set(joined[1:]) == {("rejoin", 1.0)}
+    steps = steps_between(records, began.time_ns, over.time_ns)
+    assert steps[1] > steps[0] / 2, "it trained on, as did the healthy learner under the same load"
     arrived = [r for r in of_kind(records, Kind.FRAGMENT_ARRIVED) if r.peer == process_of(1)]
     limit = began.time_ns + 5 * 10**8
     assert not [r for r in arrived if limit < r.time_ns < over.time_ns], "nothing came through"
 
 
 def test_slow_steps_are_longer_by_what_is_recorded_as_injected(records: list[Record]) -> None:
-    steps = [r for r in of_kind(records, Kind.STEP_ENDED) if r.process == process_of(2) and r.detail["injected_ns"]]
-    assert steps
-    whole = [r.detail["end_ns"] - r.detail["start_ns"] for r in steps]
-    assert all(0 < r.detail["injected_ns"] < length for r, length in zip(steps, whole, strict=True))
-    share = sum(r.detail["injected_ns"] for r in steps) / sum(whole)
-    assert 0.55 < share < 0.75, "two thirds of a step that takes three times as long"
+    """A sleep may last longer than was asked, never shorter; `test_step_timing.py` has the exact times."""
+    for step in slowed_steps(records)[:SLOW_STEPS]:  # later ones may have been cut short by the heal
+        injected_ns, whole_ns = step.detail["injected_ns"], step.detail["end_ns"] - step.detail["start_ns"]
+        assert (SLOW_FACTOR - 1) * STEP_S * 1e9 <= injected_ns < whole_ns
 
 
 def test_bad_numbers_are_the_learners_own_records_and_do_what_they_are_for(records: list[Record]) -> None:

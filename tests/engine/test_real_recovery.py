@@ -89,19 +89,6 @@ def test_a_peers_state_is_the_donors_own_to_the_last_bit(records: list[Record]) 
         assert left.digest == record.digest
 
 
-def test_the_donor_trains_on_while_its_state_is_copied(records: list[Record]) -> None:
-    copied = of_kind(records, Kind.STATE_COPIED)[0]
-    (left,) = [r for r in of_kind(records, Kind.STATE_LEFT) if r.process == copied.process and r.version == copied.seq]
-    steps = [r for r in of_kind(records, Kind.STEP_ENDED) if r.process == copied.process]
-    usual = sorted(r.detail["end_ns"] - r.detail["start_ns"] for r in steps)[len(steps) // 2]
-    next_ = next(r for r in steps if r.step == copied.step + 1)
-    pause_ns = next_.detail["start_ns"] - copied.time_ns
-    print(
-        f"copy {(left.time_ns - copied.time_ns) / 1e6:.1f} ms, pause {pause_ns / 1e6:.2f} ms, step {usual / 1e6:.1f} ms"
-    )
-    assert pause_ns < 10 * max(usual, 50_000_000)
-
-
 def test_snapshots_hold_every_learner_and_what_was_in_flight(told: dict[str, Any], records: list[Record]) -> None:
     number = told["snapshot"]
     manifest = read_manifest(told["path"] / "snapshots", number)

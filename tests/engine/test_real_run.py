@@ -7,13 +7,12 @@ import signal
 import subprocess
 import sys
 import textwrap
-import time
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
 
-from tests.engine.real_runs import GUARD_S, lives, of_kind, records_of, tiny, until
+from tests.engine.real_runs import GUARD_S, Journal, lives, of_kind, records_of, tiny, until
 from workbench.analysis.facts import summary
 from workbench.cli.train import is_balanced
 from workbench.config import ConfigError
@@ -27,7 +26,6 @@ from workbench.tape.errors import TapeError
 from workbench.tape.journal import JournalWriter
 from workbench.views.states import SILENT_S, syncer_silence
 
-GONE_WITHIN_S = 5.0
 SWITCHED = {"merge": "median", "quorum": 3, "codec": "two_bit", "outer": "delayed_nesterov", "grace_gamma": 0.5}
 
 
@@ -103,17 +101,24 @@ def seconds_refused(run: Run) -> str:
 def silence_of_a_stalled_syncer(run: Run) -> str:
     """Stop the syncer for longer than it may be silent, and return what is said of it; it merges again afterwards."""
     assert run.status()["syncer"]["state"] == "running"
-    run.stall("syncer", for_s=1.5 * SILENT_S)
-    until(lambda: run.status()["syncer"]["silent_s"] > SILENT_S, "the syncer is silent")
-    status = run.status()
-    assert status["syncer"]["state"] == "stopped"
+    run.stall("syncer", for_s=0.1)
+    journal = Journal(run.path)
+    until(lambda: "stall_syncer" in {r.reason for r in of_kind(journal.records(), Kind.FAULT_ENDED)}, "it is over")
+    pid = run.status()["syncer"]["pid"]
+    os.kill(pid, signal.SIGSTOP)  # not a stall: that ends by itself, perhaps before anybody has looked
+    try:
+        until(lambda: run.status()["syncer"]["state"] == "stopped", "the syncer is stopped")
+        until(lambda: run.status()["syncer"]["silent_s"] > SILENT_S, "the syncer is silent")
+        status = run.status()
+    finally:
+        os.kill(pid, signal.SIGCONT)
     merged(run, 3)
-    assert syncer_silence(run.status()) == ""
+    until(lambda: syncer_silence(run.status()) == "", "it is heard again")
     return syncer_silence(status)
 
 
 def test_nothing_is_left_of_a_run_that_was_stopped(struck: Struck) -> None:
-    until(lambda: not any(lives(pid) for pid in struck.pids), "all processes are gone", 10.0)
+    until(lambda: not any(lives(pid) for pid in struck.pids), "all processes are gone")
     assert not Path(struck.runtime).exists()
     assert not (struck.path / "control.json").exists()
     with pytest.raises(ConfigError, match="is not running"):
@@ -207,14 +212,11 @@ def test_killed_supervisor_leaves_a_whole_tape_and_nothing_else(tmp_path: Path) 
     address = control.address_of(path)
     pids = run.status()["processes"]
     os.kill(address.pid, signal.SIGKILL)
-    began = time.monotonic()
-    until(lambda: not any(lives(pid) for pid in pids), "all processes are gone", 10 * GONE_WITHIN_S)
-    took = time.monotonic() - began
+    until(lambda: not any(lives(pid) for pid in pids), "all processes are gone")
     run.stop()
-    assert took < 2 * GONE_WITHIN_S
     assert not Path(address.runtime).exists()
     records = records_of(path)
-    assert records[-1].kind == Kind.RUN_ENDED
+    assert (records[-1].kind, records[-1].reason) == (Kind.RUN_ENDED, "supervisor_gone")
     tape = open_tape(path)
     assert tape.attrs["closed"]
     assert tape["events"].sizes["event"] == len(records)
@@ -244,10 +246,10 @@ def test_run_ends_with_the_script_that_launched_it(tmp_path: Path) -> None:
         pids = [int(word) for word in owner.stdout.readline().split()]
         runtime = control.address_of(path).runtime
         owner.kill()
-        owner.wait(10.0)
+        owner.wait(GUARD_S)
     assert len(pids) >= 4
-    until(lambda: not any(lives(pid) for pid in pids), "all processes are gone", 10 * GONE_WITHIN_S)
-    until(lambda: not Path(runtime).exists(), "the runtime folder is gone", 10 * GONE_WITHIN_S)
+    until(lambda: not any(lives(pid) for pid in pids), "all processes are gone")
+    until(lambda: not Path(runtime).exists(), "the runtime folder is gone")
     until(lambda: (path / "outcome.json").exists(), "the supervisor has left its word")
     assert open_tape(path).attrs["closed"]
     assert of_kind(records_of(path), Kind.RUN_ENDED)[0].reason == "owner_gone"

@@ -20,7 +20,8 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
     """
     folder = tmp_path_factory.mktemp("runs")
     shared = tiny(2, seed=1).set({"machine.syncers": 2})
-    with launch(shared, folder / "struck") as struck, launch(tiny(2, seed=2), folder / "calm") as calm:
+    patient = tiny(2, seed=2, heartbeat_limit_s=60.0)  # a busy machine is no silent learner
+    with launch(shared, folder / "struck") as struck, launch(patient, folder / "calm") as calm:
         struck.wait(rounds=5, timeout_s=GUARD_S)
         calm.wait(rounds=5, timeout_s=GUARD_S)
         assert control.address_of(struck.path).runtime != control.address_of(calm.path).runtime

@@ -15,7 +15,7 @@ import pytest
 
 import workbench as wb
 from tests import storms
-from tests.engine.real_runs import GUARD_S, records_of, tiny, until
+from tests.engine.real_runs import GUARD_S, records_of, steps_between, tiny, until
 from workbench.analysis.reports import REPORTS
 from workbench.analysis.tables import tables_of
 from workbench.config import RunConfig
@@ -109,8 +109,8 @@ def test_who_is_silent_is_declared_lost_and_trains_on_if_it_is_cut_off(short: St
     lost = {(learner_of(r.peer), r.reason) for r in storms.of_kind(short.records, Kind.LEARNER_LOST)}
     assert {(2, "heartbeat"), (3, "heartbeat")} <= lost
     cut = next(r for r in storms.acted(short.records) if r.reason == "cut")
-    steps = [r.time_ns for r in storms.of_kind(short.records, Kind.STEP_ENDED) if learner_of(r.process) == 3]
-    assert sum(cut.time_ns < t < cut.time_ns + 3 * SECOND for t in steps) > 10
+    steps = steps_between(short.records, cut.time_ns, cut.time_ns + 3 * SECOND)
+    assert steps[3] > max(steps.values()) / 2, "as did the others under the same load"
 
 
 class Pair(NamedTuple):

@@ -5,13 +5,12 @@ from __future__ import annotations
 import os
 import re
 import signal
-import statistics
-import threading
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import numpy as np
+import pandas as pd
 import pytest
 
 from tests.engine.real_runs import lives, of_kind, records_of, until
@@ -22,22 +21,13 @@ from workbench.engine.control import address_of
 from workbench.engine.launch import Run, attach
 from workbench.engine.layout import CONTROL_FILE
 from workbench.fleet.faults import FAULT_KINDS
+from workbench.pages.replay.drawing import SMOOTHINGS
 from workbench.pages.start.run_list import matches, summary
 from workbench.protocol.records import Kind, process_of
 from workbench.tape.reader import glance
 
 pytestmark = pytest.mark.browser
 
-KILLS = 3
-SHOWN_LIMIT_S = 1.0
-DOWN = ("down", "starting", "waiting", "lost", "stopped")
-WATCH = """(cell, words) => {
-  window.shown = 0;
-  window.observer?.disconnect();  // the learner before may still be starting
-  const note = () => { if (words.includes(cell.dataset.state)) window.shown ||= Date.now(); };
-  window.observer = new MutationObserver(note);
-  window.observer.observe(cell, { attributes: true, attributeFilter: ["data-state"] });
-}"""
 TITLES = """() => Bokeh.documents.flatMap(one => [...one._all_models.values()])
   .filter(one => one.title?.text && one.x_range).map(one => [one.title.text, one.x_range.end])"""
 SHOWN = f"() => {FIGURES}.map(one => one.title.text)"
@@ -95,34 +85,17 @@ def inject(tab: Tab, kind: str, learner: int, **values: str) -> None:
 
 
 @pytest.mark.alone
-def test_a_killed_learner_is_gone_and_shown_within_a_second(watched: tuple[Tab, Run]) -> None:
+def test_a_killed_learner_is_gone_and_shown_as_down(watched: tuple[Tab, Run]) -> None:
+    """``tests/benchmarks/bench_pages.py`` measures how soon."""
     tab, run = watched
-    took = []
-    for number in range(KILLS):
-        learner = number % LEARNERS
-        tab.cell(learner, "training")
-        pid = run.status()["learners"][learner]["pid"]
-        gone: list[float] = []
-        tab.page.locator(f'.cell[data-learner="{learner}"]').evaluate(WATCH, list(DOWN))
-        waiting = threading.Thread(target=_note_end, args=(pid, gone))
-        waiting.start()
-        inject(tab, "kill", learner, down_s="600")  # the page samples: it may never see a short outage
-        tab.page.wait_for_function("window.shown > 0")
-        waiting.join()
-        tab.cell(learner, "down")
-        run.revive(learner)
-        took.append(tab.page.evaluate("window.shown") / 1e3 - gone[0])
-    print(f"a killed learner is shown after {statistics.median(took):.2f} s (median), {max(took):.2f} s at most")
-    assert statistics.median(took) <= SHOWN_LIMIT_S, took
-    assert "fault: kill" in tab.page.evaluate(BANDS)
     for learner in range(LEARNERS):
+        pid = run.status()["learners"][learner]["pid"]
+        inject(tab, "kill", learner, down_s="600")  # the page samples: it may never see a short outage
+        tab.cell(learner, "down")
+        assert not lives(pid)
+        run.revive(learner)
         tab.cell(learner, "training")
-
-
-def _note_end(pid: int, gone: list[float]) -> None:
-    while lives(pid):
-        time.sleep(0.002)
-    gone.append(time.time())
+    tab.page.wait_for_function(f"({BANDS})().includes('fault: kill')")
 
 
 def test_the_button_of_a_cell_kills_and_what_came_of_it_is_followed(watched: tuple[Tab, Run]) -> None:
@@ -130,7 +103,6 @@ def test_the_button_of_a_cell_kills_and_what_came_of_it_is_followed(watched: tup
     tab.cell(1, "training")
     pid = run.status()["learners"][1]["pid"]
     tab.page.locator('.cell[data-learner="1"] .act').click()
-    tab.cell(1, *DOWN)
     until(lambda: not lives(pid), "the process is gone")
     clicks(tab, "kill L1 (down 3 s)").get_by_text("on the tape").wait_for()
     tab.cell(1, "training")
@@ -226,10 +198,14 @@ def test_figures_that_move_have_a_sentence_a_table_and_a_smoothed_line(watched: 
     tab, _ = watched
     page = tab.page
     page.get_by_label("smoothing", exact=True).select_option("more")
-    page.wait_for_function(f"({SMOOTH})().length > 1")
-    loss, smooth = page.evaluate(f"({SMOOTH})()")
-    assert len(loss) == len(smooth) > 2
-    assert min(loss) <= min(smooth) and max(smooth) <= max(loss)
+    page.wait_for_function(f"({SMOOTH})()[0]?.length > 2")
+
+    def is_smoothed() -> bool:  # the line becomes visible before its values arrive
+        loss, smooth = map(pd.Series, page.evaluate(f"({SMOOTH})()"))
+        expected = loss.ewm(alpha=1 - SMOOTHINGS["more"] / 100, ignore_na=True).mean().where(loss.notna())
+        return np.allclose(smooth, expected, rtol=1e-12, atol=0, equal_nan=True)
+
+    until(is_smoothed, "the line is the moving average that pandas computes")
     page.get_by_label("smoothing", exact=True).select_option("none")
     for which, word in (("loss", "least"), ("lanes", "L0"), ("figure", "each row of the picture")):
         page.get_by_role("button", name=f"table: the numbers of the {which}").click()
@@ -241,10 +217,11 @@ def test_figures_that_move_have_a_sentence_a_table_and_a_smoothed_line(watched: 
 
 def test_times_count_from_the_start_of_rounds(watched: tuple[Tab, Run]) -> None:
     tab, run = watched
-    status = run.status()
-    now_s = status["elapsed_s"] - status["began_s"]
-    reached = [end for title, end in tab.page.evaluate(TITLES) if title.startswith("what each process did in the last")]
-    assert reached and max(reached) - now_s < 5.0 < status["began_s"] + now_s
+    lanes = "what each process did in the last"
+    before = run.status()
+    until(lambda: reach(tab, lanes) >= before["elapsed_s"] - before["began_s"], "the lanes reach that moment")
+    reached_s, status = reach(tab, lanes), run.status()
+    assert reached_s <= status["elapsed_s"] - status["began_s"]
     began = next(one for one in records_of(run.path) if one.kind == Kind.ROUNDS_BEGAN)
     assert status["began_s"] == pytest.approx(began.time_ns / 1e9)
 

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from tests.engine.real_runs import of_kind, records_of, tiny, until
+from tests.engine.real_runs import GUARD_S, of_kind, records_of, tiny, until
 from tests.pages.serving import Served, served
 from tests.pages.tabs import Tab
 from workbench.engine.launch import Run, launch
@@ -62,7 +62,7 @@ def test_u1_a_run_goes_on_without_a_tab_and_its_curve_has_no_gap(tab: Tab, run: 
     closed = run.status()
     began_s = closed["began_s"]
     until(lambda: run.status()["elapsed_s"] > closed["elapsed_s"] + CLOSED_S, "no tab has been open for a while")
-    assert run.status()["merges"] > closed["merges"], "it merged on"
+    run.wait(rounds=closed["merges"] + 1, timeout_s=GUARD_S)
     again = run.status()["elapsed_s"] - began_s
     tab.page.goto(address)
     all_train(tab)
@@ -95,8 +95,10 @@ def test_q9_alive_reachable_and_contributed_are_three_counts_that_the_tape_confi
         m for r in of_kind(records, Kind.MERGED) if time_s - WINDOW_S < r.time_ns / 1e9 for m in r.detail["learners"]
     }
     ended = {r.peer for r in of_kind(records, Kind.PROCESS_ENDED)}
-    lost = [r.peer for r in of_kind(records, Kind.LEARNER_LOST)]
-    assert (LEARNERS - len(ended), LEARNERS - len(set(lost)), len(merged)) == (2, 1, 1)
+    # By each learner's last record: a busy machine may have made one miss its heartbeats for a while before.
+    membership = {r.peer: r.kind for r in records if r.kind in (Kind.LEARNER_JOINED, Kind.LEARNER_LOST)}
+    connected = list(membership.values()).count(Kind.LEARNER_JOINED)
+    assert (LEARNERS - len(ended), connected, len(merged)) == (2, 1, 1)
     run.heal("L2")
     run.revive("L1")
     shown.get_by_text("3 / 3 / 3").wait_for()

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
+import tarfile
 from pathlib import Path
-from typing import Any
 
 import pytest
 import xarray as xr
 
 import workbench as wb
-from tests.engine.real_runs import Journal, tiny, until
-from workbench.fleet.faults import Fault, FaultPlan
+from tests.replay.counterfactual.real_parent import ARCHIVE, has_adopted, train
 from workbench.protocol.records import Kind, Record
 from workbench.replay.machines import rerun_machines
 from workbench.tape import open_tape
@@ -18,24 +17,9 @@ from workbench.tape import open_tape
 
 @pytest.fixture(scope="module")
 def parent(text_path: Path, tmp_path_factory: pytest.TempPathFactory) -> xr.DataTree:
-    """Three learners, one of them killed on the way; it comes back with the state of a peer."""
     folder = tmp_path_factory.mktemp("real") / "run"
-    data: dict[str, Any] = {"data.source": "path", "data.path": str(text_path), "data.files": "all"}
-    config = tiny(quorum=2, eligibility="paced", eval_every=30, recovery="peer", snapshot_every=20, **data)
-    with wb.launch(
-        config, out=folder, faults=FaultPlan((Fault("kill", 0, learner=1, at_merge=30, for_ns=10**8),))
-    ) as run:
-        run.wait(rounds=20)
-        journal = Journal(folder)
-        until(lambda: has_adopted(journal.records()), "the victim has a peer's state")
-        until(lambda: journal.has_merged(1, Kind.LEARNER_JOINED, 2.0), "it is merged again")
-        until(lambda: any(r.kind == Kind.SNAPSHOT_COMPLETED for r in journal.records()), "a snapshot is complete")
-        run.wait(rounds=run.status()["merges"] + 30)
+    train(folder, text_path)
     return open_tape(folder)
-
-
-def has_adopted(records: list[Record]) -> bool:
-    return any(r.kind == Kind.STATE_ADOPTED and r.reason == "peer" for r in records)
 
 
 def merges_of(records: list[Record]) -> list[Record]:
@@ -65,13 +49,25 @@ def test_another_merge_rule_keeps_the_schedule(parent: xr.DataTree, tmp_path: Pa
     assert wb.replay(found.tape).verify().bit_exact
 
 
-def test_the_timing_model_gives_the_merges_of_the_real_run(parent: xr.DataTree, tmp_path: Path) -> None:
+def test_simulated_again_the_victim_takes_a_peers_state(parent: xr.DataTree, tmp_path: Path) -> None:
     found = wb.what_if(parent, resimulate=True, out=tmp_path / "child")
     assert found.calibration is not None
     print(f"{found.calibration.text()}; merges {found.calibration.merges}; drawn {found.drawn}")
     assert has_adopted(found.tape.wb.records())
-    assert found.calibration.same_set >= 0.9
-    assert found.calibration.interval_error <= 0.1
+
+
+def test_the_timing_model_gives_the_merges_of_a_stored_real_run(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A stored run, because the model's error depends on the times that a machine gave, and so on its load."""
+    with tarfile.open(ARCHIVE) as archive:
+        archive.extractall(tmp_path, filter="data")
+    monkeypatch.chdir(tmp_path)  # the run names its corpus by a relative path
+    calibration = wb.what_if("run", resimulate=True, out=tmp_path / "resimulated").calibration
+    assert calibration is not None
+    print(f"{calibration.text()}; merges {calibration.merges}")
+    assert calibration.same_set >= 0.9
+    assert calibration.interval_error <= 0.1
 
 
 def test_without_the_kill_more_is_merged(parent: xr.DataTree, tmp_path: Path) -> None:
