@@ -1,4 +1,4 @@
-# Needs Python 3.11, 3.12 or 3.13 and make, nothing else: each target installs what it needs into .venv.
+# Needs Python 3.11 to 3.14 and make, nothing else: each target installs what it needs into .venv.
 # PYTHON=/path/to/python chooses the interpreter; without it the newest that really runs is taken.
 
 SHELL := /bin/sh
@@ -12,16 +12,18 @@ DEMO := runs/demo
 RAY_VERSION := 2.61.0
 SIDE_BY_SIDE := --numprocesses auto --maxprocesses 4 --dist loadfile --no-loadscope-reorder
 LOCK_FLAGS := --universal --python-version 3.11 --no-emit-index-url --no-annotate --no-header
+LOCK_UPGRADE := $(if $(UPGRADE),$(addprefix --upgrade-package=,$(UPGRADE)),--upgrade)
 
 # An empty value lets Python keep the bytecode it compiles, whatever the calling shell says.
 export PYTHONDONTWRITEBYTECODE :=
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test test-ray quick check bench science format docs reference pictures notebooks lock clean
+.PHONY: help setup demo test test-install test-ray quick check bench science format docs reference pictures notebooks lock clean
 
 help:
 	@echo "make demo    train tiny-4 in real processes, kill two learners, replay the tape, report"
 	@echo "make test    all tests but the slow ones"
+	@echo "make test-install  the main job after plain installs, with the newest and the lowest versions allowed"
 	@echo "make test-ray   tests on Ray clusters, in a network namespace with only loopback (Linux)"
 	@echo "make quick   tests without processes and browser"
 	@echo "make check   format, lint, words, types, import order"
@@ -32,7 +34,7 @@ help:
 	@echo "make reference  write the manual's reference pages anew, from the code"
 	@echo "make pictures   take the manual's screenshots anew"
 	@echo "make notebooks  run the notebooks, and store their text and figures"
-	@echo "make lock    pin the newest versions that pyproject.toml allows"
+	@echo "make lock    pin the newest versions that pyproject.toml allows; UPGRADE='jax jaxlib' moves only those"
 	@echo "make clean   remove .venv, caches and the demo's run"
 
 setup: $(STAMP)
@@ -63,6 +65,9 @@ test: $(STAMP)
 	PYTHONHASHSEED=0 $(PY) -m pytest $(SIDE_BY_SIDE) -m "not alone and not slow" || code=1; \
 	$(PY) -m pytest -m "alone and not slow" || code=1; \
 	exit $$code
+
+test-install: $(STAMP)
+	$(PY) -m pytest --numprocesses auto --maxprocesses 3 --dist loadgroup -m slow tests/test_plain_install.py
 
 test-ray: $(STAMP)
 	$(PY) -m pip -qq --disable-pip-version-check install --constraint requirements.lock ray==$(RAY_VERSION)
@@ -102,9 +107,7 @@ notebooks: $(STAMP)
 	$(PY) -m docs.make.notebooks
 
 lock: $(STAMP)
-	$(PY) -m venv build/lock
-	build/lock/bin/python -m pip --quiet --disable-pip-version-check install uv
-	build/lock/bin/uv pip compile --quiet --upgrade --python-preference only-system $(LOCK_FLAGS) \
+	$(BIN)/uv pip compile --quiet $(LOCK_UPGRADE) --python-preference only-system $(LOCK_FLAGS) \
 		--extra dev pyproject.toml --output-file requirements.lock
 
 clean:

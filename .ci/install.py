@@ -33,7 +33,7 @@ SKIPPED = r"/(tests?|testing|lib2to3|pip|experimental/jax2tf)/"
 BROWSERS = ("chromium", "chromium-browser", "google-chrome")
 BROWSER_LIMIT_S = 300
 PIP = (PYTHON, "-m", "pip", "-qq", "--disable-pip-version-check", "--no-input", "install", "--no-compile")
-SUPPORTED = ("3.11", "3.12", "3.13")
+SUPPORTED = ("3.11", "3.12", "3.13", "3.14")
 
 
 def main() -> int:

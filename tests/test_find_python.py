@@ -9,9 +9,9 @@ SCRIPT = Path(__file__).parent.parent / ".ci" / "find-python"
 VERSION = "{}.{}".format(*sys.version_info[:2])
 
 
-def find(folder: Path, path: str, named: str = "") -> subprocess.CompletedProcess[str]:
+def find(folder: Path, path: str, named: str = "", version: str = "") -> subprocess.CompletedProcess[str]:
     environment = {"PATH": path, "HOME": str(folder)}
-    return subprocess.run(["/bin/sh", SCRIPT, named], env=environment, capture_output=True, text=True)
+    return subprocess.run(["/bin/sh", SCRIPT, named, version], env=environment, capture_output=True, text=True)
 
 
 def command(path: Path, text: str) -> Path:
@@ -22,7 +22,7 @@ def command(path: Path, text: str) -> Path:
 
 
 def test_a_shim_that_does_not_run_is_passed_over(tmp_path: Path) -> None:
-    for version in ("3.13", "3.12", "3.11"):
+    for version in ("3.14", "3.13", "3.12", "3.11"):
         command(tmp_path / "shims" / f"python{version}", "echo not for you >&2; exit 127")
     real = command(tmp_path / "real" / f"python{VERSION}", f'exec "{sys.executable}" "$@"')
     found = find(tmp_path, f"{tmp_path / 'shims'}{os.pathsep}{tmp_path / 'real'}")
@@ -37,8 +37,14 @@ def test_an_interpreter_in_pyenvs_own_folder_counts(tmp_path: Path) -> None:
     assert found.stdout.strip() == str(real) or found.stdout.startswith(("/usr/local/bin/", "/opt/homebrew/bin/"))
 
 
+def test_only_the_version_asked_for_is_taken(tmp_path):
+    real = command(tmp_path / "python3", f'exec "{sys.executable}" "$@"')
+    assert find(tmp_path, str(tmp_path), version=VERSION).stdout.strip() == str(real)
+    assert find(tmp_path, str(tmp_path), version="3.99").returncode == 2
+
+
 def test_a_named_one_is_taken_or_refused(tmp_path: Path) -> None:
     assert find(tmp_path, "/bin", sys.executable).stdout.strip() == sys.executable
     refused = find(tmp_path, "/bin", str(command(tmp_path / "python3.9", "exit 1")))
     assert refused.returncode == 2
-    assert "python3.9 does not run as Python 3.11 to 3.13" in refused.stderr
+    assert "python3.9 does not run as Python 3.11 to 3.14" in refused.stderr

@@ -1,0 +1,49 @@
+"""The package as users get it: a wheel and a git URL, made from a copy of the repository."""
+
+import shutil
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+
+ROOT = Path(__file__).parents[1]
+PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+JAX_FAMILY = ("jax", "jaxlib", "flax", "optax", "orbax-checkpoint")
+IGNORED = ("__pycache__", ".ipynb_checkpoints", "runs")
+
+
+def requirements(*extras):
+    """Return the declared dependencies, and those of some extras, by canonical name."""
+    lines = [*PROJECT["dependencies"], *(line for extra in extras for line in PROJECT["optional-dependencies"][extra])]
+    return {canonicalize_name(requirement.name): requirement for requirement in map(Requirement, lines)}
+
+
+def bound(requirement, operator):
+    """Return the version behind an operator such as ``>=``, None if the requirement has none."""
+    return next((part.version for part in requirement.specifier if part.operator == operator), None)
+
+
+def copy_source(folder):
+    """Copy what a build reads, because it writes into its source. The lock stays behind."""
+    for name in ("workbench", "notebooks", "apps", "data"):
+        shutil.copytree(ROOT / name, folder / name, symlinks=True, ignore=shutil.ignore_patterns(*IGNORED))
+    for name in ("pyproject.toml", "README.md", ".gitignore"):
+        shutil.copy(ROOT / name, folder)
+    return folder
+
+
+def build_wheel(source):
+    offline = ("--no-deps", "--no-build-isolation", "--no-index")
+    command = [sys.executable, "-m", "pip", "--quiet", "wheel", *offline, "--wheel-dir", source / "dist", source]
+    subprocess.run(command, check=True)
+    return next((source / "dist").glob("*.whl"))
+
+
+def git_url(source):
+    git = ("git", "-C", source, "-c", "user.name=test", "-c", "user.email=test@example.org")
+    for words in (("init", "-q"), ("add", "-A"), ("commit", "-qm", "source")):
+        subprocess.run([*git, *words], check=True)
+    return f"git+{source.as_uri()}"
