@@ -1,22 +1,29 @@
 from __future__ import annotations
 
-import importlib.metadata
 import json
+import math
+import os
+import re
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from packaging.requirements import Requirement
 
-from workbench.cli import doctor
+from tests.distribution import JAX_FAMILY, ROOT, requirements
+from workbench.cli import dependencies, doctor, trial_step
 from workbench.cli.doctor import CHECKS, Finding
-from workbench.cli.main import main
+from workbench.cli.main import explain, main
 from workbench.config import load
 
 
 @pytest.fixture
 def few_checks(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Leave out the check that starts JAX's devices."""
+    """Leave out the checks that start JAX's devices."""
+    monkeypatch.setattr(doctor, "training_step", lambda: Finding("training step", "left out"))
     monkeypatch.delitem(CHECKS, "devices")
 
 
@@ -55,19 +62,108 @@ def test_a_check_that_raises_is_reported_and_the_others_go_on(
     assert by_name["disk"]["broken"] is False
 
 
-def test_a_missing_package_is_named_with_what_to_type(
-    few_checks: None, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    def version(name: str) -> str:
-        if name == "zarr":
-            raise importlib.metadata.PackageNotFoundError(name)
-        return "1.0"
+def pretend_versions(monkeypatch, versions):
+    """Let packages have other versions; None stands for a missing one."""
+    installed_version = dependencies.installed_version
+    monkeypatch.setattr(dependencies, "installed_version", lambda name: versions.get(name, installed_version(name)))
 
-    monkeypatch.setattr(importlib.metadata, "version", version)
-    assert main(["doctor"]) == 1
-    out = capsys.readouterr().out
-    assert "broken: zarr" in out
-    assert "type: make setup" in out
+
+def checks_of(capsys):
+    return {check["name"]: check for check in json.loads(capsys.readouterr().out)["checks"]}
+
+
+def installs(command):
+    """Return the requirements that a command installs, by name."""
+    return {requirement.name: requirement for requirement in map(Requirement, re.findall(r"'(\S+>=\S+)'", command))}
+
+
+def shadow_package(name, text, folder, monkeypatch):
+    """Let new processes import this text in place of a package."""
+    (folder / f"{name}.py").write_text(text)
+    monkeypatch.setenv("PYTHONPATH", str(folder), prepend=os.pathsep)
+
+
+@pytest.mark.parametrize("name", ["zarr", "safetensors"])
+def test_a_missing_package_is_named_with_what_to_type(name, few_checks, monkeypatch, capsys):
+    pretend_versions(monkeypatch, {name: None})
+    assert main(["doctor", "--json"]) == 1
+    check = checks_of(capsys)[name]
+    assert check["broken"]
+    assert installs(check["type_this"]) == {name: requirements()[name]}
+
+
+def test_an_untested_jax_that_trains_is_a_warning_and_its_companions_move_with_it(few_checks, monkeypatch, capsys):
+    pretend_versions(monkeypatch, {"jax": "99.0"})
+    assert main(["doctor", "--json"]) == 0
+    assert installs(checks_of(capsys)["jax"]["type_this"]) == {name: requirements()[name] for name in JAX_FAMILY}
+
+
+def test_an_installed_plugin_moves_with_jax(monkeypatch):
+    pretend_versions(monkeypatch, {"jaxlib": "0.4.0", "jax-cuda13-plugin": "0.4.0"})
+    assert installs(dependencies.mend_command())["jax"].extras == {"cuda13"}
+
+
+def test_a_command_that_mends_several_problems_is_printed_once(few_checks, monkeypatch, capsys):
+    pretend_versions(monkeypatch, {"jax": "99.0", "jaxlib": "99.0"})
+    main(["doctor"])
+    assert capsys.readouterr().out.count(dependencies.mend_command()) == 1
+
+
+def test_the_step_lowers_the_loss_of_an_untrained_model():
+    finding = trial_step.training_step()
+    before, after = map(float, re.findall(r"\d+\.\d+", finding.value))
+    assert not finding.broken
+    assert after < before == pytest.approx(math.log(256), rel=0.15)
+
+
+@pytest.mark.parametrize(
+    ("flax", "cause"),
+    [("raise ImportError('no _registry')", "ImportError: no _registry"), ("import os; os.abort()", "SIGABRT")],
+)
+def test_a_failed_step_gives_its_cause_a_command_and_exit_code_1(flax, cause, tmp_path, monkeypatch, capsys):
+    shadow_package("flax", flax, tmp_path, monkeypatch)
+    monkeypatch.chdir(tmp_path)  # for a core dump
+    pretend_versions(monkeypatch, {"jax": "99.0"})
+    assert main(["doctor", "--selftest", "--preset", "tiny-4", "--json"]) == 1
+    step = checks_of(capsys)["training step"]
+    assert step["broken"] and cause in step["note"]
+    assert tuple(installs(step["type_this"])) == JAX_FAMILY
+
+
+def test_a_failure_within_the_ranges_installs_everything_anew(tmp_path, monkeypatch):
+    shadow_package("numpy", "raise ImportError('a truncated file')", tmp_path, monkeypatch)
+    command = trial_step.training_step().type_this
+    assert "--force-reinstall" in command
+    assert list(installs(command).values()) == list(requirements().values())
+
+
+def test_a_variable_that_aborts_xla_is_named(tmp_path, monkeypatch):
+    monkeypatch.setenv("XLA_FLAGS", "--xla_no_such_flag")
+    monkeypatch.chdir(tmp_path)  # for a core dump
+    finding = trial_step.training_step()
+    assert finding.broken and "--xla_no_such_flag" in finding.note
+    assert finding.type_this == "unset XLA_FLAGS"
+
+
+def test_a_doctor_that_cannot_be_imported_still_prints_a_command(tmp_path, monkeypatch):
+    shadow_package("rich", "raise ImportError('a truncated file')", tmp_path, monkeypatch)
+    process = subprocess.run([sys.executable, "-m", "workbench", "doctor"], capture_output=True, text=True)
+    assert process.returncode == 1
+    assert "rich" in installs(process.stderr)
+
+
+@pytest.mark.parametrize("words", [("train", "--preset", "tiny-4"), ("replay", ROOT / "data" / "demo-tape")])
+def test_verbs_point_to_the_doctor_if_a_library_does_not_load(words, tmp_path, monkeypatch):
+    shadow_package("flax", "raise ImportError('no _registry')", tmp_path, monkeypatch)
+    process = subprocess.run([sys.executable, "-m", "workbench", *words], cwd=tmp_path, capture_output=True, text=True)
+    assert process.returncode == 3
+    assert "workbench doctor" in process.stderr and "Traceback" not in process.stderr
+
+
+def test_an_unexpected_error_points_to_the_doctor_only_beside_an_untested_version(monkeypatch):
+    assert "workbench doctor" not in explain(AttributeError("no config"))[0]
+    pretend_versions(monkeypatch, {"jax": "99.0"})
+    assert "workbench doctor" in explain(AttributeError("no config"))[0]
 
 
 def test_little_space_is_a_warning_only(

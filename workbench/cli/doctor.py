@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import importlib.metadata
 import importlib.util
 import json
 import math
@@ -13,15 +12,18 @@ import shutil
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from rich.text import Text
 
 import workbench
-from workbench.cli import options, output
+from workbench.cli import dependencies, options, output
 from workbench.cli.findings import Finding
+from workbench.cli.trial_step import NAME as TRAINING_STEP
+from workbench.cli.trial_step import training_step
 from workbench.cli.words import plural
 from workbench.config import ConfigError, RunConfig, load
 from workbench.config.accelerators import INSTALL, has_plugin, plugin_versions, visible, why_unused
@@ -45,19 +47,19 @@ def _install() -> str:
 
 
 def python(folder: Path) -> Iterator[Finding]:
-    fits = (3, 11) <= sys.version_info[:2] <= (3, 13)
-    note = "" if fits else f"Python {platform.python_version()} is not one of 3.11, 3.12, 3.13"
+    fits = (3, 11) <= sys.version_info[:2] <= (3, 14)
+    note = "" if fits else f"Python {platform.python_version()} is not one of 3.11, 3.12, 3.13, 3.14"
     yield Finding("system", f"{platform.platform()}; workbench {workbench.__version__}")
     yield Finding("python", f"{platform.python_version()} ({sys.executable})", note, "" if fits else _install())
 
 
 def packages(folder: Path) -> Iterator[Finding]:
-    """Yield the versions of the packages that a run's bits and its tape depend on."""
-    for name in PACKAGES:
-        try:
-            yield Finding(name, importlib.metadata.version(name), group="packages")
-        except importlib.metadata.PackageNotFoundError:
-            yield Finding(name, "missing", "the package is not installed", _install(), True, "packages")
+    """Yield the versions of the packages that a run's bits and its tape depend on, and of any with a problem."""
+    problems = dependencies.unmet()
+    command = dependencies.mend_command()
+    for name in dict.fromkeys([*PACKAGES, *problems]):
+        version, note = dependencies.installed_version(name), problems.get(name, "")
+        yield Finding(name, version or "missing", note, command if note else "", version is None, "packages")
 
 
 def bytecode(folder: Path) -> Iterator[Finding]:
@@ -73,18 +75,22 @@ def bytecode(folder: Path) -> Iterator[Finding]:
         yield Finding("bytecode", "missing", note, f"{sys.executable} -m compileall -qq -j 0 {site}")
 
 
+def hardware(folder: Path) -> Iterator[Finding]:
+    """Yield the accelerators of this host and JAX's plugins, without loading them."""
+    for device in visible():
+        driver = f", driver {device.driver}" if device.driver else ""
+        yield Finding(f"{device.kind} {device.number}", device.description + driver)
+    if versions := plugin_versions():
+        yield Finding("plugin", versions)
+
+
 def devices(folder: Path) -> Iterator[Finding]:
-    """Yield the devices that JAX sees, and the accelerators of this host."""
+    """Yield the devices that JAX sees."""
     import jax
 
     from workbench.training.process_setup import REPLAY, prepare_process
 
     accelerators = visible()
-    for device in accelerators:
-        driver = f", driver {device.driver}" if device.driver else ""
-        yield Finding(f"{device.kind} {device.number}", device.description + driver)
-    if versions := plugin_versions():
-        yield Finding("plugin", versions)
     prepare_process(RunConfig(), REPLAY)  # a run may be using most of the memory
     kinds = sorted({device.device_kind for device in jax.devices()})
     value = f"{jax.device_count()} x {', '.join(kinds)} (platform {jax.default_backend()})"
@@ -156,6 +162,7 @@ CHECKS: dict[str, Callable[[Path], Iterator[Finding]]] = {
     "python": python,
     "packages": packages,
     "bytecode": bytecode,
+    "hardware": hardware,
     "devices": devices,
     "cores": cores,
     "memory": memory,
@@ -174,25 +181,36 @@ def add_doctor(parser: options.Parser) -> None:
 
 
 def run_doctor(arguments: argparse.Namespace) -> int:
-    """Check this machine, and show how to fix problems.
+    """Check this machine, make one training step, and show how to fix problems.
     With --selftest the output is a report to paste into a bug report.
     Exit code 1: something that the workbench needs is broken (warnings leave 0).
     """
     config = None if arguments.preset is None else load(arguments.preset)
+    # The step and the self-test come first: the checks take a TPU for this process.
+    step = _guarded(TRAINING_STEP, lambda: [training_step()])
+    trains = not step[0].broken
+    tested = _selftest(arguments) if arguments.selftest and trains else []
     findings: list[Finding] = []
-    tested = _selftest(arguments) if arguments.selftest else []  # first: the checks take a TPU for this process
     for name, check in CHECKS.items():
-        try:
-            findings += check(arguments.out)
-        except Exception as error:  # this verb has to work on a broken machine
-            findings.append(Finding(name, "failed", f"{type(error).__name__}: {first_line(error)}", broken=True))
-    if config is not None:
+        if trains or check is not devices:  # what ended the step may abort this process too
+            findings += _guarded(name, partial(check, arguments.out))
+    findings += step
+    if config is not None and trains:
         findings.append(need(config))
     findings += tested
     broken = any(finding.broken for finding in findings)
     checks = [finding._asdict() for finding in findings]
     output.tell(arguments.json, {"ok": not broken, "checks": checks}, _drawn(findings))
     return 1 if broken else 0
+
+
+def _guarded(name: str, check: Callable[[], Iterable[Finding]]) -> list[Finding]:
+    """Return the findings of a check, or its error as one: this verb has to work on a broken machine."""
+    try:
+        return list(check())
+    except Exception as error:
+        command = dependencies.mend_command() if isinstance(error, ImportError) else ""
+        return [Finding(name, "failed", f"{type(error).__name__}: {first_line(error)}", command, broken=True)]
 
 
 def _selftest(arguments: argparse.Namespace) -> list[Finding]:
@@ -220,10 +238,11 @@ def _drawn(findings: list[Finding]) -> Iterator[Any]:
         table.setdefault(finding.group or finding.name, []).append(text)
     yield output.pairs("", [(name, ", ".join(values)) for name, values in table.items()])
     notes = [finding for finding in findings if finding.note]
+    last_with_command = {finding.type_this: finding for finding in notes}
     for finding in notes:
         word, style = ("broken", "red") if finding.broken else ("warning", "yellow")
         yield Text(f"{word}: {finding.name}: {finding.note}", style=style)
-        if finding.type_this:
+        if finding.type_this and last_with_command[finding.type_this] is finding:
             yield f"  type: {finding.type_this}"
     if not notes:
         yield Text("nothing amiss", style="green")

@@ -8,6 +8,7 @@ import errno
 import gc
 import importlib
 import os
+import shlex
 import sys
 import traceback
 from collections.abc import Sequence
@@ -67,6 +68,7 @@ WRONG_PATHS = (FileNotFoundError, FileExistsError, NotADirectoryError, IsADirect
 """Errors of the operating system that the request caused; others, such as a full disk, lose the run."""
 
 WRONG_NAMES = (errno.ENAMETOOLONG, errno.ELOOP)
+SEE_DOCTOR = "`workbench doctor` prints the command that mends it"
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -86,7 +88,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except Exception as error:
         if "--debug" in words:
             traceback.print_exc()
-        line, code = explain(error)
+        if isinstance(error, ImportError) and words[0] == "doctor":
+            line, code = f"the libraries cannot be loaded: {error}; type: {_mend_command()}", AGAINST
+        else:
+            line, code = explain(error)
         print(f"workbench: {line}", file=sys.stderr)
         return code
 
@@ -167,7 +172,29 @@ def explain(error: Exception) -> tuple[str, int]:
         from workbench.tape.errors import is_full, no_room
 
         return str(no_room(error.filename or "what was being written") if is_full(error) else error), LOST
-    return f"unexpected {type(error).__name__}: {error} (--debug shows the traceback)", LOST
+    cause = f"{type(error).__name__}: {error}"
+    if isinstance(error, ImportError):
+        return f"the libraries cannot be loaded: {cause}; {SEE_DOCTOR}", LOST
+    return f"unexpected {cause} (--debug shows the traceback){_unmet_dependency()}", LOST
+
+
+def _unmet_dependency() -> str:
+    """Return a remark on the first dependency that is outside its range, the likely cause of an unexpected error."""
+    with suppress(ImportError):  # also without the workbench's own metadata
+        from workbench.cli.dependencies import unmet
+
+        for name, problem in unmet().items():
+            return f"; {name}: {problem}; {SEE_DOCTOR}"
+    return ""
+
+
+def _mend_command() -> str:
+    """Return the command that mends an installation in which not even the doctor loads."""
+    try:
+        from workbench.cli.dependencies import mend_command
+    except ImportError:
+        return f"{shlex.quote(sys.executable)} -m pip install --force-reinstall packaging"
+    return mend_command()
 
 
 if __name__ == "__main__":

@@ -50,7 +50,9 @@ def main() -> int:
     try:
         preload_with_text(run)
     except Exception as error:  # a broken installation; the log has the traceback
-        save(run / OUTCOME_FILE, {"code": LOST, "line": f"the libraries cannot be loaded: {child.last_line(error)}"})
+        advice = "`workbench doctor` prints the command that mends it"
+        line = f"the libraries cannot be loaded: {child.last_line(error)}; {advice}"
+        save(run / OUTCOME_FILE, {"code": LOST, "line": line})
         raise
     try:
         lock = FileLock(RunFolder(run).supervisor_lock, f"the run {run}")

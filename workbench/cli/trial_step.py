@@ -1,0 +1,91 @@
+"""One training step for ``workbench doctor``, in a process of its own: a broken JAX may abort the one that loads it."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+
+from workbench.cli import dependencies
+from workbench.cli.findings import Finding
+from workbench.config import RunConfig
+from workbench.config.accelerators import usable
+
+NAME = "training step"
+MODEL = {"layers": 1, "width": 16, "heads": 2, "kv_heads": 1, "mlp": 32, "context": 16}
+LEARNING_RATE = 1e-2
+STEP_LIMIT_S = 600.0
+JAX_VARIABLES = ("XLA_FLAGS", "JAX_PLATFORMS")
+"""Variables with which a user can keep JAX from starting."""
+ERROR_LINE = re.compile(r"^(?:[\w.]+(?:Error|Exception)\b|F\d{4} ).*", re.MULTILINE)
+"""Line that names a Python exception, or a fatal error of XLA."""
+
+
+def training_step() -> Finding:
+    """Return the losses before and after one step, or why it failed and the command that mends it."""
+    from workbench.engine import child
+
+    environment = child.environment()
+    process = _run(environment)
+    if process.returncode == 0:
+        return Finding(NAME, process.stdout.splitlines()[-1])
+    errors = ERROR_LINE.findall(process.stderr) or [f"the process ended with {child.how_ended(process.returncode)}"]
+    return Finding(NAME, "failed", errors[-1][: child.LINE_MAX], _remedy(environment), broken=True)
+
+
+def _run(environment: dict[str, str]) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-m", __name__]
+    return subprocess.run(
+        command, env=environment, capture_output=True, text=True, errors="replace", timeout=STEP_LIMIT_S
+    )
+
+
+def _remedy(environment: dict[str, str]) -> str:
+    """Return a change of variables with which the step does succeed, or else the command that installs packages."""
+    if not dependencies.unmet():
+        for command, changed in _other_environments(environment):
+            if _run(changed).returncode == 0:
+                return command
+    return dependencies.mend_command()
+
+
+def _other_environments(environment: dict[str, str]) -> Iterator[tuple[str, dict[str, str]]]:
+    """Yield shell commands that are worth trying, each with the environment that it leaves."""
+    for variable in JAX_VARIABLES:
+        if variable in environment:
+            yield f"unset {variable}", {name: value for name, value in environment.items() if name != variable}
+    if usable():
+        yield "export JAX_PLATFORMS=cpu", environment | {"JAX_PLATFORMS": "cpu"}
+
+
+def main() -> None:
+    """Load the libraries of a run's processes, make a learner's step on one batch, and print its losses [nat]."""
+    import numpy as np
+    import orbax.checkpoint  # noqa: F401  # a run needs it at its first checkpoint
+
+    import workbench.tape.recorder  # noqa: F401  # Icechunk and Zarr
+    from workbench.algorithms.syncer_arithmetic import warm_up
+    from workbench.engine.launchers import preload
+    from workbench.training.flat import all_tensors, fragmentation_of, initial_weights
+    from workbench.training.process_setup import REPLAY, prepare_process
+    from workbench.training.step import train_step
+
+    preload()
+    config = RunConfig().set({"model": MODEL, "fragments": 1})
+    prepare_process(config, REPLAY)  # a run may be using most of the device's memory
+    warm_up()  # the syncer's kernels, which Numba compiles
+    fragmentation = fragmentation_of(config)
+    program = train_step(config.model, config.inner, fragmentation.tensors)
+    params = all_tensors(initial_weights(config), fragmentation)
+    batch = np.arange(config.model.context + 1, dtype=np.uint8)[None]
+    params, opt_state, loss_before, _ = program.step(params, program.init(params), batch, np.float32(LEARNING_RATE))
+    _, _, loss_after, _ = program.step(params, opt_state, batch, np.float32(0))
+    losses = f"loss {float(loss_before):.3f} to {float(loss_after):.3f}"
+    if not loss_after < loss_before:
+        raise ArithmeticError(f"the step did not lower the loss of its own batch: {losses}")
+    print(losses)
+
+
+if __name__ == "__main__":
+    main()
