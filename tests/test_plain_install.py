@@ -39,6 +39,8 @@ PYTHONS = ("3.11", "3.12", "3.13", "3.14")
 UV = (shutil.which("uv", path=sysconfig.get_path("scripts")) or "uv", "--quiet")
 OF_THE_TEST_RUN = ("PYTHON", "JAX_", "PJRT_", "XLA_", "PIP_CONSTRAINT", "UV_CONSTRAINT")
 """Prefixes of variables that a new user has not set."""
+COLD_START_S = 600
+"""Guard against a hang of the first start, which compiles the bytecode of every library [s]."""
 MERGES = 40
 SETTINGS = {
     **TINY,
@@ -102,7 +104,7 @@ class Installation:
         self.prefix, self.folder = root / "venv", root / "empty"
         self.folder.mkdir()
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith(OF_THE_TEST_RUN)}
-        self.run(*UV, "venv", "--seed", "--python", find_python(variant.pythons), self.prefix)
+        self.run(*UV, "venv", "--python", find_python(variant.pythons), self.prefix)
         source = copy_source(root / "source")
         location = build_wheel(source).as_uri() if variant.origin == "wheel" else git_url(source)
         self.requirement = f"workbench[notebooks] @ {location}"
@@ -133,7 +135,7 @@ class Installation:
         options = {"cwd": self.folder, "env": self.environment, "stderr": subprocess.STDOUT}
         with log.open("w") as output, subprocess.Popen(command, stdout=output, **options) as server:
             try:
-                until(lambda: "running at" in log.read_text() or server.poll() is not None, "panel serve listens")
+                until(lambda: "running at" in log.read_text() or server.poll() is not None, "it listens", COLD_START_S)
                 assert server.poll() is None, log.read_text()
                 port = int(re.findall(r"running at: http://[\w.]+:(\d+)", log.read_text())[0])
                 token = re.findall(r"with controls:.*token=(\S+)", log.read_text())[0]
@@ -231,6 +233,7 @@ def test_every_lower_bound_is_the_version_that_was_tried(installation):
 
 @on("wheel-newest")
 def test_pip_resolves_to_the_jax_that_was_tried(installation):
+    installation.run(*UV, "pip", "install", "--python", installation.prefix, "pip")
     flags = ("--quiet", "--dry-run", "--ignore-installed", "--report", "-")
     report = json.loads(installation.run("python", "-m", "pip", "install", *flags, installation.requirement))
     packages = [package["metadata"] for package in report["install"]]
