@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import json
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 from huggingface_hub import constants
+from huggingface_hub.errors import LocalEntryNotFoundError
 
 import workbench as wb
 from tests.analysis.test_trained import SMALL, train
-from tests.models import tiny_llama
+from tests.models import tiny_gpt2, tiny_llama
 from workbench.analysis.trained.source_settings import generation_settings, tokenizer_settings
 from workbench.config import ConfigError, load
 from workbench.config.hub import optional_file
@@ -97,6 +99,24 @@ def test_a_file_that_the_hub_lacks_is_told_from_one_that_is_out_of_reach(tmp_pat
     assert optional_file(f"hf:owner/name@{absent.name}", "chat_template.jinja") is None
     with pytest.raises(ConfigError):
         optional_file(f"hf:owner/name@{absent.name}", "generation_config.json")
+
+
+def test_a_plain_404_of_a_mirror_means_that_there_is_no_such_file(monkeypatch):
+    def download(*arguments, **options):
+        answer = OSError()
+        answer.response = SimpleNamespace(status_code=404)
+        raise LocalEntryNotFoundError("check your connection") from answer
+
+    monkeypatch.setattr("huggingface_hub.hf_hub_download", download)
+    assert optional_file("hf:owner/name", "chat_template.jinja") is None
+
+
+def test_gpt2_keeps_the_special_tokens_of_its_class_if_the_vocabulary_has_them(source, tmp_path):
+    gpt2 = tiny_gpt2.make(tmp_path / "gpt2")
+    assert "bos_token" not in tokenizer_settings(load(model=gpt2))
+    (gpt2 / "tokenizer.json").write_bytes((source / "tokenizer.json").read_bytes())
+    settings = tokenizer_settings(load(model=gpt2))
+    assert settings["bos_token"] == settings["unk_token"] == "<|endoftext|>"
 
 
 def test_a_qwen2_export_with_another_tokenizer_is_warned_about(tmp_path, caplog):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
@@ -57,7 +58,11 @@ def optional_file(name: str, file: str) -> Path | None:
 
     try:
         return file_of(name, file)
-    except ConfigError:
+    except ConfigError as error:
+        # A mirror answers a plain 404, which the client wraps as a failed connection.
+        response = getattr(getattr(error.__cause__, "__cause__", None), "response", None)
+        if response is not None and response.status_code == HTTPStatus.NOT_FOUND:
+            return None
         # The cache notes the hub's answer that a file does not exist, and gives None if it never had an answer.
         repository, _, revision = name.removeprefix(HUB).partition("@")
         if try_to_load_from_cache(repository, file, revision=revision or None) is None:

@@ -38,8 +38,12 @@ GENERATION_KEYS = (
 """Keys of ``config.json`` from which transformers generates if there is no ``generation_config.json``."""
 LOADING_KEYS = ("tokenizer_class", "auto_map", "backend", "name_or_path", "is_local", "local_files_only")
 """Keys of ``tokenizer_config.json`` about the source's code and place, as are all that end in ``_file``."""
-LEFT_PADDING_CLASSES = ("LlamaTokenizer", "CodeLlamaTokenizer", "GemmaTokenizer")
-"""Classes of transformers that pad on the left unless ``padding_side`` is given."""
+CLASS_DEFAULTS = {
+    "LlamaTokenizer": {"padding_side": "left", "bos_token": "<s>", "unk_token": "<unk>"},
+    "GPT2Tokenizer": {"bos_token": "<|endoftext|>", "unk_token": "<|endoftext|>"},
+    "Qwen2Tokenizer": {"pad_token": "<|endoftext|>", "unk_token": "<|endoftext|>"},
+}
+"""Settings that a tokenizer class of transformers has unless they are given; an export's generic class has none."""
 NAMED_TEMPLATES = "additional_chat_templates"
 
 
@@ -51,7 +55,7 @@ def warn_if_out_of_reach(model: ModelConfig) -> None:
             for file in SETTINGS_FILES:
                 optional_file(origin, file)
     except ConfigError as error:
-        logger.warning("going on without the stop tokens, generation and tokenizer settings of the source: %s", error)
+        logger.warning("stop tokens, generation or tokenizer settings of the source may be lost: %s", error)
 
 
 def with_stop_token(stop_ids: int | list[int] | None, eos_id: int | None) -> int | list[int] | None:
@@ -95,8 +99,8 @@ def tokenizer_settings(config: RunConfig) -> dict[str, Any]:
         settings |= {role: _token_text(token) for role, token in _read(source, SPECIAL_TOKENS).items()}
     if template := _chat_template(source):
         settings["chat_template"] = template
-    if side := _default_padding_side(source, settings.get("tokenizer_class") or ""):
-        settings.setdefault("padding_side", side)
+    tokenizer_class = settings.get("tokenizer_class") or ("GPT2Tokenizer" if config.model.kind == "gpt2" else "")
+    settings = _implicit_settings(source, tokenizer_class) | settings
     return {key: value for key, value in settings.items() if key not in LOADING_KEYS and not key.endswith("_file")}
 
 
@@ -138,10 +142,19 @@ def _chat_template(source: str) -> str | list[dict[str, str]]:
     return [{"name": name, "template": path.read_text(encoding="utf-8")} for name, path in files.items()]
 
 
-def _default_padding_side(source: str, tokenizer_class: str) -> str:
+def _implicit_settings(source: str, tokenizer_class: str) -> dict[str, str]:
+    """Return the defaults of the class, except tokens beyond the vocabulary, and the padding side in the file."""
     from tokenizers import Tokenizer
 
     path = _reachable(source, TOKENIZER)
-    if path and (padding := Tokenizer.from_file(str(path)).padding):
-        return str(padding["direction"])
-    return "left" if tokenizer_class.removesuffix("Fast") in LEFT_PADDING_CLASSES else ""
+    if path is None:
+        return {}
+    tokenizer = Tokenizer.from_file(str(path))  # load_tokenizer drops the padding
+    settings = {
+        key: value
+        for key, value in CLASS_DEFAULTS.get(tokenizer_class.removesuffix("Fast"), {}).items()
+        if not key.endswith("_token") or tokenizer.token_to_id(value) is not None
+    }
+    if tokenizer.padding:
+        settings["padding_side"] = tokenizer.padding["direction"]
+    return settings
