@@ -203,6 +203,8 @@ def _with_added_keys(flat: dict[str, Any]) -> dict[str, Any]:
         flat |= {"data.holdout": "files", "data.files": "all"}
     if "data.sampling" not in flat and "data.holdout_every" in flat and flat.get("data.source") == "path":
         flat = {"data.format": "raw", "data.sampling": "random", **flat}
+    if "data.revision" not in flat and "data.holdout_every" in flat and flat.get("data.source") == "path":
+        flat["data.revision"] = 1
     return flat
 
 

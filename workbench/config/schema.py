@@ -254,6 +254,12 @@ class DataConfig:
     tokenizer: str = setting(
         "", "hf:OWNER/NAME, a tokenizer.json, or a folder with one; empty: text is read as bytes", per_machine=True
     )
+    bos_token: str = setting(
+        "",
+        "token before each document; empty: that of a published model whose tokenizer adds one; none: no token",
+        acts_with=("data.tokenizer",),
+        per_machine=True,
+    )
     eos_token: str = setting(
         "",
         "token after each document; empty: the tokenizer's own; none: no token",
@@ -280,6 +286,19 @@ class DataConfig:
         "data.path, random for built-in data",
         choices=("auto", "shuffle", "random"),
     )
+    revision: int = setting(
+        2,
+        "revision of the rules that find a corpus's files and splits; runs of earlier releases have 1, and keep theirs",
+        1,
+        2,
+        acts_with=OWN_DATA,
+        per_machine=True,
+    )
+
+    @property
+    def has_bos(self) -> bool:
+        """Whether a token precedes each document. A run stores the token that it takes from a published model."""
+        return self.bos_token not in ("", "none")
 
     @property
     def tokenized(self) -> bool:
