@@ -121,9 +121,16 @@ def test_a_function_in_a_file_is_the_same_wherever_it_stands(tmp_path: Path) -> 
         load(sets=[f"merge={tmp_path / 'a.py'}:high"])
 
 
+@pytest.mark.parametrize("key", ["model", "merge", "inner.optimizer", "inner.schedule"])
+def test_set_asks_for_the_function_in_place_of_its_file(key: str) -> None:
+    with pytest.raises(ConfigError, match="function itself") as refusal:
+        RunConfig().set({key: "frozen.py:head_only"})
+    assert refusal.value.code == "unknown_word"
+
+
 def test_reading_a_configuration_runs_no_file(tmp_path: Path) -> None:
     (tmp_path / "evil.py").write_text("raise SystemExit\n")
-    with pytest.raises(ConfigError, match="is unknown"):
+    with pytest.raises(ConfigError, match="not run"):
         from_toml(f'merge = "{tmp_path / "evil.py"}:rule"\n')
     assert from_toml('merge = "rule(a=1)@0123456789abcdef"\n').merge == "rule(a=1)@0123456789abcdef"
 

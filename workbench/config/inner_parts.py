@@ -26,6 +26,7 @@ def has_own_learning_rate(optimizer: str) -> bool:
 def complete(key: str, built_in: tuple[str, ...], value: Any) -> str:
     """Return the stored value of one of the two settings, for text, a function or an object of optax."""
     if isinstance(value, str):
+        parts.refuse_file_name(key, value)
         word = word_of(value.strip(), built_in)
         return word if word in built_in else _from_text(key, built_in, value.strip())
     if key == OPTIMIZER and hasattr(value, "update"):

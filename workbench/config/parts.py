@@ -158,6 +158,7 @@ def complete(folder: str, key: str, value: Any) -> str:
         return str(part)
     if not value and not members(folder):
         return ""
+    refuse_file_name(key, value)
     allowed = f"allowed: {', '.join([*members(folder), 'a function of your own as FILE.py:NAME'])}"
     try:
         part = read_part(value)
@@ -169,6 +170,17 @@ def complete(folder: str, key: str, value: Any) -> str:
     if name not in members(folder):
         raise ConfigError(f"{key} = {value!r:.100} is unknown; {allowed}", code="unknown_word", key=key)
     return str(Part(name, members(folder)[name]).changed(part.options))
+
+
+def refuse_file_name(key: str, value: Any) -> None:
+    """Refuse ``FILE.py:NAME`` where no file is run, since the text may come from a tape or a message."""
+    if isinstance(value, str) and re.search(r"\.py:\w+$", value):
+        raise ConfigError(
+            f"{key} = {value!r:.100} names a file, which is not run here; in Python, import the function and pass the "
+            "function itself (FILE.py:NAME is for --set and --config)",
+            code="unknown_word",
+            key=key,
+        )
 
 
 def _check_arguments(folder: str, function: Any) -> None:
