@@ -58,6 +58,19 @@ def test_the_run_may_follow_the_data() -> None:
         (["train.jsonl", "val.jsonl"], None, [], "none"),
         (["test_io.py", "train.py", "validation.py"], None, [], ""),
         (["a valid point.txt", "interval.txt", "test.txt"], None, [], ""),
+        (["Blood test.txt", "Bread.txt", "Night train.txt", "Web dev.txt"], None, [], ""),
+        (["Blood_test.txt", "Night_train.txt", "Web_dev.txt"], None, [], ""),
+        (["Night train.txt", "Val Kilmer.txt"], None, [], ""),
+        (["cooking.jsonl", "form-validation.jsonl"], None, [], ""),
+        (["dev-forum.jsonl", "train-travel.jsonl"], None, [], ""),
+        (["bread/a.txt", "night train/a.txt", "web dev/a.txt"], None, [], ""),
+        (["train/Blood test.txt", "train/dev.txt"], ["val/Night train.txt", "val/train.txt"], [], ""),
+        (["train/00.jsonl", "train/web_dev.jsonl"], ["val.jsonl"], ["test.jsonl"], ""),
+        (["training/train.jsonl"], ["training/dev.jsonl"], [], ""),
+        (["data/train-00000-of-00001-0a1b2c3d4e5f6a7b.jsonl"], ["data/test-0-of-1-f9e8d7c6b5a49382.jsonl"], [], ""),
+        (["books_train.txt", "web_train.txt"], ["wiki_dev.txt"], [], ""),
+        (["pile_00.jsonl", "pile_01.jsonl"], ["pile_validation.jsonl"], [], ""),
+        (["dev/a.txt", "news/a.txt"], ["val/a.txt"], [], ""),
     ],
 )
 def test_validation_files_stay_validation_files(
@@ -69,6 +82,23 @@ def test_validation_files_stay_validation_files(
     assert (text.train.files.names, text.heldout.files.names) == (train, validation or train)
     assert text.heldout.files.starts.any() == (validation is None)
     assert [line.split()[0] for line in text.warnings] == unread
+
+
+@pytest.mark.parametrize(("name", "noted"), [("form-validation.jsonl", True), ("A valid point.jsonl", False)])
+def test_a_doubtful_name_that_is_trained_on_gets_a_note(name: str, noted: bool, tmp_path: Path) -> None:
+    text = opened(write(tmp_path, {name: JSONL, "cooking.jsonl": JSONL}))
+    assert [note.startswith(name) for note in text.notes] == [True] * noted
+
+
+def test_a_doubtful_test_file_beside_clear_splits_gets_a_note(tmp_path: Path) -> None:
+    (note,) = opened(write(tmp_path, dict.fromkeys(["train.jsonl", "val.jsonl", "wiki_test.jsonl"], JSONL))).notes
+    assert note.startswith("wiki_test.jsonl")
+
+
+def test_one_large_title_with_train_in_it_names_no_splits(tmp_path: Path) -> None:
+    titles = {"Night_train.txt": 9999, "Web_dev.txt": 99, "Blood_test.txt": 99, "Bread.txt": 99}
+    text = opened(write(tmp_path, {title: b"word " * words for title, words in titles.items()}))
+    assert text.train.files.names == text.heldout.files.names == sorted(titles)
 
 
 def test_a_hugging_face_cache_is_read_through_its_links(tmp_path: Path) -> None:

@@ -7,6 +7,8 @@ import gzip
 import io
 import json
 import lzma
+import shutil
+import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +19,7 @@ import pytest
 
 from tests.datasets.corpora import DOCUMENTS, JSONL, RECORDS, encode, llmc, megatron, opened, parquet, tokens_in, write
 from workbench.cli.main import main
+from workbench.config import ConfigError
 
 NARROW = np.random.default_rng(0).integers(0, 50257, 3000).astype(np.uint16)
 WIDE = np.random.default_rng(1).integers(0, 128256, 3000).astype(np.uint32)
@@ -109,6 +112,37 @@ def test_shards_give_their_tokens_without_a_copy(case: str, tmp_path: Path, cach
     assert not list(cache.glob("*.bin"))
 
 
+@pytest.mark.parametrize("vocab", [2, 65, 50_257, 65_536, 70_000, 262_144])
+@pytest.mark.parametrize("padding", [0, 20_000])
+def test_tokens_without_a_header_are_read_only_in_their_width(vocab: int, padding: int, tmp_path: Path) -> None:
+    tokens = np.pad(np.random.default_rng(0).integers(0, vocab, 12_000), (padding, 0))
+    for right, wrong in [("uint32", "uint16"), ("uint16", "uint32")][: 1 if vocab > 65_536 else 2]:
+        write(tmp_path, {"part-0.npy": tokens.astype(right).tobytes()})
+        text = opened(tmp_path, format=right)
+        assert tokens_in(text.train, text.heldout) == tokens.tolist()
+        with pytest.raises(ConfigError, match=f"data.format={right}") as refusal:
+            opened(tmp_path, format=wrong)
+        assert refusal.value.key == "data.format"
+
+
+@pytest.mark.skipif(not shutil.which("zstd"), reason="zstd is not installed")
+def test_zstd_with_a_window_of_2_gb(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    packed = subprocess.check_output(["zstd", "--long=31"], input=JSONL)
+    write(tmp_path, {"whole.zst": packed, "cut.zst": packed[:-9], "other.jsonl.zst": packed + packed})
+    text = opened(tmp_path / "whole.zst")
+    assert bytes(tokens_in(text.train, text.heldout)).decode() == "\n\n".join(DOCUMENTS) + "\n\n"
+    with pytest.raises(ConfigError, match="truncated"):
+        opened(tmp_path / "cut.zst")
+    monkeypatch.setenv("PATH", "")
+    with pytest.raises(ConfigError, match="--long=31"):
+        opened(tmp_path / "other.jsonl.zst")
+
+
+def test_the_end_of_document_token_within_a_document_is_that_token(tmp_path: Path, tokenizer: Path) -> None:
+    text = opened(write(tmp_path, {"a.txt": "<|endoftext|>".join(DOCUMENTS).encode()}), tokenizer=tokenizer)
+    assert tokens_in(text.train, text.heldout) == encode(tokenizer, DOCUMENTS)
+
+
 def test_another_text_field_and_half_an_emoji(tmp_path: Path) -> None:
     text = opened(write(tmp_path, {"a.jsonl": b'{"content": "cut \\ud83d"}\n' * 9}), text_field="content")
     assert bytes(tokens_in(text.train, text.heldout)).decode() == "cut \ufffd\n\n" * 9
@@ -141,7 +175,12 @@ BAD = {
     "LFS pointer": ({"a.parquet": b"version https://git-lfs.github.com/spec/v1\n"}, ["a.parquet", "git lfs pull"]),
     "no field": ({"a.jsonl": JSONL + b'{"id": 1, "body": "x"}'}, ["a.jsonl", "201", "'id', 'body'", "text_field"]),
     "no column": ({"a.parquet": parquet([{"id": 1, "body": "x"}])}, ["a.parquet", "'id', 'body'"]),
-    "no text": ({"a.jsonl": b'{"text": [1, 2]}'}, ["a.jsonl", "list"]),
+    "no text": ({"a.jsonl": b'{"text": ["a", "b"]}'}, ["a.jsonl", "list"]),
+    "chats": ({"a.jsonl": b'{"messages": [{"role": "user", "content": "a"}]}'}, ["a.jsonl", "apply_chat_template"]),
+    "one NUL": ({"a.txt": b"word\n" * 300 + b"\0" + b"word\n" * 99}, ["a.txt", "NUL", "1,500", "301"]),
+    "wide npy without a header": ({"part-0.npy": WIDE.tobytes()}, ["part-0.npy", "data.format=uint32"]),
+    "wide unknown": ({"000.ds": WIDE.tobytes()}, ["000.ds", "data.format=uint32"]),
+    "int64 as nanoGPT": ({"train.bin": NARROW.astype("<i8").tobytes()}, ["train.bin", "int64"]),
     "no documents": ({"a.jsonl": b'{"text": ""}'}, ["a.jsonl"]),
     "Latin-1": ({"a.txt": "señor ".encode("latin-1") * 999}, ["a.txt", "UTF-8"]),
     "floats": ({"a.npy": npy(np.ones(999))}, ["a.npy", "float64"]),

@@ -9,10 +9,10 @@ from workbench.config.data_paths import join_paths
 from workbench.config.hub import HUB as HUB
 from workbench.config.hub import NO_PACKAGES as NO_PACKAGES
 from workbench.config.hub import file_of as file_of
-from workbench.config.pretrained import checkpoint_settings, with_pretrained
+from workbench.config.pretrained import checkpoint_settings, parent_settings, with_pretrained
 from workbench.config.pretrained import facts_of as facts_of
 from workbench.config.splits import count_classes
-from workbench.config.tokenizer import NO_EOS, with_tokenizer
+from workbench.config.tokenizer import NO_EOS, published_bos, with_tokenizer
 
 DIGITS_SIDE = 8
 """Side of the pictures of ``data.source = digits`` [pixels]."""
@@ -44,7 +44,7 @@ def completed(given: Mapping[str, Any]) -> dict[str, Any]:
     if given.get("data.path") and "data.source" not in given:
         given = {**given, "data.source": "path", "data.path": join_paths(given["data.path"])}
     if given.get("model.pretrained"):
-        given = with_tokenizer(with_pretrained(given))
+        given = _with_bos(with_tokenizer(with_pretrained(given)), given)
         if given.get("model.kind") == "gpt2" and not given.get("data.eos_token"):
             given = {**given, "data.eos_token": NO_EOS}  # earlier releases accepted a tokenizer without one
     if given.get("model.kind") != "vit" or given.get("data.own"):
@@ -62,6 +62,18 @@ def completed(given: Mapping[str, Any]) -> dict[str, Any]:
     return {**more, "model.context": patches**2, **given}
 
 
+def _with_bos(settings: dict[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
+    """Add the BOS token of a checkpoint: the one that its run trained with, or that a published tokenizer adds."""
+    if settings.get("data.bos_token") or not settings.get("data.tokenizer"):
+        return settings
+    parent = parent_settings(settings["model.pretrained"])
+    if parent is None:
+        return settings | {"data.bos_token": published_bos(settings["data.tokenizer"])}
+    if given.get("model.from_scratch") and given.get("data.tokenizer"):  # the parent's token may not be in it
+        return settings
+    return settings | {"data.bos_token": parent.get("data.bos_token", "")}
+
+
 def implied_changes(
     changes: Mapping[str, Any], current: Mapping[str, Any], defaults: Mapping[str, Any]
 ) -> dict[str, Any]:
@@ -72,12 +84,12 @@ def implied_changes(
     chosen = {key: value for key, value in current.items() if value != defaults[key]}
     stale: set[str] = set()
     if current["data.tokenizer"] and changes.get("data.tokenizer") not in (None, current["data.tokenizer"]):
-        stale |= {"data.eos_token", "model.vocab"}
+        stale |= {"data.bos_token", "data.eos_token", "model.vocab"}
     if current["model.pretrained"]:
         inherited = checkpoint_settings(current["model.pretrained"])
         stale |= {key for key, value in inherited.items() if current.get(key) == value}
         if changes.get("model.pretrained") not in (None, current["model.pretrained"]):
-            stale.add("data.eos_token")
+            stale |= {"data.bos_token", "data.eos_token"}
     given = {key: value for key, value in chosen.items() if key not in stale} | dict(changes)
     settings = {key: defaults[key] for key in stale} | completed(given)
     return {key: value for key, value in settings.items() if key in changes or value != current.get(key)}

@@ -1,7 +1,8 @@
-"""The setting ``data.tokenizer``: its file, its vocabulary size and its end-of-document token."""
+"""The setting ``data.tokenizer``: its file, its vocabulary size, and its BOS and end-of-document tokens."""
 
 from __future__ import annotations
 
+import copy
 import json
 from collections.abc import Mapping
 from functools import lru_cache
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
 TOKENIZER_FILE = "tokenizer.json"
 TOKENIZER_BYTES_MAX = 1 << 28
 NO_EOS = "none"
+PLACEHOLDER_ID = 2**32 - 1
 EOS_TOKENS = ("<|endoftext|>", "<|end_of_text|>", "<eos>", "</s>", "[EOS]", "<|eos|>", "[SEP]")
 """End-of-document tokens to try, in this order, where no ``tokenizer_config.json`` names one."""
 
@@ -81,13 +83,57 @@ def eos_token(data: DataConfig, run: Path | None = None) -> str:
 def eos_id(data: DataConfig, run: Path | None = None) -> int | None:
     """Return the id that follows each document; None with ``data.eos_token = none``."""
     token = eos_token(data, run)
-    if token == NO_EOS:
-        return None
-    token_id = load_tokenizer(tokenizer_file(data.tokenizer, run)).token_to_id(token)
+    return None if token == NO_EOS else _token_id("data.eos_token", token, data.tokenizer, run)
+
+
+def bos_id(data: DataConfig, run: Path | None = None) -> int | None:
+    """Return the id that precedes each document; None if there is none."""
+    return _token_id("data.bos_token", data.bos_token, data.tokenizer, run) if data.has_bos else None
+
+
+def _token_id(key: str, token: str, name: str, run: Path | None) -> int:
+    token_id = load_tokenizer(tokenizer_file(name, run)).token_to_id(token)
     if token_id is None:
-        line = f"data.eos_token = {token!r} is not a token of {data.tokenizer}; allowed: a token's text, or {NO_EOS}"
-        raise ConfigError(line, code="unknown_word", key="data.eos_token")
+        line = f"{key} = {token!r} is not a token of {name}; allowed: a token's text, or {NO_EOS}"
+        raise ConfigError(line, code="unknown_word", key=key)
     return int(token_id)
+
+
+def template_ids(tokenizer: Tokenizer) -> tuple[list[int], list[int]]:
+    """Return the ids that a tokenizer's post-processor puts before and after a text."""
+    from tokenizers import Encoding
+
+    text = Encoding.merge([])
+    text.pad(1, pad_id=PLACEHOLDER_ID)  # a tokenizer without an unknown token may be unable to encode any probe
+    ids = tokenizer.post_process(text).ids
+    place = ids.index(PLACEHOLDER_ID)
+    return ids[:place], ids[place + 1 :]
+
+
+def published_bos(name: str) -> str:
+    """Return the token that a tokenizer puts before each text; "" if there is none."""
+    tokenizer = load_tokenizer(tokenizer_file(name))
+    tokens = [tokenizer.id_to_token(token_id) for token_id in template_ids(tokenizer)[0]]
+    if len(tokens) > 1:
+        line = f"{name} puts {len(tokens)} tokens before each text; type --set data.bos_token=TOKEN, or {NO_EOS}"
+        raise ConfigError(line, code="conflict", key="data.bos_token")
+    return str(tokens[0]) if tokens else ""
+
+
+def with_bos_template(tokenizer: Tokenizer, token_id: int | None) -> Tokenizer:
+    """Return a copy of a tokenizer that puts this token, or none, before a text, and nothing after it."""
+    from tokenizers.processors import TemplateProcessing
+
+    tokenizer = copy.deepcopy(tokenizer)
+    if template_ids(tokenizer) == ([] if token_id is None else [token_id], []):
+        return tokenizer
+    if token_id is None:
+        tokenizer.post_processor = None
+    else:
+        # The template's own name for the token, since its syntax gives a meaning to spaces, colons and dollar signs.
+        bos = {"id": "bos", "ids": [token_id], "tokens": [tokenizer.id_to_token(token_id)]}
+        tokenizer.post_processor = TemplateProcessing("bos $A", "bos $A bos:1 $B:1", [bos])
+    return tokenizer
 
 
 def _detect_eos(name: str, run: Path | None = None) -> str:

@@ -13,10 +13,19 @@ from typing import NamedTuple
 
 from workbench.config import ConfigError, DataConfig
 from workbench.config.data_paths import absolute, matches, missing_paths, split_paths
-from workbench.config.splits import SPLITS
-from workbench.datasets.formats import BY_SUFFIX, COMPRESSION_SUFFIX, detect_format, split_word, suffix_of
+from workbench.datasets.formats import (
+    BY_SUFFIX,
+    COMPRESSION_SUFFIX,
+    detect_format,
+    is_data,
+    is_text_with_nul,
+    suffix_of,
+)
+from workbench.datasets.saved import mixed_shard_notes, without_stale_files
 from workbench.datasets.shards import HEADERLESS, LAYOUTS, index_of
 from workbench.datasets.sources import KEPT_BYTES_MAX, SourceFile, no_text, probe, walk
+from workbench.datasets.split_layout import NamedSplits, splits_by_last_word, splits_by_layout
+from workbench.datasets.token_width import advice_for, apparent_width
 
 METADATA = re.compile(
     r"(^|/)((readme|licen[cs]e|copying|notice|requirements|merges|\w+sums)(\.(md|txt|rst))?"
@@ -25,24 +34,25 @@ METADATA = re.compile(
     re.IGNORECASE,
 )
 """Names of files that accompany a dataset."""
-PROSE_SUFFIXES = (".txt", ".text", ".raw", ".tokens", "")
 DATA_SUFFIXES = (*BY_SUFFIX, ".bin", ".idx")
 MEDIA_SUFFIXES = (".jpg", ".jpeg", ".png", ".gif", ".webp", ".pdf", ".docx", ".epub", ".mp3", ".mp4")
 STRAY_SHARE = 0.1
 """Shards or records with less than this share of the bytes do not make a folder of text a dataset of their kind."""
 LFS_POINTER = b"version https://git-lfs.github.com/spec/"
-EXPECTED = (
-    "expected text, JSONL, Parquet or token shards; for tokens without a header type --set data.format=uint16 (or "
-    "uint32), for raw bytes --set data.files=all; a glob leaves it out"
-)
+NOT_TEXT, HAS_NUL = "is not text", "has a NUL byte"
+NUL_ADVICE = "remove it with tr -d '\\000', or type --set data.files=all to train on the bytes as they are"
 
 
 class Corpus(NamedTuple):
-    """The files to read, by name; the names of validation files among them; a line for each file that is left out."""
+    """The files to read, by name; the names of validation files among them; a line for each file that is left out.
+
+    ``notes`` are lines for the user about files that are read, but perhaps not as intended.
+    """
 
     files: list[SourceFile]
     validation: frozenset[str]
     warnings: list[str]
+    notes: tuple[str, ...] = ()
 
     @property
     def is_shards(self) -> bool:
@@ -58,7 +68,10 @@ class Corpus(NamedTuple):
 def find_corpus(config: DataConfig) -> Corpus:
     """Return the corpus at ``data.path``; only the first bytes of each file are read."""
     warnings = list[str]()
-    files, unknown = _identify(list_files(config.path, warnings), config, warnings)
+    locations = list_files(config.path, warnings)
+    if config.revision > 1 and config.files != "all":
+        locations = without_stale_files(locations, warnings)
+    files, unknown = _identify(locations, config, warnings)
     selected = files if config.files == "all" else _select(files)
     _refuse_unknown(unknown, selected)
     _refuse_lost_headers(selected)
@@ -71,14 +84,15 @@ def find_corpus(config: DataConfig) -> Corpus:
     warnings += [
         f"{file.name} is not part of the {selected[0].format} data" for file in files if file.name not in names
     ]
-    validation, test = _held_out(selected, config.validation)
+    validation, test, notes = _held_out(selected, config)
     warnings += [f"{name} belongs to the test set" for name in sorted(test)]
     if validation | test == names:
         raise ConfigError(
             f"data.path has only validation files, such as {selected[0].location}; add the training files, or type "
             "--set data.validation=none to train on these"
         )
-    return Corpus([file for file in selected if file.name not in test], frozenset(validation), warnings)
+    read = [file for file in selected if file.name not in test]
+    return Corpus(read, frozenset(validation), warnings, (*notes, *mixed_shard_notes(file.name for file in read)))
 
 
 def check_exists(path: str) -> None:
@@ -167,13 +181,21 @@ def _identify(
         file = SourceFile(name, location, size)
         format = "text" if config.files == "all" else detect_format(file, head, config.format)
         if not format:
-            unknown[file] = no_text(head) or "is not text"
+            unknown[file] = _describe_unknown(head)
             warnings.append(f"{name} {unknown[file]}")
             continue
         content = head if format == "text" and len(head) == size and kept_bytes + size <= KEPT_BYTES_MAX else b""
         kept_bytes += len(content)
         files.append(SourceFile(name, location, size, content, format))
     return files, unknown
+
+
+def _describe_unknown(head: bytes) -> str:
+    if is_text_with_nul(head):
+        offset = head.index(0)
+        line = head.count(b"\n", 0, offset) + 1
+        return f"{HAS_NUL} at offset {offset:,}, in line {line:,}"
+    return no_text(head) or NOT_TEXT
 
 
 def _select(files: list[SourceFile]) -> list[SourceFile]:
@@ -190,7 +212,7 @@ def _select(files: list[SourceFile]) -> list[SourceFile]:
     if outweigh(0.5, "JSON", "CSV"):
         return [file for file in data if file.format not in (*LAYOUTS, "text")]
     if outweigh(STRAY_SHARE, "JSONL", "Parquet", "Arrow", "compressed text"):
-        return [file for file in data if file.format not in (*LAYOUTS, "JSON", "CSV") and _is_data(file)]
+        return [file for file in data if file.format not in (*LAYOUTS, "JSON", "CSV") and is_data(file)]
     return [file for file in files if file.format not in (*LAYOUTS, "JSON", "CSV")]
 
 
@@ -204,11 +226,6 @@ def _without_sidecars(shards: list[SourceFile]) -> list[SourceFile]:
     return [file for file in shards if suffixes.get(file, largest) == largest]
 
 
-def _is_data(file: SourceFile) -> bool:
-    """Tell data from source code, where ``train.py`` and ``test_io.py`` name no splits."""
-    return file.format != "text" or suffix_of(file.name) in PROSE_SUFFIXES
-
-
 def _refuse_unknown(unknown: dict[SourceFile, str], selected: list[SourceFile]) -> None:
     """Refuse a file of unknown format that seems to be the corpus, or one of its shards."""
     if not unknown:
@@ -219,7 +236,17 @@ def _refuse_unknown(unknown: dict[SourceFile, str], selected: list[SourceFile]) 
     for file in sorted(unknown, key=lambda file: -file.size):
         is_main_data = suffix_of(file.name) not in MEDIA_SUFFIXES and STRAY_SHARE * file.size > data_bytes
         if not data or is_main_data or suffix_of(file.name) in shard_suffixes:
-            raise ConfigError(f"{file.location} {unknown[file]}; {EXPECTED}", code="conflict", key="data.format")
+            advice = NUL_ADVICE if unknown[file].startswith(HAS_NUL) else _expected(file, unknown[file])
+            raise ConfigError(f"{file.location} {unknown[file]}; {advice}", code="conflict", key="data.format")
+
+
+def _expected(file: SourceFile, description: str = NOT_TEXT) -> str:
+    """Return the formats that are read, and what to type for a file that has none of them."""
+    width = apparent_width(file) if description == NOT_TEXT else ""
+    return (
+        f"expected text, JSONL, Parquet or token shards; for tokens without a header {advice_for(width)}; for raw "
+        "bytes type --set data.files=all; a glob leaves it out"
+    )
 
 
 def _refuse_lost_headers(files: list[SourceFile]) -> None:
@@ -227,32 +254,21 @@ def _refuse_lost_headers(files: list[SourceFile]) -> None:
     by_format = {file.format: file for file in files}
     for format in ("llm.c", "Megatron"):
         if format in by_format and "nanoGPT" in by_format:
-            raise ConfigError(
-                f"{by_format['nanoGPT'].location} lacks the header or index of the {format} shards; {EXPECTED}"
-            )
+            bare = by_format["nanoGPT"]
+            raise ConfigError(f"{bare.location} lacks the header or index of the {format} shards; {_expected(bare)}")
 
 
-def _held_out(files: list[SourceFile], pattern: str) -> tuple[set[str], set[str]]:
-    """Return the names of the validation files, and of test files, which stay unread."""
+def _held_out(files: list[SourceFile], config: DataConfig) -> NamedSplits:
+    """Return the validation files, and the test files, which stay unread."""
+    pattern = config.validation
     if pattern == "none":
-        return set(), set()
+        return NamedSplits(set(), set(), [])
     if pattern:
         names = {file.name for file in files if fnmatchcase(f"/{file.name}", f"*/{pattern}")}
         if not names:
             line = f"data.validation = {pattern!r} matches no file of data.path; those have names like {files[0].name}"
             raise ConfigError(line, code="conflict", key="data.validation")
-        return names, set()
-    words = {file: word for file in files if (word := split_word(file.name)) and _is_data(file)}
-    training = sum(file.size for file, word in words.items() if SPLITS[word] == "train")
-    if 2 * training <= sum(file.size for file in files if file not in words):  # the names do not go by split
-        words = {file: word for file, word in words.items() if _is_clearly_a_split(file, word)}
-        if not any(word.startswith("val") for word in words.values()):  # test.jsonl may be somebody's first try
-            return set(), set()
-    validation = {file.name for file, word in words.items() if SPLITS[word] == "validation"}
-    test = {file.name for file, word in words.items() if SPLITS[word] == "test"}
-    return (validation, test) if validation else (test, set())
-
-
-def _is_clearly_a_split(file: SourceFile, word: str) -> bool:
-    """Accept ``c4-validation.json.gz`` and ``val.txt``, but not ``dev-forum.jsonl`` or ``a valid point.txt``."""
-    return (word.startswith("val") and file.format != "text") or word in re.split(r"[/.]", file.name.lower())
+        return NamedSplits(names, set(), [])
+    if config.revision == 1:
+        return splits_by_last_word(files)
+    return splits_by_layout([file for file in files if not METADATA.search(file.name)])

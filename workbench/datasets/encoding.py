@@ -1,4 +1,4 @@
-"""Documents to tokens, in bounded memory: by a tokenizer, or as UTF-8 bytes."""
+"""Documents to tokens, in bounded memory: by a tokenizer, as UTF-8 bytes, or as the ids that they hold."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ import numpy as np
 import xxhash
 
 from workbench.config import ConfigError, DataConfig
-from workbench.config.tokenizer import eos_id, eos_token, load_tokenizer, tokenizer_file, vocab_size
-from workbench.datasets.documents import Document
+from workbench.config.tokenizer import bos_id, eos_id, eos_token, load_tokenizer, tokenizer_file, vocab_size
+from workbench.datasets.records import Document
 
 PIECE_CHARS = 1 << 16
 """Length above which a document is tokenized in pieces; a tokenizer needs some hundred bytes for each token."""
@@ -23,6 +23,7 @@ PIECE_CHARS_MAX = 1 << 22
 BATCH_CHARS = 1 << 20
 BATCH_PIECES = 4096
 PREFIX_CHARS = 64
+MIXED = "unlike the first document of the corpus; name the tokenizer that made the ids (--tokenizer hf:OWNER/NAME)"
 LAST_WORD_END = re.compile(r".*[^\W_](?=[ \r\n，。])", re.DOTALL)
 
 
@@ -34,8 +35,31 @@ class ByteEncoder:
 
     def encode(self, documents: Iterable[Document]) -> Iterator[bytes]:
         for document in documents:
+            if isinstance(document, np.ndarray):
+                raise ConfigError(f"it holds token ids, {MIXED}")
             yield from document
             yield b"\n\n"
+
+
+class IdEncoder:
+    """Documents that are token ids already, in a run without a tokenizer."""
+
+    key = "ids"
+    dtype = "<u4"
+
+    def encode(self, documents: Iterable[Document]) -> Iterator[bytes]:
+        for document in documents:
+            if not isinstance(document, np.ndarray):
+                raise ConfigError(f"it holds text, {MIXED}")
+            yield _id_bytes(document, self.dtype)
+
+
+def _id_bytes(ids: np.ndarray, dtype: str) -> bytes:
+    """Return ids as they are stored; refuse one that would wrap around."""
+    stored = ids.astype(dtype)
+    if len(wrapped := ids[stored != ids]):
+        raise ConfigError(f"it holds the token id {wrapped[0]}; expected ids from 0 that are in the vocabulary")
+    return stored.tobytes()
 
 
 class Piece(NamedTuple):
@@ -47,17 +71,27 @@ class Piece(NamedTuple):
 
 
 class TokenEncoder:
-    """Documents as token ids, with the end-of-document token after each. ``key`` identifies the result."""
+    """Documents as token ids, each between the BOS and the end-of-document token. ``key`` identifies the result.
+
+    A document that is token ids already stays as it is.
+    """
 
     def __init__(self, config: DataConfig, run: Path | None) -> None:
         self._config = config
         self._run = run
         self._file = tokenizer_file(config.tokenizer, run)
         self.key = f"{xxhash.xxh3_128_hexdigest(self._file.read_bytes())} {eos_token(config, run)}"
+        if config.has_bos:  # without one, the key is that of caches from before the setting
+            self.key = f"BOS {config.bos_token!r} {self.key}"
 
     @cached_property
     def dtype(self) -> str:
         return "<u2" if vocab_size(load_tokenizer(self._file)) <= 1 << 16 else "<u4"
+
+    @cached_property
+    def _begin(self) -> list[int]:
+        token_id = bos_id(self._config, self._run)
+        return [] if token_id is None else [token_id]
 
     @cached_property
     def _end(self) -> list[int]:
@@ -67,6 +101,12 @@ class TokenEncoder:
     def encode(self, documents: Iterable[Document]) -> Iterator[bytes]:
         batch, chars = list[Piece](), 0
         for document in documents:
+            if isinstance(document, np.ndarray):
+                if batch:
+                    yield self._encode_batch(batch)
+                    batch, chars = [], 0
+                yield _id_bytes(document, self.dtype)
+                continue
             for piece in _pieces(document):
                 batch.append(piece)
                 chars += len(piece.text)
@@ -82,6 +122,8 @@ class TokenEncoder:
                 # Llama's and T5's tokenizers put a space before each input. The prefix takes it, and is dropped.
                 (prefix_ids,) = self._ids([piece.prefix])
                 ids = ids[len(prefix_ids) :] if ids[: len(prefix_ids)] == prefix_ids else self._ids([piece.text])[0]
+            elif ids[:1] != self._begin:  # a chat template writes its own BOS token
+                tokens += self._begin
             tokens += ids
             if piece.is_last:
                 tokens += self._end
@@ -95,7 +137,7 @@ class TokenEncoder:
             raise ConfigError(f"{self._config.tokenizer} cannot tokenize it: {error}") from error
 
 
-def _pieces(document: Document) -> Iterator[Piece]:
+def _pieces(document: Iterable[bytes]) -> Iterator[Piece]:
     """Cut a document at the ends of words, where tokenizers split it anyway."""
     prefix = text = ""
     for block in codecs.iterdecode(document, "utf-8"):

@@ -8,7 +8,8 @@ import os
 import re
 
 from workbench.config.splits import SPLITS
-from workbench.datasets.documents import COMPRESSED, decompressed
+from workbench.datasets.compression import COMPRESSED
+from workbench.datasets.documents import decompressed
 from workbench.datasets.shards import HEADERLESS, LLMC_DTYPES, index_of
 from workbench.datasets.sources import HEAD, SourceFile, no_text
 
@@ -32,6 +33,7 @@ BY_MAGIC = {
 }
 NOT_TOKENS = (b"PK\x03\x04", b"GGUF", b"\x80\x04\x95", b"\x80\x05\x95", (20240522).to_bytes(4, "little"))
 """First bytes of other ``.bin`` files: PyTorch checkpoints, GGUF, pickles, llm.c's multiple-choice evaluations."""
+PROSE_SUFFIXES = (".txt", ".text", ".raw", ".tokens", "")
 NOT_CONTROL = bytes([*range(8, 14), 27, *range(32, 256)])
 CONTROL_SHARE_MAX = 0.03
 """Largest share of control characters in text; random bytes have 0.1."""
@@ -53,6 +55,16 @@ def split_word(name: str) -> str:
     ('val', 'train', '')
     """
     return next((word for word in reversed(re.findall(r"[^\W\d_]+", name.lower())) if word in SPLITS), "")
+
+
+def is_data(file: SourceFile) -> bool:
+    """Tell data from source code, where ``train.py`` and ``test_io.py`` name no splits."""
+    return file.format != "text" or suffix_of(file.name) in PROSE_SUFFIXES
+
+
+def is_text_with_nul(head: bytes) -> bool:
+    """Return whether only a few NUL bytes keep the beginning of a file from being text."""
+    return 0 < head.count(0) <= max(1, CONTROL_SHARE_MAX * len(head)) and _is_text(head.replace(b"\0", b""))
 
 
 def detect_format(file: SourceFile, head: bytes, asked: str) -> str:

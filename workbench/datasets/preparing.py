@@ -12,9 +12,10 @@ from workbench.config import ConfigError, DataConfig, RunConfig
 from workbench.config.data_paths import missing_paths
 from workbench.config.files import write_private
 from workbench.config.methods import horizon_of, step_tokens
-from workbench.config.tokenizer import TOKENIZER_FILE, eos_token, pinned_tokenizer, tokenizer_file
+from workbench.config.tokenizer import TOKENIZER_FILE, bos_id, eos_token, pinned_tokenizer, tokenizer_file
 from workbench.datasets.batches import check_text, tokenizes_in_step
 from workbench.datasets.discovery import find_corpus, list_files
+from workbench.datasets.leaks import leak_note
 from workbench.datasets.pictures import RECORD
 from workbench.datasets.stdlib import STDLIB_FILE, link_or_copy, store_stdlib
 from workbench.datasets.text import Text, open_text
@@ -25,8 +26,8 @@ MANY_FILES = 5000
 def prepare_data(config: RunConfig) -> tuple[RunConfig, str]:
     """Open and check the data of a run on real processes in the caller's, where tokenization can show its progress.
 
-    Return the resolved configuration and a line about the data. Where nothing is to be tokenized or resolved and this
-    would only delay the start, it is left to the run, which reads beside its imports.
+    Return the resolved configuration and lines about the data. Where nothing is to be tokenized or resolved and this
+    would only delay the start, it is left to the run, which reads beside its imports; there are no lines then.
     """
     data = config.data
     if not (data.tokenizer or config.until.epochs):
@@ -40,13 +41,28 @@ def prepare_data(config: RunConfig) -> tuple[RunConfig, str]:
     if data.own:
         return config, ""
     check_text(text, config)
-    return config, text.describe()
+    return config, "\n".join([text.describe(), *data_warnings(config.data, text)])
+
+
+def data_warnings(config: DataConfig, text: Text | None = None) -> list[str]:
+    """Return what the user must know about their corpus before training: doubtful files, and leaks.
+
+    Without ``text`` the corpus is opened. One that cannot be read has no warnings, since the run's start refuses it.
+    """
+    if config.source != "path" or config.own or config.files == "pictures":
+        return []
+    try:
+        text = open_text(config) if text is None else text
+        return [note for note in (*text.notes, leak_note(text, config)) if note]
+    except ConfigError:
+        return []
 
 
 def resolve(config: RunConfig, text: Text) -> RunConfig:
     """Return the configuration with what only the data can tell: epochs as tokens, and whether it is tokenized."""
     data = config.data
     if data.tokenizer:
+        bos_id(data)  # refuses an unknown token, also where the corpus is token ids already
         data = replace(data, tokenizer=pinned_tokenizer(data.tokenizer), eos_token=eos_token(data))
     elif text.tokenized and not data.tokenized:
         data = replace(data, format="tokens")

@@ -11,8 +11,9 @@ from typing import NamedTuple
 import numpy as np
 
 from workbench.config import ConfigError
-from workbench.datasets.sources import HEAD, SourceFile
+from workbench.datasets.sources import SourceFile
 from workbench.datasets.streams import TextFile
+from workbench.datasets.token_width import advice_for, apparent_width
 
 LLMC_DTYPES = {(20240520, 1): "<u2", (20240801, 7): "<u4"}
 """Token types by magic number and version (llm.c, ``dev/data/data_common.py``)."""
@@ -22,6 +23,8 @@ MEGATRON_HEADER = struct.Struct("<9sQBQQ")
 """Magic, version, dtype code, sequences, documents + 1 (Megatron-LM, ``indexed_dataset.py``)."""
 MEGATRON_DTYPES = {1: "u1", 2: "i1", 3: "<i2", 4: "<i4", 5: "<i8", 8: "<u2"}
 HEADERLESS = ("uint16", "uint32")
+ASSUMED_WIDTHS = {"nanoGPT": "uint16", "uint16": "uint16", "uint32": "uint32"}
+"""Type of the ids, by the formats in which nothing states it."""
 
 
 class Layout(NamedTuple):
@@ -48,6 +51,18 @@ def open_shard(file: SourceFile, format: str) -> TextFile:
     return TextFile(file.name, file.location, 0, layout.tokens, offset=layout.offset, dtype=layout.dtype)
 
 
+def check_width(file: SourceFile) -> None:
+    """Refuse a shard without a header whose values are those of another type than it would be read as."""
+    assumed = ASSUMED_WIDTHS.get(file.format)
+    if assumed and (width := apparent_width(file)) not in ("", assumed):
+        raise ConfigError(
+            f"{file.location} seems to hold {width} token ids, not {assumed}; {advice_for(width)} (if they are "
+            f"{assumed}, numpy.save writes a header that says so)",
+            code="conflict",
+            key="data.format",
+        )
+
+
 def index_of(path: str) -> str:
     """Return the path of the Megatron index that belongs to a ``.bin`` file."""
     return path.removesuffix(".bin") + ".idx"
@@ -55,13 +70,6 @@ def index_of(path: str) -> str:
 
 def _bare(file: SourceFile, dtype: str) -> Layout:
     return Layout(0, -(-file.size // np.dtype(dtype).itemsize), dtype)
-
-
-def _nanogpt(file: SourceFile) -> Layout:
-    head = np.fromfile(file.location, "<u2", min(file.size, HEAD) // 2)
-    if len(head) >= 64 and head[1::2].max() < 8 <= head[::2].max():  # the upper halves of ids below 2**19
-        raise ValueError("its ids seem to be wider than uint16; type --set data.format=uint32, or uint16 to insist")
-    return _bare(file, "<u2")
 
 
 def _llmc(file: SourceFile) -> Layout:
@@ -76,7 +84,7 @@ def _npy(file: SourceFile) -> Layout:
     npy = np.lib.format
     with open(file.location, "rb") as opened:
         if not opened.peek().startswith(npy.MAGIC_PREFIX):  # Dolma and OLMo call their bare memory maps .npy
-            raise ValueError("it has no header; for bare tokens type --set data.format=uint16, or uint32")
+            raise ValueError(f"it has no header; for bare tokens {advice_for(apparent_width(file))}")
         read_header = npy.read_array_header_1_0 if npy.read_magic(opened) == (1, 0) else npy.read_array_header_2_0
         shape, fortran_order, dtype = read_header(opened)
         offset = opened.tell()
@@ -105,7 +113,7 @@ def _megatron(file: SourceFile) -> Layout:
 
 
 LAYOUTS: dict[str, Callable[[SourceFile], Layout]] = {
-    "nanoGPT": _nanogpt,
+    "nanoGPT": lambda file: _bare(file, "<u2"),
     "llm.c": _llmc,
     "npy": _npy,
     "Megatron": _megatron,

@@ -15,8 +15,9 @@ import xxhash
 
 from workbench.config import ConfigError, DataConfig
 from workbench.datasets.discovery import Corpus, find_corpus
-from workbench.datasets.encoding import ByteEncoder, TokenEncoder
-from workbench.datasets.shards import open_shard
+from workbench.datasets.documents import holds_token_ids
+from workbench.datasets.encoding import ByteEncoder, IdEncoder, TokenEncoder
+from workbench.datasets.shards import check_width, open_shard
 from workbench.datasets.sources import SourceFile, as_bytes, path_files
 from workbench.datasets.stdlib import stdlib_files
 from workbench.datasets.streams import Files, Stream
@@ -31,10 +32,18 @@ _kept: dict[DataConfig, Text] = {}
 class Text:
     """Files of a source, split into training and held-out text; ``warnings`` are the skipped ones, with reasons.
 
-    ``tokenized``: its tokens are ids of a vocabulary, not bytes.
+    ``tokenized``: its tokens are ids of a vocabulary, not bytes. ``notes``: lines for the user about doubtful files.
     """
 
-    def __init__(self, train: Files, heldout: Files, warnings: Sequence[str] = (), tokenized: bool = False) -> None:
+    def __init__(
+        self,
+        train: Files,
+        heldout: Files,
+        warnings: Sequence[str] = (),
+        tokenized: bool = False,
+        notes: Sequence[str] = (),
+    ) -> None:
+        self.notes = notes
         self.tokenized = tokenized
         self.train, self.heldout = self.stream(train), self.stream(heldout)
         self.warnings = warnings
@@ -168,13 +177,19 @@ def open_text(config: DataConfig, run: Path | None = None) -> Text:
 
 
 def _open_corpus(corpus: Corpus, config: DataConfig, run: Path | None) -> Text:
+    tokenized = True
     if corpus.is_shards:
+        if config.revision > 1:
+            for file in corpus.files:
+                check_width(file)
         files = Files.of(open_shard(file, file.format) for file in corpus.files)
+    elif not config.tokenizer and holds_token_ids(corpus.files[0], config.text_field):
+        files = Files.of(tokenize(corpus.files, IdEncoder(), config.text_field))
     elif config.tokenized and not config.tokenizer:
         line = f"data.format = {config.format!r}, but {corpus.files[0].location} is not a token shard; try auto"
         raise ConfigError(line, code="conflict", key="data.format")
     else:
-        files = _encoded(corpus.files, config, run)
+        files, tokenized = _encoded(corpus.files, config, run), bool(config.tokenizer)
     empty = [f"{files.names[index]} holds no text" for index in np.flatnonzero(files.sizes == 0)]
     filled = np.flatnonzero(files.sizes).tolist()
     train = files.chosen([index for index in filled if files.names[index] not in corpus.validation])
@@ -184,7 +199,7 @@ def _open_corpus(corpus: Corpus, config: DataConfig, run: Path | None) -> Text:
         validation = files.chosen([index for index in filled if files.names[index] in corpus.validation])
     else:
         train, validation = _split(train, config)
-    return Text(train, validation, [*corpus.warnings, *empty], corpus.is_shards or bool(config.tokenizer))
+    return Text(train, validation, [*corpus.warnings, *empty], tokenized, corpus.notes)
 
 
 def _encoded(sources: Sequence[SourceFile], config: DataConfig, run: Path | None) -> Files:

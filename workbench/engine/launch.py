@@ -6,6 +6,7 @@ import re
 import subprocess
 import sys
 import time
+from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -131,7 +132,7 @@ def launch(
     ...     run.kill(2)
     ...     run.wait()
     """
-    from workbench.datasets.preparing import prepare_data, store_data_files
+    from workbench.datasets.preparing import data_warnings, prepare_data, store_data_files
 
     cluster = None if under is None else read_simulated(under)
     if config is not None:
@@ -161,7 +162,7 @@ def launch(
         host, accelerator, waiting = check_nodes(config)
         config = config.set({"machine.accelerator": accelerator})
     here = [placement_line(config), crowding_here(config)] if listening is None and not on else [waiting]
-    tell([data_note, hand_over_note, *struck.notes, *idle_in(config, "real"), *here])
+    tell([*data_note.splitlines(), hand_over_note, *struck.notes, *idle_in(config, "real"), *here])
     folder = create_run_folder(folder_for(config) if out is None else out, to_toml(config))
     store_data_files(config.data, folder.path)
     save(folder.path / PLAN_FILE, numbered(planned))
@@ -172,7 +173,13 @@ def launch(
         save(folder.path / LISTENING_FILE, listening)
     if mirrored is not None:
         save(folder.path / MIRROR_FILE, mirrored)
-    return Run(folder, start_supervisor(folder, detach))
+    run = Run(folder, start_supervisor(folder, detach))
+    if not data_note:  # very many files: they are searched while the supervisor imports JAX
+        with ExitStack() as on_interrupt:
+            on_interrupt.enter_context(run)
+            tell(data_warnings(config.data))
+            on_interrupt.pop_all()
+    return run
 
 
 def _given(settings: dict[str, Any]) -> set[str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import socket
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -18,7 +19,7 @@ from workbench.algorithms.syncer_arithmetic import load_parts
 from workbench.config import ConfigError, RunConfig, flatten, load, parts, to_toml
 from workbench.config.load import asked
 from workbench.datasets import open_text
-from workbench.datasets.preparing import resolve, store_data_files
+from workbench.datasets.preparing import data_warnings, resolve, store_data_files
 from workbench.fleet.faults import NO_FAULTS, FaultPlan
 from workbench.fleet.plans import REAL, facts_of, numbered, plan_clock, skipped_line
 from workbench.fleet.scenario import AskedFaults, plan_of
@@ -207,6 +208,19 @@ def train_virtual(
     began = time.monotonic()
     config = load(**settings) if config is None else config.set(asked(settings))
     program = checked_program(config)
+    for warning in data_warnings(program.config.data, program.text):
+        print(f"workbench: {warning}", file=sys.stderr, flush=True)
+    return train_program(program, out, faults, progress, began)
+
+
+def train_program(
+    program: TrainingProgram,
+    out: str | Path | None,
+    faults: AskedFaults,
+    progress: Callable[[Progress], None] | None,
+    began: float,
+) -> TrainedRun:
+    """Train a `checked_program` as `train_virtual` does; ``began`` is the `time.monotonic` of the start [s]."""
     config = program.config
     plan = plan_of(faults, config)
     header = run_header(config, program.text, program, "virtual", facts_of(plan, config, "virtual"))

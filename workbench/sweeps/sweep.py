@@ -26,6 +26,7 @@ from workbench.config.locations import local_path
 from workbench.config.machine import usable_cores
 from workbench.config.methods import NO_LIMIT, merges_per_period, planned_merges, step_tokens
 from workbench.config.validate import idle_notes
+from workbench.datasets.preparing import data_warnings
 from workbench.progress import QUIET_S, Progress, reporting
 from workbench.protocol.divergence import DIVERGED
 from workbench.sweeps.inputs import identities_of
@@ -151,7 +152,8 @@ class Plan(NamedTuple):
                 f"the runs train on about {min(tokens):,} to {max(tokens):,} tokens; one until.tokens in place of "
                 "rounds makes them equal"
             )
-        return notes
+        corpora = dict.fromkeys(config.data for config in configs)
+        return [*notes, *dict.fromkeys(warning for data in corpora for warning in data_warnings(data))]
 
     def run(self, out: str | Path, progress: Progress | None = None, on: str = "") -> xr.Dataset:
         """Tune and train as `sweep` does; report warnings and failed runs on stderr."""

@@ -7,6 +7,7 @@ import json
 import math
 import re
 import shutil
+import time
 import traceback
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
@@ -305,17 +306,19 @@ def refusal_of(order: Order) -> ConfigError | None:
 
 def train(order: Order) -> dict[str, Any]:
     """Train a run and return its numbers; one that failed has only its ``outcome`` and ``lost``, the reason."""
-    from workbench.simulate.training_run import RunFailed, train_virtual
+    from workbench.simulate.training_run import RunFailed, checked_program, train_program
 
     folder = Path(order.folder)
     clear(folder)
     config = _load(order)
+    began = time.monotonic()
     try:
-        run = train_virtual(
-            config,
+        run = train_program(  # without the warnings about the data, which the sweep has given once
+            checked_program(config),
             folder,
             faults_of(config, order.chaos),
             lambda now: write_private(folder / MERGES, b"%d" % (now.merges + now.declined)),
+            began,
         )
         result = result_from(run.tape)
     except RunFailed as failure:

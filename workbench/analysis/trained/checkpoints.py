@@ -10,7 +10,6 @@ from typing import Any
 from workbench.analysis.trained.loading import (
     RunTokenizer,
     context_length,
-    inference_tokenizer,
     origin_file,
     origin_json,
     run_tokenizer,
@@ -59,7 +58,7 @@ def write_hf(weights: RunWeights, out: Path, run_folder: Path | None, tokenizer_
     _write_tokenizer(tokenizer, weights.config, out)
     if config["model_type"] == "qwen2":
         _warn_unless_qwen2_tokenizer(out / TOKENIZER)
-    _write_json(out / CONFIG, {**config, **_special_token_ids(model, tokenizer.eos_id), "torch_dtype": "float32"})
+    _write_json(out / CONFIG, {**config, **_special_token_ids(model, tokenizer), "torch_dtype": "float32"})
     if origin_file(model, CONFIG):
         _write_json(out / GENERATION_CONFIG, generation_settings(model, tokenizer.eos_id))
     tensors = {
@@ -71,10 +70,10 @@ def write_hf(weights: RunWeights, out: Path, run_folder: Path | None, tokenizer_
     save_tensors(tensors, out / WEIGHTS, {"format": "pt", **provenance})
 
 
-def _special_token_ids(model: ModelConfig, eos_id: int | None) -> dict[str, Any]:
-    published = origin_json(model, CONFIG)
+def _special_token_ids(model: ModelConfig, tokenizer: RunTokenizer) -> dict[str, Any]:
+    published, bos_id, eos_id = origin_json(model, CONFIG), tokenizer.bos_id, tokenizer.eos_id
     token_ids = {
-        "bos_token_id": published.get("bos_token_id", eos_id),
+        "bos_token_id": published.get("bos_token_id", eos_id) if bos_id is None else bos_id,
         "eos_token_id": with_stop_token(published.get("eos_token_id"), eos_id),
     }
     if published.get("pad_token_id") is not None:
@@ -99,7 +98,7 @@ def _gpt2_config(model: ModelConfig) -> dict[str, Any]:
 
 
 def _write_tokenizer(source: RunTokenizer, config: RunConfig, out: Path) -> None:
-    tokenizer = inference_tokenizer(source.tokenizer, config.model)
+    tokenizer = source.tokenizer
     (out / TOKENIZER).write_text(tokenizer.to_str(), encoding="utf-8")
     settings = {
         # This class takes tokenizer.json as it is, while a model's own may rebuild it and give other ids than training.
@@ -110,6 +109,11 @@ def _write_tokenizer(source: RunTokenizer, config: RunConfig, out: Path) -> None
     }
     if not settings.get("eos_token"):
         settings["eos_token"] = None if source.eos_id is None else tokenizer.id_to_token(source.eos_id)
+    if source.bos_id is not None:
+        settings["bos_token"] = tokenizer.id_to_token(source.bos_id)
+    # From these keys transformers may rebuild the template of tokenizer.json.
+    as_trained = {"add_bos_token": source.bos_id is not None, "add_eos_token": False}
+    settings |= {key: value for key, value in as_trained.items() if key in settings}
     _write_json(out / TOKENIZER_CONFIG, settings)
 
 

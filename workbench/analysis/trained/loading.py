@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -13,7 +12,16 @@ from workbench.config import ConfigError, DataConfig, ModelConfig, RunConfig
 from workbench.config.hub import CONFIG, file_of, read_json
 from workbench.config.locations import local_path
 from workbench.config.pretrained import checkpoint_settings, published_origin
-from workbench.config.tokenizer import NO_EOS, eos_id, load_tokenizer, tokenizer_file, with_tokenizer
+from workbench.config.tokenizer import (
+    NO_EOS,
+    bos_id,
+    eos_id,
+    load_tokenizer,
+    published_bos,
+    tokenizer_file,
+    with_bos_template,
+    with_tokenizer,
+)
 from workbench.protocol.records import Kind
 from workbench.tape import run_files
 from workbench.tape.errors import TapeError
@@ -79,10 +87,11 @@ def _replayed_weights(tape: xr.DataTree, trust: Any) -> RunWeights:
 
 
 class RunTokenizer(NamedTuple):
-    """A ``tokenizers.Tokenizer``, and the id that ends a document."""
+    """A ``tokenizers.Tokenizer`` that begins a text as the run's documents began, and the ids around a document."""
 
     tokenizer: Any
     eos_id: int | None
+    bos_id: int | None = None
 
 
 def run_tokenizer(config: RunConfig, folder: Path | None, name: str | None = None) -> RunTokenizer:
@@ -98,9 +107,14 @@ def run_tokenizer(config: RunConfig, folder: Path | None, name: str | None = Non
         if settings["model.vocab"] > model.vocab and model.kind != "gpt2":
             raise ConfigError(f"{name} has {settings['model.vocab']:,} tokens, but the model only {model.vocab:,}")
         eos = settings["data.eos_token"] or NO_EOS
-        data, folder = DataConfig(tokenizer=settings["data.tokenizer"], eos_token=eos), None
+        bos = data.bos_token
+        if not bos and origin_file(model, CONFIG):  # the run recorded none, and published weights have seen theirs
+            bos = published_bos(settings["data.tokenizer"])
+        data, folder = DataConfig(tokenizer=settings["data.tokenizer"], bos_token=bos, eos_token=eos), None
     if data.tokenizer:
-        return RunTokenizer(load_tokenizer(tokenizer_file(data.tokenizer, folder)), eos_id(data, folder))
+        begin = bos_id(data, folder)
+        tokenizer = with_bos_template(load_tokenizer(tokenizer_file(data.tokenizer, folder)), begin)
+        return RunTokenizer(tokenizer, eos_id(data, folder), begin)
     if reads_ids:
         raise ConfigError("the run read token ids and recorded no tokenizer; add --tokenizer hf:NAME or tokenizer.json")
     return RunTokenizer(byte_tokenizer(), 0)
@@ -135,14 +149,6 @@ def origin_json(model: ModelConfig, file: str) -> dict[str, Any]:
     """Return the content of an `origin_file`; empty without one."""
     path = origin_file(model, file)
     return {} if path is None else read_json(path)
-
-
-def inference_tokenizer(tokenizer: Any, model: ModelConfig) -> Any:
-    """Return a copy that adds a BOS token only for published weights: ours have never seen one."""
-    tokenizer = copy.deepcopy(tokenizer)
-    if origin_file(model, CONFIG) is None:
-        tokenizer.post_processor = None
-    return tokenizer
 
 
 def context_length(model: ModelConfig) -> int:

@@ -13,7 +13,6 @@ from workbench.analysis.tables import RunLike
 from workbench.analysis.trained.loading import (
     context_length,
     folder_of,
-    inference_tokenizer,
     load_weights,
     run_tokenizer,
 )
@@ -84,7 +83,7 @@ def sample(
     stop_ids, stop_strings = as_list(generation["eos_token_id"]), as_list(generation.get("stop_strings"))
     window = context_length(model)
     window = min(window, model.sliding_window or window)
-    bos_ids, prompt_ids = _encode(prompt, inference_tokenizer(encoding.tokenizer, model), window)
+    bos_ids, prompt_ids = _encode(prompt, encoding.tokenizer, window)
     if not (start := [*bos_ids, *prompt_ids]):
         if encoding.eos_id is None:
             raise ConfigError("the prompt is empty, and the run has no end-of-document token to start from")

@@ -1,0 +1,124 @@
+"""Validation text that is also trained on is found and reported before training."""
+
+from __future__ import annotations
+
+import lzma
+
+import numpy as np
+import pytest
+
+import workbench as wb
+from tests.datasets.corpora import config_of, write
+from tests.datasets.word_corpora import SIZES, TINY, jsonl, texts, word_ids, word_tokenizer
+from workbench.cli.main import main
+from workbench.config import load
+from workbench.datasets import leaks, open_text, preparing
+from workbench.datasets.preparing import data_warnings
+from workbench.datasets.text import MANUAL
+
+
+@pytest.fixture
+def words(tmp_path_factory):
+    path = tmp_path_factory.mktemp("words") / "tokenizer.json"
+    word_tokenizer().save(str(path))
+    return path
+
+
+def leak_in(folder, files, **data):
+    config = config_of(write(folder, files), **data).data
+    return leaks.find_leak(open_text(config), config)
+
+
+@pytest.mark.parametrize("share", [0, 0.25, 1])
+@pytest.mark.parametrize("length", [14, 40, 2000])
+@pytest.mark.parametrize("tokenized", [True, False])
+def test_share_of_copied_documents_in_any_order(share, length, tokenized, tmp_path, words):
+    count = 40_000 // length // 4 * 4
+    train, validation = texts(word_ids(2 * count, length)), texts(word_ids(count, length, seed=1))
+    copied = int(share * count)
+    validation[:copied] = train[::-2][:copied]
+    files = {"train-0.jsonl": jsonl(texts(word_ids(9, seed=2))), "train-1.jsonl": jsonl(train)}
+    leak = leak_in(tmp_path, files | {"val.jsonl": jsonl(validation)}, tokenizer=words if tokenized else "")
+    assert leak.share == pytest.approx(share, abs=0.03)
+    assert leak[1:] == ((["val.jsonl"], ["train-1.jsonl"]) if share else ([], []))
+
+
+@pytest.mark.parametrize("offset", [0, 13, 2 * leaks.BATCH_TOKENS - 5000])
+def test_shards_of_other_types_at_any_offset(offset, tmp_path):
+    tokens = word_ids(1, 300_000)[0]
+    np.save(tmp_path / "train.npy", tokens.astype(">u2"))
+    np.save(tmp_path / "val.npy", np.concatenate([tokens[offset:][:10_000], word_ids(1, 10_000, seed=1)[0]]))
+    assert leak_in(tmp_path, {}).share == pytest.approx(0.5, abs=0.02)
+
+
+def test_tails_of_a_corpus_that_holds_its_parts_and_their_concatenation(tmp_path):
+    first, second = (text.encode() for text in texts(word_ids(2, 8000)))
+    leak = leak_in(tmp_path, {"a.txt": first, "b.txt": second, "all.txt": first + second})
+    # Of four equal parts, two leak: the end of a.txt, and the first half of the end of all.txt.
+    assert sorted(leak.training_files) == ["all.txt", "b.txt"]
+    assert sorted(leak.validation_files) == ["a.txt", "all.txt"]
+    assert leak.share == pytest.approx(0.5, abs=0.04)
+
+
+def test_padding_is_no_leak(tmp_path):
+    for seed, name in enumerate(["train.npy", "val.npy"]):
+        np.save(tmp_path / name, np.pad(word_ids(50, 100, seed), [(0, 0), (0, 400)]))
+    assert leak_in(tmp_path, {}).share == 0
+
+
+@pytest.mark.parametrize("tokenized", [True, False])
+def test_clean_english_gives_no_warning(tokenized, tmp_path, tokenizer):
+    write(tmp_path, {"manual.txt": lzma.decompress(MANUAL.read_bytes())})
+    assert data_warnings(config_of(tmp_path, tokenizer=tokenizer if tokenized else "").data) == []
+
+
+@pytest.mark.parametrize("size", [1, 15, 40])
+def test_a_tiny_validation_set_is_searched_too(size, tmp_path):
+    (text,) = texts(word_ids(1, 500))
+    leak = leak_in(tmp_path, {"train.txt": text.encode(), "val.txt": text[::-1][:size].encode()})
+    assert leak.share == 0
+
+
+@pytest.fixture
+def overlap(tmp_path):
+    documents = texts(word_ids(100))
+    return write(tmp_path / "corpus", {"train.jsonl": jsonl(documents), "valid.jsonl": jsonl(documents[80:])})
+
+
+def test_a_second_start_warns_without_searching_until_the_corpus_changes(overlap, monkeypatch):
+    config = config_of(overlap).data
+    (warning,) = data_warnings(config)
+    with monkeypatch.context() as patch:
+        patch.setattr(leaks, "_search", None)
+        assert data_warnings(config) == [warning]
+    write(overlap, {"valid.jsonl": jsonl(texts(word_ids(20, seed=1)))})
+    assert data_warnings(config) == []
+
+
+def leak_lines(output):
+    return [line for line in output.splitlines() if all(part in line for part in ("100%", "valid.", "train."))]
+
+
+def test_virtual_runs_warn_once(overlap, tmp_path, words, capfd):
+    settings = [TINY, SIZES, f"data={overlap}", f"data.tokenizer={words}"]
+    flags = [f"--set={setting}" for setting in settings]
+    assert main(["train", "--clock", "virtual", *flags, "--out", str(tmp_path / "cli")]) == 0
+    assert len(leak_lines(capfd.readouterr().err)) == 1
+    wb.train_virtual(out=tmp_path / "python", sets=settings)
+    assert len(leak_lines(capfd.readouterr().err)) == 1
+
+
+def test_a_sweep_warns_once(overlap, tmp_path, words, capfd):
+    config = load(sets=[TINY, SIZES, f"data={overlap}", f"data.tokenizer={words}"])
+    results = wb.sweep({"merge": ["mean"]}, seeds=1, config=config, out=tmp_path / "sweep")
+    assert np.isfinite(results.val_loss).all()
+    assert len(leak_lines(capfd.readouterr().err)) == 1
+
+
+@pytest.mark.parametrize("many_files", [preparing.MANY_FILES, 1])
+def test_a_launch_on_real_processes_warns_once(many_files, tmp_path, monkeypatch, capfd):
+    monkeypatch.setattr(preparing, "MANY_FILES", many_files)
+    text = texts(word_ids(1, 2000))[0].encode()
+    corpus = write(tmp_path / "corpus", {"train.txt": text, "valid.txt": text[:1000]})
+    with wb.launch(out=tmp_path / "run", sets=[TINY, SIZES, f"data={corpus}"]):
+        assert len(leak_lines(capfd.readouterr().err)) == 1

@@ -1,0 +1,84 @@
+"""Records that hold token ids or chats."""
+
+from __future__ import annotations
+
+import json
+import shlex
+import subprocess
+
+import pytest
+
+import workbench as wb
+from tests.datasets.corpora import opened, parquet, tokens_in, write
+from tests.datasets.word_corpora import BOS, EOS, SIZES, TINY, VOCAB, jsonl, published_model, texts, word_ids
+from tests.reference import PYTHON, needs_reference
+from workbench.config import ConfigError, load
+from workbench.datasets import open_text
+
+IDS = word_ids(50)
+PADDED = [{"input_ids": [0, 0, *row, 0], "attention_mask": [0, 0, *[1] * len(row), 0]} for row in IDS.tolist()]
+ID_FILES = {
+    "ids.parquet": (parquet([{"input_ids": row} for row in IDS.tolist()]), "text"),
+    "ids.jsonl": (jsonl([[], None, *IDS.tolist()], "token_ids"), "text"),
+    "named.jsonl": (jsonl(IDS.tolist(), "tokens"), "tokens"),
+    "padded.parquet": (parquet(PADDED), "text"),
+    "padded.json": (json.dumps(PADDED).encode(), "input_ids"),
+}
+
+
+@pytest.fixture
+def model(tmp_path):
+    return write(tmp_path / "model", published_model())
+
+
+@pytest.mark.parametrize("name", ID_FILES)
+def test_lists_of_integers_are_the_tokens(name, tmp_path, model):
+    content, field = ID_FILES[name]
+    data = {"path": write(tmp_path, {name: content}) / name, "text_field": field}
+    for config in (load(data=data), load(data=data, model=model)):
+        text = open_text(config.data)
+        assert text.tokenized and tokens_in(text.train, text.heldout) == IDS.ravel().tolist()
+
+
+def test_a_run_on_ids_without_a_tokenizer_replays(tmp_path):
+    corpus = write(tmp_path / "corpus", {"ids.parquet": ID_FILES["ids.parquet"][0]})
+    with pytest.raises(ConfigError) as refusal:
+        wb.train_virtual(out=tmp_path / "run", sets=[TINY, SIZES, f"data={corpus}"])
+    assert refusal.value.key == "model.vocab"
+    wb.train_virtual(out=tmp_path / "run", sets=[TINY, SIZES, f"data={corpus}", f"model.vocab={VOCAB}"])
+    assert wb.replay(tmp_path / "run").report.bit_exact
+
+
+def test_text_and_ids_keep_their_order_and_need_a_tokenizer(tmp_path, model):
+    corpus = write(tmp_path / "corpus", {"a.jsonl": (jsonl(["w5 w6"]) + jsonl([[7, 8]], "input_ids")) * 9})
+    text = opened(corpus, tokenizer=model)
+    assert tokens_in(text.train, text.heldout) == [5, 6, EOS, 7, 8] * 9
+    with pytest.raises(ConfigError, match="--tokenizer"):
+        opened(corpus)
+
+
+@pytest.mark.parametrize("ids", [[5, -100], [5, 65_541], [5, 2**70], [5, 1.5], [5, None], [[5]], [True], "[5, 6]"])
+def test_other_values_are_refused(ids, tmp_path, model):
+    with pytest.raises(ConfigError, match=r"a\.jsonl"):
+        opened(write(tmp_path / "corpus", {"a.jsonl": jsonl([ids] * 99, "input_ids")}), tokenizer=model)
+
+
+@needs_reference
+@pytest.mark.parametrize("name", ["chats.jsonl", "sharegpt.parquet"])
+def test_the_recipe_in_the_refusal_converts_chats(name, tmp_path, model, monkeypatch):
+    chats = [[{"role": "user", "content": "w9"}, {"role": "assistant", "content": text}] for text in texts(IDS)]
+    sharegpt = [[{"from": "human", "value": "w9"}, {"from": "gpt", "value": text}] for text in texts(IDS)]
+    files = {
+        "chats.jsonl": jsonl(chats, "messages"),
+        "sharegpt.parquet": parquet([{"conversations": chat} for chat in sharegpt]),
+    }
+    with pytest.raises(ConfigError) as refusal:
+        opened(write(tmp_path, files) / name, tokenizer=model)
+    recipe = shlex.split(str(refusal.value).partition(": python ")[2])
+    monkeypatch.setenv("HF_DATASETS_CACHE", str(tmp_path / "cache"))
+    monkeypatch.setenv("HF_HUB_OFFLINE", "1")
+    arguments = [{"MODEL": str(model), "FILE": name}.get(word, word) for word in recipe]
+    subprocess.run([PYTHON, "-I", *arguments], cwd=tmp_path, check=True)
+    text = open_text(load(model=model, data=tmp_path / "text.jsonl").data)
+    expected = [token for row in IDS.tolist() for token in (BOS, 3, 9, 4, *row, EOS)]
+    assert tokens_in(text.train, text.heldout) == expected

@@ -1,0 +1,155 @@
+"""The splits that the names of a corpus's files give.
+
+A word such as ``test`` or ``dev`` is also ordinary English. So it names a split only where the other names bear it out.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from workbench.config.splits import SPLITS, are_splits
+from workbench.datasets.formats import COMPRESSION_SUFFIX, is_data, split_word
+from workbench.datasets.shards import LAYOUTS
+from workbench.datasets.sources import SourceFile
+
+FILLERS = frozenset({"of", "set", "data", "dataset", "split", "part", "shard", "chunk"})
+"""Words that tell nothing about the content of a file."""
+WORD = re.compile(r"[^\W\d_]+")
+CONTENT_HASH = re.compile(r"\b[0-9a-f]{8,}\b")
+ANY_SPLIT_WORD = re.compile("|".join(SPLITS))
+
+
+class NamedSplits(NamedTuple):
+    """Names of the validation files and of the test files, and lines for the user about doubtful names."""
+
+    validation: set[str]
+    test: set[str]
+    notes: list[str]
+
+
+class NamePart(NamedTuple):
+    """The name of a folder or file: its split word, or ""; its other words; whether it has spaces, as titles do."""
+
+    word: str
+    stem: tuple[str, ...]
+    is_title: bool
+
+
+def splits_by_layout(files: Sequence[SourceFile]) -> NamedSplits:
+    """Return the splits of a corpus; ``docs/data.md`` has the rules."""
+    data = [file for file in files if is_data(file)]
+    if not any(ANY_SPLIT_WORD.search(file.name.lower()) for file in data):
+        return NamedSplits(set(), set(), [])
+    paths = _below_shared_folders(data)
+    parts = {file: _parts_of(path) for file, path in paths.items()}
+    words = _words_of_all_files(parts) or _words_borne_out(parts)
+    training_bytes = sum(file.size for file, word in words.items() if SPLITS[word] == "train")
+    other_bytes = sum(file.size for file in files if file not in words)
+    folders = {path[0] for path in paths.values() if len(path) > 1}
+    has_split_folders = are_splits(folders) and "train" in folders
+    if 2 * training_bytes <= other_bytes and not has_split_folders:
+        # Without training files only val counts: test.jsonl may be somebody's first try, dev/ a topic.
+        has_validation = any(word.startswith("val") for word in words.values())
+        words = {file: word for file, word in words.items() if has_validation and word.startswith(("val", "test"))}
+    return _named_splits(words)._replace(notes=_doubtful_name_notes(parts, words))
+
+
+def splits_by_last_word(files: Sequence[SourceFile]) -> NamedSplits:
+    """Return the splits under ``data.revision = 1``, on which stored runs depend."""
+    words = {file: word for file in files if (word := split_word(file.name)) and is_data(file)}
+    training_bytes = sum(file.size for file, word in words.items() if SPLITS[word] == "train")
+    if 2 * training_bytes <= sum(file.size for file in files if file not in words):
+        words = {
+            file: word
+            for file, word in words.items()
+            if (word.startswith("val") and file.format != "text") or word in re.split(r"[/.]", file.name.lower())
+        }
+        if not any(word.startswith("val") for word in words.values()):
+            words = {}
+    return _named_splits(words)
+
+
+def _named_splits(words: dict[SourceFile, str]) -> NamedSplits:
+    validation = {file.name for file, word in words.items() if SPLITS[word] == "validation"}
+    test = {file.name for file, word in words.items() if SPLITS[word] == "test"}
+    return NamedSplits(validation, test, []) if validation else NamedSplits(test, set(), [])
+
+
+def _below_shared_folders(files: Sequence[SourceFile]) -> dict[SourceFile, list[str]]:
+    """Return the components of each path, without the folders that hold all files and so tell none apart."""
+    paths = {file: file.name.lower().split("/") for file in files}
+    while all(len(path) > 1 for path in paths.values()) and len({path[0] for path in paths.values()}) == 1:
+        paths = {file: path[1:] for file, path in paths.items()}
+    return paths
+
+
+def _parts_of(path: list[str]) -> list[NamePart]:
+    *folders, file_name = path
+    base, _, suffix = COMPRESSION_SUFFIX.sub("", file_name).rpartition(".")
+    without_suffix = base if base and suffix not in SPLITS else file_name  # ptb.train has none
+    return [_name_part(name) for name in (*folders, without_suffix)]
+
+
+def _name_part(name: str) -> NamePart:
+    word = split_word(name)
+    stem = tuple(other for other in WORD.findall(CONTENT_HASH.sub("", name)) if other != word and other not in FILLERS)
+    return NamePart(word, stem, " " in name)
+
+
+def _words_of_all_files(parts: dict[SourceFile, list[NamePart]]) -> dict[SourceFile, str]:
+    """Return each file's split word if all files have one and the sizes fit, as with ``web_train`` and ``wiki_dev``."""
+    words = {}
+    for file, path in parts.items():
+        candidates = [part for part in path if part.word and not part.is_title]
+        if not candidates:
+            return {}
+        words[file] = min(candidates, key=lambda part: bool(part.stem)).word
+    training_bytes = sum(file.size for file, word in words.items() if SPLITS[word] == "train")
+    held_out_bytes = sum(file.size for file in words) - training_bytes
+    return words if training_bytes >= 2 * held_out_bytes else {}
+
+
+def _words_borne_out(parts: dict[SourceFile, list[NamePart]]) -> dict[SourceFile, str]:
+    """Return the split word of the outermost folder or file name that is a split, for the files that have one."""
+    splits_by_stem = defaultdict[tuple[str, ...], set[str]](set)
+    for path in parts.values():
+        for part in path:
+            splits_by_stem[part.stem].add(SPLITS.get(part.word, ""))
+    all_have_words = all(any(part.word for part in path) for path in parts.values())
+
+    def is_split(part: NamePart, file: SourceFile) -> bool:
+        siblings = splits_by_stem[part.stem]
+        if not part.stem or file.format in LAYOUTS:  # token shards have no titles
+            return True
+        if "train" in siblings and siblings & {"validation", "test"}:  # wiki.train.raw and wiki.test.raw
+            return True
+        if part.is_title or not part.word.startswith("val"):
+            return False
+        beside_its_source = "" in siblings  # pile_00 and pile_val
+        return beside_its_source or (file.format != "text" and (part.word == "val" or all_have_words))
+
+    words = {}
+    for file, path in parts.items():
+        if word := next((part.word for part in path if part.word and is_split(part, file)), ""):
+            words[file] = word
+    return words
+
+
+def _doubtful_name_notes(parts: dict[SourceFile, list[NamePart]], words: dict[SourceFile, str]) -> list[str]:
+    """Return a line if files are trained on that the user may have meant to hold out."""
+    candidates = [(file, part.word) for file, path in parts.items() for part in path if part.word and not part.is_title]
+    has_training = any(SPLITS[word] == "train" for _, word in candidates)
+    names = [
+        file.name
+        for file, word in candidates
+        if file not in words and (word.startswith("val") or (has_training and SPLITS[word] != "train"))
+    ]
+    if not names:
+        return []
+    return [
+        f"{names[0]} is trained on, since no other name bears out its split; if it is to be held out, type "
+        "--set data.validation=GLOB, or leave it out of --data"
+    ]
