@@ -70,6 +70,10 @@ def configs(draw: st.DrawFn) -> RunConfig:
     else:
         flat["data.source"] = draw(st.sampled_from(("stdlib", "path")))
         flat["data.files"] = draw(st.sampled_from(("text", "all")))
+    flat["model.head_dim"] -= flat["model.head_dim"] % 2
+    flat["model.sliding_window"] = draw(st.just(0) | st.integers(flat["model.context"], 10**9))
+    if flat["model.rope_high_freq_factor"] <= flat["model.rope_low_freq_factor"]:
+        flat["model.rope_scaling"] = "none"
     if flat["model.kind"] == "vit" or flat["data.format"] == "raw":
         flat["data.tokenizer"] = ""
     flat["data.path"] = draw(TEXT.filter(bool)) if flat["data.source"] == "path" else ""
