@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import sys
+
+import numpy as np
 
 import workbench as wb
 from tests.docs.blocks import ROOT, blocks
@@ -21,10 +24,15 @@ for cell in json.load(sys.stdin):
 def test_classes_of_other_cells_are_stored_with_the_run(tmp_path, monkeypatch):
     monkeypatch.setenv("IPYTHONDIR", str(tmp_path))
     texts = [block.text for block in blocks(ROOT / "docs" / "custom-models.md")]
-    cells = [cell.replace("fragments=3", "fragments=3, rounds=24") for text in texts for cell in text.split("\n\n\n")]
+    cells = [re.sub(r"fragments=\d", r"\g<0>, rounds=24", cell) for text in texts for cell in text.split("\n\n\n")]
     subprocess.run([sys.executable, "-c", NOTEBOOK], input=json.dumps(cells), text=True, cwd=tmp_path, check=True)
     for name in ("bigram", "classifier"):
         tape = wb.open_tape(tmp_path / "runs" / name)
         losses = tape["evals"]["loss"].values
         assert losses[-1] < 0.8 * losses[0]
         assert wb.replay(tape, trust=True).bit_exact
+    base, tuned = (wb.load_weights(tmp_path / "runs" / name).params for name in ("bigram", "lora"))
+    assert all(np.array_equal(tuned[name], tensor) for name, tensor in base.items())
+    assert [sum(tensor.size for tensor in params.values()) for params in (base, tuned)] == [34_304 - 1_280, 34_304]
+    losses = wb.open_tape(tmp_path / "runs" / "lora")["evals"]["loss"].values
+    assert losses[-1] < losses[0]

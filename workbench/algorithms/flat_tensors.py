@@ -41,3 +41,8 @@ def tensors_by_name(fragmentation: Fragmentation, flats: Sequence[np.ndarray]) -
 def assemble(flats: Sequence[np.ndarray], manifest: Mapping[str, Any]) -> dict[str, np.ndarray]:
     """Return a run's fragments (size,) as whole tensors by name, given the manifest in its header."""
     return tensors_by_name(from_manifest(manifest, len(flats)), flats)
+
+
+def with_frozen(tensors: Mapping[str, np.ndarray], frozen: Mapping[str, np.ndarray]) -> dict[str, np.ndarray]:
+    """Return the whole model, sorted by name: the tensors of the fragments and the frozen ones."""
+    return dict(sorted({**tensors, **frozen}.items()))

@@ -198,7 +198,8 @@ def news(status: Status) -> dict[tuple[str, int], str]:
     """Return lines to print once above the picture: failures, and planned faults and files that were skipped."""
     skipped, files = status.get("skipped", []), status.get("skipped_files")
     told = {("skipped", len(skipped)): skipped_line(skipped)} if skipped else {}
-    return failures(status) | told | ({("files", 0): files} if files else {})
+    notes = {("files", 0): files, ("model", 0): status.get("model_note")}
+    return failures(status) | told | {key: note for key, note in notes.items() if note}
 
 
 def line(status: Status) -> str:

@@ -65,7 +65,7 @@ SEVERAL_MEANINGS: Mapping[str, str] = {
 """Ambiguous names, with the keys that they may mean."""
 
 _SEPARATOR = re.compile(r"\s*[,;\s]\s*(?=(?P<name>[A-Za-z_][\w.-]*)\s*=)(?![^()]*\))")
-"""What stands between two settings; not within the parentheses around a part's options."""
+"""Separator of two settings; not within the parentheses around a part's options."""
 _QUOTED_OR_COMMENTED = re.compile(r"""'[^']*'|"[^"]*"|[^=]*\s#.*""")
 _MESH = re.compile(r"((data|model)=\d+[,\s]*)+")
 _FREE_TEXT = ("data.validation", "data.text_field", "data.eos_token")

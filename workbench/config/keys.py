@@ -176,6 +176,8 @@ def convert(key: str, value: Any) -> Any:
         value = os.fspath(value)
     if key == "data.path" and isinstance(value, list | tuple) and all(isinstance(v, str | os.PathLike) for v in value):
         value = join_paths(value)
+    if key == "model.frozen" and isinstance(value, list | tuple) and all(isinstance(glob, str) for glob in value):
+        value = ",".join(value)
     if one.slot and (callable(value) or isinstance(value, str | tuple)):
         if key in (inner_parts.OPTIMIZER, inner_parts.SCHEDULE):
             return inner_parts.complete(key, one.choices, value)

@@ -207,6 +207,9 @@ class ModelConfig:
         choices=("llama", "mistral", "qwen2", "qwen3"),
         acts_with=("model.kind", "decoder"),
     )
+    frozen: str = setting(
+        "", "tensors that are neither trained nor sent: globs of their names, as in embedding,layers.0.*; !GLOB thaws"
+    )
 
     @property
     def head_size(self) -> int:

@@ -47,7 +47,7 @@ class Evaluator:
 
     @cached_property
     def _program(self) -> TrainingProgram:
-        return TrainingProgram(self.config, open_text(self.config.data, self.run))
+        return TrainingProgram(self.config, open_text(self.config.data, self.run), self.run)
 
     @cached_property
     def _slots(self) -> list[FragmentSlots]:

@@ -26,6 +26,7 @@ from workbench.engine.remote.access import LISTENING_FILE
 from workbench.engine.resuming import RESUME_FILE, Wish, find
 from workbench.engine.wire.links import Link
 from workbench.fleet.plans import REAL, facts_of
+from workbench.models.custom import constants_note
 from workbench.protocol import restart
 from workbench.protocol.records import SYNCER, Kind, Record
 from workbench.protocol.settings import fixed_settings_of, settings_book_of
@@ -36,6 +37,7 @@ from workbench.tape.run_files import fragmentation_of_header
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checks import checked_weights
 from workbench.training.environment import fingerprint
+from workbench.training.frozen_file import save_frozen
 from workbench.training.program import TrainingProgram, enable_compile_cache, run_header
 from workbench.training.snapshot_files import SYNCER as SYNCER_PART
 from workbench.training.snapshot_files import SnapshotDamaged, read_manifest, read_part, save_initial, sweep
@@ -125,7 +127,13 @@ def prepare(folder: RunFolder) -> dict[str, Any]:
     weights = checked_weights(program, 0 if elsewhere else config.learners)
     check_buffer_fits(config.max_staleness, config.learners, sum(program.fragmentation.sizes))
     save_initial(folder.path, weights)
+    save_frozen(folder.path, program.frozen)
     header = run_header(config, text, program, REAL, facts_of(read_plan(folder.path), config, REAL))
     JournalWriter(folder.journal, header).close()
     skipped = text.skipped_files(config.data.path) if config.data.source == "path" else ""
-    return {"prepared": header["fingerprint"], "run_id": header["run_id"], "skipped_files": skipped}
+    return {
+        "prepared": header["fingerprint"],
+        "run_id": header["run_id"],
+        "skipped_files": skipped,
+        "model_note": constants_note(config.model),
+    }

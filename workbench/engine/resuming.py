@@ -33,6 +33,7 @@ from workbench.tape.resumable import (
 )
 from workbench.tape.run_files import fragmentation_of_header, put_back
 from workbench.tape.run_folder import OUTCOME_FILE, FileLock, RunFolder, held, open_run_folder
+from workbench.training.frozen_file import recorded_frozen
 from workbench.training.placement import placement_line
 from workbench.training.snapshot_files import load_initial
 
@@ -64,6 +65,7 @@ def find(run: Path, wish: Wish) -> tuple[Resumable, dict[str, Any] | None]:
     rest_for(found, wish.faults)
     cut = look(found, wish.snapshot)
     load_initial(found.folder.path, fragmentation_of_header(found.header, found.config.fragments).sizes)
+    recorded_frozen(found.folder.path, found.header)
     check_text(found, open_text(found.config.data, found.folder.path))
     return found, cut
 
@@ -176,6 +178,7 @@ def standby(
         found = resumable(folder.path)
         admit_parts(found, trust)
         check_cores(found.config)
+        recorded_frozen(folder.path, found.header)
         check_text(found, open_text(found.config.data, folder.path))
         save(folder.path / LISTENING_FILE, listening)
         return _begin(found, Wish(), True, mirrored)

@@ -51,7 +51,7 @@ class SupervisorDriver:
     ``watch(link, owner)`` makes `heard` receive the messages of a link. Processes are ``local``, and learners ``away``
     if they live on a cluster. If ``by_hand``, people start the learners, which are out of reach. ``address`` is where
     the syncer listens for learners of other machines: empty before it does, and if there are none. ``skipped_files`` is
-    a line on files that are not trained on.
+    a line on files that are not trained on, ``model_note`` one on variables that are not among the weights.
     """
 
     def __init__(
@@ -67,6 +67,7 @@ class SupervisorDriver:
         self.origin_ns = time.monotonic_ns()
         self.run_id = ""
         self.skipped_files = ""
+        self.model_note = ""
         self.fingerprint: dict[str, str] = {}
         self.status: dict[str, Any] = {}
         self.heard_s = -1.0
@@ -220,6 +221,7 @@ class SupervisorDriver:
     def _prepared(self, answer: dict[str, Any]) -> None:
         self.run_id, self.fingerprint = answer["run_id"], answer["prepared"]
         self.skipped_files = answer["skipped_files"]
+        self.model_note = answer.get("model_note", "")
         if (resumed := answer.get("resumed")) is not None:
             self._go_on(msgspec.convert(resumed, Resumed))
         self.look_after_folder()

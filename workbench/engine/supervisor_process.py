@@ -358,6 +358,7 @@ def status_of(driver: SupervisorDriver) -> dict[str, Any]:
         "elapsed_s": driver.now() / 1e9,
         "skipped": list(driver.machine.strikes.skipped),
         "skipped_files": driver.skipped_files,
+        "model_note": driver.model_note,
         "val_loss": driver.evaluations.last.get("loss"),
         "val_merges": driver.evaluations.last.get("evaluated"),
         "loss_unit": loss_unit(driver.config.model, driver.config.data),

@@ -34,12 +34,14 @@ class Adapter(NamedTuple):
     ``init`` takes a key. ``apply`` takes (tensors, batch, key, train) to the result of the user's loss and the new
     batch statistics. ``metadata`` has what the model itself says about a tensor, such as its ``kind``.
     ``changes`` takes (tensors, batch, key), and says of other variables by name whether a training step changes them.
+    ``constants`` names those other variables.
     """
 
     init: Callable[[jax.Array], Tensors]
     apply: Callable[[Tensors, Any, jax.Array, bool], tuple[Any, Tensors]]
     metadata: Mapping[str, Mapping[str, Any]]
     changes: Callable[[Tensors, Any, jax.Array], Tensors] | None = None
+    constants: tuple[str, ...] = ()
 
 
 def mode_arguments(function: Any, given: int, key: jax.Array, train: bool, **more: Any) -> dict[str, Any]:
@@ -126,7 +128,7 @@ def from_nnx(build: Callable[[jax.Array], tuple[nnx.Module, Loss]]) -> Adapter:
     abstract = nnx.eval_shape(lambda: build(jax.random.key(0))[0])
     metadata = {name: variable.get_metadata() for name, variable in _variables(abstract, nnx.Param).items()}
     metadata |= {name: {"kind": STATISTIC} for name in _variables(abstract, nnx.BatchStat)}
-    return Adapter(init, apply, metadata, changes)
+    return Adapter(init, apply, metadata, changes, tuple(_constants(abstract)))
 
 
 def _differ(before: Any, after: Any) -> Any:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from functools import lru_cache, partial
@@ -18,6 +18,7 @@ from workbench.algorithms.fragments import STATISTIC, TensorSpec
 from workbench.config import ConfigError, ModelConfig
 from workbench.config.parts import function_of, line_about, read_part
 from workbench.models.adapters import Adapter, Loss, Tensors, from_functions, from_linen, from_nnx, with_mode
+from workbench.models.freezing import split_patterns, summarise_names
 from workbench.models.layers import DTYPES, declared_values
 from workbench.models.recognition import KINDS, LAYER, kind_of, layer_of
 
@@ -41,6 +42,8 @@ class Model:
         Kind by glob of tensor names: ``embedding``, ``head``, ``matrix`` or ``vector``.
     layers : str, optional
         Regular expression whose first group is the layer in a tensor's name.
+    frozen : str or list of str, optional
+        Globs of the names of tensors that are not trained, as in ``model.frozen``, which is applied after them.
 
     Examples
     --------
@@ -53,13 +56,15 @@ class Model:
     example: Any = None
     kinds: Mapping[str, str] = field(default_factory=dict)
     layers: str = ""
+    frozen: str | Sequence[str] = ""
 
 
 class CustomModel(NamedTuple):
-    """A loaded custom model, with its tensors sorted by name."""
+    """A loaded custom model, with its tensors sorted by name, and the globs of those that it declares frozen."""
 
     adapter: Adapter
     tensors: tuple[TensorSpec, ...]
+    frozen: tuple[str, ...] = ()
 
 
 @lru_cache(maxsize=16)
@@ -69,7 +74,8 @@ def custom_model(config: ModelConfig) -> CustomModel:
     factory = partial(function_of("models", part), **part.options)
     try:
         model, adapter = _adapted(factory, config)
-        return CustomModel(adapter, _manifest(model, adapter, recognise=config.numerics > 1))
+        tensors = _manifest(model, adapter, recognise=config.numerics > 1)
+        return CustomModel(adapter, tensors, split_patterns(model.frozen or ()))
     except ConfigError as error:
         raise ConfigError(f"{part.name}: {error}") from error
     except Exception as error:
@@ -113,7 +119,7 @@ def _seeded_nnx(factory: Callable[..., Any]) -> tuple[Model, Adapter]:
         model = _built(factory, rngs=nnx.Rngs(key))
         if not isinstance(model.module, nnx.Module):
             raise ConfigError("a function of rngs must return an nnx.Module")
-        declarations.update(kinds=model.kinds, layers=model.layers)
+        declarations.update(kinds=model.kinds, layers=model.layers, frozen=model.frozen)
         return model.module, with_mode(model.loss)
 
     adapter = from_nnx(build)
@@ -175,9 +181,20 @@ def check_constants(config: ModelConfig, params: Tensors, batch: Any) -> None:
             raise ConfigError(f"{name} changes in a step, and would be lost; make it an nnx.BatchStat")
 
 
+def constants_note(config: ModelConfig) -> str:
+    """Return a line about the variables of a model that are not among a run's weights; empty if there are none."""
+    constants = custom_model(config).adapter.constants if config.own else ()
+    if not constants:
+        return ""
+    return (
+        f"not in the weights, checkpoints or exports of this run: {summarise_names(constants)}; a variable that is no "
+        "nnx.Param is rebuilt by the model's code, whatever the seed; to keep it, make it a Param and set model.frozen"
+    )
+
+
 def custom_loss(config: ModelConfig) -> Callable[..., tuple[jax.Array, dict[str, Any]]]:
     """Return the loss as a function of (params, batch, key); without a key the model is in evaluation mode."""
-    adapter, tensors = custom_model(config)
+    adapter, tensors, _ = custom_model(config)
     statistics = {tensor.name for tensor in tensors if tensor.kind == STATISTIC}
 
     def cast(value: Any) -> Any:

@@ -13,7 +13,7 @@ import numpy as np
 import xarray as xr
 
 from workbench import display
-from workbench.algorithms.digest import digest
+from workbench.algorithms.flat_tensors import with_frozen
 from workbench.config import RunConfig, from_toml
 from workbench.datasets import Text, open_text
 from workbench.protocol.records import SYNCER, Kind, label_of
@@ -32,6 +32,7 @@ from workbench.tape import TapeError, open_tape
 from workbench.tape.causality import Cut, whole
 from workbench.tape.run_files import folder_of, text_at
 from workbench.training.environment import holds_tpu
+from workbench.training.frozen_file import initial_digest
 from workbench.training.program import TrainingProgram
 
 __all__ = ["Replay", "ReplayDiffers", "ReplayReport", "Replayed", "replay"]
@@ -184,7 +185,8 @@ class Replayed:
 
     def weights(self, merge: int | None = None) -> dict[str, np.ndarray]:
         """Return the global weights just after a merge by tensor name, float32; see `flat_weights`."""
-        return tensors_by_name(self._execution.fragmentation, self.flat_weights(merge))
+        trained = tensors_by_name(self._execution.fragmentation, self.flat_weights(merge))
+        return with_frozen(trained, self._execution.frozen)
 
     def close(self) -> None:
         """End worker processes, if there are any; results stay."""
@@ -331,7 +333,7 @@ def replay(
             made = ParallelReplay(config, programs, workers, before, folder_of(tape))
         else:
             made = Replay(config, TrainingProgram(config, text), programs, before)
-        recorded, computed = tape.attrs.get("initial_digest", ""), f"{digest(np.concatenate(made.initial)):016x}"
+        recorded, computed = tape.attrs.get("initial_digest", ""), f"{initial_digest(made.initial, made.frozen):016x}"
         if recorded and recorded != computed:
             place = (-1, "start", "", -1, -1, "start")
             made.here.note(Difference(*place, "hash of the initial weights", recorded, computed))

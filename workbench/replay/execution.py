@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import cached_property
 
 import numpy as np
 
@@ -16,7 +17,7 @@ from workbench.replay.learners import ReplayedLearner
 from workbench.replay.program import Programs, Step
 from workbench.replay.report import Findings, Impossible
 from workbench.replay.syncer import ReplayedSyncer
-from workbench.training.flat import fragmentation_of, initial_weights
+from workbench.training.flat import fragmentation_of, frozen_values, initial_weights
 from workbench.training.program import TrainingProgram
 
 Limits = Mapping[int, int]
@@ -73,6 +74,11 @@ class Execution:
         self.walk = Walk(programs.steps, self.syncer.ready)
         self.stopped = False  # whether nothing more can be executed
 
+    @cached_property
+    def frozen(self) -> dict[str, np.ndarray]:
+        """Frozen tensors by name."""
+        return frozen_values(self.syncer.config)
+
     @property
     def findings(self) -> Findings:
         """All differences."""
@@ -123,6 +129,7 @@ class Replay(Execution):
         learner: type[ReplayedLearner] = ReplayedLearner,
     ) -> None:
         super().__init__(config, programs, before)
+        self.frozen = program.frozen
         self.learners = {
             process: learner(config, process, program, self.initial, self.syncer, self.here)
             for process in programs.steps

@@ -10,7 +10,7 @@ import numpy as np
 
 from workbench import display
 from workbench.algorithms.digest import digest
-from workbench.algorithms.flat_tensors import tensors_by_name
+from workbench.algorithms.flat_tensors import tensors_by_name, with_frozen
 from workbench.algorithms.fragments import Fragmentation
 from workbench.config.parts import own_names
 from workbench.protocol.records import Kind, label_of
@@ -192,6 +192,8 @@ class ReplayReport(NamedTuple):
         The user's functions that computed the first difference.
     final : list of arrays (size,)
         Final weights, flat by fragment.
+    frozen : mapping
+        Frozen tensors by name, which are in no fragment.
     """
 
     bit_exact: bool | None
@@ -206,6 +208,7 @@ class ReplayReport(NamedTuple):
     final: list[np.ndarray]
     fragmentation: Fragmentation
     functions: tuple[str, ...] = ()
+    frozen: Mapping[str, np.ndarray] = {}
 
     def __repr__(self) -> str:
         """Return one line, without the weights."""
@@ -261,7 +264,7 @@ class ReplayReport(NamedTuple):
 
     def weights(self) -> Mapping[str, np.ndarray]:
         """Final weights by tensor name, float32."""
-        return tensors_by_name(self.fragmentation, self.final)
+        return with_frozen(tensors_by_name(self.fragmentation, self.final), self.frozen)
 
     def to_json(self) -> dict[str, Any]:
         """Return the data of ``workbench replay --json``."""
@@ -316,4 +319,5 @@ def report_of(done: Execution, environment: Sequence[str] = ()) -> ReplayReport:
         final=[syncer.arithmetic.theta(p).copy() for p in range(done.fragmentation.fragments)],
         fragmentation=done.fragmentation,
         functions=() if first is None else _functions(first, done),
+        frozen=done.frozen,
     )

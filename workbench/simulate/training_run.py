@@ -23,6 +23,7 @@ from workbench.datasets.preparing import data_warnings, resolve, store_data_file
 from workbench.fleet.faults import NO_FAULTS, FaultPlan
 from workbench.fleet.plans import REAL, facts_of, numbered, plan_clock, skipped_line
 from workbench.fleet.scenario import AskedFaults, plan_of
+from workbench.models.custom import constants_note
 from workbench.protocol import guards
 from workbench.protocol.divergence import ADVICE, DIVERGED, FAILED, STALLED, DivergenceDetector
 from workbench.protocol.events import SettingsAsked, StopAsked
@@ -52,6 +53,7 @@ from workbench.tape.tensorboard import LiveLog
 from workbench.tape.warm_start import resolve_pretrained
 from workbench.training.checks import checked_weights
 from workbench.training.environment import fingerprint
+from workbench.training.frozen_file import recorded_frozen, save_frozen
 from workbench.training.process_setup import VIRTUAL, prepare_process
 from workbench.training.program import TrainingProgram, run_header
 
@@ -226,6 +228,7 @@ def train_program(
     header = run_header(config, program.text, program, "virtual", facts_of(plan, config, "virtual"))
     folder = create_run_folder(folder_for(config) if out is None else out, to_toml(config))
     store_data_files(config.data, folder.path)
+    save_frozen(folder.path, program.frozen)
     numbers = Numbers(config, program, folder.snapshots, folder.slots)
     writer = Writer(folder, header)
 
@@ -242,6 +245,8 @@ def checked_program(config: RunConfig) -> TrainingProgram:
     program = TrainingProgram(config, text)
     checked_weights(program, config.learners, in_one_process=True)
     check_buffer_fits(config.max_staleness, config.learners, sum(program.fragmentation.sizes))
+    if note := constants_note(config.model):
+        print(f"workbench: {note}", file=sys.stderr, flush=True)
     return program
 
 
@@ -439,7 +444,8 @@ def resume_virtual(
     prepare_process(config, VIRTUAL, recorded=[found.header.get("fingerprint") or {}])
     text = open_text(config.data, found.folder.path)
     check_text(found, text)
-    program = TrainingProgram(config, text)
+    recorded_frozen(found.folder.path, found.header)
+    program = TrainingProgram(config, text, found.folder.path)
     cut = look(found, snapshot)
     replaced = replacements(found, cut, settings or {})
     parts.store(found.folder.path, map(str, replaced.values()))

@@ -19,10 +19,13 @@ def resolve_pretrained(config: RunConfig) -> RunConfig:
         return config
     from workbench.models.building import manifest  # loads JAX, but no device
     from workbench.models.pretrained import check_pretrained
+    from workbench.training.flat import frozen_tensors
 
     config = _with_frozen_parent(config)
     # The code of a custom model may take a device from the learners; its tensors are checked when they are loaded.
     check_pretrained(config, [] if config.model.own else [tensor.name for tensor in manifest(config.model)])
+    if not config.model.own:
+        frozen_tensors(config.model)  # refuses a wrong pattern
     if _needs_token_shards(config) and not open_text(config.data).tokenized:
         raise ConfigError(
             f"{config.model.pretrained} reads token ids and has no tokenizer; add --tokenizer, or give token shards",

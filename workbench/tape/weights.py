@@ -10,7 +10,7 @@ import numpy as np
 import xxhash
 
 from workbench.algorithms.digest import digest
-from workbench.algorithms.flat_tensors import assemble
+from workbench.algorithms.flat_tensors import assemble, with_frozen
 from workbench.config import ConfigError, RunConfig, from_toml, to_toml
 from workbench.config.pretrained import EXPORT_FORMAT
 from workbench.protocol.records import Kind
@@ -19,6 +19,7 @@ from workbench.tape.journal import read_header
 from workbench.tape.journal_tail import JournalTail
 from workbench.tape.run_files import folder_of, fragmentation_of_header
 from workbench.tape.run_folder import RunFolder, open_run_folder
+from workbench.training.frozen_file import check_frozen, initial_digest, recorded_frozen
 from workbench.training.snapshot_files import SYNCER, SnapshotDamaged, read_part
 
 if TYPE_CHECKING:
@@ -32,7 +33,10 @@ RECOMPUTE = "workbench export --recompute replays the tape instead"
 
 
 class RunWeights(NamedTuple):
-    """Global weights of a run after ``merges`` merges: float32 by name, and the digest that ``train`` prints."""
+    """Global weights of a run after ``merges`` merges: float32 by name, and the digest that ``train`` prints.
+
+    ``params`` include frozen tensors; the digest is of the others.
+    """
 
     params: dict[str, np.ndarray]
     config: RunConfig
@@ -52,10 +56,27 @@ class RunWeights(NamedTuple):
         }
 
 
-def run_weights(header: Mapping[str, Any], flats: Sequence[np.ndarray], merges: int) -> RunWeights:
-    """Return named weights from a run's header and its flat fragments, float32 (size,) each."""
-    params = assemble(flats, header["manifest"])
+def run_weights(
+    header: Mapping[str, Any], flats: Sequence[np.ndarray], merges: int, frozen: Mapping[str, np.ndarray] | None = None
+) -> RunWeights:
+    """Return named weights from a run's header and its flat fragments, float32 (size,) each.
+
+    Without ``frozen``, the run's frozen tensors are made from its configuration, as a replay makes them.
+    """
+    if frozen is None:
+        frozen = _recomputed_frozen(header)
+    params = with_frozen(assemble(flats, header["manifest"]), frozen)
     return RunWeights(params, from_toml(header["config"]), header["run_id"], merges, _digest_of(flats))
+
+
+def _recomputed_frozen(header: Mapping[str, Any]) -> dict[str, np.ndarray]:
+    if "frozen" not in header:
+        return {}
+    from workbench.training.flat import frozen_values  # loads JAX
+
+    frozen = frozen_values(from_toml(header["config"]))
+    check_frozen(frozen, header)
+    return frozen
 
 
 def _digest_of(flats: Sequence[np.ndarray]) -> str:
@@ -109,11 +130,15 @@ def stored_weights(run: str | Path, snapshot: int | None = None) -> RunWeights:
     else:
         flats, source = _read_snapshot(folder, snapshot, log), folder.snapshots / str(snapshot)
     recorded = log.current if snapshot is None else log.snapshots[snapshot]
-    initial = [] if all(version for version, _ in recorded) else _initial_digests(folder, header, len(flats))
+    try:
+        frozen = recorded_frozen(folder.path, header)
+    except ConfigError as error:
+        raise TapeError(f"{error}; {RECOMPUTE}") from error
+    initial = [] if all(version for version, _ in recorded) else _initial_digests(folder, header, len(flats), frozen)
     for fragment, (version, expected) in enumerate(recorded):
         if digest(flats[fragment]) != (expected if version else initial[fragment]):
             raise TapeError(f"{source} is damaged: fragment {fragment} differs from its recorded hash; {RECOMPUTE}")
-    return run_weights(header, flats, sum(version for version, _ in recorded))
+    return run_weights(header, flats, sum(version for version, _ in recorded), frozen)
 
 
 def final_params(tape: xr.DataTree) -> dict[str, np.ndarray] | None:
@@ -166,14 +191,16 @@ def _read_snapshot(folder: RunFolder, number: int, log: MergeLog) -> list[np.nda
     return [arrays[f"theta/{fragment}"] for fragment in range(len(log.current))]
 
 
-def _initial_digests(folder: RunFolder, header: dict[str, Any], fragments: int) -> list[int]:
+def _initial_digests(
+    folder: RunFolder, header: dict[str, Any], fragments: int, frozen: Mapping[str, np.ndarray]
+) -> list[int]:
     """Return the digest of each fragment before its first merge; the header has only one for all together."""
     flats = _copy(_open_slots(folder, header, fragments), [0] * fragments) if folder.slots.exists() else None
     if flats is None:
         from workbench.training.flat import initial_weights  # loads JAX
 
         flats = initial_weights(from_toml(header["config"]))
-    if _digest_of(flats) != header["initial_digest"]:
+    if f"{initial_digest(flats, frozen):016x}" != header["initial_digest"]:
         raise TapeError(f"the initial weights of {folder.path} differ from their recorded hash; {RECOMPUTE}")
     return [digest(flat) for flat in flats]
 

@@ -14,7 +14,7 @@ from workbench.config import ConfigError, RunConfig
 from workbench.config.parts import line_about, read_part, where
 from workbench.datasets.batches import largest_id
 from workbench.models.custom import check_constants
-from workbench.training.flat import all_tensors, initial_weights
+from workbench.training.flat import initial_weights
 from workbench.training.memory import check_memory
 from workbench.training.optimizers import INNER_OPTIMIZERS
 from workbench.training.program import TrainingProgram, scores
@@ -77,7 +77,7 @@ def _check_step(program: TrainingProgram) -> None:
 def _check_loss(program: TrainingProgram, weights: list[np.ndarray]) -> None:
     model = program.config.model
     name = read_part(model.own).name if model.own else model.pretrained or f"the {model.kind}"
-    params = all_tensors(weights, program.fragmentation)
+    params = program.model_params(weights)
     loss = scores(model, params, program.heldout[:1]).loss
     if not math.isfinite(loss):
         raise ConfigError(

@@ -32,13 +32,14 @@ class Inputs(msgspec.Struct, frozen=True, tag="step"):
     """Inputs of a step that the other hosts lack.
 
     ``parameters`` are new ones by name, ``moments`` new leaves of the optimiser's state by their place, ``batch`` the
-    leaves of the whole batch, ``rate`` the learning rate.
+    leaves of the whole batch, ``rate`` the learning rate. Only the first step brings the ``frozen`` tensors.
     """
 
     parameters: dict[str, np.ndarray]
     moments: dict[int, np.ndarray]
     batch: list[np.ndarray]
     rate: float
+    frozen: dict[str, np.ndarray] = {}
 
 
 class Gather(msgspec.Struct, frozen=True, tag="gather"):
@@ -64,21 +65,26 @@ class Part:
         compiled = train_step(config.model, config.inner, fragmentation_of(config).tensors)
         self._step = compiled.step
         self._parameter_places, moment_places = compiled.shardings
+        self._frozen_places = compiled.frozen_shardings
         self._moment_places, self.structure = jax.tree.flatten(moment_places)
         data = CustomLoader(config).batch(0, 1) if config.data.own else 0
         self._batch = jax.tree.structure(step_input(config, data, 0, 1, 1))
         everywhere = NamedSharding(mesh, PartitionSpec())
         self._gather = jax.jit(lambda moments: jax.tree.map(jnp.copy, moments), out_shardings=everywhere)
         self.parameters: Parameters = {}
+        self.frozen: Parameters = {}
         self.moments: list[Any] = [None] * len(self._moment_places)
         _meet(mesh)
 
     def step(self, new: Inputs) -> tuple[jax.Array, Measures]:
         self.parameters |= {name: put(value, self._parameter_places[name]) for name, value in new.parameters.items()}
+        self.frozen |= {name: put(value, self._frozen_places[name]) for name, value in new.frozen.items()}
         for at, value in new.moments.items():
             self.moments[at] = put(value, self._moment_places[at])
         state, batch = jax.tree.unflatten(self.structure, self.moments), jax.tree.unflatten(self._batch, new.batch)
-        self.parameters, state, loss, measures = self._step(self.parameters, state, batch, np.float32(new.rate))
+        self.parameters, state, loss, measures = self._step(
+            self.parameters, state, batch, np.float32(new.rate), self.frozen
+        )
         self.moments = jax.tree.leaves(state)
         return loss, measures
 
@@ -128,6 +134,7 @@ class SpreadProgram(TrainingProgram):
             {at: np.asarray(leaf) for at, leaf in enumerate(moments) if leaf is not part.moments[at]},
             [np.asarray(leaf) for leaf in jax.tree.leaves(batch)],
             float(rate),
+            {} if part.frozen else self.frozen,
         )
         self._tell(new)
         loss, measures = part.step(new)

@@ -138,14 +138,14 @@ class JaxTrainer:
     def compile_poisoned_step(self) -> None:
         gradient, update = self._program.train_step.halves
         params = dict(self.params)
-        (_, measures), grads = gradient(params, self._program.batch(self._learner, 1))
+        (_, measures), grads = gradient(params, self._program.batch(self._learner, 1), self._program.frozen)
         jax.block_until_ready(update(params, self._program.fresh_state(params), grads, np.float32(0), measures))
 
     def _poisoned_step(
         self, params: Any, opt_state: Any, batch: Any, learning_rate: np.float32
     ) -> tuple[Any, Any, jax.Array, Measures]:
         gradient, update = self._program.train_step.halves
-        (loss, measures), grads = gradient(params, jax.device_get(batch))
+        (loss, measures), grads = gradient(params, jax.device_get(batch), self._program.frozen)
         grads = cut_blocks(grads, params)
         for layout, poison in self._on_gradient:
             grads |= unflatten(poisoned(flatten(grads, layout), None, poison), layout)

@@ -101,6 +101,7 @@ class LearnerArithmetic:
     def __init__(self, config: RunConfig, learner: int, program: TrainingProgram, fragmentation: Fragmentation) -> None:
         self.config = config
         self.learner = learner
+        self.program = program
         self.fragmentation = fragmentation
         self.trainer: Trainer = JaxTrainer(program, config.inner, learner)
         self._layouts = [fragmentation.layout(p) for p in range(config.fragments)]

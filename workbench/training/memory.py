@@ -23,6 +23,7 @@ def check_memory(program: TrainingProgram, learners: int, in_one_process: bool =
     if not limit or not learners:
         return
     params = sum(program.fragmentation.sizes)
+    frozen = sum(leaf.size for leaf in program.train_step.frozen_shapes.values())
     shards = size_of(config.inner.mesh)
     state = sum(leaf.size * leaf.dtype.itemsize for leaf in jax.tree.leaves(program.train_step.shapes)) // shards
 
@@ -34,15 +35,16 @@ def check_memory(program: TrainingProgram, learners: int, in_one_process: bool =
         stepping = 1 if in_one_process else learners
         return shards * (stepping * step + (learners - stepping) * state) + learners * 4 * params + rows  # with bases
 
-    step = state + 4 * params // shards  # with the gradient
+    step = state + 4 * (params + frozen) // shards  # with the gradient; learners of one process share frozen tensors
     if needed(step) <= limit < needed(4 * step + _activations_at_most(config)):
         step = program.train_step.memory(program.batch(0, 1))
     if needed(step) > limit:
         model = config.model
         name = read_part(model.own).name if model.own else model.pretrained or f"the {model.kind}"
         raise ConfigError(
-            f"{name} with {params:,} parameters needs at least {needed(step) / 1e9:.1f} GB for learners = {learners}, "
-            f"and {'this machine' if on_cpu else 'the device'} has {limit / 1e9:.1f} GB; try {REMEDIES}",
+            f"{name} with {params + frozen:,} parameters needs at least {needed(step) / 1e9:.1f} GB for "
+            f"learners = {learners}, and {'this machine' if on_cpu else 'the device'} has {limit / 1e9:.1f} GB; "
+            f"try {REMEDIES}",
             code="conflict",
             key="model",
         )

@@ -7,7 +7,7 @@ import math
 import os
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from functools import cached_property, lru_cache
+from functools import cached_property, lru_cache, partial
 from operator import itemgetter
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -26,7 +26,8 @@ from workbench.models.building import Batch, Parameters, measured_loss
 from workbench.models.layers import Measures, matmul_precision
 from workbench.training.custom_data import CustomLoader, count_tokens
 from workbench.training.environment import code_version, fingerprint
-from workbench.training.flat import all_tensors, fragmentation_of, initial_weights
+from workbench.training.flat import all_tensors, fragmentation_of, frozen_tensors, frozen_values, initial_weights
+from workbench.training.frozen_file import frozen_header, initial_digest, load_frozen
 from workbench.training.mesh import mesh_of, reserve
 from workbench.training.step import Step, TrainStep, train_step
 
@@ -89,19 +90,38 @@ def schedule_horizon(config: RunConfig) -> int:
 _copied = jax.jit(lambda tree: jax.tree.map(jnp.copy, tree))
 
 
+def _aligned_constant(tensor: np.ndarray) -> np.ndarray:
+    """Return a read-only copy that a CPU device uses in place."""
+    from workbench.algorithms.compiled import aligned  # loads numba
+
+    copy = aligned((tensor.size,), tensor.dtype).reshape(tensor.shape)
+    copy[...] = tensor
+    copy.flags.writeable = False
+    return copy
+
+
 class TrainingProgram:
     """Shared parts of all learners: step, evaluation, batches and schedule.
 
     All programs of a process with the same model and optimiser share their compiled functions. `ConfigError` if the
-    text is not enough for the run.
+    text is not enough for the run. Frozen tensors are read from the folder ``run``; without one they are made anew.
     """
 
-    def __init__(self, config: RunConfig, text: Text) -> None:
+    def __init__(self, config: RunConfig, text: Text, run: Path | None = None) -> None:
         reserve(config.inner.mesh)
         self._loader = CustomLoader(config) if config.data.own else DataLoader(config, text)
         self.config = config
         self.text = text
         self.fragmentation = fragmentation_of(config)
+        self._run = run
+
+    @cached_property
+    def frozen(self) -> dict[str, np.ndarray]:
+        """Frozen tensors by name, float32 and read-only."""
+        if not frozen_tensors(self.config.model):
+            return {}
+        values = frozen_values(self.config) if self._run is None else load_frozen(self._run)
+        return {name: _aligned_constant(values.pop(name)) for name in list(values)}
 
     @cached_property
     def train_step(self) -> TrainStep:
@@ -109,8 +129,8 @@ class TrainingProgram:
 
     @cached_property
     def step(self) -> Step:
-        """See `workbench.training.step.TrainStep.step`."""
-        return self.train_step.step
+        """`workbench.training.step.TrainStep.step`, with the frozen tensors on the devices."""
+        return partial(self.train_step.step, frozen=jax.device_put(self.frozen, self.train_step.frozen_shardings))
 
     def fresh_state(self, params: Parameters) -> Any:
         """Return the opt_state of a learner before its first step."""
@@ -154,9 +174,13 @@ class TrainingProgram:
         """Validation set: (batches, batch, context + 1), or a list of custom batches."""
         return self._loader.validation_batches()
 
+    def model_params(self, weights: list[np.ndarray]) -> Parameters:
+        """Return the whole model on the device: flat fragments as tensors, and the frozen tensors."""
+        return all_tensors(weights, self.fragmentation) | jax.device_put(self.frozen)
+
     def scores(self, weights: list[np.ndarray]) -> Scores:
         """Return the validation loss of flat fragments, and for classes the accuracy."""
-        return scores(self.config.model, all_tensors(weights, self.fragmentation), self.heldout)
+        return scores(self.config.model, self.model_params(weights), self.heldout)
 
     def warm_up(self, sequences: int | None = None) -> None:
         """Compile the step, or fetch it from the compile cache, by a step whose result is dropped."""
@@ -207,8 +231,7 @@ def run_header(
     ``clock`` is ``virtual`` or ``real``; ``faults`` has the texts that the faults come from
     (`workbench.fleet.plans`).
     """
-    flat = b"".join(part.tobytes() for part in initial_weights(config))
-    initial = digest(flat)
+    initial = initial_digest(initial_weights(config), program.frozen)
     toml = to_toml(config)
     told = toml + faults["chaos"] + faults["scenario"] + faults.get("under", "")
     data_manifest, tensors = text.manifest, program.fragmentation.tensors
@@ -229,6 +252,7 @@ def run_header(
             }
             for spec, fragment in zip(tensors, program.fragmentation.assignment, strict=True)
         },
+        **frozen_header(program.frozen),
         "initial_digest": f"{initial:016x}",
         "data_manifest": data_manifest,
         "yardstick": yardstick_of(config, data_manifest)._asdict(),

@@ -18,10 +18,12 @@ from workbench.config import InnerConfig, ModelConfig
 from workbench.models.building import Batch, Parameters, manifest, measured_loss
 from workbench.models.custom import STATISTICS
 from workbench.models.layers import Measures, matmul_precision
+from workbench.training.flat import frozen_tensors, trained_tensors
 from workbench.training.mesh import mesh_of, places, spread
 from workbench.training.optimizers import delayed, optimizer_of
 
-Step = Callable[[Parameters, Any, Any, np.float32], tuple[Parameters, Any, jax.Array, Measures]]
+StepOutput = tuple[Parameters, Any, jax.Array, Measures]
+Step = Callable[[Parameters, Any, Any, np.float32], StepOutput]
 """Function from (params, opt_state, batch, learning rate) to (params, opt_state, loss, measures)."""
 
 GRAD_NORM = "grad_norm"
@@ -38,7 +40,7 @@ class TrainStep:
     Params come and go as ``tensors``: those of the fragments, in which a large embedding is several blocks of rows.
     Model and optimiser see it whole. Params are never donated: a pull reads them while the next step runs.
     With ``inner.payload = gradient`` the step has no opt_state, and returns the descent direction in place of the
-    params (`workbench.training.gradients`).
+    params (`workbench.training.gradients`). Frozen tensors are an input beside the params, which only the loss sees.
     """
 
     def __init__(self, model: ModelConfig, inner: InnerConfig, tensors: tuple[TensorSpec, ...]) -> None:
@@ -52,8 +54,10 @@ class TrainStep:
             self._optimizer = optimizer_of(replace(inner, clip=0.0), kinds)
         self._optimizer = delayed(self._optimizer, inner.gradient_delay)
 
-        def inner_step(params: Parameters, opt_state: Any, batch: Any, learning_rate: jax.Array) -> Any:
-            (loss, measures), grads = self._gradient(params, batch)
+        def inner_step(
+            params: Parameters, opt_state: Any, batch: Any, learning_rate: jax.Array, frozen: Parameters | None = None
+        ) -> Any:
+            (loss, measures), grads = self._gradient(params, batch, frozen or {})
             params, opt_state, measures = self._update(params, opt_state, grads, learning_rate, measures)
             return params, opt_state, loss, measures
 
@@ -70,6 +74,17 @@ class TrainStep:
         """Shardings of params and opt_state; None on one device."""
         mesh = mesh_of(self._inner.mesh)
         return (None, None) if mesh is None else places(mesh, *self.shapes)
+
+    @cached_property
+    def frozen_shapes(self) -> dict[str, jax.ShapeDtypeStruct]:
+        """Shapes and dtypes of the frozen tensors."""
+        return {spec.name: jax.ShapeDtypeStruct(spec.shape, spec.dtype) for spec in frozen_tensors(self._model)}
+
+    @cached_property
+    def frozen_shardings(self) -> Any:
+        """Shardings of the frozen tensors, by the rule for params; None on one device."""
+        mesh = mesh_of(self._inner.mesh)
+        return None if mesh is None else places(mesh, self.frozen_shapes, ())[0]
 
     @cached_property
     def donates(self) -> bool:
@@ -92,20 +107,26 @@ class TrainStep:
             options["donate_argnums"] = 1
             options["compiler_options"] = CPU_IN_PLACE if jax.default_backend() == "cpu" else None
         if mesh_of(self._inner.mesh) is not None:
-            options["in_shardings"] = options["out_shardings"] = (*self.shardings, None, None)
+            options["in_shardings"] = (*self.shardings, None, None, self.frozen_shardings)
+            options["out_shardings"] = (*self.shardings, None, None)
         return jax.jit(self.function, **options)
 
     @cached_property
-    def step(self) -> Step:
-        """The inner step.
+    def step(self) -> Callable[..., StepOutput]:
+        """The inner step: a `Step` that also takes ``frozen``, the frozen tensors of a model that has some.
 
         It takes a batch (batch, context + 1), or (accumulation, batch, context + 1), or a `Batch`. The gradient is the
         mean over the micro-batches, summed in their order. The learning rate is an argument, so neither the schedule
         nor a live change compiles again. Never map or vectorise this function: that changes the last bits.
         """
-        if mesh_of(self._inner.mesh) is None:
-            return self.jitted
-        return lambda params, opt_state, batch, rate: self.jitted(params, opt_state, self.put_batch(batch), rate)
+        sharded = mesh_of(self._inner.mesh) is not None
+
+        def step(
+            params: Parameters, opt_state: Any, batch: Any, rate: np.float32, frozen: Parameters | None = None
+        ) -> Any:
+            return self.jitted(params, opt_state, self.put_batch(batch) if sharded else batch, rate, frozen or {})
+
+        return step
 
     def put_batch(self, batch: Any) -> Any:
         """Start the transfer of a batch to the devices."""
@@ -116,20 +137,21 @@ class TrainStep:
     def halves(self) -> tuple[Callable[..., Any], Callable[..., Any]]:
         """The step in two jitted halves, for a fault on the gradient between them; last bits may differ from `step`.
 
-        The first takes (params, batch) to ((loss, measures), grads), the second (params, opt_state, grads, learning
-        rate, measures) to (params, opt_state, measures). Grads are whole tensors.
+        The first takes (params, batch, frozen) to ((loss, measures), grads), the second (params, opt_state, grads,
+        learning rate, measures) to (params, opt_state, measures). Grads are whole tensors.
         """
         return jax.jit(self._gradient), jax.jit(self._update, out_shardings=(*self.shardings, None))
 
     def memory(self, batch: Any) -> int:
         """Return the memory of a step on one device by the compiler's count [bytes]; no params are allocated."""
-        sizes = self.jitted.lower(*self.shapes, self.put_batch(batch), np.float32(0)).compile().memory_analysis()
+        lowered = self.jitted.lower(*self.shapes, self.put_batch(batch), np.float32(0), self.frozen_shapes)
+        sizes = lowered.compile().memory_analysis()
         outputs = sizes.output_size_in_bytes - sizes.alias_size_in_bytes
         return int(sizes.argument_size_in_bytes + outputs + sizes.temp_size_in_bytes)
 
     def trace(self, batch: Any) -> None:
         """Trace the step without touching a device; forks of this process need not trace it again."""
-        jax.jit(self.function).trace(*self.shapes, batch, np.float32(0))
+        jax.jit(self.function).trace(*self.shapes, batch, np.float32(0), self.frozen_shapes)
 
     def _trainable(self, tensors: Parameters) -> Parameters:
         whole = join_blocks(tensors, jnp.concatenate)
@@ -141,14 +163,17 @@ class TrainStep:
         opt_state = self._optimizer.init(self._trainable(params))
         return jax.tree.map(jnp.copy, opt_state)  # it may hold the params themselves, which must not be donated
 
-    def _gradient(self, params: Parameters, batch: Any) -> Any:
+    def _gradient(self, params: Parameters, batch: Any, frozen: Parameters) -> Any:
         params = join_blocks(params, jnp.concatenate)
+
+        def loss(params: Parameters, data: Any, key: jax.Array | None) -> tuple[jax.Array, Measures]:
+            return self._loss(params | frozen, data, key)
 
         def gradient(micro_batch: Batch) -> Any:
             data, key_data = micro_batch
             key = None if key_data is None else jax.random.wrap_key_data(key_data, impl="threefry2x32")
             with matmul_precision(self._model):  # around the backward pass too
-                return jax.value_and_grad(self._loss, has_aux=True)(params, data, key)
+                return jax.value_and_grad(loss, has_aux=True)(params, data, key)
 
         accumulated = batch.accumulated if isinstance(batch, Batch) else batch.ndim > 2
         batch = batch if isinstance(batch, Batch) else Batch(batch)
@@ -156,7 +181,7 @@ class TrainStep:
 
     def _update(self, params: Parameters, opt_state: Any, grads: Parameters, rate: jax.Array, measures: Any) -> Any:
         measures, grads, clip = dict(measures), self._trainable(grads), self._inner.clip
-        statistics = measures.pop(STATISTICS, {})
+        statistics = {name: value for name, value in measures.pop(STATISTICS, {}).items() if name in self._statistics}
         if self._inner.payload == "gradient":
             measures[GRAD_NORM] = optax.tree.norm(grads)
             changes = {name: value - params[name] for name, value in statistics.items()}
@@ -188,7 +213,7 @@ def train_step(model: ModelConfig, inner: InnerConfig, tensors: tuple[TensorSpec
     """Return the step of a model and optimiser, one per process for equal programs; by default of whole tensors."""
     defaults = InnerConfig()
     compiled_in = replace(inner, **{name: getattr(defaults, name) for name in NOT_COMPILED})
-    return _shared(model, compiled_in, tensors or manifest(model))
+    return _shared(model, compiled_in, tensors or trained_tensors(model))
 
 
 def compiled_step(model: ModelConfig, inner: InnerConfig) -> Step:

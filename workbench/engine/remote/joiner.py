@@ -22,7 +22,6 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 import msgspec
 
-from workbench.algorithms.digest import digest
 from workbench.config import ConfigError, RunConfig, from_toml
 from workbench.datasets import Text, open_text
 from workbench.datasets.preparing import resolve
@@ -219,6 +218,7 @@ class Joiner:
         """Return the learner with the run's initial weights, made here, and the claim of their digest."""
         from workbench.engine.learner_process import compiled_arithmetic
         from workbench.training.flat import initial_weights
+        from workbench.training.frozen_file import initial_digest
         from workbench.training.hosts import SpreadProgram
         from workbench.training.program import TrainingProgram
 
@@ -228,7 +228,7 @@ class Joiner:
         arithmetic.load(weights)
         if self.follower is not None:
             import orbax.checkpoint  # noqa: F401  (seconds that a failover would otherwise wait for)
-        return arithmetic, weights_claim(digest(b"".join(part.tobytes() for part in weights)))
+        return arithmetic, weights_claim(initial_digest(weights, arithmetic.program.frozen))
 
     def _serve_syncers(
         self, arithmetic: LearnerArithmetic, claims: dict[str, str], step_cores: Sequence[int], scratch: Path

@@ -44,6 +44,7 @@ from workbench.fleet.events import Managed
 from workbench.protocol.records import label_of, process_of
 from workbench.tape.run_folder import RunFolder
 from workbench.training.environment import fingerprint
+from workbench.training.frozen_file import frozen_path
 from workbench.training.placement import check_accelerator
 from workbench.training.process_setup import LEARNER, process_variables
 from workbench.training.snapshot_files import MANIFEST, initial_path, learner_part, snapshots
@@ -234,9 +235,11 @@ class Crew:
 
     @cached_property
     def _shared(self) -> Any:
-        """First weights, the tokenizer, and the text if it travels."""
+        """First weights, frozen tensors, the tokenizer, and the text if it travels."""
         files = {str(initial_path(Path())): initial_path(self.run), **travelling_text(read_config(self.run))}
         files |= stored_data_files(self.run)
+        if frozen_path(self.run).exists():
+            files[str(frozen_path(Path()))] = frozen_path(self.run)
         return self.ray.put({name: path.read_bytes() for name, path in files.items()})
 
     def _own_parts(self) -> set[Path]:

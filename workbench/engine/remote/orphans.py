@@ -5,7 +5,7 @@ from __future__ import annotations
 import tempfile
 from pathlib import Path
 
-from workbench.algorithms.flat_tensors import tensors_by_name
+from workbench.algorithms.flat_tensors import tensors_by_name, with_frozen
 from workbench.tape.weights import RunWeights, save_tensors, write_safetensors
 from workbench.training.learner_arithmetic import LearnerArithmetic
 
@@ -20,7 +20,7 @@ def save_orphan(arithmetic: LearnerArithmetic, run_id: str, step: int, parent: P
     """
     parent.mkdir(parents=True, exist_ok=True)
     folder = Path(tempfile.mkdtemp(prefix=f"L{arithmetic.learner}-step-{step}-", dir=parent))
-    params = tensors_by_name(arithmetic.fragmentation, arithmetic.weights())
+    params = with_frozen(tensors_by_name(arithmetic.fragmentation, arithmetic.weights()), arithmetic.program.frozen)
     merges = sum(max(version, 0) for version in arithmetic.base_versions)
     weights = RunWeights(params, arithmetic.config, run_id, merges, f"{arithmetic.digest():016x}")
     write_safetensors(weights, folder / PARAMS_FILE)

@@ -52,6 +52,7 @@ from workbench.simulate.world import World
 from workbench.tape import open_tape
 from workbench.tape.run_files import folder_of
 from workbench.tape.run_folder import check_free, next_folder
+from workbench.training.frozen_file import check_frozen
 from workbench.training.program import TrainingProgram
 
 __all__ = ["WhatIf", "what_if"]
@@ -166,6 +167,7 @@ class _Question:
         text = open_text(self.parent.config.data, folder_of(self.parent.tape))
         check_data(self.parent.tape, text)
         self.program = TrainingProgram(self.config, text)
+        check_frozen(self.program.frozen, self.parent.header)
         if self._is_new_from_start():
             return self._simulated(out)
         told, branch = self._retold()

@@ -1,0 +1,64 @@
+"""Selection of frozen tensors by patterns on their names (``model.frozen``)."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+from fnmatch import fnmatchcase
+
+from workbench.algorithms.fragments import STATISTIC, TensorSpec
+from workbench.config import ConfigError
+
+KEY = "model.frozen"
+NAMES_SHOWN_MAX = 40
+_PATTERN = re.compile(r"(?:\[[^\]]*\]|[^,\s])+")
+
+
+def split_patterns(patterns: str | Iterable[str]) -> tuple[str, ...]:
+    """Return the globs in a text, or in several; commas and spaces separate them.
+
+    >>> split_patterns("embedding, layers.[0,1].* !*.bias")
+    ('embedding', 'layers.[0,1].*', '!*.bias')
+    """
+    return tuple(_PATTERN.findall(patterns if isinstance(patterns, str) else ",".join(patterns)))
+
+
+def select_frozen(tensors: Sequence[TensorSpec], patterns: Sequence[str]) -> tuple[TensorSpec, ...]:
+    """Return the tensors that globs freeze. ``!GLOB`` thaws, and the last glob that matches a name decides.
+
+    Raises
+    ------
+    ConfigError
+        A glob matches no tensor, or all globs together freeze nothing or every parameter.
+    """
+    names = [tensor.name for tensor in tensors]
+    frozen: set[str] = set()
+    for pattern in patterns:
+        matches = {name for name in names if fnmatchcase(name, pattern.removeprefix("!"))}
+        if not matches:
+            raise _refusal(f"{pattern!r:.80} matches no tensor", names)
+        frozen = frozen - matches if pattern.startswith("!") else frozen | matches
+    text = ",".join(patterns)
+    if patterns and not frozen:
+        raise _refusal(f"{text!r:.200} freezes nothing (to freeze all but GLOB, write *,!GLOB)", names)
+    if patterns and all(tensor.name in frozen or tensor.kind == STATISTIC for tensor in tensors):
+        raise _refusal(f"{text!r:.200} freezes every parameter", names)
+    return tuple(tensor for tensor in tensors if tensor.name in frozen)
+
+
+def _refusal(problem: str, names: Sequence[str]) -> ConfigError:
+    return ConfigError(f"{KEY}: {problem}; allowed: globs of {summarise_names(names)}", code="conflict", key=KEY)
+
+
+def summarise_names(names: Iterable[str]) -> str:
+    """Return tensor names for a message, with one glob for those that differ only in a number.
+
+    >>> summarise_names(["embedding", "layers.0.up", "layers.1.up", "layers.1.gate"])
+    'embedding, layers.*.up, layers.1.gate'
+    """
+    groups: dict[str, list[str]] = {}
+    for name in names:
+        groups.setdefault(re.sub(r"(?<![^._])\d+(?![^.])", "*", name), []).append(name)
+    entries = [glob if len(members) > 1 else members[0] for glob, members in groups.items()]
+    hidden = len(entries) - NAMES_SHOWN_MAX
+    return ", ".join(entries[:NAMES_SHOWN_MAX]) + (f" and {hidden} more" if hidden > 0 else "")
