@@ -200,10 +200,10 @@ def test_panel_serve_shows_the_run_and_the_form_for_a_new_one(installation, summ
     with installation.panel_serve() as (port, link):
         tab = Tab(browser)
         tab.page.goto(link)
-        tab.run_row("first").wait_for()
+        tab.run_row("runs/first").wait_for()
         tab.page.goto(f"{link}&page=new")
         tab.page.get_by_label("quorum", exact=True).wait_for()
-        tab.page.goto(f"{link}&page=replay&run=first&event=100&show=everything")
+        tab.page.goto(f"{link}&page=replay&run=runs/first&event=100&show=everything")
         tab.at(100)
         tab.close(port)
 
