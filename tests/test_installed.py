@@ -69,7 +69,7 @@ def test_every_imported_package_is_declared():
     providers = packages_distributions()
     undeclared = {
         module
-        for module in modules - {"workbench", *sys.stdlib_module_names}
+        for module in modules - {"workbench", "annotationlib", *sys.stdlib_module_names}  # annotationlib: Python 3.14
         if declared.isdisjoint(map(canonicalize_name, providers.get(module, [module])))
     }
     assert undeclared == set()

@@ -19,7 +19,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import inspect
 import math
 import sys
 from collections.abc import Callable, Iterator, Sequence
@@ -33,7 +32,7 @@ from workbench.algorithms.context import MergeContext
 from workbench.algorithms.time_limit import TookTooLong, limited
 from workbench.algorithms.weights import WEIGHTS, WeightRule
 from workbench.config import ConfigError
-from workbench.config.capture import plain
+from workbench.config.capture import plain, signature_of
 from workbench.config.parts import (
     Part,
     function_of,
@@ -192,7 +191,7 @@ def merge_rule(function: F) -> F:
     ...     return scale * v[w.argmax()]
     """
     plain(function)
-    parameters = inspect.signature(function).parameters.values()
+    parameters = signature_of(function).parameters.values()
     kinds = [p.kind for place, p in enumerate(parameters) if (place, p.name) != (3, "ctx")]
     if len(kinds) < 3 or any(kind not in (0, 1) for kind in kinds[:3]) or any(kind != 3 for kind in kinds[3:]):
         raise ConfigError(

@@ -231,6 +231,16 @@ def plain(function: Any) -> FunctionType:
     return found
 
 
+def signature_of(function: Any) -> inspect.Signature:
+    """Return a function's signature. From Python 3.14 its annotations may name what only a type checker imports."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        return inspect.signature(function, annotation_format=Format.FORWARDREF)
+    else:
+        return inspect.signature(function)
+
+
 def _name(value: Any) -> str:
     return str(getattr(value, "__name__", None) or repr(value)[:60])
 

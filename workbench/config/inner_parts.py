@@ -8,6 +8,7 @@ from typing import Any
 
 from workbench.config import parts
 from workbench.config.as_typed import nearest, word_of
+from workbench.config.capture import signature_of
 from workbench.config.schema import ConfigError
 
 OPTIMIZER, SCHEDULE = "inner.optimizer", "inner.schedule"
@@ -37,7 +38,7 @@ def complete(key: str, built_in: tuple[str, ...], value: Any) -> str:
         return str(parts.rebuilt_part(value, "optax_schedule"))
     try:
         if key == OPTIMIZER or not parts.returns_another(value):
-            inspect.signature(value).bind(0)
+            signature_of(value).bind(0)
     except TypeError as error:
         line = f"{key} needs a function of one argument, as in {EXAMPLES[key]}"
         raise ConfigError(line, code="wrong_type", key=key) from error

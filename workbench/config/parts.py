@@ -185,7 +185,7 @@ def refuse_file_name(key: str, value: Any) -> None:
 
 def _check_arguments(folder: str, function: Any) -> None:
     """Refuse a function that its slot cannot call; one without arguments may return an optimiser."""
-    signature, names = inspect.signature(function), ARGUMENTS.get(folder)
+    signature, names = capture.signature_of(function), ARGUMENTS.get(folder)
     if names is None or (folder == "outer" and returns_another(function)):
         return
     try:
@@ -199,13 +199,13 @@ def _check_arguments(folder: str, function: Any) -> None:
 
 def takes_context(function: Any) -> bool:
     """Return whether a function declares ``ctx``; with a default other than None that is one of its options."""
-    parameter = inspect.signature(function).parameters.get("ctx")
+    parameter = capture.signature_of(function).parameters.get("ctx")
     return parameter is not None and (parameter.default is parameter.empty or parameter.default is None)
 
 
 def returns_another(function: Any) -> bool:
     """Return whether a function is a factory: it takes only options, and its result does the work."""
-    return all(p.kind is p.KEYWORD_ONLY for p in inspect.signature(function).parameters.values())
+    return all(p.kind is p.KEYWORD_ONLY for p in capture.signature_of(function).parameters.values())
 
 
 def own_part(function: Any) -> Part:
@@ -222,7 +222,7 @@ def own_part(function: Any) -> Part:
     source = capture.source_of(function)
     plain = inspect.unwrap(function)
     options = {}
-    for name, parameter in inspect.signature(plain).parameters.items():
+    for name, parameter in capture.signature_of(plain).parameters.items():
         if parameter.kind is parameter.KEYWORD_ONLY and not (name == "ctx" and takes_context(plain)):
             if type(parameter.default) not in (bool, int, float, str):
                 raise ConfigError(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from functools import partial
@@ -14,6 +13,7 @@ from flax import linen, nnx, traverse_util
 
 from workbench.algorithms.fragments import STATISTIC
 from workbench.config import ConfigError
+from workbench.config.capture import signature_of
 from workbench.models.losses import mean_loss
 
 Tensors = dict[str, Any]
@@ -49,7 +49,7 @@ def mode_arguments(function: Any, given: int, key: jax.Array, train: bool, **mor
     offered: dict[str, Any] = more | dict.fromkeys(KEY_NAMES, key) | {"rngs": nnx.Rngs(key)}
     offered |= dict.fromkeys(TRAIN_NAMES, train) | dict.fromkeys(EVAL_NAMES, not train)
     arguments = {}
-    for name, parameter in list(inspect.signature(function).parameters.items())[given:]:
+    for name, parameter in list(signature_of(function).parameters.items())[given:]:
         variadic = parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
         if name in offered:
             arguments[name] = offered[name]
@@ -63,7 +63,7 @@ def with_mode(loss: Callable[..., Any] | None) -> Loss:
     """Return a user's loss with all four arguments; without one, the cross entropy of the next token."""
     if loss is None:
         return _next_token_loss
-    if "batch" in list(inspect.signature(loss).parameters)[2:]:  # as loss(model, rngs, batch) in Flax's tutorials
+    if "batch" in list(signature_of(loss).parameters)[2:]:  # as loss(model, rngs, batch) in Flax's tutorials
         return lambda model, batch, key, train: loss(model, **mode_arguments(loss, 1, key, train, batch=batch))
     return lambda model, batch, key, train: loss(model, batch, **mode_arguments(loss, 2, key, train))
 
