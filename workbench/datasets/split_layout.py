@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from workbench.config.splits import SPLITS, are_splits
-from workbench.datasets.formats import COMPRESSION_SUFFIX, is_data, split_word
+from workbench.datasets.formats import COMPRESSION_SUFFIX, is_data, split_word, suffix_of
 from workbench.datasets.shards import LAYOUTS
 from workbench.datasets.sources import SourceFile
 
@@ -20,6 +20,8 @@ FILLERS = frozenset({"of", "set", "data", "dataset", "split", "part", "shard", "
 WORD = re.compile(r"[^\W\d_]+")
 CONTENT_HASH = re.compile(r"\b[0-9a-f]{8,}\b")
 ANY_SPLIT_WORD = re.compile("|".join(SPLITS))
+HELD_OUT_HINT = re.compile(r"(?<![a-z])((val|valid|validation|dev|eval|test)(set|data)|evaluation|h[eo]ld[-_]?out)")
+"""Other names of held-out files. They are too loose to decide a split, so they only get a note."""
 
 
 class NamedSplits(NamedTuple):
@@ -40,7 +42,7 @@ class NamePart(NamedTuple):
 
 def splits_by_layout(files: Sequence[SourceFile]) -> NamedSplits:
     """Return the splits of a corpus; ``docs/data.md`` has the rules."""
-    data = [file for file in files if is_data(file)]
+    data = _files_with_splits(files)
     if not any(ANY_SPLIT_WORD.search(file.name.lower()) for file in data):
         return NamedSplits(set(), set(), [])
     paths = _below_shared_folders(data)
@@ -70,6 +72,21 @@ def splits_by_last_word(files: Sequence[SourceFile]) -> NamedSplits:
         if not any(word.startswith("val") for word in words.values()):
             words = {}
     return _named_splits(words)
+
+
+def _files_with_splits(files: Sequence[SourceFile]) -> Sequence[SourceFile]:
+    """Return the files whose names count: data, and any text if the whole corpus is laid out in splits.
+
+    So ``train.en`` beside ``valid.en`` and ``train/a.md`` beside ``val/b.md`` count, but no ``test/`` of a repository.
+    """
+    data = [file for file in files if is_data(file) or suffix_of(file.name).removeprefix(".") in SPLITS]
+    if len(data) == len(files) or not all(ANY_SPLIT_WORD.search(file.name.lower()) for file in files):
+        return data
+    splits = {
+        next((SPLITS[part.word] for part in _parts_of(path) if part.word and not part.stem), "")
+        for path in _below_shared_folders(files).values()
+    }
+    return files if "train" in splits and "" not in splits else data
 
 
 def _named_splits(words: dict[SourceFile, str]) -> NamedSplits:
@@ -147,6 +164,8 @@ def _doubtful_name_notes(parts: dict[SourceFile, list[NamePart]], words: dict[So
         for file, word in candidates
         if file not in words and (word.startswith("val") or (has_training and SPLITS[word] != "train"))
     ]
+    if any("train" in file.name.lower() for file in parts):
+        names += [file.name for file in parts if file not in words and HELD_OUT_HINT.search(file.name.lower())]
     if not names:
         return []
     return [
