@@ -142,7 +142,8 @@ class Installation:
                 yield port, f"http://localhost:{port}/dashboard?token={token}"
             finally:
                 server.terminate()
-        assert "Traceback" not in log.read_text(), log.read_text()
+        # Only our frames count: Bokeh logs a traceback of its own if a tab closes after its session was discarded.
+        assert "site-packages/workbench/" not in log.read_text(), log.read_text()
 
 
 def cache_tokenizer(hub):
