@@ -29,6 +29,26 @@ def _values(key: str, one: Setting) -> st.SearchStrategy[Any]:
     return TEXT
 
 
+def _draw_model(draw, flat):
+    """Draw the sizes and options of the model that depend on each other, into ``flat``."""
+    kv_heads = draw(st.integers(1, 8))
+    heads = kv_heads * draw(st.integers(1, 8))
+    flat.update({"model.kv_heads": kv_heads, "model.heads": heads, "model.width": 2 * heads * draw(st.integers(1, 16))})
+    flat["model.chosen"] = draw(st.integers(1, flat["model.experts"]))
+    flat["model.pretrained"] = draw(TEXT.filter(bool)) if flat["model.kind"] == "gpt2" else ""
+    if flat["model.kind"] == "vit":
+        patch, across = draw(st.integers(1, 4)), draw(st.integers(2, 9))
+        flat |= {"data.source": "path", "data.files": "pictures", "data.pixels": patch * across}
+        flat |= {"model.patch": patch, "model.context": across**2}
+    else:
+        flat["data.source"] = draw(st.sampled_from(("stdlib", "path")))
+        flat["data.files"] = draw(st.sampled_from(("text", "all")))
+    flat["model.head_dim"] -= flat["model.head_dim"] % 2
+    flat["model.sliding_window"] = draw(st.just(0) | st.integers(flat["model.context"], 10**9))
+    if flat["model.rope_high_freq_factor"] <= flat["model.rope_low_freq_factor"]:
+        flat["model.rope_scaling"] = "none"
+
+
 @st.composite
 def configs(draw: st.DrawFn) -> RunConfig:
     """Draw a configuration that `RunConfig` accepts, every key free within its range."""
@@ -58,22 +78,7 @@ def configs(draw: st.DrawFn) -> RunConfig:
     flat["heartbeat_limit_s"] = draw(st.floats(max(2 * flat["heartbeat_s"], 0.05), 3600))
     flat["pull_limit_min_s"] = draw(st.floats(0.001, flat["heartbeat_limit_s"]))
     flat["until.loss"] = flat["until.loss"] if flat["eval_every"] else 0.0
-    kv_heads = draw(st.integers(1, 8))
-    heads = kv_heads * draw(st.integers(1, 8))
-    flat.update({"model.kv_heads": kv_heads, "model.heads": heads, "model.width": 2 * heads * draw(st.integers(1, 16))})
-    flat["model.chosen"] = draw(st.integers(1, flat["model.experts"]))
-    flat["model.pretrained"] = draw(TEXT.filter(bool)) if flat["model.kind"] == "gpt2" else ""
-    if flat["model.kind"] == "vit":
-        patch, across = draw(st.integers(1, 4)), draw(st.integers(2, 9))
-        flat |= {"data.source": "path", "data.files": "pictures", "data.pixels": patch * across}
-        flat |= {"model.patch": patch, "model.context": across**2}
-    else:
-        flat["data.source"] = draw(st.sampled_from(("stdlib", "path")))
-        flat["data.files"] = draw(st.sampled_from(("text", "all")))
-    flat["model.head_dim"] -= flat["model.head_dim"] % 2
-    flat["model.sliding_window"] = draw(st.just(0) | st.integers(flat["model.context"], 10**9))
-    if flat["model.rope_high_freq_factor"] <= flat["model.rope_low_freq_factor"]:
-        flat["model.rope_scaling"] = "none"
+    _draw_model(draw, flat)
     if flat["model.kind"] == "vit" or flat["data.format"] == "raw":
         flat["data.tokenizer"] = ""
     flat["data.path"] = draw(TEXT.filter(bool)) if flat["data.source"] == "path" else ""

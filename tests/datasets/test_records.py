@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shlex
 import subprocess
 
@@ -14,6 +15,8 @@ from tests.datasets.word_corpora import BOS, EOS, SIZES, TINY, VOCAB, jsonl, pub
 from tests.reference import PYTHON, needs_reference
 from workbench.config import ConfigError, load
 from workbench.datasets import open_text
+from workbench.datasets.padding import padding_note
+from workbench.datasets.preparing import data_warnings
 
 IDS = word_ids(50)
 PADDED = [{"input_ids": [0, 0, *row, 0], "attention_mask": [0, 0, *[1] * len(row), 0]} for row in IDS.tolist()]
@@ -82,3 +85,18 @@ def test_the_recipe_in_the_refusal_converts_chats(name, tmp_path, model, monkeyp
     text = open_text(load(model=model, data=tmp_path / "text.jsonl").data)
     expected = [token for row in IDS.tolist() for token in (BOS, 3, 9, 4, *row, EOS)]
     assert tokens_in(text.train, text.heldout) == expected
+
+
+@pytest.mark.parametrize("has_mask", [False, True])
+def test_padding_without_a_mask_is_named_with_its_id(has_mask, tmp_path):
+    rows = [{"input_ids": [*row, *[3] * len(row)]} for row in IDS.tolist()]
+    if has_mask:
+        rows = [{**row, "attention_mask": [1] * IDS.shape[1] + [0] * IDS.shape[1]} for row in rows]
+    config = load(data={"path": write(tmp_path, {"ids.parquet": parquet(rows)}) / "ids.parquet"})
+    note = padding_note(open_text(config.data).train)
+    if has_mask:
+        assert note == ""
+    else:
+        share, token_id = map(int, re.findall(r"\d+", note))
+        assert token_id == 3 and 30 < share <= 50
+        assert note in data_warnings(config.data)

@@ -16,6 +16,7 @@ from workbench.config.tokenizer import TOKENIZER_FILE, bos_id, eos_token, pinned
 from workbench.datasets.batches import check_text, tokenizes_in_step
 from workbench.datasets.discovery import find_corpus, list_files
 from workbench.datasets.leaks import leak_note
+from workbench.datasets.padding import padding_note
 from workbench.datasets.pictures import RECORD
 from workbench.datasets.stdlib import STDLIB_FILE, link_or_copy, store_stdlib
 from workbench.datasets.text import Text, open_text
@@ -45,7 +46,7 @@ def prepare_data(config: RunConfig) -> tuple[RunConfig, str]:
 
 
 def data_warnings(config: DataConfig, text: Text | None = None) -> list[str]:
-    """Return what the user must know about their corpus before training: doubtful files, and leaks.
+    """Return what the user must know about their corpus before training: doubtful files, padding, and leaks.
 
     Without ``text`` the corpus is opened. One that cannot be read has no warnings, since the run's start refuses it.
     """
@@ -53,7 +54,7 @@ def data_warnings(config: DataConfig, text: Text | None = None) -> list[str]:
         return []
     try:
         text = open_text(config) if text is None else text
-        return [note for note in (*text.notes, leak_note(text, config)) if note]
+        return [note for note in (*text.notes, padding_note(text.train), leak_note(text, config)) if note]
     except ConfigError:
         return []
 

@@ -20,6 +20,8 @@ FILLERS = frozenset({"of", "set", "data", "dataset", "split", "part", "shard", "
 WORD = re.compile(r"[^\W\d_]+")
 CONTENT_HASH = re.compile(r"\b[0-9a-f]{8,}\b")
 ANY_SPLIT_WORD = re.compile("|".join(SPLITS))
+DATA_SUFFIX = re.compile(rf"^\.({'|'.join(SPLITS)})$|-\d+-of-\d+$")
+"""Suffixes that no source code has: a split, as in ``ptb.train``, or the number of a shard."""
 HELD_OUT_HINT = re.compile(r"(?<![a-z])((val|valid|validation|dev|eval|test)(set|data)|evaluation|h[eo]ld[-_]?out)")
 """Other names of held-out files. They are too loose to decide a split, so they only get a note."""
 
@@ -79,7 +81,7 @@ def _files_with_splits(files: Sequence[SourceFile]) -> Sequence[SourceFile]:
 
     So ``train.en`` beside ``valid.en`` and ``train/a.md`` beside ``val/b.md`` count, but no ``test/`` of a repository.
     """
-    data = [file for file in files if is_data(file) or suffix_of(file.name).removeprefix(".") in SPLITS]
+    data = [file for file in files if is_data(file) or DATA_SUFFIX.search(suffix_of(file.name))]
     if len(data) == len(files) or not all(ANY_SPLIT_WORD.search(file.name.lower()) for file in files):
         return data
     splits = {
