@@ -53,5 +53,6 @@ def check_memory(program: TrainingProgram, learners: int, in_one_process: bool =
 def _activations_at_most(config: RunConfig) -> int:
     """Return a generous estimate of a transformer's activations in float32, without rematerialisation [bytes]."""
     model = config.model
-    layer = 32 * model.width + 8 * model.mlp + 8 * model.heads * model.context
+    attention_width = max(model.width, model.heads * model.head_size)  # model.head_dim can exceed width over heads
+    layer = 16 * model.width + 16 * attention_width + 8 * model.mlp + 8 * model.heads * model.context
     return 4 * config.inner.batch * model.context * (model.layers * layer + 4 * model.vocab)
