@@ -42,6 +42,8 @@ SNAPSHOT_LIMIT_S = 600.0
 START_LIMIT_S = 60.0
 """Time for a living supervisor to start listening, on any machine [s]."""
 ADDED_MAX = 64
+WARNINGS_LOG = "data_warnings.log"
+"""File among the logs of a run with the warnings about its corpus, one on each line."""
 CUTS = {"both": "cut", "up": "cut_up", "down": "cut_down"}
 """Kind of a cut by its direction: both, to the syncer, to the learner."""
 
@@ -173,13 +175,23 @@ def launch(
         save(folder.path / LISTENING_FILE, listening)
     if mirrored is not None:
         save(folder.path / MIRROR_FILE, mirrored)
+    _log_warnings(folder, data_note.splitlines()[1:])  # the first line describes the corpus
     run = Run(folder, start_supervisor(folder, detach))
     if not data_note:  # very many files: they are searched while the supervisor imports JAX
         with ExitStack() as on_interrupt:
             on_interrupt.enter_context(run)
-            tell(data_warnings(config.data))
+            warnings = data_warnings(config.data)
+            tell(warnings)
+            _log_warnings(folder, warnings)
             on_interrupt.pop_all()
     return run
+
+
+def _log_warnings(folder: RunFolder, warnings: list[str]) -> None:
+    """Keep warnings with the run, for users who do not see the stderr of the process that started it."""
+    if warnings:
+        folder.logs.mkdir(exist_ok=True)
+        (folder.logs / WARNINGS_LOG).write_text("\n".join(warnings) + "\n", encoding="utf-8", errors="replace")
 
 
 def _given(settings: dict[str, Any]) -> set[str]:
@@ -223,8 +235,16 @@ class Run:
         self.folder = folder
         self.path = folder.path
         self._supervisor = supervisor
+        self._printed_model_note = ""
 
     # looking
+
+    def _data_warnings(self) -> list[str]:
+        """Return the warnings about the corpus that `launch` printed."""
+        try:
+            return (self.folder.logs / WARNINGS_LOG).read_text(encoding="utf-8", errors="replace").splitlines()
+        except FileNotFoundError:
+            return []
 
     @property
     def running(self) -> bool:
@@ -452,6 +472,7 @@ class Run:
         """Wait for a number of merges, or without a number for the end of the run.
 
         It says so when a function of yours fails. The run goes on with the last merged weights.
+        It also names, once, the variables of a custom model that are not stored.
 
         Returns
         -------
@@ -468,7 +489,10 @@ class Run:
         until = None if timeout_s is None else time.monotonic() + timeout_s
         told = {""}
         while self.running:
-            merges, failed = self._progress()
+            merges, failed, model_note = self._progress()
+            if model_note and model_note != self._printed_model_note:  # known only once the run has built the model
+                self._printed_model_note = model_note
+                tell([model_note])
             if rounds is not None and merges >= rounds:
                 return merges
             if (place := failed.partition(": ")[0]) not in told:
@@ -483,13 +507,13 @@ class Run:
             raise RunEnded(line or f"the run was over before {rounds} merges", code)
         return code
 
-    def _progress(self) -> tuple[int, str]:
-        """Return merges done, -1 while the supervisor does not answer (it starts or ends), and a function's error."""
+    def _progress(self) -> tuple[int, str, str]:
+        """Return merges done (-1 while the supervisor does not answer), a function's error, and the model's note."""
         try:
             status = self.status()
         except ConfigError:
-            return -1, ""
-        return int(status["merges"]), status.get("rule_failed", "")
+            return -1, "", ""
+        return int(status["merges"]), status.get("rule_failed", ""), status.get("model_note", "")
 
     def stop(self, timeout_s: float = END_LIMIT_S) -> None:
         """End the run in order and wait for that; a run that is over stays over."""

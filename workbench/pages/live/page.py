@@ -25,7 +25,7 @@ from workbench.pages.live.watcher import EVENTS_KEPT, Watcher
 from workbench.pages.replay.result import sums_html
 from workbench.pages.session import Session
 from workbench.protocol.records import Record
-from workbench.views.markup import html
+from workbench.views.markup import html, join
 from workbench.views.palette import LIGHT, THEMES
 from workbench.views.states import ended_cell, live_cell
 
@@ -95,6 +95,7 @@ class LiveView:
     def __init__(self, session: Session, watcher: Watcher) -> None:
         self.session, self.watcher = session, watcher
         self.header, self.banner, self.vitals = style.pane(""), style.pane("", visible=False), style.pane("")
+        self.warnings = style.pane("", visible=False)
         self.grid = LearnerGrid()
         self.grid.heard = self.clicked
         self.controls = Controls(session, watcher)
@@ -138,7 +139,7 @@ class LiveView:
         columns = style.beside(style.column(*left), style.column(*right))
         vitals = panes.keep("vitals", self.vitals)
         self._offer()
-        return [self.header, self.banner, vitals, columns, *folded]
+        return [self.header, self.banner, self.warnings, vitals, columns, *folded]
 
     def _heard(self, said: dict[str, Any]) -> None:
         if self.curves.heard(said):
@@ -308,6 +309,8 @@ class LiveView:
             told = told._replace(said=self._problem, bad=True)
         said = style.banner_html(told.said, told.way_on, bad=told.bad)
         self.banner.param.update(object=said, visible=bool(told.said))
+        warnings = [style.banner_html(f"Warning: {warning}") for warning in self.watcher.warnings]
+        self.warnings.param.update(object=join(warnings), visible=bool(warnings))
 
     def _list(self) -> None:
         watcher, merges = self.watcher, self.watcher.merges if self.with_merges.value else ()

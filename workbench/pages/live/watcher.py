@@ -103,6 +103,7 @@ class Watcher:
     settings: live settings in force, by key: from the syncer, before its first status from the run's configuration
     stormer: storm of random faults, if it was switched on
     alerts: present ones
+    data_warnings: what the start of the run found in its corpus, such as a leak
     tape_reads, tokens: how often the tape was read, and its totals at the last time
     """
 
@@ -122,6 +123,7 @@ class Watcher:
         self.settings: dict[str, Any] = settings_book_of(self.config).in_force()
         self.stormer = Stormer(Storm(self.config.learners, self.config.seed), self._strike, lambda: self.going)
         self.alerts: list[Alert] = []
+        self.data_warnings = run._data_warnings()
         self._alerts, self._tell, self._why = Alerts(), tell, ""
         self._free, self._freed_s = FREE_LEAST, 0.0
         self._stopping = threading.Event()
@@ -146,6 +148,12 @@ class Watcher:
         if self.status is None:
             return tuple(range(self.config.learners))
         return tuple(one["learner"] for one in self.status["learners"] if state_of(one) not in OVER)
+
+    @property
+    def warnings(self) -> list[str]:
+        """Warnings about corpus and model, which hold for the whole run."""
+        model_note = self.status.get("model_note") if self.status is not None else ""
+        return [*self.data_warnings, model_note] if model_note else self.data_warnings
 
     @property
     def going(self) -> bool:
@@ -216,6 +224,7 @@ class Watcher:
 
     def _look_back(self) -> None:
         try:
+            self.data_warnings = self.run._data_warnings()  # very many files are searched after the run has started
             tape = open_tape(self.run.path)
             training, evaluations = recorded(tape)
         except (TapeError, OSError):  # there is no tape yet, or its folder is gone
