@@ -102,7 +102,7 @@ def test_an_export_starts_a_run_with_its_weights(commit, tmp_path):
     config = wb.RunConfig().set({"model.pretrained": "exported.safetensors", **data})
     config = config.set({"model.context": 8, "inner.batch": 2, "inner.rate": 0.0, "eval_batches": 1})
     wb.train_virtual(config.set(learners=2, period=4, fragments=2, rounds=2), tmp_path / "run")
-    np.testing.assert_equal(wb.load_weights(tmp_path / "run"), wb.load_weights("published_model"))
+    np.testing.assert_equal(wb.load_weights(tmp_path / "run").params, wb.load_weights("published_model").params)
 
 
 @pytest.mark.parametrize("commit", RECENT)

@@ -1,0 +1,84 @@
+"""Pin today's behaviour: ``PJRT_NPROC=1 python -m tests.released.pin``.
+
+It records the ``config.toml`` of each preset with each method, and the digests of each method under faults, for
+`test_pinned.py`. A refactoring leaves them equal. Run it again only for a change that is meant to alter them.
+"""
+
+import json
+import lzma
+import tempfile
+from pathlib import Path
+
+import xxhash
+
+import workbench as wb
+from workbench.config import load, to_toml
+from workbench.config.methods import METHODS
+from workbench.training.environment import fingerprint
+
+PINNED = Path(__file__).with_name("pinned.json.xz")
+SETTINGS = {
+    "data.source": "workbench_manual",
+    "model.layers": 1,
+    "model.width": 8,
+    "model.heads": 2,
+    "model.kv_heads": 1,
+    "model.mlp": 8,
+    "model.context": 8,
+    "inner.batch": 2,
+    "inner.warmup": 5,
+    "learners": 3,
+    "quorum": 2,
+    "period": 4,
+    "fragments": 2,
+    "rounds": 12,
+    "eval_every": 0,
+}
+FAULTS = """
+fault = [
+    { kind = "delay", learner = 2, at_merge = 2, delay_s = 0.15, for_s = 0.5 },
+    { kind = "kill", learner = 1, at_merge = 4, down_s = 0.3 },
+]
+"""
+
+
+def config_text(preset, method):
+    """Return the ``config.toml`` of a preset with a method, or the code of its refusal."""
+    try:
+        return to_toml(wb.preset(preset).set(method=method))
+    except wb.ConfigError as error:
+        return f'refused = "{error.code}"'
+
+
+def digests(method, folder):
+    """Train a method under faults; return the digests of its schedule and of its final weights."""
+    config = load(**SETTINGS).set(method=method)
+    faults = FAULTS if config.learners > 1 else FAULTS.replace("= 2, at", "= 0, at").replace("= 1, at", "= 0, at")
+    (folder / "faults.toml").write_text(faults, encoding="utf-8")
+    wb.train_virtual(config, folder / "run", faults=folder / "faults.toml")
+    records = wb.open_tape(folder / "run").wb.records()
+    schedule = [(int(record.kind), record.process, record.time_ns, record.round, record.peer) for record in records]
+    weights = wb.load_weights(folder / "run").params
+    return {
+        "schedule": xxhash.xxh3_64_hexdigest(json.dumps(schedule).encode()),
+        "weights": xxhash.xxh3_64_hexdigest(b"".join(weights[name].tobytes() for name in sorted(weights))),
+    }
+
+
+def environment():
+    """Return what the bits of weights depend on, except the workbench's own source."""
+    return {key: value for key, value in fingerprint().items() if key != "code"}
+
+
+def pin():
+    pinned = {"configs": {}, "digests": {}}
+    for method in METHODS:
+        pinned["configs"][method] = {preset: config_text(preset, method) for preset in wb.presets()}
+        with tempfile.TemporaryDirectory() as folder:
+            pinned["digests"][method] = digests(method, Path(folder))
+    pinned["environment"] = environment()
+    PINNED.write_bytes(lzma.compress(json.dumps(pinned, sort_keys=True).encode()))
+
+
+if __name__ == "__main__":
+    pin()
