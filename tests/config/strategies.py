@@ -11,7 +11,8 @@ from workbench.config.combinations import check_combinations
 from workbench.config.keys import CHOICES, SETTINGS, convert
 from workbench.config.load import build
 from workbench.config.parts import least_quorum
-from workbench.config.schema import ConfigError, RunConfig, Setting
+from workbench.config.schema import RunConfig, Setting
+from workbench.errors import ConfigError
 
 PARTS = ("topology", "trigger", "work", "merge", "correct", "codec", "weights", "outer")
 TEXT = st.text(st.characters(codec="utf-8"), max_size=12)

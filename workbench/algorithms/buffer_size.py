@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import os
 
-from workbench.config import ConfigError, RunConfig
+from workbench.config import RunConfig
+from workbench.errors import ConfigError
 
 
 def buffer_bytes(max_staleness: int, learners: int, params: int) -> int:

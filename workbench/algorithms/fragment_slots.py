@@ -19,7 +19,7 @@ import numpy as np
 
 from workbench.algorithms.compiled import aligned
 from workbench.algorithms.digest import combine, digest
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 
 VERSION, RULE, STEPS = 0, 1, 2
 HEADER_WORDS = 4

@@ -12,7 +12,7 @@ from itertools import pairwise
 from typing import Any, NamedTuple
 
 from workbench.algorithms.row_blocks import block_name
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 
 STATISTIC = "statistic"
 """Kind of a tensor that has no gradient, such as a running mean of BatchNorm."""

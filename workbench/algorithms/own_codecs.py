@@ -26,8 +26,8 @@ from workbench.algorithms.compiled import flush_to_zero
 from workbench.algorithms.context import EncodeContext, TensorContext, trial_context
 from workbench.algorithms.own_parts import RuleFailed, memory_of, packed, running, vector_of
 from workbench.algorithms.poisons import norm
-from workbench.config import ConfigError
 from workbench.config.parts import function_of, members, read_part, takes_context, where
+from workbench.errors import ConfigError
 
 
 def elements(payload: Any, dtype: np.dtype[Any], base: np.ndarray | None) -> np.ndarray:

@@ -31,7 +31,6 @@ from threadpoolctl import ThreadpoolController
 from workbench.algorithms.context import MergeContext
 from workbench.algorithms.time_limit import TookTooLong, limited
 from workbench.algorithms.weights import WEIGHTS, WeightRule
-from workbench.config import ConfigError
 from workbench.config.capture import plain, signature_of
 from workbench.config.parts import (
     Part,
@@ -43,6 +42,7 @@ from workbench.config.parts import (
     where,
     without_options,
 )
+from workbench.errors import ConfigError
 
 _PLAIN = (type(None), bool, int, float, str)
 _BOTH = b"\xc1"

@@ -59,8 +59,8 @@ from workbench.algorithms.own_parts import (
 )
 from workbench.algorithms.topology import Mixing
 from workbench.algorithms.trials import try_coordination
-from workbench.config import ConfigError
 from workbench.config.parts import Part, complete, function_of, read_part, takes_context, without_options
+from workbench.errors import ConfigError
 
 BLOCK = 512
 

@@ -13,9 +13,9 @@ from workbench.algorithms.context import trial_context
 from workbench.algorithms.own_parts import RuleFailed
 from workbench.algorithms.topology import TopologyContext, exchange_of
 from workbench.algorithms.trigger import DriftContext, is_triggered, summary_of
-from workbench.config import ConfigError
 from workbench.config.combinations import allows_deadlines, batch_unit
 from workbench.config.keys import SETTINGS
+from workbench.errors import ConfigError
 
 VERSIONS = 3
 DRIFT_SIZE = 64

@@ -25,9 +25,9 @@ from workbench.analysis.perfetto import write_trace
 from workbench.analysis.tables import RunLike, blocks, opened
 from workbench.analysis.trained.checkpoints import HF_FILES, ORBAX_FILES, write_hf, write_orbax
 from workbench.analysis.trained.loading import folder_of, load_weights
-from workbench.config import ConfigError
 from workbench.config.files import typed
 from workbench.config.locations import local_path
+from workbench.errors import ConfigError
 from workbench.tape.errors import FULL, is_full, no_room
 from workbench.tape.schema import DETAILS, GROUPS, INPUTS, Group, Variable
 from workbench.tape.tensorboard import EVENT_FILES, ScalarWriter, start_time_s

@@ -27,8 +27,9 @@ from workbench.analysis.tables import (
     tables_of,
     variable,
 )
-from workbench.config import PRESETS, ConfigError, RunConfig, diff, preset
+from workbench.config import PRESETS, RunConfig, diff, preset
 from workbench.config.methods import planned_merges
+from workbench.errors import ConfigError
 from workbench.protocol.budget import REACHED
 from workbench.protocol.records import Kind
 from workbench.tape.schema import DROPPED

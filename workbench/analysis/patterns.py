@@ -13,7 +13,7 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis.tables import Array, Tables, tables_of, variable
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.protocol.records import FIRST_LEARNER, Kind
 from workbench.tape.causal_order import index_of
 

@@ -18,9 +18,10 @@ from workbench.analysis.metrics.geometry import RECOMPUTED, against_m, by_merge,
 from workbench.analysis.metrics.geometry import geometry_of as recorded_geometry
 from workbench.analysis.metrics.validation import efficiency, first_reach, merges_done
 from workbench.analysis.tables import Array, RunLike, config_of, on_yardstick, opened, tables_of, variable, yardstick
-from workbench.config import ConfigError, RunConfig
+from workbench.config import RunConfig
 from workbench.config.locations import local_path
 from workbench.datasets import Yardstick, open_text, yardstick_of
+from workbench.errors import ConfigError
 from workbench.replay.environment import check_training
 from workbench.replay.exact import Replay, Replayed, replay
 from workbench.replay.exact import opened as to_replay

@@ -9,9 +9,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from workbench.cli import options
-from workbench.config import ConfigError, RunConfig, to_toml
+from workbench.config import RunConfig, to_toml
 from workbench.config.load import given_keys
 from workbench.config.locations import scheme_of
+from workbench.errors import ConfigError
 
 if TYPE_CHECKING:
     from workbench.engine.remote.access import Listening

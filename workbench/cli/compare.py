@@ -11,8 +11,8 @@ from rich.text import Text
 
 from workbench.cli import options, output, words
 from workbench.cli.output import aligned
-from workbench.config import ConfigError
 from workbench.config.files import typed
+from workbench.errors import ConfigError
 from workbench.views.words import difference_text, figure_text
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from inspect import signature
 from typing import TYPE_CHECKING, Any
 
 from workbench.cli import options, output
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 
 if TYPE_CHECKING:
     from workbench.engine.launch import Run

@@ -25,9 +25,10 @@ from workbench.cli.findings import Finding
 from workbench.cli.trial_step import NAME as TRAINING_STEP
 from workbench.cli.trial_step import training_step
 from workbench.cli.words import plural
-from workbench.config import ConfigError, RunConfig, load
+from workbench.config import RunConfig, load
 from workbench.config.accelerators import INSTALL, has_plugin, plugin_versions, visible, why_unused
 from workbench.config.machine import free_memory, total_memory, usable_cores
+from workbench.errors import ConfigError
 from workbench.tape.errors import first_line
 
 if TYPE_CHECKING:

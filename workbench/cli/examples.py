@@ -10,7 +10,7 @@ import shutil
 from pathlib import Path
 
 from workbench.cli import options
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 
 EXAMPLES = Path(__file__).parents[1] / "examples"
 """Links to the repository's folders in a checkout, and copies of them in a wheel."""

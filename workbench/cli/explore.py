@@ -6,8 +6,8 @@ import argparse
 from typing import TYPE_CHECKING
 
 from workbench.cli import options, output
-from workbench.config import ConfigError
 from workbench.config.machine import usable_cores
+from workbench.errors import ConfigError
 from workbench.progress import reporting
 
 if TYPE_CHECKING:

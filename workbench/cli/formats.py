@@ -11,8 +11,8 @@ from rich.text import Text
 
 from workbench.cli import options, output
 from workbench.cli.words import plural
-from workbench.config import ConfigError
 from workbench.config.files import typed
+from workbench.errors import ConfigError
 from workbench.progress import reporting
 
 if TYPE_CHECKING:

@@ -10,8 +10,8 @@ from typing import Any
 from workbench.cli import options, output
 from workbench.cli.options import numbers_in
 from workbench.cli.words import count
-from workbench.config import ConfigError
 from workbench.config.files import typed
+from workbench.errors import ConfigError
 from workbench.progress import reporting
 
 TABLES = ("ledger", "participation", "staleness", "goodput", "rounds", "validation")

@@ -21,8 +21,8 @@ from rich.live import Live
 from rich.text import Text
 
 from workbench.cli import output
-from workbench.config import ConfigError
 from workbench.config.files import typed
+from workbench.errors import ConfigError
 from workbench.fleet.plans import skipped_line
 from workbench.views.states import (
     STATES,

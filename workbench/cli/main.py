@@ -104,8 +104,8 @@ def _dispatch(words: list[str]) -> int:
         print(f"workbench {workbench.__version__}")
         return DONE
 
-    from workbench.config import ConfigError
     from workbench.config.machine import keep_compiled
+    from workbench.errors import ConfigError
 
     try:
         os.getcwd()
@@ -124,8 +124,8 @@ def _dispatch(words: list[str]) -> int:
 def parser_of(name: str) -> Parser:
     """Return the parser of a verb; ``verb`` of its result is the function that carries it out."""
     from workbench.cli.options import Parser
-    from workbench.config import ConfigError
     from workbench.config.as_typed import nearest
+    from workbench.errors import ConfigError
 
     if name not in VERBS:
         raise ConfigError(f"unknown verb {name!r}{nearest(name, VERBS)}; allowed: {', '.join(VERBS)}")
@@ -158,7 +158,7 @@ def overview() -> str:
 
 def explain(error: Exception) -> tuple[str, int]:
     """Return the line for the user and the exit code of an error."""
-    from workbench.config import ConfigError
+    from workbench.errors import ConfigError
 
     tape = sys.modules.get("workbench.tape.errors")
     if tape is not None and isinstance(error, tape.StorageFull):

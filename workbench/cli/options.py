@@ -8,13 +8,14 @@ from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from workbench.config import PRESETS, ConfigError, RunConfig, load
+from workbench.config import PRESETS, RunConfig, load
 from workbench.config.as_typed import seconds_of
 from workbench.config.data_paths import join_paths, missing_paths
 from workbench.config.keys import CHOICES
 from workbench.config.load import given_keys, key_of
 from workbench.config.locations import scheme_of, url_refusal
 from workbench.config.methods import METHODS, parse_until
+from workbench.errors import ConfigError
 
 if TYPE_CHECKING:
     import xarray as xr

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from workbench.cli import options, output
-from workbench.config import ConfigError
 from workbench.config.files import typed
+from workbench.errors import ConfigError
 from workbench.progress import reporting
 
 if TYPE_CHECKING:

@@ -14,10 +14,11 @@ from workbench.analysis.facts import summary
 from workbench.analysis.utilisation import datasheet_peak, flops_per_token, matmul_rate
 from workbench.cli.findings import Finding
 from workbench.cli.train import is_balanced
-from workbench.config import ConfigError, RunConfig, load
+from workbench.config import RunConfig, load
 from workbench.config.accelerators import TPU, usable
 from workbench.engine.launch import Run, launch
 from workbench.engine.yardsticks import Rates, Reference, rates_of
+from workbench.errors import ConfigError
 from workbench.protocol.records import Kind, Record, process_of
 from workbench.replay.exact import replay
 from workbench.tape import open_tape

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from workbench.cli import options, output
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 
 if TYPE_CHECKING:
     from workbench.pages.server import Pages

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any
 
 from workbench.cli import options, output
 from workbench.cli.words import count, percent, plural, tenths, word
-from workbench.config import ConfigError
 from workbench.config.as_typed import each_setting
 from workbench.config.files import typed
+from workbench.errors import ConfigError
 from workbench.progress import reporting
 
 if TYPE_CHECKING:

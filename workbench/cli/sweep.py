@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from workbench.cli import options, output
-from workbench.config import ConfigError
 from workbench.config.keys import parse
+from workbench.errors import ConfigError
 
 if TYPE_CHECKING:
     import xarray as xr

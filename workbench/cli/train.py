@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from workbench.cli import options, output
-from workbench.config import ConfigError, RunConfig, flatten, presets, to_toml
+from workbench.config import RunConfig, flatten, presets, to_toml
 from workbench.config.files import typed
 from workbench.config.hand_over import with_rare_hand_overs
 from workbench.config.keys import SETTINGS, allowed
@@ -17,6 +17,7 @@ from workbench.config.load import given_keys, origins, parse_sets, typed_keys
 from workbench.config.methods import planned_merges
 from workbench.config.validate import idle_in
 from workbench.datasets.discovery import check_exists
+from workbench.errors import ConfigError
 from workbench.progress import reporting
 from workbench.protocol.settings import require_live
 from workbench.tape.outages import Simulated, as_long, outages, read_simulated, settings_under

@@ -15,9 +15,10 @@ from rich.text import Text
 from workbench.cli import options, output
 from workbench.cli.compare import format_of, titled
 from workbench.cli.words import plural
-from workbench.config import ConfigError, from_toml
+from workbench.config import from_toml
 from workbench.config.files import typed
 from workbench.config.load import parse_sets
+from workbench.errors import ConfigError
 from workbench.progress import reporting
 from workbench.views.words import figure_text
 

@@ -22,10 +22,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import numpy as np
 
 from workbench.cluster.failures import DAY_S, FailureLog
-from workbench.config import ConfigError
 from workbench.config.as_typed import SECONDS
 from workbench.config.files import decoded, open_bytes
 from workbench.config.locations import local_path
+from workbench.errors import ConfigError
 from workbench.tape.errors import TapeError
 from workbench.tape.foreign.dates import parse_dates
 from workbench.tape.foreign.rows import CSV, open_log

@@ -12,7 +12,8 @@ from workbench.algorithms import draws
 from workbench.algorithms.draws import sub_seed
 from workbench.cluster.hardware import Cluster, cluster_of
 from workbench.cluster.repairs import Fit, MeasuredRepair, fit_repair
-from workbench.config import ConfigError, RunConfig
+from workbench.config import RunConfig
+from workbench.errors import ConfigError
 from workbench.fleet.faults import FaultPlan
 from workbench.fleet.plans import horizon_s
 from workbench.fleet.scenario import faults_of_tables, scenario_of

@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from workbench.cluster.repairs import ExponentialRepair, FixedRepair, Repair, parse_repair
-from workbench.config import ConfigError
 from workbench.config.as_typed import nearest
+from workbench.errors import ConfigError
 
 YEAR_S = 365.25 * 86400.0
 PAPER = "arXiv 2604.21428"

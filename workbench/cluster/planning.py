@@ -17,7 +17,7 @@ from workbench.cluster.hardware import Cluster, cluster_of
 from workbench.cluster.protocol_rounds import RoundRules
 from workbench.cluster.runs import DAY_S, Array, Life, Run, failures_expected, mean_shares
 from workbench.cluster.sweeps import Simulation, Task, labelled, simulate
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.progress import Progress
 
 WORTH = 0.05

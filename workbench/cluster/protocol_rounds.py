@@ -22,7 +22,8 @@ from workbench.algorithms.draws import sub_seed
 from workbench.analysis.tables import tables_of_records
 from workbench.cluster.hardware import Cluster, cluster_of
 from workbench.cluster.runs import DAY_S, Run, is_diloco, learner_cluster, simulate_run
-from workbench.config import ConfigError, RunConfig, VirtualConfig, to_toml
+from workbench.config import RunConfig, VirtualConfig, to_toml
+from workbench.errors import ConfigError
 from workbench.fleet.faults import Fault, FaultPlan
 from workbench.fleet.plans import facts_of, numbered
 from workbench.protocol.actions import StartStep

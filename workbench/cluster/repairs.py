@@ -8,8 +8,8 @@ from typing import Any, NamedTuple, Protocol
 
 import numpy as np
 
-from workbench.config import ConfigError
 from workbench.config.as_typed import seconds_of
+from workbench.errors import ConfigError
 
 Array = np.ndarray[Any, np.dtype[Any]]
 LONGEST_S = 3.2e9

@@ -11,8 +11,8 @@ import numpy as np
 from workbench.algorithms.draws import sub_seed
 from workbench.cluster import renewal
 from workbench.cluster.hardware import YEAR_S, Cluster
-from workbench.config import ConfigError
 from workbench.config.methods import SYNONYMS
+from workbench.errors import ConfigError
 
 Array = np.ndarray[Any, np.dtype[Any]]
 METHODS = {

@@ -18,8 +18,8 @@ from workbench.cluster.hardware import Cluster, bandwidth_gbit_s, cluster_of
 from workbench.cluster.in_parallel import Workers, on_all_cores
 from workbench.cluster.protocol_rounds import RoundRules, Rounds, simulate_rounds
 from workbench.cluster.runs import DAY_S, Run, failures_expected, learner_cluster, simulate_run
-from workbench.config import ConfigError
 from workbench.config.machine import usable_cores
+from workbench.errors import ConfigError
 from workbench.progress import QUIET_S, Progress, reporting
 
 FAILURE_S = 1e-6

@@ -4,7 +4,6 @@ from workbench.config.keys import flatten
 from workbench.config.load import diff, from_toml, load, preset, presets, to_toml
 from workbench.config.methods import PRESETS
 from workbench.config.schema import (
-    ConfigError,
     DataConfig,
     InnerConfig,
     MachineConfig,
@@ -13,6 +12,7 @@ from workbench.config.schema import (
     UntilConfig,
     VirtualConfig,
 )
+from workbench.errors import ConfigError
 
 __all__ = [
     "PRESETS",

@@ -13,7 +13,8 @@ from typing import Any
 
 from workbench.config.families import FAMILIES, LLAMA3_ROPE_KEYS, LLAMA_KEYS
 from workbench.config.hub import read_json
-from workbench.config.schema import ConfigError, ModelConfig
+from workbench.config.schema import ModelConfig
+from workbench.errors import ConfigError
 
 GPT2_SIZES = ("n_layer", "n_embd", "n_head", "n_positions", "vocab_size")
 

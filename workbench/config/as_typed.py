@@ -9,7 +9,8 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from workbench.config.data_paths import missing_paths
-from workbench.config.schema import ConfigError, RunConfig, declared
+from workbench.config.schema import RunConfig, declared
+from workbench.errors import ConfigError
 
 SLOT_KEYS = frozenset(
     field.name for field in dataclasses.fields(RunConfig) if field.type == "str" and declared(field, str).slot

@@ -22,7 +22,7 @@ from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
-from workbench.config.schema import ConfigError
+from workbench.errors import ConfigError
 
 ARRAY_MAX = 10_000
 """Largest number of elements of an array that is stored as text."""

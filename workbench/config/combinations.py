@@ -7,7 +7,7 @@ from typing import Any
 
 from workbench.config.machine import DATA, parse_mesh
 from workbench.config.parts import read_part
-from workbench.config.schema import ConfigError
+from workbench.errors import ConfigError
 
 STAR, ALWAYS, FIXED = "star", "always", "fixed"
 """Topology, trigger and work policy that leave the protocol as it is."""

@@ -6,7 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from workbench.config.schema import ConfigError, ModelConfig
+from workbench.config.schema import ModelConfig
+from workbench.errors import ConfigError
 
 LLAMA_KEYS = {
     "layers": "num_hidden_layers",

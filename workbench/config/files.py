@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from workbench.config.locations import local_path
-from workbench.config.schema import ConfigError
+from workbench.errors import ConfigError
 
 TEXT_BYTES_MAX = 64 << 20
 """Largest file that is read whole [bytes], also after decompression."""

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from workbench.config.locations import local_path
-from workbench.config.schema import ConfigError
+from workbench.errors import ConfigError
 
 HUB = "hf:"
 CONFIG, TOKENIZER, WEIGHTS = FILES = ("config.json", "tokenizer.json", "model.safetensors")

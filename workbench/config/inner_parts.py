@@ -9,7 +9,7 @@ from typing import Any
 from workbench.config import parts
 from workbench.config.as_typed import nearest, word_of
 from workbench.config.capture import signature_of
-from workbench.config.schema import ConfigError
+from workbench.errors import ConfigError
 
 OPTIMIZER, SCHEDULE = "inner.optimizer", "inner.schedule"
 FINISHED = "optax_optimizer"

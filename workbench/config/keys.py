@@ -15,7 +15,8 @@ from typing import Any, get_type_hints
 from workbench.config import inner_parts, parts
 from workbench.config.as_typed import ALIASES, known_key, number_of, unquoted, word_of
 from workbench.config.data_paths import join_paths
-from workbench.config.schema import ConfigError, RunConfig, Setting, declared
+from workbench.config.schema import RunConfig, Setting, declared
+from workbench.errors import ConfigError
 
 METHOD = "method"
 """Name that a configuration accepts in addition to its keys; it sets several of them (`workbench.config.methods`)."""

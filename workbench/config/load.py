@@ -29,7 +29,8 @@ from workbench.config.keys import (
 from workbench.config.locations import local_path
 from workbench.config.methods import METHODS, PRESETS, changed, method_name
 from workbench.config.parts import from_file
-from workbench.config.schema import ConfigError, RunConfig
+from workbench.config.schema import RunConfig
+from workbench.errors import ConfigError
 
 TYPED = (*SETTINGS, METHOD)
 """Names that a user may set."""

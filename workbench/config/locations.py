@@ -6,7 +6,7 @@ import os
 import re
 from pathlib import Path
 
-from workbench.config.schema import ConfigError
+from workbench.errors import ConfigError
 
 _URL = re.compile(r"([A-Za-z][A-Za-z0-9+.-]+)://")
 _COLLAPSED = re.compile(r"(s3a?|gs|gcs|az|azure|adl|abfss?|wasbs?|r2|hdfs|hf|https?|ftp|file):/", re.IGNORECASE)

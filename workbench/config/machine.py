@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from workbench.config import cgroups
-from workbench.config.schema import ConfigError
+from workbench.errors import ConfigError
 
 NOWHERE, SPREAD, APART = "none", "spread", "apart"
 CORE_MAX = 1 << 16

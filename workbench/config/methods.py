@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from workbench.config.as_typed import nearest
 from workbench.config.combinations import ONE_MODEL
 from workbench.config.keys import METHOD, SETTINGS
-from workbench.config.schema import ConfigError
+from workbench.errors import ConfigError
 
 if TYPE_CHECKING:
     from workbench.config.schema import RunConfig

@@ -28,7 +28,7 @@ from workbench.config import capture
 from workbench.config.as_typed import word_of
 from workbench.config.files import write_private
 from workbench.config.locations import local_path
-from workbench.config.schema import ConfigError
+from workbench.errors import ConfigError
 
 FOLDER = "parts"
 """Folder in a run's folder with the sources of its own parts."""

@@ -12,7 +12,7 @@ from workbench.config.architectures import architecture_settings, gpt2_sizes
 from workbench.config.files import read_text, read_toml
 from workbench.config.hub import CONFIG, HUB, TOKENIZER, file_of, open_safetensors, pinned
 from workbench.config.methods import LARGE_MODEL_TIMEOUTS
-from workbench.config.schema import ConfigError
+from workbench.errors import ConfigError
 
 FINE_TUNING: Mapping[str, Any] = {"inner.rate": 5e-5, "eval_batches": 8}
 """Defaults with published weights: a low learning rate, and short evaluations because these models are large."""

@@ -14,23 +14,7 @@ from dataclasses import dataclass, field
 from types import NoneType
 from typing import Any, Literal, get_args
 
-
-class ConfigError(ValueError):
-    """Request that cannot work; the message is one line with the problem, the values, and what is allowed.
-
-    Attributes
-    ----------
-    code : str
-        For programs: ``unknown_key``, ``wrong_type``, ``unknown_word``, ``out_of_range`` or ``conflict`` (with another
-        setting); empty if the error is not about a setting.
-    key : str
-        Dotted key of the setting, or empty.
-    """
-
-    def __init__(self, line: str = "", *, code: str = "", key: str = "") -> None:
-        super().__init__(line)
-        self.code = code
-        self.key = key
+from workbench.errors import ConfigError as ConfigError  # released under this path
 
 
 @dataclass(frozen=True)

@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Any
 
 from workbench.config.data_paths import absolute
 from workbench.config.hub import HUB, file_of, pinned
-from workbench.config.schema import ConfigError, DataConfig
+from workbench.config.schema import DataConfig
+from workbench.errors import ConfigError
 
 if TYPE_CHECKING:
     from tokenizers import Tokenizer

@@ -14,7 +14,8 @@ from workbench.config.load import diff, preset
 from workbench.config.machine import DATA, MODEL, parse_cores, parse_mesh
 from workbench.config.methods import PRESETS, is_joint
 from workbench.config.parts import least_quorum, read_part
-from workbench.config.schema import WITH_MOMENTUM, ConfigError, ModelConfig, RunConfig
+from workbench.config.schema import WITH_MOMENTUM, ModelConfig, RunConfig
+from workbench.errors import ConfigError
 
 SCHEDULE_KEYS = ("inner.rate", "inner.schedule", "inner.warmup", "inner.final_fraction", "inner.decay_fraction")
 OUTER_KEYS = ("outer", "outer_rate", "outer_momentum")

@@ -11,10 +11,11 @@ import numpy as np
 import xxhash
 
 from workbench.algorithms.draws import sub_seed
-from workbench.config import ConfigError, ModelConfig, RunConfig
+from workbench.config import ModelConfig, RunConfig
 from workbench.config.completing import NO_PACKAGES, file_of
 from workbench.datasets.pictures import Pictures
 from workbench.datasets.text import Text
+from workbench.errors import ConfigError
 
 BYTES_PER_TOKEN = 8
 """Number of bytes to read for each token, more than most texts need."""

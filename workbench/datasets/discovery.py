@@ -11,7 +11,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import NamedTuple
 
-from workbench.config import ConfigError, DataConfig
+from workbench.config import DataConfig
 from workbench.config.data_paths import absolute, matches, missing_paths, split_paths
 from workbench.datasets.formats import (
     BY_SUFFIX,
@@ -26,6 +26,7 @@ from workbench.datasets.shards import HEADERLESS, LAYOUTS, index_of
 from workbench.datasets.sources import KEPT_BYTES_MAX, SourceFile, no_text, probe, walk
 from workbench.datasets.split_layout import NamedSplits, splits_by_last_word, splits_by_layout
 from workbench.datasets.token_width import advice_for, apparent_width
+from workbench.errors import ConfigError
 
 METADATA = re.compile(
     r"(^|/)((readme|licen[cs]e|copying|notice|requirements|merges|\w+sums)(\.(md|txt|rst))?"

@@ -12,9 +12,10 @@ from typing import NamedTuple
 import numpy as np
 import xxhash
 
-from workbench.config import ConfigError, DataConfig
+from workbench.config import DataConfig
 from workbench.config.tokenizer import bos_id, eos_id, eos_token, load_tokenizer, tokenizer_file, vocab_size
 from workbench.datasets.records import Document
+from workbench.errors import ConfigError
 
 PIECE_CHARS = 1 << 16
 """Length above which a document is tokenized in pieces; a tokenizer needs some hundred bytes for each token."""

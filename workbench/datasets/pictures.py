@@ -8,13 +8,14 @@ from typing import NamedTuple
 
 import numpy as np
 
-from workbench.config import ConfigError, DataConfig
+from workbench.config import DataConfig
 from workbench.config.completing import DIGITS_SIDE
 from workbench.config.splits import are_splits, split_of_folder
 from workbench.datasets.discovery import list_files
 from workbench.datasets.sources import path_files, probe
 from workbench.datasets.streams import Files, Stream, TextFile
 from workbench.datasets.text import Text, split_files
+from workbench.errors import ConfigError
 
 DIGITS = Path(__file__).with_name("digits.bin")
 """Records of `DIGITS_SIDE` x `DIGITS_SIDE` grey values and a class, one byte each (``data/make_digits.py``)."""

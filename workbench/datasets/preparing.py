@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from workbench.config import ConfigError, DataConfig, RunConfig
+from workbench.config import DataConfig, RunConfig
 from workbench.config.data_paths import missing_paths
 from workbench.config.files import write_private
 from workbench.config.methods import horizon_of, step_tokens
@@ -20,6 +20,7 @@ from workbench.datasets.padding import padding_note
 from workbench.datasets.pictures import RECORD
 from workbench.datasets.stdlib import STDLIB_FILE, link_or_copy, store_stdlib
 from workbench.datasets.text import Text, open_text
+from workbench.errors import ConfigError
 
 MANY_FILES = 5000
 

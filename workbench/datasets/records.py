@@ -9,7 +9,8 @@ from typing import Any
 
 import numpy as np
 
-from workbench.config import ConfigError, DataConfig
+from workbench.config import DataConfig
+from workbench.errors import ConfigError
 
 Document = Iterable[bytes] | np.ndarray
 """Text in blocks, or token ids (token,). A text file is a single document, and may be larger than the memory."""

@@ -12,7 +12,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import Any
 
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 
 STATE, DATASET_DICT = "state.json", "dataset_dict.json"
 """Manifests of a ``Dataset`` and of a ``DatasetDict``."""

@@ -10,10 +10,10 @@ from typing import NamedTuple
 
 import numpy as np
 
-from workbench.config import ConfigError
 from workbench.datasets.sources import SourceFile
 from workbench.datasets.streams import TextFile
 from workbench.datasets.token_width import advice_for, apparent_width
+from workbench.errors import ConfigError
 
 LLMC_DTYPES = {(20240520, 1): "<u2", (20240801, 7): "<u4"}
 """Token types by magic number and version (llm.c, ``dev/data/data_common.py``)."""

@@ -12,8 +12,8 @@ from typing import Any, NamedTuple
 import numpy as np
 import xxhash
 
-from workbench.config import ConfigError
 from workbench.datasets.cache import cached_until_changed
+from workbench.errors import ConfigError
 
 MAPPED_MAX = 128
 """Largest number of mapped files; each needs a file descriptor."""

@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 import xxhash
 
-from workbench.config import ConfigError, DataConfig
+from workbench.config import DataConfig
 from workbench.datasets.discovery import Corpus, find_corpus
 from workbench.datasets.documents import holds_token_ids
 from workbench.datasets.encoding import ByteEncoder, IdEncoder, TokenEncoder
@@ -22,6 +22,7 @@ from workbench.datasets.sources import SourceFile, as_bytes, path_files
 from workbench.datasets.stdlib import stdlib_files
 from workbench.datasets.streams import Files, Stream
 from workbench.datasets.token_cache import tokenize
+from workbench.errors import ConfigError
 
 MANUAL = Path(__file__).with_name("workbench_manual.txt.xz")
 """The manual of release 1d7b9eb. Stored runs depend on every byte of it, so it is never updated."""

@@ -16,12 +16,12 @@ from typing import NamedTuple
 
 import numpy as np
 
-from workbench.config import ConfigError
 from workbench.datasets.cache import cache_path, read_json, write_entry
 from workbench.datasets.documents import READERS, decompressed
 from workbench.datasets.encoding import ByteEncoder, IdEncoder, TokenEncoder
 from workbench.datasets.sources import SourceFile, as_bytes
 from workbench.datasets.streams import Stream, TextFile
+from workbench.errors import ConfigError
 
 ENTRY_BYTES = 16 << 20
 """Size of the sources from which an entry takes no further file."""

@@ -12,10 +12,10 @@ from numbers import Integral, Real
 from pathlib import Path
 from typing import Any
 
-from workbench.config import ConfigError
 from workbench.config.keys import INT_MAX, shown
 from workbench.engine.layout import CONTROL_FILE, ControlAddress, save, stored
 from workbench.engine.wire.links import Link
+from workbench.errors import ConfigError
 from workbench.tape.run_folder import RunFolder, held
 
 REQUEST_BYTES_MAX = 1 << 20

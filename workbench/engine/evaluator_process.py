@@ -10,12 +10,12 @@ from typing import Any
 import numpy as np
 
 from workbench.algorithms.fragment_slots import FragmentSlots, read_slots
-from workbench.config import ConfigError
 from workbench.config.machine import compiled
 from workbench.datasets import open_text
 from workbench.engine import child
 from workbench.engine.layout import read_config
 from workbench.engine.wire.links import Link
+from workbench.errors import ConfigError
 from workbench.tape.run_folder import RunFolder
 from workbench.training.flat import fragmentation_of
 from workbench.training.program import TrainingProgram, enable_compile_cache

@@ -9,10 +9,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from workbench.config import ConfigError
 from workbench.config.files import typed
 from workbench.engine.launch import tell
 from workbench.engine.mirroring import MirrorSettings, check_apart, check_lease
+from workbench.errors import ConfigError
 from workbench.fleet.lease import Lease
 from workbench.tape.mirror.copies import Mirror, download_records, download_weights, open_mirror
 from workbench.tape.run_folder import RunFolder, check_free, clear, create_run_folder, next_folder

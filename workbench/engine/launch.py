@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from workbench import display
-from workbench.config import ConfigError, RunConfig, load, parts, to_toml
+from workbench.config import RunConfig, load, parts, to_toml
 from workbench.config.hand_over import with_rare_hand_overs
 from workbench.config.keys import METHOD, flatten, resolve_options
 from workbench.config.load import asked, from_toml, typed_keys
@@ -22,6 +22,7 @@ from workbench.engine.layout import CONTROL_FILE, PLAN_FILE, save
 from workbench.engine.mirroring import LEASE_S, MIRROR_FILE, check_apart, new_mirror
 from workbench.engine.placing import check_cores, crowding_here
 from workbench.engine.remote.access import KEYS, LISTENING_FILE, Listening, make_key_folder, new_listening
+from workbench.errors import ConfigError
 from workbench.fleet.faults import CONTRIBUTION, NO_FAULTS, NUMBER_KINDS
 from workbench.fleet.plans import REAL, numbered
 from workbench.fleet.scenario import AskedFaults, plan_of

@@ -22,11 +22,12 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from workbench.config import ConfigError, RunConfig
+from workbench.config import RunConfig
 from workbench.datasets.text import keep_text, open_text
 from workbench.engine import child
 from workbench.engine.layout import read_config
 from workbench.engine.wire.links import Link, pair
+from workbench.errors import ConfigError
 from workbench.fleet.events import Managed
 from workbench.training.process_setup import apply_variables
 

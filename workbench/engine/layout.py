@@ -7,8 +7,9 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from workbench.config import ConfigError, RunConfig, from_toml, parts
+from workbench.config import RunConfig, from_toml, parts
 from workbench.config.files import write_private
+from workbench.errors import ConfigError
 from workbench.fleet.faults import NO_FAULTS, FaultPlan
 
 CONTROL_FILE = "control.json"

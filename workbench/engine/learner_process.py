@@ -17,7 +17,7 @@ import numpy as np
 from workbench.algorithms.codecs import CODECS
 from workbench.algorithms.folds import FOLDS
 from workbench.algorithms.time_limit import limit_calls
-from workbench.config import ConfigError, RunConfig
+from workbench.config import RunConfig
 from workbench.config.machine import compiled
 from workbench.datasets import Text, open_text
 from workbench.engine import child
@@ -27,6 +27,7 @@ from workbench.engine.remote.access import client_keys
 from workbench.engine.wire.learner_wire import LearnerWire
 from workbench.engine.wire.link_faults import acting_of
 from workbench.engine.wire.links import Link
+from workbench.errors import ConfigError
 from workbench.fleet.acting import batches_under
 from workbench.fleet.events import exit_code
 from workbench.fleet.faults import Fault

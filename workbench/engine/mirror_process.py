@@ -10,11 +10,12 @@ from typing import Any
 
 import msgspec
 
-from workbench.config import ConfigError, parts
+from workbench.config import parts
 from workbench.config.files import typed
 from workbench.engine.layout import read_config, stored
 from workbench.engine.mirroring import MIRROR_FILE, MirrorSettings
 from workbench.engine.wire.links import Link
+from workbench.errors import ConfigError
 from workbench.fleet.lease import PARTS, Contents, Create, Lease, Read, State
 from workbench.fleet.supervisor import DONE, LOST, WRONG
 from workbench.tape.errors import TapeError

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from workbench.config import ConfigError
 from workbench.config.files import typed
 from workbench.engine.layout import stored
 from workbench.engine.remote.access import reachable
+from workbench.errors import ConfigError
 from workbench.fleet import events as ev
 from workbench.fleet.supervisor import AGAINST, DONE, LOST
 from workbench.tape.mirror.bucket import PROBES, Bucket, folder_of, mirror_url

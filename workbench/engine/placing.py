@@ -5,10 +5,11 @@ from __future__ import annotations
 import math
 import os
 
-from workbench.config import ConfigError, ModelConfig, RunConfig
+from workbench.config import ModelConfig, RunConfig
 from workbench.config.combinations import has_rows
 from workbench.config.completing import facts_of
 from workbench.config.machine import APART, NOWHERE, apart, cores_of, free_memory, parse_cores, usable_cores
+from workbench.errors import ConfigError
 from workbench.training.process_setup import threads_of
 
 LEARNER_BYTES = 110_000_000

@@ -15,7 +15,7 @@ import msgspec
 
 from workbench.algorithms.buffer_size import check_buffer_fits
 from workbench.algorithms.syncer_arithmetic import load_parts
-from workbench.config import ConfigError, flatten
+from workbench.config import flatten
 from workbench.config.machine import compiled
 from workbench.datasets import open_text
 from workbench.engine import child
@@ -25,6 +25,7 @@ from workbench.engine.relays import Resumed
 from workbench.engine.remote.access import LISTENING_FILE
 from workbench.engine.resuming import RESUME_FILE, Wish, find
 from workbench.engine.wire.links import Link
+from workbench.errors import ConfigError
 from workbench.fleet.plans import REAL, facts_of
 from workbench.models.custom import constants_note
 from workbench.protocol import restart

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from workbench.config import ConfigError, parts
+from workbench.config import parts
 from workbench.config.files import typed
 from workbench.datasets import open_text
 from workbench.engine.from_mirror import restored_folder
@@ -17,6 +17,7 @@ from workbench.engine.layout import CONTROL_FILE, PLAN_FILE, save
 from workbench.engine.mirroring import MIRROR_FILE, MirrorSettings, continued_mirror
 from workbench.engine.placing import check_cores
 from workbench.engine.remote.access import LISTENING_FILE, Listening, read_listening
+from workbench.errors import ConfigError
 from workbench.fleet.faults import NO_FAULTS
 from workbench.tape.mirror.bucket import is_mirror
 from workbench.tape.resumable import (

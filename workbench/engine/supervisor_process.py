@@ -17,7 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from workbench.config import ConfigError, parts
+from workbench.config import parts
 from workbench.config.completing import loss_unit
 from workbench.config.files import typed
 from workbench.config.methods import planned_merges
@@ -28,6 +28,7 @@ from workbench.engine.layout import read_config, read_plan, save
 from workbench.engine.runtime_folder import RuntimeFolder
 from workbench.engine.supervisor_driver import SupervisorDriver
 from workbench.engine.wire.links import Link
+from workbench.errors import ConfigError
 from workbench.fleet import events as ev
 from workbench.fleet.events import Managed, StopAsked
 from workbench.fleet.faults import ROSTER_KINDS

@@ -17,7 +17,7 @@ from workbench.algorithms.buffer_size import check_buffer_fits
 from workbench.algorithms.fragments import Fragmentation
 from workbench.algorithms.syncer_arithmetic import SyncerArithmetic, load_parts
 from workbench.algorithms.time_limit import limit_calls
-from workbench.config import ConfigError, RunConfig, parts
+from workbench.config import RunConfig, parts
 from workbench.config.validate import idle_notes
 from workbench.engine.layout import read_config
 from workbench.engine.mergers import MergeProcesses, Merger, MergeThread, mapped_arithmetic
@@ -30,6 +30,7 @@ from workbench.engine.telemetry import TelemetrySender
 from workbench.engine.wire.frames import Ask, Facts
 from workbench.engine.wire.links import Link
 from workbench.engine.wire.syncer_wire import DoorLog, SyncerWire
+from workbench.errors import ConfigError
 from workbench.protocol import events as ev
 from workbench.protocol import restart, syncer
 from workbench.protocol.budget import is_evaluation_due

@@ -24,13 +24,14 @@ from workbench.algorithms.compiled import aligned
 from workbench.algorithms.fragments import Fragmentation, TensorSpec
 from workbench.algorithms.merging import MergeRow, MergeSettings
 from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
-from workbench.config import ConfigError, RunConfig, from_toml, to_toml
+from workbench.config import RunConfig, from_toml, to_toml
 from workbench.engine.launchers import Order, begin
 from workbench.engine.placing import check_cores, place_of
 from workbench.engine.runtime_folder import RuntimeFolder
 from workbench.engine.wire.learner_wire import LearnerWire
 from workbench.engine.wire.links import Link
 from workbench.engine.wire.syncer_wire import SyncerWire
+from workbench.errors import ConfigError
 from workbench.protocol.messages import BULK, Fragment
 from workbench.protocol.records import label_of, process_of
 from workbench.training.learner_arithmetic import LearnerArithmetic

@@ -14,8 +14,9 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from workbench.config import ConfigError, RunConfig
+from workbench.config import RunConfig
 from workbench.config.methods import planned_merges
+from workbench.errors import ConfigError
 from workbench.fleet.acting import seeded
 from workbench.fleet.faults import LASTING_KINDS, Fault, FaultPlan, kind_and_target, struck_fault
 from workbench.fleet.scenario import faults_of_tables, parse_chaos

@@ -10,10 +10,11 @@ from typing import Any, NamedTuple
 
 from workbench.algorithms import draws
 from workbench.algorithms.draws import sub_seed
-from workbench.config import ConfigError, RunConfig
+from workbench.config import RunConfig
 from workbench.config.as_typed import seconds_of, word_of
 from workbench.config.files import encoding_of, open_bytes, parse_toml, read_text, value_text
 from workbench.config.keys import shown
+from workbench.errors import ConfigError
 from workbench.fleet.faults import CONTRIBUTION, DOWN, FACTOR, FAULTS, FOR, PARTS, Fault, FaultPlan, Parameter
 from workbench.protocol.settings import SECOND
 

@@ -12,8 +12,8 @@ import jax.numpy as jnp
 from flax import linen, nnx, traverse_util
 
 from workbench.algorithms.fragments import STATISTIC
-from workbench.config import ConfigError
 from workbench.config.capture import signature_of
+from workbench.errors import ConfigError
 from workbench.models.losses import mean_loss
 
 Tensors = dict[str, Any]

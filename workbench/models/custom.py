@@ -15,8 +15,9 @@ import numpy as np
 from flax import linen, nnx
 
 from workbench.algorithms.fragments import STATISTIC, TensorSpec
-from workbench.config import ConfigError, ModelConfig
+from workbench.config import ModelConfig
 from workbench.config.parts import function_of, line_about, read_part
+from workbench.errors import ConfigError
 from workbench.models.adapters import Adapter, Loss, Tensors, from_functions, from_linen, from_nnx, with_mode
 from workbench.models.freezing import split_patterns, summarise_names
 from workbench.models.layers import DTYPES, declared_values

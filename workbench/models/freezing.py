@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from fnmatch import fnmatchcase
 
 from workbench.algorithms.fragments import STATISTIC, TensorSpec
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 
 KEY = "model.frozen"
 NAMES_SHOWN_MAX = 40

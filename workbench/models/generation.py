@@ -11,7 +11,8 @@ import jax
 import numpy as np
 from flax import nnx
 
-from workbench.config import ConfigError, ModelConfig
+from workbench.config import ModelConfig
+from workbench.errors import ConfigError
 from workbench.models.building import KINDS, named
 
 PADDED_MIN = 32

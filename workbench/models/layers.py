@@ -14,7 +14,8 @@ import numpy as np
 from flax import nnx
 
 from workbench.algorithms.draws import sub_seed
-from workbench.config import ConfigError, ModelConfig
+from workbench.config import ModelConfig
+from workbench.errors import ConfigError
 from workbench.models.gathers import take_distinct
 
 ROPE_BASE = 10_000.0

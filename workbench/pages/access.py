@@ -14,7 +14,7 @@ from urllib.parse import parse_qsl
 from bokeh.server.auth_provider import NullAuth
 from tornado.web import Finish
 
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.pages.addresses import address_of, token_of
 from workbench.pages.folders import Kept
 from workbench.views.markup import html, join

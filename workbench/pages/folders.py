@@ -9,9 +9,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from workbench.config import ConfigError
 from workbench.config.files import write_private
 from workbench.config.machine import user_cache
+from workbench.errors import ConfigError
 from workbench.tape.run_folder import RunFolder
 
 DEPTH_MAX = 2

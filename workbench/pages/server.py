@@ -13,7 +13,7 @@ from panel.io.server import get_server
 from tornado.iostream import StreamClosedError
 from tornado.websocket import WebSocketClosedError
 
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.pages.access import Door, is_loopback
 from workbench.pages.addresses import Address
 from workbench.pages.panel_serve import configure_process

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 import panel as pn
 
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.pages.access import Role, token_form
 from workbench.pages.addresses import AXES, COMPARE, LIVE, REPLAY, START, Address, address_of, token_of, unread
 from workbench.pages.components import style

@@ -19,7 +19,8 @@ from typing import TYPE_CHECKING, Any
 from urllib.request import Request, urlopen
 from weakref import WeakSet
 
-from workbench.config import ConfigError, RunConfig, preset
+from workbench.config import RunConfig, preset
+from workbench.errors import ConfigError
 from workbench.fleet.faults import NO_FAULTS, FaultPlan
 from workbench.pages import panel_serve
 from workbench.pages.access import Access

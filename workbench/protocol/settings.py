@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from workbench.algorithms.fragments import due_fragment, next_due, offsets
-from workbench.config import ConfigError, RunConfig, flatten
+from workbench.config import RunConfig, flatten
 from workbench.config.combinations import ALWAYS, FIXED, STAR, batch_unit, check_combinations
 from workbench.config.keys import (
     SETTINGS,
@@ -21,6 +21,7 @@ from workbench.config.keys import (
 from workbench.config.methods import merges_per_period
 from workbench.config.parts import without_options
 from workbench.config.validate import check_chunks, check_gradient_payload, check_merge, check_staleness
+from workbench.errors import ConfigError
 
 SECOND = 1_000_000_000
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.protocol import (
     admission,
     arrival_pace,

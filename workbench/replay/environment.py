@@ -10,10 +10,11 @@ from typing import Any
 
 import xarray as xr
 
-from workbench.config import ConfigError, from_toml, parts
+from workbench.config import from_toml, parts
 from workbench.config.files import typed
 from workbench.datasets import Text
 from workbench.datasets.text import differences
+from workbench.errors import ConfigError
 from workbench.protocol.records import SYNCER
 from workbench.tape.errors import TapeError
 from workbench.tape.outages import SIMULATED

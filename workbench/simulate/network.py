@@ -8,10 +8,11 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from workbench.algorithms import draws
-from workbench.config import ConfigError, RunConfig, VirtualConfig, flatten
+from workbench.config import RunConfig, VirtualConfig, flatten
 from workbench.config.files import read_text
 from workbench.config.methods import is_joint
 from workbench.config.validate import SYNCER_COSTS
+from workbench.errors import ConfigError
 from workbench.fleet.acting import ActingFaults
 from workbench.protocol.messages import BULK
 from workbench.protocol.settings import SECOND

@@ -16,10 +16,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from workbench.algorithms.buffer_size import check_buffer_fits
 from workbench.algorithms.syncer_arithmetic import load_parts
-from workbench.config import ConfigError, RunConfig, flatten, load, parts, to_toml
+from workbench.config import RunConfig, flatten, load, parts, to_toml
 from workbench.config.load import asked
 from workbench.datasets import open_text
 from workbench.datasets.preparing import data_warnings, resolve, store_data_files
+from workbench.errors import ConfigError
 from workbench.fleet.faults import NO_FAULTS, FaultPlan
 from workbench.fleet.plans import REAL, facts_of, numbered, plan_clock, skipped_line
 from workbench.fleet.scenario import AskedFaults, plan_of

@@ -9,8 +9,9 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from workbench.config import ConfigError, from_toml
+from workbench.config import from_toml
 from workbench.engine.remote.ray_nodes import load_ray, needs_of, options_of
+from workbench.errors import ConfigError
 from workbench.simulate.training_run import first_interrupt
 from workbench.sweeps.inputs import identities_of
 from workbench.sweeps.training import Order, clear, store_crash, train

@@ -17,7 +17,7 @@ import xarray as xr
 
 from workbench.analysis.comparing.settings import WITHIN
 from workbench.cluster.in_parallel import WorkerDied, Workers, on_all_cores
-from workbench.config import ConfigError, RunConfig, flatten, from_toml, to_toml
+from workbench.config import RunConfig, flatten, from_toml, to_toml
 from workbench.config.as_typed import about, with_known_keys
 from workbench.config.emulation import emulated
 from workbench.config.keys import METHOD, resolve_options, slot_of
@@ -27,6 +27,7 @@ from workbench.config.machine import usable_cores
 from workbench.config.methods import NO_LIMIT, merges_per_period, planned_merges, step_tokens
 from workbench.config.validate import idle_notes
 from workbench.datasets.preparing import data_warnings
+from workbench.errors import ConfigError
 from workbench.progress import QUIET_S, Progress, reporting
 from workbench.protocol.divergence import DIVERGED
 from workbench.sweeps.inputs import identities_of

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import numpy as np
 
 from workbench.algorithms.digest import digest
-from workbench.config import ConfigError, RunConfig, flatten, from_toml, load, parts, to_toml
+from workbench.config import RunConfig, flatten, from_toml, load, parts, to_toml
 from workbench.config.as_typed import known_key
 from workbench.config.files import dotted, parse_toml, read_text, write_private
 from workbench.config.keys import GROUPS, METHOD, SETTINGS, options_of, slot_of
@@ -25,6 +25,7 @@ from workbench.config.machine import keep_compiled
 from workbench.config.methods import METHODS, NO_LIMIT, method_of
 from workbench.config.parts import without_options
 from workbench.datasets.preparing import resolve_epochs
+from workbench.errors import ConfigError
 from workbench.fleet.faults import NO_FAULTS, FaultPlan
 from workbench.fleet.plans import horizon_s
 from workbench.fleet.scenario import parse_chaos

@@ -9,10 +9,11 @@ from dataclasses import dataclass
 from statistics import fmean
 from typing import Any, NamedTuple
 
-from workbench.config import ConfigError, RunConfig, flatten
+from workbench.config import RunConfig, flatten
 from workbench.config.files import dotted
 from workbench.config.keys import SETTINGS, options_of
 from workbench.config.validate import idle_beside
+from workbench.errors import ConfigError
 from workbench.sweeps.training import RUNS_MAX, Axis, Cell, axis_of, full_key
 
 LEARNING_RATES = ("inner.rate", "outer_rate", "outer.rate")

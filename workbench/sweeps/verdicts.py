@@ -10,7 +10,7 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis.statistics import mean_difference, t_quantile
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.sweeps.caveats import Caveat, caveats_of, failed_seeds
 
 LEVEL = 0.95

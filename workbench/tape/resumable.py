@@ -15,12 +15,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import FragmentSlots, RuleMemory, read_slots
-from workbench.config import ConfigError, RunConfig, from_toml, parts, to_toml
+from workbench.config import RunConfig, from_toml, parts, to_toml
 from workbench.config.combinations import has_rows
 from workbench.config.files import typed, write_private
 from workbench.config.keys import resolve_options
 from workbench.config.load import asked
 from workbench.datasets.text import differences
+from workbench.errors import ConfigError
 from workbench.fleet.faults import NO_FAULTS
 from workbench.fleet.plans import Rest, plan_clock, plan_of, rest_of, without
 from workbench.protocol import restart

@@ -12,10 +12,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from workbench.config import ConfigError, RunConfig, from_toml, parts
+from workbench.config import RunConfig, from_toml, parts
 from workbench.config.files import private, typed
 from workbench.config.locations import local_path
 from workbench.config.methods import planned_merges
+from workbench.errors import ConfigError
 from workbench.protocol.records import Kind
 from workbench.tape.errors import FULL, TapeError, no_room
 

@@ -6,10 +6,11 @@ import os
 from dataclasses import replace
 from pathlib import Path
 
-from workbench.config import ConfigError, RunConfig
+from workbench.config import RunConfig
 from workbench.config.load import build
 from workbench.config.pretrained import is_run, parent_settings
 from workbench.datasets import open_text
+from workbench.errors import ConfigError
 from workbench.tape.weights import stored_weights, write_safetensors
 
 

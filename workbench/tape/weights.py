@@ -11,8 +11,9 @@ import xxhash
 
 from workbench.algorithms.digest import digest
 from workbench.algorithms.flat_tensors import assemble, with_frozen
-from workbench.config import ConfigError, RunConfig, from_toml, to_toml
+from workbench.config import RunConfig, from_toml, to_toml
 from workbench.config.pretrained import EXPORT_FORMAT
+from workbench.errors import ConfigError
 from workbench.protocol.records import Kind
 from workbench.tape.errors import TapeError
 from workbench.tape.journal import read_header

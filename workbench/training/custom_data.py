@@ -9,8 +9,9 @@ from typing import Any
 import jax
 import numpy as np
 
-from workbench.config import ConfigError, RunConfig
+from workbench.config import RunConfig
 from workbench.config.parts import function_of, read_part
+from workbench.errors import ConfigError
 
 VALIDATION = -1
 """Learner whose batches are the validation set."""

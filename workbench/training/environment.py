@@ -12,9 +12,9 @@ from pathlib import Path
 import numpy as np
 import xxhash
 
-from workbench.config import ConfigError
 from workbench.config.accelerators import plugin_versions
 from workbench.config.machine import visible_cores
+from workbench.errors import ConfigError
 
 MALLOC_ADVICE = {
     "MALLOC_ARENA_MAX": "1",  # each further arena keeps free blocks of its own

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 import xxhash
 
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.training.snapshot_files import arrays_digest, initial_path
 
 FORMAT = "1"

@@ -5,9 +5,10 @@ from __future__ import annotations
 import jax
 
 from workbench.algorithms.gossip import rows_bytes
-from workbench.config import ConfigError, RunConfig
+from workbench.config import RunConfig
 from workbench.config.machine import size_of, total_memory
 from workbench.config.parts import read_part
+from workbench.errors import ConfigError
 from workbench.training.program import TrainingProgram
 
 REMEDIES = "model.remat=true, a smaller inner.batch with more inner.accumulation, fewer learners, or a smaller model"

@@ -12,9 +12,10 @@ import jax.numpy as jnp
 import optax
 import optax.contrib
 
-from workbench.config import ConfigError, InnerConfig
+from workbench.config import InnerConfig
 from workbench.config.inner_parts import has_own_learning_rate, optax_optimizers
 from workbench.config.parts import function_of, read_part
+from workbench.errors import ConfigError
 from workbench.models.building import Parameters
 
 TABLES = ("embedding", "head", "positions", "wte", "wpe")

@@ -6,9 +6,10 @@ import math
 from collections.abc import Callable
 from functools import partial
 
-from workbench.config import ConfigError, InnerConfig
+from workbench.config import InnerConfig
 from workbench.config.inner_parts import has_own_learning_rate
 from workbench.config.parts import function_of, read_part, returns_another
+from workbench.errors import ConfigError
 
 
 def rate_factor(inner: InnerConfig, horizon: int, g: int) -> float:

@@ -18,8 +18,8 @@ import numpy as np
 import psutil
 
 from workbench.algorithms.digest import combine, digest
-from workbench.config import ConfigError
 from workbench.config.files import private
+from workbench.errors import ConfigError
 
 MANIFEST = "manifest.json"
 MANIFEST_BYTES_MAX = 256 << 20

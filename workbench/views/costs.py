@@ -10,7 +10,7 @@ import numpy as np
 import pandas as pd
 
 from workbench.analysis.statistics import mean_interval
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.views.frame import Axis, Look, axis, chart, dims, line
 from workbench.views.palette import line_colour, line_dash
 

@@ -16,8 +16,8 @@ from markupsafe import Markup
 
 from workbench import views
 from workbench.analysis.export import Target
-from workbench.config import ConfigError
 from workbench.config.locations import local_path
+from workbench.errors import ConfigError
 from workbench.views.lines import evenly
 from workbench.views.markup import data_table, details, html, join
 from workbench.views.palette import theme_of

@@ -11,7 +11,7 @@ import numpy as np
 from workbench.analysis.presence import STOPS
 from workbench.analysis.spans import union
 from workbench.analysis.tables import NS, Array, Tables
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind
 from workbench.tape.schema import DROPPED, MERGED
 from workbench.views.frame import Axis, Hatch, Look, chart, grid, height_of, rows_axis, time_axis

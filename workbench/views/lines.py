@@ -7,7 +7,7 @@ import math
 import numpy as np
 
 from workbench.analysis.tables import Array
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 
 POINTS_MAX = 2000
 """Most points of one line: two for each pixel of a wide screen."""

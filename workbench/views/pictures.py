@@ -13,8 +13,8 @@ import xarray as xr
 
 from workbench.analysis.export import Target
 from workbench.analysis.tables import tables_of
-from workbench.config import ConfigError
 from workbench.config.locations import local_path
+from workbench.errors import ConfigError
 from workbench.views.drawing import Box, Picture, Shape, Text, shortened, sign, to_svg
 from workbench.views.palette import QUIET, Theme, theme_of
 from workbench.views.sources import Source, known, span_s

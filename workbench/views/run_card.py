@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any
 
-from workbench.config import ConfigError
 from workbench.engine.launch import Run
 from workbench.engine.layout import CONTROL_FILE
+from workbench.errors import ConfigError
 from workbench.views import markup, states, words
 from workbench.views.palette import GREEN, VERMILLION
 

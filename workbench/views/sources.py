@@ -14,7 +14,7 @@ from workbench.analysis import ACCESSORS
 from workbench.analysis.metrics.incidents import settings_changed
 from workbench.analysis.presence import faults
 from workbench.analysis.tables import NS, Array, Tables, tables_of
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.protocol.records import SYNCER
 from workbench.tape import open_tape
 from workbench.views import words

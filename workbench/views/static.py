@@ -19,7 +19,7 @@ from matplotlib.lines import Line2D
 from matplotlib.patches import Patch
 from matplotlib.ticker import EngFormatter, LogFormatter
 
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.views.frame import HEIGHT, LINE_HEIGHT, PLAIN_HIGH, Finish, Hatch
 from workbench.views.palette import Theme, theme_of
 

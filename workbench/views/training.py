@@ -10,7 +10,7 @@ import numpy as np
 
 from workbench.analysis.tables import Array, Tables, unit_of
 from workbench.analysis.training_metrics import X_AXES, Curve, curve_of, over_seeds
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.views.curves import X_LABELS
 from workbench.views.frame import Axis, Look, axis, chart, dims, line
 from workbench.views.lines import check_smooth, smoothed

@@ -43,7 +43,7 @@ from workbench.analysis.tables import (
     variable,
     yardstick,
 )
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.protocol.records import Kind, label_of
 
 RUNS_MIN, RUNS_MAX = 2, 26

@@ -15,12 +15,13 @@ from workbench.algorithms.digest import digest
 from workbench.analysis.facts import facts, summary
 from workbench.analysis.statistics import in_pairs, mean_difference, mean_interval
 from workbench.analysis.tables import RunLike, config_of, opened, or_none, tables_of, yardstick
-from workbench.config import ConfigError, RunConfig
+from workbench.config import RunConfig
 from workbench.config.combinations import FIXED
 from workbench.config.emulation import emulated
 from workbench.config.load import flatten
 from workbench.config.methods import METHODS, horizon_of, joint_settings, merges_per_period, method_of, step_tokens
 from workbench.config.validate import idle_beside
+from workbench.errors import ConfigError
 from workbench.protocol.divergence import FAILED
 from workbench.protocol.records import Kind
 

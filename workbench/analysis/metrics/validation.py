@@ -28,7 +28,7 @@ from workbench.analysis.tables import (
     unit_of,
     yardstick,
 )
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.protocol.records import Kind
 
 AXES = ("tokens_processed", "tokens_merged", "time_s", "merges", "rounds", "bytes_sent")

@@ -20,11 +20,12 @@ from workbench.analysis.trained.source_settings import (
     warn_if_out_of_reach,
     with_stop_token,
 )
-from workbench.config import ConfigError, ModelConfig, RunConfig
+from workbench.config import ModelConfig, RunConfig
 from workbench.config.architectures import GPT2_DROPOUT, GPT2_SIZES
 from workbench.config.families import decoder_config
 from workbench.config.hub import CONFIG, FILES, GENERATION_CONFIG, TOKENIZER, TOKENIZER_CONFIG, WEIGHTS
 from workbench.config.pretrained import facts_of
+from workbench.errors import ConfigError
 from workbench.models.hf_layout import PREFIXES, hf_name, is_transposed
 from workbench.tape.weights import RunWeights, save_tensors
 

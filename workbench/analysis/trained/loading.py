@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 import xarray as xr
 
 from workbench.analysis.tables import RunLike, opened
-from workbench.config import ConfigError, DataConfig, ModelConfig, RunConfig
+from workbench.config import DataConfig, ModelConfig, RunConfig
 from workbench.config.hub import CONFIG, file_of, read_json
 from workbench.config.locations import local_path
 from workbench.config.pretrained import checkpoint_settings, published_origin
@@ -22,6 +22,7 @@ from workbench.config.tokenizer import (
     with_bos_template,
     with_tokenizer,
 )
+from workbench.errors import ConfigError
 from workbench.protocol.records import Kind
 from workbench.tape import run_files
 from workbench.tape.errors import TapeError

@@ -17,7 +17,8 @@ from workbench.analysis.trained.loading import (
     run_tokenizer,
 )
 from workbench.analysis.trained.source_settings import as_list, generation_settings, warn_if_out_of_reach
-from workbench.config import ConfigError, RunConfig
+from workbench.config import RunConfig
+from workbench.errors import ConfigError
 from workbench.models.generation import generate, sample_token
 from workbench.training.process_setup import REPLAY, prepare_process
 

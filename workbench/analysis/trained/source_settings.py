@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from workbench.analysis.trained.loading import origin_file, origin_json
-from workbench.config import ConfigError, ModelConfig, RunConfig
+from workbench.config import ModelConfig, RunConfig
 from workbench.config.hub import (
     CHAT_TEMPLATE,
     CONFIG,
@@ -22,6 +22,7 @@ from workbench.config.hub import (
     read_json,
 )
 from workbench.config.pretrained import published_origin
+from workbench.errors import ConfigError
 
 logger = logging.getLogger(__name__)
 

@@ -25,9 +25,9 @@ import msgspec
 import zmq
 from zmq.utils import z85
 
-from workbench.config import ConfigError
 from workbench.config.files import private, write_private
 from workbench.engine.layout import stored
+from workbench.errors import ConfigError
 from workbench.protocol.messages import BULK, CONTROL
 
 ZAP_ADDRESS = "inproc://zeromq.zap.01"

@@ -17,13 +17,14 @@ import msgspec
 import zmq
 
 from workbench.algorithms.digest import digest
-from workbench.config import ConfigError, RunConfig, flatten
+from workbench.config import RunConfig, flatten
 from workbench.config.keys import SETTINGS
 from workbench.datasets import Text
 from workbench.engine.remote.access import ClientKeys, secure_client
 from workbench.engine.wire.frames import Ask, Facts, Frame, FrameError, Refusal, body_of, frame, kind_of
 from workbench.engine.wire.learner_wire import KEY_REFUSED
 from workbench.engine.wire.sockets import GONE_EVENTS, Monitor, Socket, connect, endpoints, make_context, make_socket
+from workbench.errors import ConfigError
 from workbench.protocol.messages import CONTROL
 from workbench.protocol.records import label_of, process_of
 from workbench.training.environment import DEVICE_ENTRIES

@@ -10,9 +10,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from workbench.config import ConfigError
 from workbench.engine.remote.access import ClientKeys, host_and_port, is_loopback
 from workbench.engine.remote.finding import Finding, Limit, NoAnswer
+from workbench.errors import ConfigError
 from workbench.fleet.lease import CHECKPOINT, Entry
 from workbench.protocol.learner_state import LearnerState
 from workbench.tape.errors import TapeError

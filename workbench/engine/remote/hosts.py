@@ -25,13 +25,14 @@ import msgspec
 import numpy as np
 import zmq
 
-from workbench.config import ConfigError, RunConfig
+from workbench.config import RunConfig
 from workbench.config.machine import compiled, size_of
 from workbench.engine import child
 from workbench.engine.child import NOTICES
 from workbench.engine.remote.access import ClientKeys, Gate, ServerKeys, host_and_port, secure_client, secure_server
 from workbench.engine.remote.finding import Limit, NoAnswer, claims_of
 from workbench.engine.wire.sockets import GONE_EVENTS, Monitor, Socket, bind, connect, make_context
+from workbench.errors import ConfigError
 from workbench.protocol.records import label_of, process_of
 from workbench.training.environment import fingerprint
 from workbench.training.hosts import Gather, Inputs, Meet, Order, Part

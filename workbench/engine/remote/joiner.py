@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 import msgspec
 
-from workbench.config import ConfigError, RunConfig, from_toml
+from workbench.config import RunConfig, from_toml
 from workbench.datasets import Text, open_text
 from workbench.datasets.preparing import resolve
 from workbench.engine import child
@@ -33,6 +33,7 @@ from workbench.engine.remote.access import ClientKeys, client_keys
 from workbench.engine.remote.finding import Finding, Limit, NoAnswer, claims_of, data_claim, first_limit, weights_claim
 from workbench.engine.remote.following import Follower
 from workbench.engine.wire.learner_wire import LearnerWire
+from workbench.errors import ConfigError
 from workbench.protocol.copies import restore
 from workbench.protocol.learner_state import new_state
 from workbench.protocol.membership import REMOVED

@@ -20,7 +20,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from workbench.config import ConfigError, parts, to_toml
+from workbench.config import parts, to_toml
 from workbench.config.files import write_private
 from workbench.datasets import open_text
 from workbench.datasets.preparing import stored_data_files
@@ -40,6 +40,7 @@ from workbench.engine.remote.ray_nodes import (
 )
 from workbench.engine.runtime_folder import RuntimeFolder
 from workbench.engine.wire.links import Link, pair
+from workbench.errors import ConfigError
 from workbench.fleet.events import Managed
 from workbench.protocol.records import label_of, process_of
 from workbench.tape.run_folder import RunFolder

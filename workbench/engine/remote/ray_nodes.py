@@ -17,11 +17,12 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from workbench.algorithms.digest import digest
-from workbench.config import ConfigError, RunConfig, from_toml, parts, to_toml
+from workbench.config import RunConfig, from_toml, parts, to_toml
 from workbench.config.machine import size_of
 from workbench.datasets.preparing import source_files
 from workbench.engine import child
 from workbench.engine.remote.finding import DATA
+from workbench.errors import ConfigError
 from workbench.training.environment import fingerprint
 
 ANSWER_LIMIT_S = 120.0

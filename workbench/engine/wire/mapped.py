@@ -15,10 +15,10 @@ import msgspec
 import numpy as np
 
 from workbench.algorithms.fragment_slots import FragmentSlots, read_slots
-from workbench.config import ConfigError
 from workbench.engine.wire.blocks import BlockError, BlockReader, BlockWriter, Descriptor
 from workbench.engine.wire.frames import Chunked, Frame, FrameError, Free, encode, message_frame
 from workbench.engine.wire.transfers import COMMITTED, Queue, Staged, Waiting
+from workbench.errors import ConfigError
 from workbench.protocol.messages import Heartbeat, StateCopy
 
 

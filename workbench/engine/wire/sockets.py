@@ -12,11 +12,11 @@ from typing import Any, NamedTuple
 import zmq
 from zmq.utils.monitor import recv_monitor_message
 
-from workbench.config import ConfigError
 from workbench.engine.remote.access import host_and_port
 from workbench.engine.runtime_folder import SOCKET_PATH_MAX
 from workbench.engine.wire.frames import FRAME_BYTES_MAX, Buffer
 from workbench.engine.wire.transfers import Full, Unreachable
+from workbench.errors import ConfigError
 
 CONTROL_FRAMES_MAX = 1000
 BULK_FRAMES_MAX = 8

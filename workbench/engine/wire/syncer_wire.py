@@ -49,13 +49,13 @@ from typing import Any
 import numpy as np
 import zmq
 
-from workbench.config import ConfigError
 from workbench.engine.remote.access import Gate, ServerKeys, check_bind, secure_server
 from workbench.engine.wire.blocks import Descriptor
 from workbench.engine.wire.connections import LEARNERS_MAX, Connections, Link, Probing
 from workbench.engine.wire.frames import Ask, Chunked, Facts, Frame, Peer, encode, frame
 from workbench.engine.wire.sockets import SOCKET_NAMES, Monitor, Socket, Waits, bind_pair, make_context, make_socket
 from workbench.engine.wire.transfers import Publisher, Staged, Waiting
+from workbench.errors import ConfigError
 from workbench.protocol.messages import BULK, CONTROL, LearnerMessage, PeerState, SyncerMessage, Update
 
 TCP_INFO = getattr(socket, "TCP_INFO", None)

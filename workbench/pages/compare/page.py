@@ -10,7 +10,7 @@ from typing import Any
 import panel as pn
 
 from workbench.analysis.timelines import NAMES
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.pages.addresses import COMPARE, RUNS_MAX, address_in
 from workbench.pages.compare.tables import AXES, OF_CURVES, Linked, figures_html, settings_html, story_html, then_html
 from workbench.pages.components import style

@@ -9,7 +9,7 @@ from typing import Any, LiteralString
 from bokeh.core.properties import DashPattern
 
 from workbench import views
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.pages.components import style
 from workbench.pages.components.widgets import FigureWords
 from workbench.pages.session import Session

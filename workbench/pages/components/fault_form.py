@@ -7,8 +7,8 @@ from typing import Any
 
 import panel as pn
 
-from workbench.config import ConfigError
 from workbench.config.keys import shown
+from workbench.errors import ConfigError
 from workbench.fleet.faults import FAULT_KINDS, FAULTS, PARTS, SEED, SYNCER_KINDS
 from workbench.fleet.scenario import RATE_MAX
 from workbench.fleet.scenario import STORM_KINDS as STORMY

@@ -7,10 +7,10 @@ from typing import Any
 
 import param
 
-from workbench.config import ConfigError
 from workbench.config.as_typed import ALIASES, each_setting, known_key, usual_name
 from workbench.config.keys import CHOICES, SETTINGS, parse, span
 from workbench.config.validate import idle_beside
+from workbench.errors import ConfigError
 from workbench.pages.components.widgets import Component
 
 Texts = Mapping[str, str]

@@ -8,7 +8,7 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.pages.addresses import AXES, SHOWN
 from workbench.pages.components import style
 from workbench.pages.components.style import do

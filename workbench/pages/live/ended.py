@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from workbench.analysis.facts import CUT_OFF, FINISHED, STOPPED
 from workbench.analysis.reports import overview
-from workbench.config import ConfigError
 from workbench.engine.layout import PLAN_FILE
+from workbench.errors import ConfigError
 from workbench.protocol.divergence import DIVERGED
 from workbench.tape import TapeError, open_tape
 from workbench.tape.run_folder import RunFolder, read_outcome

@@ -14,7 +14,7 @@ from bokeh.models import ColumnDataSource, FixedTicker, HoverTool, Range1d
 from bokeh.models.annotations import BoxAnnotation, LabelSet
 from bokeh.plotting import figure
 
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.pages.components import style
 from workbench.pages.components.hosts import Host
 from workbench.pages.components.layouts import LaneChoice, lanes_html, lateness

@@ -8,7 +8,7 @@ from typing import Any
 
 import panel as pn
 
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.pages.addresses import REPLAY, START
 from workbench.pages.components import curve_grid, style
 from workbench.pages.components.curve_grid import CurveGrid

@@ -16,9 +16,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from workbench.config import ConfigError, from_toml
+from workbench.config import from_toml
 from workbench.engine import control
 from workbench.engine.launch import Run
+from workbench.errors import ConfigError
 from workbench.fleet.scenario import RATE_MAX, STORM_KINDS, Storm, Strike
 from workbench.pages.components.event_words import NOTABLE, sentence
 from workbench.pages.components.vitals import Tokens

@@ -7,10 +7,11 @@ import re
 import shlex
 from typing import Any, NamedTuple
 
-from workbench.config import PRESETS, ConfigError, RunConfig, diff, preset
+from workbench.config import PRESETS, RunConfig, diff, preset
 from workbench.config.files import value_text
 from workbench.config.keys import CHOICES, METHOD, SETTINGS, flatten, parse
 from workbench.config.methods import METHODS, method_of
+from workbench.errors import ConfigError
 from workbench.fleet.faults import FaultPlan
 from workbench.fleet.scenario import plan_of, scenario_of
 from workbench.pages.components import fields as form_fields

@@ -10,12 +10,13 @@ from typing import Any
 import panel as pn
 import param
 
-from workbench.config import PRESETS, ConfigError, RunConfig, from_toml, preset
+from workbench.config import PRESETS, RunConfig, from_toml, preset
 from workbench.config.combinations import ALWAYS
 from workbench.config.keys import flatten
 from workbench.config.machine import usable_cores
 from workbench.config.methods import method_of, planned_merges, step_tokens
 from workbench.datasets import check_text, open_text
+from workbench.errors import ConfigError
 from workbench.fleet.faults import SYNCER_KINDS
 from workbench.pages.addresses import NEW
 from workbench.pages.components import style

@@ -12,7 +12,7 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis.statistics import mean_interval
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.pages.addresses import COMPARE, REPLAY
 from workbench.pages.components import style
 from workbench.pages.components.curve_grid import CurveGrid

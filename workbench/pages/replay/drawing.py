@@ -6,7 +6,7 @@ from asyncio import wrap_future
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.pages.components import style
 from workbench.pages.components.hosts import Host
 from workbench.pages.components.layouts import LaneChoice

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any
 
 from workbench.analysis.export import export
-from workbench.config import ConfigError
 from workbench.config.files import typed
+from workbench.errors import ConfigError
 from workbench.pages.addresses import Address
 from workbench.pages.components import style
 from workbench.pages.components.event_words import sentence, who

@@ -8,8 +8,8 @@ from typing import Any
 import numpy as np
 
 from workbench.analysis.comparing.comparison import compare
-from workbench.config import ConfigError
 from workbench.config.keys import CHOICES, parse
+from workbench.errors import ConfigError
 from workbench.pages.addresses import COMPARE, RUNS_MAX
 from workbench.pages.components import style
 from workbench.pages.components.fields import LABELS, Fields, assignments, text_of

@@ -9,7 +9,7 @@ from typing import Any
 
 from workbench.analysis.patterns import parts_of
 from workbench.analysis.timelines import NAMES
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.pages.addresses import AXES, COMPARE, LIVE, NEW, REPLAY, SHOWN, Address, address_in
 from workbench.pages.components import curve_grid, style
 from workbench.pages.components.curve_grid import CurveGrid

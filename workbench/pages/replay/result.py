@@ -12,7 +12,7 @@ from workbench.analysis.facts import CUT_OFF, RUNNING
 from workbench.analysis.metrics.faults import fault_effects
 from workbench.analysis.reports import imported, overview
 from workbench.analysis.tables import tables_of
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.pages.components import style
 from workbench.pages.components.layouts import Panes
 from workbench.pages.components.vitals import WAITS

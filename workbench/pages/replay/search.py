@@ -11,7 +11,7 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis.patterns import WORDS, find, parts_of
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.pages.components import style
 from workbench.pages.replay.recording import Recording
 from workbench.pages.session import Session

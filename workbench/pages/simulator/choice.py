@@ -12,7 +12,7 @@ from workbench.cluster.planning import DAYS, LEARNERS_MAX, SEEDS, Plan, learners
 from workbench.cluster.repairs import ExponentialRepair, FixedRepair, Repair, parse_repair
 from workbench.cluster.runs import DAY_S, failures_expected
 from workbench.cluster.sweeps import Simulation
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.pages.components import style
 from workbench.pages.site import UNDER_S
 from workbench.views.markup import data_table, html, table_cell

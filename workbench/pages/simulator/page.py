@@ -15,7 +15,7 @@ from bokeh.plotting import figure
 
 from workbench.cluster.planning import LEARNERS_MAX, SEEDS, Plan, learners_to_try, recommend, sketch, two_digits
 from workbench.cluster.sweeps import Simulation, simulate
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.pages.addresses import COMPARE
 from workbench.pages.components import style
 from workbench.pages.components.widgets import COMMON, Browser, Dial, take_commands, take_html

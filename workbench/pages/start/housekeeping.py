@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.pages.folders import DEMO, check_name
 from workbench.pages.site import SWEEP, Site
 from workbench.tape.run_folder import RunFolder, held

@@ -8,7 +8,7 @@ from functools import partial
 from string import ascii_uppercase
 from typing import Any
 
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.pages.addresses import COMPARE, LIVE
 from workbench.pages.components import style
 from workbench.pages.components.fields import Fields

@@ -18,11 +18,12 @@ from workbench.analysis.facts import SHOWN, facts
 from workbench.analysis.metrics.goodput import time_shares
 from workbench.analysis.metrics.rounds import pace
 from workbench.analysis.tables import tables_of
-from workbench.config import ConfigError, RunConfig, from_toml
+from workbench.config import RunConfig, from_toml
 from workbench.config.as_typed import known_key
 from workbench.config.keys import flatten, parse, shown
 from workbench.config.load import TYPED
 from workbench.config.methods import planned_merges
+from workbench.errors import ConfigError
 from workbench.pages.folders import Kept, changed_s
 from workbench.pages.live.ended import was_lost
 from workbench.protocol.budget import REACHED

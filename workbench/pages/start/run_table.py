@@ -16,7 +16,7 @@ import pandas as pd  # type: ignore[import-untyped]
 import panel as pn
 
 from workbench.analysis.export import guarded
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.pages.addresses import LIVE, REPLAY
 from workbench.pages.components import style
 from workbench.pages.folders import FOUND_MAX, changed_s

@@ -11,10 +11,11 @@ from typing import Any
 
 import xarray as xr
 
-from workbench.config import ConfigError, RunConfig
+from workbench.config import RunConfig
 from workbench.config.load import asked
 from workbench.datasets import open_text
 from workbench.datasets.preparing import inherit_data_files
+from workbench.errors import ConfigError
 from workbench.fleet.faults import Fault
 from workbench.protocol.events import SettingsAsked
 from workbench.replay.counterfactual.branching import assemble

@@ -15,10 +15,11 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from workbench.algorithms.codecs import encode
-from workbench.config import ConfigError, RunConfig, diff
+from workbench.config import RunConfig, diff
 from workbench.config.combinations import ALWAYS, FIXED, has_rows
 from workbench.config.keys import METHOD, SETTINGS, live_keys, setting_of, slot_of
 from workbench.config.methods import horizon_of, method_name
+from workbench.errors import ConfigError
 from workbench.fleet.acting import seeded
 from workbench.fleet.faults import (
     ENDING_KINDS,

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.protocol.actions import Adopt, StartStep
 from workbench.protocol.folding import counters_after, rule_of
 from workbench.protocol.messages import StateCopy

@@ -13,8 +13,9 @@ from typing import Any, NamedTuple
 
 import xarray as xr
 
-from workbench.config import ConfigError, RunConfig, from_toml
+from workbench.config import RunConfig, from_toml
 from workbench.config.locations import local_path
+from workbench.errors import ConfigError
 from workbench.protocol.own_inputs import Begun, stored
 from workbench.protocol.records import SYNCER, Kind, Record, learner_of
 from workbench.protocol.settings import SECOND

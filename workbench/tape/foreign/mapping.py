@@ -9,9 +9,9 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Any
 
-from workbench.config import ConfigError
 from workbench.config.as_typed import nearest
 from workbench.config.files import parse_toml, read_text
+from workbench.errors import ConfigError
 from workbench.tape.errors import TapeError
 from workbench.tape.foreign.amounts import TOKEN_KINDS
 

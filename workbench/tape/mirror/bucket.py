@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
-from workbench.config import ConfigError
 from workbench.config.locations import scheme_of
+from workbench.errors import ConfigError
 from workbench.tape.errors import TapeError
 
 SCHEMES = ("s3", "s3a", "gs", "az", "azure", "abfs", "abfss", "file")

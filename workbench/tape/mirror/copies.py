@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import NamedTuple
 
-from workbench.config import ConfigError
+from workbench.errors import ConfigError
 from workbench.fleet.lease import CHECKPOINT, FINAL, PARTS, SETUP, Contents, Entry
 from workbench.tape.errors import TapeError
 from workbench.tape.mirror import bundles

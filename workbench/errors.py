@@ -1,0 +1,21 @@
+"""The error for a request that cannot work."""
+
+from __future__ import annotations
+
+
+class ConfigError(ValueError):
+    """Request that cannot work; the message is one line with the problem, the values, and what is allowed.
+
+    Attributes
+    ----------
+    code : str
+        For programs: ``unknown_key``, ``wrong_type``, ``unknown_word``, ``out_of_range`` or ``conflict`` (with another
+        setting); empty if the error is not about a setting.
+    key : str
+        Dotted key of the setting, or empty.
+    """
+
+    def __init__(self, line: str = "", *, code: str = "", key: str = "") -> None:
+        super().__init__(line)
+        self.code = code
+        self.key = key
