@@ -71,7 +71,7 @@ test-install: $(STAMP)
 
 test-ray: $(STAMP)
 	$(PY) -m pip -qq --disable-pip-version-check install --constraint requirements.lock ray==$(RAY_VERSION)
-	.ci/on-loopback $(PY) -m pytest -m slow tests/engine/test_on_ray.py tests/sweeps/test_on_ray.py tests/docs/test_claims_on_ray.py
+	.ci/on-loopback $(PY) -m pytest -m slow tests/engine/remote/test_on_ray.py tests/sweeps/test_on_ray.py tests/docs/test_claims_on_ray.py
 
 quick: $(STAMP)
 	PYTHONHASHSEED=0 $(PY) -m pytest tests $(SIDE_BY_SIDE) -m quick

@@ -88,7 +88,7 @@ def add_accelerator() -> None:
 
     No stamp records this: on a shared file system the next call may come from another host.
     """
-    code = "from workbench.config.accelerators import missing_extra; print(missing_extra())"
+    code = "from workbench.host.accelerators import missing_extra; print(missing_extra())"
     extra = subprocess.run([PYTHON, "-c", code], capture_output=True, text=True).stdout.strip()
     if extra:
         say(f"installing the extra {extra} for this host's accelerator, a large download; JAX_PLATFORMS=cpu skips it")

@@ -4,11 +4,11 @@ WORKBENCH_RUNS names the folders of runs (default: ``runs``). The links with the
 visit, or at the start with ``--warm``.
 """
 
-from workbench.pages.failures import startup_failure
+from workbench.dashboard.failures import startup_failure
 
 try:
-    from workbench.pages.session import show
-    from workbench.pages.site import site_of_environment
+    from workbench.dashboard.session import show
+    from workbench.dashboard.site import site_of_environment
 
     page = show(site_of_environment())
 except Exception as error:  # Panel would serve a blank page

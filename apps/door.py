@@ -3,8 +3,8 @@
 With it a request without a token, or under a name that is not this server's, gets 403 before anything is made of it.
 """
 
-from workbench.pages.access import Door
-from workbench.pages.site import access_of_environment
+from workbench.dashboard.auth import Door
+from workbench.dashboard.site import access_of_environment
 
 _door = Door(access_of_environment())
 get_user = _door.get_user

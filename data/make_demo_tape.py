@@ -11,8 +11,8 @@ import tempfile
 from pathlib import Path
 
 from workbench import preset
-from workbench.fleet.scenario import load_faults
-from workbench.simulate.training_run import train_virtual
+from workbench.faults.scenario import load_faults
+from workbench.virtual.train import train_virtual
 
 HERE = Path(__file__).parent
 TAPE = HERE / "demo-tape"

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from hypothesis import settings
 
-from tests import ending
+from tests import process_cleanup
 
 ROOT = Path(__file__).parents[1]
 
@@ -40,7 +40,7 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 settings.register_profile("workbench", deadline=None, print_blob=True)
 settings.load_profile("workbench")
 
-_watcher = ending.watch()
+_watcher = process_cleanup.watch()
 
 
 def pytest_unconfigure() -> None:
@@ -63,9 +63,20 @@ def pytest_collection() -> Generator[None, Any, Any]:
 
 SHOWN, SHOWN_FROM_S = 25, 5.0
 TESTS = Path(__file__).parent
-QUICK = ("algorithms", "analysis", "cluster", "config", "datasets", "fleet", "models", "protocol", "tape", "training")
+QUICK = (
+    "algorithms",
+    "analysis",
+    "cluster_sim",
+    "config",
+    "datasets",
+    "faults",
+    "models",
+    "protocol",
+    "tape",
+    "training",
+)
 """Packages whose tests are quick unless they start processes."""
-ALONE = ("pages/test_live_in_browser.py",)
+ALONE = ("dashboard/test_live_in_browser.py",)
 """Files with tests marked ``alone``: they measure how soon something happens, so no others may run beside them."""
 
 

@@ -16,7 +16,7 @@ VARIABLES = {
     "RAY_raylet_start_wait_time_s": "200",
     "RAY_agent_register_timeout_ms": "200000",
     "RAY_worker_register_timeout_seconds": "200",
-    "PACED": "workbench.engine.launchers",
+    "PACED": "workbench.engine.processes.launchers",
 }
 """The last lets learners on the nodes keep the pace of `tests/paced`."""
 SETTINGS = {"worker_niceness": 0, "health_check_initial_delay_ms": 1000, "health_check_period_ms": 500}

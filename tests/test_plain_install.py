@@ -27,10 +27,10 @@ from safetensors.numpy import load_file
 from tokenizers import Tokenizer, models, pre_tokenizers
 
 import workbench as wb
+from tests.dashboard.conftest import browser  # noqa: F401
+from tests.dashboard.tabs import Tab
 from tests.distribution import JAX_FAMILY, ROOT, bound, build_wheel, copy_source, git_url, requirements
 from tests.engine.real_runs import TINY, of_kind, records_of, until
-from tests.pages.conftest import browser  # noqa: F401
-from tests.pages.tabs import Tab
 from workbench.protocol.records import Kind, process_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]

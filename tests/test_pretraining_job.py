@@ -17,10 +17,10 @@ import psutil
 import pytest
 
 import workbench as wb
-from tests.reference import needs_reference, tensorboard_scalars, transformers_outputs
+from tests.reference_libraries import needs_reference, tensorboard_scalars, transformers_outputs
 from workbench.cli.main import main
 from workbench.config import from_toml
-from workbench.config.hub import file_of
+from workbench.config.hf.hub import file_of
 from workbench.datasets import DataLoader, open_text
 
 GCIDE = Path("/usr/share/dictd/gcide.dict.dz")

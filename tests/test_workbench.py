@@ -20,7 +20,7 @@ PLOTTING = ("bokeh", "datashader", "holoviews", "hvplot", "matplotlib", "panel",
     [
         ("workbench", HEAVY + PLOTTING),
         ("workbench.cli.main, workbench.cli.train, workbench.cli.live, workbench.engine.launch", COMPILERS + PLOTTING),
-        ("workbench.engine.supervisor_process", COMPILERS + PLOTTING),  # it reads the run's text while it loads them
+        ("workbench.engine.supervisor.process", COMPILERS + PLOTTING),  # it reads the run's text while it loads them
     ],
     ids=["the package", "what starts a run", "what watches it"],
 )

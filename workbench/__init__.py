@@ -14,33 +14,37 @@ from __future__ import annotations
 import importlib
 from typing import TYPE_CHECKING, Any
 
+from workbench import _compat
+
 if TYPE_CHECKING:
     from workbench import views
-    from workbench.algorithms.own_parts import merge_rule
-    from workbench.analysis.comparing.comparison import compare
-    from workbench.analysis.comparing.settings import baseline
-    from workbench.analysis.export import export
+    from workbench.algorithms.custom_parts import merge_rule
+    from workbench.analysis.compare.comparison import compare
+    from workbench.analysis.compare.settings import baseline
+    from workbench.analysis.evaluation import evaluate, geometry
     from workbench.analysis.metrics.validation import efficiency_ratio
-    from workbench.analysis.recomputed import evaluate, geometry
-    from workbench.analysis.trained.loading import load_weights
-    from workbench.analysis.trained.sampling import sample
-    from workbench.cluster.failure_logs import read_failures
-    from workbench.cluster.hardware import Cluster
-    from workbench.cluster.planning import plan
-    from workbench.cluster.protocol_rounds import simulate_tape
-    from workbench.cluster.sweeps import simulate
+    from workbench.cluster_sim.failure_logs import read_failures
+    from workbench.cluster_sim.hardware import Cluster
+    from workbench.cluster_sim.planning import plan
+    from workbench.cluster_sim.protocol_rounds import simulate_tape
+    from workbench.cluster_sim.sweeps import simulate
     from workbench.config import ConfigError, RunConfig, preset, presets
     from workbench.engine.launch import Run, RunEnded, attach, launch
-    from workbench.engine.resuming import resume
+    from workbench.engine.resume import resume
+    from workbench.exporters.api import export
+    from workbench.importers.api import import_logs
+    from workbench.inference.loading import load_weights
+    from workbench.inference.sampling import sample
     from workbench.models.custom import Model
     from workbench.replay.audit import audit
-    from workbench.replay.counterfactual.asking import what_if
     from workbench.replay.exact import replay
-    from workbench.simulate.training_run import train_virtual
+    from workbench.replay.what_if.api import what_if
     from workbench.sweeps.sweep import sweep
     from workbench.sweeps.verdicts import verdict
     from workbench.tape import TapeError, open_tape
-    from workbench.tape.foreign.importing import import_logs
+    from workbench.virtual.train import train_virtual
+
+_compat.install()
 
 __version__ = "0.1.0"
 
@@ -83,7 +87,7 @@ __all__ = [
 ]
 
 _HOMES = {
-    "Cluster": "workbench.cluster.hardware",
+    "Cluster": "workbench.cluster_sim.hardware",
     "ConfigError": "workbench.config",
     "Model": "workbench.models.custom",
     "Run": "workbench.engine.launch",
@@ -92,30 +96,30 @@ _HOMES = {
     "TapeError": "workbench.tape",
     "attach": "workbench.engine.launch",
     "audit": "workbench.replay.audit",
-    "baseline": "workbench.analysis.comparing.settings",
-    "compare": "workbench.analysis.comparing.comparison",
+    "baseline": "workbench.analysis.compare.settings",
+    "compare": "workbench.analysis.compare.comparison",
     "efficiency_ratio": "workbench.analysis.metrics.validation",
-    "evaluate": "workbench.analysis.recomputed",
-    "export": "workbench.analysis.export",
-    "geometry": "workbench.analysis.recomputed",
-    "import_logs": "workbench.tape.foreign.importing",
+    "evaluate": "workbench.analysis.evaluation",
+    "export": "workbench.exporters.api",
+    "geometry": "workbench.analysis.evaluation",
+    "import_logs": "workbench.importers.api",
     "launch": "workbench.engine.launch",
-    "load_weights": "workbench.analysis.trained.loading",
-    "merge_rule": "workbench.algorithms.own_parts",
+    "load_weights": "workbench.inference.loading",
+    "merge_rule": "workbench.algorithms.custom_parts",
     "open_tape": "workbench.tape",
-    "plan": "workbench.cluster.planning",
+    "plan": "workbench.cluster_sim.planning",
     "preset": "workbench.config",
     "presets": "workbench.config",
-    "read_failures": "workbench.cluster.failure_logs",
+    "read_failures": "workbench.cluster_sim.failure_logs",
     "replay": "workbench.replay.exact",
-    "resume": "workbench.engine.resuming",
-    "sample": "workbench.analysis.trained.sampling",
-    "simulate": "workbench.cluster.sweeps",
-    "simulate_tape": "workbench.cluster.protocol_rounds",
+    "resume": "workbench.engine.resume",
+    "sample": "workbench.inference.sampling",
+    "simulate": "workbench.cluster_sim.sweeps",
+    "simulate_tape": "workbench.cluster_sim.protocol_rounds",
     "sweep": "workbench.sweeps.sweep",
-    "train_virtual": "workbench.simulate.training_run",
+    "train_virtual": "workbench.virtual.train",
     "verdict": "workbench.sweeps.verdicts",
-    "what_if": "workbench.replay.counterfactual.asking",
+    "what_if": "workbench.replay.what_if.api",
 }
 _MODULES = ("views",)
 """Public names that are modules."""

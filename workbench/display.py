@@ -39,7 +39,7 @@ def live_card(run: Any, every_s: float) -> Any:
 @_pointing_to_doctor()
 def explorer(tape: Any, cursor: int | None, out: Any) -> Any:
     """Return the replay page of a tape as a Panel object."""
-    from workbench.pages.notebook import Explorer
+    from workbench.dashboard.notebook import Explorer
 
     return Explorer(tape, cursor, out)
 
@@ -47,6 +47,6 @@ def explorer(tape: Any, cursor: int | None, out: Any) -> Any:
 @_pointing_to_doctor()
 def dashboard(run: Any) -> Any:
     """Return the live page of a `Run` as a Panel object."""
-    from workbench.pages.notebook import Dashboard
+    from workbench.dashboard.notebook import Dashboard
 
     return Dashboard(run)

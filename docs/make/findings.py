@@ -33,8 +33,8 @@ from docs.make.science import (
 )
 from workbench.analysis.statistics import mean_interval
 from workbench.sweeps.verdicts import verdict
-from workbench.views.drawing import Box, Picture, Shape, Stroke, Text, to_svg
 from workbench.views.palette import LIGHT, line_colour
+from workbench.views.svg_renderer import Box, Picture, Shape, Stroke, Text, to_svg
 
 DOCS = Path(__file__).parents[1]
 WIDTH, LEFT, RIGHT, TOP, ROW, BOTTOM = 680, 190, 20, 34, 26, 44

@@ -17,13 +17,13 @@ import xarray as xr
 
 import workbench as wb
 from workbench.cli.main import VERBS, parser_of
-from workbench.cluster.sweeps import simulate
+from workbench.cluster_sim.sweeps import simulate
 from workbench.config import RunConfig, flatten, keys
-from workbench.config.as_typed import ALIASES
+from workbench.config.aliases import ALIASES
 from workbench.config.keys import SETTINGS, allowed
 from workbench.config.methods import COORDINATION, METHODS, Same
-from workbench.config.parts import PACKAGE, least_quorum, members
-from workbench.fleet.faults import FAULTS, PARTS, Parameter
+from workbench.config.registry import PACKAGE, least_quorum, members
+from workbench.faults.kinds import FAULTS, PARTS, Parameter
 from workbench.tape.schema import GROUPS
 
 DOCS = Path(__file__).parents[1]

@@ -16,10 +16,10 @@ from typing import Any, NamedTuple
 from docs.make.science import SMALL
 from workbench.config import DataConfig
 from workbench.config.load import load
-from workbench.fleet.faults import Fault, FaultPlan
+from workbench.faults.kinds import Fault, FaultPlan
 from workbench.protocol.records import Kind
 from workbench.protocol.settings import SECOND
-from workbench.tape.ledger import Ledger
+from workbench.tape.ledger.incremental import Ledger
 
 RESULTS = Path(__file__).parents[1] / "findings-staleness.json"
 FAR_LEARNERS = (2, 3)
@@ -125,10 +125,10 @@ def _text(data: DataConfig) -> Any:
 
 def train(run: Run) -> dict[str, float | None]:
     """Train a run in virtual time, without a tape; return its numbers."""
-    from workbench.simulate.numbers import Numbers
-    from workbench.simulate.world import World
     from workbench.training.environment import use_threads
     from workbench.training.program import TrainingProgram
+    from workbench.virtual.jax_backend import Numbers
+    from workbench.virtual.world import World
 
     config = load(**{**COMMON, **run.settings, "seed": run.seed})
     use_threads(config.machine.threads)

@@ -13,7 +13,7 @@ from hypothesis.extra import numpy as hnp
 from scipy import optimize
 
 from tests.algorithms import oracle
-from tests.algorithms.merging_help import combine, delta_of, random_differences
+from tests.algorithms.merge_helpers import combine, delta_of, random_differences
 from workbench.algorithms.aggregators import AGGREGATORS
 from workbench.config.keys import CHOICES
 
@@ -59,7 +59,7 @@ WEIGHTS = st.lists(st.floats(0.01, 1e9), min_size=6, max_size=6)
 
 
 def test_each_member_has_its_promises_and_its_word() -> None:
-    by_chunks = {"sender_mean", "layerwise"}  # checked against numpy in tests/simulate
+    by_chunks = {"sender_mean", "layerwise"}  # checked against numpy in tests/virtual
     assert set(PROMISES) == set(oracle.AGGREGATORS) == set(CHOICES["merge"]) - set(SAME) - by_chunks
     assert set(AGGREGATORS) == {*COMPILED, *SAME}
 

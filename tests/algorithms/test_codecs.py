@@ -8,10 +8,10 @@ from hypothesis.extra import numpy as hnp
 
 from tests.algorithms import oracle
 from workbench.algorithms.codecs import CODECS, code, decode, encode, load_codec
-from workbench.algorithms.own_parts import RuleFailed, unpack
+from workbench.algorithms.custom_parts import RuleFailed, unpack
 from workbench.config import ConfigError
 from workbench.config.keys import CHOICES
-from workbench.config.parts import own_part
+from workbench.config.registry import own_part
 
 PLAIN = {"int8": 0.01, "int4": 0.16, "two_bit": 0.4, "one_bit": 0.65, "topk": 0.9}
 """Codecs that are plain functions, with the largest relative error on normal noise."""

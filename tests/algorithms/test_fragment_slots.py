@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from tests.algorithms.merging_help import NESTEROV, advance, rows_of, syncer, vectors
+from tests.algorithms.merge_helpers import NESTEROV, advance, rows_of, syncer, vectors
 from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import VERSION, FragmentSlots, allocate_slots, mapped_slots, read_slots
 from workbench.algorithms.fragments import Fragmentation, TensorSpec, fragment

@@ -8,13 +8,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.algorithms import oracle
+from workbench.algorithms.custom_parts import apply_outer
+from workbench.algorithms.interfaces import OuterGradient, OuterStep
 from workbench.algorithms.outer import OUTER_OPTIMIZERS
-from workbench.algorithms.own_parts import apply_outer
-from workbench.algorithms.slots import OuterGradient, OuterStep
 from workbench.algorithms.syncer_arithmetic import load_parts
 from workbench.config import ConfigError, RunConfig, flatten
 from workbench.config.keys import CHOICES
-from workbench.config.parts import complete, read_part
+from workbench.config.registry import complete, read_part
 
 RULES = sorted(OUTER_OPTIMIZERS)
 

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from workbench.algorithms.digest import combine, digest
-from workbench.algorithms.draws import sub_seed
+from workbench.algorithms.rng import sub_seed
 
 PARTS = st.lists(st.one_of(st.integers(-(2**70), 2**70), st.text(max_size=5)), max_size=4)
 
@@ -18,7 +18,7 @@ PARTS = st.lists(st.one_of(st.integers(-(2**70), 2**70), st.text(max_size=5)), m
 def test_sub_seeds_do_not_change_between_versions_or_processes() -> None:
     expected = sub_seed(7, "data", 3)
     assert expected == 39276643505342449
-    code = "from workbench.algorithms.draws import sub_seed; print(sub_seed(7, 'data', 3))"
+    code = "from workbench.algorithms.rng import sub_seed; print(sub_seed(7, 'data', 3))"
     for hash_seed in ("0", "12345"):
         run = subprocess.run(
             [sys.executable, "-c", code],

@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.algorithms import oracle
-from tests.algorithms.merging_help import NESTEROV, PLAIN, advance, random_differences, rows_of, syncer, vectors
+from tests.algorithms.merge_helpers import NESTEROV, PLAIN, advance, random_differences, rows_of, syncer, vectors
 from workbench.algorithms.codecs import encode
 from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import slots_needed

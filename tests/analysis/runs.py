@@ -6,11 +6,11 @@ from functools import cache
 from typing import Any
 
 from workbench.config import RunConfig, VirtualConfig
-from workbench.fleet.faults import Fault, FaultPlan
+from workbench.faults.kinds import Fault, FaultPlan
 from workbench.protocol.records import EVALUATOR, SUPERVISOR, SYNCER, Kind, Record, process_of
 from workbench.protocol.rules import FAR_PACE
-from workbench.simulate.arithmetic import Ledgered
-from workbench.simulate.world import World
+from workbench.virtual.backend import Ledgered
+from workbench.virtual.world import World
 
 SECOND = 10**9
 

@@ -22,7 +22,7 @@ from tests.analysis.runs import (
 from workbench.analysis.metrics.availability import bound_s, gaps, grace_cap_s
 from workbench.analysis.tables import tables_of_records
 from workbench.config import RunConfig
-from workbench.fleet.faults import Fault
+from workbench.faults.kinds import Fault
 from workbench.protocol.records import SYNCER, Kind, Record, process_of
 
 PLAIN = RunConfig(learners=2, quorum=2, period=4, fragments=2, overlap=1, grace="none")

@@ -7,7 +7,7 @@ import pytest
 from tests.analysis.runs import CONFIG, FAULTS, SECOND, began, ended, healed, joined, lost, merged, rec, simulated
 from workbench.analysis.metrics.participation import counts, participation_of, report, standings
 from workbench.analysis.tables import tables_of_records
-from workbench.fleet.faults import Fault
+from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind, Record, process_of
 
 

@@ -6,7 +6,7 @@ from tests.analysis.runs import CONFIG, FAULTS, SECOND, began, ended, fault, joi
 from workbench.analysis.metrics import incidents
 from workbench.analysis.metrics.faults import fault_costs, fault_effects
 from workbench.analysis.tables import tables_of_records
-from workbench.fleet.faults import Fault
+from workbench.faults.kinds import Fault
 from workbench.protocol.records import SUPERVISOR, SYNCER, Kind, Record, process_of
 
 

@@ -12,8 +12,8 @@ from tests.analysis.tapes import taped
 from tests.replay.runs import FAULTS, Live, config_of, live, tape_of
 from workbench.algorithms.merging import cosines
 from workbench.analysis import geometry
+from workbench.analysis.evaluation import gram
 from workbench.analysis.metrics.geometry import cancelled
-from workbench.analysis.recomputed import gram
 from workbench.analysis.tables import tables_of_records
 from workbench.protocol.records import Kind, Record
 from workbench.replay.report import ReplayDiffers

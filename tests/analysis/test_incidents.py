@@ -12,7 +12,7 @@ from workbench.analysis.metrics.incidents import (
 )
 from workbench.analysis.tables import tables_of_records
 from workbench.protocol.records import SUPERVISOR, SYNCER, Kind, Record, process_of
-from workbench.views.incident_words import sentences
+from workbench.views.incident_text import sentences
 
 NOTHING: dict[str, list[object]] = {name: [] for name in ("starved", "stalled", "quorums_lost", "own_stops")}
 

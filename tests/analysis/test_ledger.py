@@ -7,9 +7,9 @@ from tests.analysis.runs import CONFIG, EVERY_FAULT, FAULTS, SECOND, simulated
 from tests.tape.journals import Fleet
 from workbench.analysis.metrics.ledger import by_learner, fates_at_merges, ledger_of, merged_share
 from workbench.analysis.tables import tables_of, tables_of_records
-from workbench.fleet.faults import Fault
+from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind
-from workbench.tape.ledger import Ledger
+from workbench.tape.ledger.incremental import Ledger
 
 
 @pytest.mark.parametrize("seed", range(8))

@@ -7,10 +7,10 @@ import pytest
 
 from tests.analysis.runs import CONFIG, FAULTS, SECOND, began, ended, joined, simulated, step, with_evals
 from workbench.analysis import ACCESSORS, summary
-from workbench.analysis.facts import facts
 from workbench.analysis.reports import REPORTS, ROWS
+from workbench.analysis.run_summary import facts
 from workbench.analysis.tables import tables_of_records
-from workbench.fleet.faults import Fault
+from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind
 
 

@@ -15,9 +15,9 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from workbench.analysis.facts import summary
+from workbench.analysis.run_summary import summary
 from workbench.protocol.records import Kind, Record, learner_of
-from workbench.tape.journal import read_journal
+from workbench.tape.journal.file import read_journal
 
 ALONE = tuple(
     Path(__file__).parent / "results" / f"alone{steps}.json" for steps in ("-300", "-450", "-600", "-750", "")

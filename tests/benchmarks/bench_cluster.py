@@ -13,8 +13,8 @@ import simpy
 
 from tests.benchmarks.rows import Row, print_rows
 from workbench.analysis.statistics import mean_interval
-from workbench.cluster.hardware import YEAR_S, Cluster
-from workbench.cluster.runs import DAY_S, simulate_run
+from workbench.cluster_sim.hardware import YEAR_S, Cluster
+from workbench.cluster_sim.runs import DAY_S, simulate_run
 
 LARGE = Cluster(chips=2_400_000, learners=16)
 SIZES = (2_400_000, 4_800_000, 9_600_000, 19_200_000)

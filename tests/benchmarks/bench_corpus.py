@@ -30,7 +30,7 @@ MEASURE = """
 import json, sys, time
 from workbench.config import load
 from workbench.datasets import DataLoader, open_text
-from workbench.datasets.preparing import data_warnings
+from workbench.datasets.prepare import data_warnings
 
 config = load(data={"path": sys.argv[1], "tokenizer": sys.argv[2]}, model={"context": 1024})
 began, began_cpu = time.perf_counter(), time.process_time()

@@ -49,8 +49,8 @@ def _measure(results: Any) -> None:
     import jax
 
     from workbench.datasets import open_text
-    from workbench.engine.learner_process import compiled_arithmetic
-    from workbench.training.flat import all_tensors, initial_weights
+    from workbench.engine.learner.process import compiled_arithmetic
+    from workbench.training.initial_weights import all_tensors, initial_weights
     from workbench.training.program import TrainingProgram
 
     device = jax.devices()[0]

@@ -23,9 +23,9 @@ from tests.benchmarks.rows import Row, print_rows
 from tests.benchmarks.windows import spread_of, stepping_s, steps_s, stopped, watched
 from workbench.config import RunConfig, preset
 from workbench.engine.launch import launch
-from workbench.engine.yardsticks import Reference, peak_bytes
+from workbench.engine.microbenchmarks import Reference, peak_bytes
 from workbench.protocol.records import Kind
-from workbench.tape.journal import read_journal
+from workbench.tape.journal.file import read_journal
 
 BUDGET = 0.97
 PAIRS, WINDOW_S, SETTLE_S = 20, 2.0, 0.5

@@ -9,7 +9,7 @@ import sys
 import time
 
 from tests.benchmarks.rows import Row, print_rows
-from workbench.simulate import explorer
+from workbench.virtual.fuzz import fuzzer
 
 
 def run(schedules: int = 100) -> list[Row]:
@@ -17,7 +17,7 @@ def run(schedules: int = 100) -> list[Row]:
     rows = []
     for processes in (1, 2):
         began = time.perf_counter()
-        report = explorer.explore(schedules, processes=processes)
+        report = fuzzer.explore(schedules, processes=processes)
         spent = time.perf_counter() - began
         name = f"explorer, {processes} process{'es' if processes > 1 else ''}"
         rows.append(Row(name, report.schedules / spent, "schedules/s", None, not report.failures))

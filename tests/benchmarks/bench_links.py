@@ -22,13 +22,13 @@ from unittest.mock import patch
 
 from tests.benchmarks.rows import Row, print_rows
 from tests.benchmarks.windows import Window, watched
-from tests.simulate.far_links import FAR, LAGS, Course, config_of, course_of
-from tests.simulate.far_links import run as run_virtual
+from tests.virtual.slow_links import FAR, LAGS, Course, config_of, course_of
+from tests.virtual.slow_links import run as run_virtual
 from workbench.config import VirtualConfig
 from workbench.engine.launch import Run, launch
 from workbench.protocol.records import FIRST_LEARNER, Kind, Record
 from workbench.protocol.rules import FIRST, NEWEST
-from workbench.tape.journal import read_journal
+from workbench.tape.journal.file import read_journal
 
 BUDGET = 0.9
 PAIRS, WINDOW_S, SETTLE_S = 3, 5.0, 2.0

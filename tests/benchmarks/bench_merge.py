@@ -15,8 +15,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from workbench.algorithms.compiled import aligned
 from workbench.algorithms.fragments import FragmentLayout, TensorSpec, fragment
+from workbench.algorithms.jit import aligned
 from workbench.algorithms.merging import MergeJob, MergeSettings, merge_fragment, scratch_size
 
 LEARNERS = 8

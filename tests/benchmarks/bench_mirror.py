@@ -19,11 +19,11 @@ import psutil
 from tests.benchmarks.rows import Row, print_rows
 from tests.benchmarks.windows import Window, steps_s, stopped, watched
 from tests.engine.real_runs import until
-from tests.stores import MINIO, object_store
+from tests.object_stores import MINIO, object_store
 from workbench.config import preset
 from workbench.engine.control import address_of
 from workbench.engine.launch import Run, launch
-from workbench.tape.journal import read_journal
+from workbench.tape.journal.file import read_journal
 
 BUDGET = 0.97
 PAIRS, WINDOW_S, UPLOADS = 4, 10.0, 2

@@ -24,14 +24,14 @@ from tests.analysis.runs import CONFIG, simulated
 from tests.analysis.tapes import taped
 from tests.benchmarks.rows import Row, print_rows
 from tests.benchmarks.windows import Window, spread_of, watched
-from tests.pages.jupyter_lab import opened_notebook
-from tests.pages.tabs import ARGUMENTS, CHROMIUM
+from tests.dashboard.jupyter_lab import opened_notebook
+from tests.dashboard.tabs import ARGUMENTS, CHROMIUM
 from tests.tape.long_tape import write_long
 from workbench.config import preset, to_toml
 from workbench.engine.launch import launch
 from workbench.protocol.records import Kind
 from workbench.tape import Recorder
-from workbench.tape.journal import read_journal
+from workbench.tape.journal.file import read_journal
 
 RUNS, LEARNERS, EVENTS = 300, 32, 48_000
 START_LIMIT_S, SORT_LIMIT_S, CLICK_LIMIT_S, SCRUB_LIMIT_S = 1.0, 0.2, 0.3, 0.2

@@ -24,8 +24,8 @@ from tests.benchmarks.rows import Row, print_rows
 from tests.benchmarks.windows import spread_of, steps_s, stopped, watched
 from workbench.config import preset
 from workbench.engine.launch import launch
-from workbench.engine.yardsticks import Reference
-from workbench.tape.journal import read_journal
+from workbench.engine.microbenchmarks import Reference
+from workbench.tape.journal.file import read_journal
 
 LEARNERS, PERIOD = 2, 12
 PAIRS, WINDOW_S, SETTLE_S, START_S = 10, 2.0, 0.5, 120.0

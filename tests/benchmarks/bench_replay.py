@@ -17,8 +17,8 @@ from workbench.config import RunConfig, preset
 from workbench.protocol.records import Kind
 from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
-from workbench.simulate.training_run import train_virtual
 from workbench.tape import open_tape
+from workbench.virtual.train import train_virtual
 
 BUDGET = 0.9
 BUDGET_WORKERS = 1.0

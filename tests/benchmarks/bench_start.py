@@ -19,7 +19,7 @@ import numpy as np
 from tests.benchmarks.rows import Row, print_rows
 from tests.engine.real_runs import GUARD_S, of_kind, until
 from workbench.protocol.records import Kind
-from workbench.tape.journal import read_journal
+from workbench.tape.journal.file import read_journal
 
 FILES, FILE_BYTES, TURNS = 20_000, 1000, 4
 BUDGET = 0.9

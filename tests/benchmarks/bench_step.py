@@ -20,10 +20,10 @@ import workbench as wb
 from tests.benchmarks import bench_peer
 from tests.benchmarks.rows import Row, print_rows
 from tests.benchmarks.windows import spread_of
-from workbench.engine import child
-from workbench.engine.learner_process import compiled_arithmetic
-from workbench.engine.yardsticks import Reference, peak_bytes
-from workbench.training.flat import fragmentation_of, initial_weights
+from workbench.engine.learner.process import compiled_arithmetic
+from workbench.engine.microbenchmarks import Reference, peak_bytes
+from workbench.engine.processes import child
+from workbench.training.initial_weights import fragmentation_of, initial_weights
 from workbench.training.step import train_step
 
 WIDE = {"layers": 6, "width": 512, "heads": 8, "kv_heads": 4, "mlp": 1600}

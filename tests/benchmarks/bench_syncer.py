@@ -32,10 +32,10 @@ from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import mapped_slots
 from workbench.algorithms.fragments import Fragmentation, TensorSpec
 from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, Look, SyncerArithmetic, warm_up
-from workbench.engine.mergers import MergeProcesses, Merger, MergeThread
 from workbench.engine.runtime_folder import RuntimeFolder
-from workbench.engine.wire.blocks import BlockReader, BlockWriter, Descriptor
-from workbench.engine.wire.sockets import Waits
+from workbench.engine.syncer.mergers import MergeProcesses, Merger, MergeThread
+from workbench.engine.transport.blocks import BlockReader, BlockWriter, Descriptor
+from workbench.engine.transport.sockets import Waits
 from workbench.protocol.actions import Merge
 from workbench.protocol.events import MergeDone
 from workbench.protocol.messages import Fragment

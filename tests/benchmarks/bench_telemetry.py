@@ -22,7 +22,7 @@ from workbench.config import preset
 from workbench.engine import control
 from workbench.engine.launch import Run, launch
 from workbench.engine.telemetry import Telemetry
-from workbench.tape.journal import read_journal
+from workbench.tape.journal.file import read_journal
 
 LEARNERS = 2
 BUDGET = 0.99

@@ -18,10 +18,10 @@ import numpy as np
 import zmq
 
 from tests.benchmarks.rows import Row
-from workbench.engine.remote.access import ClientKeys, KeyPair, ServerKeys, make_keys
+from workbench.engine.remote.auth import ClientKeys, KeyPair, ServerKeys, make_keys
 from workbench.engine.runtime_folder import RuntimeFolder
-from workbench.engine.wire.learner_wire import LearnerWire
-from workbench.engine.wire.syncer_wire import SyncerWire
+from workbench.engine.transport.learner_end import LearnerWire
+from workbench.engine.transport.syncer_end import SyncerWire
 from workbench.protocol.messages import BULK, Fragment
 
 PARAMETERS = 8 << 20

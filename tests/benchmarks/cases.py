@@ -11,11 +11,11 @@ from typing import Any, NamedTuple
 from workbench.config import PRESETS, RunConfig
 from workbench.datasets import Text, heldout, open_text
 from workbench.protocol.records import Kind
-from workbench.simulate.numbers import Numbers
-from workbench.simulate.world import World
-from workbench.training.flat import all_tensors, initial_weights
+from workbench.training.initial_weights import all_tensors, initial_weights
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.program import TrainingProgram, scores
+from workbench.virtual.jax_backend import Numbers
+from workbench.virtual.world import World
 
 STEPS = 450
 WIDE_BATCHES = 256

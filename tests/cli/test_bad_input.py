@@ -11,7 +11,7 @@ import pytest
 import zarr
 
 from workbench.cli.main import main
-from workbench.tape import store
+from workbench.tape.store import repository
 
 Refused = Callable[..., str]
 KILL = '[[fault]]\nkind = "kill"\nlearner = 0\nat_s = 1.0\n'
@@ -170,14 +170,14 @@ def foreign_zarr(path: Path) -> None:
 def foreign_icechunk(path: Path) -> None:
     """Make an Icechunk repository of something else."""
     path.mkdir(parents=True)
-    session = store.create(path).writable_session("main")
+    session = repository.create(path).writable_session("main")
     zarr.open_group(session.store, mode="w").create_array("a", shape=(3,), dtype="i4")
     session.commit("something else")
 
 
 def newer(run: Path) -> None:
     """Make the tape of a run look as if a later version had written it."""
-    session = store.open_repository(run / "tape").writable_session("main")
+    session = repository.open_repository(run / "tape").writable_session("main")
     zarr.open_group(session.store, mode="a").attrs["schema_version"] = 99
     session.commit("newer")
 

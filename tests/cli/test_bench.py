@@ -10,13 +10,13 @@ import pytest
 from tests.engine.real_runs import tiny
 from workbench.cli.main import main
 from workbench.config import to_toml
-from workbench.engine import yardsticks
+from workbench.engine import microbenchmarks
 
 
 @pytest.fixture
 def words(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
-    monkeypatch.setattr(yardsticks, "PARAMETERS", 1 << 18)
+    monkeypatch.setattr(microbenchmarks, "PARAMETERS", 1 << 18)
     (tmp_path / "tiny.toml").write_text(to_toml(tiny(learners=2)))
     return ["bench", "--config", str(tmp_path / "tiny.toml"), "--seconds", "0.2"]
 

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from tests.analysis.comparing.test_comparison import imported, run
+from tests.analysis.compare.test_comparison import imported, run
 from tests.analysis.runs import CONFIG
-from tests.tape.foreign.dialects import events
+from tests.importers.dialects import events
 from workbench.cli.main import main
 
 Tell = Callable[..., dict[str, Any]]

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.cli.test_live_picture import learner, status
+from tests.cli.test_live_display import learner, status
 from workbench.cli.main import main
 from workbench.engine import launch
 from workbench.protocol.settings import LIVE_KEYS

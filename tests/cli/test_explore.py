@@ -12,7 +12,7 @@ from workbench.cli.main import main
 @pytest.fixture
 def asked(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, Any]]:
     """Stand in for many schedules: odd seeds break a rule.  One schedule is told by the real explorer."""
-    from workbench.simulate import explorer
+    from workbench.virtual.fuzz import fuzzer
 
     seen: list[dict[str, Any]] = []
 
@@ -20,10 +20,10 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, Any]]:
         seen.append({"seeds": seeds, "first_seed": first_seed, "processes": processes})
         progress(seeds, seeds)
         bad = [seed for seed in range(first_seed, first_seed + seeds) if seed % 2]
-        failures = [explorer.Failure(s, "rule 4", f"workbench explore --seed {s}") for s in bad]
-        return explorer.ExploreReport(seeds, 100 * seeds, 10 * seeds, 40, 3, failures, {}, 0.5)
+        failures = [fuzzer.Failure(s, "rule 4", f"workbench explore --seed {s}") for s in bad]
+        return fuzzer.ExploreReport(seeds, 100 * seeds, 10 * seeds, 40, 3, failures, {}, 0.5)
 
-    monkeypatch.setattr(explorer, "explore", explore)
+    monkeypatch.setattr(fuzzer, "explore", explore)
     return seen
 
 
@@ -58,7 +58,7 @@ def test_one_seed_tells_its_story(asked: list[dict[str, Any]], capsys: pytest.Ca
 
 
 def test_a_printed_schedule_runs_again(asked: list[dict[str, Any]], capsys: pytest.CaptureFixture[str]) -> None:
-    from workbench.simulate.drawing import draw
+    from workbench.virtual.fuzz.random_schedules import draw
 
     assert main(["explore", "--schedule", draw(5).text()]) == 0
     told = capsys.readouterr().out

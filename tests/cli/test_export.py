@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 import xarray as xr
 
-from tests.analysis.comparing.test_comparison import run
-from tests.cli.test_lost_runs import files_up_to
+from tests.analysis.compare.test_comparison import run
+from tests.cli.test_interrupted_runs import files_up_to
 from workbench import views
-from workbench.analysis.export import WRITERS
-from workbench.cli.formats import TABLES
+from workbench.cli.import_export import TABLES
 from workbench.cli.main import main
+from workbench.exporters.api import WRITERS
 from workbench.tape import open_tape
 from workbench.tape.errors import StorageFull
 

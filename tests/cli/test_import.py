@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from tests.tape.foreign.dialects import EVENTS_MAP, RANKS_MAP, events, ranks, write
+from tests.importers.dialects import EVENTS_MAP, RANKS_MAP, events, ranks, write
 from workbench.cli.main import main
+from workbench.importers.field_map import KEYS
 from workbench.tape import TapeError, open_tape
-from workbench.tape.foreign.mapping import KEYS
 
 Tell = Callable[..., dict[str, Any]]
 

@@ -19,12 +19,12 @@ from workbench.analysis.tables import tables_of_records
 from workbench.cli import output, overview, tables
 from workbench.cli.inspect import TABLES
 from workbench.cli.main import main
-from workbench.config.files import write_private
-from workbench.fleet.faults import Fault
+from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind
 from workbench.tape import JournalWriter, open_tape, read_header, read_journal
 from workbench.tape.run_folder import OUTCOME_FILE
-from workbench.views.incident_words import heading
+from workbench.utils.files import write_private
+from workbench.views.incident_text import heading
 
 Tell = Callable[..., dict[str, Any]]
 

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from tests.cli.test_live_picture import learner, status
+from tests.cli.test_live_display import learner, status
 from tests.engine.real_runs import GUARD_S, tiny
 from workbench.cli import live
 from workbench.config import ConfigError, to_toml
@@ -102,7 +102,7 @@ def _read(fd: int) -> bytes:
 RAISES = """
     import sys
 
-    if "workbench.engine.supervisor_process" in sys.orig_argv:
+    if "workbench.engine.supervisor.process" in sys.orig_argv:
         from workbench.training.learner_arithmetic import LearnerArithmetic
 
         step = LearnerArithmetic.step

@@ -13,7 +13,7 @@ import xarray as xr
 import zarr
 
 from workbench.cli.main import main
-from workbench.tape import store
+from workbench.tape.store import repository as store
 
 
 class Report:

@@ -10,7 +10,7 @@ import pytest
 from workbench.cli.main import main
 from workbench.config import ConfigError, from_toml
 from workbench.tape import open_tape
-from workbench.tape.resumable import move_text, resumable
+from workbench.tape.checkpoints.resume_point import move_text, resumable
 
 
 def refused(capsys: pytest.CaptureFixture[str], *words: str) -> str:

@@ -9,8 +9,8 @@ import pytest
 from tests.engine.real_runs import tiny
 from workbench.cli import selftest
 from workbench.cli.main import main
-from workbench.config.accelerators import Accelerator
-from workbench.engine.placing import parameters_of
+from workbench.engine.processes.affinity import parameters_of
+from workbench.host.accelerators import Accelerator
 
 
 @pytest.fixture

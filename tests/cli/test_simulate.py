@@ -10,7 +10,7 @@ import pytest
 
 import workbench as wb
 from workbench.cli.main import main
-from workbench.cluster import published
+from workbench.cluster_sim import published
 
 
 def said(capsys, *words) -> tuple[int, str, str]:

@@ -9,7 +9,7 @@ import pytest
 
 from workbench.cli.main import main
 from workbench.tape import JournalWriter, RunFolder
-from workbench.tape.journal import read_header
+from workbench.tape.journal.file import read_header
 from workbench.tape.run_folder import FileLock
 
 VERBS = pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from workbench.analysis.reports import REPORTS
 from workbench.analysis.tables import tables_of_records
 from workbench.cli.main import main
 from workbench.config import RunConfig
-from workbench.simulate.training_run import RunFailed
+from workbench.virtual.train import RunFailed
 
 Put = Callable[..., None]
 VIRTUAL = ("--clock", "virtual")
@@ -45,9 +45,9 @@ def calls(stand_in: Put) -> list[dict[str, Any]]:
         )
 
     empty = REPORTS["overview"](tables_of_records([]))
-    stand_in("workbench.simulate.training_run", train_virtual=train, RunFailed=RunFailed)
+    stand_in("workbench.virtual.train", train_virtual=train, RunFailed=RunFailed)
     stand_in("workbench.analysis.reports", REPORTS={"overview": lambda tape: empty})
-    stand_in("workbench.analysis.facts", summary=summary)
+    stand_in("workbench.analysis.run_summary", summary=summary)
     stand_in("workbench.tape", open_tape=lambda path: path)
     return seen
 
@@ -133,7 +133,7 @@ def test_ctrl_c_says_where_the_tape_is(stand_in: Put, tmp_path: Path, capsys: py
             (out / "tape").mkdir(parents=True)
         raise KeyboardInterrupt
 
-    stand_in("workbench.simulate.training_run", train_virtual=train, RunFailed=RunFailed)
+    stand_in("workbench.virtual.train", train_virtual=train, RunFailed=RunFailed)
     for seed, said in (("0", "workbench: interrupted\n"), ("1", f"workbench inspect {tmp_path / 'run'}\n")):
         assert main(["train", *VIRTUAL, "--seed", seed, "--out", str(tmp_path / "run")]) == 130
         assert capsys.readouterr().err.endswith(said)

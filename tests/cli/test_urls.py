@@ -9,7 +9,7 @@ import pytest
 import workbench as wb
 from workbench.cli.main import VERBS, main, parser_of
 from workbench.config import ConfigError, load
-from workbench.config.locations import scheme_of
+from workbench.utils.paths import scheme_of
 
 # No store has this scheme, so nothing is contacted even where URLs are honoured.
 URL = "hdfs://user:hunter2@cluster/run"

@@ -11,12 +11,12 @@ from typing import Any, ClassVar
 import pytest
 import xarray as xr
 
-from tests.cli.test_lost_runs import files_up_to
-from workbench.analysis.comparing.comparison import compare
+from tests.cli.test_interrupted_runs import files_up_to
+from workbench.analysis.compare.comparison import compare
 from workbench.cli.main import main
 from workbench.cli.what_if import _changed_again, all_moved
 from workbench.config import ConfigError
-from workbench.replay.counterfactual.outcome import RunWriter
+from workbench.replay.what_if.result import RunWriter
 from workbench.tape import open_tape
 from workbench.tape.run_folder import FileLock
 

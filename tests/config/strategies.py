@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from workbench.config.combinations import check_combinations
 from workbench.config.keys import CHOICES, SETTINGS, convert
 from workbench.config.load import build
-from workbench.config.parts import least_quorum
+from workbench.config.registry import least_quorum
 from workbench.config.schema import RunConfig, Setting
 from workbench.errors import ConfigError
 

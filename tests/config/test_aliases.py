@@ -10,11 +10,11 @@ import pytest
 
 import workbench as wb
 from workbench.cli.control import settings_of
-from workbench.config.as_typed import ALIASES
+from workbench.config.aliases import ALIASES
 from workbench.config.keys import SETTINGS, options_of, value_of
 from workbench.config.load import asked, load, origins
-from workbench.fleet.scenario import fault_of, parse_chaos
-from workbench.replay.counterfactual.changes import changes_of
+from workbench.faults.scenario import fault_of, parse_chaos
+from workbench.replay.what_if.changes import changes_of
 from workbench.sweeps.sweep import planned
 
 

@@ -22,7 +22,7 @@ from workbench.cli.main import main
 from workbench.config import ConfigError, RunConfig, from_toml, to_toml
 from workbench.config.validate import idle_in
 from workbench.protocol.settings import LIVE_KEYS, fixed_settings_of, settings_book_of
-from workbench.replay.counterfactual.changes import changes_of
+from workbench.replay.what_if.changes import changes_of
 
 config = RunConfig(patience=2.5)
 assert from_toml(to_toml(config)) == config

@@ -6,7 +6,7 @@ import sys
 import numpy as np
 import pytest
 
-from workbench.config import RunConfig, parts
+from workbench.config import RunConfig, registry
 
 pytestmark = pytest.mark.skipif(sys.version_info < (3, 14), reason="older Pythons evaluate annotations at once")
 
@@ -46,11 +46,11 @@ def functions(tmp_path):
 
 
 def test_a_merge_rule_is_stored_with_its_class(functions):
-    part = parts.read_part(RunConfig().set(merge=functions["halved"]).merge)
-    stored = parts.function_of("aggregators", part)
+    part = registry.read_part(RunConfig().set(merge=functions["halved"]).merge)
+    stored = registry.function_of("aggregators", part)
     assert stored(np.full((2, 3), 4.0), None, None, **part.options).tolist() == [3.0, 3.0, 3.0]
 
 
 def test_a_schedule_is_stored(functions):
     config = RunConfig().set({"inner.schedule": functions["flat"]})
-    assert parts.function_of("schedules", parts.read_part(config.inner.schedule))(7) == 0.25
+    assert registry.function_of("schedules", registry.read_part(config.inner.schedule))(7) == 0.25

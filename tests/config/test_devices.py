@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from workbench.config import ConfigError, RunConfig, load
-from workbench.config.machine import cores_of, parse_cores
+from workbench.host.cores import cores_of, parse_cores
 
 
 def test_lists_name_the_cores_of_each_learner() -> None:

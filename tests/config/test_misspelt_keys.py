@@ -8,7 +8,7 @@ from workbench.cli.control import settings_of
 from workbench.cli.main import main
 from workbench.config import ConfigError
 from workbench.config.load import load, parse_sets
-from workbench.pages.components.fields import assignments
+from workbench.dashboard.components.fields import assignments
 from workbench.sweeps.sweep import planned
 
 NEIGHBOURS = [

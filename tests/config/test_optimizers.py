@@ -8,9 +8,9 @@ import numpy as np
 import optax
 import pytest
 
-from workbench.algorithms.own_parts import apply_outer
+from workbench.algorithms.custom_parts import apply_outer
 from workbench.config import ConfigError, RunConfig
-from workbench.config.parts import read_part
+from workbench.config.registry import read_part
 
 MADE = {
     "momentum": lambda: optax.sgd(0.5, momentum=0.5, nesterov=True),

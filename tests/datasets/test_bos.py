@@ -10,10 +10,10 @@ from tokenizers import Tokenizer
 import workbench as wb
 from tests.datasets.corpora import tokens_in, write
 from tests.datasets.word_corpora import BOS, EOS, TINY, jsonl, published_model, texts, word_ids
-from workbench.analysis.trained import sampling
 from workbench.cli.main import main
 from workbench.config import ConfigError, load
 from workbench.datasets import open_text
+from workbench.inference import sampling
 
 IDS = word_ids(50)
 

@@ -12,9 +12,9 @@ from tests.datasets.corpora import config_of, write
 from tests.datasets.word_corpora import SIZES, TINY, jsonl, texts, word_ids, word_tokenizer
 from workbench.cli.main import main
 from workbench.config import load
-from workbench.datasets import leaks, open_text, preparing
-from workbench.datasets.preparing import data_warnings
-from workbench.datasets.text import MANUAL
+from workbench.datasets import leaks, open_text, prepare
+from workbench.datasets.corpus import MANUAL
+from workbench.datasets.prepare import data_warnings
 
 
 @pytest.fixture
@@ -115,9 +115,9 @@ def test_a_sweep_warns_once(overlap, tmp_path, words, capfd):
     assert len(leak_lines(capfd.readouterr().err)) == 1
 
 
-@pytest.mark.parametrize("many_files", [preparing.MANY_FILES, 1])
+@pytest.mark.parametrize("many_files", [prepare.MANY_FILES, 1])
 def test_a_launch_on_real_processes_warns_once(many_files, tmp_path, monkeypatch, capfd):
-    monkeypatch.setattr(preparing, "MANY_FILES", many_files)
+    monkeypatch.setattr(prepare, "MANY_FILES", many_files)
     text = texts(word_ids(1, 2000))[0].encode()
     corpus = write(tmp_path / "corpus", {"train.txt": text, "valid.txt": text[:1000]})
     with wb.launch(out=tmp_path / "run", sets=[TINY, SIZES, f"data={corpus}"]):

@@ -12,11 +12,11 @@ import pytest
 import workbench as wb
 from tests.datasets.corpora import opened, parquet, tokens_in, write
 from tests.datasets.word_corpora import BOS, EOS, SIZES, TINY, VOCAB, jsonl, published_model, texts, word_ids
-from tests.reference import PYTHON, needs_reference
+from tests.reference_libraries import PYTHON, needs_reference
 from workbench.config import ConfigError, load
 from workbench.datasets import open_text
 from workbench.datasets.padding import padding_note
-from workbench.datasets.preparing import data_warnings
+from workbench.datasets.prepare import data_warnings
 
 IDS = word_ids(50)
 PADDED = [{"input_ids": [0, 0, *row, 0], "attention_mask": [0, 0, *[1] * len(row), 0]} for row in IDS.tolist()]

@@ -15,9 +15,9 @@ import workbench as wb
 from tests.datasets.corpora import DOCUMENTS, JSONL, VOCAB, config_of, encode, write
 from workbench.cli.main import main
 from workbench.config import ConfigError, load
-from workbench.config.completing import loss_unit
+from workbench.config.derived import loss_unit
 from workbench.datasets import open_text, stdlib
-from workbench.datasets.preparing import prepare_data
+from workbench.datasets.prepare import prepare_data
 
 SMALL = (
     "learners=2 period=4 fragments=2 eval_batches=1 inner.batch=4 model.layers=1 model.width=8 model.heads=2 "

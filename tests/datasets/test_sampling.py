@@ -13,7 +13,7 @@ from tests.datasets.corpora import config_of
 from workbench.config import RunConfig, from_toml, to_toml
 from workbench.datasets import DataLoader, batch, open_text
 from workbench.datasets.sampling import permute
-from workbench.engine.remote.finding import claims_of
+from workbench.engine.remote.handshake import claims_of
 
 CONTEXT, SEQUENCES = 4, 960
 TOKENS = CONTEXT * SEQUENCES

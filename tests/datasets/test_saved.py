@@ -9,9 +9,9 @@ import pytest
 
 from tests.datasets.corpora import config_of, opened, tokens_in, write
 from tests.datasets.word_corpora import saved_dataset, texts, word_ids
-from tests.reference import PYTHON, needs_reference
+from tests.reference_libraries import PYTHON, needs_reference
 from workbench.config import ConfigError
-from workbench.datasets.preparing import source_files
+from workbench.datasets.prepare import source_files
 
 DOCUMENTS = texts(word_ids(60))
 SAVE_AND_LOAD = """

@@ -15,7 +15,7 @@ from tokenizers import Tokenizer, models, normalizers, processors
 
 from tests.datasets.corpora import DOCUMENTS, EOS, JSONL, VOCAB, config_of, encode, opened, tokens_in, write
 from workbench.config import ConfigError, RunConfig, load
-from workbench.config.completing import loss_unit
+from workbench.config.derived import loss_unit
 from workbench.datasets import DataLoader, open_text, streams
 from workbench.datasets.encoding import TokenEncoder
 

@@ -15,9 +15,9 @@ from docs.make.claims.study import TUNING_SEED, Study
 from docs.make.claims.training import train_here, train_missing
 from docs.make.claims.tuning import Point, neighbours, search
 from tests.replay.test_gradient_payload import trained
-from tests.simulate.worlds import SECOND, of_kind
+from tests.virtual.worlds import SECOND, of_kind
 from workbench.config.methods import step_tokens
-from workbench.fleet.faults import Fault
+from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind
 
 

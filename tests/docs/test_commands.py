@@ -24,28 +24,28 @@ import pytest
 
 import workbench as wb
 from tests.docs.blocks import MADE, PAGES, PROGRAMS, ROOT, blocks, commands, inline_commands
-from tests.docs.short import ENDLESS, SMALL, shorten
+from tests.docs.short_presets import ENDLESS, SMALL, shorten
 from tests.engine.real_runs import until
 from workbench.cli.main import main, parser_of
-from workbench.config.files import write_toml
 from workbench.config.methods import PRESETS
+from workbench.utils.files import write_toml
 
 PARSED = {
-    "workbench serve": "serves until Ctrl-C; tests/pages drives the pages",
-    "workbench syncer": "waits for other machines; tests/cli/test_by_hand.py runs it",
-    "workbench learner": "looks for another machine; tests/cli/test_by_hand.py runs it",
-    "workbench train --on ray": "needs a cluster; tests/engine/test_on_ray.py makes one",
+    "workbench serve": "serves until Ctrl-C; tests/dashboard drives the pages",
+    "workbench syncer": "waits for other machines; tests/cli/test_multihost.py runs it",
+    "workbench learner": "looks for another machine; tests/cli/test_multihost.py runs it",
+    "workbench train --on ray": "needs a cluster; tests/engine/remote/test_on_ray.py makes one",
     "sbatch": "needs a cluster; tests/docs/test_recipes.py reads the files",
     "srun": "needs a cluster",
     "kubectl": "needs a cluster; tests/docs/test_recipes.py reads the files",
     "workbench sweep": "trains many runs; tests/sweeps runs one",
     "workbench train --tokenizer hf:": "needs the hub; tests/test_pretraining_job.py runs such a job",
     "workbench train --model hf:": "loads 350 MB; tests/models/test_gpt2.py does so",
-    "workbench train --model vit --data": "needs pictures; tests/datasets/test_pictures.py makes some",
+    "workbench train --model vit --data": "needs pictures; tests/datasets/test_images.py makes some",
     "workbench train --data 'c4": "needs C4; tests/datasets/test_runs.py trains on files like its own",
     "workbench doctor --selftest": "takes a minute; tests/cli/test_selftest.py runs it",
     "workbench bench": "measures for half a minute; tests/cli/test_bench.py runs it",
-    "workbench control runs/real release": "needs a quarantined learner; tests/simulate/test_healing.py has some",
+    "workbench control runs/real release": "needs a quarantined learner; tests/virtual/test_corruption_recovery.py has some",
     "panel serve": "serves until Ctrl-C",
     "python -m tests.benchmarks": "takes minutes",
     "pip install": "is for a shell",
@@ -127,7 +127,7 @@ class Workspace:
         """Let a run train beside the test, and wait for its first merges."""
         if run in self.live:
             self.live.pop(run).wait(120)  # it was stopped, and is resumed now
-        command = [sys.executable, "-m", "tests.docs.short", self.text, str(ENDLESS), *words]
+        command = [sys.executable, "-m", "tests.docs.short_presets", self.text, str(ENDLESS), *words]
         self.live[run] = subprocess.Popen(command, stdout=subprocess.DEVNULL)
         until(lambda: _merges(run) >= STARTED, f"{run} merges")
 

@@ -16,7 +16,7 @@ import psutil
 from workbench.config import RunConfig
 from workbench.engine.launch import Run
 from workbench.protocol.records import Kind, Record, learner_of, process_of
-from workbench.tape.journal import read_journal
+from workbench.tape.journal.file import read_journal
 
 GUARD_S = 120.0
 TINY = {

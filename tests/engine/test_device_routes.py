@@ -10,12 +10,12 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests import stand_ins
+from tests import fake_accelerators
 from tests.engine.real_runs import tiny, until
 from tests.training.test_process_setup import ALL, CPU, SELECTOR
 from workbench.config import to_toml
 from workbench.engine.launch import attach
-from workbench.engine.layout import CONTROL_FILE
+from workbench.engine.run_files import CONTROL_FILE
 from workbench.training.environment import DETERMINISTIC
 from workbench.training.process_setup import PREALLOCATE
 
@@ -39,7 +39,7 @@ IN_MAKE_TEST = {("tpu", "train"), ("cuda", "virtual")}
 class Host:
     def __init__(self, folder, kind):
         self.folder, self.kind = folder, kind
-        stand_ins.make_host(folder, kind, 2)
+        fake_accelerators.make_host(folder, kind, 2)
         (folder / "text.txt").write_text("one two three four five six seven " * 900)
         config = tiny(2, rounds=6, eval_every=3, quorum=2, **{"data.source": "path", "data.path": "text.txt"})
         (folder / "run.toml").write_text(to_toml(config))
@@ -47,7 +47,7 @@ class Host:
 
     def start(self, line, flags=OWN_FLAG):
         words = [sys.executable, "-m", "workbench.cli.main", *line.split(), "--json"]
-        environment = stand_ins.environment_of(self.folder) | {"XLA_FLAGS": flags}
+        environment = fake_accelerators.environment_of(self.folder) | {"XLA_FLAGS": flags}
         return subprocess.Popen(words, cwd=self.folder, env=environment, stdout=subprocess.PIPE)
 
     def run(self, *lines, flags=OWN_FLAG):
@@ -72,7 +72,7 @@ class Host:
     def check(self, expected):
         selector, spelling = SELECTOR[self.kind]
         seen = []
-        for entry in stand_ins.backends_of(self.folder):
+        for entry in fake_accelerators.backends_of(self.folder):
             name = entry["process"] if entry["process"].startswith("wb-") else "python"
             if entry["platform"] == "cpu":
                 continue
@@ -93,14 +93,14 @@ def take(host, route):
         host.run(f"syncer --listen {address} --config run.toml --out run", *learners)
     elif route == "resume":
         host.train_to_checkpoint("train --config run.toml --out run --set rounds=1000000")
-        stand_ins.backends_of(host.folder)
+        fake_accelerators.backends_of(host.folder)
         host.train_to_checkpoint("resume run --checkpoint 1")
     elif route == "sweep":
         host.run("sweep sweep.toml --out sweep")
     else:
         host.run(f"train --config run.toml --out run --clock {'real' if route == 'train' else 'virtual'}")
     if route in ("what-if", "replay workers"):
-        stand_ins.backends_of(host.folder)
+        fake_accelerators.backends_of(host.folder)
         host.run("what-if run --set merge=mean" if route == "what-if" else "replay run --workers 2", flags="")
 
 
@@ -125,7 +125,7 @@ def test_every_process_of_a_route_gets_its_device(kind, route, tmp_path):
 @pytest.mark.slow
 def test_a_learner_whose_chip_is_taken_makes_the_run_fail(tmp_path):
     host = Host(tmp_path, "tpu")
-    stand_ins.hold(tmp_path, "1")
+    fake_accelerators.hold(tmp_path, "1")
     with host.start("train --config run.toml --out run --set quorum=1 --set start_limit_s=1") as process:
         process.communicate(timeout=LIMIT_S)
     outcome = json.loads((tmp_path / "run" / "outcome.json").read_text())

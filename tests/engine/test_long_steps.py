@@ -16,7 +16,7 @@ import workbench as wb
 from tests.engine.real_runs import GUARD_S, of_kind, records_of, tiny
 from tests.training.test_custom_models import DECODER, config_of, learner_of
 from workbench.config.load import asked
-from workbench.engine.learner_driver import LearnerDriver
+from workbench.engine.learner.driver import LearnerDriver
 from workbench.protocol import events
 from workbench.protocol.actions import CopyState, Leave, StartStep
 from workbench.protocol.messages import Pull

@@ -16,7 +16,7 @@ from tests.engine.real_runs import tiny
 from workbench.cli.live import _end
 from workbench.config import ConfigError, to_toml
 from workbench.engine.launch import Run
-from workbench.engine.supervisor_process import _said
+from workbench.engine.supervisor.process import _said
 from workbench.tape.run_folder import OUTCOME_FILE, FileLock, RunFolder, create_run_folder, holder
 
 

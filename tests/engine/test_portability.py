@@ -15,7 +15,7 @@ from workbench.algorithms.fragment_slots import reserve
 from workbench.config import ConfigError
 from workbench.engine import control
 from workbench.engine.launch import RunEnded, launch
-from workbench.engine.layout import CONTROL_FILE, ControlAddress, save
+from workbench.engine.run_files import CONTROL_FILE, ControlAddress, save
 from workbench.tape.run_folder import held
 from workbench.training.program import compiling
 

@@ -13,7 +13,7 @@ from workbench.analysis.metrics.participation import participation_of, windows
 from workbench.analysis.tables import tables_of
 from workbench.config import ConfigError
 from workbench.engine.launch import launch
-from workbench.fleet.faults import FOREVER_NS, Fault, FaultPlan
+from workbench.faults.kinds import FOREVER_NS, Fault, FaultPlan
 from workbench.protocol.records import Kind, Record, process_of
 from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines

@@ -11,14 +11,14 @@ from tests.engine.real_runs import GUARD_S, Journal, kill_everything, of_kind, t
 from workbench.config.methods import METHODS
 from workbench.datasets import open_text
 from workbench.engine.launch import launch
-from workbench.engine.resuming import resume
+from workbench.engine.resume import resume
 from workbench.protocol.records import Kind
 from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
-from workbench.simulate.training_run import train_virtual
-from workbench.tape.weights import stored_weights
-from workbench.training.flat import all_tensors, initial_weights
+from workbench.tape.checkpoints.weights import stored_weights
+from workbench.training.initial_weights import all_tensors, initial_weights
 from workbench.training.program import TrainingProgram, compiled_loss
+from workbench.virtual.train import train_virtual
 
 QUICK = {
     "gossip, trigger and work": {"method": "adloco", "work.eta": 10.0, "trigger": "variance(threshold=1e-6)"},

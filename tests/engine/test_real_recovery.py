@@ -11,14 +11,14 @@ from tests.engine.real_runs import GUARD_S, Journal, kill_everything, of_kind, r
 from workbench.analysis.reports import REPORTS
 from workbench.config import ConfigError
 from workbench.engine.launch import launch
-from workbench.engine.resuming import resume
+from workbench.engine.resume import resume
 from workbench.protocol.records import Kind, Record, learner_of, process_of
 from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
 from workbench.tape import open_tape
-from workbench.tape.resumable import resumable, snapshot_numbers
-from workbench.training.snapshot_files import read_manifest
-from workbench.views.incident_words import sentences
+from workbench.tape.checkpoints.resume_point import resumable, snapshot_numbers
+from workbench.training.checkpoint_files import read_manifest
+from workbench.views.incident_text import sentences
 
 
 def adopted(journal: Journal, learner: int, source: str) -> list[Record]:

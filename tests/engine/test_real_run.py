@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from tests.engine.real_runs import GUARD_S, Journal, lives, of_kind, records_of, tiny, until
-from workbench.analysis.facts import summary
+from workbench.analysis.run_summary import summary
 from workbench.cli.train import is_balanced
 from workbench.config import ConfigError
 from workbench.engine import control
@@ -23,8 +23,8 @@ from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
 from workbench.tape import open_tape
 from workbench.tape.errors import TapeError
-from workbench.tape.journal import JournalWriter
-from workbench.views.states import SILENT_S, syncer_silence
+from workbench.tape.journal.file import JournalWriter
+from workbench.views.status import SILENT_S, syncer_silence
 
 SWITCHED = {"merge": "median", "quorum": 3, "codec": "two_bit", "outer": "delayed_nesterov", "grace_gamma": 0.5}
 
@@ -90,7 +90,7 @@ def seconds_refused(run: Run) -> str:
     with pytest.raises(TapeError, match=f"process {run.status()['syncer']['pid']}"):
         JournalWriter(run.path / "journal")  # what every syncer opens first
     second = subprocess.run(
-        [sys.executable, "-m", "workbench.engine.supervisor_process", str(run.path)],
+        [sys.executable, "-m", "workbench.engine.supervisor.process", str(run.path)],
         capture_output=True, text=True, timeout=GUARD_S, check=False, stdin=subprocess.DEVNULL,
     )  # fmt: skip
     assert second.returncode == 2

@@ -13,12 +13,12 @@ from workbench.analysis.tables import tables_of
 from workbench.cli.main import main
 from workbench.config import ConfigError
 from workbench.engine.launch import Run, launch
-from workbench.fleet.faults import Fault, FaultPlan
+from workbench.faults.kinds import Fault, FaultPlan
 from workbench.protocol.records import Kind, process_of
 from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
 from workbench.tape import open_tape
-from workbench.tape.ledger import Ledger
+from workbench.tape.ledger.incremental import Ledger
 
 PLAN = FaultPlan((Fault("add", 0, at_merge=5), Fault("remove", 0, learner=1, at_merge=30)))
 

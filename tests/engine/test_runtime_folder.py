@@ -13,7 +13,7 @@ import pytest
 
 from tests.engine.real_runs import until
 from workbench.engine import runtime_folder
-from workbench.engine.child import is_stopped
+from workbench.engine.processes.child import is_stopped
 from workbench.engine.runtime_folder import NAME_MAX, SOCKET_PATH_MAX, RuntimeFolder
 
 SLEEPER = "import sys; sys.stdin.read()"

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from workbench.engine import learner_driver
+from workbench.engine.learner import driver as learner_driver
 from workbench.protocol.actions import StartStep
 
 MS = 10**6

@@ -1,6 +1,6 @@
 """Storms on real processes: a quarter of a minute by default, five minutes on eight learners in tier `slow`.
 
-Seconds are measured and printed here; they are asserted in virtual time (`tests/simulate/test_storm.py`).
+Seconds are measured and printed here; they are asserted in virtual time (`tests/virtual/test_storm.py`).
 """
 
 from __future__ import annotations
@@ -14,20 +14,20 @@ from typing import NamedTuple
 import pytest
 
 import workbench as wb
-from tests import storms
+from tests import storm_checks
 from tests.engine.real_runs import GUARD_S, records_of, steps_between, tiny, until
 from workbench.analysis.reports import REPORTS
 from workbench.analysis.tables import tables_of
 from workbench.config import RunConfig
 from workbench.engine.launch import launch
-from workbench.fleet.faults import NO_FAULTS, Fault, FaultPlan
-from workbench.fleet.scenario import load_faults
+from workbench.faults.kinds import NO_FAULTS, Fault, FaultPlan
+from workbench.faults.scenario import load_faults
 from workbench.protocol.records import Kind, Record, learner_of
 from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
 from workbench.tape import open_tape
 
-SECOND = storms.SECOND
+SECOND = storm_checks.SECOND
 SHORT = (
     Fault("kill", 1 * SECOND, 0, 2 * SECOND),
     Fault("kill", 2 * SECOND, 1, 2 * SECOND),
@@ -57,12 +57,14 @@ def all_over(path: Path, faults: int) -> Callable[[], bool]:
     def look() -> bool:
         time.sleep(1.0)
         records = records_of(path)
-        struck = storms.of_kind(records, Kind.FAULT_INJECTED)
+        struck = storm_checks.of_kind(records, Kind.FAULT_INJECTED)
         if len(struck) < faults:
             return False
         since = struck[-1].time_ns + int(struck[-1].value * SECOND)
-        merged = {m for r in storms.of_kind(records, Kind.MERGED) if r.time_ns > since for m in r.detail["learners"]}
-        return merged == set(range(len({r.process for r in storms.of_kind(records, Kind.STEP_ENDED)})))
+        merged = {
+            m for r in storm_checks.of_kind(records, Kind.MERGED) if r.time_ns > since for m in r.detail["learners"]
+        }
+        return merged == set(range(len({r.process for r in storm_checks.of_kind(records, Kind.STEP_ENDED)})))
 
     return look
 
@@ -79,21 +81,23 @@ def short(tmp_path_factory: pytest.TempPathFactory) -> Stormed:
 
 def shows_what_it_must(stormed: Stormed) -> None:
     """Books, states from peers, bits and decisions."""
-    storms.ledger_of(stormed.records, stormed.config)
-    assert all(adopted.digest == left.digest for adopted, left in storms.recoveries(stormed.records))
+    storm_checks.ledger_of(stormed.records, stormed.config)
+    assert all(adopted.digest == left.digest for adopted, left in storm_checks.recoveries(stormed.records))
     report = replay(stormed.path)
     assert report.bit_exact, report.first_difference
     again = rerun_machines(stormed.path)
     assert again.equal, again.first_difference
-    medians = {name: round(seconds, 3) for name, seconds in storms.after_kills(stormed.records).items()}
+    medians = {name: round(seconds, 3) for name, seconds in storm_checks.after_kills(stormed.records).items()}
     print(f"medians after a kill [s]: {medians}")
     tables = tables_of(open_tape(stormed.path))
-    print(f"participation {storms.shares(tables)}, beyond B {storms.excesses(stormed.records, tables, stormed.config)}")
+    print(
+        f"participation {storm_checks.shares(tables)}, beyond B {storm_checks.excesses(stormed.records, tables, stormed.config)}"
+    )
 
 
 def test_a_short_storm_loses_nothing(short: Stormed) -> None:
-    found = storms.struck(short.records, long_s=3.0)
-    assert found.keys() >= {"kill", "stall", "cut", "kill_syncer", "exit"} and storms.two_down(short.records) >= 1
+    found = storm_checks.struck(short.records, long_s=3.0)
+    assert found.keys() >= {"kill", "stall", "cut", "kill_syncer", "exit"} and storm_checks.two_down(short.records) >= 1
     shows_what_it_must(short)
 
 
@@ -106,9 +110,9 @@ def test_merges_go_on_whoever_is_gone(short: Stormed) -> None:
 
 
 def test_who_is_silent_is_declared_lost_and_trains_on_if_it_is_cut_off(short: Stormed) -> None:
-    lost = {(learner_of(r.peer), r.reason) for r in storms.of_kind(short.records, Kind.LEARNER_LOST)}
+    lost = {(learner_of(r.peer), r.reason) for r in storm_checks.of_kind(short.records, Kind.LEARNER_LOST)}
     assert {(2, "heartbeat"), (3, "heartbeat")} <= lost
-    cut = next(r for r in storms.acted(short.records) if r.reason == "cut")
+    cut = next(r for r in storm_checks.acted(short.records) if r.reason == "cut")
     steps = steps_between(short.records, cut.time_ns, cut.time_ns + 3 * SECOND)
     assert steps[3] > max(steps.values()) / 2, "as did the others under the same load"
 
@@ -123,7 +127,7 @@ class Pair(NamedTuple):
 @pytest.fixture(scope="module")
 def pairs(tmp_path_factory: pytest.TempPathFactory) -> list[Pair]:
     folder = tmp_path_factory.mktemp("runs")
-    plan = load_faults(storms.STORM, wb.preset("storm"))
+    plan = load_faults(storm_checks.STORM, wb.preset("storm"))
     return [
         Pair(five_minutes(folder / f"calm-{seed}", seed, NO_FAULTS), five_minutes(folder / f"storm-{seed}", seed, plan))
         for seed in range(PAIRS)
@@ -143,12 +147,12 @@ def five_minutes(path: Path, seed: int, plan: FaultPlan) -> Stormed:
 @pytest.mark.timeout(5400)
 def test_five_minutes_of_storm_lose_nothing(pairs: list[Pair]) -> None:
     storm = pairs[0].storm
-    found = storms.struck(storm.records, long_s=3.0)
-    print(f"{found.total()} faults: {dict(found)}; two down at once {storms.two_down(storm.records)} times")
+    found = storm_checks.struck(storm.records, long_s=3.0)
+    print(f"{found.total()} faults: {dict(found)}; two down at once {storm_checks.two_down(storm.records)} times")
     assert found.total() >= 60 and min(found[kind] for kind in ("kill", "stall", "cut")) >= 12
-    assert found["kill_syncer"] == 1 and storms.two_down(storm.records) >= 4
-    assert storms.recoveries(storm.records)
-    assert storms.excesses(storm.records, tables_of(open_tape(storm.path)), storm.config) == []
+    assert found["kill_syncer"] == 1 and storm_checks.two_down(storm.records) >= 4
+    assert storm_checks.recoveries(storm.records)
+    assert storm_checks.excesses(storm.records, tables_of(open_tape(storm.path)), storm.config) == []
     shows_what_it_must(storm)
 
 
@@ -156,7 +160,7 @@ def test_five_minutes_of_storm_lose_nothing(pairs: list[Pair]) -> None:
 @pytest.mark.timeout(5400)
 def test_who_is_there_takes_part_in_a_storm_as_without_one(pairs: list[Pair]) -> None:
     for calm, storm in pairs:
-        (share, each), (without, _) = (storms.shares(tables_of(open_tape(run.path))) for run in (storm, calm))
+        (share, each), (without, _) = (storm_checks.shares(tables_of(open_tape(run.path))) for run in (storm, calm))
         print(f"participation {share:.4f} in the storm, {without:.4f} without; by learner {each}")
         assert share >= 0.95 and without - share <= 0.03
 
@@ -164,6 +168,8 @@ def test_who_is_there_takes_part_in_a_storm_as_without_one(pairs: list[Pair]) ->
 @pytest.mark.slow
 @pytest.mark.timeout(5400)
 def test_at_equal_merged_tokens_a_storm_costs_no_more_loss_than_another_seed(pairs: list[Pair]) -> None:
-    found = storms.losses_at_equal_tokens([pair.calm.records for pair in pairs], [pair.storm.records for pair in pairs])
+    found = storm_checks.losses_at_equal_tokens(
+        [pair.calm.records for pair in pairs], [pair.storm.records for pair in pairs]
+    )
     print(found)
     assert found.difference <= found.spread

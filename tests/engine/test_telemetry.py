@@ -16,6 +16,7 @@ import zmq
 
 from tests.engine.real_runs import GUARD_S, records_of, tiny, until
 from workbench.engine.launch import launch
+from workbench.engine.microbenchmarks import peak_bytes
 from workbench.engine.runtime_folder import RuntimeFolder
 from workbench.engine.telemetry import (
     BATCH_EVERY_S,
@@ -30,7 +31,6 @@ from workbench.engine.telemetry import (
     Telemetry,
     TelemetrySender,
 )
-from workbench.engine.yardsticks import peak_bytes
 from workbench.protocol.records import Kind, Record
 
 BACKLOG = SENDING_MAX + KEPT_MAX

@@ -28,13 +28,13 @@ PACKAGE = Path(workbench.__file__).parent
 WALL = {"time.time", "time.time_ns", "time.ctime", "time.localtime", "time.gmtime", "time.strftime", "datetime.now",
         "datetime.utcnow", "datetime.today", "date.today", "time.clock_gettime", "time.CLOCK_REALTIME"}  # fmt: skip
 READERS = {
-    "engine/remote/joiner.py": "a process number that rises, above what the syncer knows anyhow",
+    "engine/remote/standalone_learner.py": "a process number that rises, above what the syncer knows anyhow",
     "engine/runtime_folder.py": "whether a folder without an owner's name was left long ago",
-    "pages/live/commands.py": "when a click was made, for whoever reads it",
-    "pages/start/run_table.py": "when a run was last written to, on the list of runs",
+    "dashboard/live/commands.py": "when a click was made, for whoever reads it",
+    "dashboard/start/run_table.py": "when a run was last written to, on the list of runs",
     "tape/mirror/copies.py": "the age of a mirror's newest entry, for display",
-    "tape/store.py": "the time that a commit bears, compared with those of other commits",
-    "tape/tensorboard.py": "the wall time that TensorBoard shows beside a scalar",
+    "tape/store/repository.py": "the time that a commit bears, compared with those of other commits",
+    "trackers/tensorboard.py": "the wall time that TensorBoard shows beside a scalar",
 }
 """Modules that read the wall clock, and what for: no other may, and none of them for what decides in a run."""
 

@@ -9,7 +9,7 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from tests.models.built import build, cross_entropy
+from tests.models.reference_modules import build, cross_entropy
 from workbench.config import ModelConfig
 from workbench.models.building import initial_values
 from workbench.models.layers import grouped_attention, rotary

@@ -9,7 +9,7 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from tests.models.built import build as build_model
+from tests.models.reference_modules import build as build_model
 from workbench.config import ConfigError, ModelConfig, RunConfig
 from workbench.config.load import asked, build
 from workbench.models.building import initial_values, measured_loss

@@ -11,10 +11,10 @@ import pytest
 from tokenizers import Regex, Tokenizer, decoders, models, normalizers, pre_tokenizers
 
 import workbench as wb
-from tests.reference import needs_reference, transformers_outputs, write_random_checkpoints
-from workbench.analysis.trained.checkpoints import QWEN2_PATTERN
+from tests.reference_libraries import needs_reference, transformers_outputs, write_random_checkpoints
 from workbench.config import from_toml, load
 from workbench.datasets import DataLoader, open_text
+from workbench.exporters.model import QWEN2_PATTERN
 from workbench.models.building import initial_values
 from workbench.models.generation import logits_fn
 

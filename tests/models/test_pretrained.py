@@ -11,12 +11,12 @@ import pytest
 
 import workbench as wb
 from tests.models import tiny_gpt2, tiny_llama
-from tests.reference import needs_reference, transformers_outputs
+from tests.reference_libraries import needs_reference, transformers_outputs
 from workbench.cli.main import main
 from workbench.config import ConfigError, load
 from workbench.models.building import initial_values
 from workbench.models.generation import logits_fn, sample_token
-from workbench.tape.warm_start import resolve_pretrained
+from workbench.tape.checkpoints.warm_start import resolve_pretrained
 
 EMBEDDING = "model.embed_tokens.weight"
 

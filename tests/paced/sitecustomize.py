@@ -30,6 +30,10 @@ def pace() -> None:
     LearnerArithmetic.step = paced  # type: ignore[method-assign]
 
 
-PACED = ["workbench.engine.supervisor_process", "workbench.engine.remote.joiner", os.environ.get("PACED", "")]
+PACED = [
+    "workbench.engine.supervisor.process",
+    "workbench.engine.remote.standalone_learner",
+    os.environ.get("PACED", ""),
+]
 if sys.orig_argv[2:3] and sys.orig_argv[2] in PACED:
     pace()

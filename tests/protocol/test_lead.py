@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from tests.protocol.driving import SECOND, STEP_NS, Alone, begun
+from tests.protocol.syncer_harness import SECOND, STEP_NS, Alone, begun
 from workbench.protocol import messages as msg
 from workbench.protocol.actions import StartStep
-from workbench.protocol.boundary import must_wait
 from workbench.protocol.events import Woken
+from workbench.protocol.learner.boundary import must_wait
 from workbench.protocol.records import Kind
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.protocol.driving import MS, SECOND, begun, config_of, fixed_of, settings_book_of
+from tests.protocol.syncer_harness import MS, SECOND, begun, config_of, fixed_of, settings_book_of
 from workbench.config import ConfigError
 from workbench.config.keys import SETTINGS
 from workbench.protocol import events as ev

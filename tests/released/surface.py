@@ -303,8 +303,8 @@ def schema(tape: Any) -> dict[str, Any]:
 def main_of_release(runs: Path) -> None:
     """Write down the surface of the release that is imported, with the help of its stored runs."""
     from workbench.config.validate import CHOICES, RANGES  # of the release alone
-    from workbench.fleet.faults import FAULT_KINDS
-    from workbench.fleet.scenario import keys_of
+    from workbench.faults.kinds import FAULT_KINDS
+    from workbench.faults.scenario import keys_of
 
     defaults = settings_of(wb.RunConfig())
     values: dict[str, Any] = {key: list(words) for key, words in CHOICES.items()}

@@ -17,10 +17,10 @@ from tests.released import surface
 from tests.released.freeze import HERE, RESUMED, public_surface
 from tests.released.make_runs import ask
 from tests.released.test_stored_runs import unlike
-from workbench.config import parts
+from workbench.config import registry
 from workbench.replay.machines import rerun_machines
-from workbench.simulate.training_run import resume_virtual
 from workbench.training.environment import fingerprint
+from workbench.virtual.train import resume_virtual
 
 FROZEN = {path.parent.name: json.loads(lzma.decompress(path.read_bytes())) for path in HERE.glob("*/frozen.json.xz")}
 RUNS = [(commit, run) for commit in sorted(FROZEN) for run in FROZEN[commit]["replay"]]
@@ -66,7 +66,7 @@ def test_a_run_that_was_cut_off_resumes(commit, run, tmp_path):
     copy = shutil.copytree(run, tmp_path / "run")
     shutil.rmtree(copy / "tape")
     os.truncate(copy / "journal", (copy / "journal").stat().st_size * 7 // 8)
-    parts.trust(parts.stored(copy))
+    registry.trust(registry.stored(copy))
     resume_virtual(copy, 1)
     tape = wb.open_tape(copy)
     assert tape.wb.summary()["merges"] > wb.open_tape(run).wb.summary()["merges"]

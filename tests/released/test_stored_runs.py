@@ -19,8 +19,8 @@ import pytest
 import workbench as wb
 from tests.released import make_runs
 from workbench.replay.machines import rerun_machines
-from workbench.simulate.training_run import resume_virtual
 from workbench.training.environment import fingerprint
+from workbench.virtual.train import resume_virtual
 
 TOLD = json.loads((make_runs.HERE / "told.json").read_text(encoding="utf-8"))
 BITS = ("bit_exact", "final_digest", "first_difference", "difference", "match", "largest_relative_difference")

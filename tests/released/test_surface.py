@@ -13,9 +13,10 @@ import pytest
 import workbench as wb
 from tests.released import surface
 from tests.released.surface import missing
-from workbench.protocol import rules, syncer
+from workbench.protocol import rules
+from workbench.protocol.syncer import machine as syncer
 from workbench.replay.machines import rerun_machines
-from workbench.simulate import training_run
+from workbench.virtual import train as training_run
 
 OLD = json.loads(surface.FILE.read_text(encoding="utf-8"))
 CORRECTED = {"eval_batches": 96}

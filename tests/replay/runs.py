@@ -11,19 +11,19 @@ import xarray as xr
 
 from workbench.config import DataConfig, InnerConfig, ModelConfig, RunConfig, to_toml
 from workbench.datasets import open_text
-from workbench.fleet.faults import Fault, FaultPlan
-from workbench.protocol.budget import REACHED
+from workbench.faults.kinds import Fault, FaultPlan
 from workbench.protocol.events import SettingsAsked, SnapshotAsked
 from workbench.protocol.records import Record
+from workbench.protocol.syncer.budget import REACHED
 from workbench.replay.exact import Replay
 from workbench.replay.program import read_programs
 from workbench.replay.report import ReplayReport, report_of
-from workbench.simulate.explorer import release_again
-from workbench.simulate.lives import lose_everything, resume_run
-from workbench.simulate.numbers import Numbers
-from workbench.simulate.world import World
 from workbench.tape import Input, JournalWriter, Recorder, open_tape
 from workbench.training.program import TrainingProgram, run_header
+from workbench.virtual.fuzz.fuzzer import release_again
+from workbench.virtual.jax_backend import Numbers
+from workbench.virtual.lifecycle import lose_everything, resume_run
+from workbench.virtual.world import World
 
 SECOND = 10**9
 SMALL = ModelConfig(layers=1, width=16, heads=2, kv_heads=1, mlp=32, context=16)

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from tests.replay.runs import SECOND, config_of, live, replayed, tape_of
-from workbench.algorithms.poisons import Poison
-from workbench.fleet.faults import RESULT, Fault
+from workbench.algorithms.corruption import Poison
+from workbench.faults.kinds import RESULT, Fault
 from workbench.protocol.records import Kind, Record
 from workbench.replay.audit import audit
 from workbench.replay.machines import Rerun

@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 import workbench as wb
-from tests.replay.counterfactual.conftest import check, told
 from tests.replay.runs import SECOND, config_of, live, replayed
-from tests.simulate.worlds import finished, of_kind, world_of
+from tests.replay.what_if.conftest import check, told
+from tests.virtual.worlds import finished, of_kind, world_of
 from workbench.config import ConfigError, InnerConfig, RunConfig
-from workbench.fleet.faults import Fault
+from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind, process_of
 
 

@@ -9,17 +9,17 @@ import optax
 import pytest
 
 import workbench as wb
-from tests.replay.counterfactual.conftest import Told, check
 from tests.replay.runs import FAULTS, SECOND, config_of, live, replayed, tape_of
-from tests.simulate.worlds import contributors, finished, of_kind, world_of
+from tests.replay.what_if.conftest import Told, check
+from tests.virtual.worlds import contributors, finished, of_kind, world_of
 from workbench.algorithms.flat_tensors import flatten, unflatten
 from workbench.config import ConfigError, RunConfig
 from workbench.datasets import open_text
-from workbench.fleet.faults import Fault
+from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind
-from workbench.simulate.numbers import Numbers
 from workbench.training.gradients import PendingGradient, SyncerOptimizer
 from workbench.training.program import TrainingProgram
+from workbench.virtual.jax_backend import Numbers
 
 ELASTIC = "elastic_data_parallel"
 

@@ -11,18 +11,18 @@ import msgspec
 
 from tests.replay.runs import FAULTS, SECOND, config_of
 from workbench.config import to_toml
-from workbench.fleet.faults import FaultPlan
+from workbench.faults.kinds import FaultPlan
 from workbench.protocol.records import Kind, Record
-from workbench.simulate.training_run import train_virtual
 from workbench.tape import open_tape
+from workbench.virtual.train import train_virtual
 
 SCRIPT = """
 import sys
 from pathlib import Path
 from tests.replay.runs import FAULTS
 from workbench.config import from_toml
-from workbench.fleet.faults import FaultPlan
-from workbench.simulate.training_run import train_virtual
+from workbench.faults.kinds import FaultPlan
+from workbench.virtual.train import train_virtual
 train_virtual(from_toml(Path(sys.argv[1]).read_text()), sys.argv[2], FaultPlan(FAULTS))
 """
 

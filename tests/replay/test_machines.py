@@ -10,12 +10,12 @@ import pytest
 
 from tests.replay.runs import FAULTS, SECOND, Live, config_of, live, tape_of
 from tests.replay.tapes import with_attribute
-from workbench.protocol import restart
 from workbench.protocol.actions import Append
 from workbench.protocol.events import Woken
 from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind, Record
 from workbench.protocol.settings import fixed_settings_of, settings_book_of
-from workbench.protocol.syncer import SyncerMachine
+from workbench.protocol.syncer import restart
+from workbench.protocol.syncer.machine import SyncerMachine
 from workbench.replay.machines import Rerun, rerun_machines
 from workbench.tape import Input, TapeError
 

@@ -10,12 +10,12 @@ import pytest
 from tests.replay.runs import SECOND, config_of, live, replayed
 from workbench.config import VirtualConfig
 from workbench.replay.machines import Rerun
-from workbench.simulate import drawing
-from workbench.simulate.drawing import draw
+from workbench.virtual.fuzz import random_schedules
+from workbench.virtual.fuzz.random_schedules import draw
 
 RUNS = 16
 ROUNDS = 10
-SHARE = ROUNDS / drawing.ROUNDS
+SHARE = ROUNDS / random_schedules.ROUNDS
 """Of the length for which the explorer draws its schedules; faults and changes come earlier by as much."""
 
 

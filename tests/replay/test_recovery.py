@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.replay.runs import FAULTS, SECOND, Live, config_of, live, replayed, tape_of
-from workbench.fleet.faults import Fault
+from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind
 from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines

@@ -16,10 +16,10 @@ from workbench.config import from_toml
 from workbench.protocol.records import SYNCER, Kind, Record
 from workbench.protocol.rules import FIRST, NEWEST
 from workbench.replay.machines import Rerun
-from workbench.simulate.arithmetic import Ledgered
-from workbench.simulate.lives import resume_run
-from workbench.simulate.world import World
 from workbench.tape import Input, JournalContents, read_journal
+from workbench.virtual.backend import Ledgered
+from workbench.virtual.lifecycle import resume_run
+from workbench.virtual.world import World
 
 SECOND = 10**9
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from tests.replay.runs import SECOND, config_of, live, replayed
-from workbench.fleet.faults import Fault
+from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind
 from workbench.replay.machines import Rerun
 

@@ -21,7 +21,7 @@ from workbench.replay.exact import ReplayDiffers, Replayed, replay
 from workbench.replay.parallel import ParallelReplay, WorkerLost
 from workbench.replay.report import ReplayReport
 from workbench.tape import TapeError
-from workbench.tape.causality import Cut
+from workbench.tape.causality.index import Cut
 
 
 @pytest.fixture(scope="module")

@@ -12,7 +12,7 @@ import xarray as xr
 
 import workbench as wb
 from workbench.cli.main import main
-from workbench.cluster.in_parallel import Workers
+from workbench.cluster_sim.worker_pool import Workers
 from workbench.config import ConfigError, RunConfig, from_toml, load
 from workbench.config.methods import METHODS, NO_LIMIT, horizon_of, planned_merges, step_tokens
 from workbench.sweeps.sweep import orders_of, planned

@@ -13,7 +13,7 @@ import xarray as xr
 
 import workbench as wb
 from workbench.cli.main import main
-from workbench.cluster.in_parallel import Workers, on_all_cores
+from workbench.cluster_sim.worker_pool import Workers, on_all_cores
 from workbench.config import ConfigError, RunConfig
 from workbench.sweeps.training import Cell, Order, axis_of, cells_of, order_of, train
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from workbench.tape.journal import HEADER, frame, read_header
+from workbench.tape.journal.file import HEADER, frame, read_header
 from workbench.tape.run_folder import RunFolder
 
 

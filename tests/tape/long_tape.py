@@ -11,11 +11,11 @@ import msgspec
 from tests.analysis import runs
 from tests.analysis.runs import SECOND
 from workbench.config import RunConfig, to_toml
-from workbench.fleet.faults import Fault, FaultPlan
+from workbench.faults.kinds import Fault, FaultPlan
 from workbench.protocol.records import FIRST_LEARNER, Kind, Record
-from workbench.simulate.arithmetic import Ledgered
-from workbench.simulate.world import World
 from workbench.tape import JournalWriter, Recorder
+from workbench.virtual.backend import Ledgered
+from workbench.virtual.world import World
 
 KINDS = ("kill", "stall", "slow", "nan", "cut")
 STRUCK_EVERY_S = 20

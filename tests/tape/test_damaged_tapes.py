@@ -13,16 +13,11 @@ import xarray as xr
 import zarr
 
 from tests.tape.examples import RECORDS
-from workbench.tape import (
-    SCHEMA_VERSION,
-    TapeError,
-    open_run_folder,
-    open_tape,
-    store,
-)
-from workbench.tape.arrays import array_metadata, group_metadata
+from workbench.tape import SCHEMA_VERSION, TapeError, open_run_folder, open_tape
 from workbench.tape.errors import reading
 from workbench.tape.schema import EVENTS
+from workbench.tape.store import repository as store
+from workbench.tape.store.arrays import array_metadata, group_metadata
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ import numpy as np
 import xarray as xr
 
 from workbench.protocol.records import Kind
-from workbench.tape.causal_order import marks
+from workbench.tape.causality.queries import marks
 
 KINDS = [Kind.ROUND_OPENED, Kind.STEP_ENDED, Kind.MERGED, Kind.STEP_ENDED, Kind.MERGED]
 

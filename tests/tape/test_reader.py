@@ -27,9 +27,9 @@ from workbench.tape import (
     create_run_folder,
     open_run_folder,
     open_tape,
-    store,
 )
 from workbench.tape.schema import GROUPS, describe
+from workbench.tape.store import repository as store
 
 
 def test_plain_xarray_opens_a_tape_without_a_warning(closed: Path) -> None:

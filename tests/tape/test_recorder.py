@@ -17,9 +17,10 @@ from hypothesis import strategies as st
 from tests.tape.examples import run_records, snapshot_records
 from tests.tape.strategies import inputs, journals
 from workbench.protocol.records import Kind, Record
-from workbench.tape import Input, JournalWriter, Recorder, StorageFull, TapeError, open_tape, rebuild_tape, store
+from workbench.tape import Input, JournalWriter, Recorder, StorageFull, TapeError, open_tape, rebuild_tape
 from workbench.tape import recorder as recorder_module
 from workbench.tape.schema import DROPPED, EVENTS, FATES, GROUPS, MERGED
+from workbench.tape.store import repository
 
 
 def written(folder: Path, *batches: Sequence[Record | Input]) -> Path:
@@ -180,7 +181,7 @@ def test_a_failed_commit_changes_nothing_and_draining_again_goes_on(
             async def full(store: object, items: object) -> None:
                 raise OSError(28, "No space left on device")
 
-            patch.setattr(store, "_put", full)
+            patch.setattr(repository, "_put", full)
             with pytest.raises(StorageFull, match="free space"):
                 recorder.drain()
         assert recorder.events == 9
@@ -190,7 +191,7 @@ def test_a_failed_commit_changes_nothing_and_draining_again_goes_on(
 
 def test_a_drain_ends_although_the_journal_grows_meanwhile(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Else a recorder beside a writer that is faster than a commit never rests, and takes a whole core."""
-    records, commit = run_records(), store.commit
+    records, commit = run_records(), repository.commit
     with JournalWriter(tmp_path / "journal", {"run_id": "r"}) as journal, Recorder(tmp_path) as recorder:
         journal.append(records[:5])
         later = iter(records[5:9])
@@ -199,7 +200,7 @@ def test_a_drain_ends_although_the_journal_grows_meanwhile(tmp_path: Path, monke
             commit(*arguments)
             journal.append([record for record in [next(later, None)] if record is not None])
 
-        monkeypatch.setattr(store, "commit", growing)
+        monkeypatch.setattr(repository, "commit", growing)
         assert recorder.drain() == 5
         assert recorder.drain() == 1
 
@@ -230,16 +231,16 @@ def test_a_clock_that_is_set_forward_takes_no_commit_from_readers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(recorder_module, "COMPACT_COMMITS", 1)
-    records, today = run_records(), store.now
+    records, today = run_records(), repository.now
     with JournalWriter(tmp_path / "journal", {"run_id": "r"}) as journal, Recorder(tmp_path) as recorder:
 
         def commits(more: list[Record]) -> int:
             journal.append(more)
             recorder.drain()
-            return len(list(recorder.repository.ancestry(branch=store.BRANCH)))
+            return len(list(recorder.repository.ancestry(branch=repository.BRANCH)))
 
         before = commits(records[:10])
-        monkeypatch.setattr(store, "now", lambda: today() + timedelta(days=1))
+        monkeypatch.setattr(repository, "now", lambda: today() + timedelta(days=1))
         assert commits(records[10:20]) == before + 1
         assert commits(records[20:30]) == before + 2
         monkeypatch.setattr(recorder_module, "KEEP_S", 0.0)

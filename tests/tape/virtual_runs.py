@@ -9,16 +9,16 @@ import msgspec
 import xarray as xr
 
 from workbench.config import RunConfig, to_toml
-from workbench.fleet.faults import FaultPlan
+from workbench.faults.kinds import FaultPlan
 from workbench.protocol.events import SettingsAsked
-from workbench.protocol.learner_state import LearnerState
+from workbench.protocol.learner.state import LearnerState
 from workbench.protocol.records import Record
-from workbench.protocol.syncer_state import SyncerState
-from workbench.simulate import explorer
-from workbench.simulate.arithmetic import Ledgered
-from workbench.simulate.drawing import draw
-from workbench.simulate.world import World
+from workbench.protocol.syncer.state import SyncerState
 from workbench.tape import JournalWriter, Recorder, open_tape
+from workbench.virtual.backend import Ledgered
+from workbench.virtual.fuzz import fuzzer
+from workbench.virtual.fuzz.random_schedules import draw
+from workbench.virtual.world import World
 
 LIMIT_NS = 120 * 10**9
 
@@ -100,7 +100,7 @@ def taped(seed: int, folder: Path, every: int = 25) -> Taped:
     for change in schedule.changes:
         world.at(change.at_ns, world.ask, (SettingsAsked(dict(change.values), "test"),))
     if schedule.release_every_ns:
-        world.at(schedule.release_every_ns, explorer.release_again, (world, schedule.release_every_ns))
+        world.at(schedule.release_every_ns, fuzzer.release_again, (world, schedule.release_every_ns))
     world.run(until_ns=LIMIT_NS)
     looks.look(world)
     folder.mkdir(parents=True)

@@ -9,7 +9,7 @@ import pytest
 
 from workbench.config import DataConfig, InnerConfig, ModelConfig, RunConfig
 from workbench.datasets import Text, open_text
-from workbench.training.flat import initial_weights
+from workbench.training.initial_weights import initial_weights
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.program import TrainingProgram
 

@@ -13,11 +13,11 @@ from tests.training.test_custom_models import DECODER, config_of, learner_of
 from workbench.algorithms import flat_tensors, fragments
 from workbench.config import ConfigError
 from workbench.datasets import open_text
-from workbench.fleet.faults import Fault
+from workbench.faults.kinds import Fault
 from workbench.models import losses
 from workbench.models.building import initial_values, manifest, measured_loss
 from workbench.training import memory
-from workbench.training.flat import fragmentation_of
+from workbench.training.initial_weights import fragmentation_of
 from workbench.training.program import TrainingProgram
 
 BATCH = np.random.default_rng(0).integers(0, 256, (4, 9))

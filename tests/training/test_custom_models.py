@@ -15,7 +15,7 @@ from tests.replay.runs import live, replayed
 from tests.training.custom_models import DEVIATION, MEAN, points
 from workbench.config import ConfigError, load
 from workbench.datasets import open_text
-from workbench.fleet.faults import Fault
+from workbench.faults.kinds import Fault
 from workbench.models.building import manifest
 from workbench.training.checks import checked_weights
 from workbench.training.learner_arithmetic import LearnerArithmetic

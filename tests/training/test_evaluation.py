@@ -7,15 +7,15 @@ from typing import Any
 import numpy as np
 import pytest
 
-from tests.models.built import build, cross_entropy
+from tests.models.reference_modules import build, cross_entropy
 from workbench.config import RunConfig
 from workbench.datasets import Text, yardstick_of
-from workbench.training.flat import initial_weights
+from workbench.training.initial_weights import initial_weights
 from workbench.training.program import TrainingProgram, compiled_loss, run_header
 
 
 def test_validation_loss_is_the_mean_over_the_heldout_batches(config: RunConfig, program: TrainingProgram) -> None:
-    from workbench.algorithms.draws import sub_seed
+    from workbench.algorithms.rng import sub_seed
 
     model = build(config.model, sub_seed(config.seed, "weights"))
     expected = np.mean([float(cross_entropy(model, batch)) for batch in program.heldout])

@@ -13,21 +13,21 @@ from flax import nnx
 from safetensors.numpy import load_file
 
 import workbench as wb
-from tests.engine.hands import ByHand
+from tests.engine.multihost_helpers import ByHand
 from tests.engine.real_runs import GUARD_S, Journal, of_kind, records_of, tiny, until
-from tests.engine.test_hosts import port  # noqa: F401 - a fixture
+from tests.engine.remote.test_learner_across_hosts import port  # noqa: F401 - a fixture
 from tests.models import tiny_llama
-from workbench.algorithms.draws import sub_seed
+from workbench.algorithms.rng import sub_seed
 from workbench.cli.main import main
 from workbench.config import ConfigError
 from workbench.config.load import load
 from workbench.datasets import open_text
-from workbench.engine.remote.orphans import save_orphan
+from workbench.engine.remote.orphaned_state import save_orphan
 from workbench.models.building import initial_values, measured_loss
 from workbench.protocol.records import Kind
 from workbench.tape.errors import TapeError
-from workbench.training.flat import all_tensors, frozen_tensors, frozen_values, initial_weights
 from workbench.training.frozen_file import frozen_path, save_frozen
+from workbench.training.initial_weights import all_tensors, frozen_tensors, frozen_values, initial_weights
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.program import TrainingProgram
 

@@ -7,12 +7,12 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
+from workbench.algorithms.corruption import Poison
 from workbench.algorithms.digest import digest
-from workbench.algorithms.poisons import Poison
 from workbench.config import RunConfig
 from workbench.datasets import Text
-from workbench.fleet.acting import GRADIENT, MOMENTS, WEIGHTS
-from workbench.training.flat import initial_weights
+from workbench.faults.active import GRADIENT, MOMENTS, WEIGHTS
+from workbench.training.initial_weights import initial_weights
 from workbench.training.learner_arithmetic import HostCopy, LearnerArithmetic
 from workbench.training.program import TrainingProgram
 from workbench.training.states import from_bytes, learner_arrays, learner_state

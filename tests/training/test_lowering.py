@@ -13,7 +13,7 @@ from tests.training.test_custom_models import DECODER, config_of
 from workbench.analysis.utilisation import flops_per_token
 from workbench.config.methods import PRESETS
 from workbench.models.gathers import sorted_scatter_add
-from workbench.training.flat import fragmentation_of
+from workbench.training.initial_weights import fragmentation_of
 from workbench.training.step import train_step
 
 

@@ -19,9 +19,9 @@ import json, sys
 import jax
 import workbench as wb
 from workbench.datasets import open_text
-from workbench.simulate.training_run import train_virtual
+from workbench.virtual.train import train_virtual
 from workbench.training.learner_arithmetic import LearnerArithmetic
-from workbench.training.flat import initial_weights
+from workbench.training.initial_weights import initial_weights
 from workbench.training.program import TrainingProgram
 
 small = {"model.layers": 1, "model.width": 16, "model.heads": 2, "model.kv_heads": 2, "model.mlp": 32,

@@ -6,23 +6,25 @@ import os
 
 import pytest
 
-from tests import stand_ins
+from tests import fake_accelerators
 from tests.engine.real_runs import tiny
-from workbench.config import ConfigError, accelerators, variables
+from workbench.config import ConfigError
 from workbench.engine.launch import launch
-from workbench.engine.seats import Seats
-from workbench.fleet.events import REMOVED, Managed
+from workbench.engine.processes.device_slots import Seats
+from workbench.host import accelerators
+from workbench.supervisor.events import REMOVED, Managed
 from workbench.training import placement
 from workbench.training.environment import DETERMINISTIC, is_deterministic, package_version
 from workbench.training.placement import placement_line
 from workbench.training.process_setup import FRACTION, PREALLOCATE, process_variables
+from workbench.utils import environ
 
 
 @pytest.fixture
 def host(monkeypatch, tmp_path):
     def make(kind, count, **options):
-        stand_ins.make_host(tmp_path, kind, count, **options)
-        for name in [name for name in os.environ if name.startswith(stand_ins.CLEARED)]:
+        fake_accelerators.make_host(tmp_path, kind, count, **options)
+        for name in [name for name in os.environ if name.startswith(fake_accelerators.CLEARED)]:
             monkeypatch.delenv(name)
         monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
         monkeypatch.syspath_prepend(tmp_path)
@@ -163,11 +165,11 @@ def test_a_replay_follows_the_learners_but_takes_no_path_from_a_tape(host):
 
 
 def test_variables_of_an_earlier_call_are_not_taken_for_the_users(monkeypatch):
-    monkeypatch.setattr(variables, "_overridden", {})
+    monkeypatch.setattr(environ, "_overridden", {})
     monkeypatch.setenv("SOME_FLAGS", "own")
-    variables.override({"SOME_FLAGS": "own ours"})
-    variables.override({"SOME_FLAGS": "own more"})
-    assert (os.environ["SOME_FLAGS"], variables.user_environment()["SOME_FLAGS"]) == ("own more", "own")
+    environ.override({"SOME_FLAGS": "own ours"})
+    environ.override({"SOME_FLAGS": "own more"})
+    assert (os.environ["SOME_FLAGS"], environ.user_environment()["SOME_FLAGS"]) == ("own more", "own")
 
 
 @pytest.mark.parametrize(

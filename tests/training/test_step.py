@@ -15,10 +15,10 @@ import pytest
 
 from workbench.config import InnerConfig, RunConfig, to_toml
 from workbench.datasets import Text
-from workbench.engine import learner_process
-from workbench.fleet.faults import Fault
+from workbench.engine.learner import process as learner_process
+from workbench.faults.kinds import Fault
 from workbench.models.building import measured_loss
-from workbench.training.flat import all_tensors, initial_weights
+from workbench.training.initial_weights import all_tensors, initial_weights
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.program import TrainingProgram
 from workbench.training.step import compiled_step, fresh_state
@@ -75,7 +75,7 @@ from workbench.config import from_toml
 from workbench.datasets import open_text
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.program import TrainingProgram
-from workbench.training.flat import initial_weights
+from workbench.training.initial_weights import initial_weights
 config = from_toml(sys.argv[1])
 program = TrainingProgram(config, open_text(config.data))
 learner = LearnerArithmetic(config, 0, program, program.fragmentation)

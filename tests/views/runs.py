@@ -7,7 +7,7 @@ from typing import Any
 
 from tests.analysis.runs import CONFIG, FAULTS, SECOND, began, ended, joined, merged, rec, simulated, step, with_evals
 from workbench.analysis.tables import Tables, tables_of_records
-from workbench.fleet.faults import Fault
+from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind, Record, process_of
 
 

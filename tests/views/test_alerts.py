@@ -6,8 +6,8 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
 
-from workbench.pages.site import notify
-from workbench.views.states import DEAD_S, FREE_LEAST, STALLED_S, Alert, Alerts
+from workbench.dashboard.site import notify
+from workbench.views.status import DEAD_S, FREE_LEAST, STALLED_S, Alert, Alerts
 
 FINE = {"state": "running", "connected": True, "healed": True, "loss": 2.0, "number": 1}
 

@@ -11,18 +11,18 @@ import numpy as np
 import pytest
 
 import workbench as wb
-from tests.analysis.comparing.test_comparison import run
+from tests.analysis.compare.test_comparison import run
 from tests.analysis.runs import CONFIG, simulated
 from tests.analysis.tapes import taped
 from workbench.algorithms.fragments import Fragmentation
 from workbench.config import RunConfig, to_toml
 from workbench.engine.launch import Run
-from workbench.replay.counterfactual.outcome import WhatIf
 from workbench.replay.report import ReplayReport
+from workbench.replay.what_if.result import WhatIf
 from workbench.tape.run_folder import OUTCOME_FILE, create_run_folder
 from workbench.views import markup
 from workbench.views.run_card import run_card, status_parts
-from workbench.views.states import COLOURS, STATES, state_of
+from workbench.views.status import COLOURS, STATES, state_of
 
 EVIL = "<script>alert('x')</script>"
 GOING = {"state": "running", "number": 1, "connected": True, "healed": True, "counts": True, "step": 120, "loss": 3.25}

@@ -22,10 +22,10 @@ from workbench import views
 from workbench.analysis import ACCESSORS
 from workbench.analysis.tables import tables_of_records
 from workbench.config import ConfigError
-from workbench.pages.folders import DEMO
+from workbench.dashboard.folders import DEMO
 from workbench.protocol.records import Kind
 from workbench.tape import open_tape
-from workbench.views.frame import Axis, Look, _places
+from workbench.views.figure_style import Axis, Look, _places
 from workbench.views.palette import THEMES
 from workbench.views.sources import Band, bands, span_s
 
@@ -233,9 +233,9 @@ def test_a_page_asks_for_nothing_outside_and_escapes_its_texts(tmp_path: Path) -
 
 
 def test_a_figure_that_nobody_holds_is_gone() -> None:
-    from workbench.views import frame
+    from workbench.views import figure_style
 
-    left = weakref.ref(frame.rendered(views.norms(faulty())))
+    left = weakref.ref(figure_style.rendered(views.norms(faulty())))
     gc.collect()
     assert left() is None
 

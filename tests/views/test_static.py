@@ -11,7 +11,7 @@ import pytest
 from PIL import Image, ImageColor
 
 from tests.views.runs import faulty, nothing
-from tests.views.test_pictures import texts
+from tests.views.test_svg_and_gif import texts
 from workbench import ConfigError, views
 from workbench.views import static
 from workbench.views.palette import GREEN

@@ -15,8 +15,8 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from workbench.algorithms.own_parts import RuleFailed, running
-from workbench.config.parts import read_part, where
+from workbench.algorithms.custom_parts import RuleFailed, running
+from workbench.config.registry import read_part, where
 
 FOLDER = "work"
 SIZE_MAX = 10**6

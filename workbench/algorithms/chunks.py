@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from workbench.algorithms.context import TensorContext
-from workbench.algorithms.own_codecs import bytes_max
+from workbench.algorithms.custom_codecs import bytes_max
 
 Shape = tuple[int, ...]
 BINS, BIN_WIDTH = 4, 1.5

@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 import numpy as np
 
-from workbench.algorithms.compiled import flush_to_zero, kernel
+from workbench.algorithms.jit import flush_to_zero, kernel
 
 
 def overwrite(

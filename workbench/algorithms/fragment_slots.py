@@ -17,8 +17,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from workbench.algorithms.compiled import aligned
 from workbench.algorithms.digest import combine, digest
+from workbench.algorithms.jit import aligned
 from workbench.errors import ConfigError
 
 VERSION, RULE, STEPS = 0, 1, 2

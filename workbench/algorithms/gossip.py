@@ -12,16 +12,16 @@ from typing import Any
 
 import numpy as np
 
+from workbench.algorithms.custom_parts import joined, pack, parted, unpack
 from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import outer_digest
 from workbench.algorithms.fragments import STATISTIC
 from workbench.algorithms.merging import MergeInfo, MergeJob, merge_fragment, read_only, shares_of
 from workbench.algorithms.outer import vectors_of
-from workbench.algorithms.own_parts import joined, pack, parted, unpack
 from workbench.algorithms.topology import Mixing
 from workbench.config import RunConfig
 from workbench.config.combinations import has_rows
-from workbench.config.parts import without_options
+from workbench.config.registry import without_options
 
 ROWS = "rows"
 

@@ -14,15 +14,8 @@ import numpy as np
 import xxhash
 
 from workbench.algorithms.aggregators import AGGREGATORS
-from workbench.algorithms.compiled import addresses, flush_to_zero
 from workbench.algorithms.context import MergeContext
-from workbench.algorithms.differences import BLOCK, average_geometry
-from workbench.algorithms.digest import digest
-from workbench.algorithms.draws import sub_seed
-from workbench.algorithms.fragment_slots import outer_digest
-from workbench.algorithms.fragments import STATISTIC, FragmentLayout
-from workbench.algorithms.outer import OUTER_OPTIMIZERS
-from workbench.algorithms.own_parts import (
+from workbench.algorithms.custom_parts import (
     WITH_CORRECTION,
     apply_correction,
     apply_outer,
@@ -32,8 +25,15 @@ from workbench.algorithms.own_parts import (
     parted,
     unpack,
 )
-from workbench.algorithms.slots import Aggregator, AggregatorInputs, Geometry, OuterGradient, OuterStep
-from workbench.config.parts import read_part, without_options
+from workbench.algorithms.digest import digest
+from workbench.algorithms.fragment_slots import outer_digest
+from workbench.algorithms.fragments import STATISTIC, FragmentLayout
+from workbench.algorithms.interfaces import Aggregator, AggregatorInputs, Geometry, OuterGradient, OuterStep
+from workbench.algorithms.jit import addresses, flush_to_zero
+from workbench.algorithms.kernels import BLOCK, average_geometry
+from workbench.algorithms.outer import OUTER_OPTIMIZERS
+from workbench.algorithms.rng import sub_seed
+from workbench.config.registry import read_part, without_options
 
 
 class MergeRow(NamedTuple):

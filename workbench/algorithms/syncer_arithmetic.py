@@ -16,9 +16,22 @@ import numpy as np
 from workbench.algorithms import codecs
 from workbench.algorithms.aggregators import AGGREGATORS
 from workbench.algorithms.codecs import CODECS, load_codec
-from workbench.algorithms.compiled import addresses, aligned, flush_to_zero, kernel, vector
 from workbench.algorithms.context import TensorContext
+from workbench.algorithms.custom_parts import (
+    CORRECTIONS,
+    FOLDER,
+    OUTER,
+    WEIGHT,
+    RuleFailed,
+    apply_outer,
+    apply_rule,
+    joined,
+    owner_of,
+    parted,
+    weight_rule,
+)
 from workbench.algorithms.digest import digest
+from workbench.algorithms.dry_run import try_coordination
 from workbench.algorithms.fragment_slots import (
     RULE,
     STEPS,
@@ -31,6 +44,7 @@ from workbench.algorithms.fragment_slots import (
 )
 from workbench.algorithms.fragments import Fragmentation, TensorSpec
 from workbench.algorithms.gossip import merge_rows, rows_in
+from workbench.algorithms.jit import addresses, aligned, flush_to_zero, kernel, vector
 from workbench.algorithms.merging import (
     INNER,
     InnerStep,
@@ -44,22 +58,8 @@ from workbench.algorithms.merging import (
     scratch_size,
 )
 from workbench.algorithms.outer import OUTER_OPTIMIZERS, vectors_of
-from workbench.algorithms.own_parts import (
-    CORRECTIONS,
-    FOLDER,
-    OUTER,
-    WEIGHT,
-    RuleFailed,
-    apply_outer,
-    apply_rule,
-    joined,
-    owner_of,
-    parted,
-    weight_rule,
-)
 from workbench.algorithms.topology import Mixing
-from workbench.algorithms.trials import try_coordination
-from workbench.config.parts import Part, complete, function_of, read_part, takes_context, without_options
+from workbench.config.registry import Part, complete, function_of, read_part, takes_context, without_options
 from workbench.errors import ConfigError
 
 BLOCK = 512

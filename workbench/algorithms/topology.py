@@ -12,9 +12,9 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from workbench.algorithms import draws
-from workbench.algorithms.own_parts import RuleFailed, running
-from workbench.config.parts import read_part, where
+from workbench.algorithms import rng
+from workbench.algorithms.custom_parts import RuleFailed, running
+from workbench.config.registry import read_part, where
 
 FOLDER = "topologies"
 TOLERANCE = 1e-6
@@ -74,7 +74,7 @@ def random_groups(ctx: TopologyContext, size: int, draw: int = 0) -> np.ndarray:
     if size < 1:
         raise ValueError(f"a group of {size} learners; allowed: from 1")
     count = len(ctx.learners)
-    ranks = np.argsort(np.argsort([draws.uniform(ctx.seed, draw, learner) for learner in ctx.learners.tolist()]))
+    ranks = np.argsort(np.argsort([rng.uniform(ctx.seed, draw, learner) for learner in ctx.learners.tolist()]))
     return group_average(np.minimum(ranks // size, max(count // size - 1, 0)).tolist())
 
 

@@ -13,8 +13,8 @@ from dataclasses import dataclass
 import numpy as np
 
 from workbench.algorithms.context import SeededContext
-from workbench.algorithms.own_parts import RuleFailed, running
-from workbench.config.parts import read_part, where
+from workbench.algorithms.custom_parts import RuleFailed, running
+from workbench.config.registry import read_part, where
 
 FOLDER = "triggers"
 SUMMARY, SUMMARY_OF = "drift_summary", "drift_summary_of"

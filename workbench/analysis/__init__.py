@@ -7,7 +7,6 @@ They read the tables of a tape (`workbench.analysis.tables`). `accessor` makes t
 from collections.abc import Callable
 from typing import Any
 
-from workbench.analysis.facts import summary, within
 from workbench.analysis.merge_reasons import why
 from workbench.analysis.merge_round import critical_path
 from workbench.analysis.metrics.availability import merge_availability
@@ -28,6 +27,7 @@ from workbench.analysis.metrics.staleness import (
 from workbench.analysis.metrics.usefulness import usefulness
 from workbench.analysis.metrics.validation import efficiency, tokens_to, validation_curve
 from workbench.analysis.patterns import find
+from workbench.analysis.run_summary import summary, within
 from workbench.analysis.tables import yardstick
 
 ACCESSORS: dict[str, Callable[..., Any]] = {

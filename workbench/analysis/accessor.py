@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 
 from workbench import analysis, display
 from workbench.replay import weights
-from workbench.tape import causal_order, scrub
 from workbench.tape.accessor import TapeAccessor, described
+from workbench.tape.causality import queries, state_at
 from workbench.tape.errors import TapeError
 
 P = ParamSpec("P")
@@ -54,19 +54,19 @@ def _parameter_text(parameter: Parameter) -> str:
 class TapeAnalyses(TapeAccessor):
     """Navigation and analyses of a tape, as in ``tape.wb.staleness()``; docs/tables.md lists them."""
 
-    at = _method(scrub.at)
+    at = _method(state_at.at)
     weights = _method(weights)
 
-    arrows = _method(causal_order.arrows)
-    before = _method(causal_order.before)
-    concurrent = _method(causal_order.concurrent)
-    cut = _method(causal_order.cut)
-    direct_causes = _method(causal_order.direct_causes)
-    direct_effects = _method(causal_order.direct_effects)
-    future = _method(causal_order.future)
-    marks = _method(causal_order.marks)
-    past = _method(causal_order.past)
-    path = _method(causal_order.path)
+    arrows = _method(queries.arrows)
+    before = _method(queries.before)
+    concurrent = _method(queries.concurrent)
+    cut = _method(queries.cut)
+    direct_causes = _method(queries.direct_causes)
+    direct_effects = _method(queries.direct_effects)
+    future = _method(queries.future)
+    marks = _method(queries.marks)
+    past = _method(queries.past)
+    path = _method(queries.path)
 
     behind = _method(analysis.behind)
     breakdown = _method(analysis.breakdown)

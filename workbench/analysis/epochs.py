@@ -6,7 +6,7 @@ import xarray as xr
 
 from workbench.analysis.metrics.ledger import ledger_of
 from workbench.analysis.tables import Source, tables_of
-from workbench.datasets.preparing import epoch_tokens
+from workbench.datasets.prepare import epoch_tokens
 
 
 def epochs(source: Source) -> float | None:

@@ -11,9 +11,9 @@ from workbench import display
 from workbench.analysis.merge_round import MergeRound, merge_round
 from workbench.analysis.presence import faults
 from workbench.analysis.tables import NS, tables_of
-from workbench.fleet.faults import ENDING_KINDS
+from workbench.faults.kinds import ENDING_KINDS
 from workbench.protocol.records import SYNCER, Kind, process_of
-from workbench.tape.moment import Moment
+from workbench.tape.causality.run_state import Moment
 
 NAN = float("nan")
 LATE = ("late", "pull_limit")

@@ -11,8 +11,8 @@ import xarray as xr
 from workbench.analysis.tables import NS, Array
 from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind, label_of, process_of
 from workbench.tape import TapeError
-from workbench.tape.causality import whole
-from workbench.tape.restore import OwnEvents, own_events
+from workbench.tape.causality.index import whole
+from workbench.tape.store.to_records import OwnEvents, own_events
 
 
 class MergeRound(NamedTuple):

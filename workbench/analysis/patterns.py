@@ -15,7 +15,7 @@ import xarray as xr
 from workbench.analysis.tables import Array, Tables, tables_of, variable
 from workbench.errors import ConfigError
 from workbench.protocol.records import FIRST_LEARNER, Kind
-from workbench.tape.causal_order import index_of
+from workbench.tape.causality.queries import index_of
 
 __all__ = ["find"]
 

@@ -9,7 +9,7 @@ import numpy as np
 
 from workbench.analysis.spans import EMPTY, intersect, union
 from workbench.analysis.tables import Array, Tables, once
-from workbench.fleet.faults import ENDING_KINDS, MILD_KINDS
+from workbench.faults.kinds import ENDING_KINDS, MILD_KINDS
 from workbench.protocol.records import FIRST_LEARNER, Kind
 
 FOREVER = 2**62

@@ -14,7 +14,6 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis.epochs import epochs
-from workbench.analysis.facts import RUNNING, facts, processes_started, step_times
 from workbench.analysis.metrics import (
     exchanges,
     goodput,
@@ -31,10 +30,11 @@ from workbench.analysis.metrics.goodput import time_shares
 from workbench.analysis.metrics.participation import participation_of
 from workbench.analysis.metrics.staleness import staleness_of
 from workbench.analysis.presence import presences
+from workbench.analysis.run_summary import RUNNING, facts, processes_started, step_times
 from workbench.analysis.statistics import spread
 from workbench.analysis.tables import NS, Source, Tables, or_none, tables_of
-from workbench.fleet.plans import plan_clock
-from workbench.protocol.admission import EARLIER_REMEDIES, cause_of, remedy_of
+from workbench.faults.plan import plan_clock
+from workbench.protocol.syncer.admission import EARLIER_REMEDIES, cause_of, remedy_of
 
 PARTS: dict[str, Callable[..., dict[str, Any]]] = {
     "ledger": ledger.report,
@@ -61,7 +61,7 @@ _COLUMNS = (
 def overview(source: Source, *, written: bool = False) -> dict[str, Any]:
     """Report a run as a whole; ``written``: a process writes it at present.
 
-    ``run`` is from `workbench.analysis.facts.facts`. The parts with the name of a report hold its summary.
+    ``run`` is from `workbench.analysis.run_summary.facts`. The parts with the name of a report hold its summary.
     ``faults_unstruck`` is empty while the run goes on. ``quorum_awaited_s`` was spent before rounds began. ``learners``
     has one row each.
     """

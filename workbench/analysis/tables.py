@@ -16,16 +16,16 @@ import numpy as np
 import xarray as xr
 
 from workbench.config import RunConfig
-from workbench.config.completing import loss_unit
+from workbench.config.derived import loss_unit
 from workbench.config.load import from_toml
 from workbench.datasets import Yardstick, yardstick_of
 from workbench.protocol.records import FIRST_LEARNER, Kind, Record
 from workbench.tape import open_tape
-from workbench.tape.journal import JournalContents
-from workbench.tape.ledger_of_tape import fragment_sizes
-from workbench.tape.restore import Details, origin_ns
+from workbench.tape.journal.file import JournalContents
+from workbench.tape.ledger.vectorized import fragment_sizes
 from workbench.tape.schema import MERGED
-from workbench.tape.tables import Tables as Laid
+from workbench.tape.store.tables import Tables as Laid
+from workbench.tape.store.to_records import Details, origin_ns
 
 Array = np.ndarray[Any, Any]
 Columns = Mapping[str, Array]

@@ -8,7 +8,7 @@ import numpy as np
 import xarray as xr
 
 from workbench.protocol.records import Kind
-from workbench.tape.causal_order import index_of
+from workbench.tape.causality.queries import index_of
 
 Floats = np.ndarray[Any, np.dtype[np.float64]]
 

@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Any
 
 from rich.text import Text
 
-from workbench.cli import options, output, words
+from workbench.cli import options, output, units
 from workbench.cli.output import aligned
-from workbench.config.files import typed
 from workbench.errors import ConfigError
-from workbench.views.words import difference_text, figure_text
+from workbench.utils.files import typed
+from workbench.views.formatting import difference_text, figure_text
 
 if TYPE_CHECKING:
-    from workbench.analysis.comparing.comparison import Comparison
+    from workbench.analysis.compare.comparison import Comparison
 
 AXES = {
     "tokens_processed": "tokens processed",
@@ -72,7 +72,7 @@ def run_compare(arguments: argparse.Namespace) -> int:
         only = typed(arguments.runs[0])
         raise ConfigError(f"one run has nothing to be compared with; type workbench compare {only} RUN")
 
-    from workbench.analysis.comparing.comparison import compare
+    from workbench.analysis.compare.comparison import compare
 
     found = compare(*arguments.runs, axis=arguments.axis, reach=reach)
     output.tell(arguments.json, found.to_json(), shown(found))
@@ -129,7 +129,7 @@ def _runs(found: Comparison, letters: list[str]) -> Iterator[Any]:
 
 
 def _settings(found: Comparison, letters: list[str]) -> Iterator[Any]:
-    from workbench.analysis.comparing.divergence import setting_title
+    from workbench.analysis.compare.divergence import setting_title
 
     for number in found.unknown:
         yield Text(f"settings of {letters[number]} are unknown: it was imported from the logs of another trainer")
@@ -165,7 +165,7 @@ def _divergences(found: Comparison, letters: list[str]) -> Iterator[Any]:
 
 def titled(name: str, unit: str = "nats") -> str:
     """Return a figure in words, with its unit; ``unit`` is that of losses."""
-    return FIGURES[name][0].format(unit=words.unit(unit)) if name in FIGURES else words.word(name)
+    return FIGURES[name][0].format(unit=units.unit(unit)) if name in FIGURES else units.word(name)
 
 
 def format_of(name: str) -> str:
@@ -173,16 +173,16 @@ def format_of(name: str) -> str:
 
 
 def _bracket(axis: str, bracket: Any) -> str:
-    return words.between(bracket, "{:.2f}".format if axis == "time_s" else words.count)
+    return units.between(bracket, "{:.2f}".format if axis == "time_s" else units.count)
 
 
 def _yardsticks(found: Comparison, letters: list[str]) -> Iterator[Any]:
     """Yield the validation sets of the runs, and losses that cannot be compared."""
     first = found.yardsticks[0]
-    yield Text(f"losses of A were measured on {words.yardstick(first)}", style="dim")
+    yield Text(f"losses of A were measured on {units.yardstick(first)}", style="dim")
     for letter, label, other in zip(letters[1:], found.labels[1:], found.yardsticks[1:], strict=True):
         if other is None or first is None or other["digest"] != first["digest"]:
-            yield Text(f"losses of {letter} do not compare with those of A: {words.yardstick(other)}", style="bold")
+            yield Text(f"losses of {letter} do not compare with those of A: {units.yardstick(other)}", style="bold")
             if other is not None and first is not None:
                 line = f"workbench evaluate {typed(label)} --like {typed(found.labels[0])}"
                 yield Text(f"to measure them on one: {line}", style="dim")
@@ -233,7 +233,7 @@ def _losses(found: Comparison, letters: list[str]) -> Iterator[Any]:
     measured = (found.curves["least"] == found.curves["most"]).values
     rows = [
         (
-            words.count(int(points[i])) if found.axis != "time_s" else f"{points[i]:.2f}",
+            units.count(int(points[i])) if found.axis != "time_s" else f"{points[i]:.2f}",
             *(_loss(loss[:, i], measured[run, i], told[run, i], run) for run in range(len(letters))),
         )
         for i in output.spread_out(len(points), POINTS_MAX)

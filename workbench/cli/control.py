@@ -118,7 +118,7 @@ def act(run: Run, arguments: argparse.Namespace) -> dict[str, Any]:
 
 def added(run: Run, learners: list[int]) -> dict[str, Any]:
     """Return the result of an addition: the new learners, and the lines that start them if that is done by hand."""
-    from workbench.engine.remote.access import joining_line, read_listening
+    from workbench.engine.remote.auth import joining_line, read_listening
 
     done = {"done": "add", "learners": learners}
     listening = read_listening(run.path)
@@ -156,7 +156,7 @@ def target_of(words: list[str], action: str) -> int | str:
 
 
 def settings_of(words: list[str]) -> dict[str, Any]:
-    from workbench.config.as_typed import each_setting, known_key
+    from workbench.config.aliases import each_setting, known_key
     from workbench.config.load import TYPED, parse_sets
     from workbench.protocol.settings import require_live
 

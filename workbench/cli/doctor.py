@@ -21,18 +21,18 @@ from rich.text import Text
 
 import workbench
 from workbench.cli import dependencies, options, output
-from workbench.cli.findings import Finding
+from workbench.cli.doctor_report import Finding
 from workbench.cli.trial_step import NAME as TRAINING_STEP
 from workbench.cli.trial_step import training_step
-from workbench.cli.words import plural
+from workbench.cli.units import plural
 from workbench.config import RunConfig, load
-from workbench.config.accelerators import INSTALL, has_plugin, plugin_versions, visible, why_unused
-from workbench.config.machine import free_memory, total_memory, usable_cores
 from workbench.errors import ConfigError
+from workbench.host.accelerators import INSTALL, has_plugin, plugin_versions, visible, why_unused
+from workbench.host.cores import free_memory, total_memory, usable_cores
 from workbench.tape.errors import first_line
 
 if TYPE_CHECKING:
-    from workbench.engine.yardsticks import Rates
+    from workbench.engine.microbenchmarks import Rates
 
 PACKAGES = ("jax", "jaxlib", "flax", "optax", "numpy", "numba", "xarray", "zarr", "icechunk", "msgspec")
 GIB = 2**30
@@ -286,9 +286,9 @@ def measure(config: RunConfig, seconds: float) -> dict[str, Any]:
     ``reference`` has for each number of learners at once rates [tokens/s], durations [s] and memory [bytes]; ``merge``
     and ``wire`` have bytes per second, those of a copy, and their ratio.
     """
-    from workbench.engine import yardsticks
+    from workbench.engine import microbenchmarks
     from workbench.training.environment import fingerprint
-    from workbench.training.flat import fragmentation_of
+    from workbench.training.initial_weights import fragmentation_of
 
     load = os.getloadavg()[0]
     reference = []
@@ -296,7 +296,7 @@ def measure(config: RunConfig, seconds: float) -> dict[str, Any]:
         _say(f"the step alone, {learners} at once, {seconds:g} s")
         reference.append(_rates(config, learners, seconds)._asdict())
     _say("a merge; a fragment on its way")
-    merge, wire = yardsticks.merging(config), yardsticks.wire()
+    merge, wire = microbenchmarks.merging(config), microbenchmarks.wire()
     inner = config.inner
     return {
         "preset": config.preset,
@@ -316,7 +316,7 @@ def measure(config: RunConfig, seconds: float) -> dict[str, Any]:
 
 
 def _rates(config: RunConfig, learners: int, seconds: float) -> Rates:
-    from workbench.engine.yardsticks import Reference, ReferenceFailed, rates_of
+    from workbench.engine.microbenchmarks import Reference, ReferenceFailed, rates_of
 
     try:
         with Reference(config, learners) as reference:

@@ -6,12 +6,12 @@ import argparse
 from typing import TYPE_CHECKING
 
 from workbench.cli import options, output
-from workbench.config.machine import usable_cores
 from workbench.errors import ConfigError
-from workbench.progress import reporting
+from workbench.host.cores import usable_cores
+from workbench.utils.progress import reporting
 
 if TYPE_CHECKING:
-    from workbench.simulate.explorer import Story
+    from workbench.virtual.fuzz.fuzzer import Story
 
 ORDER = (
     "\nin the order of the journal: a learner's record stands where the syncer took it, so times of different "
@@ -41,18 +41,18 @@ def run_explore(arguments: argparse.Namespace) -> int:
 
     import msgspec
 
-    from workbench.simulate import drawing, explorer
+    from workbench.virtual.fuzz import fuzzer, random_schedules
 
     if arguments.schedule is not None:
         try:
-            schedule = drawing.parse(arguments.schedule)
+            schedule = random_schedules.parse(arguments.schedule)
         except msgspec.MsgspecError as error:
             raise ConfigError(f"--schedule is not one that explore prints: {error}") from error
-        return _tell(explorer.tell(schedule), arguments.json)
+        return _tell(fuzzer.tell(schedule), arguments.json)
     if arguments.seed is not None:
-        return _tell(explorer.run_one(arguments.seed), arguments.json)
+        return _tell(fuzzer.run_one(arguments.seed), arguments.json)
     with reporting("schedules") as report:
-        result = explorer.explore(
+        result = fuzzer.explore(
             seeds=arguments.seeds,
             first_seed=arguments.first,
             processes=arguments.processes or usable_cores(),

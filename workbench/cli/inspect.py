@@ -9,10 +9,10 @@ from typing import Any
 
 from workbench.cli import options, output
 from workbench.cli.options import numbers_in
-from workbench.cli.words import count
-from workbench.config.files import typed
+from workbench.cli.units import count
 from workbench.errors import ConfigError
-from workbench.progress import reporting
+from workbench.utils.files import typed
+from workbench.utils.progress import reporting
 
 TABLES = ("ledger", "participation", "staleness", "goodput", "rounds", "validation")
 """Keys of `workbench.analysis.reports.REPORTS`, and functions of `workbench.cli.tables`."""
@@ -42,8 +42,8 @@ def run_inspect(arguments: argparse.Namespace) -> int:
     losses = numbers_in(arguments.reach, REACH)
 
     from workbench.analysis import ACCESSORS
-    from workbench.analysis.facts import facts
     from workbench.analysis.reports import NEEDS, REPORTS, ROWS, imported, overview
+    from workbench.analysis.run_summary import facts
     from workbench.tape import TapeError
     from workbench.tape.run_folder import read_outcome
 
@@ -108,7 +108,7 @@ def run_evaluate(arguments: argparse.Namespace) -> int:
     """
     at, reach = merges_in(arguments.at), numbers_in(arguments.reach, REACH)
 
-    from workbench.analysis.recomputed import evaluate, to_json
+    from workbench.analysis.evaluation import evaluate, to_json
 
     with reporting("merges replayed") as report:
         found = evaluate(arguments.run, at, reach=reach, like=arguments.like, progress=report)

@@ -21,10 +21,10 @@ from rich.live import Live
 from rich.text import Text
 
 from workbench.cli import output
-from workbench.config.files import typed
 from workbench.errors import ConfigError
-from workbench.fleet.plans import skipped_line
-from workbench.views.states import (
+from workbench.faults.plan import skipped_line
+from workbench.utils.files import typed
+from workbench.views.status import (
     STATES,
     kept_out,
     last_merge,
@@ -292,8 +292,8 @@ WRONG, INTERRUPTED = 2, 130
 
 def _load() -> None:
     """Load the modules for the summary of a run."""
-    import workbench.analysis.facts
     import workbench.analysis.reports
+    import workbench.analysis.run_summary
     import workbench.cli.overview
     import workbench.tape  # noqa: F401
 
@@ -348,8 +348,8 @@ def _newest_digest(folder: RunFolder) -> int:
 
     from workbench.algorithms.digest import digest
     from workbench.algorithms.fragment_slots import VERSION, read_slots
-    from workbench.engine.layout import read_config
-    from workbench.tape.journal import read_header
+    from workbench.engine.run_files import read_config
+    from workbench.tape.journal.file import read_header
     from workbench.tape.run_files import fragmentation_of_header
 
     sizes = fragmentation_of_header(read_header(folder.journal), read_config(folder.path).fragments).sizes

@@ -59,7 +59,7 @@ carries it out and whose docstring is its help.
 
 HOMES = {
     "audit": "replay", "snapshot": "control", "resume": "train", "stop": "control", "evaluate": "inspect",
-    "import": "formats", "export": "formats", "syncer": "by_hand", "learner": "by_hand", "keys": "by_hand",
+    "import": "import_export", "export": "import_export", "syncer": "multihost", "learner": "multihost", "keys": "multihost",
     "bench": "doctor", "checkpoint": "control",
 }  # fmt: skip
 """Modules of verbs that share one; the others have one of their name."""
@@ -104,8 +104,8 @@ def _dispatch(words: list[str]) -> int:
         print(f"workbench {workbench.__version__}")
         return DONE
 
-    from workbench.config.machine import keep_compiled
     from workbench.errors import ConfigError
+    from workbench.host.cores import keep_compiled
 
     try:
         os.getcwd()
@@ -124,7 +124,7 @@ def _dispatch(words: list[str]) -> int:
 def parser_of(name: str) -> Parser:
     """Return the parser of a verb; ``verb`` of its result is the function that carries it out."""
     from workbench.cli.options import Parser
-    from workbench.config.as_typed import nearest
+    from workbench.config.aliases import nearest
     from workbench.errors import ConfigError
 
     if name not in VERBS:

@@ -9,18 +9,18 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from workbench.config import PRESETS, RunConfig, load
-from workbench.config.as_typed import seconds_of
+from workbench.config.aliases import seconds_of
 from workbench.config.data_paths import join_paths, missing_paths
 from workbench.config.keys import CHOICES
 from workbench.config.load import given_keys, key_of
-from workbench.config.locations import scheme_of, url_refusal
 from workbench.config.methods import METHODS, parse_until
 from workbench.errors import ConfigError
+from workbench.utils.paths import scheme_of, url_refusal
 
 if TYPE_CHECKING:
     import xarray as xr
 
-    from workbench.fleet.faults import FaultPlan
+    from workbench.faults.kinds import FaultPlan
 
 SCENARIOS = Path(__file__).parents[1] / "scenarios"
 """Scenarios that have a name."""
@@ -131,7 +131,7 @@ def config_of(arguments: argparse.Namespace) -> RunConfig:
         ending = config.ending_at(**parse_until(arguments.until))
         config = ending.set(rounds=config.rounds) if "rounds" in given_keys(arguments.config, sets) else ending
     if config.until.epochs:
-        from workbench.datasets.preparing import resolve_epochs
+        from workbench.datasets.prepare import resolve_epochs
 
         return resolve_epochs(config)
     return config
@@ -158,9 +158,9 @@ def add_faults(parser: Parser) -> None:
 
 def faults_of(arguments: argparse.Namespace, config: RunConfig) -> FaultPlan:
     """Return the fault plan from the flags of `add_faults`, empty without them."""
-    from workbench.fleet.faults import FaultPlan
-    from workbench.fleet.plans import horizon_s
-    from workbench.fleet.scenario import parse_chaos
+    from workbench.faults.kinds import FaultPlan
+    from workbench.faults.plan import horizon_s
+    from workbench.faults.scenario import parse_chaos
 
     plan = FaultPlan()
     if arguments.faults is not None:
@@ -174,7 +174,7 @@ def faults_of(arguments: argparse.Namespace, config: RunConfig) -> FaultPlan:
 
 def faults_in(path: Path, config: RunConfig, length: str | None = None) -> FaultPlan:
     """Return the faults of a scenario, or those of a failure log, compressed into ``length`` of the run."""
-    from workbench.fleet.scenario import is_scenario, load_faults
+    from workbench.faults.scenario import is_scenario, load_faults
 
     known = {each.stem: each for each in SCENARIOS.glob("*.toml")}
     path = path if path.exists() else known.get(str(path), path)
@@ -187,7 +187,7 @@ def faults_in(path: Path, config: RunConfig, length: str | None = None) -> Fault
                 f"--faults-in goes with a failure log; {path} is a scenario, whose times count as written"
             )
         return load_faults(path, config)
-    from workbench.cluster.failure_logs import read_failures
+    from workbench.cluster_sim.failure_logs import read_failures
 
     try:
         in_s = None if length is None else seconds_of(length)

@@ -20,7 +20,7 @@ from rich.console import Console, Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
-from workbench.views import words
+from workbench.views import formatting
 
 if TYPE_CHECKING:
     import xarray as xr
@@ -168,7 +168,7 @@ def table(title: str, rows: Sequence[Any], columns: Columns, most: int = 10**9) 
 
 def some(rows: Sequence[Any], most: int) -> tuple[Sequence[Any], str]:
     """Return the first rows, and a line with the number of hidden ones ("" if none)."""
-    return words.some(rows, most, REST)
+    return formatting.some(rows, most, REST)
 
 
 def spread_out(every: int, most: int) -> Sequence[int]:

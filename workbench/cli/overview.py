@@ -7,10 +7,10 @@ from typing import Any
 
 from rich.text import Text
 
-from workbench.cli import words
+from workbench.cli import units
 from workbench.cli.output import REST, aligned, pairs, some, sparkline, table
 from workbench.cli.tables import fates, not_due, of_expected, of_possible, verdict
-from workbench.cli.words import (
+from workbench.cli.units import (
     compact,
     count,
     label,
@@ -25,7 +25,7 @@ from workbench.cli.words import (
 )
 from workbench.config.validate import idle_beside
 from workbench.protocol.divergence import FAILED
-from workbench.views.incident_words import FAULTS_MAX, effect, heading, sentences, struck, struck_at, unstruck
+from workbench.views.incident_text import FAULTS_MAX, effect, heading, sentences, struck, struck_at, unstruck
 
 Report = Mapping[str, Any]
 LEARNERS_MAX = 40
@@ -134,7 +134,7 @@ def vitals(report: Report) -> Iterator[tuple[str, str]]:
         trained = (losses[1:] if len(losses) > 2 else losses)[-SPARK_MAX:]
         spark = sparkline(trained, min(trained), max(trained)) if len(trained) > 1 else ""
         first = f"{losses[0]:.3f} → " if len(losses) > 1 else ""
-        yield "validation loss", f"{first}{losses[-1]:.3f} {words.unit(validation['unit'])}  {spark}"
+        yield "validation loss", f"{first}{losses[-1]:.3f} {units.unit(validation['unit'])}  {spark}"
     if validation["accuracy"] is not None:
         yield "accuracy", f"{validation['accuracy']:.1f} % of the validation images"
     if epochs := report.get("epochs"):

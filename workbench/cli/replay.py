@@ -9,16 +9,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from workbench.cli import options, output
-from workbench.config.files import typed
 from workbench.errors import ConfigError
-from workbench.progress import reporting
+from workbench.utils.files import typed
+from workbench.utils.progress import reporting
 
 if TYPE_CHECKING:
     from xarray import DataTree
 
     from workbench.replay.exact import ReplayReport
     from workbench.replay.machines import MachinesReport
-    from workbench.tape.hash_chain import ChainReport
+    from workbench.tape.journal.hash_chain import ChainReport
 
 WRONG_SHOWN = 20
 
@@ -53,7 +53,7 @@ def run_replay(arguments: argparse.Namespace) -> int:
     if arguments.out is None:
         return _replay(arguments, None)
 
-    from workbench.analysis.export import Target
+    from workbench.exporters.api import Target
 
     out = arguments.out
     if out.suffix not in ("", ".npz"):
@@ -123,7 +123,7 @@ def _name_changed_inputs(folder: Path) -> None:
 
 def _chain(tape: DataTree, expected: str | None) -> ChainReport | None:
     """Verify the journal beside a tape; None if there is none."""
-    from workbench.tape.hash_chain import verify
+    from workbench.tape.journal.hash_chain import verify
     from workbench.tape.run_files import folder_of
     from workbench.tape.run_folder import RunFolder
 

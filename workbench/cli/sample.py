@@ -6,8 +6,8 @@ import argparse
 import re
 
 from workbench.cli import options, output
-from workbench.cli.formats import TOKENIZER_HELP, add_checkpoint
-from workbench.progress import reporting
+from workbench.cli.import_export import TOKENIZER_HELP, add_checkpoint
+from workbench.utils.progress import reporting
 
 CONTROL_CHARACTERS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
@@ -25,7 +25,7 @@ def add_sample(parser: options.Parser) -> None:
 
 def run_sample(arguments: argparse.Namespace) -> int:
     """Continue a prompt with a run's stored weights. The run may still be training."""
-    from workbench.analysis.trained.sampling import sample
+    from workbench.inference.sampling import sample
 
     with reporting("tokens") as report:
         text = sample(

@@ -10,20 +10,20 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from statistics import median
 
-from workbench.analysis.facts import summary
+from workbench.analysis.run_summary import summary
 from workbench.analysis.utilisation import datasheet_peak, flops_per_token, matmul_rate
-from workbench.cli.findings import Finding
+from workbench.cli.doctor_report import Finding
 from workbench.cli.train import is_balanced
 from workbench.config import RunConfig, load
-from workbench.config.accelerators import TPU, usable
 from workbench.engine.launch import Run, launch
-from workbench.engine.yardsticks import Rates, Reference, rates_of
+from workbench.engine.microbenchmarks import Rates, Reference, rates_of
 from workbench.errors import ConfigError
+from workbench.host.accelerators import TPU, usable
 from workbench.protocol.records import Kind, Record, process_of
 from workbench.replay.exact import replay
 from workbench.tape import open_tape
 from workbench.tape.errors import first_line
-from workbench.tape.journal import read_journal
+from workbench.tape.journal.file import read_journal
 from workbench.training.environment import fingerprint
 from workbench.training.placement import group_of, placement_line
 

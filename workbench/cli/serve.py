@@ -12,7 +12,7 @@ from workbench.cli import options, output
 from workbench.errors import ConfigError
 
 if TYPE_CHECKING:
-    from workbench.pages.server import Pages
+    from workbench.dashboard.server import Pages
 
 PORT_MAX = 65535
 
@@ -49,9 +49,9 @@ def run_serve(arguments: argparse.Namespace) -> int:
 
 def _pages(arguments: argparse.Namespace) -> Pages:
     """Return the server for the flags."""
-    from workbench.pages.access import LOOPBACK, LastServed, is_loopback, new_access
-    from workbench.pages.folders import Folders, demo_folder
-    from workbench.pages.site import Site
+    from workbench.dashboard.auth import LOOPBACK, LastServed, is_loopback, new_access
+    from workbench.dashboard.folders import Folders, demo_folder
+    from workbench.dashboard.site import Site
     from workbench.tape.run_folder import RUNS
 
     if not 0 <= arguments.port <= PORT_MAX:
@@ -65,7 +65,7 @@ def _pages(arguments: argparse.Namespace) -> Pages:
         raise ConfigError(
             f"--address {arguments.address} lets other machines in; say by which name they call this one: --host NAME"
         )
-    from workbench.pages.server import Pages, hub_url
+    from workbench.dashboard.server import Pages, hub_url
 
     hub = urlsplit(hub_url()).hostname
     hosts = (*LOOPBACK, *([hub] if hub else []), *arguments.host)

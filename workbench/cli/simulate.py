@@ -9,16 +9,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from workbench.cli import options, output
-from workbench.cli.words import count, percent, plural, tenths, word
-from workbench.config.as_typed import each_setting
-from workbench.config.files import typed
+from workbench.cli.units import count, percent, plural, tenths, word
+from workbench.config.aliases import each_setting
 from workbench.errors import ConfigError
-from workbench.progress import reporting
+from workbench.utils.files import typed
+from workbench.utils.progress import reporting
 
 if TYPE_CHECKING:
-    from workbench.cluster.failures import FailureLog
-    from workbench.cluster.hardware import Cluster
-    from workbench.cluster.sweeps import Simulation
+    from workbench.cluster_sim.failures import FailureLog
+    from workbench.cluster_sim.hardware import Cluster
+    from workbench.cluster_sim.sweeps import Simulation
 
 BAR = 20
 """Cells of a full bar."""
@@ -62,12 +62,12 @@ def run_simulate(arguments: argparse.Namespace) -> int:
     trains with the same outages.
     Exit code 1: --paper found the tables not reproduced.
     """
-    from workbench.cluster.hardware import cluster_of
+    from workbench.cluster_sim.hardware import cluster_of
 
     cluster, numbers = cluster_of(arguments.preset), numbers_of(arguments)
     told = None
     if arguments.log is not None:
-        from workbench.cluster.failure_logs import read_failures
+        from workbench.cluster_sim.failure_logs import read_failures
 
         log = read_failures(arguments.log, nodes=arguments.nodes, unit=arguments.log_unit)
         told = _described(log)
@@ -99,7 +99,7 @@ def numbers_of(arguments: argparse.Namespace) -> dict[str, Any]:
 
 def one_or_list(name: str, text: str) -> Any:
     """Return the number of a text, or a list where it holds commas; k, M, G and T stand for thousands and so on."""
-    from workbench.cluster.hardware import GROUPED, number_in
+    from workbench.cluster_sim.hardware import GROUPED, number_in
 
     if GROUPED.fullmatch(text.strip()):
         whole = number_in(name, text)
@@ -155,11 +155,11 @@ def _show_log(log: FailureLog, told: dict[str, Any]) -> None:
 
 
 def _write_tape(cluster: Cluster, numbers: dict[str, Any], arguments: argparse.Namespace) -> int:
-    from workbench.analysis.facts import summary
     from workbench.analysis.reports import REPORTS
+    from workbench.analysis.run_summary import summary
     from workbench.cli import overview
     from workbench.cli.train import remark
-    from workbench.cluster.protocol_rounds import ROUNDS, RoundRules, simulate_tape
+    from workbench.cluster_sim.protocol_rounds import ROUNDS, RoundRules, simulate_tape
     from workbench.tape import open_tape
 
     ways = {"method": arguments.method.split(",")} if "," in arguments.method else {}
@@ -185,8 +185,8 @@ def _write_tape(cluster: Cluster, numbers: dict[str, Any], arguments: argparse.N
 def _simulate(
     cluster: Cluster, numbers: dict[str, Any], arguments: argparse.Namespace, log: dict[str, Any] | None
 ) -> int:
-    from workbench.cluster.hardware import number_in
-    from workbench.cluster.sweeps import simulate
+    from workbench.cluster_sim.hardware import number_in
+    from workbench.cluster_sim.sweeps import simulate
 
     ways = [way.strip() for way in arguments.method.split(",") if way.strip()]
     if "learners" not in numbers and ways != ["data_parallel"]:
@@ -257,7 +257,7 @@ def _value(value: Any) -> str:
 
 
 def _plan(cluster: Cluster, numbers: dict[str, Any], arguments: argparse.Namespace) -> int:
-    from workbench.cluster.planning import plan
+    from workbench.cluster_sim.planning import plan
 
     _only_one(numbers, "--plan", "; type several without --plan")
     found = plan(cluster, method=arguments.method, days=arguments.days, seeds=arguments.seeds, **numbers)
@@ -270,7 +270,7 @@ def _plan(cluster: Cluster, numbers: dict[str, Any], arguments: argparse.Namespa
 
 def _compare_published(cluster: Cluster, arguments: argparse.Namespace) -> int:
     """Print the published tables beside the simulated ones; return 1 if they are not reproduced."""
-    from workbench.cluster import published
+    from workbench.cluster_sim import published
 
     rows = published.reproduce(cluster, seeds=arguments.seeds)
     if not rows:

@@ -8,10 +8,10 @@ from typing import Any
 
 from rich.text import Text
 
-from workbench.cli import words
+from workbench.cli import units
 from workbench.cli.output import Columns, aligned, bar, curve, some, sparkline, spread_out, table
-from workbench.cli.words import count, label, milliseconds, moment, percent, plain, plural, seconds, tenths, three, word
-from workbench.views.words import REASONS
+from workbench.cli.units import count, label, milliseconds, moment, percent, plain, plural, seconds, tenths, three, word
+from workbench.views.formatting import REASONS
 
 Report = Mapping[str, Any]
 LEDGER_COLUMNS_MAX = 8
@@ -154,7 +154,7 @@ def _why_not_in(report: Report) -> Any:
     for kind in ("left_out", "not_expected"):
         for reason, number in report[kind].items():
             who = [row["learner"] for row in report["by_learner"] if reason in row[kind]]
-            named = words.labels(who) if len(who) <= 4 else f"{len(who)} learners"
+            named = units.labels(who) if len(who) <= 4 else f"{len(who)} learners"
             rows.append((word(kind), word(reason), count(number), named, meaning(reason)))
     return aligned("why not in a merge", ("", "reason", ">times", "learners", "the learner"), rows)
 
@@ -377,11 +377,11 @@ def validation(report: Report, width: int) -> Iterator[Any]:
         yield Text("no evaluations on this tape (eval_every = 0, or the run ended before the first)")
         return
     best = f", best {report['best']:.3f}" if report["best"] < report["last"] else ""
-    losses = f"{course['loss'][0]:.3f} → {report['last']:.3f} {words.unit(report['unit'])}"
+    losses = f"{course['loss'][0]:.3f} → {report['last']:.3f} {units.unit(report['unit'])}"
     yield Text(f"validation loss {losses}{best}", style="bold")
     if report["accuracy"] is not None:
         yield f"accuracy {report['accuracy']:.1f} % of the validation images"
-    yield Text(f"measured on {words.yardstick(report['yardstick'])}", style="dim")
+    yield Text(f"measured on {units.yardstick(report['yardstick'])}", style="dim")
     first = 1 if report["first"] is not None else 0
     if report["evaluations"] > first + 1:
         merges = course["merges"][first:]
@@ -402,7 +402,7 @@ def _points(course: Report, unit: str) -> Iterator[Any]:
         "tokens_processed": (">tokens processed", count),
         "tokens": (">tokens merged", count),
         "time_s": (">time", seconds),
-        "loss": (f">loss [{words.unit(unit)}]", "{:.4f}".format),
+        "loss": (f">loss [{units.unit(unit)}]", "{:.4f}".format),
     }
     if "accuracy" in course:
         columns["accuracy"] = (">accuracy [%]", "{:.1f}".format)
@@ -417,7 +417,7 @@ def _reached(found: list[Report]) -> Any:
     """Return the cost of first reaching each loss."""
     formats = {"merges": count, "tokens_processed": count, "tokens": count, "time_s": seconds}
     rows = [
-        (f"{row['loss']:g}", *(words.between(row["brackets"][name], write) for name, write in formats.items()))
+        (f"{row['loss']:g}", *(units.between(row["brackets"][name], write) for name, write in formats.items()))
         if row["merges"] is not None
         else (f"{row['loss']:g}", "not reached", "", "", "")
         for row in found

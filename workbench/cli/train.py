@@ -10,25 +10,25 @@ from typing import TYPE_CHECKING, Any
 
 from workbench.cli import options, output
 from workbench.config import RunConfig, flatten, presets, to_toml
-from workbench.config.files import typed
-from workbench.config.hand_over import with_rare_hand_overs
 from workbench.config.keys import SETTINGS, allowed
 from workbench.config.load import given_keys, origins, parse_sets, typed_keys
 from workbench.config.methods import planned_merges
+from workbench.config.sync_interval import with_rare_hand_overs
 from workbench.config.validate import idle_in
 from workbench.datasets.discovery import check_exists
 from workbench.errors import ConfigError
-from workbench.progress import reporting
 from workbench.protocol.settings import require_live
 from workbench.tape.outages import Simulated, as_long, outages, read_simulated, settings_under
+from workbench.utils.files import typed
+from workbench.utils.progress import reporting
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     import xarray as xr
 
-    from workbench.fleet.faults import FaultPlan
-    from workbench.simulate.training_run import Progress, TrainedRun
+    from workbench.faults.kinds import FaultPlan
+    from workbench.virtual.train import Progress, TrainedRun
 
 
 KEY_WIDTH = 34
@@ -144,7 +144,7 @@ def _config_of(arguments: argparse.Namespace, under: Simulated | None) -> tuple[
     if arguments.baseline is None:
         arguments.clock = arguments.clock or ("real" if under is None else "virtual")
         return options.config_of(arguments) if under is None else _config_under(arguments, under), None
-    from workbench.analysis.comparing.settings import baseline
+    from workbench.analysis.compare.settings import baseline
     from workbench.analysis.tables import config_of
     from workbench.tape import open_tape
 
@@ -179,8 +179,8 @@ def tell(out: Path, code: int, more: dict[str, Any], as_json: bool, strict: bool
 
     That is 1 if the token ledger does not balance, or if the run was ``strict`` and a learner dropped out.
     """
-    from workbench.analysis.facts import summary
     from workbench.analysis.metrics.incidents import dropouts, dropouts_text
+    from workbench.analysis.run_summary import summary
     from workbench.analysis.tables import config_of, tables_of
     from workbench.tape import open_tape
 
@@ -197,8 +197,8 @@ def tell(out: Path, code: int, more: dict[str, Any], as_json: bool, strict: bool
 
 def _virtual(config: RunConfig, out: Path, faults: FaultPlan) -> tuple[int, dict[str, Any]]:
     from workbench.datasets import check_text
-    from workbench.datasets.text import kept_text
-    from workbench.simulate.training_run import train_virtual
+    from workbench.datasets.corpus import kept_text
+    from workbench.virtual.train import train_virtual
 
     with kept_text(config.data) as text:
         if config.data.source == "path" and not config.data.own:
@@ -214,7 +214,7 @@ def virtual_outcome(
     out: Path, rounds: int, go: Callable[[Callable[[Progress], None]], TrainedRun]
 ) -> tuple[int, dict[str, Any]]:
     """Watch a run in virtual time to its end; return its exit code, and results that its tape lacks."""
-    from workbench.simulate.training_run import RunFailed
+    from workbench.virtual.train import RunFailed
 
     code = 0
     try:
@@ -252,7 +252,7 @@ def shown(tape: xr.DataTree, found: dict[str, Any]) -> Iterator[Any]:
     from workbench.analysis.reports import REPORTS
     from workbench.cli import overview
     from workbench.cli.tables import verdict
-    from workbench.cli.words import seconds
+    from workbench.cli.units import seconds
 
     report, path = REPORTS["overview"](tape), found["tape"]
     more = [("wall time", seconds(found["wall_s"])), ("weights", f"hash {found['digest']}")]
@@ -286,12 +286,12 @@ def run_resume(arguments: argparse.Namespace) -> int:
     With the URL of a mirror, the run continues on this host once its lease has run
     out: from its last merge if it was stopped, else from its newest checkpoint.
     """
-    from workbench.cli.by_hand import listening_of, print_joining
     from workbench.cli.live import see_through
-    from workbench.engine.resuming import resume
-    from workbench.fleet.plans import rest_line
+    from workbench.cli.multihost import listening_of, print_joining
+    from workbench.engine.resume import resume
+    from workbench.faults.plan import rest_line
+    from workbench.tape.checkpoints.resume_point import move_text, rest_for, resumable
     from workbench.tape.mirror.bucket import is_mirror
-    from workbench.tape.resumable import move_text, rest_for, resumable
     from workbench.training.process_setup import stay_on_cpu
 
     stay_on_cpu()
@@ -316,7 +316,7 @@ def run_resume(arguments: argparse.Namespace) -> int:
     if found.header.get("clock") == "real":
         code, more = see_through(resume(path, snapshot, detach=True, faults=faults, trust=trust, **settings))
     else:
-        from workbench.simulate.training_run import resume_virtual
+        from workbench.virtual.train import resume_virtual
 
         code, more = virtual_outcome(
             path,

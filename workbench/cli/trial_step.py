@@ -8,9 +8,9 @@ import sys
 from collections.abc import Iterator
 
 from workbench.cli import dependencies
-from workbench.cli.findings import Finding
+from workbench.cli.doctor_report import Finding
 from workbench.config import RunConfig
-from workbench.config.accelerators import usable
+from workbench.host.accelerators import usable
 
 NAME = "training step"
 MODEL = {"layers": 1, "width": 16, "heads": 2, "kv_heads": 1, "mlp": 32, "context": 16}
@@ -24,7 +24,7 @@ ERROR_LINE = re.compile(r"^(?:[\w.]+(?:Error|Exception)\b|F\d{4} ).*", re.MULTIL
 
 def training_step() -> Finding:
     """Return the losses before and after one step, or why it failed and the command that mends it."""
-    from workbench.engine import child
+    from workbench.engine.processes import child
 
     environment = child.environment()
     process = _run(environment)
@@ -66,8 +66,8 @@ def main() -> None:
 
     import workbench.tape.recorder  # noqa: F401  # Icechunk and Zarr
     from workbench.algorithms.syncer_arithmetic import warm_up
-    from workbench.engine.launchers import preload
-    from workbench.training.flat import all_tensors, fragmentation_of, initial_weights
+    from workbench.engine.processes.launchers import preload
+    from workbench.training.initial_weights import all_tensors, fragmentation_of, initial_weights
     from workbench.training.process_setup import REPLAY, prepare_process
     from workbench.training.step import train_step
 

@@ -14,16 +14,16 @@ from rich.text import Text
 
 from workbench.cli import options, output
 from workbench.cli.compare import format_of, titled
-from workbench.cli.words import plural
+from workbench.cli.units import plural
 from workbench.config import from_toml
-from workbench.config.files import typed
 from workbench.config.load import parse_sets
 from workbench.errors import ConfigError
-from workbench.progress import reporting
-from workbench.views.words import figure_text
+from workbench.utils.files import typed
+from workbench.utils.progress import reporting
+from workbench.views.formatting import figure_text
 
 if TYPE_CHECKING:
-    from workbench.replay.counterfactual.asking import WhatIf
+    from workbench.replay.what_if.api import WhatIf
 
 ROWS = (
     "val_loss_last",
@@ -50,7 +50,7 @@ DURATIONS = {
     "states copied, handed over and taken up": ("adopt", "copy", "state", "passed", "taken"),
     "checkpoints written": ("write",),
 }
-"""Durations with the kinds of `workbench.replay.counterfactual.durations` that they consist of."""
+"""Durations with the kinds of `workbench.replay.what_if.durations` that they consist of."""
 
 
 def add_what_if(parser: options.Parser) -> None:
@@ -83,8 +83,8 @@ def run_what_if(arguments: argparse.Namespace) -> int:
     values = parse_sets(arguments.sets)
     moved = all_moved(arguments.move)
 
-    from workbench.replay.counterfactual.asking import what_if
     from workbench.replay.environment import check_training
+    from workbench.replay.what_if.api import what_if
     from workbench.tape import being_written
 
     goes_on = being_written(path)
@@ -198,7 +198,7 @@ def _facts(found: WhatIf) -> Iterator[tuple[str, Any]]:
 
 def _changed_again(found: WhatIf) -> Iterator[str]:
     """Yield the live changes of the parent that replace what was asked for."""
-    from workbench.replay.counterfactual.retelling import WHO
+    from workbench.replay.what_if.recompute import WHO
 
     made = found.tape["settings"].dataset
     rows = list(zip(*(made[name].values.tolist() for name in ("key", "value", "who")), strict=True))

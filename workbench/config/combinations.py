@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from workbench.config.machine import DATA, parse_mesh
-from workbench.config.parts import read_part
+from workbench.config.registry import read_part
 from workbench.errors import ConfigError
+from workbench.host.cores import DATA, parse_mesh
 
 STAR, ALWAYS, FIXED = "star", "always", "fixed"
 """Topology, trigger and work policy that leave the protocol as it is."""

@@ -7,7 +7,7 @@ import os
 import re
 from collections.abc import Iterable
 
-from workbench.config.locations import local_path, scheme_of
+from workbench.utils.paths import local_path, scheme_of
 
 PathOrPaths = str | os.PathLike[str] | Iterable[str | os.PathLike[str]]
 

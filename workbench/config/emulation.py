@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from workbench.config.combinations import STAR, has_rows
-from workbench.config.parts import read_part
+from workbench.config.registry import read_part
 
 
 def emulated(values: Mapping[str, Any]) -> list[str]:

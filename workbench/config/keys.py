@@ -12,8 +12,8 @@ import types
 from collections.abc import Callable, Mapping
 from typing import Any, get_type_hints
 
-from workbench.config import inner_parts, parts
-from workbench.config.as_typed import ALIASES, known_key, number_of, unquoted, word_of
+from workbench.config import inner_optimizers, registry
+from workbench.config.aliases import ALIASES, known_key, number_of, unquoted, word_of
 from workbench.config.data_paths import join_paths
 from workbench.config.schema import RunConfig, Setting, declared
 from workbench.errors import ConfigError
@@ -43,7 +43,7 @@ SETTINGS: Mapping[str, Setting] = types.MappingProxyType(_settings())
 """Declaration of every setting by its dotted key, in the order of the dataclasses."""
 
 CHOICES: Mapping[str, tuple[str, ...]] = types.MappingProxyType(
-    {k: words for k, s in SETTINGS.items() if (words := s.choices or tuple(parts.members(s.slot) if s.slot else ()))}
+    {k: words for k, s in SETTINGS.items() if (words := s.choices or tuple(registry.members(s.slot) if s.slot else ()))}
 )
 """Allowed words of each key that has choices."""
 
@@ -72,13 +72,13 @@ def with_options(values: Mapping[str, Any], present: Callable[[str], str]) -> di
     found = {key: value for key, value in values.items() if not slot_of(key)}
     for key in values.keys() - found.keys():
         slot, _, option = key.rpartition(".")
-        part = parts.read_part(found.get(slot) or present(slot))
+        part = registry.read_part(found.get(slot) or present(slot))
         found[slot] = str(part.changed({option: values[key]}))
     return found
 
 
 def options_of(slot: str, value: str) -> dict[str, Any]:
-    return {f"{slot}.{name}": option for name, option in parts.read_part(value).options.items()}
+    return {f"{slot}.{name}": option for name, option in registry.read_part(value).options.items()}
 
 
 def live_keys(*classes: str) -> tuple[str, ...]:
@@ -180,9 +180,9 @@ def convert(key: str, value: Any) -> Any:
     if key == "model.frozen" and isinstance(value, list | tuple) and all(isinstance(glob, str) for glob in value):
         value = ",".join(value)
     if one.slot and (callable(value) or isinstance(value, str | tuple)):
-        if key in (inner_parts.OPTIMIZER, inner_parts.SCHEDULE):
-            return inner_parts.complete(key, one.choices, value)
-        return parts.complete(one.slot, key, value)
+        if key in (inner_optimizers.OPTIMIZER, inner_optimizers.SCHEDULE):
+            return inner_optimizers.complete(key, one.choices, value)
+        return registry.complete(one.slot, key, value)
     if isinstance(value, str) and (one.kind is not str or key in CHOICES):
         value = _read(key, one, value.strip())
     if value is None and one.optional:

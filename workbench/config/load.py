@@ -10,10 +10,9 @@ from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
-from workbench.config.as_typed import each_setting, known_key, with_known_keys, word_of
-from workbench.config.completing import HUB, completed, implied_changes, needs_completing
+from workbench.config.aliases import each_setting, known_key, with_known_keys, word_of
 from workbench.config.data_paths import missing_paths
-from workbench.config.files import dotted, read_text, read_toml, write_toml
+from workbench.config.derived import HUB, completed, implied_changes, needs_completing
 from workbench.config.keys import (
     CHOICES,
     GROUPS,
@@ -26,11 +25,12 @@ from workbench.config.keys import (
     value_of,
     with_options,
 )
-from workbench.config.locations import local_path
 from workbench.config.methods import METHODS, PRESETS, changed, method_name
-from workbench.config.parts import from_file
+from workbench.config.registry import from_file
 from workbench.config.schema import RunConfig
 from workbench.errors import ConfigError
+from workbench.utils.files import dotted, read_text, read_toml, write_toml
+from workbench.utils.paths import local_path
 
 TYPED = (*SETTINGS, METHOD)
 """Names that a user may set."""

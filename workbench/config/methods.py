@@ -7,7 +7,7 @@ import operator
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from workbench.config.as_typed import nearest
+from workbench.config.aliases import nearest
 from workbench.config.combinations import ONE_MODEL
 from workbench.config.keys import METHOD, SETTINGS
 from workbench.errors import ConfigError

@@ -7,15 +7,15 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from workbench.config.combinations import check_combinations
-from workbench.config.completing import DIGITS_SIDE
-from workbench.config.inner_parts import has_own_learning_rate
+from workbench.config.derived import DIGITS_SIDE
+from workbench.config.inner_optimizers import has_own_learning_rate
 from workbench.config.keys import SETTINGS, flatten
 from workbench.config.load import diff, preset
-from workbench.config.machine import DATA, MODEL, parse_cores, parse_mesh
 from workbench.config.methods import PRESETS, is_joint
-from workbench.config.parts import least_quorum, read_part
+from workbench.config.registry import least_quorum, read_part
 from workbench.config.schema import WITH_MOMENTUM, ModelConfig, RunConfig
 from workbench.errors import ConfigError
+from workbench.host.cores import DATA, MODEL, parse_cores, parse_mesh
 
 SCHEDULE_KEYS = ("inner.rate", "inner.schedule", "inner.warmup", "inner.final_fraction", "inner.decay_fraction")
 OUTER_KEYS = ("outer", "outer_rate", "outer_momentum")

@@ -10,11 +10,11 @@ import msgspec
 import numpy as np
 import xxhash
 
-from workbench.algorithms.draws import sub_seed
+from workbench.algorithms.rng import sub_seed
 from workbench.config import ModelConfig, RunConfig
-from workbench.config.completing import NO_PACKAGES, file_of
-from workbench.datasets.pictures import Pictures
-from workbench.datasets.text import Text
+from workbench.config.derived import NO_PACKAGES, file_of
+from workbench.datasets.corpus import Text
+from workbench.datasets.images import Pictures
 from workbench.errors import ConfigError
 
 BYTES_PER_TOKEN = 8

@@ -11,8 +11,8 @@ from typing import Any
 
 import xxhash
 
-from workbench.config.files import write_private
-from workbench.config.machine import user_cache
+from workbench.host.cores import user_cache
+from workbench.utils.files import write_private
 
 FORMAT = 1
 """Part of every key, so that a new format misses the entries of an older one."""

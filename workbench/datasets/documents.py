@@ -15,12 +15,12 @@ from typing import Any
 
 import numpy as np
 
-from workbench.config.files import encoding_of
 from workbench.datasets.cache import cached_until_changed
 from workbench.datasets.compression import REPACK, import_pyarrow, open_content
 from workbench.datasets.records import BLOCK_BYTES, Document, documents_in, fields_to_read
 from workbench.datasets.sources import SourceFile
 from workbench.errors import ConfigError
+from workbench.utils.files import encoding_of
 
 RECORD_BYTES_MAX = 1 << 28
 """Longest line of JSONL, and largest JSON array: each is parsed in memory."""

@@ -13,7 +13,7 @@ import numpy as np
 import xxhash
 
 from workbench.config import DataConfig
-from workbench.config.tokenizer import bos_id, eos_id, eos_token, load_tokenizer, tokenizer_file, vocab_size
+from workbench.config.hf.tokenizer import bos_id, eos_id, eos_token, load_tokenizer, tokenizer_file, vocab_size
 from workbench.datasets.records import Document
 from workbench.errors import ConfigError
 

@@ -19,10 +19,10 @@ from typing import NamedTuple
 import numpy as np
 
 from workbench.config import DataConfig
-from workbench.config.tokenizer import eos_id, load_tokenizer, tokenizer_file
+from workbench.config.hf.tokenizer import eos_id, load_tokenizer, tokenizer_file
 from workbench.datasets.cache import cache_path, read_json, write_entry
+from workbench.datasets.corpus import Text
 from workbench.datasets.streams import Stream
-from workbench.datasets.text import Text
 
 REVISION = 1
 """Part of the key of a cached result; it goes up with every change to the search."""
@@ -229,7 +229,7 @@ def _is_varied(batch: TokenBatch, begins: np.ndarray, ends: np.ndarray) -> np.nd
 
 def _training_files_with(hashes: np.ndarray, train: Stream, window: int, separators: Sequence[int]) -> np.ndarray:
     """Return for each of some sorted hashes the index of a training file that has it, or -1; (hash,)."""
-    from workbench.progress import QUIET_S, reporting
+    from workbench.utils.progress import QUIET_S, reporting
 
     sources = np.full(len(hashes), -1)
     shift = np.uint64(64 - FILTER_BITS)

@@ -6,8 +6,8 @@ import numpy as np
 
 from workbench.config import RunConfig
 from workbench.datasets.batches import batch, check_text, heldout, tokenizes_in_step, tokens_of, window_context
+from workbench.datasets.corpus import Text
 from workbench.datasets.sampling import EpochSampler, split_evenly
-from workbench.datasets.text import Text
 
 
 class DataLoader:

@@ -16,7 +16,7 @@ import numpy as np
 import xxhash
 
 from workbench.algorithms.batch_shares import dealt, share_at
-from workbench.algorithms.draws import sub_seed
+from workbench.algorithms.rng import sub_seed
 from workbench.config import RunConfig
 
 FEISTEL_ROUNDS = 6

@@ -8,9 +8,9 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from workbench.config.files import encoding_of
 from workbench.datasets.streams import Files, TextFile
 from workbench.errors import ConfigError
+from workbench.utils.files import encoding_of
 
 HEAD = 1 << 14
 """Number of bytes by which text is recognised; shorter files are read whole."""

@@ -12,10 +12,10 @@ from pathlib import Path
 
 import xxhash
 
-from workbench.config.files import write_private
 from workbench.datasets.cache import cache_path, write_entry
 from workbench.datasets.sources import KEPT_BYTES_MAX, SourceFile
 from workbench.errors import ConfigError
+from workbench.utils.files import write_private
 
 STDLIB_FILE = "stdlib.zip"
 LEFT_OUT = frozenset({"test", "tests", "idle_test", "site-packages", "dist-packages", "__pycache__"})

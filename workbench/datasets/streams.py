@@ -175,7 +175,7 @@ class Stream:
         return np.array(rows, np.uint64).reshape(-1, 2)
 
     def _scan_with_progress(self, files: Sequence[TextFile]) -> list[tuple[int, int]]:
-        from workbench.progress import QUIET_S, reporting
+        from workbench.utils.progress import QUIET_S, reporting
 
         scans = []
         with reporting("checksums", quiet_s=QUIET_S) as report:

@@ -74,7 +74,7 @@ def _entries(sources: Sequence[SourceFile], encoder: Encoder, text_field: str) -
 
 
 def _write_all(entries: list[Entry], encoder: Encoder, text_field: str) -> None:
-    from workbench.progress import QUIET_S, reporting
+    from workbench.utils.progress import QUIET_S, reporting
 
     total_mb = -(-sum(source.size for entry in entries for source in entry.sources) // 10**6)
     done_bytes = 0

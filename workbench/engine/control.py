@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any
 
 from workbench.config.keys import INT_MAX, shown
-from workbench.engine.layout import CONTROL_FILE, ControlAddress, save, stored
-from workbench.engine.wire.links import Link
+from workbench.engine.run_files import CONTROL_FILE, ControlAddress, save, stored
+from workbench.engine.transport.control_link import Link
 from workbench.errors import ConfigError
 from workbench.tape.run_folder import RunFolder, held
 

@@ -11,26 +11,27 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from workbench import display
-from workbench.config import RunConfig, load, parts, to_toml
-from workbench.config.hand_over import with_rare_hand_overs
+from workbench.config import RunConfig, load, registry, to_toml
 from workbench.config.keys import METHOD, flatten, resolve_options
 from workbench.config.load import asked, from_toml, typed_keys
-from workbench.config.locations import local_path
+from workbench.config.sync_interval import with_rare_hand_overs
 from workbench.config.validate import idle_in
-from workbench.engine import child, control
-from workbench.engine.layout import CONTROL_FILE, PLAN_FILE, save
-from workbench.engine.mirroring import LEASE_S, MIRROR_FILE, check_apart, new_mirror
-from workbench.engine.placing import check_cores, crowding_here
-from workbench.engine.remote.access import KEYS, LISTENING_FILE, Listening, make_key_folder, new_listening
+from workbench.engine import control
+from workbench.engine.mirror.supervision import LEASE_S, MIRROR_FILE, check_apart, new_mirror
+from workbench.engine.processes import child
+from workbench.engine.processes.affinity import check_cores, crowding_here
+from workbench.engine.remote.auth import KEYS, LISTENING_FILE, Listening, make_key_folder, new_listening
+from workbench.engine.run_files import CONTROL_FILE, PLAN_FILE, save
 from workbench.errors import ConfigError
-from workbench.fleet.faults import CONTRIBUTION, NO_FAULTS, NUMBER_KINDS
-from workbench.fleet.plans import REAL, numbered
-from workbench.fleet.scenario import AskedFaults, plan_of
+from workbench.faults.kinds import CONTRIBUTION, NO_FAULTS, NUMBER_KINDS
+from workbench.faults.plan import REAL, numbered
+from workbench.faults.scenario import AskedFaults, plan_of
 from workbench.protocol.settings import live_value
+from workbench.tape.checkpoints.warm_start import resolve_pretrained
 from workbench.tape.outages import config_under, outages, read_simulated
 from workbench.tape.run_folder import RunFolder, check_free, create_run_folder, folder_for, held, read_outcome
-from workbench.tape.warm_start import resolve_pretrained
 from workbench.training.placement import placement_line
+from workbench.utils.paths import local_path
 
 if TYPE_CHECKING:
     from workbench.engine.telemetry import Telemetry
@@ -135,7 +136,7 @@ def launch(
     ...     run.kill(2)
     ...     run.wait()
     """
-    from workbench.datasets.preparing import data_warnings, prepare_data, store_data_files
+    from workbench.datasets.prepare import data_warnings, prepare_data, store_data_files
 
     cluster = None if under is None else read_simulated(under)
     if config is not None:
@@ -309,7 +310,7 @@ class Run:
         """
         given = resolve_options(asked({**(changes or {}), **values}), self._part)
         wanted = {key: live_value(key, value) for key, value in given.items()}
-        parts.store(self.path, map(str, wanted.values()))
+        registry.store(self.path, map(str, wanted.values()))
         answer = self._ask({"verb": "set", "values": wanted, "who": who})
         tell(answer.get("notes", []))
         return int(answer["revision"])
@@ -325,7 +326,7 @@ class Run:
         Parameters
         ----------
         kind : str
-            One of `workbench.fleet.faults.FAULT_KINDS`.
+            One of `workbench.faults.kinds.FAULT_KINDS`.
         learner : int or str
             Its target; -1 where that is the syncer.
         **values
@@ -599,4 +600,4 @@ def start_supervisor(folder: RunFolder, detach: bool) -> subprocess.Popen[bytes]
     """Start a process in a session of its own."""
     words = [str(folder.path.resolve()), *([] if detach else ["--owned"])]
     stdin, log = subprocess.DEVNULL if detach else subprocess.PIPE, folder.logs / "supervisor.log"
-    return child.start("workbench.engine.supervisor_process", *words, log=log, stdin=stdin, start_new_session=True)
+    return child.start("workbench.engine.supervisor.process", *words, log=log, stdin=stdin, start_new_session=True)

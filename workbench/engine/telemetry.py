@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 import msgspec
 import zmq
 
-from workbench.engine.wire.sockets import bind
+from workbench.engine.transport.sockets import bind
 from workbench.protocol.records import Record
 
 SOCKET_NAME = "telemetry"

@@ -16,7 +16,7 @@ from flax import linen, nnx
 
 from workbench.algorithms.fragments import STATISTIC, TensorSpec
 from workbench.config import ModelConfig
-from workbench.config.parts import function_of, line_about, read_part
+from workbench.config.registry import function_of, line_about, read_part
 from workbench.errors import ConfigError
 from workbench.models.adapters import Adapter, Loss, Tensors, from_functions, from_linen, from_nnx, with_mode
 from workbench.models.freezing import split_patterns, summarise_names

@@ -7,7 +7,7 @@ import jax.numpy as jnp
 from flax import nnx
 
 from workbench.config import ModelConfig
-from workbench.config.completing import facts_of
+from workbench.config.derived import facts_of
 from workbench.models.blocks import apply_blocks
 from workbench.models.gathers import embed
 from workbench.models.layers import DTYPES, Measures, attend, bias, matrix, scale, table

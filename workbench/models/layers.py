@@ -13,7 +13,7 @@ import jax.numpy as jnp
 import numpy as np
 from flax import nnx
 
-from workbench.algorithms.draws import sub_seed
+from workbench.algorithms.rng import sub_seed
 from workbench.config import ModelConfig
 from workbench.errors import ConfigError
 from workbench.models.gathers import take_distinct

@@ -10,9 +10,9 @@ import ml_dtypes  # noqa: F401 - registers bfloat16 with numpy, for safetensors
 import numpy as np
 
 from workbench.config import ModelConfig, RunConfig
-from workbench.config.hub import SETTINGS_FILES, WEIGHTS, file_of, open_safetensors, optional_file, read_json
-from workbench.config.pretrained import checkpoint_settings, facts_of, is_export, is_run
-from workbench.config.tokenizer import load_tokenizer, tokenizer_file
+from workbench.config.hf.hub import SETTINGS_FILES, WEIGHTS, file_of, open_safetensors, optional_file, read_json
+from workbench.config.hf.pretrained import checkpoint_settings, facts_of, is_export, is_run
+from workbench.config.hf.tokenizer import load_tokenizer, tokenizer_file
 from workbench.errors import ConfigError
 from workbench.models.hf_layout import BUFFERS, EMBEDDINGS, HEAD, PREFIXES, hf_name, is_transposed
 

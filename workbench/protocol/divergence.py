@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 
-from workbench.protocol import guards
 from workbench.protocol.records import RENEWED, Kind, Record, learner_of
-from workbench.protocol.syncer_state import SyncerState
+from workbench.protocol.syncer import guards
+from workbench.protocol.syncer.state import SyncerState
 
 DIVERGED, STALLED = "diverged", "stalled"
 FAILED = (DIVERGED, STALLED)

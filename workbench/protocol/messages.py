@@ -20,7 +20,7 @@ BULK = 1
 class Noted(msgspec.Struct, array_like=True, gc=False):
     """One input of a learner's machine for the journal; ``seq`` is the next record that was made.
 
-    `workbench.protocol.own_inputs` writes and reads the ``data``.
+    `workbench.protocol.learner.input_log` writes and reads the ``data``.
     """
 
     seq: int
@@ -57,7 +57,7 @@ class Join(FromLearner, tag="join", gc=False):
     """Request to take part; counts as a METADATA, and has all unacknowledged records of its process.
 
     A process without a supervisor adds its ``identity``: host, pid and fingerprint, and after a failover the work
-    of its earlier lives (`workbench.protocol.unrecorded`).
+    of its earlier lives (`workbench.protocol.syncer.unrecorded_steps`).
     """
 
     process_number: int

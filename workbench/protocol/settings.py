@@ -19,7 +19,7 @@ from workbench.config.keys import (
     with_options,
 )
 from workbench.config.methods import merges_per_period
-from workbench.config.parts import without_options
+from workbench.config.registry import without_options
 from workbench.config.validate import check_chunks, check_gradient_payload, check_merge, check_staleness
 from workbench.errors import ConfigError
 
@@ -56,7 +56,7 @@ class LearnerSettings(msgspec.Struct, gc=False):
     accumulation: int
     turns: tuple[int, int, int] | None = None
     """Micro-batches of a global batch with a remainder, learners, and this one's place; overrides ``accumulation``."""
-    deadline_ns: int = 0  # this and the next are those of an assignment (`workbench.protocol.work`)
+    deadline_ns: int = 0  # this and the next are those of an assignment (`workbench.protocol.syncer.work`)
     slowdown: float = 1.0
 
     def as_values(self) -> dict[str, Any]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING
 
-from workbench.callable_package import CallablePackage
+from workbench.utils.callable_package import CallablePackage
 
 if TYPE_CHECKING:
     import numpy as np
@@ -36,7 +36,7 @@ def weights(tree: xr.DataTree, merge: int | None = None) -> dict[str, np.ndarray
     ReplayDiffers
         The replay came to other weights than the run.
     """
-    from workbench.tape.weights import final_params
+    from workbench.tape.checkpoints.weights import final_params
 
     if merge in (None, -1) and (params := final_params(tree)) is not None:
         return params

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 import xarray as xr
 
-from workbench.fleet.acting import RESULT
+from workbench.faults.active import RESULT
 from workbench.protocol.records import Kind, label_of
 from workbench.replay.environment import environment_differences
 from workbench.replay.exact import Replay, opened

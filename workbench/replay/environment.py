@@ -10,16 +10,16 @@ from typing import Any
 
 import xarray as xr
 
-from workbench.config import from_toml, parts
-from workbench.config.files import typed
+from workbench.config import from_toml, registry
 from workbench.datasets import Text
-from workbench.datasets.text import differences
+from workbench.datasets.corpus import differences
 from workbench.errors import ConfigError
 from workbench.protocol.records import SYNCER
 from workbench.tape.errors import TapeError
 from workbench.tape.outages import SIMULATED
 from workbench.training.environment import DEVICE_ENTRIES, fingerprint, is_deterministic
 from workbench.training.process_setup import REPLAY, prepare_process
+from workbench.utils.files import typed
 
 NAMED_MAX = 3
 """Most files that an error names."""
@@ -49,10 +49,10 @@ def check_training(tape: xr.DataTree, where: str = "") -> None:
 
 
 def admit_parts(tape: xr.DataTree, trust: Any) -> None:
-    """Let the run's own parts be executed, if ``trust`` allows it; see `workbench.config.parts.admit`."""
+    """Let the run's own parts be executed, if ``trust`` allows it; see `workbench.config.registry.admit`."""
     texts = [str(tape.attrs["config"]), *map(str, tape["settings"].dataset["value"].values.tolist())]
-    parts.admit(trust, tape.attrs.get("parts") or {}, texts)
-    for note in parts.changed_files(texts):
+    registry.admit(trust, tape.attrs.get("parts") or {}, texts)
+    for note in registry.changed_files(texts):
         print(f"workbench: {note}", file=sys.stderr)
 
 

@@ -29,7 +29,7 @@ from workbench.replay.parallel import ParallelReplay
 from workbench.replay.program import Programs, Step, read_programs
 from workbench.replay.report import Difference, ReplayDiffers, ReplayReport, report_of, tensors_by_name
 from workbench.tape import TapeError, open_tape
-from workbench.tape.causality import Cut, whole
+from workbench.tape.causality.index import Cut, whole
 from workbench.tape.run_files import folder_of, text_at
 from workbench.training.environment import holds_tpu
 from workbench.training.frozen_file import initial_digest

@@ -17,7 +17,7 @@ from workbench.replay.learners import ReplayedLearner
 from workbench.replay.program import Programs, Step
 from workbench.replay.report import Findings, Impossible
 from workbench.replay.syncer import ReplayedSyncer
-from workbench.training.flat import fragmentation_of, frozen_values, initial_weights
+from workbench.training.initial_weights import fragmentation_of, frozen_values, initial_weights
 from workbench.training.program import TrainingProgram
 
 Limits = Mapping[int, int]

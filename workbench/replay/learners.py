@@ -9,7 +9,7 @@ from typing import Any, Protocol
 
 import numpy as np
 
-from workbench.algorithms.poisons import AFTER_CODEC
+from workbench.algorithms.corruption import AFTER_CODEC
 from workbench.config import RunConfig
 from workbench.protocol.records import RENEWED, Kind, Record, learner_of
 from workbench.replay.program import METHODS, Step

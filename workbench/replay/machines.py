@@ -15,12 +15,12 @@ import msgspec
 import xarray as xr
 
 from workbench.config import RunConfig, from_toml
-from workbench.protocol import copies, restart, syncer
 from workbench.protocol.actions import Action, Append, Send
 from workbench.protocol.events import Received, SyncerInput
-from workbench.protocol.learner_state import new_state
+from workbench.protocol.learner import state_copy
+from workbench.protocol.learner.input_log import Begun, JournalledLearner, first_number, read, stored
+from workbench.protocol.learner.state import new_state
 from workbench.protocol.messages import StateCopy
-from workbench.protocol.own_inputs import Begun, JournalledLearner, first_number, read, stored
 from workbench.protocol.records import (
     FIRST_LEARNER,
     SYNCER,
@@ -33,6 +33,8 @@ from workbench.protocol.records import (
 )
 from workbench.protocol.rules import recorded_rules
 from workbench.protocol.settings import fixed_settings_of, learner_settings_of, settings_book_of
+from workbench.protocol.syncer import machine as syncer
+from workbench.protocol.syncer import restart
 from workbench.tape import Input, TapeError, open_tape
 from workbench.tape.errors import first_line
 
@@ -314,7 +316,7 @@ class LearnerRerun:
         settings = fixed_settings_of(self.config), learner_settings_of(self.config)
         state = new_state(self.learner, begun.number, *settings)
         if begun.snapshot >= 0:
-            copies.restore(state, self._facts(begun.snapshot), begun.snapshot)
+            state_copy.restore(state, self._facts(begun.snapshot), begun.snapshot)
         self.machine = JournalledLearner(state)
         return self.machine.start(item.time_ns)
 

@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from workbench.config import RunConfig, from_toml, parts, to_toml
+from workbench.config import RunConfig, from_toml, registry, to_toml
 from workbench.datasets import open_text
 from workbench.protocol.records import SYNCER, Kind, Record
 from workbench.replay.execution import Execution, Limits, Progress
@@ -28,7 +28,7 @@ from workbench.replay.program import Programs, Step
 from workbench.replay.report import Findings, Impossible
 from workbench.replay.syncer import Copied, States
 from workbench.training.environment import fingerprint
-from workbench.training.flat import initial_weights
+from workbench.training.initial_weights import initial_weights
 from workbench.training.placement import Group, groups_of
 from workbench.training.process_setup import restricted_to
 from workbench.training.program import TrainingProgram
@@ -129,7 +129,7 @@ class Worker:
     """Learners of one process."""
 
     def __init__(self, connection: Connection, task: Task) -> None:
-        parts.trust(task.sources)
+        registry.trust(task.sources)
         config = from_toml(task.config)
         program = TrainingProgram(config, open_text(config.data, task.run))
         initial = initial_weights(config)
@@ -319,7 +319,7 @@ def _tasks(config: RunConfig, programs: Programs, workers: int, before: np.ndarr
     for process in sorted(learners, key=lambda process: (-counts[process], process)):
         min(shares, key=lambda share: sum(counts[p] for p in share)).append(process)
     own = [{process: learners[process] for process in sorted(share)} for share in shares]
-    return [Task(to_toml(config), mine, before, parts.trusted()) for mine in own]
+    return [Task(to_toml(config), mine, before, registry.trusted()) for mine in own]
 
 
 if __name__ == "__main__":

@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from workbench.algorithms.poisons import Poison
+from workbench.algorithms.corruption import Poison
 from workbench.protocol.records import FIRST_LEARNER, LEARNER_PROGRAM, SYNCER, SYNCER_PROGRAM, Kind, Record, label_of
 from workbench.tape import TapeError
 

@@ -12,7 +12,7 @@ from workbench import display
 from workbench.algorithms.digest import digest
 from workbench.algorithms.flat_tensors import tensors_by_name, with_frozen
 from workbench.algorithms.fragments import Fragmentation
-from workbench.config.parts import own_names
+from workbench.config.registry import own_names
 from workbench.protocol.records import Kind, label_of
 from workbench.replay.program import OutOfOrder, Step
 

@@ -8,11 +8,11 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from workbench.algorithms.custom_parts import weight_rule
 from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import slots_needed
 from workbench.algorithms.fragments import Fragmentation
 from workbench.algorithms.merging import MergeRow
-from workbench.algorithms.own_parts import weight_rule
 from workbench.algorithms.syncer_arithmetic import MergeSettings, SyncerArithmetic
 from workbench.config import RunConfig
 from workbench.config.combinations import has_rows

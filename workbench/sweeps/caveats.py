@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 import numpy as np
 import xarray as xr
 
-from workbench.analysis.comparing.settings import WITHIN
+from workbench.analysis.compare.settings import WITHIN
 from workbench.sweeps.training import FINISHED
 from workbench.sweeps.tuning import LEARNING_RATES
 

@@ -21,13 +21,13 @@ from workbench.config import DataConfig, RunConfig, flatten
 from workbench.config.keys import SETTINGS, options_of
 
 PACKAGE = Path(__file__).parents[1]
-PRESENTATION = ("cli", "pages", "views")
+PRESENTATION = ("cli", "dashboard", "views")
 """Layers that change no result."""
 LIBRARIES = ("jax", "jaxlib", "flax", "optax", "numpy", "numba")
 _NO_FILE_TO_HASH = ("preset", "data.path", "machine.")
 """Keys whose text names no file, or one that the data's manifest covers."""
 _CUSTOM_PART = re.compile(r"<\w+@[0-9a-f]{16}>")
-"""File name of the code of a custom part (`workbench.config.parts.place_of`)."""
+"""File name of the code of a custom part (`workbench.config.registry.place_of`)."""
 
 
 def identities_of(configs: Iterable[RunConfig]) -> dict[RunConfig, str]:

@@ -12,10 +12,10 @@ from typing import Any
 from workbench.config import from_toml
 from workbench.engine.remote.ray_nodes import load_ray, needs_of, options_of
 from workbench.errors import ConfigError
-from workbench.simulate.training_run import first_interrupt
 from workbench.sweeps.inputs import identities_of
 from workbench.sweeps.training import Order, clear, store_crash, train
 from workbench.sweeps.workers import setup_of
+from workbench.virtual.train import first_interrupt
 
 LOOK_S = 0.5
 RETRIES = 3

@@ -15,20 +15,18 @@ from typing import Any, NamedTuple
 import numpy as np
 import xarray as xr
 
-from workbench.analysis.comparing.settings import WITHIN
-from workbench.cluster.in_parallel import WorkerDied, Workers, on_all_cores
+from workbench.analysis.compare.settings import WITHIN
+from workbench.cluster_sim.worker_pool import WorkerDied, Workers, on_all_cores
 from workbench.config import RunConfig, flatten, from_toml, to_toml
-from workbench.config.as_typed import about, with_known_keys
+from workbench.config.aliases import about, with_known_keys
 from workbench.config.emulation import emulated
 from workbench.config.keys import METHOD, resolve_options, slot_of
 from workbench.config.load import TYPED
-from workbench.config.locations import local_path
-from workbench.config.machine import usable_cores
 from workbench.config.methods import NO_LIMIT, merges_per_period, planned_merges, step_tokens
 from workbench.config.validate import idle_notes
-from workbench.datasets.preparing import data_warnings
+from workbench.datasets.prepare import data_warnings
 from workbench.errors import ConfigError
-from workbench.progress import QUIET_S, Progress, reporting
+from workbench.host.cores import usable_cores
 from workbench.protocol.divergence import DIVERGED
 from workbench.sweeps.inputs import identities_of
 from workbench.sweeps.on_ray import on_ray
@@ -67,6 +65,8 @@ from workbench.sweeps.tuning import (
     with_tuned_values,
 )
 from workbench.sweeps.workers import SweepWorkers
+from workbench.utils.paths import local_path
+from workbench.utils.progress import QUIET_S, Progress, reporting
 
 FOLDER = "runs/sweep"
 TUNING = "tuning"

@@ -16,23 +16,23 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import numpy as np
 
 from workbench.algorithms.digest import digest
-from workbench.config import RunConfig, flatten, from_toml, load, parts, to_toml
-from workbench.config.as_typed import known_key
-from workbench.config.files import dotted, parse_toml, read_text, write_private
+from workbench.config import RunConfig, flatten, from_toml, load, registry, to_toml
+from workbench.config.aliases import known_key
 from workbench.config.keys import GROUPS, METHOD, SETTINGS, options_of, slot_of
 from workbench.config.load import TYPED, asked
-from workbench.config.machine import keep_compiled
 from workbench.config.methods import METHODS, NO_LIMIT, method_of
-from workbench.config.parts import without_options
-from workbench.datasets.preparing import resolve_epochs
+from workbench.config.registry import without_options
+from workbench.datasets.prepare import resolve_epochs
 from workbench.errors import ConfigError
-from workbench.fleet.faults import NO_FAULTS, FaultPlan
-from workbench.fleet.plans import horizon_s
-from workbench.fleet.scenario import parse_chaos
+from workbench.faults.kinds import NO_FAULTS, FaultPlan
+from workbench.faults.plan import horizon_s
+from workbench.faults.scenario import parse_chaos
+from workbench.host.cores import keep_compiled
 from workbench.protocol.divergence import DIVERGED
 from workbench.sweeps.inputs import changed_inputs, read_tracker
 from workbench.tape.errors import StorageFull
 from workbench.tape.run_folder import being_written
+from workbench.utils.files import dotted, parse_toml, read_text, write_private
 
 if TYPE_CHECKING:
     import xarray as xr
@@ -202,7 +202,7 @@ LOSS_GROWTH_MAX = 2.0
 
 
 class Variable(NamedTuple):
-    """A number of each run: its name in `workbench.analysis.facts.summary`, its unit, and the better direction."""
+    """A number of each run: its name in `workbench.analysis.run_summary.summary`, its unit, and the better direction."""
 
     source: str
     unit: str
@@ -245,7 +245,7 @@ def order_of(cell: Cell, out: Path, identity: str) -> Order:
     known = sorted(out.glob(f"*_{mark}"))
     folder = known[0] if known else out / f"{file_name(cell)}_{mark}"
     faults_of(config, cell.chaos)
-    sources = tuple((one, text) for one, text in parts.trusted().items() if one in toml)
+    sources = tuple((one, text) for one, text in registry.trusted().items() if one in toml)
     return Order(str(folder), toml, sources, cell.chaos, identity)
 
 
@@ -282,7 +282,7 @@ def merges_of(order: Order) -> int:
 def _load(order: Order) -> RunConfig:
     """Prepare a worker process for a run, and return its configuration."""
     keep_compiled()
-    parts.trust(dict(order.sources))
+    registry.trust(dict(order.sources))
     for _, source in order.sources:
         read_tracker().add_named_in(source)
     return from_toml(order.toml)
@@ -290,8 +290,8 @@ def _load(order: Order) -> RunConfig:
 
 def refusal_of(order: Order) -> ConfigError | None:
     """Return the error with which a run would be refused at its start, if any."""
-    from workbench.simulate.network import read_trace
-    from workbench.simulate.training_run import checked_program
+    from workbench.virtual.network import read_trace
+    from workbench.virtual.train import checked_program
 
     try:
         config = _load(order)
@@ -307,7 +307,7 @@ def refusal_of(order: Order) -> ConfigError | None:
 
 def train(order: Order) -> dict[str, Any]:
     """Train a run and return its numbers; one that failed has only its ``outcome`` and ``lost``, the reason."""
-    from workbench.simulate.training_run import RunFailed, checked_program, train_program
+    from workbench.virtual.train import RunFailed, checked_program, train_program
 
     folder = Path(order.folder)
     clear(folder)
@@ -327,7 +327,7 @@ def train(order: Order) -> dict[str, Any]:
     except StorageFull:  # no other run could be stored either
         raise
     except Exception as error:
-        result = store_crash(order, parts.line_about(error))
+        result = store_crash(order, registry.line_about(error))
         write_private(folder / TRACEBACK, traceback.format_exc().encode())
         return result
     if order.sources:
@@ -364,9 +364,9 @@ def faults_of(config: RunConfig, chaos: str) -> FaultPlan:
 
 def numbers_of(tape: xr.DataTree) -> dict[str, Any]:
     """Return the numbers of a run: its summary, and those from its contributions."""
-    from workbench.analysis.facts import summary
     from workbench.analysis.metrics.exchanges import bytes_sent
     from workbench.analysis.metrics.staleness import staleness_of
+    from workbench.analysis.run_summary import summary
     from workbench.analysis.tables import tables_of
     from workbench.tape.schema import MERGED
 

@@ -10,11 +10,11 @@ from statistics import fmean
 from typing import Any, NamedTuple
 
 from workbench.config import RunConfig, flatten
-from workbench.config.files import dotted
 from workbench.config.keys import SETTINGS, options_of
 from workbench.config.validate import idle_beside
 from workbench.errors import ConfigError
 from workbench.sweeps.training import RUNS_MAX, Axis, Cell, axis_of, full_key
+from workbench.utils.files import dotted
 
 LEARNING_RATES = ("inner.rate", "outer_rate", "outer.rate")
 FIRST_SEED, SEEDS = 1_000_000, 2

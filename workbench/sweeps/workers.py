@@ -7,7 +7,7 @@ from collections.abc import Callable, Hashable, Iterable
 from concurrent.futures import CancelledError
 from typing import Any
 
-from workbench.cluster.in_parallel import Workers
+from workbench.cluster_sim.worker_pool import Workers
 from workbench.config import RunConfig
 from workbench.training.placement import Group, available, groups_of
 from workbench.training.process_setup import restricted_to

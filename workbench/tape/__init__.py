@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from workbench.tape.accessor import TapeAccessor
     from workbench.tape.errors import StorageFull, TapeError
-    from workbench.tape.journal import Input, JournalContents, JournalWriter, read_header, read_journal
+    from workbench.tape.journal.file import Input, JournalContents, JournalWriter, read_header, read_journal
     from workbench.tape.reader import open_tape
     from workbench.tape.recorder import Recorder, drain_interval_s, rebuild_tape
     from workbench.tape.run_files import config_difference
@@ -42,7 +42,7 @@ __all__ = [
 _MODULES = {
     "accessor": ("TapeAccessor",),
     "errors": ("StorageFull", "TapeError"),
-    "journal": ("Input", "JournalContents", "JournalWriter", "read_header", "read_journal"),
+    "journal.file": ("Input", "JournalContents", "JournalWriter", "read_header", "read_journal"),
     "reader": ("open_tape",),
     "recorder": ("Recorder", "drain_interval_s", "rebuild_tape"),
     "run_files": ("config_difference",),

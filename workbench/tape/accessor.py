@@ -10,9 +10,9 @@ import xarray as xr
 
 from workbench import display
 from workbench.protocol.records import Kind, Record
-from workbench.tape import restore
 from workbench.tape.errors import TapeError
-from workbench.tape.journal import Input
+from workbench.tape.journal.file import Input
+from workbench.tape.store import to_records
 
 if TYPE_CHECKING:
     from workbench.analysis.accessor import TapeAnalyses
@@ -142,11 +142,11 @@ class TapeAccessor:
 
     def records(self) -> list[Record]:
         """Return all records in journal order, equal to those that were journaled."""
-        return restore.records(self._tree)
+        return to_records.records(self._tree)
 
     def inputs(self) -> list[Input]:
         """Return all recorded inputs of the machines in journal order."""
-        return restore.inputs(self._tree)
+        return to_records.inputs(self._tree)
 
     def kept(self, make: Callable[[xr.DataTree], Any]) -> Any:
         """Return the cached result of a function of the tree, such as an index that many questions share."""

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from workbench.config.files import typed
+from workbench.utils.files import typed
 
 
 class TapeError(ValueError):

@@ -10,8 +10,8 @@ from typing import Any, NamedTuple
 from workbench.config import RunConfig, from_toml
 from workbench.config.load import flatten, load, method_keys
 from workbench.errors import ConfigError
-from workbench.fleet.faults import Fault, FaultPlan
-from workbench.fleet.plans import REAL, horizon_s, plan_of
+from workbench.faults.kinds import Fault, FaultPlan
+from workbench.faults.plan import REAL, horizon_s, plan_of
 from workbench.protocol.settings import SECOND
 
 SIMULATED = "simulated"

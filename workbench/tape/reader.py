@@ -12,18 +12,18 @@ import xarray as xr
 from xarray.backends import BackendArray
 from xarray.core import indexing
 
-from workbench.config import parts
-from workbench.tape import store
+from workbench.config import registry
 from workbench.tape.accessor import Tape
-from workbench.tape.columns import StoredColumn, attributes_of, check_root, open_columns, read
 from workbench.tape.errors import StorageFull, TapeError, damaged, reading
-from workbench.tape.journal import read_header
+from workbench.tape.journal.file import read_header
 from workbench.tape.mirror.bucket import is_mirror
 from workbench.tape.mirror.copies import open_mirror, temporary_copy
 from workbench.tape.recorder import Recorder
 from workbench.tape.run_files import read_evaluations, with_place_of
 from workbench.tape.run_folder import RunFolder, has_begun, held, is_written, nothing_recorded
 from workbench.tape.schema import GROUPS
+from workbench.tape.store import repository as store
+from workbench.tape.store.columns import StoredColumn, attributes_of, check_root, open_columns, read
 
 EAGER_BYTES = 64 << 20
 """Largest growing tape that is read at once, so that compaction cannot remove its files [bytes]."""
@@ -119,7 +119,7 @@ def _with_torn_bytes(tree: xr.DataTree, folder: RunFolder, written: bool = False
     rows, _ = read_evaluations(folder.path, str(tree.attrs["run_id"]))
     if rows:
         tree.attrs["evaluations"] = [msgspec.structs.asdict(row) for row in rows]
-    if sources := parts.stored(folder.path):
+    if sources := registry.stored(folder.path):
         tree.attrs["parts"] = sources  # as text: opening a tape executes nothing
     return tree
 

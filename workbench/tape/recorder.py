@@ -16,16 +16,16 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from workbench.tape import store
-from workbench.tape.arrays import Item, group_metadata
-from workbench.tape.bulk import Bulk
-from workbench.tape.columns import attributes_of, check_root, header_attributes, open_columns, root_attributes
 from workbench.tape.errors import TapeError, first_line, reading
-from workbench.tape.hash_chain import Link, extended
-from workbench.tape.journal import JournalContents, read_header, read_journal
+from workbench.tape.journal.file import JournalContents, read_header, read_journal
+from workbench.tape.journal.hash_chain import Link, extended
 from workbench.tape.run_folder import FileLock, RunFolder, open_run_folder
 from workbench.tape.schema import GROUPS
-from workbench.tape.tables import Tables
+from workbench.tape.store import repository
+from workbench.tape.store.arrays import Item, group_metadata
+from workbench.tape.store.batches import Bulk
+from workbench.tape.store.columns import attributes_of, check_root, header_attributes, open_columns, root_attributes
+from workbench.tape.store.tables import Tables
 
 SLICE_BYTES = 8 << 20
 """Most bytes of the journal in one commit, which bounds the memory of a long drain."""
@@ -61,7 +61,7 @@ class Recorder:
             self._commits, self._cost_s, self._titles = 0, 0.0, list[Item]()
             self._committed: deque[tuple[float, datetime]] = deque()
             if self.folder.tape.exists() and not in_memory:
-                self.repository = store.open_repository(self.folder.tape)
+                self.repository = repository.open_repository(self.folder.tape)
                 self._load()
             else:
                 self.repository = self._new(in_memory)
@@ -80,17 +80,17 @@ class Recorder:
             shutil.rmtree(fresh, ignore_errors=True)
             raise
         fresh.rename(self.folder.tape)  # a tape folder that exists is a whole tape
-        return store.open_repository(self.folder.tape)
+        return repository.open_repository(self.folder.tape)
 
     def _create(self, path: Path | None) -> Any:
-        self.repository = store.create(path)
+        self.repository = repository.create(path)
         self._tables, self.offset, self.closed = Tables(), 0, False
         self._link = Link()
         width = len(self.header.get("imported", {}).get("replicas", ()))
         for name in ("events", "steps"):
             table = self._tables.tables[name]
             if self._steps > table.chunk:
-                table.chunk = store.final_chunk(self._steps, table.chunk, width)
+                table.chunk = repository.final_chunk(self._steps, table.chunk, width)
         paths = dict.fromkeys(group.where for group in GROUPS.values())
         self._titles = [(f"{p}/zarr.json", group_metadata({"long_name": GROUPS[p].title})) for p in paths]
         self._commit("new tape")
@@ -99,7 +99,7 @@ class Recorder:
     def _load(self) -> None:
         """Restore the state from the tape's newest commit."""
         with reading(self.folder.tape):
-            found = store.read_store(self.repository)
+            found = repository.read_store(self.repository)
             attrs = check_root(attributes_of(found, [""])[0], self.folder.tape)
             if attrs["run_id"] != self.header.get("run_id", ""):
                 raise TapeError(
@@ -153,7 +153,7 @@ class Recorder:
         try:
             write()
             return False
-        except store.ClockStepped:
+        except repository.ClockStepped:
             if self._lock is None:
                 raise
             shutil.rmtree(self.folder.tape)
@@ -187,11 +187,11 @@ class Recorder:
         self._link = extended(self.folder.journal, self._link, self.offset)
         attrs["journal_head"] = self._link.head
         metadata = [("zarr.json", group_metadata(attrs)), *self._tables.metadata()]
-        store.commit(self.repository, [*self._titles, *metadata], self._tables.chunks(), message)
+        repository.commit(self.repository, [*self._titles, *metadata], self._tables.chunks(), message)
         self._tables.committed()
         self._titles = []
         self._commits += 1
-        self._committed.append((time.monotonic(), store.now()))
+        self._committed.append((time.monotonic(), repository.now()))
 
     def _commit_closed(self) -> None:
         self.closed = True
@@ -205,7 +205,7 @@ class Recorder:
         while self._committed and self._committed[0][0] <= long_ago:
             before = self._committed.popleft()[1]
         if before is not None:
-            store.compact(self.repository, before)
+            repository.compact(self.repository, before)
 
     def close(self) -> None:
         """Drain the rest, mark the tape closed, compact and release it; afterwards the recorder may not be used.
@@ -227,8 +227,8 @@ class Recorder:
             self._commit_closed()
         tables = self._tables.tables.items()
         grown = [name for name, table in tables if table.rows > table.chunk]
-        store.rechunk(self.repository, self._tables.words.words, grown)
-        store.compact(self.repository, store.now())
+        repository.rechunk(self.repository, self._tables.words.words, grown)
+        repository.compact(self.repository, repository.now())
 
     def release(self) -> None:
         """Release the tape without draining or closing it."""

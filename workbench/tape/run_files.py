@@ -14,11 +14,11 @@ import msgspec
 from workbench.algorithms.fragments import Fragmentation, from_manifest
 from workbench.config import RunConfig, diff, from_toml, to_toml
 from workbench.config.data_paths import join_paths, missing_paths
-from workbench.config.files import typed, write_private
 from workbench.errors import ConfigError
 from workbench.protocol.settings import LIVE_KEYS
 from workbench.tape.errors import FULL, TapeError, no_room
 from workbench.tape.run_folder import RunFolder
+from workbench.utils.files import typed, write_private
 
 if TYPE_CHECKING:
     import xarray as xr

@@ -12,13 +12,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from workbench.config import RunConfig, from_toml, parts
-from workbench.config.files import private, typed
-from workbench.config.locations import local_path
+from workbench.config import RunConfig, from_toml, registry
 from workbench.config.methods import planned_merges
 from workbench.errors import ConfigError
 from workbench.protocol.records import Kind
 from workbench.tape.errors import FULL, TapeError, no_room
+from workbench.utils.files import private, typed
+from workbench.utils.paths import local_path
 
 
 class FileLock:
@@ -157,7 +157,7 @@ def create_run_folder(path: str | Path, config_toml: str) -> RunFolder:
         folder.logs.mkdir(mode=0o700)
         with open(folder.config, "x", encoding="utf-8", opener=private) as file:
             file.write(config_toml)
-        parts.store(folder.path, [config_toml])
+        registry.store(folder.path, [config_toml])
     except OSError as error:
         if error.errno in FULL:
             raise no_room(f"a run in {folder.path}") from error
@@ -224,7 +224,7 @@ def _what(folder: RunFolder) -> tuple[str, str]:
 
 def _how_far(folder: RunFolder) -> tuple[str, bool]:
     """Return how far an unfinished run came, "" for a finished one, and whether it answers a what-if."""
-    from workbench.tape.journal import read_journal
+    from workbench.tape.journal.file import read_journal
 
     try:
         contents = read_journal(folder.journal)
@@ -264,7 +264,7 @@ def has_begun(folder: RunFolder) -> bool:
 
 def never_began(folder: RunFolder) -> bool:
     """Return whether a folder holds only remains of a run that ended before its first event."""
-    from workbench.tape.journal import read_journal
+    from workbench.tape.journal.file import read_journal
 
     if not folder.config.exists() or is_written(folder):
         return False

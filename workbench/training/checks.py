@@ -11,11 +11,11 @@ import jax
 import numpy as np
 
 from workbench.config import RunConfig
-from workbench.config.parts import line_about, read_part, where
+from workbench.config.registry import line_about, read_part, where
 from workbench.datasets.batches import largest_id
 from workbench.errors import ConfigError
 from workbench.models.custom import check_constants
-from workbench.training.flat import initial_weights
+from workbench.training.initial_weights import initial_weights
 from workbench.training.memory import check_memory
 from workbench.training.optimizers import INNER_OPTIMIZERS
 from workbench.training.program import TrainingProgram, scores

@@ -10,7 +10,7 @@ import jax
 import numpy as np
 
 from workbench.config import RunConfig
-from workbench.config.parts import function_of, read_part
+from workbench.config.registry import function_of, read_part
 from workbench.errors import ConfigError
 
 VALIDATION = -1

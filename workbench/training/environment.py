@@ -12,9 +12,9 @@ from pathlib import Path
 import numpy as np
 import xxhash
 
-from workbench.config.accelerators import plugin_versions
-from workbench.config.machine import visible_cores
 from workbench.errors import ConfigError
+from workbench.host.accelerators import plugin_versions
+from workbench.host.cores import visible_cores
 
 MALLOC_ADVICE = {
     "MALLOC_ARENA_MAX": "1",  # each further arena keeps free blocks of its own

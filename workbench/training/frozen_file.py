@@ -10,7 +10,7 @@ import numpy as np
 import xxhash
 
 from workbench.errors import ConfigError
-from workbench.training.snapshot_files import arrays_digest, initial_path
+from workbench.training.checkpoint_files import arrays_digest, initial_path
 
 FORMAT = "1"
 

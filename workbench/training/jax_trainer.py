@@ -11,12 +11,12 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from workbench.algorithms.corruption import Poison, poisoned
 from workbench.algorithms.flat_tensors import flatten, unflatten
 from workbench.algorithms.fragments import FragmentLayout
-from workbench.algorithms.poisons import Poison, poisoned
 from workbench.algorithms.row_blocks import cut_blocks, join_blocks, whole_name
 from workbench.config import InnerConfig
-from workbench.config.inner_parts import has_own_learning_rate
+from workbench.config.inner_optimizers import has_own_learning_rate
 from workbench.models.custom import TOKENS
 from workbench.models.layers import Measures, as_numbers
 from workbench.training.mesh import mesh_of

@@ -9,20 +9,20 @@ import numpy as np
 import xxhash
 
 from workbench.algorithms.codecs import code
-from workbench.algorithms.compiled import aligned
 from workbench.algorithms.context import EncodeContext
+from workbench.algorithms.corruption import Poison, poisoned, spoiled
+from workbench.algorithms.custom_parts import RuleFailed
 from workbench.algorithms.digest import digest
-from workbench.algorithms.draws import sub_seed
 from workbench.algorithms.flat_tensors import flatten, unflatten
 from workbench.algorithms.folds import FOLDS
 from workbench.algorithms.fragments import Fragmentation, due_fragment, offsets
-from workbench.algorithms.own_parts import RuleFailed
-from workbench.algorithms.poisons import Poison, poisoned, spoiled
+from workbench.algorithms.jit import aligned
+from workbench.algorithms.rng import sub_seed
 from workbench.algorithms.syncer_arithmetic import is_sound
 from workbench.algorithms.trigger import SUMMARY, SUMMARY_ERROR, SUMMARY_OF, DriftContext, summary_of
 from workbench.config import RunConfig
 from workbench.config.combinations import ALWAYS
-from workbench.fleet.acting import GRADIENT, MOMENTS, RESULT, WEIGHTS
+from workbench.faults.active import GRADIENT, MOMENTS, RESULT, WEIGHTS
 from workbench.training.gradients import PendingGradient
 from workbench.training.jax_trainer import JaxTrainer
 from workbench.training.program import TrainingProgram
@@ -67,7 +67,7 @@ class Captured(NamedTuple):
     """A contribution as it leaves the learner: payload of the codec, its xxh3-64 and its bytes.
 
     ``sound`` says whether the learner's own values are finite; a fault may have changed the encoded ones. ``error`` is
-    the codec's (`workbench.algorithms.own_codecs.Coded`).
+    the codec's (`workbench.algorithms.custom_codecs.Coded`).
     """
 
     payload: Any

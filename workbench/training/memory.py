@@ -6,9 +6,9 @@ import jax
 
 from workbench.algorithms.gossip import rows_bytes
 from workbench.config import RunConfig
-from workbench.config.machine import size_of, total_memory
-from workbench.config.parts import read_part
+from workbench.config.registry import read_part
 from workbench.errors import ConfigError
+from workbench.host.cores import size_of, total_memory
 from workbench.training.program import TrainingProgram
 
 REMEDIES = "model.remat=true, a smaller inner.batch with more inner.accumulation, fewer learners, or a smaller model"

@@ -13,8 +13,8 @@ import jax
 import numpy as np
 from jax.sharding import Mesh, NamedSharding, PartitionSpec
 
-from workbench.config.machine import DATA, MODEL, parse_mesh, size_of
 from workbench.errors import ConfigError
+from workbench.host.cores import DATA, MODEL, parse_mesh, size_of
 from workbench.models.building import Batch
 from workbench.training.environment import device_used
 

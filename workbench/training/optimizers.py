@@ -13,8 +13,8 @@ import optax
 import optax.contrib
 
 from workbench.config import InnerConfig
-from workbench.config.inner_parts import has_own_learning_rate, optax_optimizers
-from workbench.config.parts import function_of, read_part
+from workbench.config.inner_optimizers import has_own_learning_rate, optax_optimizers
+from workbench.config.registry import function_of, read_part
 from workbench.errors import ConfigError
 from workbench.models.building import Parameters
 

@@ -10,9 +10,9 @@ from pathlib import Path
 from tempfile import gettempdir
 
 from workbench.config import RunConfig
-from workbench.config.accelerators import TPU, Accelerator, usable, visible, why_unused
-from workbench.config.machine import parse_cores, size_of
 from workbench.errors import ConfigError
+from workbench.host.accelerators import TPU, Accelerator, usable, visible, why_unused
+from workbench.host.cores import parse_cores, size_of
 from workbench.protocol.records import label_of, process_of
 from workbench.training.environment import device_used, holds_tpu
 

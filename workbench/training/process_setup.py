@@ -14,9 +14,8 @@ from collections.abc import Mapping, Sequence
 from functools import cache
 
 from workbench.config import RunConfig
-from workbench.config.accelerators import SELECTED_BY, TPU, usable
-from workbench.config.machine import APART, parse_cores, usable_cores, visible_cores
-from workbench.config.variables import override, user_environment
+from workbench.host.accelerators import SELECTED_BY, TPU, usable
+from workbench.host.cores import APART, parse_cores, usable_cores, visible_cores
 from workbench.training.environment import (
     DETERMINISTIC,
     device_used,
@@ -35,6 +34,7 @@ from workbench.training.placement import (
     group_of,
     unused_line,
 )
+from workbench.utils.environ import override, user_environment
 
 LEARNER, PREPARE, EVALUATOR = "learner", "prepare", "evaluator"
 VIRTUAL, REPLAY = "virtual", "replay"

@@ -17,17 +17,23 @@ import jax.numpy as jnp
 import numpy as np
 
 from workbench.algorithms.digest import digest
-from workbench.algorithms.draws import sub_seed
+from workbench.algorithms.rng import sub_seed
 from workbench.config import ModelConfig, RunConfig, to_toml
-from workbench.config.machine import jax_settings, made_private
 from workbench.config.methods import horizon_of, step_tokens
 from workbench.datasets import DataLoader, Text, yardstick_of
+from workbench.host.cores import jax_settings, made_private
 from workbench.models.building import Batch, Parameters, measured_loss
 from workbench.models.layers import Measures, matmul_precision
 from workbench.training.custom_data import CustomLoader, count_tokens
 from workbench.training.environment import code_version, fingerprint
-from workbench.training.flat import all_tensors, fragmentation_of, frozen_tensors, frozen_values, initial_weights
 from workbench.training.frozen_file import frozen_header, initial_digest, load_frozen
+from workbench.training.initial_weights import (
+    all_tensors,
+    fragmentation_of,
+    frozen_tensors,
+    frozen_values,
+    initial_weights,
+)
 from workbench.training.mesh import mesh_of, reserve
 from workbench.training.step import Step, TrainStep, train_step
 
@@ -92,7 +98,7 @@ _copied = jax.jit(lambda tree: jax.tree.map(jnp.copy, tree))
 
 def _aligned_constant(tensor: np.ndarray) -> np.ndarray:
     """Return a read-only copy that a CPU device uses in place."""
-    from workbench.algorithms.compiled import aligned  # loads numba
+    from workbench.algorithms.jit import aligned  # loads numba
 
     copy = aligned((tensor.size,), tensor.dtype).reshape(tensor.shape)
     copy[...] = tensor
@@ -229,7 +235,7 @@ def run_header(
     """Return the facts of a run for the head of its journal and the root of its tape.
 
     ``clock`` is ``virtual`` or ``real``; ``faults`` has the texts that the faults come from
-    (`workbench.fleet.plans`).
+    (`workbench.faults.plan`).
     """
     initial = initial_digest(initial_weights(config), program.frozen)
     toml = to_toml(config)

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from functools import partial
 
 from workbench.config import InnerConfig
-from workbench.config.inner_parts import has_own_learning_rate
-from workbench.config.parts import function_of, read_part, returns_another
+from workbench.config.inner_optimizers import has_own_learning_rate
+from workbench.config.registry import function_of, read_part, returns_another
 from workbench.errors import ConfigError
 
 

@@ -18,7 +18,7 @@ from workbench.config import InnerConfig, ModelConfig
 from workbench.models.building import Batch, Parameters, manifest, measured_loss
 from workbench.models.custom import STATISTICS
 from workbench.models.layers import Measures, matmul_precision
-from workbench.training.flat import frozen_tensors, trained_tensors
+from workbench.training.initial_weights import frozen_tensors, trained_tensors
 from workbench.training.mesh import mesh_of, places, spread
 from workbench.training.optimizers import delayed, optimizer_of
 

@@ -7,8 +7,8 @@ from typing import Any, NamedTuple, Protocol
 
 import numpy as np
 
+from workbench.algorithms.corruption import Poison
 from workbench.algorithms.fragments import FragmentLayout
-from workbench.algorithms.poisons import Poison
 
 
 class StepResult(NamedTuple):

@@ -10,14 +10,14 @@ import importlib
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from workbench.views.alt_text import described, save, to_html
+    from workbench.views.animation import gif, svg
     from workbench.views.by_age import ages, usefulness
     from workbench.views.costs import loss_against_costs
     from workbench.views.curves import behind, loss, norms, participation, step_times, waits
     from workbench.views.heatmaps import contributions, staleness
-    from workbench.views.in_words import described, save, to_html
     from workbench.views.jupyter import extension
     from workbench.views.lanes import swimlanes
-    from workbench.views.pictures import gif, svg
     from workbench.views.stacks import goodput, tokens, traffic
     from workbench.views.training import training_curves
 
@@ -55,7 +55,7 @@ __all__ = [
 ]
 
 _HOMES = FIGURES | {
-    "described": "in_words", "save": "in_words", "to_html": "in_words", "gif": "pictures", "svg": "pictures",
+    "described": "alt_text", "save": "alt_text", "to_html": "alt_text", "gif": "animation", "svg": "animation",
     "ages": "by_age", "usefulness": "by_age",
     "extension": "jupyter", "training_curves": "training", "loss_against_costs": "costs",
 }  # fmt: skip

@@ -9,7 +9,7 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis.tables import Array
-from workbench.views.frame import Axis, Look, axis, chart, dims, line
+from workbench.views.figure_style import Axis, Look, axis, chart, dims, line
 from workbench.views.palette import line_colour
 from workbench.views.sources import Source, dataset, known
 

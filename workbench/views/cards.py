@@ -9,24 +9,24 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 import xarray as xr
 
-from workbench.analysis.comparing.comparison import Comparison
-from workbench.analysis.comparing.divergence import setting_title
-from workbench.analysis.comparing.settings import NAMES_ONLY, SEEDS, WITHIN, WITHOUT, naming
-from workbench.analysis.facts import FINISHED, RUNNING, facts, processes_started, step_times
+from workbench.analysis.compare.comparison import Comparison
+from workbench.analysis.compare.divergence import setting_title
+from workbench.analysis.compare.settings import NAMES_ONLY, SEEDS, WITHIN, WITHOUT, naming
 from workbench.analysis.merge_reasons import Why
 from workbench.analysis.metrics import goodput, participation, validation
 from workbench.analysis.metrics.faults import fault_effects
+from workbench.analysis.run_summary import FINISHED, RUNNING, facts, processes_started, step_times
 from workbench.analysis.tables import Tables, tables_of
 from workbench.config import flatten
-from workbench.config.as_typed import usual_name
+from workbench.config.aliases import usual_name
 from workbench.config.emulation import emulated
-from workbench.views import incident_words, markup, words
+from workbench.views import formatting, incident_text, markup
+from workbench.views.formatting import difference_text, figure_text
 from workbench.views.palette import GREEN, ORANGE, SKY, VERMILLION
-from workbench.views.words import difference_text, figure_text
 
 if TYPE_CHECKING:  # these load JAX
-    from workbench.replay.counterfactual.outcome import WhatIf
     from workbench.replay.report import ReplayReport
+    from workbench.replay.what_if.result import WhatIf
 
 FIGURES = {
     "val_loss_last": ("validation loss [nats]", ".4f"),
@@ -237,7 +237,7 @@ def _over_seeds(names: Sequence[str], groups: list[dict[str, Any]], unit: str) -
     told = other["figures"]["val_loss_last"]["difference"]
     mean, low, high = (told[name] for name in ("mean", "low", "high"))
     better, worse = (other, first) if mean < 0 else (first, other)
-    seeds = f"{words.plural(first['n'], 'seed')} against {other['n']}"
+    seeds = f"{formatting.plural(first['n'], 'seed')} against {other['n']}"
     one, another = (_name(names, *row["runs"]) for row in (better, worse))
     tokens = [row["figures"]["tokens_processed"]["mean"] for row in (better, worse)]
     unequal = ""
@@ -305,7 +305,7 @@ def _lines(tape: xr.DataTree, run: dict[str, Any]) -> list[tuple[str, str]]:
     changed = ", ".join(f"{key} = {now}" for key, (_, now) in run["changed"].items() if key != "preset")
     rule = f"merge {config['merge']}, outer {config['outer']}, quorum {config['quorum']}, grace {config['grace']}"
     losses = [f"{told[name]:.3f}" for name in ("first", "last") if told.get(name) is not None]
-    faults = [f"{incident_words.named(fault)} at {fault['time_s']:.1f} s" for fault in struck]
+    faults = [f"{incident_text.named(fault)} at {fault['time_s']:.1f} s" for fault in struck]
     more = f" and {len(faults) - FAULTS_NAMED} more" if len(faults) > FAULTS_NAMED else ""
     events = tape["events"].dataset.sizes["event"]
     return [
@@ -323,8 +323,8 @@ def _learners(tape: xr.DataTree, tables: Tables) -> str:
     shares, took_part = goodput.report(tape)["by_learner"], participation.report(tape)["by_learner"]
     rows = [
         (
-            f"L{time['learner']}", f"{steps['count']:,}", words.percent(time["goodput"]),
-            words.percent(part["of_possible"]), f"{part['contributed']:,}", f"{starts:,}",
+            f"L{time['learner']}", f"{steps['count']:,}", formatting.percent(time["goodput"]),
+            formatting.percent(part["of_possible"]), f"{part['contributed']:,}", f"{starts:,}",
         )
         for time, part, steps, starts in zip(
             shares, took_part, step_times(tables), processes_started(tables), strict=True

@@ -11,7 +11,7 @@ import pandas as pd
 
 from workbench.analysis.statistics import mean_interval
 from workbench.errors import ConfigError
-from workbench.views.frame import Axis, Look, axis, chart, dims, line
+from workbench.views.figure_style import Axis, Look, axis, chart, dims, line
 from workbench.views.palette import line_colour, line_dash
 
 COLUMNS = ("scenario", "method", "seed", "time_s", "bytes_sent", "val_loss")

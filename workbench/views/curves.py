@@ -15,7 +15,7 @@ from workbench.analysis.statistics import grouped_spread
 from workbench.analysis.tables import NS, Array, Tables, tables_of, unit_of
 from workbench.config import RunConfig
 from workbench.errors import ConfigError
-from workbench.views.frame import Axis, Look, axis, chart, dims, line, time_axis
+from workbench.views.figure_style import Axis, Look, axis, chart, dims, line, time_axis
 from workbench.views.lines import FAINT, check_smooth, min_max, smoothed
 from workbench.views.palette import VERMILLION, Theme, line_colour, line_dash
 from workbench.views.sources import (

@@ -10,7 +10,7 @@ import numpy as np
 from workbench.analysis.metrics.staleness import UNITS
 from workbench.analysis.tables import Array, tables_of
 from workbench.errors import ConfigError
-from workbench.views.frame import Axis, Hatch, Look, chart, grid, height_of, rows_axis, shaded
+from workbench.views.figure_style import Axis, Hatch, Look, chart, grid, height_of, rows_axis, shaded
 from workbench.views.lines import stretches
 from workbench.views.palette import ORANGE, Theme
 from workbench.views.sources import Source, dataset, known, marks, merged_s, placed, rounds_at

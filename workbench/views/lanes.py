@@ -14,7 +14,7 @@ from workbench.analysis.tables import NS, Array, Tables
 from workbench.errors import ConfigError
 from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind
 from workbench.tape.schema import DROPPED, MERGED
-from workbench.views.frame import Axis, Hatch, Look, chart, grid, height_of, rows_axis, time_axis
+from workbench.views.figure_style import Axis, Hatch, Look, chart, grid, height_of, rows_axis, time_axis
 from workbench.views.lines import covered, evenly
 from workbench.views.palette import GREEN, ORANGE, PURPLE, VERMILLION, YELLOW, Theme
 from workbench.views.sources import Band, Source, bands, known, placed, span_s, tables

@@ -6,9 +6,10 @@ import asyncio
 from typing import TYPE_CHECKING, Any
 
 from workbench.engine.launch import Run
-from workbench.engine.layout import CONTROL_FILE
+from workbench.engine.run_files import CONTROL_FILE
 from workbench.errors import ConfigError
-from workbench.views import markup, states, words
+from workbench.views import formatting, markup
+from workbench.views import status as states
 from workbench.views.palette import GREEN, VERMILLION
 
 if TYPE_CHECKING:
@@ -83,7 +84,7 @@ def _learner(one: Status) -> markup.Row:
         str(one["label"]),
         markup.Cell(state, states.STATES[state], states.COLOURS[state]),
         *("" if value is None else format(value, how) for value, how in numbers),
-        said or (words.plural(starts - 1, "restart") if starts > 1 else ""),
+        said or (formatting.plural(starts - 1, "restart") if starts > 1 else ""),
     )
 
 

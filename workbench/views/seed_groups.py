@@ -7,7 +7,7 @@ from collections.abc import Mapping
 import numpy as np
 import xarray as xr
 
-from workbench.analysis.comparing.settings import SEEDS, differing, groups_of, methods_of, naming, settings_of
+from workbench.analysis.compare.settings import SEEDS, differing, groups_of, methods_of, naming, settings_of
 from workbench.views.sources import Known, Source, is_list, known, plain_name, several
 
 KEYS_MAX = 2

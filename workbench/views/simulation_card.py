@@ -13,7 +13,7 @@ from workbench.views import markup
 from workbench.views.palette import LIGHT, line_colour, line_dash
 
 if TYPE_CHECKING:
-    from workbench.cluster.planning import Plan
+    from workbench.cluster_sim.planning import Plan
 
 WIDTH, HEIGHT = 680, 300
 TICKS_MAX = 10
@@ -45,7 +45,7 @@ def goodput_svg(simulation: xr.Dataset, marked: Any = None) -> Markup:
 def goodput_figure(simulation: xr.Dataset, marked: Any = None) -> Any:
     """Draw goodput over the longest dimension, a line for each combination of the others.
 
-    simulation: from `workbench.cluster.sweeps.simulate`
+    simulation: from `workbench.cluster_sim.sweeps.simulate`
     marked: a value of that dimension that is pointed out
     """
     import holoviews as hv

@@ -17,8 +17,8 @@ from workbench.analysis.tables import NS, Array, Tables, tables_of
 from workbench.errors import ConfigError
 from workbench.protocol.records import SYNCER
 from workbench.tape import open_tape
-from workbench.views import words
-from workbench.views.states import fault_name
+from workbench.views import formatting
+from workbench.views.status import fault_name
 
 Known = xr.DataTree | xr.Dataset | Tables
 """A tape, a Dataset of an analysis, or tables."""
@@ -135,7 +135,7 @@ def marks(source: Known) -> list[Band]:
     if isinstance(source, xr.Dataset):
         return []
     changes = [
-        Band(SYNCER, SETTING, words.change(row), row["time_s"], row["time_s"])
+        Band(SYNCER, SETTING, formatting.change(row), row["time_s"], row["time_s"])
         for row in settings_changed(tables_of(source))
     ]
     return sorted([*bands(source), *changes], key=lambda one: one.start_s)

@@ -11,11 +11,11 @@ from workbench.analysis.metrics.exchanges import link_bytes
 from workbench.analysis.tables import Array
 from workbench.config.combinations import STAR
 from workbench.tape.schema import MERGED
-from workbench.views.frame import Axis, Look, axis, chart, dims, time_axis
+from workbench.views.figure_style import Axis, Look, axis, chart, dims, time_axis
+from workbench.views.formatting import speed_unit, word
 from workbench.views.lines import evenly
 from workbench.views.palette import CAUSES, FATES, GREEN, ORANGE
 from workbench.views.sources import Source, dataset, known, marks, span_s, tables
-from workbench.views.words import speed_unit, word
 
 BINS = 60
 

@@ -20,7 +20,7 @@ from matplotlib.patches import Patch
 from matplotlib.ticker import EngFormatter, LogFormatter
 
 from workbench.errors import ConfigError
-from workbench.views.frame import HEIGHT, LINE_HEIGHT, PLAIN_HIGH, Finish, Hatch
+from workbench.views.figure_style import HEIGHT, LINE_HEIGHT, PLAIN_HIGH, Finish, Hatch
 from workbench.views.palette import Theme, theme_of
 
 METADATA: dict[str, dict[str, None]] = {

@@ -12,7 +12,7 @@ from workbench.analysis.tables import Array, Tables, unit_of
 from workbench.analysis.training_metrics import X_AXES, Curve, curve_of, over_seeds
 from workbench.errors import ConfigError
 from workbench.views.curves import X_LABELS
-from workbench.views.frame import Axis, Look, axis, chart, dims, line
+from workbench.views.figure_style import Axis, Look, axis, chart, dims, line
 from workbench.views.lines import check_smooth, smoothed
 from workbench.views.palette import Theme, line_colour, line_dash
 from workbench.views.seed_groups import seed_groups

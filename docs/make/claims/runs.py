@@ -8,13 +8,13 @@ from collections.abc import Mapping
 from functools import cache
 from typing import Any, NamedTuple
 
-from workbench.cluster.hardware import Cluster
-from workbench.cluster.protocol_rounds import RoundRules, config_of, outages_of
-from workbench.cluster.runs import DAY_S, simulate_run
+from workbench.cluster_sim.hardware import Cluster
+from workbench.cluster_sim.protocol_rounds import RoundRules, config_of, outages_of
+from workbench.cluster_sim.runs import DAY_S, simulate_run
 from workbench.config import DataConfig, RunConfig
-from workbench.config.machine import keep_compiled
 from workbench.datasets import Text, open_text
-from workbench.fleet.faults import Fault, FaultPlan
+from workbench.faults.kinds import Fault, FaultPlan
+from workbench.host.cores import keep_compiled
 from workbench.protocol.records import Kind
 from workbench.protocol.settings import SECOND
 
@@ -165,10 +165,10 @@ def train(run: Run, size: Size) -> dict[str, Any]:
     ``curve`` has the validation loss at equal parts of the planned wall time, for runs that this time ends.
     """
     keep_compiled()
-    from workbench.simulate.numbers import Numbers
-    from workbench.simulate.world import World
     from workbench.training.environment import use_threads
     from workbench.training.program import TrainingProgram
+    from workbench.virtual.jax_backend import Numbers
+    from workbench.virtual.world import World
 
     began = time.process_time()
     config, schedule = planned(run, size)

@@ -12,9 +12,9 @@ from typing import Any, Protocol, TypeVar
 
 from docs.make.claims.runs import train
 from docs.make.claims.study import Study
-from workbench.cluster.in_parallel import Workers
-from workbench.config.machine import usable_cores
+from workbench.cluster_sim.worker_pool import Workers
 from workbench.engine.remote.ray_nodes import load_ray
+from workbench.host.cores import usable_cores
 
 
 class Keyed(Protocol):

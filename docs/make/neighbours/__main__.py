@@ -8,8 +8,8 @@ from contextlib import closing
 from docs.make.claims.training import train_missing
 from docs.make.neighbours.runs import train
 from docs.make.neighbours.study import Study
-from workbench.cluster.in_parallel import Workers
-from workbench.config.machine import usable_cores
+from workbench.cluster_sim.worker_pool import Workers
+from workbench.host.cores import usable_cores
 
 
 def main() -> None:

@@ -8,13 +8,13 @@ from collections.abc import Iterable, Iterator
 from functools import cache
 from typing import Any, NamedTuple
 
-from workbench.algorithms import draws
+from workbench.algorithms import rng
 from workbench.algorithms.trigger import NUMBER_BYTES, SUMMARY
 from workbench.config import DataConfig, RunConfig
-from workbench.config.machine import keep_compiled
 from workbench.config.methods import NO_LIMIT
 from workbench.datasets import Text, open_text
-from workbench.fleet.faults import Fault, FaultPlan
+from workbench.faults.kinds import Fault, FaultPlan
+from workbench.host.cores import keep_compiled
 from workbench.protocol.records import Kind, Record
 from workbench.protocol.settings import SECOND
 
@@ -69,7 +69,7 @@ def faults_of(seed: int, learners: int) -> Iterator[Fault]:
     for learner in range(learners):
         for number, kind in enumerate(("kill", "slow")):
             at_s, count = 1.0, 0
-            while (at_s := at_s + draws.exponential(MTBF_S, seed, learner, number, count)) < SECONDS:
+            while (at_s := at_s + rng.exponential(MTBF_S, seed, learner, number, count)) < SECONDS:
                 factor = SLOW_FACTOR if kind == "slow" else 1.0
                 yield Fault(kind, round(at_s * SECOND), learner, round(FAULT_S * SECOND), factor=factor)
                 at_s, count = at_s + FAULT_S, count + 1
@@ -103,10 +103,10 @@ def _text(data: DataConfig) -> Text:
 def train(run: Run) -> dict[str, Any]:
     """Return a run's validation loss and bytes at `POINTS` equal parts of its time; ``val_loss`` is None for NaN."""
     keep_compiled()
-    from workbench.simulate.numbers import Numbers
-    from workbench.simulate.world import World
     from workbench.training.environment import use_threads
     from workbench.training.program import TrainingProgram
+    from workbench.virtual.jax_backend import Numbers
+    from workbench.virtual.world import World
 
     began, config = time.process_time(), config_of(run)
     use_threads(config.machine.threads)

@@ -5,7 +5,7 @@ from workbench.algorithms.aggregators.rda import RDA
 from workbench.algorithms.aggregators.rda_all import RDA_ALL
 from workbench.algorithms.aggregators.rda_embedding import RDA_EMBEDDING
 from workbench.algorithms.aggregators.rda_rows import RDA_ROWS
-from workbench.algorithms.slots import Aggregator
+from workbench.algorithms.interfaces import Aggregator
 
 AGGREGATORS: dict[str, Aggregator] = {
     "mean": MEAN,

@@ -6,8 +6,8 @@ from typing import Any
 
 import numpy as np
 
-from workbench.algorithms.differences import average_geometry
-from workbench.algorithms.slots import Aggregator, AggregatorInputs, Geometry, OuterGradient
+from workbench.algorithms.interfaces import Aggregator, AggregatorInputs, Geometry, OuterGradient
+from workbench.algorithms.kernels import average_geometry
 
 
 def apply(inputs: AggregatorInputs) -> tuple[OuterGradient, Geometry]:

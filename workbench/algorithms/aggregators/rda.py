@@ -8,8 +8,8 @@ from typing import Any
 import numpy as np
 
 from workbench.algorithms.aggregators.mean import MEAN
-from workbench.algorithms.differences import BLOCK, average_geometry, weighted_sum
-from workbench.algorithms.slots import Aggregator, AggregatorInputs, Geometry, OuterGradient
+from workbench.algorithms.interfaces import Aggregator, AggregatorInputs, Geometry, OuterGradient
+from workbench.algorithms.kernels import BLOCK, average_geometry, weighted_sum
 
 CANCELLED = 1e-6
 """Largest length of a mean direction that counts as zero, since floating-point sums never reach zero exactly."""

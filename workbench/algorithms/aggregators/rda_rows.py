@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 
 from workbench.algorithms.aggregators.rda import RDA
-from workbench.algorithms.slots import AggregatorInputs, Geometry, OuterGradient
+from workbench.algorithms.interfaces import AggregatorInputs, Geometry, OuterGradient
 
 
 def apply(inputs: AggregatorInputs) -> tuple[OuterGradient, Geometry]:

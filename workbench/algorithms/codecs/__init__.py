@@ -1,7 +1,7 @@
 """Codecs, one file each: encodings of a learner's fragment for the syncer.
 
 Those in the table write one element for each parameter. The others are plain functions that write bytes of any length
-up to a bound (`workbench.algorithms.own_codecs`).
+up to a bound (`workbench.algorithms.custom_codecs`).
 """
 
 from typing import Any
@@ -11,9 +11,9 @@ import numpy as np
 from workbench.algorithms.codecs.bf16 import BF16
 from workbench.algorithms.codecs.f32 import F32
 from workbench.algorithms.context import EncodeContext, TensorContext, trial_context
-from workbench.algorithms.own_codecs import Coded, decode_own, encode_own, load_own, names_codec, needed
-from workbench.algorithms.slots import Codec
-from workbench.config.parts import complete, members
+from workbench.algorithms.custom_codecs import Coded, decode_own, encode_own, load_own, names_codec, needed
+from workbench.algorithms.interfaces import Codec
+from workbench.config.registry import complete, members
 
 CODECS: dict[str, Codec] = {"f32": F32, "bf16": BF16}
 """Codecs with one element for each parameter, by their names in configuration and tape."""

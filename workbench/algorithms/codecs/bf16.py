@@ -9,9 +9,9 @@ from typing import Any
 
 import numpy as np
 
-from workbench.algorithms.compiled import aligned, flush_to_zero, kernel
-from workbench.algorithms.own_codecs import elements, needed
-from workbench.algorithms.slots import Codec
+from workbench.algorithms.custom_codecs import elements, needed
+from workbench.algorithms.interfaces import Codec
+from workbench.algorithms.jit import aligned, flush_to_zero, kernel
 
 DTYPE = np.dtype("<u2")
 

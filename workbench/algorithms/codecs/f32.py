@@ -6,9 +6,9 @@ from typing import Any
 
 import numpy as np
 
-from workbench.algorithms.compiled import aligned
-from workbench.algorithms.own_codecs import elements
-from workbench.algorithms.slots import Codec
+from workbench.algorithms.custom_codecs import elements
+from workbench.algorithms.interfaces import Codec
+from workbench.algorithms.jit import aligned
 
 DTYPE = np.dtype("<f4")
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import numpy as np
 
-from workbench.algorithms.own_codecs import in_blocks
+from workbench.algorithms.custom_codecs import in_blocks
 
 
 def int4(*, block: int = 64, feedback: bool = False) -> Any:

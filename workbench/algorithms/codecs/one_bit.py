@@ -6,7 +6,7 @@ from typing import Any
 
 import numpy as np
 
-from workbench.algorithms.own_codecs import check_block, in_blocks
+from workbench.algorithms.custom_codecs import check_block, in_blocks
 
 
 def one_bit(*, block: int = 256, feedback: bool = True) -> Any:

@@ -1,10 +1,10 @@
 """Outer optimisers, one file each: the step of the syncer's fragment, given the outer gradient."""
 
+from workbench.algorithms.interfaces import OuterOptimizer
 from workbench.algorithms.outer.heavy_ball import HEAVY_BALL
 from workbench.algorithms.outer.momentum_lookahead import MOMENTUM_LOOKAHEAD
 from workbench.algorithms.outer.nesterov import NESTEROV
 from workbench.algorithms.outer.sgd import SGD
-from workbench.algorithms.slots import OuterOptimizer
 
 OUTER_OPTIMIZERS: dict[str, OuterOptimizer] = {
     "nesterov": NESTEROV,

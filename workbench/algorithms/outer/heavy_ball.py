@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from workbench.algorithms.slots import OuterOptimizer, OuterStep
+from workbench.algorithms.interfaces import OuterOptimizer, OuterStep
 
 
 def apply(step: OuterStep) -> None:

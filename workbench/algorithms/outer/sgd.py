@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import numpy as np
 
-from workbench.algorithms.compiled import kernel
-from workbench.algorithms.slots import OuterOptimizer, OuterStep
+from workbench.algorithms.interfaces import OuterOptimizer, OuterStep
+from workbench.algorithms.jit import kernel
 
 
 @kernel

@@ -8,8 +8,8 @@ from typing import NamedTuple
 from workbench.analysis.metrics.rounds import WINDOW_NS
 from workbench.analysis.presence import faults
 from workbench.analysis.tables import NS, Tables
-from workbench.protocol.guards import HEALED
 from workbench.protocol.records import Kind, label_of
+from workbench.protocol.syncer.guards import HEALED
 
 MEMBERSHIP: dict[int, str] = {
     Kind.LEARNER_JOINED: "joined",

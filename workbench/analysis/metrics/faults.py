@@ -12,9 +12,9 @@ from workbench.analysis.metrics.goodput import nonfinite_steps
 from workbench.analysis.metrics.incidents import DEADLY
 from workbench.analysis.presence import acted, ends
 from workbench.analysis.tables import NS, Array, Source, Tables, once, tables_of, variable
-from workbench.fleet.faults import COUNTED_KINDS, NUMBER_KINDS
-from workbench.protocol.guards import REFUSED
+from workbench.faults.kinds import COUNTED_KINDS, NUMBER_KINDS
 from workbench.protocol.records import Kind, learner_of
+from workbench.protocol.syncer.guards import REFUSED
 
 PHASES = ("noticed", "restarted", "state", "step", "merge")
 """Phases of a recovery, each named by its end (docs/metrics.md, "Faults")."""

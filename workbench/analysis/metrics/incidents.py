@@ -13,9 +13,9 @@ from typing import Any, NamedTuple
 from workbench.analysis.metrics.confounders import confounders
 from workbench.analysis.metrics.rounds import around
 from workbench.analysis.tables import NS, Tables
-from workbench.protocol.guards import POISON
 from workbench.protocol.records import RENEWED, Kind, label_of, learner_of, process_of
-from workbench.protocol.snapshots import why_given_up
+from workbench.protocol.syncer.checkpoints import why_given_up
+from workbench.protocol.syncer.guards import POISON
 
 DEADLY = ("kill", "exit", "kill_syncer")
 """Kinds of fault that end a process."""

@@ -10,9 +10,9 @@ import xarray as xr
 
 from workbench.analysis.tables import Array, Source, Tables, dataset, once, tables_of, variable
 from workbench.protocol.records import Kind
-from workbench.tape.ledger import Ledger
-from workbench.tape.ledger_book import CLOSED_FATES, LOCAL, LedgerError
-from workbench.tape.ledger_of_tape import Moving, course_of, whole_ledger
+from workbench.tape.ledger.book import CLOSED_FATES, LOCAL, LedgerError
+from workbench.tape.ledger.incremental import Ledger
+from workbench.tape.ledger.vectorized import Moving, course_of, whole_ledger
 
 
 @once
@@ -95,7 +95,7 @@ def ledger(source: Source) -> dict[str, Any]:
 
     Raises
     ------
-    workbench.tape.ledger.LedgerError
+    workbench.tape.ledger.incremental.LedgerError
         When a book does not balance.
     """
     found = ledger_of(tables_of(source))

@@ -13,8 +13,8 @@ import xarray as xr
 from workbench.analysis import spans
 from workbench.analysis.presence import faults, presences
 from workbench.analysis.tables import Array, Source, Tables, at_rows, last_before, once, or_none, tables_of, variable
-from workbench.protocol.admission import REMEDIES, cause_of, remedy_of
 from workbench.protocol.records import FIRST_LEARNER, Kind, process_of
+from workbench.protocol.syncer.admission import REMEDIES, cause_of, remedy_of
 
 
 @dataclass(frozen=True)

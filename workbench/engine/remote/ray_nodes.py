@@ -17,12 +17,12 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from workbench.algorithms.digest import digest
-from workbench.config import RunConfig, from_toml, parts, to_toml
-from workbench.config.machine import size_of
-from workbench.datasets.preparing import source_files
-from workbench.engine import child
-from workbench.engine.remote.finding import DATA
+from workbench.config import RunConfig, from_toml, registry, to_toml
+from workbench.datasets.prepare import source_files
+from workbench.engine.processes import child
+from workbench.engine.remote.handshake import DATA
 from workbench.errors import ConfigError
+from workbench.host.cores import size_of
 from workbench.training.environment import fingerprint
 
 ANSWER_LIMIT_S = 120.0
@@ -53,7 +53,7 @@ def check_nodes(config: RunConfig) -> ClusterFacts:
     `ConfigError` if Ray is not installed, there is no cluster, or it is too small for good, or has other versions.
     """
     words = [sys.executable, "-m", "workbench.engine.remote.ray_nodes"]
-    asked = json.dumps([to_toml(config), parts.trusted()]).encode()
+    asked = json.dumps([to_toml(config), registry.trusted()]).encode()
     try:
         done = subprocess.run(
             words, input=asked, env=child.environment(), capture_output=True, timeout=ANSWER_LIMIT_S, check=False
@@ -156,7 +156,7 @@ def travelling_text(config: RunConfig) -> dict[str, Path]:
 
 def facts_here(toml: str, sources: Mapping[str, str]) -> dict[str, str]:
     """Return what decides the bits of a run's weights on this machine."""
-    parts.trust(sources)
+    registry.trust(sources)
     try:
         # Names and sizes only: hashing or tokenizing could take hours. Each learner proves its content when it starts.
         sizes = [(name, file.stat().st_size) for name, file in source_files(from_toml(toml).data).items()]

@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
-from workbench.config.locations import scheme_of
 from workbench.errors import ConfigError
 from workbench.tape.errors import TapeError
+from workbench.utils.paths import scheme_of
 
 SCHEMES = ("s3", "s3a", "gs", "az", "azure", "abfs", "abfss", "file")
 PROBES = "probes"

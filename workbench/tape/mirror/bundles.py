@@ -15,10 +15,10 @@ from pathlib import Path, PurePosixPath
 import msgspec
 import xxhash
 
-from workbench.config.files import private
-from workbench.fleet.lease import PARTS
+from workbench.supervisor.lease import PARTS
 from workbench.tape.mirror.bucket import CHUNK_BYTES, Bucket
 from workbench.tape.mirror.log import MirrorDamaged
+from workbench.utils.files import private
 
 BUNDLES, INDEX = "bundles", "index.json"
 SETUP_FILES = ("config.toml", "tokenizer.json", "stdlib.zip", "snapshots/0")

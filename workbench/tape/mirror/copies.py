@@ -12,13 +12,13 @@ from pathlib import Path
 from typing import NamedTuple
 
 from workbench.errors import ConfigError
-from workbench.fleet.lease import CHECKPOINT, FINAL, PARTS, SETUP, Contents, Entry
+from workbench.supervisor.lease import CHECKPOINT, FINAL, PARTS, SETUP, Contents, Entry
 from workbench.tape.errors import TapeError
 from workbench.tape.mirror import bundles
 from workbench.tape.mirror.bucket import Bucket
 from workbench.tape.mirror.log import LOG, Log, MirrorDamaged
 from workbench.tape.run_folder import RunFolder
-from workbench.training.snapshot_files import snapshots
+from workbench.training.checkpoint_files import snapshots
 
 
 class Mirror(NamedTuple):

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import msgspec
 
-from workbench.fleet.lease import FORMAT, Entry
+from workbench.supervisor.lease import FORMAT, Entry
 from workbench.tape.errors import TapeError
 from workbench.tape.mirror.bucket import Bucket
 

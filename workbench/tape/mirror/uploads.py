@@ -9,13 +9,13 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
 from workbench.datasets.stdlib import link_or_copy
-from workbench.fleet.lease import CHECKPOINT, FINAL, PARTS, SETUP, Contents
 from workbench.protocol.records import Kind
-from workbench.tape.journal import read_journal
+from workbench.supervisor.lease import CHECKPOINT, FINAL, PARTS, SETUP, Contents
+from workbench.tape.journal.file import read_journal
 from workbench.tape.mirror import bundles
 from workbench.tape.mirror.bucket import Bucket
 from workbench.tape.run_folder import RunFolder
-from workbench.training.snapshot_files import snapshots
+from workbench.training.checkpoint_files import snapshots
 
 SEGMENT_BYTES = 1 << 20
 SLICES_A_SCAN = 16

@@ -1,0 +1,222 @@
+"""Rules of a merge that are plain functions: memory, and what they may not return."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+import time
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import optax
+import pytest
+
+from tests.algorithms.merge_helpers import advance, syncer, vectors
+from workbench.algorithms import time_limit
+from workbench.algorithms.custom_parts import (
+    RuleFailed,
+    apply_outer,
+    apply_rule,
+    joined,
+    merge_rule,
+    pack,
+    parted,
+    unpack,
+    weight_rule,
+)
+from workbench.algorithms.fragment_slots import RuleMemory
+from workbench.algorithms.syncer_arithmetic import MergeSettings
+from workbench.config import ConfigError, RunConfig
+from workbench.config.registry import own_part
+
+V = np.arange(12, dtype=np.float32).reshape(3, 4)
+W = np.full(3, 1 / 3, np.float32)
+
+
+def averaged(v: Any, w: Any, state: Any, *, keep: float = 0.5) -> Any:
+    mean = w @ v
+    count, before = state or (0, np.zeros_like(mean))
+    return keep * before + mean, (count + 1, mean)
+
+
+def summed(v: Any, w: Any, state: Any) -> Any:
+    assert state is None
+    return w @ v
+
+
+def raises(v: Any, w: Any, state: Any) -> Any:
+    rows = len(v)
+    return v[rows]
+
+
+def short(v: Any, w: Any, state: Any) -> Any:
+    return v[0, :2]
+
+
+def infinite(v: Any, w: Any, state: Any) -> Any:
+    return v[0] + np.inf
+
+
+def nothing(v: Any, w: Any, state: Any) -> Any:
+    v.mean(axis=0)
+
+
+def complex_(v: Any, w: Any, state: Any) -> Any:
+    return v[0] * 1j
+
+
+def leaves(v: Any, w: Any, state: Any) -> Any:
+    sys.exit(3)
+
+
+def tells_much(v: Any, w: Any, state: Any) -> Any:
+    raise ValueError("first\n" + "x" * 10_000)
+
+
+def odd_state(v: Any, w: Any, state: Any) -> Any:
+    return v[0], {"lock": object()}
+
+
+def test_a_rule_remembers() -> None:
+    part = own_part(averaged)
+    first, memory = apply_rule(part, V, W, b"")
+    second, memory = apply_rule(part, V, W, memory)
+    assert np.allclose(second, 1.5 * first) and unpack(memory)[1][0] == 2
+    other = own_part(summed)
+    assert np.array_equal(apply_rule(other, V, W, memory)[0], first), "of another rule it remembers nothing"
+
+
+@pytest.mark.parametrize(
+    ("rule", "line", "said"),
+    [
+        (raises, 2, "IndexError"),
+        (short, 0, r"shape \(2,\); expected \(4,\)"),
+        (infinite, 0, "4 values that are not finite, the first at 0"),
+        (nothing, 0, "it returned nothing; expected 4 real numbers"),
+        (complex_, 0, "it returned complex numbers; expected 4 real numbers"),
+        (leaves, 1, "SystemExit: 3"),
+        (tells_much, 1, "ValueError: first x{280,}…$"),
+        (odd_state, 0, "its state holds a object"),
+    ],
+)
+def test_a_failure_names_rule_line_and_reason(rule: Any, line: int, said: str) -> None:
+    where = rule.__code__.co_firstlineno + line
+    with pytest.raises(RuleFailed, match=f"{rule.__name__}, line {where}: .*{said}"):
+        apply_rule(own_part(rule), V, W, b"")
+
+
+def never_ends(v: Any, w: Any, state: Any) -> Any:
+    while True:
+        with contextlib.suppress(Exception):
+            time.sleep(0.001)
+
+
+def test_a_rule_that_never_ends_is_ended_at_its_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(time_limit, "LOOK_EVERY_S", 0.02)
+    monkeypatch.setattr(time_limit._watch, "limit_s", 0.1)
+    for _ in range(2):
+        with pytest.raises(RuleFailed, match=r"never_ends, line \d+: it ran for longer than machine.call_limit_s"):
+            apply_rule(own_part(never_ends), V, W, b"")
+        assert len(apply_rule(own_part(summed), V, W, b"")[0]) == 4
+
+
+def test_other_arguments_are_refused_at_once() -> None:
+    with pytest.raises(ConfigError, match=r"write def bad\(v, w, state, \*, option"):
+
+        @merge_rule
+        def bad(v: Any, w: Any) -> Any:
+            return v[0]
+
+
+def test_states_come_back_as_they_were() -> None:
+    state = {"a": (1, 2.5, None, True), "b": [np.float32(3), np.arange(4).reshape(2, 2)], 3: "x"}
+    again = unpack(pack(state))
+    assert again["a"] == state["a"] and type(again["a"]) is tuple and again[3] == "x"
+    assert again["b"][0] == 3 and np.array_equal(again["b"][1], np.arange(4).reshape(2, 2))
+
+
+def test_memory_outlives_its_process(tmp_path: Path) -> None:
+    settings = MergeSettings(str(own_part(averaged)), "sgd", 1.0, 0.0)
+    zero, folder = [np.zeros(40, np.float32)], tmp_path / "memory"
+    alone, here = syncer(zero), syncer(zero, memory=RuleMemory(folder))
+    for seed in range(6):
+        advance(alone, 0, vectors(seed, 2, 40), settings=settings)
+        info = advance(here, 0, vectors(seed, 2, 40), settings=settings)
+        theta, outer, version = here.theta(0).copy(), here.outer_state(0), here.version(0)
+        assert RuleMemory(folder).get(0, version) == outer.memory == info.memory
+        here = syncer(zero, memory=RuleMemory(folder))
+        here.install(0, version, theta, outer)
+    assert np.array_equal(alone.theta(0), here.theta(0))
+    assert alone.outer_state(0).memory == here.outer_state(0).memory
+
+
+def momentum(theta: Any, delta: Any, state: Any, *, rate: float = 0.5) -> Any:
+    speed = delta if state is None else 0.5 * state + delta
+    return theta - rate * (delta + 0.5 * speed), speed
+
+
+def by_optax(*, rate: float = 0.5) -> Any:
+    return optax.sgd(rate, momentum=0.5, nesterov=True)
+
+
+def adam(*, rate: float = 0.5) -> Any:
+    return optax.adam(rate)
+
+
+def stops(theta: Any, delta: Any, state: Any) -> Any:
+    return theta * np.nan
+
+
+@pytest.mark.parametrize("own", [momentum, by_optax])
+def test_an_outer_optimizer_of_ones_own_steps_as_the_engines(own: Any) -> None:
+    zero = [np.zeros(40, np.float32)]
+    here, there = syncer(zero), syncer(zero)
+    value = str(own_part(own))
+    for seed in range(4):
+        sent = vectors(seed, 2, 40)
+        info = advance(here, 0, sent, settings=MergeSettings("mean", value, 0.5, 0.5))
+        other = advance(there, 0, sent, settings=MergeSettings("mean", "nesterov", 0.5, 0.5))
+        assert info.norm == pytest.approx(other.norm) and info.cosines == other.cosines
+        state = here.outer_state(0)
+        assert state.rule == value.replace("(rate=0.5)", "") and state.steps == seed + 1
+        version, theta = here.version(0), here.theta(0).copy()
+        here = syncer(zero)
+        here.install(0, version, theta, state)
+    assert np.allclose(here.theta(0), there.theta(0), atol=1e-6)
+
+
+def test_an_optimizer_with_a_state_of_several_arrays_repeats() -> None:
+    part, theta, found = own_part(adam), V[0], []
+    for _ in range(2):
+        first, memory = apply_outer(part, theta, V[1], b"")
+        found.append(apply_outer(part, first, V[2], memory))
+    assert found[0][1] == found[1][1] and np.array_equal(found[0][0], found[1][0])
+    assert np.allclose(first, theta - 0.5 * np.sign(V[1]), atol=1e-5)
+
+
+def test_memories_are_told_apart() -> None:
+    assert parted(joined(b"a", b"bc")) == (b"a", b"bc") and parted(joined(b"", b"bc")) == (b"", b"bc")
+    assert joined(b"a", b"") == b"a" and parted(b"") == (b"", b"")
+
+
+def test_what_an_optimizer_and_a_weight_may_not_be() -> None:
+    with pytest.raises(RuleFailed, match=r"stops, line .*4 values that are not finite"):
+        apply_outer(own_part(stops), V[0], V[1], b"")
+    for rule, said in ((below, "below, line .*returned -1"), (by_age, "by_age, line .*ZeroDivisionError")):
+        with pytest.raises(RuleFailed, match=said):
+            weight_rule(str(own_part(rule)))(3, 30, 0)
+    with pytest.raises(ConfigError, match=r"write def weighs\(steps, tokens, age"):
+        RunConfig().set(weights=weighs)
+
+
+def weighs(steps: int) -> float:
+    return 1.0
+
+
+def below(steps: int, tokens: int, age: int) -> float:
+    return -1.0
+
+
+def by_age(steps: int, tokens: int, age: int) -> float:
+    return tokens / age

@@ -1,0 +1,93 @@
+"""A decoupled run, its data-parallel baseline, and what `compare` says of the two."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+import workbench as wb
+from tests.replay.runs import config_of
+from workbench.analysis.compare.settings import cautions
+from workbench.analysis.tables import config_of as recorded
+from workbench.cli.main import main
+from workbench.config import RunConfig
+from workbench.config.load import flatten
+from workbench.datasets import open_text
+from workbench.training.initial_weights import all_tensors, initial_weights
+from workbench.training.program import TrainingProgram
+from workbench.training.schedules import schedule_of
+from workbench.virtual.train import train_virtual
+
+STEP_TOKENS = 3 * 2 * 16
+
+
+def bare_losses(program: TrainingProgram, count: int) -> list[float]:
+    """Losses of a loop of steps, without learner, syncer or merge."""
+    parameters = all_tensors(initial_weights(program.config), program.fragmentation)
+    state, losses = program.fresh_state(parameters), []
+    for n in range(1, count + 1):
+        rate = np.float32(schedule_of(program.config.inner, program.horizon)(n - 1))
+        parameters, state, loss, _ = program.step(parameters, state, program.batch(0, n), rate)
+        losses.append(float(loss))
+    return losses
+
+
+@pytest.fixture(scope="module")
+def runs(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
+    """A run of three learners with a batch of 2 each, and its baseline."""
+    folder = tmp_path_factory.mktemp("runs")
+    text = folder / "counting.bin"
+    text.write_bytes(np.random.default_rng(0).choice([32, 97, 101, 116], 20_000).astype(np.uint8).tobytes())
+    train_virtual(config_of(text, rounds=24, eval_every=8), folder / "run")
+    assert main(["train", "--baseline", str(folder / "run"), "--out", str(folder / "baseline"), "--json"]) == 0
+    return folder / "run", folder / "baseline"
+
+
+def test_a_baseline_has_the_joint_batch_the_tokens_and_the_yardstick_of_its_run(runs: tuple[Path, Path]) -> None:
+    found = wb.compare(*runs)
+    assert {name: row["equal"] for name, row in found.held.items() if name != "time_s"} == {
+        "tokens": True, "joint_batch": True, "steps": True, "yardstick": True,
+    }  # fmt: skip
+    assert found.held["joint_batch"]["values"] == [STEP_TOKENS, STEP_TOKENS]
+    assert found.cautions == []
+    assert found.figures[0]["val_loss_first"] == found.figures[1]["val_loss_first"]
+    assert wb.open_tape(runs[1]).attrs["clock"] == "virtual"
+
+
+def test_a_baseline_steps_on_the_batches_of_all_learners(runs: tuple[Path, Path]) -> None:
+    config, own = recorded(wb.open_tape(runs[0])), recorded(wb.open_tape(runs[1]))
+    text = open_text(config.data)
+    apart, joint = TrainingProgram(config, text), TrainingProgram(own, text)
+    for n in (1, 7):
+        assert np.array_equal(joint.batch(0, n), np.concatenate([apart.batch(learner, n) for learner in range(3)]))
+
+
+def test_a_baseline_is_the_bare_loop_on_the_joint_batch(runs: tuple[Path, Path]) -> None:
+    """No merge changes anything: the losses are those of steps without any syncer."""
+    tape = wb.open_tape(runs[1])
+    config = recorded(tape)
+    recorded_losses = tape["steps"].dataset["loss"].values
+    losses = bare_losses(TrainingProgram(config, open_text(config.data)), len(recorded_losses))
+    assert recorded_losses == pytest.approx(losses, rel=1e-5)
+
+
+def test_a_baseline_takes_no_other_preset(runs: tuple[Path, Path], capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["train", "--baseline", str(runs[0]), "--preset", "tiny-4"]) == 2
+    assert "takes everything from RUN" in capsys.readouterr().err
+
+
+def test_rates_that_were_not_tuned_and_one_learner_alone_are_named() -> None:
+    def told(*configs: RunConfig) -> list[str]:
+        equal = {"joint_batch": {"equal": len({c.learners for c in configs}) == 1}}
+        return cautions([flatten(config) for config in configs], equal)
+
+    run = RunConfig()
+    [untuned] = told(run, run.set(merge="mean"))
+    assert "(mean: 0.5; rda: 0.5)" in untuned
+    both = [config.set(outer_rate=rate) for config in (run, run.set(merge="mean")) for rate in (0.5, 0.75)]
+    assert told(*both) == told(run, run.set(outer_rate=0.7)) == []
+    assert told(*(one.set(outer="optax") for one in (run, run.set(merge="mean")))) == []
+    [alone] = told(run, run.set(learners=1))
+    assert "--baseline" in alone

@@ -1,0 +1,81 @@
+"""Runs that differ in how often they were evaluated, and in nothing else."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+import workbench as wb
+from tests.replay.runs import config_of
+from workbench.cli.main import main
+from workbench.virtual.train import train_virtual
+
+
+@pytest.fixture(scope="module")
+def runs(tmp_path_factory: pytest.TempPathFactory) -> list[Path]:
+    """The same run evaluated after every merge, after every 20, and after every 20 with another merge rule."""
+    folder = tmp_path_factory.mktemp("runs")
+    text_path = folder / "counting.bin"
+    text_path.write_bytes(np.arange(20_000, dtype=np.int64).astype(np.uint8).tobytes())
+    configs = {"fine": {"eval_every": 1}, "coarse": {"eval_every": 20}, "mean": {"eval_every": 20, "merge": "mean"}}
+    made = []
+    for name, keys in configs.items():
+        config = config_of(text_path, rounds=40, eval_batches=2, **keys)
+        made.append(train_virtual(config, folder / name).path)
+    return made
+
+
+def test_runs_that_differ_in_eval_every_alone_are_not_shown_apart(runs: list[Path]) -> None:
+    fine = wb.open_tape(runs[0]).wb.efficiency()
+    target = float(fine["loss"][12])
+    found = wb.compare(*runs[:2], axis="merges", reach=[target])
+    assert found.settings == {"eval_every": [1, 20]} and np.array_equal(found.curves["loss"][0], fine["loss"])
+    assert (found.curves["difference"] == 0).all() and (found.curves["least"] == found.curves["most"]).all()
+    one, other = found.reached[0]["brackets"]["merges"]
+    assert one == other and one[1] - one[0] == 1
+    ratio = wb.efficiency_ratio(runs[0], runs[1], target)
+    assert ratio.ratio == 1 and ratio.a == ratio.b
+
+
+def test_another_method_shares_no_evaluation_behind_the_first_merge_that_differs(runs: list[Path]) -> None:
+    found = wb.compare(runs[0], runs[2], axis="merges")
+    least, most = found.curves["least"][1].values, found.curves["most"][1].values
+    measured = found.curves["merges"].values[least == most].tolist()
+    assert {0, 20, 40} <= set(measured) and len(measured) < 10
+
+
+def test_missing_points_are_computed_afterwards_and_seen_by_every_reader(
+    runs: list[Path], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    run = shutil.copytree(runs[1], tmp_path / "run")
+    before = {path: path.read_bytes() for path in run.rglob("*") if path.is_file()}
+    fine = wb.open_tape(runs[0]).wb.efficiency()
+    target = float(fine["loss"][12])
+    found = wb.evaluate(run, [3, -1], reach=[target])
+    merges = found["merges"].values
+    assert {0, 3, 20, 40} < set(merges.tolist()) and len(merges) < 12
+    for name in fine:
+        assert np.array_equal(found[name], fine[name][merges]), f"{name} is that of the run that was evaluated there"
+    tape = wb.open_tape(run)
+    took = tape.wb.tokens_to(target, "merges")
+    assert took.by - took.after == 1 and took == wb.open_tape(runs[0]).wb.tokens_to(target, "merges")
+    assert all(path.read_bytes() == content for path, content in before.items())
+    assert main(["inspect", str(run), "validation", "--json"]) == 0
+    assert json.loads(capsys.readouterr().out)["curve"]["merges"] == merges.tolist()
+    assert main(["evaluate", str(run), "--at", "41"]) == main(["evaluate", str(run), "--at", "x"]) == 2
+    assert main(["evaluate", str(run), "--at", "3", "--json"]) == 0, "a point that is known costs no replay"
+
+
+def test_a_run_is_measured_again_on_the_validation_set_of_another(runs: list[Path], tmp_path: Path) -> None:
+    config = config_of(runs[0].parent / "counting.bin", rounds=40, eval_every=20, eval_batches=1)
+    small = train_virtual(config, tmp_path / "small").path
+    apart = wb.compare(runs[1], small)
+    assert apart.yardsticks[0]["digest"] != apart.yardsticks[1]["digest"]
+    wb.evaluate(small, like=runs[1])
+    found = wb.compare(runs[1], small)
+    assert found.yardsticks[0] == found.yardsticks[1] and found.differences["val_loss_last"] == [0, 0]
+    assert wb.open_tape(small).wb.summary()["val_loss_last"] == apart.figures[1]["val_loss_last"]

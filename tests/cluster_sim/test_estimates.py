@@ -1,0 +1,49 @@
+"""Rough curves beside the exact ones, and the plan that rests on them."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from workbench.cluster_sim.hardware import Cluster
+from workbench.cluster_sim.planning import learners_to_try, plan, recommend, sketch
+from workbench.cluster_sim.repairs import ExponentialRepair
+from workbench.cluster_sim.sweeps import simulate
+from workbench.config import ConfigError
+
+LEARNERS = [1, 4, 16]
+CLUSTERS = [Cluster(learners=1), Cluster(learners=1, chips=65_536, slice_chips=64, repair=ExponentialRepair(3600.0))]
+SHARES = ("goodput", "away", "detect", "resize", "restart", "redo", "repair_wait", "sync_wait")
+
+
+@pytest.mark.parametrize("method", ["decoupled", "synchronous_diloco"])
+@pytest.mark.parametrize("cluster", CLUSTERS)
+def test_a_sketch_is_near_the_simulation(cluster: Cluster, method: str) -> None:
+    exact = simulate(cluster, learners=LEARNERS, method=method, days=3, seeds=2)
+    found = sketch(cluster, LEARNERS, method)
+    assert abs(found.goodput - exact.goodput).max() < 0.03
+    assert (found.bandwidth == exact.bandwidth).all()
+    assert found[list(SHARES)].to_array().sum("variable").values == pytest.approx([1.0] * 3, abs=1e-6)
+
+
+def test_a_plan_can_be_of_learners_that_wait_for_each_other() -> None:
+    numbers: dict[str, Any] = {"chips": 65_536, "slice_chips": 4096, "mtbi_years": 0.05}
+    alone, together = (plan(method=way, days=1, seeds=2, **numbers) for way in ("decoupled", "synchronous_diloco"))
+    assert together.goodput < alone.goodput
+    assert together.bandwidth_gbit_s > alone.bandwidth_gbit_s or together.learners == 1
+    with pytest.raises(ConfigError, match="has one learner"):
+        plan(method="data_parallel")
+
+
+def test_a_recommendation_from_a_curve_is_the_plans() -> None:
+    cluster = Cluster(learners=1, chips=65_536, slice_chips=4096, mtbi_years=0.05)
+    curve = simulate(cluster, learners=learners_to_try(cluster.chips), days=1, seeds=2)
+    assert recommend(cluster, curve).sentence == plan(cluster, days=1, seeds=2).sentence
+
+
+def test_far_too_few_learners_are_all_equally_bad_and_no_knee() -> None:
+    cluster = Cluster(learners=1, chips=12_800_000)
+    curve = sketch(cluster, learners_to_try(cluster.chips))
+    assert float(curve.goodput[1] - curve.goodput[0]) < 0.05
+    assert recommend(cluster, curve).learners == 64

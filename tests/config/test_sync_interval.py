@@ -1,0 +1,96 @@
+"""A real data-parallel process merges rarely, and still makes the same steps."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.virtual.worlds import SECOND, of_kind, world_of
+from workbench.cli.main import main
+from workbench.config import ConfigError, RunConfig, flatten
+from workbench.config.methods import horizon_of, method_of, step_tokens
+from workbench.config.sync_interval import with_rare_hand_overs
+from workbench.protocol.records import Kind
+from workbench.virtual.backend import Ledgered
+
+JOINT = RunConfig().set(method="data_parallel")
+TOKENS = step_tokens(JOINT)
+
+
+def last_steps(config):
+    """Return the last step that was made, and the last that was merged."""
+    world = world_of(config, arithmetic=Ledgered(1, TOKENS))
+    world.run(until_ns=100 * SECOND)
+    assert world.finished in ("rounds", "tokens")
+    return of_kind(world, Kind.STEP_ENDED)[-1].step, of_kind(world, Kind.MERGED)[-1].round
+
+
+@pytest.mark.parametrize(
+    ("config", "period"),
+    [
+        (JOINT.set(rounds=40), 10),
+        (JOINT.set(rounds=41), 10),
+        (JOINT.set(rounds=7), 7),
+        (JOINT.set(rounds=53, eval_every=0), 50),
+        (JOINT.set(rounds=23, snapshot_every=4), 4),
+        (JOINT.ending_at(tokens=40 * TOKENS), 10),
+        (JOINT.ending_at(tokens=40 * TOKENS + 1), 10),
+        (JOINT.ending_at(tokens=90 * TOKENS).set(rounds=33), 10),
+        (JOINT.ending_at(tokens=33 * TOKENS).set(rounds=90), 10),
+    ],
+)
+def test_steps_schedule_and_method_stay_the_same(config, period):
+    rare, note = with_rare_hand_overs(config, ())
+    assert note
+    assert (rare.period, horizon_of(rare)) == (period, horizon_of(config))
+    (made, merged), (made_before, merged_before) = last_steps(rare), last_steps(config)
+    assert merged == merged_before
+    assert made - made_before in (0, 1), "it does not wait, so a step is under way when the budget is spent"
+    assert method_of(flatten(rare)) == "data_parallel"
+
+
+@pytest.mark.parametrize(
+    ("config", "given"),
+    [
+        (JOINT, {"rounds"}),
+        (JOINT, {"period"}),
+        (JOINT, {"eval_every"}),
+        (JOINT.set(codec="int8"), ()),
+        (JOINT.set(outer_rate=0.5), ()),
+        (RunConfig().set(method="elastic_data_parallel"), ()),
+    ],
+)
+def test_a_run_that_counts_on_each_merge_keeps_them(config, given):
+    assert with_rare_hand_overs(config, given) == (config, "")
+
+
+def test_a_change_of_the_method_keeps_the_steps():
+    rare, _ = with_rare_hand_overs(JOINT.set(rounds=43), ())
+    elastic = rare.set(method="elastic_data_parallel")
+    assert (elastic.rounds, elastic.period, elastic.first_round, elastic.learners) == (43, 1, 0, 4)
+
+
+@pytest.mark.parametrize("values", [{"first_round": 3}, {"first_round": 12, "fragments": 1}])
+def test_a_first_round_needs_one_fragment_and_a_longer_period(values):
+    with pytest.raises(ConfigError) as refusal:
+        RunConfig().set(values)
+    assert refusal.value.key == "first_round"
+
+
+@pytest.mark.parametrize(
+    ("flags", "period"),
+    [
+        ("", 10),
+        ("--until tokens=1e6", 10),
+        ("--set eval_every=0", 50),
+        ("--set period=1", 1),
+        ("--set rounds=100", 1),
+        ("--chaos mtbi=40s,kinds=kill", 1),
+    ],
+)
+def test_the_command_merges_rarely_unless_merges_or_faults_are_given(flags, period, monkeypatch, tmp_path):
+    launched = []
+    monkeypatch.setattr("workbench.training.process_setup.stay_on_cpu", lambda: None)
+    monkeypatch.setattr("workbench.engine.launch.launch", lambda config, *_, **__: launched.append(config))
+    monkeypatch.setattr("workbench.cli.live.see_through", lambda run: (0, {}))
+    assert main(["train", "--method", "data_parallel", "--out", str(tmp_path / "run"), *flags.split()]) == 0
+    assert [config.period for config in launched] == [period]

@@ -1,0 +1,146 @@
+"""A browser tab under test: its errors, its requests, its content and its screenshots."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Any
+
+from tests.dashboard.pixels import coloured_width
+from tests.engine.real_runs import until
+
+GUARD_MS = 120_000
+OWN_MARKUP = re.compile(r"<.?(a|b|p|h2|ul|li|tr|td|div|span|code|svg|button|table|details)[ >]|&(nbsp|lt|amp|#\d+);")
+"""HTML of the pages that shows as text, because it was escaped once too often."""
+WIDTHS = (1280, 800)
+DRAWN_FROM = 0.15
+"""Share of a figure's width that its lines must cross; a legend's samples or a toolbar cover less than a tenth."""
+BROKEN = """() => {
+    const found = [];
+    const visit = root => root.querySelectorAll("*").forEach(one => {
+        if (one.shadowRoot) visit(one.shadowRoot);
+        if (!one.closest("td") || one.closest("td.long, td[colspan]")) return;
+        for (const text of [...one.childNodes].filter(node => node.nodeType === Node.TEXT_NODE))
+            for (const word of text.data.matchAll(/[\\w.,+%-]*\\d[\\w.,+%-]*|\\w+/g)) {
+                const range = document.createRange();
+                range.setStart(text, word.index);
+                range.setEnd(text, word.index + word[0].length);
+                if (new Set([...range.getClientRects()].map(box => box.top)).size > 1) found.push(word[0]);
+            }
+    });
+    visit(document);
+    return found;
+}"""
+"""Numbers and words in cells of tables that are broken between lines."""
+FIGURES = '[...Bokeh.index.query(one => one.model.type === "Figure")].map(one => one.model)'
+"""Figures that are shown now: documents know of those before them for a while."""
+WEBGL_FIGURES = f"""() => !window.Bokeh ? []
+    : {FIGURES}.filter(figure => figure.output_backend === "webgl").map(figure => figure.title?.text)"""
+FRESH = """try { if (!sessionStorage.begun) { sessionStorage.begun = 1; localStorage.clear(); } } catch { }"""
+"""Makes a tab forget what others chose. All share one context, which loads and compiles the pages' scripts once."""
+CHROMIUM = ("chromium", "chromium-browser", "google-chrome")
+ARGUMENTS = [
+    "--no-sandbox",
+    "--disable-quic",
+    "--no-first-run",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-sync",
+]
+"""Flags that keep the browser off the network. None changes how it draws: users have WebGL, so the tests have it."""
+
+
+class Tab:
+    """A tab that keeps its errors and the addresses that it requested.
+
+    Parameters
+    ----------
+    browser : playwright Browser
+    options
+        Of the browser's context, for example ``color_scheme="dark"``.
+    """
+
+    def __init__(self, browser: Any, **options: Any) -> None:
+        context = browser.new_context(**options) if options or not browser.contexts else browser.contexts[0]
+        self._own = context if options else None
+        self.page = context.new_page()
+        self.page.add_init_script(FRESH)
+        self.page.set_viewport_size({"width": WIDTHS[0], "height": 900})
+        self.page.set_default_timeout(GUARD_MS)
+        self.errors: list[str] = []
+        self.asked: set[str] = set()
+        self.page.on("console", lambda said: self.errors.append(said.text) if said.type == "error" else None)
+        self.page.on("pageerror", lambda error: self.errors.append(f"{error} {error.stack}"))
+        self.page.on("request", lambda request: self.asked.add(request.url))
+        self.page.on("websocket", lambda socket: self.asked.add(socket.url))
+
+    def strangers(self, port: int) -> list[str]:
+        """Return the addresses that the page requested from other servers."""
+        ours = (f"http://localhost:{port}/", f"ws://localhost:{port}/", "data:", "blob:", "file:")
+        return [url for url in self.asked if not url.startswith(ours)]
+
+    def cell(self, learner: int, *states: str) -> Any:
+        """Wait for a learner's cell to be in one of some states."""
+        places = ", ".join(f'.cell[data-learner="{learner}"][data-state="{state}"]' for state in states)
+        return self.page.wait_for_selector(places)
+
+    def at(self, event: int) -> None:
+        """Wait for the cursor of a tape to stand at an event, and for everything to show that."""
+        self.page.locator(f'.strip[aria-valuenow="{event}"]').wait_for()
+        self.page.locator(f'.row.at[data-event="{event}"]').wait_for()
+
+    def field(self, label: str, value: str) -> None:
+        """Wait for a field to show a value."""
+        field = self.page.get_by_label(label, exact=True)
+        until(lambda: field.input_value() == value, f"{label} shows {value}")
+
+    def drawn(self, title: str) -> None:
+        """Wait for the figure with this title to show its lines on the screen."""
+        frame = self.page.get_by_role("img", name=f"figure: {title}")
+        until(lambda: coloured_width(frame.screenshot()) > DRAWN_FROM, f"{title} has lines")
+
+    def run_row(self, name: str) -> Any:
+        """Return a row of the table of runs."""
+        return self.page.locator(".tabulator-row", has=self.page.get_by_role("link", name=name, exact=True))
+
+    def tick(self, name: str) -> None:
+        """Filter the table for a run, and select it."""
+        self.page.get_by_label("filter the runs").fill(name)
+        self.page.locator(".count", has_text=re.compile("^1 of")).wait_for()
+        self.page.locator(".tabulator-row").nth(1).wait_for(state="detached")
+        self.run_row(name).get_by_role("checkbox").click()
+        self.run_row(name).locator("input:checked").wait_for()
+
+    def command(self, text: str) -> None:
+        """Type a command, or a place of a tape."""
+        self.page.keyboard.press("Control+k")
+        self.page.get_by_role("combobox", name="command").fill(text)
+        self.page.keyboard.press("Enter")
+        self.page.get_by_role("dialog", name="Commands").wait_for(state="detached")
+
+    @property
+    def event(self) -> int:
+        """Event under the cursor."""
+        return int(self.page.locator(".strip").first.get_attribute("aria-valuenow"))
+
+    def picture(self, folder: Path | None, name: str) -> None:
+        """Let it be narrow; keep what it looks like, wide and narrow, if there is a folder."""
+        for width in WIDTHS if folder is not None else WIDTHS[-1:]:
+            self.page.set_viewport_size({"width": width, "height": 900})
+            if folder is not None:
+                self.page.wait_for_timeout(500)
+                self.page.screenshot(path=folder / f"{name}-{width}.png", full_page=True)
+        self.page.wait_for_function(f"() => document.documentElement.scrollWidth <= {WIDTHS[-1]}")
+        self.page.set_viewport_size({"width": WIDTHS[0], "height": 900})
+
+    def close(self, port: int) -> None:
+        """Close it; it asked nobody but the server, and nothing went wrong in it."""
+        overescaped = self.page.get_by_text(OWN_MARKUP).all_inner_texts()
+        webgl_figures = self.page.evaluate(WEBGL_FIGURES)
+        self.page.close()
+        if self._own is not None:
+            self._own.close()
+        assert overescaped == []
+        assert webgl_figures == []
+        assert self.errors == [], self.errors
+        assert self.strangers(port) == []

@@ -1,0 +1,155 @@
+"""All pages in a real browser: what axe finds, focus, both themes, keys, and what they ask of whom."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.dashboard.axe import assert_accessible, findings
+from tests.dashboard.serving import Served
+from tests.dashboard.tabs import FIGURES, Tab
+from workbench.dashboard.folders import DEMO
+
+pytestmark = pytest.mark.browser
+
+FOCUSED = """() => {
+  let at = document.activeElement;
+  while (at && at.shadowRoot && at.shadowRoot.activeElement) at = at.shadowRoot.activeElement;
+  if (!at || at === document.body) return null;
+  const style = getComputedStyle(at);
+  const seen = style.outlineStyle !== "none" && parseFloat(style.outlineWidth) > 0 || style.boxShadow !== "none";
+  const box = at.getBoundingClientRect();
+  const name = at.getAttribute("aria-label") || at.textContent || at.name || "";
+  return { what: at.tagName + " " + name.trim().slice(0, 40),
+           seen, top: box.top + window.scrollY, left: box.left };
+}"""
+PLACES = {
+    "start": ("start", "", "Start a tiny run"),
+    "choice": ("compare", DEMO.name, "name and note"),
+    "gone": ("live", DEMO.name, "dark or light"),
+}
+STOPS = 29
+CLICK_AND_REDRAW = """async field => {
+  const host = document.createElement("div"), root = host.attachShadow({ mode: "open" });
+  const draw = () => { root.innerHTML = "<button data-do='nothing'>redrawn</button>"; };
+  document.body.append(host);
+  draw();
+  root.firstChild.focus();
+  root.firstChild.click();
+  draw();
+  field?.focus();
+  await new Promise(resolve => setTimeout(resolve, 1000));  // timers fire in order, so the page's has fired
+}"""
+
+
+@pytest.fixture(scope="module")
+def tape(pages: Served, browser: Any) -> Iterator[Tab]:
+    """The replay page, for all tests that ask something of it."""
+    tab = Tab(browser)
+    tab.page.goto(pages.url(pages.control, "replay", DEMO.name, 700))
+    tab.at(700)
+    tab.page.locator("canvas").nth(1).wait_for()
+    tab.page.wait_for_load_state("networkidle")
+    yield tab
+    tab.close(pages.port)
+
+
+@pytest.mark.parametrize("name", list(PLACES))
+def test_axe_finds_nothing_serious(pages: Served, browser: Any, pictures: Path | None, name: str) -> None:
+    page, run, ready = PLACES[name]
+    tab = Tab(browser)
+    tab.page.goto(pages.url(pages.control, page, run))
+    tab.page.get_by_role("button", name=ready, exact=True).first.wait_for()
+    tab.page.locator("h1").wait_for()
+    tab.page.wait_for_load_state("networkidle")  # style sheets are there
+    assert_accessible(tab, name, pictures)
+    tab.close(pages.port)
+
+
+def test_axe_finds_nothing_serious_at_the_cursor_of_a_tape(tape: Tab, pictures: Path | None) -> None:
+    assert_accessible(tape, "replay", pictures)
+
+
+def test_axe_finds_nothing_serious_in_what_lies_on_top(tape: Tab) -> None:
+    for key in ("?", "Control+k"):
+        tape.page.keyboard.press(key)
+        tape.page.get_by_role("dialog").wait_for()
+        assert findings(tape.page, "dialog") == [], key
+        tape.page.keyboard.press("Escape")
+        tape.page.get_by_role("dialog").wait_for(state="detached")
+
+
+def test_what_is_wrong_in_a_shadow_root_is_found(pages: Served, browser: Any) -> None:
+    tab = Tab(browser)
+    tab.page.goto(pages.url(pages.view))
+    tab.page.locator("h1").wait_for()
+    tab.page.evaluate("""() => {
+      const host = document.createElement("div"), root = host.attachShadow({ mode: "open" });
+      root.innerHTML = "<button></button><p style='color: #bbb; background: #fff'>faint letters</p>";
+      document.body.append(host);
+    }""")
+    found = "\n".join(findings(tab.page, "body > div:last-of-type"))
+    assert "button-name" in found and "color-contrast" in found and ">>>" in found
+    tab.close(pages.port)
+
+
+def test_a_redrawn_button_gets_the_focus_back_unless_the_user_has_moved_on(pages: Served, browser: Any) -> None:
+    tab = Tab(browser)
+    page = tab.page
+    page.goto(pages.url(pages.view))
+    tab.tick(DEMO.name)  # the page hears clicks by now
+    page.get_by_label("filter the runs").evaluate(CLICK_AND_REDRAW)
+    assert page.get_by_label("filter the runs").evaluate("field => field.matches(':focus')")
+    page.evaluate(CLICK_AND_REDRAW)
+    assert page.evaluate(FOCUSED)["what"] == "BUTTON redrawn"
+    tab.close(pages.port)
+
+
+def test_the_keyboard_reaches_controls_in_order_and_focus_is_seen(tape: Tab) -> None:
+    tape.page.locator("h1").click()
+    stops = []
+    for _ in range(STOPS):
+        tape.page.keyboard.press("Tab")
+        stops.append(tape.page.evaluate(FOCUSED))
+    assert all(stops), stops
+    unseen = [stop["what"] for stop in stops if not stop["seen"]]
+    assert unseen == []
+    names = [stop["what"] for stop in stops]
+    wanted = ("runs", "▸ play", "event ▸", "cursor on the tape", "choose L0", "choose L3")
+    places = [next(i for i, name in enumerate(names) if want in name) for want in wanted]
+    assert places == sorted(places), names
+
+
+def test_the_theme_turns_without_a_new_page_figures_included(tape: Tab) -> None:
+    page = tape.page
+    navigations: list[str] = []
+    page.on("framenavigated", lambda frame: navigations.append(frame.url))
+    grounds = f"() => {FIGURES}.map(one => one.background_fill_color)"
+    ground = "() => getComputedStyle(document.body).backgroundColor"
+    before = page.evaluate(ground)
+    page.keyboard.press("t")
+    page.wait_for_function("() => document.documentElement.dataset.theme === 'dark'")
+    assert page.evaluate(ground) != before
+    dark = f"() => {{ const all = ({grounds})(); return all.length > 1 && all.every(one => one === '#16191d'); }}"
+    page.wait_for_function(dark)
+    page.get_by_role("button", name="dark or light").click()
+    page.wait_for_function(dark.replace("#16191d", "#ffffff"))
+    assert navigations == [] and page.evaluate(ground) == before
+
+
+def test_the_key_sheet_opens_on_a_question_mark_and_keys_in_fields_are_left_alone(tape: Tab) -> None:
+    page = tape.page
+    page.locator("h1").click()
+    page.keyboard.press("?")
+    sheet = page.get_by_role("dialog", name="Keys of this page")
+    sheet.get_by_text("previous, next exclusion").wait_for()
+    page.keyboard.press("ArrowRight")
+    page.keyboard.press("Escape")
+    sheet.wait_for(state="detached")
+    assert tape.event == 700
+    page.get_by_role("textbox", name="to", exact=True).click()
+    page.keyboard.type("t n e")
+    assert tape.event == 700 and page.evaluate("document.documentElement.dataset.theme") == "light"

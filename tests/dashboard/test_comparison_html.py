@@ -1,0 +1,109 @@
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import holoviews as hv
+import pytest
+
+from tests.analysis.compare.test_comparison import records, run
+from tests.analysis.runs import CONFIG, rec
+from tests.analysis.tapes import taped
+from workbench.dashboard.compare.tables import Linked, figures_html, settings_html
+from workbench.dashboard.replay.figures import _group_differences
+from workbench.protocol.records import Kind
+from workbench.tape import open_tape
+from workbench.views.cards import FIGURES, difference_text, verdict
+
+
+def linked(*paths: Path) -> Any:
+    recordings: Any = [SimpleNamespace(tape=open_tape(path)) for path in paths]
+    return Linked([path.name for path in paths], recordings)
+
+
+@pytest.mark.parametrize(
+    ("less", "name", "said"),
+    [
+        (7e-05, "val_loss_last", "+0.0001"),
+        (-4e-05, "val_loss_last", "less than 0.0001"),
+        (0.0, "val_loss_last", "the same"),
+        (0.004, "time_s", "less than 0.01"),
+        (-7e-05, "goodput", "less than 0.1 points"),
+        (-0.19, "goodput", "-19.0 points"),
+        (2e-6, "uptime", "less than 0.1 points"),
+        (0.0, "uptime", "the same"),
+        (-171128.0, "tokens_merged", "-171,128"),
+    ],
+)
+def test_a_difference_has_the_digits_of_its_figure(less: float, name: str, said: str) -> None:
+    assert difference_text(less, FIGURES[name][1]) == said
+
+
+def said_of(linked: Any) -> str:
+    return verdict(linked.found, linked.titles)
+
+
+def test_settings_of_every_run_are_told_in_words(tmp_path: Path) -> None:
+    lineage = {"run_id": "a", "event": 6, "class": "schedule", "changes": {"quorum": 2}, "seed": 0}
+    a, b = run(tmp_path / "a", 2.0), run(tmp_path / "b", 2.5, CONFIG.set(quorum=2), digest=5)
+    c = run(tmp_path / "c", 2.5, digest=6, parent={**lineage, "without": ["kill:1"], "from_round": 3})
+    html = settings_html(linked(a, b, c))
+    cells = [re.findall(r"<td[^>]*>(.*?)</td>", row) for row in html.split("<tr>")]
+    assert ["quorum", "1", "2", "1"] in cells and ["faults left out (what-if)", "–", "–", "kill:1"] in cells
+    assert "from_round" not in html and ">live<" not in html
+    assert linked(a, b).titles == ["quorum 1", "quorum 2"] and linked(a, c).titles == ["a", "without kill:1"]
+    assert said_of(linked(a, b)).startswith("quorum 1 (A) has a lower loss than quorum 2 (B) by 0.500 nats per byte")
+
+
+def test_over_seeds_leaves_out_a_run_of_the_same_seed(tmp_path: Path) -> None:
+    a, b = run(tmp_path / "a", 2.0), run(tmp_path / "b", 2.5, digest=5)
+    assert "Over seeds" not in figures_html(linked(a, b))
+    c = run(tmp_path / "c", 2.2, CONFIG.set(seed=9), digest=6)
+    html = figures_html(linked(a, b, c))
+    assert "A, C, n = 2" in html and "so no further seed: B" in html
+    assert said_of(linked(a, a)) == "No difference: bit for bit the same run."
+    d, e = (run(tmp_path / f"d{seed}", 3.0, CONFIG.set(seed=seed, quorum=2), digest=7 + seed) for seed in (0, 9))
+    said = said_of(linked(a, c, d, e))
+    assert "quorum 1 (A, B)" in said and "quorum 2 (C, D)" in said and "(0.900 nats per byte; 95% interval -" in said, (
+        said
+    )
+
+
+def test_eight_runs_are_two_groups_whose_differences_are_paired_by_seed(tmp_path: Path) -> None:
+    effects = {0: 0.01, 1: 0.02, 2: 0.03, 3: 0.02}  # small beside the seeds' own losses of 2.0 to 2.9
+    rda = [run(tmp_path / f"a{seed}", 2 + 0.3 * seed, CONFIG.set(seed=seed), seed) for seed in effects]
+    mean = [
+        run(tmp_path / f"b{seed}", 2 + 0.3 * seed + effect, CONFIG.set(seed=seed, merge="mean"), 9 + seed)
+        for seed, effect in reversed(effects.items())
+    ]
+    runs = linked(*rda, *mean)
+    assert "by 0.020 nats" in said_of(runs) and "4 seeds against 4" in said_of(runs)
+    assert "tokens" not in said_of(runs)
+    runs.found.groups[1]["figures"]["tokens_processed"]["mean"] = 12_345
+    assert "against 12,345" in said_of(runs)
+    figure = _group_differences(runs, "merges", "light")
+    (curve,), (band,) = ([layer for layer in figure if type(layer) is kind] for kind in (hv.Curve, hv.Area))
+    last = curve.dimension_values(1)[-1], band.dimension_values(1)[-1], band.dimension_values(2)[-1]
+    assert last == pytest.approx((0.02, 0.01, 0.03))
+
+
+def test_a_difference_is_attributed_to_a_what_if_only_if_its_faults_are_the_parents(tmp_path: Path) -> None:
+    lineage = {"run_id": "a", "event": 0, "class": "arithmetic", "seed": 0}
+    changed = CONFIG.set(outer_lr=0.25)
+    runs = linked(run(tmp_path / "a", 2.0), run(tmp_path / "b", 2.5, changed, digest=5, parent=lineage))
+    assert said_of(runs).startswith("Setting outer_lr to 0.25 raises the validation loss by 0.500")
+    runs.found.runs[1]["faults"].append({"process": "L0", "time_s": 1.0})
+    assert "raises" not in said_of(runs)
+
+
+def test_a_run_that_diverged_wins_no_comparison_and_its_quarantines_are_no_settings(tmp_path: Path) -> None:
+    quarantine = rec(Kind.SETTING_CHANGED, 3.5, peer=1, detail={"values": {"quarantined": True}, "who": "guard"})
+    failed = [*records(1.0, digest=5)[:-1], quarantine, rec(Kind.RUN_ENDED, 4.0, reason="diverged")]
+    taped(tmp_path / "fast", failed, CONFIG.set({"inner.rate": 9.0}), run_id="1234")
+    pair = linked(run(tmp_path / "slow", 2.0), tmp_path / "fast")
+    assert list(pair.found.settings) == ["inner.rate"]
+    assert list(pair.found.failed) == [1]
+    assert pair.found.unfairness == []
+    assert said_of(pair).startswith(f"No winner. {pair.titles[1]} (B) diverged")

@@ -1,0 +1,131 @@
+"""A run that is over, on the page that watched it."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import shutil
+import threading
+from concurrent.futures import Future, ThreadPoolExecutor
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from tests.analysis.runs import CONFIG, rec, simulated
+from tests.analysis.tapes import taped
+from workbench.analysis.metrics.confounders import membership_change
+from workbench.config import RunConfig
+from workbench.dashboard.components import event_text
+from workbench.dashboard.components.event_text import preset_words
+from workbench.dashboard.live import figures as live_figures
+from workbench.dashboard.live.commands import Commands
+from workbench.dashboard.live.controls import Controls
+from workbench.dashboard.live.figures import SoFar
+from workbench.dashboard.live.run_state import GONE, Whole, resume_html, sentence, was_lost, way_on, whole_run
+from workbench.dashboard.replay.result import sums_html
+from workbench.engine.run_files import PLAN_FILE
+from workbench.faults.scenario import Storm
+from workbench.protocol.divergence import ADVICE, DIVERGED
+from workbench.protocol.records import Kind, process_of
+from workbench.protocol.syncer.guards import HEALED
+from workbench.tape.run_folder import OUTCOME_FILE
+from workbench.views import formatting
+from workbench.views.status import ended_cell
+
+pytestmark = pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")  # names that only Panel 2 knows
+TAPE, RUNS = "?page=replay", "?page=start"
+
+
+def test_the_numbers_are_of_the_whole_run_and_what_is_gone_is_said(tmp_path: Path) -> None:
+    run = tmp_path / "a run"
+    taped(run, simulated())
+    whole = whole_run(run)
+    assert (whole.state, whole.merges, whole.wanted) == ("finished", CONFIG.rounds, CONFIG.rounds)
+    html = sums_html(whole.report)
+    assert formatting.percent(whole.report["goodput"]["goodput"]) in html and f">{CONFIG.rounds}<" in html
+    assert "resume" not in way_on(run, whole, TAPE, RUNS)
+    shutil.rmtree(run)
+    gone = whole_run(run)
+    assert gone.state == GONE and "folder is gone" in sentence((3, f"see {run}/logs"), gone)
+    said = way_on(run, gone, TAPE, RUNS)
+    assert TAPE not in said and RUNS in said and not gone.report
+
+
+def test_who_stopped_a_run_and_how_to_go_on_are_said() -> None:
+    cut = Whole("cut_off", "", 7, 20)
+    assert sentence((3, "the supervisor is gone"), cut) == (
+        "The run is over: the supervisor is gone (exit code 3), after 7 of 20 merges."
+    )
+    assert "<code>workbench resume &#39;/runs/a b&#39;</code>" in way_on(Path("/runs/a b"), cut, TAPE, RUNS)
+
+
+@pytest.mark.parametrize(("left", "lost"), [("outcome 0", False), ("outcome 3", True), ("plan", True), ("", False)])
+def test_a_run_that_was_lost_is_told_from_one_that_ended(tmp_path: Path, left: str, lost: bool) -> None:
+    if left.startswith("outcome"):
+        (tmp_path / OUTCOME_FILE).write_text(json.dumps({"code": int(left[-1]), "line": ""}), encoding="utf-8")
+    if left:
+        (tmp_path / PLAN_FILE).write_text("{}", encoding="utf-8")
+    assert was_lost(tmp_path) == lost
+
+
+def test_cells_of_a_run_that_is_over_keep_who_was_removed() -> None:
+    learners = [{"learner": m, "label": f"L{m}", "state": state} for m, state in enumerate(("running", "removed"))]
+    cells = [ended_cell({**one, "connected": True, "healed": True}) for one in learners]
+    assert [(cell["word"], cell["button"]) for cell in cells] == [("ended", ""), ("removed", "")]
+
+
+def test_the_figure_is_drawn_once_more_when_the_run_is_over(monkeypatch: pytest.MonkeyPatch) -> None:
+    asked: list[Any] = []
+
+    def submit(*_: Any) -> Future[Any]:
+        done: Future[Any] = Future()
+        done.set_result((None, 0.0))
+        return done
+
+    site: Any = SimpleNamespace(drawing=SimpleNamespace(submit=submit))
+    host: Any = SimpleNamespace(soon=asked.append)
+    figure = SoFar(site, host, Path("run"))
+    monkeypatch.setattr(live_figures, "EVERY_S", 1e9)
+    for over, count, said in ((False, 1, "again every"), (True, 2, "the run is over")):
+        figure.tick(shown=True, over=over)
+        with ThreadPoolExecutor(1) as own:  # the tests with a browser leave a loop in this thread
+            own.submit(asyncio.run, asked[-1]()).result()
+        figure.tick(shown=True, over=over)
+        assert len(asked) == count and said in figure.said.object
+
+
+def test_nothing_can_be_pressed_or_sent_when_the_run_is_over() -> None:
+    sent: list[Any] = []
+    session: Any = SimpleNamespace(
+        may_control=True, site=SimpleNamespace(asking=SimpleNamespace(submit=lambda *call: sent.append(call)))
+    )
+    watcher: Any = SimpleNamespace(
+        settings={}, lock=threading.Lock(), commands=Commands(), config=RunConfig(learners=2), send=None,
+        stormer=SimpleNamespace(storm=Storm(2), struck=0, missed=0), targets=(0, 1), going=False, status=None,
+    )  # fmt: skip
+    controls = Controls(session, watcher)
+    card = controls.panel()
+    controls.end()
+    controls.act("kill", 0)
+    assert not sent and not card.visible
+
+
+def test_a_badge_says_what_was_changed_of_a_preset() -> None:
+    config = RunConfig(preset="tiny-4")
+    assert preset_words(config.set({"learners": 2})).startswith("preset tiny-4, learners = 2")
+    assert preset_words(RunConfig()) == ""
+
+
+def test_no_resume_is_proposed_for_a_diverged_run(tmp_path: Path) -> None:
+    assert "workbench resume" in resume_html(tmp_path)
+    (tmp_path / OUTCOME_FILE).write_text(json.dumps({"code": 1, "line": f"{DIVERGED}: {ADVICE}"}), encoding="utf-8")
+    assert "workbench resume" not in resume_html(tmp_path)
+
+
+def test_a_release_by_the_guard_is_not_called_a_quarantine() -> None:
+    detail = {"values": {"quarantined": False}, "who": "guard"}
+    released = rec(Kind.SETTING_CHANGED, 1.0, peer=process_of(0), reason=HEALED, detail=detail)
+    assert event_text.sentence(released).startswith("L0 released")
+    assert membership_change(released.kind, released.peer, released.reason, 1.0).what == "released"

@@ -1,0 +1,147 @@
+from __future__ import annotations
+
+import base64
+import gzip
+from pathlib import Path
+
+import pytest
+
+from workbench.config import ConfigError, RunConfig, load, preset
+from workbench.config.methods import METHODS
+from workbench.dashboard.auth import new_access
+from workbench.dashboard.folders import Folders
+from workbench.dashboard.new.experiment import Experiment, form_of, read
+from workbench.dashboard.new.page import _New
+from workbench.dashboard.new.sweep_results import result_html
+from workbench.dashboard.session import Session
+from workbench.dashboard.site import Site
+from workbench.dashboard.urls import Address
+from workbench.faults.scenario import load_faults
+from workbench.sweeps.sweep import planned
+from workbench.sweeps.verdicts import verdicts
+
+BASE = preset("tiny-4").set(rounds=40)
+TEXTS = form_of(BASE)[1]
+
+
+def made(**texts: str) -> Experiment:
+    found, problems = read({**TEXTS, **texts}, BASE)
+    assert found is not None, problems
+    return found
+
+
+def test_a_form_that_nobody_touched_is_its_beginning() -> None:
+    assert made() == Experiment(BASE, {}) and not made().is_sweep
+    assert made().command() == "workbench train --preset tiny-4 --set rounds=40"
+
+
+def test_settings_become_a_run_and_the_same_as_code(tmp_path: Path) -> None:
+    kill = {"kind": "kill", "learner": 1, "down_s": 5.0, "at_s": 10.0}
+    found = made(**{"merge": "mean", "model.width": "64", "method": "decoupled"})._replace(faults=(kill,))
+    assert (found.config.merge, found.config.model.width) == ("mean", 64)
+    for said in ("--set merge=mean --set model.width=64 --faults faults.toml", 'kind = "kill"'):
+        assert said in found.command()
+    (tmp_path / "faults.toml").write_text(found.command().partition("END'\n")[2].partition("END")[0])
+    assert load_faults(tmp_path / "faults.toml", found.config) == found.plan()
+    words = found.python().partition("wb.launch")[2]
+    assert eval(f"dict{words}") == {"preset": "tiny-4", **found.changed, "faults": [kill]}
+    assert load(preset="tiny-4", **found.changed) == found.config
+
+
+@pytest.mark.parametrize("method", METHODS)
+def test_every_method_can_be_chosen(method: str) -> None:
+    config = made(method=method).config
+    assert config == BASE.set(method=method)
+    assert read(form_of(config)[1], config)[0] == Experiment(config, {})
+
+
+def test_what_is_wrong_is_said_at_its_field() -> None:
+    for texts, at, said in (
+        ({"quorum": "many"}, "quorum", "allowed: 1 to 4096"), ({"quorum": "9"}, "quorum", "(try quorum = 4)"),
+        ({"seeds": "0"}, "seeds", "allowed: 1 to 100"),
+        ({"vary": "merge", "values of vary": "rda"}, "values of vary", "two"),
+        ({"vary": "merge", "values of vary": "rda, meen"}, "values of vary", "meen"),
+    ):  # fmt: skip
+        found, problems = read({**TEXTS, **texts}, BASE)
+        assert found is None and list(problems) == [at] and said in problems[at]
+
+
+def test_several_values_or_seeds_become_a_sweep_whose_results_fill(tmp_path: Path) -> None:
+    found = made(**{"vary": "merge", "values of vary": "rda, mean", "seeds": "3"})
+    assert found.runs == 6 and made(seeds="2").sweep.endswith('[sweep]\nmerge = ["rda"]\n')
+    (tmp_path / "sweep.toml").write_text(found.sweep)
+    data = planned(tmp_path / "sweep.toml").so_far(tmp_path)
+    assert data["val_loss"].shape == (2, 3) and "Results: 0 of 6 runs" in result_html(data, "", "")
+    data["val_loss"][:] = [[1.50, 1.52, 1.49], [1.56, 1.57, 1.54]]
+    assert str(verdicts(data)[0]).startswith("rda is better than mean: val_loss is lower by 0.0533 nats")
+    assert result_html(data, "", "").count("background: color-mix") == 6
+
+
+def test_an_uploaded_text_stays_in_its_folder(tmp_path: Path) -> None:
+    site = Site(Folders([tmp_path]), new_access(), RunConfig())
+    for name in ("../../a b.txt", ".hidden", "a" * 300):
+        path = site.take_text(name, 0, b"one ")
+        assert site.take_text(name, 4, b"two") == path and path.read_bytes() == b"one two"
+        assert path.parent == tmp_path / ".texts" and len(path.name) <= 80
+    with pytest.raises(Exception, match="larger than"):
+        site.take_text("large", 1 << 40, b"x")
+    site.close()
+
+
+def test_methods_are_swept_against_failure_rates(tmp_path: Path) -> None:
+    methods = {"vary": "method", "values of vary": "decoupled, diloco", "seeds": "2"}
+    (tmp_path / "sweep.toml").write_text(
+        made(**methods, **{"and vary": "chaos", "values of and vary": "none, 9s"}).sweep
+    )
+    cells = planned(tmp_path / "sweep.toml").cells
+    assert len(cells) == 8 and {cell.chaos for cell in cells} == {"", "mtbi=9s,kinds=kill"}
+    assert {cell.config.quorum for cell in cells} == {BASE.quorum, BASE.learners}
+    for key, values in (("chaos", "none, often"), ("method", "diloco, nope"), ("quorum", "1, 9")):
+        assert list(read({**TEXTS, "vary": key, "values of vary": values}, BASE)[1]) == ["values of vary"]
+
+
+def test_no_input_is_dropped_silently() -> None:
+    with pytest.raises(ConfigError):
+        made(seeds="3")._replace(faults=({"kind": "kill", "learner": 1, "at_s": 1.0},)).plan()
+    assert "grace_s" in made(grace_s="0.3").ignored()
+    assert "grace_s" not in made(grace_s="0.3", vary="grace", **{"values of vary": "fixed, none"}).ignored()
+    assert "virtual.loss" in made(**{"virtual.loss": "0.1"}).ignored()
+    assert "inner.rate=0.00123456789" in made(**{"inner.rate": "0.00123456789"}).command()
+    trimmed = made(merge="trimmed_mean", quorum="4", **{"options of parts": "merge.trim=0.3"})
+    assert "trim=0.3" in trimmed.config.merge
+
+
+def test_a_diverged_run_counts_as_done_and_is_named(tmp_path: Path) -> None:
+    results = planned({"merge": ["rda", "mean"]}, seeds=2).so_far(tmp_path)
+    dims = results["val_loss"].dims
+    results["val_loss"][:] = [[1.5, 1.6], [1.4, float("nan")]]
+    results["outcome"] = dims, [["finished", "finished"], ["finished", "diverged"]]
+    results["failure"] = dims, [["", ""], ["", '"><img>']]
+    page = result_html(results, "", "")
+    assert "4 of 4" in page and ">diverged<" in page and "1.4000 (n=1)" in page and "<img" not in page
+
+
+@pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")
+def test_a_compressed_upload_is_accepted_and_a_binary_is_not(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_New, "_check", lambda self: None)
+    page = _New(Session(Site(Folders([tmp_path]), new_access()), "control", "", Address("new")))
+    text = " ".join(map(str, range(50_000))).encode()
+    for name, data, accepted in (("noise.bin", bytes(range(256)) * 99, False), ("a.txt.gz", gzip.compress(text), True)):
+        page._take({"name": name, "size": len(data), "data": base64.b64encode(data).decode()})
+        assert ("data.path" in page.texts) == accepted, page.upload.said
+
+
+def test_fields_that_a_chosen_method_overrides_have_a_note() -> None:
+    base = preset("tiny-4")
+    texts = form_of(base)[1]
+    chosen = texts | {"method": "fda", "outer_rate": "0.3"}
+    plain, fda = read(texts, base)[0], read(chosen, base)[0]
+    assert plain is not None and fda is not None
+    assert plain.overridden(texts) == {}
+    notes = fda.overridden(chosen)
+    assert {key: notes[key].split()[-1] for key in ("merge", "period", "trigger")} == {
+        "merge": "mean",
+        "period": "1",
+        "trigger": "variance",
+    }
+    assert not {"outer_rate", "quorum", "topology"} & notes.keys()

@@ -1,0 +1,195 @@
+"""Exports of a page in a real browser: every file is opened as its user opens it; links; the view as code."""
+
+from __future__ import annotations
+
+import gzip
+import io
+import json
+import re
+import shutil
+import zipfile
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any
+from urllib.parse import parse_qs, urlsplit
+
+import pandas as pd
+import pytest
+from PIL import Image, ImageSequence
+
+from tests.dashboard.pixels import coloured_width
+from tests.dashboard.serving import Served
+from tests.dashboard.tabs import DRAWN_FROM, GUARD_MS, Tab
+from tests.engine.real_runs import until
+from workbench.dashboard.components.layouts import layout_of
+from workbench.dashboard.folders import DEMO
+from workbench.dashboard.replay.exports import REPORTED
+from workbench.dashboard.urls import Address, address_in
+from workbench.tape import open_tape
+
+pytestmark = pytest.mark.browser
+
+AT = 2900
+COPY = "demo-copy"
+VISIBLE_FIGURES = """[...Bokeh.index.query(view => view.model.type === "Figure")]
+    .filter(view => view.el.getClientRects().length).length"""
+
+
+@pytest.fixture(scope="module")
+def tab(pages: Served, browser: Any) -> Iterator[Tab]:
+    found = Tab(browser)
+    found.page.goto(pages.url(pages.control, "replay", DEMO.name, AT))
+    found.at(AT)
+    found.drawn("What each process did")
+    found.drawn("Validation")
+    yield found
+    found.close(pages.port)
+
+
+@pytest.fixture
+def save(tab: Tab, pages: Served, tmp_path: Path) -> Callable[..., list[Path]]:
+    """A function that clicks an export button and returns the saved files, none of which holds a token."""
+
+    def click(button: str, count: int = 1) -> list[Path]:
+        downloads: list[Any] = []
+
+        def arrived(download: Any) -> bool:
+            downloads.append(download)
+            return len(downloads) == count
+
+        with tab.page.expect_download(arrived, timeout=GUARD_MS):
+            tab.page.get_by_role("button", name=re.compile(f"^{button}:")).click()
+        paths = [tmp_path / download.suggested_filename for download in downloads]
+        for download, path in zip(downloads, paths, strict=True):
+            download.save_as(path)
+            content = path.name.encode() + unpacked(path)
+            assert pages.control.encode() not in content and pages.view.encode() not in content
+        return paths
+
+    return click
+
+
+def unpacked(path: Path) -> bytes:
+    if path.suffix == ".zip":
+        with zipfile.ZipFile(path) as archive:
+            return b"".join(map(archive.read, archive.namelist()))
+    return gzip.decompress(path.read_bytes()) if path.suffix == ".gz" else path.read_bytes()
+
+
+@contextmanager
+def opened(browser: Any, path: Path) -> Iterator[Tab]:
+    """Open a file as a colleague does, without server and network."""
+    offline = Tab(browser, offline=True)
+    offline.page.goto(path.as_uri())
+    yield offline
+    offline.close(port=0)
+
+
+def svg_content(browser: Any, path: Path) -> tuple[list[str], float]:
+    """Return the texts that the browser finds in an SVG file, and the share of its width that is coloured."""
+    with opened(browser, path) as viewer:
+        assert viewer.page.locator("parsererror").count() == 0
+        picture = viewer.page.screenshot(clip=viewer.page.locator("svg").first.bounding_box())
+        return viewer.page.locator("text").all_text_contents(), coloured_width(picture)
+
+
+def test_the_trace_has_named_tracks_and_valid_slices(save: Any) -> None:
+    (path,) = save("Perfetto")
+    events = pd.DataFrame(json.loads(unpacked(path))["traceEvents"])
+    slices = events[events["ph"] == "X"]
+    assert len(slices) > 1000 and (slices["dur"] >= 0).all() and slices["ts"].notna().all()
+    assert set(slices["pid"]) <= set(events.loc[events["name"] == "process_name", "pid"])
+
+
+def test_pandas_reads_every_table(save: Any) -> None:
+    (path,) = save("CSV")
+    with zipfile.ZipFile(path) as archive:
+        tables = {Path(name).stem: pd.read_csv(io.BytesIO(archive.read(name))) for name in archive.namelist()}
+    tape = open_tape(DEMO)
+    assert tables["merges"]["round"].tolist() == tape["merges"]["round"].values.tolist()
+    assert tables["evals"]["loss"].tolist() == pytest.approx(tape["evals"]["loss"].values.tolist())
+
+
+def test_every_png_shows_its_data(tab: Tab, save: Any) -> None:
+    for path in save("PNG", tab.page.evaluate(VISIBLE_FIGURES)):
+        assert path.name.startswith("demo-tape")
+        assert coloured_width(path.read_bytes()) > DRAWN_FROM, path.name
+
+
+def test_every_svg_opens_and_shows_its_data(tab: Tab, browser: Any, save: Any) -> None:
+    for path in save("SVG", tab.page.evaluate(VISIBLE_FIGURES)):
+        texts, width = svg_content(browser, path)
+        assert texts and width > DRAWN_FROM, path.name
+
+
+def test_the_lanes_and_the_grid_open_and_name_the_learners(tab: Tab, browser: Any, save: Any) -> None:
+    texts, width = svg_content(browser, *save("lanes SVG"))
+    assert {f"L{m}" for m in range(4)} <= set(texts) and width > DRAWN_FROM
+    texts, _ = svg_content(browser, *save("grid SVG"))
+    states = {tab.page.locator(f'.cell[data-learner="{m}"]').get_attribute("data-state") for m in range(4)}
+    assert states <= set(texts)
+
+
+def test_every_frame_of_the_gif_decodes_and_it_moves(save: Any) -> None:
+    with Image.open(*save("GIF")) as film:
+        assert film.width >= 600
+        assert len({hash(frame.convert("RGB").tobytes()) for frame in ImageSequence.Iterator(film)}) > 50
+
+
+def test_the_report_opens_with_its_summary_and_draws_every_figure(
+    browser: Any, save: Any, pictures: Path | None
+) -> None:
+    with opened(browser, *save("report")) as viewer:  # on closing, it looks for HTML that shows as text
+        page = viewer.page
+        page.get_by_role("heading", name=f"At event {AT:,}").wait_for()
+        assert page.locator("body > div").first.get_by_text("86 of 86 merges").count() == 1
+        figures = page.locator(".bk-Figure")
+        until(lambda: figures.count() == len(REPORTED), "all figures are there")
+        for figure in figures.all():
+            until(lambda figure=figure: coloured_width(figure.screenshot()) > DRAWN_FROM, "a figure shows its data")
+        if pictures is not None:
+            page.screenshot(path=pictures / "report.png", full_page=True)
+
+
+def test_the_layout_is_read_back(save: Any) -> None:
+    (path,) = save("save")
+    assert layout_of(path.read_text(encoding="utf-8")).page == "replay"
+
+
+@pytest.mark.parametrize(
+    "address",
+    [
+        Address("replay", DEMO.name, AT, learner=1),
+        Address("compare", DEMO.name, others=(COPY,), at=500),
+        Address("simulator"),
+    ],
+    ids=lambda address: address.page,
+)
+def test_a_copied_link_is_read_only_and_keeps_the_view(
+    pages: Served, browser: Any, root: Path, address: Address, request: pytest.FixtureRequest
+) -> None:
+    if address.others:
+        request.addfinalizer(partial(shutil.rmtree, shutil.copytree(DEMO, root / COPY)))
+        address = address._replace(others=(f"{root.name}/{COPY}",))
+    owner = Tab(browser, permissions=["clipboard-read", "clipboard-write"])
+    owner.page.goto(f"http://localhost:{pages.port}/{address.query(pages.control)}")
+    owner.page.get_by_role("button", name="copy link").click()
+    link = owner.page.locator("dialog pre").inner_text()
+    assert owner.page.evaluate("navigator.clipboard.readText()") == link
+    owner.close(pages.port)
+    query = urlsplit(link).query
+    assert pages.control not in link and parse_qs(query)["token"] == [pages.view]
+    assert address_in(query)._replace(sim="") == address
+
+
+def test_the_view_as_code_runs_and_shows_the_same(tab: Tab) -> None:
+    tab.page.get_by_role("button", name="copy as code").click()
+    text = tab.page.locator("dialog pre").inner_text()
+    tab.page.keyboard.press("Escape")
+    assert str(DEMO) in text and f"tape.wb.at({AT})" in text
+    names: dict[str, Any] = {}
+    exec(text, names)
+    assert names["moment"].event == AT
+    assert names["past"].mask().sum() == len(open_tape(DEMO).wb.past(AT))

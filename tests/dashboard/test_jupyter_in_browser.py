@@ -1,0 +1,125 @@
+"""The workbench in the cells of a real JupyterLab. The tests share one notebook, in this order."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.dashboard.jupyter_lab import KERNEL, Notebook, opened_notebook
+from tests.dashboard.tabs import FIGURES, Tab
+from tests.engine.real_runs import of_kind, records_of
+from workbench.dashboard.folders import DEMO
+from workbench.dashboard.replay.recording import Recording
+from workbench.protocol.records import Kind, process_of
+
+pytestmark = pytest.mark.browser
+CELLS = [
+    f"import workbench as wb\ntape = wb.open_tape({str(DEMO)!r})",
+    "wb.views.loss(tape)",
+    "explorer = tape.wb.explore(cursor=700)\nexplorer",
+    "import holoviews as hv, panel as pn\n"
+    "pn.panel(pn.bind(lambda event: hv.Curve([0, event]).opts(title=f'mine {event}'), explorer.param.cursor))",
+    "explorer.cursor = 900\nprint('Selection: %.3f to %.3f s' % explorer.selection)",
+    "from tests.engine.real_runs import tiny\nrun = wb.launch(tiny(2, period=12), 'live')\nrun.dashboard()",
+    "run.stop()",
+]
+OPEN, FIGURE, EXPLORE, BIND, SET_CURSOR, DASHBOARD, STOP = range(len(CELLS))
+
+
+@pytest.fixture(scope="module")
+def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return tmp_path_factory.mktemp("lab")
+
+
+@pytest.fixture(scope="module")
+def notebook(browser: Any, folder: Path) -> Iterator[Notebook]:
+    pytest.importorskip("jupyterlab", reason="JupyterLab is missing: type make setup")
+    tab = Tab(browser)
+    tab.page.set_viewport_size({"width": 1440, "height": 1500})
+    with opened_notebook(tab.page, folder, CELLS) as opened:
+        opened.run(OPEN)
+        yield opened
+        tab.page.close()
+    assert tab.strangers(opened.port) == []
+
+
+def drag(page: Any, target: Any, start: float, end: float) -> None:
+    target.evaluate("element => element.scrollIntoView({block: 'center', behavior: 'instant'})")
+    target.scroll_into_view_if_needed()  # waits until it has stopped moving
+    box = target.bounding_box()
+    middle = box["y"] + box["height"] / 2
+    page.mouse.move(box["x"] + start * box["width"], middle)
+    page.mouse.down()
+    page.wait_for_timeout(400)  # longer than Bokeh's threshold for a press
+    page.mouse.move(box["x"] + end * box["width"], middle, steps=4)
+    page.mouse.up()
+
+
+def test_scrubber_and_parameters_follow_each_other(notebook: Notebook, pictures: Path | None) -> None:
+    page, recording = notebook.page, Recording(DEMO)
+    notebook.run(FIGURE).locator("canvas").first.wait_for()
+    output = notebook.run(EXPLORE)
+    output.locator('.strip[aria-valuenow="700"]').wait_for()
+    # What arrives above a figure moves it from under the mouse.
+    output.get_by_text("of tokens processed").wait_for()
+    output.get_by_role("img", name="figure: What each process did").wait_for()
+    output.get_by_role("img", name="figure: Validation").wait_for()
+    page.wait_for_function(
+        "[...Bokeh.index.query(view => view.model.type === 'Figure')].every(view => view.has_finished())"
+    )
+    drag(page, output.get_by_role("img", name="figure: Validation"), 0.3, 0.5)
+    selection = output.get_by_role("heading", name="Selection: ").inner_text()
+    if pictures is not None:
+        page.screenshot(path=pictures / "explore.png")
+    notebook.run(BIND).locator("canvas").first.wait_for()
+    drag(page, output.locator(".strip"), 0.3, 1.01)
+    last = recording.timeline("wall").event_at(1.0)
+    output.locator(f'.strip[aria-valuenow="{last}"]').wait_for()
+    page.wait_for_function(f"{FIGURES}.some(figure => figure.title.text === 'mine {last}')")
+    page.keyboard.type("dd")  # keys in the pane are not JupyterLab's, where these delete the cell
+    page.keyboard.press("Home")
+    output.locator('.strip[aria-valuenow="0"]').wait_for()
+    assert page.locator(".jp-Notebook .jp-Cell").count() == len(CELLS)
+    notebook.run(SET_CURSOR).get_by_text(selection.partition(" (")[0]).wait_for()
+    output.get_by_text(recording.tape.wb.why(recording.merge_of(900)).sentence).wait_for()
+    cursors = f"{FIGURES}.flatMap(figure => figure.center).filter(span => span.location === {recording.time_s[900]})"
+    page.wait_for_function(f"{cursors}.length === 2")
+    assert "event=" not in page.url
+    assert "Traceback" not in notebook.output(BIND).inner_text()
+
+
+def test_a_run_is_steered_from_a_cell(notebook: Notebook, folder: Path, pictures: Path | None) -> None:
+    output = notebook.run(DASHBOARD)
+    output.locator('.cell[data-learner="1"][data-state="training"] .act').click()
+    output.get_by_text("on the tape at").wait_for()
+    output.get_by_label("merge", exact=True).select_option("mean")
+    output.get_by_role("button", name="apply").click()
+    output.get_by_text("acts on it").wait_for()
+    curves = f"{FIGURES}.flatMap(figure => figure.renderers).map(renderer => renderer.data_source.data)"
+    notebook.page.wait_for_function(f"{curves}.some(data => data.smooth?.length > 2)")
+    if pictures is not None:
+        notebook.page.screenshot(path=pictures / "dashboard.png")
+    notebook.run(STOP)
+    output.get_by_text("stopped by hand").wait_for()
+    records = records_of(folder / "live")
+    assert [(fault.reason, fault.peer) for fault in of_kind(records, Kind.FAULT_INJECTED)] == [("kill", process_of(1))]
+    assert [change.detail["values"] for change in of_kind(records, Kind.SETTING_CHANGED)] == [{"merge": "mean"}]
+    shutil.rmtree(folder / "live")
+    output.get_by_text("was deleted").wait_for()
+
+
+def test_a_rerun_figure_survives_a_reload_and_a_lost_kernel_is_announced(notebook: Notebook) -> None:
+    for _ in range(2):
+        notebook.run(FIGURE).locator("canvas").first.wait_for()
+    notebook.command("docmanager:save")
+    notebook.page.reload()
+    notebook.wait_for_kernel()
+    notebook.output(FIGURE).locator("canvas").first.wait_for()
+    output = notebook.run(EXPLORE)
+    output.locator('.strip[aria-valuenow="700"]').wait_for()
+    notebook.page.evaluate(f"{KERNEL}.shutdown()")
+    output.get_by_role("alert").get_by_text("kernel does not answer").wait_for()

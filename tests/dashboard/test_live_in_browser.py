@@ -1,0 +1,349 @@
+"""The live page in a real browser: a run is started, struck and steered by clicks; what is shown is what happened."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pandas as pd
+import pytest
+
+from tests.dashboard.axe import assert_accessible
+from tests.dashboard.serving import LEARNERS, Served
+from tests.dashboard.tabs import FIGURES, Tab
+from tests.engine.real_runs import lives, of_kind, records_of, until
+from workbench.dashboard.replay.figure_updates import SMOOTHINGS
+from workbench.dashboard.start.run_list import matches, summary
+from workbench.engine.control import address_of
+from workbench.engine.launch import Run, attach
+from workbench.engine.run_files import CONTROL_FILE
+from workbench.faults.kinds import FAULT_KINDS
+from workbench.protocol.records import Kind, process_of
+from workbench.tape.reader import glance
+
+pytestmark = pytest.mark.browser
+
+TITLES = """() => Bokeh.documents.flatMap(one => [...one._all_models.values()])
+  .filter(one => one.title?.text && one.x_range).map(one => [one.title.text, one.x_range.end])"""
+SHOWN = f"() => {FIGURES}.map(one => one.title.text)"
+SMOOTH = (
+    f"() => {FIGURES}"
+    """.filter(one => one.title.text.startsWith("Training and validation"))
+  .flatMap(one => one.renderers).filter(one => one.visible && one.data_source.data.smooth)
+  .flatMap(one => [[...one.data_source.data.loss], [...one.data_source.data.smooth]]).slice(0, 2)"""
+)
+BANDS = """() => [...Bokeh.documents[0]._all_models.values()]
+  .filter(one => one.type === "ColumnDataSource" && one.data.what)
+  .flatMap(one => [...one.data.what].filter(text => text.startsWith("fault: ")))"""
+
+
+def started(pages: Served, browser: Any, root: Path) -> tuple[Tab, Run]:
+    """A run that the button of the start page started, and the tab that watches it."""
+    before = set(root.iterdir())
+    tab = Tab(browser)
+    tab.page.goto(pages.url(pages.control))
+    tab.page.get_by_role("button", name="Start").click()
+    tab.page.wait_for_url("**page=live**")
+    folder = next(path for path in root.iterdir() if path not in before)
+    until((folder / CONTROL_FILE).exists, "its supervisor listens")
+    return tab, attach(folder)
+
+
+@pytest.fixture(scope="module")
+def watched(pages: Served, browser: Any, root: Path) -> Iterator[tuple[Tab, Run]]:
+    tab, run = started(pages, browser, root)
+    try:
+        for learner in range(LEARNERS):
+            tab.cell(learner, "training")
+        for name in ("any fault", "random faults", "more charts"):  # folded away at first
+            tab.page.get_by_role("button", name=f"show {name}").click()
+        yield tab, run
+    finally:
+        if run.running:
+            run.stop()
+    tab.close(pages.port)
+
+
+def clicks(tab: Tab, text: str) -> Any:
+    return tab.page.locator("table.clicks tr", has_text=text).first
+
+
+def inject(tab: Tab, kind: str, learner: int, **values: str) -> None:
+    page = tab.page
+    page.get_by_label("fault", exact=True).select_option(kind)
+    page.get_by_text(FAULT_KINDS[kind].replace("`", "")).wait_for()  # the form asks for its numbers now
+    page.get_by_label("of", exact=True).select_option(f"L{learner}")
+    for key, value in values.items():
+        page.get_by_label(key, exact=True).fill(value)
+        page.get_by_label(key, exact=True).press("Tab")
+    page.get_by_role("button", name="inject").click()
+
+
+@pytest.mark.alone
+def test_a_killed_learner_is_gone_and_shown_as_down(watched: tuple[Tab, Run]) -> None:
+    """``tests/benchmarks/bench_pages.py`` measures how soon."""
+    tab, run = watched
+    for learner in range(LEARNERS):
+        pid = run.status()["learners"][learner]["pid"]
+        inject(tab, "kill", learner, down_s="600")  # the page samples: it may never see a short outage
+        tab.cell(learner, "down")
+        assert not lives(pid)
+        run.revive(learner)
+        tab.cell(learner, "training")
+    tab.page.wait_for_function(f"({BANDS})().includes('fault: kill')")
+
+
+def test_the_button_of_a_cell_kills_and_what_came_of_it_is_followed(watched: tuple[Tab, Run]) -> None:
+    tab, run = watched
+    tab.cell(1, "training")
+    pid = run.status()["learners"][1]["pid"]
+    tab.page.locator('.cell[data-learner="1"] .act').click()
+    until(lambda: not lives(pid), "the process is gone")
+    clicks(tab, "kill L1 (down 3 s)").get_by_text("on the tape").wait_for()
+    tab.cell(1, "training")
+    merges = run.status()["merges"]
+    until(lambda: _merged_since(run, 1, merges), "L1 is merged again")
+    clicks(tab, "kill L1 (down 3 s)").get_by_text("merged again in round").wait_for()
+
+
+def _merged_since(run: Run, learner: int, merges: int) -> bool:
+    found = of_kind(records_of(run.path), Kind.MERGED)[merges:]
+    return any(learner in record.detail["learners"] for record in found)
+
+
+def test_settings_are_acknowledged_with_a_round_obeyed_by_later_merges_and_undone(watched: tuple[Tab, Run]) -> None:
+    tab, run = watched
+    page = tab.page
+    page.get_by_label("merge", exact=True).select_option("mean")
+    page.get_by_label("grace", exact=True).select_option("fixed")
+    page.get_by_label("grace_s").fill("0.05")
+    page.get_by_label("grace_s").press("Tab")
+    page.get_by_role("button", name="apply").click()
+    row = clicks(tab, "grace_s = 0.05")
+    row.get_by_text("acts on it").wait_for()
+    said = re.findall(r"revision (\d+), round (\d+)", row.inner_text())
+    revision, round_ = (int(number) for number in said[0])
+    page.get_by_role("button", name="undo: set").first.click()
+    clicks(tab, "merge = rda").get_by_text("acts on it").wait_for()
+    tab.field("merge", "rda")
+    tab.field("grace", "adaptive")
+    until(lambda: len(_merges_of(run, revision + 1)) > 2, "merges are made by the undone settings")
+    changed = [one for one in of_kind(records_of(run.path), Kind.SETTING_CHANGED) if one.setting == revision]
+    assert [one.round for one in changed] == [round_]
+    assert changed[0].detail["values"] == {"merge": "mean", "grace": "fixed", "grace_s": 0.05}
+    until(lambda: glance(run.path).changed, "the change is on the tape")
+    assert matches("merge=mean", "run", summary(run.path))
+    tape = run.tape
+    merges = tape["merges"].dataset
+    rounds, revisions = merges["round"].values, merges["setting"].values
+    assert (rounds[revisions >= revision] >= round_).all() and (revisions[rounds < round_] < revision).all()
+
+
+def _merges_of(run: Run, revision: int) -> list[Any]:
+    return [one for one in of_kind(records_of(run.path), Kind.MERGED) if one.setting == revision]
+
+
+def test_what_is_refused_says_why_and_the_field_goes_back(watched: tuple[Tab, Run]) -> None:
+    tab, _ = watched
+    page = tab.page
+    page.get_by_label("quorum").fill("7")
+    page.get_by_role("button", name="apply").click()
+    page.locator("table.clicks").get_by_text("refused: quorum = 7 with 2 learners; allowed: 1 to 2").wait_for()
+    tab.field("quorum", "1")
+    page.get_by_label("quorum").fill("none")  # marked while it is typed
+    page.locator("#field-quorum-note", has_text="allowed: 1 to 4096").wait_for()
+    assert page.get_by_role("button", name="apply").is_disabled()
+    page.get_by_label("quorum").fill("1")
+    page.locator("#field-quorum-note", has_text="allowed").wait_for(state="detached")
+
+
+def test_figures_of_the_run_so_far_are_drawn_and_drawn_again(watched: tuple[Tab, Run]) -> None:
+    tab, _ = watched
+    page = tab.page
+    page.get_by_text("drawn from the tape, again every").wait_for()
+    first = reach(tab, "Staleness")
+    page.wait_for_function(f"({TITLES})().some(([title, end]) => title.startsWith('Staleness') && end > {first})")
+    page.get_by_label("figure of the run so far").select_option("goodput")
+    page.wait_for_function(f"({TITLES})().some(([title]) => title.startsWith('Goodput'))")
+    page.get_by_label("figure of the run so far").select_option("staleness")
+
+
+def reach(tab: Tab, title: str) -> float:
+    """Return the end of a figure's axis of rounds or time."""
+    return max(float(end) for said, end in tab.page.evaluate(TITLES) if said.startswith(title))
+
+
+def test_lanes_show_the_last_seconds_or_the_whole_run_one_key_apart(watched: tuple[Tab, Run]) -> None:
+    tab, run = watched
+    page = tab.page
+    page.wait_for_function(f"({TITLES})().some(([title]) => title.startsWith('what each process did in the last'))")
+    page.locator("h1").click()
+    page.keyboard.press("f")
+    page.wait_for_function(f"({TITLES})().some(([title, end]) => title.startsWith('What each process did') && end > 0)")
+    status = run.status()
+    page.wait_for_function(
+        f"({TITLES})().some(([title, end]) => title.startsWith('What each') && end > {status['elapsed_s']} - "
+        f"{status['began_s']})"
+    )
+    page.get_by_role("button", name="whole run: all of it so far").click()
+    page.wait_for_function(f"!({SHOWN})().some(title => title.startsWith('What each process did'))")
+
+
+def test_figures_that_move_have_a_sentence_a_table_and_a_smoothed_line(watched: tuple[Tab, Run]) -> None:
+    tab, _ = watched
+    page = tab.page
+    page.get_by_label("smoothing", exact=True).select_option("more")
+    page.wait_for_function(f"({SMOOTH})()[0]?.length > 2")
+
+    def is_smoothed() -> bool:  # the line becomes visible before its values arrive
+        loss, smooth = map(pd.Series, page.evaluate(f"({SMOOTH})()"))
+        expected = loss.ewm(alpha=1 - SMOOTHINGS["more"] / 100, ignore_na=True).mean().where(loss.notna())
+        return np.allclose(smooth, expected, rtol=1e-12, atol=0, equal_nan=True)
+
+    until(is_smoothed, "the line is the moving average that pandas computes")
+    page.get_by_label("smoothing", exact=True).select_option("none")
+    for which, word in (("loss", "least"), ("lanes", "L0"), ("figure", "each row of the picture")):
+        page.get_by_role("button", name=f"table: the numbers of the {which}").click()
+        numbers = page.get_by_role("region", name=f"numbers of the {which}")
+        numbers.get_by_text(word).first.wait_for()
+        page.get_by_role("button", name=f"table: the numbers of the {which}").click()
+        numbers.wait_for(state="detached")
+
+
+def test_times_count_from_the_start_of_rounds(watched: tuple[Tab, Run]) -> None:
+    tab, run = watched
+    lanes = "what each process did in the last"
+    before = run.status()
+    until(lambda: reach(tab, lanes) >= before["elapsed_s"] - before["began_s"], "the lanes reach that moment")
+    reached_s, status = reach(tab, lanes), run.status()
+    assert reached_s <= status["elapsed_s"] - status["began_s"]
+    began = next(one for one in records_of(run.path) if one.kind == Kind.ROUNDS_BEGAN)
+    assert status["began_s"] == pytest.approx(began.time_ns / 1e9)
+
+
+def test_a_lasting_fault_is_undone_by_healing(watched: tuple[Tab, Run]) -> None:
+    tab, _ = watched
+    inject(tab, "slow", 0, factor="4", for_s="0")
+    tab.cell(0, "slow")
+    inject(tab, "slow", 0, factor="4", for_s="0")
+    clicks(tab, "refused: L0 has this fault already").wait_for()
+    tab.page.get_by_role("button", name="undo: slow L0").click()
+    tab.cell(0, "training")
+    clicks(tab, "heal L0").get_by_text("its fault is over").wait_for()
+
+
+def test_a_storm_strikes_at_the_rate_of_its_slider_and_calms_down(watched: tuple[Tab, Run]) -> None:
+    tab, run = watched
+    page = tab.page
+    run.set(quarantine_after=0)  # on a busy machine strikes come so close together that nobody is left
+    page.get_by_label("kill", exact=True).uncheck()
+    page.get_by_label("nan", exact=True).check()
+    page.get_by_role("slider", name="faults per minute").focus()
+    page.keyboard.press("End")
+    page.get_by_text("The storm blows, 60 a minute").wait_for()
+    until(lambda: len(_poisoned(run)) >= 3, "the storm has struck three times")
+    clicks(tab, "storm: nan").get_by_text("on the tape").wait_for()
+    page.get_by_role("slider", name="faults per minute").focus()
+    page.keyboard.press("Home")
+    page.get_by_text("The storm is calm").wait_for()
+    assert {one.peer for one in _poisoned(run)} <= {process_of(m) for m in range(LEARNERS)}
+
+
+def _poisoned(run: Run) -> list[Any]:
+    return [one for one in of_kind(records_of(run.path), Kind.FAULT_INJECTED) if one.reason == "nan"]
+
+
+def test_a_learner_is_added_and_removed_by_clicks(watched: tuple[Tab, Run]) -> None:
+    tab, run = watched
+    page = tab.page
+    page.get_by_role("button", name="add a learner").click()
+    tab.cell(LEARNERS, "training")
+    clicks(tab, "add a learner").get_by_text(f"L{LEARNERS} is expected").wait_for()
+    pid = run.status()["learners"][LEARNERS]["pid"]
+    page.get_by_role("button", name=f"choose L{LEARNERS}").click()
+    page.get_by_role("button", name="remove", exact=True).click()
+    tab.cell(LEARNERS, "removed")
+    clicks(tab, f"remove L{LEARNERS}").get_by_text("it no longer counts").wait_for()
+    off = page.get_by_role("button", name="kill", exact=True, disabled=True)
+    off.wait_for()
+    assert off.get_attribute("title") == f"L{LEARNERS} was removed: it takes part no more"
+    tab.field("of", f"L{LEARNERS}")
+    page.get_by_label("of", exact=True).select_option("L0")
+    page.get_by_role("heading", name="Act on L0").wait_for()
+    page.get_by_role("button", name="heal", exact=True).click()
+    clicks(tab, "heal L0").get_by_text("nothing was in force on it").wait_for()
+    until(lambda: not lives(pid), "its process is gone")
+
+
+def test_a_second_browser_sees_each_command_and_can_press_nothing(
+    watched: tuple[Tab, Run], pages: Served, browser: Any
+) -> None:
+    tab, _ = watched
+    other = Tab(browser)
+    other.page.goto(tab.page.url.replace(pages.control, pages.view))
+    other.cell(0, "training")
+    inject(tab, "stall", 0, for_s="1.25")
+    clicks(other, "stall L0 (for 1.25 s)").get_by_text("on the tape").wait_for()
+    other.page.locator(".row", has_text="fault: stall L0 for 1.25 s").wait_for()
+    assert other.page.locator(".cell .act:visible").count() == 0
+    for name in ("stop the run", "inject", "apply", "kill"):
+        assert other.page.get_by_role("button", name=name).count() == 0
+    other.close(pages.port)
+    tab.cell(0, "training")
+
+
+def test_a_run_is_stopped_by_two_clicks_and_its_tape_looked_through(
+    watched: tuple[Tab, Run], pictures: Path | None
+) -> None:
+    tab, _ = watched
+    page = tab.page
+    inject(tab, "stall", 0, for_s="0.75")
+    clicks(tab, "stall L0 (for 0.75 s)").get_by_text("on the tape").wait_for()
+    tab.cell(0, "training")
+    tab.picture(pictures, "live")
+    assert_accessible(tab, "live", pictures)
+    page.get_by_role("button", name="stop the run").click()
+    page.get_by_role("button", name="really stop it?").click()
+    page.locator(".banner", has_text=re.compile(r"stopped by hand after [\d,]+ of [\d,]+ merges")).wait_for()
+    page.locator(".vital", has_text="learners in merges").wait_for()
+    assert page.get_by_role("button", name="inject").count() == 0
+    tab.cell(LEARNERS, "removed")
+    tab.cell(0, "ended")
+    page.get_by_text("drawn from the tape: the run is over").wait_for()
+    tab.picture(pictures, "ended")
+    page.get_by_role("link", name="open its tape").click()
+    page.locator(".row.at", has_text="merged").wait_for()  # where something is seen, not at the end
+    page.keyboard.press("End")
+    page.wait_for_url("**event=**")
+    page.get_by_role("button", name="◂ fault").click()
+    page.locator(".row.at", has_text="fault: stall L0").wait_for()
+    page.get_by_role("button", name="merge ▸").click()
+    page.locator(".why", has_text="took L").wait_for()
+
+
+def test_a_run_that_is_killed_while_watched_is_said_to_be_gone_with_a_way_on(
+    pages: Served, browser: Any, root: Path
+) -> None:
+    tab, run = started(pages, browser, root)
+    try:
+        tab.cell(0, "training")
+        until(lambda: run.status()["merges"] > 3, "it merges")
+        os.kill(address_of(run.path).pid, signal.SIGKILL)
+        tab.page.locator(".banner.bad", has_text=f"workbench resume {run.path}").wait_for()
+        tab.page.get_by_role("link", name="open its tape").click()
+        tab.page.locator(".row.at").wait_for()
+        merges = len(of_kind(records_of(run.path), Kind.MERGED))
+        tab.page.get_by_role("link", name="runs", exact=True).click()
+        tab.tick(f"{root.name}/{run.path.name}")
+        tab.page.get_by_role("button", name="resume").click()
+        tab.cell(0, "training")
+        until(lambda: run.status()["merges"] > merges, "the resumed run merges")
+    finally:
+        if run.running:
+            run.stop()
+    tab.close(pages.port)

@@ -1,0 +1,161 @@
+"""From an empty folder to "one merge rule is better" without a terminal, behind the path of a proxy as JupyterHub's."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from tornado.httpclient import AsyncHTTPClient, HTTPRequest
+from tornado.httpserver import HTTPServer
+from tornado.ioloop import IOLoop
+from tornado.testing import bind_unused_port
+from tornado.web import Application
+from tornado.websocket import WebSocketHandler, websocket_connect
+
+from tests.dashboard.axe import assert_accessible
+from tests.dashboard.serving import Served
+from tests.dashboard.tabs import Tab
+from tests.engine.real_runs import tiny
+from workbench.config import to_toml
+from workbench.dashboard.urls import address_in
+from workbench.tape import open_tape
+from workbench.views.training import METRICS
+
+pytestmark = pytest.mark.browser
+
+PREFIX = "/user/me/proxy"
+LIMIT_MS = 400_000
+
+
+class Passing(WebSocketHandler):
+    """Passes everything below a path on to the server, without that path."""
+
+    def initialize(self, port: int) -> None:
+        self.port = port
+
+    def address(self, scheme: str) -> str:
+        assert self.request.uri is not None
+        return f"{scheme}://localhost:{self.port}{self.request.uri.removeprefix(PREFIX)}"
+
+    def check_origin(self, origin: str) -> bool:
+        return True
+
+    def select_subprotocol(self, subprotocols: list[str]) -> str | None:
+        return subprotocols[0] if subprotocols else None
+
+    async def get(self, *args: Any, **kwargs: Any) -> None:
+        if self.request.headers.get("Upgrade", "").lower() == "websocket":
+            await super().get(*args, **kwargs)
+            return
+        found = await AsyncHTTPClient().fetch(
+            self.address("http"), headers={"Host": self.request.host}, raise_error=False
+        )
+        self.set_status(found.code)
+        self.set_header("Content-Type", found.headers.get("Content-Type", "text/plain"))
+        self.finish(found.body)
+
+    async def open(self, *args: str, **kwargs: str) -> None:
+        kept = {
+            name: self.request.headers[name] for name in ("Origin", "Host", "Cookie") if name in self.request.headers
+        }
+        protocols = self.request.headers.get("Sec-WebSocket-Protocol", "").replace(" ", "").split(",")
+        asked = HTTPRequest(self.address("ws"), headers=kept)
+        self.inner = await websocket_connect(
+            asked, subprotocols=protocols, on_message_callback=self.back, max_message_size=1 << 28
+        )
+
+    def back(self, message: str | bytes | None) -> None:
+        if message is None:
+            self.close()
+        elif self.ws_connection is not None:
+            self.write_message(message, binary=isinstance(message, bytes))
+
+    async def on_message(self, message: str | bytes) -> None:
+        while not hasattr(self, "inner"):
+            await asyncio.sleep(0.01)
+        await self.inner.write_message(message, binary=isinstance(message, bytes))
+
+
+@pytest.fixture
+def proxied(pages: Served) -> Iterator[str]:
+    """Address of the server's pages behind a path."""
+    ready, found = threading.Event(), list[Any]()
+
+    def serve() -> None:
+        asyncio.set_event_loop(asyncio.new_event_loop())
+        sock, port = bind_unused_port()
+        server = HTTPServer(Application([(f"{PREFIX}/.*", Passing, {"port": pages.port})]))
+        server.add_socket(sock)
+        found.extend((port, IOLoop.current()))
+        ready.set()
+        IOLoop.current().start()
+
+    thread = threading.Thread(target=serve, daemon=True)
+    thread.start()
+    ready.wait()
+    yield f"http://localhost:{found[0]}{PREFIX}/"
+    found[1].add_callback(found[1].stop)
+    thread.join()
+
+
+@pytest.mark.timeout(500)
+def test_two_merge_rules_are_compared_on_a_text_of_ones_own(
+    pages: Served, browser: Any, root: Path, proxied: str, pictures: Path | None, tmp_path: Path
+) -> None:
+    (root / "begin").mkdir()
+    (root / "begin" / "config.toml").write_text(to_toml(tiny(2, 6, eval_every=2)), encoding="utf-8")
+    tab, port = Tab(browser), int(proxied.split(":")[2].split("/")[0])
+    page = tab.page
+    page.goto(f"{proxied}?token={pages.control}")
+    tab.tick(f"{root.name}/begin")
+    page.get_by_role("button", name="name and note").click()
+    tab.field("name", "begin")
+    page.get_by_label("note", exact=True).fill("to begin with #tiny")
+    page.keyboard.press("Enter")
+    page.get_by_role("button", name="#tiny").click()
+    tab.field("filter the runs", "#tiny")
+    assert (root / "begin" / "note.txt").read_text() == "to begin with #tiny"
+
+    page.goto(f"{proxied}?token={pages.control}&page=new&run={root.name}/begin")
+    page.get_by_label("quorum", exact=True).fill("99999")
+    page.locator("#field-quorum-note", has_text="allowed: 1 to 4096").wait_for()
+    page.get_by_label("quorum", exact=True).evaluate("field => { field.value = '1'; }")  # typed, not yet sent
+    (tmp_path / "noise.bin").write_bytes(bytes(range(256)) * 99)
+    (tmp_path / "mine.txt").write_text("What one learner sees, the others do not see yet.\n" * 500)
+    page.locator("input[type=file]").set_input_files(tmp_path / "noise.bin")
+    page.get_by_text("noise.bin is not accepted").wait_for()
+    page.locator("input[type=file]").set_input_files(tmp_path / "mine.txt")
+    page.get_by_text("mine.txt: ").wait_for()
+    page.locator(".lane .time").nth(1).click()
+    page.get_by_label("sweep parameter").select_option("merge")
+    page.get_by_label("values", exact=True).first.fill("rda, mean")
+    page.get_by_label("seeds", exact=True).fill("2")
+    page.get_by_role("button", name="start 4 runs", disabled=True).wait_for()  # a sweep would drop the drawn fault
+    page.get_by_role("button", name="remove: kind = kill, learner = 1").click()
+    page.get_by_text("all settings").click()
+    page.get_by_role("searchbox").fill("weight decay")
+    page.get_by_role("group", name="Inner optimizer").get_by_label("weight_decay").wait_for()
+    assert page.get_by_role("group", name="Hardware").is_hidden()
+    page.get_by_label("name", exact=True).fill("rules")
+    page.get_by_text("4 runs of 6 merges").wait_for()
+    page.locator("h1").click()  # out of the field: a key turns the theme
+    assert_accessible(tab, "new", pictures)
+    page.get_by_role("button", name="start 4 runs").click()
+    page.get_by_text("Results: 4 of 4 runs").wait_for(timeout=LIMIT_MS)
+    page.locator(".answer", has_text="rda").wait_for()
+    page.locator(".caveat").first.wait_for()
+    for title, _ in METRICS.values():
+        tab.drawn(title)
+    tab.picture(pictures, "new")
+    cell = page.locator("table.sweep tr", has_text="rda").get_by_role("link").last
+    tape = open_tape(root.parent / address_in(cell.get_attribute("href")).run)
+    assert Path(tape.encoding["source"]).parent.name == "rules" and "merge-rda_seed-1" in str(tape.name)
+    assert float(cell.inner_text()) == pytest.approx(float(tape["evals"]["loss"][-1]), abs=1e-4)
+    page.goto(f"{proxied}?token={pages.control}&page=new&run=rules")  # all figures at once, as after a reload
+    for title, _ in METRICS.values():
+        tab.drawn(title)
+    tab.close(port)

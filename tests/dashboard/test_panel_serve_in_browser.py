@@ -1,0 +1,50 @@
+"""The app under plain ``panel serve``, as a new user opens it."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.dashboard.serving import Served, panel_served
+from tests.dashboard.tabs import Tab
+from workbench.dashboard.folders import DEMO
+
+pytestmark = pytest.mark.browser
+BACKGROUND = "element => getComputedStyle(element).backgroundColor"
+GROUNDS = {"light": "rgb(246, 248, 250)", "dark": "rgb(15, 18, 21)"}
+
+
+def test_every_load_has_its_style_and_a_stopped_server_is_announced(browser: Any, tmp_path: Path) -> None:
+    tab = Tab(browser)
+    page = tab.page
+    with panel_served(tmp_path) as (port, log):
+        page.goto(f"http://localhost:{port}/dashboard?page=replay&run={DEMO.name}&event=700")
+        page.get_by_label("token").wait_for()
+        ((link, token),) = re.findall(r"with controls: +(\S+token=(\S+))", log.read_text())
+        assert token not in page.content()
+        page.get_by_label("token").fill(token)
+        page.keyboard.press("Enter")
+        tab.at(700)
+        assert page.locator("body").evaluate(BACKGROUND) == GROUNDS["light"]
+        assert page.locator(".handle").evaluate(BACKGROUND) != "rgba(0, 0, 0, 0)"
+        for scheme in ("dark", "light"):
+            page.emulate_media(color_scheme=scheme)
+            page.goto(link)
+            page.get_by_role("link", name=DEMO.name, exact=True).wait_for()
+            page.locator(f"html[data-theme={scheme}]").wait_for()
+            assert page.locator("body").evaluate(BACKGROUND) == GROUNDS[scheme]
+        assert tab.errors == tab.strangers(port) == []
+    page.get_by_text("The server of this page does not answer").first.wait_for()
+    page.close()
+
+
+def test_the_refusal_with_status_403_has_a_token_field_too(pages: Served, browser: Any) -> None:
+    page = Tab(browser).page
+    assert page.goto(pages.url("wrong")).status == 403
+    page.get_by_label("token").fill(pages.view)
+    page.keyboard.press("Enter")
+    page.locator(".badge", has_text="view only").wait_for()
+    page.close()

@@ -1,0 +1,44 @@
+"""Result of a recorded run: its numbers, the cost of its faults, what would help."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from workbench.analysis.reports import overview
+from workbench.dashboard.folders import DEMO
+from workbench.dashboard.replay.recording import Recording
+from workbench.dashboard.replay.result import story_html, sums_html, telling_event
+
+
+@pytest.fixture(scope="module")
+def recording() -> Recording:
+    return Recording(DEMO)
+
+
+def test_the_result_has_the_numbers_of_the_report(recording: Recording) -> None:
+    report = overview(recording.tape)
+    losses = report["validation"]["curve"]["loss"]
+    assert f"{losses[0]:.3f} → {losses[-1]:.3f}" in sums_html(report)
+    story = story_html(report, recording, asks=True)
+    rows = re.findall(r"<tr><td>.*?</tr>", story.partition("</table>")[0])
+    assert len(rows) == len(report["faults"]) == 5
+    for row, fault in zip(rows, report["faults"], strict=True):
+        assert f"<td>{fault['merges_missed']:,}</td>" in row
+        assert f'data-without="{fault["kind"]}:{fault["learner"]}"' in row
+    assert 'data-key="eligibility" data-to="paced"' in story
+    assert "data-without" not in story_html(report, recording, asks=False)
+
+
+def test_the_page_opens_under_the_fault_that_cost_most(recording: Recording) -> None:
+    event = telling_event(recording)
+    moment = recording.tape.wb.at(event)
+    assert recording.record(event).detail["learners"] == [0, 1, 2] and moment.learners[3].faults == ("cut",)
+
+
+def test_a_lower_learning_rate_is_all_that_is_proposed_for_a_diverged_run(recording: Recording) -> None:
+    report = overview(recording.tape)
+    story = story_html({**report, "run": {**report["run"], "state_reason": "diverged"}}, recording, asks=True)
+    assert "inner.rate" in story
+    assert 'data-key="eligibility"' not in story

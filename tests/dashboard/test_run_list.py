@@ -1,0 +1,64 @@
+"""Rows of the start page about each run."""
+
+from __future__ import annotations
+
+import os
+import time
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from tests.analysis.runs import CONFIG, simulated
+from tests.analysis.tapes import taped
+from workbench.config import to_toml
+from workbench.dashboard.folders import DEMO, changed_s
+from workbench.dashboard.start.run_list import goodput_of, matches, pace_like, summary
+from workbench.protocol.records import Kind
+from workbench.tape import Recorder
+from workbench.tape.run_folder import OUTCOME_FILE
+
+
+def test_a_run_says_its_state_results_settings_and_age(tmp_path: Path) -> None:
+    run = tmp_path / "run"
+    taped(run, simulated())
+    hour_ago = time.time() - 3700
+    os.utime(run / "journal", (hour_ago, hour_ago))
+    said = summary(run)
+    assert (said.state, said.merges, said.settings["learners"]) == ("✓ finished", 60, 3)
+    assert said.changed_s == pytest.approx(hour_ago, abs=1)
+    assert matches("learners=3", "run", said) and not matches("learners=30", "run", said)
+    alike = tmp_path / "alike"
+    taped(alike, simulated(), clock="real")
+    found = pace_like(CONFIG, [run, DEMO, alike])  # the first two are in virtual time
+    assert found is not None and found[0] == alike and found[1] > 1
+    assert pace_like(CONFIG.set({"learners": 2}), [alike]) is None
+    (run / OUTCOME_FILE).write_text('{"code": 3, "line": "lost"}', encoding="utf-8")
+    assert summary(run).state == "✕ failed (exit code 3)"
+    demo = summary(DEMO)
+    assert f"{demo.losses[-1]:.3f}" == "2.230" and len(demo.losses) == 25 and round(demo.tokens or 0) == 397_056
+    assert f"{goodput_of(DEMO, changed_s(DEMO)):.3f}" == "0.946"
+
+
+def test_what_is_damaged_or_lost_has_a_sign(tmp_path: Path) -> None:
+    broken = tmp_path / "broken"
+    broken.mkdir()
+    (broken / "config.toml").write_text("learners = 2\n", encoding="utf-8")
+    (broken / "journal").write_bytes(b"nothing of a journal")
+    assert summary(broken).state.startswith("✕ damaged: no journal")
+    assert not summary(broken).losses
+    (broken / "tape").mkdir()
+    assert summary(broken).state.startswith("✕ damaged: its tape")
+    run = tmp_path / "run"
+    taped(run, simulated()[:-40])
+    assert summary(run).state == "✕ lost"
+
+
+def test_a_diverged_run_is_not_listed_as_stopped(tmp_path: Path) -> None:
+    records = simulated()
+    end = next(index for index, record in enumerate(records) if record.kind == Kind.RUN_ENDED)
+    records = [*records[:end], replace(records[end], reason="diverged"), *records[end + 1 :]]
+    taped(tmp_path / "run", records)
+    Recorder(tmp_path / "run").close()
+    (tmp_path / "run" / "config.toml").write_text(to_toml(CONFIG.set(rounds=100)))
+    assert summary(tmp_path / "run").state == "✕ diverged"

@@ -1,0 +1,127 @@
+"""Simulator page without a browser: what its fields stand for, what is wrong with them, the same as code, its runs."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from workbench.cli import simulate as verb
+from workbench.cli.options import Parser
+from workbench.cluster_sim.hardware import PRESETS, Cluster, cluster_of
+from workbench.config import RunConfig
+from workbench.dashboard.auth import new_access
+from workbench.dashboard.folders import Folders
+from workbench.dashboard.simulator.choice import Choice, case_of, choice_in, codes, shown
+from workbench.dashboard.site import Site
+from workbench.dashboard.urls import Address, address_in
+from workbench.tape.outages import outages, read_simulated
+
+CHOICES = {
+    "published": Choice(),
+    "typed": Choice(chips="1.5M", mtbi_years="0.5", slice_chips="1,024", repair="2 min", learners="3"),
+    "preset": Choice("llama3", chips="32,768", repair="exponential 4 h", method="synchronous_diloco"),
+}
+
+
+@pytest.mark.parametrize("choice", CHOICES.values(), ids=CHOICES)
+def test_an_address_keeps_a_choice(choice: Choice) -> None:
+    address = Address("simulator", sim=choice.text)
+    assert choice_in(address_in(address.query("t")).sim) == (choice, [])
+
+
+def test_what_an_address_says_beyond_is_told() -> None:
+    assert choice_in("preset=gone;chips=8;x") == (Choice(chips="8"), ["preset=gone", "x"])
+
+
+@pytest.mark.parametrize("choice", CHOICES.values(), ids=CHOICES)
+def test_python_and_command_ask_for_the_same_cluster(choice: Choice) -> None:
+    case, problems = case_of(choice)
+    assert case is not None and problems == {}
+    made = codes(choice, case, 4)
+    asked: dict[str, Any] = {}
+
+    def plan(cluster: str | None = None, *, method: str = "decoupled", days: float = 10.0, **numbers: Any) -> None:
+        asked.update(cluster=cluster_of(cluster).set(learners=1, **numbers), method=method, days=days)
+
+    eval(made["python"], {"wb": SimpleNamespace(plan=plan)})
+    assert asked == {"cluster": case.cluster, "method": case.method, "days": case.days}
+    parser = Parser()
+    verb.add_simulate(parser)
+    found = parser.parse_args(shlex.split(made["command"])[2:])
+    assert found.plan and (found.method, found.days, found.seeds) == (case.method, case.days, 3)
+    assert cluster_of(found.preset).set(learners=1, **verb.numbers_of(found)) == case.cluster
+
+
+@pytest.mark.parametrize("choice", CHOICES.values(), ids=CHOICES)
+def test_a_training_is_under_the_same_cluster_with_its_learners(choice: Choice) -> None:
+    case, _ = case_of(choice)
+    assert case is not None
+    made, asked = codes(choice, case, 4), []
+    calls = SimpleNamespace(
+        Cluster=Cluster, simulate_tape=lambda *given, **more: asked.append((given, more)), launch=lambda **_: None
+    )
+    exec(made["train_python"], {"wb": calls})
+    ways = {"method": case.method} if case.method != "decoupled" else {}
+    (cluster, folder), more = asked[0]
+    assert cluster.set(preset=choice.preset) == case.cluster.set(learners=4)
+    assert (folder, more) == ("runs/cluster-4", ways)
+    simulating, training = (shlex.split(line)[2:] for line in made["train_command"].splitlines())
+    parser = Parser()
+    verb.add_simulate(parser)
+    found = parser.parse_args(simulating)
+    assert cluster_of(found.preset).set(**verb.numbers_of(found)) == case.cluster.set(learners=4)
+    assert training == ["--under", str(found.out)]
+
+
+@pytest.mark.parametrize(
+    ("field", "text"),
+    [
+        ("chips", "abc"), ("chips", "0"), ("chips", "inf"), ("chips", "1,2M"), ("chips", "100.5"), ("chips", "4096"),
+        ("mtbi_years", "-1"), ("mtbi_years", "nan"), ("slice_chips", "2M"), ("repair", "soon"), ("repair", "-4 h"),
+        ("learners", "7"), ("learners", "1e9"),
+    ],
+)  # fmt: skip
+def test_what_cannot_be_is_told_at_its_field(field: str, text: str) -> None:
+    case, problems = case_of(Choice()._replace(**{field: text}))
+    assert case is None and list(problems) == [field]
+    assert 0 < len(problems[field]) < 90
+
+
+def test_more_failures_make_runs_shorter_until_nothing_helps() -> None:
+    days = [case.days for chips in ("1.2M", "12M", "120M") if (case := case_of(Choice(chips=chips))[0])]
+    assert days[0] == 10.0 > days[1] > days[2] > 0
+    assert list(case_of(Choice(chips="1G", repair="20 h"))[1]) == ["mtbi_years"]
+
+
+@pytest.mark.parametrize("preset", PRESETS)
+def test_sliders_stand_near_their_values_and_reach_nothing_impossible(preset: str) -> None:
+    choice = Choice(preset)
+    case, _ = case_of(choice)
+    assert case is not None
+    for key, field in shown(case, choice, 1).items():
+        assert case_of(choice._replace(**{key: field.text}))[0] == case._replace(own=1 if key == "learners" else 0)
+        for stop in field.stops:
+            assert case_of(choice._replace(**{key: stop}))[1] == {}, (key, stop)
+
+
+def test_a_page_starts_a_run_under_the_outages_of_its_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    asked: list[Any] = []
+
+    def launch(config: RunConfig, folder: Path, *, detach: bool, faults: Any, under: Path) -> SimpleNamespace:
+        asked.extend([config, outages(read_simulated(under), config, "real")])
+        return SimpleNamespace(path=folder)
+
+    monkeypatch.setattr("workbench.engine.launch.launch", launch)
+    monkeypatch.setattr(Site, "watch", lambda self, run: None)
+    monkeypatch.setattr("workbench.dashboard.site.UNDER_MERGES", 20)
+    site = Site(Folders([tmp_path]), new_access())
+    path = site.launch_under(Cluster(chips=1_200_000, learners=4), "decoupled")
+    config, plan = asked
+    assert path == tmp_path.resolve() / "under-cluster-4-1-1"
+    assert (config.learners, config.until.seconds) == (4, 60) and config.model == site.tiny.model
+    assert {fault.kind for fault in plan.faults} == {"stall", "shrink"}
+    site.close()

@@ -1,0 +1,70 @@
+"""Simulator page in a real browser: one page for all tests, in their order."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.dashboard.axe import findings
+from tests.dashboard.serving import Served
+from tests.dashboard.tabs import Tab
+from tests.engine.real_runs import until
+from workbench.cluster_sim.planning import plan
+
+pytestmark = pytest.mark.browser
+
+NUMBERS: dict[str, Any] = {"chips": 65_536, "slice_chips": 4096, "mtbi_years": 0.05}
+EXACT = "95 % interval"
+
+
+@pytest.fixture(scope="module")
+def tab(pages: Served, browser: Any) -> Iterator[Tab]:
+    found = Tab(browser)
+    found.page.goto(pages.url(pages.view))
+    found.page.get_by_role("link", name="simulator").click()
+    found.page.locator(".answer").wait_for()
+    sim = ";".join(f"{key}={value}" for key, value in NUMBERS.items())
+    found.page.goto(pages.url(pages.view, "simulator", sim=sim))
+    yield found
+    found.close(pages.port)
+
+
+def test_the_answer_is_that_of_a_plan(tab: Tab) -> None:
+    tab.page.get_by_text(EXACT).wait_for()
+    assert tab.page.locator(".answer").inner_text() == plan(**NUMBERS).sentence
+
+
+def test_the_curve_follows_the_slider_and_the_address_keeps_it(tab: Tab) -> None:
+    page, table = tab.page, tab.page.locator(".sizes")
+    before = table.inner_text()
+    page.get_by_role("slider", name="chip MTBF").press("ArrowRight")
+    tab.field("chip MTBF", "0.11")
+    until(lambda: table.inner_text() != before, "the table follows")
+    until(lambda: "mtbi_years%3D0.11" in page.url, "the address follows")
+    page.get_by_text(EXACT).wait_for()
+
+
+def test_what_is_typed_wrongly_is_told_at_its_field_and_stays_text(tab: Tab) -> None:
+    page = tab.page
+    field = page.get_by_role("textbox", name="chips", exact=True)
+    field.fill("<b>9</b>")
+    field.press("Enter")
+    page.locator(".problem", has_text="not a number").wait_for()
+    assert field.input_value() == "<b>9</b>" and field.get_attribute("aria-invalid") == "true"
+    field.fill("128k")
+    field.press("Enter")
+    page.locator(".problem").wait_for(state="detached")
+    tab.field("chips", "128,000")
+    page.get_by_text(EXACT).wait_for()
+
+
+def test_axe_finds_nothing_serious_in_both_themes(tab: Tab, pictures: Path | None) -> None:
+    tab.page.get_by_role("heading", name="Cluster").click()  # keys in a field are letters
+    for theme in ("light", "dark"):
+        tab.page.wait_for_function("theme => document.documentElement.dataset.theme === theme", arg=theme)
+        assert findings(tab.page) == [], theme
+        tab.page.keyboard.press("t")
+    tab.picture(pictures, "simulator")

@@ -1,0 +1,79 @@
+"""The first page, and what cannot be shown, in a real browser."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.dashboard.serving import Served
+from tests.dashboard.tabs import Tab
+from workbench.dashboard.folders import DEMO
+
+pytestmark = pytest.mark.browser
+
+
+def test_the_first_page_offers_the_demo_a_tiny_run_and_what_goes_on(
+    pages: Served, browser: Any, pictures: Path | None
+) -> None:
+    tab = Tab(browser)
+    tab.page.goto(pages.url(pages.control))
+    tab.page.get_by_role("button", name="Start").wait_for()
+    tab.page.get_by_label("filter the runs").fill("demo merge=rda")
+    tab.page.locator(".count", has_text="1 of").wait_for()
+    tab.page.locator(".tabulator-row", has_text="2.230").get_by_text("94.6 %").wait_for()
+    tab.picture(pictures, "start")
+    tab.page.get_by_role("link", name="Watch the demo tape").click()
+    tab.page.locator(".row.at", has_text="merged").wait_for()
+    tab.page.locator(".sums", has_text="5.700 → 2.230").wait_for()
+    tab.page.locator(".costs tr", has_text="kill L1 for 4 s").get_by_text("what if not?").click()
+    tab.field("without", "kill:1")
+    assert tab.page.get_by_label("without", exact=True).bounding_box()["y"] < 900, "the what-if is in view"
+    tab.close(pages.port)
+
+
+def test_a_run_is_ticked_even_if_the_table_changes_during_the_click(pages: Served, browser: Any) -> None:
+    tab = Tab(browser)
+    page = tab.page
+    page.goto(pages.url(pages.view))
+    page.get_by_label("filter the runs").fill(DEMO.name)
+    page.locator(".count", has_text="1 of").wait_for()
+    tab.run_row(DEMO.name).get_by_text("94.6 %").wait_for()
+    checkbox = page.get_by_label(f"select {DEMO.name}", exact=True)
+    checkbox.hover()
+    page.mouse.down()
+    checkbox.evaluate("box => box.replaceWith(box.cloneNode())")
+    page.mouse.up()
+    page.locator("input:checked").wait_for()
+    page.get_by_role("button", name="tick none").click()
+    page.locator("input:checked").wait_for(state="detached")
+    page.get_by_role("button", name="tick all").click()
+    assert page.locator("input:checked").get_attribute("data-name") == DEMO.name
+    tab.close(pages.port)
+
+
+def test_what_cannot_be_shown_is_said_in_a_sentence_with_a_way_on(pages: Served, browser: Any, root: Path) -> None:
+    broken = root / "broken"
+    broken.mkdir()
+    (broken / "config.toml").write_text("learners = 2\n", encoding="utf-8")
+    (broken / "journal").write_bytes(b"nothing of a journal")
+    name = f"{root.name}/broken"
+    tab = Tab(browser)
+    for page, run, sentence, way_on in (
+        ("live", name, "is not running", "open the tape"),
+        ("live", f"{root.name}/../etc", "there is no run", "Choose another run"),
+        ("replay", name, "journal", "Choose another run"),
+    ):
+        tab.page.goto(pages.url(pages.view, page, run))
+        tab.page.locator(".banner.bad, .banner", has_text=sentence).first.wait_for()
+        tab.page.get_by_role("link", name=way_on).wait_for()
+        assert "Traceback" not in tab.page.content()
+    for page, garbage, said in (
+        ("start", "&held=x", "held = x"),
+        ("replay", "&event=99999&learner=77&low=9&high=3&axis=zzz", "axis = zzz, event = 99999, learner = 77, low = 9"),
+    ):
+        tab.page.goto(pages.url(pages.view, page, DEMO.name if page == "replay" else "") + garbage)
+        tab.page.locator(".banner", has_text=f"left out: {said}").wait_for()
+    tab.page.wait_for_function("() => !window.location.search.includes('zzz')")
+    tab.close(pages.port)

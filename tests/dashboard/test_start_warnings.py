@@ -1,0 +1,61 @@
+"""Warnings from the start of a run reach the users of the pages and of Python; no process is started."""
+
+import json
+import random
+from unittest.mock import MagicMock
+
+import pytest
+
+from workbench.config import preset
+from workbench.dashboard.live.page import LiveView
+from workbench.dashboard.live.watcher import Watcher
+from workbench.engine import launch as launching
+
+MODEL_NOTE = "not stored: <table>"
+
+
+@pytest.fixture
+def start(tmp_path, monkeypatch):
+    monkeypatch.setattr(launching, "start_supervisor", lambda folder, detach: MagicMock(poll=lambda: None))
+
+    def start_run(leak):
+        rng = random.Random(0)
+        documents = [" ".join(f"w{rng.randrange(200)}" for _ in range(60)) for _ in range(120)]
+        corpus = tmp_path / "corpus"
+        corpus.mkdir()
+        for name, texts in (("train", documents if leak else documents[:80]), ("valid", documents[80:])):
+            (corpus / f"{name}.jsonl").write_text("".join(json.dumps({"text": text}) + "\n" for text in texts))
+        config = preset("tiny-4").set({"data.source": "path", "data.path": str(corpus)})
+        return launching.launch(config, tmp_path / "run")
+
+    return start_run
+
+
+def warnings_pane(watcher):
+    """Return the pane of warnings after the live page has updated its header."""
+    view = MagicMock(watcher=watcher, _problem="")
+    view.session.link.return_value = view.session.address.run = "run"
+    LiveView._say(view, 0.0)
+    return view.warnings.param.update.call_args.kwargs
+
+
+@pytest.mark.parametrize("leak", [True, False])
+def test_live_page_shows_a_leak(start, leak):
+    attached = launching.Run(start(leak).folder, None)
+    pane = warnings_pane(Watcher(attached))
+    assert pane["visible"] == leak
+    assert ("100%" in pane["object"] and "valid.jsonl" in pane["object"]) == leak
+
+
+def test_model_note_is_among_the_warnings_of_the_page(start):
+    watcher = Watcher(start(leak=False))
+    watcher.status = {"model_note": MODEL_NOTE}
+    assert watcher.warnings == [MODEL_NOTE]
+
+
+def test_wait_prints_the_model_note_once(start, monkeypatch, capsys):
+    run = start(leak=False)
+    statuses = iter([{"merges": 0}, *({"merges": merges, "model_note": MODEL_NOTE} for merges in range(3))])
+    monkeypatch.setattr(run, "status", lambda: next(statuses))
+    assert (run.wait(rounds=1), run.wait(rounds=2)) == (1, 2)
+    assert capsys.readouterr().err.count(MODEL_NOTE) == 1

@@ -1,0 +1,26 @@
+"""The command with presets that take seconds: ``python -m tests.docs.short_presets FILE ROUNDS train --preset tiny-4``."""
+
+from __future__ import annotations
+
+import sys
+
+from workbench.cli.main import main
+from workbench.config.methods import PRESETS
+
+ENDLESS = 10**6
+SMALL = {
+    "rounds": 64, "eval_every": 20, "eval_batches": 1, "inner.batch": 4, "machine.threads": 1,
+    "model.layers": 1, "model.width": 32, "model.heads": 2, "model.kv_heads": 1, "model.mlp": 64,
+}  # fmt: skip
+"""Settings of a model of which a step takes a millisecond."""
+
+
+def shorten(text: str, rounds: int) -> None:
+    """Let every preset train a small model on a small text."""
+    for preset in PRESETS.values():
+        preset |= SMALL | {"rounds": rounds, "model.context": 32, "data.source": "path", "data.path": text}
+
+
+if __name__ == "__main__":
+    shorten(sys.argv[1], int(sys.argv[2]))
+    sys.exit(main(sys.argv[3:]))

@@ -1,0 +1,299 @@
+"""Mirrors of a run that a release has stored: what is uploaded, what is read back, and what is refused."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import tarfile
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import pytest
+
+import workbench as wb
+from tests.engine.real_runs import GUARD_S, until
+from tests.object_stores import MINIO, WITHOUT_MINIO, object_store, only_aws, s3_environment
+from workbench.cli.main import main
+from workbench.config import ConfigError
+from workbench.engine.mirror import takeover
+from workbench.engine.mirror.process import MirrorProcess
+from workbench.engine.mirror.supervision import new_mirror
+from workbench.engine.mirror.takeover import restored_folder
+from workbench.engine.transport.control_link import Link, pair
+from workbench.tape import RunFolder, TapeError
+from workbench.tape.checkpoints.resume_point import look, resumable
+from workbench.tape.mirror import uploads
+from workbench.tape.mirror.bucket import Bucket, StoreError, mirror_url
+from workbench.tape.mirror.copies import open_mirror
+from workbench.training.checkpoint_files import snapshots
+
+RELEASED = Path(__file__).parents[2] / "released" / "runs.tar.xz"
+ALIVE = {"alive": True, "address": "", "instance": ""}
+
+
+@pytest.fixture(scope="module")
+def store(tmp_path_factory):
+    with object_store(tmp_path_factory.mktemp("store")) as store:
+        yield store
+
+
+@pytest.fixture(scope="module")
+def stopped(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("released")
+    with tarfile.open(RELEASED) as archive:
+        archive.extractall(folder, [m for m in archive if m.name.startswith("stopped/")], filter="data")
+    return RunFolder(folder / "stopped")
+
+
+class Mirrored:
+    """The mirror process in a thread, with the test as its supervisor."""
+
+    def __init__(self, folder, url):
+        self.link, theirs = pair()
+        self.report = {}
+        process = MirrorProcess(Link(theirs), folder, new_mirror(url, 1.0), standby=False)
+        self.thread = threading.Thread(target=lambda: (process.run(), theirs.close()), daemon=True)
+        self.link.send(ALIVE)
+        self.thread.start()
+
+    def reported(self, key):
+        for message in self.link.read():
+            self.report = message["report"]
+        return self.report.get(key)
+
+    def close(self, state="", final=False):
+        """End in order with a ``state``; without one, as if the host were lost."""
+        self.link.send({**ALIVE, "close": state, "final": final}) if state else self.link.close()
+        self.thread.join(GUARD_S)
+        self.link.close()
+        assert not self.thread.is_alive()
+
+
+def mirror_of(folder, url, state="ended", final=True):
+    Mirrored(folder, url).close(state, final)
+    return url
+
+
+def contents_of(folder, *names):
+    paths = (path for name in names for path in (folder / name, *(folder / name).rglob("*")))
+    return {path.relative_to(folder): path.read_bytes() for path in paths if path.is_file()}
+
+
+def test_a_stopped_run_comes_back_byte_for_byte_and_loses_no_merge(store, stopped, tmp_path, monkeypatch):
+    monkeypatch.setattr(uploads, "SEGMENT_BYTES", 20_000)
+    url = mirror_of(stopped, store.url("whole"))
+    assert open_mirror(url).number > stopped.journal.stat().st_size // 40_000 > 1
+    names = ("journal", "config.toml", "slots", "snapshots")
+    with restored_folder(url, tmp_path / "again") as (folder, _):
+        assert contents_of(folder.path, *names) == contents_of(stopped.path, *names)
+        assert look(resumable(folder.path), None) is None
+
+
+@pytest.mark.parametrize("final", [True, False], ids=["stored tape", "tape from the journal"])
+def test_open_tape_and_inspect_read_a_mirror(store, stopped, final, capsys):
+    url = mirror_of(stopped, store.url(f"read-{final}"), final=final)
+    assert wb.open_tape(url).wb.records() == wb.open_tape(stopped.path).wb.records()
+    reports = []
+    for run in (url, str(stopped.path)):
+        assert main(["inspect", run, "ledger", "--json"]) == 0
+        reports.append(json.loads(capsys.readouterr().out))
+    assert reports[0]["path"] == url
+    assert [{**report, "path": "", "run": ""} for report in reports[1:]] == [{**reports[0], "path": "", "run": ""}]
+
+
+def test_a_partly_uploaded_checkpoint_is_not_resumed_from_and_a_failed_upload_is_repeated(
+    stopped, tmp_path, monkeypatch
+):
+    write, failing = Bucket.write, threading.Event()
+
+    def flaky(self, key, content):
+        if failing.is_set() and "/L1/" in key:
+            raise StoreError("down")
+        write(self, key, content)
+
+    monkeypatch.setattr(Bucket, "write", flaky)
+    failing.set()
+    url = str(tmp_path / "mirror")
+    mirrored = Mirrored(stopped, url)
+    until(lambda: mirrored.reported("error") == "down", "the upload fails")
+    assert list((tmp_path / "mirror").glob("bundles/checkpoint-1.*/snapshots/1/L0/*"))
+    assert open_mirror(url).entry.contents.checkpoints == []
+    shutil.copytree(url, tmp_path / "lost", ignore=shutil.ignore_patterns("*#*"))
+    failing.clear()
+    until(lambda: mirrored.reported("checkpoint") == 1 and not mirrored.reported("error"), "it catches up")
+    mirrored.close("released")
+    assert len(list((tmp_path / "mirror").glob("bundles/checkpoint-*"))) == 1
+    with pytest.raises(ConfigError, match="no complete checkpoint"):
+        wb.resume(tmp_path / "lost", out=tmp_path / "run")
+    assert not (tmp_path / "run").exists()
+
+
+@pytest.fixture(scope="module")
+def lost(stopped, tmp_path_factory):
+    """A folder mirror with a checkpoint, but without the last merged weights."""
+    return Path(mirror_of(stopped, str(tmp_path_factory.mktemp("lost") / "mirror"), "released", final=False))
+
+
+def flip(path):
+    content = path.read_bytes()
+    path.write_bytes(content[:-1] + bytes([content[-1] ^ 1]))
+
+
+@pytest.mark.parametrize("damage", [Path.unlink, flip, lambda path: path.write_bytes(path.read_bytes()[:5])])
+def test_a_damaged_checkpoint_is_not_downloaded(lost, tmp_path, damage, capsys):
+    mirror = shutil.copytree(lost, tmp_path / "mirror")
+    damage(next(mirror.glob("bundles/checkpoint-1.*/snapshots/1/syncer/manifest.ocdbt")))
+    with restored_folder(mirror, tmp_path / "run") as (folder, _):
+        assert snapshots(folder.snapshots) == [] and not list(folder.path.glob(".download-*"))
+    assert "checkpoint 1 is not used" in capsys.readouterr().err
+
+
+def test_a_bundle_writes_only_files_of_a_run(lost, tmp_path):
+    mirror = shutil.copytree(lost, tmp_path / "mirror")
+    index = next(mirror.glob("bundles/setup.*/index.json"))
+    index.write_text(index.read_text().replace('"config.toml"', '"snapshots/../../config.toml"'))
+    with pytest.raises(TapeError, match="no file of a run"):
+        wb.open_tape(mirror)
+
+
+@pytest.mark.parametrize("number", [1, 2])
+def test_a_log_with_a_gap_is_refused(lost, tmp_path, number):
+    mirror = shutil.copytree(lost, tmp_path / "mirror")
+    (mirror / "log" / f"{number:010d}").unlink()
+    with pytest.raises(TapeError, match="is missing"):
+        wb.open_tape(mirror)
+
+
+def test_a_newer_format_is_refused(lost, tmp_path):
+    mirror = shutil.copytree(lost, tmp_path / "mirror")
+    max((mirror / "log").iterdir()).write_bytes(b'{"format": 2}\n')
+    with pytest.raises(TapeError, match="format 2"):
+        wb.open_tape(mirror)
+
+
+def refusal(capsys, tmp_path, *words):
+    """Return the one line with which a command is refused before it has made a folder."""
+    assert main([*words, "--out", str(tmp_path / "run")]) == 2
+    (line,) = capsys.readouterr().err.splitlines()
+    assert not (tmp_path / "run").exists()
+    return line
+
+
+@pytest.mark.skipif(MINIO is None, reason=WITHOUT_MINIO)
+@pytest.mark.parametrize("verb", [("train", "--mirror"), ("resume",)], ids=lambda verb: verb[0])
+@pytest.mark.parametrize(
+    ("url", "wrong", "cause"),
+    [
+        ("s3://runs/new", {"AWS_SECRET_ACCESS_KEY": "another-secret"}, "credentials"),
+        ("s3://runs/new", {"AWS_ACCESS_KEY_ID": "another-key"}, "credentials"),
+        ("s3://missing/new", {}, "bucket does not exist"),
+    ],
+)
+def test_wrong_credentials_and_a_missing_bucket(store, tmp_path, capsys, verb, url, wrong, cause):
+    with only_aws(store.environment | wrong):
+        line = refusal(capsys, tmp_path, *verb, url)
+    assert cause in line and not any(secret in line for secret in (*store.secrets, *wrong.values()))
+
+
+class WithoutConditions(BaseHTTPRequestHandler):
+    """An empty S3 bucket that answers every PUT with ``put_status``."""
+
+    put_status = 200
+
+    def answer(self, status, body=b""):
+        self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        self.send_response(status)
+        self.send_header("ETag", '"1"')
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def do_GET(self):
+        self.answer(200, b"<ListBucketResult></ListBucketResult>")
+
+    def do_PUT(self):
+        self.answer(self.put_status)
+
+    def log_message(self, *words):
+        pass
+
+
+@pytest.mark.parametrize("put_status", [200, 501], ids=["ignores the condition", "refuses it"])
+def test_a_store_without_conditional_writes(tmp_path, capsys, put_status):
+    handler = type("Handler", (WithoutConditions,), {"put_status": put_status})
+    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        with only_aws(s3_environment(server.server_port, "key", "secret")):
+            line = refusal(capsys, tmp_path, "train", "--mirror", "s3://runs/new")
+        server.shutdown()
+    assert "conditional writes" in line
+
+
+def test_wrong_requests(lost, stopped, tmp_path, capsys):
+    listen = ("--listen", "tcp://127.0.0.1:0")
+    (tmp_path / "empty").mkdir()
+    causes = {
+        ("train", "--mirror", str(lost)): "another run",
+        ("train", "--mirror", str(stopped.path)): "other files",
+        ("train", "--mirror", str(tmp_path / "new"), "--lease", "nan"): "lease",
+        ("train", "--mirror", str(tmp_path / "new"), "--clock", "virtual"): "--clock real",
+        ("train", "--lease", "10"): "--mirror",
+        ("train", "--mirror", str(tmp_path / "run")): "within each other",
+        ("train", "--mirror", str(tmp_path / "run" / "copy")): "within each other",
+        ("train", "--mirror", str(tmp_path)): "within each other",
+        ("train", "--mirror", str(stopped.path / "config.toml")): "not a folder",
+        ("syncer", *listen, "--keys", str(tmp_path / "keys"), "--mirror", str(lost)): "another run",
+        ("resume", (tmp_path / "empty").as_uri()): "no mirror",
+        ("resume", str(lost), "--checkpoint", "7"): "no checkpoint 7",
+        ("resume", str(stopped.path)): "its own folder",
+        ("syncer", *listen, "--standby", str(lost), "--seed", "0"): "--seed",
+        ("syncer", *listen, "--standby", mirror_of(stopped, str(tmp_path / "over"))): "has ended",
+    }
+    assert {words: cause for words, cause in causes.items() if cause not in refusal(capsys, tmp_path, *words)} == {}
+    assert not (tmp_path / "keys").exists()
+    assert main(["syncer", *listen, "--standby", str(lost), "--out", str(lost / "run")]) == 2
+    assert "within each other" in capsys.readouterr().err and not (lost / "run").exists()
+
+
+def test_a_run_whose_lease_is_renewed_is_not_resumed(stopped, tmp_path):
+    mirrored = Mirrored(stopped, str(tmp_path / "mirror"))
+    until(lambda: mirrored.reported("checkpoint") == 1, "it is mirrored")
+    mirror = open_mirror(tmp_path / "mirror")
+    until(lambda: mirror.refreshed().number > mirror.number, "it renews")
+    with pytest.raises(ConfigError, match="is running"):
+        takeover._once_abandoned(mirror)
+    mirrored.close()
+
+
+@pytest.mark.parametrize(
+    ("typed", "url"),
+    [
+        ("s3://bucket", "s3://bucket"),
+        (Path("s3://bucket/a/b/"), "s3://bucket/a/b"),
+        ("gs://bucket/run/", "gs://bucket/run"),
+        ("az://container/run", "az://container/run"),
+        ("abfss://box@account.dfs.core.windows.net/run", "abfss://box@account.dfs.core.windows.net/run"),
+        (Path("file:///mnt/a%20b"), "file:///mnt/a%20b"),
+    ],
+)
+def test_urls(typed, url):
+    assert mirror_url(typed) == url
+
+
+@pytest.mark.parametrize(
+    "typed",
+    [
+        "s3://key:hunter2@bucket/run",
+        "s3://key:hunter2/x@bucket/run",
+        "az://box/run?sig=hunter2",
+        "https://hunter2@host/run",
+        "s3:///run",
+        "file://host/run",
+        "",
+    ],
+)
+def test_urls_that_are_refused(typed):
+    with pytest.raises(ConfigError) as refused:
+        mirror_url(typed)
+    assert "hunter2" not in str(refused.value)

@@ -1,0 +1,83 @@
+"""The syncer's hand in snapshots: one may begin with the news that the former lies on disk."""
+
+from __future__ import annotations
+
+import threading
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from tests.engine.real_runs import until
+from workbench.algorithms.fragments import Fragmentation, TensorSpec
+from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
+from workbench.engine.processes.checkpoint_writer import PREFIX, SnapshotTaker
+from workbench.engine.supervisor.coordinators import Snapshots
+from workbench.protocol.actions import TakeSnapshot, WriteSnapshot
+from workbench.supervisor import machine as machines
+from workbench.supervisor.events import Managed
+
+
+def test_the_end_of_one_snapshot_leaves_the_next_alone(tmp_path: Path) -> None:
+    fragmentation = Fragmentation((TensorSpec("weight", (4,), "float32", "vector"),), (0,), 1)
+    arithmetic = SyncerArithmetic(fragmentation, [np.zeros(4, np.float32)])
+    woken = threading.Event()
+    taker = SnapshotTaker(arithmetic, None, tmp_path, woken.set)
+    taker.take(TakeSnapshot(1, [0]))
+    taker.write(WriteSnapshot(1, {}))
+    orders: list[int] = []
+
+    def ordered() -> bool:
+        orders.extend(order["write_snapshot"] for order in taker.orders())
+        return bool(orders)
+
+    until(ordered, "the first is to be written")
+    taker.take(TakeSnapshot(2, [0]))  # the machine begins it as soon as it hears that the first is written
+    taker.drop(1)
+    taker.write(WriteSnapshot(2, {}))
+    orders.clear()
+    until(ordered, "the second is to be written")
+    assert orders == [2] and not taker.failed()
+    assert not list(tmp_path.glob(f"{PREFIX}1-*")) and list(tmp_path.glob(f"{PREFIX}2-*"))
+
+
+class Line:
+    """The supervisor's end of a socket to a keeper that does nothing."""
+
+    def __init__(self) -> None:
+        self.sent: list[dict[str, Any]] = []
+
+    def send(self, message: dict[str, Any]) -> bool:
+        self.sent.append(message)
+        return True
+
+
+class Supervisor:
+    """Stand-in for the supervisor, with the parts that `Snapshots` uses."""
+
+    def __init__(self) -> None:
+        self.lines: list[Line] = []
+        self.told: list[dict[str, Any]] = []
+        self.machine = machines.Supervisor(1, 0)
+
+    def start(self, managed: Managed) -> None:
+        if not managed.alive:
+            self.lines.append(Line())
+            managed.alive, managed.link = True, self.lines[-1]
+
+    def tell_syncer(self, message: dict[str, Any]) -> None:
+        self.told.append(message)
+
+
+def test_a_snapshot_whose_keeper_died_is_written_by_the_next_one() -> None:
+    supervisor = Supervisor()
+    snapshots = Snapshots(supervisor)
+    snapshots.write({"write_snapshot": 7})
+    assert supervisor.lines[0].sent == [{"write_snapshot": 7}]
+    snapshots.keeper.alive = False
+    snapshots.ended()
+    assert supervisor.lines[1].sent == [{"write_snapshot": 7}] and supervisor.told == []
+    snapshots.keeper.alive = False
+    snapshots.ended()
+    assert [message["snapshot_written"] for message in supervisor.told] == [7], "it ended two of them"
+    assert len(supervisor.lines) == 2

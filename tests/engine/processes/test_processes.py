@@ -1,0 +1,95 @@
+"""Starts and restarts: backoff, ends, timers, plans."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+from sched import scheduler
+
+import msgspec
+import numpy as np
+import pytest
+
+from workbench.config import ConfigError, RunConfig
+from workbench.engine.processes.child import environment, how_ended
+from workbench.engine.run_files import PLAN_FILE, read_plan
+from workbench.engine.supervisor.coordinators import StartLine
+from workbench.engine.supervisor.driver import SupervisorDriver
+from workbench.engine.transport.sockets import wait_ms
+from workbench.faults.kinds import NO_FAULTS, Fault, FaultPlan
+from workbench.supervisor.events import Managed
+from workbench.supervisor.machine import Supervisor
+from workbench.training.checkpoint_files import load_initial, save_initial
+from workbench.training.environment import MALLOC_ADVICE
+from workbench.utils.files import write_private
+
+
+@pytest.mark.parametrize(
+    ("states", "late", "goes"),
+    [
+        ({1: "starting"}, (), False),
+        ({1: "starting"}, (1,), True),
+        ({1: "ended", 2: "failed"}, (), True),
+        ({1: "starting", 2: "starting"}, (2,), False),
+        ({0: "starting"}, (0, 1, 2), True),
+    ],
+)
+def test_the_first_learners_wait_for_each_other_but_for_none_that_is_late_or_over(
+    states: dict[int, str], late: tuple[int, ...], goes: bool
+) -> None:
+    driver = SupervisorDriver.__new__(SupervisorDriver)
+    driver.learners = [Managed("learner", f"L{m}", learner=m, number=1, ready=m not in states) for m in range(3)]
+    for m, state in states.items():
+        driver.learners[m].state = state
+    driver.machine = Supervisor(3, 0)
+    driver.machine.strikes.late = {m: Fault("late", 0, m) for m in late}
+    driver.config, driver.timers = RunConfig(learners=3), scheduler()
+    line = StartLine(driver)
+    line.ready(driver.learners[2])
+    assert line.away == goes
+    assert driver.timers.empty() == goes, "the start limit runs while somebody is waited for"
+
+
+def test_another_interpreter_gets_good_memory_settings_unless_there_are_some(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("MALLOC_ARENA_MAX", "7")
+    monkeypatch.delenv("MALLOC_TOP_PAD_", raising=False)
+    found = environment()
+    assert found["MALLOC_ARENA_MAX"] == "7" and found["MALLOC_TOP_PAD_"] == MALLOC_ADVICE["MALLOC_TOP_PAD_"]
+
+
+def test_how_a_process_ended_has_a_name() -> None:
+    for code, name in ((0, "exit 0"), (3, "exit 3")):
+        assert how_ended(subprocess.Popen(["sh", "-c", f"exit {code}"]).wait()) == name
+    process = subprocess.Popen(["sleep", "60"])
+    process.kill()
+    assert how_ended(process.wait()) == "SIGKILL"
+
+
+def test_plan_is_read_as_it_was_written(tmp_path: Path) -> None:
+    plan = FaultPlan((Fault("kill", 0, 1, 10**9), Fault("loss", 5, 2, share=0.25, at_merge=7)), "mtbi=4")
+    write_private(tmp_path / PLAN_FILE, msgspec.json.encode(plan))
+    assert read_plan(tmp_path) == plan
+
+
+def test_time_to_the_first_of_several_moments() -> None:
+    assert wait_ms(10, 250, -1, -1) == 250
+    assert wait_ms(5_000_000, 250, 7_000_001, -1) == 3
+    assert wait_ms(5_000_000, 250, 7_000_000, 4_000_000) == 0
+    assert wait_ms(0, 250, 10**12) == 250
+
+
+def test_plan_that_is_none_is_one_line(tmp_path: Path) -> None:
+    assert read_plan(tmp_path) == NO_FAULTS
+    (tmp_path / PLAN_FILE).write_text("[1")
+    with pytest.raises(ConfigError, match="cannot be read"):
+        read_plan(tmp_path)
+
+
+def test_first_weights_are_read_back_and_those_of_another_model_refused(tmp_path: Path) -> None:
+    weights = [np.arange(3, dtype=np.float32), np.ones(5, np.float32)]
+    save_initial(tmp_path, weights)
+    for found, made in zip(load_initial(tmp_path, (3, 5)), weights, strict=True):
+        np.testing.assert_array_equal(found, made)
+    for sizes in ((3, 6), (3,)):
+        with pytest.raises(ConfigError, match="weights of another model"):
+            load_initial(tmp_path, sizes)

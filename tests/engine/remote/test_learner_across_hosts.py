@@ -1,0 +1,116 @@
+"""A learner over two hosts: they agree, train as one, and go down together."""
+
+from __future__ import annotations
+
+import socket
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from tests.engine.multihost_helpers import ByHand
+from tests.engine.real_runs import GUARD_S, tiny, until
+from workbench.config import ConfigError
+from workbench.engine.remote.auth import client_keys, make_key_folder
+from workbench.engine.remote.handshake import Limit, NoAnswer
+from workbench.engine.remote.multihost import FirstHost, OtherHost, host_claims, lasting_way
+from workbench.replay.exact import replay
+
+SOON = Limit("connect_limit_s", 0.3)
+LATER = Limit("connect_limit_s", 60.0)
+
+
+@pytest.fixture
+def port() -> int:
+    """The first of two ports on this machine that nobody uses."""
+    while True:
+        with socket.socket() as first, socket.socket() as second:
+            first.bind(("127.0.0.1", 0))
+            try:
+                second.bind(("127.0.0.1", first.getsockname()[1] + 1))
+            except OSError:
+                continue
+            return int(first.getsockname()[1])
+
+
+def test_hosts_agree_on_settings_and_versions_before_anything_starts(port: int, tmp_path: Path) -> None:
+    make_key_folder(tmp_path / "keys", 1)
+    keys, address = client_keys(tmp_path / "keys", 0), f"tcp://127.0.0.1:{port}"
+    claims = host_claims(tiny(), 0, 3)
+
+    def agreed(number: int, **other: str) -> None:
+        with closing(OtherHost(0, number, 3, address, keys)) as host:
+            host.agree({**claims, **other}, LATER)
+
+    first = FirstHost(3, address, keys, claims)
+    with ThreadPoolExecutor() as others:
+        gathered, one = others.submit(first.gather, LATER), others.submit(agreed, 1)
+        for key, value in (("inner.rate", "0.5"), ("jaxlib", "0.1")):
+            with pytest.raises(ConfigError, match=f"{key} = {value} at host 2, {claims[key]} at host 0; type the same"):
+                agreed(2, **{key: value})
+        agreed(2)
+        one.result()
+        gathered.result()
+    first.close(0, "")
+
+
+def test_a_host_without_the_others_says_who_is_missing(port: int) -> None:
+    address = f"tcp://127.0.0.1:{port}"
+    said = f"no host 0 answers at {address} within connect_limit_s = 0.3; start"
+    with closing(OtherHost(0, 1, 2, address, None)) as host, pytest.raises(NoAnswer, match=said):
+        host.agree({}, SOON)
+    first = FirstHost(3, address, None, {"--learner": "0"})
+    said = f"hosts 1, 2 of 3 did not come to {address} within connect_limit_s = 0.3; start the learner there with"
+    with pytest.raises(NoAnswer, match=f"{said} --host 1/3"):
+        first.gather(SOON)
+    with pytest.raises(ConfigError, match="already in use"):
+        FirstHost(3, address, None, {})
+    first.close(3, "")
+
+
+def test_the_others_end_with_the_first_host(port: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("workbench.engine.remote.multihost.signal.signal", lambda number, handler: None)
+    address = f"tcp://127.0.0.1:{port}"
+    first = FirstHost(2, address, None, {})
+    with ThreadPoolExecutor() as others, closing(OtherHost(0, 1, 2, address, None)) as host:
+        gathered = others.submit(first.gather, LATER)
+        host.agree({}, LATER)
+        gathered.result()
+        others.submit(first.destroy)  # as a process that is killed
+        assert host.run(tiny()) == (3, "host 0 is gone, and the learner with it; start it again on all its hosts")
+
+
+def test_the_way_to_the_service_of_jax_stays_open_without_it() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as service:
+        way = socket.create_connection(("127.0.0.1", lasting_way(*service.getsockname())), timeout=GUARD_S)
+        with way, service.accept()[0] as there:
+            way.sendall(b"here")
+            there.sendall(there.recv(4))
+            assert way.recv(4) == b"here"
+            there.close()
+            way.settimeout(0.2)
+            with pytest.raises(TimeoutError):
+                way.recv(1)
+
+
+@pytest.mark.slow
+def test_a_learner_is_lost_with_one_of_its_hosts_and_the_others_train_on(port: int, tmp_path: Path) -> None:
+    hand = ByHand(tmp_path, lead=12, codec="bf16", **{"inner.mesh": "data=2"})
+    over = ("--coordinator", f"tcp://127.0.0.1:{port}", "--host")
+    try:
+        hand.learner(1, "alone")
+        first, second = hand.learner(0, "first", *over, "0/2"), hand.learner(0, "second", *over, "1/2")
+        hand.stepping(0, 1)
+        hand.run.snapshot()  # takes the moments from both hosts
+        name = socket.gethostname()
+        assert hand.state(0)["where"] == f"{name}+{name}, pid {first.process.pid}"
+        second.kill()
+        assert first.ended() == 3
+        assert f"host 1 ({name}) is gone, and the learner with it" in first.last
+        until(lambda: hand.state(0)["state"] == "lost", "the learner is lost")
+        hand.merged(3)
+    finally:
+        hand.close()
+    report = replay(hand.run_path)
+    assert report.bit_exact, report.first_difference

@@ -1,0 +1,89 @@
+"""Learners on two nodes of a Ray cluster on this machine, one of which dies without warning."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from tests.engine.real_runs import GUARD_S, Journal, of_kind, records_of, tiny, until
+from tests.ray_cluster import NODE, cluster_of_two
+from workbench.analysis.run_summary import summary
+from workbench.cli.train import is_balanced
+from workbench.engine.launch import launch
+from workbench.engine.resume import resume
+from workbench.protocol.records import Kind, learner_of, process_of
+from workbench.replay.exact import replay
+from workbench.tape import open_tape
+
+pytestmark = pytest.mark.slow
+
+LONG_S = 3 * GUARD_S
+"""Nodes and their workers take their time on a busy machine."""
+
+
+def own_mean(v, w, state):  # type: ignore[no-untyped-def]
+    return (v * w[:, None]).sum(0) / w.sum()
+
+
+def halves():  # type: ignore[no-untyped-def]
+    return lambda v, left: v.astype(np.float16).tobytes(), lambda data, n: data.view(np.float16)
+
+
+@pytest.mark.timeout(1200)
+@pytest.mark.filterwarnings("ignore")
+def test_learners_of_a_dead_node_come_back_on_the_other(tmp_path: Path) -> None:
+    with cluster_of_two() as (cluster, second):
+        text = tmp_path / "text.txt"
+        text.write_text("one two three four five six seven " * 900, encoding="utf-8")
+        config = tiny(2, lead=12, merge=own_mean, **{"data.source": "path", "data.path": str(text)})
+        with launch(config, tmp_path / "run", on="ray", elastic=True) as run:
+            run.wait(rounds=5, timeout_s=LONG_S)
+            journal = Journal(run.path)
+            run.set(codec=halves)
+            run.stall(0, for_s=0.1)
+            until(lambda: journal.ended("stall", 0), "signals reach a learner on a node", LONG_S)
+            cluster.remove_node(second, allow_graceful=False)
+            until(lambda: bool(of_kind(journal.records(), Kind.PROCESS_ENDED)), "a learner ends with its node", LONG_S)
+            ended = of_kind(journal.records(), Kind.PROCESS_ENDED)[0]
+            since = journal.records().index(ended)
+            until(lambda: journal.is_merged(learner_of(ended.peer), since + 50), "it is merged again", LONG_S)
+            cluster.add_node(**NODE)
+            until(lambda: journal.is_merged(2, 0), "the node that joined is a learner", LONG_S)
+            number = run.snapshot()
+        with resume(run.path, snapshot=number, trust=True) as run:
+            until(lambda: len(of_kind(journal.records(), Kind.RESTORED)) > 1, "a learner has its state again", LONG_S)
+            run.wait(rounds=run.status()["merges"] + 3, timeout_s=LONG_S)
+    started = [r for r in of_kind(records_of(run.path), Kind.PROCESS_STARTED) if r.peer == ended.peer]
+    assert len({r.detail["pid"] for r in started if r.detail}) > 2
+    assert of_kind(records_of(run.path), Kind.LEARNER_ADDED)[0].peer == process_of(2)
+    assert not [r for r in of_kind(journal.records(), Kind.PULL_REFUSED) if r.reason == "codec"]
+    assert is_balanced(summary(open_tape(run.path)))
+    assert replay(run.path, trust=True).bit_exact
+
+
+@pytest.mark.timeout(1200)
+@pytest.mark.filterwarnings("ignore")
+def test_a_learner_without_a_place_is_demand_that_an_autoscaler_sees(tmp_path: Path) -> None:
+    with cluster_of_two() as (cluster, _):
+        from ray.autoscaler.v2.sdk import get_cluster_status
+
+        def pending() -> list[dict[str, float]]:
+            demands = get_cluster_status(cluster.address).resource_demands.ray_task_actor_demand
+            return [entry.bundle for demand in demands for entry in demand.bundles_by_count]
+
+        config = tiny(3, start_limit_s=1.0, **{"machine.threads": 2})
+        with launch(config, tmp_path / "run", on="ray") as run:
+            run.wait(rounds=3, timeout_s=LONG_S)
+            until(lambda: pending() == [{"CPU": 2.0}], "the third learner is pending", LONG_S)
+            journal = Journal(run.path)
+
+            def merged() -> list[int]:
+                return [learner for learner in range(3) if journal.is_merged(learner, 0)]
+
+            until(lambda: len(merged()) == 2, "two are merged", LONG_S)
+            run.remove(merged()[0])
+            until(lambda: len(merged()) == 3, "the third has taken the vacant place", LONG_S)
+            until(lambda: all(seen["state"] != "starting" for seen in run.status()["learners"]), "it counts as started")
+        assert run.outcome() == (0, "")

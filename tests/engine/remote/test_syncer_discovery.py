@@ -1,0 +1,195 @@
+"""Finding a syncer: how long, what is said meanwhile, and what is no matter of waiting."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.engine.real_runs import tiny
+from workbench.config import ConfigError
+from workbench.datasets import open_text
+from workbench.engine.remote import handshake
+from workbench.engine.remote.handshake import (
+    ANSWER_LEAST_S,
+    DATA,
+    HANDSHAKES_MAX,
+    NO_HANDSHAKE,
+    NOBODY,
+    WEIGHTS,
+    Answer,
+    Finding,
+    Limit,
+    NoAnswer,
+    claims_of,
+    claims_of_header,
+    data_claim,
+    first_difference,
+    first_limit,
+    weights_claim,
+)
+from workbench.engine.transport.frames import Ask, Facts
+from workbench.training.program import TrainingProgram, run_header
+
+ADDRESS = "tcp://127.0.0.1:9"
+FACTS = Facts("run", 3, 0, {"numpy": "1", "jaxlib": "2"}, "far, pid 7")
+
+
+class Script:
+    """Answers one by one, the last again and again."""
+
+    def __init__(self, *answers: Answer) -> None:
+        self.answers = list(answers)
+        self.questions: list[Ask] = []
+
+    def __call__(self, address: str, keys: object, question: Ask, timeout_s: float) -> Answer:
+        assert address == ADDRESS and timeout_s < 3.0, "the first line comes within 3 s"
+        self.questions.append(question)
+        return self.answers.pop(0) if len(self.answers) > 1 else self.answers[0]
+
+
+@pytest.fixture
+def script(monkeypatch: pytest.MonkeyPatch) -> Script:
+    made = Script(Answer(trouble=NOBODY))
+    monkeypatch.setattr(handshake, "ask", made)
+    monkeypatch.setattr(handshake, "BACKOFF_FIRST_S", 0.01)
+    return made
+
+
+def test_it_asks_until_somebody_answers_and_says_at_once_that_it_waits(
+    script: Script, capsys: pytest.CaptureFixture[str]
+) -> None:
+    script.answers = [Answer(trouble=NOBODY), Answer(trouble=NOBODY), Answer(FACTS, 5)]
+    found = Finding(ADDRESS, None, 1, Limit("connect_limit_s", 60.0))
+    found.agree({"seed": "0"})
+    assert (found.facts, found.origin_ns, len(script.questions)) == (FACTS, 5, 3)
+    assert script.questions[0] == Ask(1, {"seed": "0"})
+    assert capsys.readouterr().err == f"L1 waits for the syncer at {ADDRESS}, 0 s (nothing answers there)\n"
+
+
+class Clock:
+    """Time that passes only while somebody sleeps [s]."""
+
+    now = 100.0
+
+    def monotonic(self) -> float:
+        return self.now
+
+    def sleep(self, seconds: float) -> None:
+        self.now += seconds
+
+
+def test_nobody_within_the_limit_is_one_line_and_takes_the_whole_limit(
+    script: Script, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = Clock()
+    monkeypatch.setattr(handshake, "time", clock)
+    found = Finding(ADDRESS, None, 0, Limit("connect_limit_s", 0.2))
+    with pytest.raises(NoAnswer) as missing:
+        found.agree({})
+    assert clock.now == pytest.approx(100.2)
+    assert len(script.questions) == 5, "after 0, 10, 30, 70 and 150 ms"
+    assert str(missing.value).startswith(
+        f"found no syncer at {ADDRESS} within connect_limit_s = 0.2 (nothing answers there)"
+    )
+
+
+@pytest.mark.parametrize(
+    ("patience_s", "limit"), [(3.0, "--patience 3"), (0.0, "--patience 0"), (600.0, "connect_limit_s = 60")]
+)
+def test_patience_bounds_the_first_connection_too(
+    monkeypatch: pytest.MonkeyPatch, patience_s: float, limit: str
+) -> None:
+    clock = Clock()
+    waits: list[float] = []
+
+    def nobody(address: str, keys: object, question: Ask, timeout_s: float) -> Answer:
+        waits.append(timeout_s)
+        clock.sleep(timeout_s)
+        return Answer(trouble=NOBODY)
+
+    monkeypatch.setattr(handshake, "time", clock)
+    monkeypatch.setattr(handshake, "ask", nobody)
+    found = Finding(ADDRESS, None, 0, first_limit(60.0, patience_s))
+    with pytest.raises(NoAnswer) as missing:
+        found.agree({})
+    assert str(missing.value).startswith(f"found no syncer at {ADDRESS} within {limit} (nothing answers there)")
+    assert clock.now == pytest.approx(100.0 + max(min(patience_s, 60.0), ANSWER_LEAST_S))
+    assert min(waits) >= ANSWER_LEAST_S
+
+
+def test_a_refusal_is_final(script: Script) -> None:
+    script.answers = [Answer(refusal="seed = 1 at the learner, 0 at the syncer")]
+    with pytest.raises(ConfigError, match=r"refused by the syncer at .*: seed = 1 at the learner"):
+        Finding(ADDRESS, None, 0, Limit("connect_limit_s", 60.0)).agree({})
+    assert len(script.questions) == 1
+
+
+def test_handshakes_that_come_to_nothing_are_no_matter_of_waiting(script: Script) -> None:
+    script.answers = [Answer(trouble=NO_HANDSHAKE), Answer(trouble=NOBODY), Answer(trouble=NO_HANDSHAKE)]
+    with pytest.raises(ConfigError, match="completes no handshake"):
+        Finding(ADDRESS, None, 0, Limit("connect_limit_s", 60.0)).agree({})
+    assert len(script.questions) == 2 + HANDSHAKES_MAX
+
+
+def test_what_differs_between_the_machines_and_whose_place_is_taken_is_said(
+    script: Script, capsys: pytest.CaptureFixture[str]
+) -> None:
+    script.answers = [Answer(FACTS, 5)]
+    found = Finding(ADDRESS, None, 2, Limit("connect_limit_s", 60.0))
+    found.agree({})
+    found.look({"numpy": "1", "jaxlib": "3"})
+    said = capsys.readouterr().err
+    assert "jaxlib 2 there, 3 here" in said and "numpy" not in said
+    assert "replaces the process that is L2 now (far, pid 7)" in said
+
+
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [
+        ("model.width", 32),
+        ("learners", 2),
+        ("seed", 5),
+        ("fragments", 2),
+        ("period", 8),
+        ("overlap", 1),
+        ("inner.rate", 0.5),
+        ("lead", 3),
+        ("rounds", 7),
+        ("data.shards", "file"),
+    ],
+)
+def test_what_must_be_alike_is_named_with_both_values_and_a_remedy(key: str, value: object) -> None:
+    here, there = claims_of(tiny()), claims_of(tiny().set({key: value}))
+    line = first_difference(here, there)
+    assert line.startswith(f"{key} = {value} at the learner, {here[key]} at the syncer")
+    assert line.endswith(f"--set {key}={here[key]}")
+
+
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [("quorum", 2), ("codec", "bf16"), ("merge", "mean"), ("eval_every", 9), ("virtual.step_s", 3.0), ("preset", "")],
+)
+def test_what_the_syncer_decides_alone_may_differ(key: str, value: object) -> None:
+    assert first_difference(claims_of(tiny()), claims_of(tiny().set({key: value}))) == ""
+
+
+def test_a_key_that_the_other_release_lacks_is_named() -> None:
+    assert "new.key" in first_difference(claims_of(tiny()), {"new.key": "1"})
+
+
+def test_data_is_told_by_its_digest_wherever_it_lies(tmp_path: Path) -> None:
+    for name in ("a", "b"):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "text.txt").write_text("some text of a run " * 400)
+    config = tiny(learners=1).set({"data.source": "path", "data.path": str(tmp_path / "a")})
+    text = open_text(config.data)
+    header = run_header(config, text, TrainingProgram(config, text), "real", {"chaos": "", "scenario": ""})
+    here = claims_of_header(config, header)
+    elsewhere = config.set({"data.path": str(tmp_path / "b")})
+    assert first_difference(here, {**claims_of(elsewhere), **data_claim(open_text(elsewhere.data))}) == ""
+    (tmp_path / "b" / "text.txt").write_text("another text " * 600)
+    line = first_difference(here, data_claim(open_text(elsewhere.data)))
+    assert line.startswith(f"{DATA} = ") and here[DATA] in line and "--data PATH" in line
+    assert first_difference(here, weights_claim(int(header["initial_digest"], 16))) == ""
+    assert first_difference(here, weights_claim(1)).startswith(f"{WEIGHTS} = {1:016x} at the learner")

@@ -1,0 +1,107 @@
+"""Hosts with accelerators that are not there: ``nvidia-smi``, sysfs, a plugin's metadata, and a backend on the CPU.
+
+No plugin is ever loaded. The backend logs the set-up of each process, and lets one process at a time hold a TPU chip.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import json
+import os
+from pathlib import Path
+
+import psutil
+
+from workbench.host import accelerators
+
+HOST = "STAND_IN_HOST"
+PLUGIN = {"cuda": "jax_cuda12_plugin", "mig": "jax_cuda12_plugin", "rocm": "jax_rocm7_plugin", "tpu": "libtpu"}
+CLEARED = ("JAX_PLATFORMS", "XLA_", "CUDA_VISIBLE", "HIP_VISIBLE", "ROCR_VISIBLE", "TPU_")
+SITE = """import runpy
+from tests import stand_ins
+runpy.run_path({paced!r})
+stand_ins.install()
+"""
+
+
+def write(path, text):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(text)
+
+
+def make_host(folder, kind, count, plugin=True, memory="81559", driver="580.65.06"):
+    """Write the files of a host with ``count`` accelerators of a kind."""
+    rows, listing = [], []
+    for n in range(count if kind == "cuda" else int(kind == "mig")):
+        rows.append(f"{n}, GPU-{n}abc, NVIDIA H100 80GB HBM3, {memory}, {driver}")
+        listing.append(f"GPU {n}: NVIDIA H100 80GB HBM3 (UUID: GPU-{n}abc)")
+    for n in range(count):
+        if kind == "mig":
+            listing.append(f"  MIG 1g.10gb     Device  {n}: (UUID: MIG-{n}abc)")
+        elif kind == "rocm":
+            write(folder / "sys/class/kfd/kfd/topology/nodes/0/properties", "cpu_cores_count 64\nsimd_count 0\n")
+            write(folder / f"sys/class/kfd/kfd/topology/nodes/{n + 1}/properties", "simd_count 1216\n")
+        elif kind == "tpu":
+            for slot, device in ((n + 4, "0x0063"), (0, "0x0042")):  # Google's network card is no TPU
+                write(folder / f"sys/bus/pci/devices/0000:00:{slot:02x}.0/vendor", "0x1ae0\n")
+                write(folder / f"sys/bus/pci/devices/0000:00:{slot:02x}.0/device", f"{device}\n")
+    answers = ["\n".join(lines) for lines in (listing, rows)]
+    write(folder / "nvidia-smi", "#!/bin/sh\nif [ $1 = -L ]; then echo '{}'; else echo '{}'; fi\n".format(*answers))
+    (folder / "nvidia-smi").chmod(0o755)
+    if plugin and kind in PLUGIN:
+        write(folder / f"{PLUGIN[kind]}-1.2.dist-info/METADATA", f"Name: {PLUGIN[kind]}\nVersion: 1.2\n")
+    write(folder / "sitecustomize.py", SITE.format(paced=str(Path(__file__).parent / "paced" / "sitecustomize.py")))
+
+
+def environment_of(folder):
+    """Return the environment of a new process on that host."""
+    kept = {name: value for name, value in os.environ.items() if not name.startswith(CLEARED)}
+    paths = {name: f"{folder}{os.pathsep}{os.environ[name]}" for name in ("PATH", "PYTHONPATH")}
+    return kept | paths | {HOST: str(folder), "TMPDIR": str(folder)}
+
+
+def backends_of(folder):
+    """Return the log of the processes that made a backend, and empty it."""
+    log = folder / "backends.jsonl"
+    entries = [json.loads(line) for line in log.read_text().splitlines()]
+    log.unlink()
+    return entries
+
+
+def install():
+    """Put this process, and its forks, on the host that the environment names."""
+    import jax
+    from jax._src import xla_bridge
+
+    from workbench.training import environment
+
+    folder, platforms = Path(os.environ[HOST]), {}
+    accelerators.SYSFS = folder / "sys"
+
+    def make_backend():
+        if os.getpid() in platforms:
+            return
+        devices, asked = accelerators.installed(), (jax.config.jax_platforms or "").partition(",")[0]
+        platform = asked or (devices[0].platform if devices else "cpu")
+        jax.config.update("jax_platforms", "cpu")
+        if platform == "tpu":
+            hold(folder, os.environ.get("TPU_VISIBLE_CHIPS") or ",".join(chip.id for chip in devices))
+        platforms[os.getpid()] = platform
+        entry = {name: value for name, value in os.environ.items() if name.startswith(CLEARED)}
+        with (folder / "backends.jsonl").open("a") as log:
+            print(json.dumps(entry | {"process": psutil.Process().name(), "platform": platform}), file=log)
+
+    def device_kind():
+        jax.devices()
+        return "cpu" if platforms[os.getpid()] == "cpu" else accelerators.installed()[0].name
+
+    xla_bridge._discover_and_register_pjrt_plugins = make_backend
+    environment._device_kind = device_kind
+
+
+def hold(folder, chips):
+    for chip in chips.split(","):
+        try:
+            fcntl.flock(os.open(folder / f"chip-{chip}", os.O_RDWR | os.O_CREAT), fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise RuntimeError(f"Unable to initialize backend 'tpu': chip {chip} is in use") from None

@@ -1,1 +1,0 @@
-"""One small world whose every state within bounds is visited (`tests.model.breadth`)."""

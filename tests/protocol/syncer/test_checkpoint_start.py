@@ -1,0 +1,37 @@
+"""Start of a snapshot (docs/protocol.md, "Snapshots and resume")."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.protocol.syncer_harness import Talk, begun
+from workbench.protocol.events import SnapshotAsked
+from workbench.protocol.records import Kind
+from workbench.protocol.rules import FIRST, NEWEST
+
+
+def left_alone(**keys: object) -> Talk:
+    """Return a run whose learners have all ended."""
+    talk = begun(**keys)
+    for learner in (0, 1):
+        talk.exits(learner)
+    return talk
+
+
+@pytest.mark.parametrize(("rules", "waits"), [(NEWEST, True), (FIRST, False)])
+def test_a_snapshot_that_is_asked_for_waits_for_a_learner(rules: int, waits: bool) -> None:
+    talk = left_alone(rules=rules)
+    talk.give(SnapshotAsked("test"))
+    assert len(talk.of(Kind.SNAPSHOT_RECORDED)) == (not waits)
+    talk.join(0, number=2)
+    assert len(talk.of(Kind.SNAPSHOT_RECORDED)) == 1
+    assert list(talk.state.snapshot.parts) == ([0] if waits else [])
+
+
+def test_a_snapshot_that_is_due_by_the_clock_waits_too() -> None:
+    talk = left_alone(snapshot_every_s=1.0)
+    began = talk.machine.wake_at
+    talk.pass_time(5.0)
+    assert not talk.of(Kind.SNAPSHOT_RECORDED) and talk.machine.wake_at > began
+    talk.join(1, number=2)
+    assert list(talk.state.snapshot.parts) == [1]

@@ -1,0 +1,101 @@
+"""Counterfactuals of a run of real processes."""
+
+from __future__ import annotations
+
+import tarfile
+from pathlib import Path
+
+import pytest
+import xarray as xr
+
+import workbench as wb
+from tests.replay.what_if.real_parent import ARCHIVE, has_adopted, train
+from workbench.protocol.records import Kind, Record
+from workbench.replay.machines import rerun_machines
+from workbench.tape import open_tape
+
+
+@pytest.fixture(scope="module")
+def parent(text_path: Path, tmp_path_factory: pytest.TempPathFactory) -> xr.DataTree:
+    folder = tmp_path_factory.mktemp("real") / "run"
+    train(folder, text_path)
+    return open_tape(folder)
+
+
+def merges_of(records: list[Record]) -> list[Record]:
+    return [r for r in records if r.kind == Kind.MERGED]
+
+
+def merged_of(records: list[Record], learner: int) -> int:
+    """Tokens of a learner that were merged, of all fragments."""
+    rows = (zip(r.detail["learners"], r.detail["c_tokens"], strict=True) for r in merges_of(records))
+    return sum(tokens for row in rows for m, tokens in row if m == learner)
+
+
+def test_without_a_change_the_parent_comes_out_bit_for_bit(parent: xr.DataTree, tmp_path: Path) -> None:
+    found = wb.what_if(parent, out=tmp_path / "same")
+    assert found.kind == "arithmetic"
+    assert found.tape.wb.records() == parent.wb.records()
+    assert found.tape.wb.inputs() == parent.wb.inputs()
+
+
+def test_another_merge_rule_keeps_the_schedule(parent: xr.DataTree, tmp_path: Path) -> None:
+    found = wb.what_if(parent, merge="mean", out=tmp_path / "mean")
+    assert found.kind == "arithmetic"
+    there, here = parent.wb.records(), found.tape.wb.records()
+    assert [(r.kind, r.process, r.seq, r.time_ns) for r in there] == [
+        (r.kind, r.process, r.seq, r.time_ns) for r in here
+    ]
+    assert wb.replay(found.tape).verify().bit_exact
+
+
+def test_simulated_again_the_victim_takes_a_peers_state(parent: xr.DataTree, tmp_path: Path) -> None:
+    found = wb.what_if(parent, resimulate=True, out=tmp_path / "child")
+    assert found.calibration is not None
+    print(f"{found.calibration.text()}; merges {found.calibration.merges}; drawn {found.drawn}")
+    assert has_adopted(found.tape.wb.records())
+
+
+def test_the_timing_model_gives_the_merges_of_a_stored_real_run(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A stored run, because the model's error depends on the times that a machine gave, and so on its load."""
+    with tarfile.open(ARCHIVE) as archive:
+        archive.extractall(tmp_path, filter="data")
+    monkeypatch.chdir(tmp_path)  # the run names its corpus by a relative path
+    calibration = wb.what_if("run", resimulate=True, out=tmp_path / "resimulated").calibration
+    assert calibration is not None
+    print(f"{calibration.text()}; merges {calibration.merges}")
+    assert calibration.same_set >= 0.9
+    assert calibration.interval_error <= 0.1
+
+
+def test_without_the_kill_more_is_merged(parent: xr.DataTree, tmp_path: Path) -> None:
+    found = wb.what_if(parent, without=["kill"], out=tmp_path / "child")
+    assert found.kind == "schedule"
+    at = found.branch_event
+    assert at is not None
+    assert parent.wb.records()[at].kind == Kind.FAULT_INJECTED
+    before = merged_of(parent.wb.records(), 1)
+    assert min(merged_of(open_tape(path).wb.records(), 1) for path in found.runs) > before
+    assert min(child["goodput"] for child in found.children) > found.parent["goodput"]
+    assert found.drawn["step"] > 0
+    assert found.learners_per_core is not None
+    print(f"{found.differing} of {found.rebuilt} records of learners came out otherwise; drawn {found.drawn}")
+    assert found.differing <= 0.05 * found.rebuilt
+    assert wb.replay(found.tape).verify().bit_exact
+
+
+def test_a_branch_behind_snapshots_and_the_state_that_a_peer_gave(parent: xr.DataTree, tmp_path: Path) -> None:
+    records = parent.wb.records()
+    taken = next(i for i, r in enumerate(records) if r.kind == Kind.STATE_ADOPTED and r.reason == "peer")
+    assert any(r.kind == Kind.SNAPSHOT_COMPLETED for r in records)
+    behind = [r.round for r in records[taken:] if r.kind == Kind.ROUND_OPENED]
+    found = wb.what_if(parent, from_round=behind[len(behind) // 2], quorum=3, out=tmp_path / "child")
+    assert found.kind == "schedule" and found.shared_events > taken
+    assert found.tape.wb.records()[: found.shared_events] == records[: found.shared_events]
+    print(f"{found.differing} of {found.rebuilt} records of learners came out otherwise; drawn {found.drawn}")
+    assert found.differing <= 0.05 * found.rebuilt
+    assert found.children[0]["merges"] > 0.5 * found.parent["merges"]
+    assert rerun_machines(found.tape).equal
+    assert wb.replay(found.tape).verify().bit_exact

@@ -1,0 +1,17 @@
+"""Values may differ where the schedule is kept."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from workbench.protocol.records import Kind, Record
+from workbench.replay.what_if.changes import differs
+
+
+@pytest.mark.parametrize("kind", [Kind.STEP_ENDED, Kind.EVALUATED])
+def test_what_a_model_tells_beside_its_loss_is_a_value(kind: Kind) -> None:
+    recorded = Record(kind, 3, 1, 1, 10, detail={"measures": {"accuracy": 0.5}})
+    made = msgspec.structs.replace(recorded, value=2.0, detail={"measures": {"accuracy": 0.6}})
+    assert differs(recorded, made) == ""
+    assert differs(recorded, msgspec.structs.replace(made, time_ns=11)) == "time_ns"

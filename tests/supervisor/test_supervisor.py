@@ -1,0 +1,177 @@
+"""Restarts and the end of a run, decided by the supervisor's machine in virtual time."""
+
+from __future__ import annotations
+
+from heapq import heappop, heappush
+from itertools import count
+from typing import Any
+
+import pytest
+
+from tests.virtual.worlds import SECOND, config_of, of_kind, world_of
+from workbench.protocol.records import Kind, Record, process_of
+from workbench.supervisor import events as ev
+from workbench.supervisor.events import Managed
+from workbench.supervisor.machine import AGAINST, DONE, LOST, Supervisor
+from workbench.virtual import lifecycle
+from workbench.virtual.world import World
+
+CONFIG = config_of({"step_model": "fixed", "start_s": 0.2}, learners=2, rounds=200, quorum=1)
+
+
+def starts(world: World, learner: int) -> list[Record]:
+    return [r for r in of_kind(world, Kind.PROCESS_STARTED) if r.peer == process_of(learner)]
+
+
+def crash(world: World, learner: int, steps: int = 0) -> None:
+    """End the present or next process of a learner after so many steps, without a fault."""
+    world.run(
+        until=lambda w: (
+            learner in w.learners and w.learners[learner].alive and w.learners[learner].machine.state.n >= steps
+        )
+    )
+    lifecycle.kill_learner(world, learner, "exit 3")
+
+
+def test_a_learner_that_never_steps_is_started_ever_later_and_fails_after_five_starts() -> None:
+    world = world_of(CONFIG)
+    for _ in range(5):
+        crash(world, 1)
+    failed = world.fleet.learners[1]
+    world.run(until_ns=world.now + 60 * SECOND)
+    assert [r.time_ns / SECOND for r in starts(world, 1)] == [0.0, 0.5, 1.5, 3.5, 7.5]
+    assert failed.state == "failed" and not failed.alive
+    assert world.fleet.ending.outcome()[0] == AGAINST
+
+
+def test_it_can_be_started_again_and_a_step_resets_the_back_off() -> None:
+    world = world_of(CONFIG)
+    for _ in range(5):
+        crash(world, 1)
+    revived = world.fleet.learners[1]
+    world.run(until_ns=8 * SECOND)
+    world.tell(ev.StartDue(revived, revived.number))
+    for steps in (2, 4):
+        crash(world, 1, steps)
+        ended = world.now
+        world.run(until=lambda w: w.learners[1].alive)
+        assert world.now - ended == SECOND // 2
+    assert revived.state == "starting" and revived.failed_starts == 0
+
+
+def test_an_added_learner_goes_on_counting_its_starts_after_a_resume() -> None:
+    machine = Supervisor(2, 0)
+    machine.numbers = {process_of(2): 4}  # the syncer takes a number that is no later for that of a dead process
+    actions = machine.handle(0, ev.Roster(added=(2,), removed=()))
+    assert [(start.managed.learner, start.managed.number) for start in actions] == [(2, 5)]
+
+
+def test_the_record_of_an_end_has_no_line_of_an_earlier_process() -> None:
+    machine = Supervisor(1, 0)
+    learner = machine.learners[0]
+    learner.line, learner.line_of = "no room", 1
+    for number, detail in ((1, {"line": "no room"}), (2, {})):
+        record = machine.handle(0, ev.Ended(learner, number, "exit 1"))[0]
+        assert (record.columns["value"], record.columns["detail"]) == (number, detail)
+
+
+@pytest.mark.parametrize(
+    ("trouble", "code"), [("fails", AGAINST), ("hangs", AGAINST), ("recovers", DONE), ("removed", DONE)]
+)
+def test_a_learner_that_never_managed_to_start_counts_against_the_run(trouble: str, code: int) -> None:
+    machine = Supervisor(2, 0)
+    learner = machine.learners[1]
+    machine.handle(0, ev.StartDue(learner, 0))
+    if trouble == "hangs":
+        learner.overdue = True
+    else:
+        machine.handle(0, ev.Ended(learner, 1, "exit 3"))
+    if trouble == "recovers":
+        machine.handle(0, ev.Healthy(learner))
+    if trouble == "removed":
+        machine.handle(0, ev.Roster(added=(), removed=(1,)))
+    assert machine.ending.outcome()[0] == code
+
+
+class Office:
+    """Processes that start at once and end when they are told to, except those in ``hangs``."""
+
+    def __init__(self, hangs: tuple[str, ...] = ()) -> None:
+        self.machine, self.hangs, self.now = Supervisor(2, 0), hangs, 0
+        self.heap: list[tuple[int, int, Any]] = []
+        self.order = count()
+        machine = self.machine
+        for managed in (machine.syncer, *machine.learners, machine.evaluator, machine.recorder):
+            self.tell(ev.StartDue(managed, 0))
+
+    def tell(self, event: Any) -> None:
+        for action in self.machine.handle(self.now, event):
+            match action:
+                case ev.WakeAt(at_ns=at_ns, event=later):
+                    heappush(self.heap, (at_ns, next(self.order), later))
+                case ev.Start(managed=managed):
+                    self.tell(ev.Started(managed, managed.number, {}))
+                    if managed.learner >= 0:
+                        self.tell(ev.Healthy(managed))
+                case ev.Signal(managed=managed, name="SIGKILL"):
+                    self.end(managed, "SIGKILL")
+                case ev.Close():
+                    for managed in (self.machine.syncer, self.machine.evaluator, self.machine.recorder):
+                        if managed.label not in self.hangs:
+                            managed.state = "done"
+                            self.end(managed, "exit 0")
+
+    def end(self, managed: Managed, how: str) -> None:
+        if managed.alive:
+            self.tell(ev.Ended(managed, managed.number, how))
+
+    def until_over(self) -> float:
+        """Return the time of the end [s]."""
+        while not self.machine.ending.over:
+            self.now, _, event = heappop(self.heap)
+            self.tell(event)
+        return self.now / SECOND
+
+
+def test_a_run_ends_when_all_have_left_and_the_last_evaluation_is_done() -> None:
+    office = Office()
+    office.tell(ev.Evaluating(True))
+    office.tell(ev.Finished("rounds"))
+    for learner in office.machine.learners:
+        office.end(learner, "exit 0")
+    assert not office.machine.ending.closing
+    office.tell(ev.Evaluating(False, 2.0))
+    assert office.machine.ending.over and office.machine.ending.outcome() == (DONE, "")
+
+
+@pytest.mark.parametrize(
+    ("hangs", "event", "seconds", "code"),
+    [
+        ((), ev.Finished("rounds"), 3.0, DONE),
+        (("recorder",), ev.StopAsked("owner_gone", hurry=True), 4.0, DONE),
+        (("recorder",), ev.Lost(LOST, "no room"), 30.0, LOST),
+        (("recorder",), ev.Finished("rounds"), 60.0, LOST),
+    ],
+)
+def test_nobody_holds_up_the_end_of_a_run(hangs: tuple[str, ...], event: Any, seconds: float, code: int) -> None:
+    office = Office(hangs)
+    office.tell(event)
+    assert (office.until_over(), office.machine.ending.outcome()[0]) == (seconds, code)
+
+
+def test_an_evaluator_that_is_down_is_not_waited_for() -> None:
+    office = Office()
+    office.tell(ev.Evaluating(True))
+    office.end(office.machine.evaluator, "exit 1")
+    office.tell(ev.Finished("rounds"))
+    assert office.until_over() == 3.0
+
+
+def test_a_run_is_lost_with_a_syncer_that_fails_five_times() -> None:
+    office = Office()
+    for _ in range(5):
+        office.end(office.machine.syncer, "exit 1")
+        while not office.machine.syncer.alive and not office.machine.ending.line:
+            office.now, _, event = heappop(office.heap)
+            office.tell(event)
+    assert office.machine.ending.outcome()[0] == LOST

@@ -1,0 +1,37 @@
+"""A test run that is killed leaves nothing behind."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import time
+
+from tests.process_cleanup import MARK, marked
+
+KILLED = """
+import os, signal, subprocess, sys
+from tests.process_cleanup import watch
+watch()
+subprocess.Popen([sys.executable, "-S", "-c", "import os, time; os.fork(); time.sleep(600)"], start_new_session=True)
+print(os.environ["{mark}"], flush=True)
+sys.stdin.read(1)
+os.kill(os.getpid(), signal.SIGKILL)
+"""
+
+
+def test_what_a_killed_test_run_has_started_ends_with_it() -> None:
+    run = subprocess.Popen(
+        [sys.executable, "-c", KILLED.format(mark=MARK)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
+        env={**os.environ, "PYTHONPATH": os.getcwd()},
+    )  # fmt: skip
+    assert run.stdin is not None and run.stdout is not None
+    with run.stdin, run.stdout:
+        mark = run.stdout.readline().strip()
+        while len(marked(mark)) < 3:  # the one that goes on alone, what it has forked, and the watcher
+            time.sleep(0.05)
+        run.stdin.write("k")
+        run.stdin.flush()
+        run.wait()
+        while marked(mark):
+            time.sleep(0.05)

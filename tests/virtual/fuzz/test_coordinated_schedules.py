@@ -1,0 +1,57 @@
+"""Topologies, triggers and work policies under the explorer's random faults and all of its invariants."""
+
+import msgspec
+import pytest
+
+from workbench.algorithms import rng
+from workbench.algorithms.trigger import SUMMARY, SUMMARY_OF
+from workbench.config.methods import METHODS, resolved
+from workbench.protocol.records import DECLINED, Kind
+from workbench.virtual.fuzz import fuzzer
+from workbench.virtual.fuzz.random_schedules import draw
+
+COORDINATED = ["factored_gossip", "noloco", "fda", "adloco", "salf", "adel_fl", "ravnest", "collapipe"]
+
+
+def played(seed):
+    """Return the world of a schedule after its end, with one of the methods, or a trigger beside the drawn rules."""
+    schedule = draw(seed)
+    place = seed % (len(COORDINATED) + 1)
+    if place < len(COORDINATED):
+        row = resolved(METHODS[COORDINATED[place]].values, schedule.config)
+        config = schedule.config | {key: value for key, value in row.items() if not key.startswith("inner.")}
+        if "accumulation_max" in config["work"]:  # longer steps would pass the explorer's time limit
+            config["work"] = "norm_test(accumulation_max=1)"
+        schedule = msgspec.structs.replace(schedule, config=config, changes=())
+    else:
+        config = schedule.config | {"trigger": METHODS["fda"].values["trigger"], "pace": "steps"}
+        schedule = msgspec.structs.replace(schedule, config=config)
+    world, watch = fuzzer.build(schedule)
+    watch.liveness.bound = False  # the bound on the time between merges knows no trigger
+    step = world.arithmetic.step
+
+    def step_with_summary(learner, order):
+        p = order.global_step % world.fixed.fragments
+        summary = [7e-5 * rng.uniform(seed, learner, order.step)]
+        measures = {SUMMARY_OF: [p, world.learners[learner].machine.state.base[p]], SUMMARY: summary}
+        return step(learner, order)._replace(measures=measures)
+
+    world.arithmetic.step = step_with_summary
+    return world, fuzzer.play(world, schedule)
+
+
+def test_a_run_whose_pipelines_lengthen_its_steps_does_not_count_as_stuck():
+    world, failure = played(528)
+    assert not failure
+    assert world.now > fuzzer.last_ns(draw(528)) + fuzzer.LIMIT_S * 1e9
+
+
+@pytest.mark.parametrize("count", [27, pytest.param(2000, marks=[pytest.mark.slow, pytest.mark.timeout(3600)])])
+def test_no_invariant_breaks(count):
+    seen = set()
+    for seed in range(count):
+        world, failure = played(seed)
+        assert not failure, seed
+        assert not any(record.kind == Kind.SETTING_REFUSED and "line" in record.detail for record in world.records)
+        seen |= {key for record in world.records for key in (record.reason, *record.detail)}
+    assert seen >= {DECLINED, "mixing", "link_bytes", "assignments", "progress", "time_factor"}

@@ -1,0 +1,171 @@
+"""The paper's picture of waiting, grace and participation, from the machines alone (arXiv 2604.21428)."""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import Any, NamedTuple
+
+import numpy as np
+import pytest
+
+from tests.virtual.worlds import config_of, finished, world_of
+from workbench import analysis
+from workbench.analysis.tables import tables_of_records
+
+M, H, ROUNDS = 8, 24, 200
+SLOWDOWN = 1.18
+"""18 % slower: steps take 1.18 times as long (the published 84 %; at 18 % less speed, 1 / 0.82, it would be 82 %)."""
+MIXED = (1.0,) * 4 + (SLOWDOWN,) * 4
+EQUAL = (1.0,) * M
+FAST, SLOW = slice(0, 4), slice(4, 8)
+
+LOCK_STEP = {"quorum": M, "lead": 0}
+LEAD_2 = {"quorum": M, "lead": 2}
+NEVER_WAIT = {"quorum": M}
+NO_GRACE: dict[str, Any] = {"grace": "none"}
+ADAPTIVE: dict[str, Any] = {}
+
+
+class Picture(NamedTuple):
+    """Figures of a run: goodput, uptime, participation and steady period [steps] by learner, merged share."""
+
+    goodput: float
+    waiting: float
+    uptime: float
+    participation: float
+    per_learner: np.ndarray
+    period: np.ndarray
+    median_period: float
+    round_s: float
+
+
+def picture(slow: tuple[float, ...], jitter: float = 0.1, step_s: float = 1.0, **keys: Any) -> Picture:
+    """Run M learners with P = H = 24, tau = 2; other settings by name."""
+    return _picture(slow, jitter, step_s, tuple(sorted(keys.items())))
+
+
+@cache
+def _picture(slow: tuple[float, ...], jitter: float, step_s: float, keys: tuple[tuple[str, Any], ...]) -> Picture:
+    settings = {"learners": len(slow), "rounds": ROUNDS, "period": H, "fragments": H, "overlap": 2, **dict(keys)}
+    virtual = {"step_s": step_s, "jitter": jitter, "slow": slow}
+    world = finished(world_of(config_of(virtual, max_staleness=0, early_pull=False, **settings)))
+    found = tables_of_records(world.records)
+    part, shares = analysis.participation(found), analysis.goodput(found)
+    folds = analysis.effective_period(found, H)
+    steps, learner = folds["steps"].to_numpy(), folds["learner"].to_numpy()
+    steady = found["events"]["step"][folds["event"].to_numpy()] > 2 * H
+    merged = found["events"]["time_ns"][found["merges"]["event"]]
+    return Picture(
+        float(shares["goodput"]),
+        float(shares["badput"].sel(cause="waiting")),
+        float(analysis.uptime(found)),
+        float(part["participation"]),
+        part["per_learner"].to_numpy(),
+        np.array([steps[steady & (learner == m)].mean() for m in range(len(slow))]),
+        float(np.median(steps)),
+        float(np.diff(merged[2 * H :]).mean()) / 1e9,
+    )
+
+
+def lock_step_goodput(slowdown: float, jitter: float = 0.1) -> float:
+    """Mean step over the mean of the longest of 4 + 4 steps: goodput of a barrier after every step."""
+    draws = np.random.default_rng(0).normal(1.0, jitter, (8, 100_000)) * np.repeat([1.0, slowdown], 4)[:, None]
+    return float(draws.mean() / draws.max(0).mean())
+
+
+def test_lock_step_wastes_what_the_barrier_costs() -> None:
+    found = picture(MIXED, **LOCK_STEP)
+    assert found.goodput == pytest.approx(0.84, abs=0.02)
+    assert found.goodput == pytest.approx(lock_step_goodput(SLOWDOWN), abs=0.005)
+    assert found.goodput + found.waiting == pytest.approx(1.0, abs=0.005)
+    assert (found.per_learner == 1.0).all() and (found.period == H).all()
+
+
+def test_eighteen_percent_slower_means_longer_steps() -> None:
+    assert abs(lock_step_goodput(SLOWDOWN) - 0.84) < abs(lock_step_goodput(1 / 0.82) - 0.84)
+    less_speed = picture((1.0,) * 4 + (1 / 0.82,) * 4, **LOCK_STEP)
+    assert less_speed.goodput == pytest.approx(lock_step_goodput(1 / 0.82), abs=0.005)
+    assert less_speed.goodput < picture(MIXED, **LOCK_STEP).goodput
+
+
+def test_without_overlap_the_transfer_is_waited_for_too() -> None:
+    """With steps of 0.1 s the 6 ms of pull, merge and update stand between two steps: 84 % become 80 %."""
+    short = picture(MIXED, step_s=0.1, **LOCK_STEP)
+    barrier = lock_step_goodput(SLOWDOWN)
+    step_s = 0.1 * (1 + SLOWDOWN) / 2 / barrier
+    assert short.goodput == pytest.approx(barrier * step_s / (step_s + 0.006), abs=0.005)
+
+
+def test_a_lead_of_two_hides_half_of_the_waiting() -> None:
+    found = picture(MIXED, **LEAD_2)
+    assert found.goodput == pytest.approx(0.92, abs=0.015)
+    assert found.goodput + found.waiting == pytest.approx(1.0, abs=0.005)
+    assert (found.per_learner == 1.0).all()
+    assert found.period == pytest.approx(np.full(M, H), abs=0.1)
+
+
+@pytest.mark.parametrize("keys", [NEVER_WAIT, NO_GRACE, ADAPTIVE], ids=["K=8", "K=1, no grace", "K=1, adaptive"])
+def test_learners_that_never_wait_are_always_useful(keys: dict[str, Any]) -> None:
+    found = picture(MIXED, **keys)
+    assert found.goodput > 0.995 and found.waiting == 0.0 and found.uptime > 0.9999
+
+
+def test_only_grace_lets_the_slow_half_take_part() -> None:
+    without, adaptive, all_eight = (picture(MIXED, **keys) for keys in (NO_GRACE, ADAPTIVE, NEVER_WAIT))
+    assert without.per_learner[SLOW].mean() < 0.03
+    assert 0.2 < without.per_learner[FAST].mean() < 0.3  # one contributor in nearly every merge
+    assert adaptive.per_learner.min() > 0.99
+    assert (all_eight.per_learner == 1.0).all()
+
+
+def test_grace_costs_no_round() -> None:
+    """With tau = 2 the grace window lies inside the overlap: rounds follow one another as fast as without it."""
+    assert picture(MIXED, **ADAPTIVE).round_s == pytest.approx(picture(MIXED, **NO_GRACE).round_s, rel=0.03)
+    assert picture(MIXED, **NEVER_WAIT).round_s > 1.15 * picture(MIXED, **ADAPTIVE).round_s
+
+
+def test_who_paces_has_the_period_and_others_in_proportion_to_their_speed() -> None:
+    for keys in (NO_GRACE, ADAPTIVE):
+        found = picture(MIXED, **keys)
+        assert found.period[FAST] == pytest.approx(np.full(4, H), rel=0.05)
+        assert found.period[SLOW] == pytest.approx(np.full(4, H / SLOWDOWN), rel=0.05)
+    last = picture(MIXED, **NEVER_WAIT)
+    assert last.period[SLOW] == pytest.approx(np.full(4, H), rel=0.05)
+    assert last.period[FAST] == pytest.approx(np.full(4, H * SLOWDOWN), rel=0.05)
+
+
+@pytest.mark.parametrize(("jitter", "least"), [(0.03, 1.0), (0.1, 0.998), (0.3, 0.99)])
+def test_equal_learners_all_take_part_with_adaptive_grace(jitter: float, least: float) -> None:
+    found = picture(EQUAL, jitter, grace_gamma=0.8, grace_cap_steps=1.5)
+    assert found.participation >= least
+    assert found.goodput > 0.995
+    assert found.period.mean() == pytest.approx(H, rel=0.11 if jitter == 0.3 else 0.02)
+    assert found.median_period >= 20
+
+
+@pytest.mark.parametrize(("jitter", "low", "high"), [(0.03, 0.98, 1.0), (0.1, 0.95, 0.985), (0.3, 0.87, 0.95)])
+def test_a_cap_of_one_step_leaves_some_out(jitter: float, low: float, high: float) -> None:
+    assert low <= picture(EQUAL, jitter, grace_cap_steps=1.0).participation <= high
+
+
+@pytest.mark.parametrize(("jitter", "low", "high"), [(0.03, 0.9, 1.0), (0.1, 0.55, 0.75), (0.3, 0.4, 0.65)])
+def test_the_step_rule_leaves_healthy_learners_out(jitter: float, low: float, high: float) -> None:
+    found = picture(EQUAL, jitter, eligibility="step")
+    assert low <= found.participation <= high
+    assert found.period.mean() == pytest.approx(H, rel=0.1)
+
+
+@pytest.mark.parametrize("jitter", [0.03, 0.1, 0.3])
+def test_the_paced_rule_takes_everybody(jitter: float) -> None:
+    found = picture(EQUAL, jitter, eligibility="paced")
+    assert (found.per_learner == 1.0).all()
+    if jitter < 0.3:  # for 0.3 see the next test
+        assert found.period == pytest.approx(np.full(M, H), rel=0.1)
+
+
+def test_the_first_of_eight_paces_faster_than_the_mean() -> None:
+    """At 30 % jitter a quorum of one shortens the period; the quorum that the middle learner makes does not."""
+    periods = [picture(EQUAL, 0.3, eligibility="paced", quorum=k).period.mean() for k in (1, 2, 4, 8)]
+    assert periods == sorted(periods)
+    assert 0.78 * H < periods[0] < 0.86 * H
+    assert periods[2] == pytest.approx(H, rel=0.07) and periods[3] == pytest.approx(H, rel=0.05)

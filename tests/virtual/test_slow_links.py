@@ -1,0 +1,101 @@
+"""A far learner holds nobody up, takes part where the overlap has room, and is named as starved where not."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.virtual.slow_links import FAR, LINKS, Course, config_of, remedy_of, run
+from tests.virtual.worlds import finished, world_of
+from workbench.analysis.metrics import participation
+from workbench.analysis.tables import tables_of_records
+from workbench.protocol.records import learner_of
+from workbench.protocol.rules import BUSY_MACHINES, DRAINED_LINKS, FIRST, NEAR_PACE, STATES_HEAL
+
+
+@pytest.fixture(scope="module")
+def near() -> Course:
+    """Return what comes of three equal links."""
+    return run(config_of())
+
+
+@pytest.mark.parametrize("link", LINKS)
+def test_the_others_merge_as_fast_as_without_it(near: Course, link: str) -> None:
+    far = run(config_of(), link)
+    assert far.merges_per_s > 0.9 * near.merges_per_s
+    assert far.shares[:FAR] == [1.0, 1.0]
+    assert far.shares[FAR] > 0.1 or {learner_of(r.peer) for r in far.starved} == {FAR}
+
+
+def test_the_others_keep_their_pace_where_no_pull_ends_within_the_overlap() -> None:
+    """On a crowded machine an answer takes longer than two steps, even without a slow link."""
+    crowded = config_of(0.012, rounds=400, **{"virtual.delay_s": 0.015, "virtual.delay_jitter": 0.9})
+    near = run(crowded)
+    assert min(near.shares) > 0.9, "equal learners take part equally there too"
+    for link in ("50 ms", "200 ms"):
+        assert run(crowded, link).merges_per_s > 0.9 * near.merges_per_s, link
+    assert run(crowded, "50 ms", STATES_HEAL).merges_per_s < 0.6 * near.merges_per_s, "by the rules before"
+
+
+@pytest.mark.parametrize("link", ["800 ms", "1 MB/s"])
+def test_a_slower_learner_replaces_the_far_one(link: str) -> None:
+    """The far learner's steps go on setting the pace, though its fragments come too late."""
+    uneven = {"rounds": 400, "virtual.slow": (1, 1.5, 1)}
+    near = run(config_of(**uneven))
+    assert run(config_of(**uneven), link).merges_per_s > 0.9 * near.merges_per_s
+    assert run(config_of(**uneven), link, BUSY_MACHINES).merges_per_s < 0.7 * near.merges_per_s, "by the rules before"
+
+
+def test_by_the_first_rules_it_held_them_up(near: Course) -> None:
+    """Else these runs would not show the fault."""
+    assert run(config_of(), "200 ms", FIRST).merges_per_s < 0.9 * near.merges_per_s
+
+
+@pytest.mark.parametrize(("link", "step_s", "keys"), [
+    ("50 ms", 0.1, {"overlap": 4}), ("200 ms", 0.1, {"overlap": 9}), ("1 MB/s", 0.1, {"period": 24, "overlap": 9}),
+])  # fmt: skip
+def test_it_is_merged_where_the_overlap_has_room(link: str, step_s: float, keys: dict[str, int]) -> None:
+    near = run(config_of(step_s, 0.1, **keys))
+    far = run(config_of(step_s, 0.1, **keys), link)
+    assert far.shares[FAR] > 0.9 and not far.starved
+    assert far.merges_per_s > 0.9 * near.merges_per_s
+
+
+@pytest.mark.parametrize("link", ["50 ms", "200 ms"])
+def test_the_remedy_of_a_starved_learner_helps(link: str) -> None:
+    dropping = {"max_staleness": 0, "early_pull": False}
+    left_out = run(config_of(**dropping), link)
+    assert left_out.shares[FAR] == 0.0
+    assert run(config_of(**dropping, **remedy_of(left_out)), link).shares[FAR] > 0.7
+
+
+@pytest.mark.parametrize("jitter", [0.03, 0.3])
+def test_equal_learners_take_part_equally_at_a_quorum_of_one(jitter: float) -> None:
+    """Messages take 5 ms, give or take half of it."""
+    links = {"virtual.delay_s": 0.005, "virtual.delay_jitter": 0.5}
+    shares = run(config_of(0.05, jitter, learners=4, quorum=1, **links)).shares
+    assert min(shares) > 0.95
+
+
+def test_the_participation_table_proposes_settings_that_help() -> None:
+    config = config_of(max_staleness=0, early_pull=False)
+    world = finished(world_of(config.set({"virtual.far_s": (0, 0, 0.2)})))
+    report = participation.report(tables_of_records(world.records, config))
+    proposed = report["remedy_settings"]["base_behind"]
+    assert proposed == {"max_staleness": 1, "early_pull": True, "anchor": "current"}
+    assert run(config, "200 ms").shares[FAR] == 0
+    assert run(config.set(proposed), "200 ms").shares[FAR] > 0.4
+
+
+def test_a_bound_with_room_to_spare_is_not_raised_further() -> None:
+    remedy = run(config_of(max_staleness=8), "800 ms").starved[-1].detail["remedy"]
+    assert "max_staleness" not in remedy
+    assert "period" in remedy
+
+
+@pytest.mark.parametrize("from_s", [2.0, 3.0])
+def test_the_queue_of_a_link_that_narrows_in_mid_run_drains(from_s: float) -> None:
+    config = config_of(0.05, 0.1, rounds=300)
+    queued, drained = (run(config, "1 MB/s", rules, from_s) for rules in (NEAR_PACE, DRAINED_LINKS))
+    assert queued.shares[FAR] == 0
+    assert drained.shares[FAR] > 0.1  # the link carries 0.3 at most
+    assert drained.merges_per_s == pytest.approx(queued.merges_per_s, rel=0.01)

@@ -1,0 +1,212 @@
+"""Codecs that are plain functions on differences.
+
+A codec is a function that takes only options and returns ``encode``, ``decode`` and perhaps ``max_bytes``:
+
+``encode(v, state)``: v (n,) float32 is the last folded version minus the learner's fragment. It returns bytes, or
+(bytes, state). ``state`` is None at first, then the one returned with the last merged payload. So the omitted part of a
+payload is not lost, and nothing counts twice if a payload is dropped.
+
+``decode(data, n)``: data is uint8. It returns v (n,).
+
+``max_bytes(n)``: length of the longest payload; by default that of the float32 values.
+
+If they declare the argument ``ctx``, ``encode`` gets an `EncodeContext` and ``decode`` a `TensorContext`.
+"""
+
+from __future__ import annotations
+
+import functools
+import struct
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from workbench.algorithms.context import EncodeContext, TensorContext, trial_context
+from workbench.algorithms.corruption import norm
+from workbench.algorithms.custom_parts import RuleFailed, memory_of, packed, running, vector_of
+from workbench.algorithms.jit import flush_to_zero
+from workbench.config.registry import function_of, members, read_part, takes_context, where
+from workbench.errors import ConfigError
+
+
+def elements(payload: Any, dtype: np.dtype[Any], base: np.ndarray | None) -> np.ndarray:
+    """Return a payload (array or any buffer) as a vector of ``dtype`` and of the base's size, without a copy."""
+    raw = np.frombuffer(np.ascontiguousarray(payload) if isinstance(payload, np.ndarray) else payload, np.uint8)
+    expected = raw.nbytes // dtype.itemsize if base is None else base.size
+    if raw.nbytes != expected * dtype.itemsize:
+        raise ValueError(
+            f"a payload of {raw.nbytes} bytes came; expected {expected * dtype.itemsize}, "
+            f"{dtype.itemsize} for each of {expected} parameters"
+        )
+    return raw.view(dtype)
+
+
+def needed(base: np.ndarray | None, codec: str) -> np.ndarray:
+    """Return the base of a difference; raise `ValueError` if there is none."""
+    if base is None:
+        raise ValueError(f"codec {codec} codes the difference to a base; expected the base version's values, not None")
+    return base
+
+
+def check_block(block: int) -> None:
+    """Raise `ValueError` unless rows of this length fill whole bytes."""
+    if block < 8 or block % 8:
+        raise ValueError(f"block = {block}; allowed: a multiple of 8")
+
+
+def in_blocks(
+    block: int,
+    nbytes: int,
+    encode: Callable[[np.ndarray, int], bytes],
+    decode: Callable[[np.ndarray, int], np.ndarray],
+    *,
+    feedback: bool,
+) -> Any:
+    """Return the functions of a codec that turns each block of differences into ``nbytes`` bytes.
+
+    ``encode`` takes rows (block, ``block``), the last one filled up with zeros, and the size without these; ``decode``
+    takes the number of rows, and returns them. With ``feedback`` the error of the last merged payload is added to the
+    next differences (error feedback, arXiv 1901.09847).
+    """
+
+    def blocks(size: int) -> int:
+        return -(-size // block)
+
+    def encode_all(v: np.ndarray, left: np.ndarray | None) -> Any:
+        v = v if left is None else v + left
+        rows = np.zeros((blocks(v.size), block), np.float32)
+        rows.reshape(-1)[: v.size] = v
+        data = encode(rows, v.size)
+        return (data, v - decode_all(np.frombuffer(data, np.uint8), v.size)) if feedback else data
+
+    def decode_all(data: np.ndarray, size: int) -> np.ndarray:
+        return decode(data, blocks(size)).reshape(-1)[:size]
+
+    return encode_all, decode_all, lambda size: blocks(size) * nbytes
+
+
+FOLDER = "codecs"
+TEXT_MAX = 256
+"""Largest length of the setting's value, since it is sent with each contribution."""
+FINITE, NOT_FINITE = 0, 1
+"""Last byte of a payload. Without it a codec could turn NaN into a number, and no guard would see it."""
+
+
+class Coded(NamedTuple):
+    """A contribution's payload, and the codec's packed state for use if the payload is merged.
+
+    The error is ||v - v'|| / ||v||, with the decoded v'; 0 if it is not measured.
+    """
+
+    payload: np.ndarray
+    memory: bytes = b""
+    error: float = 0.0
+
+
+class _Functions(NamedTuple):
+    encode: Callable[[np.ndarray, Any, EncodeContext], Any]
+    decode: Callable[[np.ndarray, int, TensorContext], Any]
+    max_bytes: Callable[[int], int]
+
+
+def bytes_max(size: int) -> int:
+    """Return the length limit of all codecs' payloads for ``size`` parameters [bytes]."""
+    return 8 * size + (1 << 16)
+
+
+@functools.lru_cache(maxsize=64)
+def _functions_of(value: str) -> _Functions:
+    part = read_part(value)
+    found = function_of(FOLDER, part)(**part.options)
+    if type(found) is not tuple or len(found) not in (2, 3) or not all(map(callable, found)):
+        raise TypeError("it returned something else than the functions encode, decode and, if wanted, max_bytes")
+    encode, decode, *bound = found
+    max_bytes = bound[0] if bound else lambda size: 4 * size + 64
+    return _Functions(_with_context(encode), _with_context(decode), max_bytes)
+
+
+def _with_context(function: Callable[..., Any]) -> Callable[[np.ndarray, Any, TensorContext], Any]:
+    """Return ``encode`` or ``decode`` with the context as a third argument, which it gets if it declares ``ctx``."""
+    if takes_context(function):
+        return lambda first, second, ctx: function(first, second, ctx=ctx)
+    return lambda first, second, ctx: function(first, second)
+
+
+def load_own(value: str) -> None:
+    """Load the functions of a codec, so that errors show early."""
+    part = read_part(value)
+    if len(value) > TEXT_MAX:
+        raise ConfigError(f"codec = {value:.60}… has {len(value)} characters with its options; allowed: {TEXT_MAX}")
+    try:
+        _functions_of(value)
+    except ConfigError:
+        raise
+    except Exception as error:
+        raise ConfigError(f"{where(FOLDER, part, error)} is not a codec: {type(error).__name__}: {error}") from error
+    _try_floats(value)
+
+
+def _try_floats(value: str) -> None:
+    """Refuse a codec that only accepts whole numbers; other errors may be due to the few values of this trial."""
+    some = np.linspace(-1, 1, 64, dtype=np.float32)
+    try:
+        encode_own(value, some, np.zeros_like(some), b"", trial_context(some.size))
+    except RuleFailed as error:
+        if isinstance(error.__cause__, TypeError | struct.error):
+            raise ConfigError(
+                f"{error}; a codec gets float32 differences: round them to whole numbers first, as in "
+                "np.rint(v / step).astype(np.int8)",
+                key="codec",
+            ) from error
+
+
+@functools.lru_cache(maxsize=256)
+def names_codec(value: str) -> bool:
+    """Return whether a text from another process can be a codec, without executing anything."""
+    try:
+        part = read_part(value if len(value) <= TEXT_MAX else "")
+    except ValueError:
+        return False
+    return bool(part.digest) or part.name in members(FOLDER)
+
+
+def encode_own(value: str, values: np.ndarray, base: np.ndarray, memory: bytes, ctx: EncodeContext) -> Coded:
+    """Encode the difference between ``base`` (size,) and ``values`` (size,).
+
+    It raises `RuleFailed` if the codec does, or returns something other than bytes of an allowed length.
+    """
+    part = read_part(value)
+    with flush_to_zero(), np.errstate(all="ignore"):
+        v = base - values
+        if not np.isfinite(v).all():
+            return Coded(np.array([NOT_FINITE], np.uint8), memory)
+        with running(FOLDER, part):
+            codec = _functions_of(value)
+            found = codec.encode(v.copy(), memory_of(part, memory), ctx)
+            data, state = found if type(found) is tuple and len(found) == 2 else (found, None)
+            raw, most = np.frombuffer(data, np.uint8), min(int(codec.max_bytes(v.size)), bytes_max(v.size) - 1)
+            if raw.size > most:
+                raise ValueError(f"it returned {raw.size} bytes for {v.size} parameters; its bound is {most}")
+        payload = np.append(raw, np.uint8(FINITE))
+        # the syncer's decode knows only the tensors
+        decoded = _decoded(value, payload, v.size, TensorContext(ctx.names, ctx.shapes, ctx.kinds))
+        lost, whole = norm(v - decoded), norm(v)
+    return Coded(payload, b"" if state is None else packed(FOLDER, part, state), lost / whole if whole else 0.0)
+
+
+def decode_own(value: str, payload: Any, base: np.ndarray, ctx: TensorContext) -> np.ndarray:
+    """Return the values (size,) of a payload; raise `RuleFailed` if the codec does, or returns another shape."""
+    with flush_to_zero(), np.errstate(all="ignore"):
+        return base - _decoded(value, payload, base.size, ctx)
+
+
+def _decoded(value: str, payload: Any, size: int, ctx: TensorContext) -> np.ndarray:
+    part, raw = read_part(value), elements(payload, np.dtype(np.uint8), None)
+    if not raw.size or raw[-1] not in (FINITE, NOT_FINITE):
+        raise RuleFailed(f"{part.name}: a payload of {raw.size} bytes is damaged")
+    if raw[-1] == NOT_FINITE:
+        return np.full(size, np.nan, np.float32)
+    with running(FOLDER, part):
+        found = _functions_of(value).decode(raw[:-1], size, ctx)
+    return vector_of(FOLDER, part, found, size, finite=False)

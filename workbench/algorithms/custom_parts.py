@@ -1,0 +1,303 @@
+"""Parts of a method that are plain functions on arrays: merge rules, outer optimisers and weights.
+
+``merge(v, w, state, *, options)``: v (learner, n) float32 is the syncer's fragment minus those of the learners. w
+(learner,) float32 are shares with sum 1. It returns delta (n,), or (delta, state).
+
+``outer(theta, delta, state, *, options)``: theta (n,) float32 is the syncer's fragment. It returns the next theta (n,),
+or (theta, state). A function that takes only options returns an optax optimiser instead, whose gradient is delta.
+
+``weights(steps, tokens, age, *, options)`` returns the weight of a contribution, a number of at least 0.
+
+``correct(v, state, *, options)``: v (n,) float32 is one contribution's difference. It returns v, or (v, state).
+
+All but ``weights`` get a `MergeContext` if they declare the argument ``ctx``.
+
+``state`` is None at the first merge of a fragment. Functions run on one thread; errors name function and line.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import math
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, TypeVar
+
+import msgspec
+import numpy as np
+from threadpoolctl import ThreadpoolController
+
+from workbench.algorithms.context import MergeContext
+from workbench.algorithms.time_limit import TookTooLong, limited
+from workbench.algorithms.weights import WEIGHTS, WeightRule
+from workbench.config.capture import plain, signature_of
+from workbench.config.registry import (
+    Part,
+    function_of,
+    line_about,
+    read_part,
+    returns_another,
+    takes_context,
+    where,
+    without_options,
+)
+from workbench.errors import ConfigError
+
+_PLAIN = (type(None), bool, int, float, str)
+_BOTH = b"\xc1"
+"""Start of two joined memories; no packed state starts with it."""
+WITH_CORRECTION = b"\xc0"
+"""The same for the memories of a merge rule and a correction."""
+
+
+def pack(state: Any) -> bytes:
+    """Return a state (numbers, text and arrays in tuples, lists and dicts) as bytes for `unpack`."""
+    return msgspec.msgpack.encode(_tagged(state))
+
+
+def unpack(data: Any) -> Any:
+    """Return a packed state; its arrays are new and writable."""
+    return _plain(msgspec.msgpack.decode(data))
+
+
+def _tagged(value: Any) -> list[Any]:
+    kind = type(value)
+    if kind in _PLAIN:
+        return ["value", value]
+    if kind in (tuple, list):
+        return [kind.__name__, [_tagged(item) for item in value]]
+    if kind is dict:
+        return ["dict", [[_tagged(key), _tagged(item)] for key, item in value.items()]]
+    if hasattr(value, "__array__") and hasattr(value, "dtype"):
+        array = np.asarray(value)
+        if array.dtype.kind in "biufc":
+            return ["array", array.dtype.str, list(array.shape), array.tobytes()]
+    raise TypeError(f"its state holds a {kind.__name__}; allowed: numbers, text, arrays; tuples, lists, dicts of them")
+
+
+def _plain(tagged: list[Any]) -> Any:
+    kind, value, *more = tagged
+    if kind == "value":
+        return value
+    if kind == "array":
+        return np.frombuffer(more[1], np.dtype(value)).reshape(more[0]).copy()
+    if kind == "dict":
+        return {_plain(key): _plain(item) for key, item in value}
+    items = [_plain(item) for item in value]
+    return tuple(items) if kind == "tuple" else items
+
+
+def joined(first: bytes, second: bytes, mark: bytes = _BOTH) -> bytes:
+    """Join two packed states, which `parted` separates again; return the first itself if the second is empty."""
+    return mark + len(first).to_bytes(8, "little") + first + second if second else first
+
+
+def parted(memory: bytes, mark: bytes = _BOTH) -> tuple[bytes, bytes]:
+    """Return the two packed states of `joined`."""
+    if not memory.startswith(mark):
+        return memory, b""
+    end = 9 + int.from_bytes(memory[1:9], "little")
+    return memory[9:end], memory[end:]
+
+
+class RuleFailed(ValueError):
+    """Error in a user's function, or in its result; the message names function, line and reason."""
+
+
+def memory_of(part: Part, memory: bytes) -> Any:
+    """Return the state that a function returned before; None if it is from another function."""
+    owner, state = unpack(memory) if memory else ("", None)
+    return state if owner == without_options(str(part)) else None
+
+
+def packed(folder: str, part: Part, state: Any) -> bytes:
+    """Return a part's state as bytes that `memory_of` reads."""
+    try:
+        return pack((without_options(str(part)), state))
+    except (TypeError, ValueError) as error:
+        raise RuleFailed(f"{where(folder, part)}: {error}") from error
+
+
+def vector_of(folder: str, part: Part, found: Any, size: int, finite: bool = True) -> np.ndarray:
+    """Return a function's result as float32 (size,); raise `RuleFailed` for another shape or, if asked, NaN."""
+    try:
+        if found is None or np.iscomplexobj(found):
+            raise TypeError
+        vector = np.ascontiguousarray(np.asarray(found), np.float32)
+    except (TypeError, ValueError) as error:
+        held = "nothing" if found is None else "complex numbers" if np.iscomplexobj(found) else type(found).__name__
+        raise RuleFailed(f"{where(folder, part)}: it returned {held}; expected {size} real numbers") from error
+    if vector.shape != (size,):
+        raise RuleFailed(f"{where(folder, part)}: it returned shape {vector.shape}; expected {(size,)}")
+    if finite and not np.isfinite(vector).all():
+        bad = np.flatnonzero(~np.isfinite(vector))
+        raise RuleFailed(
+            f"{where(folder, part)}: it returned {len(bad):,} values that are not finite, the first at {bad[0]}"
+        )
+    return vector
+
+
+@contextlib.contextmanager
+def running(folder: str, part: Part) -> Iterator[Callable[..., Any]]:
+    """Yield the function of a part; calls in this context run on the host.
+
+    They use one BLAS thread, because sums by several threads differ from run to run.
+    """
+    try:
+        function = function_of(folder, part)
+        jax = sys.modules.get("jax")
+        host = jax.default_device("cpu") if jax else contextlib.nullcontext()
+        with _blas().limit(limits=1), host, limited():
+            yield function
+    except TookTooLong as error:
+        raise RuleFailed(f"{where(folder, part, error)}: it ran for longer than machine.call_limit_s allows") from error
+    except (Exception, SystemExit) as error:
+        raise RuleFailed(f"{where(folder, part, error)}: {line_about(error)}") from error
+
+
+@functools.cache
+def _blas() -> ThreadpoolController:
+    return ThreadpoolController()
+
+
+FOLDER = "aggregators"
+OUTER, WEIGHT, CORRECTIONS = "outer", "weights", "corrections"
+WEIGHT_MAX = 1e200
+"""Largest weight of a contribution, so that a sum of weights is finite."""
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+def merge_rule(function: F) -> F:
+    """Mark a function as a merge rule, for ``wb.launch(merge=function)``.
+
+    Parameters
+    ----------
+    function : callable
+        ``rule(v, w, state, *, options)``: v (learner, n) float32 are differences between the syncer's fragment and
+        those of the learners, w (learner,) are shares with sum 1, and ``state`` is from the last merge of this
+        fragment, None at first. It returns delta (n,), or (delta, state). A fourth argument ``ctx`` gets the
+        `workbench.algorithms.context.MergeContext`.
+
+    Raises
+    ------
+    ConfigError
+        It takes other arguments.
+
+    Examples
+    --------
+    >>> @merge_rule
+    ... def largest(v, w, state, *, scale=1.0):
+    ...     return scale * v[w.argmax()]
+    """
+    plain(function)
+    parameters = signature_of(function).parameters.values()
+    kinds = [p.kind for place, p in enumerate(parameters) if (place, p.name) != (3, "ctx")]
+    if len(kinds) < 3 or any(kind not in (0, 1) for kind in kinds[:3]) or any(kind != 3 for kind in kinds[3:]):
+        raise ConfigError(
+            f"{function.__name__} takes other arguments than a merge rule; write def {function.__name__}(v, w, state, "
+            "*, option=0.5)"
+        )
+    return function
+
+
+def _keywords(function: Callable[..., Any], part: Part, ctx: MergeContext | None) -> dict[str, Any]:
+    """Return a part's options, and the context if its function declares it."""
+    return part.options | ({"ctx": ctx} if takes_context(function) else {})
+
+
+def apply_correction(
+    part: Part, v: Sequence[np.ndarray], contexts: Sequence[MergeContext], memory: bytes
+) -> tuple[list[np.ndarray], bytes]:
+    """Correct the differences (n,) of a merge; return them, and the packed states, one for each learner."""
+    states, corrected = memory_of(part, memory) or {}, []
+    for difference, ctx in zip(v, contexts, strict=True):
+        learner = int(ctx.learners[ctx.index])
+        with running(CORRECTIONS, part) as function:
+            result = function(difference, states.pop(learner, None), **_keywords(function, part, ctx))
+        if type(result) is tuple and len(result) == 2:
+            result, states[learner] = result
+        corrected.append(vector_of(CORRECTIONS, part, result, difference.size))
+    return corrected, packed(CORRECTIONS, part, states) if states else b""
+
+
+def apply_rule(
+    part: Part, v: np.ndarray, w: np.ndarray, memory: bytes, ctx: MergeContext | None = None
+) -> tuple[np.ndarray, bytes]:
+    """Call a user's rule on v (learner, n) and w (learner,), both float32; return delta (n,) and the rule's packed
+    state.
+
+    ``memory`` is its state after the last merge of the fragment; that of another rule is ignored. It raises
+    `RuleFailed` if the rule does, or returns another shape, values that are not finite, or a state that cannot be kept.
+    """
+    state = memory_of(part, memory)
+    with running(FOLDER, part) as function:
+        found = function(v, w, state, **_keywords(function, part, ctx))
+    delta, state = found if type(found) is tuple and len(found) == 2 else (found, None)
+    kept = b"" if state is None else packed(FOLDER, part, state)
+    return vector_of(FOLDER, part, delta, v.shape[1]), kept
+
+
+def apply_outer(
+    part: Part,
+    theta: np.ndarray,
+    delta: np.ndarray,
+    memory: bytes,
+    ctx: MergeContext | None = None,
+    shaped: bool = False,
+) -> tuple[np.ndarray, bytes]:
+    """Make an outer step with a function; return the next theta (n,) and packed memory, which is never empty.
+
+    ``theta`` and ``delta`` are float32 (n,): the syncer's fragment, read-only, and the outer gradient. Memory and
+    errors are as in `apply_rule`. With ``shaped`` an optax optimiser gets the tensors of ``ctx``, not one vector.
+    """
+    state = memory_of(part, memory)
+    with running(OUTER, part) as function:
+        if returns_another(function):
+            optimizer = function(**_keywords(function, part, ctx))
+            found = _transformed(optimizer, theta, delta, state, ctx if shaped else None)
+        else:
+            found = function(theta, delta, state, **_keywords(function, part, ctx))
+    after, state = found if type(found) is tuple and len(found) == 2 else (found, None)
+    return vector_of(OUTER, part, after, theta.size), packed(OUTER, part, state)
+
+
+def _transformed(
+    optimizer: Any, theta: np.ndarray, delta: np.ndarray, state: Any, ctx: MergeContext | None
+) -> tuple[np.ndarray, Any]:
+    """Return theta after an optax update, and the optimiser's state as a list of arrays."""
+    import jax
+
+    params, grads = (flat if ctx is None else ctx.unflatten(flat) for flat in (theta, delta))
+    fresh, structure = jax.tree.flatten(optimizer.init(params))
+    opt_state = jax.tree.unflatten(structure, fresh if state is None else state)
+    updates, opt_state = optimizer.update(grads, opt_state, params)
+    step = np.asarray(updates) if ctx is None else ctx.flatten(updates)
+    return theta + step, [np.asarray(leaf) for leaf in jax.tree.leaves(opt_state)]
+
+
+def owner_of(memory: bytes) -> str:
+    """Return the name and digest of the function that returned a packed state; empty for no state."""
+    return str(unpack(memory)[0]) if memory else ""
+
+
+def weight_rule(value: str) -> WeightRule:
+    """Return the function for the weights of contributions; a user's function raises `RuleFailed` on errors."""
+    return WEIGHTS[value] if value in WEIGHTS else functools.partial(_weight, read_part(value))
+
+
+def discount_of(value: str, weights: Sequence[float], counts: Sequence[tuple[int, int]]) -> float:
+    """Return the factor on the outer gradient for contributions with these weights and (steps, tokens).
+
+    It is the sum of the weights over that at age 0, which normalisation would cancel, and at most 1.
+    """
+    discounted, fresh = math.fsum(weights), math.fsum(weight_rule(value)(steps, tokens, 0) for steps, tokens in counts)
+    return discounted / fresh if discounted < fresh else 1.0
+
+
+def _weight(part: Part, steps: int, tokens: int, age: int) -> float:
+    with running(WEIGHT, part) as function:
+        found = float(function(steps, tokens, age, **part.options))
+    if not 0 <= found <= WEIGHT_MAX:
+        raise RuleFailed(f"{where(WEIGHT, part)}: it returned {found}; expected a number from 0 to {WEIGHT_MAX:g}")
+    return found

@@ -1,0 +1,323 @@
+"""`compare`: several runs side by side."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import chain, product
+from os import PathLike, fspath
+from typing import Any
+
+import numpy as np
+import xarray as xr
+
+from workbench import display
+from workbench.analysis.compare.divergence import Divergence, first_divergence, incomparable
+from workbench.analysis.compare.settings import (
+    SEEDS,
+    Figures,
+    cautions,
+    differences,
+    differing,
+    failures,
+    figures_of,
+    group_rows,
+    groups_of,
+    held,
+    methods_of,
+    observations,
+    settings_of,
+)
+from workbench.analysis.metrics.validation import MEANINGS, bracket, check_axis, efficiencies_of, first_reach
+from workbench.analysis.statistics import PAIRED
+from workbench.analysis.tables import (
+    Array,
+    RunLike,
+    Tables,
+    on_one_yardstick,
+    opened,
+    or_none,
+    tables_of,
+    unit_of,
+    variable,
+    yardstick,
+)
+from workbench.errors import ConfigError
+from workbench.protocol.records import Kind, label_of
+
+RUNS_MIN, RUNS_MAX = 2, 26
+"""Fewest and most runs of a comparison; each is named by a letter."""
+REACHED = ("tokens_processed", "tokens_merged", "time_s", "merges")
+"""Costs of reaching a loss."""
+_PLAIN = (
+    "runs", "settings", "held", "cautions", "figures", "differences", "groups", "copies", "repeats", "reached",
+    "yardsticks", "axis",
+)  # fmt: skip
+"""Attributes of a comparison that are plain data."""
+
+
+@dataclass(frozen=True)
+class Comparison:
+    """Several runs side by side; the others are compared with the first.
+
+    ``runs`` has for each its ``parent`` (label of the run it descends from, its identity if that is not among them, or
+    None), ``branch_event``, at which a counterfactual left the parent, its ``method`` and its injected ``faults``.
+    ``settings`` are those that differ; the numbers in ``unknown`` are of runs without known settings: imports.
+
+    ``divergences`` has the first difference of each run to the first, None if there is none, or if they cannot be
+    compared for the reason in ``incomparable``. ``held`` says whether tokens, steps, time and validation set are equal,
+    ``cautions`` warn of a comparison that is less fair than it looks; they begin with the runs that diverged or
+    stalled, which ``failed`` has by number.
+
+    ``figures`` are numbers of each run at its end, ``differences`` those to the first run. ``groups`` are runs of
+    different seeds that share all other settings, with intervals. ``copies`` are bit for bit another run of their
+    group, and counted once. ``repeats`` have the settings and the seed of another but other results: they are no
+    further observation over seeds, so each stands alone.
+
+    ``reached`` has for each ``loss`` the costs of reaching it (`REACHED`, None if it was not reached), and
+    ``brackets``, the costs at the evaluations before and after. ``curves`` are losses on ``axis``, in ``unit``.
+    ``yardsticks`` are the validation sets; losses on sets of different digests do not compare.
+    """
+
+    labels: list[str]
+    runs: list[dict[str, Any]]
+    settings: dict[str, list[Any]]
+    unknown: list[int]
+    divergences: list[Divergence | None]
+    incomparable: list[str]
+    figures: list[Figures]
+    differences: dict[str, list[float | None]]
+    groups: list[dict[str, Any]]
+    copies: list[int]
+    repeats: list[int]
+    reached: list[dict[str, Any]]
+    axis: str
+    curves: xr.Dataset
+    held: dict[str, dict[str, Any]]
+    cautions: list[str]
+    yardsticks: list[dict[str, Any] | None]
+    unit: str
+    failed: dict[int, str] = field(default_factory=dict)
+
+    @property
+    def unfairness(self) -> list[str]:
+        """The cautions without those of failed runs."""
+        return self.cautions[len(self.failed) :]
+
+    @property
+    def first_divergence(self) -> Divergence | None:
+        """Earliest divergence of any run from the first one, by its event there; None if there is none."""
+        return self.divergences[self._earliest()] if any(self.divergences) else None
+
+    @property
+    def why_none(self) -> str:
+        """Reason for which there is no first divergence although runs may differ; "" otherwise."""
+        return "" if self.first_divergence is not None else next(filter(None, self.incomparable), "")
+
+    def _earliest(self) -> int:
+        """Return the number of the run that left the first one earliest."""
+        places = [math.inf if d is None else 1e18 if d.event is None else d.event for d in self.divergences]
+        return places.index(min(places))
+
+    def to_json(self) -> dict[str, Any]:
+        """Return everything as plain data."""
+        found = self.first_divergence
+        first = None if found is None else {"runs": [0, self._earliest()], **found.to_json()}
+        return {
+            **{name: getattr(self, name) for name in _PLAIN},
+            "settings_unknown": self.unknown,
+            "first_divergence": first,
+            "first_divergence_reason": self.why_none or None,
+            "divergences": [None if d is None else d.to_json() for d in self.divergences],
+            "divergence_reasons": [reason or None for reason in self.incomparable],
+            "curves": {
+                self.axis: self.curves[self.axis].values.tolist(),
+                **{name: self.curves[name].values.tolist() for name in ("loss", "difference")},
+            },
+        }
+
+    def __repr__(self) -> str:
+        found = self.first_divergence
+        where = found.text() if found is not None else self.why_none or "no divergence"
+        return f"<Comparison of {', '.join(self.labels)}: {len(self.settings)} settings differ; {where}>"
+
+    def _repr_html_(self) -> str:
+        return display.html(self)
+
+
+def compare(
+    *runs: RunLike | Sequence[RunLike] | Any, axis: str = "tokens_processed", reach: Sequence[float] = ()
+) -> Comparison:
+    """Compare 2 to 26 runs.
+
+    Parameters
+    ----------
+    *runs : path, xarray.DataTree, or a counterfactual
+        Run folders or open tapes; the others are compared with the first. Each child of a `workbench.what_if` is a run.
+    axis : str
+        Common axis of the curves: ``tokens_processed``, ``tokens_merged``, ``time_s`` (wall), ``merges``, ``rounds``.
+    reach : sequence of float
+        Losses whose costs are reported [nats].
+
+    Raises
+    ------
+    ConfigError
+        Fewer than 2 runs or more than 26, or an unknown axis.
+    TapeError
+        There is no tape.
+
+    Examples
+    --------
+    >>> wb.compare("runs/first", "runs/second", axis="merges").first_divergence   # doctest: +SKIP
+    """
+    check_axis(axis)
+    given = [each for run in runs for each in _each(run)]
+    if not RUNS_MIN <= len(given) <= RUNS_MAX:
+        raise ConfigError(f"{len(given)} runs to compare; allowed: {RUNS_MIN} to {RUNS_MAX}")
+    tapes = on_one_yardstick([opened(run) for run in given])
+    labels = _labels(given, tapes)
+    settings, figures = [settings_of(tape) for tape in tapes], figures_of(tapes)
+    seeds = [(run.get("seed"), run.get("what-if seed")) if run is not None else ("unknown",) for run in settings]
+    counted, repeats, copies = zip(*(observations(tapes, group, seeds) for group in groups_of(settings)), strict=True)
+    alone = [[number] for numbers in repeats for number in numbers]
+    equal = held(tapes, settings, figures)
+    units = {unit_of(tape) for tape in tapes}
+    whys = ["", *(incomparable(tapes[0], tape) for tape in tapes[1:])]
+    failed = failures(tapes)
+    return Comparison(
+        labels=labels,
+        runs=[
+            _facts(tape, label, tapes, labels) | {"method": method}
+            for tape, label, method in zip(tapes, labels, methods_of(settings), strict=True)
+        ],
+        settings=differing(settings),
+        unknown=[number for number, run in enumerate(settings) if run is None],
+        divergences=[
+            first_divergence(tapes[0], tape) if number and not whys[number] else None
+            for number, tape in enumerate(tapes)
+        ],
+        incomparable=whys,
+        figures=figures,
+        differences=differences(figures),
+        groups=group_rows(figures, sorted([*counted, *alone]), seeds),
+        copies=sorted(chain(*copies)),
+        repeats=sorted(chain(*repeats)),
+        reached=_reached(tapes, reach),
+        axis=axis,
+        curves=curves(tapes, labels, axis),
+        held=equal,
+        cautions=[*(f"{labels[number]} {ending}" for number, ending in failed.items()), *cautions(settings, equal)],
+        yardsticks=[None if one is None else one._asdict() for one in map(yardstick, tapes)],
+        unit=units.pop() if len(units) == 1 else "nats",
+        failed=failed,
+    )
+
+
+def _each(run: Any) -> list[Any]:
+    """Return the runs of an argument: the children of a counterfactual, or the members of a list."""
+    if isinstance(run, xr.DataTree | str):
+        return [run]
+    children = getattr(run, "runs", run)
+    return list(children) if isinstance(children, list | tuple) else [run]
+
+
+def _labels(given: Sequence[Any], tapes: Sequence[xr.DataTree]) -> list[str]:
+    names = [
+        fspath(run) if isinstance(run, str | PathLike) else str(tape.attrs.get("run_id", "")) or str(tape.name)
+        for run, tape in zip(given, tapes, strict=True)
+    ]
+    return [name if names.count(name) == 1 else f"{name} ({number + 1})" for number, name in enumerate(names)]
+
+
+def _facts(tape: xr.DataTree, label: str, tapes: Sequence[xr.DataTree], labels: Sequence[str]) -> dict[str, Any]:
+    lineage = tape.attrs.get("parent") or {}
+    known = {str(other.attrs.get("run_id", "")): name for other, name in zip(tapes, labels, strict=True)}
+    parent = str(lineage.get("run_id", ""))
+    return {
+        "label": label,
+        "run_id": str(tape.attrs.get("run_id", "")),
+        "parent": known.get(parent, parent) or None,
+        "branch_event": lineage.get("event"),
+        "class": lineage.get("class"),
+        "closed": bool(tape.attrs.get("closed", False)),
+        "faults": _faults(tables_of(tape)),
+    }
+
+
+def _faults(tables: Tables) -> list[dict[str, Any]]:
+    events, injected = tables["events"], tables.events_of(Kind.FAULT_INJECTED)
+    places = zip(events["peer"][injected].tolist(), tables.since_began(events["time_ns"][injected]), strict=True)
+    return [{"process": label_of(peer), "time_s": round(float(time_s), 2)} for peer, time_s in places]
+
+
+def _reached(tapes: Sequence[xr.DataTree], losses: Sequence[float]) -> list[dict[str, Any]]:
+    found, rows = efficiencies_of(tapes) if losses else [], list[dict[str, Any]]()
+    for loss in losses:
+        took = {of: [first_reach(run["loss"], run[of], loss) for run in found] for of in REACHED}
+        row = {of: [or_none(reach) for reach in runs] for of, runs in took.items()}
+        rows.append({"loss": loss, **row, "brackets": {of: [bracket(r) for r in runs] for of, runs in took.items()}})
+    return rows
+
+
+def curves(tapes: Sequence[xr.DataTree], labels: Sequence[str], axis: str) -> xr.Dataset:
+    """Return losses at common points of an axis: all evaluations that lie between evaluations of every run.
+
+    Between two evaluations of a run the logarithm of the loss is interpolated. ``least`` and ``most`` are the losses
+    measured around a point, both equal to ``loss`` if it was measured there.
+    """
+    found = efficiencies_of(tapes)
+    points = common_points([columns[axis] for columns in found])
+    loss, least, most = (np.stack(each) for each in zip(*(at_points(run, axis, points) for run in found), strict=True))
+    told = ((least == most) & (least[0] == most[0])) | (least > most[0]) | (most < least[0])
+    both = ("run", "point")
+    return xr.Dataset(
+        {
+            "loss": variable(both, loss, "validation loss [nats]"),
+            "difference": variable(both, loss - loss[0], f"validation loss less that of {labels[0]} [nats]"),
+            "least": variable(both, least, "lower of the losses measured around it [nats]"),
+            "most": variable(both, most, "higher of the losses measured around it [nats]"),
+            "told": variable(both, told, "whether the evaluations tell the difference"),
+        },
+        coords={"run": list(labels), axis: variable("point", points, MEANINGS[axis])},
+    )
+
+
+def seed_differences(comparison: Comparison, loss: Array, group: int) -> Array:
+    """Return the loss of each run of a group minus that of the first group's run with the same seed, (pair, point).
+
+    Pairing cancels the noise of the seed. Groups with different seeds give a row for every pair of runs.
+
+    loss: (run, point), as in `curves`
+    """
+    seed_columns = [comparison.settings[key] for key in SEEDS if key in comparison.settings]
+    members = [
+        sorted(comparison.groups[index]["runs"], key=lambda run: [str(column[run]) for column in seed_columns])
+        for index in (group, 0)
+    ]
+    pairs = zip(*members, strict=True) if comparison.groups[group]["method"] == PAIRED else product(*members)
+    return np.stack([loss[run] - loss[reference] for run, reference in pairs])
+
+
+def at_points(run: Mapping[str, Array], axis: str, points: Array) -> tuple[Array, Array, Array]:
+    """Return the loss of a run at points of an axis, and the lower and the higher of the two measured around each."""
+    if not len(points):
+        return points, points, points
+    places, loss = np.asarray(run[axis], float), np.asarray(run["loss"], float)
+    behind = np.clip(np.searchsorted(places, points, "left"), 0, len(places) - 1)
+    before = np.clip(np.searchsorted(places, points, "right") - 1, 0, len(places) - 1)
+    around = np.stack([loss[before], loss[behind]])
+    measured = before >= behind
+    between = np.interp(points, places, np.log(loss)) if (loss > 0).all() else np.log(np.interp(points, places, loss))
+    near = np.where(measured, loss[before], np.exp(between))
+    least, most = np.where(measured, near, around.min(0)), np.where(measured, near, around.max(0))
+    return near, least, most
+
+
+def common_points(axes: Sequence[Array]) -> Array:
+    """Return the points of any run that lie between the first and the last of every run, ascending."""
+    if not all(len(points) for points in axes):
+        return np.empty(0)
+    low, high = max(points.min() for points in axes), min(points.max() for points in axes)
+    every = np.unique(np.concatenate([np.asarray(points, float) for points in axes]))
+    return every[(every >= low) & (every <= high)]

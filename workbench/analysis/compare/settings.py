@@ -1,0 +1,359 @@
+"""Settings and final figures in which several runs differ, and whether they were given the same tokens and time."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping, Sequence
+from itertools import zip_longest
+from typing import Any
+
+import numpy as np
+import xarray as xr
+
+from workbench.algorithms.digest import digest
+from workbench.analysis.run_summary import facts, summary
+from workbench.analysis.statistics import in_pairs, mean_difference, mean_interval
+from workbench.analysis.tables import RunLike, config_of, opened, or_none, tables_of, yardstick
+from workbench.config import RunConfig
+from workbench.config.combinations import FIXED
+from workbench.config.emulation import emulated
+from workbench.config.load import flatten
+from workbench.config.methods import METHODS, horizon_of, joint_settings, merges_per_period, method_of, step_tokens
+from workbench.config.validate import idle_beside
+from workbench.errors import ConfigError
+from workbench.protocol.divergence import FAILED
+from workbench.protocol.records import Kind
+
+Figures = dict[str, Any]
+"""Numbers of a run at its end, None if there is no value."""
+LEVEL = 0.95
+"""Coverage of the intervals."""
+
+
+def figures_of(tapes: Sequence[xr.DataTree]) -> list[Figures]:
+    """Return the same keys of `workbench.analysis.run_summary.summary` for all tapes; None if one has no such number."""
+    found = [summary(tape) for tape in tapes]
+    names = dict.fromkeys(name for run in found for name in run)
+    return [{name: run.get(name) for name in names} for run in found]
+
+
+def differences(figures: Sequence[Figures]) -> dict[str, list[float | None]]:
+    """Return each run's difference to the first for each figure; None if either has none."""
+    return {
+        name: [None if None in (run[name], first) else run[name] - first for run in figures]
+        for name, first in figures[0].items()
+    }
+
+
+def observations(
+    tapes: Sequence[xr.DataTree], group: Sequence[int], seeds: Sequence[Any]
+) -> tuple[list[int], list[int], list[int]]:
+    """Return the runs of a group with different seeds, further ones of the same seeds, and bit-identical copies."""
+    kept, repeats, copies, known = dict[Any, int](), list[int](), list[int](), set[int]()
+    for number in group:
+        merges = np.ascontiguousarray(tapes[number]["merges"].dataset["digest"].values)
+        result = digest(merges) if len(merges) else -1 - number
+        if result in known:
+            copies.append(number)
+        elif kept.setdefault(seeds[number], number) != number:
+            repeats.append(number)
+        known.add(result)
+    return list(kept.values()), repeats, copies
+
+
+def group_rows(figures: Sequence[Figures], groups: Sequence[list[int]], seeds: Sequence[Any]) -> list[dict[str, Any]]:
+    """Return each group with mean and t-interval of every figure, and its difference to the first group.
+
+    Groups hold the runs that count. Those with the same seeds, once each, are compared in pairs. A row has ``runs``,
+    ``n``, ``level``, ``method`` (of the difference) and ``figures``: by name ``mean``, ``low``, ``high`` and
+    ``difference`` with the same three. None stands where a run has no such figure, or where there are too few runs.
+    """
+    rows = []
+    for group in groups:
+        paired = group != groups[0] and in_pairs([seeds[i] for i in group], [seeds[i] for i in groups[0]])
+        order = [sorted(runs, key=lambda i: str(seeds[i])) if paired else runs for runs in (group, groups[0])]
+        told, method = {}, "none"
+        for name in figures[0]:
+            mine, first = ([figures[i][name] for i in runs] for runs in order)
+            told[name] = {**_three(mean_interval(mine, LEVEL) if None not in mine else ()), "difference": None}
+            if group != groups[0] and None not in (*mine, *first):
+                difference = mean_difference(mine, first, paired=paired, level=LEVEL)
+                told[name]["difference"] = _three(difference[:3])
+                method = difference.method if method == "none" else method
+        rows.append({"runs": group, "n": len(group), "level": LEVEL, "method": method, "figures": told})
+    return rows
+
+
+def _three(values: Sequence[float]) -> dict[str, Any]:
+    return dict(zip_longest(("mean", "low", "high"), map(or_none, values)))
+
+
+SEEDS = ("seed", "what-if seed")
+"""Keys in which runs of one group may differ."""
+WITHOUT = "what-if without"
+"""Key of the faults that a counterfactual left out."""
+NAMES_ONLY = ("preset",)
+"""Keys without an effect of their own."""
+
+
+def settings_of(tape: xr.DataTree) -> dict[str, Any] | None:
+    """Return all settings of a run by key; None for a tape without them, such as an import.
+
+    Besides the configuration these are ``clock``, the planned faults (``faults.chaos``, ``faults.scenario``), and of a
+    counterfactual the removed faults and its own seed. A key that changed during the run, or in a counterfactual from a
+    round on, has its values in order as text: ``2, 3 from round 99``.
+    """
+    if not tape.attrs.get("config") or tape.attrs.get("imported"):
+        return None
+    faults, lineage = (tape.attrs.get(name) or {} for name in ("faults", "parent"))
+    return {
+        **_in_force(flatten(config_of(tape)), tape),
+        "clock": str(tape.attrs.get("clock", "")),
+        **{f"faults.{name}": str(faults.get(name, "")) for name in ("chaos", "scenario")},
+        **({"faults.under": faults["under"]} if faults.get("under") else {}),
+        **({WITHOUT: lineage["without"]} if lineage.get("without") else {}),
+        **({SEEDS[1]: lineage["seed"]} if "seed" in lineage else {}),
+    }
+
+
+def _in_force(asked: dict[str, Any], tape: xr.DataTree) -> dict[str, Any]:
+    """Return the configuration with the changes during the run, and the round from which each acted."""
+    rows, events = tape["settings"].dataset, tape["events"].dataset
+    opened = np.flatnonzero(events["kind"].values == int(Kind.ROUND_OPENED))
+    rounds, found = events["round"].values, dict(asked)
+    columns = (rows[name].values.tolist() for name in ("key", "value", "event"))
+    for key, text, event in zip(*columns, strict=True):
+        if key == "quarantined":  # the state of a learner, which the tape keeps among the settings
+            continue
+        later = opened[np.searchsorted(opened, event) :]
+        since = f"from round {int(rounds[later[0]])}" if len(later) else "at its end"
+        found[key] = f"{_plain(found.get(key))}, {_plain(json.loads(text))} {since}"
+    return found
+
+
+def _plain(value: Any) -> str:
+    """Return a value as it is written in a configuration."""
+    return str(value).lower() if isinstance(value, bool) else "none" if value is None else str(value)
+
+
+def differing(settings: Sequence[dict[str, Any] | None]) -> dict[str, list[Any]]:
+    """Return the keys that differ between runs with known settings, with the value of each (None: it has none)."""
+    told = [run for run in settings if run is not None]
+    keys = dict.fromkeys(key for run in told for key in run)
+    rows = {key: [run.get(key) for run in told] for key in keys}
+    if len({value for value in rows.get(SEEDS[1], ()) if value is not None}) < 2:
+        rows.pop(SEEDS[1], None)  # the one counterfactual, or several with the same draws
+    differ = [key for key, values in rows.items() if any(value != values[0] for value in values)]
+    return {key: [None if run is None else run.get(key) for run in settings] for key in differ}
+
+
+def methods_of(settings: Sequence[dict[str, Any] | None]) -> list[str]:
+    """Return the method of each run; "" if it has no name, or the settings are unknown."""
+    return [(run and method_of(run)) or "" for run in settings]
+
+
+def naming(varied: Mapping[str, list[Any]], methods: Sequence[str]) -> dict[str, list[Any]]:
+    """Return the differing settings that name runs: no seeds, and ``method`` in place of all that methods define.
+
+    >>> naming({"quorum": [1, 4], "fragments": [12, 1], "seed": [0, 1], "period": [6, 8]}, ["decoupled", "diloco"])
+    {'method': ['decoupled', 'diloco'], 'period': [6, 8]}
+    """
+    names = {key: values for key, values in varied.items() if key not in (*SEEDS, *NAMES_ONLY)}
+    if len(names) < 2 or len(set(methods)) < 2 or not all(methods):
+        return names
+    # A sweep converts the settings that count merges, because methods merge at different intervals.
+    implied = {"rounds", "eval_every", "first_round", *(key for method in methods for key in METHODS[method].values)}
+    return {"method": list(methods)} | {key: values for key, values in names.items() if key not in implied}
+
+
+def groups_of(settings: Sequence[dict[str, Any] | None]) -> list[list[int]]:
+    """Return runs by number that share all settings except their seeds, in order of their first; unknown ones alone."""
+    found: dict[str, list[int]] = {}
+    for number, run in enumerate(settings):
+        if run is None:
+            found[f"unknown {number}"] = [number]
+            continue
+        kept = {key: value for key, value in run.items() if key not in (*SEEDS, *NAMES_ONLY)}
+        found.setdefault(json.dumps(kept, sort_keys=True, default=str), []).append(number)
+    return list(found.values())
+
+
+WITHIN = 0.02
+"""Tokens, steps and times that differ by less count as held equal; so do tokens and steps within two steps."""
+HELD = ("tokens", "joint_batch", "steps", "time_s", "yardstick")
+
+
+def held(
+    tapes: Sequence[xr.DataTree], settings: Sequence[dict[str, Any] | None], figures: Sequence[Figures]
+) -> dict[str, dict[str, Any]]:
+    """Return for each of `HELD` its ``values`` by run, and whether they are ``equal`` (None if one is unknown).
+
+    These are the tokens processed; the tokens of one step of all learners; the mean number of a learner's own steps;
+    the time from the start of rounds on each run's own clock [s]; the digest of the validation set.
+    """
+    sets = [yardstick(tape) for tape in tapes]
+    values: dict[str, list[Any]] = {
+        "tokens": [found["tokens_processed"] for found in figures],
+        "joint_batch": [
+            None if run is None or _is_resized(tape, run) else _joint_batch(run)
+            for tape, run in zip(tapes, settings, strict=True)
+        ],
+        "steps": [_steps(tape) for tape in tapes],
+        "time_s": [found["time_s"] for found in figures],
+        "yardstick": [None if found is None else found.digest for found in sets],
+    }
+    batch = max((size for size in values["joint_batch"] if size is not None), default=0)
+    spare = {"tokens": 2 * batch, "steps": 2}
+    return {name: {"equal": _equal(found, spare.get(name, 0)), "values": found} for name, found in values.items()}
+
+
+def _is_resized(tape: xr.DataTree, run: dict[str, Any]) -> bool:
+    """Return whether a work policy gave some step another batch than the configured one."""
+    if run["work"] == FIXED:
+        return False
+    tables = tables_of(tape)
+    steps, inner = tables["steps"], tables.config.inner
+    return bool((steps["batch"] * steps["accumulation"] != inner.batch * inner.accumulation).any())
+
+
+def _joint_batch(run: dict[str, Any]) -> int | None:
+    """Return the tokens of a step of all learners; None if batch, length or learners changed during the run."""
+    sequences = ("global_batch",) if run.get("global_batch") else ("learners", "inner.batch", "inner.accumulation")
+    parts = [run[key] for key in (*sequences, "model.context")]
+    return int(np.prod(parts)) if all(isinstance(part, int) for part in parts) else None
+
+
+def _steps(tape: xr.DataTree) -> float:
+    """Return the mean number of a learner's own steps, each counted once."""
+    if "step_times" in tape.wb.untold:  # a row of this import stands for several steps
+        return float(np.mean(tape.attrs["imported"]["steps_by_replica"]))
+    steps = tables_of(tape)["steps"]
+    pairs = np.unique(np.stack([steps["learner"], steps["n"]]), axis=1)
+    return float(pairs.shape[1] / max(1, len(np.unique(pairs[0]))))
+
+
+def _equal(values: Sequence[Any], spare: float) -> bool | None:
+    if any(value is None for value in values):
+        return None
+    if isinstance(values[0], str):
+        return len(set(values)) == 1
+    return bool(max(values) - min(values) <= max(WITHIN * max(values), spare))
+
+
+def cautions(settings: Sequence[dict[str, Any] | None], held_equal: dict[str, dict[str, Any]]) -> list[str]:
+    """Return warnings about unfair comparisons.
+
+    Outer gradients of merge rules differ in length, so that one outer rate does not suit all. Of one learner they are
+    the same under every rule.
+    """
+    runs, rates, found = [run for run in settings if run is not None], dict[str, set[str]](), []
+    several = [run for run in runs if run["learners"] > 1]
+    for run in several:
+        if idle_beside("outer_rate", run, ""):
+            continue  # another optimiser, with a rate of its own
+        rates.setdefault(str(run["merge"]), set()).add(str(run["outer_rate"]))
+    if len(rates) > 1 and min(map(len, rates.values())) < 2:
+        tried = "; ".join(f"{rule}: {', '.join(sorted(own))}" for rule, own in sorted(rates.items()))
+        found.append(
+            f"outer_rate was not tuned for each merge rule ({tried}): rda makes longer outer steps than mean at the "
+            "same rate, and a higher rate for mean closes most of the difference; compare each rule at its best of "
+            "several rates"
+        )
+    single = any(run["learners"] == 1 and run.get("data.streams", 1) == 1 for run in runs)
+    if single and several and not held_equal["joint_batch"]["equal"]:
+        found.append(
+            "learners = 1 is not data parallel: its batch is that of one learner, so it makes more steps from the same "
+            "tokens; workbench train --baseline RUN trains data parallel on the global batch of RUN"
+        )
+    # After a live change a value is a history, as in "rda, mean from round 57".
+    named = [{**run, "merge": re.split(r"[(,@]", run["merge"])[0]} for run in runs]
+    if labels := dict.fromkeys(label for run in named for label in emulated(run)):
+        found.append(f"emulated in some runs: {'; '.join(labels)}")
+    return found
+
+
+def failures(tapes: Sequence[xr.DataTree]) -> dict[int, str]:
+    """Return how each run that diverged or stalled did so, by its number."""
+    endings = {}
+    for number, tape in enumerate(tapes):
+        run = facts(tape)
+        if run["state_reason"] in FAILED:
+            endings[number] = f"{run['state_reason']} at merge {run['merges']:,}: its figures end there"
+        elif steps := (tape.attrs.get("imported") or {}).get("nonfinite_since"):
+            endings[number] = f"diverged: its loss is NaN or infinite from step {min(steps.values()):,} on"
+    return endings
+
+
+_NOT_IN_BASELINE = (
+    "preset",
+    "until.tokens",
+    "until.seconds",
+    "until.loss",
+    "virtual.slow",
+    "virtual.far_s",
+    "outer_momentum",
+    "anchor",
+    "codec",
+    "correct",
+    "dynamic_steps",
+    "first_round",
+    "machine.syncers",
+)
+"""Settings that a baseline has at their defaults."""
+
+
+def baseline(run: RunLike) -> RunConfig:
+    """Return the configuration of a data-parallel baseline for a run.
+
+    One process makes every step on the joint batch of all learners, which gives the mean of their gradients. Merges
+    only copy its parameters after each step. It makes as many steps as a learner of the run on average, so both process
+    the same tokens. Sequences, learning rates and evaluations are the same too.
+
+    ``learners=1`` alone is not data parallel: it has the batch of one learner, and makes M times as many steps for the
+    same tokens.
+
+    Parameters
+    ----------
+    run : path or xarray.DataTree
+        Run folder or open tape.
+
+    Raises
+    ------
+    ConfigError
+        The run was imported, or has made no whole step.
+
+    Examples
+    --------
+    >>> wb.launch(wb.baseline("runs/first"), method="data_parallel").wait()  # doctest: +SKIP
+    """
+    tape = opened(run)
+    config = config_of(tape)
+    if tape.attrs.get("imported") or not tape.attrs.get("config"):
+        raise ConfigError(
+            f"{tape.name} was imported from another trainer's logs, which do not describe its model and data"
+        )
+    found = summary(tape)
+    tokens = found["tokens_processed"] - found["tokens_rolled_back"]
+    steps = round(tokens / step_tokens(config))
+    if steps < 1:
+        raise ConfigError(
+            f"{tape.name} has processed {tokens:,.0f} tokens, less than one global batch; train it further"
+        )
+    every = (
+        config.eval_every
+        * config.period
+        / config.fragments
+        / merges_per_period(config.pace, config.learners, config.quorum)
+    )
+    defaults = flatten(RunConfig())
+    return config.set(
+        {
+            **{key: defaults[key] for key in _NOT_IN_BASELINE},
+            **METHODS["data_parallel"].values,
+            **joint_settings(flatten(config)),
+            "inner.horizon": horizon_of(config),
+            "rounds": steps,
+            "eval_every": max(1, round(every)) if config.eval_every else 0,
+        }
+    )

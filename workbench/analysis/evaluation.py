@@ -1,0 +1,321 @@
+"""`evaluate`: the validation loss of a recorded run at merges that were not evaluated while it ran."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from os import PathLike
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import numpy as np
+import xarray as xr
+
+from workbench.algorithms.merging import MergeInfo, MergeRow, MergeSettings
+from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
+from workbench.analysis.metrics.geometry import RECOMPUTED, against_m, by_merge, merge_coords
+from workbench.analysis.metrics.geometry import geometry_of as recorded_geometry
+from workbench.analysis.metrics.validation import efficiency, first_reach, merges_done
+from workbench.analysis.tables import Array, RunLike, config_of, on_yardstick, opened, tables_of, variable, yardstick
+from workbench.config import RunConfig
+from workbench.datasets import Yardstick, open_text, yardstick_of
+from workbench.errors import ConfigError
+from workbench.replay.environment import check_training
+from workbench.replay.exact import Replay, Replayed, replay
+from workbench.replay.exact import opened as to_replay
+from workbench.replay.execution import Progress
+from workbench.replay.report import ReplayDiffers
+from workbench.tape import TapeError, open_tape
+from workbench.tape.run_files import Evaluated, add_evaluations
+from workbench.training.initial_weights import initial_weights
+from workbench.training.program import TrainingProgram
+from workbench.utils.paths import local_path
+
+
+def evaluate(
+    run: str | PathLike[str],
+    at: Iterable[int] = (),
+    *,
+    reach: Sequence[float] = (),
+    like: str | PathLike[str] | None = None,
+    progress: Progress | None = None,
+) -> xr.Dataset:
+    """Measure the validation loss of a recorded run at more merges.
+
+    The weights are recomputed by exact replay. The losses are stored in ``evaluations.json`` in the run's folder, and
+    shown wherever the run is read. The tape does not change.
+
+    Parameters
+    ----------
+    run : path
+        Folder of the run.
+    at : iterable of int
+        Numbers of merges after which to measure, 0 for the initial weights; negative ones count from the end. By
+        default, without ``reach``, those of the run's own evaluations.
+    reach : sequence of float
+        Losses [nat]. For each the first merge that reached it is found by bisection.
+    like : path, optional
+        Another run whose validation set is used, to make both comparable; by default the run's own set.
+    progress : callable, optional
+
+    Returns
+    -------
+    xarray.Dataset
+        All evaluations of the run on that set, as in ``tape.wb.efficiency()``.
+
+    Raises
+    ------
+    ConfigError
+        There are no such merges, the text is not that of the run, or ``like`` was measured on another text.
+    TapeError
+        There is no tape of a training run, or its folder cannot be written.
+    ReplayDiffers
+        The replay differs from the run.
+
+    Examples
+    --------
+    >>> wb.evaluate("runs/first", range(0, 50, 5), reach=[3.0])   # doctest: +SKIP
+    """
+    folder = local_path(run)
+    tape = open_tape(folder)
+    check_training(tape, str(folder))
+    done = merges_done(tables_of(tape))
+    total = int(done[-1]) if len(done) else 0
+    wanted = sorted({_numbered(merges, total) for merges in at})
+    if not wanted and not reach:
+        wanted = sorted(set(tape["evals"].dataset["merges"].values.tolist()))
+    config, measured_on = _measured_on(tape, None if like is None else open_tape(Path(like)))
+    measure = _Measure(folder, tape, config, measured_on, done, progress)
+    for merges in wanted:
+        measure(merges)
+    for loss in reach:
+        _close_in(measure, loss, total)
+    return measure.evaluations()
+
+
+def _numbered(merges: int, total: int) -> int:
+    if isinstance(merges, bool) or merges != int(merges) or not -total - 1 <= merges <= total:
+        raise ConfigError(f"at {merges}: the run has {total} merges; allowed: 0 (the initial weights) to {total}")
+    return int(merges) % (total + 1)
+
+
+def _measured_on(tape: xr.DataTree, like: xr.DataTree | None) -> tuple[RunConfig, Yardstick]:
+    """Return configuration and identity of the validation set."""
+    config = config_of(tape)
+    if like is not None:
+        wanted, theirs = yardstick(like), config_of(like)
+        config = config.set(eval_batches=theirs.eval_batches, eval_batch=theirs.eval_batch)
+        if wanted is None or yardstick_of(config, tape.attrs["data_manifest"]) != wanted:
+            raise ConfigError(
+                f"{like.name} was measured on another validation text or context than {tape.name}; losses of the two "
+                "cannot be compared"
+            )
+    return config, yardstick_of(config, tape.attrs["data_manifest"])
+
+
+@dataclass
+class _Measure:
+    """Evaluator of a recorded run at any merge; it saves each result at once."""
+
+    folder: Path
+    run: xr.DataTree
+    config: RunConfig
+    measured_on: Yardstick
+    done: Array
+    progress: Progress | None
+
+    def evaluations(self) -> xr.Dataset:
+        """Return all evaluations on the validation set."""
+        return efficiency(on_yardstick(open_tape(self.folder), self.measured_on))
+
+    @cached_property
+    def losses(self) -> dict[int, float]:
+        known = self.evaluations()
+        return dict(zip(known["merges"].values.tolist(), known["loss"].values.tolist(), strict=True))
+
+    @cached_property
+    def _session(self) -> Replayed:
+        return replay(self.run, progress=self.progress)
+
+    @cached_property
+    def _program(self) -> TrainingProgram:
+        return TrainingProgram(self.config, open_text(self.config.data, self.folder))
+
+    def __call__(self, merges: int) -> None:
+        """Measure the weights after a number of merges, unless they were measured before."""
+        if merges in self.losses:
+            return
+        behind = int(np.flatnonzero(self.done == merges)[-1]) + 1 if merges else 0
+        weights = self._session.flat_weights(behind - 1) if merges else initial_weights(self.config)
+        found = self._program.scores(weights)
+        row = Evaluated(behind, merges, self._tokens(behind), found.loss, self.measured_on.digest, found.accuracy)
+        add_evaluations(self.folder, str(self.run.attrs["run_id"]), [row], self.measured_on._asdict())
+        self.losses[merges] = found.loss
+
+    def _tokens(self, behind: int) -> int:
+        """Return the tokens in the merges of the weights, weighted by fragment size."""
+        tables = tables_of(self.run)
+        merges, sizes = tables["merges"], tables.sizes
+        total, left = 0, int(self.done[behind - 1]) if behind else 0
+        for row in range(behind - 1, -1, -1):
+            if self.done[row] == left:
+                total += sizes[merges["fragment"][row]] * int(merges["tokens"][row])
+                left -= 1
+        return total // sum(sizes)
+
+
+def _close_in(measure: _Measure, loss: float, total: int) -> None:
+    """Halve the bracket of a loss until it is one merge wide."""
+    measure(0)
+    measure(total)
+    while True:
+        merges = sorted(measure.losses)
+        reached = first_reach(np.array([measure.losses[each] for each in merges]), np.array(merges), loss)
+        if not reached.by - reached.after > 1:  # NaN where it was not reached
+            return
+        measure(int(reached.after + reached.by) // 2)
+
+
+def to_json(found: xr.Dataset) -> dict[str, Any]:
+    return {str(name): column.values.tolist() for name, column in found.data_vars.items()}
+
+
+BLOCK = 1 << 16
+"""Elements of a fragment whose differences are in memory at once, as float64."""
+CELLS_MAX = 1 << 28
+"""Most numbers of the table of pairs, (merge, learner, learner)."""
+
+
+class Seen(NamedTuple):
+    """Outer gradients of one merge: learners, their weights, and all inner products <v_i, v_j>."""
+
+    learners: tuple[int, ...]
+    weights: Array
+    gram: Array
+    ages: Array  # [versions]
+    update_cosines: Array  # of each v to the outer step, Theta before less Theta after
+
+
+def geometry(run: RunLike, progress: Progress | None = None) -> xr.Dataset:
+    """Recompute a run and measure the outer gradients of every merge against each other.
+
+    v_m = anchor - theta_m is learner m's outer gradient for the fragment of a merge, s = sum w v / sum w their weighted
+    mean.  Two of random directions in n dimensions have a cosine near 0 (± 1/sqrt(n)), and the mean of M such shrinks
+    to 1/sqrt(M) of their norm: the reason for radial-directional averaging (arXiv 2604.21428).
+
+    Parameters
+    ----------
+    run : path or xarray.DataTree
+        A training run. It is replayed exactly, which takes about as long as its arithmetic.
+    progress : callable, optional
+
+    Returns
+    -------
+    xarray.Dataset
+        ``pair_cosine`` (merge, learner, other), 1 on the diagonal; ``mean_cosine`` (merge), the mean over pairs;
+        ``cosine_to_mean``, ``cosine_to_update``, ``norm``, ``age``, ``weight`` (merge, learner);
+        ``mean_norm_ratio`` (merge): ||s|| / (sum w ||v|| / sum w);
+        ``merged_norm`` (merge), as the tape has it; by number of contributors ``mean_cosine_of`` and
+        ``mean_norm_ratio_of``.  Attribute ``source`` says that they are recomputed.
+
+    Raises
+    ------
+    TapeError
+        No tape of a training run, or too many learners and merges for one table.
+    ConfigError
+        The data is not that of the run, or a part of its own is not trusted.
+    ReplayDiffers
+        The replay differs from the run.
+    """
+    tape, config, text, programs = to_replay(opened(run), trust=False, data=None)
+    found = recorded_geometry(tables_of(tape))
+    merges, learners = found["norm"].shape
+    if merges * learners * learners > CELLS_MAX:
+        raise TapeError(f"{merges} merges of {learners} learners have {merges * learners**2} pairs; up to {CELLS_MAX}")
+    execution = Replay(config, TrainingProgram(config, text), programs)
+    pairs, columns = _measured(_watched(execution, progress), (merges, learners))
+    data = by_merge(columns, _NAMES)
+    data["pair_cosine"] = variable(("merge", "learner", "other"), pairs, "cosine between two outer gradients")
+    data["merged_norm"] = variable("merge", found["merged_norm"], "norm of the merged outer gradient, recorded")
+    coords = {**merge_coords(tape, found), "other": np.arange(learners)}
+    return against_m(xr.Dataset(data, coords, {"source": RECOMPUTED}), ("mean_cosine", "mean_norm_ratio"))
+
+
+def _watched(execution: Replay, progress: Progress | None) -> list[Seen]:
+    watched: Any = Watched(execution.syncer.arithmetic)
+    execution.syncer.arithmetic = watched
+    execution.run(progress=progress)
+    if execution.findings.match == "diverged":
+        first = execution.findings.first
+        raise ReplayDiffers(f"the replay has other weights than the run: {first.text() if first else 'unknown'}")
+    return watched.seen
+
+
+class Watched:
+    """Syncer's arithmetic that measures every merge."""
+
+    def __init__(self, arithmetic: SyncerArithmetic) -> None:
+        self._arithmetic, self.seen = arithmetic, list[Seen]()
+
+    def merge(self, p: int, new_version: int, rows: Sequence[MergeRow], settings: MergeSettings) -> MergeInfo:
+        learners, values, weights, bases, _ = zip(*rows, strict=True)
+        theta, by_base = self._arithmetic.theta(p), settings.anchor == "base"
+        anchors = [
+            self._arithmetic.origin(self._arithmetic.anchor(p, base) if by_base else self._arithmetic.params_for(p, m))
+            for m, base in zip(learners, bases, strict=True)
+        ]
+        info = self._arithmetic.merge(p, new_version, rows, settings)
+        self._arithmetic.commit(p, new_version)
+        inner = gram([*anchors, theta], [*values, self._arithmetic.theta(p)])
+        with np.errstate(invalid="ignore", divide="ignore"):
+            cosines = np.clip(inner[-1, :-1] / np.sqrt(np.diag(inner)[:-1] * inner[-1, -1]), -1, 1)
+        ages = new_version - 1 - np.array(bases)
+        self.seen.append(Seen(learners, np.array(weights, float), inner[:-1, :-1], ages, cosines))
+        return info
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._arithmetic, name)
+
+
+def gram(anchors: Sequence[np.ndarray] | Array, values: Sequence[np.ndarray] | Array) -> Array:
+    """Return the inner products <v_i, v_j> of v = anchor - value, in float64, block by block."""
+    found = np.zeros((len(values), len(values)))
+    for start in range(0, len(values[0]), BLOCK):
+        end = start + BLOCK
+        v = np.stack(
+            [np.subtract(a[start:end], x[start:end], dtype=np.float64) for a, x in zip(anchors, values, strict=True)]
+        )
+        found += v @ v.T
+    return found
+
+
+def _measured(seen: Sequence[Seen], shape: tuple[int, int]) -> tuple[Array, dict[str, Array]]:
+    merges, learners = shape
+    pairs = np.full((merges, learners, learners), np.nan)
+    found = {name: np.full(merges if name.startswith("mean_") else shape, np.nan) for name in _NAMES}
+    for row, (who, weights, inner, ages, update_cosines) in enumerate(seen):
+        lengths, share, mine = np.sqrt(np.diag(inner)), weights / weights.sum(), (row, list(who))
+        dots = inner @ share
+        mean = float(np.sqrt(max(share @ dots, 0.0)))
+        with np.errstate(invalid="ignore", divide="ignore"):
+            cosine = np.clip(inner / np.outer(lengths, lengths), -1, 1)
+            found["cosine_to_mean"][mine] = np.clip(dots / (lengths * mean), -1, 1)
+            found["mean_norm_ratio"][row] = mean / (share @ lengths)
+        found["norm"][mine] = lengths
+        found["age"][mine], found["weight"][mine], found["cosine_to_update"][mine] = ages, share, update_cosines
+        pairs[row][np.ix_(who, who)] = cosine
+        if len(who) > 1:
+            found["mean_cosine"][row] = cosine[~np.eye(len(who), dtype=bool)].mean()
+    return pairs, found
+
+
+_NAMES = {
+    "norm": "norm of the contribution's outer gradient v",
+    "cosine_to_mean": "cosine of v to the weighted mean of all",
+    "cosine_to_update": "cosine of v to the outer step that its merge made",
+    "age": "merges of the fragment since the base [versions]",
+    "weight": "share of the weights of the merge",
+    "mean_cosine": "mean cosine over the pairs of the merge",
+    "mean_norm_ratio": "norm of the weighted mean over the weighted mean norm",
+}

@@ -1,0 +1,254 @@
+"""Facts of a run and its numbers in one dictionary: configuration, how far it came, totals, whether it ended."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any, NamedTuple
+
+import numpy as np
+import xarray as xr
+
+from workbench.analysis.epochs import epochs
+from workbench.analysis.metrics.availability import gaps
+from workbench.analysis.metrics.exchanges import declined_rounds
+from workbench.analysis.metrics.goodput import shares_within, time_shares, uptime_of
+from workbench.analysis.metrics.ledger import ledger_of, merged_share
+from workbench.analysis.metrics.participation import participation_of
+from workbench.analysis.metrics.staleness import staleness_of
+from workbench.analysis.presence import faults, presences
+from workbench.analysis.statistics import Spread, spread
+from workbench.analysis.tables import (
+    NS,
+    Array,
+    Source,
+    Tables,
+    accuracies,
+    or_none,
+    tables_of,
+    variable,
+)
+from workbench.config import PRESETS, RunConfig, diff, preset
+from workbench.config.methods import planned_merges
+from workbench.errors import ConfigError
+from workbench.protocol.records import Kind
+from workbench.protocol.syncer.budget import REACHED
+from workbench.tape.schema import DROPPED
+
+FINISHED, STOPPED, RUNNING, CUT_OFF = "finished", "stopped", "running", "cut_off"
+"""States of a run: all merges done; ended before; being written; without an end and a writer (killed, or the disk was
+full)."""
+SHOWN = (
+    "learners", "quorum", "fragments", "period", "overlap", "grace", "grace_s", "grace_gamma", "grace_cap_steps",
+    "eligibility", "lead", "anchor", "merge", "weights", "outer", "outer_rate", "outer_momentum", "fold", "codec",
+    "seed",
+)  # fmt: skip
+"""Most important keys of the configuration."""
+
+
+def facts(source: Source, *, written: bool = False) -> dict[str, Any]:
+    """Describe a run: its configuration, how far it came, and whether it ended.
+
+    ``written``: a process writes it at present. ``config`` has the keys of `SHOWN`, ``changed`` those that differ from
+    the preset with both values. ``duration_s`` counts from the start of rounds, which was at ``began_s`` on the
+    processes' clocks. ``torn_bytes`` are of records that a crash cut off in mid-write. Of an ``imported`` run no key of
+    ``config`` is known. ``merges`` are all on the tape, also the ``merges_rolled_back`` by a resume or a failover.
+    """
+    tables = tables_of(source)
+    config = tables.config
+    attrs = source.attrs if isinstance(source, xr.DataTree) else {}
+    began, ended = tables.span_ns
+    closed, imported = bool(attrs.get("closed")), bool(attrs.get("imported"))
+    reasons = tables["events"]["reason"][tables.events_of(Kind.RUN_ENDED)].tolist()
+    state = STOPPED if reasons or closed else RUNNING if written else CUT_OFF
+    base = config if imported else preset(config.preset) if config.preset in PRESETS else RunConfig()
+    merges = len(tables["merges"]["event"])
+    return {
+        **{name: str(attrs.get(name, "")) for name in ("run_id", "clock", "code_version", "journal_head")},
+        "preset": config.preset,
+        "config": {key: None if imported else getattr(config, key) for key in SHOWN},
+        "changed": {key: list(values) for key, values in diff(base, config).items()},
+        "state": FINISHED if reasons and reasons[-1] in REACHED else state,
+        "state_reason": str(reasons[-1]) if reasons else "",
+        "closed": closed,
+        "merges": merges,
+        "merges_rolled_back": _merges_rolled_back(tables),
+        "merges_wanted": merges if imported else max(planned_merges(config) - len(declined_rounds(tables)), 0),
+        "duration_s": (ended - began) * NS,
+        "began_s": began * NS,
+        "learners_seen": tables.learners,
+        "torn_bytes": int(attrs.get("torn_bytes", 0)),
+        "faults_planned": dict(attrs.get("faults") or {}),
+        "imported": imported,
+    }
+
+
+def _merges_rolled_back(tables: Tables) -> int:
+    """Return the merges before the last return to a checkpoint that this checkpoint does not hold."""
+    cuts = {event: start["cut"] for event, start in tables.details_of(Kind.SYNCER_STARTED).items() if start.get("cut")}
+    if not cuts:
+        return 0
+    resumed = max(cuts)
+    return int(np.count_nonzero(tables["merges"]["event"] < resumed) - sum(cuts[resumed]["versions"]))
+
+
+def summary(source: Source, config: RunConfig | None = None, sizes: Sequence[int] | None = None) -> dict[str, Any]:
+    """Summarise a run.
+
+    Parameters
+    ----------
+    source : tables or tape
+        An open tape, or its `workbench.analysis.tables.Tables`.
+    config : RunConfig, optional
+        Configuration at the start of the run; a tape's own by default.
+    sizes : sequence of int, optional
+        Elements of each fragment; a tape's own by default, else equal.
+
+    Returns
+    -------
+    dict
+        ``rounds`` (opened or passed over), ``merges``, ``tokens_*``, ``val_loss_first`` (of the untrained model),
+        ``val_loss_last``, ``accuracy`` [%] of a model that tells classes, ``merged_share`` (of the processed tokens),
+        ``goodput``, ``participation_of_possible`` (contributions over merges x learners: the participation that
+        headlines show), ``uptime``, ``merge_availability``, ``participation`` (only of learners under no fault);
+        ``time_s`` from the start of rounds to the close of the run [s]; None for unknown values, also those that an
+        imported log cannot tell. ``epochs`` are passes over the training set.
+    """
+    tables = tables_of(source, config, sizes)
+    order = np.argsort(tables["evals"]["merges"], kind="stable")
+    losses, right = tables["evals"]["loss"][order].tolist(), accuracies(tables["evals"], tables)[order].tolist()
+    first = losses[0] if losses and tables["evals"]["merges"].min() == 0 else None
+    began, closed = tables.span_ns
+    part = participation_of(tables)
+    numbers = {
+        "merged_share": merged_share(tables),
+        "goodput": time_shares(tables).goodput,
+        "participation_of_possible": part.of_possible,
+        "uptime": uptime_of(tables),
+        "merge_availability": gaps(tables).merge_availability,
+        "participation": part.share,
+    }
+    figures = {
+        "rounds": len(np.unique(tables["events"]["round"][tables.events_of(Kind.ROUND_OPENED)])),
+        "merges": len(tables["merges"]["event"]),
+        **ledger_of(tables).totals(),
+        "epochs": epochs(source),
+        "val_loss_first": first,
+        "val_loss_last": losses[-1] if losses else None,
+        **({"accuracy": right[-1]} if losses and np.isfinite(right[-1]) else {}),
+        **{name: or_none(value) for name, value in numbers.items()},
+        "time_s": (closed - began) * NS,
+    }
+    untold = source.wb.untold if isinstance(source, xr.DataTree) else {}
+    unknown = {*untold, *(name for name in figures if "ledger" in untold and name.startswith("tokens_"))}
+    return {name: None if name in unknown else value for name, value in figures.items()}
+
+
+def step_times(tables: Tables) -> list[Spread]:
+    """Return the mean duration of a learner's step [s], with waiting and injected slow-downs inside it."""
+    steps = tables["steps"]
+    took = (steps["end_ns"] - steps["start_ns"]) * NS
+    return [spread(took[steps["learner"] == learner]) for learner in range(tables.learners)]
+
+
+def processes_started(tables: Tables) -> list[int]:
+    return [len(presence.lives) for presence in presences(tables)]
+
+
+FROM = "s from the start of rounds"
+"""Origin and unit of the times of a part."""
+
+
+class _Row(NamedTuple):
+    """One quantity: its count, mean and total, with their units."""
+
+    quantity: str
+    number: int
+    mean: float = np.nan
+    mean_unit: str = ""
+    total: float = np.nan
+    total_unit: str = ""
+
+
+def _mean(quantity: str, values: Array, unit: str, total_unit: str = "") -> _Row:
+    """Return the mean of the finite values, and their total if that has a unit."""
+    known = values[np.isfinite(values)].astype(float)
+    mean, total = (known.mean() if len(known) else np.nan), (known.sum() if total_unit else np.nan)
+    return _Row(quantity, len(known), float(mean), unit, float(total), total_unit)
+
+
+def within(source: Source, start_s: float, end_s: float) -> xr.Dataset:
+    """Return counts, means and totals of a part of a run.
+
+    Parameters
+    ----------
+    start_s, end_s : float
+        [s from the start of rounds]
+
+    Returns
+    -------
+    xarray.Dataset
+        By quantity: ``count``; ``mean`` and ``total`` with ``mean_unit`` and ``total_unit`` (NaN and "" where there is
+        none). A step counts, with its tokens, where it ends; of goodput an edge takes its part. Coordinate
+        ``quantity`` holds the names.
+
+    Raises
+    ------
+    ConfigError
+        The end is not after the start.
+    """
+    if not start_s < end_s:
+        raise ConfigError(f"from {start_s:g} s to {end_s:g} s is not a time; give an end after the start")
+    untold = source.wb.untold if isinstance(source, xr.DataTree) else {}
+    rows = list(_quantities(tables_of(source), start_s, end_s, shares="goodput" not in untold))
+    if "step_times" in untold:  # a row of this import stands for several steps
+        rows = [row for row in rows if row.quantity != "inner steps"]
+    quantities, *columns = zip(*rows, strict=True)
+    meanings = {
+        "count": "how many", "mean": "mean [as in mean_unit]", "mean_unit": "unit of the mean",
+        "total": "total, where it means something [as in total_unit]", "total_unit": "unit of the total",
+    }  # fmt: skip
+    return xr.Dataset(
+        {name: variable("quantity", list(x), text) for (name, text), x in zip(meanings.items(), columns, strict=True)},
+        {"quantity": list(quantities)},
+        {"start_s": start_s, "end_s": end_s, "times": FROM},
+    )
+
+
+def _quantities(tables: Tables, start_s: float, end_s: float, *, shares: bool) -> Iterator[_Row]:
+    events, steps, sent = tables["events"], tables["steps"], tables["contributions"]
+    length = end_s - start_s
+
+    def inside(time_ns: Array) -> Array:
+        at = tables.since_began(time_ns)
+        return np.asarray((at >= start_s) & (at < end_s))
+
+    def happened(kind: Kind) -> Array:
+        found = tables.events_of(kind)
+        return found[inside(events["time_ns"][found])]
+
+    ended = inside(steps["end_ns"])
+    yield _mean("inner steps", (steps["end_ns"] - steps["start_ns"])[ended] * NS, "s a step", "learner s")
+    tokens = float(steps["tokens"][ended].sum())
+    yield _Row("tokens processed", int(ended.sum()), tokens / length, "tokens/s", tokens, "tokens")
+    yield _mean("training loss", steps["loss"][ended], "nat")
+    yield _mean("validation loss", events["value"][happened(Kind.EVALUATED)], "nat")
+    rounds, made = len(happened(Kind.ROUND_OPENED)), inside(tables.merged_ns)
+    yield _Row("rounds opened", rounds, rounds / length, "1/s")
+    merges = int(made.sum())
+    yield _Row("merges", merges, merges / length, "1/s")
+    yield _mean("norm of the outer gradient", tables["merges"]["norm"][made], "1")
+    came = (sent["arrival_ns"] >= 0) & inside(sent["arrival_ns"])
+    size = float(np.maximum(sent["bytes"][came], 0).sum())
+    yield _Row("contributions received", int(came.sum()), size / length, "B/s", size, "B")
+    taken = tables.merged_rows
+    taken = taken[made[sent["merge"][taken]]]
+    yield _Row("contributions merged", len(taken), len(taken) / merges if merges else np.nan, "learners a merge")
+    dropped = int((came & (sent["fate"] == DROPPED)).sum())
+    yield _Row("contributions not merged", dropped, dropped / length, "1/s")
+    yield _mean("lag from capture to merge", staleness_of(tables)["lag"][taken], "s", "s")
+    if shares:
+        began_ns = tables.span_ns[0]
+        [used] = shares_within(tables, [(began_ns + round(start_s / NS), began_ns + round(end_s / NS))])
+        there, useful_s = int((used.allocated_ns > 0).sum()), float(used.useful_ns.sum() * NS)
+        yield _Row("goodput (of so many learners)", there, used.goodput, "1", useful_s, "learner s")
+    yield _Row("faults injected", int(inside(faults(tables).start_ns).sum()))

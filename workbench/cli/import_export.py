@@ -1,0 +1,164 @@
+"""Verbs ``import`` and ``export``: tapes from the logs of other trainers, and in the formats of other programs."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from rich.text import Text
+
+from workbench.cli import options, output
+from workbench.cli.units import plural
+from workbench.errors import ConfigError
+from workbench.utils.files import typed
+from workbench.utils.progress import reporting
+
+if TYPE_CHECKING:
+    from workbench.importers.api import Imported
+
+TABLES = ("perfetto", "netcdf", "csv", "tensorboard")
+"""Keys of `workbench.exporters.api.WRITERS`."""
+PICTURES = {"gif": ("start_s", "end_s", "theme", "speed"), "svg": ("start_s", "end_s", "theme", "picture")}
+"""Formats of pictures, with the arguments that they take."""
+WEIGHTS = ("snapshot", "recompute", "trust")
+MODELS = {"hf": (*WEIGHTS, "tokenizer"), "safetensors": WEIGHTS, "orbax": WEIGHTS}
+"""Formats of models, with the arguments that they take."""
+FLAGS = {"start_s": "--from", "end_s": "--to"}
+"""Flags that only some formats have."""
+FLAGS |= {name: f"--{name}" for name in ("speed", "picture", "theme", *MODELS["hf"])}
+SNAPSHOT_HELP = "weights of this checkpoint (default: those after the last merge)"
+TOKENIZER_HELP = "hf:OWNER/NAME or a tokenizer.json, for a run on token ids that recorded none"
+
+
+def add_import(parser: options.Parser) -> None:
+    from workbench.importers.field_map import KEYS
+
+    keys = "\n".join(f"  {line}" for line in KEYS.splitlines())
+    parser.description = f"{parser.description}\n\nMAP.toml names the fields of a line by what they mean:\n\n{keys}"
+    parser.flag("files FILE", "logs, in any order, or folders of them", Path, nargs="+")
+    parser.flag("--map MAP.toml", "file that names the fields (default: they are recognised)", Path)
+    parser.flag("--suggest-map", "print a map for the first FILE, and import nothing")
+    parser.flag("--out RUN", "folder of the run; new or empty", Path)
+
+
+def run_import(arguments: argparse.Namespace) -> int:
+    """Make a tape of the logs of another trainer: JSON lines, JSON documents, CSV,
+    console text or TensorBoard's event files, as Hugging Face, Lightning, W&B,
+    MLflow, torchtitan, MaxText, NeMo, Megatron and torchft write them.
+
+    Fields are recognised by their usual names, and the command prints which ones.
+    If it is wrong, name them in a map. A log has no record of which event caused
+    which, so this is derived: lines of one replica follow each other by their
+    times; a sync comes after the latest step of every participant, and before
+    their next one; all other events count as concurrent. The tape names what it
+    cannot know; inspect, compare, export and tape.wb.past(...) work on it.
+    """
+    from workbench.importers.api import import_logs
+
+    if arguments.suggest_map:
+        _print_map(arguments.files[0])
+        return 0
+    if arguments.out is None:
+        raise ConfigError("--out is missing: the folder of the run, for example --out runs/imported")
+    with reporting("importing") as report:
+        found = import_logs(
+            arguments.files,
+            arguments.map,
+            arguments.out,
+            lambda share, what: report(int(100 * share), 100, f"% {what}"),
+        )
+    data = {**found._asdict(), "path": str(found.path)}
+    output.tell(arguments.json, data, _imported(found, recognised=arguments.map is None))
+    return 0
+
+
+def _imported(found: Imported, recognised: bool) -> Iterator[Any]:
+    left_out = {"of neither": found.skipped, "cut off at the end of a file": found.torn, "damaged": found.damaged}
+    counts = [plural(len(found.replicas), "replica"), plural(found.steps, "step"), plural(found.syncs, "sync")]
+    counts += [plural(found.evaluations, "evaluation")] if found.evaluations else []
+    lines = [plural(found.lines, "line"), *(f"{number:,} {what}" for what, number in left_out.items() if number)]
+    yield f"{found.path}: {', '.join(counts)} from {', '.join(lines)}"
+    yield from (f"recognised {line}" for line in found.recognised if recognised)
+    yield from (f"note: {line}" for line in found.remarks)
+    yield Text(f"not in the log: {', '.join(found.untold)}", style="dim")
+    yield f"more: workbench inspect {typed(found.path)}"
+
+
+def _print_map(path: Path) -> None:
+    from workbench.importers.detect_fields import suggested_map
+    from workbench.importers.field_map import logs_in
+    from workbench.importers.parsers import open_log
+    from workbench.importers.validate import check_files
+
+    path = logs_in([path])[0]
+    check_files([path])
+    print(suggested_map(open_log(path)))
+
+
+def add_checkpoint(parser: options.Parser, prefix: str = "") -> None:
+    parser.add_argument(
+        "--checkpoint", "--snapshot", dest="snapshot", metavar="N", type=int, help=prefix + SNAPSHOT_HELP
+    )
+
+
+def add_export(parser: options.Parser) -> None:
+    parser.shared("run")
+    formats = (*MODELS, *TABLES, *PICTURES)
+    parser.add_argument("--format", metavar="FORMAT", choices=formats, required=True, help=", ".join(formats))
+    parser.flag("--out PATH", "file, or folder for hf, orbax, csv and tensorboard; must not exist yet", required=True)
+    parser.flag("--force", "replace an existing file, or a folder that holds only files of this format")
+    add_checkpoint(parser, "models: ")
+    parser.flag("--recompute", "models: replay the tape, for a run that stores no weights; needs the corpus")
+    parser.shared("--trust")
+    parser.flag("--tokenizer NAME", f"hf: {TOKENIZER_HELP}")
+    parser.flag("--from S", "gif, svg: begin at this time [s from the start of training]", float, dest="start_s")
+    parser.flag("--to S", "gif, svg: end at this time", float, dest="end_s")
+    parser.flag("--speed X", "gif: seconds of the run in one second of the film", float)
+    parser.flag("--picture", "svg: what is drawn (default: lanes)", ("lanes", "grid"))
+    parser.flag("--theme", "gif, svg (default: light)", ("light", "dark"))
+
+
+def run_export(arguments: argparse.Namespace) -> int:
+    """Write a run's model or tape in another program's format.
+    hf: a folder for transformers and lm-eval, with weights, config and tokenizer.
+    safetensors, orbax: the params of any model under their own names. All three
+    read the stored weights, and check them against the recorded digests.
+    tensorboard: losses, learning rate, gradient norm and merges as scalars.
+    perfetto: a Chrome trace in JSON for ui.perfetto.dev (drop the file on the
+    page), with steps, rounds and their states, merges, faults, and arrows from
+    contributions to merges to folds. A name that ends in .gz is compressed.
+    netcdf: one file, a group for each table; xarray.open_datatree reads it.
+    csv: a folder with a file for each table; text that a spreadsheet would take
+    for a formula begins with an apostrophe.
+    gif: the learner grid over the run, or over --from and --to, 20 s long at most
+    unless --speed says how many seconds of the run a second shows.
+    svg: the lanes of that time, or with --picture grid the learners at its end.
+    """
+    from workbench.training.process_setup import stay_on_cpu
+
+    stay_on_cpu()
+    path = _written(arguments.run, arguments.format, arguments.out, arguments.force, vars(arguments))
+    files = [file for file in path.rglob("*") if file.is_file()] if path.is_dir() else [path]
+    size = sum(file.stat().st_size for file in files)
+    data = {"format": arguments.format, "out": str(path), "files": len(files), "bytes": size}
+    what = plural(len(files), "file") if path.is_dir() else "one file"
+    output.tell(arguments.json, data, [f"{path}: {what}, {size:,} bytes"])
+    return 0
+
+
+def _written(run: Path, form: str, out: str, force: bool, flags: dict[str, Any]) -> Path:
+    asked = {name: flags[name] for name in FLAGS if flags[name] is not None and flags[name] is not False}
+    wrong = [FLAGS[name] for name in asked if name not in {**PICTURES, **MODELS}.get(form, ())]
+    if wrong:
+        raise ConfigError(f"{', '.join(wrong)} has no effect with --format {form}; leave it out")
+    if form not in PICTURES:
+        from workbench.exporters.api import export
+
+        return export(run, form, out, force=force, **asked)
+    from workbench.views.animation import gif, svg
+
+    if form == "gif":
+        return gif(run, out, force=force, **asked)
+    return svg(run, out, what=asked.pop("picture", "lanes"), force=force, **asked)

@@ -1,0 +1,161 @@
+"""Failures of a cluster's nodes, as a law of repair times, as another cluster or as faults of a run."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, field
+from typing import Any
+
+import numpy as np
+
+from workbench.algorithms import rng
+from workbench.algorithms.rng import sub_seed
+from workbench.cluster_sim.hardware import Cluster, cluster_of
+from workbench.cluster_sim.repairs import Fit, MeasuredRepair, fit_repair
+from workbench.config import RunConfig
+from workbench.errors import ConfigError
+from workbench.faults.kinds import FaultPlan
+from workbench.faults.plan import horizon_s
+from workbench.faults.scenario import faults_of_tables, scenario_of
+
+Array = np.ndarray[Any, np.dtype[Any]]
+DAY_S = 86_400.0
+DOWN_MIN_S = 0.001
+"""Shortest time away [s]; 0 would mean for ever."""
+
+
+@dataclass(frozen=True)
+class FailureLog:
+    """Failures of a cluster's nodes.
+
+    Attributes
+    ----------
+    name : str
+        Of the file.
+    nodes : int
+        Number of nodes in the log, failed or not.
+    start_s, end_s : ndarray (failure,)
+        Seconds since the first row of the log; infinite for an unknown end.
+    counts : dict of str to int
+        ``rows`` read; ``unsorted``, ``repeated``, ``overlapping``, ``without_end``, ``without_start`` and ``ignored``
+        (other events) among them; for a list of jobs, ``guessed`` counts jobs whose failed node it does not name.
+    node : ndarray (failure,)
+        Name of the node that failed.
+    """
+
+    name: str
+    nodes: int
+    days: float
+    start_s: Array = field(repr=False)
+    end_s: Array = field(repr=False)
+    counts: dict[str, int]
+    node: Array = field(repr=False, default_factory=lambda: np.array([], str))
+
+    @property
+    def repairs_s(self) -> Array:
+        """Repair times of the failures whose end is known [s]."""
+        took = self.end_s - self.start_s
+        return took[np.isfinite(took)]
+
+    @property
+    def per_node_day(self) -> float:
+        """Interruptions of a node in a day."""
+        return len(self.start_s) / (self.nodes * self.days)
+
+    @property
+    def away(self) -> float:
+        """Mean share of the nodes that was away."""
+        took = np.minimum(self.end_s, self.days * DAY_S) - self.start_s
+        return float(took.sum() / (self.nodes * self.days * DAY_S))
+
+    def fit(self, law: str = "weibull") -> Fit:
+        """Fit a law of repair times, ``exponential`` or ``weibull`` (exponentiated); open failures are censored."""
+        open_s = self.days * DAY_S - self.start_s[np.isinf(self.end_s)]
+        return fit_repair(self.repairs_s, open_s, law)
+
+    def faults(self, config: RunConfig, in_s: float | None = None) -> FaultPlan:
+        """Return these failures as faults of a run, for `workbench.launch`.
+
+        Each learner plays one of the nodes; if more nodes failed than there are learners, the run's seed draws them. A
+        failure kills its learner, and the node's return starts the learner again. Overlapping failures of a node are
+        one. A node that never returns in the log stays away. Where a later failure shows that it was back, or the log
+        has no ends at all, its learner starts again after the usual time of a ``kill``.
+
+        Parameters
+        ----------
+        in_s : float, optional
+            Time of the run to which the whole log is scaled [s]; the run's expected length by default.
+
+        Raises
+        ------
+        ConfigError
+            The time is not above 0.
+        """
+        length_s = horizon_s(config) if in_s is None else in_s
+        if not 0 < length_s < math.inf:
+            raise ConfigError(f"a failure log cannot happen in {length_s:g} s; allowed: any time above 0")
+        names = _drawn(sorted(set(self.node.tolist())), config)
+        scale = length_s / (self.days * DAY_S)
+        ends_known = bool(np.isfinite(self.end_s).any())
+        kills: list[dict[str, Any]] = []
+        for learner, name in enumerate(names):
+            mine = self.node == name
+            for start_s, down_s in _away(self.start_s[mine], self.end_s[mine], ends_known):
+                kills.append({"kind": "kill", "learner": learner, "at_s": round(start_s * scale, 3)})
+                if down_s is not None:
+                    kills[-1]["down_s"] = round(max(DOWN_MIN_S, down_s * scale), 3) if math.isfinite(down_s) else 0.0
+        played = "".join(f"# L{learner} plays node {name!a}\n" for learner, name in enumerate(names))
+        note = (
+            f"{self.name}: {_counted(len(self.start_s), 'failure')} among {_counted(self.nodes, 'node')} in "
+            f"{self.days:.3g} days; {_counted(len(names), 'learner')} of {config.learners} play a node each, which "
+            f"makes {_counted(len(kills), 'kill')} in {length_s:.4g} s of the run (--faults-in TIME for another length)"
+        )
+        faults = faults_of_tables(kills, self.name, config)
+        return FaultPlan(faults, scenario=played + scenario_of(kills), notes=(note,))
+
+    def cluster(self, base: Cluster | str | None = None, *, node_chips: int = 8, **numbers: Any) -> Cluster:
+        """Return a cluster whose nodes fail as often as these, and whose repair times are drawn from theirs.
+
+        Parameters
+        ----------
+        base : Cluster or str, optional
+            Everything else, as for `simulate`.
+        node_chips : int
+            Chips of a node.
+        **numbers
+            Other numbers of the cluster.
+        """
+        mtbi_years = node_chips / (self.per_node_day * 365.25)
+        repair = MeasuredRepair(tuple(self.repairs_s.tolist()), self.name)
+        given = {"mtbi_years": mtbi_years, "slice_chips": node_chips, "repair": repair, "preset": "", **numbers}
+        return cluster_of(base).set(**given)
+
+
+def _drawn(names: list[str], config: RunConfig) -> list[str]:
+    """Return the nodes that learners play, by learner."""
+    if len(names) <= config.learners:
+        return names
+    seed = sub_seed(config.seed, "failure log")
+    order = sorted(range(len(names)), key=lambda number: rng.uniform(seed, number))
+    return [names[number] for number in order[: config.learners]]
+
+
+def _away(start_s: np.ndarray, end_s: np.ndarray, ends_known: bool) -> list[tuple[float, float | None]]:
+    """Return the start and length of each absence of a node [s]: infinite for good, None if unknown."""
+    found: list[tuple[float, float | None]] = []
+    until = -math.inf
+    for at, (start, end) in enumerate(zip(start_s.tolist(), end_s.tolist(), strict=True)):
+        if math.isinf(end) and (not ends_known or at + 1 < len(start_s)):
+            if start > until:
+                found.append((start, None))
+        elif start > until:
+            found.append((start, end - start))
+            until = end
+        elif end > until:
+            found[-1] = (found[-1][0], end - found[-1][0])
+            until = end
+    return found
+
+
+def _counted(number: int, what: str) -> str:
+    return f"{number:,} {what}{'s' * (number != 1)}"

@@ -1,0 +1,272 @@
+"""Description of a cluster: chips, slices, racks, sites and learners, their failure rates and recovery times.
+
+Each number is a field with its unit, its range and the source of its default. Presets are clusters with published
+figures.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import math
+import re
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from workbench.cluster_sim.repairs import ExponentialRepair, FixedRepair, Repair, parse_repair
+from workbench.config.aliases import nearest
+from workbench.errors import ConfigError
+
+YEAR_S = 365.25 * 86400.0
+PAPER = "arXiv 2604.21428"
+FITTED = f"fitted to Table 1 of {PAPER}"
+TABLE_13 = f"Table 13 of {PAPER}"
+GROUPED = re.compile(r"\d{1,3}(,\d{3})+(\.\d+)?")
+"""Number with a comma before every three digits."""
+SIZES = {"k": 1e3, "M": 1e6, "G": 1e9, "T": 1e12}
+"""Factors of the letters after a number."""
+
+
+def quantity(default: float, unit: str, low: float, high: float, about: str, source: str) -> Any:
+    """Return a dataclass field with its unit, its range, its meaning and the source of its default."""
+    return field(default=default, metadata={"unit": unit, "low": low, "high": high, "about": about, "source": source})
+
+
+@dataclass(frozen=True)
+class Cluster:
+    """Chips that train in M learners, and their interruptions.
+
+    A failure takes away its whole slice until the chip is repaired. It is noticed at the end of the step in which it
+    occurred. Chips of a stopped learner do not fail. `Cluster.numbers` lists every field with its value, unit, range
+    and source.
+    """
+
+    chips: int = quantity(1_200_000, "chips", 1, 10**9, "chips that train", PAPER)
+    learners: int = quantity(8, "learners", 1, 4096, "M, groups that train on their own", PAPER)
+    slice_chips: int = quantity(6144, "chips", 1, 10**9, "chips that one failure takes away", FITTED)
+    mtbi_years: float = quantity(1.0, "years", 1e-5, 1e6, "mean time between interruptions of a chip", PAPER)
+    repair: Repair = field(default=FixedRepair(65.0), metadata={"unit": "s", "source": FITTED,
+                           "about": "time until a failed slice is back"})  # fmt: skip
+    rack_chips: int = quantity(0, "chips", 0, 10**9, "chips of a rack (0: racks do not fail as a whole)", "none")
+    rack_mtbi_years: float = quantity(0.0, "years", 0, 1e6, "mean time between failures of a rack (0: never)", "none")
+    sites: int = quantity(1, "sites", 1, 1000, "sites over which the learners are spread", "none")
+    site_mtbi_years: float = quantity(0.0, "years", 0, 1e6, "mean time between failures of a site (0: never)", "none")
+    site_repair_h: float = quantity(4.0, "h", 0, 1e5, "time until a failed site is back", "assumed")
+    step_s: float = quantity(9.0, "s", 1e-3, 1e5, "time of a step, after which failures are noticed", FITTED)
+    step_spread: float = quantity(0.0, "1", 0, 2, "coefficient of variation of a learner's steps", "none")
+    slow_learners: float = quantity(0.0, "1", 0, 1, "share of the learners that are slower", "none")
+    slow_factor: float = quantity(1.0, "1", 1, 100, "how much longer their steps take", "none")
+    detect_s: float = quantity(0.0, "s", 0, 1e6, "from a failure's step to the start of the recovery", FITTED)
+    shrink_s: float = quantity(12.2, "s", 0, 1e6, "resizing without the slices that failed", FITTED)
+    grow_s: float = quantity(12.2, "s", 0, 1e6, "resizing with the slices that are back", FITTED)
+    restart_s: float = quantity(24.4, "s", 0, 1e6, "restart of a learner that cannot resize", FITTED)
+    checkpoint_s: float = quantity(0.0, "s", 0, 1e7, "steps between two checkpoints (0: no work is lost)", FITTED)
+    spare_slices: int = quantity(0, "slices", 0, 10**6, "idle slices of each learner that take over", "none")
+    preempt_every_d: float = quantity(
+        0.0, "d", 0, 1e5, "between two planned preemptions of a learner (0: never)", "none"
+    )
+    preempt_h: float = quantity(1.0, "h", 0, 1e5, "how long a planned preemption lasts", "assumed")
+    preempt_share: float = quantity(1.0, "1", 0, 1, "share of a learner's slices that it takes", "assumed")
+    scavenged: float = quantity(0.0, "1", 0, 100, "extra chips for a part of the work, as a share of the chips", "none")
+    scavenged_work: float = quantity(0.5, "1", 0, 1, "share of the work that is done while they are there", PAPER)
+    period: int = quantity(24, "steps", 1, 10**6, "H, between two exchanges of the same fragment", PAPER)
+    fragments: int = quantity(24, "1", 1, 10**6, "P, parts in which the model is exchanged", PAPER)
+    overlap: int = quantity(2, "steps", 0, 10**6, "tau, time that an exchange may take for free", PAPER)
+    parameters: float = quantity(5e9, "parameters", 1, 1e15, "size of the model", TABLE_13)
+    wire_bits: float = quantity(16.0, "bit", 0.1, 64, "bits of a parameter on the wire", TABLE_13)
+    tokens_per_chip_s: float = quantity(
+        6100.0, "tokens/s", 1e-9, 1e12, "throughput of a chip", "assumed: 40 % of 459 TFLOP/s at 6 FLOP a parameter"
+    )
+    chip_hour_price: float = quantity(0.0, "per chip and hour", 0, 1e9, "price (0: no cost is told)", "none")
+    preset: str = ""
+
+    def __post_init__(self) -> None:
+        if isinstance(self.repair, str):
+            object.__setattr__(self, "repair", parse_repair(self.repair))
+        for one in dataclasses.fields(self):
+            if "low" in one.metadata:
+                object.__setattr__(self, one.name, _checked(one, getattr(self, one.name)))
+        if self.slice_chips > self.chips:
+            raise ConfigError(
+                f"chips = {self.chips:,} do not fill one slice of slice_chips = {self.slice_chips:,}; "
+                f"allowed: slice_chips up to {self.chips:,}"
+            )
+        if self.chips % self.learners:
+            chips = max(1, round(self.chips / self.learners)) * self.learners
+            raise ConfigError(
+                f"learners = {self.learners:,} does not divide chips = {self.chips:,}; allowed: equal shares, as "
+                f"chips = {chips:,}, learners = {divisors_near(self.chips, self.learners)}"
+            )
+
+    def set(self, **numbers: Any) -> Cluster:
+        """Return a copy with other numbers, after the usual checks.
+
+        Raises
+        ------
+        ConfigError
+            For an unknown name or a number that is not possible.
+        """
+        known = [one.name for one in dataclasses.fields(self)]
+        for name in numbers:
+            if name not in known:
+                raise ConfigError(f"a cluster has no {name!r}; allowed: {', '.join(known[:-1])}")
+        return dataclasses.replace(self, **numbers)
+
+    def with_scavenged(self) -> Cluster:
+        """Return the cluster with its extra chips: as more learners, which must be whole, or as a larger one if there
+        is only one.
+        """
+        if self.learners == 1:
+            return self.set(chips=round(self.chips * (1 + self.scavenged)), scavenged=0.0)
+        learners = self.learners * (1 + self.scavenged)
+        if abs(learners - round(learners)) > 1e-9:
+            raise ConfigError(
+                f"scavenged = {self.scavenged:g} of {self.learners} learners are not a whole number; "
+                f"allowed: multiples of {1 / self.learners:g}"
+            )
+        return self.set(chips=self.learner_chips * round(learners), learners=round(learners), scavenged=0.0)
+
+    @property
+    def learner_chips(self) -> int:
+        """Chips of one learner."""
+        return self.chips // self.learners
+
+    @property
+    def slices(self) -> int:
+        """Slices of one learner: the nearest whole number, at least one."""
+        return max(1, round(self.learner_chips / self.slice_chips))
+
+    def numbers(self) -> list[Number]:
+        """Return every number with its unit, range, meaning and source."""
+        said = SOURCES.get(self.preset, {})
+        found = []
+        for one in dataclasses.fields(self)[:-1]:
+            value, about = getattr(self, one.name), one.metadata
+            source = said.get(one.name, about["source"] if value == one.default else "given")
+            limits = (about.get("low", 0.0), about.get("high", math.inf))
+            found.append(Number(one.name, value, about["unit"], limits, about["about"], source))
+        return found
+
+
+class Number(NamedTuple):
+    """One number of a cluster: name, value, unit, lowest and highest value allowed, meaning and source."""
+
+    name: str
+    value: Any
+    unit: str
+    limits: tuple[float, float]
+    about: str
+    source: str
+
+
+def number_in(name: str, text: str) -> float:
+    """Return the number in a text with digit groups or a letter for the size.
+
+    Examples
+    --------
+    >>> number_in("chips", "1.2M"), number_in("chips", "150_000"), number_in("chips", "1,200,000")
+    (1200000, 150000, 1200000)
+    """
+    part = text.strip()
+    part = part.replace(",", "") if GROUPED.fullmatch(part) else part
+    scale = SIZES.get(part[-1:], 1.0)
+    try:
+        value = float(part[:-1] if scale > 1 else part) * scale
+        whole = round(value)  # fails for inf and nan
+    except (ValueError, OverflowError) as error:
+        raise ConfigError(f"{name} = {part[:80]!r} is not a number; allowed: as in 1200000 or 1.2M") from error
+    return whole if abs(value - whole) <= 1e-9 * abs(value) else value
+
+
+def _checked(one: dataclasses.Field[Any], value: Any) -> float:
+    low, high, unit = one.metadata["low"], one.metadata["high"], one.metadata["unit"]
+    whole = isinstance(one.default, int)
+    try:
+        number = float(value)
+    except (TypeError, ValueError):
+        number = math.nan
+    if isinstance(value, bool) or not low <= number <= high or (whole and number != int(number)):
+        kind = "whole numbers from " if whole else ""
+        raise ConfigError(
+            f"{one.name} = {value!r} is not possible ({one.metadata['about']}); "
+            f"allowed: {kind}{low:,g} to {high:,g} {unit}"
+        )
+    return int(number) if whole else number
+
+
+def divisors_near(chips: int, learners: int) -> str:
+    """Return the nearest numbers of learners that share the chips equally, as text."""
+    below = next((m for m in range(learners - 1, 0, -1) if chips % m == 0), 1)
+    above = next((m for m in range(learners + 1, min(chips, 4096) + 1) if chips % m == 0), None)
+    return f"{below:,}" if above is None else f"{below:,} or {above:,}"
+
+
+BACKWARD_SHARE = 2.0 / 3.0
+"""Part of a data parallel step that can hide its exchange (fits Table 13 of arXiv 2604.21428 within 3 %)."""
+
+
+def bandwidth_gbit_s(cluster: Cluster, method: str, utilisation: float = 0.95, sites: int = 0) -> float:
+    """Return the bandwidth of a link between sites [Gbit/s] that leaves ``utilisation`` of the time for arithmetic.
+
+    A ring over D sites moves V = 2 (D - 1) / D times the model.  Data parallel training moves it in every step of T
+    seconds and hides the exchange behind the backward pass.  Learners move it once in H steps, in P fragments of which
+    each has tau steps: B = V / H / (T ((1 - u) / u + P tau / H)). D is by default one for each learner, and two for
+    data parallel training.
+    """
+    shared = method in ("data_parallel", "elastic_data_parallel")
+    d = sites or (2 if shared else cluster.learners)
+    model_gbit = cluster.parameters * cluster.wire_bits / 1e9 * 2 * (d - 1) / d
+    waiting = (1 - utilisation) / utilisation
+    if shared:
+        return model_gbit / (cluster.step_s * (waiting + BACKWARD_SHARE))
+    free = cluster.fragments * cluster.overlap / cluster.period if method == "decoupled" else 0.0
+    return model_gbit / cluster.period / (cluster.step_s * (waiting + free))
+
+
+LLAMA, RSC, HSDP = "arXiv 2407.21783", "arXiv 2410.21680", "arXiv 2602.00277"
+
+PRESETS = {
+    "paper": Cluster(preset="paper"),
+    "llama3": Cluster(
+        preset="llama3", chips=16_384, learners=1, slice_chips=8, mtbi_years=5.78, repair=ExponentialRepair(72_000.0),
+        spare_slices=64, step_s=10.0, detect_s=60.0, restart_s=480.0, checkpoint_s=600.0, parameters=4.05e11,
+        tokens_per_chip_s=160.0,
+    ),
+    "rsc": Cluster(
+        preset="rsc", chips=16_384, learners=1, slice_chips=8, mtbi_years=3.37, repair=ExponentialRepair(72_000.0),
+        spare_slices=64, step_s=10.0, detect_s=60.0, restart_s=300.0, checkpoint_s=600.0,
+    ),
+    "ft-hsdp": Cluster(
+        preset="ft-hsdp", chips=98_304, learners=1, slice_chips=2048, mtbi_years=2.24, repair=FixedRepair(480.0),
+        step_s=10.0, detect_s=60.0, shrink_s=60.0, grow_s=60.0, restart_s=120.0, checkpoint_s=300.0,
+    ),
+}  # fmt: skip
+"""Clusters by name."""
+
+_ASSUMED = dict.fromkeys(
+    ("slice_chips", "repair", "spare_slices", "step_s", "detect_s", "restart_s", "checkpoint_s", "tokens_per_chip_s"),
+    "assumed",
+)
+SOURCES = {
+    "llama3": _ASSUMED
+    | {"chips": LLAMA, "parameters": LLAMA, "mtbi_years": f"419 interruptions of 16,384 GPUs in 54 days, {LLAMA}"},
+    "rsc": _ASSUMED | {"chips": RSC, "mtbi_years": f"6.50 failures per 1,000 days of a node with 8 GPUs, {RSC}"},
+    "ft-hsdp": _ASSUMED
+    | {
+        "chips": f"about 100,000 GPUs, {HSDP}",
+        **dict.fromkeys(("detect_s", "shrink_s", "grow_s"), f"3 minutes in all, {HSDP}"),
+        **dict.fromkeys(("repair", "restart_s"), f"10 minutes in all, {HSDP}"),
+        **dict.fromkeys(("mtbi_years", "checkpoint_s"), f"fitted to 44 and 80 % effective time, {HSDP}"),
+    },
+}
+"""Sources of a preset's numbers, where they differ from those of the published method."""
+
+
+def cluster_of(found: Cluster | str | None) -> Cluster:
+    """Return a cluster as it is, or a preset by its name; None stands for the published one."""
+    if isinstance(found, Cluster):
+        return found
+    name = "paper" if found is None else str(found)
+    if name not in PRESETS:
+        hint = nearest(name, PRESETS)
+        raise ConfigError(f"there is no cluster {name[:80]!r}{hint}; allowed: {', '.join(PRESETS)}")
+    return PRESETS[name]

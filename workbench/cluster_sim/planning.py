@@ -1,0 +1,190 @@
+"""Best number of learners for a cluster: the goodput curve over M, its knee, and the bandwidth that it needs.
+
+`sketch` estimates such a curve in some tens of milliseconds, for the sliders of the simulator page.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+import numpy as np
+
+from workbench import display
+from workbench.cluster_sim.hardware import Cluster, cluster_of
+from workbench.cluster_sim.protocol_rounds import RoundRules
+from workbench.cluster_sim.runs import DAY_S, Array, Life, Run, failures_expected, mean_shares
+from workbench.cluster_sim.sweeps import Simulation, Task, labelled, simulate
+from workbench.errors import ConfigError
+from workbench.utils.progress import Progress
+
+WORTH = 0.05
+"""Goodput that a doubling of the learners has to add to be recommended, as a share."""
+LEARNERS_MAX = 64
+DAYS, SEEDS = 10.0, 3
+"""Length [d] and number of the runs of each point, unless others are asked for."""
+
+
+@dataclass(frozen=True)
+class Plan:
+    """Recommended number of learners for a cluster, with the goodput curve behind it.
+
+    Attributes
+    ----------
+    cluster : Cluster
+        With the recommended number of learners.
+    learners : int
+        The knee: the smallest number from which no doubling adds ``worth``.
+    goodput, single : float
+        With the recommended learners, and with a single elastic one.
+    bandwidth_gbit_s : float
+        Of each learner's link, so that 95 % of the time is left for arithmetic.
+    curve : Simulation
+        Goodput, uptime and bandwidth by ``learners``.
+    """
+
+    cluster: Cluster
+    learners: int
+    goodput: float
+    single: float
+    bandwidth_gbit_s: float
+    worth: float
+    curve: Simulation = field(repr=False)
+
+    @property
+    def sentence(self) -> str:
+        """Recommendation with its reason, as text."""
+        gain = f"{self.goodput:.0%} goodput, against {self.single:.0%} with one elastic learner"
+        if self.learners == 1:
+            most, points = int(self.curve.learners[-1]), 100 * (float(self.curve.goodput[-1]) - self.goodput)
+            rest = f"; {most} would add {points:.1f} points" if points >= 0.05 else ", and splitting adds nothing"
+            return f"Take one learner: {self.goodput:.0%} goodput{rest}."
+        later = self.curve.learners.values.tolist().index(self.learners) + 1
+        if later < self.curve.sizes["learners"]:
+            more = float(self.curve.goodput[later]) - self.goodput
+            twice = f"{int(self.curve.learners[later])} would add {100 * more:.1f} points"
+            twice += f", below the threshold of {100 * self.worth:g} for a doubling" if more < self.worth else ""
+        else:
+            twice = "more were not tried"
+        link = f"{two_digits(self.bandwidth_gbit_s)} Gbit/s for each learner"
+        return f"Take {self.learners} learners: {gain}; {twice}. They need {link}."
+
+    def _repr_html_(self) -> str:
+        return display.html(self)
+
+
+def plan(
+    cluster: Cluster | str | None = None,
+    *,
+    method: str = "decoupled",
+    days: float = DAYS,
+    seeds: int = SEEDS,
+    worth: float = WORTH,
+    progress: Progress | None = None,
+    **numbers: Any,
+) -> Plan:
+    """Recommend a number of learners.
+
+    Parameters
+    ----------
+    cluster : Cluster or str, optional
+        Or the name of a preset; the published one by default.
+    method : str
+        ``decoupled``, or ``diloco``, whose learners wait for each other.
+    days, seeds : float, int
+        As for `simulate`.
+    worth : float
+        Goodput that doubling the learners has to add, as a share.
+    **numbers
+        Numbers of the cluster, such as ``chips`` and ``mtbi_years``.
+
+    Examples
+    --------
+    >>> plan(chips=4096, slice_chips=8, days=30, seeds=1).learners
+    1
+    """
+    if not 0 < worth < 1:
+        raise ConfigError(f"worth = {worth!r} is not possible; allowed: a share of the time between 0 and 1")
+    if "learners" in numbers:
+        raise ConfigError("a plan finds the number of learners; leave learners out, or use simulate")
+    if "data_parallel" in method:
+        raise ConfigError(f"method = {method!r} has one learner; allowed: decoupled, diloco")
+    base = cluster_of(cluster).set(learners=1, **numbers)
+    tried = learners_to_try(base.chips)
+    return recommend(
+        base, simulate(base, learners=tried, method=method, days=days, seeds=seeds, progress=progress), worth
+    )
+
+
+def learners_to_try(chips: int) -> list[int]:
+    return [m for m in (2**k for k in range(LEARNERS_MAX.bit_length())) if chips % m == 0]
+
+
+def recommend(cluster: Cluster, curve: Simulation, worth: float = WORTH) -> Plan:
+    """Recommend a number of learners from a curve along ``learners``, each twice the previous one."""
+    if not int(curve.seeds.min()):
+        raise KeyboardInterrupt("interrupted before every number of learners was tried")
+    tried, goodput = curve.learners.values.tolist(), [float(value) for value in curve.goodput]
+    # Far too few learners are all equally bad, so the first doubling that adds little may come before others that do.
+    knee = max((k + 1 for k in range(len(tried) - 1) if goodput[k + 1] - goodput[k] >= worth), default=0)
+    chosen = cluster.set(learners=tried[knee])
+    return Plan(chosen, tried[knee], goodput[knee], goodput[0], float(curve.bandwidth[knee]), worth, curve)
+
+
+def two_digits(value: float) -> str:
+    """Return a number with two significant digits: 12,000 for 12345."""
+    return f"{float(f'{value:.2g}'):,g}"
+
+
+FAILURES, SKETCHED = 400, 6
+"""Approximate failures of a run, and runs of each number of learners."""
+DAYS_MAX, REPAIRS, ROUNDS = 10.0, 3.0, 20
+"""Most days of all learners together; least length of a run in mean repair times, and in rounds."""
+
+
+def sketch(cluster: Cluster, learners: Sequence[int], method: str = "decoupled") -> Simulation:
+    """Simulate few failures, for a fast answer as from `simulate`, without uptime and failures a day.
+
+    One learner represents all, because slow learners, sites and preemptions are left out. If learners wait for each
+    other (``diloco``), a round takes as long as the longest of M independent ones.
+    """
+    tasks, done = [], {}
+    for number in learners:
+        whole = cluster.set(learners=number)
+        chips = whole.learner_chips
+        one = whole.set(learners=1, chips=chips, slice_chips=min(whole.slice_chips, chips))
+        days = _days(one, DAYS_MAX * number)
+        row = [Task(whole, method, days, seed, 0, RoundRules()) for seed in range(SKETCHED)]
+        for task in row:
+            life = Life(one, True, task.seed, 0, np.empty((0, 4)))
+            stops = life.go_on(days * DAY_S, False)
+            shares = mean_shares([life])
+            if method != "decoupled":
+                own = _own_share(stops, days, one.period * one.step_s, number)
+                shares = {name: share * own for name, share in shares.items()} | {"sync_wait": 1.0 - own}
+            done[task] = Run(whole, method, days, task.seed, shares, math.nan, 0, len(stops)), None
+        tasks.append(row)
+    found = labelled({"learners": list(learners)}, tasks, done, 0.0)
+    return found.drop_vars([f"{name}{end}" for name in ("uptime", "failures") for end in ("", "_interval")])
+
+
+def _days(cluster: Cluster, most: float) -> float:
+    """Return the length of a run with enough failures [d]."""
+    least = max(REPAIRS * cluster.repair.mean_s, ROUNDS * cluster.period * cluster.step_s) / DAY_S
+    return min(max(FAILURES / failures_expected(cluster, 1.0), least), max(most, least))
+
+
+def _own_share(stops: Array, days: float, round_s: float, learners: int) -> float:
+    """Return the share of the time in which a learner does not wait for others of its kind.
+
+    ``stops`` (s, 3) are those of a run of some days [d], and ``round_s`` is the length of a round without stops. The
+    longest of M rounds is expected from the distribution of one.
+    """
+    paused = stops[:, 1] - stops[:, 0]
+    place = ((stops[:, 0] - np.cumsum(paused) + paused) // round_s).astype(np.int64)
+    rounds = max(int((days * DAY_S - paused.sum()) // round_s), int(place.max(initial=0)) + 1)
+    longer = np.sort(np.bincount(np.unique(place, return_inverse=True)[1], paused))
+    below = (rounds - len(longer) + np.arange(len(longer) + 1)) / rounds
+    return float((round_s + longer.sum() / rounds) / (round_s + (longer * np.diff(below**learners)).sum()))

@@ -1,0 +1,258 @@
+"""Simulations over chips, learners, methods and seeds, as one labelled Dataset."""
+
+from __future__ import annotations
+
+import dataclasses
+import itertools
+import math
+import sys
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
+
+import numpy as np
+import xarray as xr
+
+from workbench import display
+from workbench.analysis.statistics import mean_interval
+from workbench.cluster_sim.hardware import Cluster, bandwidth_gbit_s, cluster_of
+from workbench.cluster_sim.protocol_rounds import RoundRules, Rounds, simulate_rounds
+from workbench.cluster_sim.runs import DAY_S, Run, failures_expected, learner_cluster, simulate_run
+from workbench.cluster_sim.worker_pool import Workers, on_all_cores
+from workbench.errors import ConfigError
+from workbench.host.cores import usable_cores
+from workbench.utils.progress import QUIET_S, Progress, reporting
+
+FAILURE_S = 1e-6
+"""Approximate time to simulate a failure [s]."""
+ANNOUNCED_S, LIMIT_S = 20.0, 3600.0
+"""Longer simulations are announced, and refused."""
+CELLS_MAX = 10_000
+
+VARIABLES = {
+    "goodput": ("1", "share of the chips' time that went into useful steps"),
+    "uptime": ("1", "share of the time in which some learner steps"),
+    "away": ("1", "share of the chips' time: slices that are away while their learner steps"),
+    "detect": ("1", "share of the time: a failure is not noticed yet"),
+    "resize": ("1", "share of the time: resizing"),
+    "restart": ("1", "share of the time: restarting"),
+    "redo": ("1", "share of the time: steps since the last checkpoint, done again"),
+    "repair_wait": ("1", "share of the time: waiting for repairs"),
+    "sync_wait": ("1", "share of the time: waiting for other learners"),
+    "failures": ("1/d", "interruptions a day"),
+    "participation": ("1", "contributions merged of those expected of unharmed learners"),
+    "learners_per_merge": ("1", "learners in a merge"),
+    "staleness_versions": ("1", "versions between a contribution's base and its merge"),
+    "staleness_steps": ("steps", "local steps in a merged contribution"),
+    "relative_time": ("1", "time for the same work, over that without the scavenged chips"),
+    "time_to_budget": ("d", "days to process the tokens"),
+    "cost": ("1", "price of the chips for that time"),
+}
+"""Unit and meaning of each variable; each has an ``_interval`` beside it."""
+ROUND_VARIABLES = ("participation", "learners_per_merge", "staleness_versions", "staleness_steps")
+"""Variables that come from the protocol's machines."""
+
+
+class Simulation(xr.Dataset):
+    """Results of a simulation along the varied numbers; a notebook shows it as a figure."""
+
+    __slots__ = ()
+
+    def _repr_html_(self) -> str:
+        if not {"goodput", "goodput_interval", "seeds"} <= set(self.data_vars):
+            return str(super()._repr_html_())
+        return display.html(self)
+
+
+class Task(NamedTuple):
+    """One run to simulate."""
+
+    cluster: Cluster
+    method: str
+    days: float
+    seed: int
+    rounds: int
+    rules: RoundRules
+
+
+def simulate(
+    cluster: Cluster | str | None = None,
+    *,
+    days: float = 30.0,
+    method: str | Sequence[str] = "decoupled",
+    seeds: int = 5,
+    rounds: int = 0,
+    quorum: int | None = None,
+    grace: str = "adaptive",
+    lead: int | None = None,
+    tokens: float = 0.0,
+    progress: Progress | None = None,
+    **numbers: Any,
+) -> Simulation:
+    """Simulate a cluster; a list in place of a number makes it a dimension.
+
+    Parameters
+    ----------
+    cluster : Cluster or str, optional
+        Or the name of a preset; the published one by default.
+    days : float
+        Simulated time of each run [d].
+    method : str or sequence of str
+        ``data_parallel``, ``elastic_data_parallel``, ``diloco`` or ``decoupled``.
+    seeds : int
+        Runs of each combination; more than one gives intervals.
+    rounds : int
+        Number of rounds that the protocol's state machines also simulate, for participation and staleness. The default
+        is 200 with a quorum above 1, which makes learners wait, and else 0.
+    quorum, grace, lead : int, str, int
+        Rules of the rounds, as in a run's configuration; quorum 0 means all learners.
+    tokens : float
+        Tokens to process, for time and cost.
+    progress : callable, optional
+        Called with (runs done, runs, remark).
+    **numbers
+        Numbers of the cluster, by their names in `Cluster`.
+
+    Returns
+    -------
+    Simulation
+        An `xarray.Dataset` of means over the seeds; ``goodput_interval`` and so on hold 95 % intervals. After Ctrl-C it
+        holds the finished runs: ``seeds`` is their number, and the attribute ``interrupted`` is 1.
+
+    Raises
+    ------
+    ConfigError
+        For impossible numbers, or more than an hour of work.
+
+    Examples
+    --------
+    >>> import workbench as wb
+    >>> found = wb.simulate(chips=1_200_000, learners=[1, 8], days=1, seeds=2)
+    >>> found.goodput.sizes["learners"], bool(found.goodput[1] > found.goodput[0])
+    (2, True)
+    """
+    if not 0 < days <= 36525:
+        raise ConfigError(f"days = {days!r} is not possible; allowed: above 0, up to 36,525 (100 years)")
+    if not 1 <= seeds <= 10_000:
+        raise ConfigError(f"seeds = {seeds!r} is not possible; allowed: 1 to 10,000")
+    rules = RoundRules(1 if quorum is None else quorum, grace, lead)
+    rounds = rounds or (200 if rules.quorum != 1 else 0)
+    axes = {"method": method, **numbers}
+    varied = {name: list(values) for name, values in axes.items() if _is_list(values)}
+    base = cluster_of(cluster)
+    cells = _cells(base, axes, varied)
+    effort = check_effort(cells, days, seeds)
+    tasks = [
+        [Task(one, way, days, seed, rounds if way == "decoupled" else 0, rules) for seed in range(seeds)]
+        for one, way in cells
+    ]
+    in_turn = [task for row in zip(*tasks, strict=True) for task in row]  # an early end leaves some seeds of each
+    if progress is None and effort > ANNOUNCED_S:
+        print(f"this takes about {effort / 60:.1f} min; Ctrl-C keeps what is done", file=sys.stderr, flush=True)
+    with reporting("runs", progress, QUIET_S) as report:
+        all_runs = len(set(in_turn))
+        done, interrupted = on_all_cores(in_turn, _run_task, lambda count: report(count, all_runs, ""))
+    found = labelled(varied, tasks, done, tokens)
+    found.attrs |= {"days": days, "cluster": str(base), "interrupted": int(interrupted)}
+    return found
+
+
+def check_effort(cells: Sequence[tuple[Cluster, str]], days: float, seeds: int) -> float:
+    """Return the estimated time of the simulation [s]; refuse more than an hour."""
+    work = sum(failures_expected(one, days) * FAILURE_S + 2e-3 for one, _ in set(cells))
+    effort = work * seeds / usable_cores()
+    if effort > LIMIT_S:
+        failures = sum(failures_expected(one, days) for one, _ in cells) * seeds
+        raise ConfigError(
+            f"{failures:.2g} failures take about {effort / 3600:.1f} h to simulate; allowed: one hour "
+            f"(days = {days * LIMIT_S / effort:.2g} would do, or fewer seeds)"
+        )
+    return effort
+
+
+def _is_list(values: Any) -> bool:
+    return isinstance(values, Sequence | np.ndarray | range) and not isinstance(values, str)
+
+
+def _cells(base: Cluster, axes: Mapping[str, Any], varied: Mapping[str, list[Any]]) -> list[tuple[Cluster, str]]:
+    """Return a cluster and a method for each combination, in the order of the dimensions."""
+    for name, values in varied.items():
+        if not values:
+            raise ConfigError(f"{name} is an empty list; allowed: one value or more")
+        if len({str(value) for value in values}) != len(values):
+            raise ConfigError(f"{name} = {values} holds a value twice; allowed: each once")
+    if math.prod(len(values) for values in varied.values()) > CELLS_MAX:
+        raise ConfigError(f"{' x '.join(str(len(v)) for v in varied.values())} combinations; allowed: {CELLS_MAX:,}")
+    fixed = {name: value for name, value in axes.items() if name not in varied}
+    cells: list[tuple[Cluster, str]] = []
+    for combination in itertools.product(*varied.values()):
+        chosen = fixed | dict(zip(varied, combination, strict=True))
+        way = chosen.pop("method")
+        alone = learner_cluster(base, way)
+        if "data_parallel" in way:
+            chosen.pop("learners", None)
+        cells.append((alone.set(**chosen), way))
+    return cells
+
+
+def _run_task(task: Task, workers: Workers) -> tuple[Run, Rounds | None]:
+    """Simulate one run, and its rounds if asked: these hold the interpreter lock, so a worker runs them."""
+    run = simulate_run(task.cluster, task.method, days=task.days, seed=task.seed)
+    if task.cluster.scavenged:
+        larger = task.cluster.with_scavenged()
+        more = simulate_run(larger, task.method, days=task.days, seed=task.seed)
+        speed = more.goodput * larger.chips / (run.goodput * task.cluster.chips)
+        part = task.cluster.scavenged_work
+        run = dataclasses.replace(run, relative_time=part / speed + 1 - part)
+    if not task.rounds:
+        return run, None
+    return run, workers.run(simulate_rounds, task.cluster, task.method, task.rounds, task.rules, task.seed)
+
+
+def _values(task: Task, result: tuple[Run, Rounds | None], tokens: float) -> dict[str, float]:
+    """Return the variables of one run; if learners wait for rounds, the goodput is that of the state machines."""
+    run, rounds = result
+    found = {**run.shares, "uptime": run.uptime, "failures": run.failures / run.days}
+    if rounds is not None:
+        found |= {name: getattr(rounds, name) for name in ROUND_VARIABLES}
+        if task.rules != RoundRules():
+            found["sync_wait"] = max(0.0, run.goodput - rounds.goodput)
+            found["goodput"] = run.goodput - found["sync_wait"]
+    if task.cluster.scavenged:
+        found["relative_time"] = run.relative_time
+    if tokens:
+        useful = task.cluster.chips * task.cluster.tokens_per_chip_s * found["goodput"]
+        found["time_to_budget"] = run.relative_time * tokens / useful / DAY_S if useful else math.inf
+        if task.cluster.chip_hour_price:
+            found["cost"] = found["time_to_budget"] * 24 * task.cluster.chips * task.cluster.chip_hour_price
+    return found
+
+
+def labelled(
+    varied: Mapping[str, list[Any]],
+    tasks: Sequence[Sequence[Task]],
+    done: Mapping[Task, tuple[Run, Rounds | None]],
+    tokens: float,
+) -> Simulation:
+    """Return means and intervals along the varied numbers; ``tasks`` holds the seeds of each combination."""
+    rows = [[_values(task, done[task], tokens) for task in one if task in done] for one in tasks]
+    names = [name for name in VARIABLES if any(name in value for row in rows for value in row)]
+    shape = [len(values) for values in varied.values()]
+    variables: dict[str, Any] = {}
+    for name in names:
+        unit, about = VARIABLES[name]
+        found = np.array([mean_interval([value[name] for value in row if name in value]) for row in rows])
+        said = {"units": unit, "long_name": about}
+        variables[name] = (list(varied), found[:, 0].reshape(shape), said)
+        limits = {"units": unit, "long_name": f"95 % interval of the mean over seeds: {about}"}
+        variables[f"{name}_interval"] = ([*varied, "limit"], found[:, 1:].reshape([*shape, 2]), limits)
+    links = [bandwidth_gbit_s(one[0].cluster, one[0].method) for one in tasks]
+    said = {"units": "Gbit/s", "long_name": "bandwidth of a link between sites that leaves 95 % of the time"}
+    variables["bandwidth"] = (list(varied), np.reshape(links, shape), said)
+    counts = {"units": "1", "long_name": "runs that the mean is of"}
+    variables["seeds"] = (list(varied), np.reshape([len(row) for row in rows], shape), counts)
+    coordinates: dict[str, Any] = {"limit": ["low", "high"]}
+    units = {one.name: one.metadata.get("unit", "") for one in dataclasses.fields(Cluster)}
+    for name, values in varied.items():
+        labels = [str(value) for value in values] if name in ("method", "repair") else values
+        coordinates[name] = (name, labels, {"units": units.get(name, "")} if units.get(name) else {})
+    return Simulation(variables, coordinates)

@@ -1,0 +1,144 @@
+"""Many tasks on all cores, until they are done or Ctrl-C comes.
+
+Work that holds the interpreter lock goes to worker processes; the caller's script needs no ``__main__`` guard.
+"""
+
+from __future__ import annotations
+
+import itertools
+import os
+import pickle
+import queue
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from typing import Any, TypeVar
+
+from workbench.engine.processes import child
+from workbench.host.cores import usable_cores
+from workbench.virtual.train import first_interrupt
+
+
+class WorkerDied(RuntimeError):
+    """A worker process ended during a call, for example for lack of memory."""
+
+
+class Workers:
+    """Worker processes for threads that need one; `close` ends them. ``variables`` are added to their environment."""
+
+    def __init__(self, variables: Mapping[str, str] | None = None) -> None:
+        self.variables = dict(variables or {})
+        self.idle: queue.SimpleQueue[subprocess.Popen[bytes]] = queue.SimpleQueue()
+        self.all: list[subprocess.Popen[bytes]] = []
+        self.pools: dict[Hashable, Workers] = {}
+        self.closed = False
+
+    def pool(self, key: Hashable) -> Workers:
+        """Return separate workers for calls that set up their process in the same way, which ``key`` names."""
+        return self if self.closed else self.pools.setdefault(key, Workers())
+
+    def run(self, function: Callable[..., Any], *arguments: Any) -> Any:
+        """Call a function of a module in another process; return its result, or raise its exception."""
+        try:
+            process = self.idle.get_nowait()
+        except queue.Empty:
+            process = self._start()
+        assert process.stdin is not None and process.stdout is not None
+        try:
+            pickle.dump((function, arguments), process.stdin)
+            process.stdin.flush()
+            found, error = pickle.load(process.stdout)
+        except (EOFError, BrokenPipeError, pickle.UnpicklingError) as lost:
+            if self.closed:
+                raise
+            code = process.wait()
+            how = f"signal {-code} ({signal.strsignal(-code)})" if code < 0 else f"exit code {code}"
+            raise WorkerDied(f"its process ended with {how}") from lost
+        self.idle.put(process)
+        if error is not None:
+            raise error
+        return found
+
+    def _start(self) -> subprocess.Popen[bytes]:
+        process = subprocess.Popen(
+            [sys.executable, "-m", "workbench.cluster_sim.worker_pool"],
+            stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=child.environment() | self.variables,
+        )  # fmt: skip
+        self.all.append(process)
+        return process
+
+    def close(self) -> None:
+        self.closed = True
+        for pool in list(self.pools.values()):
+            pool.close()
+        for process in self.all:
+            process.kill()
+            process.communicate()
+
+
+def serve() -> None:
+    """Serve the requests on stdin until it is closed; only the parent handles Ctrl-C."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    answers = os.fdopen(os.dup(1), "wb")
+    os.dup2(2, 1)  # native code and child processes print too
+    sys.stdout = sys.stderr
+    while True:
+        try:
+            function, arguments = pickle.load(sys.stdin.buffer)
+        except EOFError:
+            return
+        answer: tuple[Any, Exception | None]
+        try:
+            answer = function(*arguments), None
+        except Exception as error:  # raised again by the parent
+            answer = None, error
+        pickle.dump(answer, answers)
+        answers.flush()
+
+
+Task = TypeVar("Task", bound=Hashable)
+Result = TypeVar("Result")
+
+
+def on_all_cores(
+    tasks: Sequence[Task],
+    do: Callable[[Task, Workers], Result],
+    done_so_far: Callable[[int], None],
+    look: Callable[[], None] = lambda: None,
+    workers: Workers | None = None,
+) -> tuple[dict[Task, Result], bool]:
+    """Do each distinct task once, in their order; return the results, and whether Ctrl-C came.
+
+    ``do`` runs in a thread; work that holds the interpreter lock should go to one of the workers. ``done_so_far`` gets
+    the number of results whenever there are more, and ``look`` is called several times a second. Given
+    ``workers`` are used in place of new ones, and closed too.
+    """
+    different = list(dict.fromkeys(tasks))
+    done: dict[Task, Result] = {}
+    workers = workers or Workers()
+    left = iter(different)
+    with first_interrupt() as interrupted, ThreadPoolExecutor(usable_cores()) as pool:
+        waiting: dict[Future[Result], Task] = {}
+        try:
+            while not interrupted():
+                for task in itertools.islice(left, 2 * usable_cores() - len(waiting)):
+                    waiting[pool.submit(do, task, workers)] = task
+                if not waiting:
+                    return done, False
+                ready, _ = wait(waiting, timeout=0.2, return_when=FIRST_COMPLETED)
+                for future in ready:
+                    done[waiting.pop(future)] = future.result()
+                if ready:
+                    done_so_far(len(done))
+                look()
+        finally:
+            for future in waiting:
+                future.cancel()
+            workers.close()
+    return done, True
+
+
+if __name__ == "__main__":
+    serve()

@@ -1,0 +1,103 @@
+"""Defaults that depend on the kind of model and its data."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from workbench.config.data_paths import join_paths
+from workbench.config.hf.hub import HUB as HUB
+from workbench.config.hf.hub import NO_PACKAGES as NO_PACKAGES
+from workbench.config.hf.hub import file_of as file_of
+from workbench.config.hf.pretrained import checkpoint_settings, parent_settings, with_pretrained
+from workbench.config.hf.pretrained import facts_of as facts_of
+from workbench.config.hf.tokenizer import NO_EOS, published_bos, with_tokenizer
+from workbench.config.splits import count_classes
+
+DIGITS_SIDE = 8
+"""Side of the pictures of ``data.source = digits`` [pixels]."""
+SCALED, PATCH = 32, 4
+"""Side to which pictures of a folder are scaled, and side of a patch [pixels]."""
+
+SOURCES = ("model.pretrained", "model.from_scratch", "data.tokenizer")
+"""Settings from which others follow."""
+LOSS_UNITS = {"decoder": "nats per byte", "moe": "nats per byte", "vit": "nats per image", "gpt2": "nats per token"}
+"""Unit of the losses of each kind of model."""
+
+
+def loss_unit(model: Any, data: Any) -> str:
+    """Return the unit of a run's losses, from its groups of settings; "nats" for a user's own batches."""
+    if data.tokenized and not data.own:
+        return "nats per token"
+    return "nats" if data.own else LOSS_UNITS["decoder" if model.own else model.kind]
+
+
+def completed(given: Mapping[str, Any]) -> dict[str, Any]:
+    """Add the settings that a kind of model needs to those that a user gave, by dotted key.
+
+    A vision transformer needs pictures, their classes, and patches that fill them. A checkpoint brings its
+    architecture and tokenizer.
+
+    >>> completed({"model.kind": "vit"})
+    {'data.source': 'digits', 'data.holdout_every': 5, 'eval_batches': 45, 'model.context': 16, 'model.kind': 'vit'}
+    """
+    if given.get("data.path") and "data.source" not in given:
+        given = {**given, "data.source": "path", "data.path": join_paths(given["data.path"])}
+    if given.get("model.pretrained"):
+        given = _with_bos(with_tokenizer(with_pretrained(given)), given)
+        if given.get("model.kind") == "gpt2" and not given.get("data.eos_token"):
+            given = {**given, "data.eos_token": NO_EOS}  # earlier releases accepted a tokenizer without one
+    if given.get("model.kind") != "vit" or given.get("data.own"):
+        return with_tokenizer(given)
+    more: dict[str, Any] = {"data.source": "digits", "data.holdout_every": 5, "eval_batches": 45}
+    if path := given.get("data.path"):
+        more = {
+            "data.files": "pictures",
+            "data.pixels": SCALED,
+            "model.patch": PATCH,
+            "model.classes": count_classes(path),
+        }
+    found = {**more, **given}
+    patches = found.get("data.pixels", DIGITS_SIDE) // max(1, found.get("model.patch", 2))
+    return {**more, "model.context": patches**2, **given}
+
+
+def _with_bos(settings: dict[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
+    """Add the BOS token of a checkpoint: the one that its run trained with, or that a published tokenizer adds."""
+    if settings.get("data.bos_token") or not settings.get("data.tokenizer"):
+        return settings
+    parent = parent_settings(settings["model.pretrained"])
+    if parent is None:
+        return settings | {"data.bos_token": published_bos(settings["data.tokenizer"])}
+    if given.get("model.from_scratch") and given.get("data.tokenizer"):  # the parent's token may not be in it
+        return settings
+    return settings | {"data.bos_token": parent.get("data.bos_token", "")}
+
+
+def implied_changes(
+    changes: Mapping[str, Any], current: Mapping[str, Any], defaults: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Complete changes to the ``current`` settings, as if all were given in one command.
+
+    Values that differ from the preset's ``defaults`` count as given, unless they follow from what is being replaced.
+    """
+    chosen = {key: value for key, value in current.items() if value != defaults[key]}
+    stale: set[str] = set()
+    if current["data.tokenizer"] and changes.get("data.tokenizer") not in (None, current["data.tokenizer"]):
+        stale |= {"data.bos_token", "data.eos_token", "model.vocab"}
+    if current["model.pretrained"]:
+        inherited = checkpoint_settings(current["model.pretrained"])
+        stale |= {key for key, value in inherited.items() if current.get(key) == value}
+        if changes.get("model.pretrained") not in (None, current["model.pretrained"]):
+            stale |= {"data.bos_token", "data.eos_token"}
+    given = {key: value for key, value in chosen.items() if key not in stale} | dict(changes)
+    settings = {key: defaults[key] for key in stale} | completed(given)
+    return {key: value for key, value in settings.items() if key in changes or value != current.get(key)}
+
+
+def needs_completing(changes: Mapping[str, Any], current: Mapping[str, Any]) -> bool:
+    """Return whether other settings may follow from these changes; a corpus that only moves implies none."""
+    first_corpus = bool(changes.get("data.path")) and current["data.source"] != "path" and "data.source" not in changes
+    # A caller who counts the patches has spelled the model out, as earlier releases required, and keeps that result.
+    vision = changes.get("model.kind") == "vit" != current["model.kind"] and "model.context" not in changes
+    return first_corpus or vision or any(changes.get(key, current[key]) != current[key] for key in SOURCES)

@@ -1,0 +1,1 @@
+"""Settings that follow from Hugging Face files: architecture, pretrained weights, tokenizer."""

@@ -1,0 +1,172 @@
+"""The setting ``data.tokenizer``: its file, its vocabulary size, and its BOS and end-of-document tokens."""
+
+from __future__ import annotations
+
+import copy
+import json
+from collections.abc import Mapping
+from functools import lru_cache
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from workbench.config.data_paths import absolute
+from workbench.config.hf.hub import HUB, file_of, pinned
+from workbench.config.schema import DataConfig
+from workbench.errors import ConfigError
+
+if TYPE_CHECKING:
+    from tokenizers import Tokenizer
+
+TOKENIZER_FILE = "tokenizer.json"
+TOKENIZER_BYTES_MAX = 1 << 28
+NO_EOS = "none"
+PLACEHOLDER_ID = 2**32 - 1
+EOS_TOKENS = ("<|endoftext|>", "<|end_of_text|>", "<eos>", "</s>", "[EOS]", "<|eos|>", "[SEP]")
+"""End-of-document tokens to try, in this order, where no ``tokenizer_config.json`` names one."""
+
+
+def tokenizer_file(name: str, run: Path | None = None) -> Path:
+    """Return the ``tokenizer.json`` of ``data.tokenizer``; the copy in the folder of a run, if it has one."""
+    if run is not None and (run / TOKENIZER_FILE).is_file():
+        return run / TOKENIZER_FILE
+    if name.startswith(HUB):
+        return file_of(name, TOKENIZER_FILE)
+    path = Path(name, TOKENIZER_FILE) if Path(name).is_dir() else Path(name)
+    if not path.is_file():
+        raise ConfigError(
+            f"the tokenizer {path} does not exist; allowed: hf:OWNER/NAME, a {TOKENIZER_FILE}, or a folder with one",
+            code="unknown_word",
+            key="data.tokenizer",
+        )
+    return path
+
+
+def load_tokenizer(path: Path) -> Tokenizer:
+    """Load a tokenizer without the truncation, padding and BPE dropout that its file may ask for."""
+    status = path.stat()
+    if status.st_size > TOKENIZER_BYTES_MAX:
+        raise ConfigError(f"{path} is not a {TOKENIZER_FILE}: it has {status.st_size:,} bytes")
+    return _load(path, (status.st_size, status.st_mtime_ns))
+
+
+@lru_cache(maxsize=4)
+def _load(path: Path, version: tuple[int, int]) -> Tokenizer:
+    from tokenizers import Tokenizer
+
+    try:
+        tokenizer = Tokenizer.from_file(str(path))
+    except Exception as error:  # the library raises no specific error
+        raise ConfigError(f"{path} is not a tokenizer in the format of {TOKENIZER_FILE}: {error}") from error
+    tokenizer.no_truncation()
+    tokenizer.no_padding()
+    if getattr(tokenizer.model, "dropout", None):
+        tokenizer.model.dropout = None
+    return tokenizer
+
+
+def vocab_size(tokenizer: Tokenizer) -> int:
+    """Return the largest id plus one, which exceeds the number of tokens if the ids have gaps."""
+    return int(max(tokenizer.get_vocab().values(), default=0)) + 1
+
+
+def eos_token(data: DataConfig, run: Path | None = None) -> str:
+    """Return the text of the end-of-document token, or `NO_EOS`."""
+    token = data.eos_token or _detect_eos(data.tokenizer, run)
+    if not token:
+        raise ConfigError(
+            f"{data.tokenizer} has no known end-of-document token; type --set data.eos_token=TOKEN, or {NO_EOS}",
+            code="conflict",
+            key="data.eos_token",
+        )
+    return token
+
+
+def eos_id(data: DataConfig, run: Path | None = None) -> int | None:
+    """Return the id that follows each document; None with ``data.eos_token = none``."""
+    token = eos_token(data, run)
+    return None if token == NO_EOS else _token_id("data.eos_token", token, data.tokenizer, run)
+
+
+def bos_id(data: DataConfig, run: Path | None = None) -> int | None:
+    """Return the id that precedes each document; None if there is none."""
+    return _token_id("data.bos_token", data.bos_token, data.tokenizer, run) if data.has_bos else None
+
+
+def _token_id(key: str, token: str, name: str, run: Path | None) -> int:
+    token_id = load_tokenizer(tokenizer_file(name, run)).token_to_id(token)
+    if token_id is None:
+        line = f"{key} = {token!r} is not a token of {name}; allowed: a token's text, or {NO_EOS}"
+        raise ConfigError(line, code="unknown_word", key=key)
+    return int(token_id)
+
+
+def template_ids(tokenizer: Tokenizer) -> tuple[list[int], list[int]]:
+    """Return the ids that a tokenizer's post-processor puts before and after a text."""
+    from tokenizers import Encoding
+
+    text = Encoding.merge([])
+    text.pad(1, pad_id=PLACEHOLDER_ID)  # a tokenizer without an unknown token may be unable to encode any probe
+    ids = tokenizer.post_process(text).ids
+    place = ids.index(PLACEHOLDER_ID)
+    return ids[:place], ids[place + 1 :]
+
+
+def published_bos(name: str) -> str:
+    """Return the token that a tokenizer puts before each text; "" if there is none."""
+    tokenizer = load_tokenizer(tokenizer_file(name))
+    tokens = [tokenizer.id_to_token(token_id) for token_id in template_ids(tokenizer)[0]]
+    if len(tokens) > 1:
+        line = f"{name} puts {len(tokens)} tokens before each text; type --set data.bos_token=TOKEN, or {NO_EOS}"
+        raise ConfigError(line, code="conflict", key="data.bos_token")
+    return str(tokens[0]) if tokens else ""
+
+
+def with_bos_template(tokenizer: Tokenizer, token_id: int | None) -> Tokenizer:
+    """Return a copy of a tokenizer that puts this token, or none, before a text, and nothing after it."""
+    from tokenizers.processors import TemplateProcessing
+
+    tokenizer = copy.deepcopy(tokenizer)
+    if template_ids(tokenizer) == ([] if token_id is None else [token_id], []):
+        return tokenizer
+    if token_id is None:
+        tokenizer.post_processor = None
+    else:
+        # The template's own name for the token, since its syntax gives a meaning to spaces, colons and dollar signs.
+        bos = {"id": "bos", "ids": [token_id], "tokens": [tokenizer.id_to_token(token_id)]}
+        tokenizer.post_processor = TemplateProcessing("bos $A", "bos $A bos:1 $B:1", [bos])
+    return tokenizer
+
+
+def _detect_eos(name: str, run: Path | None = None) -> str:
+    path = tokenizer_file(name, run)
+    tokenizer = load_tokenizer(path)
+    file = "tokenizer_config.json"
+    try:
+        settings = file_of(name, file) if name.startswith(HUB) else path.with_name(file)
+        declared = json.loads(settings.read_bytes())["eos_token"]
+        declared = declared["content"] if isinstance(declared, dict) else declared
+    except (OSError, ValueError, KeyError, TypeError):  # the file is optional, and so is the key
+        declared = None
+    # Special tokens first: RoBERTa ends with </s>, and has kept GPT-2's <|endoftext|> as an unused ordinary entry.
+    special = {token.content for token in tokenizer.get_added_tokens_decoder().values() if token.special}
+    usual = sorted(EOS_TOKENS, key=lambda token: token not in special)
+    candidates = [declared, *usual] if isinstance(declared, str) else usual
+    return next((token for token in candidates if tokenizer.token_to_id(token) is not None), "")
+
+
+def pinned_tokenizer(name: str) -> str:
+    """Return ``hf:NAME@commit`` or an absolute path."""
+    return pinned(name, TOKENIZER_FILE) if name.startswith(HUB) else absolute(name)
+
+
+def with_tokenizer(given: Mapping[str, Any]) -> dict[str, Any]:
+    """Pin ``data.tokenizer`` among settings by dotted key, and add those that follow from it unless they are given."""
+    if not given.get("data.tokenizer"):
+        return dict(given)
+    name = pinned_tokenizer(given["data.tokenizer"])
+    return {
+        "model.vocab": vocab_size(load_tokenizer(tokenizer_file(name))),
+        **given,
+        "data.tokenizer": name,
+        "data.eos_token": given.get("data.eos_token") or _detect_eos(name),
+    }

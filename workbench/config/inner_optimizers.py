@@ -1,0 +1,82 @@
+"""Values of ``inner.optimizer`` and ``inner.schedule`` beyond the built-in words: those of optax, and functions."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from typing import Any
+
+from workbench.config import registry
+from workbench.config.aliases import nearest, word_of
+from workbench.config.capture import signature_of
+from workbench.errors import ConfigError
+
+OPTIMIZER, SCHEDULE = "inner.optimizer", "inner.schedule"
+FINISHED = "optax_optimizer"
+"""Name of the part that rebuilds a finished optimiser, such as ``optax.adam(1e-3)``."""
+EXAMPLES = {
+    OPTIMIZER: "def optimizer(learning_rate): return optax.lion(learning_rate)",
+    SCHEDULE: "def schedule(step): return 1e-3 / (1 + step)",
+}
+
+
+def has_own_learning_rate(optimizer: str) -> bool:
+    return optimizer.startswith(f"{FINISHED}@")
+
+
+def complete(key: str, built_in: tuple[str, ...], value: Any) -> str:
+    """Return the stored value of one of the two settings, for text, a function or an object of optax."""
+    if isinstance(value, str):
+        registry.refuse_file_name(key, value)
+        word = word_of(value.strip(), built_in)
+        return word if word in built_in else _from_text(key, built_in, value.strip())
+    if key == OPTIMIZER and hasattr(value, "update"):
+        return str(registry.rebuilt_part(value, FINISHED))
+    if key == OPTIMIZER and (names := [name for name, factory in optax_optimizers().items() if factory is value]):
+        return _from_text(key, built_in, names[0])
+    if key == SCHEDULE and callable(value) and getattr(value, "__module__", "").startswith("optax."):
+        return str(registry.rebuilt_part(value, "optax_schedule"))
+    try:
+        if key == OPTIMIZER or not registry.returns_another(value):
+            signature_of(value).bind(0)
+    except TypeError as error:
+        line = f"{key} needs a function of one argument, as in {EXAMPLES[key]}"
+        raise ConfigError(line, code="wrong_type", key=key) from error
+    return str(registry.own_part(value))
+
+
+def _from_text(key: str, built_in: tuple[str, ...], text: str) -> str:
+    """Return a stored function unchanged, and an optimiser of optax with all its options, as the tape needs them."""
+    try:
+        part = registry.read_part(text)
+    except ValueError:
+        part = registry.Part("", {})
+    if part.digest:
+        return str(part)
+    factories = optax_optimizers() if key == OPTIMIZER else {}
+    if part.name not in factories:
+        allowed = [*built_in, *(["one of optax, as lion(b1=0.95)"] if factories else []), "a function as FILE.py:NAME"]
+        hint = nearest(part.name, [*built_in, *factories])
+        line = f"{key} = {text!r:.100} is unknown{hint}; allowed: {', '.join(allowed)}"
+        raise ConfigError(line, code="unknown_word", key=key)
+    _, *arguments = inspect.signature(factories[part.name]).parameters.values()
+    defaults = {argument.name: argument.default for argument in arguments}
+    if unknown := [name for name in part.options if name not in defaults]:
+        line = f"{part.name} has no option {unknown[0]!r}; it has: {', '.join(defaults)}"
+        raise ConfigError(line, code="unknown_key", key=key)
+    literals = {name: default for name, default in defaults.items() if type(default) in (bool, int, float, str)}
+    return str(part._replace(options=literals | part.options))
+
+
+def optax_optimizers() -> dict[str, Callable[..., Any]]:
+    """Return the optimisers of ``optax`` and ``optax.contrib`` whose first argument is the learning rate."""
+    import optax.contrib
+
+    return {
+        name: factory
+        for name, factory in (vars(optax.contrib) | vars(optax)).items()
+        if callable(factory)
+        and not isinstance(factory, type)
+        and not name.startswith(("_", "scale_by_"))  # pieces of optimisers, which may lack the minus sign
+        and next(iter(inspect.signature(factory).parameters), "") == "learning_rate"
+    }

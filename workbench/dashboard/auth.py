@@ -1,0 +1,149 @@
+"""Access to the pages: two tokens and the host names of this server; other requests are refused with 403."""
+
+from __future__ import annotations
+
+import hmac
+import ipaddress
+import os
+import secrets
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Literal, NamedTuple, NoReturn
+from urllib.parse import parse_qsl
+
+from bokeh.server.auth_provider import NullAuth
+from tornado.web import Finish
+
+from workbench.dashboard.folders import Kept
+from workbench.dashboard.urls import address_of, token_of
+from workbench.errors import ConfigError
+from workbench.views.markup import html, join
+
+Role = Literal["view", "control"]
+TOKEN_LETTERS_MIN, TOKEN_LETTERS_MAX = 16, 200
+LOOPBACK = ("localhost", "127.0.0.1")
+SERVED_MAX = 100
+"""Most servers whose addresses are kept."""
+
+
+class Access(NamedTuple):
+    """Tokens and host names that open the pages.
+
+    view, control: tokens of the pages: ``control`` for full access, ``view`` for read-only access
+    hosts: host names, without port, that a request may use for this server. This stops pages elsewhere from reaching it
+      through a name of their own (DNS rebinding).
+    """
+
+    view: str
+    control: str
+    hosts: tuple[str, ...] = LOOPBACK
+
+    def role(self, token: str, host: str) -> Role | None:
+        """Return the role of a request, ``control`` or ``view``; None if it is refused.
+
+        token: as in the address
+        host: the request's Host, with or without port
+        """
+        if not 0 < len(token) <= TOKEN_LETTERS_MAX or host_name(host) not in self.hosts:
+            return None
+        given = token.encode()
+        may_control = hmac.compare_digest(given, self.control.encode())
+        may_view = hmac.compare_digest(given, self.view.encode())
+        return "control" if may_control else "view" if may_view else None
+
+
+def new_access(view: str = "", control: str = "", hosts: tuple[str, ...] = LOOPBACK) -> Access:
+    """Return an access with random tokens where none are given. Raises ConfigError: a given token is too short, or both
+    are the same.
+    """
+    access = Access(view or secrets.token_urlsafe(24), control or secrets.token_urlsafe(24), hosts)
+    for name, token in (("view", access.view), ("control", access.control)):
+        if not TOKEN_LETTERS_MIN <= len(token) <= TOKEN_LETTERS_MAX or not token.isascii():
+            raise ConfigError(
+                f"the {name} token has {len(token)} characters; "
+                f"allowed: {TOKEN_LETTERS_MIN} to {TOKEN_LETTERS_MAX} of ASCII"
+            )
+    if access.view == access.control:
+        raise ConfigError("the view token is the control token; give two different ones, or none and they are drawn")
+    return access
+
+
+class LastServed:
+    """Tokens and port of the last server of some folders. The next server takes them over, so that open pages find it.
+
+    Only the user can read the file that keeps them.
+    """
+
+    def __init__(self, folders: Sequence[Path]) -> None:
+        self._kept, self._key = Kept("served.json", SERVED_MAX), os.pathsep.join(str(one.resolve()) for one in folders)
+        last = dict(self._kept.get(self._key) or {})
+        self.view, self.control, self.port = last.get("view", ""), last.get("control", ""), int(last.get("port", 0))
+
+    def keep(self, access: Access, port: int) -> None:
+        self._kept.put(self._key, {"view": access.view, "control": access.control, "port": port})
+        self._kept.write()
+
+
+def host_name(host: str) -> str:
+    """Return the name in a Host header in lower case, without port and brackets."""
+    host = host.strip().lower()
+    if host.startswith("["):
+        return host[1:].partition("]")[0]
+    return host if host.count(":") > 1 else host.partition(":")[0]
+
+
+def is_loopback(address: str) -> bool:
+    if address == "localhost":
+        return True
+    try:
+        return ipaddress.ip_address(address).is_loopback
+    except ValueError:
+        return False
+
+
+ASKS_FOR_TOKEN = "needs the token that the server printed"
+"""Reason of a refusal; it does not say whether the token or the name was wrong."""
+
+
+class Door(NullAuth):
+    """Checks the token of every request for a page, and of every connection."""
+
+    def __init__(self, access: Access) -> None:
+        self._access = access
+        super().__init__()
+
+    @property
+    def get_user(self) -> Callable[[Any], Any]:  # type: ignore[override]
+        """Function that returns what a request may do."""
+        return self._role
+
+    @property
+    def get_login_url(self) -> Callable[[Any], str]:  # type: ignore[override]
+        """Function that answers requests without a token with status 403 and the token form."""
+        return _refuse
+
+    def _role(self, handler: Any) -> str | None:
+        arguments: Mapping[str, list[bytes]] = handler.request.arguments
+        return self._access.role(token_of(arguments), handler.request.headers.get("Host", ""))
+
+
+def _refuse(handler: Any) -> NoReturn:
+    handler.set_status(403, ASKS_FOR_TOKEN)
+    page = html(
+        '<!DOCTYPE html><html lang="en"><meta charset="utf-8"><meta name="color-scheme" content="light dark">'
+        '<title>workbench</title><body style="font-family: system-ui, sans-serif; margin: 2em"><h1>workbench</h1>{}',
+        token_form(handler.request.arguments),
+    )
+    raise Finish(str(page))
+
+
+def token_form(arguments: Mapping[str, Sequence[bytes]]) -> str:
+    """Return a form that opens the requested view again, with the token that the user enters."""
+    view = parse_qsl(address_of(arguments).query("").removeprefix("?"))
+    return html(
+        '<form method="get"><p><b>{problem}</b> Open the link that the server printed in its terminal, or paste the '
+        'token from that link.</p>{view}<p><label>token <input name="token" type="password" size="30" required '
+        'autofocus></label> <button class="do">open</button></p></form>',
+        problem="This token or host name is not valid." if token_of(arguments) else "This page needs its token.",
+        view=join(html('<input type="hidden" name="{}" value="{}">', name, value) for name, value in view),
+    )

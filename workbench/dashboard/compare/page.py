@@ -1,0 +1,211 @@
+"""Page with several runs side by side: differing settings, first divergence, losses on one axis, linked cursors."""
+
+from __future__ import annotations
+
+from asyncio import wrap_future
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import panel as pn
+
+from workbench.analysis.timelines import NAMES
+from workbench.dashboard.compare.tables import (
+    AXES,
+    OF_CURVES,
+    Linked,
+    figures_html,
+    settings_html,
+    story_html,
+    then_html,
+)
+from workbench.dashboard.components import style
+from workbench.dashboard.components.curve_grid import CurveGrid
+from workbench.dashboard.components.widgets import (
+    COMMON,
+    Browser,
+    FigureWords,
+    Scrubber,
+    sheet_of,
+    take_commands,
+    take_html,
+)
+from workbench.dashboard.replay.exports import code_of_comparison
+from workbench.dashboard.session import Session, opening
+from workbench.dashboard.start.page import runs_card
+from workbench.dashboard.urls import COMPARE, RUNS_MAX, address_in
+from workbench.errors import ConfigError
+from workbench.tape import TapeError
+from workbench.views.cards import verdict
+from workbench.views.markup import html
+
+
+def named(session: Session) -> tuple[str, ...]:
+    """Return the runs of an address, each once, in order."""
+    return tuple(dict.fromkeys(name for name in (session.address.run, *session.address.others) if name))
+
+
+def _by_short_name(session: Session) -> dict[str, Path]:
+    """Return the folders of all runs of an address, by their own names if those are unique."""
+    paths = {name: session.site.folders.path(name) for name in named(session)}
+    short = {path.name: path for path in paths.values()}
+    return short if len(short) == len(paths) else paths
+
+
+def left_out(names: Sequence[str]) -> list[Any]:
+    if len(names) <= RUNS_MAX:
+        return []
+    rest = ", ".join(names[RUNS_MAX:])
+    scope = f"The training curves show all {len(names)} runs, the verdict and the tables the first {RUNS_MAX}"
+    return [style.banner(f"{scope}. Left out: {rest}.")]
+
+
+BESIDE_MAX, ROWS_BESIDE_MAX = 3, 10
+"""Most runs, and most differing settings, for which the tables stand beside the figures."""
+SHARE = take_html("link", "code", "png", "svg")
+COMMANDS = [
+    ["all cursors back", "←", {"do": "move", "by": -10}], ["all cursors forth", "→", {"do": "move", "by": 10}],
+    ["all cursors back by a tenth", "Shift ←", {"do": "move", "by": -100}],
+    ["all cursors forth by a tenth", "Shift →", {"do": "move", "by": 100}],
+    ["all cursors to the start", "Home", {"do": "move", "by": -1000}],
+    ["all cursors to the end", "End", {"do": "move", "by": 1000}],
+    *([f"common axis: {NAMES[name]}", "", {"do": "axis", "axis": name}] for name in AXES),
+    *take_commands("link", "code", "png", "svg"),
+    *map(list, COMMON),
+]  # fmt: skip
+"""Commands of the page; cursors move by thousandths of the axis."""
+SHEET = (("← →", "move all cursors by a hundredth"), ("Shift ← →", "by a tenth"), ("Home End", "to the start, the end"))
+
+
+def make(session: Session) -> Any:
+    asked = named(session)
+    if len(asked) < 2:
+        browser = Browser()
+        said = html("<h2>Compare runs</h2><p>Tick two or more; the others are compared with run A.</p>")
+        table = runs_card(session, browser, session.site.folders.names(), asked)
+        return style.page(session.header("compare"), style.card(said), table, browser)
+    names, site, document = asked[:RUNS_MAX], session.site, pn.state.curdoc
+    paths = [site.folders.path(name) for name in names]
+    return opening(
+        session, f"{len(names)} runs", f"Opening the tapes of {', '.join(names)}.",
+        lambda: Linked(names, [site.recording(path) for path in paths]),
+        lambda linked, theme: [*left_out(asked), *_Compare(session, linked, document, theme).parts()],
+    )  # fmt: skip
+
+
+SENTENCES = {
+    "losses": "Validation loss of each run along the common axis.",
+    "differences": "By how much the validation loss of each run is above that of A, at the same place of the axis.",
+}
+SEED_SENTENCES = {
+    "losses": "Validation loss: the mean over seeds, in a band from minimum to maximum.",
+    "differences": "Mean and range of the difference to A's group, paired by seed if possible, and interpolated.",
+}
+
+
+class _Compare:
+    """One tab's view of several runs."""
+
+    def __init__(self, session: Session, linked: Linked, document: Any, theme: str) -> None:
+        self.session, self.linked, self._document = session, linked, document
+        asked = session.address
+        self.at = asked._replace(axis=asked.axis if asked.axis in AXES else AXES[0])
+        self._theme = theme
+        self.curves = CurveGrid(session, theme)
+        self._drawn: Any = None
+        self.browser = Browser(
+            sheet=sheet_of(*SHEET), commands=COMMANDS, picture="comparison", share_token=session.share_token
+        )
+        self.browser.heard = self._heard
+        self.strip = Scrubber(margin=(4, 6), label="cursor on all runs")
+        self.strip.heard = self._dragged
+        axes = {NAMES[name]: name for name in AXES}
+        self.axis = style.select("common axis", axes, self.at.axis, 170, lambda axis: self.move(axis=axis), margin=2)
+        self.then, self.words = style.pane(""), {name: FigureWords(name) for name in SENTENCES}
+
+    def parts(self) -> list[Any]:
+        self._show(whole=True)
+        linked, session = self.linked, self.session
+        self.curves.show(_by_short_name(session))
+        answer = style.verdict_html(verdict(linked.found, linked.titles), linked.found.unfairness)
+        return [
+            session.header(f"{len(linked.names)} runs", "≡ compare", ("other runs", session.link(COMPARE))),
+            style.card(html('{}<div class="dos">{}</div>', answer, SHARE)),
+            *self._answers(),
+            style.card(self.axis, self.strip, html("<h2>At the cursor</h2>"), self.then),
+            self.curves.card,
+            style.card(story_html(linked, session)),
+            self.browser,
+        ]
+
+    def _answers(self) -> list[Any]:
+        tables = [style.card(content(self.linked)) for content in (settings_html, figures_html)]
+        figures = [style.card(words.plot, words.pane) for words in self.words.values()]
+        if len(self.linked.names) > BESIDE_MAX or len(self.linked.found.settings) > ROWS_BESIDE_MAX:
+            return [style.beside(*map(style.column, figures)), tables[1], tables[0]]
+        return [style.beside(style.column(*tables, share=5), style.column(*figures, share=7))]
+
+    def move(self, quiet: bool = False, **changes: Any) -> None:
+        before, self.at = self.at, self.at._replace(**changes)
+        if self.at != before:
+            self.browser.place = {"address": self.at.query(self.session.token), "replace": quiet}
+        self._show(whole=before.axis != self.at.axis)
+
+    @property
+    def _part(self) -> float:
+        return 1.0 if self.at.at < 0 else self.at.at / 1000
+
+    def _heard(self, said: dict[str, Any]) -> None:
+        if self.curves.heard(said):
+            return
+        if "search" in said:
+            found = address_in(str(said["search"]))
+            before, self.at = self.at, self.at._replace(axis=found.axis if found.axis in AXES else AXES[0], at=found.at)
+            self.browser.place = {}
+            self._show(whole=before.axis != self.at.axis)
+        elif said.get("theme") in ("light", "dark"):
+            self._theme = said["theme"]
+            self._document.add_next_tick_callback(self._draw)
+        elif said.get("do") == "axis" and said.get("axis") in AXES:
+            self.move(axis=str(said["axis"]))
+        elif said.get("do") == "table" and said.get("which") in self.words:
+            self.words[str(said["which"])].turn()
+        elif said.get("do") == "code":
+            code = code_of_comparison(self.linked.recordings, OF_CURVES[self.at.axis])
+            self.browser.offer_text("This comparison as code", code)
+        elif said.get("do") == "move":
+            self.move(at=min(max(round(1000 * self._part) + int(said.get("by", 0)), 0), 1000))
+
+    def _dragged(self, said: dict[str, Any]) -> None:
+        part = said.get("x")
+        if isinstance(part, int | float) and 0 <= part <= 1:
+            self.move(not said.get("end"), at=round(part * 1000))
+
+    def _show(self, *, whole: bool) -> None:
+        linked, axis = self.linked, self.at.axis
+        if whole:
+            self.strip.param.update(**linked.strip(axis))
+            if self.axis.value != axis:
+                self.axis.value = axis
+            self._document.add_next_tick_callback(self._draw)
+        value = linked.value(axis, self._part)
+        said = linked.text(axis, value)
+        self.strip.param.update(at=self._part, now=round(self._part * 1000), most=1000, said=said)
+        self.then.object = then_html(linked, self.session, axis, value)
+        if self._drawn is not None:
+            self._drawn.move(value)
+
+    async def _draw(self) -> None:
+        from workbench.dashboard.replay.figures import Overlay
+
+        asked = (self.at.axis, self._theme)
+        try:
+            drawn = await wrap_future(self.session.site.drawing.submit(Overlay, self.linked, *asked))
+        except (TapeError, ConfigError) as error:
+            self.then.object = style.banner_html(str(error), bad=True)
+            return
+        if asked == (self.at.axis, self._theme):
+            drawn.move(self.linked.value(self.at.axis, self._part))
+            self._drawn = drawn
+            for name, words in self.words.items():
+                words.tell((SEED_SENTENCES if self.linked.has_seeds else SENTENCES)[name], getattr(drawn, name))

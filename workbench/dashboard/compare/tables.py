@@ -1,0 +1,202 @@
+"""Several tapes with one cursor, and their comparison as HTML: origins, divergences, numbers."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import Any
+
+from markupsafe import Markup
+
+from workbench.analysis.compare.comparison import Comparison, compare
+from workbench.analysis.compare.divergence import setting_title
+from workbench.analysis.timelines import Timeline
+from workbench.dashboard.components import style
+from workbench.dashboard.replay.playback import overview
+from workbench.dashboard.replay.recording import Recording
+from workbench.dashboard.session import Session
+from workbench.dashboard.urls import REPLAY
+from workbench.tape.causality.queries import MEANINGS
+from workbench.views.cards import FIGURES, difference_text, figure_text, names_of, value_text
+from workbench.views.markup import html, join, table_cell, table_row
+from workbench.views.status import then_cells
+
+AXES = ("wall", "tokens", "rounds")
+"""Axes on which unrelated runs can be compared."""
+OF_CURVES = {"wall": "time_s", "tokens": "tokens_processed", "rounds": "rounds"}
+"""The same axes for the curves of a comparison."""
+SIGNS = {"recorded": "✓", "re_simulated": "≈", "recomputed": "∑"}
+WHOLE_MAX = 16
+"""Longest text of a cell that is never broken [characters]."""
+
+
+class Linked:
+    """Several runs with one cursor. Raises ConfigError: too few runs, or too many.
+
+    names: names as in addresses; the first run is the reference
+    letters, titles: short names A, B, …; and names made from the settings that differ
+    """
+
+    def __init__(self, names: Sequence[str], recordings: Sequence[Recording]) -> None:
+        self.names, self.recordings = list(names), list(recordings)
+        self.letters = [chr(ord("A") + number) for number in range(len(self.names))]
+        self.found: Comparison = compare(*(one.tape for one in recordings))
+        self.titles = names_of(self.found, self.names)
+
+    @property
+    def has_seeds(self) -> bool:
+        """Whether some runs differ only in their seed; the figures then show groups."""
+        return any(group["n"] > 1 for group in self.found.groups)
+
+    def group_title(self, group: int) -> str:
+        runs = self.found.groups[group]["runs"]
+        return self.titles[runs[0]] if len(self.found.groups) > 1 else "all seeds"
+
+    def timelines(self, axis: str) -> list[Timeline]:
+        return [one.timeline(axis) for one in self.recordings]
+
+    def range(self, axis: str) -> tuple[float, float]:
+        """Return the earliest start and the latest end of any run."""
+        lines = self.timelines(axis)
+        return min(one.low for one in lines), max(one.high for one in lines)
+
+    def value(self, axis: str, part: float) -> float:
+        low, high = self.range(axis)
+        return low + part * (high - low)
+
+    def text(self, axis: str, value: float) -> str:
+        return self.timelines(axis)[0].text(value)
+
+    def strip(self, axis: str) -> dict[str, Any]:
+        """Return the overview of the first run on the common axis."""
+        own, line = overview(self.recordings[0], axis), self.timelines(axis)[0]
+        low, high = self.range(axis)
+
+        def moved(x: float) -> float:
+            return (line.low + x * (line.high - line.low) - low) / (high - low)
+
+        marks = [{**mark, "x": moved(mark["x"]), "to": moved(mark["to"])} for mark in own["marks"]]
+        ends = {"low": line.text(low), "high": line.text(high)}
+        return {
+            "marks": marks,
+            "line": [(moved(x), y) for x, y in own["line"]],
+            **ends,
+            "legend": f"A: {own['legend']}",
+        }
+
+
+def story_html(linked: Linked, session: Session) -> str:
+    rows = []
+    for number, (letter, name, recording) in enumerate(
+        zip(linked.letters, linked.names, linked.recordings, strict=True)
+    ):
+        link = html('<a href="{}">{}</a>', session.link(REPLAY, name), name)
+        parts = table_cell(_parts_at(linked, session, number), "told")
+        rows.append((html("<b>{}</b>", letter), table_cell(link, "long"), badges_html(recording), parts))
+    return html("<h2>Runs</h2>") + style.table("runs", ("", "run", "its events", "diverges from A"), rows, "story")
+
+
+def badges_html(recording: Recording) -> str:
+    marks = Counter(MEANINGS[mark] for mark in sorted(recording.tape.wb.marks().values.tolist()))
+    return Markup(" ").join(
+        html('<span class="mark">{} {} {:.0%}</span>', SIGNS[name], name.replace("_", "-"), count / marks.total())
+        for name, count in marks.items()
+    )
+
+
+def _parts_at(linked: Linked, session: Session, number: int) -> str:
+    """Return where a run parts from the first, with links to that place in both tapes."""
+    if not number:
+        return html('<span class="quiet">what the others are compared with</span>')
+    found = linked.found.divergences[number]
+    if found is None:
+        return "nowhere: bit for bit the same"
+    ways = Markup(" ").join(
+        html('<a href="{}">in {}</a>', session.link(REPLAY, linked.names[run], event), linked.letters[run])
+        for run, event in ((0, found.event), (number, found.other_event))
+        if event is not None
+    )
+    return html("{} {}", found.text(("A", linked.letters[number])), ways)
+
+
+def settings_html(linked: Linked) -> str:
+    head, rows = html("<h2>Settings that differ</h2>"), []
+    for key, values in linked.found.settings.items():
+        texts = map(value_text, values)  # a long one may be broken anywhere, like a path
+        cells = (table_cell(text, "long") if len(text) > WHOLE_MAX else text for text in texts)
+        rows.append((setting_title(key), *cells))
+    table = style.table("settings that differ", ("setting", *_heads(linked)), rows)
+    return head + (table if rows else html("<p>No setting differs.</p>"))
+
+
+def figures_html(linked: Linked) -> str:
+    """Return the final numbers, each with its difference to the first run, and intervals over seeds."""
+    rows = []
+    for name, (title, form) in FIGURES.items():
+        values = ["–" if run.get(name) is None else figure_text(run[name], form) for run in linked.found.figures]
+        less = [difference_text(one, form) for one in linked.found.differences.get(name, [None] * len(values))]
+        changes = ["", *(html("<br><span class='quiet'>{}</span>", text) if text else "" for text in less[1:])]
+        rows.append((title, *map(join, zip(values, changes, strict=True))))
+    table = style.table("numbers at the end", ("", *_heads(linked)), rows, "end")
+    return html("{}<h2>At the end</h2>{}{}", _intervals(linked), table, _yardsticks(linked))
+
+
+def _yardsticks(linked: Linked) -> str:
+    """Return a line for runs whose losses were measured on another validation set than those of the first."""
+    first, *rest = ((told or {}).get("digest") for told in linked.found.yardsticks)
+    others = [letter for letter, one in zip(linked.letters[1:], rest, strict=True) if first is None or one != first]
+    if not others:
+        return ""
+    return html(
+        "<p>Validation losses of {} do not compare with those of {}: they were measured on other sequences. "
+        "To measure a run on the set of another: <code>workbench evaluate RUN --like OTHER</code></p>",
+        ", ".join(others),
+        linked.letters[0],
+    )
+
+
+def _heads(linked: Linked) -> list[str]:
+    width = 80 // len(linked.letters)
+    named = zip(linked.letters, linked.titles, strict=True)
+    return [html('<th scope="col" style="width:{}%">{} {}</th>', width, letter, title) for letter, title in named]
+
+
+def _intervals(linked: Linked) -> str:
+    """Return runs that differ only in their seed, as mean and interval."""
+    rows = []
+    for index, group in enumerate(linked.found.groups):
+        told = group["figures"].get("val_loss_last") or {}
+        if len(group["runs"]) > 1 and told.get("mean") is not None:
+            letters = ", ".join(linked.letters[number] for number in group["runs"])
+            low, high = told.get("low"), told.get("high")
+            interval = f" ({low:.4f} to {high:.4f})" if low is not None and high is not None else ""
+            runs = f"{letters}, n = {group['n']}"
+            template = "<p><b>{}</b> ({}): validation loss {:.4f}{}</p>"
+            rows.append(html(template, linked.group_title(index), runs, told["mean"], interval))
+    if rows and linked.found.repeats:
+        repeats = ", ".join(linked.letters[number] for number in linked.found.repeats)
+        rows.append(html("<p class='quiet'>settings and seed of a run before, so no further seed: {}</p>", repeats))
+    return html("<h2>Over seeds</h2>{}<br>", join(rows)) if rows else ""
+
+
+def then_html(linked: Linked, session: Session, axis: str, value: float) -> str:
+    rows = []
+    for letter, name, recording in zip(linked.letters, linked.names, linked.recordings, strict=True):
+        line = recording.timeline(axis)
+        event = line.event_at(line.part_of(value))
+        moment = recording.tape.wb.at(event)
+        loss = [one.loss for one in moment.learners if one.connected and one.loss == one.loss]
+        learners = Markup(" ").join(
+            html("<span class='mark'>{} {} {}</span>", one["label"], one["sign"], one["word"])
+            for one in then_cells(moment)
+        )
+        rows.append(table_row(
+            html('<b>{}</b>', letter), f"{event:,}{' (over)' if value > line.high else ''}",
+            html('{:.2f}&nbsp;s', recording.time_s[event]), f"{moment.merges:,}",
+            f"{sum(loss) / len(loss):.3f}" if loss else "–",
+            f"{moment.validation[1]:.3f}" if moment.validation else "–", learners,
+            html("<a href='{}'>open here</a>", session.link(REPLAY, name, event)), event=event,
+        ))  # fmt: skip
+    heads = ("", "event", "time", "merges", "loss", "validation", "learners", "")
+    where = html("<p class='where'>all cursors at {}</p>", linked.text(axis, value))
+    return where + style.table("the runs at the cursor", heads, rows, "then")

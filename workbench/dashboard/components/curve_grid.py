@@ -1,0 +1,123 @@
+"""The grid of training curves on a page: `workbench.views.training_curves` with its options."""
+
+from __future__ import annotations
+
+from concurrent.futures import Future
+from functools import partial
+from typing import Any, LiteralString
+
+from bokeh.core.properties import DashPattern
+
+from workbench import views
+from workbench.dashboard.components import style
+from workbench.dashboard.components.widgets import FigureWords
+from workbench.dashboard.session import Session
+from workbench.errors import ConfigError
+from workbench.tape import TapeError
+from workbench.views.markup import html, join
+from workbench.views.palette import THEMES
+
+NAME = "training curves"
+METRICS = {
+    "train_loss": "training loss",
+    "val_loss": "validation loss",
+    "learning_rate": "learning rate",
+    "grad_norm": "gradient norm",
+    "throughput": "throughput",
+}
+CHOICES: dict[str, tuple[str, dict[str, Any]]] = {
+    "x": ("x axis", {"automatic": "auto", "tokens": "tokens_processed", "training time": "time_s", "merges": "merges"}),
+    "log": ("y axis", {"linear": False, "logarithmic": True}),
+    "smooth": ("moving average", {"none": 0.0, "0.6": 0.6, "0.9": 0.9}),
+    "group": ("seeds drawn as", {"mean and range": True, "single lines": False}),
+}
+"""Label and options, the default first, by argument of ``training_curves``."""
+LEGEND_ENTRY: LiteralString = (
+    '<span><svg width="26" height="9" aria-hidden="true"><path d="M0 4H26" stroke="{}" stroke-width="3" '
+    'stroke-dasharray="{}"/></svg> {}&ensp;</span>'
+)
+
+
+def _figures(runs: Any, options: dict[str, Any]) -> list[Any]:
+    """Return a Bokeh figure for each metric, so that the page can wrap them."""
+    from workbench.views.figure_style import rendered  # HoloViews takes a second to load
+
+    return [rendered(panel) for panel in views.training_curves(runs, metrics=list(METRICS), **options)]
+
+
+def _take_legend(figures: list[Any]) -> str:
+    """Hide the legends of the figures, and return their entries as one line of HTML."""
+    legends = [legend for figure in figures for legend in figure.legend]
+    for legend in legends:
+        legend.visible = False
+    entries = []
+    for item in max((legend.items for legend in legends), key=len, default=()):
+        line = item.renderers[-1].glyph
+        dashes = DashPattern().transform(line.line_dash)
+        entries.append(html(LEGEND_ENTRY, line.line_color, " ".join(map(str, dashes)), item.label.value))
+    return html('<p class="dos">{}</p>', join(entries))
+
+
+class CurveGrid:
+    """A card of curves. They are drawn in another thread, and only while the card is visible."""
+
+    def __init__(self, session: Session, theme: str = "light", *, several: bool = True) -> None:
+        self._session = session
+        self._runs: Any = None
+        self._options: dict[str, Any] = {"theme": theme}
+        self._outdated = self._drawing = False
+        self._figures = {name: FigureWords(f"{name} curve") for name in METRICS.values()}
+        self._status = style.pane(html('<p class="quiet">Drawing …</p>'))
+        selects = [
+            style.select(label, options, next(iter(options.values())), 165, partial(self._choose, key))
+            for key, (label, options) in CHOICES.items()
+            if several or key != "group"
+        ]
+        panels = [style.column(figure.plot, figure.pane, least=380) for figure in self._figures.values()]
+        heading = style.pane(html("<h2>Training curves</h2>"))
+        self._parts = [heading, style.beside(*selects), self._status, style.beside(*panels)]
+        self.card = style.card()
+        self.card.param.watch(lambda _: session.host.soon(self._draw), "visible")
+
+    def show(self, runs: Any) -> None:
+        """Draw these runs, given as for ``training_curves``."""
+        self._runs, self._outdated = runs, True
+        self._session.host.soon(self._draw)
+
+    def heard(self, message: dict[str, Any]) -> bool:
+        """React to a message of the page's `Browser`; return whether it was meant for the grid alone."""
+        if message.get("theme") in THEMES and message["theme"] != self._options["theme"]:
+            self._choose("theme", message["theme"])
+        figure = self._figures.get(str(message.get("which")).removesuffix(" curve"))
+        if figure is not None:
+            figure.turn()
+        return figure is not None
+
+    def _choose(self, key: str, value: Any) -> None:
+        self._options[key] = None if value == "auto" else value
+        self.show(self._runs)
+
+    def _draw(self) -> None:
+        if self._drawing or not self._outdated or self._runs is None or not self.card.visible:
+            return
+        if not self.card.objects:  # a hidden card costs the browser nothing
+            self.card[:] = self._parts
+        self._outdated, self._drawing = False, True
+        # Not awaited: that would hold the document's lock, and block the page's other callbacks.
+        self._session.site.drawing.submit(_figures, self._runs, dict(self._options)).add_done_callback(self._drawn)
+
+    def _drawn(self, future: Future[list[Any]]) -> None:
+        self._session.host.soon(partial(self._place, future))
+
+    def _place(self, future: Future[list[Any]]) -> None:
+        self._drawing = False
+        try:
+            figures = future.result()
+        except (ConfigError, TapeError, OSError) as error:
+            style.say(self._status, str(error), bad=True)
+        else:
+            with self._session.host.batch():
+                self._status.object = _take_legend(figures)
+                for place, figure in zip(self._figures.values(), figures, strict=True):
+                    place.tell("", figure)
+        self._draw()

@@ -1,0 +1,163 @@
+"""Runs and events in words for the pages: preset, process, and one short sentence for a record."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from workbench.analysis.presence import acted
+from workbench.config import PRESETS, RunConfig, diff, preset
+from workbench.protocol.records import Kind, Record, label_of
+from workbench.views import formatting
+from workbench.views.formatting import because
+from workbench.views.status import fault_name
+
+
+def asked_for(detail: dict[str, Any]) -> str:
+    """Return a requested change in words.
+
+    >>> asked_for({"values": {}, "shares": [[0, 2], [1, 1]]})
+    'micro-batches L0 2, L1 1'
+    >>> asked_for({"values": {"quorum": 2, "lead": None}}), asked_for({"values": {"quarantined": False}})
+    ('quorum = 2, lead = none', 'a release')
+    >>> asked_for({"values": {"remove": True}})
+    'a removal'
+    """
+    values = detail.get("values") or {}
+    for key, known in ROSTER_WORDS.items():
+        if key in values:
+            return known[bool(values[key])]
+    return formatting.change(detail)
+
+
+ROSTER_WORDS = {
+    "quarantined": ("a release", "a quarantine"), "add": ("an addition",) * 2, "remove": ("a removal",) * 2,
+}  # fmt: skip
+"""Words for requests that are stored with the settings but change none, for false and true."""
+
+
+def missed_by(detail: dict[str, Any]) -> str:
+    """Return why a fault with this detail had no effect; "" for one that had.
+
+    >>> missed_by({"effect": 1}), missed_by({"effect": 0}), missed_by({"effect": 0, "skipped": 1})
+    ('', 'found no process', 'came due while nothing ran')
+    """
+    if acted(detail):
+        return ""
+    return "came due while nothing ran" if detail.get("skipped") else "found no process"
+
+
+def who(record: Record) -> str:
+    """Return the process that an event is about: the target, if one process acts on another."""
+    return label_of(record.peer if record.kind in ABOUT_PEER and record.peer >= 0 else record.process)
+
+
+def row_of(event: int, time_s: float, record: Record, rel: str = "", at: bool = False) -> dict[str, Any]:
+    row = {
+        "event": event,
+        "time": f"{round(time_s, 2) + 0.0:.2f} s",
+        "who": who(record),
+        "text": sentence(record),
+        "rel": rel,
+    }
+    return row | ({"at": True} if at else {})
+
+
+def sentence(record: Record) -> str:
+    known = SENTENCES.get(record.kind)
+    return known(record) if known is not None else formatting.word(Kind(record.kind).name.lower()) + _where(record)
+
+
+def _where(record: Record) -> str:
+    places = [f"{name} {at:,}" for name, at in (("round", record.round), ("fragment", record.fragment)) if at >= 0]
+    return f" ({', '.join(places)})" if places else ""
+
+
+ABOUT_PEER = frozenset({
+    Kind.LEARNER_JOINED, Kind.LEARNER_HEALED, Kind.LEARNER_LOST, Kind.LEARNER_STARVED, Kind.LEARNER_STALLED,
+    Kind.PROCESS_STARTED, Kind.PROCESS_ENDED, Kind.FAULT_INJECTED, Kind.FAULT_ENDED, Kind.FRAGMENT_DROPPED,
+})  # fmt: skip
+
+SENTENCES: dict[int, Callable[[Record], str]] = {
+    Kind.STEP_ENDED: lambda e: f"ended step {e.step:,}, loss {e.value:.3f}",
+    Kind.FRAGMENT_CAPTURED: lambda e: f"captured fragment {e.fragment} after step {e.step:,} for round {e.round:,}",
+    Kind.FRAGMENT_ARRIVED: lambda e: f"fragment {e.fragment} of {label_of(e.peer)} arrived for round {e.round:,}",
+    Kind.UPDATE_FOLDED: lambda e: f"applied version {e.version} of fragment {e.fragment}",
+    Kind.SYNCER_STARTED: lambda e: f"started: {because(e.reason)}",
+    Kind.ROUNDS_BEGAN: lambda e: f"training began with {e.value:.0f} learners",
+    Kind.LEARNER_JOINED: lambda e: f"joined: {because(e.reason)}",
+    Kind.LEARNER_HEALED: lambda e: "is in sync: holds all weights and has made a step",
+    Kind.LEARNER_LOST: lambda e: f"{'has left' if e.reason in GONE else 'lost'}: {because(e.reason)}",
+    Kind.LEARNER_STARVED: lambda e: f"missed {e.steps:,} rounds running, most often: {because(e.reason)}",
+    Kind.LEARNER_STALLED: lambda e: f"stalled: no step for {e.value:.2f} s",
+    Kind.LEARNER_ADDED: lambda e: f"{label_of(e.peer)} was added to the run",
+    Kind.QUORUM_LOST: lambda e: (
+        f"quorum lost: {e.value:.0f} of {e.steps} needed" + (", one is quarantined" if e.reason else "")
+    ),
+    Kind.QUORUM_REGAINED: lambda e: f"quorum regained: {e.value:.0f} there, {e.steps} needed",
+    Kind.SELF_STOPPED: lambda e: f"itself did nothing for {e.value:.1f} s (stopped, or the machine too busy)",
+    Kind.RUN_ENDED: lambda e: f"run ended: {e.reason}, {e.value:,.0f} merges",
+    Kind.FRAGMENT_DROPPED: lambda e: f"outer gradient for round {e.round:,} not merged: {because(e.reason)}",
+    Kind.MERGED: lambda e: (
+        f"merged fragment {e.fragment} of {formatting.labels(e.detail.get('learners', ())) or 'learners'}: "
+        f"version {e.version} (round {e.round:,})"
+    ),
+    Kind.ROUND_OPENED: lambda e: f"opened round {e.round:,} for fragment {e.fragment}",
+    Kind.ROUND_SKIPPED: lambda e: f"skipped round {e.round:,}: {e.detail.get('line') or because(e.reason)}",
+    Kind.ROUND_ABORTED: lambda e: f"gave round {e.round:,} up: {because(e.reason)}",
+    Kind.SETTING_CHANGED: lambda e: (
+        _quarantine(e)
+        if e.peer >= 0
+        else f"settings changed: {asked_for(e.detail) or 'see the tape'} (revision {e.setting})"
+    ),
+    Kind.SETTING_REFUSED: lambda e: f"{asked_for(e.detail) or 'a change of settings'} was refused: {e.reason}",
+    Kind.PROCESS_STARTED: lambda e: f"restart {e.value - 1:.0f} of its process" if e.value > 1 else "process started",
+    Kind.PROCESS_ENDED: lambda e: f"process ended: {e.reason}",
+    Kind.FAULT_INJECTED: lambda e: f"fault: {_fault(e)}{_struck(e)}",
+    Kind.FAULT_ENDED: lambda e: f"fault over: {_fault(e)} after {e.value:.1f} s",
+    Kind.EVALUATED: lambda e: f"validation loss {e.value:.3f} after {e.steps:,} merges",
+}  # fmt: skip
+
+GONE: tuple[str, ...] = ("left", "ended", "removed")
+"""Reasons of a planned departure, as opposed to a loss."""
+NOTABLE = frozenset({
+    Kind.SYNCER_STARTED, Kind.ROUNDS_BEGAN, Kind.LEARNER_ADDED, Kind.LEARNER_JOINED, Kind.LEARNER_HEALED,
+    Kind.LEARNER_LOST,
+    Kind.LEARNER_STARVED, Kind.LEARNER_STALLED, Kind.QUORUM_LOST, Kind.QUORUM_REGAINED, Kind.SELF_STOPPED,
+    Kind.RUN_ENDED, Kind.FRAGMENT_DROPPED, Kind.MERGED, Kind.ROUND_SKIPPED, Kind.ROUND_ABORTED, Kind.SETTING_CHANGED,
+    Kind.SETTING_REFUSED, Kind.PROCESS_STARTED, Kind.PROCESS_ENDED, Kind.FAULT_INJECTED, Kind.FAULT_ENDED,
+    Kind.EVALUATED,
+})  # fmt: skip
+"""Kinds of event that a list shows; the others are routine."""
+
+
+def _fault(record: Record) -> str:
+    return fault_name(record.reason, record.peer if record.peer >= 0 else record.process)
+
+
+def _struck(record: Record) -> str:
+    missed = missed_by(record.detail)
+    return f": {missed}" if missed else f" for {record.value:g} s" if record.value > 0 else ""
+
+
+def _quarantine(record: Record) -> str:
+    verb = "quarantined" if record.detail.get("values", {}).get("quarantined") else "released"
+    return f"{label_of(record.peer)} {verb}" + (f": {record.reason}" if record.reason else "")
+
+
+NAMED_MAX = 3
+"""Most changed keys that are named."""
+
+
+def preset_words(config: RunConfig) -> str:
+    """Return the preset of a run with the changed keys; "" for a run without a preset.
+
+    >>> preset_words(preset("tiny-4")), preset_words(preset("tiny-4").set({"learners": 2, "seed": 3}))
+    ('preset tiny-4', 'preset tiny-4, learners = 2')
+    """
+    if config.preset not in PRESETS:
+        return f"preset {config.preset}" if config.preset else ""
+    changed = diff(preset(config.preset), config)
+    named = [f"{key} = {mine}" for key, (_, mine) in changed.items() if key != "seed"]
+    more = [f"{len(named) - NAMED_MAX} more changed"] if len(named) > NAMED_MAX else []
+    return ", ".join([f"preset {config.preset}", *named[:NAMED_MAX], *more])

@@ -1,0 +1,174 @@
+"""Forms for every kind of fault with its numbers, and for a storm of random ones."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import panel as pn
+
+from workbench.config.keys import shown
+from workbench.dashboard.components import style
+from workbench.dashboard.components.fields import Fields, text_of
+from workbench.dashboard.components.widgets import Dial
+from workbench.dashboard.live import commands
+from workbench.dashboard.live.commands import Command
+from workbench.dashboard.live.watcher import Watcher
+from workbench.dashboard.session import Session
+from workbench.errors import ConfigError
+from workbench.faults.kinds import FAULT_KINDS, FAULTS, PARTS, SEED, SYNCER_KINDS
+from workbench.faults.scenario import RATE_MAX
+from workbench.faults.scenario import STORM_KINDS as STORMY
+from workbench.views.markup import html
+
+
+class StormForm:
+    """Form for the storm of random faults.
+
+    watcher: all tabs share its storm, which continues when this page is closed
+    """
+
+    def __init__(self, watcher: Watcher, session: Session) -> None:
+        self._watcher, self._session = watcher, session
+        storm = watcher.stormer.storm
+        stops = [str(rate) for rate in range(RATE_MAX + 1)]
+        self._rate = Dial(label="faults per minute", stops=stops, styles={"max-width": "720px"})
+        self._rate.heard = self._dialled
+        self._kinds: Any = pn.widgets.CheckBoxGroup(
+            name="kinds", options=list(STORMY), value=list(storm.kinds), inline=True, margin=4
+        )
+        self._kinds.param.watch(lambda _: self._turn(self._rate.at), "value")
+        self.update()
+
+    def panel(self) -> Any:
+        return pn.Column(self._rate, self._kinds, sizing_mode="stretch_width")
+
+    def update(self) -> None:
+        stormer, rate = self._watcher.stormer, int(self._watcher.stormer.storm.rate)
+        state = f"blows, {rate} a minute" if rate else "is calm"
+        missed = f", {stormer.missed:,} found nobody" if stormer.missed else ""
+        said = f"The storm {state}; {stormer.struck:,} struck{missed}. Each stands on the tape like any other fault."
+        self._rate.param.update(text=str(rate), at=rate, hint=said)
+
+    def _dialled(self, said: dict[str, Any]) -> None:
+        text = str(said.get("text", ""))
+        is_rate = text.isdecimal() and int(text[:9]) <= RATE_MAX
+        self._rate.problem = "" if is_rate else f"allowed: 0 to {RATE_MAX}"
+        if is_rate and said.get("end"):
+            self._turn(int(text))
+
+    def _turn(self, rate: int) -> None:
+        if self._session.may_control:
+            self._watcher.stormer.turn(float(rate), tuple(self._kinds.value))
+
+
+OF_FIELDS: dict[str, dict[str, Any]] = {
+    "persistent": {"choices": ["false", "true"]}, "part": {"choices": list(PARTS)}, SEED.key: {"hint": "drawn"},
+}  # fmt: skip
+KINDS = tuple(kind for kind in FAULT_KINDS if kind != "late")
+"""Kinds of fault in the form. ``late`` is missing: a running learner cannot start late."""
+
+
+KIND_NAMES = {"loss": "packet loss", "cut": "partition", "cut_up": "partition, up", "cut_down": "partition, down"}
+
+
+class FaultForm:
+    """Form for a fault of any kind.
+
+    learners: possible targets of a fault
+    aimed: called with the chosen learner
+    at_s: time at which a planned fault strikes; "" in a form whose faults strike now
+    """
+
+    def __init__(
+        self, learners: Sequence[int], send: Callable[[Command], None], aimed: Callable[[int], None] = lambda _: None,
+        at_s: str = "",
+    ) -> None:  # fmt: skip
+        self._send, self._learners, self._aimed = send, tuple(learners), aimed
+        self._kind, self._target, self._off = "kill", min(learners, default=-1), ""
+        self._texts, self.at_s, self._is_planned = dict[str, str](), at_s, bool(at_s)
+        self._meaning = style.pane("")
+        self.fields = Fields(action="add" if at_s else "inject")
+        self.fields.heard = self.heard
+        self._show()
+
+    def panel(self) -> Any:
+        return pn.Column(self.fields, self._meaning, sizing_mode="stretch_width")
+
+    def choose(self, learner: int, off: str = "") -> None:
+        """Select another learner; ``off`` is the reason that faults cannot act on it, if there is one."""
+        if (learner, off) != (self._target, self._off):
+            self._target, self._off = learner, off
+            self._show()
+
+    def offer(self, learners: Sequence[int], off: str = "") -> None:
+        """Offer these targets; the selected one stays, even if it has left."""
+        if (tuple(learners), off) != (self._learners, self._off):
+            self._learners, self._off = tuple(learners), off
+            self._show()
+
+    def _show(self) -> None:
+        is_syncer, learners = self._kind in SYNCER_KINDS, sorted({*self._learners, self._target})
+        targets = ["syncer"] if is_syncer else [f"L{m}" for m in learners]
+        self._texts = {key: self._texts.get(key, text) for key, text in usual_numbers(self._kind).items()}
+        fields: list[dict[str, Any]] = [
+            {"key": "fault", "choices": list(KINDS), "names": KIND_NAMES},
+            {"key": "of", "choices": targets},
+        ]
+        fields += [{"key": "at_s", "hint": "s"}] if self._is_planned else []
+        fields += [{"key": key, **OF_FIELDS.get(key, {})} for key in self._texts]
+        values = {"fault": self._kind, "of": "syncer" if is_syncer else f"L{self._target}", "at_s": self.at_s}
+        self.fields.param.update(values=values | self._texts, fields=fields, problems=self._why())
+        self._meaning.object = html('<p class="quiet">{}</p>', FAULT_KINDS[self._kind].replace("`", ""))
+
+    def _why(self) -> dict[str, str]:
+        """Return the reason that faults cannot act on the selected learner, by field."""
+        return {"of": self._off} if self._off and self._kind not in SYNCER_KINDS else {}
+
+    def heard(self, said: dict[str, Any]) -> None:
+        texts = {key: str(text) for key, text in dict(said.get("values", {})).items()}
+        kind, target = texts.pop("fault", self._kind), texts.pop("of", "")
+        self.at_s, self._texts = texts.pop("at_s", self.at_s), texts
+        learner = int(target[1:]) if target[1:].isdecimal() else self._target
+        if kind != self._kind and kind in KINDS:
+            self._kind = kind
+            self._show()
+            return
+        if learner != self._target:
+            self._target = learner
+            self._aimed(learner)
+        try:
+            asked = self.asked()
+        except ConfigError as error:
+            self.refuse(str(error))
+            return
+        self.fields.problems = self._why()
+        if said.get("go") and not self._why():
+            self._send(asked)
+
+    def asked(self) -> Command:
+        """Return the fault in the fields. Raises ConfigError: a text is not a number, or one is out of range."""
+        values = {key: number_of(key, text) for key, text in self._texts.items() if text.strip()}
+        return commands.fault(self._kind, -1 if self._kind in SYNCER_KINDS else self._target, **values)
+
+    def refuse(self, why: str) -> None:
+        """Show an error at the field that it names."""
+        named = {key: why.rpartition("; ")[2] for key in (*self._texts, "at_s") if f"{key} = " in why}
+        self.fields.problems = named or {"fault": why}
+
+
+def usual_numbers(kind: str) -> dict[str, str]:
+    """Return the usual values of a kind's own keys as texts; "" for random ones."""
+    return {one.key: "" if one == SEED else text_of(one.usual) for one in FAULTS[kind].parameters}
+
+
+def number_of(key: str, text: str) -> float | int | bool | str:
+    """Read a field. Raises ConfigError: it is not a number."""
+    if key == "persistent":
+        return text == "true"
+    if key == "part":
+        return text
+    try:
+        return int(text) if key in ("count", "seed") else float(text)
+    except ValueError:
+        raise ConfigError(f"{key} = {shown(text)}; allowed: a number") from None

@@ -1,0 +1,115 @@
+"""Fields of forms, made from the declarations of settings; each shows its error while the user types."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+import param
+
+from workbench.config.aliases import ALIASES, each_setting, known_key, usual_name
+from workbench.config.keys import CHOICES, SETTINGS, parse, span
+from workbench.config.validate import idle_beside
+from workbench.dashboard.components.widgets import Component
+from workbench.errors import ConfigError
+
+Texts = Mapping[str, str]
+
+
+LABELS = {key: usual_name(key) for key in ALIASES if usual_name(key) != key}
+"""Usual names of settings; each also works in place of its key."""
+GROUPS = {
+    "Model": ("model.",),
+    "Data": ("data.",),
+    "Inner optimizer and schedule": ("inner.", "global_batch", "accumulation_max"),
+    "Merge and outer optimizer": ("merge", "weights", "outer", "fold", "codec", "correct", "anchor"),
+    "Topology, trigger and work": ("topology", "trigger", "work"),
+    "Guards": ("guard_", "quarantine_", "audit_"),
+    "Timeouts and recovery": ("heartbeat_", "pull_limit", "start_limit", "connect_limit", "state_limit", "recovery"),
+    "Validation, checkpoints and logging": ("eval_", "snapshot", "tensorboard"),
+    "Budget and seed": ("until.", "rounds", "seed"),
+    "Simulated time and network": ("virtual.",),
+    "Hardware": ("machine.",),
+    "Synchronization": ("",),
+}
+"""Groups of settings, by the beginnings of their keys; the first match counts."""
+
+
+class Fields(Component):
+    """A form. Its messages are ``{"values": {key: text}}``, and with ``"go": True`` when its button is pressed.
+
+    fields: ``key``, and perhaps ``label``, ``choices`` (else it is typed), ``hint``, ``about``, ``folded``, ``wide``,
+      ``first`` in its row, ``names`` of the choices, and the ``group`` that a folded field stands in
+    values: their contents; a field keeps what the user typed until its value here changes
+    problems, notes: texts below a field: its error; the reason that it has no effect
+    action, more: text of the button, "" for none; name of the part with the folded fields
+    again: counter; when it rises, all fields return to ``values``
+    """
+
+    scripts = ("make", "fields")
+    fields = param.List(default=[])
+    values = param.Dict(default={})
+    problems = param.Dict(default={})
+    notes = param.Dict(default={})
+    action = param.String(default="")
+    more = param.String(default="more")
+    again = param.Integer(default=0)
+
+
+def field_of(key: str, now: str = "", *, folded: bool = False) -> dict[str, Any]:
+    """Return the field of a setting; ``now`` is its present value, which must be among the choices."""
+    one = SETTINGS.get(key)
+    choices = ("true", "false") if one and one.kind is bool else CHOICES.get(key)
+    about = f"{', '.join([key, *ALIASES.get(key, ())])}: {one.help}" if one else ""
+    group = next(name for name, beginnings in GROUPS.items() if key.startswith(beginnings))
+    found = {"key": key, "label": LABELS.get(key, key), "about": about, "folded": folded, "group": group}
+    return found | ({"choices": sorted({*choices, now} - {""})} if choices else {"hint": span(key)})
+
+
+def text_of(value: Any) -> str:
+    if isinstance(value, bool):
+        return str(value).lower()
+    if isinstance(value, list | tuple):
+        return f"[{', '.join(map(text_of, value))}]"
+    if isinstance(value, float) and float(f"{value:g}") == value:
+        return f"{value:g}"
+    return "none" if value is None else str(value)
+
+
+def assignments(text: str) -> dict[str, str]:
+    """Return the typed values by key. Raises ConfigError: a key or a value is invalid.
+
+    >>> assignments("quorum=3, outer_lr = 0.5")
+    {'quorum': '3', 'outer_rate': '0.5'}
+    """
+    texts = {}
+    for item in each_setting([text], SETTINGS) if text.strip() else ():
+        name, equals, value = (part.strip() for part in item.partition("="))
+        if not equals:
+            raise ConfigError("write key=value, with commas between several")
+        key = known_key(name, SETTINGS)
+        parse(key, value)
+        texts[key] = value
+    return texts
+
+
+def typed(texts: Texts) -> tuple[dict[str, Any], dict[str, str]]:
+    """Return the values of typed texts, and the errors of the others, by key.
+
+    >>> typed({"quorum": "2", "grace_gamma": "3"})
+    ({'quorum': 2}, {'grace_gamma': 'allowed: 0 to 1'})
+    """
+    values, problems = {}, {}
+    for key, text in texts.items():
+        try:
+            values[key] = parse(key, text)
+        except ConfigError as error:
+            problems[key] = str(error).rpartition("; ")[2]
+    return values, problems
+
+
+def without_effect(keys: Iterable[str], values: Mapping[str, Any], clock: str = "real") -> dict[str, str]:
+    """Return the settings that others make ineffective, with the reasons."""
+    found = {key: idle_beside(key, values, clock) for key in keys if key in SETTINGS}
+    clocks = {"--clock real": "real processes", "--clock virtual": "a sweep"}
+    return {key: f"no effect with {clocks.get(why, why)}" for key, why in found.items() if why}

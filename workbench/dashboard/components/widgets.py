@@ -1,0 +1,252 @@
+"""Widgets that Panel lacks, each one component with a small script; texts are set as text, never as HTML."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, ClassVar
+
+import panel as pn
+import param
+
+from workbench.dashboard.components import style
+from workbench.dashboard.components.callbacks import after_event
+from workbench.dashboard.components.style import SCRIPTS, sheet
+from workbench.views.alt_text import figure_table_html
+from workbench.views.markup import html, join
+from workbench.views.status import STATES
+
+FONT = ":host { font-family: system-ui, sans-serif; font-size: 13px; color: var(--wb-text); }"
+
+
+def script(*names: str) -> str:
+    """Return the script of a component: its own file, preceded by those that it uses."""
+    return "".join((SCRIPTS / f"{name}.js").read_text(encoding="utf-8") for name in names)
+
+
+class Component(pn.custom.JSComponent):
+    """A component that passes the messages of its script to ``heard``.
+
+    scripts: files that it uses, the last its own; its style sheet has the same name
+    """
+
+    heard: Callable[[dict[str, Any]], None] | None = None
+    scripts: ClassVar[tuple[str, ...]] = ()
+
+    def __init_subclass__(cls) -> None:
+        super().__init_subclass__()
+        cls._esm, cls._stylesheets = script(*cls.scripts), [FONT, sheet(cls.scripts[-1])]
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**{"sizing_mode": "stretch_width", **options})
+
+    def _handle_msg(self, data: Any) -> None:
+        if self.heard is not None and isinstance(data, dict):
+            after_event(self, partial(self.heard, data))
+
+
+class LearnerGrid(Component):
+    """A cell for each learner: colour, sign and word of its state, its numbers, one button.
+
+    cells: label, sign, word, colour, numbers, note, button (its text, "" for none)
+    chosen: the selected learner, -1 for none
+    """
+
+    scripts = ("grid",)
+    cells = param.List(default=[])
+    chosen = param.Integer(default=-1)
+
+
+class EventList(Component):
+    """A list of events; those of a tape can be selected.
+
+    rows: event (-1: cannot be chosen), time, who, text, rel (now, past, future, beside or ""), at (whether the cursor
+      stands there)
+    """
+
+    scripts = ("events",)
+    rows = param.List(default=[])
+    label = param.String(default="events")
+
+
+class Scrubber(Component):
+    """Strip with a draggable handle; its message is ``{"x": 0 to 1, "end": released}``.
+
+    marks: ``x`` and ``to`` (0 to 1), ``kind`` (``fault``, ``setting`` or ``exclusion``), ``name``
+    line: the loss: 0 to 1 along and up
+    low, high, legend: texts at the ends, and between them
+    at: the handle, 0 to 1
+    said, label: the same for screen readers: number, greatest number, description; name of the strip
+    """
+
+    scripts = ("scrubber",)
+    marks = param.List(default=[])
+    line = param.List(default=[])
+    low = param.String(default="")
+    high = param.String(default="")
+    legend = param.String(default="")
+    at = param.Number(default=0.0)
+    now = param.Integer(default=0)
+    most = param.Integer(default=1)
+    said = param.String(default="")
+    label = param.String(default="cursor")
+
+
+class Dial(Component):
+    """A value that is dragged over stops or typed; its message is ``{"text": …, "end": not dragged any more}``.
+
+    text: the value, as in the field
+    stops: values of the slider
+    at: the stop that is nearest to the value
+    hint, problem: the line below; a problem takes the place of the hint
+    pace: least time between two messages while it is dragged [ms]
+    """
+
+    scripts = ("dial",)
+    label = param.String(default="")
+    unit = param.String(default="")
+    text = param.String(default="")
+    stops = param.List(default=[])
+    at = param.Integer(default=0)
+    hint = param.String(default="")
+    problem = param.String(default="")
+    pace = param.Integer(default=40)
+
+
+SHEET = (
+    ("?", "these keys"), ("Ctrl+K", "all commands"), ("T", "dark or light"), ("Tab", "next control"),
+    ("Esc", "close what lies on top"),
+)  # fmt: skip
+"""Keys of every page, with their meanings."""
+
+Command = list[Any]
+"""Name of a command, its key (``M``, ``Shift ←``; "" for none), and the message that both send: ``{"do": …}``."""
+COMMON: tuple[Command, ...] = (["dark or light", "T", {"do": "theme"}], ["keys of this page", "?", {"do": "sheet"}])
+"""Commands of every page."""
+
+SIGNS = [[sign, ", ".join(word for word in STATES if STATES[word] == sign)] for sign in dict.fromkeys(STATES.values())]
+"""Each sign of learners with the states that it stands for."""
+
+TAKE = {
+    "link": ("copy link", "a read-only address of this view"),
+    "code": ("copy as code", "lines for a notebook that open this view"),
+    "png": ("PNG", "images of the figures as they stand"),
+    "svg": ("SVG", "the figures as they stand, for papers"),
+    "grid": ("grid SVG", "the learners at the cursor"),
+    "lanes_svg": ("lanes SVG", "the lanes that are shown"),
+    "gif": ("GIF", "the learners over the selection, or over the whole run"),
+    "perfetto": ("Perfetto", "a trace for ui.perfetto.dev"),
+    "csv": ("CSV", "all tables of the tape"),
+    "report": ("report", "one file of HTML that needs no server and no network"),
+}
+"""Buttons that copy or save a view: text and meaning."""
+
+
+def take_commands(*names: str) -> list[Command]:
+    """Return some of these buttons as commands for the list on Ctrl+K."""
+    return [[f"export {TAKE[name][0]}: {TAKE[name][1]}", "", {"do": name}] for name in names]
+
+
+def take_html(*names: str) -> str:
+    return join(style.do(name, TAKE[name][0], ": ".join(TAKE[name])) for name in names)
+
+
+class Browser(Component):
+    """Connection of a page to its browser; keys in text fields are left alone.
+
+    Its messages are those of the commands, ``{"search": …}`` after a step back to an earlier address, ``{"theme": …}``,
+    and ``{"layout": …}`` with the text of a file ("" if it is too large). A click on an element with ``data-do`` sends
+    its data attributes.
+
+    place: ``address`` to show in the address line without loading a page; ``replace``: without an entry in the history
+    to: address that the browser opens once this is set
+    sheet: keys with what they do, shown on ``?``
+    signs: signs of the states of learners with their meanings, shown there too
+    commands: offered on Ctrl+K, and run by their keys
+    places: example of a place that may be typed there; it comes as ``{"do": "find", "text": …}``. "" on other pages.
+    wear, seen: theme to switch to; tag of the part to scroll to
+    text, file: text to copy (``title``, ``text``); file to save (``name``, ``type``, ``data`` in base64)
+    picture: name of the pictures that are saved
+    share_token: token that "copy link" puts in the place of the address's own; "": the link has none
+    embedded: the view is a pane in a notebook or in another app: it handles only its own keys and clicks, leaves the
+      address alone, and sends ``{"ping": True}`` every few seconds
+    pong: counts the answers to pings; -1 asks for no more
+    """
+
+    scripts = ("known", "palette", "cell", "browser")
+    place = param.Dict(default={})
+    to = param.String(default="")
+    sheet = param.List(default=[list(one) for one in SHEET])
+    signs = param.List(default=SIGNS)
+    commands = param.List(default=list(COMMON))
+    places = param.String(default="")
+    wear = param.String(default="")
+    seen = param.String(default="")
+    text = param.Dict(default={})
+    file = param.Dict(default={})
+    picture = param.String(default="workbench")
+    notice = param.String(default="")
+    share_token = param.String(default="")
+    embedded = param.Boolean(default=False)
+    pong = param.Integer(default=0)
+
+    def go(self, to: str) -> None:
+        self.to = to
+
+    def turn(self, theme: str) -> None:
+        self.wear = theme
+        self.wear = ""
+
+    def reveal(self, tag: str) -> None:
+        """Scroll to the part of the page with this tag, unless it is in view."""
+        self.seen = tag
+        self.seen = ""
+
+    def offer_text(self, title: str, text: str) -> None:
+        """Copy a text to the clipboard, and show it."""
+        self.text = {"title": title, "text": text}
+        self.text = {}
+
+    def offer_file(self, name: str, kind: str, data: bytes) -> None:
+        self.file = {"name": name, "type": kind, "data": base64.b64encode(data).decode()}
+        self.file = {}
+
+
+def sheet_of(*more: tuple[str, str]) -> list[Any]:
+    """Return the keys of a page, after those of every page."""
+    return [list(one) for one in (*more, *SHEET)]
+
+
+class FigureWords:
+    """A figure, a sentence about it, and on request its numbers as a table.
+
+    which: name of the figure's place on its page, said by the button: ``{"do": "table", "which": …}``
+    width: least width of the text if it stands beside something [pixels]; a table has a row of its own
+    plot, pane: panes of the figure, and of its text
+    tabled: whether the table is shown
+    """
+
+    def __init__(self, which: str, width: int = 0, **options: Any) -> None:
+        self._which, self._width, self.tabled = which, width, False
+        self._told: tuple[str, Any, Sequence[str]] = "", None, ()
+        self.plot = pn.pane.Bokeh(None, sizing_mode="stretch_width", margin=0, **options)
+        self.pane = style.pane("")
+
+    def tell(self, sentence: str, figure: Any, lanes: Sequence[str] = ()) -> None:
+        """Show a figure with its text; ``lanes`` names its rows from bottom to top, if it has any."""
+        self._told = sentence, figure, lanes
+        if self.plot.object is not figure:
+            self.plot.object = figure
+        name, table = f"table: the numbers of the {self._which}", ""
+        press = style.do("table", "table", name, pressed=self.tabled, which=self._which)
+        if self.tabled and figure is not None:
+            table = style.region(f"numbers of the {self._which}", figure_table_html(figure, lanes), "scrolled")
+        said = html('<span class="quiet grow">{}</span>', sentence) if sentence else ""
+        if self._width:
+            self.pane.styles = {"flex": f"1 1 {'100%' if self.tabled else f'{self._width}px'}", "align-self": "end"}
+        self.pane.object = html('<p class="dos{}">{} {}</p>{}', " small" if self._width else "", said, press, table)
+
+    def turn(self) -> None:
+        self.tabled = not self.tabled
+        self.tell(*self._told)

@@ -1,0 +1,205 @@
+"""Files of the pages: runs below the given folders, the demo tape, tables that survive a restart."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from workbench.errors import ConfigError
+from workbench.host.cores import user_cache
+from workbench.tape.run_folder import RunFolder
+from workbench.utils.files import write_private
+
+DEPTH_MAX = 2
+"""Levels below a given folder that are searched for runs."""
+FOUND_MAX = 1000
+LOOKED_MAX = 5000
+NAME_MAX = 500
+
+
+class Folders:
+    """Folders of runs, or single runs.
+
+    left_out: runs that the last `names` did not list
+    """
+
+    def __init__(self, given: Sequence[Path]) -> None:
+        self._roots: dict[str, Path] = {}
+        for path in given:
+            real = path.resolve()
+            label, number = real.name or "root", 2
+            while label in self._roots and self._roots[label] != real:
+                label, number = f"{real.name}-{number}", number + 1
+            self._roots[label] = real
+        self.left_out = 0
+
+    @property
+    def roots(self) -> list[Path]:
+        return list(self._roots.values())
+
+    @property
+    def new_runs(self) -> Path | None:
+        """Folder for new runs: the first given folder that is not itself a run; None if there is none."""
+        return next((root for root in self._roots.values() if not _is_run(root)), None)
+
+    def names(self) -> list[str]:
+        """Return the names of at most `FOUND_MAX` runs, the newest first."""
+        found: dict[str, float] = {}
+        looked = 0
+        for label, root in self._roots.items():
+            waiting = [(root, label, 0)]
+            while waiting and looked < LOOKED_MAX:
+                path, name, depth = waiting.pop()
+                looked += 1
+                if _is_run(path):
+                    found[name] = changed_s(path)
+                elif depth < DEPTH_MAX:
+                    waiting += [(one, f"{name}/{one.name}", depth + 1) for one in _children(path)]
+        ordered = sorted(found, key=lambda name: (-found[name], name))
+        self.left_out = max(0, len(ordered) - FOUND_MAX)
+        return ordered[:FOUND_MAX]
+
+    def path(self, name: str) -> Path:
+        """Return the folder of a run. Raises ConfigError: no run of that name lies below the given folders; links that
+        lead out of them do not count.
+        """
+        label, _, rest = name.partition("/")
+        root = self._roots.get(label)
+        refused = ConfigError(f"there is no run {name[:80]!r} below {self.said}; choose one on the start page")
+        if root is None or len(name) > NAME_MAX or "\0" in name:
+            raise refused
+        try:
+            path = (root / rest).resolve() if rest else root
+            inside = path.is_relative_to(root) and _is_run(path)
+        except (OSError, RuntimeError):
+            inside = False
+        if not inside:
+            raise refused
+        return path
+
+    def name(self, path: Path) -> str:
+        real = path.resolve()
+        for label, root in self._roots.items():
+            if real.is_relative_to(root):
+                return "/".join([label, *real.relative_to(root).parts])
+        raise ConfigError(f"{path} does not lie below {self.said}")
+
+    @property
+    def said(self) -> str:
+        return ", ".join(map(str, self._roots.values()))
+
+
+def check_name(parent: Path, name: str) -> Path:
+    """Return the folder for a name that the user typed. Raises ConfigError: it is taken, or is no folder name."""
+    if not name.isprintable() or not 0 < len(name.encode()) <= 200 or name[0] == "." or "/" in name:
+        raise ConfigError("a name has 1 to 200 bytes, no /, and no dot at its start", code="bad_name")
+    if os.path.lexists(parent / name):
+        raise ConfigError(f"{name} exists already", code="exists")
+    return parent / name
+
+
+def _is_run(path: Path) -> bool:
+    folder = RunFolder(path)
+    return folder.config.is_file() or folder.journal.is_file() or folder.tape.is_dir()
+
+
+def _children(path: Path) -> list[Path]:
+    try:
+        return [one for one in path.iterdir() if one.is_dir() and not one.is_symlink() and one.name[:1] != "."]
+    except OSError:
+        return []
+
+
+def changed_s(path: Path) -> float:
+    """Return the time of a run's last write [s since the epoch]."""
+    folder = RunFolder(path)
+    for one in (folder.journal, folder.tape, folder.config):
+        try:
+            return one.stat().st_mtime
+        except OSError:
+            continue
+    return 0.0
+
+
+class Kept:
+    """Table of values by text; the oldest are dropped.
+
+    name: of the file
+    most: values that it holds
+    """
+
+    def __init__(self, name: str, most: int) -> None:
+        self._file, self._most, self._new = user_cache() / name, most, False
+        self._found: dict[str, Any] = {}
+        with suppress(OSError, ValueError):
+            self._found = dict(json.loads(self._file.read_text(encoding="utf-8")))
+
+    def get(self, key: str) -> Any:
+        return self._found.get(key)
+
+    def put(self, key: str, value: Any) -> None:
+        self._found.pop(key, None)
+        self._found[key], self._new = value, True
+        while len(self._found) > self._most:
+            del self._found[next(iter(self._found))]
+
+    def write(self) -> None:
+        """Write the file if something changed. If the disk is full, the next server starts with an older table."""
+        if self._new:
+            self._new = False
+            with suppress(OSError):
+                self._file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+                write_private(self._file, json.dumps(self._found).encode())
+
+
+DEMO = (Path(__file__).parents[1] / "examples" / "demo-tape").resolve()
+"""Folder of the demo tape."""
+
+
+class Caption(NamedTuple):
+    """Explanation of one moment of the demo tape.
+
+    time_s: from the start of rounds [s]
+    """
+
+    title: str
+    time_s: float
+    text: str
+
+
+CAPTIONS = (
+    Caption(
+        "grid", 3.0,
+        "One cell for each learner: colour, sign and word say what it does. Here all four train; the numbers are "
+        "its step, its loss, and how many versions it is behind.",
+    ),
+    Caption(
+        "lanes", 7.5,
+        "One lane for each process. L1 was killed at 5.5 s: its lane is white, which is idle, and the band names the "
+        "fault. The others go on; nobody waits for it.",
+    ),
+    Caption(
+        "quorum", 8.5,
+        "A round closes when at least K learners are ready: K is 2 here, so rounds close without L1, and the sentence "
+        "beside the lanes says who is missing and why.",
+    ),
+    Caption(
+        "grace", 15.5,
+        "With its quorum there, a round still waits a little for the slow: the grace window. A step of L2 takes 2.5 "
+        "times as long, and it misses some merges by a fraction of a second.",
+    ),
+    Caption(
+        "staleness", 27.0,
+        "L3 is partitioned from the syncer. It trains on what it has, and falls behind the syncer's versions; "
+        "once it is back it applies the updates and is merged again.",
+    ),
+)  # fmt: skip
+
+
+def demo_folder() -> list[Path]:
+    """Return the demo tape's folder in a list, empty if it is absent."""
+    return [DEMO] if DEMO.is_dir() else []

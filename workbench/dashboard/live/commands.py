@@ -1,0 +1,434 @@
+"""Clicks on a run: the possible requests, and their progress until their effect is seen in the run's reports."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, NamedTuple
+
+from workbench.dashboard.components.event_text import missed_by
+from workbench.faults.kinds import (
+    CONTRIBUTION,
+    COUNTED_KINDS,
+    ENDING_KINDS,
+    LASTING_KINDS,
+    NUMBER_KINDS,
+    SYNCER_KINDS,
+    Fault,
+)
+from workbench.faults.scenario import fault_of, keys_of
+from workbench.protocol.records import SYNCER, Kind, Record, label_of, process_of
+from workbench.views.formatting import because, word
+
+Answer = dict[str, Any]
+Shows = Callable[[Record, Answer], str]
+"""Function that returns the text of a record that shows a stage, "" for other records."""
+
+SHOWING = frozenset({
+    Kind.LEARNER_ADDED, Kind.LEARNER_JOINED, Kind.LEARNER_LOST, Kind.SYNCER_STARTED, Kind.FAULT_INJECTED,
+    Kind.FAULT_ENDED, Kind.FAULT_APPLIED, Kind.FRAGMENT_DROPPED, Kind.ROUND_SKIPPED, Kind.MERGED, Kind.PROCESS_STARTED,
+    Kind.PROCESS_ENDED, Kind.SETTING_CHANGED, Kind.SETTING_APPLIED, Kind.RUN_ENDED,
+})  # fmt: skip
+"""Kinds of record that a stage may wait for."""
+NO_MORE = "\0"
+"""Sentinel at the end of a stage's text: the later stages will not come."""
+
+
+class Stage(NamedTuple):
+    """One visible stage of an effect.
+
+    is_vital: later stages wait for this one. Other stages may be skipped, because telemetry can lose their records.
+    """
+
+    shows: Shows
+    is_vital: bool = True
+
+
+def _of_fault(kind: str, learner: int, *, for_good: bool = False) -> list[Stage]:
+    """Return the stages of a fault: recorded, harmful, over.
+
+    learner: -1 for the syncer
+    for_good: a process that it ends does not start again
+    """
+    injected = Stage(_injected)
+    if kind in NUMBER_KINDS:
+        return [injected, *_poisoned(kind, process_of(learner))]
+    if kind not in ENDING_KINDS:
+        return [injected, Stage(_over)]
+    gone = _gone(SYNCER if kind in SYNCER_KINDS else process_of(learner))
+    if for_good:
+        return [injected, gone]
+    if kind in SYNCER_KINDS:
+        return [injected, gone, _of(Kind.SYNCER_STARTED, lambda record: "started again")]
+    joined = _of(Kind.LEARNER_JOINED, lambda record: "joined again", learner)
+    return [injected, gone, joined, _of(Kind.MERGED, lambda record: f"merged again in round {record.round:,}", learner)]
+
+
+def _of_coming(learner: int | None, begins: Kind, words: Callable[[Record], str]) -> list[Stage]:
+    """Return the stages of a learner that comes (back): it joins and is merged. With None the answer names it."""
+    joined = _of(Kind.LEARNER_JOINED, lambda record: "joined", learner)
+    merged = _of(Kind.MERGED, lambda record: f"merged in round {record.round:,}", learner)
+    return [_of(begins, words, learner), *([] if begins == Kind.SETTING_CHANGED else [joined]), merged]
+
+
+def _of(kind: Kind, words: Callable[[Record], str], learner: int | None = -1) -> Stage:
+    """Return the stage that a record of a kind shows: one about a learner (None: the one that the answer names), or
+    any (-1).
+    """
+
+    def shows(record: Record, answer: Answer) -> str:
+        which = int(answer["learner"]) if learner is None else learner
+        return words(record) if record.kind == kind and (which < 0 or _is_about(record, process_of(which))) else ""
+
+    return Stage(shows)
+
+
+def _is_about(record: Record, process: int) -> bool:
+    """Return whether a record names a process, or is of a merge that holds its contribution."""
+    merged = record.detail.get("learners", ()) if record.kind == Kind.MERGED else ()
+    return record.peer == process or any(process_of(int(m)) == process for m in merged)
+
+
+def _gone(process: int) -> Stage:
+    def gone(record: Record, answer: Answer) -> str:
+        return "process gone" if record.kind == Kind.PROCESS_ENDED and record.peer == process else ""
+
+    return Stage(gone, is_vital=False)
+
+
+def _injected(record: Record, answer: Answer) -> str:
+    if record.kind != Kind.FAULT_INJECTED or record.detail.get("fault") != answer.get("fault"):
+        return ""
+    missed = missed_by(record.detail)
+    return f"on the tape, without effect: {missed}{NO_MORE}" if missed else "on the tape"
+
+
+def _over(record: Record, answer: Answer) -> str:
+    if record.kind != Kind.FAULT_ENDED or record.detail.get("fault") != answer.get("fault"):
+        return ""
+    return f"{word(record.detail.get('why', 'over'))} after {record.value:.1f} s"
+
+
+def _poisoned(kind: str, process: int) -> list[Stage]:
+    """Return the stages of a poisoned contribution, and of its fate."""
+    round_ = -1
+
+    def applied(record: Record, answer: Answer) -> str:
+        nonlocal round_
+        if record.kind != Kind.FAULT_APPLIED or record.process != process or record.reason != kind:
+            return ""
+        round_ = int(record.detail.get("round", -1))
+        return f"in its outer gradient for round {round_:,}" if round_ >= 0 else ""
+
+    def judged(record: Record, answer: Answer) -> str:
+        if record.round != round_:
+            return ""
+        if record.kind == Kind.FRAGMENT_DROPPED and record.peer == process:
+            guard = record.detail.get("guard")
+            return f"refused: {because(record.reason)}{f', guard_{guard}' if guard else ''}"
+        if record.kind == Kind.ROUND_SKIPPED:
+            return f"round skipped: {because(record.reason)}"
+        if record.kind == Kind.MERGED:
+            return "merged: nothing refused it" if _is_about(record, process) else "not in the merge of its round"
+        return ""
+
+    return [Stage(applied), Stage(judged)]
+
+
+KEPT = 12
+IN_FORCE_MAX = 100
+"""Most faults in force that are kept beyond the newest clicks."""
+RECORD_LIMIT_S = 1.0
+"""Time within which the record of a visible effect arrives, or is lost [s]."""
+SEEN_LIMIT_S = 30.0
+QUICK_S = 10.0
+"""Time after a click in which its effect is polled quickly [s]."""
+
+Status = dict[str, Any]
+
+
+class Command:
+    """One click.
+
+    what: description for the user
+    request: request to the supervisor (`workbench.engine.control`)
+    stages: visible stages of its effect
+    inverse: returns the click that undoes this one
+    requested, acknowledged, refused: text for each of these moments, empty before it
+    number: among all clicks on the run
+    told: texts of the stages seen so far
+    done: no further stage is expected
+    syncers: starts of the syncer before the click; -1 if unknown
+    """
+
+    def __init__(
+        self, what: str, request: Status, stages: Sequence[Stage], inverse: Callable[[], Command] | None = None
+    ) -> None:
+        self.what, self.request, self.inverse = what, request, inverse
+        self._left, self.told, self.done = list(stages), list[str](), False
+        self.number = self.syncers = -1
+        self.requested = time.strftime("%H:%M:%S")
+        self.acknowledged = self.refused = self._unseen = ""
+        self._began_s = time.monotonic()
+        self._answer: Answer | None = None
+        self.answered_s = self._missing_s = float("inf")
+        self._early: list[tuple[Record, float | None, int]] = []
+
+    @property
+    def age_s(self) -> float:
+        return time.monotonic() - self._began_s
+
+    @property
+    def seen(self) -> str:
+        """Effects seen so far, or the reason that none are expected."""
+        return "; ".join(self.told) or self._unseen
+
+    @property
+    def struck(self) -> dict[str, Any]:
+        """The requested fault; empty for other clicks."""
+        return dict(self.request.get("fault", {}))
+
+    @property
+    def lasts(self) -> bool:
+        """Whether it is a fault that acts on a learner for a time, or until it is healed."""
+        return self.struck.get("kind") in LASTING_KINDS and self.struck["learner"] >= 0
+
+    @property
+    def is_in_force(self) -> bool:
+        """Whether it is a lasting fault that still acts, as far as this page knows."""
+        return self.lasts and self._answer is not None and not self.refused and not self.done
+
+    @property
+    def can_be_undone(self) -> bool:
+        """Whether it was done, can be undone, and is not over."""
+        return bool(self.inverse and self.acknowledged) and (self.is_in_force or not self.lasts)
+
+    def answered(self, answer: Answer) -> None:
+        self.answered_s = time.monotonic()
+        places = [f"{name} {answer[name]}" for name in ("revision", "round") if answer.get(name, -1) >= 0]
+        self.acknowledged = ", ".join([f"after {self.answered_s - self._began_s:.2f} s", *places])
+        self._answer = answer
+        if answer.get("healed") == 0:
+            self._end("nothing was in force on it: nothing ended")
+        for record, origin_s, round_ in self._early:
+            self.note(record, origin_s, round_)
+        self._early.clear()
+
+    def note(self, record: Record, origin_s: float | None, round_: int = -1) -> None:
+        """Check whether a record shows the effect.
+
+        origin_s: when training began on the run's clock; None before
+        round_: the round that was opened last; -1 before the first
+        """
+        if self.done or self.refused:
+            return
+        if self._answer is None:
+            if record.kind in SHOWING:
+                self._early.append((record, origin_s, round_))
+            return
+        shown = self._stage(record, self._answer)
+        if shown:
+            at = "before training began" if origin_s is None else f"at {record.time_ns / 1e9 - origin_s:.2f} s"
+            place = f" (round {round_:,})" if round_ >= 0 and not self.told and "round" not in shown else ""
+            self.told.append(f"{shown} {at}{place}")
+
+    def _stage(self, record: Record, answer: Answer) -> str:
+        for place, stage in enumerate(self._left):
+            if text := stage.shows(record, answer):
+                self._left = [] if text.endswith(NO_MORE) else self._left[place + 1 :]
+                self.done = not self._left
+                return text.removesuffix(NO_MORE)
+            if stage.is_vital:
+                break
+        return ""
+
+    def _end(self, text: str) -> None:
+        self._left, self.done = [], True
+        self.told.append(text)
+
+    def look(self, status: Status, asked_s: float) -> None:
+        """Check a status for effects without a record; ``asked_s`` is the time of its request [s, monotonic]."""
+        if self.done or self.refused or self._answer is None:
+            return
+        if self.request["verb"] == "stop" and status["phase"] == "ending":
+            self._end("the run is ending")
+        elif self.struck.get("kind") in SYNCER_KINDS and 0 <= self.syncers < _syncers(status):
+            self._end(f"started again (start {_syncers(status)})")  # the syncer could not report its own death
+        elif self.is_in_force and self.answered_s < asked_s and not self._acts(status):
+            self._missing_s = min(self._missing_s, asked_s)
+            if asked_s - self._missing_s > RECORD_LIMIT_S:
+                self._end("over")
+        elif not self.told and asked_s - self.answered_s > SEEN_LIMIT_S:
+            self._unseen = f"nothing in {SEEN_LIMIT_S:.0f} s; what did not reach this page is on the tape"
+
+    def _acts(self, status: Status) -> bool:
+        found = [one for one in status.get("learners", ()) if one["learner"] == self.struck["learner"]]
+        return not found or self.struck["kind"] in found[0].get("acting", ())
+
+    def ended(self) -> None:
+        if self.refused or self.done:
+            return
+        stops = self.request["verb"] == "stop"
+        self.acknowledged = self.acknowledged or ("it ended" if stops else "")
+        self._end("the run is over" if stops else "no more before the run was over")
+
+
+def _syncers(status: Status) -> int:
+    """Return the number of the syncer's process; -1 while none runs."""
+    syncer = status.get("syncer") or {}
+    return int(syncer["number"]) if syncer.get("state") == "running" else -1
+
+
+class Commands:
+    """The newest clicks on one run, and those still in force. Guarded by its watcher's lock.
+
+    kept: the oldest first
+    began_s: the run's time at which training began; None before [s]
+    round: the round that was opened last; -1 before the first
+    """
+
+    def __init__(self) -> None:
+        self.kept: list[Command] = []
+        self._count, self._syncers = 0, -1
+        self.began_s: float | None = None
+        self.round = -1
+
+    @property
+    def are_new(self) -> bool:
+        return bool(self.kept) and self.kept[-1].age_s < QUICK_S
+
+    def add(self, command: Command) -> None:
+        command.number, self._count = self._count, self._count + 1
+        command.syncers = self._syncers
+        self.kept.append(command)
+        passing = [one for one in self.kept if not one.is_in_force]
+        leave = set(map(id, passing[: max(0, len(self.kept) - KEPT)])) - {id(command)}
+        self.kept = [one for one in self.kept if id(one) not in leave][-IN_FORCE_MAX:]
+
+    def why_not(self, command: Command) -> str:
+        """Return the reason that a fault may not be requested twice, "" if it may."""
+        struck = command.struck
+        if not command.lasts or struck["kind"] in COUNTED_KINDS:  # a second one adds something, such as more messages
+            return ""
+        for one in self.kept:
+            if one.struck == struck and not one.refused and not one.done:
+                return f"L{struck['learner']} has this fault already, the same twice would add up; heal it first"
+        return ""
+
+    def inverse(self, number: str) -> Command | None:
+        """Return the click that undoes another one, which works once."""
+        found = next((one for one in self.kept if str(one.number) == number and one.can_be_undone), None)
+        if found is None or found.inverse is None:
+            return None
+        made, found.inverse = found.inverse(), None
+        return made
+
+    def note(self, record: Record) -> None:
+        if record.kind == Kind.ROUND_OPENED:
+            self.round = record.round
+        elif record.kind in SHOWING:
+            for one in self.kept:
+                one.note(record, self.began_s, self.round)
+
+    def look(self, status: Status, asked_s: float) -> None:
+        self.round = max(self.round, int(status.get("round", -1)))
+        self._syncers = max(self._syncers, _syncers(status))
+        for one in self.kept:
+            one.look(status, asked_s)
+
+    def ended(self) -> None:
+        for one in self.kept:
+            one.ended()
+
+
+def fault(kind: str, learner: int, **values: Any) -> Command:
+    """Return a fault that acts now. Raises ConfigError: one of its numbers is out of range."""
+    table = {"kind": kind, "learner": learner, **values}
+    struck = fault_of(table, kind, learner + 1, now=True)
+    effect = _of_fault(kind, learner, for_good=kind in ENDING_KINDS and not struck.for_ns)
+    what, numbers = f"{kind} L{learner}" if learner >= 0 else kind.replace("_", " "), _numbers(struck)
+    made = Command(f"{what} ({numbers})" if numbers else what, {"verb": "fault", "fault": table}, effect)
+    made.inverse = partial(heal, learner) if made.lasts else None
+    return made
+
+
+def _numbers(struck: Fault) -> str:
+    """Return all numbers of a fault, defaults included.
+
+    >>> _numbers(Fault("bandwidth", 0, 1, bytes_per_s=1e6)), _numbers(Fault("kill", 0, 1, for_ns=3_000_000_000))
+    ('until healed, 1,000,000 bytes/s', 'down 3 s')
+    """
+    keys, for_s = keys_of(struck.kind), struck.for_ns / 1e9
+    if struck.kind in ENDING_KINDS:
+        length = f"down {for_s:g} s" if for_s else "permanent"
+    else:
+        length = f"for {for_s:g} s" if for_s else "until healed"
+    said = {
+        "for_s": length,
+        "down_s": length,
+        "factor": f"factor {struck.factor:g}",
+        "delay_s": f"{struck.delay_ns / 1e9:g} s longer",
+        "jitter_s": f"give or take {struck.jitter_ns / 1e9:g} s" if struck.jitter_ns else "",
+        "share": f"share {struck.share:g}",
+        "bytes_per_s": f"{struck.bytes_per_s:,.0f} bytes/s",
+        "count": f"count {struck.count:,}",
+        "persistent": "persistent" if struck.persistent else "",
+        "part": f"on its {struck.part}" if struck.part != CONTRIBUTION else "",
+        "seed": f"seed {struck.seed}" if struck.seed >= 0 else "",
+    }
+    return ", ".join(text for key, text in said.items() if key in keys and text)
+
+
+def heal(learner: int) -> Command:
+    """Return a click that ends all lasting faults of a learner."""
+    left: list[str] = []
+
+    def over(record: Record, answer: Answer) -> str:
+        if record.kind == Kind.FAULT_ENDED and record.peer == process_of(learner):
+            left.append(record.reason)
+            if len(left) == answer.get("healed"):
+                return f"its {'fault is' if len(left) == 1 else 'faults are'} over: {', '.join(left)}"
+        return ""
+
+    return Command(f"heal L{learner}", {"verb": "heal", "target": learner}, [Stage(over)])
+
+
+def revive(learner: int) -> Command:
+    effect = _of_coming(learner, Kind.PROCESS_STARTED, lambda record: f"start {record.value:.0f}")
+    return Command(f"revive L{learner}", {"verb": "revive", "target": learner}, effect)
+
+
+def release(learner: int) -> Command:
+    """Return a click that ends a learner's quarantine."""
+    effect = _of_coming(learner, Kind.SETTING_CHANGED, lambda record: "it may take part")
+    return Command(f"release L{learner}", {"verb": "release", "target": learner, "who": "page"}, effect)
+
+
+def add() -> Command:
+    effect = _of_coming(None, Kind.LEARNER_ADDED, lambda record: f"{label_of(record.peer)} is expected")
+    return Command("add a learner", {"verb": "add", "who": "page"}, effect)
+
+
+def remove(learner: int) -> Command:
+    lost = _of(Kind.LEARNER_LOST, lambda record: "it no longer counts", learner)
+    stages = [lost._replace(is_vital=False), _gone(process_of(learner))]
+    return Command(f"remove L{learner}", {"verb": "remove", "target": learner, "who": "page"}, stages)
+
+
+def change(values: dict[str, Any], before: dict[str, Any] | None = None) -> Command:
+    """Return a click that changes live settings; ``before`` holds the values that undo it."""
+
+    def applied(record: Record, answer: Answer) -> str:  # of this revision, or of a later one
+        if record.kind != Kind.SETTING_APPLIED or not 0 <= answer.get("revision", -1) <= record.setting:
+            return ""
+        place = f"from round {record.round:,}" if record.round >= 0 else f"from step {record.step:,}"
+        return f"{label_of(record.process)} acts on it {place}"
+
+    what = "set " + ", ".join(f"{key} = {value}" for key, value in values.items())
+    inverse = partial(change, before, values) if before else None
+    return Command(what, {"verb": "set", "values": values, "who": "page"}, [Stage(applied)], inverse)
+
+
+def stop() -> Command:
+    return Command("stop the run", {"verb": "stop", "reason": "stopped"}, [])

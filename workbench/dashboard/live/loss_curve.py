@@ -1,0 +1,116 @@
+"""Course of the loss of a running run: from its tape, and from its statuses since the tape's end."""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from typing import Any, NamedTuple
+
+import numpy as np
+import xarray as xr
+
+from workbench.analysis.metrics.validation import merged_s, merges_behind
+from workbench.analysis.presence import Presence, presences
+from workbench.analysis.statistics import Interval, trend
+from workbench.analysis.tables import Array, Tables, tables_of
+from workbench.views.status import losses
+
+POINTS_MAX = 400
+"""Most points of a part of the tape: all but its last `RECENT_S` seconds, and those."""
+RECENT_S = 300.0
+LOOKED_S, LOOKS_MAX = 0.5, 20_000
+"""Least interval between two looks at the losses on a tape [s], which is that of statuses, and most looks."""
+SAMPLES_MAX = 3000
+"""Most statuses that are kept; they come twice a second, and a tape is some seconds behind."""
+TREND_S, TREND_POINTS = 60.0, 400
+
+
+class Point(NamedTuple):
+    """Loss at one moment, or within a short time.
+
+    time_s: since the run began [s]
+    loss: mean over the learners of the loss of their last step, or a validation loss [nat per byte]; NaN: unknown
+    least, most: over the learners; equal where the loss is unknown, so that a band has no width there
+    """
+
+    time_s: float
+    loss: float
+    least: float = math.nan
+    most: float = math.nan
+
+
+class Course:
+    """Course of the loss of a run."""
+
+    def __init__(self) -> None:
+        self._recorded: list[Point] = []
+        self._samples: deque[Point] = deque(maxlen=SAMPLES_MAX)
+        self.evaluations: list[Point] = []
+
+    @property
+    def points(self) -> list[Point]:
+        """Training loss: of the tape, then of each status since its end."""
+        until_s = self._recorded[-1].time_s if self._recorded else -math.inf
+        return self._recorded + [one for one in self._samples if one.time_s > until_s]
+
+    def look(self, status: dict[str, Any]) -> None:
+        found = losses(status["learners"])
+        if found:
+            self._samples.append(Point(status["elapsed_s"], sum(found) / len(found), min(found), max(found)))
+        elif self._samples:
+            self._samples.append(_unknown(status["elapsed_s"], self._samples[-1]))
+
+    def read(self, training: list[Point], evaluations: list[Point]) -> None:
+        """Take what the tape holds by now, as `recorded` returns it."""
+        until_s = evaluations[-1].time_s + 1e-3 if evaluations else -math.inf
+        self._recorded = training
+        self.evaluations = evaluations + [one for one in self.evaluations if one.time_s > until_s]
+
+    def trend(self) -> Interval:
+        """Return the slope of the training loss in the last `TREND_S` seconds [1/s]."""
+        newest = self.points[-TREND_POINTS:]
+        recent = [one for one in newest if one.time_s >= newest[-1].time_s - TREND_S]
+        return trend([one.time_s for one in recent], [one.loss for one in recent])
+
+
+def recorded(tape: xr.DataTree) -> tuple[list[Point], list[Point]]:
+    """Return a tape's losses: of training, the last `RECENT_S` seconds in more detail, and of evaluations.
+
+    An evaluation stands at the newest merge in its weights, however late it was measured.
+    """
+    tables = tables_of(tape)
+    ended = tables["steps"]["end_ns"] * 1e-9
+    low, high = float(ended.min(initial=math.inf)), float(ended.max(initial=0.0))
+    middle = max(low, high - RECENT_S)
+    at_s = merged_s(tables, merges_behind(tables)) + tables.span_ns[0] / 1e9
+    evaluated = zip(at_s.tolist(), tables["evals"]["loss"].tolist(), strict=True)
+    return [*_within(tables, low, middle), *_within(tables, middle, high)], [Point(*one) for one in evaluated]
+
+
+def _within(tables: Tables, low: float, high: float) -> list[Point]:
+    """Return the course between two times [s]; if it has more than `POINTS_MAX` looks, a point spans several."""
+    looks = min(math.ceil((high - low) / LOOKED_S), LOOKS_MAX) if high > low else 0
+    times = np.linspace(high, low, looks, endpoint=False)[::-1]
+    found = np.array([_last_losses(tables, m, one, times) for m, one in enumerate(presences(tables))])
+    each, points = -(-looks // POINTS_MAX), list[Point]()
+    for begin in range(0, looks, each or 1):
+        part, time_s = found[:, begin : begin + each], float(times[begin])
+        if len(known := part[np.isfinite(part)]):
+            points.append(Point(time_s, float(known.mean()), float(known.min()), float(known.max())))
+        elif points:
+            points.append(_unknown(time_s, points[-1]))
+    return points
+
+
+def _unknown(time_s: float, before: Point) -> Point:
+    return Point(time_s, math.nan, before.least, before.least)
+
+
+def _last_losses(tables: Tables, learner: int, presence: Presence, times: Array) -> Array:
+    """Return the loss of a learner's last step at each time (time,); NaN while it was disconnected."""
+    steps, mine = tables["steps"], tables.steps_of(learner, "end_ns")
+    mine = mine[np.isfinite(steps["loss"][mine])]
+    last = np.searchsorted(steps["end_ns"][mine] * 1e-9, times, "right") - 1
+    spans = presence.connected * 1e-9
+    inside = ((times[:, None] >= spans[:, 0]) & (times[:, None] <= spans[:, 1])).any(1)
+    return np.where(inside & (last >= 0), np.r_[steps["loss"][mine], np.nan][last], np.nan)

@@ -1,0 +1,150 @@
+"""State of a run on its live page: what is wrong, how it ended, its results, and possible next steps."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from workbench.analysis.reports import overview
+from workbench.analysis.run_summary import CUT_OFF, FINISHED, STOPPED
+from workbench.engine.run_files import PLAN_FILE
+from workbench.errors import ConfigError
+from workbench.protocol.divergence import DIVERGED
+from workbench.tape import TapeError, open_tape
+from workbench.tape.run_folder import RunFolder, read_outcome
+from workbench.views.formatting import word
+from workbench.views.markup import html
+from workbench.views.status import syncer_silence
+
+if TYPE_CHECKING:
+    from workbench.dashboard.live.watcher import Watcher
+
+STALE_S = 3.0
+
+
+class Telling(NamedTuple):
+    """State of a run, for its badge and its banner.
+
+    phase: for a badge
+    said: text of the banner, empty for none
+    way_on: next step, as HTML
+    has_tape: whether there is a tape to go to
+    """
+
+    phase: str
+    bad: bool = False
+    said: str = ""
+    way_on: str = ""
+    has_tape: bool = True
+
+
+def telling(watcher: Watcher, silent_s: float, tape: str, runs: str) -> Telling:
+    """Return phase and banner, under the watcher's lock. ``silent_s`` is the time since the last answer [s]."""
+    status, over = watcher.status, watcher.over
+    if over is not None:
+        gone = watcher.whole is not None and watcher.whole.state == GONE
+        next_step = way_on(watcher.run.path, watcher.whole, tape, runs)
+        return Telling("○ over", over[0] != 0 or gone, sentence(over, watcher.whole), next_step, not gone)
+    if status is None:
+        return Telling("… starting", said="The run is starting: its supervisor loads JAX, then the learners come.")
+    if silent_s > STALE_S:
+        said = f"The run has not answered for {silent_s:.0f} s; what you see is older than that."
+        way = "It may be busy. If it was killed, this page says so within seconds."
+        return Telling("◌ silent", True, said, way)
+    if (mirror := status.get("mirror")) and mirror["standby"]:
+        said = f"This host follows {mirror['url']}, and takes over if the syncer there falls silent."
+        return Telling("… standby", bool(mirror["error"]), mirror["error"] or said, has_tape=False)
+    if status["phase"] != "running":
+        starts = "The learners are starting; rounds begin when they are there." * (status["phase"] == "starting")
+        return Telling(f"… {word(status['phase'])}", said=str(status.get("storage_full") or starts))
+    if silence := syncer_silence(status):
+        way = "Learners train on; one that has died is started again, one that is stopped goes on with SIGCONT."
+        return Telling("◌ syncer silent", True, f"The syncer is {silence}.", way)
+    if failed := status.get("rule_failed"):
+        way = (
+            "Its rounds are skipped; learners train on with the weights of the last merge. Correct the rule and set it."
+        )
+        return Telling("● live", True, f"Merges fail: {failed}", way)
+    said = "; ".join(alert.text for alert in watcher.alerts)
+    return Telling("● live", bool(said), f"{said[:1].upper()}{said[1:]}." if said else "")
+
+
+GONE, UNREAD = "gone", "unread"
+"""States of a run whose folder is gone, and of one whose tape cannot be read."""
+
+
+class Whole(NamedTuple):
+    """Results of a finished run, from its tape.
+
+    state: ``finished``, ``stopped``, ``cut_off``, or `GONE` or `UNREAD`
+    reason: of its end, as recorded
+    report: of `workbench.analysis.reports.overview`; empty where nothing can be read
+    """
+
+    state: str
+    reason: str = ""
+    merges: int = 0
+    wanted: int = 0
+    report: dict[str, Any] = {}  # noqa: RUF012  # nobody writes into it
+
+
+def whole_run(path: Path) -> Whole:
+    """Read the results of a run, in about a second for some hundred thousand events."""
+    if not RunFolder(path).config.is_file():
+        return Whole(GONE)
+    try:
+        report = overview(open_tape(path))
+        run = report["run"]
+        return Whole(run["state"], run["state_reason"], run["merges"], run["merges_wanted"], report)
+    except (TapeError, ConfigError, OSError):
+        return Whole(UNREAD)
+
+
+def sentence(over: tuple[int, str], whole: Whole | None) -> str:
+    """Return how a run ended; ``whole`` is None while its tape is being read.
+
+    >>> sentence((0, ""), Whole("stopped", "stopped", 660, 100_000))
+    'The run is over: stopped by hand after 660 of 100,000 merges.'
+    >>> sentence((0, ""), Whole("finished", "rounds", 300, 300))
+    'The run is over: all 300 merges are done.'
+    >>> sentence((3, "the syncer was lost"), None)
+    'The run is over: the syncer was lost (exit code 3).'
+    """
+    code, line = over
+    if whole is not None and whole.state == GONE:
+        return "The run is over: its folder is gone, and its tape and logs with it."
+    done = f"{whole.merges:,} of {whole.wanted:,} merges" if whole is not None and whole.wanted else ""
+    if code or line:
+        said = f"{line or 'it failed'} (exit code {code})"
+        return f"The run is over: {said}{f', after {done}' if done else ''}."
+    if whole is None or whole.state == UNREAD:
+        return "The run is over."
+    if whole.state == FINISHED:
+        return f"The run is over: all {whole.merges:,} merges are done."
+    hand = "stopped by hand" if whole.reason == "stopped" else f"ended early ({whole.reason or 'cut off'})"
+    return f"The run is over: {hand} after {done}."
+
+
+def way_on(path: Path, whole: Whole | None, tape: str, runs: str) -> str:
+    """Return the possible next steps as HTML; ``tape`` and ``runs`` are addresses."""
+    choose = html('<a href="{}">choose another run</a>', runs)
+    if whole is not None and whole.state == GONE:
+        return html("Its folder is gone: {}.", choose)
+    look = html('Step through what it did: <a href="{}">open its tape</a>.', tape)
+    if whole is None or whole.state not in (STOPPED, CUT_OFF):
+        return look
+    return html("{}{}", look, resume_html(path))
+
+
+def resume_html(path: Path) -> str:
+    outcome = read_outcome(path)
+    if outcome is not None and outcome[1].startswith(DIVERGED):
+        return html(" It diverged, and would again from its last weights: start it anew with a lower learning rate.")
+    return html(" To continue it: <code>{}</code>", f"workbench resume {shlex.quote(str(path))}")
+
+
+def was_lost(path: Path) -> bool:
+    """Return whether a run of real processes failed, or its supervisor vanished."""
+    outcome = read_outcome(path)
+    return outcome[0] != 0 if outcome is not None else (path / PLAN_FILE).exists()

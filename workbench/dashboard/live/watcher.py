@@ -1,0 +1,289 @@
+"""Watcher of one running run for all tabs: a thread that reads telemetry and status.
+
+Telemetry is lossy and bounded, and the run never waits for it. Tabs read a `Watcher` at any time, under a lock that is
+held for microseconds.
+"""
+
+from __future__ import annotations
+
+import logging
+import shutil
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from workbench.config import from_toml
+from workbench.dashboard.components.event_text import NOTABLE, sentence
+from workbench.dashboard.components.metrics import Tokens
+from workbench.dashboard.live.commands import Command, Commands, fault
+from workbench.dashboard.live.loss_curve import Course, Point, recorded
+from workbench.dashboard.live.run_state import Whole, whole_run
+from workbench.dashboard.live.spans import Spans
+from workbench.engine import control
+from workbench.engine.launch import Run
+from workbench.errors import ConfigError
+from workbench.faults.scenario import RATE_MAX, STORM_KINDS, Storm, Strike
+from workbench.protocol.records import DECLINED, Kind, Record
+from workbench.protocol.settings import settings_book_of
+from workbench.tape import TapeError, open_tape
+from workbench.tape.ledger.vectorized import totals_at
+from workbench.views.status import FREE_LEAST, OVER, Alert, Alerts, state_of
+
+TICK_S = 0.05
+
+
+class Stormer:
+    """Source of random faults at a given rate, in a thread that ends when the rate is 0.
+
+    strike: function that sends a fault and returns whether it had a target
+    going: whether the run goes on
+    struck, missed: faults so far, and those without a target
+    """
+
+    def __init__(self, storm: Storm, strike: Callable[[Strike], bool], going: Callable[[], bool]) -> None:
+        self.storm, self._strike, self._going = storm, strike, going
+        self.struck = self.missed = 0
+        self._lock = threading.Lock()
+        self._thread: threading.Thread | None = None
+
+    def turn(self, rate: float, kinds: tuple[str, ...]) -> None:
+        """Change rate and kinds; a rate of 0 or no kinds end the storm."""
+        allowed = tuple(kind for kind in kinds if kind in STORM_KINDS)
+        with self._lock:
+            self.storm.kinds = allowed or self.storm.kinds
+            self.storm.rate = min(max(rate, 0.0), RATE_MAX) if allowed else 0.0
+            if self.storm.rate > 0 and self._thread is None:
+                self._thread = threading.Thread(target=self._blow, name="storm", daemon=True)
+                self._thread.start()
+
+    def aim(self, learners: tuple[int, ...]) -> None:
+        with self._lock:
+            self.storm.learners = learners
+
+    def _blow(self) -> None:
+        last_s = time.monotonic()
+        while True:
+            with self._lock:
+                if self.storm.rate <= 0 or not self._going():
+                    self.storm.rate, self._thread = 0.0, None
+                    return
+                now_s = time.monotonic()
+                strikes, last_s = self.storm.advance(now_s - last_s), now_s
+            for strike in strikes:
+                if self._strike(strike):
+                    self.struck += 1
+                else:
+                    self.missed += 1
+            time.sleep(TICK_S)
+
+
+LOOK_EVERY_S, CALM_S = 0.2, 0.5
+"""Interval between polls of the run [s]: just after a click, and otherwise."""
+EVENTS_KEPT = 40
+RETRY_S = 0.5
+AGAIN_S, SHARE = 10.0, 0.02
+"""Least interval between two looks at the tape [s], and most of one core that they may use."""
+
+Status = dict[str, Any]
+
+
+class Watcher:
+    """Present knowledge of one running run.
+
+    tell: called with each new alert
+    status: latest status from the supervisor; None before the first
+    heard_s: time of that status [s, monotonic]
+    over: exit code and last line of a run that has ended
+    whole: results of a run that has ended, from its tape; None until they have been read
+    events, merges: the newest notable events, and merges
+    heard, missed: records that came, and those that telemetry dropped
+    settings: live settings in force, by key: from the syncer, before its first status from the run's configuration
+    stormer: storm of random faults, if it was switched on
+    alerts: present ones
+    data_warnings: what the start of the run found in its corpus, such as a leak
+    tape_reads, tokens: how often the tape was read, and its totals at the last time
+    """
+
+    def __init__(self, run: Run, tell: Callable[[Path, Alert], None] = lambda path, alert: None) -> None:
+        self.run = run
+        self.config = from_toml(run.folder.config.read_text(encoding="utf-8"))
+        self.lock = threading.Lock()
+        self.status: Status | None = None
+        self.heard_s = time.monotonic()
+        self.over: tuple[int, str] | None = None
+        self.whole: Whole | None = None
+        self.events: deque[Record] = deque(maxlen=EVENTS_KEPT)
+        self.merges: deque[Record] = deque(maxlen=EVENTS_KEPT)
+        self.heard = self.missed = self.tape_reads = 0
+        self.tokens: Tokens | None = None
+        self.course, self.spans, self.commands = Course(), Spans(), Commands()
+        self.settings: dict[str, Any] = settings_book_of(self.config).in_force()
+        self.stormer = Stormer(Storm(self.config.learners, self.config.seed), self._strike, lambda: self.going)
+        self.alerts: list[Alert] = []
+        self.data_warnings = run._data_warnings()
+        self._alerts, self._tell, self._why = Alerts(), tell, ""
+        self._free, self._freed_s = FREE_LEAST, 0.0
+        self._stopping = threading.Event()
+        self._threads = [
+            threading.Thread(target=work, name=f"{name} {run.path.name}", daemon=True)
+            for name, work in (("watching", self._watch), ("reading", self._read))
+        ]
+
+    @property
+    def learners(self) -> int:
+        """Number of learners, including those that have left."""
+        return len(self.status["learners"]) if self.status is not None else self.config.learners
+
+    @property
+    def began_s(self) -> float | None:
+        """Start of rounds on the run's clock, from which displayed times count; None before it [s]."""
+        return self.status.get("began_s") if self.status is not None else None
+
+    @property
+    def targets(self) -> tuple[int, ...]:
+        """Learners that commands may act on: all but those that have left for good."""
+        if self.status is None:
+            return tuple(range(self.config.learners))
+        return tuple(one["learner"] for one in self.status["learners"] if state_of(one) not in OVER)
+
+    @property
+    def warnings(self) -> list[str]:
+        """Warnings about corpus and model, which hold for the whole run."""
+        model_note = self.status.get("model_note") if self.status is not None else ""
+        return [*self.data_warnings, model_note] if model_note else self.data_warnings
+
+    @property
+    def going(self) -> bool:
+        """Whether the run is running, as far as is known."""
+        return self.over is None
+
+    def start(self) -> None:
+        for one in self._threads:
+            one.start()
+
+    def stop(self) -> None:
+        """Detach from the run; it continues."""
+        self._stopping.set()
+
+    def send(self, command: Command) -> None:
+        """Send a click to the run and keep the answer; this waits for it."""
+        try:
+            answer, refusal = control.ask(self.run.path, command.request), ""
+        except ConfigError as error:
+            answer, refusal = {}, str(error)
+        except Exception as error:  # any error must end the waiting of the click
+            logging.getLogger(__name__).exception("a click went wrong: %s", command.what)
+            answer, refusal = {}, f"the request failed ({type(error).__name__}); the server's log says where"
+        with self.lock:
+            if refusal:
+                command.refused = refusal
+            else:
+                command.answered(answer)
+
+    def _strike(self, strike: Strike) -> bool:
+        command = fault(strike.kind, strike.learner)
+        command.what = f"storm: {command.what}"
+        with self.lock:
+            self.commands.add(command)
+        self.send(command)
+        return not command.refused
+
+    def _should_watch(self) -> bool:
+        return not self._stopping.is_set() and self.run.running and self.run.folder.config.exists()
+
+    def _watch(self) -> None:
+        while self._should_watch():
+            try:
+                self._ask()
+                self._listen()
+            except (ConfigError, OSError):  # its supervisor is starting or ending, or its folder is gone
+                self._stopping.wait(RETRY_S)
+        if not self._stopping.is_set():
+            over = 0, ""
+            if self.run.folder.config.exists():
+                self.run._reap()
+                over = self.run.outcome()
+            with self.lock:
+                self.over = over
+                self.commands.ended()
+            whole = whole_run(self.run.path)
+            self._look_back()
+            with self.lock:
+                self.whole = whole  # last, because pages stop polling when they see it
+
+    def _read(self) -> None:
+        """Read the tape now and then: it knows the time before this page, and what statuses missed."""
+        wait_s = 0.0
+        while self.going and not self._stopping.wait(wait_s):
+            began_s = time.thread_time()
+            self._look_back()
+            wait_s = max(AGAIN_S, (time.thread_time() - began_s) / SHARE)
+
+    def _look_back(self) -> None:
+        try:
+            self.data_warnings = self.run._data_warnings()  # very many files are searched after the run has started
+            tape = open_tape(self.run.path)
+            training, evaluations = recorded(tape)
+        except (TapeError, OSError):  # there is no tape yet, or its folder is gone
+            return
+        with self.lock:
+            self.course.read(training, evaluations)
+            self.spans.before(tape)
+            self.tape_reads += 1
+        if training:
+            times_ns = tape["events"].dataset["time_ns"].values
+            with suppress(TapeError):  # the replay page reports tokens that do not add up
+                totals = totals_at(tape, len(times_ns) - 1)
+                self.tokens = Tokens(totals["tokens_processed"], totals["tokens_merged"], times_ns.max() / 1e9)
+
+    def _listen(self) -> None:
+        asked_s = 0.0
+        with self.run.telemetry() as telemetry:
+            while self._should_watch():
+                batches = telemetry.take(LOOK_EVERY_S)
+                with self.lock:
+                    for batch in batches:
+                        self._note(batch.records)
+                    self.missed = telemetry.missed
+                if time.monotonic() - asked_s >= (LOOK_EVERY_S if self.commands.are_new else CALM_S):
+                    asked_s = time.monotonic()
+                    self._ask()
+
+    def _ask(self) -> None:
+        asked_s = time.monotonic()
+        status = self.run.status()
+        with self.lock:
+            self.status, self.heard_s = status, time.monotonic()
+            self.settings = status.get("settings", self.settings)
+            self.course.look(status)
+            self.spans.look(status["learners"], status["elapsed_s"])
+            self.commands.began_s = self.began_s
+            self.commands.look(status, asked_s)
+            self.stormer.aim(self.targets)
+            before = {one[:2] for one in self.alerts}
+            self.alerts = self._alerts.look(status, why=self._why, free=self._free)
+            new = [one for one in self.alerts if one[:2] not in before]
+        for alert in new:
+            self._tell(self.run.path, alert)
+        if time.monotonic() - self._freed_s > AGAIN_S:
+            self._free, self._freed_s = shutil.disk_usage(self.run.path).free, time.monotonic()
+
+    def _note(self, records: list[Record]) -> None:
+        self.heard += len(records)
+        for record in records:
+            if record.reason == DECLINED or "assignments" in record.detail:  # they may come with every step
+                continue
+            if record.kind in NOTABLE:
+                (self.merges if record.kind == Kind.MERGED else self.events).append(record)
+            if record.kind in (Kind.ROUND_SKIPPED, Kind.FRAGMENT_DROPPED, Kind.QUORUM_LOST):
+                self._why = sentence(record)
+            elif record.kind == Kind.MERGED:
+                self._why = ""
+            elif record.kind == Kind.EVALUATED:
+                self.course.evaluations.append(Point(self.spans.evaluated_s(record, self.began_s), record.value))
+            self.spans.note(record)
+            self.commands.note(record)

@@ -1,0 +1,251 @@
+"""Experiment described by the form: settings, varied settings, seeds and faults; also as a command and as Python."""
+
+from __future__ import annotations
+
+import math
+import re
+import shlex
+from typing import Any, NamedTuple
+
+from workbench.config import PRESETS, RunConfig, diff, preset
+from workbench.config.keys import CHOICES, METHOD, SETTINGS, flatten, parse
+from workbench.config.methods import METHODS, method_of
+from workbench.dashboard.components import fields as form_fields
+from workbench.dashboard.components.fields import Texts, assignments, field_of, text_of, typed, without_effect
+from workbench.dashboard.jobs import page_words
+from workbench.errors import ConfigError
+from workbench.faults.kinds import FaultPlan
+from workbench.faults.scenario import plan_of, scenario_of
+from workbench.sweeps.sweep import planned
+from workbench.sweeps.training import CHAOS, axis_of, faults_of
+from workbench.utils.files import value_text
+
+FIRST = (
+    "learners", "rounds", "merge", "quorum", "grace", "grace_s", "inner.rate", "outer_rate", "model.kind",
+    "model.width", "model.layers", "period", "fragments", "data.path", "data.tokenizer",
+)  # fmt: skip
+"""Settings that are always shown, in this order; the others on request."""
+OWN = "custom"
+"""Method of settings that no named one has."""
+NOTHING = "nothing"
+VARY = {"vary": "sweep parameter", "and vary": "second parameter"}
+"""Fields that choose a setting with several values, and their labels."""
+LABELS = {"data.path": {"label": "dataset: file or folder", "hint": "Python's own source", "wide": True}}
+OPTIONS = "options of parts"
+MTBF = re.compile(r"mtbi=([^,]+),kinds=kill")
+"""Random faults that the form shows as a time alone: the mean time between the crashes of one learner."""
+NOT_VARIED = ("seed", "preset", "data.path", "data.source")
+SEEDS_MAX, SEEDS_ABOUT = 100, "runs of each combination, each with another seed"
+
+
+class Experiment(NamedTuple):
+    """Settings, varied settings, seeds and faults.
+
+    varied: values by key; they are trained in virtual time
+    faults: tables of a scenario
+    """
+
+    config: RunConfig
+    varied: dict[str, list[Any]]
+    seeds: int = 1
+    faults: tuple[dict[str, Any], ...] = ()
+
+    @property
+    def is_sweep(self) -> bool:
+        return bool(self.varied) or self.seeds > 1
+
+    @property
+    def runs(self) -> int:
+        return self.seeds * math.prod(map(len, self.varied.values()))
+
+    def configs(self) -> list[RunConfig]:
+        """Return the configuration of each combination. Raises ConfigError: one is impossible."""
+        if not self.varied:
+            return [self.config]
+        cells = planned(self.varied, seeds=1, **self._given).cells
+        for cell in cells:
+            faults_of(cell.config, cell.chaos)
+        return [cell.config for cell in cells]
+
+    def ignored(self) -> dict[str, str]:
+        """Return the shown, changed or swept settings that have no effect in any run, with the reasons."""
+        keys, clock = {*FIRST, *self.changed, *self.varied}, "virtual" if self.is_sweep else "real"
+        first, *others = (without_effect(keys, flatten(config), clock) for config in self.configs())
+        return {key: reason for key, reason in first.items() if all(key in notes for notes in others)}
+
+    def overridden(self, texts: Texts) -> dict[str, str]:
+        """Return a note for each field that shows another value than the chosen method gives its setting."""
+        method, values = texts.get(METHOD, OWN), flatten(self.config)
+        if method not in METHODS:
+            return {}
+        shown = typed({key: texts[key] for key in (*METHODS[method].values, "rounds", "eval_every")})[0]
+        return {
+            key: f"{method} sets {text_of(values[key]).partition('(')[0]}"
+            for key in shown
+            if str(shown[key]).partition("(")[0] != str(values[key]).partition("(")[0]
+        }
+
+    def plan(self) -> FaultPlan:
+        """Return the faults. Raises ConfigError: one of them is impossible, or this is a sweep."""
+        if self.faults and self.is_sweep:
+            raise ConfigError(
+                "drawn faults apply to a single run only: remove them, and sweep the failure rate instead",
+                key="vary",
+            )
+        return plan_of(self.faults, self.config)
+
+    @property
+    def changed(self) -> dict[str, Any]:
+        """Settings that differ from the preset."""
+        base = preset(self.config.preset) if self.config.preset in PRESETS else RunConfig()
+        return {key: value for key, (_, value) in diff(base, self.config).items() if key != "preset"}
+
+    @property
+    def _axes(self) -> dict[str, list[Any]]:
+        """Settings of the sweep with their values, at least one."""
+        return self.varied or {"merge": [self.config.merge]}
+
+    @property
+    def _given(self) -> dict[str, Any]:
+        """The preset, and the settings that differ from it."""
+        named = {"preset": self.config.preset} if self.config.preset in PRESETS else {}
+        return named | {key: value for key, value in self.changed.items() if key not in self.varied}
+
+    @property
+    def sweep(self) -> str:
+        lines = [f"{key} = {value_text(value)}" for key, value in self._given.items()]
+        axes = (f"{key} = {value_text(values)}" for key, values in self._axes.items())
+        lines += [f"seeds = {self.seeds}", "", "[sweep]", *axes]
+        return "\n".join(lines) + "\n"
+
+    def command(self) -> str:
+        if self.is_sweep:
+            return f"cat > sweep.toml <<'END'\n{self.sweep}END\nworkbench sweep sweep.toml"
+        words = ["workbench", "train"]
+        words += ["--preset", self.config.preset] if self.config.preset in PRESETS else []
+        for key, value in self.changed.items():
+            words += ["--set", f"{key}={text_of(value)}"]
+        if not self.faults:
+            return shlex.join(words)
+        words += ["--faults", "faults.toml"]
+        return f"cat > faults.toml <<'END'\n{scenario_of(self.faults)}END\n{shlex.join(words)}"
+
+    def python(self) -> str:
+        plain = [f"{key}={value!r}" for key, value in self._given.items() if "." not in key]
+        dotted = {key: value for key, value in self._given.items() if "." in key}
+        words = ", ".join([*plain, *([f"**{dotted!r}"] if dotted else [])])
+        if self.is_sweep:
+            return f"import workbench as wb\n\nfound = wb.sweep({self._axes!r}, seeds={self.seeds}, {words})"
+        faults = f", faults={list(self.faults)!r}" if self.faults else ""
+        return f"import workbench as wb\n\nrun = wb.launch({words}{faults})"
+
+
+def form_of(base: RunConfig) -> tuple[list[dict[str, Any]], dict[str, str]]:
+    """Return the fields of the form for an experiment with these settings, and their values."""
+    values = flatten(base)
+    texts = {key: text_of(value) for key, value in values.items()}
+    texts |= {"preset": base.preset if base.preset in PRESETS else OWN, METHOD: method_of(values) or OWN, "seeds": "1"}
+    texts |= dict.fromkeys(VARY, NOTHING) | {f"values of {name}": "" for name in VARY}
+    texts |= {"name": "", OPTIONS: ""}
+    order = [*FIRST, *(key for key in SETTINGS if key not in (*FIRST, "preset"))]
+    names = {**form_fields.LABELS, CHAOS: "failure rate (MTBF)"}
+    choices = [NOTHING, METHOD, CHAOS, *(key for key in SETTINGS if key not in NOT_VARIED)]
+    fields: list[dict[str, Any]] = [
+        {"key": "preset", "choices": [OWN, *PRESETS], "about": "settings to begin with"},
+        {"key": METHOD, "choices": [OWN, *METHODS], "about": "what a method stands for"},
+        *(field_of(key, texts[key], folded=key not in FIRST) | LABELS.get(key, {}) for key in order),
+        {"key": "name", "wide": True, "hint": "automatic", "about": "name of the folder of the run or sweep"},
+        {"key": OPTIONS, "wide": True, "folded": True, "group": "Merge and outer optimizer", "hint": "merge.trim=0.1"},
+        {"key": "seeds", "label": "seeds", "hint": f"1 to {SEEDS_MAX}", "about": SEEDS_ABOUT},
+    ]
+    of_values = {
+        "label": "values",
+        "wide": True,
+        "hint": "rda, mean; MTBF: none, 60s, 15s",
+        "about": "separated by commas",
+    }
+    for name, label in VARY.items():
+        about = "a setting with several values"
+        fields.append(
+            {
+                "key": name,
+                "choices": choices,
+                "names": names,
+                "label": label,
+                "first": True,
+                "wide": True,
+                "about": about,
+            }
+        )
+        fields.append({"key": f"values of {name}", **of_values})
+    return fields, texts
+
+
+def read(texts: Texts, base: RunConfig) -> tuple[Experiment | None, dict[str, str]]:
+    """Return the experiment that a form describes, or the errors by field."""
+    now = form_of(base)[1]
+    changed = {key: text for key, text in texts.items() if key in SETTINGS and key != "preset" and text != now[key]}
+    values, problems = typed(changed)
+    if texts.get(METHOD, OWN) not in (OWN, now[METHOD]):
+        values[METHOD] = texts[METHOD]
+    try:
+        values |= typed(assignments(texts.get(OPTIONS, "")))[0]
+    except ConfigError as error:
+        problems[OPTIONS] = str(error)
+    if "data.path" in values:
+        values["data.source"] = "path" if values["data.path"] else "stdlib"
+    seeds, varied = texts.get("seeds", "1"), _varied(texts, problems)
+    if not seeds.isdecimal() or not 1 <= int(seeds[:9]) <= SEEDS_MAX:
+        problems["seeds"] = f"allowed: 1 to {SEEDS_MAX}"
+    if problems:
+        return None, problems
+    try:
+        experiment = Experiment(base.set(values), varied, int(seeds))
+    except ConfigError as error:
+        suspect = OPTIONS if texts.get(OPTIONS) else next(iter(changed), "preset")
+        return None, {error.key if error.key in texts else suspect: page_words(str(error))}
+    try:
+        experiment.configs()
+    except ConfigError as error:
+        swept = [name for name in VARY if texts.get(name, NOTHING) != NOTHING]
+        return None, {f"values of {swept[-1]}": page_words(str(error))}
+    return experiment, {}
+
+
+def _varied(texts: Texts, problems: dict[str, str]) -> dict[str, list[Any]]:
+    varied: dict[str, list[Any]] = {}
+    for name in VARY:
+        key, field = texts.get(name, NOTHING), f"values of {name}"
+        if key in varied:
+            problems[name] = "this is the first parameter already"
+        elif key != NOTHING:
+            try:
+                varied[key] = _values(key, texts.get(field, ""))
+            except ConfigError as error:
+                problems[field] = str(error)
+    return varied
+
+
+def _values(key: str, text: str) -> list[Any]:
+    """Return the values of a sweep parameter; semicolons separate values that have commas."""
+    words = [word.strip() for word in text.split(";" if ";" in text else ",") if word.strip()]
+    if len(words) < 2:
+        examples = {**CHOICES, METHOD: METHODS, CHAOS: ("none", "60s", "15s")}.get(key, ())
+        raise ConfigError(f"two values or more, separated by commas{': ' if examples else ''}{', '.join(examples)}")
+    if key == CHAOS:
+        words = ["" if word.lower() == "none" else word if "=" in word else f"mtbi={word},kinds=kill" for word in words]
+    values = words if key in (METHOD, CHAOS) else [parse(key, word) for word in words]
+    axis_of(key, values)
+    return values
+
+
+def values_text(key: str, values: list[Any]) -> str:
+    """Return the values of a sweep parameter as they are typed.
+
+    >>> values_text("chaos", _values("chaos", "none, 60s"))
+    'none, 60s'
+    """
+    words = [text_of(value) for value in values]
+    if key == CHAOS:
+        words = [short[1] if (short := MTBF.fullmatch(word)) else word or "none" for word in words]
+    return ("; " if any("," in word for word in words) else ", ").join(words)

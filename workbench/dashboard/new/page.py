@@ -1,0 +1,271 @@
+"""Page "new experiment": a form made from the declarations of the settings, for one run or for a sweep."""
+
+from __future__ import annotations
+
+import base64
+from asyncio import wrap_future
+from pathlib import Path
+from typing import Any
+
+import panel as pn
+import param
+
+from workbench.config import PRESETS, RunConfig, from_toml, preset
+from workbench.config.combinations import ALWAYS
+from workbench.config.keys import flatten
+from workbench.config.methods import method_of, planned_merges, step_tokens
+from workbench.dashboard.components import style
+from workbench.dashboard.components.fault_form import FaultForm, number_of
+from workbench.dashboard.components.fields import Fields
+from workbench.dashboard.components.widgets import Browser, Component
+from workbench.dashboard.new.experiment import VARY, Experiment, form_of, read, values_text
+from workbench.dashboard.new.sweep_results import SweepResults
+from workbench.dashboard.session import Session
+from workbench.dashboard.site import SWEEP
+from workbench.dashboard.start.run_list import pace_like
+from workbench.dashboard.urls import NEW
+from workbench.datasets import check_text, open_text
+from workbench.errors import ConfigError
+from workbench.faults.kinds import SYNCER_KINDS
+from workbench.host.cores import usable_cores
+from workbench.sweeps.sweep import planned
+from workbench.sweeps.training import read_sweep
+from workbench.tape.run_folder import RunFolder
+from workbench.views import formatting
+from workbench.views.markup import html
+
+LENGTH_S = 60.0
+"""Least length of the timeline of faults [s]."""
+
+
+class Upload(Component):
+    """A button that sends a file in parts: ``{"name", "size", "at", "data"}``; ``said`` stands beside it."""
+
+    scripts = ("upload",)
+    said = param.String(default="")
+
+
+class Timeline(Component):
+    """Faults over time, a row for each learner; its messages are ``{"add": learner, "at_s": …}`` and ``{"remove": n}``.
+
+    faults: ``learner``, ``at_s``, ``for_s``, ``name``, ``said``
+    length: of the time shown [s]
+    """
+
+    scripts = ("make", "timeline")
+    faults = param.List(default=[])
+    learners = param.Integer(default=4)
+    length = param.Number(default=LENGTH_S)
+
+
+def make(session: Session) -> Any:
+    """Return the page; its address may name a run whose settings fill the form, or a sweep."""
+    if not session.may_control:
+        note = style.banner("View only.", "To start runs, open the other link that workbench serve printed.")
+        return style.page(session.header("new experiment"), note, Browser())
+    return _New(session).layout()
+
+
+class _New:
+    def __init__(self, session: Session) -> None:
+        self.session, self.browser = session, Browser()
+        self._document: Any = pn.state.curdoc
+        self.browser.heard = self._heard
+        self.form = Fields(action="start", more="all settings")
+        self.form.heard = self._typed
+        self.upload = Upload(margin=(8, 0))
+        self.upload.heard = self._take
+        self.struck = FaultForm(range(4), lambda _: self._add(self.struck.at_s), at_s="10")
+        self.timeline = Timeline(margin=(8, 0, 0, 0))
+        self.timeline.heard = self._pointed
+        self.said, self.results = style.pane(""), SweepResults(session)
+        self.answer = style.pane("", visible=False)
+        self.begun: dict[str, str] = {}
+        self.base, self.texts = self._begin(), dict[str, str]()
+        self.experiment: Experiment | None = None
+        self.faults: list[dict[str, Any]] = []
+        self._busy = False
+        self._like: tuple[Path, float] | None = None
+
+    def _begin(self) -> RunConfig:
+        name, site = self.session.address.run, self.session.site
+        if name in site.all_swept():
+            asked = read_sweep(site.swept(name) / SWEEP)
+            for field, (key, values) in zip(VARY, asked.settings.items(), strict=False):
+                self.begun |= {field: key, f"values of {field}": values_text(key, values)}
+            self.begun["seeds"] = str(asked.seeds or 1)
+            # Not with a swept method, whose settings would then be fixed for the other methods too.
+            settings = {key: values for key, values in asked.settings.items() if key != "method"}
+            return planned(settings, seeds=1, **asked.fixed).cells[0].config
+        if name:
+            return from_toml(RunFolder(site.folders.path(name)).config.read_text(encoding="utf-8"))
+        return preset("tiny-4").set(rounds=200)
+
+    def layout(self) -> Any:
+        self._fill()
+        name = self.session.address.run
+        if name in self.session.site.all_swept():
+            self.results.follow(self.session.site.swept(name))
+        faults = html('<h2>Faults</h2><p class="quiet">For a single run: click into a row, or type.</p>')
+        left = [style.card(html("<h2>Settings</h2>"), self.form, self.upload)]
+        left += [style.card(faults, self.struck.panel(), self.timeline)]
+        right = [self.answer, self.results.card, style.card(self.said)]
+        return style.page(
+            self.session.header("new experiment", f"begins as {name}" if name else ""),
+            style.beside(style.column(*left, share=6), style.column(*right, share=5)),
+            self.results.curves.card,
+            self.browser,
+        )
+
+    def _fill(self) -> None:
+        fields, values = form_of(self.base)
+        values |= self.begun
+        self.texts = dict(values)
+        self.form.param.update(values=values, fields=fields)
+        self._check()
+
+    def _typed(self, said: dict[str, Any]) -> None:
+        texts = {key: str(text) for key, text in dict(said.get("values", {})).items() if key in self.texts}
+        chosen = texts.get("preset", "")
+        if chosen != self.texts["preset"] and chosen in PRESETS:
+            self.base, self.begun = preset(chosen), {}
+            self._fill()
+            return
+        self.texts.update(texts)
+        self._check()
+        if said.get("go") and self.experiment is not None and not self.form.problems and not self._busy:
+            self._document.add_next_tick_callback(self._start)
+
+    def _check(self) -> None:
+        self.experiment, problems = read(self.texts, self.base)
+        if self.experiment is not None:
+            self.experiment = self.experiment._replace(faults=tuple(self.faults))
+            try:
+                self.experiment.plan()
+            except ConfigError as error:
+                problems = {"vary" if error.key == "vary" else "learners": str(error)}
+            notes = self.experiment.ignored()
+            swept = {name: notes[self.texts[name]] for name in VARY if self.texts[name] in notes}
+            self.form.notes = self.experiment.overridden(self.texts) | notes | swept
+            self.timeline.learners = min(self.experiment.config.learners, 64)
+            self.struck.offer(range(self.timeline.learners))
+            self.form.action = f"start {formatting.plural(self.experiment.runs, 'run')}"
+            self.said.object = said_html(self.experiment, self._like)
+            self._document.add_next_tick_callback(self._compare)
+        self.form.problems = problems
+
+    async def _compare(self) -> None:
+        """Say how long the run will take, if another was like it."""
+        asked, site = self.experiment, self.session.site
+        if asked is None or asked.is_sweep:
+            return
+        paths = map(site.folders.path, await wrap_future(site.reading.submit(site.folders.names)))
+        self._like = await wrap_future(site.reading.submit(pace_like, asked.config, paths))
+        if asked is self.experiment and (content := said_html(asked, self._like)) != self.said.object:
+            self.said.object = content
+
+    def _heard(self, said: dict[str, Any]) -> None:
+        self.results.curves.heard(said)
+        if said.get("do") == "copy" and self.experiment is not None:
+            code = self.experiment.command() if said.get("which") == "command" else self.experiment.python()
+            self.browser.offer_text("Code", code)
+
+    def _take(self, said: dict[str, Any]) -> None:
+        """Receive a part of a file; after the last one, put its path into the form if it is text."""
+        name, at, size = str(said.get("name", "")), int(said.get("at", 0)), int(said.get("size", 0))
+        try:
+            data = base64.b64decode(str(said.get("data", "")), validate=True)
+            path = self.session.site.take_text(name, at, data)
+            if at + len(data) < size:
+                self.upload.said = f"{name}: {(at + len(data)) / size:.0%}"
+                return
+            base = self.experiment.config if self.experiment is not None else self.base
+            config = base.set({"data.source": "path", "data.path": str(path)})
+            text = open_text(config.data)
+            check_text(text, config)
+        except (ConfigError, OSError, ValueError) as error:
+            self.upload.said = f"{name} is not accepted: {error}"
+            return
+        self.upload.said = f"{name}: {text.describe()}"
+        self.texts["data.path"] = str(path)
+        self.form.values = {**self.form.values, "data.path": str(path)}
+        self._check()
+
+    def _pointed(self, said: dict[str, Any]) -> None:
+        if "add" in said:
+            self.struck.choose(int(said["add"]))
+            self._add(f"{float(said['at_s']):.1f}")
+        elif 0 <= int(said.get("remove", -1)) < len(self.faults):
+            del self.faults[int(said["remove"])]
+            self._draw()
+
+    def _add(self, at_s: str) -> None:
+        try:
+            table = dict(self.struck.asked().request["fault"]) | {"at_s": number_of("at_s", at_s or "0")}
+            if table["kind"] in SYNCER_KINDS:
+                table.pop("learner")
+            if self.experiment is not None:
+                Experiment(self.experiment.config, {}, faults=(table,)).plan()
+        except ConfigError as error:
+            self.struck.refuse(str(error))
+            return
+        self.faults.append(table)
+        self._draw()
+
+    def _draw(self) -> None:
+        rows = []
+        for table in self.faults:
+            for_s = float(table.get("down_s", table.get("for_s", 0.0)) or 0.0)
+            place = {"learner": table.get("learner", 0), "at_s": table["at_s"], "for_s": for_s}
+            rows.append({**place, "name": table["kind"], "said": formatting.values(table)})
+        last = max([LENGTH_S, *(1.2 * (row["at_s"] + row["for_s"]) for row in rows)])
+        self.timeline.param.update(length=last, faults=rows)
+        self._check()
+
+    async def _start(self) -> None:
+        """Start the run and go to its page, or start the sweep and follow it here."""
+        asked, site = self.experiment, self.session.site
+        assert asked is not None
+        self._busy, self.answer.visible = True, False
+        name = self.texts["name"].strip()
+        try:
+            if asked.is_sweep:
+                folder = await wrap_future(site.asking.submit(site.sweep, asked.sweep, name))
+                self.browser.place = {"address": self.session.link(NEW, folder.name), "replace": False}
+                self.results.follow(folder)
+                return
+            style.say(self.answer, "The run is starting.")
+            stem = f"{method_of(flatten(asked.config)) or 'run'}-{asked.config.learners}-learners"
+            given = asked.config, stem, asked.plan(), None, name
+            await self.session.start(self.browser, self.answer, site.launch, *given)
+        except (ConfigError, OSError) as error:
+            style.say(self.answer, str(error), bad=True)
+        finally:
+            self._busy = False
+
+
+def said_html(experiment: Experiment, like: tuple[Path, float] | None = None) -> str:
+    """Return what an experiment will do on this machine, and the same as code.
+
+    ``like`` is a run that merged at the same pace, and its merges a second.
+    """
+    config, there = experiment.config, usable_cores()
+    merges = planned_merges(config)
+    tokens = merges * config.period // config.fragments * step_tokens(config)
+    each = f"{formatting.plural(merges, 'merge')} and about {tokens:,} tokens"
+    if config.trigger != ALWAYS:
+        each = f"at most {each}"
+    if config.until.epochs:  # their length is known once the dataset has been read
+        each, like = f"at most {config.until.epochs:g} epochs", None
+    if experiment.is_sweep:
+        ways = "in virtual time, so that a busy machine changes no result"
+        cost = f"{experiment.runs} runs of {each}, {min(there, experiment.runs)} at a time, {ways}."
+    else:
+        busy = f", of which {config.learners - there} wait for a core" if config.learners > there else ""
+        cost = (
+            f"One run of {each}, with {config.learners} learner processes on {formatting.plural(there, 'core')}{busy}."
+        )
+        cost += f" It takes about {formatting.about(merges / like[1])}, as fast as {like[0].name}." if like else ""
+    codes = {"command": experiment.command(), "python": experiment.python()}
+    rows = style.copied_html(codes, ("command", "in a terminal"), ("python", "in Python"))
+    return html("<h2>What it will do</h2><p>{} It continues when this page is closed.</p>{}", cost, rows)

@@ -1,0 +1,144 @@
+"""The replay page and the live page as Panel objects, for a notebook cell or an app of your own."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import panel as pn
+import param
+import xarray as xr
+
+from workbench.dashboard.auth import new_access
+from workbench.dashboard.components import style
+from workbench.dashboard.components.callbacks import KernelHost, ServerHost
+from workbench.dashboard.components.widgets import Browser, Component
+from workbench.dashboard.folders import Folders
+from workbench.dashboard.live.page import LiveView
+from workbench.dashboard.replay.page import ReplayView
+from workbench.dashboard.replay.recording import Recording
+from workbench.dashboard.session import Session
+from workbench.dashboard.site import Site
+from workbench.dashboard.urls import LIVE, REPLAY, Address
+from workbench.engine.launch import Run
+from workbench.tape import being_written
+from workbench.tape.run_folder import RUNS
+from workbench.views import jupyter
+
+DELETED = "The folder of this run was deleted or moved."
+
+
+def _session(page: str, path: Path, out: Path) -> Session:
+    document = pn.state.curdoc
+    host = ServerHost(document) if document is not None and document.session_context else KernelHost()
+    site = Site(Folders([out, path]), new_access())
+    return Session(site, "control", "", Address(page, path.name), host=host, embedded=True)
+
+
+class _Frame:
+    """The box around an embedded view. It answers the browser's pings until the run's folder is gone."""
+
+    def __init__(self, session: Session, browser: Browser, parts: list[Any], path: Path | None) -> None:
+        self._host, self._browser, self._path = session.host, browser, path
+        self._forward = browser.heard
+        browser.heard, browser.embedded = self._heard, True
+        self._notice = style.pane("", visible=False)
+        self.layout = style.cell(self._notice, *parts, browser)
+        failures = session.host.failures
+        failures.attach(self.layout)
+        for component in self.layout.select(Component):  # Panel's exception handler belongs to the user here
+            if component.heard is not None:
+                component.heard = failures.guarded(component.heard)
+
+    def _heard(self, message: dict[str, Any]) -> None:
+        if isinstance(self._host, KernelHost):
+            self._host.connect(self._browser)
+        if "ping" not in message and self._forward is not None:
+            self._forward(message)
+        elif self._path is None or self._path.exists():
+            self._browser.pong += 1
+        else:
+            style.say(self._notice, DELETED, bad=True)
+            self._browser.pong = -1
+
+
+class Explorer(pn.viewable.Viewer):
+    """A tape with a scrubber, lanes, curves, "why this merge" and what-if; made by ``tape.wb.explore()``.
+
+    The parameters follow the user, and setting one moves the view.
+    """
+
+    cursor = param.Integer(default=0, doc="Event at the cursor.")
+    time_s = param.Number(default=0.0, doc="Training time at the cursor [s]; snaps to the last event up to then.")
+    selection = param.Range(default=None, doc="Selected range of training time [s], or None.")
+    learner: Any = param.Selector(default=None, objects=[None], doc="Selected learner, or None.")
+
+    def __init__(self, tape: xr.DataTree, cursor: int | None = None, out: str | Path | None = None) -> None:
+        super().__init__()
+        source = tape.encoding.get("source")
+        path = Path(source or tape.name or "tape")
+        session = _session(REPLAY, path, Path(out or RUNS))._replace(role="control" if source else "view")
+        self._view = ReplayView(session, Recording(path, tape), being_written(path), "light")
+        self._frame = _Frame(session, self._view.browser, self._view.cell_parts(), path if source else None)
+        self.param.cursor.bounds = 0, self._view.recording.count - 1
+        self.param.learner.objects = [None, *tape.wb.learners]
+        self._view.moved = self._follow_view
+        self._follow_view()
+        self.param.watch(self._move_view, list(self._view_state()))
+        if cursor is not None:
+            self.cursor = cursor
+
+    def _view_state(self) -> dict[str, Any]:
+        at = self._view.at
+        return {
+            "cursor": at.event,
+            "time_s": float(self._view.recording.time_s[at.event]),
+            "selection": at.span_s,
+            "learner": at.learner if at.learner >= 0 else None,
+        }
+
+    def _follow_view(self) -> None:
+        self.param.update(**self._view_state())
+
+    def _move_view(self, *events: Any) -> None:
+        state = self._view_state()
+        changed = {event.name: event.new for event in events if event.new != state[event.name]}
+        address = {}
+        if "time_s" in changed:
+            address["event"] = self._view.recording.at_time(changed["time_s"])
+        if "cursor" in changed:
+            address["event"] = int(changed["cursor"])
+        if "learner" in changed:
+            address["learner"] = -1 if changed["learner"] is None else changed["learner"]
+        if "selection" in changed:
+            ends_ms = (max(0, round(time_s * 1e3)) for time_s in changed["selection"] or (0, 0))
+            address["low"], address["high"] = sorted(ends_ms)
+        if address:
+            self._view.move(True, **address)
+
+    def __panel__(self) -> Any:
+        jupyter.ensure_scripts()
+        return self._frame.layout
+
+
+class Dashboard(pn.viewable.Viewer):
+    """Live curves of a run with its controls for faults and settings; made by ``run.dashboard()``."""
+
+    learner = param.Integer(default=0, bounds=(0, None), doc="Selected learner, the target of the fault buttons.")
+    status = param.Dict(default={}, doc="The latest result of ``run.status()``; empty before the first.")
+
+    def __init__(self, run: Run) -> None:
+        super().__init__()
+        if not run.folder.config.exists():
+            self._layout = style.cell(style.banner(DELETED, bad=True))
+            return
+        session = _session(LIVE, run.path, run.path.parent)
+        view = LiveView(session, session.site.watch(run))
+        view.ticked = lambda: self.param.update(status=view.watcher.status or {})
+        view.grid.param.watch(lambda event: self.param.update(learner=event.new), "chosen")
+        self.param.watch(lambda _: session.host.soon(lambda: view.clicked({"choose": self.learner})), "learner")
+        self._layout = _Frame(session, view.browser, view.parts(), run.path).layout
+
+    def __panel__(self) -> Any:
+        jupyter.ensure_scripts()
+        return self._layout

@@ -1,0 +1,197 @@
+"""Copies and downloads of a view: trace, tables, pictures, a report that needs no server, code."""
+
+from __future__ import annotations
+
+import io
+import tempfile
+import zipfile
+from asyncio import wrap_future
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from workbench.dashboard.components import style
+from workbench.dashboard.components.event_text import sentence, who
+from workbench.dashboard.components.widgets import TAKE, Browser, take_html
+from workbench.dashboard.replay.figure_updates import SMOOTHED
+from workbench.dashboard.replay.recording import Recording
+from workbench.dashboard.session import Session
+from workbench.dashboard.urls import Address
+from workbench.errors import ConfigError
+from workbench.exporters.api import export
+from workbench.tape import TapeError
+from workbench.utils.files import typed
+from workbench.views.markup import html, join
+
+BYTES_MAX = 32 << 20
+EVENTS_MAX = 300_000
+"""Most events of a download. Larger tapes would block the page for minutes; the command line exports them."""
+REPORTED = ("swimlanes", "loss", "goodput", "participation", "staleness", "behind", "tokens", "traffic", "norms")
+"""Figures of a report, if the tape has their data."""
+LANES_S = 60.0
+"""Longest run of which a report shows all lanes; of longer ones it shows those around the cursor [s]."""
+
+Lanes = dict[str, Any]
+"""The lanes that are shown, as options of `workbench.views.svg`."""
+File = tuple[str, str, bytes]
+"""End of a file's name, its type and content."""
+
+
+def trace(recording: Recording, at: Address, theme: str, lanes: Lanes) -> File:
+    """Return a compressed trace for ui.perfetto.dev."""
+    with tempfile.TemporaryDirectory() as scratch:
+        made = export(recording.tape, "perfetto", Path(scratch) / "trace.json.gz")
+        return ".json.gz", "application/gzip", made.read_bytes()
+
+
+def tables(recording: Recording, at: Address, theme: str, lanes: Lanes) -> File:
+    packed = io.BytesIO()
+    with tempfile.TemporaryDirectory() as scratch, zipfile.ZipFile(packed, "w", zipfile.ZIP_DEFLATED) as archive:
+        made = export(recording.tape, "csv", Path(scratch) / "tables")
+        for path in sorted(made.rglob("*.csv")):
+            archive.write(path, path.relative_to(made).as_posix())
+    return "-csv.zip", "application/zip", packed.getvalue()
+
+
+def report(recording: Recording, at: Address, theme: str, lanes: Lanes) -> File:
+    """Return one HTML page with card, cursor and figures that works offline."""
+    from workbench import views
+    from workbench.views.alt_text import caption
+    from workbench.views.cards import tape_card
+
+    tape, time_s = recording.tape, float(recording.time_s[at.event])
+    last = float(recording.time_s.max(initial=0.0))
+    around = {} if last <= LANES_S else {"start_s": time_s - LANES_S / 2, "end_s": time_s + LANES_S / 2}
+    options: dict[str, dict[str, Any]] = {"swimlanes": around, "loss": {"x": "time_s"}}
+    names = {name.replace("_", " "): name for name in REPORTED if name not in tape.wb.untold}
+    drawn = {
+        heading: getattr(views, name)(tape, theme=theme, **options.get(name, {})) for heading, name in names.items()
+    }
+    summary = join([tape_card(tape), _at_cursor(recording, at)])
+    sentences = {heading: caption(name) for heading, name in names.items()}
+    text = views.to_html(drawn, f"{recording.path.name}: report", theme, before=summary, sentences=sentences)
+    return "-report.html", "text/html", text.encode()
+
+
+def lanes_svg(recording: Recording, at: Address, theme: str, lanes: Lanes) -> File:
+    from workbench.views.animation import svg_text
+
+    return "-lanes.svg", "image/svg+xml", svg_text(recording.tape, theme=theme, **lanes).encode()
+
+
+def grid(recording: Recording, at: Address, theme: str, lanes: Lanes) -> File:
+    from workbench.views.animation import Film
+    from workbench.views.svg_renderer import to_svg
+
+    made = to_svg(Film(recording.tape, speed=1e12, theme=theme).at(at.event))
+    return f"-{at.event}.svg", "image/svg+xml", made.encode()
+
+
+def film(recording: Recording, at: Address, theme: str, lanes: Lanes) -> File:
+    """Return the learners over the chosen part of the run, or over all of it, as a GIF."""
+    from workbench import views
+
+    start_s, end_s = at.span_s or (None, None)
+    with tempfile.TemporaryDirectory() as scratch:
+        made = views.gif(recording.tape, Path(scratch) / "grid.gif", start_s=start_s, end_s=end_s, theme=theme)
+        return ".gif", "image/gif", made.read_bytes()
+
+
+FILES: dict[str, tuple[Callable[[Recording, Address, str, Lanes], File], str]] = {
+    "perfetto": (trace, "perfetto"), "csv": (tables, "csv"), "report": (report, "csv"), "grid": (grid, "svg"),
+    "lanes_svg": (lanes_svg, "svg"), "gif": (film, "gif"),
+}  # fmt: skip
+"""Files that a page offers, and the format of ``workbench export`` that takes the place of one that is too large."""
+OF_ALL_EVENTS = ("perfetto", "csv", "report")
+
+
+def made(what: str, recording: Recording, at: Address, theme: str, lanes: Lanes) -> File:
+    """Return one of `FILES` with its whole name. Raises ConfigError: the tape or the file is too large for a page."""
+    make, form = FILES[what]
+    by_hand = f"are too much for a page; type workbench export {typed(recording.path)} --format {form}"
+    if what in OF_ALL_EVENTS and recording.count > EVENTS_MAX:
+        raise ConfigError(f"{recording.count:,} events {by_hand}")
+    end, kind, data = make(recording, at, theme, lanes)
+    if len(data) > BYTES_MAX:
+        raise ConfigError(f"{len(data):,} bytes {by_hand}")
+    return f"{recording.path.name}{end}", kind, data
+
+
+def _at_cursor(recording: Recording, at: Address) -> str:
+    look, said = recording.look(at.event, at.held), recording.record(at.event)
+    why = look.why.sentence if look.why is not None else look.untold
+    learners = join(html("<li>{}</li>", line) for line in repr(look.moment).splitlines()[1:])
+    when = f"{recording.time_s[at.event]:.2f} s of training time"
+    return html(
+        "<h2>At event {:,} (of events 0 to {:,}), {}</h2><p>{}: {}</p><p>{}</p><ul>{}</ul>",
+        at.event,
+        recording.count - 1,
+        when,
+        who(said),
+        sentence(said),
+        why,
+        learners,
+    )
+
+
+def code(recording: Recording, at: Address) -> str:
+    held, time_s, figure = at.event if at.held < 0 else at.held, recording.time_s[at.event], at.figure or "loss"
+    merge = recording.merge_of(held)
+    can_tell_why = merge >= 0 and "why" not in recording.tape.wb.untold
+    more = ', x="time_s"' if figure == "loss" else ""
+    more += f", smooth={at.smooth / 100}" if at.smooth > 0 and figure in SMOOTHED else ""
+    lines = [
+        "import workbench as wb\n",
+        f"tape = wb.open_tape({str(recording.path)!r})",
+        f"moment = tape.wb.at({at.event})",
+        f"past, future = tape.wb.past({held}), tape.wb.future({held})",
+        f"print(tape.wb.why({merge}))" if can_tell_why else "",
+        f"lanes = wb.views.swimlanes(tape, start_s={max(0.0, time_s - 5.0):.3f}, end_s={time_s + 5.0:.3f})",
+        f'found = tape.wb.find("{at.find}")' if at.find else "",
+        f"figure = wb.views.{figure}(tape{more})",
+        "moment\n",
+    ]
+    return "\n".join(filter(None, lines))
+
+
+def code_of_comparison(recordings: list[Recording], axis: str) -> str:
+    paths = ", ".join(repr(str(one.path)) for one in recordings)
+    return (
+        f'import workbench as wb\n\nfound = wb.compare({paths}, axis="{axis}")\nprint(found.first_divergence)\nfound\n'
+    )
+
+
+class Share:
+    """Card with the buttons that copy or save a view.
+
+    browser: saves and copies
+    """
+
+    def __init__(self, session: Session, recording: Recording, browser: Browser) -> None:
+        self._session, self._recording, self._browser = session, recording, browser
+        self._said = style.pane("", visible=False)
+
+    def panel(self) -> Any:
+        offered = [name for name in TAKE if name != "link" or not self._session.embedded]
+        return style.card(html('<h2>Export</h2><div class="dos">{}</div>', take_html(*offered)), self._said)
+
+    def take(self, what: str, at: Address, theme: str, lanes: Lanes) -> None:
+        if what == "code":
+            self._browser.offer_text("This view as code", code(self._recording, at))
+        elif what in FILES:
+            self._say(f"Making {what} …")
+            self._session.host.soon(partial(self._make, what, at, theme, lanes))
+
+    async def _make(self, what: str, *how: Any) -> None:
+        try:
+            asked = made, what, self._recording, *how
+            name, kind, data = await wrap_future(self._session.site.drawing.submit(*asked))
+        except (ConfigError, TapeError, OSError) as error:
+            style.say(self._said, str(error), bad=True)
+            return
+        self._browser.offer_file(name, kind, data)
+        self._say(f"{name}: {len(data):,} bytes, saved by your browser.")
+
+    def _say(self, text: str) -> None:
+        self._said.param.update(object=html('<p class="quiet">{}</p>', text), visible=True)

@@ -1,0 +1,121 @@
+"""Details beside the lanes: an event with causes, effects and its merge; the numbers of the chosen part of a run."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import numpy as np
+from markupsafe import Markup
+
+from workbench.analysis.merge_reasons import Why
+from workbench.analysis.run_summary import within
+from workbench.dashboard.components.event_text import sentence, who
+from workbench.dashboard.components.style import do, table
+from workbench.dashboard.replay.recording import Look, Recording
+from workbench.views.formatting import word
+from workbench.views.markup import data_table, html, join, table_cell
+
+MARKS = {
+    "recorded": "✓ recorded: as it happened",
+    "re_simulated": "≈ re-simulated: virtual time from the branch on",
+    "recomputed": "∑ recomputed: the recorded schedule, other arithmetic",
+}
+NUMBER = Markup("<th scope='col' class='num'>{}</th>")
+"""Head of a column of numbers."""
+
+
+def inspector_html(recording: Recording, look: Look, holding: bool) -> str:
+    """Return the inspector's content; ``holding``: its event stays while the cursor moves."""
+    event = look.held
+    said = recording.record(event)
+    before, after, beside = look.counts
+    head = f"Event {event:,}" + (" (held)" if holding else "")
+    hold = do("hold", "follow the cursor" if holding else "hold its past and future", "", event=event)
+    counts = f"{before:,} events happened before it, {after:,} after it, and {beside:,} are concurrent."
+    return html(
+        '<h2>{head}</h2><p><b>{process}</b>: {what}, at {time_s:.3f} s <span class="mark">{origin}</span></p>'
+        '{why}<p class="quiet">{counts}</p>{links}<p class="dos">{hold}</p>',
+        head=head,
+        process=who(said),
+        what=sentence(said),
+        time_s=recording.time_s[event],
+        origin=MARKS[look.mark],
+        why=_why(look),
+        counts=counts,
+        links=_links(recording, look),
+        hold=hold,
+    )
+
+
+def _why(look: Look) -> str:
+    if look.untold:
+        return html('<p class="quiet">This tape cannot explain its merges: {}.</p>', look.untold)
+    if look.why is None:
+        return html('<p class="quiet">No merge before it.</p>')
+    return html('<p class="why">{}</p>{}', look.why.sentence, _clock(look.why))
+
+
+def _clock(why: Why) -> str:
+    """Return the clock entries of a merge: the last record of each learner that it knew."""
+    rows = []
+    for one in why.taken:
+        lag = f"{one.steps:,} steps since version {one.base_version}, captured {one.lag_s * 1e3:,.0f} ms before"
+        rows.append((f"✓ L{one.learner}", table_cell(f"{one.heard:,}"), f"in it with {one.weight:.0%}: {lag}"))
+    for other in why.missed:
+        said = word(other.reason)
+        said += f"; its record {other.came_seq:,} came too late" if other.came_seq > other.heard else ""
+        said += html(" {}", do("go", "event that decided", "", event=other.decided)) if other.decided >= 0 else ""
+        rows.append((f"✕ L{other.learner}", table_cell(html("<b>{:,}</b>", other.heard)), said))
+    caption = "vector clock of the merge: each learner's last record that happened before it"
+    return data_table(("learner", NUMBER.format("entry"), ""), rows, caption=caption)
+
+
+def _links(recording: Recording, look: Look) -> str:
+    parts = []
+    for name, title in (("cause", "follows directly from"), ("effect", "leads directly to")):
+        found = [
+            do("go", f"{event:,} {who(said)}", f"{sentence(said)}; {how}", event=event)
+            for kind, event, how in look.links
+            if kind == name
+            for said in [recording.record(event)]
+        ]
+        if found:
+            parts.append(html('<p class="dos"><span class="quiet">{}</span> {}</p>', title, join(found)))
+    return join(parts)
+
+
+NOTHING = html(
+    '<h2>Selection</h2><p class="quiet">Drag over the lanes or a figure over time, or press R at its '
+    "start and again at its end: counts, means and totals of that time stand here, and playing repeats "
+    "it.</p>"
+)
+
+
+def range_html(tape: Any, start_s: float, end_s: float) -> str:
+    """Return the table; a long tape takes seconds."""
+    found = within(tape, start_s, end_s)
+    columns = ("quantity", "count", "mean", "mean_unit", "total", "total_unit")
+    rows = [
+        (name, table_cell(f"{count:,}"), *_amount(mean, mean_unit), *_amount(total, total_unit))
+        for name, count, mean, mean_unit, total, total_unit in zip(
+            *(found[column].values.tolist() for column in columns), strict=True
+        )
+    ]
+    heads = ("", *map(NUMBER.format, ("count", "mean")), "", NUMBER.format("total"), "")
+    ways = do("range", "clear", "clear the selection", how="clear") + do("range", "zoom in", how="fit")
+    return html(
+        "<h2>Selection: {:.3f} to {:.3f} s ({:.3f} s)</h2>{}<div class='dos'>{}</div>",
+        start_s,
+        end_s,
+        end_s - start_s,
+        table("numbers of the selection", heads, rows, "range"),
+        ways,
+    )
+
+
+def _amount(value: float, unit: str) -> tuple[str, str]:
+    """Return two cells: the number and its unit."""
+    if not np.isfinite(value):
+        return table_cell("–"), ""
+    unit = "" if unit == "1" else unit.replace("learner s", "learner\N{NO-BREAK SPACE}s")
+    return table_cell(f"{value:,.0f}" if abs(value) >= 1e4 else f"{value:.4g}"), unit

@@ -1,0 +1,205 @@
+"""Result of a recorded run, from the report of ``workbench inspect``: numbers, cost of faults, what would help."""
+
+from __future__ import annotations
+
+from asyncio import wrap_future
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import numpy as np
+
+from workbench.analysis.metrics.faults import fault_effects
+from workbench.analysis.reports import imported, overview
+from workbench.analysis.run_summary import CUT_OFF, RUNNING
+from workbench.analysis.tables import tables_of
+from workbench.dashboard.components import style
+from workbench.dashboard.components.layouts import Panes
+from workbench.dashboard.components.metrics import WAITS
+from workbench.dashboard.replay.recording import Recording
+from workbench.dashboard.replay.what_if_form import KEYS
+from workbench.dashboard.session import Session
+from workbench.errors import ConfigError
+from workbench.protocol.divergence import DIVERGED, FAILED
+from workbench.tape import TapeError
+from workbench.views import formatting, incident_text
+from workbench.views.markup import data_table, html, join, table_cell
+
+Report = Mapping[str, Any]
+FAULTS_MAX, FAULTS_FEW = 12, 2
+SMALL = 0.001
+"""Smallest share of lost time that is shown."""
+LOSS = "Loss on the validation set: of the untrained model, and at the last evaluation."
+GOODPUT = "Useful time over allocated time of all learners, from the start of training to the close of the run."
+PARTICIPATION = "Outer gradients that were merged, of all that merges and learners would have allowed."
+TOKENS = "Tokens processed by all learners, and the share of them that entered a merge."
+PHASES = {"noticed": "noticed", "restarted": "restarted", "step": "caught up", "merge": "merged again"}
+"""Phases of the recovery from a fault, keys of `fault_effects`; caught up: the first step after it."""
+
+
+def telling_event(recording: Recording) -> int:
+    """Return an interesting merge: one during the most expensive fault, else the one in the middle."""
+    merges = recording.places("merge")
+    if not len(merges):
+        return recording.count - 1
+    struck = [row for row in fault_effects(tables_of(recording.tape)) if row.get("merges_missed")]
+    if not struck:
+        return int(merges[len(merges) // 2])
+    worst = max(struck, key=lambda row: row["merges_missed"])
+    amidst_s = worst["time_s"] + (worst["for_s"] or 1.0) / 2
+    following = int(np.searchsorted(merges, recording.at_time(amidst_s)))
+    return int(merges[min(following, len(merges) - 1)])
+
+
+class Result:
+    """Parts of the page about the whole run; they are filled when its report is ready.
+
+    sums, story: numbers of the run, and its story
+    """
+
+    def __init__(self, session: Session, recording: Recording, going: bool) -> None:
+        self._session, self._recording, self._going = session, recording, going
+        waiting = [style.vital(name, "…", "", "") for name in ("validation loss", "merges", "goodput")]
+        self.sums = style.pane(style.vitals(waiting, "sums"))
+        self.story = style.pane(html('<h2>What happened</h2><p class="quiet">Reading the whole run …</p>'))
+
+    def parts(self, panes: Panes, figure: Any, *fork: Any) -> list[Any]:
+        story = panes.card("what happened", self.story)
+        few = len(self._recording.places("fault")) <= FAULTS_FEW  # then there is room below the story
+        left, right = ((figure,), (story, *fork)) if few else ((figure, *fork), (story,))
+        columns = style.column(*left, share=5, least=400), style.column(*right, share=7, least=600)
+        return [panes.keep("result", self.sums), style.beside(*columns)]
+
+    async def fill(self) -> None:
+        try:
+            found = await wrap_future(self._session.site.counting.submit(self._report))
+        except (TapeError, ConfigError) as error:
+            self.story.object = style.banner_html(str(error), bad=True)
+            return
+        self.sums.object, self.story.object = found
+
+    def _report(self) -> tuple[str, str]:
+        tape = self._recording.tape
+        if tape.attrs.get("imported"):
+            return imported_html(imported(tape))
+        report = overview(tape, written=self._going)
+        return sums_html(report), story_html(report, self._recording, asks=self._session.may_control)
+
+
+def sums_html(report: Report) -> str:
+    run, goodput, part = report["run"], report["goodput"], report["participation"]
+    losses, ledger = report["validation"]["curve"]["loss"], report["ledger"]
+    first = f"{losses[0]:.3f} → " if len(losses) > 1 else ""
+    unit, right = report["validation"]["unit"], report["validation"]["accuracy"]
+    unit += "" if right is None else f", accuracy {right:.1f} %"
+    lost = sorted(((share or 0.0, cause) for cause, share in goodput["badput"].items()), reverse=True)
+    causes = [f"{cause} {formatting.percent(share)}" for share, cause in lost if share >= SMALL]
+    length = f"in {formatting.seconds(run['duration_s'])}{' of virtual time' if run['clock'] == 'virtual' else ''}"
+    state = {RUNNING: "so far, ", CUT_OFF: "cut off, "}.get(run["state"], "")
+    if run["state_reason"] in FAILED:
+        state = f"✕ {run['state_reason']}, "
+    of = f" of {run['merges_wanted']:,}" if run["merges_wanted"] > run["merges"] else ""
+    total, grace = (report["rounds"]["durations_s"][state]["median"] for state in ("total", "grace"))
+    of_it = "no merge" if total is None else f"grace window: {formatting.seconds(grace)} of it"
+    merged = formatting.percent(ledger["shares"]["merged"])
+    possible = f"{part['contributed']:,} of {part['possible']:,} possible"
+    cards = [
+        style.vital("validation loss", f"{first}{losses[-1]:.3f}" if losses else "–", unit, LOSS),
+        style.vital("merges", f"{run['merges']:,}{of}", f"{state}{length}", "Merges done, and the length of the run."),
+        style.vital("tokens merged", merged, f"of {ledger['processed']:,.0f} processed", TOKENS),
+        style.vital(
+            "goodput", formatting.percent(goodput["goodput"]), ", ".join(causes[:2]) or "no time lost", GOODPUT
+        ),
+        style.vital("learners in merges", formatting.percent(part["of_possible"]), possible, PARTICIPATION),
+        style.vital("sync latency", formatting.seconds(total), of_it, WAITS),
+    ]
+    return style.vitals(cards, "sums")
+
+
+def story_html(report: Report, recording: Recording, *, asks: bool) -> str:
+    """Return what each fault cost, what else happened, and what would help; ``asks``: with buttons for a what-if."""
+    faults, found = report["faults"], report["incidents"]
+    never = report["faults_unstruck"]
+    lines = list(incident_text.sentences({**found, "starved": []}, " (workbench inspect has all)"))
+    lines += [("never struck", incident_text.unstruck(never))] if never else []
+    if not report["ledger"]["balanced"]:
+        lines.insert(0, ("token accounting", f"does not balance: {report['ledger']['fault']}"))
+    helps = join(
+        html("<li>{}: try {} {}</li>", what, remedy, _ask(settings) if asks else "")
+        for what, remedy, settings in _remedies(report)
+    )
+    content = html("<h2>What happened</h2>") + _costs(faults, recording, asks)
+    if not (faults or lines or helps):
+        content += html("<p>No fault struck, and every learner was merged as expected.</p>")
+    content += html('<h2 class="next">What would help</h2><ul class="plain">{}</ul>', helps) if helps else ""
+    named = [(html("<th>{}</th>", name), table_cell(text, "long")) for name, text in lines]
+    return content + (html('<h2 class="next">What else happened</h2>{}', data_table((), named)) if lines else "")
+
+
+def _costs(faults: list[Report], recording: Recording, asks: bool) -> str:
+    """Return a table of the faults: merges missed, and when each phase of the recovery was reached."""
+    if not faults:
+        return ""
+    shown, hidden = formatting.some(faults, FAULTS_MAX, " (workbench inspect has all)")
+    reached = [key for key in PHASES if any((row.get("after_s") or {}).get(key) for row in shown)]
+    heads = ["at", "fault", "merges missed", *(PHASES[key] for key in reached), ""]
+    rows = [_cost(row, reached, recording, asks) for row in shown]
+    note = html('<p class="quiet">{}</p>', hidden) if hidden else ""
+    return style.table("what each fault cost", heads, rows, "costs") + note
+
+
+def _cost(row: Report, reached: list[str], recording: Recording, asks: bool) -> list[str]:
+    struck = incident_text.struck_at(row)
+    go = style.do("go", struck, f"{struck}: go there", event=recording.at_time(row["time_s"]))
+    what = [go, incident_text.struck(row)]
+    if not row["effect"] or row["learner"] is None:
+        return [*what, html("<td colspan={}>{}</td>", len(reached) + 2, incident_text.effect(row))]
+    after = (row["after_s"][key] for key in reached)
+    phases = ["" if at is None else f"+{formatting.seconds(at)}".replace(" ", "\N{NO-BREAK SPACE}") for at in after]
+    name = f"{row['kind']}:{row['learner']}"
+    ask = style.do("ask", "what if not?", f"what if not? The run without {name}", without=name) if asks else ""
+    missed = f"{row['merges_missed']:,}{'' if row['merged_again_s'] is not None else ', to the end'}"
+    return [*what, missed, *phases, ask]
+
+
+def _remedies(report: Report) -> Iterator[tuple[str, str, Report]]:
+    """Yield each remedy once: the problem, the remedy, and the settings in it."""
+    if report["run"]["state_reason"] == DIVERGED:  # who was excluded on the way is then beside the point
+        yield "The run diverged", "a lower inner.rate or outer_rate", {}
+        return
+    said = set()
+    for row in report["incidents"]["starved"]:
+        if row["remedy"] and row["remedy"] not in said:
+            said.add(row["remedy"])
+            who, rounds = formatting.label(row["learner"]), formatting.plural(row["rounds_missed"], "round")
+            why = formatting.REASONS.get(row["cause"], formatting.word(row["cause"]))
+            yield f"{who} in no merge for {rounds}: {why}", row["remedy"], row["settings"]
+    part = report["participation"]
+    for reason, remedy in part["remedies"].items():
+        if remedy not in said:
+            said.add(remedy)
+            times = formatting.plural(part["left_out"][reason], "outer gradient")
+            yield f"{times} excluded ({formatting.word(reason)})", remedy, part["remedy_settings"].get(reason, {})
+
+
+def _ask(settings: Report) -> str:
+    """Return buttons that put the changeable settings of a remedy into the what-if form."""
+    return join(
+        style.do("ask", "what if?", f"what if? The run with {key} = {value}", key=key, to=value)
+        for key, value in settings.items()
+        if key in KEYS
+    )
+
+
+def imported_html(report: Report) -> tuple[str, str]:
+    between = report["between_syncs_s"]["median"]
+    cards = [
+        style.vital("syncs", f"{report['syncs']:,}", "", "Syncs in the logs."),
+        style.vital(
+            "participation", formatting.percent(report["participation"]), "of the replicas in syncs", PARTICIPATION
+        ),
+        style.vital("goodput", formatting.percent(report["goodput"]), "", GOODPUT),
+        style.vital("between syncs", formatting.seconds(between), "median", "Time from one sync to the next."),
+    ]
+    untold = join(html("<li>{}: {}</li>", name, str(why)) for name, why in report["untold"].items())
+    missing = html('<p>These logs cannot tell:</p><ul class="plain">{}</ul>', untold) if untold else ""
+    return style.vitals(cards, "sums"), html("<h2>Imported from the logs of another trainer</h2>{}", missing)

@@ -1,0 +1,154 @@
+"""Search on a tape: places as typed text, and patterns of interaction with steps from match to match."""
+
+from __future__ import annotations
+
+import re
+from asyncio import wrap_future
+from collections.abc import Callable
+from typing import Any
+
+import numpy as np
+import xarray as xr
+
+from workbench.analysis.patterns import WORDS, find, parts_of
+from workbench.dashboard.components import style
+from workbench.dashboard.replay.recording import Recording
+from workbench.dashboard.session import Session
+from workbench.errors import ConfigError
+from workbench.tape import TapeError
+from workbench.views.markup import html, join
+
+EXAMPLE = "a command, a place as 12.5 s, round 40, merge 7, or a pattern as sent, excluded, sent"
+_TIME = re.compile(r"(-?\d+(?:\.\d+)?)\s*(ms|s)$")
+_NUMBERED = re.compile(r"(event|round|merge|fault|exclusion)?\s*#?(\d{1,12})$")
+
+
+def event_of(recording: Recording, text: str) -> int:
+    """Return the event at a place. Raises ConfigError: there is no such place.
+
+    text: ``120`` or ``event 120``, ``12.5 s``, ``round 40`` (its opening), ``merge 7``, ``fault 2``, ``exclusion 3``
+      (counted from 0)
+    """
+    words = " ".join(text.lower().replace(",", "").split())[:60]
+    if found := _TIME.match(words):
+        return recording.at_time(float(found[1]) * (1e-3 if found[2] == "ms" else 1.0))
+    found = _NUMBERED.match(words)
+    if found is None:
+        raise ConfigError(f"{text[:60]!r} is not a place; type event 120, 12.5 s, round 40, merge 7 or fault 2")
+    kind, number = found[1] or "event", int(found[2])
+    places = np.arange(recording.count) if kind == "event" else recording.places(kind)
+    if kind == "round":
+        rounds = recording.column("round")[places]
+        places = places[rounds == number]
+        if not len(places):
+            named = f"rounds are named {rounds.min():,} to {rounds.max():,}" if len(rounds) else "none was"
+            raise ConfigError(f"no round {number:,} was opened; {named}")
+        return int(places[0])
+    if number >= len(places):
+        last = f"the last is {len(places) - 1:,}" if len(places) else "there is none"
+        raise ConfigError(f"there is no {kind} {number:,}: {last}")
+    return int(places[number])
+
+
+def known_pattern(text: str) -> str:
+    """Return a valid pattern in its usual form; "" for an invalid one.
+
+    >>> known_pattern("Sent -> excluded, re-sent"), known_pattern("round 40")
+    ('sent, excluded, sent', '')
+    """
+    try:
+        return ", ".join(parts_of(text))
+    except ConfigError:
+        return ""
+
+
+def is_meant(text: str) -> bool:
+    """Return whether a typed text is meant as a pattern: it has at least one known word."""
+    return any(word.strip() in WORDS for word in text.lower().replace("->", ",").replace(",", " ").split())
+
+
+class PatternSearch:
+    """Search for a pattern on a tape.
+
+    move: moves the cursor, and sets the searched pattern
+    pattern: the first pattern, known when the pane is made: a pane must not appear before it has been drawn
+    pane: pane with the matches, empty without a pattern
+    """
+
+    def __init__(self, session: Session, recording: Recording, move: Callable[..., None], pattern: str) -> None:
+        self._session, self._recording, self._move = session, recording, move
+        self._pattern, self._event, self._wants_first = "", 0, False
+        self._found: xr.Dataset | None = None
+        self.pane = style.pane("", visible=bool(pattern))
+
+    def show(self, pattern: str, event: int) -> bool:
+        """Show the cursor's place and the pattern; return whether the caller must await `look`."""
+        is_new, self._event = pattern != self._pattern, event
+        if is_new:
+            self._pattern, self._found = pattern, None
+        self._say()
+        return is_new and bool(pattern)
+
+    async def look(self) -> None:
+        pattern = self._pattern
+        try:
+            found = await wrap_future(self._session.site.reading.submit(find, self._recording.tape, pattern))
+        except (ConfigError, TapeError) as error:
+            style.say(self.pane, str(error), bad=True)
+            return
+        if pattern == self._pattern:
+            self._found = found
+            self._say()
+            if self._wants_first:
+                self._first()
+
+    def first_of(self, pattern: str) -> None:
+        self._wants_first = True
+        self._move(find=pattern)
+        if pattern == self._pattern and self._found is not None:
+            self._first()
+
+    def _first(self) -> None:
+        """Go to the first match at or after the cursor, or else to the first of all."""
+        self._wants_first = False
+        firsts = self._firsts()
+        if len(firsts):
+            at = int(np.searchsorted(firsts, self._event))
+            self._move(event=int(firsts[at if at < len(firsts) else 0]))
+
+    def step(self, event: int, *, forward: bool) -> None:
+        firsts = self._firsts()
+        at = int(np.searchsorted(firsts, event, "right" if forward else "left")) - (0 if forward else 1)
+        if 0 <= at < len(firsts):
+            self._move(event=int(firsts[at]))
+
+    def _firsts(self) -> np.ndarray[Any, Any]:
+        return np.zeros(0, np.int64) if self._found is None else np.unique(self._found["event"].values[:, 0])
+
+    def _say(self) -> None:
+        content = html('<p class="dos" role="status">{}</p>', self._told()) if self._pattern else ""
+        self.pane.param.update(object=content, visible=bool(self._pattern))
+
+    def _told(self) -> str:
+        close = style.do("match", "close", "close: search for nothing", how="clear")
+        head, found = html("<b>{}</b>", self._pattern.replace(", ", " → ")), self._found
+        if found is None:
+            return html("{} <span class='quiet'>searching …</span> {}", head, close)
+        count, events = int(found.sizes["match"]), found["event"].values
+        if not count:
+            return html("{} <span>is nowhere on this tape</span> {}", head, close)
+        ways = style.do("match", "◂ match", "previous match", how="previous")
+        ways += style.do("match", "match ▸", "next match", how="next")
+        place, parts = f"{count:,} {'match' if count == 1 else 'matches'}", ""
+        rows, at = np.nonzero(events == self._event)
+        if len(rows):  # the cursor stands in a match: its events have buttons
+            row = int(rows[at.argmin()])
+            one = found.isel(match=row)
+            fragment = f", fragment {int(one['fragment'])}" if one["fragment"] >= 0 else ""
+            span = f"{float(one['start_s']):.2f} to {float(one['end_s']):.2f} s"
+            place = f"match {row + 1:,} of {count:,}: L{int(one['learner'])}{fragment}, {span}"
+            parts = join(
+                style.do("go", word, f"{word}: event {event:,}", pressed=event == self._event, event=event)
+                for word, event in zip(found["word"].values.tolist(), events[row].tolist(), strict=True)
+            )
+        return html("{} <span>{}</span> {} {} {}", head, place, parts, ways, close)

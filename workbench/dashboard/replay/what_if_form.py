@@ -1,0 +1,213 @@
+"""Form "what if": change something from the cursor or the start on; each value gets its answer here."""
+
+from __future__ import annotations
+
+import os
+from typing import Any
+
+import numpy as np
+
+from workbench.analysis.compare.comparison import compare
+from workbench.config.keys import CHOICES, parse
+from workbench.dashboard.components import style
+from workbench.dashboard.components.fields import LABELS, Fields, assignments, text_of
+from workbench.dashboard.jobs import Fork, Question, page_words
+from workbench.dashboard.replay.recording import Recording
+from workbench.dashboard.session import Session
+from workbench.dashboard.urls import COMPARE, RUNS_MAX
+from workbench.errors import ConfigError
+from workbench.protocol.records import label_of
+from workbench.tape import TapeError
+from workbench.views.cards import names_of, verdict
+from workbench.views.markup import data_table, html, table_cell
+
+KEYS = (
+    "quorum", "grace", "grace_s", "grace_gamma", "eligibility", "merge", "weights", "outer", "outer_rate",
+    "outer_momentum", "fold", "fold_alpha", "inner.rate", "lead", "codec", "max_staleness", "early_pull", "correct",
+)  # fmt: skip
+"""Keys that may change; their values are checked when the question is answered."""
+NOTHING = "nothing"
+CURSOR, START = "the cursor", "the start"
+"""Places from which a change may act."""
+LOOK_MS = 500
+SEEDS_MAX = 5
+
+
+class ForkForm:
+    """Form of the what-if, with the answers so far.
+
+    asked: the oldest first
+    """
+
+    def __init__(self, session: Session, recording: Recording) -> None:
+        self._session, self._recording = session, recording
+        self._event = 0
+        self._callback: Any = None
+        self.asked: list[Fork] = []
+        struck = sorted({self._name(event) for event in recording.places("fault").tolist()})
+        self._made: list[dict[str, Any]] = [
+            {"key": "change", "choices": [NOTHING, *KEYS], "names": LABELS, "about": "a setting"},
+            {
+                "key": "to",
+                "wide": True,
+                "about": "one value, or several with commas between them: each gets its answer",
+            },
+            {"key": "with", "wide": True, "hint": "quorum=3, outer_lr=0.5", "about": "further changes, for each value"},
+            {"key": "from", "choices": [CURSOR, START], "about": "where the change begins to act"},
+            {"key": "without", "choices": [NOTHING, *struck], "about": "a fault that is left out of the whole run"},
+            {"key": "seeds", "choices": [str(n) for n in range(1, SEEDS_MAX + 1)], "about": "answers to each question"},
+        ]
+        self.texts = {"change": NOTHING, "to": "", "with": "", "from": CURSOR, "without": NOTHING, "seeds": "1"}
+        self.fields = Fields(action="compute")
+        self.fields.heard = self.heard
+        self._where, self._said = style.pane(""), style.pane("")
+        self._show()
+
+    def panel(self) -> Any:
+        head = html("<h2>What if …</h2>")
+        if not self._session.may_control:
+            needs = "a tape that was opened from a run folder" if self._session.embedded else "the link with controls"
+            return style.card(head, html('<p class="quiet">View only: a what-if needs {}.</p>', needs))
+        card = style.card(head, self.fields, self._where, self._said)
+        card.tags = ["fork"]
+        return card
+
+    def move(self, event: int) -> None:
+        if event != self._event:
+            self._event = event
+            self._check()
+
+    def fill(self, key: str = "", to: str = "", without: str = "") -> None:
+        """Put a question about the whole run into the fields: a setting with its value, or a fault to leave out."""
+        known = key in KEYS
+        self.texts |= {"change": key if known else NOTHING, "to": to, "from": START if known else CURSOR}
+        self.texts |= {"without": without or NOTHING, "with": ""}
+        self._show()
+
+    def _show(self) -> None:
+        key = self.texts["change"]
+        now = text_of(self._recording.tape.wb.at(self._event).settings.get(key, ""))
+        others = [choice for choice in CHOICES.get(key, ()) if choice != now]
+        hint = f"now {now}" + (f"; {', '.join(others)}" if others else "") if now else ""
+        fields = [{**one, "hint": hint} if one["key"] == "to" else one for one in self._made]
+        self.fields.param.update(values=dict(self.texts), fields=fields)
+        self._check()
+
+    def heard(self, said: dict[str, Any]) -> None:
+        texts = {key: str(text) for key, text in dict(said.get("values", {})).items() if key in self.texts}
+        changed = texts.get("change", self.texts["change"]) != self.texts["change"]
+        self.texts |= texts | ({"to": ""} if changed else {})
+        if changed:
+            self._show()
+        questions = self._check()
+        if said.get("go") and questions:
+            site = self._session.site
+            try:
+                self.asked += [site.fork(self._recording.path, one, self._answer) for one in questions]
+            except ConfigError as error:
+                self._said.object = style.banner_html(str(error), bad=True)
+                return
+            if self._callback is None:
+                self._callback = self._session.host.every(self._look, LOOK_MS)
+            self._look()
+
+    def _check(self) -> list[Question]:
+        """Return the questions, and show errors at their fields."""
+        self._where.object = html('<p class="quiet">{}</p>', self._acts())
+        try:
+            found, problems = self.questions(), {}
+        except ConfigError as error:
+            field = "with" if error.key == "with" else "to" if self.texts["to"] else "change"
+            found, problems = [], {field: page_words(str(error))}
+        incomplete = self.texts["change"] != NOTHING and not self.texts["to"].strip()
+        self.fields.problems = {} if incomplete else problems
+        return found
+
+    def _acts(self) -> str:
+        """Return the text that says where a change begins to act, or that it has no effect."""
+        round_, opened = self._round(), self._recording.places("round")
+        if round_ is not None:
+            where = "from the start of the run" if round_ < 0 else f"from the opening of round {round_:,} on"
+            return f"A change acts {where}."
+        if not len(opened):
+            return "The run opened no round, so a change has no effect."
+        last = f"event {opened[-1]:,}, the opening of round {self._recording.column('round')[opened[-1]]:,}"
+        return (
+            f"No round opens from event {self._event:,} on, so a change has no effect. Move the cursor to {last}, or "
+            "before, or let the change act from the start."
+        )
+
+    def _round(self) -> int | None:
+        """Return the first round that opens from the cursor on; -1 for the start of the run, None for none."""
+        if self.texts["from"] == START:
+            return -1
+        opened = self._recording.places("round")
+        following = opened[np.searchsorted(opened, self._event) :]
+        if not len(following):
+            return None
+        return -1 if self._event <= opened[0] else int(self._recording.column("round")[following[0]])
+
+    def _name(self, event: int) -> str:
+        said = self._recording.record(event)
+        label = label_of(said.peer)
+        return f"{said.reason}:{label[1:]}" if label.startswith("L") else said.reason
+
+    def questions(self) -> list[Question]:
+        """Return the questions in the fields, one for each value. Raises ConfigError: the questions are not possible
+        from this place.
+        """
+        key, round_, seeds = self.texts["change"], self._round(), int(self.texts["seeds"])
+        without = () if self.texts["without"] == NOTHING else (self.texts["without"],)
+        further = self._further_changes()
+        if key == NOTHING:
+            return [Question((), -1, without, seeds)]
+        values = [text.strip() for text in self.texts["to"].split(",") if text.strip()]
+        for text in values or [""]:
+            parse(key, text)
+        if round_ is None:
+            raise ConfigError(self._acts())
+        if round_ >= 0 and without:
+            raise ConfigError(
+                f"{key} would change from round {round_:,} on, but {without[0]} is left out of the whole run; ask for "
+                "one of both, or let the change act from the start"
+            )
+        return [Question(((key, text), *further), round_, without, seeds) for text in values]
+
+    def _further_changes(self) -> list[tuple[str, str]]:
+        """Return the keys and values of the field "with". Raises ConfigError: one is invalid."""
+        try:
+            changes = assignments(self.texts["with"])
+        except ConfigError as error:
+            raise ConfigError(str(error), key="with") from error
+        if changes and self.texts["change"] in (NOTHING, *changes):
+            raise ConfigError("choose one setting under change, and only the others here", key="with")
+        return list(changes.items())
+
+    def _answer(self, fork: Fork) -> str:
+        folders, parent = self._session.site.folders, self._session.address.run
+        try:
+            found = compare(self._recording.tape, *fork.runs())
+        except (ConfigError, TapeError, OSError) as error:
+            return f"✕ {error}"
+        headline = verdict(found, names_of(found, [parent, *map(folders.name, fork.runs())]))
+        return style.verdict_html(headline, found.unfairness, "")
+
+    def _look(self) -> None:
+        """Show all answers, until the last one is there."""
+        rows = [(one.question.name, table_cell(one.state, "long")) for one in self.asked]
+        self._said.object = html('<div role="status">{}</div>{}', data_table((), rows), self._beside())
+        if self._callback is not None and all(one.said for one in self.asked):
+            self._callback.stop()
+            self._callback = None
+
+    def _beside(self) -> str:
+        folders = self._session.site.folders
+        done = [path for one in self.asked if one.over and not one.trouble for path in one.runs()]
+        names = [folders.name(path) for path in done][-RUNS_MAX + 1 :]
+        if not names:
+            return ""
+        if self._session.embedded:
+            runs = ", ".join(repr(os.path.relpath(path)) for path in done[-RUNS_MAX + 1 :])
+            return html("<p>In a cell: <code>wb.compare(tape, {})</code></p>", runs)
+        link = self._session.link(COMPARE, self._session.address.run, others=tuple(names))
+        return html('<p><a href="{}">Compare with the run</a></p>', link)

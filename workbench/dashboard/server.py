@@ -1,0 +1,99 @@
+"""Server of the pages: it listens on loopback by default, and requires a token."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+from getpass import getuser
+from typing import Any
+from urllib.parse import urlsplit
+
+from panel.io.server import get_server
+from tornado.iostream import StreamClosedError
+from tornado.websocket import WebSocketClosedError
+
+from workbench.dashboard.auth import Door, is_loopback
+from workbench.dashboard.panel_serve import configure_process
+from workbench.dashboard.session import show
+from workbench.dashboard.site import Site
+from workbench.dashboard.urls import Address
+from workbench.errors import ConfigError
+
+MESSAGE_BYTES_MAX = 1 << 20
+"""Longest message of a page [bytes]."""
+
+
+class Pages:
+    """A server that listens but does not run yet.
+
+    address: to listen at
+    port: 0: any that is free
+    port: the port that it listens on
+    """
+
+    def __init__(self, site: Site, address: str = "127.0.0.1", port: int = 0) -> None:
+        self.site, self.address = site, address
+        self.port = port or _free_port(address)
+        try:
+            self._server: Any = get_server(
+                {"/": lambda: show(site)},
+                port=self.port,
+                address=address,
+                websocket_max_message_size=MESSAGE_BYTES_MAX,
+                auth_provider=Door(site.access),
+                title="workbench",
+            )
+        except OSError as error:
+            raise ConfigError(
+                f"cannot listen at {address}:{self.port}: {error.strerror}; give another --port"
+            ) from error
+
+    def url(self, token: str, address: Address | None = None) -> str:
+        host = "localhost" if is_loopback(self.address) else self.site.access.hosts[-1]
+        return f"http://{host}:{self.port}/{(address or Address()).query(token)}"
+
+    def elsewhere(self, token: str) -> list[str]:
+        """Return instructions for a browser on another machine: over SSH and through JupyterHub."""
+        found, here = [], Address().query(token)
+        if (place := os.environ.get("SSH_CONNECTION", "").split()) and is_loopback(self.address):
+            tunnel = f"ssh -N -L {self.port}:localhost:{self.port} {getuser()}@{place[2]}"
+            found.append(f"on your own machine, first type: {tunnel}")
+        if prefix := os.environ.get("JUPYTERHUB_SERVICE_PREFIX"):
+            hub = hub_url() or "https://YOUR-HUB"
+            found.append(f"through JupyterHub: {hub}{prefix}proxy/{self.port}/{here}")
+        return found
+
+    def run(self) -> None:
+        configure_process(self.site.access.hosts)
+        self._server.io_loop.asyncio_loop.set_exception_handler(without_leavers)
+        self._server.start()
+        try:
+            self._server.io_loop.start()
+        finally:
+            self._server.stop()
+            self.site.close()
+
+
+def hub_url() -> str:
+    """Return scheme and host of the JupyterHub that this process belongs to, "" if they are not known."""
+    found = urlsplit(os.environ.get("JUPYTERHUB_PUBLIC_URL") or os.environ.get("JUPYTERHUB_HOST") or "")
+    return f"{found.scheme}://{found.netloc}" if found.netloc else ""
+
+
+def without_leavers(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    """Ignore errors of connections that a browser closed while data was in flight."""
+    if not isinstance(context.get("exception"), WebSocketClosedError | StreamClosedError):
+        loop.default_exception_handler(context)
+
+
+def _free_port(address: str) -> int:
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    with socket.socket(family, socket.SOCK_STREAM) as sock:
+        try:
+            sock.bind((address, 0))
+        except OSError as error:
+            raise ConfigError(
+                f"cannot listen at {address}: {error.strerror}; give an address of this machine"
+            ) from error
+        return int(sock.getsockname()[1])

@@ -1,0 +1,151 @@
+"""One browser tab: its address, its role and its page."""
+
+from __future__ import annotations
+
+import logging
+from asyncio import wrap_future
+from collections.abc import Callable, Sequence
+from importlib import import_module
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import panel as pn
+
+from workbench.dashboard.auth import Role, token_form
+from workbench.dashboard.components import style
+from workbench.dashboard.components.callbacks import Host, ServerHost
+from workbench.dashboard.components.widgets import Browser
+from workbench.dashboard.failures import cause_of, failure_html
+from workbench.dashboard.site import Site
+from workbench.dashboard.urls import AXES, COMPARE, LIVE, REPLAY, START, Address, address_of, token_of, unread
+from workbench.errors import ConfigError
+from workbench.tape import TapeError
+from workbench.views.markup import html
+
+
+class Session(NamedTuple):
+    """One browser tab.
+
+    role: ``view`` or ``control``
+    token: the token of this tab's address, for its links
+    unread: invalid values of the address
+    embedded: the view is a pane in a notebook or in another app, so there are no other pages to link to
+    """
+
+    site: Site
+    role: Role
+    token: str
+    address: Address
+    unread: tuple[str, ...] = ()
+    host: Host = ServerHost(None)
+    embedded: bool = False
+
+    @property
+    def may_control(self) -> bool:
+        """Whether the buttons of this tab work."""
+        return self.role == "control"
+
+    @property
+    def share_token(self) -> str:
+        """Token of the links that are copied for others: read-only, whatever this tab may do."""
+        return "" if self.embedded else self.site.access.view
+
+    def link(self, page: str, run: str = "", event: int = -1, others: tuple[str, ...] = ()) -> str:
+        axis = "tokens" if page == COMPARE else AXES[0]
+        return Address(page, run, event, others=others, axis=axis).query(self.token)
+
+    def header(self, name: str, badges: str | Sequence[str] = "", *links: tuple[str, str]) -> Any:
+        """Return the header of a page, whose last link goes to the start page."""
+        return style.header(name, badges, [*links, ("runs", self.link(START))])
+
+    async def start(self, browser: Browser, answer: Any, start: Callable[..., Path], *given: Any) -> bool:
+        """Start a run in another thread, open its page, and return whether it runs; if not, ``answer`` says why."""
+        try:
+            path = await wrap_future(self.site.asking.submit(start, *given))
+        except (ConfigError, TapeError, OSError) as error:
+            style.say(answer, str(error), bad=True)
+            return False
+        browser.go(self.link(LIVE, self.site.folders.name(path)))
+        return True
+
+
+def show(site: Site) -> Any:
+    """Make the page of the session that is opening."""
+    document: Any = pn.state.curdoc
+    # Panel keeps these settings by session, so they cannot be made at import.
+    pn.extension(
+        notifications=True,
+        reconnect=True,
+        raw_css=[style.SHEET_OF_PAGE],
+        disconnect_notification="The server of this page does not answer; trying again.",
+    )
+    request = document.session_context.request
+    if not getattr(request, "headers", None):  # panel serve --warm runs the app without a visitor
+        return style.page()
+    token = token_of(request.arguments)
+    area: Any = pn.state.notifications
+    if area is not None:  # otherwise Panel keeps it, and the whole document, after the last tab is closed
+        document.on_session_destroyed(area._server_destroy)
+    role = site.access.role(token, (request.headers or {}).get("Host", ""))
+    if role is None:
+        document.title = "workbench"
+        return style.page(style.header("", "", []), style.card(token_form(request.arguments)), Browser())
+    address = address_of(request.arguments)
+    session = Session(site, role, token, address, unread(request.arguments, address), ServerHost(document))
+    pn.config.exception_handler = session.host.failures.report  # of this session alone
+    document.title = f"{session.address.run or 'runs'} – workbench"
+    try:
+        page = import_module(f"workbench.dashboard.{address.page}.page").make(session)
+    except (ConfigError, TapeError, OSError) as error:
+        return style.page(*trouble_parts(session, str(error)))
+    except Exception as error:
+        return style.page(*failure_parts(session, error))
+    session.host.failures.attach(page)
+    if session.unread and address.page != REPLAY:  # the replay page checks its address itself
+        page.insert(1, unread_banner(session.unread))
+    return page
+
+
+def unread_banner(said: Sequence[str]) -> Any:
+    """Return a banner that names the ignored values of an address."""
+    return style.banner(f"Not understood in the address, and left out: {', '.join(said)}.")
+
+
+def trouble_parts(session: Session, sentence: str, badge: str = "") -> list[Any]:
+    way_on = html('<a href="{}">Choose another run</a>', session.link(START))
+    return [session.header(session.address.run, badge), style.banner(sentence, way_on, bad=True), Browser()]
+
+
+def failure_parts(session: Session, error: Exception) -> list[Any]:
+    """Log an unexpected error, and return the parts of a page that shows it."""
+    logging.getLogger(__name__).error("a page could not be made", exc_info=error)
+    cause = failure_html("This page could not be made.", cause_of(error))
+    return [session.header(session.address.run), style.pane(cause), Browser()]
+
+
+def opening(
+    session: Session, name: str, said: str, read: Callable[[], Any], made: Callable[[Any, str], list[Any]]
+) -> Any:
+    """Return a page that says what it waits for, until it is made from what was ``read`` and from the browser's theme,
+    or an error takes its place.
+    """
+    browser, theme = Browser(), "light"
+
+    def heard(said: dict[str, Any]) -> None:
+        nonlocal theme
+        theme = str(said.get("theme", theme))
+
+    browser.heard = heard
+    whole = style.page(session.header(name, "… opening"), style.banner(said, "Long tapes take some seconds."), browser)
+
+    async def fill() -> None:
+        try:
+            found = await wrap_future(session.site.reading.submit(read))
+            whole[:] = made(found, theme)
+        except (TapeError, ConfigError, OSError) as error:
+            whole[:] = trouble_parts(session, str(error), "✕ cannot be opened")
+        except Exception as error:
+            whole[:] = failure_parts(session, error)
+
+    pn.state.onload(fill)
+    return whole

@@ -1,0 +1,322 @@
+"""Simulator page: the typed fields and the cluster that they stand for; its answers as sentences and tables."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable, Sequence
+from functools import cache
+from typing import Any, NamedTuple
+
+from workbench.cluster_sim.hardware import PRESETS, Cluster, divisors_near, number_in
+from workbench.cluster_sim.planning import DAYS, LEARNERS_MAX, SEEDS, Plan, learners_to_try, two_digits
+from workbench.cluster_sim.repairs import ExponentialRepair, FixedRepair, Repair, parse_repair
+from workbench.cluster_sim.runs import DAY_S, failures_expected
+from workbench.cluster_sim.sweeps import Simulation
+from workbench.dashboard.components import style
+from workbench.dashboard.site import UNDER_S
+from workbench.errors import ConfigError
+from workbench.views.formatting import plural, seconds
+from workbench.views.markup import data_table, html, table_cell
+
+FAILURES_MAX, FAILURES_HARD = 40_000, 1_000_000
+"""Failures above which a run is shortened (long repairs limit that), and above which nothing is simulated."""
+REPAIRS = 3.0
+"""Least length of a run, in repair times."""
+METHODS = {"one learner (quorum 1)": "decoupled", "all learners": "synchronous_diloco"}
+"""Methods, by the learners that a merge waits for."""
+CLUSTERS = {
+    "1.2M chips, as published": "paper", "Llama 3, 16,384 GPUs": "llama3", "Meta RSC, 16,384 GPUs": "rsc",
+    "FT-HSDP, 98,304 GPUs": "ft-hsdp",
+}  # fmt: skip
+TEXT_MAX = 60
+"""Longest text of a field [characters]."""
+
+
+class Choice(NamedTuple):
+    """Texts of the fields; "" stands for the preset's number, and for the recommended number of learners."""
+
+    preset: str = "paper"
+    chips: str = ""
+    mtbi_years: str = ""
+    slice_chips: str = ""
+    repair: str = ""
+    learners: str = ""
+    method: str = "decoupled"
+
+    @property
+    def text(self) -> str:
+        """Return all values that are not the default, for an address."""
+        usual = Choice()._asdict()
+        return ";".join(f"{key}={value}" for key, value in self._asdict().items() if value != usual[key])
+
+
+def choice_in(text: str) -> tuple[Choice, list[str]]:
+    """Read a choice from an address; return it with the invalid parts.
+
+    >>> choice_in("chips=4096;colour=red")[1]
+    ['colour=red']
+    """
+    choice, odd = Choice(), []
+    for part in filter(None, text.split(";")):
+        key, _, value = part.partition("=")
+        allowed = {"preset": PRESETS, "method": METHODS.values()}.get(key, [value])
+        if key in Choice._fields and value in allowed:
+            choice = choice._replace(**{key: value[:TEXT_MAX]})
+        else:
+            odd.append(part[:TEXT_MAX])
+    return choice, odd
+
+
+class Case(NamedTuple):
+    """A cluster to find the number of learners for.
+
+    cluster: with one learner
+    own: learners that the user chose, 0 for the recommended number
+    days: length of an exact run [d]
+    """
+
+    cluster: Cluster
+    method: str
+    own: int
+    days: float
+
+    @property
+    def learners(self) -> list[int]:
+        return sorted({*learners_to_try(self.cluster.chips), *([self.own] if self.own else [])})
+
+
+def case_of(choice: Choice) -> tuple[Case | None, dict[str, str]]:
+    """Return the case of a choice and the errors by field; the case is None if there are any."""
+    cluster = PRESETS[choice.preset].set(learners=1)
+    problems: dict[str, str] = {}
+    chips = _read("chips", choice.chips, cluster.chips, problems)
+    size = _read("slice_chips", choice.slice_chips, cluster.slice_chips, problems)
+    if not problems and size > chips and choice.slice_chips:
+        problems["slice_chips"] = f"more than all {chips:,} chips"
+    elif not problems and size > chips:
+        problems["chips"] = f"fewer than the {size:,} of one slice; lower the slice size first"
+    mtbi_years = _read("mtbi_years", choice.mtbi_years, cluster.mtbi_years, problems)
+    repair: Repair = cluster.repair
+    try:
+        repair = parse_repair(choice.repair) if choice.repair.strip() else repair
+    except ConfigError:
+        problems["repair"] = "write 65 s, 2 min, 4 h, 1 d, or exponential 20 h"
+    own = _read("learners", choice.learners, 0, problems)
+    if "chips" not in problems and own and chips % own:
+        problems["learners"] = f"the shares would not be equal; take {divisors_near(chips, own)}"
+    if problems:
+        return None, problems
+    cluster = cluster.set(chips=chips, slice_chips=size, mtbi_years=mtbi_years, repair=repair)
+    days = _days(cluster)
+    if failures_expected(cluster, days) > FAILURES_HARD:
+        daily = failures_expected(cluster, 1.0)
+        return None, {"mtbi_years": f"{daily:,.0f} failures a day, with such repairs, take minutes to simulate"}
+    return Case(cluster, choice.method, own, days), {}
+
+
+def _days(cluster: Cluster) -> float:
+    """Return the length of an exact run [d]: the usual one, or shorter if there are very many failures."""
+    least = min(REPAIRS * cluster.repair.mean_s / DAY_S, DAYS)
+    return float(f"{min(max(FAILURES_MAX / failures_expected(cluster, 1.0), least), DAYS):.2g}")
+
+
+def _read(name: str, text: str, usual: Any, problems: dict[str, str]) -> Any:
+    """Return the number in a field, or add its error to ``problems``."""
+    if not text.strip():
+        return usual
+    limits = _limits()[name]
+    try:
+        value = number_in(name, text)
+        if limits[0] <= value <= limits[1] and (name == "mtbi_years" or value == int(value)):
+            return value
+        kind = "" if name == "mtbi_years" else "whole numbers "
+        low, high = (f"{limit:,.5f}".rstrip("0").rstrip(".") for limit in limits)
+        problems[name] = f"allowed: {kind}from {low} to {high}"
+    except ConfigError:
+        problems[name] = "not a number; write 1200000, 1,200,000 or 1.2M"
+    return usual
+
+
+@cache
+def _limits() -> dict[str, tuple[float, float]]:
+    return {one.name: one.limits for one in Cluster().numbers()}
+
+
+def _octaves(low: int, high: int, parts: int) -> list[str]:
+    """Return whole numbers from 2^low to 2^high, up to ``parts`` for each doubling."""
+    values = (2**k * (parts + part) / parts for k in range(low, high) for part in range(parts))
+    return [f"{int(value):,}" for value in [*values, 2**high] if value == int(value)]
+
+
+CHIPS, SLICES = _octaves(8, 24, 8), _octaves(0, 17, 2)
+YEARS = [f"{10 ** (k / 20):.2g}" for k in range(-20, 27)]
+TIMES = [
+    "10 s", "15 s", "20 s", "30 s", "45 s", "1 min", "1.5 min", "2 min", "3 min", "5 min", "8 min", "12 min", "20 min",
+    "30 min", "45 min", "1 h", "1.5 h", "2 h", "3 h", "4 h", "6 h", "8 h", "12 h", "16 h", "20 h", "1 d", "2 d",
+]  # fmt: skip
+
+
+class Shown(NamedTuple):
+    """Contents of a field: its text, the slider's stops, and the index of the nearest one."""
+
+    text: str
+    stops: list[str]
+    at: int
+
+
+def shown(case: Case, choice: Choice, learners: int) -> dict[str, Shown]:
+    """Return the fields of a case; ``learners`` is the recommended number, shown until the user chooses one."""
+    cluster, learners = case.cluster, case.own or learners
+    chips = [text for text in CHIPS if _plain(text) >= cluster.slice_chips]
+    sizes = [text for text in SLICES if _plain(text) <= cluster.chips]
+    law = "exponential " if isinstance(cluster.repair, ExponentialRepair) else ""
+    repair, times = choice.repair.strip() or repair_text(cluster.repair), [law + text for text in TIMES]
+    tried = [str(m) for m in learners_to_try(cluster.chips)]
+    return {
+        "chips": _on(f"{cluster.chips:,}", chips, cluster.chips, _plain),
+        "mtbi_years": _on(f"{cluster.mtbi_years:g}", YEARS, cluster.mtbi_years, float),
+        "slice_chips": _on(f"{cluster.slice_chips:,}", sizes, cluster.slice_chips, _plain),
+        "repair": _on(repair, times, cluster.repair.mean_s, _seconds),
+        "learners": _on(f"{learners:,}", tried, learners, _plain),
+    }
+
+
+def _on(text: str, stops: Sequence[str], value: float, number: Callable[[str], float]) -> Shown:
+    """Find the stop whose ratio to a value is nearest to 1."""
+    off = [max(number(stop) / max(value, 1e-9), max(value, 1e-9) / number(stop)) for stop in stops]
+    return Shown(text, list(stops), off.index(min(off)) if off else 0)
+
+
+def _plain(text: str) -> float:
+    return float(text.replace(",", ""))
+
+
+@cache
+def _seconds(text: str) -> float:
+    return parse_repair(text).mean_s
+
+
+def repair_text(law: Repair) -> str:
+    """Return a law of repair times as it is typed.
+
+    >>> repair_text(FixedRepair(65.0)), repair_text(ExponentialRepair(72000.0))
+    ('65 s', 'exponential 20 h')
+    """
+    if isinstance(law, ExponentialRepair):
+        return f"exponential {repair_text(FixedRepair(law.mean_s))}"
+    for unit, name in ((86400.0, "d"), (3600.0, "h"), (60.0, "min")):
+        if law.mean_s >= unit and law.mean_s % unit == 0:
+            return f"{law.mean_s / unit:g} {name}"
+    return f"{law.mean_s:g} s"
+
+
+def codes(choice: Choice, case: Case, learners: int) -> dict[str, str]:
+    """Return the page's question as code: ``python`` and ``command`` give the same answer; ``train_python`` and
+    ``train_command`` train with so many learners under the outages of the cluster.
+    """
+    usual, names = PRESETS[choice.preset], ("chips", "mtbi_years", "slice_chips")
+    numbers = {
+        name: getattr(case.cluster, name) for name in names if getattr(case.cluster, name) != getattr(usual, name)
+    }
+    numbers |= {"repair": choice.repair.strip()} if case.cluster.repair != usual.repair else {}
+    preset, way, tape = choice.preset != "paper", case.method != "decoupled", f"runs/cluster-{learners}"
+
+    flags = ["--preset", choice.preset] if preset else []
+    for name, value in numbers.items():
+        has_flag = name in ("chips", "mtbi_years")
+        flags += [f"--{name.replace('_', '-')}", f"{value}"] if has_flag else ["--set", f"{name}={value}"]
+    flags += ["--method", case.method] if way else []
+    exactly = ["--days", f"{case.days:g}", "--seeds", str(SEEDS)]
+    simulate = shlex.join(["workbench", "simulate", *flags, "--learners", str(learners), "--out", tape])
+
+    named = [f"{name}={value!r}" for name, value in numbers.items()]
+    method = [f"method={case.method!r}"] if way else []
+    days = [f"days={case.days:g}"] if case.days != DAYS else []
+    asked = ", ".join([*([repr(choice.preset)] if preset else []), *named, *method, *days])
+    cluster = f"cluster_of({choice.preset!r}).set" if preset else "wb.Cluster"
+    made = ", ".join([f"{cluster}({', '.join([*named, f'learners={learners}'])})", f'"{tape}"', *method])
+    return {
+        "python": f"wb.plan({asked})",
+        "command": shlex.join(["workbench", "simulate", "--plan", *flags, *exactly]),
+        "train_python": ("from workbench.cluster_sim.hardware import cluster_of\n\n" if preset else "")
+        + f'cluster = wb.simulate_tape({made})\nwb.launch(under=cluster, **{{"until.seconds": {UNDER_S}}})',
+        "train_command": f"{simulate}\nworkbench train --under {tape}",
+    }
+
+
+LOSSES = {
+    "away": "slices under repair", "detect": "failures not noticed yet", "resize": "resizing", "restart": "restarting",
+    "redo": "steps done again", "repair_wait": "waiting for repairs", "sync_wait": "waiting for other learners",
+}  # fmt: skip
+"""Causes of lost time."""
+SHOWN_FROM = 0.0005
+
+
+def answer_html(plan: Plan, case: Case, *, exact: bool, wrong: bool) -> str:
+    """Return the recommendation with its uncertainty; with a ``wrong`` field it is the previous one."""
+    head, _, rest = plan.sentence.partition(":")
+    said = "A first estimate, with wider intervals; the exact answer follows."
+    if wrong:
+        said = "This is the answer to the last cluster that was possible; correct the marked field."
+    elif exact:
+        said = f"{SEEDS} runs of {case.days:g} days for each number of learners; ± is a 95 % interval."
+    return html(
+        '<p class="answer"{}><b>{}:</b>{}</p><p class="quiet">{}</p>', " role=status" if exact else "", head, rest, said
+    )
+
+
+def table_html(curve: Simulation, knee: int, own: int) -> str:
+    learners, values = curve.learners.values.tolist(), curve.goodput.values.tolist()
+    goodput = dict(zip(learners, values, strict=True))
+    half = [50 * float(high - low) for low, high in curve.goodput_interval.transpose("learners", "limit").values]
+    gain = {m: round(100 * (goodput[2 * m] - goodput[m]), 1) + 0.0 for m in learners if 2 * m in goodput}  # no -0.0
+    rows = {
+        "goodput": [f"{value:.1%}" for value in values],
+        "± points": [f"{value:.1f}" for value in half],
+        "doubling adds": [f"{gain[m]:+.1f}" if m in gain else "" for m in learners],
+        "Gbit/s for each": [two_digits(value) if value else "–" for value in curve.bandwidth.values.tolist()],
+    }
+    looks = ["num knee" if m == knee else "num own" if m == own else "num" for m in learners]
+    heads = [html('<th scope="col" class="{}">{}</th>', look, m) for m, look in zip(learners, looks, strict=True)]
+    body = [(html('<th scope="row">{}</th>', name), *map(table_cell, cells, looks)) for name, cells in rows.items()]
+    return style.table("goodput by learners", [html('<th scope="row">learners</th>'), *heads], body, "sizes")
+
+
+def lost_html(curve: Simulation, learners: int, knee: int) -> str:
+    """Return the causes of lost time, and the difference to the recommended number of learners."""
+    cell = curve.sel(learners=learners)
+    goodput = float(cell.goodput)
+    lost = sorted(((float(cell[name]), said) for name, said in LOSSES.items() if name in cell), reverse=True)
+    parts = ", ".join(f"{share:.1%} {said}" for share, said in lost if share >= SHOWN_FROM)
+    less = 100 * (goodput - float(curve.goodput.sel(learners=knee)))
+    beside = f", {abs(less):.1f} points {'more' if less > 0 else 'less'} than with {knee}" if learners != knee else ""
+    trains = f"With {plural(learners, 'learner')} goodput is {goodput:.1%}{beside}"
+    return html("<p>{}. The rest: {}.</p>", trains, parts or "nothing to speak of")
+
+
+def hints(case: Case, learners: int) -> dict[str, str]:
+    cluster = case.cluster
+    daily, most = failures_expected(cluster, 1.0), max(learners_to_try(cluster.chips))
+    clear = "; clear the field to follow the answer" if case.own else ""
+    often = two_digits(daily) if daily < 10 else f"{daily:,.0f}"
+    return {
+        "chips": f"equal shares for up to {most} learners" if most < LEARNERS_MAX else "that train",
+        "mtbi_years": f"{often} a day, one every {seconds(DAY_S / daily)}; measured are 3 to 9 years",
+        "slice_chips": f"{cluster.slices:,} such slices",
+        "repair": "until they are back",
+        "learners": f"{cluster.chips // learners:,} chips each{clear}",
+    }
+
+
+def numbers_html(case: Case) -> str:
+    rows = []
+    for one in case.cluster.numbers():
+        value, unit = str(one.value), ""
+        if isinstance(one.value, int | float):
+            value, unit = (
+                f"{one.value:,g}" if one.value < 1e6 else f"{one.value:,.0f}",
+                "" if one.unit == "1" else one.unit,
+            )
+        if one.name != "learners":
+            rows.append((one.about, table_cell(value), unit, one.source))
+    return style.region("the numbers", data_table((), rows), "scrolled")

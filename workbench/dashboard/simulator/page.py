@@ -1,0 +1,348 @@
+"""Page that recommends into how many learners to split a cluster; the answer follows each change of a number."""
+
+from __future__ import annotations
+
+from asyncio import wrap_future
+from functools import partial
+from typing import Any
+
+import numpy as np
+import panel as pn
+from bokeh.document.locking import without_document_lock
+from bokeh.models import ColumnDataSource, FixedTicker, HoverTool, NumeralTickFormatter, Range1d
+from bokeh.models.annotations import Label, Span
+from bokeh.plotting import figure
+
+from workbench.cluster_sim.planning import LEARNERS_MAX, SEEDS, Plan, learners_to_try, recommend, sketch, two_digits
+from workbench.cluster_sim.sweeps import Simulation, simulate
+from workbench.dashboard.components import style
+from workbench.dashboard.components.widgets import COMMON, Browser, Dial, take_commands, take_html
+from workbench.dashboard.session import Session, unread_banner
+from workbench.dashboard.simulator.choice import (
+    CLUSTERS,
+    METHODS,
+    TEXT_MAX,
+    Case,
+    Choice,
+    answer_html,
+    case_of,
+    choice_in,
+    codes,
+    hints,
+    lost_html,
+    numbers_html,
+    shown,
+    table_html,
+)
+from workbench.dashboard.site import UNDER_S
+from workbench.dashboard.urls import COMPARE
+from workbench.errors import ConfigError
+from workbench.views import formatting
+from workbench.views.markup import html
+from workbench.views.palette import dress, theme_of
+
+WIDE = 1.75
+"""Width over height."""
+TITLE = "Goodput by number of learners"
+COLUMNS = ("x", "goodput", "low", "high", "learners", "trains", "link")
+
+
+class Curve:
+    """Figure of the goodput over the number of learners."""
+
+    def __init__(self, theme: str) -> None:
+        tried = 2 ** np.arange(LEARNERS_MAX.bit_length())
+        made: Any = figure(
+            sizing_mode="scale_width", aspect_ratio=WIDE, min_height=280, title=TITLE, toolbar_location=None, tools="",
+            x_range=Range1d(start=-0.3, end=len(tried) - 0.7), y_range=Range1d(start=0.0, end=1.06),
+            x_axis_label="learners", tags=["the table below"],
+        )  # fmt: skip
+        made.xaxis.ticker = FixedTicker(ticks=list(range(len(tried))))
+        made.xaxis.major_label_overrides = {k: str(m) for k, m in enumerate(tried.tolist())}
+        made.yaxis.ticker = FixedTicker(ticks=[0, 0.25, 0.5, 0.75, 1])
+        made.yaxis.formatter = NumeralTickFormatter(format="0%")
+        made.title.text_font_size, made.title.text_font_style = "11pt", "normal"
+        self._points = ColumnDataSource({name: [] for name in COLUMNS})
+        self._own = ColumnDataSource({"x": [], "goodput": []})
+        self._knee = Span(dimension="height", location=0, line_width=2, line_dash="dashed", visible=False)
+        self._take = Label(x=0, y=0.03, x_offset=7, text="", text_font_size="11pt", text_font_style="bold")
+        self._band = made.varea("x", "low", "high", source=self._points, fill_alpha=0.25)
+        self._line = made.line("x", "goodput", source=self._points, line_width=2)
+        self._bars = made.segment("x", "low", "x", "high", source=self._points, line_width=7, line_alpha=0.5)
+        self._dots = made.scatter("x", "goodput", source=self._points, size=9)
+        self._ring = made.scatter("x", "goodput", source=self._own, size=19, fill_alpha=0, line_width=3)
+        told = [("learners", "@learners"), ("goodput", "@trains"), ("link of each", "@link")]
+        made.add_tools(HoverTool(renderers=[self._dots], tooltips=told))
+        made.add_layout(self._knee)
+        made.add_layout(self._take)
+        self.figure = made
+        self.wear(theme)
+
+    def wear(self, name: str) -> None:
+        theme = theme_of(name)
+        dress(self.figure, theme)
+        first, second = theme.lines[0], theme.lines[4]
+        self._band.glyph.fill_color = self._line.glyph.line_color = self._bars.glyph.line_color = first
+        self._dots.glyph.update(fill_color=first, line_color=theme.ground)
+        self._ring.glyph.line_color = self._knee.line_color = second
+        self._take.text_color = theme.text
+
+    def move(self, curve: Simulation, knee: int, own: int) -> None:
+        """Show a simulation over ``learners``; mark the recommended number, and the user's (0: none)."""
+        learners, goodput = curve.learners.values, curve.goodput.values
+        low, high = np.clip(curve.goodput_interval.transpose("limit", "learners").values, 0.0, 1.0)
+        x = np.log2(learners)
+        self._points.data = dict(zip(COLUMNS, (
+            x, goodput, low, high, learners,
+            [f"{value:.1%} ± {50 * (b - a):.1f} points" for value, a, b in zip(goodput, low, high, strict=True)],
+            [f"{two_digits(value)} Gbit/s" for value in curve.bandwidth.values],
+        ), strict=True))  # fmt: skip
+        at = float(np.log2(knee))
+        self._knee.update(location=at, visible=True)
+        align, offset = ("right", -7) if at > x.max() - 0.5 else ("left", 7)
+        self._take.update(x=at, text=f"take {knee}", text_align=align, x_offset=offset)
+        chosen = learners == own
+        self._own.data = {"x": x[chosen], "goodput": goodput[chosen]}
+
+
+STARTED_MAX = 8
+"""Most learners that are started from a page: each is a process."""
+
+
+class Trainer:
+    """Card with the commands for a training under the cluster's outages, and the button that starts it.
+
+    browser: opens the page of the run
+    """
+
+    def __init__(self, session: Session, browser: Browser) -> None:
+        self._session, self._browser = session, browser
+        self._asked: tuple[Case, int] | None = None
+        self._said, self._answer = style.pane(""), style.pane("", visible=False)
+        self._button = style.button("Start", self._start, primary=True, margin=(6, 0), width=140, disabled=True)
+
+    def panel(self) -> Any:
+        return style.card(self._said, *([self._button] if self._session.may_control else []), self._answer)
+
+    def tell(self, case: Case, learners: int, codes: dict[str, str]) -> None:
+        """Show the cluster that the button would use."""
+        self._asked = case, learners
+        who = formatting.plural(learners, "learner")
+        said = f"A small model trains {UNDER_S} s with {who} while the outages of this cluster strike, in time lapse."
+        if learners > STARTED_MAX:
+            said += f" More than {STARTED_MAX} are for a terminal, where they share one process."
+        rows = style.copied_html(codes, ("train_command", "in a terminal"), ("train_python", "in Python"))
+        self._said.object = html("<h2>Train under this</h2><p>{}</p>{}", said, rows)
+        self._button.disabled = learners > STARTED_MAX
+
+    async def _start(self, _: Any) -> None:
+        if self._asked is None:
+            return
+        case, learners = self._asked
+        self._button.disabled, self._button.name = True, "starting …"
+        given = self._session.site.launch_under, case.cluster.set(learners=learners), case.method
+        if not await self._session.start(self._browser, self._answer, *given):
+            self._button.disabled, self._button.name = False, "Start"
+
+
+DIALS = {
+    "chips": ("chips", ""), "mtbi_years": ("chip MTBF", "years"), "slice_chips": ("slice size", "chips"),
+    "repair": ("MTTR", ""), "learners": ("learners", ""),
+}  # fmt: skip
+"""Label and unit of each field."""
+COMMANDS = [
+    *take_commands("link", "png", "svg"),
+    ["copy as Python", "", {"do": "copy", "which": "python"}],
+    ["copy as a command", "", {"do": "copy", "which": "command"}],
+    ["copy the commands that train under this", "", {"do": "copy", "which": "train_command"}],
+    *map(list, COMMON),
+]  # fmt: skip
+SHARE = take_html("link", "png", "svg")
+
+
+def make(session: Session) -> Any:
+    """Return the page; the first answer follows."""
+    document: Any = pn.state.curdoc
+    document.title = "simulator – workbench"
+    choice, odd = choice_in(session.address.sim)
+    simulator = _Simulator(session, choice)
+    pn.state.onload(lambda: simulator.ask(rests=True))
+    return style.page(
+        session.header("simulator", "", ("compare", session.link(COMPARE))),
+        *([unread_banner(odd)] if odd else []),
+        *simulator.parts(),
+    )
+
+
+class _Superseded(Exception):
+    """Cancels an exact simulation, because a number was changed meanwhile."""
+
+
+class _Simulator:
+    """One tab's cluster."""
+
+    def __init__(self, session: Session, choice: Choice) -> None:
+        self.session, self.choice = session, choice
+        self.case: Case | None = None
+        document: Any = pn.state.curdoc
+        document.on_session_destroyed(lambda _: self._next())
+        self._document = document
+        self._turn, self._sketching, self._rests = 0, False, True
+        self._recommended, self._problems = 1, dict[str, str]()
+        self._codes: dict[str, str] = {}
+        self._shown: tuple[Plan, Case, bool] | None = None
+        self.browser = Browser(commands=COMMANDS, picture="simulator", share_token=session.share_token)
+        self.browser.heard = self._heard
+        self.trainer = Trainer(session, self.browser)
+        self.answer = style.pane(
+            html('<p class="answer">Simulating …</p><p class="quiet">The first time takes some seconds.</p>')
+        )
+        self.table, self.lost, self.code = (style.pane("") for _ in range(3))
+        self.numbers = style.pane("", visible=False)
+        self.every: Any = pn.widgets.Checkbox(name="all numbers, with their sources", margin=(8, 0, 2, 0))
+        self.every.param.watch(lambda change: self._list(), "value")
+        self.curve = Curve("light")
+        self.dials: dict[str, Dial] = {}
+        for key, (label, unit) in DIALS.items():
+            self.dials[key] = Dial(label=label, unit=unit)
+            self.dials[key].heard = partial(self._turned, key)
+
+    def parts(self) -> list[Any]:
+        selects = pn.FlexBox(
+            style.select(
+                "start from", CLUSTERS, self.choice.preset, 210,
+                lambda preset: self._choose(Choice(preset=preset, method=self.choice.method)), margin=2,
+            ),
+            style.select(
+                "a merge waits for", METHODS, self.choice.method, 210,
+                lambda method: self._choose(self.choice._replace(method=method)), margin=2,
+            ),
+            gap="8px", margin=0, sizing_mode="stretch_width",
+        )  # fmt: skip
+        fields = style.card(
+            html("<h2>Cluster</h2>"), selects, *self.dials.values(), self.every, self.numbers, gap="3px"
+        )
+        figure = pn.pane.Bokeh(self.curve.figure, sizing_mode="scale_width", aspect_ratio=WIDE, margin=0)
+        share = html('<div class="dos">{}</div>', SHARE)
+        left = style.column(fields, self.trainer.panel(), share=5)
+        right = style.column(style.card(figure, self.table, self.lost, share), style.card(self.code), share=7)
+        return [style.card(self.answer), style.beside(left, right), self.browser]
+
+    def _heard(self, said: dict[str, Any]) -> None:
+        if said.get("theme") in ("light", "dark"):
+            self.curve.wear(said["theme"])
+        elif said.get("do") == "copy" and said.get("which") in self._codes:
+            self.browser.offer_text("Code", self._codes[str(said["which"])])
+
+    def _choose(self, choice: Choice) -> None:
+        if choice != self.choice:
+            self.choice = choice
+            self.ask(rests=True)
+
+    def _turned(self, key: str, said: dict[str, Any]) -> None:
+        text = str(said.get("text", "")).replace(";", ",")[:TEXT_MAX]
+        self.choice = self.choice._replace(**{key: text})
+        self.ask(rests=bool(said.get("end")))
+
+    def _next(self) -> int:
+        """Cancel the exact simulation in progress; return the number of the new question."""
+        self._turn += 1
+        return self._turn
+
+    def ask(self, *, rests: bool) -> None:
+        """Check the fields and request an answer, exact once no slider is being dragged."""
+        self._next()
+        self._rests = rests
+        case, self._problems = case_of(self.choice)
+        if rests:
+            address = self.session.address._replace(sim=self.choice.text)
+            self.browser.place = {"address": address.query(self.session.token), "replace": True}
+        if case is None:
+            self._refuse()
+            return
+        self.case = case
+        self._fill()
+        if not self._sketching:
+            self._sketching = True
+            self._document.add_next_tick_callback(self._work)
+
+    def _refuse(self) -> None:
+        if self.case is None:  # the address holds it
+            self.case, _ = case_of(Choice(preset=self.choice.preset, method=self.choice.method))
+            self._fill()
+            self.answer.object = html('<p class="answer">Correct the marked field, and the answer follows.</p>')
+        for key, dial in self.dials.items():
+            problem = self._problems.get(key, "")
+            dial.param.update(problem=problem, **({"text": getattr(self.choice, key)} if problem else {}))
+        self._tell()
+
+    @without_document_lock
+    async def _work(self) -> None:
+        """Estimate until no newer question waits, then simulate exactly, in other threads."""
+        site = self.session.site
+        try:
+            while True:
+                turn, case = self._turn, self.case
+                assert case is not None
+                made = await wrap_future(site.sketching.submit(sketch, case.cluster, case.learners, case.method))
+                self._document.add_next_tick_callback(partial(self._show, case, made, exact=False))
+                if turn == self._turn:
+                    break
+        finally:
+            self._sketching = False
+        if not self._rests:
+            return
+
+        def check(done: int, total: int, remark: str) -> None:
+            if turn != self._turn:
+                raise _Superseded
+
+        exactly = partial(
+            simulate, case.cluster, method=case.method, learners=case.learners, days=case.days, seeds=SEEDS,
+            progress=check,
+        )  # fmt: skip
+        try:
+            found = await wrap_future(site.simulating.submit(exactly))
+        except _Superseded:
+            return
+        except ConfigError as error:
+            said = style.banner_html(str(error), bad=True)
+            self._document.add_next_tick_callback(partial(setattr, self.answer, "object", said))
+            return
+        if turn == self._turn:
+            self._document.add_next_tick_callback(partial(self._show, case, found, exact=True))
+
+    def _show(self, case: Case, curve: Simulation, *, exact: bool) -> None:
+        plan = recommend(case.cluster, curve.sel(learners=learners_to_try(case.cluster.chips)))
+        self._recommended, self._shown = plan.learners, (plan, case, exact)
+        self._tell()
+        self.curve.move(curve, plan.learners, case.own)
+        self.table.object = table_html(curve, plan.learners, case.own)
+        self.lost.object = lost_html(curve, case.own or plan.learners, plan.learners)
+        if not self._problems:
+            self._fill()
+
+    def _tell(self) -> None:
+        if self._shown is not None:
+            plan, case, exact = self._shown
+            self.answer.object = answer_html(plan, case, exact=exact, wrong=bool(self._problems))
+
+    def _fill(self) -> None:
+        case = self.case
+        assert case is not None
+        learners = case.own or self._recommended
+        if case.cluster.chips % learners:
+            learners = 1
+        remarks = hints(case, learners)
+        for key, field in shown(case, self.choice, learners).items():
+            self.dials[key].param.update(**field._asdict(), hint=remarks[key], problem="")
+        self._codes = codes(self.choice, case, learners)
+        rows = style.copied_html(self._codes, ("command", "in a terminal"), ("python", "in Python"))
+        self.code.object = html("<h2>The same answer</h2>{}", rows)
+        self.trainer.tell(case, learners, self._codes)
+        self._list()
+
+    def _list(self) -> None:
+        shows = bool(self.every.value and self.case)
+        said = numbers_html(self.case) if shows and self.case else ""
+        self.numbers.param.update(object=said, visible=shows)

@@ -1,0 +1,312 @@
+"""Resources that one server shares among its sessions: runs, tokens, and threads that wait for runs."""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import re
+import shlex
+import subprocess
+import threading
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import cache
+from importlib import import_module
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+from urllib.request import Request, urlopen
+from weakref import WeakSet
+
+from workbench.config import RunConfig, preset
+from workbench.dashboard import panel_serve
+from workbench.dashboard.auth import Access
+from workbench.dashboard.folders import Folders, changed_s, check_name, demo_folder
+from workbench.dashboard.jobs import Fork, Job, Question
+from workbench.errors import ConfigError
+from workbench.faults.kinds import NO_FAULTS, FaultPlan
+from workbench.tape import being_written
+
+if TYPE_CHECKING:
+    from workbench.cluster_sim.hardware import Cluster
+    from workbench.dashboard.live.watcher import Watcher
+    from workbench.dashboard.replay.recording import Recording
+    from workbench.engine.launch import Run
+    from workbench.views.status import Alert
+
+NOTIFY_LIMIT_S = 20.0
+
+
+def notify(target: str, run: str, alert: Alert) -> None:
+    """Send an alert; a failure is logged.
+
+    target: an address that gets JSON with ``run``, ``kind``, ``learner`` and ``text``, or a command that gets one line
+      as its last argument
+    """
+    try:
+        if target.startswith(("http://", "https://")):
+            body = json.dumps({"run": run, **alert._asdict()}).encode()
+            with urlopen(Request(target, body, {"Content-Type": "application/json"}), timeout=NOTIFY_LIMIT_S):
+                return
+        subprocess.run([*shlex.split(target), f"{run}: {alert.text}"], timeout=NOTIFY_LIMIT_S, check=True)
+    except (OSError, ValueError, subprocess.SubprocessError) as error:
+        logging.getLogger(__name__).warning("the alert of %s was not sent: %s", run, error)
+
+
+PAGE_NICE = 10
+RECORDINGS_MAX = 4
+"""Most tapes that are kept open."""
+GUARD_EVERY_S = 10.0
+"""Interval between checks for new runs whose alerts are sent [s]."""
+FORKS_MAX = 2
+"""Most counterfactuals that are computed at once."""
+SWEEP = "sweep.toml"
+"""File of a sweep in its folder."""
+TEXT_MAX = 256 << 20
+"""Largest uploaded text [bytes]."""
+TINY_RUN = {"learners": 2, "rounds": 300}
+UNDER_S, UNDER_MERGES = 60, 100
+"""Length of a run under the outages of a cluster [s], and merges of the cluster that are squeezed into it."""
+
+
+class Site:
+    """Shared state of the pages of one server.
+
+    tiny: what "start a tiny run here" starts
+    asking: threads that start runs and send clicks to them. They have normal priority, which a started run inherits.
+    forking: computes counterfactuals, and compares them with their parents
+    reading, drawing, counting: read tapes, draw figures of them, and count their tokens: one at a time each
+    sketching, simulating: simulate clusters, roughly and exactly
+    live_pages: pages of running runs, of all tabs
+    sweeps, resumes: sweeps, and resumed runs in virtual time, that this server started, by folder
+    """
+
+    def __init__(self, folders: Folders, access: Access, tiny: RunConfig | None = None) -> None:
+        self.folders, self.access = folders, access
+        self.tiny = preset("tiny-4").set(**TINY_RUN) if tiny is None else tiny
+        self.asking = ThreadPoolExecutor(2, "asking")
+        self.reading, self.drawing = ThreadPoolExecutor(1, "reading"), ThreadPoolExecutor(1, "drawing")
+        self.counting, self.forking = ThreadPoolExecutor(1, "counting"), ThreadPoolExecutor(FORKS_MAX, "forking")
+        self.sketching, self.simulating = ThreadPoolExecutor(1, "sketching"), ThreadPoolExecutor(1, "simulating")
+        self.live_pages: WeakSet[object] = WeakSet()
+        self._recordings: dict[tuple[Path, float], Recording] = {}
+        self._watchers: dict[Path, Watcher] = {}
+        self._forks: list[Fork] = []
+        self.sweeps: dict[Path, Job] = {}
+        self.resumes: dict[Path, Job] = {}
+        self._lock, self._closed, self._target = threading.Lock(), threading.Event(), ""
+
+    def watcher(self, path: Path) -> Watcher:
+        """Return the watcher of a run; attach to the run if there is none yet. Raises ConfigError: the run is not
+        running.
+        """
+        from workbench.engine.launch import attach
+
+        with self._lock:
+            known = self._watchers.get(path)
+        return known if known is not None and known.going else self.watch(attach(path))
+
+    def launch(
+        self,
+        config: RunConfig,
+        stem: str = "",
+        faults: FaultPlan = NO_FAULTS,
+        under: Path | None = None,
+        name: str = "",
+    ) -> Path:
+        """Start a run that does not depend on any page; return its folder, ``name`` or a numbered ``stem``. Raises
+        ConfigError: there is no folder for it, or a setting is invalid.
+        """
+        from workbench.engine.launch import launch
+
+        parent, stem = self._new_runs(), stem or f"tiny-{config.learners}"
+        with self._lock:
+            folder = check_name(parent, name) if name else _free(parent, stem)
+            run = launch(config, folder, detach=True, faults=faults, under=under)
+        self.watch(run)
+        return run.path.resolve()
+
+    def launch_under(self, cluster: Cluster, method: str) -> Path:
+        """Start a tiny run with the learners of a cluster while its outages strike; return the run's folder. Raises
+        ConfigError: there is no folder for it, or the cluster hardly trains.
+        """
+        from workbench.cluster_sim.protocol_rounds import simulate_tape
+        from workbench.config.load import parse_set
+        from workbench.tape.outages import read_simulated, settings_under
+
+        folder = _free(self._new_runs(), f"cluster-{cluster.learners}")
+        tape = simulate_tape(cluster, folder, method=method, rounds=UNDER_MERGES)
+        taken = dict(map(parse_set, settings_under(read_simulated(tape), "real")))
+        return self.launch(self.tiny.set(taken).ending_at(seconds=UNDER_S), f"under-{tape.name}", under=tape)
+
+    def sweep(self, toml: str, name: str = "") -> Path:
+        """Start a sweep and return its folder, which holds its file. A sweep with the same file continues. Raises
+        ConfigError: there is no folder for it, or another sweep is running.
+        """
+        parent = self._new_runs()
+        with self._lock:
+            if any(not job.over for job in self.sweeps.values()):
+                raise ConfigError("another sweep is being trained; wait until it is done, or stop it")
+            known = (path.parent for path in parent.glob(f"*/{SWEEP}") if path.read_text(encoding="utf-8") == toml)
+            folder = next((path for path in known if name in ("", path.name)), None)
+            if folder is None:
+                folder = check_name(parent, name) if name else _free(parent, "sweep")
+            folder.mkdir(exist_ok=True)
+            (folder / SWEEP).write_text(toml, encoding="utf-8")
+            job = self.sweeps[folder.resolve()] = Job(["sweep", str(folder / SWEEP), "--out", str(folder)])
+            threading.Thread(target=job.run, name="sweep", daemon=True).start()
+        return folder.resolve()
+
+    def resume_virtual(self, path: Path) -> None:
+        job = self.resumes[path] = Job(["resume", str(path)])
+        threading.Thread(target=job.run, name="resume", daemon=True).start()
+
+    def is_using(self, path: Path) -> bool:
+        """Return whether a job of this server reads or writes a run."""
+        with self._lock:
+            jobs = [*self.sweeps.items(), *self.resumes.items()]
+            jobs += [(folder, fork) for fork in self._forks for folder in (fork.parent, fork.out)]
+        return any(not job.over and path.is_relative_to(folder) for folder, job in jobs)
+
+    def swept(self, name: str) -> Path:
+        """Return the folder of a sweep. Raises ConfigError: there is none of that name."""
+        folder = (self._new_runs() / Path(name).name).resolve()
+        if not (folder / SWEEP).is_file() or folder.parent != self._new_runs().resolve():
+            raise ConfigError(f"there is no sweep {name[:80]!r}; choose one on the start page")
+        return folder
+
+    def all_swept(self) -> list[str]:
+        parent = self.folders.new_runs
+        found = [] if parent is None else sorted(parent.glob(f"*/{SWEEP}"), key=lambda path: -path.stat().st_mtime)
+        return [path.parent.name for path in found]
+
+    def take_text(self, name: str, at: int, data: bytes) -> Path:
+        """Write a part of an uploaded text; return its path. Raises ConfigError: there is no folder for it, or it is
+        too large.
+        """
+        folder = self._new_runs() / ".texts"
+        folder.mkdir(exist_ok=True)
+        path = folder / (re.sub(r"[^\w.-]+", "-", Path(name).name).lstrip(".")[-80:] or "text")
+        if at + len(data) > TEXT_MAX:
+            raise ConfigError(f"{path.name} is larger than {TEXT_MAX >> 20} MB; give the path of a file instead")
+        with path.open("r+b" if at else "wb") as file:
+            file.seek(at)
+            file.write(data)
+        return path.resolve()
+
+    def _new_runs(self) -> Path:
+        parent = self.folders.new_runs
+        if parent is None:
+            raise ConfigError("only single runs were given to this server; start it with a folder of runs")
+        parent.mkdir(parents=True, exist_ok=True)
+        return parent
+
+    def fork(self, parent: Path, question: Question, tell: Callable[[Fork], str]) -> Fork:
+        """Have a counterfactual computed in a process of its own, `FORKS_MAX` at once; ``tell`` then puts the answer
+        into words. Raises ConfigError: there is no folder for it.
+        """
+        target = self._new_runs()
+        with self._lock:
+            taken = {fork.out for fork in self._forks}
+            names = (target / f"{parent.name}-fork-{n}" for n in range(1, 10**9))
+            out = next(path for path in names if not path.exists() and path not in taken)
+            self._forks.append(fork := Fork(parent, out, question, tell))
+        self.forking.submit(fork.run)
+        return fork
+
+    def watch(self, run: Run) -> Watcher:
+        """Return the watcher of a run, and start it if it is new."""
+        from workbench.dashboard.live.watcher import Watcher
+
+        path = run.path.resolve()
+        with self._lock:
+            known = self._watchers.get(path)
+            if known is None or not known.going:
+                known = self._watchers[path] = Watcher(run, self._tell)
+                known.start()
+            return known
+
+    def guard(self, target: str) -> None:
+        """Watch all running runs, and send their alerts to a command or a webhook; "": do not."""
+        self._target = target
+        if target:
+            threading.Thread(target=self._guard, name="guarding", daemon=True).start()
+
+    def _guard(self) -> None:
+        while not self._closed.wait(GUARD_EVERY_S):
+            for name in self.folders.names():
+                with suppress(ConfigError):  # it has ended meanwhile
+                    if being_written(path := self.folders.path(name)):
+                        self.watcher(path)
+
+    def _tell(self, path: Path, alert: Alert) -> None:
+        if self._target:
+            threading.Thread(target=notify, args=(self._target, self.folders.name(path), alert), daemon=True).start()
+
+    def recording(self, path: Path) -> Recording:
+        """Return a tape as it is now; reopen it only if something was written since. This waits for the disk. Raises
+        TapeError: it cannot be read.
+        """
+        from workbench.dashboard.replay.recording import Recording
+
+        key = path, changed_s(path)
+        if key not in self._recordings:
+            while len(self._recordings) >= RECORDINGS_MAX:
+                del self._recordings[next(iter(self._recordings))]
+            self._recordings[key] = Recording(path)
+        return self._recordings[key]
+
+    def be_nice(self) -> None:
+        """Lower the priority of the pages below the learners'; threads that start runs keep the usual one."""
+        barrier = threading.Barrier(3)
+        for _ in range(2):  # a thread inherits its priority from the one that starts it
+            self.asking.submit(barrier.wait)
+        barrier.wait()
+        os.nice(max(0, PAGE_NICE - os.nice(0)))
+
+    def get_ready(self) -> None:
+        """Load the drawing libraries, and what the form of experiments needs, in the background."""
+        for name in ("replay.figures", "new.page"):
+            self.drawing.submit(import_module, f"workbench.dashboard.{name}")
+
+    def close(self) -> None:
+        """Detach from all runs; they continue."""
+        self._closed.set()
+        with self._lock:
+            busy: list[Any] = [*self._watchers.values(), *self._forks, *self.sweeps.values(), *self.resumes.values()]
+        for one in busy:
+            one.stop()
+        for threads in vars(self).values():
+            if isinstance(threads, ThreadPoolExecutor):
+                threads.shutdown(wait=False, cancel_futures=True)
+
+
+def _free(parent: Path, stem: str) -> Path:
+    """Return the first folder of this name and a number that does not exist."""
+    return next(path for n in range(1, 10**9) if not (path := parent / f"{stem}-{n}").exists())
+
+
+def access_of_environment() -> Access:
+    """Return the access of ``panel serve``, and print its links once."""
+    return panel_serve.access()
+
+
+def site_of_environment() -> Site:
+    """Return the site of ``panel serve``, whose runs WORKBENCH_RUNS names: one for each of the server's processes."""
+    with _FIRST_SESSION:
+        return _site_of(os.getpid())
+
+
+_FIRST_SESSION = threading.Lock()
+"""Bokeh opens sessions in threads, and two first visitors must not make two sites."""
+
+
+@cache
+def _site_of(process: int) -> Site:
+    """Return the site of one server process: a site has threads, which do not survive a fork."""
+    site = Site(Folders([*panel_serve.run_folders(), *demo_folder()]), access_of_environment())
+    site.be_nice()
+    site.get_ready()
+    site.guard(os.environ.get("WORKBENCH_ALERT", ""))
+    return site

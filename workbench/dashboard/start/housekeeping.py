@@ -1,0 +1,67 @@
+"""Rename, delete and resume a run folder. Each raises ConfigError if that could lose data or disturb a process."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+from workbench.dashboard.folders import DEMO, check_name
+from workbench.dashboard.site import SWEEP, Site
+from workbench.errors import ConfigError
+from workbench.tape.run_folder import RunFolder, held
+
+
+def check_idle(site: Site, path: Path) -> None:
+    folder = RunFolder(path)
+    if path == DEMO.resolve():
+        raise ConfigError("the demo tape is part of the installation", code="read_only")
+    if any(map(held, (folder.supervisor_lock, folder.journal_lock, folder.tape_lock))):
+        raise ConfigError(f"{path.name} is running; stop it first", code="running")
+    if site.is_using(path):
+        raise ConfigError(f"a sweep, what-if or resume is using {path.name}; wait until it ends", code="running")
+
+
+def check_removable(site: Site, path: Path) -> None:
+    """Refuse a folder that is in use, or that may be more than one run."""
+    check_idle(site, path)
+    folder = RunFolder(path)
+    if not (folder.journal.is_file() or folder.tape.is_dir()):  # any project may have a config.toml
+        raise ConfigError(f"{path} has no journal and no tape, so it may not be a run", code="not_a_run")
+    if any(root.is_relative_to(path) for root in site.folders.roots):
+        raise ConfigError(f"the server was started on {path}; serve the folder above it to change it", code="served")
+    for name in (folder.journal.name, folder.tape.name):
+        if inner := next(path.glob(f"*/**/{name}"), None):
+            raise ConfigError(f"{path.name} contains another run, {inner.parent}; move that first", code="nested")
+
+
+def has_shared_weights(path: Path) -> bool:
+    """Return whether a run holds weights that other runs may have started from; they record the absolute path."""
+    return any(path.glob("checkpoints/*.safetensors"))
+
+
+def delete(site: Site, path: Path) -> None:
+    check_removable(site, path)
+    shutil.rmtree(path)
+
+
+def rename(site: Site, path: Path, name: str) -> Path:
+    """Rename the folder of a run, and return its new path."""
+    check_removable(site, path)
+    if (path.parent / SWEEP).exists() or (path / "result.json").exists():
+        raise ConfigError("a sweep finds its runs by their names; write a note instead", code="in_sweep")
+    if has_shared_weights(path):
+        raise ConfigError("runs that started from its weights need this path; write a note instead", code="warm_start")
+    return path.rename(check_name(path.parent, name))
+
+
+def resume(site: Site, path: Path) -> bool:
+    """Resume a run, and return whether it has real processes, and with them a live page."""
+    from workbench.engine import resume
+    from workbench.tape.checkpoints.resume_point import resumable
+
+    check_idle(site, path)
+    if resumable(path).header.get("clock") != "real":
+        site.resume_virtual(path)
+        return False
+    site.watch(resume.resume(path, detach=True))
+    return True

@@ -1,0 +1,156 @@
+"""Actions on the selected runs: compare, name, annotate, resume, delete."""
+
+from __future__ import annotations
+
+from asyncio import wrap_future
+from collections.abc import Awaitable, Callable
+from functools import partial
+from string import ascii_uppercase
+from typing import Any
+
+from workbench.dashboard.components import style
+from workbench.dashboard.components.fields import Fields
+from workbench.dashboard.components.widgets import Browser
+from workbench.dashboard.session import Session
+from workbench.dashboard.start import housekeeping
+from workbench.dashboard.start.run_list import write_note
+from workbench.dashboard.start.run_table import RunTable
+from workbench.dashboard.urls import COMPARE, LIVE
+from workbench.errors import ConfigError
+from workbench.tape import TapeError
+from workbench.views.formatting import plural
+from workbench.views.markup import html, join
+
+LETTERS_MAX = 6
+"""Most selected runs with a button that makes them the reference."""
+
+
+class RunActions:
+    """Buttons beside the filter, and the forms and messages below it."""
+
+    def __init__(self, session: Session, table: RunTable, browser: Browser) -> None:
+        self._session, self._table, self._browser = session, table, browser
+        self._to_delete: list[str] = []
+        self._edited = ""
+        self._resumed: Any = None
+        self.buttons = style.pane("", styles={"flex": "1 1 400px", "align-self": "end"})
+        self.message = style.pane("", visible=False)
+        fields = [{"key": "name", "wide": True}, {"key": "note", "wide": True, "hint": "a note, #tags"}]
+        self.form = Fields(fields=fields, action="save", visible=False)
+        self.form.heard = self._submitted
+        browser.heard, table.changed = self._heard, self._show
+        self._show()
+
+    def _show(self) -> None:
+        selected, may_control = self._table.selected, self._session.may_control
+        buttons = [style.do("csv", "CSV", "CSV: the listed runs with all their settings")]
+        if set(self._table.listed) - set(selected):
+            buttons.append(style.do("tick_all", "tick all"))
+        if selected:
+            buttons.append(style.do("tick_none", "tick none"))
+        if len(selected) > 1:
+            buttons.append(style.do("compare", f"compare {len(selected)}"))
+            for letter, name in zip(ascii_uppercase, selected[:LETTERS_MAX], strict=False):
+                meaning = f"{name} is {letter}: click to make it the reference"
+                buttons.append(style.do("reference", f"{letter} {name.rpartition('/')[2][:16]}", meaning, name=name))
+        elif selected and may_control:
+            buttons += [style.do("edit", "name and note"), style.do("resume", "resume")]
+        if selected and may_control:
+            buttons.append(style.do("delete", "delete"))
+        if len(selected) < 2:
+            buttons.append(html('<span class="quiet">Tick two or more runs to compare them.</span>'))
+        self.buttons.object = html('<p class="dos">{}</p>', join(buttons))
+        if selected != [self._edited]:
+            self.form.visible = False
+        if self._resumed is not None and self._resumed.over:
+            trouble, self._resumed = self._resumed.trouble, None
+            style.say(self.message, trouble or "The resumed run has ended.", bad=bool(trouble))
+
+    def _heard(self, message: dict[str, Any]) -> None:
+        action, table = message.get("do"), self._table
+        if action == "tag":
+            table.filter.param.update(value=str(message.get("tag")), value_input=str(message.get("tag")))
+        elif action == "tick":
+            table.toggle(str(message.get("name")))
+        elif action == "tick_all":
+            table.select([*table.selected, *table.listed])
+        elif action == "tick_none":
+            table.select([])
+        elif action == "csv":
+            self._browser.offer_file("runs.csv", "text/csv", table.to_csv())
+        elif action == "compare" and table.selected:
+            self._browser.go(self._session.link(COMPARE, table.selected[0], others=tuple(table.selected[1:])))
+        elif action == "reference":
+            table.selected.sort(key=lambda name: name != message.get("name"))
+            self._show()
+        elif action == "cancel":
+            self._to_delete, self.message.visible = [], False
+        elif action == "confirm":
+            self._attempt(self._delete)
+        elif action in ("edit", "resume", "delete") and table.selected:
+            steps = {"edit": self._edit, "resume": self._resume, "delete": self._ask_to_delete}
+            self._attempt(partial(steps[action], list(table.selected)))
+
+    def _attempt(self, action: Callable[[], Awaitable[None]]) -> None:
+        """Run an action that needs the control token, and show its refusal."""
+
+        async def run() -> None:
+            self.message.visible = False
+            try:
+                await action()
+            except (ConfigError, TapeError, OSError) as error:
+                style.say(self.message, str(error), bad=True)
+            await self._table.refresh()
+
+        if self._session.may_control:
+            self._session.host.soon(run)
+
+    async def _apply(self, function: Callable[..., Any], name: str, *args: Any) -> Any:
+        """Call a function of `housekeeping` on a run, in a thread."""
+        site = self._session.site
+        return await wrap_future(site.asking.submit(function, site, site.folders.path(name), *args))
+
+    async def _edit(self, names: list[str]) -> None:
+        self._edited = name = names[0]
+        values = {"name": self._session.site.folders.path(name).name, "note": self._table.summary(name).note}
+        self.form.param.update(values=values, again=self.form.again + 1)
+        self.form.visible = True  # last, or the reset could erase what is typed meanwhile
+
+    def _submitted(self, message: dict[str, Any]) -> None:
+        if message.get("go"):
+            values = message.get("values", {})
+            self._attempt(partial(self._save, str(values.get("name", "")).strip(), str(values.get("note", ""))))
+
+    async def _save(self, new_name: str, note: str) -> None:
+        folders = self._session.site.folders
+        path = folders.path(self._edited)
+        if note != self._table.summary(self._edited).note:
+            write_note(path, note)
+        if new_name != path.name.strip():
+            self._table.selected = [folders.name(await self._apply(housekeeping.rename, self._edited, new_name))]
+        self.form.visible = False
+
+    async def _resume(self, names: list[str]) -> None:
+        name, site = names[0], self._session.site
+        style.say(self.message, f"Resuming {name}.")
+        if await self._apply(housekeeping.resume, name):
+            self._browser.go(self._session.link(LIVE, name))
+        else:
+            self._resumed = site.resumes[site.folders.path(name)]
+
+    async def _ask_to_delete(self, names: list[str]) -> None:
+        for name in names:
+            await self._apply(housekeeping.check_removable, name)
+        self._to_delete = names
+        question = f"Delete {', '.join(names)}, with tape and checkpoints? This cannot be undone."
+        if sources := [name for name in names if housekeeping.has_shared_weights(self._table.paths[name])]:
+            question += f" Runs that started from the weights of {', '.join(sources)} will no longer replay."
+        answers = [style.do("confirm", f"yes, delete {plural(len(names), 'run')}"), style.do("cancel", "cancel")]
+        self.message.param.update(object=style.banner_html(question, join(answers, " "), bad=True), visible=True)
+
+    async def _delete(self) -> None:
+        names, self._to_delete = self._to_delete, []
+        for name in names:
+            await self._apply(housekeeping.delete, name)
+        if names:
+            style.say(self.message, f"Deleted {', '.join(names)}.")

@@ -1,0 +1,297 @@
+"""Rows of the start page: state, results and settings of each run, read from its files and tape in a thread."""
+
+from __future__ import annotations
+
+import math
+import re
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from functools import cache, lru_cache
+from itertools import islice
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from workbench.analysis.compare.settings import WITHOUT, settings_of
+from workbench.analysis.metrics.goodput import time_shares
+from workbench.analysis.metrics.rounds import pace
+from workbench.analysis.run_summary import SHOWN, facts
+from workbench.analysis.tables import tables_of
+from workbench.config import RunConfig, from_toml
+from workbench.config.aliases import known_key
+from workbench.config.keys import flatten, parse, shown
+from workbench.config.load import TYPED
+from workbench.config.methods import planned_merges
+from workbench.dashboard.folders import Kept, changed_s
+from workbench.dashboard.live.run_state import was_lost
+from workbench.errors import ConfigError
+from workbench.protocol.syncer.budget import REACHED
+from workbench.tape import TapeError, being_written, open_tape
+from workbench.tape.journal.file import read_header
+from workbench.tape.reader import Glance, glance
+from workbench.tape.run_folder import RunFolder, read_outcome
+
+RUNNING, STARTING, FINISHED = "● running", "… starting", "✓ finished"
+KEPT_FILE = "runs-2.json"
+"""File of cached results. Raise its number when the meaning of a result changes, so that old ones are dropped."""
+KEPT_MAX = 4000
+"""Most cached results."""
+POINTS_MAX = 40
+"""Most points of a curve of the loss."""
+NOT_SETTINGS = ("preset", "threads")
+"""Keys that do not change what a run trains."""
+
+
+class RunSummary(NamedTuple):
+    """Results and settings of a run for the list.
+
+    state: a sign and a word
+    losses: of its evaluations after the first, which is of the untrained model [nat per byte]
+    tokens: in merges
+    changed_s: last write [s since the epoch]
+    settings: by key; empty if unknown
+    note: note of the user; words with # are tags
+    """
+
+    state: str
+    merges: int = 0
+    wanted: int = 0
+    losses: tuple[float, ...] = ()
+    tokens: float | None = None
+    changed_s: float = 0.0
+    settings: Mapping[str, Any] = {}  # the demo tape is read-only
+    note: str = ""
+
+
+NOTE, NOTE_MAX = "note.txt", 500
+"""File of a run's note, and its greatest length."""
+
+
+def read_note(path: Path) -> str:
+    try:
+        return (path / NOTE).read_text(encoding="utf-8", errors="replace")[:NOTE_MAX]
+    except OSError:
+        return ""
+
+
+def write_note(path: Path, text: str) -> str:
+    """Save a note in the folder of its run, and return it. Raises OSError: it cannot be written."""
+    note = " ".join(text.split())[:NOTE_MAX]
+    (path / NOTE).write_text(note, encoding="utf-8")
+    return note
+
+
+def summaries(paths: Iterable[Path], for_s: float = math.inf) -> dict[Path, RunSummary]:
+    """Return results and settings of runs, as many as can be read in ``for_s`` seconds."""
+    found, until_s = dict[Path, RunSummary](), time.monotonic() + for_s
+    for path in paths:
+        if time.monotonic() > until_s:
+            break
+        found[path] = summary(path)._replace(note=read_note(path))
+    return found
+
+
+def summary(path: Path) -> RunSummary:
+    changed = changed_s(path)
+    settings, wanted = _settings(path)
+    seen = _glance(path, changed)
+    if seen is None:
+        return RunSummary(_without_tape(path), 0, wanted, changed_s=changed, settings=settings)
+    if seen.imported:
+        wanted, settings = seen.merges, {}
+    elif seen.changed:
+        settings = {**settings, **_changes(path, changed, seen.closed)}
+    return RunSummary(_state(path, seen, wanted), seen.merges, wanted, seen.losses, seen.tokens, changed, settings)
+
+
+def _changes(path: Path, changed_s: float, closed: bool) -> dict[str, str]:
+    """Return what a live change or a what-if made different from the configuration: ``rda, mean from round 57``."""
+
+    def read() -> dict[str, str]:
+        tape = open_tape(path)
+        in_force = settings_of(tape) or {}
+        changes = {key: in_force[key] for key in tape["settings"].dataset["key"].values.tolist() if key in in_force}
+        return changes | ({"without": ", ".join(in_force[WITHOUT])} if WITHOUT in in_force else {})
+
+    # A running run is written to all the time, so it is read once a minute.
+    return _once("changes", path, changed_s if closed else changed_s // 60, read) or {}
+
+
+def _settings(path: Path) -> tuple[Mapping[str, Any], int]:
+    try:
+        return _read(RunFolder(path).config.read_text(encoding="utf-8"))
+    except (ConfigError, OSError, UnicodeDecodeError):
+        return {}, 0
+
+
+@lru_cache(KEPT_MAX)
+def _read(text: str) -> tuple[Mapping[str, Any], int]:
+    config = from_toml(text)
+    return {key: value for key, value in flatten(config).items() if key not in NOT_SETTINGS}, planned_merges(config)
+
+
+@cache
+def known() -> Kept:
+    """Return results of closed runs, by run and last write: to read a hundred tapes takes seconds."""
+    return Kept(KEPT_FILE, KEPT_MAX)
+
+
+def _once(name: str, path: Path, changed_s: float, read: Callable[[], Any]) -> Any:
+    """Return a result of a run, which is read once after its last write; None if it cannot be read."""
+    key = f"{name} {changed_s} {path}"
+    if (found := known().get(key)) is None:
+        try:
+            found = read()
+        except (TapeError, ConfigError, OSError):
+            return None
+        if found is not None:
+            known().put(key, found)
+    return found
+
+
+def _glance(path: Path, changed_s: float) -> Glance | None:
+    """Return the results of a run, with the losses that are drawn; None without a tape that can be read."""
+    if (kept := known().get(f"results {changed_s} {path}")) is not None:
+        return Glance(*kept)
+    try:
+        seen = glance(path)
+    except TapeError:
+        return None
+    losses = seen.losses[1:] if len(seen.losses) > 2 else seen.losses
+    every = -(-len(losses) // POINTS_MAX) or 1
+    seen = seen._replace(losses=tuple(round(loss, 6) for loss in losses[::-1][::every][::-1]))  # the last among them
+    if seen.closed:  # other tapes may grow without a write to the journal
+        known().put(f"results {changed_s} {path}", seen)
+    return seen
+
+
+def goodput_of(path: Path, changed_s: float) -> float | None:
+    """Return the goodput of a whole run, in about a second; None if it cannot be told."""
+
+    def read() -> float | None:
+        tape = open_tape(path)
+        found = math.nan if "goodput" in tape.wb.untold else time_shares(tables_of(tape)).goodput
+        return found if math.isfinite(found) else None
+
+    found: float | None = _once("goodput", path, changed_s, read)
+    known().write()
+    return found
+
+
+PACED = ("learners", "period", "fragments", "model.", "inner.batch", "inner.accumulation", "inner.mesh", "machine.")
+"""Settings that decide how fast a run merges; a dot at the end stands for a whole table."""
+PACES_MAX = 20
+"""Most runs that are asked for their pace."""
+
+
+def pace_like(config: RunConfig, paths: Iterable[Path]) -> tuple[Path, float] | None:
+    """Return the first run on real processes that merged alike, and its merges a second; None if there is none."""
+    wanted = {key: value for key, value in flatten(config).items() if key.startswith(PACED)}
+    for path in islice(paths, PACES_MAX):
+        settings = _settings(path)[0]
+        if settings and all(settings[key] == value for key, value in wanted.items()) and (rate := _pace(path)):
+            return path, rate
+    return None
+
+
+def _pace(path: Path) -> float:
+    """Return a run's merges a second; 0 in virtual time, and if it is unknown."""
+
+    def read() -> float:
+        tape = open_tape(path)
+        tables = tables_of(tape)
+        found = pace(tables["merges"], *tables.span_ns) if tape.attrs.get("clock") == "real" else None
+        return float(found["merges_per_s"]) if found else 0.0
+
+    return _once("pace", path, changed_s(path), read) or 0.0
+
+
+def differing(settings: Sequence[Mapping[str, Any]]) -> list[str]:
+    """Return by run the settings that differ among the runs, as text, without values that more than half of them have.
+
+    >>> differing([{"merge": "rda", "seed": 0}, {"merge": "rda", "seed": 1}, {"merge": "mean", "seed": 2}])
+    ['seed 0', 'seed 1', 'merge mean, seed 2']
+    >>> differing([{"seed": 0}, {"seed": 0}, {"seed": 7}, {"seed": 7, "without": "kill"}])[-1]
+    'without kill, seed 7'
+    """
+    first = next(filter(None, settings), {})
+    varying = {key for run in settings for key, value in run.items() if first.get(key) != value} | {"without"}
+    texts = [{key: _text(value) for key, value in run.items() if key in varying} for run in settings]
+    values: dict[str, Counter[str]] = {}
+    for one in texts:
+        for key, text in one.items():
+            values.setdefault(key, Counter())[text] += 1
+    usual: dict[str, str | None] = {}
+    for key, count in values.items():
+        text, number = count.most_common(1)[0]
+        if key == "without":  # only what-ifs have it
+            usual[key] = None
+        elif len(count) > 1:
+            usual[key] = text if 2 * number > count.total() else None
+    order = [*(key for key in SHOWN if key in usual), *(key for key in usual if key not in SHOWN)]
+    rows = []
+    for run in texts:  # the rarest values first, so that a shortened row still tells a what-if from its parent
+        keys = [key for key in order if key in run and run[key] != usual[key]]
+        sharing = {key: values[key][run[key]] for key in keys}
+        rows.append(", ".join(f"{key} {run[key]}" for key in sorted(keys, key=sharing.__getitem__)))
+    return rows
+
+
+def _text(value: Any) -> str:
+    return "none" if value in (None, "") else value if isinstance(value, str) else shown(value)
+
+
+def matches(query: str, name: str, run: RunSummary) -> bool:
+    """Return whether a run has every word of a filter; ``key=value`` matches each value that the setting has had.
+
+    >>> run = RunSummary("✓ finished", settings={"merge": "rda, mean from round 57", "seed": 21})
+    >>> [matches(query, "first", run) for query in ("merge=mean FIR", "seed=2", "seed=21 finished")]
+    [True, False, True]
+    """
+    text = f"{name} {run.state} {run.note}".lower()
+    return all(word in text or _has_setting(word, run.settings) for word in query.lower().split())
+
+
+def _has_setting(word: str, settings: Mapping[str, Any]) -> bool:
+    key, equals, wanted = word.partition("=")
+    if not equals:
+        return any(word in value.lower() for value in settings.values() if isinstance(value, str))
+    with suppress(ConfigError):
+        key = known_key(key, TYPED)
+        if key in settings and not isinstance(settings[key], str):
+            return bool(parse(key, wanted) == settings[key])
+    history = re.split(r", | from round \d+| at its end|[(@]", _text(settings.get(key)).lower())
+    return key in settings and (not wanted or wanted in history)
+
+
+def _state(path: Path, seen: Glance, wanted: int) -> str:
+    if being_written(path):
+        return RUNNING
+    if seen.closed and seen.merges < wanted:
+        reason = _once("end", path, changed_s(path), lambda: facts(open_tape(path))["state_reason"])
+        if reason in REACHED:  # also its rounds, if a trigger declined some
+            return FINISHED
+        if reason in ("diverged", "stalled"):
+            return f"✕ {reason}"
+    outcome = read_outcome(path)
+    if outcome is not None and outcome[0]:
+        return f"✕ failed (exit code {outcome[0]})"
+    if seen.imported:
+        return "imported"
+    if seen.merges >= wanted:
+        return FINISHED
+    return "■ stopped" if seen.closed and not was_lost(path) else "✕ lost"
+
+
+def _without_tape(path: Path) -> str:
+    if being_written(path):
+        return STARTING
+    folder = RunFolder(path)
+    if folder.tape.is_dir():
+        return "✕ damaged: its tape cannot be read"
+    try:
+        read_header(folder.journal)
+    except (TapeError, OSError):
+        return "✕ damaged: no journal that can be read"
+    return "✕ lost before its tape began"

@@ -1,0 +1,262 @@
+"""The table of runs, a Tabulator with a filter and a selection that outlives the filter."""
+
+from __future__ import annotations
+
+import math
+import time
+from asyncio import wrap_future
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import lru_cache
+from pathlib import Path
+from textwrap import shorten
+from typing import Any
+
+import pandas as pd  # type: ignore[import-untyped]
+import panel as pn
+
+from workbench.dashboard.components import style
+from workbench.dashboard.folders import FOUND_MAX, changed_s
+from workbench.dashboard.session import Session
+from workbench.dashboard.start.run_list import (
+    FINISHED,
+    RUNNING,
+    STARTING,
+    RunSummary,
+    differing,
+    goodput_of,
+    known,
+    matches,
+    read_note,
+    summaries,
+)
+from workbench.dashboard.urls import LIVE, REPLAY
+from workbench.errors import ConfigError
+from workbench.exporters.api import guarded
+from workbench.views.formatting import plural
+from workbench.views.markup import html, join
+
+FIRST_S, PART_S = 0.15, 0.5
+"""Time for reading runs before the page is shown, and between later additions [s]."""
+GOODPUT_MAX = 40
+"""Most runs whose goodput is shown, the newest: it takes reading their whole tape."""
+EVERY_MS = 5000
+"""Interval between checks of running and new runs [ms]."""
+PAGE_SIZE = 20
+DIFFERS_MAX = 120
+"""Most characters of the differing settings in a row; the filter and the CSV file know all."""
+UNREAD = RunSummary("…")
+TEXT, MARKUP = {"type": "plaintext"}, {"type": "html"}
+COLUMNS: dict[str, tuple[str, dict[str, Any], int]] = {
+    "tick":    ("✓",               MARKUP, 34),
+    "run":     ("run",             {"type": "link", "urlField": "url"}, 150),
+    "state":   ("state",           {"type": "textarea"}, 105),
+    "differs": ("what differs",    {"type": "textarea"}, 150),
+    "curve":   ("loss curve",      MARKUP, 104),
+    "loss":    ("validation loss", {"type": "money", "precision": 3}, 130),
+    "goodput": ("goodput",         {"type": "money", "precision": 1, "symbol": " %", "symbolAfter": True}, 90),
+    "tokens":  ("tokens merged",   {"type": "money", "precision": 0}, 138),
+    "merges":  ("merges",          {"type": "money", "precision": 0}, 85),
+    "note":    ("note",            MARKUP, 90),
+    "written": ("last written",    TEXT, 130),
+}  # fmt: skip
+"""Title, formatter and least width [pixels]. Tabulator escapes all cells but those of `MARKUP`."""
+GROWTH = {"run": 3, "differs": 4, "note": 2}
+NUMBERS = ("loss", "goodput", "tokens", "merges")
+
+
+@lru_cache(FOUND_MAX)
+def sparkline(losses: tuple[float, ...]) -> str:
+    finite = [(index, loss) for index, loss in enumerate(losses) if math.isfinite(loss)]
+    if len(finite) < 2:
+        return ""
+    low, high = min(loss for _, loss in finite), max(loss for _, loss in finite)
+    points = (
+        f"{90 * i / (len(losses) - 1):.0f},{16 - 15 * (loss - low) / (high - low or 1):.1f}" for i, loss in finite
+    )
+    return html('<svg width="90" height="17" aria-hidden="true"><polyline points="{}"/></svg>', " ".join(points))
+
+
+def note_html(note: str) -> str:
+    """Return a note whose #tags are buttons that filter the table."""
+    return join((style.do("tag", word, tag=word) if word[0] == "#" else word for word in note.split()), " ")
+
+
+def checkbox_html(name: str, is_selected: bool) -> str:
+    """Return a checkbox that sends its run's name.
+
+    Tabulator's own selection sends a row number, which means another run if the rows have changed meanwhile.
+    """
+    checkbox = '<input type="checkbox" data-do="tick" data-name="{}" aria-label="select {}"{}>'
+    return html(checkbox, name, name, " checked" if is_selected else "")
+
+
+def _column(key: str) -> dict[str, Any]:
+    """Return Tabulator's options for a column."""
+    width = COLUMNS[key][2]
+    size = {"minWidth": width, "widthGrow": GROWTH[key]} if key in GROWTH else {"width": width}
+    order = {"sorter": "number", "sorterParams": {"alignEmptyValues": "bottom"}} if key in NUMBERS else {}
+    return {"field": key, **size, **order, "headerSort": key not in ("tick", "curve")}
+
+
+class RunTable:
+    """The runs of a server, in one tab.
+
+    paths: of the runs by name, the newest first
+    selected: names in the order of selection; the first is the reference of a comparison
+    changed: called after the selection or the runs have changed
+    """
+
+    def __init__(self, session: Session, names: list[str], selected: Sequence[str]) -> None:
+        pn.extension("tabulator")
+        self._session = session
+        self.paths: dict[str, Path] = {}
+        self._list(sorted(names, key=lambda name: name not in selected))
+        self.runs = summaries(self.paths.values(), FIRST_S)
+        self.selected = [name for name in selected if name in self.paths]
+        self.changed: Callable[[], None] = lambda: None
+        self._goodput: dict[Path, float | None] = {}
+        self._differs: tuple[dict[str, Any], dict[str, str]] = {}, {}
+        self._closed = False
+        self.count = style.pane("", sizing_mode=None, styles={"align-self": "end"})
+        self.filter: Any = pn.widgets.TextInput(name="filter the runs", placeholder="merge=mean seed=2 #tag", margin=0)
+        self.filter.param.watch(lambda _: self.show(), "value_input")
+        self.widget: Any = pn.widgets.Tabulator(
+            self._frame(),
+            titles={key: title for key, (title, _, _) in COLUMNS.items()},
+            formatters={key: formatter for key, (_, formatter, _) in COLUMNS.items()},
+            text_align=dict.fromkeys(NUMBERS, "right"),
+            hidden_columns=["url"],
+            show_index=False,
+            disabled=True,
+            selectable=False,
+            configuration={"columns": [_column(key) for key in COLUMNS]},
+            pagination="local",
+            page_size=PAGE_SIZE,
+            layout="fit_columns",
+            sizing_mode="stretch_width",
+            margin=(6, 0),
+            stylesheets=[style.sheet("runs")],
+        )
+        self._show_count()
+
+    def start(self) -> None:
+        pn.state.onload(self._fill)
+        self._session.host.every(self.refresh, EVERY_MS)
+        pn.state.on_session_destroyed(lambda _: setattr(self, "_closed", True))
+
+    def summary(self, name: str) -> RunSummary:
+        return self.runs.get(self.paths[name], UNREAD)
+
+    def is_running(self, name: str) -> bool:
+        return self.summary(name).state in (RUNNING, STARTING)
+
+    def _list(self, names: list[str]) -> None:
+        """Put new runs first and drop those that are gone; the others keep their order."""
+        new, present = {}, set(names)
+        for name in (name for name in names if name not in self.paths):
+            with suppress(ConfigError):  # deleted meanwhile
+                new[name] = self._session.site.folders.path(name)
+        self.paths = new | {name: path for name, path in self.paths.items() if name in present}
+
+    def _is_outdated(self, name: str) -> bool:
+        run, path = self.summary(name), self.paths[name]
+        return self.is_running(name) or run.changed_s != changed_s(path) or run.note != read_note(path)
+
+    async def refresh(self) -> None:
+        """Read the runs that are new, running, written to, or annotated."""
+        site = self._session.site
+        self._list(await wrap_future(site.reading.submit(site.folders.names)))
+        self.selected = [name for name in self.selected if name in self.paths]
+        outdated = [path for name, path in self.paths.items() if self._is_outdated(name)]
+        while not self._closed:
+            read = await wrap_future(site.reading.submit(summaries, outdated, PART_S))
+            self.runs |= read
+            for path in read:
+                self._goodput.pop(path, None)
+            self.show()
+            if not (outdated := outdated[len(read) :]):
+                break
+
+    async def _fill(self) -> None:
+        await self.refresh()
+        await wrap_future(self._session.site.reading.submit(known().write))
+        ended = [path for name, path in self.paths.items() if self.summary(name).merges and not self.is_running(name)]
+        self._session.site.counting.submit(self._read_goodput, ended[:GOODPUT_MAX])
+
+    def _read_goodput(self, paths: list[Path]) -> None:
+        """Read goodputs in a thread, so that the table stays usable meanwhile."""
+        for path in paths:
+            if self._closed or not self._session.host.connected:
+                return
+            self._goodput[path] = goodput_of(path, changed_s(path))
+        self._session.host.soon(self.show)
+
+    def _frame(self) -> pd.DataFrame:
+        settings = {name: self.summary(name).settings for name in self.paths}
+        if settings != self._differs[0]:  # not for each letter typed into the filter
+            self._differs = settings, dict(zip(settings, differing(list(settings.values())), strict=True))
+        differs = self._differs[1]
+        names = [name for name in self.paths if matches(self.filter.value_input or "", name, self.summary(name))]
+        names.sort(key=lambda name: not self.is_running(name))
+        return pd.DataFrame([self._row(name, differs[name]) for name in names], columns=[*COLUMNS, "url"], dtype=object)
+
+    def _row(self, name: str, differs: str) -> dict[str, Any]:
+        run, goodput = self.summary(name), self._goodput.get(self.paths[name])
+        progress = f" at {run.merges / run.wanted:.0%}" if 0 < run.merges < run.wanted and run.state != FINISHED else ""
+        return {
+            "tick": str(checkbox_html(name, name in self.selected)),
+            "run": name,
+            "url": self._session.link(LIVE if self.is_running(name) else REPLAY, name),
+            "state": run.state + progress,
+            "differs": shorten(differs, DIFFERS_MAX, placeholder=" …"),
+            "curve": str(sparkline(tuple(run.losses))),
+            "loss": run.losses[-1] if run.losses else "",
+            "goodput": "" if goodput is None else 100 * goodput,
+            "tokens": "" if run.tokens is None else run.tokens,
+            "merges": "" if run is UNREAD else run.merges,
+            "note": str(note_html(run.note)),
+            "written": "" if run is UNREAD else time.strftime("%Y-%m-%d %H:%M", time.localtime(run.changed_s)),
+        }
+
+    @property
+    def listed(self) -> list[str]:
+        """Names of the runs that pass the filter."""
+        return list(self.widget.value["run"])
+
+    def show(self) -> None:
+        frame = self._frame()
+        if not frame.equals(self.widget.value):
+            self.widget.value = frame
+        self._show_count()
+        self.changed()
+
+    def _show_count(self) -> None:
+        shown = f"{len(self.listed):,} of " if self.filter.value_input else ""
+        self.count.object = html('<p class="quiet count" role="status">{}{}</p>', shown, plural(len(self.paths), "run"))
+
+    def select(self, names: Sequence[str]) -> None:
+        self.selected = [name for name in dict.fromkeys(names) if name in self.paths]
+        self.show()
+
+    def toggle(self, name: str) -> None:
+        others = [other for other in self.selected if other != name]
+        self.select(others if name in self.selected else [*others, name])
+
+    def to_csv(self) -> bytes:
+        """Return the filtered rows, with a column for every setting."""
+        rows = []
+        for name in self.listed:
+            run = self.summary(name)
+            row = {
+                "run": name,
+                "state": run.state,
+                "val_loss": run.losses[-1] if run.losses else None,
+                "goodput": self._goodput.get(self.paths[name]),
+                "tokens_merged": run.tokens,
+                "merges": run.merges,
+                "note": run.note,
+                **run.settings,
+            }
+            rows.append({key: guarded(value) if isinstance(value, str) else value for key, value in row.items()})
+        return str(pd.DataFrame(rows, dtype=object).to_csv(index=False)).encode("utf-8-sig")

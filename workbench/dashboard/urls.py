@@ -1,0 +1,136 @@
+"""Addresses of pages: they hold the view (page, runs, cursor, selection), never an action."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
+from urllib.parse import parse_qs, urlencode
+
+TOKEN = "token"
+"""Name of the token in an address."""
+START, LIVE, REPLAY, COMPARE, SIMULATOR, NEW = "start", "live", "replay", "compare", "simulator", "new"
+PAGES = (START, LIVE, REPLAY, COMPARE, SIMULATOR, NEW)
+"""Each has a module, as ``start/page.py``, whose ``make(session)`` returns the part below the header."""
+RUNS_MAX = 26
+"""Most runs of a verdict, as in `workbench.compare`; the training curves take any number."""
+SHOWN = ("notable", "merges", "faults", "exclusions", "everything")
+"""Kinds of events that a list may show."""
+AXES = ("wall", "tokens", "rounds", "rank")
+"""Timelines of the cursor."""
+ALLOWED = {"page": PAGES, "show": SHOWN, "axis": AXES}
+LONGEST = {"figure": 40, "lanes": 4000, "find": 120, "sim": 500}
+"""Fields with a choice of words, and longest texts of others [characters]."""
+RUNS_READ_MAX, FIELDS_MAX = 1000, 1100
+"""Most runs that an address may name, and most fields it may have."""
+UNREAD_MAX = 30
+"""Longest part of an unreadable value that is repeated [characters]."""
+
+
+class Address(NamedTuple):
+    """State of a page that its address holds.
+
+    page: one of `PAGES`
+    run: name of a run, empty for none
+    event: the cursor; -1 for none, which is the end
+    held: the event whose causal past and future are shown; -1: the one at the cursor
+    learner: the chosen one; -1 for none
+    show: which events are listed, of `SHOWN`
+    axis: the timeline, of `AXES`; a comparison without one and without a cursor begins with tokens
+    figure: the figure beside the lanes; empty for the usual one
+    others: further runs, of a comparison
+    at: position of a comparison's cursor on the common axis [1/1000]; -1: at the end
+    low, high: the chosen part of the run [ms from the start of rounds]; -1 for none
+    wide: width of the lanes [ms]; -1: the default
+    lanes: choice and order of the lanes, written by `LaneChoice.text`; "": all by number
+    smooth: smoothing of the figure's lines [percent]; -1: none
+    depth: length of the chains of causes and effects that arrows show in the lanes; 0: no past and future there; -1: 1
+    find: the searched pattern, empty for none
+    sim: the simulator's cluster, written by `workbench.dashboard.simulator.choice.Choice.text`; "": the published one
+    """
+
+    page: str = START
+    run: str = ""
+    event: int = -1
+    held: int = -1
+    learner: int = -1
+    show: str = SHOWN[0]
+    axis: str = AXES[0]
+    figure: str = ""
+    others: tuple[str, ...] = ()
+    at: int = -1
+    low: int = -1
+    high: int = -1
+    wide: int = -1
+    lanes: str = ""
+    smooth: int = -1
+    depth: int = -1
+    find: str = ""
+    sim: str = ""
+
+    @property
+    def deep(self) -> int:
+        """Levels of causes and effects that are shown."""
+        return 1 if self.depth < 0 else self.depth
+
+    @property
+    def span_s(self) -> tuple[float, float] | None:
+        """The chosen part of the run [s], None for none."""
+        return (self.low / 1e3, self.high / 1e3) if 0 <= self.low < self.high else None
+
+    def query(self, token: str) -> str:
+        """Return the address from its question mark on."""
+        usual = Address()
+        asked: dict[str, str | int | tuple[str, ...]] = {TOKEN: token}
+        asked |= {key: value for key, value in self._asdict().items() if value != getattr(usual, key)}
+        if self.page == COMPARE:
+            asked["axis"] = self.axis
+        return "?" + urlencode(asked, doseq=True)
+
+
+def address_of(arguments: Mapping[str, Sequence[bytes | str]]) -> Address:
+    """Read an address; invalid values are ignored.
+
+    A comparison has all the runs that it names, in order.
+    """
+    found = {key: _field(key, usual, _one(arguments, key)) for key, usual in Address._field_defaults.items()}
+    runs, others = ([_text(value) for value in arguments.get(key, ())] for key in ("run", "others"))
+    if found["page"] == COMPARE:
+        found["run"], *others = [*filter(None, runs), *others] or [""]
+        if found["at"] < 0 and _one(arguments, "axis") not in AXES:
+            found["axis"] = "tokens"
+    return Address(**found | {"others": tuple(others)[: RUNS_READ_MAX - 1], "at": min(found["at"], 1000)})
+
+
+def _field(key: str, usual: Any, text: str) -> Any:
+    if isinstance(usual, int):
+        return int(text) if text.isascii() and text.isdecimal() and len(text) < 12 else usual
+    if key in ALLOWED:
+        return text if text in ALLOWED[key] else usual
+    return text[: LONGEST.get(key)]
+
+
+def address_in(search: str) -> Address:
+    """Read an address from its question mark on."""
+    return address_of(parse_qs(search.removeprefix("?"), max_num_fields=FIELDS_MAX))
+
+
+def unread(arguments: Mapping[str, Sequence[bytes | str]], read: Address) -> tuple[str, ...]:
+    """Return the invalid values of an address, as ``event = abc``.
+
+    >>> unread({"event": ["abc"], "axis": ["rank"]}, address_of({"event": ["abc"], "axis": ["rank"]}))
+    ('event = abc',)
+    """
+    told = {key: _one(arguments, key) for key in Address._fields if key in arguments and key not in ("run", "others")}
+    return tuple(f"{key} = {text[:UNREAD_MAX]}" for key, text in told.items() if text != str(getattr(read, key)))
+
+
+def token_of(arguments: Mapping[str, Sequence[bytes | str]]) -> str:
+    return _one(arguments, TOKEN)
+
+
+def _one(arguments: Mapping[str, Sequence[bytes | str]], key: str) -> str:
+    return _text((arguments.get(key) or [""])[-1])
+
+
+def _text(value: bytes | str) -> str:
+    return value.decode("utf-8", "replace") if isinstance(value, bytes) else value

@@ -1,0 +1,245 @@
+"""Text of a run: training files, held-out files, and their manifest."""
+
+from __future__ import annotations
+
+import lzma
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from operator import itemgetter
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import xxhash
+
+from workbench.config import DataConfig
+from workbench.datasets.discovery import Corpus, find_corpus
+from workbench.datasets.documents import holds_token_ids
+from workbench.datasets.encoding import ByteEncoder, IdEncoder, TokenEncoder
+from workbench.datasets.shards import check_width, open_shard
+from workbench.datasets.sources import SourceFile, as_bytes, path_files
+from workbench.datasets.stdlib import stdlib_files
+from workbench.datasets.streams import Files, Stream
+from workbench.datasets.token_cache import tokenize
+from workbench.errors import ConfigError
+
+MANUAL = Path(__file__).with_name("workbench_manual.txt.xz")
+"""The manual of release 1d7b9eb. Stored runs depend on every byte of it, so it is never updated."""
+_ENTRY = ("path", "start", "bytes", "digest", "split")
+_kept: dict[DataConfig, Text] = {}
+
+
+class Text:
+    """Files of a source, split into training and held-out text; ``warnings`` are the skipped ones, with reasons.
+
+    ``tokenized``: its tokens are ids of a vocabulary, not bytes. ``notes``: lines for the user about doubtful files.
+    """
+
+    def __init__(
+        self,
+        train: Files,
+        heldout: Files,
+        warnings: Sequence[str] = (),
+        tokenized: bool = False,
+        notes: Sequence[str] = (),
+    ) -> None:
+        self.notes = notes
+        self.tokenized = tokenized
+        self.train, self.heldout = self.stream(train), self.stream(heldout)
+        self.warnings = warnings
+        self._shards: dict[int, tuple[Stream, ...]] = {}
+
+    def stream(self, files: Files) -> Stream:
+        return Stream(files, self.tokenized)
+
+    def shard(self, learner: int, learners: int) -> Stream:
+        """Return the training files of one learner with ``shards = "file"``.
+
+        Files are assigned by descending size (equal ones by the hash of the name), each to the learner with the fewest
+        bytes so far. A learner ``m`` that was added later reads the files of learner ``m mod learners``.
+        """
+        if learners not in self._shards:
+            files, sizes = self.train.files, self.train.files.sizes.tolist()
+            hands: list[list[int]] = [[] for _ in range(learners)]
+            dealt = [0] * learners
+            for index in sorted(range(len(files)), key=lambda i: (-sizes[i], *_by_hash(files.names[i]))):
+                least = dealt.index(min(dealt))
+                hands[least].append(index)
+                dealt[least] += sizes[index]
+            self._shards[learners] = tuple(self.stream(files.chosen(hand)) for hand in hands)
+        return self._shards[learners][learner % learners]
+
+    @property
+    def manifest(self) -> list[dict[str, Any]]:
+        """Rows of the data manifest for a journal and a tape, by path and start: a file, or the part of one in a split.
+
+        ``path`` is its name, ``start`` its first token, ``bytes`` the size of its tokens, ``digest`` their hexadecimal
+        xxh3-64, ``split`` ``train`` or ``heldout``. A tokenized corpus also has their number, ``tokens``.
+        """
+        rows = [
+            {
+                "path": file.name,
+                "start": file.start,
+                "bytes": file.size * np.dtype(file.dtype).itemsize,
+                "digest": f"{digest:016x}",
+                "split": split,
+                **({"tokens": file.size} if self.tokenized else {}),
+            }
+            for split, stream in (("train", self.train), ("heldout", self.heldout))
+            for file, digest in zip(stream.files, stream.digests.tolist(), strict=True)
+        ]
+        return sorted(rows, key=itemgetter("path"))  # of one file the beginning is trained on
+
+    def describe(self) -> str:
+        """Return a line for the user with the sizes of both splits."""
+        train, validation = self.train.files.names, self.heldout.files.names
+        more = f" and {len(validation) - 1:,} more" if len(validation) > 1 else ""
+        origin = "the end of each file" if set(validation) <= set(train) else f"{validation[0]}{more}"
+        return (
+            f"training set: {self.train.size:,} {self.unit} in {len(train):,} file{'s' * (len(train) != 1)}; "
+            f"validation set: {self.heldout.size:,} {self.unit} from {origin}"
+        )
+
+    @property
+    def unit(self) -> str:
+        return "tokens" if self.tokenized else "bytes"
+
+    def skipped_files(self, path: str) -> str:
+        """Return a line for the user on the skipped files of ``path``, with some of the reasons; "" without any."""
+        if not self.warnings:
+            return ""
+        more = f"; and {len(self.warnings) - 3:,} more" if len(self.warnings) > 3 else ""
+        reasons = "; ".join(self.warnings[:3])
+        files = len(self.warnings) + len({*self.train.files.names, *self.heldout.files.names})
+        return f"{len(self.warnings):,} of {files:,} files in {path:.200} are left out: {reasons}{more}"
+
+
+def differences(recorded: Sequence[Mapping[str, Any]], text: Text) -> tuple[list[str], list[str]]:
+    """Compare a text with a recorded manifest by its bytes; return recorded files that are missing or differ, and new
+    files.
+
+    A single file may have another name.
+    """
+    before = {tuple(entry.get(key) for key in _ENTRY) for entry in recorded}
+    now = {tuple(entry[key] for key in _ENTRY) for entry in text.manifest}
+    one = len({row[0] for row in before}) == len({row[0] for row in now}) == 1
+    if one and {row[1:] for row in before} == {row[1:] for row in now}:
+        return [], []
+    changed = sorted({str(row[0]) for row in before - now})
+    return changed, sorted({row[0] for row in now - before} - set(changed))
+
+
+def _by_hash(name: str) -> tuple[int, str]:
+    """Return the place of a file in an order that depends on its name alone."""
+    return xxhash.xxh3_64_intdigest(name.encode("utf-8", "surrogateescape")), name
+
+
+def keep_text(config: DataConfig, text: Text) -> None:
+    """Keep an open text for this process and its forks, so that they need not search many files again."""
+    _kept[config] = text
+
+
+@contextmanager
+def kept_text(config: DataConfig) -> Iterator[Text]:
+    """Open a text, which this process keeps until the end of the context."""
+    _kept[config] = open_text(config)
+    try:
+        yield _kept[config]
+    finally:
+        del _kept[config]
+
+
+def open_text(config: DataConfig, run: Path | None = None) -> Text:
+    """Open the corpus or the images of a configuration; documents are tokenized unless the cache has their tokens.
+
+    Without validation files, the last ``1 / holdout_every`` of each file is held out. With ``holdout = "files"``, and
+    for the standard library, it is every ``holdout_every``-th file in the order of the hashes of their names. Files
+    are mapped, so they may be larger than the memory. ``run`` is the folder of a stored run, whose copies of the
+    tokenizer and of the standard library are used.
+    """
+    if config in _kept:
+        return _kept[config]
+    if config.source == "digits" or (config.source == "path" and config.files == "pictures"):
+        from workbench.datasets.images import open_pictures
+
+        return open_pictures(config)
+    if config.source == "stdlib":
+        files = _encoded(stdlib_files(run), config, run)
+        return Text(*split_files(files, config.holdout_every), tokenized=bool(config.tokenizer))
+    if config.source == "workbench_manual":
+        content = lzma.decompress(MANUAL.read_bytes())
+        files = _encoded([SourceFile(MANUAL.stem, str(MANUAL), len(content), content)], config, run)
+        return Text(*split_tails(files, config.holdout_every), tokenized=bool(config.tokenizer))
+    if config.format == "raw":
+        files, warnings = path_files(config.path, only_text=config.files == "text")
+        return Text(*_split(files, config), warnings)
+    return _open_corpus(find_corpus(config), config, run)
+
+
+def _open_corpus(corpus: Corpus, config: DataConfig, run: Path | None) -> Text:
+    tokenized = True
+    if corpus.is_shards:
+        if config.revision > 1:
+            for file in corpus.files:
+                check_width(file)
+        files = Files.of(open_shard(file, file.format) for file in corpus.files)
+    elif not config.tokenizer and holds_token_ids(corpus.files[0], config.text_field):
+        files = Files.of(tokenize(corpus.files, IdEncoder(), config.text_field))
+    elif config.tokenized and not config.tokenizer:
+        line = f"data.format = {config.format!r}, but {corpus.files[0].location} is not a token shard; try auto"
+        raise ConfigError(line, code="conflict", key="data.format")
+    else:
+        files, tokenized = _encoded(corpus.files, config, run), bool(config.tokenizer)
+    empty = [f"{files.names[index]} holds no text" for index in np.flatnonzero(files.sizes == 0)]
+    filled = np.flatnonzero(files.sizes).tolist()
+    train = files.chosen([index for index in filled if files.names[index] not in corpus.validation])
+    if not len(train):
+        raise ConfigError(f"data.path = {config.path!r:.300} holds nothing to train on ({'; '.join(empty[:3])})")
+    if corpus.validation:
+        validation = files.chosen([index for index in filled if files.names[index] in corpus.validation])
+    else:
+        train, validation = _split(train, config)
+    return Text(train, validation, [*corpus.warnings, *empty], tokenized, corpus.notes)
+
+
+def _encoded(sources: Sequence[SourceFile], config: DataConfig, run: Path | None) -> Files:
+    """Return the tokens of files of documents. Without a tokenizer, plain text is read where it is."""
+    if config.tokenizer:
+        return Files.of(tokenize(sources, TokenEncoder(config, run), config.text_field))
+    if all(source.format == "text" for source in sources):
+        return as_bytes(sources)
+    return Files.of(tokenize(sources, ByteEncoder(), config.text_field))
+
+
+def _split(files: Files, config: DataConfig) -> tuple[Files, Files]:
+    split = split_tails if config.holdout == "tails" else split_files
+    return split(files, config.holdout_every)
+
+
+def split_tails(files: Files, holdout_every: int) -> tuple[Files, Files]:
+    """Hold out the last ``1 / holdout_every`` of each file, except of files that are too short.
+
+    If all files are too short, whole ones are held out.
+    """
+    tails = files.sizes // holdout_every
+    if not tails.any():
+        return split_files(files, holdout_every)
+    starts = files.sizes - tails
+    heldout = replace(files, starts=starts, sizes=tails)
+    return replace(files, sizes=starts), heldout.chosen(np.flatnonzero(tails).tolist())
+
+
+def split_files(files: Files, holdout_every: int) -> tuple[Files, Files]:
+    """Return the files, or the parts of a single file, to train on and to hold out (see `open_text`)."""
+    if len(files) == 1:
+        if files[0].size < holdout_every:
+            unit = "bytes" if files[0].dtype == "u1" else "tokens"
+            raise ConfigError(
+                f"{files[0].name} has {files[0].size} {unit}, too few to hold out one in {holdout_every} for "
+                "validation (data.holdout_every); give a longer text (--data PATH)"
+            )
+        return split_tails(files, holdout_every)
+    ranked = sorted(range(len(files)), key=lambda index: _by_hash(files.names[index]))
+    held = sorted(ranked[::holdout_every])
+    return files.chosen(sorted(set(ranked) - set(held))), files.chosen(held)

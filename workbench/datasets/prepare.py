@@ -1,0 +1,125 @@
+"""Preparation of a new run's data: settings that depend on it, and the files that the run keeps."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from workbench.config import DataConfig, RunConfig
+from workbench.config.data_paths import missing_paths
+from workbench.config.hf.tokenizer import TOKENIZER_FILE, bos_id, eos_token, pinned_tokenizer, tokenizer_file
+from workbench.config.methods import horizon_of, step_tokens
+from workbench.datasets.batches import check_text, tokenizes_in_step
+from workbench.datasets.corpus import Text, open_text
+from workbench.datasets.discovery import find_corpus, list_files
+from workbench.datasets.images import RECORD
+from workbench.datasets.leaks import leak_note
+from workbench.datasets.padding import padding_note
+from workbench.datasets.stdlib import STDLIB_FILE, link_or_copy, store_stdlib
+from workbench.errors import ConfigError
+from workbench.utils.files import write_private
+
+MANY_FILES = 5000
+
+
+def prepare_data(config: RunConfig) -> tuple[RunConfig, str]:
+    """Open and check the data of a run on real processes in the caller's, where tokenization can show its progress.
+
+    Return the resolved configuration and lines about the data. Where nothing is to be tokenized or resolved and this
+    would only delay the start, it is left to the run, which reads beside its imports; there are no lines then.
+    """
+    data = config.data
+    if not (data.tokenizer or config.until.epochs):
+        if data.source != "path" or missing_paths(data.path):
+            return config, ""
+        names = list_files(data.path, [])
+        if len(names) > MANY_FILES and all(name.endswith((".txt", ".md", ".py")) for name in names):
+            return config, ""
+    text = open_text(data)
+    config = resolve(config, text)
+    if data.own:
+        return config, ""
+    check_text(text, config)
+    return config, "\n".join([text.describe(), *data_warnings(config.data, text)])
+
+
+def data_warnings(config: DataConfig, text: Text | None = None) -> list[str]:
+    """Return what the user must know about their corpus before training: doubtful files, padding, and leaks.
+
+    Without ``text`` the corpus is opened. One that cannot be read has no warnings, since the run's start refuses it.
+    """
+    if config.source != "path" or config.own or config.files == "pictures":
+        return []
+    try:
+        text = open_text(config) if text is None else text
+        return [note for note in (*text.notes, padding_note(text.train), leak_note(text, config)) if note]
+    except ConfigError:
+        return []
+
+
+def resolve(config: RunConfig, text: Text) -> RunConfig:
+    """Return the configuration with what only the data can tell: epochs as tokens, and whether it is tokenized."""
+    data = config.data
+    if data.tokenizer:
+        bos_id(data)  # refuses an unknown token, also where the corpus is token ids already
+        data = replace(data, tokenizer=pinned_tokenizer(data.tokenizer), eos_token=eos_token(data))
+    elif text.tokenized and not data.tokenized:
+        data = replace(data, format="tokens")
+    config = config if data == config.data else replace(config, data=data)
+    if not config.until.epochs:
+        return config
+    per_epoch = epoch_tokens(config, text.manifest)
+    if per_epoch is None:
+        line = "until.epochs needs the size of the training set, which is unknown here; type --until tokens=N"
+        raise ConfigError(line, code="conflict", key="until.epochs")
+    tokens = math.ceil(min(config.until.epochs * per_epoch, config.until.tokens or math.inf))
+    horizon = config.inner.horizon or min(horizon_of(config), math.ceil(tokens / step_tokens(config)))
+    return config.set({"until.epochs": 0.0, "until.tokens": tokens, "inner.horizon": horizon})
+
+
+def resolve_epochs(config: RunConfig) -> RunConfig:
+    """Return a configuration whose length is known; the data is opened only for ``until.epochs``."""
+    return resolve(config, open_text(config.data)) if config.until.epochs else config
+
+
+def epoch_tokens(config: RunConfig, manifest: Iterable[Mapping[str, Any]]) -> int | None:
+    """Return the tokens of one pass over the training set, from a run's data manifest; None if that is unknown."""
+    rows = [row for row in manifest if row["split"] == "train"]
+    if not rows or config.data.own or tokenizes_in_step(config):
+        return None
+    if config.data.source == "digits":
+        return int(rows[0]["bytes"]) // RECORD * config.model.context
+    if config.data.source == "path" and config.data.files == "pictures":
+        return len(rows) * config.model.context
+    return sum(int(row.get("tokens", row["bytes"])) for row in rows)
+
+
+def source_files(config: DataConfig) -> dict[str, Path]:
+    """Return the files of ``data.path`` that another machine needs, by name, without tokenizing them."""
+    if config.source != "path":
+        return {}
+    if config.format == "raw" or config.files == "pictures":
+        text = open_text(config)
+        return {file.name: Path(file.location) for file in (*text.train.files, *text.heldout.files)}
+    return {name: Path(location) for name, location in find_corpus(config).locations.items()}
+
+
+def store_data_files(config: DataConfig, run: Path) -> None:
+    """Keep the tokenizer and the default corpus in a new run's folder: neither may be there when it is replayed."""
+    if config.tokenizer:
+        write_private(run / TOKENIZER_FILE, tokenizer_file(config.tokenizer).read_bytes())
+    if config.source == "stdlib":
+        store_stdlib(run)
+
+
+def stored_data_files(run: Path) -> dict[str, Path]:
+    """Return the files of `store_data_files` that a run has, by name."""
+    return {name: run / name for name in (TOKENIZER_FILE, STDLIB_FILE) if (run / name).is_file()}
+
+
+def inherit_data_files(parent: Path, child: Path) -> None:
+    for name, path in stored_data_files(parent).items():
+        link_or_copy(path, child / name)

@@ -1,0 +1,389 @@
+"""Driver of a learner's machine in real time: one thread trains, one serves the network, and a lock guards the machine.
+
+A thread that brings the machine an input carries out the returned actions, in order, before it releases the lock. Only
+new states and inner steps are left to the training thread. So host copies and folds are always as the machine believes
+when a PULL is answered, and the training thread waits for no socket.
+
+The network thread sends the heartbeats, so it never waits for a device. Where params are not in host memory, a third
+thread brings the machine what has arrived, in order, since a message may make it read them.
+"""
+
+from __future__ import annotations
+
+import queue
+import signal
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from workbench.algorithms.custom_parts import RuleFailed
+from workbench.config import registry
+from workbench.engine.learner.state_copy import Laid, StateCopier, StateGiver
+from workbench.engine.processes import child
+from workbench.engine.transport.blocks import Descriptor
+from workbench.engine.transport.link_faults import LinkFilter
+from workbench.engine.transport.sockets import wait_ms
+from workbench.faults.active import TO_LEARNER, Acting, Poisons
+from workbench.protocol import actions as act
+from workbench.protocol import events as ev
+from workbench.protocol.learner.machine import LearnerMachine
+from workbench.protocol.messages import Fragment, PeerState, Pull, StateCopy, Update
+from workbench.training.learner_arithmetic import Incoming, LearnerArithmetic
+
+OWN_HANDLES = 1 << 48
+"""First handle of outgoing copies; those of received payloads are lower."""
+POLL_MAX_MS = 250
+LOOK_EVERY_S = 0.05
+"""Interval at which a sleeping thread checks whether to go on [s]."""
+TEXT_LIMIT_S = 2.0
+"""Most time that a new codec's text may take after its name [s]."""
+
+
+class Outgoing:
+    """Work that the training thread leaves to the network thread."""
+
+    def __init__(self) -> None:
+        self.messages: deque[tuple[int, int, Any, np.ndarray | Descriptor | None]] = deque()
+        self.released: deque[int] = deque()
+        self.connect = False
+        self.untold = False
+        """Whether the training thread has left work here without waking the network thread."""
+
+
+class LearnerDriver:
+    """Driver that passes events to the machine and carries out its actions in order.
+
+    ``wire`` belongs to the thread that calls `turn`. ``arithmetic`` has the run's first weights, its step compiled. The
+    run began at the monotonic time ``origin_ns``. ``snapshots`` is where they lie, if this process can read them. The
+    training thread stays on ``step_cores``, or on those of the thread that calls `begin`.
+
+    ``links`` applies link faults to received messages, ``poisons`` holds numeric faults that wait for this process.
+    ``left`` is the reason that the machine has left, empty before.
+    """
+
+    def __init__(
+        self,
+        machine: LearnerMachine,
+        wire: Any,
+        arithmetic: LearnerArithmetic,
+        origin_ns: int,
+        snapshots: Path | None = None,
+        step_cores: Sequence[int] = (),
+    ) -> None:
+        self.machine, self.wire, self.arithmetic, self.origin_ns = machine, wire, arithmetic, origin_ns
+        self.left = ""
+        self._signal = 0
+        self._halted = False
+        self._step_cores = step_cores
+        self.links = LinkFilter(TO_LEARNER, wire, machine.state.learner)
+        self.poisons = Poisons()
+        self._lock = threading.Lock()
+        self._jobs: queue.SimpleQueue[act.Adopt | act.StartStep | None] = queue.SimpleQueue()
+        self._out = Outgoing()
+        self._updates: dict[int, Incoming] = {}
+        self._copies: dict[int, np.ndarray | Descriptor] = {}
+        self._peers: dict[int, np.ndarray] = {}
+        self._copier = StateCopier(arithmetic.fragmentation, arithmetic.is_sound, wire.stage, self._laid, self._failed)
+        self._giver = StateGiver(arithmetic, machine.state, snapshots)
+        self._snapshots = snapshots
+        self._next_copy = OWN_HANDLES
+        self._error: BaseException | None = None
+        self._trainer = threading.Thread(target=self._train, name="train", daemon=True)
+        self._arrivals: queue.SimpleQueue[Any] = queue.SimpleQueue()
+
+    def now(self) -> int:
+        """Return the time since the run began [ns]."""
+        return time.monotonic_ns() - self.origin_ns
+
+    def begin(self) -> None:
+        """Start training thread and machine."""
+        self._trainer.start()
+        if not self.arithmetic.trainer.in_host_memory:
+            threading.Thread(target=self._receive, name="receive", daemon=True).start()
+        with self._lock:
+            self._do_all(self.machine.start(self.now()))
+        self._flush()
+
+    def halt(self) -> None:
+        """Stop training after the present step, without a word to the syncer; ``arithmetic`` is the caller's then."""
+        self._halted = True
+        self._jobs.put(None)
+        self._arrivals.put(None)
+        self._trainer.join()
+        with self._lock:  # the thread that receives may still be in the machine
+            self._updates.clear()
+            self._peers.clear()
+            self._copies.clear()
+
+    def signalled(self, number: int) -> None:
+        """Let the learner leave, from the handler of a signal: after its step for Ctrl-C, else with its work merged."""
+        self._signal = number
+        self.wire.wake()
+
+    # the network's side
+
+    def turn(self) -> None:
+        """Wait until something arrives or is due; send what waits."""
+        if self._signal:
+            number, self._signal = signal.Signals(self._signal), 0
+            notice_ns = int(self.arithmetic.config.machine.notice_s * 1e9)
+            by_hand = number == signal.SIGINT
+            self.give(ev.LeaveAsked("interrupted") if by_hand else ev.LeaveAsked(number.name, notice_ns))
+        came = self.wire.poll(wait_ms(self.now(), POLL_MAX_MS, self.machine.wake_at, self.links.next_at))
+        for connection in self.wire.opened():
+            self._arrived(ev.Connected(connection))
+        for connection, message in self.links.passing(self.now(), came):
+            if isinstance(message, Update):
+                theta = self.wire.payload(message.handle).view(np.float32)
+                theta.flags.writeable = True  # nobody writes it, but folds are compiled for such arrays
+                self._updates[message.handle] = Incoming(theta)
+            elif isinstance(message, PeerState) and message.handle >= 0:
+                self._peers[message.handle] = self.wire.payload(message.handle)
+            self._arrived(ev.Received(connection, message))
+        for connection in self.wire.closed():
+            self._arrived(ev.Disconnected(connection))
+        if 0 <= self.machine.wake_at <= self.now():
+            self.give(ev.Woken())
+        self._flush()
+        if self._error is not None:
+            raise self._error
+
+    def _arrived(self, event: Any) -> None:
+        if self.arithmetic.trainer.in_host_memory:
+            self.give(event)
+        else:
+            self._arrivals.put(event)
+
+    def _receive(self) -> None:
+        try:
+            while (event := self._arrivals.get()) is not None:
+                if isinstance(event, ev.Received) and isinstance(event.message, Pull):
+                    self.arithmetic.fetch(event.message.fragment)  # before the lock, which heartbeats need
+                self.give(event)
+                self.wire.wake()
+        except BaseException as error:
+            self._failed(error)
+
+    def _flush(self) -> None:
+        if self._out.connect:
+            self._out.connect = False
+            if not self.links.is_cut():  # a cut link reaches nobody; the machine will ask again
+                self.wire.connect()
+        while self._out.messages:
+            self.wire.send(*self._out.messages.popleft())
+        while self._out.released:
+            self.wire.release(self._out.released.popleft())
+
+    def strike(self, acting: Acting) -> None:
+        """Arm a numeric fault; one on gradients waits until the step that it needs is compiled."""
+        if acting.fault.part == "gradient":
+            threading.Thread(target=self._strike_when_compiled, args=(acting,), name="compile", daemon=True).start()
+        else:
+            self.poisons.add(acting)
+
+    def _strike_when_compiled(self, acting: Acting) -> None:
+        try:
+            self.arithmetic.trainer.compile_poisoned_step()
+            self.poisons.add(acting)
+        except BaseException as error:
+            self._failed(error)
+
+    # both sides
+
+    def give(self, event: Any) -> None:
+        """Pass an event to the machine, and the events that follow from it at once."""
+        with self._lock:
+            if not self._halted:
+                self._do_all(self.machine.handle(self.now(), event))
+
+    def _do_all(self, todo: list[act.Action]) -> None:
+        events: deque[Any] = deque()
+        actions = deque(todo)
+        while actions or events:
+            if actions:
+                self._do(actions.popleft(), events)
+            else:
+                actions.extend(self.machine.handle(self.now(), events.popleft()))
+
+    def _do(self, action: Any, events: deque[Any]) -> None:
+        kind = type(action)
+        if kind is act.Send:
+            self._send(action)
+        elif kind is act.StartStep or kind is act.Adopt:
+            self._jobs.put(action)
+        elif kind is act.Publish:
+            if action.fragment < 0:  # a fold renews the host copy of its fragment itself
+                self.arithmetic.publish()
+        elif kind is act.Capture:
+            events.extend(self._capture(action))
+        elif kind is act.Fold:
+            self._fold(action)
+        elif kind is act.CopyState:
+            self._copier.put(action.number, self.arithmetic.hold(action.captured if action.snapshot else None))
+        elif kind is act.ForgetCapture:
+            self.arithmetic.forget(action.fragment, action.step, action.taken)
+        elif kind is act.Release:
+            self._release(action.handle)
+        elif kind is act.Connect:
+            self._out.connect = True
+        elif kind is act.Leave:
+            self.left = action.reason
+            self._jobs.put(None)
+            self._arrivals.put(None)
+            self.wire.wake()
+
+    def _send(self, action: act.Send) -> None:
+        message = action.message
+        payload = self._copies.pop(message.handle) if isinstance(message, Fragment | StateCopy) else None
+        self._out.messages.append((action.connection, action.channel, message, payload))
+        if threading.current_thread() is self._trainer:
+            self._out.untold = True
+
+    def _capture(self, order: act.Capture) -> list[Any]:
+        found = self.poisons.on_capture(order.fragment, order.round)
+        poison, faults = (found[0], [found[1]]) if found is not None else (None, [])
+        if self._snapshots is not None:
+            find_text(order.codec, self._snapshots.parent)
+        try:
+            made = self.arithmetic.capture(order.fragment, order.step, order.codec, poison)
+        except RuleFailed as error:
+            return [*faults, ev.Captured(order.round, order.fragment, 0, 0, -1, trouble=str(error))]
+        self._next_copy += 1
+        self._copies[self._next_copy] = made.payload
+        where = (order.round, order.fragment, made.digest, made.nbytes, self._next_copy)
+        return [*faults, ev.Captured(*where, made.sound, error=made.error)]
+
+    def _fold(self, order: act.Fold) -> None:
+        reference = order.reference if order.reference >= 0 else None
+        self.arithmetic.fold(
+            order.fragment, self._updates[order.handle], order.version, order.rule, order.alpha, reference
+        )
+
+    def _release(self, handle: int) -> None:
+        if handle >= OWN_HANDLES:
+            self._copies.pop(handle, None)
+        else:
+            self._updates.pop(handle, None)
+            self._peers.pop(handle, None)
+            self._out.released.append(handle)
+
+    def _laid(self, laid: Laid) -> None:
+        """Handle a finished copy of the state (in the copier's thread)."""
+        if self._halted:
+            return
+        with self._lock:
+            self._next_copy += 1
+            self._copies[self._next_copy] = laid.payload
+            event = ev.StateCopied(laid.number, laid.digest, laid.nbytes, self._next_copy, laid.sound)
+            self._do_all(self.machine.handle(self.now(), event))
+        self.wire.wake()
+
+    def _failed(self, error: BaseException) -> None:
+        """Keep the error of a thread for `turn` to raise."""
+        self._error = error
+        self.wire.wake()
+
+    # the training's side
+
+    def _train(self) -> None:
+        child.stay_on(self._step_cores)
+        try:
+            while (job := self._next_job()) is not None:
+                if isinstance(job, act.Adopt):
+                    self.give(self._giver.take(job, self._peers.get(job.handle)))
+                    self._tell()
+                else:
+                    self._step(job)
+        except BaseException as error:
+            self._failed(error)
+
+    def _next_job(self) -> act.Adopt | act.StartStep | None:
+        try:
+            return self._jobs.get_nowait()
+        except queue.Empty:
+            self._tell()
+            return self._jobs.get()
+
+    def _tell(self) -> None:
+        """Wake the network thread for new work while the device computes, since both need Python's lock."""
+        if self._out.untold:
+            self._out.untold = False
+            self.wire.wake()
+
+    def _step(self, order: act.StartStep) -> None:
+        for part, fragment, poison, event in self.poisons.before_step(self.machine.state.fixed.fragments, order.step):
+            self.give(event)
+            self.arithmetic.poison(fragment, poison, part)
+        start = self.now()
+        whole = bool(self.arithmetic.config.data.own)  # such a batch has the size that its function gives it
+        batch = order.batch if whole else self.links.sequences(order.batch, order.step)
+        done = self.arithmetic.step(
+            order.step, order.global_step, order.rate_scale, batch, order.accumulation, self._tell
+        )
+        timing = last_as_ordered(order, start + self.origin_ns, self.links.slow_factor, self._is_ending)
+        counted = (done.loss, done.tokens, done.batch, done.accumulation)
+        self.give(ev.StepEnded(*counted, start, timing.injected_ns, done.measures, timing.progress, timing.time_factor))
+
+    def _is_ending(self) -> bool:
+        return bool(self.machine.state.ending)
+
+
+class StepTiming(NamedTuple):
+    """The fields of these names in `workbench.protocol.events.StepEnded`."""
+
+    injected_ns: int
+    progress: float = 1.0
+    time_factor: float = 1.0
+
+
+def last_as_ordered(
+    order: act.StartStep, began_ns: int, slow_factor: Callable[[], float], in_a_hurry: Callable[[], bool]
+) -> StepTiming:
+    """Stretch a computed step by its slowdown and by faults, up to its deadline; see `stretch` for the arguments.
+
+    A real step cannot be shortened, so its ``time_factor`` is measured: it may be above the ordered one.
+    """
+    computed_ns, slowdown = max(time.monotonic_ns() - began_ns, 1), max(order.slowdown, 1.0)
+
+    def whole() -> float:
+        return slowdown * max(slow_factor(), 1.0)
+
+    added_ns = stretch(began_ns, lambda: whole() * order.progress(computed_ns * whole()), in_a_hurry)
+    fault = max(slow_factor(), 1.0)
+    progress = order.progress(computed_ns * slowdown * fault)
+    if slowdown == progress == 1.0:
+        return StepTiming(added_ns)
+    lasted_ns = computed_ns + added_ns
+    return StepTiming(int(lasted_ns * (1 - 1 / fault)), progress, lasted_ns / fault / computed_ns)
+
+
+def find_text(codec: str, run: Path) -> None:
+    """Read the text of a codec that was set while the run goes on; on another machine it may still be on its way."""
+    until = time.monotonic() + TEXT_LIMIT_S
+    while not registry.known(codec):
+        registry.trust(registry.stored(run))
+        if registry.known(codec) or time.monotonic() > until:
+            return
+        time.sleep(LOOK_EVERY_S)
+
+
+def stretch(began_ns: int, factor: Callable[[], float], in_a_hurry: Callable[[], bool]) -> int:
+    """Make a step last ``factor()`` times as long; return the time that was added [ns].
+
+    It began at ``began_ns`` (of `time.monotonic_ns`) and ends now. The factor is looked at again while sleeping, since
+    the fault may end. ``in_a_hurry`` says whether the process is about to leave.
+    """
+    if factor() <= 1.0:
+        return 0
+    ended_ns = time.monotonic_ns()
+    while not in_a_hurry():
+        left_s = (ended_ns - began_ns) * (factor() - 1.0) / 1e9 - (time.monotonic_ns() - ended_ns) / 1e9
+        if left_s <= 0.0:
+            break
+        time.sleep(min(left_s, LOOK_EVERY_S))
+    return time.monotonic_ns() - ended_ns

@@ -1,0 +1,215 @@
+"""Learner process: it compiles its step, connects to the syncer, and trains until it is told to leave."""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from workbench.algorithms.codecs import CODECS
+from workbench.algorithms.folds import FOLDS
+from workbench.algorithms.time_limit import limit_calls
+from workbench.config import RunConfig
+from workbench.datasets import Text, open_text
+from workbench.engine.learner.driver import LearnerDriver
+from workbench.engine.processes import child
+from workbench.engine.remote.auth import client_keys
+from workbench.engine.run_files import read_config, read_plan
+from workbench.engine.transport.control_link import Link
+from workbench.engine.transport.learner_end import LearnerWire
+from workbench.engine.transport.link_faults import acting_of
+from workbench.errors import ConfigError
+from workbench.faults.active import batches_under
+from workbench.faults.kinds import Fault
+from workbench.host.cores import compiled
+from workbench.protocol.learner.input_log import JournalledLearner
+from workbench.protocol.learner.state import new_state
+from workbench.protocol.learner.state_copy import restore
+from workbench.protocol.records import label_of, process_of
+from workbench.protocol.settings import fixed_settings_of, learner_settings_of
+from workbench.supervisor.events import exit_code
+from workbench.training.checkpoint_files import load_initial, read_manifest
+from workbench.training.environment import fingerprint
+from workbench.training.initial_weights import fragmentation_of
+from workbench.training.learner_arithmetic import LearnerArithmetic
+from workbench.training.program import TrainingProgram, compiling
+
+WAITS_EVERY_S = 5.0
+EXIT_CODE = 1
+"""Exit code of a process that a fault tells to end itself."""
+
+
+def main(link: Link, arguments: dict[str, Any]) -> int:
+    """Train as ``arguments["learner"]``, its process number ``arguments["number"]``."""
+    try:
+        return LearnerProcess(link, arguments).run()
+    except ConfigError as error:
+        link.send({"failed": str(error)})
+        print(error, flush=True)
+        return 2
+    except Exception as error:
+        link.send({"failed": child.last_line(error)})
+        raise
+
+
+def identity() -> dict[str, Any]:
+    """Return host, pid and fingerprint of this process, which the syncer's machine cannot know."""
+    return {"host": socket.gethostname(), "pid": os.getpid(), "fingerprint": fingerprint()}
+
+
+def compiled_arithmetic(
+    config: RunConfig,
+    learner: int,
+    text: Text | None = None,
+    faults: Sequence[Fault] = (),
+    program_of: Callable[[RunConfig, Text], TrainingProgram] = TrainingProgram,
+) -> LearnerArithmetic:
+    """Return the arithmetic of a learner without weights, but with its step compiled.
+
+    Steps for the batch sizes that planned ``faults`` lead to are compiled too: the learner would stop for each new
+    size.
+    """
+    program = program_of(config, open_text(config.data) if text is None else text)
+    batch = config.inner.batch
+    others = set() if config.data.own else batches_under(faults, learner, batch) - {batch}
+    for size in (batch, *sorted(others)):
+        with compiling(compiled(), (config.model, replace(config.inner, batch=size))):
+            program.warm_up(size)
+    _rehearse()
+    return LearnerArithmetic(config, learner, program, program.fragmentation)
+
+
+def _rehearse() -> None:
+    """Warm up the kernels of all folds and codecs: loading them later would delay heartbeats."""
+    values = np.zeros(64, np.float32)
+    for fold in FOLDS.values():
+        fold(values, values, values, 0.5)
+    for codec in CODECS.values():
+        codec.encode(values, values)
+
+
+class LearnerProcess:
+    """One life of a learner.
+
+    ``link`` leads to the process that started this one. Its arguments are ``run`` (the folder), ``run_id``, ``address``
+    of the syncer, ``learner``, ``number`` of the process, ``origin_ns``, ``acting`` (faults that act on it),
+    ``restore`` (snapshot that it goes on from, or None), ``beside`` (cores of the threads that do not step, empty for
+    those of the process), and for a learner of another machine than the syncer's ``keys`` (their folder).
+    """
+
+    def __init__(self, link: Link, arguments: dict[str, Any]) -> None:
+        self.link = link
+        self.run_folder = Path(arguments["run"])
+        self.config: RunConfig = read_config(self.run_folder)
+        limit_calls(self.config.machine.call_limit_s)
+        self.learner: int = arguments["learner"]
+        self.label = label_of(process_of(self.learner))
+        self.address: str = arguments["address"]
+        fixed = fixed_settings_of(self.config)
+        number: int = arguments["number"]
+        state = new_state(self.learner, number, fixed, learner_settings_of(self.config))
+        snapshots = self.run_folder / "snapshots"
+        if arguments["restore"] is not None:
+            manifest = read_manifest(snapshots, arguments["restore"])
+            restore(state, manifest["learners"][str(self.learner)]["facts"], arguments["restore"])
+        keys = None
+        if "keys" in arguments:
+            keys = client_keys(Path(arguments["keys"]), self.learner)
+            state.identity = identity()
+        machine = JournalledLearner(state)
+        text = open_text(self.config.data, self.run_folder)
+        faults, program_of = read_plan(self.run_folder).faults, partial(TrainingProgram, run=self.run_folder)
+        arithmetic = compiled_arithmetic(self.config, self.learner, text, faults, program_of)
+        arithmetic.load(load_initial(self.run_folder, fragmentation_of(self.config).sizes))
+        step_cores = child.move_aside(arguments["beside"])
+        sizes = list(fragmentation_of(self.config).sizes)
+        wire = LearnerWire(arguments["run_id"], sizes, self.learner, number, self.address, keys=keys)
+        self.driver = LearnerDriver(machine, wire, arithmetic, arguments["origin_ns"], snapshots, step_cores)
+        for table in arguments["acting"]:
+            self.driver.links.take(table)
+
+    def run(self) -> int:
+        driver, state = self.driver, self.driver.machine.state
+        self._await_the_others()
+        for notice in child.NOTICES:
+            signal.signal(notice, lambda number, frame: driver.signalled(number))
+        began = said = time.monotonic()
+        driver.begin()
+        self._watch()
+        while not driver.left:
+            driver.turn()
+            self._serve()
+            now = time.monotonic()
+            if state.incarnation:
+                continue
+            why = f" ({driver.wire.refusal})" if driver.wire.refusal else ""
+            if now - said >= WAITS_EVERY_S:
+                said = now
+                print(f"{self.label} waits for the syncer at {self.address}, {now - began:.0f} s{why}", flush=True)
+            if now - began >= self.config.connect_limit_s:
+                return self._give_up(why)
+        return self._leave()
+
+    def _await_the_others(self) -> None:
+        """Report that the step is compiled, and wait for the start."""
+        self.link.send({"ready": True})
+        while not self.link.closed:
+            message = self.link.receive(3600.0)
+            if message is not None and "go" in message:
+                return
+            if message is not None:
+                self._do(message)
+
+    def _watch(self) -> None:
+        """Let a turn end when the supervisor sends something."""
+        fd = self.link.fileno()
+        if not self.link.closed:
+            self.driver.wire.watch(fd)
+            self.link.on_close = partial(self.driver.wire.unwatch, fd)
+
+    def _serve(self) -> None:
+        for message in self.link.read(self.driver.wire.ready()):
+            self._do(message)
+        poisons = self.driver.poisons
+        for number in (*self.driver.links.used_up(), *poisons.used_up):
+            self.link.send({"used_up": number})
+        poisons.used_up.clear()
+
+    def _do(self, message: dict[str, Any]) -> None:
+        if "acting" in message:
+            self.driver.links.take(message["acting"])
+        elif "poison" in message:
+            for acting in acting_of(message["poison"]):
+                self.driver.strike(acting)
+        elif "exit" in message:
+            print(f"{self.label} ends itself, as fault {message['exit']} demands", flush=True)
+            self.driver.wire.close(0)
+            raise SystemExit(EXIT_CODE)
+
+    def _give_up(self, why: str) -> int:
+        line = (
+            f"{self.label} found no syncer at {self.address} within connect_limit_s = {self.config.connect_limit_s:g}"
+            f"{why}; start the syncer first, or give its address with --connect"
+        )
+        print(line, flush=True)
+        self.link.send({"failed": line})
+        return 3
+
+    def _leave(self) -> int:
+        """Send the last messages; a process that was told to go by a signal is replaced."""
+        self.driver.turn()
+        self.driver.wire.close()
+        state = self.driver.machine.state
+        code = exit_code(state)
+        if code and state.parting is not None:
+            rest = f" except for fragments {', '.join(map(str, state.parting.left))}" if state.parting.left else ""
+            self.link.send({"failed": f"told to go by {state.ending}: its work was handed in{rest}"})
+        return code

@@ -1,0 +1,129 @@
+"""Whole states of a learner in real time: copied for a peer or a checkpoint, and adopted from one."""
+
+from __future__ import annotations
+
+import queue
+import threading
+from collections.abc import Callable
+from pathlib import Path
+from typing import NamedTuple
+
+import numpy as np
+
+from workbench.algorithms.fragments import Fragmentation
+from workbench.engine.transport.blocks import Descriptor
+from workbench.protocol.actions import Adopt
+from workbench.protocol.events import Adopted
+from workbench.protocol.learner.state import LearnerState
+from workbench.protocol.records import RENEWED
+from workbench.training.checkpoint_files import SnapshotDamaged, learner_part, read_part
+from workbench.training.learner_arithmetic import LearnerArithmetic
+from workbench.training.states import Held, StateArrays, from_bytes, learner_state, state_digest
+
+NOT_WHOLE = Adopted(0, whole=False)
+
+
+class Laid(NamedTuple):
+    """A state in a mapped file or in memory."""
+
+    number: int
+    digest: int
+    nbytes: int
+    payload: Descriptor | np.ndarray
+    sound: bool
+
+
+class StateCopier:
+    """Converter of one state after the other; its thread starts with the first.
+
+    ``is_sound`` checks a state for NaN and infinity, ``stage`` stores bytes where their reader finds them
+    (`LearnerWire.stage`). ``done`` receives the finished copy, ``failed`` the error, both called from the thread.
+    """
+
+    def __init__(
+        self,
+        fragmentation: Fragmentation,
+        is_sound: Callable[[StateArrays], bool],
+        stage: Callable[[np.ndarray], Descriptor | np.ndarray],
+        done: Callable[[Laid], None],
+        failed: Callable[[BaseException], None],
+    ) -> None:
+        self._fragmentation, self._is_sound = fragmentation, is_sound
+        self._stage, self._done, self._failed = stage, done, failed
+        self._orders: queue.SimpleQueue[tuple[int, Held]] = queue.SimpleQueue()
+        self._thread: threading.Thread | None = None
+
+    def put(self, number: int, held: Held) -> None:
+        """Queue a state; the held arrays are not copied before."""
+        self._orders.put((number, held))
+        if self._thread is None:
+            self._thread = threading.Thread(target=self._work, name="states", daemon=True)
+            self._thread.start()
+
+    def _work(self) -> None:
+        try:
+            while True:
+                number, held = self._orders.get()
+                arrays = held.arrays(self._fragmentation)
+                data, sound = arrays.to_bytes(), self._is_sound(arrays)
+                del held, arrays
+                laid = Laid(number, state_digest(data), data.nbytes, self._stage(data), sound)
+                del data
+                self._done(laid)
+        except BaseException as error:
+            self._failed(error)
+
+
+class StateGiver:
+    """Execution of the machine's orders about states, in the training thread.
+
+    ``state`` has the counters that were restored with the process. ``snapshots`` is where they lie, None if out of
+    reach.
+    """
+
+    def __init__(self, arithmetic: LearnerArithmetic, state: LearnerState, snapshots: Path | None) -> None:
+        self._arithmetic, self._state, self._snapshots = arithmetic, state, snapshots
+
+    def take(self, order: Adopt, data: np.ndarray | None) -> Adopted:
+        """Take a state; ``data`` is a peer's bytes (nbytes,), None if they did not arrive whole."""
+        if order.source == "initial":
+            return Adopted(self._arithmetic.digest())
+        if order.source == RENEWED:
+            self._arithmetic.renew()
+            return Adopted(self._arithmetic.digest())
+        try:
+            return self._from_peer(order, data) if order.source == "peer" else self._from_snapshot(order)
+        except (ValueError, SnapshotDamaged) as error:
+            if order.source == "own":
+                raise  # the counters are not those of the first weights: another process begins
+            print(f"the state from a {order.source} cannot be used: {error}", flush=True)
+            return NOT_WHOLE
+
+    def _from_peer(self, order: Adopt, data: np.ndarray | None) -> Adopted:
+        """Take a peer's state from a copy of its bytes: the donor's file may change while it is read."""
+        if data is None:
+            return NOT_WHOLE
+        own = np.array(data)
+        if state_digest(own) != order.digest:
+            return NOT_WHOLE
+        state = from_bytes(own)
+        if not self._arithmetic.is_sound(state):
+            return NOT_WHOLE
+        self._arithmetic.adopt_peer(state, order.fragments)
+        return Adopted(order.digest)
+
+    def _from_snapshot(self, order: Adopt) -> Adopted:
+        if self._snapshots is None:
+            return NOT_WHOLE
+        state = self._read(order.snapshot)
+        if order.source == "own":
+            self._arithmetic.restore(state, self._state.n, self._state.base)
+        elif self._arithmetic.is_sound(state):
+            self._arithmetic.load_moments(state.moments)
+        else:
+            return NOT_WHOLE
+        return Adopted(state_digest(state.to_bytes()))
+
+    def _read(self, snapshot: int) -> StateArrays:
+        assert self._snapshots is not None
+        return learner_state(read_part(self._snapshots, snapshot, learner_part(self._state.learner)))

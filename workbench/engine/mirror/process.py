@@ -1,0 +1,258 @@
+"""Mirror process: the lease machine on a real store. It uploads a run, or as a standby downloads it until it wins."""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from concurrent.futures import Future, ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from workbench.config import registry
+from workbench.engine.mirror.supervision import MIRROR_FILE, MirrorSettings
+from workbench.engine.run_files import read_config, stored
+from workbench.engine.transport.control_link import Link
+from workbench.errors import ConfigError
+from workbench.supervisor.lease import PARTS, Contents, Create, Lease, Read, State
+from workbench.supervisor.machine import DONE, LOST, WRONG
+from workbench.tape.errors import TapeError
+from workbench.tape.mirror import bundles
+from workbench.tape.mirror.bucket import Bucket, StoreError
+from workbench.tape.mirror.copies import download_checkpoint, download_weights
+from workbench.tape.mirror.log import Log
+from workbench.tape.mirror.uploads import SEGMENT_BYTES, Uploads
+from workbench.tape.run_folder import RunFolder
+from workbench.training.checkpoint_files import keep_newest
+from workbench.utils.files import typed
+
+TURN_S = 0.1
+SCAN_EVERY_S = 1.0
+RETRY_S = 2.0
+"""Pause after a failed transfer of a bundle [s]."""
+CLOSE_PATIENCE_S = 90.0
+"""Time for which a run that is over waits for a store that fails [s]."""
+
+
+def main(link: Link, arguments: dict[str, Any]) -> int:
+    """Mirror the run ``arguments["run"]``; with ``arguments["standby"]`` wait for its lease first."""
+    folder = RunFolder(Path(arguments["run"]))
+    settings = stored(folder.path / MIRROR_FILE, MirrorSettings)
+    assert settings is not None
+    try:
+        code, line = MirrorProcess(link, folder, settings, arguments["standby"]).run()
+    except ConfigError as error:
+        code, line = WRONG, str(error)
+    link.send({"done": line, "code": code})
+    return 0
+
+
+class MirrorProcess:
+    """Driver of the lease machine: its own thread works on the log, and one more moves bundles."""
+
+    def __init__(self, link: Link, folder: RunFolder, settings: MirrorSettings, standby: bool) -> None:
+        self._link, self._folder, self._settings, self._standby = link, folder, settings, standby
+        self._kept = read_config(folder.path).snapshots_kept
+        self._orders: dict[str, Any] = {"alive": False, "address": "", "instance": ""}
+        self._errors = {"log": "", "files": ""}
+        self._reported: dict[str, Any] = {}
+        self._failing_since = self._synced_at = time.monotonic()
+        self._scans: deque[tuple[int, float]] = deque()  # length of the journal, and when it had that length
+        self._scan_at = self._retry_at = 0.0
+        self._uploads: Uploads | None = None
+        self._downloader = ThreadPoolExecutor(1, "download")
+        self._download: tuple[tuple[Any, ...], Future[None]] | None = None
+        self._lease: Lease | None = None
+        self._log: Log
+
+    def run(self) -> tuple[int, str]:
+        """Work until the run is over; return an exit code and a line if that ends the run, else (0, "")."""
+        busy = False
+        while not self._link.closed:
+            self._listen(0.0 if busy else TURN_S)
+            try:
+                lease = self._lease = self._lease or self._open()
+                busy = self._turn(lease)
+            except (TapeError, OSError) as error:
+                if self._standby and not isinstance(error, StoreError):
+                    return LOST, str(error)
+                busy = False
+                self._note("log", error)
+                if self._lease is not None:
+                    self._lease.failed(time.monotonic())
+            self._report()
+            if (outcome := self._outcome()) is not None:
+                return outcome
+        return DONE, ""
+
+    def _open(self) -> Lease:
+        settings = self._settings
+        self._log = log = Log(Bucket(settings.url))
+        number, last = log.newest(settings.after)
+        # An earlier process of this supervisor may have held the lease. A standby needs every segment in any case.
+        if self._standby or last is None or last.holder != settings.holders[-1]:
+            number, last = settings.after, log.entry(settings.after) if settings.after >= 0 else None
+            return Lease(settings.holders[-1], settings.lease_s, number, last, self._standby)
+        lease = Lease(settings.holders[-1], settings.lease_s, number - 1, None)
+        lease.found(time.monotonic(), last)
+        return lease
+
+    def _listen(self, timeout_s: float) -> None:
+        first = self._link.receive(timeout_s)
+        for message in [] if first is None else [first, *self._link.read()]:
+            if {**message, "alive": True} != {**self._orders, "alive": True}:
+                self._scan_at = 0.0  # a new address or the end follows records that must be mirrored with it
+                self._failing_since = time.monotonic()
+            self._orders = message
+
+    def _turn(self, lease: Lease) -> bool:
+        """Carry out at most one operation on the log; return whether there was one."""
+        wanted, backlog = lease.contents, False
+        if self._standby:
+            self._follow(lease)
+        elif lease.role == "holding":
+            wanted, backlog = self._wanted(lease)
+        request = lease.request(time.monotonic(), wanted, self._orders["alive"], backlog)
+        if isinstance(request, Read):
+            self._read(lease, request.number)
+        elif isinstance(request, Create):
+            segment = self._uploads.segment(lease.contents, request.entry.contents) if self._uploads else b""
+            if self._log.create(request.number, request.entry, segment):
+                lease.created(time.monotonic(), request.entry)
+                self._note("log", None)
+            else:
+                lease.conflict()
+        return request is not None
+
+    def _read(self, lease: Lease, number: int) -> None:
+        result = self._log.read(number)
+        if self._standby:
+            self._note("log", None)
+        if result is None:
+            lease.absent(time.monotonic())
+            return
+        if self._standby:
+            self._log.extend(self._folder.journal, *result)
+        lease.found(time.monotonic(), result[0])
+
+    # the holder
+
+    def _wanted(self, lease: Lease) -> tuple[Contents, bool]:
+        """Return the contents to commit next, and whether that cannot wait for the next renewal."""
+        assert lease.last is not None
+        closing, committed = self._orders.get("close"), lease.contents
+        if not self._folder.journal.exists():
+            return msgspec.structs.replace(committed, state="released" if closing else "held"), False
+        uploads = self._uploads = self._uploads or Uploads(self._log.bucket, self._folder, lease.last.term, self._kept)
+        now = time.monotonic()
+        if now >= self._scan_at:
+            uploads.scan()
+            if uploads.caught_up:
+                self._scan_at = now + SCAN_EVERY_S
+                self._scans.append((uploads.scanned, now))
+        while self._scans and self._scans[0][0] <= committed.journal_bytes:
+            self._synced_at = self._scans.popleft()[1]
+        transferring = self._tend(uploads, committed)
+        wanted = uploads.wanted(committed)
+        is_complete = uploads.caught_up and wanted.journal_bytes >= uploads.scanned
+        is_committed = (wanted.journal_bytes, wanted.bundles) == (committed.journal_bytes, committed.bundles)
+        state: State = closing if closing and is_complete and is_committed and not transferring else "held"
+        # Learners take the newest checkpoint of the entry that has the address, so a rollback must be read by then.
+        if uploads.caught_up:
+            address, instance = self._orders["address"], self._orders["instance"]
+        else:
+            address, instance = committed.address, committed.instance
+        backlog = uploads.scanned - committed.journal_bytes > (0 if closing else SEGMENT_BYTES)
+        return Contents(wanted.journal_bytes, wanted.bundles, address, instance, state), backlog
+
+    def _tend(self, uploads: Uploads, committed: Contents) -> bool:
+        """Keep bundles moving; return whether one is left to upload."""
+        if time.monotonic() < self._retry_at:
+            return True
+        failed_before = self._errors["files"]
+        try:
+            transferring = uploads.tend(committed, self._orders.get("final", False))
+        except (TapeError, OSError) as error:
+            self._retry_at = time.monotonic() + RETRY_S
+            self._note("files", error)
+            return True
+        if failed_before and not uploads.failing:
+            self._note("files", None)
+        return transferring
+
+    # the standby
+
+    def _follow(self, lease: Lease) -> None:
+        """Keep the newest checkpoint at hand, and report the takeover once all that was committed is here."""
+        won = lease.role == "holding"
+        goal = (won, lease.contents.bundles)
+        if self._download is not None:
+            fetched, job = self._download
+            if not job.done():
+                return
+            if isinstance(error := job.exception(), StoreError):
+                self._download, self._retry_at = None, time.monotonic() + RETRY_S
+                self._note("files", error)
+                return
+            job.result()
+            self._note("files", None)
+            if fetched == goal:
+                if won:
+                    self._standby = False
+                    self._link.send({"taken_over": True})
+                return
+        if time.monotonic() >= self._retry_at:
+            self._download = goal, self._downloader.submit(self._fetch, lease.contents, won)
+
+    def _fetch(self, contents: Contents, won: bool) -> None:
+        bucket, folder = self._log.bucket, self._folder
+        if PARTS in contents.bundles:
+            bundles.download(bucket, contents.bundles[PARTS], folder.path, self._is_new_part)
+        for note in (download_weights if won else download_checkpoint)(bucket, contents, folder):
+            print(note, flush=True)
+        keep_newest(folder.snapshots, 1)
+
+    def _is_new_part(self, path: str) -> bool:
+        """Return whether a custom part has to be downloaded; the syncer would execute it, so that needs trust."""
+        if (self._folder.path / path).exists():
+            return False
+        if not self._settings.trust:
+            name = path.removeprefix(f"{registry.FOLDER}/")
+            raise ConfigError(f"the run has gained Python code ({name}); start the standby again with --trust")
+        return True
+
+    # both
+
+    def _note(self, kind: str, error: Exception | None) -> None:
+        line = "" if error is None else str(error)
+        if line != self._errors[kind]:
+            print(line or f"the mirror works again ({kind})", flush=True)
+        if not any(self._errors.values()):
+            self._failing_since = time.monotonic()
+        self._errors[kind] = line
+
+    def _report(self) -> None:
+        lease = self._lease
+        report = {
+            "synced_at": self._synced_at,
+            "error": self._errors["log"] or self._errors["files"],
+            "checkpoint": max(lease.contents.checkpoints, default=None) if lease else None,
+            "term": lease.last.term if lease and lease.last else 0,
+        }
+        if report != self._reported:
+            self._reported = report
+            self._link.send({"report": report})
+
+    def _outcome(self) -> tuple[int, str] | None:
+        role, url = self._lease.role if self._lease else "", self._settings.url
+        if role == "fenced":
+            return LOST, (
+                f"another syncer has taken over {url}, so this one has stopped; the run goes on there: "
+                f"workbench inspect {typed(url)}"
+            )
+        if role == "done":
+            return DONE, f"the run at {url} has ended; the standby was not needed" if self._standby else ""
+        if "close" in self._orders and any(self._errors.values()):
+            return (DONE, "") if time.monotonic() - self._failing_since > CLOSE_PATIENCE_S else None
+        return None

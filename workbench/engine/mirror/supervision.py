@@ -1,0 +1,208 @@
+"""A run's mirror as its launcher and its supervisor see it: checks before the start, and the mirror process's life."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from workbench.engine.remote.auth import reachable
+from workbench.engine.run_files import stored
+from workbench.errors import ConfigError
+from workbench.supervisor import events as ev
+from workbench.supervisor.machine import AGAINST, DONE, LOST
+from workbench.tape.mirror.bucket import PROBES, Bucket, folder_of, mirror_url
+from workbench.tape.mirror.copies import open_mirror
+from workbench.tape.mirror.log import LOG, Log
+from workbench.tape.run_folder import RunFolder
+from workbench.utils.files import typed
+
+if TYPE_CHECKING:
+    from workbench.engine.supervisor.driver import SupervisorDriver
+
+MIRROR_FILE = "mirror.json"
+LEASE_S, LEASE_MIN_S, LEASE_MAX_S = 30.0, 1.0, 3600.0
+EVICTIONS = ("SIGTERM", "SIGUSR1")
+"""Reasons for a run's end that concern only the syncer's host: a standby goes on, and learners wait for it."""
+BEAT_S, SILENT_S = 0.2, 1.0
+"""Interval of the supervisor's signs of life, and the syncer's silence after which they stop [s]."""
+RESTART_S, CRASHES_MAX = 1.0, 5
+HURRY_S = 2.0
+"""Time for the last upload of a run whose owner has gone [s]."""
+
+
+class MirrorSettings(msgspec.Struct, frozen=True):
+    """A run folder's link to its mirror; it holds no credential.
+
+    ``holders`` are the names under which this folder has claimed the lease, the present one last. The folder has the
+    log up to entry ``after``. A ``standby`` follows it from there, and takes new custom parts only with ``trust``.
+    """
+
+    url: str
+    lease_s: float
+    holders: tuple[str, ...] = ()
+    after: int = -1
+    standby: bool = False
+    trust: bool = False
+
+    def for_next_term(self, after: int) -> MirrorSettings:
+        return msgspec.structs.replace(self, holders=(*self.holders, secrets.token_hex(8)), after=after)
+
+
+def check_lease(lease_s: float) -> float:
+    if not LEASE_MIN_S <= lease_s <= LEASE_MAX_S:
+        raise ConfigError(f"a lease of {lease_s:g} s; allowed: {LEASE_MIN_S:g} to {LEASE_MAX_S:g}")
+    return lease_s
+
+
+def check_apart(location: str | os.PathLike[str], run: Path) -> None:
+    """Refuse a mirror in the run's folder, which is lost with it, and a run in the mirror, which must hold no logs."""
+    folder, resolved = folder_of(mirror_url(location)), run.resolve()
+    if folder is not None and (folder.is_relative_to(resolved) or resolved.is_relative_to(folder)):
+        raise ConfigError(
+            f"the mirror {folder} and the run's folder {run} lie within each other; give a mirror on another disk"
+        )
+
+
+def new_mirror(location: str | os.PathLike[str], lease_s: float) -> MirrorSettings:
+    """Return the settings for a new run; refuse a place that is taken, or a store that cannot fence."""
+    check_lease(lease_s)
+    bucket = Bucket(location, create=True)
+    children = set(bucket.children()) - {PROBES}
+    if LOG in children and Log(bucket).entry(0) is not None:
+        raise ConfigError(
+            f"{bucket.url} already holds another run; continue it (workbench resume {typed(bucket.url)}), "
+            "or give a new URL"
+        )
+    if children:
+        raise ConfigError(f"{bucket.url} already holds other files; give a new URL")
+    bucket.check_conditional_writes()
+    return MirrorSettings(bucket.url, lease_s).for_next_term(-1)
+
+
+def continued_mirror(folder: RunFolder, journal_bytes: int) -> MirrorSettings | None:
+    """Return the settings for resuming a run in its own folder, None if it has no mirror.
+
+    Refuse a folder that the mirror has left behind: its history is no longer the run's.
+    """
+    settings = stored(folder.path / MIRROR_FILE, MirrorSettings)
+    if settings is None:
+        return None
+    try:
+        bucket = Bucket(settings.url, create=True)
+        if not set(bucket.children()) - {PROBES}:  # nothing had arrived, or it was emptied
+            return new_mirror(settings.url, settings.lease_s)
+        mirror = open_mirror(settings.url)
+        bucket.check_conditional_writes()
+    except ValueError as error:
+        raise ConfigError(f"{error}; to resume without a mirror, delete {folder.path / MIRROR_FILE}") from error
+    if mirror.entry.holder not in settings.holders or mirror.entry.contents.journal_bytes > journal_bytes:
+        raise ConfigError(
+            f"{settings.url} has gone on without {folder.path}; resume from there: "
+            f"workbench resume {typed(settings.url)}"
+        )
+    return MirrorSettings(settings.url, settings.lease_s, settings.holders).for_next_term(mirror.number)
+
+
+def is_mirrored(run: Path) -> bool:
+    return (run / MIRROR_FILE).exists()
+
+
+class Mirroring:
+    """The supervisor's end of the mirror process, which the supervisor's machine does not know.
+
+    Training never waits for it. It is ``standby`` until the lease is won and the weights are downloaded.
+    """
+
+    def __init__(self, driver: SupervisorDriver, settings: MirrorSettings) -> None:
+        self._driver, self._url = driver, settings.url
+        self.standby = settings.standby
+        self.process = ev.Managed("mirror", "mirror")
+        self._report: dict[str, Any] = {"synced_at": time.monotonic(), "error": "", "checkpoint": None, "term": 0}
+        self._crashes = 0
+        self._finished = False
+        self._closing_since: float | None = None
+
+    def start(self) -> None:
+        """Start the process, unless that is done."""
+        if not self.process.number:
+            self._report["synced_at"] = time.monotonic()
+            self._spawn()
+            self._beat()
+
+    def _spawn(self) -> None:
+        self.process.number += 1
+        self._driver.start_process(self.process)
+
+    def _beat(self) -> None:
+        """Tell the process all that it needs to know, again and again, so that one that was restarted knows it too."""
+        driver, ending = self._driver, self._driver.machine.ending
+        driver.after(BEAT_S, self._beat)
+        hangs = driver.syncer.state == "running" and driver.heard_s >= 0
+        hangs = hangs and time.monotonic() - driver.heard_s > SILENT_S and not ending.finished
+        listening = driver.listening if driver.by_hand and driver.address else None
+        message = {
+            "alive": not hangs,
+            "address": reachable(driver.address) if listening else "",
+            "instance": listening.instance if listening else "",
+        }
+        if ending.over:
+            in_order = ending.finished not in ("", "lost") and not driver.syncer.alive
+            state = "ended" if in_order and ending.finished not in EVICTIONS else "released"
+            # Also of a lost run whose disk is still there: a resume checks these weights against the journal.
+            at_rest = not driver.syncer.alive and driver.recorder.state == "ended" and driver.folder.slots.exists()
+            message |= {"close": state, "final": at_rest and not ending.hurry}
+        self.process.send(message)
+
+    def heard(self, message: dict[str, Any]) -> None:
+        if "report" in message:
+            self._report = message["report"]
+            self._crashes *= not self._report["term"]
+        elif "taken_over" in message:
+            self.standby = False
+            self._driver.machine.preparer.send({"go": True})
+        elif "done" in message:
+            self._finished = True
+            if message["done"]:  # it ends the run: this syncer is fenced, or this standby is not needed
+                self._driver.tell(ev.Lost(message["code"], message["done"]))
+
+    def ended(self, how: str) -> None:
+        """Start another process after a crash; a run whose mirror cannot work trains on, and says so."""
+        self.process.alive = False
+        if self._finished:
+            return
+        self._crashes += 1
+        self._report["error"] = f"its process ended ({how}); see {self._driver.folder.logs / 'mirror.log'}"
+        if self._closing_since is None or self._crashes < CRASHES_MAX:
+            self._driver.after(RESTART_S * min(self._crashes, CRASHES_MAX), self._spawn)
+        else:
+            self._finished = True
+        if self.standby and self._crashes >= CRASHES_MAX:
+            self._driver.tell(ev.Lost(LOST, f"the standby cannot follow {self._url}: {self._report['error']}"))
+
+    def is_closed(self) -> bool:
+        """Return whether nothing more will be uploaded of a run that is over."""
+        if self._closing_since is None:
+            self._closing_since = time.monotonic()
+        hurried = self._driver.machine.ending.hurry and time.monotonic() - self._closing_since > HURRY_S
+        return self._finished or hurried or self.standby or not self.process.number
+
+    def outcome(self, code: int, line: str) -> tuple[int, str]:
+        """Return the run's exit code and last line, with a warning if the mirror lacks its end."""
+        if code != DONE or not self._report["error"] or self.standby:
+            return code, line
+        return AGAINST, f"the run is complete in {self._driver.folder.path}, but not mirrored: {self._report['error']}"
+
+    def status(self) -> dict[str, Any]:
+        """Return the URL, the age of the newest mirrored event [s], the newest mirrored checkpoint and any error."""
+        report = dict(self._report)
+        return {
+            "url": self._url,
+            "standby": self.standby,
+            "lag_s": time.monotonic() - report.pop("synced_at"),
+            **report,
+        }

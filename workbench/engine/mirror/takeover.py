@@ -1,0 +1,92 @@
+"""Start of a run on another host, from its mirror: at once as a resume, or as a standby that waits for the lease."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from workbench.engine.launch import tell
+from workbench.engine.mirror.supervision import MirrorSettings, check_apart, check_lease
+from workbench.errors import ConfigError
+from workbench.supervisor.lease import Lease
+from workbench.tape.mirror.copies import Mirror, download_records, download_weights, open_mirror
+from workbench.tape.run_folder import RunFolder, check_free, clear, create_run_folder, next_folder
+from workbench.utils.files import typed
+
+POLL_S = 0.5
+
+
+@contextmanager
+def restored_folder(
+    location: str | os.PathLike[str],
+    out: str | Path | None,
+    checkpoint: int | None = None,
+    standby: bool = False,
+    lease_s: float | None = None,
+    trust: bool = False,
+) -> Iterator[tuple[RunFolder, MirrorSettings]]:
+    """Download a mirrored run into a new folder, which is removed again if the block raises.
+
+    The mirror is not changed: the supervisor claims the lease, and is fenced if another was faster.
+    """
+    if out is not None:
+        check_free(Path(out))
+    if lease_s is not None:
+        check_lease(lease_s)
+    mirror = open_mirror(location)
+    mirror.log.bucket.check_conditional_writes()
+    mirror = _once_resumable(mirror) if standby else _once_abandoned(mirror)
+    path = next_folder(mirror.url.rpartition("/")[2].strip(".") or "run") if out is None else Path(out)
+    check_apart(mirror.url, path)
+    existed = path.exists()
+    folder = create_run_folder(path, "")
+    try:
+        download_records(mirror, folder)
+        if not standby:
+            tell(download_weights(mirror.log.bucket, mirror.entry.contents, folder, checkpoint))
+        settings = MirrorSettings(mirror.url, lease_s or mirror.entry.lease_s, standby=standby, trust=trust)
+        yield folder, settings.for_next_term(mirror.number)
+    except BaseException:
+        clear(folder) if existed else shutil.rmtree(path, ignore_errors=True)
+        raise
+
+
+def _once_resumable(mirror: Mirror) -> Mirror:
+    """Wait for a run's first checkpoint; refuse a run that is over."""
+    if mirror.entry.contents.state == "held" and not mirror.entry.contents.resumable:
+        tell([f"waiting for the first checkpoint in {mirror.url}"])
+    while mirror.entry.contents.state == "held" and not mirror.entry.contents.resumable:
+        time.sleep(POLL_S)
+        mirror = mirror.refreshed()
+    if mirror.entry.contents.state == "ended":
+        raise ConfigError(
+            f"the run at {mirror.url} has ended; if it was stopped, continue it: "
+            f"workbench resume {typed(mirror.url)} --listen ADDRESS"
+        )
+    return _checked(mirror)
+
+
+def _once_abandoned(mirror: Mirror) -> Mirror:
+    """Wait until the lease has run out; refuse a run whose syncer renews it."""
+    if mirror.entry.contents.state == "held":
+        tell([f"waiting {mirror.entry.lease_s:g} s for the lease of {mirror.url} to run out"])
+        lease = Lease("", mirror.entry.lease_s, mirror.number, mirror.entry, standby=True)
+        while not lease.expired:
+            time.sleep(lease.poll_s)
+            if mirror.log.entry(mirror.number + 1) is not None:
+                raise ConfigError(
+                    f"the run at {mirror.url} is running; stop it first, or wait for its lease: "
+                    f"workbench syncer --standby {typed(mirror.url)} --listen ADDRESS"
+                )
+            lease.absent(time.monotonic())
+    return _checked(mirror)
+
+
+def _checked(mirror: Mirror) -> Mirror:
+    if not mirror.entry.contents.resumable:
+        raise ConfigError(f"{mirror.url} cannot be resumed: it holds no complete checkpoint; start a new run")
+    return mirror

@@ -1,0 +1,123 @@
+"""Cores and memory of a run's processes (keys ``machine.*``); `launchers.ROLES` has their niceness."""
+
+from __future__ import annotations
+
+import math
+import os
+
+from workbench.config import ModelConfig, RunConfig
+from workbench.config.combinations import has_rows
+from workbench.config.derived import facts_of
+from workbench.errors import ConfigError
+from workbench.host.cores import APART, NOWHERE, apart, cores_of, free_memory, parse_cores, usable_cores
+from workbench.training.process_setup import threads_of
+
+LEARNER_BYTES = 110_000_000
+"""Memory of a learner beside what it shares with the others and what grows with the model (measured, jaxlib 0.10)."""
+BYTES_PER_PARAMETER = 40
+"""Of a learner: params, opt_state, grads, copies for the syncer, and the activations of a small batch."""
+SLOWER_MAX = 8
+"""Learners for each core from which on the user is warned that the run will be slow."""
+FILLED_MAX = 0.8
+"""Share of the free memory from which on the user is warned that the run needs too much."""
+
+
+def place_of(config: RunConfig, learner: int) -> tuple[int, ...]:
+    """Return the cores of a process, empty for all; added learners are placed as ``m mod learners``.
+
+    Other processes are only pinned by ``apart``, to the cores that the learners' steps leave free.
+    """
+    if config.machine.cores == APART:
+        return _apart(config)[learner % config.learners if learner >= 0 else -1]
+    if learner < 0 or not hasattr(os, "sched_getaffinity"):
+        return ()
+    return cores_of(config.machine.cores, learner % config.learners, config.learners, sorted(os.sched_getaffinity(0)))
+
+
+def beside_steps(config: RunConfig) -> tuple[int, ...]:
+    """Return the cores of a learner's other threads, empty for those of its process."""
+    return _apart(config)[-1] if config.machine.cores == APART else ()
+
+
+def _apart(config: RunConfig) -> list[tuple[int, ...]]:
+    available = sorted(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else []
+    return apart(config.learners, threads_of(config) or max(1, len(available) - 1), available)
+
+
+def check_cores(config: RunConfig) -> None:
+    """Refuse cores that this process, and so the run, may not use; the `ConfigError` lists those it may."""
+    text = config.machine.cores
+    if text == NOWHERE:
+        return
+    if not hasattr(os, "sched_getaffinity"):
+        raise ConfigError(f"machine.cores = {text!r}: this system pins no process; allowed here: {NOWHERE}")
+    available = sorted(os.sched_getaffinity(0))
+    if text == APART:
+        try:
+            _apart(config)
+        except ValueError as error:
+            raise ConfigError(
+                f"machine.cores = {APART!r}: {error}; set machine.threads or learners lower, or machine.cores = spread"
+            ) from error
+        return
+    missing = sorted({core for cores in parse_cores(text) for core in cores} - set(available))
+    if missing:
+        raise ConfigError(
+            f"machine.cores = {text!r}: core {missing[0]} cannot be used here; allowed: "
+            f"{', '.join(map(str, available))}"
+        )
+
+
+def parameters_of(model: ModelConfig) -> int:
+    """Return the parameters of a built-in model, without loading JAX."""
+    if model.kind == "gpt2":
+        facts = facts_of(model.pretrained)
+        width = facts["n_embd"]
+        return (facts["vocab_size"] + facts["n_positions"] + 2) * width + facts["n_layer"] * (12 * width + 13) * width
+    attention = 2 * model.width * (model.heads + model.kv_heads) * model.head_size
+    if model.qkv_bias:
+        attention += (model.heads + 2 * model.kv_heads) * model.head_size
+    if model.qk_norm:
+        attention += 2 * model.head_size
+    experts, routers = (model.experts, model.experts * model.width) if model.kind == "moe" else (1, 0)
+    layer = attention + experts * 3 * model.width * model.mlp + routers + 2 * model.width
+    return model.layers * layer + (1 if model.tie_embeddings else 2) * model.vocab * model.width + model.width
+
+
+def memory_needed(config: RunConfig) -> int:
+    """Return the memory of all learners and their rows [bytes]; that of a custom model `training.memory` checks."""
+    params = 0 if config.model.own else parameters_of(config.model)
+    per_parameter = BYTES_PER_PARAMETER + 4 * config.inner.gradient_delay
+    nbytes = config.learners * (LEARNER_BYTES + per_parameter * params)
+    if has_rows(config.topology):
+        from workbench.algorithms.gossip import rows_bytes  # loads numba, which would delay the start of every run
+
+        nbytes += rows_bytes(config, params)
+    return nbytes
+
+
+def crowding(config: RunConfig, cores: int, free: float) -> str:
+    """Return a note about a run that is too much for a machine, with what to choose instead, "" if it fits.
+
+    ``cores`` counts those that the run may use; ``free`` is the free memory [bytes].
+    """
+    needed = memory_needed(config)
+    slower = config.learners / cores
+    full = needed > FILLED_MAX * free
+    if slower < SLOWER_MAX and not full:
+        return ""
+    memory = f"about {needed / 1e9:.1f} GB of memory" + (" beside the model" if config.model.own else "")
+    memory += f" of {free / 1e9:.1f} GB free" if free < math.inf else ""
+    fits = max(1, 2 * cores)
+    if full:
+        fits = max(1, min(fits, int(FILLED_MAX * free / needed * config.learners)))
+    return (
+        f"{config.learners} learners on {cores} core{'s' if cores > 1 else ''}: they need {memory}, and a step takes "
+        f"about {slower:.0f} times as long as with one learner for each core; --clock virtual runs the same protocol "
+        f"in one process, and --set learners={fits} fits this machine"
+    )
+
+
+def crowding_here(config: RunConfig) -> str:
+    """Return the note of `crowding` for this machine as it is now."""
+    return crowding(config, usable_cores(), free_memory())

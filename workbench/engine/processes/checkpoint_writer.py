@@ -1,0 +1,195 @@
+"""Snapshots of a run: the syncer lays their parts into mapped files, and the keeper process writes them to disk.
+
+The keeper starts with the first snapshot. No other process needs the libraries that write arrays.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import deque
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import numpy as np
+
+from workbench.algorithms.syncer_arithmetic import OuterState, SyncerArithmetic
+from workbench.engine.processes import child
+from workbench.engine.run_files import read_config
+from workbench.engine.transport.blocks import BlockError, BlockReader, BlockWriter, Descriptor
+from workbench.engine.transport.control_link import Link
+from workbench.protocol.actions import KeepPart, TakeSnapshot, WriteSnapshot
+from workbench.protocol.events import SnapshotWritten
+from workbench.training.checkpoint_files import SYNCER, keep_newest, learner_part, sweep, write_snapshot
+from workbench.training.states import StateArrays, SyncerPart, from_bytes, learner_arrays
+
+PREFIX = "snapshot-"
+"""Prefix of the names of a snapshot's files."""
+OVERTAKEN = "a fragment was merged twice before it was copied"
+FOLDER = "snapshots"
+
+
+class Taking:
+    """Parts of one snapshot.
+
+    ``parts`` says where they lie, by name, and ``rules`` the outer optimiser of each fragment. Those of learners that
+    came over the network are in ``far`` (nbytes,). ``fault`` is why the snapshot failed, empty if it did not.
+    """
+
+    def __init__(self, folder: Path, number: int) -> None:
+        self._folder, self.number = folder, number
+        self.rules: list[str] = []
+        self.parts: dict[str, Descriptor] = {}
+        self.far: dict[str, np.ndarray] = {}
+        self.fault = ""
+
+    def _path(self, name: str) -> Path:
+        return self._folder / f"{PREFIX}{self.number}-{name}"
+
+    def lay(self, name: str, nbytes: int, write: Callable[[np.ndarray], Any]) -> None:
+        """Let ``write`` put bytes (nbytes,) to where the writer finds them."""
+        try:
+            self.parts[name] = BlockWriter(self._path(name), 1, nbytes).fill(nbytes, write)
+        except OSError as error:
+            self.fault = f"there is no room for it: {error.strerror or error}"
+
+    def link(self, name: str, descriptor: Descriptor) -> bool:
+        """Keep a learner's file under a name that survives the learner; return False if it is gone already."""
+        path = self._path(name)
+        try:
+            os.link(self._folder / descriptor.file, path)
+        except OSError:
+            return False
+        self.parts[name] = msgspec.structs.replace(descriptor, file=path.name)
+        return True
+
+    def remove(self) -> None:
+        for path in self._folder.glob(f"{PREFIX}{self.number}-*"):
+            path.unlink(missing_ok=True)
+
+
+class SnapshotTaker:
+    """One snapshot at a time, as the machine orders it; ``wake`` is called from the thread when results are ready."""
+
+    def __init__(self, arithmetic: SyncerArithmetic, wire: Any, folder: Path, wake: Callable[[], None]) -> None:
+        self._arithmetic, self._wire, self._folder, self._wake = arithmetic, wire, folder, wake
+        self._thread = ThreadPoolExecutor(1, "snapshot")
+        self._taking: Taking | None = None
+        self._ready: deque[dict[str, Any]] = deque()
+        self._failed: deque[SnapshotWritten | BaseException] = deque()
+        for stale in folder.glob(f"{PREFIX}*"):  # left by a syncer that was killed
+            stale.unlink(missing_ok=True)
+
+    # the machine's orders
+
+    def take(self, order: TakeSnapshot) -> None:
+        """Store Theta and outer state of these versions, while merges write other slots."""
+        taking = self._taking = Taking(self._folder, order.snapshot)
+        self._run(self._lay_own, taking, order.versions)
+
+    def keep(self, order: KeepPart) -> None:
+        taking, name = self._taking, learner_part(order.learner)
+        if taking is None:
+            return
+        near = self._wire.place(order.handle)
+        if near is None or not taking.link(name, near):
+            taking.far[name] = self._wire.payload(order.handle)
+
+    def write(self, order: WriteSnapshot) -> None:
+        if self._taking is not None:
+            self._run(self._order, self._taking, order)
+
+    def drop(self, number: int) -> None:
+        """Drop a finished snapshot, written or not; the next one may already be in progress."""
+        if self._taking is not None and self._taking.number == number:
+            self._taking = None
+        self._run(Taking(self._folder, number).remove)
+
+    # their results
+
+    def orders(self) -> list[dict[str, Any]]:
+        return [self._ready.popleft() for _ in range(len(self._ready))]
+
+    def failed(self) -> list[SnapshotWritten]:
+        """Return failed snapshots; raise the thread's error."""
+        found = []
+        while self._failed:
+            failed = self._failed.popleft()
+            if isinstance(failed, BaseException):
+                raise failed
+            found.append(failed)
+        return found
+
+    # the thread
+
+    def _run(self, job: Callable[..., None], *arguments: Any) -> None:
+        self._thread.submit(job, *arguments).add_done_callback(self._finished)
+
+    def _finished(self, job: Future[None]) -> None:
+        if (error := job.exception()) is not None:
+            self._failed.append(error)
+        self._wake()
+
+    def _lay_own(self, taking: Taking, versions: list[int]) -> None:
+        found = self._arithmetic.kept(versions)
+        if found is None:
+            taking.fault = OVERTAKEN
+            return
+        thetas, outers = found
+        taking.rules = [outer.rule for outer in outers]
+        rows = ((np.array([o.steps], np.int64), o.vectors, np.frombuffer(o.memory, np.uint8)) for o in outers)
+        arrays = [array for row in rows for array in row]
+        state = StateArrays(thetas, arrays, {}, {})
+        taking.lay(SYNCER, state.nbytes, state.to_bytes)
+        if self._arithmetic.kept(versions) is None:
+            taking.fault = OVERTAKEN
+
+    def _order(self, taking: Taking, order: WriteSnapshot) -> None:
+        for name, data in taking.far.items():
+            taking.lay(name, data.nbytes, partial(np.copyto, src=data))
+        if taking.fault:
+            self._failed.append(SnapshotWritten(order.snapshot, 0, taking.fault))
+            return
+        manifest = {**order.manifest, "outer": taking.rules}
+        self._ready.append({"write_snapshot": order.snapshot, "manifest": manifest, "parts": taking.parts})
+
+
+def main(link: Link, arguments: dict[str, Any]) -> int:
+    """Write snapshots of the run ``arguments["run"]`` until told to close: this is the keeper process."""
+    folder, runtime = Path(arguments["run"]) / FOLDER, Path(arguments["runtime"])
+    kept = read_config(folder.parent).snapshots_kept
+    sweep(folder)
+    for message in child.told(link):
+        if "write_snapshot" in message:
+            number, digest, reason = message["write_snapshot"], 0, ""
+            try:
+                places = msgspec.convert(message["parts"], dict[str, Descriptor])
+                parts = {name: _bytes(runtime, place) for name, place in places.items()}
+                digest = write(folder, number, message["manifest"], parts)
+                keep_newest(folder, kept)
+            except (OSError, ValueError, BlockError) as error:
+                reason = f"it could not be written: {getattr(error, 'strerror', None) or error}"
+            link.send({"snapshot_written": number, "digest": digest, "reason": reason})
+    return 0
+
+
+def write(folder: Path, number: int, manifest: dict[str, Any], parts: dict[str, np.ndarray]) -> int:
+    """Write one snapshot from the bytes (nbytes,) of its parts; return the digest of the syncer's."""
+    own = from_bytes(parts.pop(SYNCER))
+    rows = zip(manifest["outer"], own.moments[::3], own.moments[1::3], own.moments[2::3], strict=True)
+    outers = [OuterState(rule, int(steps[0]), vectors, memory.tobytes()) for rule, steps, vectors, memory in rows]
+    part = SyncerPart(own.parameters, outers)
+    learners = {name: learner_arrays(from_bytes(data)) for name, data in parts.items()}
+    write_snapshot(folder, number, manifest, {SYNCER: part.arrays(), **learners})
+    return part.digest
+
+
+def _bytes(runtime: Path, place: Descriptor) -> np.ndarray:
+    """Return a copy (nbytes,) of the bytes in a mapped file; `ValueError` if they are not there any more."""
+    out = np.empty(place.nbytes, np.uint8)
+    if not BlockReader(runtime / place.file, place.nbytes, 1).read(place, out):
+        raise ValueError(f"{place.file} is gone")
+    return out

@@ -1,0 +1,186 @@
+"""Processes of the operating system: forks, death with the parent, niceness, signals, logs, and waiting."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import faulthandler
+import gc
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+import traceback
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import psutil
+
+from workbench.engine.transport.control_link import Link
+from workbench.training.environment import MALLOC_ADVICE
+from workbench.utils.environ import user_environment
+from workbench.utils.files import private
+
+PR_SET_PDEATHSIG = 1
+PR_SET_NAME = 15
+PARENT_EVERY_S = 0.25
+LINE_MAX = 300
+NOTICES = (signal.SIGTERM, signal.SIGUSR1)
+"""Signals of a machine that is about to be taken away: SLURM, Kubernetes and spot machines send them."""
+
+
+def environment() -> dict[str, str]:
+    """Return the environment for a new interpreter: with this very package on its path, and good memory settings."""
+    package_root = str(Path(__file__).resolve().parents[3])
+    paths = [package_root, *filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))]
+    return {**MALLOC_ADVICE, **user_environment(), "PYTHONPATH": os.pathsep.join(dict.fromkeys(paths))}
+
+
+def start(module: str, *words: str, log: Path, **options: Any) -> subprocess.Popen[bytes]:
+    """Run a module in an interpreter of its own; what it prints is appended to a log (0600)."""
+    with open(log, "ab", opener=private) as file:
+        command = [sys.executable, "-m", module, *words]
+        return subprocess.Popen(command, stdout=file, stderr=file, env=environment(), **options)
+
+
+def fork(main: Callable[[], int], tied: bool = True, kept: int = -1) -> int:
+    """Return the pid of a new process that does this and ends; if ``tied``, it dies with this one.
+
+    If a file descriptor is ``kept``, no other is: locks and connections of this process would last as long as the new
+    one.
+    """
+    parent, pid = os.getpid(), os.fork()
+    if pid == 0:
+
+        def life() -> int:
+            if tied:
+                die_with_parent(parent)
+            if kept >= 0:
+                gc.freeze()  # no inherited object may close a number that is used again
+                os.closerange(3, kept)
+                os.closerange(kept + 1, os.sysconf("SC_OPEN_MAX"))
+            return main()
+
+        run_and_leave(life)
+    return pid
+
+
+def die_with_parent(parent: int) -> None:
+    """End this process when its parent dies, at once if it is dead already."""
+    if sys.platform == "linux":
+        ctypes.CDLL(None, use_errno=True).prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
+    else:
+        threading.Thread(target=_watch_parent, args=(parent,), name="parent", daemon=True).start()
+    if os.getppid() != parent:
+        os._exit(1)
+
+
+def _watch_parent(parent: int) -> None:
+    while os.getppid() == parent:
+        time.sleep(PARENT_EVERY_S)
+    os._exit(1)
+
+
+def name_process(name: str) -> None:
+    if sys.platform == "linux":
+        ctypes.CDLL(None, use_errno=True).prctl(PR_SET_NAME, name.encode()[:15], 0, 0, 0)
+
+
+def default_signals() -> None:
+    """Ignore Ctrl-C and SIGUSR1, which the supervisor handles; let SIGTERM end this process."""
+    signal.set_wakeup_fd(-1)
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    signal.signal(signal.SIGUSR1, signal.SIG_IGN)
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+
+
+def log_to(path: Path) -> None:
+    """Append stdout and stderr, of all libraries, to a file (0600)."""
+    with open(path, "ab", opener=private) as file:
+        os.dup2(file.fileno(), 1)
+        os.dup2(file.fileno(), 2)
+    sys.stdout = os.fdopen(1, "w", buffering=1, closefd=False)
+    sys.stderr = os.fdopen(2, "w", buffering=1, closefd=False)
+    faulthandler.enable(sys.stderr)
+
+
+def settle(nice: int, cores: Sequence[int]) -> None:
+    """Lower the priority, and pin the process to cores if any are given."""
+    if nice:
+        os.nice(nice)
+    stay_on(cores)
+
+
+def stay_on(cores: Sequence[int]) -> None:
+    """Pin the calling thread, and those that it starts, to these cores; release them if none are given."""
+    if cores and hasattr(os, "sched_setaffinity"):
+        os.sched_setaffinity(0, cores)
+
+
+def move_aside(beside: Sequence[int]) -> tuple[int, ...]:
+    """Move the calling thread, and those that it starts later, to the cores ``beside``; return those that it leaves.
+
+    Threads that exist keep theirs. Without ``beside`` it stays, and the result is empty.
+    """
+    if not beside or not hasattr(os, "sched_getaffinity"):
+        return ()
+    left = tuple(sorted(os.sched_getaffinity(0)))
+    stay_on(beside)
+    return left
+
+
+def told(link: Link) -> Iterator[dict[str, Any]]:
+    """Yield the messages of the process that gives the orders, until it says ``close`` or is gone."""
+    while not link.closed:
+        message = link.receive(3600.0) or {}
+        if "close" in message:
+            return
+        yield message
+
+
+def wait_for(what: Callable[[], Any], limit_s: float, every_s: float = 0.05) -> bool:
+    """Return whether something has become true before the limit [s]."""
+    until = time.monotonic() + limit_s
+    while not what():
+        if time.monotonic() > until:
+            return False
+        time.sleep(every_s)
+    return True
+
+
+def how_ended(code: int) -> str:
+    """Return how a process ended from its exit code, which is negative for a signal: ``exit 0``, ``SIGKILL``."""
+    return signal.Signals(-code).name if code < 0 else f"exit {code}"
+
+
+def is_stopped(pid: int) -> bool:
+    """Return whether a process of this machine is suspended by a signal or a debugger."""
+    try:
+        return pid > 0 and psutil.Process(pid).status() in (psutil.STATUS_STOPPED, psutil.STATUS_TRACING_STOP)
+    except psutil.Error:
+        return False
+
+
+def last_line(error: BaseException) -> str:
+    """Return the line of a traceback that names the error."""
+    return "".join(traceback.format_exception_only(error)).strip().partition("\n")[0][:LINE_MAX]
+
+
+def run_and_leave(main: Callable[[], int]) -> None:
+    """Run ``main`` and end this process with its code, without exit handlers: in a fork they belong to the parent."""
+    code = 3
+    try:
+        code = main()
+    except SystemExit as leave:
+        code = leave.code if isinstance(leave.code, int) else 3
+    except BaseException:
+        sys.excepthook(*sys.exc_info())
+    finally:
+        for stream in (sys.stdout, sys.stderr):
+            with contextlib.suppress(OSError, ValueError):
+                stream.flush()
+        os._exit(code)

@@ -1,0 +1,82 @@
+"""Evaluator process: it reads one consistent set of committed versions and reports their validation loss."""
+
+from __future__ import annotations
+
+import time
+from functools import cached_property
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from workbench.algorithms.fragment_slots import FragmentSlots, read_slots
+from workbench.datasets import open_text
+from workbench.engine.processes import child
+from workbench.engine.run_files import read_config
+from workbench.engine.transport.control_link import Link
+from workbench.errors import ConfigError
+from workbench.host.cores import compiled
+from workbench.tape.run_folder import RunFolder
+from workbench.training.checkpoint_files import load_initial
+from workbench.training.initial_weights import fragmentation_of
+from workbench.training.program import TrainingProgram, enable_compile_cache
+
+
+def main(link: Link, arguments: dict[str, Any]) -> int:
+    """Answer requests for evaluations of the run ``arguments["run"]`` until told to close."""
+    try:
+        evaluator = Evaluator(Path(arguments["run"]))
+    except ConfigError as error:
+        link.send({"failed": str(error)})
+        return 2
+    link.send({"up": True})
+    for message in child.told(link):
+        if "evaluate" in message:
+            link.send(evaluator.answer(message))
+    return 0
+
+
+class Evaluator:
+    """Committed fragments of a run, and their loss."""
+
+    def __init__(self, run: Path) -> None:
+        enable_compile_cache(compiled())
+        self.run = run
+        self.config = read_config(run)
+        self.sizes = fragmentation_of(self.config).sizes
+
+    @cached_property
+    def _program(self) -> TrainingProgram:
+        return TrainingProgram(self.config, open_text(self.config.data, self.run), self.run)
+
+    @cached_property
+    def _slots(self) -> list[FragmentSlots]:
+        return read_slots(RunFolder(self.run).slots, self.sizes)
+
+    def answer(self, request: dict[str, Any]) -> dict[str, Any]:
+        """Return the loss of the requested versions, or ``missed`` if one of them was overwritten."""
+        began = time.monotonic()
+        weights = self.weights(request["versions"])
+        if weights is None:
+            return {"missed": request["evaluate"]}
+        found = self._program.scores(weights)
+        return {
+            "evaluated": request["evaluate"],
+            "versions": request["versions"],
+            "tokens": request["tokens"],
+            "loss": found.loss,
+            **found.detail,
+            "seconds": time.monotonic() - began,
+        }
+
+    def weights(self, versions: list[int]) -> list[np.ndarray] | None:
+        """Return copies (size,) of exactly these versions, None if one is gone."""
+        if not any(versions):
+            return load_initial(self.run, self.sizes)
+        found = []
+        for slots, version in zip(self._slots, versions, strict=True):
+            values = np.empty(slots.theta.shape[1], np.float32)
+            if not slots.read(version, values):
+                return None
+            found.append(values)
+        return found

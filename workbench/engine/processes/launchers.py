@@ -1,0 +1,227 @@
+"""Processes of a run, and how they start: as forks of a process that has imported their libraries.
+
+So a child starts in a fraction of the time of an interpreter with JAX, and shares the memory of its imports. The
+parent touches no device: a fork after that would hang. The supervisor is such a parent. A process that may have used a
+device has a new interpreter do it (`begin`).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+import multiprocessing
+import os
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Sequence
+from functools import partial
+from importlib import import_module
+from multiprocessing.connection import Connection
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from workbench.config import RunConfig
+from workbench.datasets.corpus import keep_text, open_text
+from workbench.engine.processes import child
+from workbench.engine.run_files import read_config
+from workbench.engine.transport.control_link import Link, pair
+from workbench.errors import ConfigError
+from workbench.supervisor.events import Managed
+from workbench.training.process_setup import apply_variables
+
+
+class Role(NamedTuple):
+    """Kind of process: its module, which has ``main(link, arguments) -> exit code``, and its niceness.
+
+    An ``orderly`` process ends the run in order when its supervisor is gone, and so outlives it for some seconds.
+    """
+
+    module: str
+    nice: int = 0
+    orderly: bool = False
+
+
+ROLES = {
+    "prepare": Role("workbench.engine.processes.prepare"),
+    "syncer": Role("workbench.engine.syncer.process", orderly=True),
+    "learner": Role("workbench.engine.learner.process", 5),
+    "reference": Role("workbench.engine.microbenchmarks", 5),
+    "recorder": Role("workbench.engine.processes.recorder", 10, orderly=True),
+    "keeper": Role("workbench.engine.processes.checkpoint_writer", 10),
+    "mirror": Role("workbench.engine.mirror.process", 5),
+    "evaluator": Role("workbench.engine.processes.evaluator", 15),
+}
+PRELOADED = (
+    "jax",
+    "flax.nnx",
+    "optax",
+    "numba",
+    "zmq",
+    *(ROLES[role].module for role in ("prepare", "syncer", "evaluator", "learner")),
+)
+READING_S = 10.0
+"""Longest wait for the run's text after the imports, in which Ctrl-C has no effect [s]. If there are too many files for
+it, each process reads them."""
+DIGESTED_BYTES_MAX = 1 << 28
+"""Largest text whose digests are computed beside the imports; for others the run would wait [bytes]."""
+ORDER_LIMIT_S = 10.0
+
+
+def preload() -> None:
+    """Import what the processes need; garbage collection leaves it alone, so that forks share its memory."""
+    gc.disable()  # until all is loaded: nothing of it is garbage
+    for module in PRELOADED:
+        import_module(module)
+    gc.enable()
+    gc.collect()
+    gc.freeze()
+
+
+def preload_with_text(run: Path) -> None:
+    """Import what the processes of a run need, and read its text meanwhile, which all of them share."""
+    fork = multiprocessing.get_context("fork")
+    receiver, sender = fork.Pipe(duplex=False)
+    reader = fork.Process(target=_read_text, args=(run, sender, os.getpid()))
+    reader.start()
+    sender.close()
+    try:
+        preload()
+        with contextlib.suppress(EOFError):  # the text cannot be read, as the preparing process will report
+            if receiver.poll(READING_S):
+                keep_text(*receiver.recv())
+    finally:
+        reader.kill()
+        reader.join()
+        receiver.close()
+
+
+def _read_text(run: Path, sender: Connection, parent: int) -> None:
+    """Send the text of a run, or nothing if it cannot be read."""
+    child.die_with_parent(parent)
+    with contextlib.suppress(ConfigError, OSError):
+        data = read_config(run).data
+        text = open_text(data, run)
+        if text.train.size + text.heldout.size <= DIGESTED_BYTES_MAX:
+            _ = text.train.digests, text.heldout.digests
+        sender.send((data, text))
+
+
+def load_programs(config: RunConfig, run: Path | None = None) -> None:
+    """Load the kernels of all processes, or compile them, and trace the learners' step."""
+    from workbench.algorithms.syncer_arithmetic import warm_up
+    from workbench.training.optimizers import INNER_OPTIMIZERS
+    from workbench.training.program import TrainingProgram
+
+    with contextlib.suppress(OSError, ConfigError):  # the process that needs what is missing will report it
+        warm_up()
+        custom = config.data.own or config.model.own or config.inner.optimizer not in INNER_OPTIMIZERS
+        if custom or config.inner.mesh or config.model.pretrained:
+            return  # they may touch a device or start threads, which forks do not survive
+        program = TrainingProgram(config, open_text(config.data, run))
+        program.train_step.trace(program.batch(0, 1))
+
+
+class Order(NamedTuple):
+    """Description of a new process; without ``cores`` it may use all, and ``arguments`` are for its module."""
+
+    role: str
+    label: str
+    log: str
+    cores: Sequence[int]
+    environment: dict[str, str]
+    arguments: dict[str, Any]
+
+
+def live(order: Order, link: Link) -> int:
+    """Live as this process; return its exit code."""
+    child.default_signals()
+    child.name_process(f"wb-{order.label}")
+    child.log_to(Path(order.log))
+    role = ROLES[order.role]
+    child.settle(role.nice, order.cores)
+    apply_variables(order.environment)
+    code: int = import_module(role.module).main(link, order.arguments)
+    return code
+
+
+class Local:
+    """Launcher for processes of this machine, which are forks of this one; what they print goes to ``logs``."""
+
+    def __init__(self, logs: Path) -> None:
+        self.logs = logs
+        self._children: dict[int, Managed] = {}
+
+    def start(
+        self, managed: Managed, arguments: dict[str, Any], environment: dict[str, str], cores: Sequence[int]
+    ) -> None:
+        managed.link, theirs = pair()
+        log = str(self.logs / f"{managed.label}.log")
+        order = Order(managed.role, managed.label, log, cores, environment, arguments)
+        with theirs:
+            life, orderly = partial(_live_on, theirs, order), ROLES[managed.role].orderly
+            managed.pid = child.fork(life, tied=not orderly, kept=theirs.fileno())
+        self._children[managed.pid] = managed
+
+    def signal(self, managed: Managed, name: str) -> None:
+        if managed.pid in self._children:
+            os.kill(managed.pid, signal.Signals[name])
+
+    def ended(self) -> list[tuple[Managed, str]]:
+        """Return the processes that have ended since the last call, and how."""
+        found = []
+        for pid in list(self._children):
+            gone, status = os.waitpid(pid, os.WNOHANG)
+            if gone:
+                managed = self._children.pop(pid)
+                managed.pid = 0
+                found.append((managed, child.how_ended(os.waitstatus_to_exitcode(status))))
+        return found
+
+    def stop(self) -> None:
+        for pid in self._children:
+            os.kill(pid, signal.SIGKILL)
+        for pid in self._children:
+            os.waitpid(pid, 0)
+
+
+def _live_on(sock: socket.socket, order: Order) -> int:
+    return live(order, Link(sock))
+
+
+def begin(orders: Sequence[Order], log: Path) -> tuple[subprocess.Popen[bytes], list[Link]]:
+    """Start processes by an interpreter of their own, which costs the time of its imports; return links to them.
+
+    The first of them is that interpreter, and the others end with it.
+    """
+    links, ends = zip(*(pair() for _ in orders), strict=True)
+    descriptors = [end.fileno() for end in ends]
+    words = map(str, (os.getpid(), *descriptors))
+    process = child.start(__name__, *words, log=log, stdin=subprocess.DEVNULL, pass_fds=descriptors)
+    for link, end, order in zip(links, ends, orders, strict=True):
+        end.close()
+        link.send(order._asdict())
+    return process, list(links)
+
+
+def main() -> int:
+    """Live as the first of the processes whose sockets are on the command line, after the parent's pid."""
+    parent, own, *others = map(int, sys.argv[1:])
+    child.die_with_parent(parent)
+    preload()
+    for fd in others:
+        child.fork(partial(_live_as_told, fd), kept=fd)
+        os.close(fd)
+    return _live_as_told(own)
+
+
+def _live_as_told(fd: int) -> int:
+    """Live as the first message says."""
+    link = Link(socket.socket(fileno=fd))
+    order = link.receive(ORDER_LIMIT_S)
+    return 0 if order is None else live(Order(**order), link)
+
+
+if __name__ == "__main__":
+    child.run_and_leave(main)  # unloading all imports would only take time

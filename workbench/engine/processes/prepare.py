@@ -1,0 +1,140 @@
+"""Preparation of a run: its data is checked, its first weights are made, its journal gets its header.
+
+For a resume its committed fragments are checked, or those of a snapshot are put in their place. This is a process of
+its own, because it loads model code and a device, which supervisor and syncer do without.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from workbench.algorithms.buffer_size import check_buffer_fits
+from workbench.algorithms.syncer_arithmetic import load_parts
+from workbench.config import flatten
+from workbench.datasets import open_text
+from workbench.engine.processes import child
+from workbench.engine.remote.auth import LISTENING_FILE
+from workbench.engine.resume import RESUME_FILE, Wish, find
+from workbench.engine.run_files import read_config, read_plan, stored
+from workbench.engine.supervisor.coordinators import Resumed
+from workbench.engine.syncer.mergers import mapped_arithmetic
+from workbench.engine.transport.control_link import Link
+from workbench.errors import ConfigError
+from workbench.faults.plan import REAL, facts_of
+from workbench.host.cores import compiled
+from workbench.models.custom import constants_note
+from workbench.protocol.records import SYNCER, Kind, Record
+from workbench.protocol.settings import fixed_settings_of, settings_book_of
+from workbench.protocol.syncer import restart
+from workbench.tape.checkpoints.resume_point import Resumable, rest_for, slots_of
+from workbench.tape.errors import TapeError, is_full, no_room
+from workbench.tape.journal.file import JournalWriter
+from workbench.tape.run_files import fragmentation_of_header
+from workbench.tape.run_folder import RunFolder
+from workbench.training.checkpoint_files import SYNCER as SYNCER_PART
+from workbench.training.checkpoint_files import SnapshotDamaged, read_manifest, read_part, save_initial, sweep
+from workbench.training.checks import checked_weights
+from workbench.training.environment import fingerprint
+from workbench.training.frozen_file import save_frozen
+from workbench.training.program import TrainingProgram, enable_compile_cache, run_header
+from workbench.training.states import syncer_part
+
+
+def main(link: Link, arguments: dict[str, Any]) -> int:
+    """Prepare the run folder ``arguments["run"]``; report facts for the supervisor, or the error."""
+    folder = RunFolder(Path(arguments["run"]))
+    if arguments["standby"] and not _await_takeover(link):
+        return 0
+    try:
+        wish = stored(folder.path / RESUME_FILE, Wish)
+        answer = prepare(folder) if wish is None else go_on(folder, wish)
+    except (ConfigError, TapeError, SnapshotDamaged, OSError) as error:
+        if is_full(error):
+            link.send({"failed": str(no_room(folder.path))})
+            return 3
+        if isinstance(error, OSError):
+            raise
+        link.send({"refused": str(error)})
+        return 2
+    except RuntimeError as error:  # JAX's, for a device that cannot be used
+        link.send({"failed": child.last_line(error)})
+        raise
+    link.send(answer)
+    return 0
+
+
+def _await_takeover(link: Link) -> bool:
+    """Wait until a standby has won the lease, with the slow imports done; return False if the supervisor is gone."""
+    import orbax.checkpoint  # noqa: F401
+
+    return any("go" in message for message in child.told(link))
+
+
+def go_on(folder: RunFolder, wish: Wish) -> dict[str, Any]:
+    """Check a run that is resumed, and set its starting point."""
+    found, cut = find(folder.path, wish)
+    resumed = msgspec.structs.replace(put_in_place(found, cut, wish.faults), settings=wish.settings)
+    return {
+        "prepared": fingerprint(),
+        "run_id": found.header["run_id"],
+        "skipped_files": "",
+        "resumed": msgspec.to_builtins(resumed),
+    }
+
+
+def put_in_place(found: Resumable, cut: dict[str, Any] | None, faults: bool = True) -> Resumed:
+    """Replace the committed fragments by those of the snapshot, if there is one; return the starting point."""
+    sweep(found.folder.snapshots)
+    if cut is not None:
+        manifest = read_manifest(found.folder.snapshots, cut["snapshot"])
+        part = syncer_part(read_part(found.folder.snapshots, cut["snapshot"], SYNCER_PART), manifest["outer"])
+        if slots_of(found) is None:
+            found.folder.slots.unlink(missing_ok=True)
+        fragmentation = fragmentation_of_header(found.header, found.config.fragments)
+        arithmetic = mapped_arithmetic(found.folder, found.config, fragmentation)
+        for p, version in enumerate(manifest["versions"]):
+            arithmetic.install(p, version, part.thetas[p], part.outers[p])
+    state = restart.restore(fixed_settings_of(found.config), settings_book_of(found.config), found.records, cut).state
+    known = {str(record.process): record.seq for record in found.records}
+    last_ns = max(record.time_ns for record in found.records)
+    numbers, rest = starts_of(found.records), rest_for(found, faults)
+    return Resumed(cut, state.epoch, last_ns, list(state.clock), known, numbers, rest, state.merges, state.opened_t)
+
+
+def starts_of(records: Iterable[Record]) -> dict[str, int]:
+    """Return the number of the last start of each process, from the supervisor's records and from joins."""
+    numbers = Counter[str]()
+    for record in records:
+        if record.kind in (Kind.PROCESS_STARTED, Kind.PROCESS_ENDED, Kind.LEARNER_JOINED):
+            numbers |= {str(record.peer): int(record.value)}
+        elif record.kind == Kind.SYNCER_STARTED:
+            numbers |= {str(SYNCER): record.incarnation}
+    return dict(numbers)
+
+
+def prepare(folder: RunFolder) -> dict[str, Any]:
+    """Write snapshot 0 and a journal with only its header."""
+    config = read_config(folder.path)
+    load_parts(flatten(config))
+    text = open_text(config.data, folder.path)
+    program = TrainingProgram(config, text)
+    enable_compile_cache(compiled())
+    elsewhere = (folder.path / LISTENING_FILE).exists()
+    weights = checked_weights(program, 0 if elsewhere else config.learners)
+    check_buffer_fits(config.max_staleness, config.learners, sum(program.fragmentation.sizes))
+    save_initial(folder.path, weights)
+    save_frozen(folder.path, program.frozen)
+    header = run_header(config, text, program, REAL, facts_of(read_plan(folder.path), config, REAL))
+    JournalWriter(folder.journal, header).close()
+    skipped = text.skipped_files(config.data.path) if config.data.source == "path" else ""
+    return {
+        "prepared": header["fingerprint"],
+        "run_id": header["run_id"],
+        "skipped_files": skipped,
+        "model_note": constants_note(config.model),
+    }

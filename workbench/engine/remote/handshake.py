@@ -1,0 +1,266 @@
+"""Search of a learner that was started by hand for its syncer, and agreement with it.
+
+Both sides write their settings as texts by key (*claims*), and the syncer compares them. Settings that may differ
+between machines are left out: the path of the text, the syncer's own decisions, virtual time.
+"""
+
+from __future__ import annotations
+
+import secrets
+import sys
+import time
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+import msgspec
+import zmq
+
+from workbench.algorithms.digest import digest
+from workbench.config import RunConfig, flatten
+from workbench.config.keys import SETTINGS
+from workbench.datasets import Text
+from workbench.engine.remote.auth import ClientKeys, secure_client
+from workbench.engine.transport.frames import Ask, Facts, Frame, FrameError, Refusal, body_of, frame, kind_of
+from workbench.engine.transport.learner_end import KEY_REFUSED
+from workbench.engine.transport.sockets import (
+    GONE_EVENTS,
+    Monitor,
+    Socket,
+    connect,
+    endpoints,
+    make_context,
+    make_socket,
+)
+from workbench.errors import ConfigError
+from workbench.protocol.messages import CONTROL
+from workbench.protocol.records import label_of, process_of
+from workbench.training.environment import DEVICE_ENTRIES
+
+ANSWER_LIMIT_S = 2.0
+ANSWER_LEAST_S = 0.2
+"""Least wait for an answer, however short the limit [s]."""
+BACKOFF_FIRST_S, BACKOFF_MAX_S = 0.25, 5.0
+SAY_EVERY_S = 5.0
+HANDSHAKES_MAX = 3
+"""Failed handshakes in a row after which waiting is pointless."""
+NOBODY = "nothing answers there"
+NO_HANDSHAKE = (
+    "what answers there completes no handshake: it is no syncer, or keys are given on one side only, "
+    "or the syncer's public key is another's (--keys FOLDER)"
+)
+OTHER_VERSION = "the syncer speaks another version of the wire: use the same release on both sides"
+REFUSAL_CHARACTERS_MAX = 1000
+READINGS = 8
+"""Readings of the syncer's clock; the one with the shortest round trip counts."""
+DATA, WEIGHTS = "data manifest", "initial weights"
+"""Claims that are not keys: digests of the text and of the initial weights."""
+CLAIMS_MAX, CLAIM_CHARACTERS_MAX = 256, 2000
+
+
+class NoAnswer(OSError):
+    """End of a wait for an answer."""
+
+
+class Answer(NamedTuple):
+    """Answer of the syncer, or the reason that there is none.
+
+    The run began at the monotonic time ``origin_ns`` of this machine; half of the round trip ``way_ns`` is its error.
+    After a ``refusal``, the syncer's reason, asking again does not help. ``trouble`` is what happened instead of an
+    answer.
+    """
+
+    facts: Facts | None = None
+    origin_ns: int = 0
+    way_ns: int = 0
+    refusal: str = ""
+    trouble: str = ""
+
+
+def ask(address: str, keys: ClientKeys | None, question: Ask, timeout_s: float) -> Answer:
+    """Ask the syncer at ``tcp://HOST:PORT``; wait at most ``timeout_s`` for its answer.
+
+    The question is sent several times. Half of an answer's way counts for the clock, and the first way includes the
+    making of the connection.
+    """
+    context = make_context()
+    socket = make_socket(context, zmq.DEALER, CONTROL)
+    socket.identity = b"A" + secrets.token_bytes(12)
+    if keys is not None:
+        secure_client(socket, keys)
+    monitor = Monitor(socket, GONE_EVENTS)
+    until = time.monotonic() + timeout_s
+    try:
+        connect(socket, endpoints(address)[CONTROL])
+        answer = _exchange(socket, monitor, question, until)
+        for _ in range(READINGS if answer.facts is not None else 0):
+            other = _exchange(socket, monitor, question, until)
+            if other.facts is not None and other.way_ns < answer.way_ns:
+                answer = other
+        return answer
+    finally:
+        monitor.close()
+        context.destroy(0)
+
+
+def _exchange(socket: Socket, monitor: Monitor, question: Ask, until: float) -> Answer:
+    sent_ns = time.monotonic_ns()
+    with suppress(zmq.Again):  # refused already: the monitor knows more
+        socket.send(frame(Frame.ASK, question), zmq.NOBLOCK)
+    poller: Any = zmq.Poller()
+    poller.register(socket, zmq.POLLIN)
+    poller.register(monitor.socket, zmq.POLLIN)
+    while (left_ms := (until - time.monotonic()) * 1e3) > 0:
+        poller.poll(left_ms)
+        if socket.poll(0):
+            return _understood(socket.recv_multipart(), sent_ns)
+        events = monitor.events()
+        if zmq.EVENT_HANDSHAKE_FAILED_AUTH in events:
+            return Answer(refusal=KEY_REFUSED)
+        if {zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL, zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL} & {*events}:
+            return Answer(trouble=NO_HANDSHAKE)
+        if events:
+            return Answer(trouble=NOBODY)
+    return Answer(trouble=NOBODY)
+
+
+def _understood(parts: list[bytes], sent_ns: int) -> Answer:
+    now_ns = time.monotonic_ns()
+    try:
+        kind = kind_of(parts[0])
+        body = body_of(kind, parts[0]) if kind in (Frame.FACTS, Frame.REFUSAL) else None
+    except FrameError as error:
+        return Answer(refusal=OTHER_VERSION if str(error) == "version" else "", trouble=NO_HANDSHAKE)
+    if isinstance(body, Refusal):
+        return Answer(refusal=body.reason[:REFUSAL_CHARACTERS_MAX])
+    if isinstance(body, Facts):
+        return Answer(body, (sent_ns + now_ns) // 2 - body.now_ns, now_ns - sent_ns)
+    return Answer(trouble=NO_HANDSHAKE)
+
+
+class Limit(NamedTuple):
+    """A timeout, and the setting that it comes from."""
+
+    name: str
+    seconds: float
+
+    def __str__(self) -> str:
+        return f"{self.name} {self.seconds:g}" if self.name.startswith("-") else f"{self.name} = {self.seconds:g}"
+
+
+def first_limit(connect_limit_s: float, patience_s: float) -> Limit:
+    """Return the timeout of the first connection: the smaller of ``connect_limit_s`` and ``--patience``."""
+    if patience_s < connect_limit_s:
+        return Limit("--patience", patience_s)
+    return Limit("connect_limit_s", connect_limit_s)
+
+
+class Finding:
+    """Repeated questions until a syncer answers: then ``facts`` and ``origin_ns`` are set."""
+
+    def __init__(self, address: str, keys: ClientKeys | None, learner: int, limit: Limit) -> None:
+        self.address, self.keys, self.learner, self.limit = address, keys, learner, limit
+        self.label = label_of(process_of(learner))
+        self.facts: Facts
+        self.origin_ns = 0
+
+    def agree(self, claims: Mapping[str, str]) -> None:
+        """Have the syncer compare the claims; `NoAnswer` if none comes in time, `ConfigError` if it refuses."""
+        began = time.monotonic()
+        until = began + self.limit.seconds
+        said, pause, handshakes = began - SAY_EVERY_S, BACKOFF_FIRST_S, 0
+        while True:
+            wait_s = min(ANSWER_LIMIT_S, max(ANSWER_LEAST_S, until - time.monotonic()))
+            answer = ask(self.address, self.keys, Ask(self.learner, dict(claims)), wait_s)
+            if answer.refusal:
+                raise ConfigError(f"refused by the syncer at {self.address}: {answer.refusal}")
+            if answer.facts is not None:
+                self.facts, self.origin_ns = answer.facts, answer.origin_ns
+                return
+            handshakes = handshakes + 1 if answer.trouble == NO_HANDSHAKE else 0
+            if handshakes >= HANDSHAKES_MAX:
+                raise ConfigError(f"{self.address}: {answer.trouble}")
+            now = time.monotonic()
+            if now + pause >= until:
+                time.sleep(max(0.0, until - now))
+                raise NoAnswer(
+                    f"found no syncer at {self.address} within {self.limit} ({answer.trouble}): "
+                    "its run may be over; start the syncer first, or give its address with --connect"
+                )
+            if now - said >= SAY_EVERY_S:
+                said = now
+                self._say(f"waits for the syncer at {self.address}, {now - began:.0f} s ({answer.trouble})")
+            time.sleep(pause)
+            pause = min(2 * pause, BACKOFF_MAX_S)
+
+    def look(self, fingerprint: Mapping[str, str]) -> None:
+        """Print how this machine differs from the syncer's, except in devices, and which learner it replaces."""
+        there = self.facts.fingerprint
+        differing = [
+            f"{name} {there.get(name) or 'none'} there, {fingerprint.get(name) or 'none'} here"
+            for name in sorted({*there, *fingerprint} - {*DEVICE_ENTRIES})
+            if there.get(name, "") != fingerprint.get(name, "")
+        ]
+        if differing:
+            self._say(f"no single machine can replay this run bit for bit: {'; '.join(differing)}")
+        if self.facts.present:
+            self._say(f"replaces the process that is {self.label} now ({self.facts.present})")
+
+    def _say(self, what: str) -> None:
+        print(f"{self.label} {what}", file=sys.stderr, flush=True)
+
+
+FREE = frozenset(key for key, setting in SETTINGS.items() if setting.per_machine or setting.live in ("policy", "merge"))
+"""Keys that may differ at a learner: the syncer decides by them, or they concern only one machine."""
+
+
+Claims = Mapping[str, str]
+
+
+def claims_of(config: RunConfig) -> dict[str, str]:
+    """Return the settings that both ends must share."""
+    free = FREE - {"global_batch"} if config.data.shuffled else FREE  # it decides each learner's part of an epoch
+    return {key: "none" if value is None else str(value) for key, value in flatten(config).items() if key not in free}
+
+
+def data_claim(text: Text) -> dict[str, str]:
+    """Return the digest of the data manifest (names, sizes, splits, digests of all files); this reads the text once."""
+    return {DATA: _manifest_digest(text.manifest)}
+
+
+def weights_claim(initial_digest: int) -> dict[str, str]:
+    return {WEIGHTS: f"{initial_digest:016x}"}
+
+
+def claims_of_header(config: RunConfig, header: Mapping[str, Any]) -> dict[str, str]:
+    return {
+        **claims_of(config),
+        "global_batch": str(config.global_batch),  # a learner with other data may claim it
+        DATA: _manifest_digest(header["data_manifest"]),
+        WEIGHTS: str(header["initial_digest"]),
+    }
+
+
+def _manifest_digest(rows: Iterable[Mapping[str, Any]]) -> str:
+    listed = [[row["path"], row["start"], row["bytes"], row["digest"], row["split"]] for row in rows]
+    return f"{digest(msgspec.msgpack.encode(listed)):016x}"
+
+
+def first_difference(here: Claims, there: Claims) -> str:
+    """Return a line for the first claim of a learner (``there``) that differs at the syncer (``here``), else ""."""
+    for key, value in there.items():
+        mine = here.get(key)
+        if mine == value:
+            continue
+        if mine is None:
+            return f"{key!r:.100} means nothing to the syncer: use the same release on both sides"
+        return f"{key} = {value:.200} at the learner, {mine:.200} at the syncer; {_remedy(key, mine)}"
+    return ""
+
+
+def _remedy(key: str, mine: str) -> str:
+    if key == DATA:
+        return "give the learner the same text, byte for byte (--data PATH); names, split and tokenizer count too"
+    if key == WEIGHTS:
+        return "both make them from model, seed and software: use the same versions on both machines"
+    return f"start the learner with --set {key}={mine:.200}"

@@ -1,0 +1,317 @@
+"""Learners on a Ray cluster: Ray finds a place for each, where it is started and watched as on this machine.
+
+The command is ``python -m workbench.engine.remote.ray_learners FD PARENT [--elastic]``: a process that speaks with the
+cluster on the supervisor's behalf. Each learner has an actor, which starts its process on the node; when a node dies,
+the learner has died. What learner and supervisor say to each other travels through the actor; what it says to the
+syncer does not.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from workbench.config import registry, to_toml
+from workbench.datasets import open_text
+from workbench.datasets.prepare import stored_data_files
+from workbench.engine.processes import child
+from workbench.engine.processes.launchers import Order, begin
+from workbench.engine.remote.auth import KEYS, SYNCER_NAME, client_keys, learner_name
+from workbench.engine.remote.handshake import Finding, data_claim, first_limit
+from workbench.engine.remote.ray_nodes import (
+    TEXT,
+    alive,
+    connected,
+    needs_of,
+    options_of,
+    refuse_others,
+    travelling_text,
+)
+from workbench.engine.run_files import PLAN_FILE, read_config
+from workbench.engine.runtime_folder import RuntimeFolder
+from workbench.engine.transport.control_link import Link, pair
+from workbench.errors import ConfigError
+from workbench.protocol.records import label_of, process_of
+from workbench.supervisor.events import Managed
+from workbench.tape.run_folder import RunFolder
+from workbench.training.checkpoint_files import MANIFEST, initial_path, learner_part, snapshots
+from workbench.training.environment import fingerprint
+from workbench.training.frozen_file import frozen_path
+from workbench.training.placement import check_accelerator
+from workbench.training.process_setup import LEARNER, process_variables
+from workbench.utils.files import write_private
+
+if TYPE_CHECKING:
+    from workbench.engine.supervisor.driver import SupervisorDriver
+
+TURN_S = 0.1
+"""Longest wait for something to pass on, here and on the node [s]."""
+GONE = "SIGKILL"
+"""End of a learner whose node or actor is gone."""
+
+
+class Far(NamedTuple):
+    """One life of a learner on the cluster, as the supervisor reaches it."""
+
+    link: Link
+    learner: int
+
+    def send(self, message: dict[str, Any]) -> bool:
+        return self.link.send({"learner": self.learner, "told": message})
+
+
+class Away:
+    """Launcher for learners on the cluster; their numbers as processes mean nothing here, so their ``pid`` stays 0."""
+
+    def __init__(self, driver: SupervisorDriver, elastic: bool) -> None:
+        self._driver, self._log = driver, driver.folder.logs / "ray.log"
+        self.link, theirs = pair()
+        with theirs:
+            words = (str(theirs.fileno()), str(os.getpid()), *(["--elastic"] if elastic else []))
+            options: Any = {"stdin": subprocess.DEVNULL, "pass_fds": [theirs.fileno()]}
+            self._process = child.start("workbench.engine.remote.ray_learners", *words, log=self._log, **options)
+
+    @property
+    def gone(self) -> str:
+        """Line for a run that has lost the cluster."""
+        return f"the Ray cluster is gone; start it again, then workbench resume goes on with the run; see {self._log}"
+
+    def start(self, managed: Managed, arguments: dict[str, Any]) -> None:
+        managed.link = Far(self.link, managed.learner)
+        self.link.send({"learner": managed.learner, "start": arguments})
+
+    def signal(self, managed: Managed, name: str) -> None:
+        """Signal a learner, or end its search for a place."""
+        self.link.send({"learner": managed.learner, "signal": int(signal.Signals[name])})
+
+    def heard(self, message: dict[str, Any]) -> None:
+        """Handle what a learner has said or what became of it, or that a node has joined the cluster."""
+        if "joined" in message:
+            self._driver.ask_syncer({"add": True, "who": "ray"}, lambda answer: None)
+            return
+        managed = self._driver.learners[message["learner"]]
+        if "said" in message:
+            self._driver.heard(managed, message["said"], managed.link)
+        elif "started" in message:
+            self._driver.started(managed, message["started"])
+        else:
+            self._driver.ended(managed, message["ended"])
+
+    def stop(self) -> None:
+        self.link.close()
+        try:
+            self._process.wait(timeout=2.0)
+        except subprocess.TimeoutExpired:
+            self._process.kill()
+            self._process.wait(timeout=5.0)
+
+
+class Place:
+    """Place of a learner on a node: an actor with its process, and with what that needs of the run's folder."""
+
+    def begin(
+        self, files: dict[str, bytes], shared: dict[str, bytes], arguments: dict[str, Any], versions: dict[str, str]
+    ) -> None:
+        """Start the learner with its own files and those of all learners, each by its path in the run's folder.
+
+        `ConfigError` if this node has other versions or another text than the run, or its syncer cannot be reached.
+        """
+        learner = arguments["learner"]
+        refuse_others(fingerprint(device=False), versions, socket.gethostname())
+        RuntimeFolder.sweep()
+        self.runtime = RuntimeFolder.create()
+        self.run = run = self.runtime.path / "run"
+        self._write({**shared, **files})
+        config = read_config(run)
+        if (run / TEXT).exists():
+            config = config.set({"data.path": str(run / TEXT / Path(config.data.path).name)})
+            self._write({"config.toml": to_toml(config).encode()})
+        claim = data_claim(open_text(config.data, run))  # first: tokenizing may outlast the limit
+        limit = first_limit(config.connect_limit_s, config.connect_limit_s)
+        finding = Finding(arguments["listen"], client_keys(run / KEYS, learner), learner, limit)
+        finding.agree(claim)
+        arguments |= {
+            "run": str(run), "address": arguments["listen"], "keys": str(run / KEYS), "run_id": finding.facts.run_id,
+            "origin_ns": finding.origin_ns, "beside": [],
+        }  # fmt: skip
+        config = config.set({"machine.devices": "auto"})  # Ray has chosen them, and shows this actor no others
+        check_accelerator(config)
+        variables = process_variables(config, LEARNER, learner, remote=True)
+        self.log, self.logged = run / "learner.log", 0
+        order = Order("learner", label_of(process_of(learner)), str(self.log), (), variables, arguments)
+        self.process, (self.link,) = begin([order], self.log)
+        self.news: list[dict[str, Any]] = [{"started": {"host": socket.gethostname(), "pid": self.process.pid}}]
+
+    def _write(self, files: dict[str, bytes]) -> None:
+        for name, content in files.items():
+            (self.run / name).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            write_private(self.run / name, content)
+
+    def turn(
+        self, told: list[dict[str, Any]], signals: list[int], files: dict[str, bytes]
+    ) -> tuple[list[dict[str, Any]], bytes]:
+        """Pass on messages, signals and new files; return what has become of the learner, what it says and has
+        printed since.
+        """
+        self._write(files)
+        for message in told:
+            self.link.send(message)
+        for number in signals:
+            self.process.send_signal(number)
+        if not self.link.closed:
+            select.select([self.link], [], [], TURN_S)
+        code = self.process.poll()
+        news, self.news = [*self.news, *({"said": message} for message in self.link.read())], []
+        text = self._new_text()
+        if code is not None:
+            news.append({"ended": child.how_ended(code)})
+            self.runtime.remove()
+        return news, text
+
+    def _new_text(self) -> bytes:
+        with open(self.log, "rb") as file:
+            file.seek(self.logged)
+            text = file.read()
+        self.logged += len(text)
+        return text
+
+
+def state_files(run: Path, learner: int, snapshot: int | None) -> list[Path]:
+    """Return the paths, within the run's folder, of a learner's state in a snapshot, by default the newest."""
+    numbers = snapshots(run / "snapshots") if snapshot is None else [snapshot]
+    place = run / "snapshots" / str(numbers[-1] if numbers else 0)
+    files = [place / MANIFEST, *(place / learner_part(learner)).rglob("*")]
+    return [path.relative_to(run) for path in files if path.is_file()]
+
+
+class Life:
+    """One life of a learner, from the search for a place to its end; ``own`` are the user's parts that it has."""
+
+    def __init__(self, actor: Any, answer: Any, log: Path, own: set[Path]) -> None:
+        self.actor, self.answer, self.log, self.own = actor, answer, log, own
+        self.told: list[dict[str, Any]] = []
+        self.signals: list[int] = []
+        self.placed = False
+
+
+class Crew:
+    """Learners of a run on the cluster; if ``elastic``, one more is asked for when a node joins, unless one waits
+    for a place.
+    """
+
+    def __init__(self, ray: Any, link: Link, elastic: bool) -> None:
+        self.ray, self.link, self.elastic = ray, link, elastic
+        self.lives: dict[int, Life] = {}
+        self.nodes = alive(ray)
+        self.run = Path()
+
+    def serve(self) -> int:
+        while not self.link.closed:
+            select.select([self.link], [], [], TURN_S / 2)
+            for message in self.link.read():
+                self._take(message["learner"], message)
+            for learner, life in list(self.lives.items()):
+                self._turn(learner, life)
+            if self.elastic:
+                self._look_for_nodes()
+            self.link.flush()
+        return 0
+
+    def _take(self, learner: int, message: dict[str, Any]) -> None:
+        if "start" in message:
+            self._start(learner, message["start"])
+        elif learner in self.lives and "signal" in message:
+            self.lives[learner].signals.append(message["signal"])
+        elif learner in self.lives:
+            self.lives[learner].told.append(message["told"])
+
+    @cached_property
+    def _shared(self) -> Any:
+        """First weights, frozen tensors, the tokenizer, and the text if it travels."""
+        files = {str(initial_path(Path())): initial_path(self.run), **travelling_text(read_config(self.run))}
+        files |= stored_data_files(self.run)
+        if frozen_path(self.run).exists():
+            files[str(frozen_path(Path()))] = frozen_path(self.run)
+        return self.ray.put({name: path.read_bytes() for name, path in files.items()})
+
+    def _own_parts(self) -> set[Path]:
+        """Return the sources of own parts; a codec may be set while the run goes on."""
+        return {path.relative_to(self.run) for path in (self.run / registry.FOLDER).glob("*.py")}
+
+    def _start(self, learner: int, arguments: dict[str, Any]) -> None:
+        self.run = Path(arguments["run"])
+        keys = [Path(KEYS, f"{learner_name(learner)}.key"), Path(KEYS, f"{SYNCER_NAME}.public")]
+        own = self._own_parts()
+        files = self._contents([Path("config.toml"), Path(PLAN_FILE), *keys, *own])
+        with suppress(FileNotFoundError):  # a newer snapshot has replaced this one; peers have the state too
+            files |= self._contents(state_files(self.run, learner, arguments["restore"]))
+        needs = needs_of(read_config(self.run), self.ray)
+        actor = self.ray.remote(**options_of(needs), scheduling_strategy="SPREAD")(Place).remote()
+        versions = fingerprint(device=False)  # of the workbench here, which may be newer than that which began the run
+        answer = actor.begin.remote(files, self._shared, arguments, versions)
+        log = RunFolder(self.run).logs / f"{label_of(process_of(learner))}.log"
+        self.lives[learner] = Life(actor, answer, log, own)
+
+    def _contents(self, paths: Iterable[Path]) -> dict[str, bytes]:
+        return {str(path): (self.run / path).read_bytes() for path in paths}
+
+    def _turn(self, learner: int, life: Life) -> None:
+        """Pass on what has come from the node, and what is to go there."""
+        if not life.placed and signal.SIGKILL in life.signals:
+            self.ray.kill(life.actor)
+        if not self.ray.wait([life.answer], timeout=0)[0]:
+            return
+        try:
+            news, text = self.ray.get(life.answer) or ([], b"")
+        except self.ray.exceptions.RayError as error:
+            cause = getattr(error, "cause", None)
+            waited = not life.placed and signal.SIGKILL in life.signals
+            line = str(cause or ("no place on the Ray cluster" if waited else "its node of the Ray cluster is gone"))
+            news, text = [{"said": {"failed": line}}, {"ended": "exit 2" if cause else GONE}], b""
+        life.placed = True
+        with open(life.log, "ab") as log:
+            log.write(text)
+        for one in news:
+            self.link.send({"learner": learner, **one})
+        if news and "ended" in news[-1]:
+            self.ray.kill(life.actor)
+            del self.lives[learner]
+            return
+        new = self._own_parts() - life.own
+        life.own |= new
+        life.answer = life.actor.turn.remote(life.told, life.signals, self._contents(new))
+        life.told, life.signals = [], []
+
+    def _look_for_nodes(self) -> None:
+        nodes = alive(self.ray)
+        new, self.nodes = nodes.keys() - self.nodes, {**self.nodes, **nodes}
+        waiting = sum(not life.placed for life in self.lives.values())
+        for _ in range(len(new) - waiting):
+            self.link.send({"joined": True})
+
+
+def main() -> int:
+    """Serve the supervisor ``PARENT`` on the socket ``FD``."""
+    link = Link(socket.socket(fileno=int(sys.argv[1])))
+    child.die_with_parent(int(sys.argv[2]))
+    child.name_process("wb-ray")
+    try:
+        return Crew(connected(), link, "--elastic" in sys.argv).serve()
+    except ConfigError as error:
+        print(f"workbench: {error}", file=sys.stderr)
+        return 2
+
+
+if __name__ == "__main__":
+    from workbench.engine.remote import ray_learners  # the nodes find the actor's class by the name of its module
+
+    child.run_and_leave(ray_learners.main)

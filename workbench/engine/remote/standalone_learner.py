@@ -1,0 +1,424 @@
+"""Learner that was started by hand: one foreground process without a supervisor and without a run folder.
+
+The command is ``python -m workbench.engine.remote.standalone_learner FD``, where the file FD holds a `Joining`. ``workbench
+learner`` turns into this process, so that environment settings which only act at the start of a process do act. JAX is
+loaded once the syncer has agreed to the configuration. First weights and text are made here and compared by digest.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import sys
+import tempfile
+import time
+import traceback
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NoReturn
+
+import msgspec
+
+from workbench.config import RunConfig, from_toml
+from workbench.datasets import Text, open_text
+from workbench.datasets.prepare import resolve
+from workbench.engine.mirror.supervision import EVICTIONS
+from workbench.engine.processes import child
+from workbench.engine.processes.affinity import beside_steps, check_cores, place_of
+from workbench.engine.processes.launchers import ROLES
+from workbench.engine.remote.auth import ClientKeys, client_keys
+from workbench.engine.remote.failover_client import Follower
+from workbench.engine.remote.handshake import (
+    Finding,
+    Limit,
+    NoAnswer,
+    claims_of,
+    data_claim,
+    first_limit,
+    weights_claim,
+)
+from workbench.engine.transport.learner_end import LearnerWire
+from workbench.errors import ConfigError
+from workbench.protocol.learner.input_log import JournalledLearner
+from workbench.protocol.learner.state import new_state
+from workbench.protocol.learner.state_copy import restore
+from workbench.protocol.records import label_of, process_of
+from workbench.protocol.settings import fixed_settings_of, learner_settings_of
+from workbench.protocol.syncer.membership import REMOVED
+from workbench.protocol.syncer.unrecorded_steps import carry_over
+from workbench.training.environment import fingerprint
+from workbench.training.process_setup import LEARNER, prepare_process
+
+if TYPE_CHECKING:
+    from workbench.engine.learner.driver import LearnerDriver
+    from workbench.engine.remote.multihost import FirstHost
+    from workbench.training.learner_arithmetic import LearnerArithmetic
+
+
+SAY_EVERY_S = 10.0
+AWAY_FOR_S = 2.0
+"""Absence of a syncer after which its return is reported [s]."""
+SUPERSEDED = "superseded"
+LINGER_MS = 5000
+"""Most time for the last messages [ms]."""
+
+
+DONE, WRONG, LOST = 0, 2, 3
+SHOWS_WITHIN_S = 2.0
+"""Time within which a host that made a sum fail shows as gone [s]."""
+
+
+class Joining(msgspec.Struct, frozen=True):
+    """Instructions for a learner that is started by hand.
+
+    ``config`` is TOML, ``address`` the syncer's ``tcp://HOST:PORT`` or the URL of its mirror, ``keys`` a folder, empty
+    for none. The learner trains on for ``patience_s`` without a syncer, and then saves its state in ``orphans``. This
+    is host number ``host`` of the learner's ``hosts``, whose first one is at ``coordinator``.
+    ``as_json`` prints the outcome as JSON, ``debug`` shows the traceback of an error.
+    """
+
+    config: str
+    learner: int
+    address: str
+    keys: str = ""
+    patience_s: float = 600.0
+    as_json: bool = False
+    debug: bool = False
+    host: int = 0
+    hosts: int = 1
+    coordinator: str = ""
+    orphans: str = "runs/orphans"
+
+
+def become(joining: Joining) -> NoReturn:
+    with tempfile.TemporaryFile() as file:
+        file.write(msgspec.json.encode(joining))
+        file.seek(0)
+        os.set_inheritable(file.fileno(), True)
+        environment = child.environment()
+        sys.stdout.flush()
+        sys.stderr.flush()
+        os.execve(
+            sys.executable,
+            [sys.executable, "-m", "workbench.engine.remote.standalone_learner", str(file.fileno())],
+            environment,
+        )
+
+
+def main() -> int:
+    """Train as the file on the command line says; return the exit code."""
+    with open(int(sys.argv[1]), "rb") as file:
+        joining = msgspec.json.decode(file.read(), type=Joining)
+    label = label_of(process_of(joining.learner))
+    child.name_process(f"wb-{label}")
+    code, left, step = LOST, "", 0
+    try:
+        prepare_process(from_toml(joining.config), LEARNER, joining.learner, remote=True, hosts=joining.hosts)
+        if joining.host:
+            code, left = compute(joining)
+        else:
+            joiner = Joiner(joining)
+            code, left = joiner.run()
+            step = joiner.step
+    except ConfigError as error:
+        code, left = WRONG, str(error)
+    except KeyboardInterrupt:
+        code, left = 128 + signal.SIGINT, "interrupted before it took part"
+    except OSError as error:
+        code, left = LOST, str(error)
+    except Exception as error:
+        if joining.debug:
+            traceback.print_exc()
+        left = f"unexpected {type(error).__name__}: {error} (--debug shows the traceback)"
+    print(f"workbench: {label}: {left}", file=sys.stderr, flush=True)
+    if joining.as_json:
+        print(msgspec.json.encode({"learner": joining.learner, "code": code, "line": left, "step": step}).decode())
+    return code
+
+
+def compute(joining: Joining) -> tuple[int, str]:
+    """Take part in the steps of a learner for which another host speaks; return exit code and last line."""
+    from workbench.engine.remote.multihost import OtherHost, host_claims, start_jax
+
+    config, where = from_toml(joining.config), (joining.host, joining.hosts, joining.coordinator)
+    check_cores(config)
+    limit = first_limit(config.connect_limit_s, joining.patience_s)
+    with closing(OtherHost(joining.learner, *where, _keys(joining))) as host:
+        host.agree(host_claims(config, joining.learner, joining.hosts), limit)
+        child.settle(ROLES["learner"].nice, place_of(config, joining.learner))
+        start_jax(*where, config.inner.mesh, limit)
+        return host.run(config)
+
+
+def _keys(joining: Joining) -> ClientKeys | None:
+    return client_keys(Path(joining.keys), joining.learner) if joining.keys else None
+
+
+class Joiner:
+    """One life of a learner that was started by hand; `ConfigError` if configuration, keys or cores are invalid."""
+
+    def __init__(self, joining: Joining) -> None:
+        self.joining = joining
+        self.config: RunConfig = from_toml(joining.config)
+        self.keys = _keys(joining)
+        check_cores(self.config)
+        self.limit = first_limit(self.config.connect_limit_s, joining.patience_s)
+        self.finding = Finding(joining.address, self.keys, joining.learner, self.limit)
+        self.follower: Follower | None = None
+        self.driver: LearnerDriver | None = None
+        self.hosts: FirstHost | None = None
+
+    @property
+    def step(self) -> int:
+        return self.driver.machine.state.n if self.driver is not None else 0
+
+    def run(self) -> tuple[int, str]:
+        """Gather the learner's hosts, take part; return exit code and last line."""
+        if self.joining.hosts == 1:
+            return self._take_part()
+        from workbench.engine.remote.multihost import FirstHost, host_claims, start_jax
+
+        count, address = self.joining.hosts, self.joining.coordinator
+        self.hosts = FirstHost(count, address, self.keys, host_claims(self.config, self.joining.learner, count))
+        code, line = LOST, "it has failed"
+        try:
+            self.hosts.gather(self.limit)
+            start_jax(0, count, address, self.config.inner.mesh, self.limit)
+            code, line = self._take_part()
+        except (ConfigError, NoAnswer) as error:
+            code, line = WRONG if isinstance(error, ConfigError) else LOST, str(error)
+        except Exception:
+            line = self.hosts.look(SHOWS_WITHIN_S)  # a sum fails when one of its hosts is gone
+            if not line:
+                raise
+        finally:
+            self.hosts.close(code, line)
+        return code, line
+
+    def _take_part(self) -> tuple[int, str]:
+        """Find the syncer, agree, prepare, train until the learner leaves."""
+        claims = claims_of(self.config)
+        if self.joining.address.startswith("tcp://"):
+            self.finding.agree(claims)
+        else:
+            self.follower = Follower(self.joining.address, self.joining.learner, self.keys)
+            self.finding = self.follower.find(claims, self.limit)
+        beside = beside_steps(self.config)
+        child.settle(ROLES["learner"].nice, place_of(self.config, self.joining.learner))
+        text = open_text(self.config.data)
+        self.config = resolve(self.config, text)
+        self._agree(claims := claims | data_claim(text))
+        arithmetic, claim = self._arithmetic(text)
+        self._agree(claims := claims | claim)
+        self.finding.look(fingerprint())
+        step_cores = child.move_aside(beside)
+        with tempfile.TemporaryDirectory(prefix="workbench-learner-") as scratch:
+            return self._serve_syncers(arithmetic, claims, step_cores, Path(scratch))
+
+    def _agree(self, claims: dict[str, str]) -> None:
+        """Have the syncer compare claims; one that is followed through its mirror may have changed meanwhile."""
+        if self.follower is None:
+            self.finding.agree(claims)
+        else:
+            self.finding = self.follower.find(claims, self.limit)
+
+    def _arithmetic(self, text: Text) -> tuple[LearnerArithmetic, dict[str, str]]:
+        """Return the learner with the run's initial weights, made here, and the claim of their digest."""
+        from workbench.engine.learner.process import compiled_arithmetic
+        from workbench.training.frozen_file import initial_digest
+        from workbench.training.initial_weights import initial_weights
+        from workbench.training.multihost import SpreadProgram
+        from workbench.training.program import TrainingProgram
+
+        config, learner, hosts = self.config, self.joining.learner, self.hosts
+        program: Any = TrainingProgram if hosts is None else partial(SpreadProgram, tell=hosts.tell)
+        arithmetic, weights = compiled_arithmetic(config, learner, text, program_of=program), initial_weights(config)
+        arithmetic.load(weights)
+        if self.follower is not None:
+            import orbax.checkpoint  # noqa: F401  (seconds that a failover would otherwise wait for)
+        return arithmetic, weights_claim(initial_digest(weights, arithmetic.program.frozen))
+
+    def _serve_syncers(
+        self, arithmetic: LearnerArithmetic, claims: dict[str, str], step_cores: Sequence[int], scratch: Path
+    ) -> tuple[int, str]:
+        """Train for the syncer, and for each that takes over from it; save the state if none is left."""
+        from workbench.training.initial_weights import initial_weights
+
+        follower, look = self.follower, self.hosts.look if self.hosts is not None else str
+        patience, limit = Limit("--patience", self.joining.patience_s), self.limit
+        while True:
+            self.driver = driver = self._driver(arithmetic, step_cores, scratch)
+            moved = bool if follower is None else follower.has_moved
+            staying = Staying(driver, self.finding.address, limit, patience.seconds, look, moved)
+            if follower is not None:
+                follower.watched = driver.machine.state
+            code, line = staying.run()
+            if follower is None or not self._expects_successor(staying, follower):
+                break
+            driver.halt()
+            print(f"{staying.label} looks for the next syncer through {follower.url}", file=sys.stderr, flush=True)
+            staying.orphaned, follower.watched = True, None
+            try:
+                self.finding = follower.find(claims, patience, staying.is_interrupted, successor=True)
+            except (NoAnswer, ConfigError) as error:
+                code, line = 128 + staying.signal if staying.signal else LOST, str(error)
+                break
+            arithmetic.load(initial_weights(self.config))
+            limit = patience
+        return code, f"{line}; {self._save(arithmetic)}" if staying.orphaned else line
+
+    def _expects_successor(self, staying: Staying, follower: Follower) -> bool:
+        if staying.signal or staying.driver.left in (REMOVED, SUPERSEDED):
+            return False
+        if staying.driver.left:
+            follower.refresh()  # a syncer that was fenced may have ended its own copy of the run
+            return staying.driver.left in EVICTIONS or follower.has_successor
+        return staying.has_moved
+
+    def _driver(self, arithmetic: LearnerArithmetic, step_cores: Sequence[int], scratch: Path) -> LearnerDriver:
+        """Return a new life of this learner, which is a new process to the protocol.
+
+        After a failover it starts from its part of the checkpoint, as the processes of any resumed run do.
+        """
+        from workbench.engine.learner.driver import LearnerDriver
+        from workbench.engine.learner.process import identity
+
+        config, learner, finding, hosts = self.config, self.joining.learner, self.finding, self.hosts
+        number = max(finding.facts.number, time.time_ns() // 1000)  # rises, whatever the clocks of the machines say
+        state = new_state(learner, number, fixed_settings_of(config), learner_settings_of(config))
+        state.identity = identity() | ({} if hosts is None else {"host": hosts.names})
+        if self.driver is not None:
+            state.identity["previous_step"] = self.step
+            carry_over(self.driver.machine.state, state)
+        snapshots = scratch / "snapshots"
+        shutil.rmtree(snapshots, ignore_errors=True)
+        if self.follower is not None and (part := self.follower.download_part(scratch)):
+            restore(state, part[1], part[0])
+        sizes = list(arithmetic.fragmentation.sizes)
+        wire = LearnerWire(finding.facts.run_id, sizes, learner, number, finding.address, keys=self.keys)
+        machine, restored = JournalledLearner(state), snapshots if state.restored >= 0 else None
+        return LearnerDriver(machine, wire, arithmetic, finding.origin_ns, restored, step_cores)
+
+    def _save(self, arithmetic: LearnerArithmetic) -> str:
+        from workbench.engine.remote.orphaned_state import save_orphan
+
+        assert self.driver is not None
+        self.driver.halt()
+        run_id = self.finding.facts.run_id.partition(".")[0]
+        try:
+            return f"its state is saved: {save_orphan(arithmetic, run_id, self.step, Path(self.joining.orphans))}"
+        except OSError as error:
+            return f"its state could not be saved: {error}"
+
+
+class Staying:
+    """Foreground loop of a driver, until it is told to leave, interrupted, or without a syncer.
+
+    It waits ``first_limit`` for the first WELCOME, and ``patience_s`` for a syncer that has gone. ``look`` returns the
+    reason that the learner cannot continue on this machine, "" if it can. ``moved`` returns whether another syncer
+    has taken over. A learner that has trained and ends without a syncer is ``orphaned``.
+    """
+
+    def __init__(
+        self,
+        driver: LearnerDriver,
+        address: str,
+        first_limit: Limit,
+        patience_s: float,
+        look: Callable[[], str] = str,
+        moved: Callable[[], bool] = bool,
+    ) -> None:
+        self.driver, self.address = driver, address
+        self.first_limit, self.patience_s, self.look = first_limit, patience_s, look
+        self.state = driver.machine.state
+        self.label = label_of(process_of(self.state.learner))
+        self.signal = 0
+        self.told = False
+        self.incarnation = 0
+        self.since = self.said = time.monotonic()
+        self.away = True
+        self.moved = moved
+        self.has_moved = self.orphaned = False
+
+    def run(self) -> tuple[int, str]:
+        for number in (signal.SIGINT, *child.NOTICES):
+            signal.signal(number, self._interrupt)
+        self.driver.begin()
+        try:
+            while not self.driver.left:
+                self.driver.turn()
+                if self.signal and not self.told:
+                    self.told = True
+                    does = "finishes its step" if self.signal == signal.SIGINT else "hands in what it has trained"
+                    self._say(f"{does} and leaves; repeat the signal to end it at once")
+                if line := self.look():
+                    return LOST, line
+                self.has_moved = self.moved()
+                if (line := self._look(time.monotonic())) or self.has_moved:
+                    self.driver.halt()
+                    self.orphaned = bool(self.incarnation)
+                    return LOST, line or "another syncer has taken over"
+            self.driver.turn()  # send the last messages
+            self.orphaned = bool(self.signal and self.incarnation and not self.state.welcomed)
+        finally:
+            self.driver.wire.close(LINGER_MS if self.driver.left and self.state.welcomed else 0)
+        return self._outcome()
+
+    def is_interrupted(self) -> bool:
+        return bool(self.signal)
+
+    def _interrupt(self, number: int, frame: Any) -> None:
+        if self.signal:
+            os._exit(128 + number)
+        self.signal = number
+        if not (self.orphaned or self.has_moved):  # else its wire is closed
+            self.driver.signalled(number)
+
+    def _look(self, now: float) -> str:
+        """Report changes; return a line if there has been no syncer for too long."""
+        if self.state.welcomed:
+            if self.state.incarnation != self.incarnation:
+                again = " again" if self.incarnation else ""
+                self.incarnation = self.state.incarnation
+                self._say(f"takes part{again}: incarnation {self.incarnation}, after local step {self.state.n}")
+            self.away = False
+            return ""
+        if not self.away:
+            self.away, self.since, self.said = True, now, now - SAY_EVERY_S + AWAY_FOR_S
+        gone_s, why = now - self.since, self.driver.wire.refusal
+        reason = f" ({why})" if why else ""
+        if not self.incarnation and gone_s >= self.first_limit.seconds:
+            return (
+                f"found no syncer at {self.address} within {self.first_limit}{reason}: its run may be over; start "
+                "the syncer first, or give its address with --connect"
+            )
+        if self.incarnation and gone_s >= self.patience_s:
+            return (
+                f"has had no syncer at {self.address} for {gone_s:.0f} s{reason}, the limit is --patience "
+                f"{self.patience_s:g}; local steps up to {self.state.n} were made, the last are not merged"
+            )
+        if now - self.said >= SAY_EVERY_S:
+            self.said = now
+            doing = f"trains on, at local step {self.state.n}" if self.incarnation else "waits"
+            self._say(f"has had no syncer at {self.address} for {gone_s:.0f} s{reason}: it {doing}")
+        return ""
+
+    def _outcome(self) -> tuple[int, str]:
+        if self.signal:
+            rest = "it had no syncer" if self.orphaned else "the run goes on without it"
+            return 128 + self.signal, f"left after local step {self.state.n}; {rest}"
+        if self.driver.left == REMOVED:
+            return DONE, f"was removed from the run, after local step {self.state.n}"
+        if self.driver.left == SUPERSEDED:
+            return LOST, f"another process, started later, is {self.label} now; this one has left the run"
+        return DONE, f"the run is over ({self.driver.left}), after local step {self.state.n}"
+
+    def _say(self, what: str) -> None:
+        print(f"{self.label} {what}", file=sys.stderr, flush=True)
+
+
+if __name__ == "__main__":
+    child.run_and_leave(main)

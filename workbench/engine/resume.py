@@ -1,0 +1,213 @@
+"""Resume of a real run: its starting point is checked and prepared before any process starts."""
+
+from __future__ import annotations
+
+import secrets
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from workbench.config import registry
+from workbench.datasets import open_text
+from workbench.engine.launch import Run, start_supervisor, tell
+from workbench.engine.mirror.supervision import MIRROR_FILE, MirrorSettings, continued_mirror
+from workbench.engine.mirror.takeover import restored_folder
+from workbench.engine.processes.affinity import check_cores
+from workbench.engine.remote.auth import LISTENING_FILE, Listening, read_listening
+from workbench.engine.run_files import CONTROL_FILE, PLAN_FILE, save
+from workbench.errors import ConfigError
+from workbench.faults.kinds import NO_FAULTS
+from workbench.tape.checkpoints.resume_point import (
+    Resumable,
+    admit_parts,
+    check_text,
+    look,
+    move_text,
+    passed_over,
+    replacements,
+    rest_for,
+    resumable,
+    set_tape_aside,
+)
+from workbench.tape.mirror.bucket import is_mirror
+from workbench.tape.run_files import fragmentation_of_header, put_back
+from workbench.tape.run_folder import OUTCOME_FILE, FileLock, RunFolder, held, open_run_folder
+from workbench.training.checkpoint_files import load_initial
+from workbench.training.frozen_file import recorded_frozen
+from workbench.training.placement import placement_line
+from workbench.utils.files import typed
+
+RESUME_FILE = "resume.json"
+
+
+class Wish(msgspec.Struct, frozen=True):
+    """Request of a resume: the snapshot to return to, or None to lose nothing.
+
+    ``faults`` says whether planned faults that have not struck continue. Live ``settings`` change before the
+    first merge.
+    """
+
+    snapshot: int | None = None
+    faults: bool = True
+    settings: dict[str, Any] = {}
+
+
+def find(run: Path, wish: Wish) -> tuple[Resumable, dict[str, Any] | None]:
+    """Return the run, and the snapshot that it must return to (None: nothing is lost).
+
+    This checks everything that can be known, and changes nothing in the folder. `ConfigError` says why a run cannot be
+    resumed, `TapeError` that there is none, or that its journal cannot be read.
+    """
+    found = resumable(run)
+    if found.header.get("clock") != "real":
+        raise ConfigError(f"{run} is a run in virtual time; its processes are not real")
+    check_cores(found.config)
+    rest_for(found, wish.faults)
+    cut = look(found, wish.snapshot)
+    load_initial(found.folder.path, fragmentation_of_header(found.header, found.config.fragments).sizes)
+    recorded_frozen(found.folder.path, found.header)
+    check_text(found, open_text(found.config.data, found.folder.path))
+    return found, cut
+
+
+def resume(
+    run: str | Path,
+    snapshot: int | None = None,
+    detach: bool = False,
+    faults: bool = True,
+    trust: Any = False,
+    data: str | Path | None = None,
+    out: str | Path | None = None,
+    listening: Listening | None = None,
+    **settings: Any,
+) -> Run:
+    """Resume a run of real processes that ended, or was lost, before its last merge.
+
+    Nothing that was merged is lost if the run's committed fragments are intact. Otherwise, or with ``snapshot``,
+    everything returns to a snapshot. Journal and tape continue, and so does the plan of faults: its times are those of
+    the run's own clock, which stands still while nothing runs.
+
+    Parameters
+    ----------
+    run : path or str
+        Its folder, or the URL of its mirror (`docs/mirror.md`).
+    snapshot : int, optional
+        Go back to this one.
+    detach : bool
+        As in `launch`.
+    faults : bool
+        Whether the plan of faults continues: faults that have not struck yet, and those that still act.
+    trust : bool, function or list of functions
+        As for `workbench.replay`: allows the run's own parts to be executed.
+    data : path, optional
+        Where the run's own text is now, if it has moved.
+    out : path, optional
+        For a mirror: the run's folder on this host; by default a new one under ``runs``.
+    listening : Listening, optional
+        For a mirror: start no learners, as in `launch`.
+    **settings
+        Live settings that change before the first merge: ``merge="mean"`` replaces a rule that crashes the syncer.
+
+    Raises
+    ------
+    ConfigError
+        The run is still running, or it cannot be resumed; its folder is unchanged.
+    TapeError
+        There is no such run, or its journal cannot be read.
+    """
+    wish = Wish(snapshot, faults)
+    if not is_mirror(run):
+        if out is not None or listening is not None:
+            raise ConfigError(f"--out and --listen go with the URL of a mirror; {run} is resumed in its own folder")
+        return _resume(run, wish, detach, trust, data, settings)
+    with restored_folder(run, out, snapshot) as (folder, mirrored):
+        if listening is not None:
+            save(folder.path / LISTENING_FILE, listening)
+        return _resume(folder.path, wish, detach, trust, data, settings, mirrored)
+
+
+def _resume(
+    run: str | Path,
+    wish: Wish,
+    detach: bool,
+    trust: Any,
+    data: str | Path | None,
+    settings: dict[str, Any],
+    mirrored: MirrorSettings | None = None,
+) -> Run:
+    """Resume a run in its folder; ``mirrored`` is given if that was just downloaded."""
+    if data is not None:
+        move_text(run, data)
+    folder = open_run_folder(run)
+    seen, (found, cut) = _state_of(folder), find(folder.path, wish)
+    admit_parts(found, trust)
+    try:
+        alone = FileLock(folder.path / "resume.lock", f"{run} is being resumed: its folder")
+    except OSError as error:
+        raise ConfigError(f"{folder.path} cannot be written: {error.strerror}; a resume needs to") from error
+    with alone:
+        if held(folder.supervisor_lock):
+            raise ConfigError(f"{run} is running; stop it first (workbench stop {typed(run)})")
+        if _state_of(folder) != seen:
+            found, cut = find(folder.path, wish)
+        wish = msgspec.structs.replace(wish, settings=replacements(found, cut, settings))
+        mirrored = mirrored or continued_mirror(folder, found.offset)
+        here = "" if read_listening(folder.path) else placement_line(found.config)
+        tell([passed_over(found, cut) if wish.snapshot is None else "", here])
+        if mirrored is not None and cut is not None and (listening := read_listening(folder.path)):
+            # Learners that are still there hold newer weights. Another instance tells them to go back too.
+            save(folder.path / LISTENING_FILE, msgspec.structs.replace(listening, instance=secrets.token_hex(4)))
+        return _begin(found, wish, detach, mirrored)
+
+
+def standby(
+    url: str | Path,
+    listening: Listening,
+    out: str | Path | None = None,
+    lease_s: float | None = None,
+    trust: bool = False,
+    data: str | Path | None = None,
+) -> Run:
+    """Start a supervisor that follows a mirror, and resumes its run when the lease runs out (`docs/mirror.md`).
+
+    Whatever could keep it from taking over is refused now (`ConfigError`, `TapeError`).
+    """
+    with restored_folder(url, out, standby=True, lease_s=lease_s, trust=trust) as (folder, mirrored):
+        if data is not None:
+            move_text(folder.path, data)
+        found = resumable(folder.path)
+        admit_parts(found, trust)
+        check_cores(found.config)
+        recorded_frozen(folder.path, found.header)
+        check_text(found, open_text(found.config.data, folder.path))
+        save(folder.path / LISTENING_FILE, listening)
+        return _begin(found, Wish(), True, mirrored)
+
+
+def _state_of(folder: RunFolder) -> tuple[int, int]:
+    """Return a value that changes with every other writer's entry in the journal."""
+    if not folder.journal.exists():
+        return 0, 0
+    there = folder.journal.stat()
+    return there.st_size, there.st_mtime_ns
+
+
+def _begin(found: Resumable, wish: Wish, detach: bool, mirrored: MirrorSettings | None) -> Run:
+    """Write the instructions for the supervisor of a resumed run, start it, and wait until it listens."""
+    folder = RunFolder(found.folder.path.resolve())
+    tell([set_tape_aside(found), put_back(folder, found.header["config"])])
+    for left in (OUTCOME_FILE, CONTROL_FILE):
+        (folder.path / left).unlink(missing_ok=True)
+    save(folder.path / PLAN_FILE, NO_FAULTS)
+    save(folder.path / RESUME_FILE, wish)
+    registry.store(folder.path, map(str, wish.settings.values()))
+    if mirrored is not None:
+        save(folder.path / MIRROR_FILE, mirrored)
+    resumed = Run(folder, start_supervisor(folder, detach))
+    try:
+        resumed.await_control()
+    except BaseException:
+        resumed.give_up()
+        raise
+    return resumed

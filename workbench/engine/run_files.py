@@ -1,0 +1,58 @@
+"""Files of a real run besides journal and tape."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any, TypeVar
+
+import msgspec
+
+from workbench.config import RunConfig, from_toml, registry
+from workbench.errors import ConfigError
+from workbench.faults.kinds import NO_FAULTS, FaultPlan
+from workbench.utils.files import write_private
+
+CONTROL_FILE = "control.json"
+PLAN_FILE = "plan.json"
+
+Kind = TypeVar("Kind")
+
+
+class ControlAddress(msgspec.Struct, frozen=True):
+    """Address of a run's supervisor: socket, token, its process, and its host."""
+
+    socket: str
+    token: str
+    pid: int
+    runtime: str
+    host: str = ""
+
+
+def save(path: Path, value: Any) -> None:
+    """Write a file of a run in JSON (0600)."""
+    write_private(path, msgspec.json.encode(value))
+
+
+def stored(path: Path, kind: type[Kind]) -> Kind | None:
+    """Return the content of such a file, None if there is none; `ConfigError` if it is damaged."""
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=kind)
+    except FileNotFoundError:
+        return None
+    except (OSError, msgspec.DecodeError) as error:
+        raise ConfigError(f"{path} cannot be read: {error}") from error
+
+
+def read_plan(run: Path) -> FaultPlan:
+    """Return the faults that are planned for a run; their times count from the start of rounds."""
+    return stored(run / PLAN_FILE, FaultPlan) or NO_FAULTS
+
+
+def read_config(run: Path) -> RunConfig:
+    """Return the configuration of a run; this process may execute the run's own parts from now on."""
+    path = run / "config.toml"
+    try:
+        registry.trust(registry.stored(run))
+        return from_toml(path.read_text(encoding="utf-8"))
+    except (OSError, UnicodeDecodeError) as error:
+        raise ConfigError(f"cannot read the configuration {path}: {error}") from error

@@ -1,0 +1,172 @@
+"""Supervisor's part in evaluations, snapshots, the learners' common start, and a resume."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from workbench.faults.plan import Rest
+from workbench.protocol.records import EVALUATOR, Kind
+from workbench.protocol.syncer.budget import falls_fast
+from workbench.supervisor.events import REMOVED, Evaluating, Healthy, Managed
+
+if TYPE_CHECKING:
+    from workbench.engine.supervisor.driver import SupervisorDriver
+
+KEEPERS_MAX = 2
+"""Keepers that may die with a snapshot before it is abandoned."""
+
+
+class Evaluations:
+    """One evaluation at a time; all requests in the meantime become a single one, of the versions at its start.
+
+    So an evaluator that is slower than the merges skips some, and the last evaluation uses the last merge.
+    """
+
+    def __init__(self, driver: SupervisorDriver) -> None:
+        self.driver = driver
+        self.asked_for: dict[str, Any] | None = None
+        self.waits = False
+        self.up = False
+        self.last: dict[str, Any] = {}
+
+    def asked(self, message: dict[str, Any]) -> None:
+        if self.asked_for is None:
+            self.asked_for, self.waits = message, False
+            self._send()
+        else:
+            self.waits = True
+        self._tell()
+
+    def heard(self, message: dict[str, Any]) -> None:
+        if "up" in message:
+            self.up = True
+            self._send()
+            return
+        self.asked_for, fast = None, False
+        if "evaluated" in message:
+            self.driver.tell(Healthy(self.driver.evaluator))
+            fast = falls_fast(self.last.get("loss"), message["loss"])
+            self.last = message
+            self.driver.record(
+                EVALUATOR,
+                Kind.EVALUATED,
+                value=message["loss"],
+                steps=message["evaluated"],
+                tokens=message["tokens"],
+                detail={key: message[key] for key in ("versions", "seconds", "accuracy") if key in message},
+            )
+        if self.waits or "missed" in message:
+            self.waits = self.driver.tell_syncer({"evaluate_now": True})
+        elif fast:
+            self.driver.tell_syncer({"evaluate_soon": True})
+        self._tell()
+
+    def _tell(self) -> None:
+        """Tell the machine whether the end of the run has to wait."""
+        pending = self.asked_for is not None or self.waits
+        self.driver.tell(Evaluating(pending, float(self.last.get("seconds", 0.0))))
+
+    def again(self) -> None:
+        """Ask a restarted syncer again to wait for the evaluation in progress."""
+        if self.waits:
+            self.driver.tell_syncer({"evaluate_now": True})
+
+    def _send(self) -> None:
+        if self.up and self.asked_for is not None:
+            self.driver.evaluator.send(self.asked_for)
+
+
+class Snapshots:
+    """Link between the syncer's snapshots and the keeper process, which is started with the first."""
+
+    def __init__(self, driver: SupervisorDriver) -> None:
+        self.driver, self.keeper = driver, driver.machine.keeper
+        self._orders: dict[int, dict[str, Any]] = {}
+        self._deaths: Counter[int] = Counter()
+
+    def write(self, message: dict[str, Any]) -> None:
+        self._orders[message["write_snapshot"]] = message
+        self.driver.start(self.keeper)  # unless it is there
+        self.keeper.send(message)
+
+    def written(self, message: dict[str, Any]) -> None:
+        """Tell the syncer that a snapshot is on disk, or why not."""
+        del self._orders[message["snapshot_written"]]
+        self.driver.tell_syncer(message)
+
+    def ended(self) -> None:
+        """Give the snapshots of a dead keeper to the next one, unless they ended several."""
+        self._deaths.update(self._orders.keys())
+        for number, message in list(self._orders.items()):
+            if self._deaths[number] < KEEPERS_MAX:
+                self.write(message)
+            else:
+                reason = f"the process that writes checkpoints is gone ({self.keeper.how})"
+                self.written({"snapshot_written": number, "digest": 0, "reason": reason})
+
+
+class StartLine:
+    """Start barrier: the first learners start together, and later ones, once those are ``away``, as they come."""
+
+    def __init__(self, driver: SupervisorDriver) -> None:
+        self._driver = driver
+        self.away = False
+        self._waiting = False
+
+    def ready(self, managed: Managed) -> None:
+        """Handle a learner that has compiled; after the start limit the others are not waited for."""
+        driver = self._driver
+        managed.ready, managed.overdue = True, False
+        if self.away:
+            self._go((managed,))
+        elif not any(self._awaited(learner) for learner in driver.learners):
+            self._go(driver.learners)
+        elif not self._waiting:
+            self._waiting = True
+            driver.after(driver.config.start_limit_s, self._go, driver.learners)
+
+    def _awaited(self, learner: Managed) -> bool:
+        """Return whether a learner is one of the first and not ready yet; late and ended ones are not waited for."""
+        late = learner.learner in self._driver.machine.strikes.late
+        return not (learner.ready or late or learner.state in ("ended", "failed", REMOVED) or not learner.number)
+
+    def _go(self, learners: Sequence[Managed]) -> None:
+        first, self.away = not self.away, True
+        for learner in learners:
+            if first and self._awaited(learner):
+                learner.overdue = True
+            if learner.ready:
+                learner.send({"go": True})
+
+
+class Resumed(msgspec.Struct, frozen=True):
+    """Facts for the supervisor of a resumed run.
+
+    ``cut`` is the snapshot that it goes back to, None if nothing is lost. It continues at ``time_ns`` of its own clock.
+    ``known`` and ``numbers`` are the last record and the last start of every process, by process number. ``round`` is
+    the last that was opened.
+    """
+
+    cut: dict[str, Any] | None
+    epoch: int
+    time_ns: int
+    clock: list[int]
+    known: dict[str, int]
+    numbers: dict[str, int]
+    rest: Rest
+    merges: int
+    round: int
+    settings: dict[str, Any] = {}  # live settings that change before the first merge
+
+    def number(self, managed: Managed) -> int:
+        """Return the number of a process's last start before the resume."""
+        return self.numbers.get(str(managed.process), 0)
+
+    def own_part(self, learner: Managed) -> int | None:
+        """Return the snapshot that a learner's process goes on from: the first one, if it has a part there."""
+        first = learner.number == self.number(learner) + 1
+        return self.cut["snapshot"] if self.cut and first and str(learner.learner) in self.cut["parts"] else None

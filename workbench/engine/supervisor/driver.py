@@ -1,0 +1,420 @@
+"""Processes of one run: the supervisor's machine, its actions carried out, and what the processes say."""
+
+from __future__ import annotations
+
+import math
+import socket
+import time
+from collections.abc import Callable
+from pathlib import Path
+from sched import scheduler
+from threading import Thread
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from workbench.config import RunConfig
+from workbench.engine.mirror.supervision import MIRROR_FILE, Mirroring, MirrorSettings
+from workbench.engine.processes.affinity import beside_steps, place_of
+from workbench.engine.processes.device_slots import Seats
+from workbench.engine.processes.launchers import Local, load_programs
+from workbench.engine.remote.auth import read_listening
+from workbench.engine.run_files import stored
+from workbench.engine.supervisor.coordinators import Evaluations, Resumed, Snapshots, StartLine
+from workbench.engine.transport.control_link import Link
+from workbench.engine.transport.link_faults import told
+from workbench.faults.kinds import SCENARIO, FaultPlan
+from workbench.protocol.records import EVALUATOR, SUPERVISOR, ForeignProcess, Kind
+from workbench.supervisor import events as ev
+from workbench.supervisor.events import REMOVED, Managed
+from workbench.supervisor.machine import LOST, Supervisor
+from workbench.tape.run_folder import RunFolder
+from workbench.training.placement import group_of, name_of
+from workbench.training.process_setup import process_variables
+
+if TYPE_CHECKING:
+    from workbench.engine.remote.ray_learners import Away
+
+LOADING_S = 0.02
+"""Interval between looks whether the kernels are loaded, before which nothing can be forked [s]."""
+FOLDER_EVERY_S = 1.0
+"""Interval between checks that the run's folder still exists [s]."""
+STEADY_AFTER_S = 10.0
+"""Lifetime after which a syncer counts as healthy, even without a merge [s]."""
+_BY_LOSS = {"left": "left", "ended": "left", "heartbeat": "silent", REMOVED: REMOVED}
+"""State of a disconnected learner that was started by hand by the reason for its loss; for other reasons it is lost."""
+
+
+class SupervisorDriver:
+    """Driver of the supervisor's machine with real processes.
+
+    ``watch(link, owner)`` makes `heard` receive the messages of a link. Processes are ``local``, and learners ``away``
+    if they live on a cluster. If ``by_hand``, people start the learners, which are out of reach. ``address`` is where
+    the syncer listens for learners of other machines: empty before it does, and if there are none. ``skipped_files`` is
+    a line on files that are not trained on, ``model_note`` one on variables that are not among the weights.
+    """
+
+    def __init__(
+        self,
+        folder: RunFolder,
+        runtime: Path,
+        config: RunConfig,
+        plan: FaultPlan,
+        watch: Callable[[Link, Managed | None], None],
+    ) -> None:
+        self.folder, self.runtime, self.config = folder, runtime, config
+        self.timers = scheduler(time.monotonic)
+        self.origin_ns = time.monotonic_ns()
+        self.run_id = ""
+        self.skipped_files = ""
+        self.model_note = ""
+        self.fingerprint: dict[str, str] = {}
+        self.status: dict[str, Any] = {}
+        self.heard_s = -1.0
+        self._listens_since_s = math.inf
+        self.answers: dict[int, Callable[[dict[str, Any]], Any]] = {}
+        self._ticket = 0
+        self.listening = read_listening(folder.path)
+        self.address = ""
+        self.by_hand = self.listening is not None and not self.listening.on
+        self.machine = machine = Supervisor(config.learners, config.seed, by_hand=self.by_hand)
+        self.syncer, self.recorder, self.evaluator = machine.syncer, machine.recorder, machine.evaluator
+        self.learners = machine.learners
+        self.seats = Seats(config, self.learners)
+        self._unheard = {number: ForeignProcess(number) for number in (SUPERVISOR, EVALUATOR)}
+        self.snapshots = Snapshots(self)
+        self.resumed: Resumed | None = None
+        self.resumes = False
+        """Whether the next syncer begins the epoch of a resumed run."""
+        self.evaluations = Evaluations(self)
+        self.start_line = StartLine(self)
+        mirrored = stored(folder.path / MIRROR_FILE, MirrorSettings)
+        self.mirror = None if mirrored is None else Mirroring(self, mirrored)
+        self._watch = watch
+        self._loading = Thread(target=load_programs, args=(config, folder.path), name="programs", daemon=True)
+        self.local = Local(folder.logs)
+        self.away: Away | None = None
+        if self.listening is not None and self.listening.on:
+            from workbench.engine.remote.ray_learners import Away
+
+            self.away = Away(self, self.listening.elastic)
+            watch(self.away.link, None)
+        self.tell(ev.Planned(plan.faults))
+
+    def now(self) -> int:
+        """Return the time since the run began [ns]."""
+        return time.monotonic_ns() - self.origin_ns
+
+    def after(self, seconds: float, what: Callable[..., Any], *arguments: Any) -> None:
+        self.timers.enter(seconds, 0, what, arguments)
+
+    # the machine
+
+    def tell(self, event: Any) -> None:
+        """Pass an event to the machine, and carry out its actions."""
+        for action in self.machine.handle(self.now(), event):
+            self._carry_out(action)
+
+    def start(self, managed: Managed) -> None:
+        self.tell(ev.StartDue(managed, managed.number))
+
+    def _carry_out(self, action: Any) -> None:
+        match action:
+            case ev.WakeAt(at_ns=at_ns, event=event):
+                if at_ns is None:
+                    self.tell(event)
+                else:
+                    self.after((at_ns - self.now()) / 1e9, self.tell, event)
+            case ev.Record(kind=kind, columns=columns):
+                self.record(SUPERVISOR, kind, **columns)
+            case ev.Start(managed=managed):
+                self.start_process(managed)
+            case ev.Signal(managed=managed, name=name):
+                (self._away_for(managed) or self.local).signal(managed, name)
+            case ev.Strike(managed=managed, acting=acting):
+                ends = acting.fault.kind == "exit"
+                managed.send({"exit": acting.number} if ends else {"poison": told(managed.learner, [acting])})
+            case ev.TellLink(learner=learner, acting=acting):
+                self.tell_syncer({"acting": told(learner, acting)})
+                if learner < len(self.learners):
+                    self.learners[learner].send({"acting": told(learner, acting)})
+            case ev.ChangeRoster(fault=fault):
+                asked = {"add": True} if fault.kind == "add" else {"remove": fault.learner}
+                self.ask_syncer({**asked, "who": SCENARIO}, lambda answer: None)
+            case ev.StopSyncer(reason=reason):
+                self.tell_syncer({"stop": reason})
+            case ev.Close():
+                self._report()
+                for managed in (self.syncer, self.evaluator, self.recorder, self.machine.keeper):
+                    managed.send({"close": True})
+
+    def _away_for(self, managed: Managed) -> Away | None:
+        return self.away if managed.learner >= 0 else None
+
+    def tell_syncer(self, message: dict[str, Any]) -> bool:
+        return self.syncer.send(message)
+
+    def ask_syncer(self, message: dict[str, Any], answered: Callable[[dict[str, Any]], Any]) -> bool:
+        """Send the syncer a request; return whether there is one to answer it."""
+        self._ticket += 1
+        if sent := self.tell_syncer({**message, "ticket": self._ticket}):
+            self.answers[self._ticket] = answered
+        return sent
+
+    def record(self, process: int, kind: Kind, **columns: Any) -> None:
+        """Record an event of the supervisor or the evaluator; the syncer journals it."""
+        self._unheard[process].record(self.now(), kind, **columns)
+        self._report(process)
+
+    def _report(self, *processes: int) -> None:
+        """Send the syncer all records of these processes, or of both, that it has not acknowledged."""
+        for process in processes or self._unheard:
+            if records := self._unheard[process].unsent:
+                self.tell_syncer({"records": list(records), "process": process})
+
+    # starts and ends
+
+    def begin(self) -> None:
+        """Prepare the run, and load the programs meanwhile, which all later processes share."""
+        self.start(self.machine.preparer)
+        if self.mirror is not None and self.mirror.standby:
+            self.mirror.start()
+        self._loading.start()
+
+    def start_process(self, managed: Managed) -> None:
+        # A fork would inherit the locks that the loading thread holds; preparation holds the first learner's device.
+        if self._loading.is_alive() or (managed.learner >= 0 and self.machine.preparer.alive):
+            self.after(LOADING_S, self.start_process, managed)
+        elif away := self._away_for(managed):
+            away.start(managed, self._arguments(managed))
+        else:
+            cores = place_of(self.config, managed.learner)
+            self.local.start(managed, self._arguments(managed), self._environment(managed), cores)
+            self._watch(managed.link, managed)
+            self.started(managed, {"host": socket.gethostname(), "pid": managed.pid})
+
+    def _environment(self, managed: Managed) -> dict[str, str]:
+        seat = self.seats.of(managed.learner) if managed.learner >= 0 else 0
+        return process_variables(self.config, managed.role, seat, remote=self.listening is not None)
+
+    def _arguments(self, managed: Managed) -> dict[str, Any]:
+        acting, resumed = self.machine.strikes.acting, self.resumed
+        known = acting.learners if managed is self.syncer else [managed.learner]
+        return {
+            "run": str(self.folder.path),
+            "runtime": str(self.runtime),
+            "run_id": self.run_id,
+            "address": str(self.runtime),
+            "listen": self.address or (self.listening.address if self.listening is not None else ""),
+            "learner": managed.learner,
+            "number": managed.number,
+            "origin_ns": self.origin_ns,
+            "acting": [told(learner, acting.of(learner)) for learner in known if learner >= 0],
+            "beside": list(beside_steps(self.config)) if managed.learner >= 0 else [],
+            "resume": self.resumes,
+            "standby": self.mirror is not None and self.mirror.standby,
+            "settings": resumed.settings if resumed is not None and self.resumes else {},
+            "cut": resumed.cut if resumed is not None and self.resumes else None,
+            "restore": resumed.own_part(managed) if resumed is not None and managed.learner >= 0 else None,
+        }
+
+    def _prepared(self, answer: dict[str, Any]) -> None:
+        self.run_id, self.fingerprint = answer["run_id"], answer["prepared"]
+        self.skipped_files = answer["skipped_files"]
+        self.model_note = answer.get("model_note", "")
+        if (resumed := answer.get("resumed")) is not None:
+            self._go_on(msgspec.convert(resumed, Resumed))
+        self.look_after_folder()
+        self.start(self.syncer)
+        if self.away is None:
+            self._start_learners()
+        if self.config.eval_every:
+            self.start(self.evaluator)
+        self.start(self.recorder)
+        if self.mirror is not None:
+            self.mirror.start()
+
+    def _start_learners(self) -> None:
+        for learner in self.learners:
+            self.tell(ev.FirstStart(learner))
+
+    def _go_on(self, resumed: Resumed) -> None:
+        """Continue the run's time, its process numbers and its records after a resume."""
+        self.resumed, self.resumes = resumed, True
+        self.origin_ns = time.monotonic_ns() - resumed.time_ns
+        self.machine.numbers = {int(process): number for process, number in resumed.numbers.items()}
+        for managed in (self.syncer, *self.learners):
+            managed.number = resumed.number(managed)
+        for number, foreign in self._unheard.items():
+            foreign.begin_again(resumed.known.get(str(number), 0), resumed.epoch, tuple(resumed.clock))
+        self.tell(ev.Resumed(resumed.rest, resumed.merges, resumed.round))
+
+    def started(self, managed: Managed, detail: dict[str, Any]) -> None:
+        """Record a process that exists, with its host and pid in ``detail``."""
+        if managed.pid:  # a learner on another machine sends its fingerprint to the syncer
+            cores = place_of(self.config, managed.learner)
+            detail["fingerprint"] = self.fingerprint | ({"visible_cores": str(len(cores))} if cores else {})
+        if device := self.device_of(managed.learner):
+            detail["device"] = device
+        self.tell(ev.Started(managed, managed.number, detail))
+
+    def device_of(self, learner: int) -> str:
+        """Return the accelerators of a learner of this machine, "" if it has none."""
+        here = self.listening is None and learner >= 0 and self.learners[learner].number > 0
+        return name_of(group_of(self.config, self.seats.of(learner))) if here else ""
+
+    def ended(self, managed: Managed, how: str) -> None:
+        if self.mirror is not None and managed is self.mirror.process:
+            self.mirror.ended(how)
+            return
+        if managed is self.syncer:
+            answers, self.answers = self.answers, {}
+            for answer in answers.values():
+                answer({"why_not": "the syncer ended before it answered; ask again"})
+        self.tell(ev.Ended(managed, managed.number, how))
+        if managed is self.machine.keeper:
+            self.snapshots.ended()
+
+    def look_after_cluster(self) -> None:
+        """End the run if the cluster of its learners is gone: their ends will not be reported."""
+        ending = self.machine.ending
+        if self.away is None or not self.away.link.closed or ending.over:
+            return
+        if not ending.line:
+            self.tell(ev.Lost(LOST, self.away.gone))
+        for learner in self.learners:
+            self.tell(ev.Ended(learner, learner.number, ""))
+
+    def look_after_folder(self) -> None:
+        """End the run if its folder was removed: nothing more could be recorded, and no command could stop it."""
+        if self.machine.ending.over or self.machine.ending.line:
+            return
+        if self.folder.journal.exists():
+            self.after(FOLDER_EVERY_S, self.look_after_folder)
+        else:
+            self.tell(ev.Lost(LOST, f"{self.folder.path} is gone, with the journal: nothing more can be recorded"))
+
+    def flush(self) -> None:
+        for managed in (self.syncer, self.recorder, self.evaluator, self.machine.keeper):
+            if managed.link is not None:
+                managed.link.flush()
+        if self.away is not None:
+            self.away.link.flush()
+
+    def stop(self) -> None:
+        """End all processes at once."""
+        self.local.stop()
+        if self.away is not None:
+            self.away.stop()
+
+    # what processes say
+
+    def heard(self, managed: Managed | None, message: dict[str, Any], link: Any) -> None:
+        """Handle a message of a process, or of the cluster."""
+        if managed is None:
+            if self.away is not None:
+                self.away.heard(message)
+        elif managed.link is not link:
+            return
+        elif self.mirror is not None and managed is self.mirror.process:
+            self.mirror.heard(message)
+        elif "used_up" in message:
+            self.tell(ev.Over(message["used_up"], "used_up"))
+        elif "failed" in message or "refused" in message:
+            managed.line = str(message.get("failed") or message.get("refused"))
+            managed.line_of = managed.number
+        elif "prepared" in message:
+            self._prepared(message)
+        elif "ready" in message:
+            self.start_line.ready(managed)
+        elif managed is self.syncer:
+            self._syncer_said(message)
+        elif managed is self.evaluator:
+            self.evaluations.heard(message)
+        elif managed is self.machine.keeper:
+            self.snapshots.written(message)
+        elif managed is self.recorder and "recorded" in message:
+            managed.state = "done"
+        elif managed is self.recorder and "up" in message and self.machine.ending.closing:
+            managed.send({"close": True})  # the run is ending, and its predecessor died meanwhile
+
+    def _syncer_said(self, message: dict[str, Any]) -> None:
+        if "status" in message:
+            self._status(message["status"])
+        elif "progress" in message:
+            self.tell(ev.Progress(*message["progress"]))
+        elif "known" in message:
+            foreign = self._unheard[message["known"]]
+            foreign.unsent = [record for record in foreign.unsent if record.seq > message["seq"]]
+        elif "up" in message:
+            self._syncer_is_up(message["up"])
+        elif "evaluate" in message:
+            self.evaluations.asked(message)
+        elif "write_snapshot" in message:
+            self.snapshots.write(message)
+        elif "answer" in message:
+            self._follow(message)
+            answer = self.answers.pop(message["answer"], None)
+            if answer is not None:
+                answer(message)
+        elif "finished" in message:
+            self.tell(ev.Finished(message["finished"]))
+        elif "closed" in message:
+            self.syncer.state = "done"
+
+    def _follow(self, said: dict[str, Any]) -> None:
+        """Start and end learners as the syncer's answer or status says."""
+        if "added" in said:
+            self.tell(ev.Roster(tuple(said["added"]), tuple(said["removed"])))
+
+    def _syncer_is_up(self, address: str) -> None:
+        first, self.address = not self.address, address
+        self._listens_since_s = min(self._listens_since_s, time.monotonic())
+        if first and self.away is not None:  # on other machines they need its address
+            self._start_learners()
+        self.resumes = False
+        self.syncer.state = "running"
+        self.after(STEADY_AFTER_S, self._steady, self.syncer.number)
+        self._report()
+        self.evaluations.again()
+        if self.machine.strikes.waiting:
+            self.tell_syncer({"tell_progress": True})
+        if self.machine.ending.stopping:
+            self.tell_syncer({"stop": self.machine.ending.stopping})
+
+    def _steady(self, number: int) -> None:
+        if self.syncer.number == number and self.syncer.alive:
+            self.tell(ev.Healthy(self.syncer))
+
+    def _status(self, status: dict[str, Any]) -> None:
+        if status["merges"] > self.status.get("merges", 0):
+            self.tell(ev.Healthy(self.syncer))
+        self.status, self.heard_s = status, time.monotonic()
+        if status["began"]:
+            self.tell(ev.PlanBegan())
+        self.tell(ev.Progress(status["merges"], status["round"]))
+        self._follow(status)
+        for key, seen in status["learners"].items():
+            learner = self.learners[int(key)]
+            learner.proven |= seen["stepped"] > 0  # also by a process that has died since the last status
+            if self.by_hand:
+                learner.state = "connected" if seen["connected"] else _BY_LOSS.get(seen["lost"], "lost")
+                learner.number = seen["starts"]
+            elif seen["stepped"] == learner.number and learner.alive:
+                self.tell(ev.Healthy(learner))
+        if self.by_hand:
+            self._note_overdue(status)
+
+    def _note_overdue(self, status: dict[str, Any]) -> None:
+        """Mark the learners that people should have started by now, and that are not there."""
+        is_due = status["began"] or time.monotonic() - self._listens_since_s >= self.config.start_limit_s
+        for learner in self.learners:
+            seen = status["learners"].get(str(learner.learner))
+            learner.overdue = is_due and not (seen and (seen["connected"] or seen["lost"] == "ended"))
+
+    def why_not(self, learner: Managed) -> str:
+        """Return why nothing can be done to a learner from here, "" if something can."""
+        if not self.by_hand:
+            return ""
+        where = self.status.get("learners", {}).get(str(learner.learner), {}).get("where")
+        return f"{learner.label} is started by hand" + (f" (last on {where}): act on it there" if where else "")

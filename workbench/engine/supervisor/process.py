@@ -1,0 +1,373 @@
+"""Supervisor of a run: it starts, watches and restarts the processes, and ends the run in order.
+
+The command is ``python -m workbench.engine.supervisor.process RUN [--owned]``. With ``--owned`` the run ends when stdin
+does, which happens when the launching process is gone.
+"""
+
+from __future__ import annotations
+
+import os
+import selectors
+import signal
+import socket
+import sys
+import time
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from workbench.config import registry
+from workbench.config.derived import loss_unit
+from workbench.config.methods import planned_merges
+from workbench.engine.control import ControlServer
+from workbench.engine.processes import child
+from workbench.engine.processes.launchers import preload_with_text
+from workbench.engine.run_files import read_config, read_plan, save
+from workbench.engine.runtime_folder import RuntimeFolder
+from workbench.engine.supervisor.driver import SupervisorDriver
+from workbench.engine.transport.control_link import Link
+from workbench.errors import ConfigError
+from workbench.faults.kinds import ROSTER_KINDS
+from workbench.faults.scenario import fault_of
+from workbench.protocol.records import label_of, process_of
+from workbench.supervisor import events as ev
+from workbench.supervisor.events import Managed, StopAsked
+from workbench.supervisor.machine import LOST, WRONG
+from workbench.tape.errors import FULL, TapeError, no_room
+from workbench.tape.run_folder import OUTCOME_FILE, FileLock, RunFolder
+from workbench.utils.files import typed
+
+TURN_S = 0.5
+VERBS = ("status", "fault", "heal", "set", "add", "remove", "release", "revive", "snapshot", "stop")
+"""Requests, each a method of `Requests`."""
+
+
+def main() -> int:
+    """Supervise the run folder that is named on the command line."""
+    run, owned = Path(sys.argv[1]).resolve(), "--owned" in sys.argv
+    child.name_process("wb-supervisor")
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    try:
+        preload_with_text(run)
+    except Exception as error:  # a broken installation; the log has the traceback
+        advice = "`workbench doctor` prints the command that mends it"
+        line = f"the libraries cannot be loaded: {child.last_line(error)}; {advice}"
+        save(run / OUTCOME_FILE, {"code": LOST, "line": line})
+        raise
+    try:
+        lock = FileLock(RunFolder(run).supervisor_lock, f"the run {run}")
+    except (TapeError, OSError) as error:
+        print(f"workbench: {error}", file=sys.stderr)
+        return WRONG
+    code, line = LOST, "the supervisor ended without a message"
+    try:
+        code, line = SupervisorProcess(run, owned).supervise()
+    except (ConfigError, TapeError) as error:
+        code, line = WRONG, str(error)
+    except OSError as error:
+        code, line = LOST, _said(error, run)
+    finally:
+        save(run / OUTCOME_FILE, {"code": code, "line": line})
+        lock.release()
+    if line:
+        print(line, flush=True)
+    return code
+
+
+def _said(error: OSError, run: Path) -> str:
+    """Return the operating system's error, and where it happened."""
+    if error.errno in FULL:
+        return str(no_room(error.filename or run))
+    return f"{error.filename or run}: {error.strerror or error}"
+
+
+class SupervisorProcess:
+    """One run, from the cleaning up after dead runs to the last process; if ``owned`` it ends with stdin."""
+
+    def __init__(self, run: Path, owned: bool) -> None:
+        self.folder = RunFolder(run)
+        self.config = read_config(run)
+        self.plan = read_plan(run)
+        RuntimeFolder.sweep()
+        self.runtime = RuntimeFolder.create()
+        self.selector = selectors.DefaultSelector()
+        try:
+            self.control = ControlServer(run, self.runtime.path)
+            self.driver = SupervisorDriver(self.folder, self.runtime.path, self.config, self.plan, self.watch)
+        except BaseException:
+            self.runtime.remove()
+            raise
+        self.requests = Requests(self.driver)
+        self.woken, waker = socket.socketpair()
+        waker.setblocking(False)
+        self.woken.setblocking(False)
+        self._waker = waker
+        signal.set_wakeup_fd(waker.fileno())
+        for number in (*child.NOTICES, signal.SIGCHLD):
+            signal.signal(number, lambda *_: None)
+        self.selector.register(self.woken, selectors.EVENT_READ, self._signalled)
+        self.selector.register(self.control.listener, selectors.EVENT_READ, self._accept)
+        if owned:
+            self.selector.register(0, selectors.EVENT_READ, self._owner)
+
+    def watch(self, link: Link, owner: Managed | None) -> None:
+
+        def read() -> None:
+            for message in link.read():
+                self.driver.heard(owner, message, link)
+
+        self._register(link, read)
+
+    def _register(self, link: Link, read: Callable[[], Any]) -> None:
+        self.selector.register(link.sock, selectors.EVENT_READ, read)
+        link.on_close = partial(self.selector.unregister, link.sock)
+
+    def supervise(self) -> tuple[int, str]:
+        """Run until everything has ended; return exit code and last line."""
+        try:
+            self.driver.begin()
+            ending, mirror = self.driver.machine.ending, self.driver.mirror
+            while not (ending.over and (mirror is None or mirror.is_closed())):
+                self._turn()
+            code, line = ending.outcome()
+            if self.driver.syncer.state == "failed" and registry.stored(self.folder.path):
+                replace = f"workbench resume {typed(self.folder.path)} --trust --set merge=mean"
+                line += f"; if a custom part crashes it, replace that, as in: {replace}"
+            return (code, line) if mirror is None else mirror.outcome(code, line)
+        finally:
+            self.driver.stop()
+            self.control.close()
+            self.runtime.remove()
+
+    def _turn(self) -> None:
+        next_s = self.driver.timers.run(blocking=False)
+        gone = self.driver.local.ended()  # told after their last words, which are read now
+        for key, _ in self.selector.select(0 if gone else TURN_S if next_s is None else min(TURN_S, next_s)):
+            key.data()
+        for managed, how in gone:
+            self.driver.ended(managed, how)
+        self.driver.flush()
+        self.driver.look_after_cluster()
+
+    def _signalled(self) -> None:
+        numbers = self.woken.recv(64)
+        for notice in child.NOTICES:
+            if notice in numbers:
+                self.driver.tell(StopAsked(notice.name))
+
+    def _owner(self) -> None:
+        if not os.read(0, 4096):
+            self.selector.unregister(0)
+            self.driver.tell(StopAsked("owner_gone", hurry=True))
+
+    def _accept(self) -> None:
+        client = self.control.accept()
+        if client is not None:
+            self._register(client, partial(self._serve, client))
+
+    def _serve(self, client: Link) -> None:
+        for request in self.control.requests(client):
+            self.requests.take(request, client)
+
+
+class Refused(ValueError):
+    """A request that cannot be carried out, as one line."""
+
+
+class ForSyncer(NamedTuple):
+    """Message for the syncer, which decides, and the function that picks the client's facts from its answer."""
+
+    message: dict[str, Any]
+    facts: Callable[[dict[str, Any]], dict[str, Any]]
+
+
+class Requests:
+    """Handler of requests; each is a table with ``verb`` and its arguments."""
+
+    def __init__(self, driver: SupervisorDriver) -> None:
+        self.driver = driver
+
+    def take(self, request: dict[str, Any], client: Link) -> None:
+        """Carry out a request and answer, if it is for the syncer when that has decided."""
+        verb = request.get("verb")
+        try:
+            if verb not in VERBS:
+                raise Refused(f"unknown request {verb!r}; allowed: {', '.join(VERBS)}")
+            answer = getattr(self, f"_{verb}")(request)
+            if isinstance(answer, ForSyncer):
+                self._ask_syncer(answer, request, client)
+            else:
+                client.send(answer)
+        except Refused as error:
+            client.send({"error": str(error)})
+
+    def _ask_syncer(self, asked: ForSyncer, request: dict[str, Any], client: Link) -> None:
+        def answered(answer: dict[str, Any]) -> None:
+            if answer["why_not"] is None:
+                client.send({"done": request["verb"], **asked.facts(answer)})
+            else:
+                which = f"checkpoint {answer['snapshot']} was given up: " if "snapshot" in answer else ""
+                client.send({"error": f"{which}{answer['why_not']}"})
+
+        if not self.driver.ask_syncer({**asked.message, "who": str(request.get("who", "control"))}, answered):
+            raise Refused("the syncer is not running at the moment; try again")
+
+    def _status(self, request: dict[str, Any]) -> dict[str, Any]:
+        return {"status": status_of(self.driver)}
+
+    def _fault(self, request: dict[str, Any]) -> dict[str, Any]:
+        try:
+            fault = fault_of(request.get("fault"), "fault", len(self.driver.learners), now=True)
+        except ConfigError as error:
+            raise Refused(str(error)) from error
+        target = self.driver.learners[fault.learner] if fault.learner >= 0 else self.driver.syncer
+        if fault.kind in ROSTER_KINDS:
+            raise Refused(f"{fault.kind} is a fault in scenarios only; here type workbench control RUN {fault.kind}")
+        if fault.kind == "late":
+            raise Refused("late works in scenarios only: this learner has already started")
+        out_of_reach = self.driver.why_not(target) if fault.learner >= 0 else ""
+        strikes = self.driver.machine.strikes
+        self.driver.tell(ev.Due(fault))
+        if not strikes.effect:
+            raise Refused(out_of_reach or f"{target.label} is {target.state}: there is no process for a {fault.kind}")
+        return {"done": fault.kind, "target": target.label, "fault": strikes.struck}
+
+    def _heal(self, request: dict[str, Any]) -> dict[str, Any]:
+        target = self._target(request)
+        if target.learner < 0:
+            raise Refused("target = 'syncer'; allowed: a learner, whose link and whose steps are healed")
+        healed = len(self.driver.machine.strikes.acting.of(target.learner))
+        self.driver.tell(ev.Healed(target.learner))
+        return {"done": "heal", "target": target.label, "healed": healed}
+
+    def _revive(self, request: dict[str, Any]) -> dict[str, Any]:
+        target = self._target(request)
+        if target.alive or target.state == "starting":
+            raise Refused(
+                f"{target.label} is {target.state}; only what has ended, failed, or waits for its start can be revived"
+            )
+        self.driver.tell(ev.Healthy(target))
+        self.driver.start(target)
+        return {"done": "revive", "target": target.label}
+
+    def _target(self, request: dict[str, Any]) -> Managed:
+        """Return the process that a request names, if it is within reach."""
+        if request.get("target") == "syncer":
+            return self.driver.syncer
+        learner = self._learner(request)
+        if out_of_reach := self.driver.why_not(learner):
+            raise Refused(out_of_reach)
+        return learner
+
+    def _learner(self, request: dict[str, Any]) -> Managed:
+        target, last = request.get("target"), len(self.driver.learners) - 1
+        if isinstance(target, bool) or not isinstance(target, int) or not 0 <= target <= last:
+            raise Refused(f"target = {target!r}; allowed: a learner 0 to {last}")
+        return self.driver.learners[target]
+
+    def _release(self, request: dict[str, Any]) -> ForSyncer:
+        learner = self._learner(request)
+        return ForSyncer({"release": learner.learner}, lambda answer: {"target": learner.label})
+
+    def _add(self, request: dict[str, Any]) -> ForSyncer:
+        self._refuse_at_the_end()
+        if self.driver.listening is None and not self.driver.seats.has_room():
+            raise Refused("every TPU chip has a learner, and serves one process; remove a learner first")
+        return ForSyncer({"add": True}, lambda answer: {"learner": answer["added"][-1]})
+
+    def _remove(self, request: dict[str, Any]) -> ForSyncer:
+        target = request.get("target")
+        if type(target) is not int or target < 0:  # the syncer knows who is there, and says so
+            raise Refused(f"target = {target!r}; allowed: a learner of the run")
+        self._refuse_at_the_end()
+        return ForSyncer({"remove": target}, lambda answer: {"target": label_of(process_of(target))})
+
+    def _refuse_at_the_end(self) -> None:
+        if self.driver.machine.ending.finished:
+            raise Refused("the run is ending; learners can no longer be added or removed")
+
+    def _set(self, request: dict[str, Any]) -> ForSyncer:
+        values = request.get("values")
+        if not isinstance(values, dict) or not values or not all(isinstance(key, str) for key in values):
+            raise Refused(f"values = {values!r}; allowed: a table of live settings")
+        return ForSyncer(
+            {"settings": values}, lambda answer: {key: answer[key] for key in ("revision", "round", "notes")}
+        )
+
+    def _snapshot(self, request: dict[str, Any]) -> ForSyncer:
+        who = str(request.get("who", "control"))
+        return ForSyncer({"snapshot": who}, lambda answer: {"snapshot": answer["snapshot"]})
+
+    def _stop(self, request: dict[str, Any]) -> dict[str, Any]:
+        self.driver.tell(ev.StopAsked(str(request.get("reason", "stopped"))))
+        return {"done": "stop"}
+
+
+def _phase(driver: SupervisorDriver) -> str:
+    if driver.status.get("storage_full"):
+        return "storage_full"
+    if driver.machine.ending.finished or driver.machine.ending.stopping:
+        return "ending"
+    return "running" if driver.status.get("began") and not driver.status.get("gathers") else "starting"
+
+
+def _syncer(driver: SupervisorDriver) -> dict[str, Any]:
+    syncer = driver.syncer
+    return {
+        "state": "stopped" if syncer.alive and (syncer.stops or child.is_stopped(syncer.pid)) else syncer.state,
+        "pid": syncer.pid,
+        "number": syncer.number,
+        "silent_s": 0.0 if driver.heard_s < 0 or driver.machine.ending.finished else time.monotonic() - driver.heard_s,
+    }
+
+
+def status_of(driver: SupervisorDriver) -> dict[str, Any]:
+    """Return the state of the run for people and programs."""
+    seen = driver.status.get("learners", {})
+    learners = []
+    for managed in driver.learners:
+        facts = seen.get(str(managed.learner), {})
+        halted = managed.alive and (managed.stops or child.is_stopped(managed.pid))
+        acting = [one.fault.kind for one in driver.machine.strikes.acting.of(managed.learner)]
+        learners.append(
+            {
+                **facts,
+                "learner": managed.learner,
+                "label": managed.label,
+                "state": "stopped" if halted else managed.state,
+                "pid": managed.pid,
+                "device": driver.device_of(managed.learner),
+                "number": managed.number,
+                "faults": acting,
+                "line": managed.line,
+                "line_of": managed.line_of,
+                "how": managed.how,
+                "acting": acting,
+                "log": str(driver.folder.logs / f"{managed.label}.log"),
+            }
+        )
+    rest = {key: value for key, value in driver.status.items() if key != "learners"}
+    return {
+        **rest,
+        "merges": driver.status.get("merges", 0),
+        "rounds": planned_merges(driver.config) - driver.status.get("declined", 0),
+        "phase": _phase(driver),
+        "run": str(driver.folder.path),
+        "address": driver.address,
+        "mirror": None if driver.mirror is None else driver.mirror.status(),
+        "elapsed_s": driver.now() / 1e9,
+        "skipped": list(driver.machine.strikes.skipped),
+        "skipped_files": driver.skipped_files,
+        "model_note": driver.model_note,
+        "val_loss": driver.evaluations.last.get("loss"),
+        "val_merges": driver.evaluations.last.get("evaluated"),
+        "loss_unit": loss_unit(driver.config.model, driver.config.data),
+        "syncer": _syncer(driver),
+        "processes": [m.pid for m in (driver.syncer, driver.recorder, driver.evaluator, *driver.learners) if m.pid],
+        "learners": learners,
+    }
+
+
+if __name__ == "__main__":
+    child.run_and_leave(main)

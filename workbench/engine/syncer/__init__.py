@@ -1,0 +1,1 @@
+"""The syncer process, and the driver of its state machine in real time."""

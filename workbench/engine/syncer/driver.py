@@ -1,0 +1,297 @@
+"""Driver of the syncer's machine in real time: sockets, journal, merges and mapped slots, without protocol logic."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections import deque
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from workbench.algorithms.codecs import CODECS
+from workbench.algorithms.syncer_arithmetic import Look, SyncerArithmetic
+from workbench.engine.processes.checkpoint_writer import SnapshotTaker
+from workbench.engine.syncer.mergers import MergeProcesses, MergeThread
+from workbench.engine.syncer.status import StatusBook
+from workbench.engine.transport.link_faults import LinkFilter, SendPacer
+from workbench.engine.transport.sockets import wait_ms
+from workbench.faults.active import TO_SYNCER
+from workbench.protocol import actions as act
+from workbench.protocol import events as ev
+from workbench.protocol.divergence import DIVERGED, DivergenceDetector
+from workbench.protocol.learner import input_log
+from workbench.protocol.messages import Fragment, Noted, Update
+from workbench.protocol.records import SYNCER, Record
+from workbench.protocol.syncer.late_contributions import requested_codec
+from workbench.protocol.syncer.machine import SyncerMachine
+from workbench.tape.errors import StorageFull
+from workbench.tape.journal.file import Input, JournalWriter
+
+PLAIN = Look(True, True, 0.0, None)
+"""Facts about a message without a payload."""
+
+
+@dataclass
+class _Came:
+    """A message, or None for the end of its connection; ``look`` is None until its payload has been checked."""
+
+    connection: int
+    message: Any
+    look: Look | None
+
+
+class Inbox:
+    """Queue for each connection: messages after a payload that is being checked wait for it.
+
+    ``pass_on(connection, message, look)`` takes the messages in order.
+    """
+
+    def __init__(self, pass_on: Callable[[int, Any, Look], None]) -> None:
+        self._pass_on = pass_on
+        self._queues: dict[int, deque[_Came]] = {}
+        self._pending: dict[int, _Came] = {}
+
+    def put(self, connection: int, message: Any, look: Look | None = PLAIN) -> None:
+        """Take a message; with ``look`` None its payload is still being checked, and `looked` follows."""
+        came = _Came(connection, message, look)
+        if look is None:
+            self._pending[message.handle] = came
+        self._queues.setdefault(connection, deque()).append(came)
+        self._flush(connection)
+
+    def looked(self, handle: int, look: Look) -> None:
+        """Take the result of the check of a payload."""
+        came = self._pending.pop(handle)
+        came.look = look
+        self._flush(came.connection)
+
+    def _flush(self, connection: int) -> None:
+        queue = self._queues[connection]
+        while queue and (look := queue[0].look) is not None:
+            self._pass_on(connection, queue.popleft().message, look)
+        if not queue:
+            del self._queues[connection]
+
+
+STORAGE_RETRY_S = 0.5
+POLL_MAX_MS = 250
+
+_encode = msgspec.msgpack.Encoder().encode
+
+
+class RunLost(RuntimeError):
+    """The run cannot continue."""
+
+
+class SyncerDriver:
+    """Driver that passes events to the machine and carries out its actions in order.
+
+    ``mergers`` check and merge contributions with this arithmetic. The run began at the monotonic time ``origin_ns``.
+    ``no_room`` is called with the reason while the journal cannot be written; it raises `RunLost` to end the run.
+    ``runtime`` is for the parts of a snapshot.
+
+    ``links`` applies link faults to received messages. ``finished`` says why the run is over, empty while it goes on.
+    ``committed`` lists commits (fragment, version) since they were last taken. ``heard`` is called with records once
+    they are in the journal.
+    """
+
+    def __init__(
+        self,
+        machine: SyncerMachine,
+        wire: Any,
+        arithmetic: SyncerArithmetic,
+        mergers: MergeThread | MergeProcesses,
+        journal: JournalWriter,
+        book: StatusBook,
+        origin_ns: int,
+        no_room: Callable[[str], None],
+        runtime: Path,
+    ) -> None:
+        self.machine, self.wire, self.arithmetic, self.journal, self.book = machine, wire, arithmetic, journal, book
+        self.origin_ns, self.no_room = origin_ns, no_room
+        self.links = LinkFilter(TO_SYNCER, wire)
+        self._pacer = SendPacer(self.links.faults)
+        self.mergers = mergers
+        mergers.begin(wire)
+        self.inbox = Inbox(self._passed)
+        self.snapshots = SnapshotTaker(arithmetic, wire, runtime, wire.wake)
+        self.events: deque[Any] = deque()
+        self.inputs: list[Input] = []
+        self.noted: list[Noted] = []
+        self.sent = 0
+        self.finished = ""
+        self.divergence = DivergenceDetector()
+        self.committed: list[tuple[int, int]] = []
+        self.heard: Callable[[list[Record]], None] | None = None
+
+    def now(self) -> int:
+        """Return the time since the run began [ns]."""
+        return time.monotonic_ns() - self.origin_ns
+
+    def begin(
+        self,
+        reason: str,
+        uncommitted: list[tuple[int, int, int]],
+        cut: dict[str, Any] | None = None,
+        aborted: Sequence[tuple[int, int]] = (),
+    ) -> None:
+        """Carry out the first actions of this process."""
+        self._do_all(self.machine.start(self.now(), reason, uncommitted, cut, aborted))
+        self._drain()
+
+    def turn(self, most_ms: float = POLL_MAX_MS) -> None:
+        """Wait until something happens or is due, at most ``most_ms``, and handle it."""
+        self._journal_inputs()
+        most = math.ceil(min(most_ms, POLL_MAX_MS))
+        came = self.wire.poll(wait_ms(self.now(), most, self.machine.wake_at, self.links.next_at, self._pacer.next_at))
+        for connection, message in self.links.passing(self.now(), came):
+            self.inbox.put(connection, message, self._look(message))
+        for connection in self.wire.closed():
+            self.inbox.put(connection, None)
+        for done in self.mergers.take():
+            self.give(done) if isinstance(done, ev.MergeDone) else self.inbox.looked(*done)
+        self._report_handed()
+        for gone in self.snapshots.failed():
+            self.give(gone)
+        wake = self.machine.wake_at
+        if 0 <= wake <= self.now():
+            self.give(ev.Woken())
+        if self.divergence.has_diverged(self.machine.state):
+            self.give(ev.StopAsked(DIVERGED))
+
+    def _report_handed(self) -> None:
+        """Tell the machine of the UPDATEs that have left, which takes time on a narrow link."""
+        for connection, fragment, version in self.wire.handed():
+            members = self.machine.state.members.values()
+            learner = next((member.learner for member in members if member.connection == connection), -1)
+            nbytes = self.arithmetic.theta(fragment).nbytes
+            self._pacer.put(self.now(), learner, nbytes, (connection, fragment, version))
+        for handed in self._pacer.left(self.now()):
+            self.give(ev.Handed(*handed))
+
+    def give(self, event: Any) -> None:
+        """Pass an event to the machine, and the events that follow from it in this process."""
+        self.events.append(event)
+        self._drain()
+
+    def _drain(self) -> None:
+        while self.events:
+            event = self.events.popleft()
+            now = self.now()
+            self.noted = input_log.taken_out(event)
+            self.inputs.append(Input(SYNCER, self.machine.state.incarnation, now, _encode(event)))
+            self._do_all(self.machine.handle(now, event))
+
+    def _look(self, message: Any) -> Look | None:
+        """Return facts that the machine cannot see: whether a payload is finite and fits, and its norm.
+
+        None if the mergers deliver them later.
+        """
+        if not isinstance(message, Fragment):
+            return PLAIN
+        if message.handle < 0:  # the wire found a payload of a wrong size, or none
+            return Look(True, False, 0.0, None)
+        if message.codec not in CODECS and message.codec != requested_codec(self.machine.state, message):
+            # a learner must not make the syncer execute a function that the run does not use
+            return Look(True, False, 0.0, None)
+        return self.mergers.look(message, self.wire.payload(message.handle))
+
+    def _passed(self, connection: int, message: Any, look: Look) -> None:
+        """Give a message to the machine, or the end of its connection."""
+        if message is None:
+            self.give(ev.Disconnected(connection))
+        else:
+            self.give(ev.Received(connection, message, look.finite, look.fits, look.norm, look.trouble))
+
+    def _do_all(self, todo: list[act.Action]) -> None:
+        """Carry out actions in order, after one write of all their records."""
+        records = []
+        for action in todo:
+            if isinstance(action, act.Append):
+                self.inputs += [Input(*row) for row in input_log.rows_with(action.records, self.noted)]
+                records += action.records
+        if records:
+            self._journal(records)
+        for action in todo:
+            self._do(action)
+
+    def _do(self, action: Any) -> None:
+        kind = type(action)
+        if kind is act.Send:
+            self._journal_inputs()
+            self._send(action)
+        elif kind is act.Merge:
+            self.mergers.merge(action)
+        elif kind is act.Commit:
+            self.mergers.commit(action.fragment, action.version)
+            self.committed.append((action.fragment, action.version))
+            self.events.append(ev.CommitDone(action.round, action.fragment, action.version))
+        elif kind is act.TakeSnapshot:
+            self.snapshots.take(action)
+        elif kind is act.KeepPart:
+            self.snapshots.keep(action)
+        elif kind is act.WriteSnapshot:
+            self.snapshots.write(action)
+        elif kind is act.DropSnapshot:
+            self.snapshots.drop(action.snapshot)
+        elif kind is act.Release:
+            self.mergers.release(action.handle)
+            self.wire.release(action.handle)
+        elif kind is act.Finish:
+            self.finished = action.reason
+        elif kind is act.Fail:
+            self._journal_inputs()
+            raise RunLost(action.reason)
+
+    def _send(self, action: act.Send) -> None:
+        message: Any = action.message
+        self.sent += 1
+        message.serial = input_log.first_number(self.machine.state.incarnation) + self.sent
+        if not isinstance(message, Update):
+            self.wire.send(action.connection, action.channel, message)
+            return
+        if not self._send_update(action, message):
+            # a link that takes nothing is gone: the learner comes back on another
+            self.wire.disconnect(action.connection)
+            self.events.append(ev.Disconnected(action.connection))
+
+    def _send_update(self, action: act.Send, message: Update) -> bool:
+        """Send the committed version, or under gossip the addressee's own row; return whether the link took it."""
+        where = (action.connection, action.channel, message)
+        for learner, row in self.arithmetic.rows(message.fragment).items():
+            member = self.machine.state.members.get(learner)
+            if member is not None and member.connection == action.connection:
+                return bool(self.wire.send(*where, row, is_shared=False))
+        return bool(self.wire.send(*where, self.arithmetic.theta(message.fragment)))
+
+    def _journal(self, records: list[Record]) -> None:
+        """Write records after the input that they follow from, in one write; wait while there is no room."""
+        items: list[Record | Input] = [*self.inputs, *records]
+        self.inputs = []
+        while True:
+            try:
+                self.journal.append(items)
+                break
+            except StorageFull as error:
+                self.book.storage_full = str(error)
+                self.no_room(str(error))
+                time.sleep(STORAGE_RETRY_S)
+        self.book.storage_full = ""
+        self.book.note(records)
+        self.divergence.observe(records)
+        if self.heard is not None:
+            self.heard(records)
+
+    def _journal_inputs(self) -> None:
+        if self.inputs:
+            self._journal([])
+
+    def close(self) -> None:
+        """End the merging, release the journal."""
+        self.mergers.close()
+        self._journal_inputs()
+        self.journal.close()

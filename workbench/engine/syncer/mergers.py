@@ -1,0 +1,264 @@
+"""Checks and merges of contributions: in the syncer's own process, or in several beside it.
+
+Of N processes, number p mod N has fragment p: its contributions, its outer state, its merges. Clock, machine and
+journal stay with the syncer, and the committed fragments lie in a file that all of them map. So no bit depends on N,
+and a process that dies takes nothing along.
+"""
+
+from __future__ import annotations
+
+import os
+import queue
+import signal
+import socket
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, TypeAlias
+
+import msgspec
+
+from workbench.algorithms.fragment_slots import RuleMemory, mapped_slots, slots_needed
+from workbench.algorithms.fragments import Fragmentation
+from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, Arrived, Look, SyncerArithmetic
+from workbench.config import RunConfig, registry
+from workbench.config.combinations import has_rows
+from workbench.engine.processes import child
+from workbench.engine.transport.blocks import BlockError, BlockReader, BlockWriter, Descriptor
+from workbench.engine.transport.control_link import Link, pair
+from workbench.protocol.actions import Merge
+from workbench.protocol.events import MergeDone
+from workbench.protocol.messages import Fragment
+from workbench.tape.run_folder import RunFolder
+from workbench.training.checkpoint_files import load_initial
+from workbench.training.gradients import inner_step_of
+
+COPY = "c-"
+"""Prefix of the names of files for payloads that came over the network."""
+CLOSE_LIMIT_S = 5.0
+
+Looked: TypeAlias = tuple[int, Look]
+"""Handle of a payload, and the result of its check."""
+
+
+def mapped_arithmetic(folder: RunFolder, config: RunConfig, fragmentation: Fragmentation) -> SyncerArithmetic:
+    """Return the arithmetic of a run's committed fragments."""
+    count = slots_needed(config.anchor, config.anchors_kept)
+    slots = mapped_slots(folder.slots, fragmentation.sizes, count, OUTER_VECTORS)
+    initial = load_initial(folder.path, fragmentation.sizes)
+    inner_step = inner_step_of(config, fragmentation)
+    memory = RuleMemory(folder.memory)
+    return SyncerArithmetic(fragmentation, initial, slots, count, memory, inner_step, has_rows(config.topology))
+
+
+class Merger:
+    """Contributions to fragments of one process; between an order and its result no other uses the arithmetic."""
+
+    def __init__(self, arithmetic: SyncerArithmetic) -> None:
+        self.arithmetic = arithmetic
+        self._arrived: dict[int, Arrived] = {}
+
+    def look(self, message: Fragment, payload: Any) -> Look:
+        """Check a contribution, and keep it until it is released."""
+        m = message
+        found = self.arithmetic.look(m.fragment, payload, m.codec, m.base_version, m.digest, m.learner)
+        if found.arrived is not None:
+            self._arrived[m.handle] = found.arrived
+        return found
+
+    def merging(self, order: Merge) -> Callable[[], MergeDone]:
+        """Return the merge as a function; the contributions may be released before it ends."""
+        arrived = [self._arrived[handle] for handle in order.handles]
+        return partial(self._merge, order, arrived)
+
+    def _merge(self, order: Merge, arrived: list[Arrived]) -> MergeDone:
+        return MergeDone(order.round, order.fragment, *self.arithmetic.carry_out(order, arrived))
+
+    def commit(self, fragment: int, version: int) -> None:
+        self.arithmetic.commit(fragment, version)
+
+    def release(self, handle: int) -> None:
+        self._arrived.pop(handle, None)
+
+
+QUICK_S = 2e-3
+"""Time for which the syncer may leave its messages unread [s]."""
+
+
+class MergeThread(Merger):
+    """Merging within the syncer's process: a thread carries out one order at a time.
+
+    After a merge that took less than `QUICK_S`, the next of the same fragment and rules is done at once, without the
+    way to the thread and back. A user's function always runs in the thread: its next call may take any time.
+    """
+
+    def begin(self, wire: Any) -> None:
+        """Start the thread; results wake the wire."""
+        self._wake = wire.wake
+        self._unfinished = 0
+        self._quick: set[tuple[Any, ...]] = set()
+        self._orders: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
+        self._done: deque[MergeDone | BaseException] = deque()
+        self._thread = threading.Thread(target=self._work, name="merge", daemon=True)
+        self._thread.start()
+
+    def merge(self, order: Merge) -> None:
+        """Carry out an order, here or in the thread."""
+        kind = (order.fragment, order.settings["merge"], order.settings["outer"], order.settings.get("correct", "none"))
+        finish = partial(self._finish, kind, self.merging(order))
+        if self._unfinished or kind not in self._quick:
+            self._orders.put(finish)
+        else:
+            finish()
+        self._unfinished += 1
+
+    def _finish(self, kind: tuple[Any, ...], merge: Callable[[], MergeDone]) -> None:
+        began = time.perf_counter()
+        try:
+            self._done.append(merge())
+        except BaseException as error:
+            self._done.append(error)
+        quick = time.perf_counter() - began < QUICK_S
+        own = any(registry.read_part(rule).digest for rule in kind[1:])
+        (self._quick.add if quick and not own else self._quick.discard)(kind)
+
+    def take(self) -> list[MergeDone | Looked]:
+        """Return the finished results; raise the error of a failed merge."""
+        found: list[MergeDone | Looked] = []
+        while self._done:
+            done = self._done.popleft()
+            self._unfinished -= 1
+            if isinstance(done, BaseException):
+                raise done
+            found.append(done)
+        return found
+
+    def close(self) -> None:
+        """Finish the order in progress, then stop."""
+        self._orders.put(None)
+        self._thread.join(timeout=CLOSE_LIMIT_S)
+
+    def _work(self) -> None:
+        while (finish := self._orders.get()) is not None:
+            finish()
+            self._wake()
+
+
+class MergeProcesses:
+    """Several processes, forked from this one, which must have no other thread yet.
+
+    They die with the syncer, and it ends when one of them does: the supervisor then starts all of them again, and they
+    continue from the committed fragments. ``merger`` has its arithmetic in a mapped file, and each process a copy of
+    it. ``slot_bytes`` is the size of a slot in the learners' blocks. ``run`` has the run's own parts, ``runtime`` the
+    blocks.
+    """
+
+    def __init__(self, merger: Merger, count: int, slot_bytes: int, run: Path, runtime: Path) -> None:
+        self._arithmetic, self._slot_bytes, self._runtime = merger.arithmetic, slot_bytes, runtime
+        self._owners: dict[int, Link] = {}
+        self._copies: dict[int, BlockWriter] = {}
+        for stale in runtime.glob(f"{COPY}*"):  # of a syncer that was killed
+            stale.unlink(missing_ok=True)
+        self._links, self._pids = [], []
+        for number in range(count):
+            link, theirs = pair()
+            self._links.append(link)
+            life = partial(_serve, number, theirs, merger, run, runtime)
+            self._pids.append(child.fork(life, kept=theirs.fileno()))
+            theirs.close()
+
+    def begin(self, wire: Any) -> None:
+        self._wire = wire
+        for link in self._links:
+            wire.watch(link.fileno())
+
+    def _of(self, fragment: int) -> Link:
+        return self._links[fragment % len(self._links)]
+
+    def look(self, message: Fragment, payload: Any) -> Look | None:
+        """Have a contribution checked; `take` returns what was found."""
+        handle, size = message.handle, self._slot_bytes
+        place = self._wire.place(handle)
+        if place is None:
+            size = payload.nbytes
+            self._copies[handle] = copy = BlockWriter(self._runtime / f"{COPY}{handle}", 1, size)
+            place = copy.write(payload, 0)
+        self._owners[handle] = link = self._of(message.fragment)
+        link.send({"look": msgspec.structs.replace(message, records=[]), "place": place, "size": size})
+        return None
+
+    def merge(self, order: Merge) -> None:
+        self._of(order.fragment).send({"merge": order})
+
+    def commit(self, fragment: int, version: int) -> None:
+        """Make a merged version the current one, here and where it was merged."""
+        self._arithmetic.commit(fragment, version)
+        self._of(fragment).send({"commit": fragment, "version": version})
+
+    def release(self, handle: int) -> None:
+        if handle in self._owners:
+            self._owners.pop(handle).send({"release": handle})
+        if handle in self._copies:
+            self._copies.pop(handle).close()
+
+    def take(self) -> list[MergeDone | Looked]:
+        """Return the finished results; `RuntimeError` if one of the processes has ended."""
+        found: list[MergeDone | Looked] = []
+        for number, link in enumerate(self._links):
+            link.flush()
+            for message in link.read():
+                if "looked" in message:
+                    found.append((message["looked"], Look(*message["found"])))
+                else:
+                    found.append(msgspec.convert(message["merged"], MergeDone))
+            if link.closed:
+                raise RuntimeError(f"merge process {number} has ended")
+        return found
+
+    def close(self) -> None:
+        for link in self._links:
+            self._wire.unwatch(link.fileno())
+            link.close()
+        for pid in self._pids:
+            os.kill(pid, signal.SIGKILL)
+            os.waitpid(pid, 0)
+
+
+def _serve(number: int, sock: socket.socket, merger: Merger, run: Path, runtime: Path) -> int:
+    """Carry out what the syncer orders, in its order, until it closes the connection."""
+    child.name_process(f"wb-merge-{number}")
+    link = Link(sock)
+    for told in child.told(link):
+        if "look" in told:
+            message = msgspec.convert(told["look"], Fragment)
+            _trust(run, message.codec)
+            look = _look(merger, message, runtime, msgspec.convert(told["place"], Descriptor), told["size"])
+            link.send({"looked": message.handle, "found": look._replace(arrived=None)})
+        elif "merge" in told:
+            order = msgspec.convert(told["merge"], Merge)
+            _trust(run, *map(str, order.settings.values()))
+            link.send({"merged": merger.merging(order)()})
+        elif "commit" in told:
+            merger.commit(told["commit"], told["version"])
+        elif "release" in told:
+            merger.release(told["release"])
+    return 0
+
+
+def _look(merger: Merger, message: Fragment, runtime: Path, place: Descriptor, size: int) -> Look:
+    """Check a payload; a missing one counts as one that did not arrive."""
+    with suppress(OSError, BlockError):
+        payload = BlockReader(runtime / place.file, size).view(place)
+        if payload is not None:
+            return merger.look(message, payload)
+    return Look(True, False, 0.0, None)
+
+
+def _trust(run: Path, *settings: str) -> None:
+    """Allow this process to execute functions that were set during the run."""
+    if not all(map(registry.known, settings)):
+        registry.trust(registry.stored(run))

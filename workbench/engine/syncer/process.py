@@ -1,0 +1,412 @@
+"""Syncer process: its machine in real time, and the supervisor's requests."""
+
+from __future__ import annotations
+
+import math
+import os
+import shutil
+import threading
+import time
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from workbench.algorithms.buffer_size import check_buffer_fits
+from workbench.algorithms.fragments import Fragmentation
+from workbench.algorithms.syncer_arithmetic import SyncerArithmetic, load_parts
+from workbench.algorithms.time_limit import limit_calls
+from workbench.config import RunConfig, registry
+from workbench.config.validate import idle_notes
+from workbench.engine.mirror.supervision import is_mirrored
+from workbench.engine.remote.auth import Listening, client_keys, make_key_folder, read_listening, server_keys
+from workbench.engine.remote.handshake import claims_of_header, first_difference
+from workbench.engine.run_files import read_config
+from workbench.engine.syncer.driver import RunLost, SyncerDriver
+from workbench.engine.syncer.mergers import MergeProcesses, Merger, MergeThread, mapped_arithmetic
+from workbench.engine.syncer.status import StatusBook
+from workbench.engine.telemetry import TelemetrySender
+from workbench.engine.transport.control_link import Link
+from workbench.engine.transport.frames import Ask, Facts
+from workbench.engine.transport.syncer_end import DoorLog, SyncerWire
+from workbench.errors import ConfigError
+from workbench.protocol import events as ev
+from workbench.protocol.records import Kind, Record
+from workbench.protocol.settings import SECOND, fixed_settings_of, live_value, settings_book_of, values_in_force
+from workbench.protocol.syncer import machine as syncer
+from workbench.protocol.syncer import restart
+from workbench.protocol.syncer.budget import is_evaluation_due
+from workbench.protocol.syncer.guards import expected_learners
+from workbench.protocol.syncer.membership import next_learner
+from workbench.protocol.syncer.state import SyncerState
+from workbench.tape.checkpoints.resume_point import merged_tokens
+from workbench.tape.errors import StorageFull, TapeError, is_full, no_room
+from workbench.tape.journal.file import JournalWriter, read_journal
+from workbench.tape.run_files import fragmentation_of_header
+from workbench.tape.run_folder import RunFolder
+
+
+class Reception:
+    """Answers to learners that are started by hand, which ask for the run's facts before their HELLO.
+
+    They have to agree with ``header``, the journal's.
+    """
+
+    def __init__(self, listening: Listening, config: RunConfig, header: Mapping[str, Any]) -> None:
+        self._keys = Path(listening.keys) if listening.keys else None
+        self._run_id = f"{header['run_id']}.{listening.instance}"
+        self._fingerprint: dict[str, str] = header["fingerprint"]
+        self._claims = claims_of_header(config, header)
+
+    def open(self, sizes: Sequence[int], address: str, state: SyncerState) -> SyncerWire:
+        """Open the syncer's end of the wire for the present learners.
+
+        `ConfigError` if the address is not available, or the keys cannot be read.
+        """
+        keys = server_keys(self._keys) if self._keys is not None else None
+        return SyncerWire(self._run_id, sizes, listen=address, keys=keys, learners=next_learner(state))
+
+    def facts(self, ask: Ask, state: SyncerState, book: StatusBook, now: int) -> Facts | str:
+        """Return the facts for a learner, or why it cannot take part."""
+        learners = next_learner(state)
+        if not 0 <= ask.learner < learners:
+            return (
+                f"there is no learner {ask.learner} in this run; allowed: --learner 0 to {learners - 1}, "
+                f"or {learners} after workbench control RUN add"
+            )
+        if ask.learner in state.removed:
+            return (
+                f"learner {ask.learner} was removed from this run permanently; add another: workbench control RUN add"
+            )
+        difference = first_difference(self._claims, ask.claims)
+        if difference:
+            return difference
+        member = state.members.get(ask.learner)
+        number = 1 if member is None else max(member.process_number, member.ended) + 1
+        where = book.where(ask.learner) if member is not None and member.connected else ""
+        return Facts(self._run_id, number, now, self._fingerprint, where)
+
+    def make_room(self, wire: SyncerWire, state: SyncerState) -> str | None:
+        """Make the key of the next learner and admit it; return the error, None if there is none."""
+        learner = next_learner(state)
+        try:
+            wire.let_in(learner, self._key_of(learner))
+        except (ConfigError, OSError) as error:
+            return f"no key can be made for learner {learner}: {error}"
+        return None
+
+    def _key_of(self, learner: int) -> bytes:
+        """Return the public key of a learner, made if it is missing; "" without keys."""
+        if self._keys is None:
+            return b""
+        make_key_folder(self._keys, learner + 1)
+        return client_keys(self._keys, learner).own.public
+
+
+STATUS_EVERY_S = 0.25
+FIRST_CHECKPOINT_RETRY_S = 30.0
+ORPHAN_LIMIT_S = 4.0
+"""Time for a syncer without a supervisor to end the run [s]."""
+CLOSE_LIMIT_S = 3600.0
+"""Time for which a syncer that has ended the run waits for its supervisor's last message, after the last evaluation
+[s]."""
+
+
+def main(link: Link, arguments: dict[str, Any]) -> int:
+    """Serve the run ``arguments["run"]`` until it is over."""
+    try:
+        process = SyncerProcess(link, RunFolder(Path(arguments["run"])), Path(arguments["runtime"]), arguments)
+        return process.run()
+    except (ConfigError, RunLost, TapeError, OSError) as error:
+        line = str(no_room(getattr(error, "filename", None) or arguments["run"])) if is_full(error) else str(error)
+        link.send({"failed": line})
+        print(f"syncer: {line}", flush=True)
+        return 2 if isinstance(error, ConfigError | TapeError) and not isinstance(error, StorageFull) else 3
+
+
+class SyncerProcess:
+    """One life of the syncer.
+
+    ``link`` leads to the supervisor, ``runtime`` holds sockets and blocks. The arguments are ``origin_ns`` (monotonic
+    time of the run's begin), ``listen`` (where, if learners come by hand), ``acting`` (faults that act on links),
+    ``resume`` (the run goes on after it had ended or was lost), ``cut`` (the snapshot that it goes back to then), and
+    ``settings`` (what that resume replaces).
+    """
+
+    def __init__(self, link: Link, folder: RunFolder, runtime: Path, arguments: dict[str, Any]) -> None:
+        self.link, self.folder, self.runtime = link, folder, runtime
+        self.config: RunConfig = read_config(folder.path)
+        limit_calls(self.config.machine.call_limit_s)
+        self.journal = JournalWriter(folder.journal)
+        contents = read_journal(folder.journal)
+        fragmentation = fragmentation_of_header(contents.header, self.config.fragments)
+        self.sizes = fragmentation.sizes
+        self.book = StatusBook(self.sizes)
+        self.book.note(contents.records)
+        self.book.merged_tokens = merged_tokens(contents.records, len(self.sizes), arguments["cut"])
+        self.cut: dict[str, Any] | None = arguments["cut"]
+        state, self.uncommitted, self.aborted = self._state(contents.records)
+        arithmetic = self._arithmetic(fragmentation, state)
+        mergers = self._mergers(arithmetic)  # before there is any other thread
+        listening = read_listening(folder.path)
+        self.reception = Reception(listening, self.config, contents.header) if listening is not None else None
+        self.wire = self._open_wire(contents.header, arguments["listen"], state)
+        self.driver = SyncerDriver(
+            syncer.SyncerMachine(state),
+            self.wire,
+            arithmetic,
+            mergers,
+            self.journal,
+            self.book,
+            arguments["origin_ns"],
+            self._no_room,
+            runtime,
+        )
+        self.telemetry = TelemetrySender(runtime, len(contents.records))
+        self.driver.heard = self.telemetry.note
+        for table in arguments["acting"]:
+            self.driver.links.take(table)
+        again = "resume" if arguments["resume"] else "restart"
+        self.reason = again if contents.records else "new"
+        self.evaluated_at = max((r.steps for r in contents.records if r.kind == Kind.EVALUATED), default=-1)
+        self.declined_before = 0  # rounds that were declined before the last evaluation
+        self.replacements: dict[str, Any] = arguments["settings"]
+        self.mirrored = is_mirrored(folder.path)
+        self.evaluate_soon = False
+        self.close_asked = False
+        self.orphaned = False
+        self.told: tuple[int, int] | None = None
+        self.status_at = 0.0
+        self.known: dict[int, int] = {}
+        self.asked_late: list[dict[str, Any]] = []
+        self.door = DoorLog()
+
+    def _open_wire(self, header: dict[str, Any], address: str, state: SyncerState) -> SyncerWire:
+        """Open the wire for learners of this machine, or at an address for those started by hand."""
+        if self.reception is None:
+            return SyncerWire(header["run_id"], list(self.sizes), folder=self.runtime, committed=self.folder.slots)
+        wire = self.reception.open(list(self.sizes), address, state)
+        wire.answer(self._facts)
+        return wire
+
+    def _facts(self, ask: Ask) -> Facts | str:
+        assert self.reception is not None
+        return self.reception.facts(ask, self.driver.machine.state, self.book, self.driver.now())
+
+    def _state(self, records: list[Record]) -> tuple[SyncerState, list[tuple[int, int, int]], list[tuple[int, int]]]:
+        fixed = fixed_settings_of(self.config)
+        book = settings_book_of(self.config)
+        if not records:
+            return syncer.new_state(fixed, book), [], []
+        found = restart.restore(fixed, book, records, self.cut)
+        return found.state, found.uncommitted, found.aborted
+
+    def _arithmetic(self, fragmentation: Fragmentation, state: SyncerState) -> SyncerArithmetic:
+        arithmetic = mapped_arithmetic(self.folder, self.config, fragmentation)
+        for p, version in enumerate(state.versions):
+            if not arithmetic.restore(p, version):
+                raise RunLost(
+                    f"no slot in {self.folder.slots} holds version {version} of fragment {p}, which the journal names; "
+                    "the file is damaged or of another run"
+                )
+        return arithmetic
+
+    def _mergers(self, arithmetic: SyncerArithmetic) -> MergeThread | MergeProcesses:
+        count = self.config.machine.syncers
+        if count == 1:
+            return MergeThread(arithmetic)
+        merger = Merger(arithmetic)
+        return MergeProcesses(merger, count, 4 * max(self.sizes), self.folder.path, self.runtime)
+
+    def run(self) -> int:
+        """Run until the run is over and the supervisor has sent its last message."""
+        self.driver.begin(self.reason, self.uncommitted, self.cut, self.aborted)
+        if self.replacements:
+            self.driver.give(ev.SettingsAsked(self.replacements, "resume", abort_rounds=True))
+        self.wire.watch(self.link.fileno())
+        self.link.send({"up": self.wire.address if self.wire.across else ""})
+        while not (self.driver.finished or self.close_asked):
+            self.driver.turn(self.telemetry.left_ms)
+            self._serve()
+        self._report(last=True)
+        if self.config.eval_every and self.evaluated_at != self.driver.machine.state.merges:
+            self._ask_evaluation()
+        if self.driver.finished:
+            self.link.send({"finished": self.driver.finished})
+        until = time.monotonic() + CLOSE_LIMIT_S
+        while not (self.close_asked or self.link.closed or time.monotonic() > until):
+            self.driver.turn(self.telemetry.left_ms)
+            self._serve()
+        self.driver.close()
+        self.telemetry.close()
+        self.wire.close()
+        self.link.send({"closed": True})
+        if self.orphaned:
+            shutil.rmtree(self.runtime, ignore_errors=True)
+        return 0
+
+    def _serve(self) -> None:
+        """Exchange messages with the supervisor."""
+        self.link.flush()
+        asked, self.asked_late = [*self.asked_late, *self.link.read(self.wire.ready())], []
+        for message in asked:
+            self._answer(message)
+        if self.link.closed:
+            self._orphan()
+        for number in self.driver.links.used_up():
+            self.link.send({"used_up": number})
+        for order in self.driver.snapshots.orders():
+            self.link.send(order)
+        for answer in self.book.settled():
+            self.link.send(answer)
+        self._tell_progress()
+        self._autosave()
+        if self.driver.committed or self.evaluated_at < 0:
+            self._evaluate_when_due()
+            self.driver.committed.clear()
+        self.telemetry.turn(self._status)
+        now = time.monotonic()
+        if now - self.status_at >= STATUS_EVERY_S:
+            self.status_at = now
+            self._report()
+
+    def _answer(self, message: dict[str, Any]) -> None:
+        give, state = self.driver.give, self.driver.machine.state
+        if "records" in message:
+            give(ev.RecordsCame(message["process"], msgspec.convert(message["records"], list[Record])))
+            self.link.send({"known": message["process"], "seq": state.known_seq.get(message["process"], 0)})
+        elif "settings" in message:
+            self.book.refused = self._missing_part(message["settings"])
+            if self.book.refused is None:
+                give(ev.SettingsAsked(message["settings"], message["who"]))
+            notes = idle_notes(values_in_force(self.config, state.book), message["settings"], "real")
+            answer = {"revision": state.book.revision, "round": state.next_t, "why_not": self.book.refused}
+            self.link.send({"answer": message["ticket"], **answer, "notes": notes})
+        elif "release" in message:
+            self.book.refused = None
+            give(ev.QuarantineAsked(message["release"], False, message["who"]))
+            self.link.send({"answer": message["ticket"], "why_not": self.book.refused})
+        elif "snapshot" in message:
+            self.book.tickets.append((state.snapshot_serial, message["ticket"]))
+            give(ev.SnapshotAsked(message["snapshot"]))
+        elif "snapshot_written" in message:
+            give(ev.SnapshotWritten(message["snapshot_written"], message["digest"], message["reason"]))
+            self.driver.snapshots.drop(message["snapshot_written"])
+        elif "add" in message or "remove" in message:
+            self.book.refused = self._make_room() if "add" in message else None
+            who = message["who"]
+            if self.book.refused is None:
+                give(ev.AddAsked(who) if "add" in message else ev.RemoveAsked(message["remove"], who))
+            roster = {"added": list(state.added), "removed": list(state.removed)}
+            self.link.send({"answer": message["ticket"], "why_not": self.book.refused, **roster})
+        elif "stop" in message:
+            give(ev.StopAsked(message["stop"]))
+        elif "acting" in message:
+            self.driver.links.take(message["acting"])
+        elif "tell_progress" in message:
+            self.told = (0, 0)
+        elif "evaluate_soon" in message:
+            self.evaluate_soon = True
+        elif "evaluate_now" in message:
+            self._ask_evaluation()
+        elif "close" in message:
+            self.close_asked = True
+
+    def _missing_part(self, values: dict[str, Any]) -> str | None:
+        """Return why this process cannot apply settings (a function fails, memory lacks), None if it can."""
+        try:
+            registry.trust(registry.stored(self.folder.path))
+            load_parts(values)
+            if "max_staleness" in values:
+                bound = live_value("max_staleness", values["max_staleness"])
+                check_buffer_fits(bound, len(expected_learners(self.driver.machine.state)), sum(self.sizes))
+        except ConfigError as error:
+            return str(error)
+        return None
+
+    def _make_room(self) -> str | None:
+        """Return why there is no room for one more learner, None if there is: one started by hand needs a key."""
+        if self.reception is None:
+            return None
+        return self.reception.make_room(self.wire, self.driver.machine.state)
+
+    def _tell_progress(self) -> None:
+        """Report what faults wait for: merges done, and the latest opened round."""
+        state = self.driver.machine.state
+        now = (state.merges, state.opened_t)
+        if self.told is not None and now != self.told:
+            self.told = now
+            self.link.send({"progress": now})
+
+    def _autosave(self) -> None:
+        """Request timed checkpoints for a run that has no schedule of its own.
+
+        The request is an input like a user's, so runs in virtual time and those of earlier releases replay without it.
+        """
+        config, state = self.config, self.driver.machine.state
+        if not state.began or state.ending or state.finished or state.snapshot_wanted or state.snapshot is not None:
+            return
+        every_s = 0.0 if config.snapshot_every or config.snapshot_every_s else config.machine.autosave_s
+        wait_s = every_s or math.inf
+        if self.mirrored and state.snapshot_done < 0 and state.merges:
+            # Without a checkpoint nobody could take over. One that failed is tried again after a pause.
+            wait_s = min(wait_s, FIRST_CHECKPOINT_RETRY_S) if state.snapshot_serial else 0.0
+        if self.driver.now() - state.snapshot_at >= wait_s * SECOND:
+            self.driver.give(ev.SnapshotAsked("autosave"))
+
+    def _orphan(self) -> None:
+        """End the run in order after the supervisor has gone, within the limit."""
+        if self.orphaned:
+            return
+        self.orphaned = True
+        guard = threading.Timer(ORPHAN_LIMIT_S, os._exit, (3,))
+        guard.daemon = True
+        guard.start()
+        self.wire.unwatch(self.link.fileno()) if self.link.fileno() >= 0 else None
+        if self.mirrored and self.reception is not None:
+            self.close_asked = True  # an end in order would send away the learners that a standby needs
+        else:
+            self.driver.give(ev.StopAsked("supervisor_gone"))
+
+    def _evaluate_when_due(self) -> None:
+        """Request an evaluation at the start, as often as `spacing` says, and while the loss falls fast.
+
+        Several merges may lie between two checks.
+        """
+        every, state = self.config.eval_every, self.driver.machine.state
+        evaluated_round = self.evaluated_at + self.declined_before
+        is_due = state.merges != self.evaluated_at and is_evaluation_due(state.rounds_done, evaluated_round, every)
+        if is_due or (every and self.evaluate_soon and self.driver.committed):
+            self._ask_evaluation()
+        self.evaluated_at = max(self.evaluated_at, 0)
+
+    def _ask_evaluation(self) -> None:
+        state = self.driver.machine.state
+        self.evaluated_at, self.declined_before, self.evaluate_soon = state.merges, state.declined, False
+        self.link.send(
+            {"evaluate": state.merges, "versions": list(state.versions), "tokens": self.book.tokens_merged()}
+        )
+
+    def _report(self, last: bool = False) -> None:
+        line = self.door.line(self.wire.refused, self.wire.last_refusal, math.inf if last else None)
+        if line:
+            print(f"syncer: {line}", flush=True)
+        self.link.send({"status": self._status()})
+
+    def _status(self) -> dict[str, Any]:
+        status = self.book.status(self.driver.machine.state, self.driver.now())
+        for learner, found in self.wire.measured().items():
+            if str(learner) in status["learners"]:
+                status["learners"][str(learner)]["link"] |= found
+        return {**status, "refused": dict(self.wire.refused)}
+
+    def _no_room(self, line: str) -> None:
+        """Report that the journal cannot be written, and end the run if that was requested."""
+        self._report()
+        for message in self.link.read():
+            if "stop" in message or "close" in message:
+                raise RunLost(line)
+            self.asked_late.append(message)
+        if self.link.closed:
+            raise RunLost(line)

@@ -1,0 +1,262 @@
+"""Status of a run for the supervisor, from the syncer's records and state."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from workbench.protocol.records import FIRST_LEARNER, NEVER, Kind, Record, failure_of, learner_of
+from workbench.protocol.syncer.checkpoints import why_given_up
+from workbench.protocol.syncer.guards import ROUNDS_RUNNING
+from workbench.protocol.syncer.state import SyncerState
+
+LASTS_S = 10.0
+"""Time over which a speed is averaged [s]."""
+
+
+class Flow:
+    """Bytes a second in one direction, as a mean in which older bytes count less.
+
+    Examples
+    --------
+    >>> flow = Flow()
+    >>> for second in range(60):
+    ...     flow.add(second, 1000)
+    >>> round(flow.per_s(60), -2)
+    1000.0
+    """
+
+    __slots__ = ("_began_s", "_bytes", "_last_s")
+
+    def __init__(self) -> None:
+        self._began_s, self._last_s, self._bytes = math.nan, 0.0, 0.0
+
+    def add(self, now_s: float, nbytes: int) -> None:
+        if math.isnan(self._began_s):
+            self._began_s = now_s
+        self._bytes, self._last_s = self._left(now_s) + nbytes, now_s
+
+    def per_s(self, now_s: float) -> float:
+        """Return the mean of the last `LASTS_S` seconds, or of those since the first bytes."""
+        whole = LASTS_S * -math.expm1(-(now_s - self._began_s) / LASTS_S)
+        return self._left(now_s) / whole if whole > 0.0 else 0.0
+
+    def _left(self, now_s: float) -> float:
+        return self._bytes * math.exp(-max(0.0, now_s - self._last_s) / LASTS_S)
+
+
+class LinkUse:
+    """Bytes over a learner's link, or over that of an ideal learner that is in every merge."""
+
+    __slots__ = ("down", "up")
+
+    def __init__(self) -> None:
+        self.up, self.down = Flow(), Flow()
+
+    def told(self, now_s: float, needed: LinkUse) -> dict[str, float]:
+        """Return what passes, and what would pass if the learner were in every merge [B/s]."""
+        return {
+            "up_per_s": self.up.per_s(now_s),
+            "down_per_s": self.down.per_s(now_s),
+            "up_needed_per_s": needed.up.per_s(now_s),
+            "down_needed_per_s": needed.down.per_s(now_s),
+        }
+
+
+RATE_FACTOR = 0.2
+"""Weight of a new sample in the average of tokens per second."""
+
+
+@dataclass(slots=True)
+class LearnerNotes:
+    """Last step of a learner, from its records; ``where`` are its host and pid, if it told them."""
+
+    loss: float | None = None
+    lost: str = ""
+    tokens_per_s: float = 0.0
+    link: LinkUse = field(default_factory=LinkUse)
+    number: int = 0
+    stepped: int = 0
+    starts: int = 0
+    starved: dict[str, Any] | None = None
+    where: str = ""
+
+
+TOLD = ("starved", "loss", "tokens_per_s", "stepped", "starts", "where")
+"""Notes that are part of the status."""
+
+
+class StatusBook:
+    """Facts from the journal that the machine's state does not hold."""
+
+    def __init__(self, sizes: Sequence[int]) -> None:
+        self.sizes = list(sizes)
+        self.merged_tokens = [0] * len(self.sizes)
+        self.coded = [0] * len(self.sizes)
+        """Bytes of the last contribution to each fragment."""
+        self.needed = LinkUse()
+        self.learners: dict[int, LearnerNotes] = {}
+        self.last_merge: dict[str, Any] = {}
+        self.window_s: float | None = None
+        self.began_s: float | None = None
+        self.lost_since_s = -1.0
+        self.resumed = False
+        """Whether the run was resumed and has had no quorum since."""
+        self.storage_full = ""
+        self.rule_failed = ""
+        """Reason that the merge rule gave nothing at the last merge, empty if it did."""
+        self.refused: str | None = None
+        self._last_end: dict[int, int] = {}
+        self.snapshots: list[dict[str, Any]] = []
+        """Results of the last snapshots: number, and why it was abandoned."""
+        self.tickets: list[tuple[int, int]] = []
+        """Requests for snapshots: number of the last snapshot that had begun then, and ticket."""
+
+    def note(self, records: Sequence[Record]) -> None:
+        for record in records:
+            if record.kind == Kind.STEP_ENDED:
+                self._stepped(record)
+            elif failed := failure_of(record):
+                self.rule_failed = failed
+            elif record.kind == Kind.MERGED:
+                self.rule_failed = ""
+                self.needed.up.add(record.time_ns / 1e9, self.coded[record.fragment])
+                self.needed.down.add(record.time_ns / 1e9, 4 * self.sizes[record.fragment])
+                self.merged_tokens[record.fragment] += record.tokens
+                self.last_merge = {
+                    "round": record.round,
+                    "fragment": record.fragment,
+                    "learners": record.detail["learners"],
+                    "time_s": record.time_ns / 1e9,
+                }
+                for learner in record.detail["learners"]:
+                    self._of(learner).starved = None
+            elif record.kind == Kind.LEARNER_STARVED:
+                detail = {"cause": record.reason, "remedy": record.detail.get("remedy", ""), "rounds": record.steps}
+                self._of(learner_of(record.peer)).starved = detail
+            elif record.kind == Kind.FRAGMENT_ARRIVED:
+                self.coded[record.fragment] = record.detail["bytes"]
+                self._of(learner_of(record.peer)).link.up.add(record.time_ns / 1e9, record.detail["bytes"])
+            elif record.kind == Kind.UPDATE_SENT:
+                nbytes = 4 * self.sizes[record.fragment]
+                self._of(learner_of(record.peer)).link.down.add(record.time_ns / 1e9, nbytes)
+            elif record.kind == Kind.LEARNER_JOINED:
+                self._joined(record)
+            elif record.kind == Kind.LEARNER_LOST:
+                self._of(learner_of(record.peer)).lost = record.reason
+            elif record.kind == Kind.QUORUM_REACHED:
+                self.window_s = record.value
+            elif record.kind in (Kind.QUORUM_LOST, Kind.QUORUM_REGAINED):
+                self.lost_since_s = record.time_ns / 1e9 if record.kind == Kind.QUORUM_LOST else -1.0
+                self.resumed = self.resumed and record.kind == Kind.QUORUM_LOST
+            elif record.kind == Kind.SYNCER_STARTED:
+                self.resumed = self.resumed or record.reason == "resume"
+            elif record.kind == Kind.ROUNDS_BEGAN and self.began_s is None:
+                self.began_s = record.time_ns / 1e9
+            elif record.kind == Kind.SETTING_REFUSED:
+                self.refused = record.reason
+            elif record.kind in (Kind.SNAPSHOT_COMPLETED, Kind.SNAPSHOT_ABANDONED):
+                complete = record.kind == Kind.SNAPSHOT_COMPLETED
+                why_not = None if complete else why_given_up(record.reason, record.detail)
+                fate = {"snapshot": int(record.value), "why_not": why_not}
+                self.snapshots = [*self.snapshots[-7:], fate]
+
+    def settled(self) -> list[dict[str, Any]]:
+        """Return answers to requests for snapshots: the result of the first one that began afterwards."""
+        answers, left = [], []
+        for serial, ticket in self.tickets:
+            fate = next((f for f in self.snapshots if f["snapshot"] > serial), None)
+            if fate is None:
+                left.append((serial, ticket))
+            else:
+                answers.append({"answer": ticket, **fate})
+        self.tickets = left
+        return answers
+
+    def _of(self, learner: int) -> LearnerNotes:
+        return self.learners.setdefault(learner, LearnerNotes())
+
+    def _joined(self, record: Record) -> None:
+        notes, number = self._of(learner_of(record.peer)), int(record.value)
+        notes.starts += number != notes.number
+        notes.lost = ""
+        notes.number = number
+        if "host" in record.detail:
+            notes.where = f"{record.detail['host']}, pid {record.detail['pid']}"
+
+    def where(self, learner: int) -> str:
+        """Return host and pid of a learner, "" if it did not report them."""
+        return self._of(learner).where
+
+    def _stepped(self, record: Record) -> None:
+        notes = self._of(record.process - FIRST_LEARNER)
+        end_ns = record.detail["end_ns"]
+        since = self._last_end.get(record.process, record.detail["start_ns"])
+        self._last_end[record.process] = end_ns
+        notes.loss = record.value
+        notes.stepped = notes.number
+        if end_ns > since:
+            rate = record.tokens / (end_ns - since) * 1e9
+            notes.tokens_per_s += (RATE_FACTOR if notes.tokens_per_s else 1.0) * (rate - notes.tokens_per_s)
+
+    def tokens_merged(self) -> int:
+        """Return the merged tokens of the run: those of its fragments, by size."""
+        return sum(n * size for n, size in zip(self.merged_tokens, self.sizes, strict=True)) // sum(self.sizes)
+
+    def gathers(self, state: SyncerState, now: int) -> bool:
+        """Return whether a new or resumed run has had no quorum yet and only waits for learners to start."""
+        kept_out = any(member.quarantined for member in state.members.values())
+        resumed = self.resumed and now < state.start_until
+        return (resumed or not state.began) and state.quorum_lost and not kept_out
+
+    def status(self, state: SyncerState, now: int) -> dict[str, Any]:
+        """Return the status at a time of the syncer's clock [ns]."""
+        gathers = self.gathers(state, now)
+        lost = state.quorum_lost and not (gathers or state.ending)
+        return {
+            "merges": state.merges,
+            "declined": state.declined,
+            "round": state.opened_t,
+            "began": state.began,
+            "began_s": self.began_s,
+            "gathers": gathers,
+            "ending": state.ending,
+            "quorum": state.book.policy.quorum,
+            "quorum_lost": lost,
+            "quorum_lost_since_s": self.lost_since_s if lost else None,
+            "grace": state.book.policy.grace,
+            "window_s": self.window_s,
+            "last_merge": self.last_merge,
+            "storage_full": self.storage_full,
+            "rule_failed": self.rule_failed,
+            "revision": state.book.revision,
+            "settings": state.book.in_force(),
+            "added": list(state.added),
+            "removed": list(state.removed),
+            "learners": {str(m): self._learner(state, m, now) for m in state.members},
+        }
+
+    def _learner(self, state: SyncerState, learner: int, now: int) -> dict[str, Any]:
+        member, notes = state.members[learner], self._of(learner)
+        total = sum(self.sizes)
+        behind = sum(
+            size * (version - max(base, 0))
+            for size, version, base in zip(self.sizes, state.versions, member.base, strict=True)
+        )
+        return {
+            "connected": member.connected,
+            "lost": "" if member.connected else notes.lost,
+            "silent_s": max(0, now - member.last_heard) / 1e9 if member.last_heard != NEVER else None,
+            "healed": member.healed,
+            "counts": member.connected and not member.quarantined,
+            "stalled": member.stalled,
+            "quarantined": member.quarantined,
+            "flagged": member.opposed >= ROUNDS_RUNNING,
+            "step": member.n,
+            "g": member.g,
+            "behind": behind / total,
+            **{name: getattr(notes, name) for name in TOLD},
+            "link": notes.link.told(now / 1e9, self.needed),
+        }

@@ -1,0 +1,373 @@
+"""Connections of a syncer: opened by greetings, read, written, and dropped."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import zmq
+
+from workbench.algorithms.codecs import CODECS
+from workbench.engine.transport.blocks import BlockError, BlockReader, Descriptor
+from workbench.engine.transport.frames import (
+    WIRE_VERSION,
+    Ask,
+    Buffer,
+    Facts,
+    Frame,
+    FrameError,
+    Free,
+    Hello,
+    Opened,
+    Peer,
+    Refusal,
+    body_of,
+    check_learner_message,
+    decode_learner_message,
+    frame,
+    kind_of,
+    sizes_digest,
+)
+from workbench.engine.transport.receiver import Payloads, Receiver, as_elements
+from workbench.engine.transport.shared_memory import remove_states, state_view
+from workbench.engine.transport.sockets import Part, Socket, block_name, nowhere, receive, transmit
+from workbench.engine.transport.transfers import Full, Pool, Queue, Unreachable, Waiting
+from workbench.protocol.messages import BULK, CONTROL, LearnerMessage, StateCopy
+
+PENDING_MAX = 64
+LEARNERS_MAX = 1 << 16
+CHANNELS = frozenset((0, 1))
+
+
+class Link:
+    """An open connection, with the bulk frames on their way out.
+
+    ``blocks`` is the learner's block file, None across machines. ``fd`` is the file descriptor of its bulk channel, -1
+    before anything came over it.
+    """
+
+    def __init__(self, number: int, identity: bytes, hello: Hello, queue: Queue, blocks: Path | None) -> None:
+        self.number = number
+        self.identity = identity
+        self.peer = Peer(hello.learner, hello.process_number)
+        self.queue = queue
+        self.blocks = blocks
+        self.fd = -1
+        self.open = True
+        self.half_since = 0.0
+        """Time at which one of its channels was first found closed."""
+        self.receiver: Receiver
+        self._reader: BlockReader | None = None
+
+    def reader(self, descriptor: Descriptor, slot_bytes: int) -> BlockReader:
+        """Return the learner's blocks; `FrameError` ``reference`` if the descriptor names others, or they are
+        invalid.
+        """
+        if self.blocks is None or descriptor.file != self.blocks.name:
+            raise FrameError("reference")
+        if self._reader is None:
+            try:
+                self._reader = BlockReader(self.blocks, slot_bytes)
+            except (OSError, BlockError):
+                raise FrameError("reference") from None
+        return self._reader
+
+
+class Doorstep:
+    """Half-open connections: the HELLO has come on only one of two channels. The oldest makes room for the newest."""
+
+    def __init__(self) -> None:
+        self._waiting: OrderedDict[bytes, tuple[Hello, set[int]]] = OrderedDict()
+
+    def __len__(self) -> int:
+        return len(self._waiting)
+
+    def greet(self, identity: bytes, hello: Hello, channel: int) -> bool:
+        """Note a HELLO; return whether both channels have brought the same one."""
+        held = self._waiting.get(identity)
+        if held is None or held[0] != hello:
+            held = self._waiting[identity] = (hello, set())
+        held[1].add(channel)
+        if held[1] == CHANNELS:
+            del self._waiting[identity]
+            return True
+        while len(self._waiting) > PENDING_MAX:
+            self._waiting.popitem(last=False)
+        return False
+
+
+class Probing:
+    """Schedule of keep-alive probes to all peers: for a second after a connection ended, with growing intervals.
+
+    ZeroMQ reports the end of a connection a moment before it can tell the peer, and never names it by itself.
+    """
+
+    def __init__(self) -> None:
+        self._at = self._pause = 0.0
+
+    def begin(self) -> None:
+        """Start the schedule after the end of a connection."""
+        self._at, self._pause = time.monotonic(), 0.001
+
+    @property
+    def left_ms(self) -> float:
+        """Time until the next probe; infinite if none is planned."""
+        return max(0.0, (self._at - time.monotonic()) * 1e3) if self._pause else float("inf")
+
+    def due(self) -> bool:
+        """Return whether to probe now, and plan the next time."""
+        if not self._pause or time.monotonic() < self._at:
+            return False
+        self._at += self._pause
+        self._pause = self._pause * 2 if self._pause < 0.5 else 0.0
+        return True
+
+
+FRAMES_A_POLL = 512
+RETRY_MS = (2.0, 50.0)
+"""Interval between tries of a full channel: the first and the last [ms]."""
+CONNECTIONS_MAX = 8192
+ASK_BYTES_MAX = 1 << 16
+LAST_WORDS_S = 0.2
+"""Time for which control is still read after bulk has closed [s]."""
+
+
+class Connections:
+    """Connections over a syncer's two sockets, control and bulk.
+
+    ``folder`` is where learners' blocks are, None across machines; ``committed`` the file of the committed fragments,
+    empty there.
+
+    The owner empties ``messages``, ``closed`` (ended connections) and ``handed`` (sent updates). ``answer`` answers a
+    learner's question before its greeting, with facts of the run or the reason for a refusal; ``learners`` is the most
+    that the run has. ``suspect`` is set when a peer could not be reached, and `ask_all` finds out which.
+    ``last_refusal`` is the last answer to a rejected peer.
+    """
+
+    def __init__(
+        self, sockets: Sequence[Socket], run_id: str, sizes: Sequence[int], folder: Path | None, committed: str
+    ) -> None:
+        self._sockets = sockets
+        self._run_id = run_id
+        self._sizes = list(sizes)
+        self._sizes_digest = sizes_digest(sizes)
+        self._folder = folder
+        self._committed = committed
+        self._links: dict[bytes, Link] = {}
+        self._last_number = 0
+        self._doorstep = Doorstep()
+        self._pool = Pool()
+        self._retry_ms = RETRY_MS[0]
+        self.numbers: dict[int, Link] = {}
+        self.messages: list[tuple[int, LearnerMessage]] = []
+        self.closed: list[int] = []
+        self.handed: list[tuple[int, int, int]] = []
+        self.refused: Counter[str] = Counter()
+        self.payloads = Payloads()
+        self.answer: Callable[[Ask], Facts | str] | None = None
+        self.learners = LEARNERS_MAX
+        self.last_refusal = ""
+        self.suspect = False
+
+    def read(self, channel: int) -> None:
+        """Read a channel; invalid input never raises."""
+        socket = self._sockets[channel]
+        for _ in range(FRAMES_A_POLL):
+            part = receive(socket, self._place if channel == BULK else nowhere)
+            if part is None:
+                return
+            try:
+                self._dispatch(part, channel)
+            except FrameError as error:
+                self.refused[str(error)] += 1
+
+    def _place(self, identity: bytes, head: Buffer) -> memoryview | None:
+        link = self._links.get(identity)
+        return None if link is None else link.receiver.place(head)
+
+    def _dispatch(self, part: Part, channel: int) -> None:
+        link = self._links.get(part.identity)
+        try:
+            kind = kind_of(part.head)
+        except FrameError as error:
+            if link is None and str(error) == "version":
+                self._refuse(part.identity, channel, f"the syncer speaks version {WIRE_VERSION} of the wire")
+            raise
+        if kind is Frame.HELLO and link is None:
+            self._greet(part, channel)
+        elif kind is Frame.ASK and link is None and self.answer is not None:
+            self._asked(part, channel)
+        elif link is None:
+            raise FrameError("stranger")
+        elif kind is Frame.GOODBYE:
+            self.drop(link)
+        else:
+            if channel == BULK and link.fd < 0 and part.source is not None:
+                link.fd = int(part.source.get(zmq.SRCFD))
+            message = link.receiver.take(kind, part, channel)
+            self.refused.update(link.receiver.counted)
+            link.receiver.counted.clear()
+            if message is not None:
+                self.messages.append((link.number, message))
+
+    def _asked(self, part: Part, channel: int) -> None:
+        if len(part.head) > ASK_BYTES_MAX:
+            raise FrameError("huge")
+        assert self.answer is not None
+        answer = self.answer(body_of(Frame.ASK, part.head))
+        if isinstance(answer, str):
+            self._refuse(part.identity, channel, answer)
+            raise FrameError("differs")
+        with suppress(Full, Unreachable):
+            transmit(self._sockets[channel], (part.identity, frame(Frame.FACTS, answer)))
+
+    def _greet(self, part: Part, channel: int) -> None:
+        hello: Hello = body_of(Frame.HELLO, part.head)
+        objection = self._objection(hello)
+        if objection:
+            self._refuse(part.identity, channel, objection[1])
+            raise FrameError(objection[0])
+        if self._doorstep.greet(part.identity, hello, channel):
+            self._open(part.identity, hello)
+
+    def _objection(self, hello: Hello) -> tuple[str, str] | None:
+        """Return word and sentence for the error in a HELLO."""
+        if hello.run_id != self._run_id:
+            return "run", f"this is the syncer of run {self._run_id}, not of {hello.run_id[:100]}"
+        if hello.sizes != self._sizes_digest:
+            return "manifest", "the fragments have other sizes here: start the learner with the run's own config"
+        if not 0 <= hello.learner < self.learners or not 0 <= hello.process_number < 1 << 53:
+            return "learner", f"no such learner: {hello.learner}, process {hello.process_number}"
+        if hello.mapped != (self._folder is not None):
+            return "hello", "learners on the syncer's machine must share memory with it, and others cannot"
+        if len(self._links) >= CONNECTIONS_MAX:
+            return "many", f"{CONNECTIONS_MAX} connections are open"
+        return None
+
+    def _open(self, identity: bytes, hello: Hello) -> None:
+        self._last_number += 1
+        blocks = self._folder / block_name(identity) if self._folder is not None else None
+        link = Link(self._last_number, identity, hello, Queue(2 * len(self._sizes) + 8), blocks)
+        link.receiver = Receiver(
+            decode_learner_message,
+            partial(check_learner_message, peer=link.peer, sizes=self._sizes),
+            self._sizes,
+            partial(self._mapped, link),
+            self.payloads,
+            self._pool,
+        )
+        self._links[identity] = self.numbers[link.number] = link
+        opened = frame(Frame.OPENED, Opened(link.number, self._committed))
+        for channel in (CONTROL, BULK):
+            self.give(link, channel, (opened,))
+
+    def _refuse(self, identity: bytes, channel: int, reason: str) -> None:
+        self.last_refusal = reason
+        with suppress(Full, Unreachable):
+            transmit(self._sockets[channel], (identity, frame(Frame.REFUSAL, Refusal(reason))))
+
+    def _mapped(self, link: Link, message: Any, descriptor: Descriptor) -> int:
+        if isinstance(message, StateCopy):
+            state = state_view(self._folder, descriptor, link.blocks.name if link.blocks else "")
+            return self.payloads.keep(state, partial(self._free, link, descriptor, descriptor.file), descriptor)
+        view = link.reader(descriptor, 4 * max(self._sizes)).view(descriptor)
+        if view is None:
+            self._free(link, descriptor)
+            raise FrameError("late")
+        if message.codec in CODECS and view.nbytes % 2:
+            self._free(link, descriptor)
+            raise FrameError("size")
+        return self.payloads.keep(as_elements(message, view), partial(self._free, link, descriptor), descriptor)
+
+    def _free(self, link: Link, descriptor: Descriptor, file: str = "") -> None:
+        """Tell the owner of a block that its slot may be written again, with the next message or the next poll."""
+        if link.open:
+            link.queue.put(Waiting((frame(Frame.FREE, Free(descriptor.slot, descriptor.generation, file)),)))
+
+    def give(self, link: Link, channel: int, parts: Sequence[Any], zero_copy: bool = False) -> bool:
+        """Hand a frame to the transport; return False if its queue is full or the peer is gone."""
+        try:
+            transmit(self._sockets[channel], (link.identity, *parts), zero_copy)
+        except Full:
+            return False
+        except Unreachable:
+            self.suspect = True
+            return False
+        return True
+
+    def pump(self, link: Link) -> None:
+        """Hand over the waiting frames of a learner, as far as its channel takes them."""
+
+        def send(parts: tuple[Any, ...], zero_copy: bool) -> Any:
+            return transmit(self._sockets[BULK], (link.identity, *parts), zero_copy)
+
+        try:
+            through = link.queue.pump(send)
+        except Unreachable:
+            self.suspect = True
+            link.queue.clear()
+            return
+        self.handed += [(link.number, fragment, version) for fragment, version in through]
+
+    def pump_all(self) -> None:
+        """Hand over the waiting frames of all learners."""
+        waiting = [link for link in self._links.values() if len(link.queue)]
+        before = [link.queue.progress for link in waiting]
+        for link in waiting:
+            self.pump(link)
+        stuck = bool(waiting) and before == [link.queue.progress for link in waiting]
+        self._retry_ms = min(2 * self._retry_ms, RETRY_MS[1]) if stuck else RETRY_MS[0]
+
+    @property
+    def until_retry_ms(self) -> float:
+        """Time until a full channel is tried again; infinite if none is."""
+        return self._retry_ms if any(len(link.queue) for link in self._links.values()) else math.inf
+
+    def ask_all(self) -> None:
+        """Send a keep-alive probe to every peer; drop those that are gone, after reading their last messages."""
+        self.suspect = False
+        gone = [link for link in self._links.values() if not self._is_there(link)]
+        if gone:
+            for channel in (CONTROL, BULK):
+                self.read(channel)
+        for link in gone:
+            self.drop(link)
+
+    def _is_there(self, link: Link) -> bool:
+        """Return False once control is closed, or bulk has been for `LAST_WORDS_S`: they close one after the other."""
+        there = [self._reaches(link, channel) for channel in (CONTROL, BULK)]
+        if all(there):
+            return True
+        now = time.monotonic()
+        link.half_since = link.half_since or now
+        return there[CONTROL] and now - link.half_since < LAST_WORDS_S
+
+    def _reaches(self, link: Link, channel: int) -> bool:
+        try:
+            with suppress(Full):
+                transmit(self._sockets[channel], (link.identity, frame(Frame.PING)))
+        except Unreachable:
+            return False
+        return True
+
+    def drop(self, link: Link) -> None:
+        """End a connection, and tell the peer if possible."""
+        if not link.open:
+            return
+        link.open = False
+        del self._links[link.identity], self.numbers[link.number]
+        link.queue.clear()
+        link.receiver.abandon()
+        if link.blocks is not None:
+            link.blocks.unlink(missing_ok=True)
+            remove_states(link.blocks)
+        self.closed.append(link.number)
+        for socket in self._sockets:
+            with suppress(Full, Unreachable):
+                transmit(socket, (link.identity, frame(Frame.GOODBYE)))

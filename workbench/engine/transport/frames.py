@@ -1,0 +1,410 @@
+"""Frames of the wire: two bytes that say version and kind, then one typed header, then at most one more part.
+
+HELLO      first on both channels: who connects, and to which run
+OPENED     the answer on both: the number of the connection
+REFUSAL    the other answer: why not
+GOODBYE    the sender's end of this connection is closed
+PING       empty; if it cannot be delivered, the peer is gone
+FREE       a block's slot may be used again
+MESSAGE    a message of the protocol, and where its payload is
+CHUNK      a piece of the payload of the message before it on this channel, and the bytes
+ASK        on control, before any HELLO: the settings of a learner that was started by hand
+FACTS      the answer, if the syncer agrees (else REFUSAL): what such a learner needs to know about the run
+STATE      a message whose payload follows in pieces, whenever nothing else waits on this channel
+PIECE      a piece of the payload of the last STATE on this channel, and the bytes
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from enum import IntEnum
+from typing import Any, NamedTuple, TypeAlias
+
+import msgspec
+import numpy as np
+
+from workbench.algorithms.codecs import CODECS
+from workbench.algorithms.custom_codecs import bytes_max, names_codec
+from workbench.algorithms.digest import digest
+from workbench.engine.transport.blocks import Descriptor
+from workbench.protocol.messages import (
+    Begin,
+    CopyAsked,
+    Fragment,
+    Join,
+    LearnerMessage,
+    Mark,
+    Marker,
+    Metadata,
+    PeerState,
+    Pull,
+    Refused,
+    StateCopy,
+    StateUnusable,
+    SyncerMessage,
+    Update,
+    Welcome,
+)
+from workbench.protocol.records import LEARNER_PROGRAM, Kind, Record, process_of
+from workbench.protocol.syncer.unrecorded_steps import REPORT
+
+WIRE_VERSION = 1
+HEADER_BYTES_MAX = 8 << 20
+CHUNK_BYTES = 4 << 20
+PIECE_BYTES = 256 << 10
+"""Largest piece of a state: a fragment may have to wait for a few of these [bytes]."""
+FRAME_BYTES_MAX = max(HEADER_BYTES_MAX, CHUNK_BYTES)
+"""Largest part of a frame; the transport disconnects a peer that claims more, before it allocates anything [bytes]."""
+
+Buffer: TypeAlias = bytes | memoryview
+
+
+class Frame(IntEnum):
+    """Kinds of frame; their values are sent, so append, never renumber."""
+
+    HELLO = 1
+    OPENED = 2
+    REFUSAL = 3
+    GOODBYE = 4
+    PING = 5
+    FREE = 6
+    MESSAGE = 7
+    CHUNK = 8
+    ASK = 9
+    FACTS = 10
+    STATE = 11
+    PIECE = 12
+
+
+class Hello(msgspec.Struct, frozen=True):
+    """First message of a process: ``mapped`` if its blocks can be mapped, ``sizes`` the digest of its fragment
+    sizes.
+    """
+
+    run_id: str
+    learner: int
+    process_number: int
+    sizes: int
+    mapped: bool
+
+
+class Peer(NamedTuple):
+    """The process at the other end of a connection."""
+
+    learner: int
+    process_number: int
+
+
+class Opened(msgspec.Struct, frozen=True):
+    """Number of the connection, and the file of the committed fragments, empty across machines.
+
+    There the other end may be of another release, which knows the file as ``blocks``.
+    """
+
+    connection: int
+    committed: str = msgspec.field(name="blocks")
+
+
+class Refusal(msgspec.Struct, frozen=True):
+    """Reason for which a process is refused, as text."""
+
+    reason: str
+
+
+class Ask(msgspec.Struct, frozen=True):
+    """Question whether the run has this learner and these values (`workbench.engine.remote.handshake`)."""
+
+    learner: int
+    claims: dict[str, str]
+
+
+class Facts(msgspec.Struct, frozen=True):
+    """Facts that a learner needs about the run that it joins.
+
+    Its process number must be ``number`` or higher. ``now_ns`` is the time since the run began. ``fingerprint`` is that
+    of the machine that made the first weights. ``present`` says where the process is that takes part as this learner
+    now, "" if none does.
+    """
+
+    run_id: str
+    number: int
+    now_ns: int
+    fingerprint: dict[str, str]
+    present: str
+
+
+class Free(msgspec.Struct, frozen=True, gc=False):
+    """Note that the reader no longer needs the slot, or with a name the file of a state."""
+
+    slot: int
+    generation: int
+    file: str = ""
+
+
+class Chunked(msgspec.Struct, tag="chunked", frozen=True, gc=False):
+    """Header of a payload that follows on this channel in chunks of `CHUNK_BYTES`, the last one shorter."""
+
+    transfer: int
+    nbytes: int
+
+
+class Chunk(msgspec.Struct, frozen=True, gc=False):
+    """Number of the following piece."""
+
+    transfer: int
+    offset: int
+    nbytes: int
+
+
+Reference: TypeAlias = Descriptor | Chunked
+
+
+class FrameError(ValueError):
+    """Error for a dropped frame. Its text is one of a few fixed words, by which such frames are counted."""
+
+
+_BODIES: dict[int, Any] = {
+    Frame.HELLO: Hello,
+    Frame.OPENED: Opened,
+    Frame.REFUSAL: Refusal,
+    Frame.FREE: Free,
+    Frame.CHUNK: Chunk,
+    Frame.PIECE: Chunk,
+    Frame.ASK: Ask,
+    Frame.FACTS: Facts,
+}
+_DECODERS: dict[int, Callable[[Any], Any]] = {
+    kind: msgspec.msgpack.Decoder(body, strict=True).decode for kind, body in _BODIES.items()
+}
+decode_learner_message = msgspec.msgpack.Decoder(LearnerMessage).decode
+decode_syncer_message = msgspec.msgpack.Decoder(SyncerMessage).decode
+decode_reference = msgspec.msgpack.Decoder(Reference).decode
+encode = msgspec.msgpack.Encoder().encode
+
+
+def frame(kind: Frame, body: Any = None) -> bytes:
+    """Return the first part of a frame."""
+    head = bytes((WIRE_VERSION, kind))
+    return head if body is None else head + encode(body)
+
+
+def message_frame(message: LearnerMessage, kind: Frame = Frame.MESSAGE) -> bytes:
+    """Build the first part of a learner's message; records that do not fit wait for the next."""
+    head = frame(kind, message)
+    while len(head) > HEADER_BYTES_MAX and message.records:
+        message = msgspec.structs.replace(message, records=message.records[: len(message.records) // 2])
+        head = frame(kind, message)
+    return head
+
+
+def kind_of(head: Buffer) -> Frame:
+    """Return the kind of a frame; `FrameError` ``garbled``, or ``version`` for another version of the wire."""
+    if len(head) < 2:
+        raise FrameError("garbled")
+    if head[0] != WIRE_VERSION:
+        raise FrameError("version")
+    try:
+        return Frame(head[1])
+    except ValueError:
+        raise FrameError("garbled") from None
+
+
+def body_of(kind: Frame, head: Buffer) -> Any:
+    """Return the typed header of a frame other than a message."""
+    return decoded(_DECODERS[kind], head[2:])
+
+
+def decoded(decode: Callable[[Any], Any], data: Buffer) -> Any:
+    """Decode data, or raise `FrameError` ``garbled``, without allocating for unchecked sizes."""
+    if len(data) > HEADER_BYTES_MAX:
+        raise FrameError("huge")
+    try:
+        return decode(data)
+    except (msgspec.MsgspecError, ValueError, RecursionError, OverflowError):
+        raise FrameError("garbled") from None
+
+
+def sizes_digest(sizes: Sequence[int]) -> int:
+    """Return the digest of fragment sizes, by which both ends check that they have the same model."""
+    return digest(np.array(sizes, np.int64).tobytes())
+
+
+CHANNELS = 2
+COUNT_MAX = 1 << 53
+"""Largest count, time or version that is exact in every number format on the way."""
+CLOCK_MAX = 1 << 16
+WORD_MAX = 256
+IDENTITY_MAX = 64
+STATE_FACTOR = 32
+STATE_BYTES_MIN = 1 << 20
+"""Largest state in multiples of the parameters' bytes, and the size that is always allowed [bytes]."""
+LEARNER_KINDS = frozenset({*LEARNER_PROGRAM, Kind.PULL_REFUSED, Kind.STATE_LEFT})
+
+
+def check_learner_message(message: LearnerMessage, peer: Peer, sizes: Sequence[int]) -> None:
+    """Check a message from the connection of ``peer``.
+
+    The `FrameError` is ``learner``, ``fragment``, ``codec``, ``number`` or ``record``.
+    """
+    if message.learner != peer.learner:
+        raise FrameError("learner")
+    if isinstance(message, Join):
+        _identity(message.identity)
+        _lists(len(sizes), message.c_steps, message.c_tokens, message.base)
+        _numbers((message.n, message.g))
+        if message.process_number != peer.process_number:
+            raise FrameError("learner")
+    elif isinstance(message, Metadata):
+        _lists(len(sizes), message.c_steps, message.c_tokens, message.base)
+        _numbers((message.incarnation, message.n, message.g, message.step_ns, message.origin, message.revision))
+        _words((message.why,))
+    elif isinstance(message, Fragment):
+        _fragment(message, sizes)
+    elif isinstance(message, Refused):
+        _in_range(message.fragment, len(sizes))
+        _numbers((message.incarnation, message.round, message.origin, message.deferred_ns))
+        _words((message.reason,))
+    elif isinstance(message, StateCopy):
+        _state(message, sizes)
+        _lists(len(sizes), message.base)
+        _numbers((message.number, message.copied, message.step, message.origin))
+    elif isinstance(message, Mark):
+        _numbers((message.incarnation, message.snapshot, message.origin))
+        _in_range(message.channel, CHANNELS)
+    elif isinstance(message, StateUnusable):
+        _numbers((message.incarnation, message.number))
+    else:
+        _numbers((message.incarnation,))
+    _clock(message.clock)
+    for record in message.records:
+        _record(record, peer.learner, len(sizes))
+    for noted in message.inputs:
+        _numbers((noted.seq, noted.time_ns))
+
+
+def check_syncer_message(message: SyncerMessage, sizes: Sequence[int]) -> None:
+    """Check a message of the syncer; raises `FrameError` as `check_learner_message` does."""
+    _clock(message.clock)
+    _numbers((message.incarnation, message.acked, message.closed_below, message.serial))
+    if isinstance(message, Welcome):
+        _lists(len(sizes), message.versions)
+        _numbers((message.epoch, message.t, message.revision, message.first_step, message.first_seq))
+        _numbers((message.rules,))
+    elif isinstance(message, Pull):
+        _in_range(message.fragment, len(sizes))
+        _numbers((message.round, message.base_version, message.origin, message.min_steps))
+        if not names_codec(message.codec):
+            raise FrameError("codec")
+    elif isinstance(message, Update):
+        _in_range(message.fragment, len(sizes))
+        _numbers((message.version, message.round, message.last_merged, message.last_merged_step))
+        _numbers((message.anew, message.renewal))
+    elif isinstance(message, CopyAsked):
+        _lists(len(sizes), message.stamp)
+        _numbers((message.number, message.joiner, message.origin))
+    elif isinstance(message, PeerState):
+        _state(message, sizes)
+        _numbers((message.number, message.donor, message.copied, message.origin))
+    elif isinstance(message, Begin):
+        _numbers((message.snapshot, message.origin))
+        _words((message.source,))
+    elif isinstance(message, Marker):
+        _numbers((message.snapshot, message.origin))
+        _in_range(message.channel, CHANNELS)
+
+
+def payload_bytes(message: LearnerMessage | SyncerMessage, sizes: Sequence[int]) -> int:
+    """Return the bytes of a checked message's payload, 0 without one."""
+    if isinstance(message, Fragment):
+        size = sizes[message.fragment]
+        if message.codec in CODECS:
+            return CODECS[message.codec].nbytes(size)
+        return min(max(message.nbytes, 1), bytes_max(size))
+    if isinstance(message, StateCopy | PeerState):
+        return message.nbytes
+    return sizes[message.fragment] * 4 if isinstance(message, Update) else 0
+
+
+def _state(message: StateCopy | PeerState, sizes: Sequence[int]) -> None:
+    """Check the size of a state against a model of these fragments, before anything is allocated."""
+    if not 0 < message.nbytes <= max(STATE_FACTOR * 4 * sum(sizes), STATE_BYTES_MIN):
+        raise FrameError("size")
+    _numbers((message.incarnation,))
+    _digest(message.digest)
+
+
+def _identity(identity: dict[str, Any]) -> None:
+    """Check the identity of a process: a few words and numbers, and its fingerprint."""
+    if len(identity) > IDENTITY_MAX:
+        raise FrameError("number")
+    if any(type(identity.get(key, 0)) is not int for key in REPORT):
+        raise FrameError("number")
+    for key, value in identity.items():
+        if isinstance(value, dict):
+            if key != "fingerprint" or len(value) > IDENTITY_MAX or not all(isinstance(v, str) for v in value.values()):
+                raise FrameError("number")
+            _words((*value, *value.values()))
+        elif isinstance(value, str):
+            _words((key, value))
+        elif type(value) is int:
+            _numbers((value,))
+        else:
+            raise FrameError("number")
+
+
+def _fragment(message: Fragment, sizes: Sequence[int]) -> None:
+    _in_range(message.fragment, len(sizes))
+    if not names_codec(message.codec):
+        raise FrameError("codec")
+    m = message
+    _numbers((m.nbytes, m.incarnation, m.round, m.base_version, m.step, m.steps, m.tokens, m.captured_ns, m.origin))
+    _numbers((m.deferred_ns,))
+    _digest(m.digest)
+
+
+def _record(record: Record, learner: int, fragments: int) -> None:
+    r = record
+    if r.process != process_of(learner) or r.kind not in LEARNER_KINDS or r.seq < 1:
+        raise FrameError("record")
+    _in_range(r.fragment + 1, fragments + 1)
+    _clock(r.clock)
+    if r.cause is not None:
+        _numbers(r.cause)
+    _numbers((r.incarnation, r.seq, r.time_ns, r.peer, r.round, r.version, r.base_version, r.step, r.global_step))
+    _numbers((r.steps, r.tokens, r.setting, r.epoch))
+    _digest(r.digest)
+    _words((r.reason, *r.detail))
+
+
+def _lists(length: int, *lists: list[int]) -> None:
+    for values in lists:
+        if len(values) != length:
+            raise FrameError("fragment")
+        _numbers(values)
+
+
+def _numbers(values: Iterable[int]) -> None:
+    for value in values:
+        if not -1 <= value < COUNT_MAX:
+            raise FrameError("number")
+
+
+def _clock(clock: tuple[int, ...]) -> None:
+    if len(clock) > CLOCK_MAX:
+        raise FrameError("number")
+    _numbers(clock)
+
+
+def _words(words: Iterable[str]) -> None:
+    if any(len(word) > WORD_MAX for word in words):
+        raise FrameError("number")
+
+
+def _digest(value: int) -> None:
+    if not 0 <= value < 1 << 64:
+        raise FrameError("number")
+
+
+def _in_range(fragment: int, fragments: int) -> None:
+    if not 0 <= fragment < fragments:
+        raise FrameError("fragment")

@@ -1,0 +1,401 @@
+"""Wire between learners and the syncer: the learner's end (its interface is in `workbench.engine.transport.syncer_end`)."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import zmq
+
+from workbench.engine.remote.auth import ClientKeys, secure_client
+from workbench.engine.transport.blocks import Descriptor
+from workbench.engine.transport.frames import (
+    Buffer,
+    Frame,
+    FrameError,
+    Hello,
+    Opened,
+    body_of,
+    check_syncer_message,
+    decode_syncer_message,
+    frame,
+    kind_of,
+    message_frame,
+    sizes_digest,
+)
+from workbench.engine.transport.receiver import Payloads, Receiver
+from workbench.engine.transport.shared_memory import Captures, StateBlocks, Updates, put_state, state_view
+from workbench.engine.transport.sockets import (
+    GONE_EVENTS,
+    Monitor,
+    Part,
+    Socket,
+    Waits,
+    block_name,
+    connect,
+    endpoints,
+    make_context,
+    make_socket,
+    nowhere,
+    receive,
+    transmit,
+)
+from workbench.engine.transport.transfers import Full, Pool, Queue, Unreachable, Waiting
+from workbench.protocol.messages import BULK, CONTROL, Fragment, LearnerMessage, PeerState, StateCopy, SyncerMessage
+
+KEY_REFUSED = (
+    "the syncer's key check refused this process: its public key is not on the syncer's list, "
+    "or the server key is another's"
+)
+LOOK_EVERY_MS = 20
+REASON_MAX = 300
+
+
+class Attempt:
+    """One connection of a learner: it is being made, is open, or was refused.
+
+    The random ``identity`` names it on both channels, control and bulk. ``number`` is given by the syncer, -1 before.
+    ``just_opened`` is set until the owner has seen it. ``refusal`` is the syncer's reason, else empty.
+    """
+
+    def __init__(
+        self, context: zmq.Context[Any], identity: bytes, addresses: tuple[str, str], keys: ClientKeys | None
+    ) -> None:
+        self.since = time.monotonic()
+        self.identity = identity
+        self.number = -1
+        self.gone = False
+        self.just_opened = False
+        self.refusal = ""
+        self.committed = ""
+        self._answers: dict[int, Opened] = {}
+        self.sockets: list[Socket] = []
+        self._monitors: list[Monitor] = []
+        for channel in (CONTROL, BULK):
+            socket = make_socket(context, zmq.DEALER, channel)
+            self.sockets.append(socket)
+            socket.identity = identity
+            if keys is not None:
+                secure_client(socket, keys)
+            self._monitors.append(Monitor(socket, GONE_EVENTS))
+            connect(socket, addresses[channel])
+
+    @property
+    def waited(self) -> list[Socket]:
+        return [*self.sockets, *(monitor.socket for monitor in self._monitors)]
+
+    @property
+    def block_name(self) -> str:
+        return block_name(self.identity)
+
+    def look(self, readable: set[Any] | None = None) -> None:
+        """Check whether a channel ended, or only those whose monitor is ``readable``."""
+        for monitor in self._monitors:
+            if readable is None or monitor.socket in readable:
+                for event in monitor.events():
+                    self.fail(KEY_REFUSED if event == zmq.EVENT_HANDSHAKE_FAILED_AUTH else "")
+
+    def fail(self, reason: str) -> None:
+        """Note the end of the connection; the first reason with a text is kept."""
+        self.gone = True
+        self.refusal = self.refusal or reason
+
+    def heard(self, kind: Frame, head: Buffer, channel: int) -> bool:
+        """Handle a frame about the connection itself; return whether it was one."""
+        if kind is Frame.OPENED:
+            if self.opened(channel, body_of(kind, head)):
+                self.just_opened, self.refusal = True, ""
+        elif kind is Frame.REFUSAL:
+            self.fail(body_of(kind, head).reason[:REASON_MAX])
+        elif kind is Frame.GOODBYE:
+            self.fail("")
+        else:
+            return kind is Frame.PING
+        return True
+
+    def opened(self, channel: int, answer: Opened) -> bool:
+        """Note the syncer's answer on a channel; return whether the connection is now open on both."""
+        self._answers[channel] = answer
+        if self.number >= 0 or len(self._answers) < len(self.sockets):
+            return False
+        if self._answers[CONTROL] != self._answers[BULK] or answer.connection < 0:
+            self.fail("the two channels were answered by different syncers")
+            return False
+        self.number, self.committed = answer.connection, answer.committed
+        return True
+
+    def part(self, limit_ms: int) -> None:
+        """Announce the end of the connection, and wait at most ``limit_ms`` until the other end has read everything."""
+        control = self.sockets[CONTROL]
+        until = time.monotonic() + limit_ms / 1e3
+        if self.number >= 0 and limit_ms:
+            with suppress(Full, Unreachable):
+                transmit(control, (frame(Frame.GOODBYE),))
+        while self.number >= 0 and not self.gone and time.monotonic() < until:
+            control.poll(min(limit_ms, LOOK_EVERY_MS))
+            while (part := receive(control, nowhere)) is not None:
+                self.gone = self.gone or bytes(part.head[1:2]) == bytes((Frame.GOODBYE,))
+            self.look()
+
+    def close(self) -> None:
+        """Close sockets and monitors."""
+        for monitor in self._monitors:
+            monitor.close()
+        for socket in self.sockets:
+            socket.close()
+
+
+Payload = np.ndarray | Descriptor
+FRAMES_A_POLL = 512
+PATIENCE_S = 5.0
+"""Time for which a further `LearnerWire.connect` leaves one in progress alone [s]."""
+
+
+class LearnerWire:
+    """A learner's end of the wire; see the top of `workbench.engine.transport.syncer_end`.
+
+    ``sizes`` are the parameters of each fragment, ``address`` is `SyncerWire.address`: a runtime folder, or
+    ``tcp://HOST:PORT`` (`ConfigError` if it is neither). Up to ``slots`` captures may be on their way at once in mapped
+    memory; more than these travel in chunks.
+
+    ``refusal`` is the syncer's reason for refusing this process, empty again once it accepts it. ``refused`` counts
+    dropped frames by reason.
+    """
+
+    def __init__(
+        self,
+        run_id: str,
+        sizes: Sequence[int],
+        learner: int,
+        process_number: int,
+        address: str,
+        *,
+        slots: int = 6,
+        keys: ClientKeys | None = None,
+    ) -> None:
+        self._addresses = endpoints(address)
+        self._folder = None if "://" in address else Path(address)
+        self._sizes = list(sizes)
+        self._hello = Hello(run_id, learner, process_number, sizes_digest(sizes), self._folder is not None)
+        self._slots = slots
+        self._keys = keys
+        self.refusal = ""
+        self.refused: Counter[str] = Counter()
+        self._payloads = Payloads()
+        self._pool = Pool(reuses=False)  # an update lives on as the base of its fragment
+        self._opened: list[int] = []
+        self._closed: list[int] = []
+        self._waits = Waits()
+        self._context = make_context()
+        self._attempt: Attempt | None = None
+        self._states = StateBlocks(None)
+
+    def connect(self) -> None:
+        """Start a new connection, unless one has been in progress for less than `PATIENCE_S`."""
+        now = self._attempt
+        if now is not None and now.number < 0 and time.monotonic() - now.since < PATIENCE_S:
+            return
+        self._end()
+        self._start()
+
+    def _start(self) -> None:
+        identity = b"L" + secrets.token_bytes(12)
+        self._queue = Queue(256)
+        self._receiver = Receiver(
+            decode_syncer_message,
+            partial(check_syncer_message, sizes=self._sizes),
+            self._sizes,
+            self._mapped,
+            self._payloads,
+            self._pool,
+        )
+        self._attempt = Attempt(self._context, identity, self._addresses, self._keys)
+        blocks = None if self._folder is None else self._folder / self._attempt.block_name
+        self._captures = Captures(blocks, self._slots, 4 * max(self._sizes))
+        self._states = StateBlocks(blocks)
+        self._updates = Updates(self._sizes)
+        for socket in self._attempt.waited:
+            self._waits.add(socket)
+        with suppress(Full, Unreachable):  # refused already: the next poll sees it
+            for socket in self._attempt.sockets:
+                transmit(socket, (frame(Frame.HELLO, self._hello),))
+
+    def _end(self) -> None:
+        """Close the sockets and forget everything about this connection except received payloads."""
+        attempt, self._attempt = self._attempt, None
+        if attempt is None:
+            return
+        for socket in attempt.waited:
+            self._waits.remove(socket)
+        attempt.close()
+        self._queue.clear()
+        self._receiver.abandon()
+        self._captures.close()
+        self._states.close()
+
+    def stage(self, data: np.ndarray) -> Descriptor | np.ndarray:
+        """Store a state, uint8 (nbytes,), where its reader maps it; return it unchanged if there is no such place.
+        Thread-safe.
+        """
+        return self._states.put(data) or data
+
+    def opened(self) -> list[int]:
+        """Return the numbers of the connections that opened since the last call."""
+        opened, self._opened = self._opened, []
+        return opened
+
+    def closed(self) -> list[int]:
+        """Return the numbers of the connections that ended since the last call, -1 for one that never opened."""
+        closed, self._closed = self._closed, []
+        return closed
+
+    @property
+    def connection(self) -> int:
+        """Number of the open connection, -1 if there is none."""
+        return -1 if self._attempt is None else self._attempt.number
+
+    def poll(self, timeout_ms: float) -> list[tuple[int, SyncerMessage]]:
+        """Return received messages after waiting at most ``timeout_ms``; invalid input never raises."""
+        messages: list[tuple[int, SyncerMessage]] = []
+        self._pump()
+        unsent = self._attempt.sockets[BULK] if self._attempt is not None and len(self._queue) else None
+        readable = self._waits.wait(0 if self._opened or self._closed else timeout_ms, unsent)
+        if self._attempt is None:
+            return messages
+        self._attempt.look(readable)
+        for channel, one in enumerate(self._attempt.sockets):
+            if self._attempt.gone or one in readable:
+                self._read(channel, messages)
+        if self._attempt.gone:
+            self.refusal = self._attempt.refusal
+            self._closed.append(self._attempt.number)
+            self._end()
+        self._pump()
+        return messages
+
+    def _read(self, channel: int, messages: list[tuple[int, SyncerMessage]]) -> None:
+        attempt = self._attempt
+        assert attempt is not None
+        count = 0
+        while attempt.gone or count < FRAMES_A_POLL:  # of an ended connection all that came is still read
+            part = receive(attempt.sockets[channel], self._place if channel == BULK else nowhere)
+            if part is None:
+                return
+            count += 1
+            try:
+                message = self._dispatch(attempt, part, channel)
+            except FrameError as error:
+                self.refused[str(error)] += 1
+                continue
+            if message is not None:
+                messages.append((attempt.number, message))
+
+    def _place(self, identity: bytes, head: Buffer) -> memoryview | None:
+        return self._receiver.place(head)
+
+    def _dispatch(self, attempt: Attempt, part: Part, channel: int) -> Any:
+        try:
+            kind = kind_of(part.head)
+        except FrameError as error:
+            if str(error) == "version" and attempt.number < 0:
+                attempt.fail("the syncer speaks another version of the wire: use the same release on both sides")
+            raise
+        if attempt.heard(kind, part.head, channel):
+            if attempt.just_opened:
+                attempt.just_opened, self.refusal = False, ""
+                self._opened.append(attempt.number)
+        elif kind is Frame.FREE:
+            freed = body_of(kind, part.head)
+            self._states.free(freed.file) if freed.file else self._captures.free(freed)
+        else:
+            return self._receiver.take(kind, part, channel)
+        return None
+
+    def _mapped(self, message: Any, descriptor: Descriptor) -> int:
+        assert self._attempt is not None
+        if isinstance(message, PeerState):
+            return self._payloads.keep(state_view(self._folder, descriptor), lambda: None)
+        buffer = self._pool.take(4 * self._sizes[message.fragment])
+        try:
+            self._updates.read(self._attempt.committed, message.fragment, descriptor, buffer.view(np.float32))
+        except FrameError:
+            self._pool.give(buffer)
+            raise
+        return self._payloads.keep(buffer.view(np.float32), lambda: self._pool.give(buffer))
+
+    def payload(self, handle: int) -> np.ndarray:
+        """Return the payload of an UPDATE: float32 (size,), read-only, 64-byte aligned; `KeyError` if it was
+        released.
+        """
+        return self._payloads.get(handle)
+
+    def release(self, handle: int) -> None:
+        """Release the payload; its array stays valid for whoever holds it."""
+        self._payloads.release(handle)
+
+    def send(self, connection: int, channel: int, message: LearnerMessage, payload: Payload | None = None) -> bool:
+        """Queue a message on a channel without waiting; return False if ``connection`` is closed or takes no more.
+
+        The ``payload`` of a FRAGMENT must not change afterwards; that of a STATE_COPY is the result of `stage`.
+        """
+        attempt = self._attempt
+        if attempt is None or attempt.number < 0 or connection != attempt.number or attempt.gone:
+            return False
+        head = message_frame(message)
+        if channel == CONTROL:
+            with suppress(Full, Unreachable):
+                transmit(attempt.sockets[CONTROL], (head,))
+                return True
+            return False
+        if self._queue.full:
+            return False
+        if isinstance(message, StateCopy):
+            put_state(self._queue, message, payload)
+        elif isinstance(message, Fragment):
+            if not isinstance(payload, np.ndarray):
+                raise ValueError(f"a contribution to fragment {message.fragment} without its payload")
+            self._queue.put(self._captures.waiting(head, payload, self._queue))
+        else:
+            self._queue.put(Waiting((head,)))
+        self._pump()
+        return True
+
+    def _pump(self) -> None:
+        if self._attempt is not None and len(self._queue):
+            socket = self._attempt.sockets[BULK]
+            with suppress(Unreachable):
+                self._queue.pump(partial(transmit, socket))
+
+    def ready(self) -> list[int]:
+        """Return the watched file descriptors that were readable at the last poll."""
+        return self._waits.ready()
+
+    def watch(self, fd: int) -> None:
+        """Let `poll` return when ``fd`` is readable."""
+        self._waits.watch(fd)
+
+    def unwatch(self, fd: int) -> None:
+        """Forget ``fd``; call this before closing it."""
+        self._waits.unwatch(fd)
+
+    def wake(self) -> None:
+        """End the poll in progress, or the next one; the only method for other threads."""
+        self._waits.wake()
+
+    def close(self, linger_ms: int = 500) -> None:
+        """Close everything after at most ``linger_ms`` for sent messages; a second call does nothing."""
+        if self._context.closed:
+            return
+        if self._attempt is not None:
+            self._pump()
+            self._attempt.part(linger_ms)
+            self._end()
+        self._context.term()
+        self._waits.close()

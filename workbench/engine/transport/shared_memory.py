@@ -1,0 +1,201 @@
+"""Payloads between processes of one machine, in mapped files: captures, committed fragments, states of learners.
+
+Only descriptors travel. The syncer reads captures in place, and none of a state's bytes; a joiner reads the donor's
+file.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+import numpy as np
+
+from workbench.algorithms.fragment_slots import FragmentSlots, read_slots
+from workbench.engine.transport.blocks import BlockError, BlockReader, BlockWriter, Descriptor
+from workbench.engine.transport.frames import Chunked, Frame, FrameError, Free, encode, message_frame
+from workbench.engine.transport.transfers import COMMITTED, Queue, Staged, Waiting
+from workbench.errors import ConfigError
+from workbench.protocol.messages import Heartbeat, StateCopy
+
+
+class Captures:
+    """Captures that the syncer reads in place; a slot is reused when the syncer has released it.
+
+    Each connection has a file of its own, so nothing that the syncer still reads of an ended one is ever overwritten.
+    There is none across machines, where no capture has room.
+    """
+
+    def __init__(self, path: Path | None, slots: int, size: int) -> None:
+        self._path = path
+        self._slots = slots
+        self._size = size
+        self._writer: BlockWriter | None = None
+        self._used: dict[int, int] = {}
+
+    @property
+    def used(self) -> int:
+        return len(self._used)
+
+    def put(self, payload: np.ndarray) -> Descriptor | None:
+        """Copy a payload (nbytes,) into a slot; return None if there is no room, on tmpfs or in the slots."""
+        slot = next((slot for slot in range(self._slots) if slot not in self._used), None)
+        if slot is None or payload.nbytes > self._size or self._path is None:
+            return None
+        if self._writer is None:
+            with suppress(OSError):
+                self._writer = BlockWriter(self._path, self._slots, self._size)
+        if self._writer is None:
+            return None
+        descriptor = self._writer.write(payload, slot)
+        self._used[slot] = descriptor.generation
+        return descriptor
+
+    def waiting(self, head: bytes, payload: np.ndarray, queue: Queue) -> Waiting:
+        """Return a message whose payload goes through a free slot, or else in chunks."""
+        source = np.ascontiguousarray(payload).reshape(-1).view(np.uint8)
+        descriptor = self.put(source)
+        if descriptor is not None:
+            return Waiting((head, encode(descriptor)))
+        reference = Chunked(queue.next_transfer(), source.nbytes)
+        return Waiting((head, encode(reference)), reference, Staged(source))
+
+    def free(self, freed: Free) -> None:
+        """Note that the syncer released a slot."""
+        if self._used.get(freed.slot) == freed.generation:
+            del self._used[freed.slot]
+
+    def close(self) -> None:
+        """Remove the file."""
+        if self._writer is not None:
+            self._writer.close()
+
+
+class Updates:
+    """The syncer's committed fragments, for one connection."""
+
+    def __init__(self, sizes: Sequence[int]) -> None:
+        self._sizes = sizes
+        self._slots: list[FragmentSlots] = []
+
+    def read(self, committed: str, fragment: int, descriptor: Descriptor, out: np.ndarray) -> None:
+        """Copy a version (size,) out, because its slot does not wait for slow readers.
+
+        `FrameError` ``reference`` for another file than that of this syncer, ``late`` if the slot has been written
+        again.
+        """
+        if not committed or (descriptor.file, descriptor.slot) != (COMMITTED, fragment):
+            raise FrameError("reference")
+        if not self._slots:
+            try:
+                self._slots = read_slots(Path(committed), self._sizes)
+            except (OSError, ConfigError):
+                raise FrameError("reference") from None
+        if not self._slots[fragment].read(descriptor.generation, out):
+            raise FrameError("late")
+        slots = self._slots[fragment]
+        for slot in range(len(slots.header)):  # a version is read once, and would stay mapped
+            slots.rest(slot)
+
+
+FILES_MAX = 64
+"""Most states of one connection at a time."""
+MARK = ".s"
+
+
+def is_state_file(name: str, of: str) -> bool:
+    """Return whether a name belongs to a state of the connection whose block file is called ``of``."""
+    head, mark, number = name.rpartition(MARK)
+    return head == of and bool(mark) and number.isascii() and number.isdigit() and len(number) < 10
+
+
+class StateBlocks:
+    """States that one connection of a learner has sent, beside its block file; thread-safe.
+
+    Across machines there is no such file.
+    """
+
+    def __init__(self, path: Path | None) -> None:
+        self._path = path
+        self._lock = threading.Lock()
+        self._writers: dict[str, BlockWriter] = {}
+        self._serial = 0
+        self._closed = False
+
+    def put(self, data: np.ndarray) -> Descriptor | None:
+        """Write bytes (nbytes,) into a file; return None if there is no room, or no reader."""
+        with self._lock:
+            if self._path is None or self._closed or len(self._writers) >= FILES_MAX:
+                return None
+            self._serial += 1
+            path = self._path.with_name(f"{self._path.name}{MARK}{self._serial}")
+        try:
+            writer = BlockWriter(path, 1, data.nbytes)
+        except OSError:
+            return None
+        descriptor = writer.write(data, 0)
+        self._keep(path.name, writer)
+        return descriptor
+
+    def _keep(self, name: str, writer: BlockWriter) -> None:
+        with self._lock:
+            if not self._closed:
+                self._writers[name] = writer
+                return
+        writer.close()
+
+    def free(self, name: str) -> None:
+        """Remove a file that is no longer needed."""
+        with self._lock:
+            writer = self._writers.pop(name, None)
+        if writer is not None:
+            writer.close()
+
+    def close(self) -> None:
+        """Remove all files; existing mappings stay valid."""
+        with self._lock:
+            self._closed = True
+            writers, self._writers = self._writers, {}
+        for writer in writers.values():
+            writer.close()
+
+
+def remove_states(blocks: Path) -> None:
+    """Remove the states of an ended connection with this block file; existing mappings stay valid."""
+    for state in blocks.parent.glob(f"{blocks.name}{MARK}*"):
+        state.unlink(missing_ok=True)
+
+
+def put_state(queue: Queue, message: StateCopy, payload: np.ndarray | Descriptor | None) -> None:
+    """Send a state: as a descriptor on one machine, in pieces across machines, after its records."""
+    if isinstance(payload, Descriptor):
+        queue.put(Waiting((message_frame(message), encode(payload))))
+    elif payload is not None:
+        m, reference = message, Chunked(queue.next_transfer(), payload.nbytes)
+        ahead = Heartbeat(
+            learner=m.learner, incarnation=m.incarnation, clock=m.clock, records=m.records, inputs=m.inputs
+        )
+        queue.put(Waiting((message_frame(ahead),)))
+        message = msgspec.structs.replace(m, records=[], inputs=[])
+        queue.put_state((message_frame(message, Frame.STATE), encode(reference)), reference, Staged(payload))
+
+
+def state_view(folder: Path | None, descriptor: Descriptor, of: str | None = None) -> np.ndarray:
+    """Return the bytes (nbytes,) of a state in place, read-only.
+
+    It must belong to the connection whose block file is called ``of``, if that is given. `FrameError` ``reference`` for
+    a name that is none of a state, ``late`` if the file is not there any more, or another.
+    """
+    name = descriptor.file
+    head = name.rpartition(MARK)[0]
+    of_a_learner = head.startswith("l-") and "/" not in name
+    if folder is None or not (of_a_learner and is_state_file(name, head if of is None else of)):
+        raise FrameError("reference")
+    with suppress(OSError, BlockError):
+        view = BlockReader(folder / name, descriptor.nbytes, 1).view(descriptor)
+        if view is not None:
+            return view
+    raise FrameError("late")

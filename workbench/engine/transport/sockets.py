@@ -1,0 +1,299 @@
+"""ZeroMQ sockets of the wire: creation, reading and monitoring."""
+
+from __future__ import annotations
+
+import errno
+import math
+import os
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import zmq
+from zmq.utils.monitor import recv_monitor_message
+
+from workbench.engine.remote.auth import host_and_port
+from workbench.engine.runtime_folder import SOCKET_PATH_MAX
+from workbench.engine.transport.frames import FRAME_BYTES_MAX, Buffer
+from workbench.engine.transport.transfers import Full, Unreachable
+from workbench.errors import ConfigError
+
+CONTROL_FRAMES_MAX = 1000
+BULK_FRAMES_MAX = 8
+"""Most frames that ZeroMQ holds for one peer and direction; on bulk they may be chunks of megabytes."""
+BACKLOG = 128
+PORT_TRIES = 64
+SOCKET_NAMES = ("control", "bulk")
+GONE_EVENTS = (
+    zmq.EVENT_DISCONNECTED
+    | zmq.EVENT_CLOSED
+    | zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL
+    | zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL
+    | zmq.EVENT_HANDSHAKE_FAILED_AUTH
+)
+
+READABLE = int(zmq.POLLIN)
+
+Socket = zmq.Socket[Any]
+
+
+class Part(NamedTuple):
+    """One received frame.
+
+    ``identity`` is the peer's, empty at a DEALER. ``body``, the second part, is None if there is none, or if it went
+    into the place given for it, with ``stored`` bytes (else -1). With ``surplus`` there were more parts than a frame
+    has; they were dropped. ``source`` knows the connection that it came over.
+    """
+
+    identity: bytes
+    head: Buffer
+    body: Buffer | None
+    stored: int
+    surplus: bool
+    source: zmq.Frame | None = None
+
+
+def endpoints(place: str) -> tuple[str, str]:
+    """Return the addresses of control and bulk for a folder or ``tcp://HOST:PORT`` (bulk is at the next port).
+
+    `ConfigError` if it is neither, or the folder's path is too long for a socket.
+    """
+    if "://" in place:
+        host, port = host_and_port(place)
+        return f"tcp://{host}:{port}", f"tcp://{host}:{port + 1}"
+    paths = [str(Path(place) / name) for name in SOCKET_NAMES]
+    longest = max(len(os.fsencode(path)) for path in paths)
+    if longest > SOCKET_PATH_MAX:
+        raise ConfigError(f"{place} makes socket paths of {longest} characters; at most {SOCKET_PATH_MAX} work")
+    return f"ipc://{paths[0]}", f"ipc://{paths[1]}"
+
+
+def block_name(identity: bytes) -> str:
+    """Return the name of a learner's block file, which is equal at both ends."""
+    return f"l-{identity.hex()}"
+
+
+def nowhere(identity: bytes, head: Buffer) -> None:
+    """Return no memory for second parts (`receive`)."""
+
+
+def make_context() -> zmq.Context[Any]:
+    """Return a context with one thread for each channel, so that heartbeats do not wait for encrypted chunks."""
+    context: zmq.Context[Any] = zmq.Context(io_threads=2)
+    context.max_sockets = 4096
+    return context
+
+
+def make_socket(context: zmq.Context[Any], kind: int, channel: int) -> Socket:
+    """Return a ROUTER or DEALER with bounded queues and frames."""
+    socket = context.socket(kind)
+    socket.linger = 0
+    socket.maxmsgsize = FRAME_BYTES_MAX + 1024
+    socket.affinity = 1 << channel
+    socket.backlog = BACKLOG
+    frames = BULK_FRAMES_MAX if channel else CONTROL_FRAMES_MAX
+    socket.sndhwm = frames
+    socket.rcvhwm = frames
+    socket.handshake_ivl = 10_000
+    if kind == zmq.ROUTER:
+        socket.router_mandatory = True
+    else:
+        socket.reconnect_ivl = -1  # a new connection is a new pair of sockets
+        socket.connect_timeout = 5_000
+    return socket
+
+
+def bind(socket: Socket, address: str) -> None:
+    """Bind a socket, or raise a one-line `ConfigError`."""
+    choose_family(socket, address)
+    try:
+        socket.bind(address)
+    except zmq.ZMQError as error:
+        taken = error.errno == errno.EADDRINUSE
+        next_step = "end what holds it, or choose another address" if taken else "choose an address of this machine"
+        raise ConfigError(f"cannot listen on {address}: {os.strerror(error.errno or 0)}; {next_step}") from error
+    if address.startswith("ipc://"):
+        os.chmod(address.removeprefix("ipc://"), 0o600)
+
+
+def connect(socket: Socket, address: str) -> None:
+    """Connect to an address of `endpoints`."""
+    choose_family(socket, address)
+    socket.connect(address)
+
+
+def choose_family(socket: Socket, address: str) -> None:
+    """Turn IPv6 on for an address that needs it: by default ZeroMQ knows IPv4 only."""
+    socket.ipv6 = address.startswith("tcp://[")
+
+
+def has_message(socket: Socket) -> bool:
+    """Return whether a message waits; asking takes a fifth of the time of a receive that fails."""
+    return bool(int(socket.get(zmq.EVENTS)) & READABLE)
+
+
+def receive(socket: Socket, place: Callable[[bytes, Buffer], memoryview | None]) -> Part | None:
+    """Return the next frame of a socket, None if none waits.
+
+    ``place(identity, head)`` may give memory for a second part, which is then read straight into it. Longer parts are
+    cut off, as ``stored`` shows.
+    """
+    if not has_message(socket):
+        return None
+    first = socket.recv(copy=False)
+    identity, last = b"", first
+    if socket.type == zmq.ROUTER:
+        identity = first.bytes
+        if not first.more:
+            return Part(identity, b"", None, -1, False)
+        last = socket.recv(copy=False)
+    head, body, stored, more = last.buffer, None, -1, last.more
+    if more:
+        space = place(identity, head)
+        if space is not None:
+            stored = socket.recv_into(space)
+            more = bool(socket.getsockopt(zmq.RCVMORE))
+        else:
+            second = socket.recv(copy=False)
+            body, more = second.buffer, second.more
+    surplus = bool(more)
+    while more:
+        more = socket.recv(copy=False).more
+    return Part(identity, head, body, stored, surplus, first)
+
+
+class Monitor:
+    """Monitor for ended connections of a socket; a ROUTER's owner finds out whose by asking all peers."""
+
+    def __init__(self, socket: Socket, events: int) -> None:
+        self._watched = socket
+        self.socket: Socket = socket.get_monitor_socket(events)
+        self.socket.linger = 0
+
+    def events(self) -> list[int]:
+        """Return the events since the last call."""
+        return [event for event, _ in self.read()]
+
+    def read(self) -> list[tuple[int, int]]:
+        """Return the events since the last call, each with its value (usually the connection's file descriptor)."""
+        found = []
+        while has_message(self.socket):
+            message = recv_monitor_message(self.socket, zmq.NOBLOCK)
+            found.append((int(message["event"]), int(message["value"])))
+        return found
+
+    def close(self) -> None:
+        """Stop watching."""
+        self._watched.disable_monitor()
+        self.socket.close(0)
+
+
+def bind_pair(sockets: Sequence[Socket], place: str) -> str:
+    """Bind control and bulk; return their place. Port 0 becomes the first of two free ports."""
+    if "://" not in place or host_and_port(place)[1]:
+        for socket, address in zip(sockets, endpoints(place), strict=True):
+            bind(socket, address)
+        return place
+    host = host_and_port(place)[0]
+    for _ in range(PORT_TRIES):
+        bind(sockets[0], f"tcp://{host}:0")
+        choose_family(sockets[1], f"tcp://{host}:0")
+        first = sockets[0].getsockopt_string(zmq.LAST_ENDPOINT)
+        port = int(first.rpartition(":")[2])
+        try:
+            sockets[1].bind(f"tcp://{host}:{port + 1}")
+        except zmq.ZMQError:
+            sockets[0].unbind(first)
+            continue
+        return f"tcp://{host}:{port}"
+    raise ConfigError(f"no two free ports side by side on {host} in {PORT_TRIES} tries; name one: tcp://{host}:PORT")
+
+
+def transmit(socket: Socket, parts: Sequence[Any], zero_copy: bool = False) -> Any:
+    """Send one frame without waiting; with ``zero_copy`` return a tracker of the memory that is read later.
+
+    `Full` if the peer takes no more now, `Unreachable` if it is gone.
+    """
+    try:
+        return socket.send_multipart(parts, zmq.NOBLOCK, copy=not zero_copy, track=zero_copy)
+    except zmq.Again:
+        raise Full from None
+    except zmq.ZMQError as error:
+        if error.errno in (errno.EHOSTUNREACH, errno.ENOTSOCK, zmq.ETERM):
+            raise Unreachable from None
+        raise
+
+
+class Waits:
+    """Everything that one thread waits for."""
+
+    def __init__(self) -> None:
+        self._poller = zmq.Poller()
+        self._fd, self._end = os.pipe()
+        for fd in (self._fd, self._end):
+            os.set_blocking(fd, False)
+        self._poller.register(self._fd, zmq.POLLIN)
+        self._watched: set[int] = set()
+        self._ready: list[int] = []
+
+    def add(self, socket: Socket) -> None:
+        """Wait for a socket too."""
+        self._poller.register(socket, zmq.POLLIN)
+
+    def remove(self, socket: Socket) -> None:
+        """Stop waiting for it."""
+        self._poller.unregister(socket)
+
+    def watch(self, fd: int) -> None:
+        """Also wait for a file descriptor."""
+        if fd not in self._watched:
+            self._watched.add(fd)
+            self._poller.register(fd, zmq.POLLIN)
+
+    def unwatch(self, fd: int) -> None:
+        """Stop waiting for a file descriptor; call this before closing it."""
+        if fd in self._watched:
+            self._watched.remove(fd)
+            self._poller.unregister(fd)
+
+    def ready(self) -> list[int]:
+        """Return the watched file descriptors that were readable, or closed at the other end, at the last wait."""
+        return self._ready
+
+    def wake(self) -> None:
+        """End the wait in progress, or the next one; from any thread or signal handler."""
+        try:
+            os.write(self._end, b"\0")
+        except OSError:  # full: awake already; closed: nobody waits
+            return
+
+    def wait(self, timeout_ms: float, writable: Socket | None = None) -> set[Any]:
+        """Return the readable sockets, and ``writable`` if it takes more, after at most ``timeout_ms``."""
+        if writable is not None:
+            self._poller.modify(writable, zmq.POLLIN | zmq.POLLOUT)
+        found = {key for key, _ in self._poller.poll(max(0, math.ceil(timeout_ms)))}
+        if writable is not None:
+            self._poller.modify(writable, zmq.POLLIN)
+        if self._fd in found:
+            self._drain()
+        self._ready = sorted(fd for fd in self._watched if fd in found)
+        return found
+
+    def close(self) -> None:
+        """Close the ends of `wake`."""
+        end, self._end = self._end, -1
+        os.close(end)
+        os.close(self._fd)
+
+    def _drain(self) -> None:
+        try:
+            while len(os.read(self._fd, 4096)) == 4096:
+                pass
+        except BlockingIOError:
+            return
+
+
+def wait_ms(now: int, most_ms: int, *moments: int) -> int:
+    """Return the whole milliseconds from ``now`` [ns] to the first of some times [ns]; negative ones never come."""
+    until = min((moment - now for moment in moments if moment >= 0), default=most_ms * 1_000_000)
+    return max(0, min(most_ms, -(-until // 1_000_000)))

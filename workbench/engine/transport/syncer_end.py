@@ -1,0 +1,403 @@
+"""The wire between learners and the syncer: the syncer's end.
+
+The interface, both ends (the learner's is `workbench.engine.transport.learner_end.LearnerWire`)::
+
+    wire = SyncerWire(run_id, sizes, folder=path, committed=file)    # one machine: sockets and blocks in `folder`
+    wire = SyncerWire(run_id, sizes, listen="tcp://127.0.0.1:5555", keys=None | ServerKeys)   # bulk: the next port
+    wire.address                              # for learners: str(folder), or tcp://host:port (port 0: chosen)
+
+    while True:
+        for connection, message in wire.poll(timeout_ms): ...        # decoded, checked LearnerMessage
+        for connection in wire.closed(): ...                         # after the messages: these are gone
+        for connection, fragment, version in wire.handed(): ...      # UPDATEs that left this process
+        wire.ready()                          # watched file descriptors that became readable in the last poll
+    wire.send(connection, CONTROL | BULK, message, payload=None) -> bool    # never blocks; False: gone or full
+    wire.payload(handle) -> np.ndarray        # of message.handle: read-only vector of the codec's dtype
+    wire.release(handle)                      # once per handle, also of messages that are not used
+    wire.peer(connection) -> Peer             # learner, process_number
+    wire.watch(fd); wire.unwatch(fd); wire.wake()    # wake() from any thread ends the poll in progress
+    wire.refused                              # Counter: reason -> frames dropped for it
+    wire.disconnect(connection); wire.close()
+
+    wire = LearnerWire(run_id, sizes, learner, process_number, address, slots=6, keys=None | ClientKeys)
+    wire.connect()                            # never waits; a connect in progress is left alone for some seconds
+    wire.poll(timeout_ms) -> [(connection, SyncerMessage)]
+    wire.opened() -> [connection]; wire.closed() -> [connection]
+    wire.send(connection, channel, message, payload=None) -> bool
+    wire.refusal                              # "" or why the syncer (or its key check) would not have this process
+
+Order in a learner: poll, then opened(), then the messages, then closed() (-1: a connect that failed).
+A poll may return early with nothing.  An end belongs to one thread; only ``wake`` may be called from others.
+The payload of a FRAGMENT must not be changed after `send`; that of an UPDATE is a committed version.
+On one machine a learner's state (STATE_COPY) lies in a file of its own (`LearnerWire.stage`, from any thread), and only
+its descriptor goes on to the joiner.  Across machines it travels in small pieces whenever nothing else waits.  A
+PEER_STATE is sent with the handle that its STATE_COPY came with, which must not be released before it is through.
+The message's own ``handle`` means nothing to the other end, which puts in its own.  A FRAGMENT whose payload has
+another size than its fragment, or is not there, comes with handle -1: give it to the machine as one that does not fit.
+"""
+
+from __future__ import annotations
+
+import socket
+import struct
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import zmq
+
+from workbench.engine.remote.auth import Gate, ServerKeys, check_bind, secure_server
+from workbench.engine.transport.blocks import Descriptor
+from workbench.engine.transport.connections import LEARNERS_MAX, Connections, Link, Probing
+from workbench.engine.transport.frames import Ask, Chunked, Facts, Frame, Peer, encode, frame
+from workbench.engine.transport.sockets import (
+    SOCKET_NAMES,
+    Monitor,
+    Socket,
+    Waits,
+    bind_pair,
+    make_context,
+    make_socket,
+)
+from workbench.engine.transport.transfers import Publisher, Staged, Waiting
+from workbench.errors import ConfigError
+from workbench.protocol.messages import BULK, CONTROL, LearnerMessage, PeerState, SyncerMessage, Update
+
+TCP_INFO = getattr(socket, "TCP_INFO", None)
+INFO_BYTES = 168
+RTT, RESENT, SENT, SPEED = (68, "I"), (100, "I"), (156, "I"), (160, "Q")
+"""Places and types in Linux's `tcp_info`: round trip [us], segments sent again, and sent, speed of delivery [B/s]."""
+
+
+def measured(fd: int) -> dict[str, float]:
+    """Return the kernel's measurements of a TCP connection, empty where there are none.
+
+    ``rtt_s`` is the round trip, ``resent`` the share of the segments sent from here that were sent again,
+    ``speed_per_s`` the speed at which the last burst from here was delivered [B/s].
+    """
+    if fd < 0 or TCP_INFO is None:
+        return {}
+    try:
+        view = socket.socket(fileno=fd)
+    except OSError:  # closed, and not yet noticed
+        return {}
+    try:
+        info = view.getsockopt(socket.IPPROTO_TCP, TCP_INFO, INFO_BYTES)
+    except OSError:
+        return {}
+    finally:
+        view.detach()  # it belongs to ZeroMQ
+    if len(info) < INFO_BYTES:
+        return {}
+    rtt, resent, sent, speed = (struct.unpack_from(kind, info, at)[0] for at, kind in (RTT, RESENT, SENT, SPEED))
+    return {"rtt_s": rtt / 1e6, "resent": resent / max(sent, 1), "speed_per_s": float(speed)}
+
+
+HANDSHAKE_EVENTS = (
+    zmq.EVENT_ACCEPTED | zmq.EVENT_DISCONNECTED | zmq.EVENT_HANDSHAKE_SUCCEEDED | zmq.EVENT_HANDSHAKE_FAILED_AUTH
+)
+SAY_EVERY_S = 10.0
+LAST_CHARACTERS_MAX = 300
+
+MEANINGS = {
+    "key": "keys that are not on the list",
+    "handshake": "connections without a handshake (no client of ZeroMQ, or keys on one side only)",
+    "stranger": "frames without a greeting",
+    "garbled": "frames that cannot be decoded",
+    "version": "frames of another version",
+    "differs": "learners with other settings",
+    "run": "learners of another run",
+    "manifest": "learners of another model",
+    "learner": "learners that do not exist, or messages in another learner's name",
+    "huge": "frames that are too large",
+    "size": "payloads of a wrong size",
+}
+"""Explanations of the reasons for a refusal."""
+
+SAID = frozenset({"key", "differs", "run", "manifest", "learner", "hello", "many"})
+"""Reasons that are logged with a sentence about the latest case."""
+
+
+class Handshakes:
+    """Counter of a socket's connections that ended before their handshake was complete.
+
+    ZeroMQ does not say which connection completed a handshake. It is taken to be the newest one, since peers that want
+    to take part need only milliseconds.
+    """
+
+    def __init__(self) -> None:
+        self._begun: list[int] = []
+        self._by_key = 0
+
+    def take(self, events: Iterable[tuple[int, int]]) -> tuple[bool, int]:
+        """Return whether some connection ended, and how many never completed their handshake.
+
+        Those refused for their key are not counted here: the list of keys counts them.
+        """
+        ended, failed = False, 0
+        for event, value in events:
+            if event == zmq.EVENT_ACCEPTED:
+                self._begun.append(value)
+            elif event == zmq.EVENT_HANDSHAKE_SUCCEEDED:
+                del self._begun[-1:]
+            elif event == zmq.EVENT_HANDSHAKE_FAILED_AUTH:
+                self._by_key += 1
+            else:
+                ended = True
+                failed += self._ended(value)
+        return ended, failed
+
+    def _ended(self, descriptor: int) -> int:
+        if descriptor not in self._begun:
+            return 0
+        self._begun.remove(descriptor)
+        if self._by_key:
+            self._by_key -= 1
+            return 0
+        return 1
+
+
+class DoorLog:
+    """Log of refused connections: the first at once, then one line every `SAY_EVERY_S`."""
+
+    def __init__(self) -> None:
+        self._said: Counter[str] = Counter()
+        self._next_at = 0.0
+
+    def line(self, refused: Mapping[str, int], last: str = "", now: float | None = None) -> str:
+        """Return a line for the connections refused since the last one, with the latest reason; "" if none is due."""
+        now = time.monotonic() if now is None else now
+        if now < self._next_at:
+            return ""
+        new = {reason: count - self._said[reason] for reason, count in refused.items() if count > self._said[reason]}
+        if not new:
+            return ""
+        self._next_at = now + SAY_EVERY_S
+        self._said = Counter(refused)
+        counts = ", ".join(f"{count} {MEANINGS.get(reason, reason)}" for reason, count in sorted(new.items()))
+        said = f"; the last: {last:.{LAST_CHARACTERS_MAX}}" if SAID & new.keys() and last else ""
+        return f"refused: {counts}{said}"
+
+
+class SyncerWire:
+    """The syncer's end of the wire; see the top of this module.
+
+    It is either for learners on this machine, with the runtime ``folder`` and the file of the ``committed`` fragments,
+    where they read updates, or it listens on an address. Beyond loopback that needs ``keys``. Learners of another run,
+    and those with a number from ``learners`` on, are refused. `ConfigError` if the address is not available.
+
+    ``across`` says whether it listens on an address; ``refused`` counts dropped frames by reason.
+    """
+
+    def __init__(
+        self,
+        run_id: str,
+        sizes: Sequence[int],
+        *,
+        folder: Path | None = None,
+        committed: Path | None = None,
+        listen: str = "",
+        keys: ServerKeys | None = None,
+        learners: int = LEARNERS_MAX,
+    ) -> None:
+        if (folder is None) == (not listen):
+            raise ConfigError("a wire is for one machine or across machines: give either a folder or an address")
+        if listen:
+            check_bind(listen, keys)
+        self._folder = folder
+        self._publisher = Publisher(sizes, str(committed.absolute()) if committed is not None else "")
+        self._probing = Probing()
+        self._waits = Waits()
+        self._context = make_context()
+        try:
+            self._sockets = self._open_sockets(listen or str(folder), keys)
+        except BaseException:
+            self._context.destroy(0)
+            self._waits.close()
+            raise
+        self._connections = Connections(self._sockets, run_id, sizes, folder, self._publisher.committed)
+        self.across = bool(listen)
+        self._connections.learners = learners
+        self.refused: Counter[str] = self._connections.refused
+
+    def _open_sockets(self, place: str, keys: ServerKeys | None) -> list[Socket]:
+        self._gate = Gate(self._context, keys.clients) if keys is not None else None
+        if self._gate is not None:
+            self._waits.add(self._gate.socket)
+        sockets = [make_socket(self._context, zmq.ROUTER, channel) for channel in (CONTROL, BULK)]
+        self._monitors = [Monitor(socket, HANDSHAKE_EVENTS) for socket in sockets]
+        self._handshakes = [Handshakes() for _ in sockets]
+        for one, monitor in zip(sockets, self._monitors, strict=True):
+            if keys is not None:
+                secure_server(one, keys)
+            self._waits.add(one)
+            self._waits.add(monitor.socket)
+        self.address = bind_pair(sockets, place)
+        return sockets
+
+    def let_in(self, learner: int, key: bytes) -> None:
+        """Admit one more learner, by its public key if there are keys."""
+        self._connections.learners = max(self._connections.learners, learner + 1)
+        if self._gate is not None and key:
+            self._gate.allow(key)
+
+    def poll(self, timeout_ms: float) -> list[tuple[int, LearnerMessage]]:
+        """Return received messages after waiting at most ``timeout_ms``; invalid input never raises."""
+        connections = self._connections
+        connections.pump_all()
+        if connections.closed or connections.handed:
+            timeout_ms = 0
+        readable = self._waits.wait(min(timeout_ms, self._probing.left_ms, connections.until_retry_ms))
+        self._watch_the_door(readable)
+        for channel, one in enumerate(self._sockets):
+            if one in readable:
+                connections.read(channel)
+        if connections.suspect:
+            self._probing.begin()
+        if self._probing.due():
+            connections.ask_all()
+        connections.pump_all()
+        messages, connections.messages = connections.messages, []
+        return messages
+
+    def _watch_the_door(self, readable: set[Any]) -> None:
+        if self._gate is not None:
+            self._gate.answer()
+            if self._gate.refused > self.refused["key"]:
+                self.refused["key"] = self._gate.refused
+                self._connections.last_refusal = f"a key that is not on the list, from {self._gate.last_address}"
+        for monitor, handshakes in zip(self._monitors, self._handshakes, strict=True):
+            if monitor.socket not in readable:
+                continue
+            ended, failed = handshakes.take(monitor.read())
+            if ended:
+                self._probing.begin()
+            if failed:
+                self.refused["handshake"] += failed
+
+    def closed(self) -> list[int]:
+        """Return the connections found closed since the last call."""
+        closed, self._connections.closed = self._connections.closed, []
+        return closed
+
+    def handed(self) -> list[tuple[int, int, int]]:
+        """Return connection, fragment and version of the UPDATEs that left this process since the last call."""
+        handed, self._connections.handed = self._connections.handed, []
+        return handed
+
+    def peer(self, connection: int) -> Peer:
+        """Return the process at the other end; `KeyError` if the connection is closed."""
+        return self._connections.numbers[connection].peer
+
+    def measured(self) -> dict[int, dict[str, float]]:
+        """Return what the kernel measures on the links of learners on other machines (`link_use.measured`)."""
+        links = self._connections.numbers.values() if self.across else ()
+        return {link.peer.learner: measured(link.fd) for link in links}
+
+    def payload(self, handle: int) -> np.ndarray:
+        """Return the payload of a message, read-only, of its codec's type; `KeyError` if it was released."""
+        return self._connections.payloads.get(handle)
+
+    def release(self, handle: int) -> None:
+        """Release the payload; its array must not be used afterwards."""
+        self._connections.payloads.release(handle)
+
+    def ready(self) -> list[int]:
+        """Return the watched file descriptors that were readable at the last poll."""
+        return self._waits.ready()
+
+    def send(
+        self,
+        connection: int,
+        channel: int,
+        message: SyncerMessage,
+        payload: np.ndarray | None = None,
+        is_shared: bool = True,
+    ) -> bool:
+        """Queue a message on a channel without waiting; return False if the peer is gone or takes no more.
+
+        The ``payload`` of an UPDATE, float32 (size,), is the fragment's committed version. Across machines it is copied
+        before this returns, once for each version. One that is not shared is this learner's alone, and never changes.
+        """
+        link = self._connections.numbers.get(connection)
+        if link is None or (channel == BULK and link.queue.full):
+            return False
+        head = frame(Frame.MESSAGE, message)
+        if channel == CONTROL:
+            return self._connections.give(link, CONTROL, (head,))
+        if isinstance(message, PeerState):
+            self._pass_on(link, head, message)
+        elif isinstance(message, Update):
+            if payload is None:
+                raise ValueError(f"an update of fragment {message.fragment} without its payload")
+            done = (message.fragment, message.version)
+            reference, staged = self._publisher.reference(*done, payload, link.queue, is_shared)
+            link.queue.put(Waiting((head, encode(reference)), reference, staged, done))
+        else:
+            link.queue.put(Waiting((head,)))
+        self._connections.pump(link)
+        return link.open
+
+    def _pass_on(self, link: Link, head: bytes, message: PeerState) -> None:
+        """Pass on a state from one learner to another, under the handle that it came with."""
+        descriptor = self.place(message.handle)
+        if descriptor is not None:
+            link.queue.put(Waiting((head, encode(descriptor))))
+            return
+        source = self.payload(message.handle)
+        reference = Chunked(link.queue.next_transfer(), source.nbytes)
+        link.queue.put_state((frame(Frame.STATE, message), encode(reference)), reference, Staged(source))
+
+    def place(self, handle: int) -> Descriptor | None:
+        """Return where another process of this machine finds a payload, None for one that came over the network."""
+        return self._connections.payloads.place(handle)
+
+    def disconnect(self, connection: int) -> None:
+        """Close a connection, and tell the peer if possible."""
+        link = self._connections.numbers.get(connection)
+        if link is not None:
+            self._connections.drop(link)
+
+    def watch(self, fd: int) -> None:
+        """Let `poll` return when ``fd`` is readable."""
+        self._waits.watch(fd)
+
+    def unwatch(self, fd: int) -> None:
+        """Forget ``fd``; call this before closing it."""
+        self._waits.unwatch(fd)
+
+    def wake(self) -> None:
+        """End the poll in progress, or the next one; the only method for other threads."""
+        self._waits.wake()
+
+    @property
+    def last_refusal(self) -> str:
+        """Last refusal of a connection, as it was sent or logged."""
+        return self._connections.last_refusal
+
+    def answer(self, question: Callable[[Ask], Facts | str]) -> None:
+        """Set the function that answers learners before their greeting: with facts of the run, or a reason
+        for refusal.
+        """
+        self._connections.answer = question
+
+    def allow(self, key: bytes) -> None:
+        """Admit one more client by its public key."""
+        if self._gate is None:
+            raise ConfigError("this wire has no keys, so there is no list of clients to add to")
+        self._gate.allow(key)
+
+    def close(self, linger_ms: int = 500) -> None:
+        """Close everything after at most ``linger_ms`` for sent messages; a second call does nothing."""
+        if self._context.closed:
+            return
+        for monitor in self._monitors:
+            monitor.close()
+        self._context.destroy(linger_ms)
+        self._waits.close()
+        if self._folder is not None:
+            for name in SOCKET_NAMES:
+                (self._folder / name).unlink(missing_ok=True)

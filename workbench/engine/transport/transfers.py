@@ -1,0 +1,256 @@
+"""Payloads in transfer: the queue to be sent, chunks that arrive, and buffers for both."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from workbench.algorithms.jit import aligned
+from workbench.engine.transport.blocks import Descriptor
+from workbench.engine.transport.frames import CHUNK_BYTES, PIECE_BYTES, Chunk, Chunked, Frame, FrameError, frame
+
+POOL_BYTES_MAX = 1 << 30
+
+
+class Pool:
+    """Byte buffers by size, reused because fresh memory of megabytes costs more in page faults than a copy."""
+
+    def __init__(self, reuses: bool = True) -> None:
+        self._reuses = reuses
+        self._free: dict[int, list[np.ndarray]] = {}
+        self._bytes = 0
+
+    def take(self, nbytes: int) -> np.ndarray:
+        """Return a uint8 buffer (nbytes,) aligned to 64 bytes."""
+        free = self._free.get(nbytes)
+        if free:
+            self._bytes -= nbytes
+            return free.pop()
+        return aligned((nbytes,), np.uint8)
+
+    def give(self, buffer: np.ndarray) -> None:
+        """Take a buffer back, unless there are enough."""
+        if self._reuses and self._bytes + buffer.nbytes <= POOL_BYTES_MAX:
+            self._bytes += buffer.nbytes
+            self._free.setdefault(buffer.nbytes, []).append(buffer)
+
+
+class Staged:
+    """Bytes that must not change until ZeroMQ has sent them to all peers."""
+
+    def __init__(self, buffer: np.ndarray) -> None:
+        self.buffer = buffer
+        self.users = 0
+        self.trackers: list[Any] = []
+
+    @property
+    def idle(self) -> bool:
+        """Whether the bytes are no longer needed."""
+        self.trackers = [tracker for tracker in self.trackers if not tracker.done]
+        return self.users == 0 and not self.trackers
+
+
+class Staging:
+    """Copies of payloads for several peers, one for each version of a fragment, kept while they are sent."""
+
+    def __init__(self) -> None:
+        self._staged: dict[tuple[int, int], Staged] = {}
+
+    def put(self, fragment: int, version: int, payload: np.ndarray) -> Staged:
+        """Return the copy of this version, made at the first call."""
+        held = self._staged.get((fragment, version))
+        if held is not None:
+            return held
+        source = np.ascontiguousarray(payload).reshape(-1).view(np.uint8)
+        idle = {key: staged for key, staged in self._staged.items() if staged.idle}
+        self._staged = {key: staged for key, staged in self._staged.items() if key not in idle}
+        fitting = (staged for staged in idle.values() if staged.buffer.nbytes == source.nbytes)
+        staged = next(fitting, None) or Staged(aligned((source.nbytes,), np.uint8))
+        staged.buffer[:] = source
+        self._staged[fragment, version] = staged
+        return staged
+
+
+class Waiting(NamedTuple):
+    """A frame that waits for its channel, with a payload that follows in chunks."""
+
+    parts: tuple[bytes, ...]
+    reference: Any = None
+    staged: Staged | None = None
+    done: tuple[int, int] | None = None
+    """Fragment and version of an UPDATE, reported when its last byte is handed over."""
+
+
+class Full(Exception):
+    """The channel takes no more now."""
+
+
+Sender = Callable[[tuple[Any, ...], bool], Any]
+"""Function that sends parts, and returns a tracker if it sends without a copy; raises `Full` or `Unreachable`."""
+
+
+class Unreachable(Exception):
+    """The peer is gone."""
+
+
+class Queue:
+    """Frames of one channel to one peer, first in, first out, with a separate lane for states.
+
+    At most ``limit`` messages may wait in the first.
+    """
+
+    def __init__(self, limit: int) -> None:
+        self._waiting: deque[Waiting] = deque()
+        self._limit = limit
+        self._offset = -1
+        self._transfers = 0
+        self._lane: deque[tuple[tuple[bytes, ...], Chunked, Staged]] = deque()
+        self._lane_offset = -1
+        self.progress = 0
+        """Frames handed over so far."""
+
+    def __len__(self) -> int:
+        return len(self._waiting) + len(self._lane)
+
+    @property
+    def full(self) -> bool:
+        """Whether another message would be one too many."""
+        return len(self._waiting) >= self._limit
+
+    def next_transfer(self) -> int:
+        """Return the number of the next payload in chunks."""
+        self._transfers += 1
+        return self._transfers
+
+    def put(self, waiting: Waiting) -> None:
+        """Append a frame."""
+        if waiting.staged is not None:
+            waiting.staged.users += 1
+        self._waiting.append(waiting)
+
+    def put_state(self, parts: tuple[bytes, ...], reference: Chunked, staged: Staged) -> None:
+        """Append a message with a payload in pieces, sent whenever nothing else waits."""
+        staged.users += 1
+        self._lane.append((parts, reference, staged))
+
+    def pump(self, send: Sender) -> list[tuple[int, int]]:
+        """Hand over as much as the channel takes; return the completed updates."""
+        through = []
+        try:
+            while self._waiting:
+                head = self._waiting[0]
+                self._advance(head, send)
+                self._drop_first()
+                if head.done is not None:
+                    through.append(head.done)
+            self._pump_lane(send)
+        except Full:
+            pass
+        return through
+
+    def _pump_lane(self, send: Sender) -> None:
+        while self._lane:
+            parts, reference, staged = self._lane[0]
+            if self._lane_offset < 0:
+                send(parts, False)
+                self._lane_offset = 0
+            data = memoryview(staged.buffer)
+            while self._lane_offset < len(data):
+                piece = data[self._lane_offset : self._lane_offset + PIECE_BYTES]
+                head = frame(Frame.PIECE, Chunk(reference.transfer, self._lane_offset, len(piece)))
+                staged.trackers.append(send((head, piece), True))
+                self._lane_offset += len(piece)
+                self.progress += 1
+            self._end_lane()
+
+    def _end_lane(self) -> None:
+        self._lane.popleft()[2].users -= 1
+        self._lane_offset = -1
+
+    def clear(self) -> None:
+        """Forget everything after the peer has gone."""
+        while self._waiting:
+            self._drop_first()
+        while self._lane:
+            self._end_lane()
+
+    def _advance(self, waiting: Waiting, send: Sender) -> None:
+        if self._offset < 0:
+            send(waiting.parts, False)
+            self._offset = 0
+            self.progress += 1
+        if waiting.staged is None:
+            return
+        data = memoryview(waiting.staged.buffer)
+        while self._offset < len(data):
+            piece = data[self._offset : self._offset + CHUNK_BYTES]
+            head = frame(Frame.CHUNK, Chunk(waiting.reference.transfer, self._offset, len(piece)))
+            waiting.staged.trackers.append(send((head, piece), True))
+            self._offset += len(piece)
+            self.progress += 1
+
+    def _drop_first(self) -> None:
+        waiting = self._waiting.popleft()
+        self._offset = -1
+        if waiting.staged is not None:
+            waiting.staged.users -= 1
+
+
+class Arriving:
+    """A payload that arrives in chunks, in order, in one buffer of checked size."""
+
+    def __init__(self, message: Any, reference: Chunked, buffer: np.ndarray, piece_bytes: int = CHUNK_BYTES) -> None:
+        self.message = message
+        self.transfer = reference.transfer
+        self.buffer = buffer
+        self._filled = 0
+        self._piece_bytes = piece_bytes
+
+    def place(self, chunk: Chunk) -> memoryview:
+        """Return the memory for the next chunk; `FrameError` ``chunk`` if it is not the expected one."""
+        left = self.buffer.nbytes - self._filled
+        if (chunk.transfer, chunk.offset, chunk.nbytes) != (self.transfer, self._filled, min(left, self._piece_bytes)):
+            raise FrameError("chunk")
+        return memoryview(self.buffer)[self._filled : self._filled + chunk.nbytes]
+
+    def took(self, chunk: Chunk, stored: int) -> bool:
+        """Note a chunk that was read into its place; return whether the payload is complete."""
+        if stored != chunk.nbytes:
+            raise FrameError("chunk")
+        self._filled += stored
+        return self._filled == self.buffer.nbytes
+
+
+COMMITTED = "committed"
+"""Name of the file of the committed fragments in a `Descriptor`, whose slot is a fragment and generation a version."""
+
+
+class Publisher:
+    """The syncer's side of updates; ``committed`` is the file of the committed fragments, empty across machines."""
+
+    def __init__(self, sizes: Sequence[int], committed: str) -> None:
+        self._sizes = list(sizes)
+        self._staging = Staging()
+        self.committed = committed
+
+    def reference(
+        self, fragment: int, version: int, payload: np.ndarray, queue: Queue, is_shared: bool = True
+    ) -> tuple[Descriptor | Chunked, Staged | None]:
+        """Return the place of this version for the receiver, and the bytes that must follow the message, if any.
+
+        `ValueError` if the payload is not float32 of the fragment's size.
+        """
+        if payload.dtype != np.float32 or payload.shape != (self._sizes[fragment],):
+            raise ValueError(
+                f"an update of fragment {fragment} has shape {payload.shape} and type {payload.dtype}; "
+                f"expected ({self._sizes[fragment]},) and float32"
+            )
+        if not is_shared:
+            return Chunked(queue.next_transfer(), payload.nbytes), Staged(payload.view(np.uint8))
+        if self.committed:
+            return Descriptor(COMMITTED, fragment, version, payload.nbytes), None
+        staged = self._staging.put(fragment, version, payload)
+        return Chunked(queue.next_transfer(), staged.buffer.nbytes), staged

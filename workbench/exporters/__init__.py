@@ -1,0 +1,1 @@
+"""Export of a run to other programs' formats: its model, and its tape."""

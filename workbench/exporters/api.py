@@ -1,0 +1,334 @@
+"""`export`: a tape or a model in another program's format, written beside its name and renamed when complete.
+
+Tables become a folder of CSV files, or one NetCDF-4 file with a group for each. `workbench.exporters.perfetto` writes
+traces, `workbench.inference` models.
+"""
+
+from __future__ import annotations
+
+import csv
+import json
+import math
+import os
+import shutil
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from fnmatch import fnmatch
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import numpy as np
+import xarray as xr
+
+from workbench.analysis.tables import RunLike, blocks, opened
+from workbench.errors import ConfigError
+from workbench.exporters.model import HF_FILES, ORBAX_FILES, write_hf, write_orbax
+from workbench.exporters.perfetto import write_trace
+from workbench.inference.loading import folder_of, load_weights
+from workbench.tape.checkpoints.weights import write_safetensors
+from workbench.tape.errors import FULL, is_full, no_room
+from workbench.tape.schema import DETAILS, GROUPS, INPUTS, Group, Variable
+from workbench.trackers.tensorboard import EVENT_FILES, ScalarWriter, start_time_s
+from workbench.utils.files import typed
+from workbench.utils.paths import local_path
+
+FORMULA = ("=", "+", "-", "@", "\t", "\r")
+"""First letters of a text that a spreadsheet may execute."""
+Cell = Callable[[Any], Any]
+
+
+def write_csv(tape: xr.DataTree, folder: Path) -> None:
+    for group in GROUPS.values():
+        if group.dim == "byte":
+            continue
+        with (folder / f"{group.name}.csv").open("w", encoding="utf-8", newline="") as file:
+            csv.writer(file, lineterminator="\n").writerows(_rows(tape, group))
+
+
+def guarded(text: str) -> str:
+    """Return a text that no spreadsheet takes for a formula.
+
+    Examples
+    --------
+    >>> guarded("=1+1"), guarded("L0")
+    ("'=1+1", 'L0')
+    """
+    return f"'{text}" if text.startswith(FORMULA) else text
+
+
+def _rows(tape: xr.DataTree, group: Group) -> Iterator[list[Any]]:
+    """Return head and rows of a table."""
+    table = tape[group.where].dataset
+    variables = [v for v in group.variables if v.name in table]
+    if group in (DETAILS, INPUTS):
+        yield from _with_slices(tape, group, variables)
+        return
+    yield [name for v in variables for name in _heads(tape, v, table)]
+    cells = [cell_of(v, list(tape.attrs["words"])) for v in variables]
+    for columns in blocks(table, group.dim, [v.name for v in variables]):
+        wide = [column if column.ndim == 2 else column[:, None] for column in columns]
+        for row in zip(*(column.tolist() for column in wide), strict=True):
+            yield [cell(value) for cell, values in zip(cells, row, strict=True) for value in values]
+
+
+def _heads(tape: xr.DataTree, variable: Variable, table: xr.Dataset) -> list[str]:
+    if not variable.axis:
+        return [variable.name]
+    places = range(table.sizes.get(variable.axis, 0))
+    letter = {"learner": "L", "fragment": "p"}.get(variable.axis, "")
+    labels = tape.wb.labels if variable.axis == "process" else [f"{letter}{at}" for at in places]
+    return [f"{variable.name}_{labels[at] if at < len(labels) else at}" for at in places]
+
+
+def cell_of(variable: Variable, words: list[str]) -> Cell:
+    """Return the function that turns a variable's value into a cell."""
+    if variable.words:
+        return lambda code: guarded(words[code]) if 0 <= code < len(words) else ""
+    if variable.flags:
+        meanings = dict(variable.flags)
+        return lambda code: meanings.get(code, "")
+    if variable.dtype == "string":
+        return lambda text: guarded(str(text))
+    if variable.numpy.kind == "f":
+        return lambda number: "" if math.isnan(number) else repr(number)
+    empty = variable.fill if variable.fill in (-1, -2) else None
+    return lambda number: "" if number == empty else number
+
+
+def _with_slices(tape: xr.DataTree, group: Group, variables: list[Variable]) -> Iterator[list[Any]]:
+    """Return the rows of a table with slices of bytes: details as JSON, inputs as hex."""
+    table, data = tape[group.where].dataset, tape[group.where].dataset["data"]
+    plain = [v for v in variables if v.name not in ("offset", "bytes")]
+    cells = [cell_of(v, []) for v in plain]
+    yield [*(v.name for v in plain), "detail" if group is DETAILS else "data_hex"]
+    for *columns, offset, length in blocks(table, group.dim, [*(v.name for v in plain), "offset", "bytes"]):
+        if not len(offset):
+            continue
+        first = int(offset.min())
+        slab = np.asarray(data[first : int((offset + length).max())].values).tobytes()
+        for *values, start, size in zip(*(c.tolist() for c in columns), offset.tolist(), length.tolist(), strict=True):
+            piece = slab[start - first : start - first + size]
+            yield [*(cell(value) for cell, value in zip(cells, values, strict=True)), _text(group, piece)]
+
+
+def _text(group: Group, piece: bytes) -> str:
+    if group is INPUTS:
+        return piece.hex()
+    return guarded(json.dumps(msgspec.msgpack.decode(piece)[0], sort_keys=True, default=str))
+
+
+LEVEL = 4
+"""Compression of the arrays (zlib)."""
+
+
+def write_netcdf(tape: xr.DataTree, path: Path) -> None:
+    """Write a tape; `xarray.open_datatree` reads the same tables and attributes back.
+
+    Attributes that NetCDF cannot hold (tables, none, booleans, lists of texts) are written as JSON. The root lists
+    their names in ``json_attributes``.
+    """
+    datasets = {node.path: _plain(node.to_dataset(inherit=False)) for node in tape.subtree}
+    tree = xr.DataTree.from_dict(datasets)
+    encoding = {
+        where: {str(name): {"zlib": True, "complevel": LEVEL} for name in data.data_vars if data[name].dtype != object}
+        for where, data in datasets.items()
+    }
+    # on a full disk HDF5 gives no clear error and keeps the file open: write to memory first
+    made = tree.to_netcdf(None, engine="h5netcdf", format="NETCDF4", encoding=encoding)
+    path.write_bytes(made)
+
+
+def _plain(data: xr.Dataset) -> xr.Dataset:
+    found = data.copy(deep=False)
+    found.attrs = _attributes(found.attrs)
+    for variable in found.variables.values():
+        variable.attrs = _attributes(variable.attrs)
+    return found
+
+
+def _attributes(attrs: Any) -> dict[str, Any]:
+    texts = sorted(str(name) for name, value in attrs.items() if not _fits(value))
+    found = {str(name): json.dumps(value) if name in texts else value for name, value in attrs.items()}
+    return {**found, "json_attributes": json.dumps(texts)} if texts else found
+
+
+def _fits(value: Any) -> bool:
+    numbers = isinstance(value, list) and bool(value) and all(type(item) in (int, float) for item in value)
+    return type(value) in (str, int, float) or numbers
+
+
+def write_tensorboard(tape: xr.DataTree, folder: Path) -> None:
+    with closing(ScalarWriter(folder, start_time_s(folder_of(tape)))) as writer:
+        writer.write(tape.wb.records())
+
+
+class Target:
+    """File or folder to be written: a context manager that gives a temporary path, and renames the result at the end.
+
+    After an error nothing is left. With ``force`` something of that name may be replaced, but a folder only if it holds
+    nothing but ``contents``: patterns of names, with a final slash for folders. A name that is taken, or cannot be one,
+    raises a `ConfigError`; a full disk `StorageFull`.
+    """
+
+    def __init__(self, path: Path, *, folder: bool, force: bool, contents: tuple[str, ...] = ("*.csv",)) -> None:
+        self._contents = contents
+        self.path, self._folder, self._force = local_path(path, "--out"), folder, force
+        if not str(path).strip() or "\0" in str(path) or path.name in ("", ".."):
+            raise ConfigError(f"--out {str(path)!r} is not a name; type --out NAME, for example --out trace.json")
+        self._partial = path.with_name(f".{path.name}.{os.getpid()}")
+        try:
+            self._check()
+            self._partial.lstat()
+        except FileNotFoundError:
+            pass  # the name is one that a file may have
+        except OSError as error:
+            raise ConfigError(f"--out {str(path)[:80]}: {error.strerror}; type another name") from error
+
+    def _check(self) -> None:
+        path, parent = self.path, self.path.resolve().parent
+        self._check_taken()
+        if not parent.is_dir():
+            make = f"mkdir -p {typed(parent)}"
+            raise ConfigError(f"--out {path}: the folder {parent} does not exist; make it first ({make})")
+        if not os.access(parent, os.W_OK | os.X_OK):
+            raise ConfigError(f"--out {path}: the folder {parent} cannot be written; type a name in another folder")
+
+    def _check_taken(self) -> None:
+        path = self.path
+        if not os.path.lexists(path):
+            return
+        if path.is_dir() and not self._folder:
+            raise ConfigError(f"--out {path}: this is a folder; this format is one file, type a name in it")
+        if self._folder and not path.is_dir():
+            raise ConfigError(f"--out {path}: this is a file; this format is a folder of files, type another name")
+        if not (path.is_dir() or path.is_file()) or path.is_symlink():
+            raise ConfigError(f"--out {path} is not a regular file, and is never replaced; type another name")
+        if not self._force:
+            raise ConfigError(f"--out {path} exists; type --force to replace it, or another name")
+        if self._folder:
+            for entry in path.iterdir():
+                name = entry.name if entry.is_file() else f"{entry.name}/"
+                if not any(fnmatch(name, pattern) for pattern in self._contents):
+                    allowed = ", ".join(self._contents)
+                    raise ConfigError(f"--out {path} holds {entry.name}, which no export wrote; allowed: {allowed}")
+
+    def __enter__(self) -> Path:
+        try:
+            self._remove(self._partial)
+            if self._folder:
+                self._partial.mkdir(mode=0o700)
+            else:  # only tried: its writer makes the file
+                self._partial.touch(mode=0o600)
+                self._partial.unlink()
+        except OSError as error:  # nothing can be written there whatever the mode, as in /proc
+            if error.errno in FULL:
+                raise no_room(self.path, "nothing of it is left") from error
+            parent = self.path.resolve().parent
+            raise ConfigError(
+                f"--out {self.path}: nothing can be written to the folder {parent} ({error.strerror}); type a name in "
+                "another folder"
+            ) from error
+        return self._partial
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        try:
+            if error is None:
+                self._check_taken()  # it may have appeared, or changed, in the meantime
+                if self._folder:
+                    self._remove(self.path)
+                os.replace(self._partial, self.path)
+        finally:
+            self._remove(self._partial)
+        if is_full(error):
+            raise no_room(self.path, "what was begun is removed") from error
+
+    @staticmethod
+    def _remove(path: Path) -> None:
+        if path.is_dir() and not path.is_symlink():
+            shutil.rmtree(path)
+        else:
+            path.unlink(missing_ok=True)
+
+
+WRITERS: dict[str, Callable[[xr.DataTree, Path], None]] = {
+    "perfetto": write_trace,
+    "netcdf": write_netcdf,
+    "csv": write_csv,
+    "tensorboard": write_tensorboard,
+}
+"""Writer of each format for a tape."""
+MODEL_FORMATS = ("hf", "safetensors", "orbax")
+FOLDERS = {"csv": ("*.csv",), "tensorboard": (EVENT_FILES,), "hf": HF_FILES, "orbax": ORBAX_FILES}
+"""Formats that are a folder, with the names in it."""
+
+
+def export(
+    run: RunLike,
+    format: str,
+    out: str | Path,
+    *,
+    force: bool = False,
+    snapshot: int | None = None,
+    recompute: bool = False,
+    trust: Any = False,
+    tokenizer: str | None = None,
+) -> Path:
+    """Write a run's tape, or its trained model, in another format.
+
+    Parameters
+    ----------
+    run : path or xarray.DataTree
+        Run folder, tape, or an open tape.
+    format : str
+        ``perfetto``: a Chrome trace in JSON, which ui.perfetto.dev opens (compressed if the name ends in ``.gz``);
+        ``netcdf``: one file with a group for each table, which `xarray.open_datatree` reads back; ``csv``: a folder
+        with a file for each table; ``tensorboard``: a folder with an event file. For the model, ``hf``: a folder for
+        transformers; ``safetensors``: one file; ``orbax``: a checkpoint folder.
+    out : path
+        File or folder.
+    force : bool
+        Replace an existing file, or a folder of the same format.
+    snapshot, recompute, trust
+        For a model: see `workbench.load_weights`.
+    tokenizer : str, optional
+        For ``hf``: ``hf:NAME`` or a ``tokenizer.json``, if the run read token ids and recorded no tokenizer.
+
+    Returns
+    -------
+    Path
+        The written file or folder; it appears under its name when it is complete.
+
+    Raises
+    ------
+    ConfigError
+        An unknown format, or a name that is taken or cannot be written.
+    TapeError
+        There is no tape, or the weights are missing or damaged.
+
+    Examples
+    --------
+    >>> wb.export("runs/first", "perfetto", "first.json")   # doctest: +SKIP
+    """
+    formats = (*WRITERS, *MODEL_FORMATS)
+    if format not in formats:
+        raise ConfigError(f"format {format!r} is unknown; allowed: {', '.join(formats)}; pictures: wb.views")
+    if (tokenizer and format != "hf") or (format in WRITERS and (recompute or snapshot is not None)):
+        raise ConfigError(f"snapshot and recompute are for models, and tokenizer is for hf; the format is {format}")
+    target = Target(Path(out), folder=format in FOLDERS, force=force, contents=FOLDERS.get(format, ()))
+    if format in WRITERS:
+        tape = opened(run)
+        with target as partial:
+            WRITERS[format](tape, partial)
+        return target.path
+    weights = load_weights(run, snapshot=snapshot, recompute=recompute, trust=trust)
+    if str(target.path.resolve()) == weights.config.model.pretrained:
+        raise ConfigError(f"--out {out} has the run's initial weights, which its replay needs; type another name")
+    with target as partial:
+        if format == "hf":
+            write_hf(weights, partial, folder_of(run), tokenizer)
+        elif format == "orbax":
+            write_orbax(weights, partial)
+        else:
+            write_safetensors(weights, partial)
+    return target.path

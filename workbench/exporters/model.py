@@ -1,0 +1,145 @@
+"""A run's weights as a transformers folder or an Orbax checkpoint."""
+
+from __future__ import annotations
+
+import json
+import logging
+from pathlib import Path
+from typing import Any
+
+from workbench.config import ModelConfig, RunConfig
+from workbench.config.hf.architectures import GPT2_DROPOUT, GPT2_SIZES
+from workbench.config.hf.families import decoder_config
+from workbench.config.hf.hub import CONFIG, FILES, GENERATION_CONFIG, TOKENIZER, TOKENIZER_CONFIG, WEIGHTS
+from workbench.config.hf.pretrained import facts_of
+from workbench.errors import ConfigError
+from workbench.inference.loading import (
+    RunTokenizer,
+    context_length,
+    origin_file,
+    origin_json,
+    run_tokenizer,
+)
+from workbench.inference.source_settings import (
+    generation_settings,
+    tokenizer_settings,
+    warn_if_out_of_reach,
+    with_stop_token,
+)
+from workbench.models.hf_layout import PREFIXES, hf_name, is_transposed
+from workbench.tape.checkpoints.weights import RunWeights, save_tensors
+
+logger = logging.getLogger(__name__)
+
+HF_FILES = (*FILES, TOKENIZER_CONFIG, GENERATION_CONFIG)
+QWEN2_PATTERN = (
+    r"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?\p{L}+|\p{N}| ?[^\s\p{L}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+"
+)
+"""Pattern by which Qwen's tokenizer splits a text into words."""
+ORBAX_FILES = (
+    "_*METADATA",
+    "_sharding",
+    "commit_success.txt",
+    "manifest.ocdbt",
+    "d/",
+    "ocdbt.process_*/",
+    "array_metadatas/",
+)
+
+
+def write_hf(weights: RunWeights, out: Path, run_folder: Path | None, tokenizer_name: str | None = None) -> None:
+    """Fill a folder for ``AutoModelForCausalLM`` and ``AutoTokenizer``."""
+    model = weights.config.model
+    if model.own or model.kind not in PREFIXES:
+        what = "a custom model" if model.own else f"model.kind = {model.kind}"
+        raise ConfigError(f"transformers has no architecture for {what}; allowed: --format safetensors or orbax")
+    tokenizer = run_tokenizer(weights.config, run_folder, tokenizer_name)
+    config = _gpt2_config(model) if model.kind == "gpt2" else _decoder_config(model)
+    warn_if_out_of_reach(model)
+    _write_tokenizer(tokenizer, weights.config, out)
+    if config["model_type"] == "qwen2":
+        _warn_unless_qwen2_tokenizer(out / TOKENIZER)
+    _write_json(out / CONFIG, {**config, **_special_token_ids(model, tokenizer), "torch_dtype": "float32"})
+    if origin_file(model, CONFIG):
+        _write_json(out / GENERATION_CONFIG, generation_settings(model, tokenizer.eos_id))
+    tensors = {
+        hf_name(model.kind, name): param.T if is_transposed(model.kind, name) else param
+        for name, param in weights.params.items()
+    }
+    # Such a folder gets published, so it leaves out the run's configuration with its local paths.
+    provenance = {key: weights.metadata[key] for key in ("run_id", "merges", "digest")}
+    save_tensors(tensors, out / WEIGHTS, {"format": "pt", **provenance})
+
+
+def _special_token_ids(model: ModelConfig, tokenizer: RunTokenizer) -> dict[str, Any]:
+    published, bos_id, eos_id = origin_json(model, CONFIG), tokenizer.bos_id, tokenizer.eos_id
+    token_ids = {
+        "bos_token_id": published.get("bos_token_id", eos_id) if bos_id is None else bos_id,
+        "eos_token_id": with_stop_token(published.get("eos_token_id"), eos_id),
+    }
+    if published.get("pad_token_id") is not None:
+        token_ids["pad_token_id"] = published["pad_token_id"]
+    return token_ids
+
+
+def _decoder_config(model: ModelConfig) -> dict[str, Any]:
+    return {**decoder_config(model), "max_position_embeddings": context_length(model)}
+
+
+def _gpt2_config(model: ModelConfig) -> dict[str, Any]:
+    sizes = facts_of(model.pretrained)
+    return {
+        "architectures": ["GPT2LMHeadModel"],
+        "model_type": "gpt2",
+        "activation_function": "gelu_new",
+        "layer_norm_epsilon": sizes["epsilon"],
+        **{key: sizes[key] for key in GPT2_SIZES},
+        **dict.fromkeys(GPT2_DROPOUT, 0.0),
+    }
+
+
+def _write_tokenizer(source: RunTokenizer, config: RunConfig, out: Path) -> None:
+    tokenizer = source.tokenizer
+    (out / TOKENIZER).write_text(tokenizer.to_str(), encoding="utf-8")
+    settings = {
+        # This class takes tokenizer.json as it is, while a model's own may rebuild it and give other ids than training.
+        "tokenizer_class": "PreTrainedTokenizerFast",
+        "model_input_names": ["input_ids", "attention_mask"],
+        "clean_up_tokenization_spaces": False,
+        **tokenizer_settings(config),
+    }
+    if not settings.get("eos_token"):
+        settings["eos_token"] = None if source.eos_id is None else tokenizer.id_to_token(source.eos_id)
+    if source.bos_id is not None:
+        settings["bos_token"] = tokenizer.id_to_token(source.bos_id)
+    # From these keys transformers may rebuild the template of tokenizer.json.
+    as_trained = {"add_bos_token": source.bos_id is not None, "add_eos_token": False}
+    settings |= {key: value for key, value in as_trained.items() if key in settings}
+    _write_json(out / TOKENIZER_CONFIG, settings)
+
+
+def _warn_unless_qwen2_tokenizer(path: Path) -> None:
+    pre_tokenizer = json.loads(path.read_bytes())["pre_tokenizer"]
+    if json.dumps(QWEN2_PATTERN) not in json.dumps(pre_tokenizer):
+        logger.warning(
+            "the tokenizer is not Qwen's, but AutoTokenizer of transformers 5 splits text as Qwen does for every qwen2 "
+            "model, which gives other ids; load it with PreTrainedTokenizerFast.from_pretrained"
+        )
+
+
+def _write_json(path: Path, content: dict[str, Any]) -> None:
+    path.write_text(json.dumps(content, indent=2, sort_keys=True) + "\n", encoding="utf-8")
+
+
+def write_orbax(weights: RunWeights, out: Path) -> None:
+    """Fill a folder with a checkpoint of nested dicts, as in ``params["layers"]["0"]["mlp"]["up"]``."""
+    import orbax.checkpoint as ocp
+    from flax.traverse_util import unflatten_dict
+
+    # Orbax makes the folder itself, beside a temporary one. Within ours, an interrupted export leaves neither.
+    inner = out.resolve() / "checkpoint"
+    with ocp.StandardCheckpointer() as checkpointer:
+        checkpointer.save(inner, unflatten_dict(weights.params, sep="."), custom_metadata=weights.metadata)
+    for entry in list(inner.iterdir()):
+        entry.rename(out / entry.name)
+    inner.rmdir()

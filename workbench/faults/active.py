@@ -1,0 +1,274 @@
+"""Faults in progress, in real and virtual time: numeric ones, and those on links and steps."""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Iterable
+from typing import Any, NamedTuple
+
+from workbench.algorithms import rng
+from workbench.algorithms.corruption import AFTER_CODEC, Poison
+from workbench.algorithms.rng import sub_seed
+from workbench.faults.kinds import (
+    BOTH,
+    CONTRIBUTION,
+    COUNT,
+    DELAY,
+    FACTOR,
+    FAULTS,
+    KEPT,
+    SHARE,
+    SPEED,
+    TO_LEARNER,
+    TO_SYNCER,
+    Fault,
+    Parameter,
+)
+from workbench.protocol.events import FaultActed
+
+__all__ = ["TO_LEARNER", "TO_SYNCER", "Acting", "ActingFaults", "Poisons", "batches_under", "seeded"]
+
+WEIGHTS, MOMENTS, GRADIENT, RESULT = -1, -2, -3, -4
+"""Values of the column ``round`` for faults on a learner's own state, which belong to no round."""
+OWN_PARTS = {"weights": WEIGHTS, "moments": MOMENTS, "gradient": GRADIENT, "result": RESULT}
+
+
+class OnState(NamedTuple):
+    """A fault on a learner's own state; ``part`` is one of `OWN_PARTS`, ``event`` the input for its machine."""
+
+    part: int
+    fragment: int
+    poison: Poison
+    event: FaultActed
+
+
+class _Armed:
+    """A numeric fault after ``used`` of its effects, which have a seed each."""
+
+    def __init__(self, acting: Acting, used: int) -> None:
+        self.number, self.fault, self.used = acting.number, acting.fault, used
+        self.share = acting.fault.share if acting.has(SHARE) else 1.0
+
+    @property
+    def next(self) -> Poison:
+        seed = sub_seed(self.fault.seed, self.used) & 0x7FFFFFFFFFFFFFFF
+        return Poison(self.fault.kind, self.fault.factor, seed)
+
+
+class Poisons:
+    """Numeric faults on the contributions and the weights of one learner process.
+
+    A driver asks `on_capture` before it encodes a host copy and `before_step` before a step. It passes the returned
+    event to the machine before it does anything else. It also empties ``used_up``, the numbers of faults without
+    further effects.
+    """
+
+    def __init__(self) -> None:
+        self._contributions: deque[_Armed] = deque()
+        self._weights: deque[tuple[int, Poison]] = deque()
+        self._own: deque[_Armed] = deque()
+        self.used_up: list[int] = []
+
+    def add(self, acting: Acting, used: int = 0) -> None:
+        """Add a fault after ``used`` of its effects; contributions are for one fault after the other."""
+        if used < acting.fault.count:
+            faults = self._contributions if acting.fault.part == CONTRIBUTION else self._own
+            faults.append(_Armed(acting, used))
+
+    def _goes_on(self, armed: _Armed) -> bool:
+        """Count an effect; return whether there are more."""
+        armed.used += 1
+        if armed.used == armed.fault.count:
+            self.used_up.append(armed.number)
+        return armed.used < armed.fault.count
+
+    def on_capture(self, fragment: int, round_: int) -> tuple[Poison, FaultActed] | None:
+        if not self._contributions:
+            return None
+        armed = self._contributions[0]
+        poison = armed.next
+        if armed.fault.persistent and armed.fault.kind not in AFTER_CODEC:
+            self._weights.append((fragment, poison))
+        if not self._goes_on(armed):
+            self._contributions.popleft()
+        return poison, _event(poison, fragment, round_)
+
+    def before_step(self, fragments: int, n: int) -> list[OnState]:
+        """Return the faults on the learner's own state at its own step ``n``; their seeds choose the fragment."""
+        found = []
+        while (on_weights := self.on_weights()) is not None:
+            found.append(OnState(WEIGHTS, *on_weights))
+        for _ in range(len(self._own)):  # another thread may add one meanwhile
+            armed = self._own.popleft()
+            poison, part = armed.next, OWN_PARTS[armed.fault.part]
+            strikes = rng.uniform(poison.seed, n) < armed.share
+            if strikes:
+                fragment = poison.seed % fragments
+                found.append(OnState(part, fragment, poison, _event(poison, fragment, part)))
+            if not strikes or self._goes_on(armed):
+                self._own.append(armed)
+        return found
+
+    def on_weights(self) -> tuple[int, Poison, FaultActed] | None:
+        """Return the next fault on the learner's own fragment, None if there is none."""
+        if not self._weights:
+            return None
+        fragment, poison = self._weights.popleft()
+        return fragment, poison, _event(poison, fragment, WEIGHTS)
+
+
+def _event(poison: Poison, fragment: int, round_: int) -> FaultActed:
+    detail: dict[str, Any] = {"round": round_, "factor": poison.factor, "seed": poison.seed}
+    return FaultActed(poison.kind, fragment, detail)
+
+
+_LOSS, _JITTER = 0, 1
+
+
+class Acting(NamedTuple):
+    """A fault in progress; ``number`` is its number in the run."""
+
+    number: int
+    fault: Fault
+
+    def has(self, parameter: Parameter) -> bool:
+        """Return whether its kind has a parameter, and therefore its effect."""
+        return parameter in FAULTS[self.fault.kind].parameters
+
+    def loses(self, direction: int) -> bool:
+        return direction in FAULTS[self.fault.kind].loses
+
+    def cuts(self, direction: int) -> bool:
+        """Return whether it loses all messages in a direction."""
+        return self.loses(direction) and not (self.has(COUNT) or self.has(SHARE))
+
+
+class ActingFaults:
+    """Faults in progress of all learners; the owner empties ``used_up``, those that have lost their last message."""
+
+    def __init__(self) -> None:
+        self._acting: dict[int, list[Acting]] = {}
+        self._left: dict[int, int] = {}
+        self._seen: dict[tuple[int, int], int] = {}
+        self.used_up: list[int] = []
+
+    @property
+    def any(self) -> bool:
+        return bool(self._acting)
+
+    @property
+    def learners(self) -> list[int]:
+        return sorted(self._acting)
+
+    def of(self, learner: int) -> list[Acting]:
+        return list(self._acting.get(learner, ()))
+
+    def begin(self, acting: Acting) -> None:
+        self.set(acting.fault.learner, [*self.of(acting.fault.learner), acting])
+
+    def end(self, learner: int, number: int) -> Acting | None:
+        """End a fault's effect and return it; None if it did not act."""
+        found = next((a for a in self.of(learner) if a.number == number), None)
+        if found is not None:
+            self.set(learner, [a for a in self.of(learner) if a.number != number])
+        return found
+
+    def set(self, learner: int, acting: list[Acting]) -> None:
+        """Replace the faults of a learner; remaining counts are kept."""
+        for a in self._acting.get(learner, ()):
+            if all(a.number != other.number for other in acting):
+                self._left.pop(a.number, None)
+        if acting:
+            self._acting[learner] = list(acting)
+        else:
+            self._acting.pop(learner, None)
+        for a in acting:
+            if a.has(COUNT):
+                self._left.setdefault(a.number, a.fault.count)
+
+    def slow_factor(self, learner: int) -> float:
+        factor = 1.0
+        for a in self._acting.get(learner, ()):
+            if a.has(FACTOR):
+                factor *= a.fault.factor
+        return factor
+
+    def sequences(self, learner: int, batch: int, n: int) -> int:
+        """Return how many of a batch's sequences own step ``n`` has.
+
+        Since sequences are whole, the number alternates between two values whose mean matches the share.
+
+        Examples
+        --------
+        >>> found = ActingFaults()
+        >>> found.begin(Acting(1, Fault("shrink", 0, 2, share=0.9)))
+        >>> [found.sequences(2, 8, n) for n in range(1, 6)], found.sequences(0, 8, 1)
+        ([7, 7, 7, 7, 8], 8)
+        """
+        share = 1.0
+        for a in self._acting.get(learner, ()):
+            if a.has(KEPT):
+                share *= a.fault.share
+        wanted = round(batch * share, 9)
+        return batch if share == 1.0 else max(1, int(n * wanted) - int((n - 1) * wanted))
+
+    def is_cut(self, learner: int, direction: int | None = None) -> bool:
+        """Return whether all messages in a direction are lost; without a direction, in either."""
+        wanted = BOTH if direction is None else (direction,)
+        return any(a.cuts(d) for a in self._acting.get(learner, ()) for d in wanted)
+
+    def takes(self, learner: int, direction: int) -> bool:
+        """Return whether the next message in a direction is lost; call this once for each."""
+        acting = self._acting.get(learner)
+        if not acting:
+            return False
+        nth = self._seen[learner, direction] = self._seen.get((learner, direction), 0) + 1
+        if self.is_cut(learner, direction):
+            return True
+        for a in acting:
+            if a.has(COUNT) and a.loses(direction) and self._left[a.number] > 0:
+                self._left[a.number] -= 1
+                if not self._left[a.number]:
+                    self.used_up.append(a.number)
+                return True
+        drawn = (a for a in acting if a.has(SHARE) and a.loses(direction))
+        return any(self._drawn(a, _LOSS, direction, nth) < a.fault.share for a in drawn)
+
+    def added_ns(self, learner: int, direction: int) -> int:
+        """Return the extra delay of the message that was last asked about [ns]."""
+        nth = self._seen.get((learner, direction), 0)
+        added = 0
+        for a in self._acting.get(learner, ()):
+            if a.has(DELAY):
+                off = 2.0 * self._drawn(a, _JITTER, direction, nth) - 1.0
+                added += max(0, a.fault.delay_ns + int(off * a.fault.jitter_ns))
+        return added
+
+    def bytes_per_s(self, learner: int) -> float:
+        """Return the speed limit of fragments, 0 if there is none."""
+        limits = [a.fault.bytes_per_s for a in self._acting.get(learner, ()) if a.has(SPEED)]
+        return min(limits, default=0.0)
+
+    @staticmethod
+    def _drawn(acting: Acting, what: int, direction: int, nth: int) -> float:
+        return rng.uniform(acting.fault.seed, what, direction, nth)
+
+
+def batches_under(faults: Iterable[Fault], learner: int, batch: int) -> set[int]:
+    """Return the possible batch sizes of a learner under its planned faults, for one fault at a time.
+
+    Examples
+    --------
+    >>> sorted(batches_under([Fault("shrink", 0, 2, share=0.9)], 2, 8))
+    [7, 8]
+    """
+    shares = {fault.share for fault in faults if fault.learner == learner and KEPT in FAULTS[fault.kind].parameters}
+    wanted = [round(batch * share, 9) for share in shares]
+    return {max(1, size) for one in wanted for size in (math.floor(one), math.ceil(one))}
+
+
+def seeded(fault: Fault, number: int, run_seed: int) -> int:
+    """Return the seed of a fault's draws: its own, or one derived from the run's and its number."""
+    chosen = fault.seed if fault.seed >= 0 else sub_seed(run_seed, "fault", number)
+    return chosen & 0x7FFFFFFFFFFFFFFF

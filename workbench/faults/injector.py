@@ -1,0 +1,216 @@
+"""Faults: when each strikes, what it does, and how it ends."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from workbench.faults.active import Acting, ActingFaults, seeded
+from workbench.faults.kinds import DOWN, FAULTS, FOR, LATER, Fault, ended, injected
+from workbench.faults.plan import Rest, has_passed, planned_words
+from workbench.protocol.records import Kind
+from workbench.supervisor import events as ev
+from workbench.supervisor.events import NEVER, Managed
+
+if TYPE_CHECKING:
+    from workbench.supervisor.machine import Supervisor
+
+
+class Strikes:
+    """Planned and requested faults."""
+
+    def __init__(self, core: Supervisor) -> None:
+        self._core = core
+        self.acting = ActingFaults()  # on learners' links and steps, now
+        self.waiting: list[Fault] = []  # for a round, a state of one, or a merge
+        self.late: dict[int, Fault] = {}  # learners that start later than the others
+        self.held: dict[int, int] = {}  # the same in a resumed run: when [ns]
+        self.struck = 0  # number of the last fault
+        self.effect = False  # whether the last fault had a target
+        self.skipped: list[str] = []  # faults that came due while nothing ran
+        self._timed: list[Fault] = []
+        self._began = False
+        self._zero_ns: int | None = None
+        self._open: dict[int, tuple[Acting, int, int]] = {}
+
+    # the plan
+
+    def plan(self, faults: Iterable[Fault]) -> None:
+        for fault in faults:
+            if fault.kind == "late":
+                self.late[fault.learner] = fault
+            elif fault.is_tied:
+                self.waiting.append(fault)
+            elif self._began:
+                self._schedule(fault)
+            else:
+                self._timed.append(fault)
+
+    def begin(self, zero_ns: int | None) -> None:
+        """Start the plan, or continue it in a resumed run: faults that came due meanwhile are skipped."""
+        if self._began:
+            return
+        self._began = True
+        if self._zero_ns is None:
+            self._zero_ns = self._core.now if zero_ns is None else zero_ns
+        timed, self._timed = self._timed, []
+        for fault in timed:
+            if self._zero_ns + fault.at_ns < self._core.now:
+                self._skip(fault)
+            else:
+                self._schedule(fault)
+
+    def _schedule(self, fault: Fault) -> None:
+        self._core.wake_at((self._zero_ns or 0) + fault.at_ns, ev.Due(fault))
+
+    def go_on(self, rest: Rest, merges: int, round_: int) -> None:
+        """Resume the rest of a plan: faults that have not struck are still to come, lasting ones act on."""
+        now = self._core.now
+        self.struck = rest.struck
+        if self._zero_ns is None and rest.began_ns >= 0:
+            self._zero_ns = rest.began_ns
+        to_come = []
+        for fault in rest.to_come:
+            if self._zero_ns is not None and has_passed(fault, now - self._zero_ns, merges, round_):
+                self._skip(fault)
+            else:
+                to_come.append(fault)
+        self.plan(to_come)
+        for number, fault, began_ns in rest.acting:
+            if fault.kind == "late":
+                self.held[fault.learner] = began_ns + fault.for_ns
+            else:
+                self._last(Acting(number, fault), began_ns)
+
+    def progress(self, merges: int, round_: int, states: frozenset[int]) -> None:
+        """Inject the first fault whose round, state or merge has come, then look for the next."""
+        for fault in self.waiting:
+            if fault.at_round >= 0:
+                come = round_ >= fault.at_round
+            else:
+                come = merges >= fault.at_merge if fault.at_merge >= 0 else fault.round_state in states
+            if come:
+                self.waiting.remove(fault)
+                self.strike(fault)
+                self._core.wake_at(None, ev.Progress(merges, round_, states))
+                return
+
+    def first_start(self, managed: Managed) -> None:
+        """Start a learner with the run, or later if a fault says so."""
+        core, late = self._core, self.late.get(managed.learner)
+        if managed.learner in self.held:
+            core.wake_at(max(core.now, self.held[managed.learner]), ev.StartDue(managed, managed.number))
+        elif late is None or not self.strike(late):
+            core.starts.start(managed)
+
+    # strikes
+
+    def due(self, fault: Fault) -> None:
+        """Strike, or wait for a state of a round."""
+        if fault.round_state < 0:
+            self.strike(fault)
+        else:
+            self.waiting.append(fault)
+
+    def strike(self, fault: Fault) -> bool:
+        """Inject a fault now; on a target that is gone it is recorded as without effect."""
+        core = self._core
+        self.struck += 1
+        acting = Acting(self.struck, replace(fault, seed=seeded(fault, self.struck, core.seed)))
+        self.effect = not core.ending.finished and self._act(acting, core.now)
+        core.record(Kind.FAULT_INJECTED, **injected(fault, acting.number, core.now, self.effect))
+        self._again(fault)
+        return self.effect
+
+    def _skip(self, fault: Fault) -> None:
+        """Record a fault that came due while nothing ran, without injecting it."""
+        self.struck += 1
+        columns = injected(fault, self.struck, self._core.now, False, skipped=True)
+        self._core.record(Kind.FAULT_INJECTED, **columns)
+        self.skipped.append(planned_words(fault))
+        self._again(fault)
+
+    def _again(self, fault: Fault) -> None:
+        if fault.every_ns and fault.times != 1 and not self._core.ending.finished:
+            later = replace(fault, at_round=-1, at_merge=-1, times=max(0, fault.times - 1))
+            self._core.wake_at(self._core.now + fault.every_ns, ev.Due(later))
+
+    def _act(self, acting: Acting, began_ns: int, used: int = 0) -> bool:
+        """Start a fault's effect; return whether its target was there."""
+        core, fault, row = self._core, acting.fault, FAULTS[acting.fault.kind]
+        if row.acts_on == "roster":
+            there = core.syncer.alive and not core.refuses(fault)
+            core.do(ev.ChangeRoster(fault))
+            return there
+        if core.by_hand and fault.learner >= 0:
+            return False
+        target = core.target(fault)
+        if row.acts_on == "link" and (target is None or target.state not in ("ended", "failed")):
+            self._last(acting, began_ns)
+        elif target is None:
+            return False
+        elif LATER in row.parameters:
+            core.wake_at(core.now + fault.for_ns, ev.StartDue(target, target.number))
+        elif not target.alive:
+            return False
+        elif row.acts_on == "steps":
+            self._last(acting, began_ns)
+        elif row.acts_on == "numbers":
+            self._open[acting.number] = acting, began_ns, target.number
+            core.do(ev.Strike(target, acting, used))
+        elif DOWN in row.parameters:
+            core.starts.expect_end(target, core.now + fault.for_ns if fault.for_ns else NEVER)
+            core.do(ev.Strike(target, acting) if fault.kind == "exit" else ev.Signal(target, "SIGKILL"))
+        else:
+            self._open[acting.number] = acting, began_ns, target.number
+            target.stops += 1
+            if target.stops == 1:
+                core.do(ev.Signal(target, "SIGSTOP"))
+            core.wake_at(began_ns + fault.for_ns, ev.Over(acting.number))
+        return True
+
+    def _last(self, acting: Acting, began_ns: int) -> None:
+        """Have a fault act until its time is over, it is used up, or its learner is healed."""
+        core, fault = self._core, acting.fault
+        self._open[acting.number] = acting, began_ns, 0
+        self.acting.begin(acting)
+        self._tell(fault.learner)
+        if fault.for_ns:
+            core.wake_at(max(core.now, began_ns + fault.for_ns), ev.Over(acting.number))
+
+    def take_up(self, fault: Fault, began_ns: int, effect: bool, used: int) -> None:
+        """Continue a fault that struck before this machine's time, with what is left of it."""
+        row = FAULTS[fault.kind]
+        self.struck += 1
+        is_over = fault.for_ns and began_ns + fault.for_ns <= self._core.now
+        at_once = row.acts_on == "roster" or row.parameters in ((DOWN,), (LATER,))
+        if effect and not (is_over or at_once) and used < fault.count:
+            self._act(Acting(self.struck, fault), began_ns, used)
+
+    # ends
+
+    def over(self, number: int, why: str) -> None:
+        """End a fault, unless that has happened; a process that it suspended continues, if no other one does that."""
+        if number not in self._open:
+            return
+        core, (acting, began_ns, start) = self._core, self._open.pop(number)
+        fault, target = acting.fault, core.target(acting.fault)
+        row = FAULTS[fault.kind]
+        suspended = target if row.acts_on == "process" and FOR in row.parameters else None
+        if suspended is not None:
+            if suspended.number != start or not suspended.alive:
+                return
+            suspended.stops -= 1
+        if self.acting.end(fault.learner, number) is not None:
+            self._tell(fault.learner)
+        core.record(Kind.FAULT_ENDED, **ended(fault, number, began_ns, core.now, why))
+        if suspended is not None and not suspended.stops:
+            core.do(ev.Signal(suspended, "SIGCONT"))
+
+    def heal(self, learner: int) -> None:
+        for acting in self.acting.of(learner):
+            self.over(acting.number, "healed")
+
+    def _tell(self, learner: int) -> None:
+        self._core.do(ev.TellLink(learner, self.acting.of(learner)))

@@ -1,0 +1,185 @@
+"""Plan of a run's faults: its form on the tape, and the remaining plan after a resume.
+
+The times of a plan are those of the run's own clock, which stops while nothing runs. Faults that have not struck are
+still to come. A fault that was due between the last record and the resume is recorded without effect, like any fault
+whose target is gone, and marked as skipped.
+"""
+
+from __future__ import annotations
+
+import tomllib
+from collections.abc import Iterable, Mapping
+from dataclasses import MISSING, asdict, fields, replace
+from typing import Any, NamedTuple
+
+import msgspec
+
+from workbench.config import RunConfig
+from workbench.config.methods import planned_merges
+from workbench.errors import ConfigError
+from workbench.faults.active import seeded
+from workbench.faults.kinds import LASTING_KINDS, Fault, FaultPlan, kind_and_target, struck_fault
+from workbench.faults.scenario import faults_of_tables, parse_chaos
+from workbench.protocol.records import Kind, Record
+
+REAL = "real"
+SAID = 4
+"""Largest number of skipped faults in a message."""
+_DEFAULTS = {each.name: each.default for each in fields(Fault) if each.default is not MISSING}
+
+
+class InHand(NamedTuple):
+    """A fault in progress when the run was lost; ``number`` is its number in the run."""
+
+    number: int
+    fault: Fault
+    began_ns: int
+
+
+class Rest(NamedTuple):
+    """Remaining plan."""
+
+    struck: int  # number of the last fault of the run
+    to_come: list[Fault]  # faults that have not struck yet, or will strike again
+    acting: list[InHand]  # faults in progress, and late starts that are still to come
+    began_ns: int  # start of rounds, the zero of a plan with real processes; -1 before it
+
+
+def horizon_s(config: RunConfig) -> float:
+    """Return the expected length of a run [s of virtual time]: P merges in each H steps."""
+    expected = planned_merges(config) * config.period / config.fragments * config.virtual.step_s
+    return min(expected, config.until.seconds) if config.until.seconds else expected
+
+
+def numbered(plan: FaultPlan) -> FaultPlan:
+    return replace(plan, faults=tuple(replace(fault, planned=i) for i, fault in enumerate(plan.faults, 1)))
+
+
+def facts_of(plan: FaultPlan, config: RunConfig, clock: str) -> dict[str, Any]:
+    """Return the plan for a tape's header: its source texts, or the faults if these do not give the same plan."""
+    facts: dict[str, Any] = {"chaos": plan.chaos, "scenario": plan.scenario}
+    if plan.under:
+        facts["under"] = plan.under
+    elif plan.scenario and clock != REAL:
+        facts["zero"] = "rounds"
+    bare = [replace(fault, planned=0) for fault in plan.faults]
+    if bare != list(_from_texts(facts, config, clock).faults):
+        every = [asdict(fault).items() for fault in bare]
+        facts["faults"] = [{key: value for key, value in one if value != _DEFAULTS.get(key, MISSING)} for one in every]
+    return facts
+
+
+def plan_clock(facts: Mapping[str, Any], clock: str) -> str:
+    """Return `REAL` if the times of a header's plan count from the start of rounds, else the run's ``clock``.
+
+    In virtual time only scenarios count so; other plans, and all on older tapes, count from launch.
+    """
+    return REAL if facts.get("zero") == "rounds" else clock
+
+
+def plan_of(facts: Mapping[str, Any], config: RunConfig, clock: str) -> FaultPlan:
+    """Return the plan of faults in a tape's header; raises `ConfigError` if this release cannot read it."""
+    try:
+        if "faults" not in facts:
+            return numbered(_from_texts(facts, config, clock))
+        listed = msgspec.convert(facts["faults"], list[Fault])
+        return numbered(FaultPlan(tuple(listed), str(facts.get("chaos", "")), str(facts.get("scenario", ""))))
+    except (msgspec.ValidationError, tomllib.TOMLDecodeError, ConfigError) as error:
+        raise ConfigError(
+            f"the plan of faults in the header cannot be read: {error}; --no-faults resumes without it"
+        ) from error
+
+
+def _from_texts(facts: Mapping[str, Any], config: RunConfig, clock: str) -> FaultPlan:
+    scenario, chaos = str(facts.get("scenario", "")), str(facts.get("chaos", ""))
+    plan = FaultPlan()
+    if scenario:
+        tables = tomllib.loads(scenario).get("fault", [])
+        if not isinstance(tables, list):
+            raise ConfigError("scenario: fault is not a list of tables")
+        plan += FaultPlan(faults_of_tables(tables, "scenario", config), scenario=scenario)
+    if chaos:
+        plan += parse_chaos(chaos, config, None if clock == REAL else horizon_s(config))
+    return plan
+
+
+def rest_of(plan: FaultPlan, records: Iterable[Record], config: RunConfig, clock: str) -> Rest:
+    """Return the rest of a plan after the faults in a journal."""
+    injected: list[Record] = []
+    over: set[int] = set()
+    started: set[int] = set()
+    began_ns = -1
+    for record in records:
+        if record.kind == Kind.FAULT_INJECTED:
+            injected.append(record)
+        elif record.kind == Kind.FAULT_ENDED:
+            over.add(record.detail["fault"])
+        elif record.kind == Kind.PROCESS_STARTED:
+            started.add(record.peer)
+        elif record.kind == Kind.ROUNDS_BEGAN and began_ns < 0:
+            began_ns = record.time_ns
+    zero_ns = max(began_ns, 0) if clock == REAL else 0
+    struck: dict[int, list[int]] = {}
+    for r in injected:
+        struck.setdefault(r.detail.get("planned", 0), []).append(r.time_ns - zero_ns)
+    left = [_left(fault, struck.get(fault.planned, [])) for fault in plan.faults]
+    last = [r for r in injected if r.reason in LASTING_KINDS and r.detail["fault"] not in over]
+    last += [r for r in injected if r.reason == "late" and r.peer not in started]
+    acting = [_in_hand(r, plan, config) for r in last if r.detail.get("effect")]
+    to_come = [fault for fault in left if fault is not None]
+    return Rest(max((r.detail["fault"] for r in injected), default=0), to_come, acting, began_ns)
+
+
+def _left(fault: Fault, struck_ns: list[int]) -> Fault | None:
+    """Return the remaining fault after a planned one struck at these times, None if nothing remains."""
+    if not struck_ns:
+        return fault
+    if not fault.every_ns or len(struck_ns) == fault.times:
+        return None
+    times = fault.times - len(struck_ns) if fault.times else 0
+    return replace(fault, at_ns=struck_ns[-1] + fault.every_ns, at_round=-1, at_merge=-1, times=times)
+
+
+def _in_hand(record: Record, plan: FaultPlan, config: RunConfig) -> InHand:
+    number, planned = record.detail["fault"], record.detail.get("planned", 0)
+    fault = plan.faults[planned - 1] if 0 < planned <= len(plan.faults) else struck_fault(record)
+    return InHand(number, replace(fault, seed=seeded(fault, number, config.seed)), record.time_ns)
+
+
+def without(rest: Rest) -> Rest:
+    """Return a remaining plan without faults to come, in which faults in progress end at once."""
+    return rest._replace(
+        to_come=[], acting=[hand._replace(fault=replace(hand.fault, for_ns=1)) for hand in rest.acting]
+    )
+
+
+def has_passed(fault: Fault, now_ns: int, merges: int, round_: int) -> bool:
+    """Return whether a fault came due while nothing ran: at a time of the plan's clock, by merges or by rounds."""
+    if fault.kind == "late":
+        return False
+    if fault.at_round >= 0:
+        return round_ >= fault.at_round
+    return merges >= fault.at_merge if fault.at_merge >= 0 else fault.at_ns <= now_ns
+
+
+def planned_words(fault: Fault) -> str:
+    when = f"{fault.at_ns / 1e9:.3g} s"
+    if fault.is_tied:
+        when = f"round {fault.at_round}" if fault.at_round >= 0 else f"merge {fault.at_merge}"
+    return f"{kind_and_target(fault)} at {when}"
+
+
+def rest_line(rest: Rest) -> str:
+    """Return a line about the faults that are still to come after a resume, "" if there are none."""
+    if not rest.to_come and not rest.acting:
+        return ""
+    acting = f", {len(rest.acting)} still acting" if rest.acting else ""
+    return f"planned faults continue: {len(rest.to_come)} to come{acting} (--no-faults drops them)"
+
+
+def skipped_line(skipped: list[str]) -> str:
+    """Return a line about faults that came due while nothing ran, "" if there are none."""
+    if not skipped:
+        return ""
+    more = f" and {len(skipped) - SAID} more" if len(skipped) > SAID else ""
+    return f"skipped, since nothing ran when they were due: {', '.join(skipped[:SAID])}{more}"

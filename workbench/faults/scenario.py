@@ -1,0 +1,374 @@
+"""Faults from tables of keys, in scenario files and in requests during a run; and storms, whose faults are drawn."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from workbench.algorithms import rng
+from workbench.algorithms.rng import sub_seed
+from workbench.config import RunConfig
+from workbench.config.aliases import seconds_of, word_of
+from workbench.config.keys import shown
+from workbench.errors import ConfigError
+from workbench.faults.kinds import CONTRIBUTION, DOWN, FACTOR, FAULTS, FOR, PARTS, Fault, FaultPlan, Parameter
+from workbench.protocol.settings import SECOND
+from workbench.utils.files import encoding_of, open_bytes, parse_toml, read_text, value_text
+
+AT = (Parameter("at_s", "at_ns", 0.0), Parameter("at_round", "at_round", 0), Parameter("at_merge", "at_merge", 0))
+"""Keys for the time of a fault."""
+EVERY, TIMES = Parameter("every_s", "every_ns", 0.0, 0.001), Parameter("times", "times", 1, 1)
+LINK = {"delay": ("delay_s", "jitter_s"), "bandwidth": ("bytes_per_s",), "loss": ("share",)}
+"""Kinds of fault for the properties of a link, with their keys in a ``[[link]]`` table."""
+_TOML = re.compile(r"\[\[?[\w. ]+\]\]?\s*(#|$)|[\w.\"']+\s*=|```")
+"""Start of a line of TOML, or of a code fence around it."""
+
+
+def keys_of(kind: str) -> tuple[str, ...]:
+    """Return the keys of a kind of fault, without the common ones."""
+    return tuple(parameter.key for parameter in FAULTS[kind].parameters)
+
+
+def is_scenario(path: str | Path) -> bool:
+    """Return whether a file is a scenario, and not a table, a list of records or Parquet."""
+    if not Path(path).is_file():
+        return True  # reading it raises a helpful error
+    try:
+        with open_bytes(Path(path)) as stream:
+            raw = stream.read(4096)
+    except (OSError, EOFError, ValueError):
+        return True
+    text = raw.decode(encoding_of(raw), errors="replace")
+    lines = [line for line in map(str.strip, text.splitlines()) if line and not line.startswith("#")]
+    if Path(path).suffix.lower() == ".toml" or any(map(_TOML.match, lines)):
+        return True
+    table = any(re.search(r"[,;|\t]|\s{2}", line) for line in lines)
+    return not (table or raw.startswith(b"PAR1") or any(line[0] in "[{" for line in lines[:1]))
+
+
+AskedFaults = FaultPlan | str | Path | Sequence[Mapping[str, Any]]
+"""Faults as a caller gives them: a plan, a scenario file, or the tables of one as dictionaries."""
+
+
+def plan_of(asked: AskedFaults, config: RunConfig) -> FaultPlan:
+    """Return the plan that somebody asked for; `ConfigError` for an unreadable file or an impossible fault.
+
+    Examples
+    --------
+    >>> plan_of([{"kind": "kill", "learner": 1, "at_s": 4, "down_s": 2}], RunConfig()).faults[0].at_ns
+    4000000000
+    """
+    if isinstance(asked, FaultPlan):
+        return asked
+    if isinstance(asked, str | Path):
+        return load_faults(asked, config)
+    faults = faults_of_tables(list(asked), "faults", config)
+    return FaultPlan(faults, scenario=scenario_of(asked))
+
+
+def scenario_of(tables: Sequence[Mapping[str, Any]]) -> str:
+    """Return the scenario file that holds these tables."""
+    texts = ("".join(f"{key} = {value_text(value)}\n" for key, value in table.items()) for table in tables)
+    return "\n".join(f"[[fault]]\n{text}" for text in texts)
+
+
+def load_faults(path: str | Path, config: RunConfig) -> FaultPlan:
+    """Read a scenario: ``[[fault]]`` tables with a kind, a target, a time, and the kind's own keys, and ``[[link]]``
+    tables with learners and the properties of their links. It raises `ConfigError` as `plan_of` does.
+    """
+    text = read_text(path, "fault scenario")
+    found = parse_toml(text, f"fault scenario {str(path)!r}")
+    unknown = [key for key in found if key not in ("fault", "link")]
+    if unknown:
+        raise ConfigError(
+            f"fault scenario {str(path)!r}: unknown table or key {shown(unknown[0])}; allowed: [[fault]], [[link]]"
+        )
+    faults, links = found.get("fault", []), found.get("link", [])
+    if not isinstance(faults, list) or not isinstance(links, list) or not (faults or links):
+        raise ConfigError(f"fault scenario {str(path)!r} holds no [[fault]] table, and no [[link]] table")
+    lasting = [one for i, table in enumerate(links, 1) for one in _of_link(table, f"{path}, link {i}", config.learners)]
+    return FaultPlan((*lasting, *faults_of_tables(faults, str(path), config)), scenario=text)
+
+
+def _of_link(table: Any, where: str, learners: int) -> list[Fault]:
+    """Return the faults for the links in a ``[[link]]`` table, for the whole run."""
+    keys = [key for own in LINK.values() for key in own]
+    named = table.get("learners") if isinstance(table, dict) else None
+    if not isinstance(named, list) or not named:
+        raise ConfigError(f"{where}: learners is missing; allowed: a list, as in learners = [2, 3]")
+    unknown = [key for key in table if key not in ("learners", *keys)]
+    if unknown or len(table) == 1:
+        problem = f"unknown key {shown(unknown[0])}" if unknown else "it says nothing about the link"
+        raise ConfigError(f"{where}: {problem}; allowed: learners, {', '.join(keys)}")
+    return [
+        fault_of({"kind": kind, "learner": learner, "for_s": 0, **mine}, where, learners, now=True)
+        for learner in named
+        for kind, own in LINK.items()
+        if (mine := {key: table[key] for key in own if key in table})
+    ]
+
+
+def faults_of_tables(tables: list[Any], where: str, config: RunConfig) -> tuple[Fault, ...]:
+    """Return the faults of a scenario's tables in order of time; ``where`` is its name for errors (`ConfigError`)."""
+    learners = config.learners + sum(_added(table) for table in tables)
+    faults = (fault_of(table, f"{where}, fault {i}", learners) for i, table in enumerate(tables, 1))
+    return tuple(sorted(faults, key=lambda f: f.at_ns))
+
+
+def _added(table: Any) -> int:
+    """Return the number of learners that a table adds; later faults may have them as targets."""
+    times = table.get("times", 1) if isinstance(table, dict) and table.get("kind") == "add" else 0
+    return times if isinstance(times, int) else 0
+
+
+def fault_of(table: Any, where: str, learners: int, *, now: bool = False) -> Fault:
+    """Return one fault from its table; raises `ConfigError` for an invalid key or value.
+
+    ``table`` has ``kind``, ``learner``, one of ``at_s``, ``at_round`` and ``at_merge``, and the kind's own keys.
+    ``where`` describes it for errors. If the fault strikes ``now``, it must not have a time or a repetition.
+    """
+    if not isinstance(table, dict):
+        raise ConfigError(f"{where}: {shown(table)} is not a table of keys")
+    kind = table.get("kind")
+    if kind is None:
+        raise ConfigError(f"{where}: kind is missing; allowed: {', '.join(FAULTS)}")
+    kind = word_of(kind, tuple(FAULTS)) if isinstance(kind, str) else kind
+    if kind not in tuple(FAULTS):
+        raise ConfigError(f"{where}: kind = {shown(kind)} is unknown; allowed: {', '.join(FAULTS)}")
+    at_once = now or kind == "late"
+    own = FAULTS[kind].parameters
+    if DOWN in own and "for_s" in table:  # a second name of the same length
+        if "down_s" in table:
+            raise ConfigError(f"{where}: for_s and down_s name the same length; give one of them")
+        own = (FOR,)
+    known = () if at_once else (*AT, EVERY, TIMES)
+    allowed = ("kind", "learner", *(parameter.key for parameter in (*known, *own)))
+    unknown = [key for key in table if key not in allowed]
+    if unknown:
+        raise ConfigError(
+            f"{where}: unknown key {shown(unknown[0])} of a {kind}; allowed: {', '.join(sorted(allowed))}"
+        )
+    learner = _learner(table, where, kind, learners)
+    when = {} if at_once else _when(table, where)
+    if kind == "add" and when.get("times") == 0:
+        raise ConfigError(f"{where}: an add with every_s needs times: how many learners are added in all")
+    values = {"at_ns": 0, **when, **{one.field: _value(table, one, where) for one in own}}
+    if values.get("persistent") and values.get("part", CONTRIBUTION) != CONTRIBUTION:
+        raise ConfigError(f"{where}: persistent = true goes with part = {CONTRIBUTION!r} alone; leave one of them out")
+    return Fault(kind=kind, learner=learner, **values)
+
+
+def _learner(table: dict[str, Any], where: str, kind: str, learners: int) -> int:
+    learner = table.get("learner", -1)
+    if FAULTS[kind].strikes != "learner":
+        return -1
+    if isinstance(learner, bool) or not isinstance(learner, int) or not 0 <= learner < learners:
+        raise ConfigError(f"{where}: learner = {shown(learner)}; allowed: 0 to {learners - 1}{_unquoted(learner)}")
+    return learner
+
+
+def _unquoted(value: Any) -> str:
+    """Return a hint if a number is in quotes."""
+    return ", without quotes" if isinstance(value, str) and value.strip().replace(".", "", 1).isdecimal() else ""
+
+
+def _when(table: dict[str, Any], where: str) -> dict[str, Any]:
+    """Return time and repetition of a fault, as fields of `Fault`."""
+    given = [one for one in AT if one.key in table]
+    if not given:
+        raise ConfigError(f"{where}: at_s (seconds from the start) is missing; at_round or at_merge would do as well")
+    if len(given) > 1:
+        both = " and ".join(one.key for one in given)
+        raise ConfigError(f"{where}: {both} both say when it strikes; give one of them")
+    found = {given[0].field: _value(table, given[0], where)}
+    if "every_s" in table:
+        found["every_ns"] = _value(table, EVERY, where)
+        found["times"] = _value(table, TIMES, where) if "times" in table else 0
+    elif "times" in table:
+        raise ConfigError(
+            f"{where}: times = {shown(table['times'])} without every_s; give the seconds between two of them"
+        )
+    return found
+
+
+def _value(table: dict[str, Any], one: Parameter, where: str) -> Any:
+    """Return the value of a parameter for `Fault`, by default the usual one."""
+    value = table.get(one.key, one.usual)
+    if one.key not in table:
+        fits, allowed = True, ""
+    elif isinstance(one.usual, bool):
+        fits, allowed = isinstance(value, bool), "true or false"
+    elif isinstance(one.usual, str):
+        fits, allowed = value in PARTS, ", ".join(PARTS)
+    else:
+        whole = isinstance(one.usual, int)
+        fits = isinstance(value, int if whole else int | float) and not isinstance(value, bool)
+        fits = fits and one.low <= value <= one.high
+        ends = f"{one.low:.0f} to {one.high:.0f}" if whole else f"{one.low:g} to {one.high:g}"
+        allowed = f"a {'whole ' if whole else ''}number from {ends}"
+    if not fits:
+        raise ConfigError(f"{where}: {one.key} = {shown(value)}; allowed: {allowed}{_unquoted(value)}")
+    if one.field.endswith("_ns"):
+        return int(value * SECOND)
+    return float(value) if isinstance(one.usual, float) else value
+
+
+CHAOS_FAULTS_MAX = 100_000
+REAL_FAULTS, REAL_S = 2_000, 86_400.0
+"""Limits of a storm over a run of unknown length: number of faults, and time [s]."""
+REAL_MTBF_MIN_S = 0.05
+"""Least time between faults; with a shorter one, no process would live long enough for the next fault."""
+_CHAOS_DEFAULTS: dict[str, float] = {"mtbi": 40.0, "down": 3.0, "stall": 3.0, "cut": 3.0, "factor": 3.0, "seed": -1.0}
+_MEANT = {"kind": "kinds", "down_s": "down", "for_s": "down", "stall_s": "stall"}
+CHAOS_KINDS = tuple(kind for kind, row in FAULTS.items() if row.drawn)
+
+
+def _parse_spec(spec: str) -> tuple[dict[str, float], list[str]]:
+    """Return the numbers and kinds of a storm; only ``kinds`` takes several values, separated by commas."""
+    numbers, kinds, given = dict(_CHAOS_DEFAULTS), ["kill", "stall", "cut"], set[str]()
+    if not spec.strip(" ,"):
+        raise ConfigError("chaos: the value is empty; allowed: as in mtbi=40s,kinds=kill,stall,cut")
+    for item in re.split(r",(?=[^,]*=)", spec):
+        key, sep, text = (part.strip(" ,") for part in item.partition("="))
+        key = "mtbi" if key == "mtbf" else key
+        values = [value.strip() for value in text.split(",") if value.strip()] or [""]
+        if key in given:
+            raise ConfigError(f"chaos: {key} is given twice; allowed: each key once")
+        given.add(key)
+        if key == "kinds":
+            values = [word_of(value, CHAOS_KINDS) for value in values]
+            if unknown := [value for value in values if value not in CHAOS_KINDS]:
+                raise ConfigError(f"chaos: kind {unknown[0]!r} is unknown; allowed: {', '.join(CHAOS_KINDS)}")
+            kinds = values
+        elif key not in numbers:
+            hint = f"; nearest: {_MEANT[key]}" if key in _MEANT else ""
+            raise ConfigError(f"chaos: unknown key {key!r}{hint}; allowed: kinds, {', '.join(numbers)}")
+        elif not sep:
+            raise ConfigError(f"chaos: {key} has no value; allowed: as in {key}=40s")
+        elif len(values) > 1:
+            second = f"the second is {values[1]!r}; type a decimal point, not a comma"
+            raise ConfigError(f"chaos: {key} has two values, {second}")
+        else:
+            numbers[key] = _number(key, values[0])
+    return numbers, kinds
+
+
+def _number(key: str, value: str) -> float:
+    try:
+        return float(value) if key in ("factor", "seed") else seconds_of(value)
+    except ValueError as error:
+        what = f"{value!r} is not a number" if key in ("factor", "seed") else str(error)
+        raise ConfigError(f"chaos: {key}: {what}") from error
+
+
+def _check_storm(numbers: dict[str, float], learner_s: float) -> None:
+    """Refuse numbers that are not possible; ``learner_s`` is the time of all learners together [s]."""
+    for key in ("mtbi", "factor"):
+        if not 0.0 < numbers[key] <= 1e9:
+            raise ConfigError(f"chaos: {key} = {numbers[key]:g}; allowed: above 0, up to 1e9")
+    for key in ("down", "stall", "cut"):
+        if not 0.0 <= numbers[key] <= 1e9:
+            raise ConfigError(f"chaos: {key} = {numbers[key]:g} s; allowed: 0 to 1e9")
+    if not numbers["seed"].is_integer():
+        raise ConfigError(f"chaos: seed = {numbers['seed']:g}; allowed: a whole number")
+    if learner_s / numbers["mtbi"] > CHAOS_FAULTS_MAX:
+        raise ConfigError(
+            f"chaos: mtbi = {numbers['mtbi']:g} s gives about {learner_s / numbers['mtbi']:.0f} faults; "
+            f"allowed: up to {CHAOS_FAULTS_MAX} (try mtbi={learner_s / CHAOS_FAULTS_MAX:g}s or more)"
+        )
+
+
+def parse_chaos(spec: str, config: RunConfig, horizon_s: float | None) -> FaultPlan:
+    """Draw a storm: each learner is interrupted by a Poisson process with mean time ``mtbi``.
+
+    ``spec`` is such as ``mtbi=40s,kinds=kill,stall,cut``, with optional ``down`` (kill, exit), ``stall`` and ``cut``
+    (all other lasting kinds) [s], ``factor`` (slow, scale) and ``seed``. Other parameters have the defaults of a
+    scenario. Faults are drawn up to ``horizon_s``; if that is None, because the length of the run is unknown, for
+    a day or until there are `REAL_FAULTS`. An impossible spec, or too many faults, is a `ConfigError`.
+    """
+    numbers, kinds = _parse_spec(spec)
+    _check_storm(numbers, config.learners * (horizon_s or 0.0))
+    if horizon_s is None:
+        least = config.learners * REAL_MTBF_MIN_S
+        if numbers["mtbi"] < least:
+            raise ConfigError(
+                f"chaos: mtbi = {numbers['mtbi']:g} s strikes {config.learners} learners every "
+                f"{numbers['mtbi'] / config.learners:g} s; allowed with real processes: from {least:g} s"
+            )
+        horizon_s = min(REAL_S, REAL_FAULTS * numbers["mtbi"] / config.learners)
+    seed = sub_seed(config.seed if numbers["seed"] < 0 else int(numbers["seed"]), "chaos")
+    faults = []
+    for learner in range(config.learners):
+        at, count = 0.0, 0
+        while True:
+            count += 1
+            at += rng.exponential(numbers["mtbi"], seed, learner, count, 0)
+            if at >= horizon_s:
+                break
+            kind = kinds[int(rng.uniform(seed, learner, count, 1) * len(kinds))]
+            faults.append(replace(_typical(kind, learner, numbers), at_ns=int(at * SECOND)))
+    fleet = numbers["mtbi"] / config.learners
+    drawn = f"{len(faults)} faults drawn for {horizon_s:.0f} s"
+    note = f"chaos: MTBI {numbers['mtbi']:g} s per learner, fleet MTBF {fleet:g} s, {drawn}"
+    return FaultPlan(tuple(sorted(faults, key=lambda f: (f.at_ns, f.learner))), chaos=spec, notes=(note,))
+
+
+def _typical(kind: str, learner: int, numbers: dict[str, float]) -> Fault:
+    keys = keys_of(kind)
+    table: dict[str, object] = {"kind": kind, "learner": learner}
+    if DOWN.key in keys:
+        table[DOWN.key] = numbers["down"]
+    elif FOR.key in keys:
+        table[FOR.key] = numbers["stall" if kind == "stall" else "cut"]
+    if FACTOR.key in keys:
+        table[FACTOR.key] = numbers["factor"]
+    return fault_of(table, "chaos", learner + 1, now=True)
+
+
+STORM_KINDS = tuple(kind for kind, row in FAULTS.items() if row.common)
+"""Kinds of fault with their usual numbers."""
+RATE_MAX = 60
+"""Highest rate [faults per minute]."""
+
+
+class Strike(NamedTuple):
+    """One fault of a storm."""
+
+    kind: str
+    learner: int
+
+
+class Storm:
+    """Random faults at an adjustable ``rate`` [faults per minute, over all learners; 0: none].
+
+    ``kinds``, out of `STORM_KINDS`, and ``learners`` are drawn from; without learners no fault strikes. ``count`` is
+    the number of faults so far.
+    """
+
+    def __init__(self, learners: int, seed: int = 0) -> None:
+        self.rate, self.count = 0.0, 0
+        self.kinds: tuple[str, ...] = ("kill",)
+        self.learners: tuple[int, ...] = tuple(range(learners))
+        self._seed = sub_seed(seed, "live storm")
+        self._left = self._interval()
+
+    def advance(self, passed_s: float) -> list[Strike]:
+        """Return the faults of the next seconds, at the current rate."""
+        found: list[Strike] = []
+        if not self.learners:
+            return found
+        self._left -= self.rate / 60.0 * passed_s
+        while self._left <= 0.0:
+            kind, learner = rng.uniform_pair(self._seed, self.count, 1)
+            struck = self.learners[int(learner * len(self.learners))]
+            found.append(Strike(self.kinds[int(kind * len(self.kinds))], struck))
+            self.count += 1
+            self._left += self._interval()
+        return found
+
+    def _interval(self) -> float:
+        """Return the time until the next strike, in mean intervals."""
+        return rng.exponential(1.0, self._seed, self.count, 0)

@@ -1,0 +1,1 @@
+"""Probing of this machine: accelerators, cores and memory limits."""

@@ -1,0 +1,344 @@
+"""`import_logs`: a tape from the event logs of another trainer."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import numpy as np
+import xxhash
+
+from workbench.algorithms.digest import digest
+from workbench.importers.detect_fields import Recognised, recognise
+from workbench.importers.field_map import ISO, LogMap, load_map, logs_in
+from workbench.importers.ordering import History, Lines, Program, history_of
+from workbench.importers.parsers import Log, open_log
+from workbench.importers.records import records_of
+from workbench.importers.validate import Counts, check_files, names_of, read_log
+from workbench.protocol.records import Record
+from workbench.tape.errors import TapeError
+from workbench.tape.journal.file import JournalWriter
+from workbench.tape.recorder import Recorder
+from workbench.tape.run_folder import create_run_folder
+from workbench.tape.store.batches import Bulk, Steps
+from workbench.utils.paths import local_path
+
+BATCH, CELLS = 1 << 16, 1 << 22
+"""Records of one commit of the tape, fewer where there are many replicas: entries of all their clocks."""
+READING = 0.4
+"""Share of the work that is done when all is read."""
+Progress = Callable[[float, str], None]
+DERIVED = "derived"
+"""Value of the attribute ``clocks`` on tapes whose clocks were derived from a log."""
+NOTES = (
+    "clocks: a replica's lines in the order of their times; a sync behind its participants' steps before it, and "
+    "before their next; syncs by their numbers; all else is concurrent",
+    "participation: a replica counts as there from the first to the last line of each of its lives",
+    "lives: counted by step numbers; a process that died before it logged a step may be missing",
+    "staleness: steps since the replica's last sync; versions only where it took part in the sync before",
+)
+"""Notes that apply to every imported tape."""
+MEANINGS = ("time", "replica", "step", "loss", "val_loss", "tokens", "duration", "sync", "participants", "committed")
+"""Keys of a map that name fields."""
+_ROUNDS = "a log of syncs has no openings, quorums and grace windows of rounds"
+_NONE = "the log holds no validation loss"
+_GEOMETRY = "the log holds no weights and no norms"
+_UNTOLD = {
+    "rounds": _ROUNDS,
+    "breakdown": _ROUNDS,
+    "merge_availability": _ROUNDS,
+    "behind": "what a replica received from syncs that it took no part in is not in the log",
+    "effective_period": "the period that was asked for is not in the log; steps between syncs: staleness()",
+    "geometry": _GEOMETRY,
+    "consensus": _GEOMETRY,
+    "usefulness": _GEOMETRY,
+    "validation_curve": _NONE,
+    "efficiency": _NONE,
+    "tokens_to": _NONE,
+}
+_NO_DURATIONS = "no line says how long its step took; map one: duration = FIELD"
+_BAD_DURATIONS = "durations are missing for some steps, or disagree with the time stamps"
+_NO_TOKENS = "no line says how many tokens its step had; map one: tokens = FIELD"
+_NO_TIMES = "the logs have no time stamps, so pauses are unknown"
+_NO_SYNCS = "the log holds no syncs, so no tokens count as merged"
+_NOT_EVERY_STEP = "not every step has a line"
+_COUNTS_ANEW = "step numbers begin anew after a restart while syncs go on, so repeated steps cannot be told from new"
+_OF_DURATIONS = ("goodput", "uptime")
+_OF_TOKENS = ("ledger", "merged_share", "token_fates", "token_fates_by_round", "tokens_by_reason")
+
+
+class Imported(NamedTuple):
+    """Result of an import; learner m is the m-th of the ``replicas``.
+
+    Of the ``lines`` read, those ``skipped`` report neither step nor sync, those ``torn`` were cut off by a crash at the
+    end of a file, those ``damaged`` are no JSON and were passed over. ``placed_by_time`` counts participants of syncs
+    that do not report them themselves: their time stamps placed them. ``untold`` names tables that the tape cannot
+    support, with the reason. ``evaluations`` counts losses on held-out data. ``recognised`` tells the shape of the
+    logs, and their fields by meaning; ``remarks`` are for readers of the tape.
+    """
+
+    path: Path
+    replicas: tuple[str, ...]
+    steps: int
+    syncs: int
+    events: int
+    lines: int
+    skipped: int
+    torn: int
+    placed_by_time: int
+    untold: dict[str, str]
+    damaged: int = 0
+    evaluations: int = 0
+    recognised: tuple[str, ...] = ()
+    remarks: tuple[str, ...] = ()
+
+
+def import_logs(
+    files: Sequence[str | Path],
+    log_map: LogMap | str | Path | None,
+    out: str | Path,
+    progress: Progress | None = None,
+) -> Imported:
+    """Make a tape of another trainer's event logs.
+
+    Each line reports a replica's step, a committed sync with its participants, or an evaluation. Clocks are derived
+    from the order that these lines prove (attribute ``clocks``). The attribute ``untold`` lists tables that the logs
+    cannot support. Open the tape with `workbench.open_tape`.
+
+    Parameters
+    ----------
+    files : sequence of path
+        Logs, in any order: JSON lines or documents, CSV, console text, or TensorBoard's event files; or folders of
+        them.
+    log_map : LogMap, path or None
+        Fields of the lines by meaning: see `workbench.importers.field_map.KEYS`. None: they are recognised by their
+        usual names.
+    out : path
+        Folder of the run; refused if it holds anything.
+    progress : callable, optional
+        Called repeatedly with the share of the work that is done, and the current activity.
+
+    Raises
+    ------
+    TapeError
+        A file or a line that cannot be read, with what was expected; lines that contradict each other.
+    ConfigError
+        A map or a folder that cannot be used.
+    """
+    paths = logs_in([local_path(file) for file in files])
+    check_files(paths)
+    digests = {path: _digest(path) for path in paths}
+    firsts: dict[str, Path] = {}
+    for path in paths:
+        if (first := firsts.setdefault(digests[path], path)) is not path:
+            raise TapeError(f"{path} holds the same as {first}; leave one of them out")
+    wanted = load_map(log_map) if isinstance(log_map, str | Path) else log_map
+    report = progress or (lambda share, what: None)
+    sources, lines = list[_Source](), Lines()
+    total, before = sum(path.stat().st_size for path in paths) or 1, 0
+    for number, (path, replica) in enumerate(zip(paths, names_of(paths), strict=True)):
+        log = open_log(path)
+        found = Recognised(wanted, ()) if wanted else recognise(log)
+        log.tick = _ticker(report, before, total, path.name)
+        before += path.stat().st_size
+        sources.append(_Source(log, found, digests[path], read_log(log, number, found.log_map, replica, lines)))
+    lines.close()
+    history = history_of(lines, paths, max(source.found.log_map.tokens_are for source in sources))
+    del lines  # they may be large
+    header = _header(sources, history)
+    events = _write(Path(out), header, history, report)
+    about = header["imported"]
+    return Imported(
+        Path(out), tuple(about["replicas"]), about["steps"], about["syncs"], events,
+        sum(source.counts.lines for source in sources), about["skipped_lines"], about["torn_lines"],
+        about["placed_by_time"], header["untold"], about["damaged_lines"], about["evaluations"],
+        tuple(about["recognised"]), tuple(about["remarks"]),
+    )  # fmt: skip
+
+
+def _ticker(progress: Progress, before: int, total: int, name: str) -> Callable[[int], None]:
+    """Return a function that turns the bytes read of a log into progress of the whole import."""
+    return lambda at: progress(READING * min(1.0, (before + at) / total), f"reading {name}")
+
+
+class _Source(NamedTuple):
+    log: Log
+    found: Recognised
+    digest: str
+    counts: Counts
+
+
+def _header(sources: list[_Source], history: History) -> dict[str, Any]:
+    files = [
+        {"path": str(s.log.path), "bytes": s.log.path.stat().st_size, "digest": s.digest, "lines": s.counts.lines}
+        for s in sources
+    ]
+    maps = [_mapped(s.found.log_map) for s in sources]
+    identity = digest(repr([files, maps[0] if all(each == maps[0] for each in maps) else maps]).encode())
+    first = min((int(program.columns["time_ns"][0]) for program in history.programs if len(program)), default=0)
+    unit = sources[0].found.log_map.time_unit
+    return {
+        "run_id": f"import-{identity:016x}",
+        "clock": "imported",
+        "clocks": DERIVED,
+        "config": "",
+        "parent": None,
+        "faults": {"chaos": "", "scenario": ""},
+        "imported": {
+            "files": files,
+            "map": maps[0],
+            "replicas": [program.name for program in history.programs],
+            "steps": _steps(history),
+            "steps_by_replica": [program.steps for program in history.programs],
+            "nonfinite_since": {p.name: step for p in history.programs if (step := _nonfinite_since(p)) is not None},
+            "syncs": len(history.syncs),
+            "evaluations": sum(len(program.evals) for program in history.programs),
+            "skipped_lines": sum(s.counts.skipped for s in sources),
+            "torn_lines": sum(s.counts.torn for s in sources),
+            "damaged_lines": sum(s.counts.damaged for s in sources),
+            "placed_by_time": sum(sync.placed for sync in history.syncs),
+            "first_time": datetime.fromtimestamp(first // 10**9, UTC).isoformat() if unit == ISO else first / 1e9,
+            "recognised": _recognised(sources),
+            "remarks": _remarks(sources, history),
+            "notes": list(NOTES),
+        },
+        "untold": _untold(sources, history),
+    }
+
+
+def _mapped(log_map: LogMap) -> dict[str, Any]:
+    return {
+        name: dict(value) if isinstance(value, Mapping) else value for name, value in vars(log_map).items() if value
+    }
+
+
+def _recognised(sources: list[_Source]) -> list[str]:
+    found = []
+    for source in sources:
+        log_map = source.found.log_map
+        fields = ", ".join(f"{name} = {value}" for name, value in vars(log_map).items() if name in MEANINGS and value)
+        left = source.found.left_out
+        rest = f"; left out: {', '.join(left[:8])}{', …' if len(left) > 8 else ''}" if left else ""
+        found.append(f"{source.log.shape}: {fields}{rest}")
+    return list(dict.fromkeys(found))
+
+
+def _remarks(sources: list[_Source], history: History) -> list[str]:
+    """Return notes on these logs for readers of the tape."""
+    found = [note for source in sources for note in (*source.counts.notes, *source.found.notes)]
+    found += [note for program in history.programs for note in program.notes]
+    for program in history.programs:
+        if (step := _nonfinite_since(program)) is not None:
+            found.append(f"the loss of {program.name} is NaN or infinite from step {step:,} on")
+    found += [
+        f"{s.counts.first_damaged}; {s.counts.damaged:,} damaged lines were passed over"
+        for s in sources
+        if s.counts.damaged
+    ]
+    if not history.syncs:
+        found.append("the logs report no committed syncs: steps and losses are there, merges are not")
+    if any(not source.found.log_map.time for source in sources):
+        found.append("the logs have no times: durations add up, or lines lie a second apart")
+    again = {program.name: program.lives[-1] for program in history.programs if program.lives and program.lives[-1]}
+    if again:
+        most = max(again, key=lambda name: again[name])
+        found.append(f"step numbers of {most} go back {again[most]} times: each is taken as a new start")
+    return list(dict.fromkeys(found))
+
+
+def _nonfinite_since(program: Program) -> int | None:
+    """Return the step from which all training losses, or else all validation losses, are NaN or infinite."""
+    logged = program.columns["has_loss"]
+    training = program.columns["step"][logged], program.columns["loss"][logged]
+    validation = np.array([(line.step, line.val_loss) for _, line in program.evals], float).reshape(-1, 2).T
+    for steps, losses in (training, validation):
+        after_finite = np.flatnonzero(np.isfinite(losses)).max(initial=-1) + 1
+        if after_finite < len(losses):
+            return int(steps[after_finite])
+    return None
+
+
+def _counts_anew(history: History) -> bool:
+    """Return whether a replica's step numbers return to their first after it has taken part in a sync."""
+    for place, program in enumerate(history.programs):
+        synced = next((sync.positions[place] for sync in history.syncs if sync.positions.get(place)), len(program))
+        steps = program.columns["step"]
+        if (steps[synced:] <= steps[:1]).any():
+            return True
+    return False
+
+
+def _digest(path: Path) -> str:
+    """Return the xxh3-64 of a file, in hexadecimal."""
+    found = xxhash.xxh3_64()
+    with path.open("rb") as file:
+        while block := file.read(1 << 20):
+            found.update(block)
+    return found.hexdigest()
+
+
+def _steps(history: History) -> int:
+    return sum(program.steps for program in history.programs)
+
+
+def _untold(sources: list[_Source], history: History) -> dict[str, str]:
+    columns = [program.columns for program in history.programs]
+    found = dict(_UNTOLD)
+    if any(program.evals for program in history.programs):
+        del found["validation_curve"]
+        if history.syncs:
+            del found["efficiency"], found["tokens_to"]
+        else:
+            found |= dict.fromkeys(("efficiency", "tokens_to"), _NO_SYNCS)
+    if any((each["count"] > 1).any() for each in columns):
+        found["step_times"] = _NOT_EVERY_STEP
+    if _counts_anew(history):
+        found |= dict.fromkeys(_OF_DURATIONS, _COUNTS_ANEW)
+    if not _steps(history) or any((each["duration_ns"] < 0).any() for each in columns):
+        mapped = any(source.found.log_map.duration for source in sources)
+        found |= dict.fromkeys(_OF_DURATIONS, _BAD_DURATIONS if mapped else _NO_DURATIONS)
+    if any(not source.found.log_map.time for source in sources):
+        found |= dict.fromkeys((*_OF_DURATIONS, "time_s"), _NO_TIMES)
+    if not any(each["tokens"].any() for each in columns):
+        found |= dict.fromkeys(_OF_TOKENS, _NO_TOKENS)
+    return found
+
+
+def _in_bulks(records: Iterable[Record | Steps], most: int) -> Iterator[Bulk]:
+    """Gather records until there are about ``most``."""
+    parts, count = list[Record | Steps](), 0
+    for part in records:
+        parts.append(part)
+        count += len(part) if isinstance(part, Steps) else 1
+        if count >= most:
+            yield Bulk(parts)
+            parts, count = [], 0
+    if parts:
+        yield Bulk(parts)
+
+
+def _write(out: Path, header: dict[str, Any], history: History, progress: Progress) -> int:
+    """Write journal and tape; half an import never stays, since nothing could continue it."""
+    there = out.exists()
+    folder = create_run_folder(out, "# imported from the logs of another trainer: there is no configuration\n")
+    try:
+        events, steps = 0, sum(map(len, history.programs))
+        most = min(BATCH, CELLS // len(history.programs))
+        with JournalWriter(folder.journal, header) as journal, Recorder(folder, steps=steps) as recorder:
+            for bulk in _in_bulks(records_of(history), most):
+                recorder.take(bulk, journal.append_bulk(bulk))
+                events += len(bulk)
+                if len(bulk) >= most:  # short imports need no progress
+                    progress(READING + (1 - READING) * min(1.0, events / (steps or 1)), "writing the tape")
+        if events > most:  # otherwise no progress was reported
+            progress(1.0, "done")
+    except BaseException:
+        for path in out.iterdir():
+            shutil.rmtree(path) if path.is_dir() else path.unlink()
+        if not there:
+            out.rmdir()
+        raise
+    return events

@@ -1,0 +1,306 @@
+"""Recognition of a log's fields: by the names that trainers usually give them, and checked against their values."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from itertools import islice
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from workbench.importers.console import AFTER_LAST_STEP
+from workbench.importers.dates import elapsed_as_seconds
+from workbench.importers.deltas import RISES_MIN, TOTAL, Array
+from workbench.importers.field_map import FILE, ISO, LogMap, toml_of
+from workbench.importers.parsers import CONSOLE, Log
+from workbench.tape.errors import TapeError
+
+SAMPLE = 2000
+"""Number of steps by whose values a field is checked."""
+SINCE_1970 = 3e8
+"""Seconds above which a number is a date."""
+SPREADSHEET_DAYS = (36_526, 53_000)
+"""Day numbers of spreadsheets from the year 2000 to 2045."""
+OF_VALIDATION = "loss of validation"
+"""Field for the ``loss`` of a row that is marked as one of validation, as by ``"split": "val"``."""
+_MARKS = ("split", "mode", "phase", "stage", "event", "type")
+_VALIDATION = ("val", "valid", "validation", "eval", "evaluation")
+_TOTALS = (
+    "tokens seen", "n tokens seen", "num input tokens seen", "train num input tokens seen",
+    "consumed tokens", "tokens total", "trained tokens",
+)  # fmt: skip
+"""Names of a running total of tokens."""
+_LLM_C = {"step": "s", "loss": "trl", "val_loss": "tel"}
+
+# The first name that a log has is taken.  Names are compared in lower case, with one space for each run of other signs.
+_USUAL: dict[str, tuple[str, ...]] = {
+    "step": (
+        "global step", "trainer global step", "train global step", "step", "completed step", "iteration", "iter",
+        "steps", "current steps", "n",
+    ),
+    "time": (
+        "timestamp", "time", "ts", "wall time", "time us", "time ms", "created at", "date", "datetime", "t",
+        "elapsed time",
+    ),
+    "replica": (
+        "replica id", "replica", "replica rank", "worker id", "worker", "learner", "global rank", "rank", "node",
+        "process",
+    ),
+    "loss": (
+        "loss", "train loss", "training loss", "lm loss", "reduced train loss", "train loss step", "loss out",
+        "loss metrics global avg loss", "perplexity loss", "learning loss", "loss train",
+    ),
+    "val_loss": (
+        "val loss", "eval loss", "validation loss", "valid loss", "test loss", "validation metrics loss",
+        "val loss epoch", "loss val", "loss validation", OF_VALIDATION, AFTER_LAST_STEP,
+    ),
+    "tokens": (
+        "tokens", "num tokens", "batch tokens", "total weights", "ntokens", "train num tokens", "total tokens",
+        *_TOTALS,
+    ),
+    "duration": (
+        "seconds", "step time", "elapsed time per iteration (ms)", "train step timing in s", "duration", "duration ms",
+        "step time seconds", "took", "time per step", "step time ms", "step time s", "dt ms",
+        "dt (ms)", "dt (s)", "iter dt (ms)", "time (ms)", "time (s)",
+    ),
+    "sync": ("outer step", "sync", "outer round", "outer", "commit", "sync step", "round"),
+    "committed": ("commit result", "committed", "ok"),
+    "participants": ("participants", "members", "quorum"),
+}  # fmt: skip
+_NAME_KEYS, _VALUE_KEYS = ("name", "key", "tag", "metric"), ("value", "Value")
+_NAMED = frozenset(_NAME_KEYS)
+
+_FAILURES = tuple(re.compile(sign, re.IGNORECASE) for sign in ("node|host|machine", "event|state|status|start"))
+"""Fields of a log of failures."""
+
+
+class Recognised(NamedTuple):
+    """Fields of a log as they were recognised; those ``left_out`` hold numbers that mean nothing to a tape."""
+
+    log_map: LogMap
+    left_out: tuple[str, ...]
+    notes: tuple[str, ...] = ()
+
+
+def recognise(log: Log) -> Recognised:
+    """Find the fields of a log; refuse one without the number of a step."""
+    values = _first_values(log)
+    fields = _by_name(log, values)
+    if not fields["step"]:
+        raise _without_steps(log, values)
+    if several := _several_runs(values, fields):
+        raise TapeError(
+            f"{log.path} holds the curves of several runs ({', '.join(several[:4])}); name one in a map "
+            "(--map MAP.toml; --suggest-map begins one)"
+        )
+    return _checked(log, values, fields)
+
+
+def suggested_map(log: Log) -> str:
+    """Return the text of a map with the fields that were recognised, and the others as comments."""
+    values = _first_values(log)
+    fields = _by_name(log, values)
+    recognised = _checked(log, values, fields)
+    missing = [] if fields["step"] else ['step = ""  # fill in one of the fields below']
+    comments = [*recognised.notes, *(f"left out: {name}" for name in recognised.left_out)]
+    return "\n".join([*missing, toml_of(recognised.log_map), *(f"# {' '.join(c.splitlines())}" for c in comments)])
+
+
+def _first_values(log: Log) -> dict[str, Any]:
+    """Return the first value of each field in the whole log: its first evaluation may come late."""
+    values: dict[str, Any] = {}
+    of_steps: dict[str, Any] = {}
+    settled: set[str] = set()
+    counters = {*_USUAL["step"], *_USUAL["sync"]}
+    for _, row in log.rows():
+        if row.keys() <= settled:  # nearly all rows of a long log
+            continue
+        # a console also prints settings and source code
+        counted = log.shape != CONSOLE or "s" in row or not counters.isdisjoint(map(_plain, row))
+        for path, value in _leaves(marked(unfolded(row))):
+            if value is not None:
+                (of_steps if counted else values).setdefault(path, value)
+        settled |= (row.keys() & of_steps.keys()) - {*_NAME_KEYS, *_MARKS}
+    if not log.lines:
+        raise TapeError(f"{log.path} holds no values; expected the log of a trainer")
+    if not of_steps and not values:
+        raise TapeError(f"{log.path} holds no {log.shape} with numbers; expected the log of a trainer")
+    return of_steps or values
+
+
+def _by_name(log: Log, values: dict[str, Any]) -> dict[str, str]:
+    """Return the field of each meaning, empty if the log has none."""
+    fields = {meaning: _first(values, names) for meaning, names in _USUAL.items()}
+    if not fields["step"] and {"s", "trl"} <= values.keys():
+        fields |= {meaning: name for meaning, name in _LLM_C.items() if name in values}
+    if not fields["loss"] and {"Step", "Wall time", "Value"} <= values.keys():
+        # TensorBoard's download of one curve names it only in the file's name.
+        held_out = re.search(r"val|eval|test", log.path.stem, re.IGNORECASE)
+        fields["val_loss" if held_out else "loss"] = "Value"
+    if isinstance(sync := values.get(fields["sync"]), str) and not sync.strip().isdecimal():
+        fields["sync"] = ""  # such as a commit of git
+    if fields["committed"] and not fields["sync"]:
+        fields["sync"] = fields["step"]  # torchft commits at each step, or not
+    if not isinstance(values.get(fields["participants"]), list):
+        fields["participants"] = ""
+    if not fields["sync"]:
+        fields["committed"] = fields["participants"] = ""
+    if _plain(fields["time"]) == "elapsed time" and np.isnan(_float(values[fields["time"]])):
+        fields["time"] = ""  # such as "3m 20s", which is no date
+    for meaning in ("time", "duration"):
+        if f"{fields[meaning]} (ms)" in values and not isinstance(values[fields[meaning]], str):
+            fields[meaning] += " (ms)"
+    return fields
+
+
+def _several_runs(values: dict[str, Any], fields: dict[str, str]) -> list[str]:
+    """Return the columns of a chart from W&B, ``RUN - METRIC``, if it has one metric of several runs."""
+    _, dash, metric = (fields["loss"] or fields["val_loss"]).rpartition(" - ")
+    columns = [path for path in values if dash and path.endswith(dash + metric)]
+    return columns if len(columns) > 1 else []
+
+
+def _without_steps(log: Log, values: dict[str, Any]) -> TapeError:
+    if all(any(map(sign.search, values)) for sign in _FAILURES):
+        return TapeError(
+            f"{log.path} looks like a log of failures, with no steps; train under them: "
+            f"workbench train --faults {shlex.quote(str(log.path))}"
+        )
+    if {"loss", "learning_rate", "epoch"} <= values.keys():
+        return TapeError(
+            f"{log.path} looks like the console of Hugging Face's Trainer, which prints no step numbers; import "
+            "trainer_state.json from its last checkpoint"
+        )
+    return TapeError(
+        f"{log.path} is {log.shape}, and no field of it looks like the number of a step "
+        f"({', '.join(sorted(values)[:8])}); name the fields in a map (--map MAP.toml; --suggest-map begins one)"
+    )
+
+
+def _checked(log: Log, values: dict[str, Any], fields: dict[str, str]) -> Recognised:
+    """Return the map without a time or a duration whose values contradict its name."""
+    fields, notes = dict(fields), []
+    if fields["val_loss"] == AFTER_LAST_STEP:
+        notes.append("validation losses have no step number: each is placed at the last step logged before it")
+    time, duration = fields["time"], fields["duration"]
+    time_unit = _time_unit(time, values.get(time))
+    if time and time_unit != ISO and abs(_float(values[time])) < SINCE_1970:
+        steps, times = _series(log, fields, time, None)  # a clock may start again anywhere
+        if not _is_clock(steps, times):
+            fields["time"] = ""
+            notes.append(f"{time} does not rise with the steps, so it is not taken as the time")
+        elif _is_in_days(times):
+            time_unit = "d"
+            notes.append(f"{time} is taken as a spreadsheet's day numbers (time_unit in a map changes that)")
+    if duration:
+        _, durations = _series(log, fields, duration, SAMPLE)
+        rises = len(durations) > RISES_MIN and (np.diff(durations) > 0).mean() > 0.9
+        same_as_time = fields["time"] and time_unit != ISO and duration in (time, f"{time} (s)")
+        if rises or same_as_time or (durations >= SINCE_1970).any():
+            fields["duration"] = ""
+            notes.append(f"{duration} holds readings of a clock, so it is not taken as the duration of a step")
+    numbers = [path for path, value in values.items() if isinstance(value, int | float)]
+    log_map: dict[str, Any] = fields | {
+        "replica": fields["replica"] or FILE,
+        "time_unit": time_unit if fields["time"] else "s",
+        "duration_unit": _unit_in(fields["duration"]),
+        "tokens_are": TOTAL if _plain(fields["tokens"]) in _TOTALS else "",
+    }
+    left_out = [path for path in numbers if path not in fields.values() and f"{path} (ms)" not in values]
+    return Recognised(LogMap(**log_map), tuple(sorted(left_out)), tuple(notes))
+
+
+def _series(log: Log, fields: dict[str, str], path: str, most: int | None) -> tuple[Array, Array]:
+    """Return the steps of the log's first replica that have a field, and its values."""
+    with closing(log.rows()) as rows:
+        flat = (dict(_leaves(unfolded(row))) for _, row in rows)
+        triples = ((row.get(fields["replica"]), row.get(fields["step"]), row.get(path)) for row in flat)
+        sample = list(islice((triple for triple in triples if None not in triple[1:]), most))
+    pairs = np.array([(_float(step), _float(value)) for replica, step, value in sample if replica == sample[0][0]])
+    pairs = pairs.reshape(-1, 2)
+    steps, numbers = pairs[np.isfinite(pairs).all(axis=1)].T
+    return steps, numbers
+
+
+def _float(value: Any) -> float:
+    try:
+        return float(elapsed_as_seconds(value))
+    except (TypeError, ValueError, OverflowError):
+        return np.nan
+
+
+def _is_clock(steps: Array, times: Array) -> bool:
+    """Return whether times move on, and order the steps at least as well as the file does."""
+    falls_by_time = (np.diff(steps[np.argsort(times, kind="stable")]) < 0).sum()
+    return len(times) < 2 or bool(np.ptp(times) > 0 and falls_by_time <= (np.diff(steps) < 0).sum())
+
+
+def _is_in_days(times: Array) -> bool:
+    """Return whether times lie among day numbers, and would be under 50 ms apart as seconds."""
+    distinct = np.unique(times)
+    low, high = SPREADSHEET_DAYS
+    return len(distinct) > 1 and bool(low < distinct[0] and distinct[-1] < high and np.median(np.diff(distinct)) < 0.05)
+
+
+def marked(row: dict[str, Any]) -> dict[str, Any]:
+    """Return a row that is marked as one of validation with its ``loss`` as `OF_VALIDATION`."""
+    if "loss" in row and any(row.get(mark) in _VALIDATION for mark in _MARKS):
+        return {**row, "loss": None, OF_VALIDATION: row["loss"]}
+    return row
+
+
+def unfolded(row: dict[str, Any]) -> dict[str, Any]:
+    """Return a row of one named value with a field of that name, as a log with a column for each value has it.
+
+    >>> unfolded({"key": "loss", "value": 2.5, "step": 7})["loss"]
+    2.5
+    """
+    if _NAMED.isdisjoint(row):  # nearly all rows of a long log
+        return row
+    name = next((row[key] for key in _NAME_KEYS if isinstance(row.get(key), str)), None)
+    if name is None:
+        return row
+    inner = row["data"] if isinstance(row.get("data"), dict) else row
+    value = next((inner[key] for key in _VALUE_KEYS if isinstance(inner.get(key), int | float)), None)
+    return row if value is None or name in row else {**row, name: value}
+
+
+def _leaves(row: dict[str, Any], before: str = "", depth: int = 3) -> Iterator[tuple[str, Any]]:
+    """Yield the path of each field, with dots into tables, and its value."""
+    for key, value in row.items():
+        if isinstance(value, dict) and depth:
+            yield from _leaves(value, f"{before}{key}.", depth - 1)
+        else:
+            yield f"{before}{key}", value
+
+
+def _plain(name: str) -> str:
+    return re.sub(r"[^a-z0-9()%]+", " ", name.lower()).strip()
+
+
+def _first(values: dict[str, Any], names: Sequence[str]) -> str:
+    """Return the path of the field with the first of some names, empty if the log has none.
+
+    A field inside a table, or after the name of a run, goes by its own name alone, too.
+    """
+    whole = {_plain(path): path for path in reversed(values)}
+    last = {_plain(re.split(r"\.| - ", path)[-1]): path for path in reversed(values)}
+    return next((where[name] for name in names for where in (whole, last) if name in where), "")
+
+
+def _unit_in(name: str) -> str:
+    """Return the unit of time that ends a name; seconds without one."""
+    unit = re.search(r"[ _(]([mun]s)\)?$", name.lower())
+    return unit[1] if unit else "s"
+
+
+def _time_unit(name: str, value: Any) -> str:
+    """Return the unit of a time: text is a date, and since 2001 a number of seconds has ten digits, others more."""
+    size = abs(_float(value))
+    is_time_of_day = elapsed_as_seconds(value) is not value and "elapsed" not in name.lower()
+    if isinstance(value, str) and (np.isnan(size) or is_time_of_day):
+        return ISO
+    return "ns" if size > 1e17 else "us" if size > 1e14 else "ms" if size > 1e11 else _unit_in(name)

@@ -1,0 +1,460 @@
+"""Order of events that logs prove: each replica's steps, and the syncs between them."""
+
+from __future__ import annotations
+
+import math
+from array import array
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from workbench.importers.deltas import (
+    Array,
+    durations_per_line,
+    logging_interval,
+    steps_per_line,
+    token_kind,
+    tokens_per_line,
+)
+from workbench.tape.errors import TapeError
+from workbench.tape.journal.file import PROCESSES_MAX
+
+NUMBER_MAX = 2**53
+TIME_NS_MAX = 2**62
+"""Largest step, sync or number of tokens, and largest time [ns]."""
+_DTYPES = {
+    "file": np.int32, "number": np.int64, "replica": np.int32, "time_ns": np.int64, "step": np.int64,
+    "tokens": np.int64, "loss": np.float64, "duration_ns": np.int64, "sync": np.int64, "val_loss": np.float64,
+    "has_loss": np.bool_, "evaluated": np.bool_,
+}  # fmt: skip
+
+
+class Line(NamedTuple):
+    """Content of a line of a log.
+
+    ``time_ns`` is on the writer's clock. Where the log has none, ``step``, ``sync`` and ``participants`` are None,
+    ``tokens`` is 0, ``duration_ns`` -1, and ``loss`` and ``val_loss`` (on held-out data) are NaN. ``has_loss`` and
+    ``evaluated`` tell a logged NaN from none.
+    """
+
+    file: int
+    number: int
+    replica: str
+    time_ns: int
+    step: int | None
+    tokens: int
+    loss: float
+    duration_ns: int
+    sync: int | None
+    participants: tuple[str, ...] | None
+    val_loss: float = math.nan
+    has_loss: bool = False
+    evaluated: bool = False
+
+
+class Lines:
+    """Lines of all logs, in the order in which they were added, as columns: there may be millions.
+
+    After `close` ``columns`` holds the fields of `Line`, with -1 for no step and no sync. A replica is its place in
+    ``names``. ``listed`` holds the participants of syncs by file and line.
+    """
+
+    def __init__(self) -> None:
+        self.names: list[str] = []
+        self.columns: dict[str, np.ndarray[Any, Any]] = {}
+        self._codes: dict[str, int] = {}
+        self.listed: dict[tuple[int, int], tuple[str, ...]] = {}
+        self._parts: dict[str, list[np.ndarray[Any, Any]]] = {name: [] for name in _DTYPES}
+
+    def __len__(self) -> int:
+        return len(self.columns["file"])
+
+    def code(self, name: str) -> int:
+        """Return the place of a replica's name, which is added if it is new."""
+        if name not in self._codes:
+            self._codes[name] = len(self.names)
+            self.names.append(name)
+        return self._codes[name]
+
+    def extend(self, columns: Mapping[str, Any], count: int) -> None:
+        """Add lines as columns, or as one value for all of them."""
+        for name, dtype in _DTYPES.items():
+            self._parts[name].append(np.broadcast_to(np.asarray(columns[name], dtype), count))
+
+    def close(self) -> None:
+        """Join the columns; nothing can be added any more."""
+        for name, dtype in _DTYPES.items():
+            self.columns[name] = np.concatenate([np.zeros(0, dtype), *self._parts.pop(name)])
+
+    def line(self, row: int) -> Line:
+        values: dict[str, Any] = {name: column[row].item() for name, column in self.columns.items()}
+        for name in ("step", "sync"):
+            values[name] = values[name] if values[name] >= 0 else None
+        listed = self.listed.get((values["file"], values["number"]))
+        return Line(**{**values, "replica": self.names[values["replica"]]}, participants=listed)
+
+    def put(self, row: int, line: Line) -> None:
+        """Change the values of a line's step."""
+        for name in ("tokens", "loss", "has_loss", "duration_ns", "time_ns"):
+            self.columns[name][row] = getattr(line, name)
+
+
+CELLS_MAX = 1 << 28
+"""Most entries of all clocks together."""
+
+
+@dataclass
+class Program:
+    """Steps of one replica in its own order.
+
+    ``rows`` are the places of the logged steps in `Lines`. ``columns`` has their time_ns, step and loss, and the count,
+    tokens and duration_ns of the steps that each stands for; ``notes`` say what was assumed for these. ``lives`` holds
+    the life of each, from 0: a smaller step number than before begins another. Each of ``evals``, on held-out data, has
+    the number of rows before it.
+    """
+
+    name: str
+    rows: array[int] = field(default_factory=lambda: array("q"))
+    lives: array[int] = field(default_factory=lambda: array("q"))
+    columns: dict[str, np.ndarray[Any, Any]] = field(default_factory=dict)
+    evals: list[tuple[int, Line]] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+
+    def __len__(self) -> int:
+        return len(self.rows)
+
+    @property
+    def steps(self) -> int:
+        """Steps made, logged or not."""
+        return int(self.columns["count"].sum())
+
+    def measure(self, lines: Lines, interval: int, tokens_are: str, may_catch_up: bool) -> None:
+        """Fill the columns once all rows are known."""
+        rows, life = np.array(self.rows, np.int64), np.array(self.lives, np.int64)
+        self.columns = columns = {name: lines.columns[name][rows] for name in ("time_ns", "step", "loss", "has_loss")}
+        first = np.diff(life, prepend=-1) > 0
+        counts = steps_per_line(columns["step"], first, interval, may_catch_up=may_catch_up)
+        tokens = tokens_per_line(lines.columns["tokens"][rows], columns["step"], counts.values, life, tokens_are)
+        durations = durations_per_line(lines.columns["duration_ns"][rows], columns["time_ns"], counts.values, first)
+        for name, amounts in (("count", counts), ("tokens", tokens), ("duration_ns", durations)):
+            if amounts.values.sum(dtype=float) > TIME_NS_MAX:
+                raise TapeError(f"the steps of {self.name} add up to more than a tape holds; is step the right field?")
+            columns[name] = amounts.values.astype(np.int64)
+            self.notes += amounts.notes
+
+    def add(self, rows: np.ndarray[Any, Any], lives: int) -> None:
+        """Add steps of its last life, or of the ``lives``-th after it."""
+        life = (self.lives[-1] if self.lives else 0) + lives
+        self.rows.frombytes(rows.astype(np.int64).tobytes())
+        self.lives.extend([life] * len(rows))
+
+
+@dataclass
+class Sync:
+    """One committed sync with the time of its first report.
+
+    ``participants`` are places in `History.programs`, ascending; ``positions`` holds how many steps of each come
+    before. ``placed`` counts those that do not report it themselves: they were placed by their time stamps.
+    """
+
+    number: int
+    time_ns: int
+    first: Line
+    listed: tuple[str, ...] | None
+    reported: dict[str, int] = field(default_factory=dict)
+    participants: list[int] = field(default_factory=list)
+    positions: dict[int, int] = field(default_factory=dict)
+    placed: int = 0
+
+
+@dataclass(frozen=True)
+class History:
+    """Programs of all replicas in the order of their names, and syncs in the order of their numbers."""
+
+    programs: list[Program]
+    syncs: list[Sync]
+
+
+def history_of(lines: Lines, files: Sequence[Path], tokens_are: str = "") -> History:
+    """Sort lines into a history; refuse lines that contradict each other.
+
+    A replica's lines are ordered by their time stamps, and by position where these are equal. A sync comes after every
+    step that a participant reports before it, and before the next one. The participant's own report of the sync
+    decides. Without one, the time stamps of its steps are compared with that of the first report.
+    """
+    order = np.lexsort([lines.columns[name] for name in ("number", "file", "time_ns")])
+    _keep_rises(lines.columns, order)
+    strays = _drop_stray_syncs(lines.columns, order)
+    _drop_fillers(lines.columns)
+    reader = _Reader(files, lines)
+    reader.take_all(order)
+    programs, syncs = reader.programs, reader.syncs
+    for replica, count in strays.items():
+        name = lines.names[replica]
+        programs[name].notes.append(f"replica {name} counted syncs anew until it caught up: {count} are left out")
+    if not syncs and not any(programs.values()):
+        raise TapeError(f"{files[0]}: no line reports a step or a sync; expected the fields that the map names")
+    numbered = all(name.isdecimal() for name in programs)
+    ordered = sorted(programs.values(), key=lambda program: (int(program.name) if numbered else 0, program.name))
+    if (3 + len(ordered)) * (len(lines) + len(syncs)) > CELLS_MAX or len(ordered) > PROCESSES_MAX - 64:
+        most = CELLS_MAX // (3 + len(ordered))
+        raise TapeError(
+            f"{len(lines):,} lines of {len(ordered):,} replicas are too much for the clocks of one tape; allowed: "
+            f"{most:,} lines of so many, or the logs of fewer replicas"
+        )
+    chain = [syncs[number] for number in sorted(syncs)]
+    _measure(ordered, lines, tokens_are, has_peers=len(ordered) > 1 and bool(chain))
+    _place(chain, ordered, files)
+    return History(ordered, chain)
+
+
+def _measure(programs: list[Program], lines: Lines, tokens_are: str, has_peers: bool) -> None:
+    """Fill the columns of the programs. The style of logging is judged from all: one may have only a line or two."""
+    rows = np.concatenate([np.array(program.rows, np.int64) for program in programs])
+    life = np.cumsum(np.concatenate([np.diff(np.array(program.lives), prepend=-1) > 0 for program in programs]))
+    step, tokens, has_loss = (lines.columns[name][rows] for name in ("step", "tokens", "has_loss"))
+    interval, regular = logging_interval(step, life, has_loss)
+    tokens_are = tokens_are or token_kind(tokens, step, life)
+    for program in programs:
+        program.measure(lines, interval, tokens_are, may_catch_up=has_peers and regular)
+
+
+def _drop_fillers(columns: dict[str, Array]) -> None:
+    """Take NaN for no value in a table that fills its gaps with it, as pandas does: there every row has each field."""
+    nan_loss, nan_val_loss = np.isnan(columns["loss"]), np.isnan(columns["val_loss"])
+    if columns["evaluated"].all() and (nan_val_loss & ~nan_loss).any():
+        columns["evaluated"] &= ~nan_val_loss
+        columns["has_loss"] &= ~nan_loss | nan_val_loss
+
+
+def _report_steps(columns: dict[str, Array], rows: Array) -> Array:
+    """Return which of a replica's lines report that a step was made.
+
+    Where some have a step's values, those that only mention a number do not: a checkpoint that is saved late, or an
+    evaluation, would look like a restart.
+    """
+    step, evaluated = columns["step"][rows], columns["evaluated"][rows]
+    amounts = (columns["tokens"][rows] > 0) | (columns["duration_ns"][rows] >= 0)
+    valued = columns["has_loss"][rows] | (amounts & ~evaluated)
+    if not valued.any():
+        bare = (step >= 0) & ~evaluated
+        return np.asarray(bare if bare.sum() >= evaluated.sum() else evaluated & (step > 0))
+    reports = np.asarray(valued | ((step >= 0) & (columns["sync"][rows] >= 0)))
+    # lines without a loss count if they lead from the start of training, at the usual interval, to the first with one
+    first = int(np.flatnonzero(valued)[0])
+    leading = np.flatnonzero((step[:first] > 0) & ~evaluated[:first])
+    gaps = np.diff(np.r_[0, step[leading], step[valued][:2]])
+    reports[leading] |= bool((gaps == gaps[0]).all())
+    # a log of every n-th step may show only by its last evaluation how far it came
+    last = int(np.flatnonzero(reports)[-1])
+    ahead = step[last:] - step[last]
+    interval = np.diff(step[valued]).max(initial=1)
+    reports[last + int(np.argmax(np.where(ahead < interval, ahead, 0)))] = True
+    return reports
+
+
+def _keep_rises(columns: dict[str, np.ndarray[Any, Any]], order: np.ndarray[Any, Any]) -> None:
+    """Keep a sync where its number rises, if a replica's lines repeat it.
+
+    Many trainers write the number of syncs so far on each step's line. The first such number is no sync of its own.
+    """
+    telling = order[columns["sync"][order] >= 0]
+    telling = telling[np.argsort(columns["replica"][telling], kind="stable")]
+    replica, step, sync = (columns[name][telling] for name in ("replica", "step", "sync"))
+    repeated = np.zeros(len(telling), bool)
+    repeated[1:] = (replica[1:] == replica[:-1]) & (sync[1:] == sync[:-1])
+    on_steps = np.unique(replica[1:][repeated[1:] & (step[1:] != step[:-1])])
+    first = np.ones(len(telling), bool)
+    first[1:] = replica[1:] != replica[:-1]
+    columns["sync"][telling[repeated | (first & np.isin(replica, on_steps))]] = -1
+
+
+def _drop_stray_syncs(columns: dict[str, Array], order: Array) -> Counter[int]:
+    """Leave out the syncs that a restarted replica made apart from its peers; return their number by replica.
+
+    Its numbers fall, and then jump past the highest before. Those of a whole job that went back rise one by one.
+    """
+    strays = Counter[int]()
+    reports = order[columns["sync"][order] >= 0]
+    replicas = columns["replica"][reports]
+    if len(np.unique(replicas)) < 2:
+        return strays
+    for replica in np.unique(replicas).tolist():
+        rows = reports[replicas == replica]
+        numbers = columns["sync"][rows]
+        rising = np.flatnonzero(np.diff(np.maximum.accumulate(numbers), prepend=-1) > 0)
+        for gap in np.flatnonzero(np.diff(rising) > 1).tolist():
+            fell, caught_up = rising[gap] + 1, rising[gap + 1]
+            restarted = columns["step"][rows[fell]] < columns["step"][rows[fell - 1]]
+            if restarted and numbers[caught_up] > numbers[caught_up - 1] + 1:
+                columns["sync"][rows[fell:caught_up]] = -1
+                strays[replica] += int(caught_up - fell)
+    return strays
+
+
+class _Reader:
+    """Sorter of lines into programs and syncs."""
+
+    def __init__(self, files: Sequence[Path], lines: Lines) -> None:
+        self.files, self.lines = files, lines
+        self.programs: dict[str, Program] = {}
+        self.syncs: dict[int, Sync] = {}
+        self.reports_step = np.zeros(len(lines), bool)
+        self.newest: dict[str, tuple[int, Line]] = {}
+
+    def place(self, line: Line) -> str:
+        return f"{self.files[line.file]}, line {line.number}"
+
+    def take_all(self, order: np.ndarray[Any, Any]) -> None:
+        """Add all lines: consecutive steps of a replica many at a time, the others one by one."""
+        replicas = self.lines.columns["replica"][order]
+        grouped = np.argsort(replicas, kind="stable")
+        places = np.empty(len(order), np.int64)  # of each line among its replica's own
+        firsts = np.searchsorted(replicas[grouped], np.arange(len(self.lines.names)))
+        places[grouped] = np.arange(len(order)) - firsts[replicas[grouped]]
+        own = np.split(order[grouped], firsts[1:])
+        for rows in own:
+            self.reports_step[rows] = _report_steps(self.lines.columns, rows)
+            self._check_one_writer(rows[self.reports_step[rows]])
+        done = [0] * len(own)
+        for at in np.flatnonzero(~self._going_on(order[grouped])[np.argsort(grouped)]).tolist():
+            replica, place = int(replicas[at]), int(places[at])
+            self._go_on(replica, own[replica][done[replica] : place])
+            done[replica] = place + 1
+            self.take(int(order[at]))
+        for replica, rows in enumerate(own):
+            self._go_on(replica, rows[done[replica] :])
+
+    def _check_one_writer(self, rows: Array) -> None:
+        """Refuse files that take turns with the same steps of a replica: they are of several, all named alike."""
+        file, step = self.lines.columns["file"][rows], self.lines.columns["step"][rows]
+        with_loss = self.lines.columns["has_loss"][rows]
+        clashes = np.flatnonzero((np.diff(file) != 0) & (np.diff(step) <= 0) & with_loss[1:] & with_loss[:-1])
+        if len(clashes) > len(np.unique(file)):
+            first, second = (self.lines.line(row) for row in rows[clashes[0] : clashes[0] + 2])
+            raise TapeError(
+                f"{self.place(first)} and {self.place(second)} are both of replica {first.replica} at the same time; "
+                'if each file is another replica, say so in a map: replica = "@file"'
+            )
+
+    def _going_on(self, rows: np.ndarray[Any, Any]) -> np.ndarray[Any, Any]:
+        """Return whether each line, sorted by replica, is a step like the line before it, and has a higher number."""
+        replica, step, sync = (self.lines.columns[name][rows] for name in ("replica", "step", "sync"))
+        plain: Array = self.reports_step[rows] & (sync < 0) & ~self.lines.columns["evaluated"][rows]
+        plain[1:] &= plain[:-1] & (replica[1:] == replica[:-1]) & (step[1:] > step[:-1])
+        plain[:1] = False
+        return plain
+
+    def _go_on(self, replica: int, rows: np.ndarray[Any, Any]) -> None:
+        if len(rows):
+            self.programs[self.lines.names[replica]].add(rows, 0)
+
+    def take(self, row: int) -> None:
+        """Add a line: its step, then its sync."""
+        line = self.lines.line(row)
+        program = self.programs.setdefault(line.replica, Program(line.replica))
+        if line.step is not None:
+            self._step(program, row, line, line.step)
+        if line.sync is not None:
+            self._sync(program, line, line.sync)
+
+    def _step(self, program: Program, row: int, line: Line, step: int) -> None:
+        """Enter a step.
+
+        Trainers log some values of a step on lines of their own, so a line with the last step's number adds to that
+        step. A smaller number begins another life.
+        """
+        last_step = self.lines.columns["step"][program.rows[-1]] if program.rows else -1
+        if self.reports_step[row]:
+            last = self.lines.line(program.rows[-1]) if step == last_step else None
+            went_back = step < last_step or (last is not None and _made_again(last, line))
+            restarts = max(self._fresh_starts(program, step), int(went_back))
+            if last is None or restarts:
+                program.add(np.array([row]), restarts)
+            else:
+                self.lines.put(program.rows[-1], _joined(last, line))
+        # Some trainers repeat the last evaluation on each line that follows it.
+        repeated = line.has_loss and program.evals and program.evals[-1][1].val_loss == line.val_loss
+        if line.evaluated and not repeated:
+            program.evals.append((len(program), line))
+
+    def _fresh_starts(self, program: Program, step: int) -> int:
+        """Return how often a replica that is back at its first step has begun since its last, by evaluating step 0."""
+        if not program.rows or not 0 < step <= self.lines.columns["step"][program.rows[0]]:
+            return 0
+        places = [rows for rows, line in program.evals if line.step == 0]
+        return places.count(len(program)) // places.count(0) if 0 in places else 0
+
+    def _sync(self, program: Program, line: Line, number: int) -> None:
+        before, where = self.newest.get(program.name, (-1, line))
+        if number <= before:
+            raise TapeError(
+                f"{self.place(line)}: {program.name} reports sync {number} behind sync {before} ({self.place(where)}); "
+                "expected numbers that rise"
+            )
+        self.newest[program.name] = (number, line)
+        sync = self.syncs.setdefault(number, Sync(number, line.time_ns, line, line.participants))
+        if line.participants is not None and set(line.participants) != set(sync.listed or ()):
+            raise TapeError(
+                f"{self.place(line)}: sync {number} with {', '.join(line.participants)}; expected the participants of "
+                f"{self.place(sync.first)}: {', '.join(sync.listed or ())}"
+            )
+        sync.reported[program.name] = len(program)
+
+
+def _made_again(step: Line, more: Line) -> bool:
+    """Return whether a line of the same step has a duration of its own, which began after a pause of several steps."""
+    timed = step.duration_ns > 0 and more.duration_ns > 0 and more.sync is None and not more.evaluated
+    return timed and more.time_ns - step.time_ns > 3 * more.duration_ns + 10**9  # stamps may be whole seconds
+
+
+def _joined(step: Line, more: Line) -> Line:
+    """Return a step with the values that another line adds; a duration ends at the time of its own line."""
+    timed = more if step.duration_ns < 0 <= more.duration_ns else step
+    return step._replace(
+        loss=more.loss if math.isnan(step.loss) else step.loss,
+        has_loss=step.has_loss or more.has_loss,
+        tokens=max(step.tokens, more.tokens),
+        duration_ns=timed.duration_ns,
+        time_ns=timed.time_ns,
+    )
+
+
+def _place(chain: list[Sync], programs: list[Program], files: Sequence[Path]) -> None:
+    """Find the participants of every sync, and its place between their steps."""
+    numbers = {program.name: place for place, program in enumerate(programs)}
+    own: list[list[Sync]] = [[] for _ in programs]
+    for sync in chain:
+        names = sync.listed if sync.listed is not None else tuple(sync.reported)
+        unknown = [name for name in names if name not in numbers]
+        if unknown:
+            raise TapeError(
+                f"{files[sync.first.file]}, line {sync.first.number}: sync {sync.number} names {unknown[0]}; expected "
+                f"replicas with lines of their own ({', '.join(numbers)}); give its log, too"
+            )
+        sync.participants = sorted(numbers[name] for name in names)
+        for place in sync.participants:
+            own[place].append(sync)
+    for place, program in enumerate(programs):
+        _place_own(own[place], place, program)
+
+
+def _place_own(mine: list[Sync], place: int, program: Program) -> None:
+    """Return the places of one replica's syncs: its own reports first, the others by time between them."""
+    times = program.columns["time_ns"]
+    limit, upper = len(times), []
+    for sync in reversed(mine):
+        limit = min(limit, sync.reported.get(program.name, limit))
+        upper.append(limit)
+    reached = 0
+    for sync, most in zip(mine, reversed(upper), strict=True):
+        own = sync.reported.get(program.name)
+        if own is None:
+            sync.placed += 1
+            own = int(np.searchsorted(times, sync.time_ns, "right"))
+        reached = max(reached, min(own, most))
+        sync.positions[place] = reached

@@ -1,0 +1,363 @@
+"""Rows of logs, each a table of fields, from the shapes in which trainers write them.
+
+JSON lines, one JSON array or document, JSON documents one after another, CSV, text of a console, and TensorBoard's
+event files.
+"""
+
+from __future__ import annotations
+
+import codecs
+import csv
+import io
+import json
+import re
+import struct
+from collections.abc import Callable, Generator, Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, BinaryIO, TextIO
+
+import msgspec
+
+from workbench.importers.console import AFTER_LAST_STEP, fields_of, has_fields
+from workbench.tape.errors import TapeError
+from workbench.utils.files import encoding_of, open_bytes
+
+RECORD_BYTES_MAX = 256 << 20
+_FIRST_TIME = b"\x09"
+"""First byte of an event: field 1, eight bytes wide."""
+
+
+def is_event_file(path: Path) -> bool:
+    """Return whether a file starts like an event file."""
+    with path.open("rb") as stream:
+        head = stream.read(13)
+    return len(head) == 13 and 9 <= struct.unpack("<Q", head[:8])[0] < 4096 and head[12:] == _FIRST_TIME
+
+
+def events_of(path: Path) -> Iterator[tuple[int, dict[str, Any]]]:
+    """Yield the number of each event of a TensorBoard file that holds scalars, and ``step``, ``wall_time`` [s] and the
+    tags.
+
+    The file is a sequence of records: 8 bytes of length, 4 of its checksum, the event, 4 of its checksum. An event is a
+    protocol buffer with the time (field 1), the step (2) and a summary (5) of values (1), each with a tag (1) and a
+    number (2), or a tensor (8) that holds it. A last record that a crash cut off is left out.
+    """
+    number = 0
+    with path.open("rb") as stream:
+        while len(head := stream.read(12)) == 12:
+            number += 1
+            length = struct.unpack("<Q", head[:8])[0]
+            if length > RECORD_BYTES_MAX:
+                raise TapeError(f"{path}, record {number}: {length:,} bytes; the file is damaged from here on")
+            data = stream.read(length)
+            if len(data) < length or len(stream.read(4)) < 4:
+                return
+            row = _event(data)
+            if len(row) > 2:
+                yield number, row
+
+
+def _event(data: bytes) -> dict[str, Any]:
+    row: dict[str, Any] = {"step": 0}
+    for number, value in _fields(data):
+        if number == 1:
+            row["wall_time"] = struct.unpack("<d", value)[0]
+        elif number == 2:
+            row["step"] = value
+        elif number == 5:
+            row |= dict(_scalars(value))
+    return row
+
+
+def _scalars(summary: bytes) -> Iterator[tuple[str, float]]:
+    for number, value in _fields(summary):
+        if number != 1:
+            continue
+        fields = dict(_fields(value))
+        tag = bytes(fields.get(1, b"")).decode("utf-8", "replace")
+        scalar = struct.unpack("<f", fields[2])[0] if 2 in fields else _tensor(fields.get(8, b""))
+        if tag and scalar is not None:
+            yield tag, scalar
+
+
+def _tensor(data: bytes) -> float | None:
+    """Return the one number of a tensor of floats (type 1, list in field 5) or doubles (type 2, list in field 6).
+
+    Field 4 may hold the same bytes instead of the list.
+    """
+    fields = dict(_fields(data))
+    code, values = {1: ("<f", 5), 2: ("<d", 6)}.get(fields.get(1, 0), ("", 0))
+    content = fields.get(4, b"") or fields.get(values, b"")
+    return struct.unpack(code, content)[0] if code and len(content) == struct.calcsize(code) else None
+
+
+def _fields(data: bytes) -> Iterator[tuple[int, Any]]:
+    """Yield the fields of a protocol buffer: number, and a whole number or bytes."""
+    at = 0
+    while at < len(data):
+        key, at = _varint(data, at)
+        kind = key & 7
+        if kind == 0:
+            value, at = _varint(data, at)
+            yield key >> 3, value
+            continue
+        if kind == 2:
+            size, at = _varint(data, at)
+        else:
+            size = {1: 8, 5: 4}.get(kind, len(data))
+        yield key >> 3, data[at : at + size]
+        at += size
+
+
+def _varint(data: bytes, at: int) -> tuple[int, int]:
+    value = shift = 0
+    while at < len(data):
+        byte = data[at]
+        at += 1
+        value |= (byte & 127) << shift
+        if byte < 128:
+            break
+        shift += 7
+    return value, at
+
+
+LINE_BYTES_MAX = 1 << 20
+"""Longest line [bytes]."""
+DOCUMENT_BYTES_MAX = 256 << 20
+"""Largest JSON document that is no sequence of lines [bytes]: it is read whole."""
+HEAD = 1 << 16
+"""Number of bytes by which the shape of a log is recognised."""
+DAMAGED_SHARE_MAX = 0.05
+"""Largest share of damaged lines; above it the file is no such log."""
+JSON_LINES, JSON_DOCUMENT, CSV, CONSOLE, EVENT_FILE = "JSON lines", "JSON", "CSV", "console text", "TensorBoard events"
+
+_BETWEEN = re.compile(r"[\s,]*")
+
+
+@dataclass
+class Log:
+    """A log file with its recognised shape.
+
+    ``lines`` counts those read so far that were not empty, ``damaged`` those that are no JSON; ``torn`` is 1 if a crash
+    cut off the last one. ``tick`` is called repeatedly with the number of bytes read.
+    """
+
+    path: Path
+    shape: str
+    lines: int = 0
+    damaged: int = 0
+    torn: int = 0
+    first_damaged: str = field(default="", repr=False)
+    tick: Callable[[int], None] = field(default=lambda at: None, repr=False)
+
+    def rows(self) -> Generator[tuple[int, dict[str, Any]]]:
+        """Yield the number of each line or record, from 1, and its fields."""
+        self.lines = self.damaged = self.torn = 0
+        if self.shape == EVENT_FILE:
+            for number, row in events_of(self.path):
+                self.lines += 1
+                yield number, row
+            return
+        with open_bytes(self.path) as stream:
+            yield from _READERS[self.shape](self, stream)
+        if self.damaged > DAMAGED_SHARE_MAX * self.lines:
+            raise TapeError(self.first_damaged)
+
+    def damage(self, number: int, what: str) -> None:
+        """Count a damaged line, and refuse the log once no sound one can make up for it."""
+        self.damaged += 1
+        self.first_damaged = self.first_damaged or f"{self.path}, line {number}: {what}"
+
+
+def open_log(path: Path) -> Log:
+    """Recognise the shape of a log by its first bytes; refuse an archive, or bytes that are no text."""
+    if is_event_file(path):
+        return Log(path, EVENT_FILE)
+    try:
+        with open_bytes(path) as stream:
+            head = stream.read(HEAD)
+    except (ValueError, OSError, EOFError) as error:
+        raise TapeError(f"{path} cannot be read as a log: {error}") from error
+    if encoding_of(head) == "utf-8" and b"\0" in head:
+        raise TapeError(f"{path} cannot be read as a log: it is not text")
+    text = head.decode(encoding_of(head), errors="replace").lstrip("\ufeff \t\r\n")
+    if text.startswith("```"):
+        raise TapeError(f"{path} begins with ``` of the page that it was copied from; delete this line and the last")
+    return Log(path, _shape(text))
+
+
+def _shape(text: str) -> str:
+    if re.match(r'(?:(?:#|//)[^\n]*\n\s*)+\{"[^\n]*\}\r?\n', text):  # the comments count as damaged lines
+        return JSON_LINES
+    first = text.split("\n", 1)[0].strip()
+    if text.startswith("{'"):  # printed by Python
+        return CONSOLE
+    if text.startswith("{"):
+        # A document over several lines begins with a line that is no whole object, and the next is no new one.
+        after = text[len(first) :].lstrip()
+        lines = (first.endswith("}") and after) or after.startswith("{")
+        return JSON_LINES if lines else JSON_DOCUMENT
+    if text.startswith("[") and re.match(r"\[\s*[{\]]", text):
+        return JSON_DOCUMENT
+    if _delimiter(text.splitlines()[:20]):
+        return CSV
+    return CONSOLE if has_fields(text) or "{'" in text else JSON_LINES
+
+
+def _delimiter(lines: list[str]) -> str:
+    """Return what separates the cells of a table, empty if the lines are no table."""
+    rows = [line for line in lines if line.strip()]
+    found: dict[str, int] = {}
+    for delimiter in (",", ";", "\t", "|"):
+        widths = [len(next(csv.reader([row], delimiter=delimiter), [])) for row in rows]
+        # A title may stand above the header; below it all rows are as wide as it.
+        if not rows or widths[-1] < 2 or widths.count(max(widths)) < max(min(2, len(rows)), len(rows) - 2):
+            continue
+        header = _header(rows, delimiter)
+        # W&B puts names of runs, such as lr=0.1, into its header
+        if "Step" in header or not any(_is_number(cell) or has_fields(f"{cell} ") for cell in header):
+            found[delimiter] = widths.count(max(widths))
+    return max(found, key=lambda delimiter: found[delimiter], default="")  # cells may hold the other ones
+
+
+def _header(lines: list[str], delimiter: str) -> list[str]:
+    """Return the cells of a table's header: the first row that has the most; spreadsheets fill titles up."""
+    return max(csv.reader(lines, delimiter=delimiter), key=lambda cells: sum(bool(cell.strip()) for cell in cells))
+
+
+def _is_number(cell: str) -> bool:
+    try:
+        float(cell)
+    except ValueError:
+        return False
+    return True
+
+
+def _lines(log: Log, stream: BinaryIO) -> Iterator[tuple[int, bytes]]:
+    """Yield lines of bounded length that are not empty."""
+    number = 0
+    while raw := stream.readline(LINE_BYTES_MAX + 1):
+        number += 1
+        if len(raw) > LINE_BYTES_MAX:
+            raise TapeError(f"{log.path}, line {number}: more than {LINE_BYTES_MAX:,} bytes; expected shorter lines")
+        if not number & 0x7FFF:
+            log.tick(stream.tell())
+        if raw.strip():
+            log.lines += 1
+            yield number, raw
+
+
+def _json_lines(log: Log, stream: BinaryIO) -> Iterator[tuple[int, dict[str, Any]]]:
+    decode = msgspec.json.Decoder().decode
+    encoding = encoding_of(stream.read(HEAD))
+    stream.seek(len(codecs.BOM_UTF8) if encoding == "utf-8-sig" else 0)
+    plain: Any = stream if encoding.startswith("utf-8") else codecs.EncodedFile(stream, "utf-8", encoding)
+    for number, raw in _lines(log, plain):
+        wrong = ""
+        try:
+            row = decode(raw)
+        except (msgspec.DecodeError, RecursionError):
+            row, wrong = _loosely(raw)
+        if isinstance(row, dict):
+            yield number, row
+        elif wrong and not raw.endswith(b"\n"):
+            log.torn += 1
+        else:
+            log.damage(number, f"{wrong or f'a JSON {type(row).__name__}'}; expected a JSON object on one line")
+
+
+def _loosely(raw: bytes) -> tuple[Any, str]:
+    """Return a row with NaN or Infinity, which Python writes against the standard, or why the line is no JSON."""
+    try:
+        return json.loads(raw), ""
+    except UnicodeDecodeError:
+        return None, "no UTF-8 text"
+    except RecursionError:
+        return None, "tables nested too deep"
+    except ValueError as error:
+        return None, f"no JSON ({str(error)[:80]})"
+
+
+def _text(stream: BinaryIO) -> TextIO:
+    encoding = encoding_of(stream.read(HEAD))
+    stream.seek(0)
+    return io.TextIOWrapper(stream, encoding=encoding, errors="replace", newline=None)
+
+
+def _documents(log: Log, stream: BinaryIO) -> Iterator[tuple[int, dict[str, Any]]]:
+    """Yield the objects of one array, of a document's longest list, or of several documents in a row."""
+    with _text(stream) as opened:
+        text = opened.read(DOCUMENT_BYTES_MAX + 1)
+    if len(text) > DOCUMENT_BYTES_MAX:
+        raise TapeError(f"{log.path} has over {DOCUMENT_BYTES_MAX:,} characters; expected one JSON object on each line")
+    decoder, at = json.JSONDecoder(), 0
+    found: list[Any] = []
+    while at < len(text):
+        at = _BETWEEN.match(text, at).end()  # type: ignore[union-attr]  # it also matches nothing
+        if at >= len(text):
+            break
+        try:
+            value, at = decoder.raw_decode(text, at)
+        except (ValueError, RecursionError) as error:
+            if not found:
+                line = text.count("\n", 0, getattr(error, "pos", 0)) + 1
+                raise TapeError(f"{log.path}, line {line}: no JSON ({str(error)[:80]}); expected an object") from error
+            log.torn = 1
+            break
+        found.append(value)
+    rows = found[0] if len(found) == 1 and isinstance(found[0], list) else found
+    if len(rows) == 1 and isinstance(rows[0], dict):
+        lists = [each for each in rows[0].values() if isinstance(each, list) and each and isinstance(each[0], dict)]
+        rows = max(lists, key=len, default=rows)
+    for number, row in enumerate(rows, 1):
+        log.lines += 1
+        if isinstance(row, dict):
+            yield number, row
+        else:
+            log.damage(number, f"a JSON {type(row).__name__}; expected an object")
+
+
+def _csv(log: Log, stream: BinaryIO) -> Iterator[tuple[int, dict[str, Any]]]:
+    with _text(stream) as text:
+        first = [line for line in (text.readline() for _ in range(20)) if line.strip()]
+        delimiter = _delimiter(first)
+        wanted = _header(first, delimiter)
+        text.seek(0)
+        reader = csv.reader(text, delimiter=delimiter)
+        header: list[str] = []
+        for cells in reader:
+            if not header:
+                header = [cell.strip() for cell in cells] if cells == wanted else []
+            elif any(cells):
+                log.lines += 1
+                row = {name: _cell(cell) for name, cell in zip(header, cells, strict=False) if cell.strip()}
+                yield reader.line_num, row
+
+
+def _cell(cell: str) -> Any:
+    try:
+        return int(cell)
+    except ValueError:
+        pass
+    try:
+        return float(cell)
+    except ValueError:
+        return cell.strip()
+
+
+def _console(log: Log, stream: BinaryIO) -> Iterator[tuple[int, dict[str, Any]]]:
+    """Yield the pairs of name and number in each line, with ``time`` and ``rank`` where its beginning has them."""
+    last_step = {"step": 0}
+    with _text(stream) as text:
+        for number, line in enumerate(text, 1):
+            if not line.strip():
+                continue
+            log.lines += 1
+            row = fields_of(line[:LINE_BYTES_MAX])
+            if "step" in row:
+                last_step = {name: row[name] for name in ("step", "time", "rank") if name in row}
+            yield number, last_step | row if AFTER_LAST_STEP in row else row
+
+
+_READERS = {JSON_LINES: _json_lines, JSON_DOCUMENT: _documents, CSV: _csv, CONSOLE: _console}

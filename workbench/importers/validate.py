@@ -1,0 +1,358 @@
+"""Content of a log's rows: steps, syncs and evaluations, each value checked."""
+
+from __future__ import annotations
+
+import math
+import os
+import re
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import fields
+from datetime import UTC, datetime, timedelta
+from itertools import islice
+from pathlib import Path
+from typing import Any, NamedTuple, NoReturn
+
+import numpy as np
+
+from workbench.config.keys import shown
+from workbench.importers.dates import elapsed_as_seconds, parse_dates
+from workbench.importers.detect_fields import OF_VALIDATION, marked, unfolded
+from workbench.importers.field_map import FILE, ISO, UNITS_NS, LogMap
+from workbench.importers.ordering import NUMBER_MAX, TIME_NS_MAX, Lines
+from workbench.importers.parsers import Log
+from workbench.tape.errors import TapeError
+from workbench.tape.journal.file import PROCESSES_MAX
+
+FILES_MAX = 4096
+FILE_BYTES_MAX = 1 << 30
+"""Limits: number of files, and total size [bytes]."""
+NAME_MAX = 200
+WORDS = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
+"""Truth as text."""
+NO_NUMBER = ("", "-", "n/a", "na", "none", "null")
+"""Texts in the place of a number that is not known."""
+Array = np.ndarray[Any, Any]
+_HAS_DAY = re.compile(r"\d[-/.]\d+[-/.]\d|[A-Za-z]{3}.*\d")
+_EPOCH, _MICROSECOND = datetime(1970, 1, 1, tzinfo=UTC), timedelta(microseconds=1)
+
+
+class Counts(NamedTuple):
+    """Lines of a file.
+
+    Those ``skipped`` report nothing that the map names, one ``torn`` was cut off by a crash, those ``damaged`` are no
+    JSON and were passed over. ``notes`` are for readers of the tape.
+    """
+
+    lines: int
+    skipped: int
+    torn: int
+    damaged: int = 0
+    first_damaged: str = ""
+    notes: tuple[str, ...] = ()
+
+
+def check_files(files: Sequence[Path]) -> None:
+    """Refuse files that cannot be logs, before any is read: too many, too large, missing, or no regular file."""
+    if len(files) > FILES_MAX:
+        raise TapeError(f"{len(files)} logs; allowed: up to {FILES_MAX}")
+    total = 0
+    for path in files:
+        if not path.is_file():
+            what = "it is not a regular file" if path.exists() else "there is no such file"
+            raise TapeError(f"{path} cannot be read as a log: {what}")
+        total += path.stat().st_size
+    if total > FILE_BYTES_MAX:
+        raise TapeError(f"the logs have {total:,} bytes; allowed: up to {FILE_BYTES_MAX:,}")
+
+
+def names_of(files: Sequence[Path]) -> list[str]:
+    """Return a name for each file's replica: the file's own, or the parts of its path that differ from the others'.
+
+    >>> names_of([Path("w0/metrics.jsonl"), Path("w1/metrics.jsonl")])
+    ['w0', 'w1']
+    """
+    for names in ([path.stem for path in files], [path.name for path in files]):
+        if len(set(names)) == len(files):
+            return names
+    common = os.path.commonpath([path.resolve() for path in files])
+    parts = [path.resolve().relative_to(common).parts for path in files]
+    depth = max(map(len, parts))
+    padded = [("",) * (depth - len(each)) + each for each in parts]
+    differing = [at for at in range(depth) if len({each[at] for each in padded}) > 1]
+    return ["/".join(each[at] for at in differing if each[at]) for each in padded]
+
+
+ROWS = 1 << 14
+"""Lines that are read together."""
+
+
+def read_log(log: Log, file: int, log_map: LogMap, replica: str, lines: Lines) -> Counts:
+    """Add the lines of one log that report a step, a sync or an evaluation to ``lines``.
+
+    ``file`` is its place among the files, ``replica`` that of lines without a name. An invalid value is refused with
+    file, line, value and what is expected.
+    """
+    reader, rows, found = _Reader(log.path, file, log_map, replica, lines), log.rows(), 0
+    while block := list(islice(rows, ROWS)):
+        found += reader.take(*zip(*block, strict=True))
+    skipped = log.lines - log.torn - log.damaged - found
+    return Counts(log.lines, skipped, log.torn, log.damaged, log.first_damaged, reader.notes())
+
+
+Rows = Sequence[dict[str, Any]]
+_NUMBERS = {int, float, type(None)}
+
+
+def _getter(path: str) -> Callable[[Rows], list[Any]]:
+    """Return what looks a field up in rows: by its whole name, else by its parts into tables."""
+    parts = path.split(".")
+
+    def inside(row: dict[str, Any]) -> Any:
+        if path in row:
+            return row[path]
+        value: Any = row
+        for part in parts:
+            value = value.get(part) if isinstance(value, dict) else None
+        return value
+
+    if not path:
+        return lambda rows: [None] * len(rows)
+    if len(parts) == 1:
+        return lambda rows: [row.get(path) for row in rows]
+    return lambda rows: list(map(inside, rows))
+
+
+class _Reader:
+    """Reader of one file's rows, many at a time; ``numbers`` are the lines that are being read."""
+
+    def __init__(self, path: Path, file: int, log_map: LogMap, replica: str, lines: Lines) -> None:
+        self.path, self.file, self.map, self.replica, self.lines = path, file, log_map, replica, lines
+        self.numbers: Sequence[int] = ()
+        self.clock_ns, self.clock_step = 0, NUMBER_MAX
+        self.first_date: tuple[str, int] | None = None
+        self.codes: dict[Any, int] = {}
+        names = (each.name for each in fields(log_map) if isinstance(getattr(log_map, each.name), str))
+        self.get = {name: _getter(getattr(log_map, name)) for name in names}
+        self.counted, self.others = Counter[str](), {"step": Counter[str](), "sync": Counter[str]()}
+
+    def take(self, numbers: Sequence[int], rows: Rows) -> int:
+        """Add what lines report; return the number of those that report something."""
+        if self.map.loss or self.map.val_loss:
+            rows = list(map(unfolded, rows))
+        if self.map.val_loss == OF_VALIDATION:
+            rows = list(map(marked, rows))
+        self.numbers = numbers
+        step, sync = self._reported("step", self.map.step_when, rows), self._reported("sync", self.map.sync_when, rows)
+        if self.map.committed:
+            told = self.get["committed"](rows)
+            sync = [n if n is not None and self._is_true(at, told[at]) else None for at, n in enumerate(sync)]
+        kept = [at for at, told in enumerate(zip(step, sync, strict=True)) if told != (None, None)]
+        if len(kept) < len(rows):
+            self.numbers, rows = [numbers[at] for at in kept], [rows[at] for at in kept]
+            step, sync = [step[at] for at in kept], [sync[at] for at in kept]
+        if not kept:
+            return 0
+        of_steps = {name: self.get[name](rows) for name in ("loss", "tokens", "duration")}
+        if None in step:
+            of_steps = {
+                name: [None if n is None else value for n, value in zip(step, values, strict=True)]
+                for name, values in of_steps.items()
+            }
+        duration_ns = self._durations_ns(of_steps["duration"])
+        step_numbers, val_losses = self._whole("step", step, "the number of a step"), self.get["val_loss"](rows)
+        columns = {
+            "file": self.file,
+            "number": self.numbers,
+            "replica": self._replicas(rows),
+            "time_ns": self._times_ns(rows) if self.map.time else self._made_up_times_ns(step_numbers, duration_ns),
+            "step": step_numbers,
+            "tokens": np.maximum(0, self._whole("tokens", of_steps["tokens"], "a number of tokens")),
+            "loss": self._real("loss", of_steps["loss"], "a loss"),
+            "duration_ns": duration_ns,
+            "sync": self._whole("sync", sync, "the number of a sync"),
+            "val_loss": self._real("val_loss", val_losses, "a loss"),
+            "has_loss": _present(of_steps["loss"]),
+            "evaluated": _present(val_losses),
+        }
+        self.lines.extend(columns, len(kept))
+        if self.map.participants:
+            for at, listed in enumerate(self.get["participants"](rows)):
+                if sync[at] is not None:
+                    self.lines.listed[self.file, self.numbers[at]] = self._participants(at, listed)
+        return len(kept)
+
+    def bad(self, name: str, at: int, value: Any, expected: str) -> NoReturn:
+        """Refuse the value of a field in the ``at``-th of the lines."""
+        field = getattr(self.map, name)
+        raise TapeError(f"{self.path}, line {self.numbers[at]}: {field} is {_short(value)}; expected {expected}")
+
+    def _reported(self, name: str, when: Mapping[str, Any], rows: Rows) -> list[Any]:
+        """Return the number of the step or sync that each row reports, None where the map's condition is not met."""
+        numbers = self.get[name](rows)
+        for at, values in enumerate(zip(*(_getter(path)(rows) for path in when), strict=True)):
+            if numbers[at] is not None and not all(map(_same, values, when.values())):
+                self.others[name][" ".join(map(_short, values))] += 1
+                numbers[at] = None
+        self.counted[name] += len(numbers) - numbers.count(None)
+        return numbers
+
+    def notes(self) -> tuple[str, ...]:
+        """Return a hint if no line counted as a step, or as a sync, though some hold its number."""
+        found = []
+        for name, when in (("step", self.map.step_when), ("sync", self.map.sync_when)):
+            if self.others[name] and not self.counted[name]:
+                seen = ", ".join(f"{value} ({count:,})" for value, count in self.others[name].most_common(3))
+                wanted = ", ".join(f"{path} = {value!r}" for path, value in when.items())
+                found.append(
+                    f"{self.path}: lines hold {getattr(self.map, name)}, and none has {wanted}; they have {seen}"
+                )
+        return tuple(found)
+
+    def _is_true(self, at: int, value: Any) -> bool:
+        if isinstance(value, str):
+            value = WORDS.get(value.strip().lower(), value)
+        if value is not None and not isinstance(value, int | float):
+            self.bad("committed", at, value, "true or false")
+        return bool(value)
+
+    def _replicas(self, rows: Rows) -> Any:
+        """Return the place of each row's replica in the names of all."""
+        if self.map.replica == FILE:
+            return self.lines.code(self.replica)
+        values = self.get["replica"](rows)
+        for at, value in enumerate(values):
+            if type(value) not in (int, str) or value not in self.codes:
+                values[at] = self._name("replica", at, value)
+                self.codes[values[at]] = self.codes[value] = self.lines.code(values[at])
+        return [self.codes[value] for value in values]
+
+    def _name(self, name: str, at: int, value: Any) -> str:
+        if isinstance(value, float) and value.is_integer():
+            value = int(value)  # tables write whole numbers so where a column has gaps
+        if isinstance(value, bool) or not isinstance(value, str | int) or not str(value) or len(str(value)) > NAME_MAX:
+            self.bad(name, at, value, "the name or number of a replica")
+        return str(value)
+
+    def _participants(self, at: int, value: Any) -> tuple[str, ...]:
+        if not isinstance(value, list) or not 0 < len(value) <= PROCESSES_MAX:
+            self.bad("participants", at, value, "a list of replicas, of one at least")
+        names = tuple(self._name("participants", at, each) for each in value)
+        if len(set(names)) < len(names):
+            self.bad("participants", at, value, "each replica once")
+        return names
+
+    def _real(self, name: str, values: Sequence[Any], what: str) -> Array:
+        """Return the numbers of a field, NaN where there is none."""
+        if set(map(type, values)) <= _NUMBERS:
+            with suppress(OverflowError):
+                return np.array(values, np.float64)
+        return np.array([self._number(name, at, value, what) for at, value in enumerate(values)], np.float64)
+
+    def _number(self, name: str, at: int, value: Any, what: str) -> float:
+        if value is None or (isinstance(value, str) and value.strip().lower() in NO_NUMBER):
+            return math.nan
+        if isinstance(value, bool) or not isinstance(value, str | int | float):
+            self.bad(name, at, value, what)
+        try:
+            return float(value)  # some tools write every value in quotes
+        except OverflowError:
+            return math.inf
+        except ValueError:
+            self.bad(name, at, value, what)
+
+    def _check(self, name: str, values: Sequence[Any], right: Array, expected: str) -> None:
+        """Refuse the first value that is not right."""
+        if not right.all():
+            at = int(np.argmin(right))
+            self.bad(name, at, values[at], expected)
+
+    def _whole(self, name: str, values: Sequence[Any], what: str) -> Array:
+        """Return the whole numbers of a field, -1 where there is none."""
+        found, none = self._real(name, values, what), ~_present(values)
+        if name == "tokens":
+            none |= np.isnan(found)  # tables fill their gaps so
+        right = none | ((found >= 0) & (found <= NUMBER_MAX) & (found == np.rint(found)))
+        self._check(name, values, right, f"{what}, whole, from 0 to {NUMBER_MAX}")
+        return np.where(none, -1, found).astype(np.int64)
+
+    def _durations_ns(self, values: Sequence[Any]) -> Array:
+        found, unit_ns = self._real("duration", values, "a length of time"), UNITS_NS[self.map.duration_unit]
+        none = np.isnan(found)
+        self._check(
+            "duration", values, none | ((found >= 0) & (found < TIME_NS_MAX / unit_ns)), "a length of time, from 0"
+        )
+        return np.where(none, -1, np.rint(found * unit_ns)).astype(np.int64)
+
+    def _made_up_times_ns(self, steps: Array, durations_ns: Array) -> Array:
+        """Return times for a log that has none: durations add up over the steps, or rows lie a second apart."""
+        timed = durations_ns >= 0
+        gaps_ns = np.full(len(steps), 0.0 if self.map.duration else 1e9)
+        if timed.any():
+            counts = np.maximum(1.0, np.diff(steps[timed], prepend=self.clock_step))
+            gaps_ns[timed], self.clock_step = durations_ns[timed] * counts, int(steps[timed][-1])
+        self._check(
+            "step", steps.tolist(), self.clock_ns + np.cumsum(gaps_ns) < TIME_NS_MAX, "under a century of steps"
+        )
+        times = self.clock_ns + np.cumsum(gaps_ns.astype(np.int64))
+        self.clock_ns = int(times[-1])
+        return times
+
+    def _times_ns(self, rows: Rows) -> Array:
+        values, unit = self.get["time"](rows), self.map.time_unit
+        if unit == ISO:
+            try:
+                return np.array([self._iso_ns(at, value) for at, value in enumerate(values)], np.int64)
+            except TapeError:
+                if (times := self._dates_ns(values)) is None:
+                    raise
+                return times
+        if unit == "s" and "elapsed" in self.map.time.lower():
+            values = list(map(elapsed_as_seconds, values))
+        found = self._real("time", values, f"a time in {unit}")
+        expected = f"a time in {unit}; the map's time_unit may name another unit"
+        self._check("time", values, np.abs(found) < TIME_NS_MAX / UNITS_NS[unit], expected)
+        return np.rint(found * UNITS_NS[unit]).astype(np.int64)
+
+    def _dates_ns(self, values: Sequence[Any]) -> Array | None:
+        """Return the nanoseconds since 1970 of dates in another spelling than ISO's; None without a common one."""
+        import pandas as pd  # type: ignore[import-untyped]
+
+        # a time of day alone would scramble the lines at midnight
+        if not all(isinstance(value, str) and _HAS_DAY.search(value) for value in values):
+            return None
+        first = self.first_date[0] if self.first_date else values[0]
+        dates = parse_dates(pd.Series([first, *values]).str.strip())
+        if dates is None or not dates.dt.year.between(1970, 2100).all():
+            return None
+        times: Array = dates.dt.as_unit("ns").astype("int64").to_numpy()
+        self.first_date = self.first_date or (first, int(times[0]))
+        return times[1:] if times[0] == self.first_date[1] else None  # else day and month were mixed up before
+
+    def _iso_ns(self, at: int, value: Any) -> int:
+        """Return the nanoseconds since 1970 of a time that is text."""
+        try:
+            found = datetime.fromisoformat(value.strip().removesuffix(" UTC"))
+        except (AttributeError, TypeError, ValueError):
+            self.bad("time", at, value, "a time such as 2026-01-31T12:00:00.5Z")
+        found = found if found.tzinfo else found.replace(tzinfo=UTC)
+        return (found - _EPOCH) // _MICROSECOND * 1000
+
+
+def _present(values: Sequence[Any]) -> Array:
+    """Return whether each row has a value, which may be NaN."""
+    if str in set(map(type, values)):
+        return np.array([str(value).strip().lower() not in NO_NUMBER for value in values])
+    return np.array([value is not None for value in values])
+
+
+def _same(found: Any, wanted: Any) -> bool:
+    """Compare a field with the map's value; for text, case and outer blanks do not matter."""
+    if isinstance(found, str) and isinstance(wanted, str):
+        return found.strip().casefold() == wanted.strip().casefold()
+    return bool(found == wanted)
+
+
+def _short(value: Any) -> str:
+    return "missing" if value is None else shown(value)

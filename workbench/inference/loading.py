@@ -1,0 +1,158 @@
+"""Weights, tokenizer and context length of a run's model, without its corpus."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import xarray as xr
+
+from workbench.analysis.tables import RunLike, opened
+from workbench.config import DataConfig, ModelConfig, RunConfig
+from workbench.config.hf.hub import CONFIG, file_of, read_json
+from workbench.config.hf.pretrained import checkpoint_settings, published_origin
+from workbench.config.hf.tokenizer import (
+    NO_EOS,
+    bos_id,
+    eos_id,
+    load_tokenizer,
+    published_bos,
+    tokenizer_file,
+    with_bos_template,
+    with_tokenizer,
+)
+from workbench.errors import ConfigError
+from workbench.protocol.records import Kind
+from workbench.tape import run_files
+from workbench.tape.checkpoints.weights import RECOMPUTE, RunWeights, run_weights, stored_weights
+from workbench.tape.errors import TapeError
+from workbench.utils.paths import local_path
+
+
+def folder_of(run: RunLike) -> Path | None:
+    """Return the folder of a run, also for a tape that was opened from one."""
+    return run_files.folder_of(run) if isinstance(run, xr.DataTree) else local_path(run)
+
+
+def load_weights(
+    run: RunLike, *, snapshot: int | None = None, recompute: bool = False, trust: Any = False
+) -> RunWeights:
+    """Read a run's global weights from its folder, and check them against the recorded digests.
+
+    Parameters
+    ----------
+    run : path or xarray.DataTree
+        A run, finished or not.
+    snapshot : int, optional
+        Number of a snapshot; by default the weights after the last merge.
+    recompute : bool
+        Replay the tape instead, for a run that stores no weights, such as a what-if. This needs the corpus.
+    trust : bool, function or list of functions
+        With ``recompute``: see `workbench.replay`.
+
+    Returns
+    -------
+    RunWeights
+        With ``params`` (float32 arrays by name), ``config``, ``merges`` and ``digest``.
+
+    Raises
+    ------
+    TapeError
+        The weights are missing or damaged.
+
+    Examples
+    --------
+    >>> wb.load_weights("runs/first").params["embedding"].shape  # doctest: +SKIP
+    (256, 128)
+    """
+    if recompute and snapshot is not None:
+        raise ConfigError("--snapshot reads stored weights and --recompute replays the tape; give one of them")
+    if recompute:
+        return _replayed_weights(opened(run), trust)
+    folder = folder_of(run)
+    if folder is None:
+        raise TapeError(f"this tape was not opened from a run folder, where weights are stored; {RECOMPUTE}")
+    return stored_weights(folder, snapshot)
+
+
+def _replayed_weights(tape: xr.DataTree, trust: Any) -> RunWeights:
+    from workbench.replay.exact import replay  # loads JAX
+
+    report = replay(tape, trust=trust).verify()
+    merges = 0
+    for record in tape.wb.records():
+        merges += record.kind == Kind.MERGED
+        if record.kind == Kind.SYNCER_STARTED and record.detail.get("cut"):
+            merges = sum(record.detail["cut"]["versions"])  # a resume has rolled the later ones back
+    return run_weights({str(key): value for key, value in tape.attrs.items()}, report.final, merges)
+
+
+class RunTokenizer(NamedTuple):
+    """A ``tokenizers.Tokenizer`` that begins a text as the run's documents began, and the ids around a document."""
+
+    tokenizer: Any
+    eos_id: int | None
+    bos_id: int | None = None
+
+
+def run_tokenizer(config: RunConfig, folder: Path | None, name: str | None = None) -> RunTokenizer:
+    """Return the tokenizer of a run, or the named one for a run on token ids that recorded none."""
+    data, model = config.data, config.model
+    reads_ids = bool(data.tokenized or data.own)
+    if name and (data.tokenizer or not reads_ids):
+        raise ConfigError(f"--tokenizer is for runs on token ids; this one used {data.tokenizer or 'its own encoding'}")
+    if not name and not data.tokenizer and model.kind == "gpt2":
+        name = checkpoint_settings(model.pretrained).get("data.tokenizer")
+    if name:
+        settings = with_tokenizer({"data.tokenizer": name})
+        if settings["model.vocab"] > model.vocab and model.kind != "gpt2":
+            raise ConfigError(f"{name} has {settings['model.vocab']:,} tokens, but the model only {model.vocab:,}")
+        eos = settings["data.eos_token"] or NO_EOS
+        bos = data.bos_token
+        if not bos and origin_file(model, CONFIG):  # the run recorded none, and published weights have seen theirs
+            bos = published_bos(settings["data.tokenizer"])
+        data, folder = DataConfig(tokenizer=settings["data.tokenizer"], bos_token=bos, eos_token=eos), None
+    if data.tokenizer:
+        begin = bos_id(data, folder)
+        tokenizer = with_bos_template(load_tokenizer(tokenizer_file(data.tokenizer, folder)), begin)
+        return RunTokenizer(tokenizer, eos_id(data, folder), begin)
+    if reads_ids:
+        raise ConfigError("the run read token ids and recorded no tokenizer; add --tokenizer hf:NAME or tokenizer.json")
+    return RunTokenizer(byte_tokenizer(), 0)
+
+
+def byte_tokenizer() -> Any:
+    """Return a tokenizer whose ids are the bytes of UTF-8. NUL ends a document, since lm-eval needs such a token."""
+    from tokenizers import Tokenizer, decoders, models, pre_tokenizers
+
+    # ByteLevel shows a printable byte as itself, and the others as the characters from 256 on, in order.
+    alphabet = set(pre_tokenizers.ByteLevel.alphabet())
+    substitutes = iter(sorted(symbol for symbol in alphabet if ord(symbol) > 255))
+    symbols = [chr(byte) if chr(byte) in alphabet else next(substitutes) for byte in range(256)]
+    symbols[0] = "\0"
+    tokenizer = Tokenizer(models.BPE({symbol: byte for byte, symbol in enumerate(symbols)}, []))
+    tokenizer.pre_tokenizer = pre_tokenizers.ByteLevel(add_prefix_space=False, use_regex=False)
+    tokenizer.decoder = decoders.ByteLevel()
+    tokenizer.add_special_tokens(["\0"])
+    return tokenizer
+
+
+def origin_file(model: ModelConfig, file: str) -> Path | None:
+    """Return a file of the published model that was fine-tuned; None if there is none, or it is out of reach."""
+    try:
+        origin = "" if model.from_scratch else published_origin(model.pretrained, of_weights=True)
+        return file_of(origin, file) if origin else None
+    except ConfigError:
+        return None
+
+
+def origin_json(model: ModelConfig, file: str) -> dict[str, Any]:
+    """Return the content of an `origin_file`; empty without one."""
+    path = origin_file(model, file)
+    return {} if path is None else read_json(path)
+
+
+def context_length(model: ModelConfig) -> int:
+    """Return the longest sequence that the weights were trained on, in this run or by their publisher [tokens]."""
+    published = origin_json(model, CONFIG)
+    return max(model.context, published.get("max_position_embeddings") or published.get("n_positions") or 0)

@@ -1,0 +1,161 @@
+"""Stop tokens, generation settings and tokenizer settings of the published model that a run's weights descend from."""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+from typing import Any
+
+from workbench.config import ModelConfig, RunConfig
+from workbench.config.hf.hub import (
+    CHAT_TEMPLATE,
+    CONFIG,
+    GENERATION_CONFIG,
+    HUB,
+    SETTINGS_FILES,
+    SPECIAL_TOKENS,
+    TOKENIZER,
+    TOKENIZER_CONFIG,
+    file_of,
+    optional_file,
+    read_json,
+)
+from workbench.config.hf.pretrained import published_origin
+from workbench.errors import ConfigError
+from workbench.inference.loading import origin_file, origin_json
+
+logger = logging.getLogger(__name__)
+
+GENERATION_KEYS = (
+    "bos_token_id",
+    "eos_token_id",
+    "pad_token_id",
+    "do_sample",
+    "max_length",
+    "temperature",
+    "top_k",
+    "top_p",
+)
+"""Keys of ``config.json`` from which transformers generates if there is no ``generation_config.json``."""
+LOADING_KEYS = ("tokenizer_class", "auto_map", "backend", "name_or_path", "is_local", "local_files_only")
+"""Keys of ``tokenizer_config.json`` about the source's code and place, as are all that end in ``_file``."""
+CLASS_DEFAULTS = {
+    "LlamaTokenizer": {"padding_side": "left", "bos_token": "<s>", "unk_token": "<unk>"},
+    "GPT2Tokenizer": {"bos_token": "<|endoftext|>", "unk_token": "<|endoftext|>"},
+    "Qwen2Tokenizer": {"pad_token": "<|endoftext|>", "unk_token": "<|endoftext|>"},
+}
+"""Settings that a tokenizer class of transformers has unless they are given; an export's generic class has none."""
+NAMED_TEMPLATES = "additional_chat_templates"
+
+
+def warn_if_out_of_reach(model: ModelConfig) -> None:
+    """Log a warning if the weights may descend from a published model whose settings cannot be read."""
+    try:
+        if not model.from_scratch and (origin := published_origin(model.pretrained, of_weights=True)):
+            file_of(origin, CONFIG)
+            for file in SETTINGS_FILES:
+                optional_file(origin, file)
+    except ConfigError as error:
+        logger.warning("stop tokens, generation or tokenizer settings of the source may be lost: %s", error)
+
+
+def with_stop_token(stop_ids: int | list[int] | None, eos_id: int | None) -> int | list[int] | None:
+    """Return a source's ``eos_token_id`` with the id that ended the run's documents, at which the model now stops too.
+
+    >>> with_stop_token([2, 3], 2), with_stop_token(3, 2), with_stop_token(None, 2)
+    ([2, 3], [3, 2], 2)
+    """
+    if eos_id is None or eos_id in as_list(stop_ids):
+        return stop_ids
+    return [*as_list(stop_ids), eos_id] if as_list(stop_ids) else eos_id
+
+
+def as_list(values: Any) -> list[Any]:
+    """Return the entries of a key that holds null, one value or a list."""
+    if values is None:
+        return []
+    return values if isinstance(values, list) else [values]
+
+
+def generation_settings(model: ModelConfig, eos_id: int | None) -> dict[str, Any]:
+    """Return the content of ``generation_config.json``; without a source it only stops at ``eos_id``."""
+    published = origin_json(model, CONFIG)
+    settings = origin_json(model, GENERATION_CONFIG)
+    if not settings:
+        settings = {key: published[key] for key in GENERATION_KEYS if key in published}
+    stop_ids = settings.get("eos_token_id", published.get("eos_token_id"))
+    return settings | {"eos_token_id": with_stop_token(stop_ids, eos_id)}
+
+
+def tokenizer_settings(config: RunConfig) -> dict[str, Any]:
+    """Return the source's ``tokenizer_config.json``, with what transformers takes from other files and from its class.
+
+    A tokenizer that was given in place of the source's own brings its own settings, if it has any.
+    """
+    if origin_file(config.model, CONFIG) is None:
+        return {}
+    source = _tokenizer_source(config)
+    settings = _read(source, TOKENIZER_CONFIG)
+    if "added_tokens_decoder" not in settings:  # only then does transformers read the older file
+        settings |= {role: _token_text(token) for role, token in _read(source, SPECIAL_TOKENS).items()}
+    if template := _chat_template(source):
+        settings["chat_template"] = template
+    tokenizer_class = settings.get("tokenizer_class") or ("GPT2Tokenizer" if config.model.kind == "gpt2" else "")
+    settings = _implicit_settings(source, tokenizer_class) | settings
+    return {key: value for key, value in settings.items() if key not in LOADING_KEYS and not key.endswith("_file")}
+
+
+def _tokenizer_source(config: RunConfig) -> str:
+    name = config.data.tokenizer
+    folder = name if name.startswith(HUB) or Path(name).is_dir() else str(Path(name).parent)
+    if name and _reachable(folder, TOKENIZER_CONFIG):
+        return folder
+    return published_origin(config.model.pretrained, of_weights=True)
+
+
+def _reachable(source: str, file: str) -> Path | None:
+    try:
+        return optional_file(source, file)
+    except ConfigError:
+        return None
+
+
+def _read(source: str, file: str) -> dict[str, Any]:
+    path = _reachable(source, file)
+    return {} if path is None else read_json(path)
+
+
+def _token_text(token: Any) -> Any:
+    """Return tokens as their text; their flags, such as ``lstrip``, are in ``tokenizer.json``."""
+    if isinstance(token, list):
+        return [_token_text(entry) for entry in token]
+    return token.get("content", token) if isinstance(token, dict) else token
+
+
+def _chat_template(source: str) -> str | list[dict[str, str]]:
+    """Return the templates that transformers 5 keeps in files, as ``tokenizer_config.json`` holds them."""
+    default = _reachable(source, CHAT_TEMPLATE)
+    files = {path.stem: path for path in sorted(Path(source, NAMED_TEMPLATES).glob("*.jinja"))}
+    if not files:
+        return default.read_text(encoding="utf-8") if default else ""
+    if default:
+        files["default"] = default
+    return [{"name": name, "template": path.read_text(encoding="utf-8")} for name, path in files.items()]
+
+
+def _implicit_settings(source: str, tokenizer_class: str) -> dict[str, str]:
+    """Return the defaults of the class, except tokens beyond the vocabulary, and the padding side in the file."""
+    from tokenizers import Tokenizer
+
+    path = _reachable(source, TOKENIZER)
+    if path is None:
+        return {}
+    tokenizer = Tokenizer.from_file(str(path))  # load_tokenizer drops the padding
+    settings = {
+        key: value
+        for key, value in CLASS_DEFAULTS.get(tokenizer_class.removesuffix("Fast"), {}).items()
+        if not key.endswith("_token") or tokenizer.token_to_id(value) is not None
+    }
+    if tokenizer.padding:
+        settings["padding_side"] = tokenizer.padding["direction"]
+    return settings

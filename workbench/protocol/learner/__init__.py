@@ -1,0 +1,1 @@
+"""The learner's state machine: `machine` dispatches each input to the module of its job."""

@@ -1,0 +1,154 @@
+"""Inputs of a learner's machine, for the journal (docs/protocol.md, "Log before effect").
+
+The inputs that led to a record are sent with it, and are acknowledged, sent again and dropped with it. Data that the
+journal has already is not repeated: a message of the syncer is represented by its number, and the values of a finished
+step, a contribution or a copied state are in the next record.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+import msgspec
+
+from workbench.protocol import actions as act
+from workbench.protocol import events as ev
+from workbench.protocol.learner.machine import LearnerMachine
+from workbench.protocol.learner.state import LearnerState
+from workbench.protocol.messages import Noted
+from workbench.protocol.records import FIRST_LEARNER, Kind, Record
+
+Row = tuple[int, int, int, bytes]
+"""An input in the journal: process, incarnation, time [ns], data."""
+
+ALONE_MAX = 1 << 14
+"""Largest number of inputs that wait for a record. If there are more, the later ones are not on the tape."""
+
+LIFE = 32
+"""Number of bits for the messages of one life of the syncer."""
+
+_encode = msgspec.msgpack.Encoder().encode
+
+
+class Begun(msgspec.Struct, tag="begun", gc=False):
+    """First input of every process: its number, and the snapshot of its counters (-1: none)."""
+
+    number: int
+    snapshot: int
+
+
+Stored = (
+    int | None | tuple[int, int] | Begun | ev.Connected | ev.Disconnected | ev.Woken | ev.Adopted | ev.Captured |
+    ev.StateCopied | ev.FaultActed | ev.LeaveAsked
+)  # fmt: skip
+"""An input in the journal: the number of a message, None for a finished step, round and fragment of a sound
+contribution, or the input itself.
+"""
+
+stored = msgspec.msgpack.Decoder(Stored).decode
+
+
+def first_number(incarnation: int) -> int:
+    """Return the number before that of the syncer's first message in a life; numbers increase over all lives."""
+    return (incarnation - 1) << LIFE
+
+
+class JournalledLearner(LearnerMachine):
+    """Learner machine whose inputs go to the journal with its records; ``made`` are those of the last input."""
+
+    def __init__(self, state: LearnerState) -> None:
+        super().__init__(state)
+        self.made: list[Record] = []
+        self._new: list[tuple[int, bytes]] = []
+        self._kept: list[Noted] = []
+        self._last = 0
+
+    def start(self, now: int) -> list[act.Action]:
+        """Return the first actions of a process: connect to the syncer."""
+        self._new.append(
+            (now, _encode({"type": "begun", "number": self.state.process_number, "snapshot": self.state.restored}))
+        )
+        return super().start(now)
+
+    def handle(self, now: int, event: ev.LearnerInput) -> list[act.Action]:
+        """Handle one input at time ``now`` [ns]; messages also carry the inputs of their records."""
+        if len(self._new) < ALONE_MAX:
+            self._new.append((now, _noted(event)))
+        todo = super().handle(now, event)
+        box = self.state.outbox
+        if self._kept and self._kept[0].seq <= box.acked:
+            self._kept = [noted for noted in self._kept if noted.seq > box.acked]
+        self.made = box.unacked[max(0, self._last - box.acked) :]
+        if self.made and len(self._new) < ALONE_MAX:
+            self._kept += [Noted(self.made[0].seq, time_ns, data) for time_ns, data in self._new]
+            self._new = []
+        if self.made:
+            self._last = self.made[-1].seq
+        sent: list[Any] = [action.message for action in todo if type(action) is act.Send]
+        for message in sent:
+            if message.records:
+                message.inputs = [noted for noted in self._kept if noted.seq >= message.records[0].seq]
+        return todo
+
+
+def _noted(event: Any) -> bytes:
+    """Encode an input without the data that the journal has already."""
+    kind = type(event)
+    if kind is ev.Received:
+        return _encode(event.message.serial)
+    if kind is ev.StepEnded:
+        return _encode(None)
+    if kind is ev.Captured and event.sound and not event.trouble:
+        return _encode((event.round, event.fragment))
+    return _encode(event)
+
+
+def taken_out(event: Any) -> list[Noted]:
+    """Remove the learner's inputs from an input of the syncer, so that nothing is journalled twice; return them."""
+    message = getattr(event, "message", None)
+    if message is None or not message.inputs:
+        return []
+    found: list[Noted] = message.inputs
+    message.inputs = []
+    return found
+
+
+def rows_with(records: Sequence[Record], noted: Sequence[Noted]) -> list[Row]:
+    """Return the rows of the inputs that belong to these records."""
+    lives = {r.seq: r for r in records if r.process >= FIRST_LEARNER} if noted else {}
+    return [(lives[n.seq].process, lives[n.seq].incarnation, n.time_ns, n.data) for n in noted if n.seq in lives]
+
+
+def read(found: Any, following: Record, message: Callable[[int], tuple[int, Any]]) -> Any:
+    """Return a learner's input from the journal, except `Begun`.
+
+    ``following`` is the learner's next record on the tape. ``message`` returns connection and message for the number of
+    a message.
+    """
+    if isinstance(found, int):
+        return ev.Received(*message(found))
+    if found is None:
+        if following.kind != Kind.STEP_ENDED:  # its own record is missing, so the second run differs from here on
+            return ev.StepEnded(math.nan, 0, 0, 0, 0)
+        d = following.detail
+        counted = (d["batch"], d["accumulation"], d["start_ns"], d["injected_ns"], d.get("measures", {}))
+        assigned = (d.get("progress", 1.0), d.get("time_factor", 1.0))
+        return ev.StepEnded(following.value, following.tokens, *counted, *assigned)
+    event = ev.Captured(found[0], found[1], 0, 0, -1) if isinstance(found, tuple) else found
+    fill = _VALUES.get(type(event))
+    if fill is None or following.kind not in fill[0]:
+        return event
+    return msgspec.structs.replace(event, **fill[1](following))
+
+
+_VALUES: Mapping[type, tuple[tuple[Kind, ...], Callable[[Record], dict[str, Any]]]] = {
+    ev.Captured: (
+        (Kind.FRAGMENT_CAPTURED,),
+        lambda r: {"digest": r.digest, "nbytes": r.detail["bytes"], "error": r.value},
+    ),
+    ev.Adopted: ((Kind.STATE_ADOPTED, Kind.RESTORED), lambda r: {"digest": r.digest}),
+    ev.StateCopied: ((Kind.STATE_LEFT,), lambda r: {"digest": r.digest, "nbytes": r.detail["bytes"]}),
+}
+"""Values of an input that are in its next record, by the kinds of that record."""

@@ -1,0 +1,242 @@
+"""A learner's state for a peer or for a snapshot: copied at a boundary, sent when that boundary is journalled.
+
+The copy waits for its records; the learner does not.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from workbench.protocol.actions import CopyState, Release
+from workbench.protocol.events import StateCopied
+from workbench.protocol.learner.state import CapturedCopy, Copy, CopyRequest, Cut, LearnerCore, LearnerState, Published
+from workbench.protocol.messages import BULK, CONTROL, CopyAsked, Mark, Marker, StateCopy, StateUnusable
+from workbench.protocol.records import RENEWED, SYNCER, UNSET, Kind, process_of
+from workbench.protocol.rules import STATES_HEAL
+
+RESTORED_FIELDS = ("n", "g", "c_steps", "c_tokens", "base", "anew_seen", "total_tokens", "healed", "step_ns")
+"""Counters of a learner that a snapshot stores unchanged."""
+
+
+def copy_asked(core: LearnerCore, message: CopyAsked) -> None:
+    """Note a request for a peer's state; for each joiner the newest counts."""
+    core.state.wanted[message.joiner] = CopyRequest(message.number, message.stamp, (SYNCER, message.origin))
+
+
+def marker_came(core: LearnerCore, message: Marker) -> None:
+    """Note a snapshot's marker on one channel; the snapshot is taken at the next boundary."""
+    state = core.state
+    cut = state.cut
+    if cut is None or cut.snapshot != message.snapshot:
+        if cut is not None and cut.snapshot > message.snapshot:
+            return
+        _give_up(core)
+        cut = state.cut = Cut(message.snapshot, (SYNCER, message.origin), [False, False])
+    cut.marked[message.channel] = True
+    send_what_is_acknowledged(core)
+
+
+def is_behind(state: LearnerState, channel: int) -> bool:
+    """Return whether messages of a channel must wait until the snapshot is taken."""
+    return state.cut is not None and state.cut.marked[channel] and not state.cut.taken
+
+
+def note_in_flight(state: LearnerState, fragment: int, version: int, round_: int) -> None:
+    """Note an update that was in flight when the snapshot was taken, for inspection."""
+    cut = state.cut
+    if cut is not None and cut.taken and not cut.marked[BULK]:
+        cut.in_flight.append([fragment, version, round_])
+
+
+def serve(core: LearnerCore) -> None:
+    """Make the copies for peers, and the state for a snapshot, at a boundary after the folds."""
+    state = core.state
+    if not state.welcomed:
+        return
+    for joiner in sorted(state.wanted):
+        request = state.wanted[joiner]
+        if state.healed and _has(state, request.stamp):
+            del state.wanted[joiner]
+            _copy_for_peer(core, joiner, request)
+    if state.cut is not None and not state.cut.taken and any(state.cut.marked):
+        _take(core, state.cut)
+
+
+def _has(state: LearnerState, stamp: list[int]) -> bool:
+    return all(base >= version for base, version in zip(state.base, stamp, strict=True))
+
+
+def _copy_for_peer(core: LearnerCore, joiner: int, request: CopyRequest) -> None:
+    """Record the boundary and have the state copied; the record leaves at once, while the copy is made."""
+    state = core.state
+    seq = core.record(
+        Kind.STATE_COPIED,
+        cause=request.cause,
+        peer=process_of(joiner),
+        value=float(request.number),
+        step=state.n,
+        global_step=state.g,
+        detail={"base": list(state.base)},
+    )
+    state.copies[request.number] = Copy(joiner, seq, state.n, list(state.base))
+    core.out.append(CopyState(request.number, snapshot=False))
+    core.send_heartbeat()
+
+
+def _take(core: LearnerCore, cut: Cut) -> None:
+    """Record the state, and send the learner's own MARKER after everything sent before."""
+    state = core.state
+    cut.taken = True
+    seq = core.record(
+        Kind.SNAPSHOT_RECORDED,
+        cause=cut.cause,
+        value=float(cut.snapshot),
+        step=state.n,
+        global_step=state.g,
+        detail={"base": list(state.base)},
+    )
+    state.copies[-cut.snapshot] = Copy(UNSET, seq, state.n, list(state.base), facts_of(state))
+    captured = sorted({(p, c.step) for p, held in state.captures.items() for c in held if c.sent})
+    core.out.append(CopyState(-cut.snapshot, True, captured))
+    for channel in (CONTROL, BULK):
+        core.tell(Mark, bulk=channel == BULK, snapshot=cut.snapshot, channel=channel, origin=seq)
+
+
+def facts_of(state: LearnerState) -> dict[str, Any]:
+    """Return the data that a snapshot stores of a learner besides its arrays."""
+    sent = {str(p): [c for c in copies if c.sent] for p, copies in sorted(state.captures.items())}
+    facts = {name: getattr(state, name) for name in RESTORED_FIELDS}
+    plain: dict[str, Any] = msgspec.to_builtins({**facts, "captures": sent, "process_number": state.process_number})
+    return plain
+
+
+def restore(state: LearnerState, facts: dict[str, Any], snapshot: int) -> None:
+    """Give a new process its learner's counters from a snapshot."""
+    for name in RESTORED_FIELDS:
+        value = facts[name]
+        setattr(state, name, list(value) if isinstance(value, list) else value)
+    state.g_seen = state.g
+    captures = msgspec.convert(facts["captures"], dict[str, list[CapturedCopy]])
+    state.captures = {int(p): copies for p, copies in captures.items()}
+    state.restored = snapshot
+
+
+def release_what_is_behind(core: LearnerCore, given_up: bool = False) -> bool:
+    """Handle the messages that waited behind the MARKER, once the state is taken; return whether there were any."""
+    state = core.state
+    cut = state.cut
+    if cut is None or not (cut.taken or given_up):
+        return False
+    behind = [update for update in state.inbox.values() if update.behind]
+    for update in behind:
+        update.behind = False
+    state.g_seen = max(state.g_seen, cut.g_behind)
+    cut.g_behind = 0
+    if state.asked_behind is not None:
+        state.asked, state.asked_revision = state.asked_behind
+        state.asked_behind = None
+        return True
+    return bool(behind)
+
+
+def state_copied(core: LearnerCore, event: StateCopied) -> None:
+    """Record the digest of a finished copy; it leaves when its boundary is in the journal."""
+    state = core.state
+    copy = state.copies.get(event.number)
+    note_unsound(core, event.sound)
+    if copy is None or not state.welcomed:
+        core.out.append(Release(event.handle))
+        state.copies.pop(event.number, None)
+        return
+    if not event.sound and event.number >= 0 and state.rules >= STATES_HEAL:
+        del state.copies[event.number]
+        core.out.append(Release(event.handle))
+        core.tell(StateUnusable, number=event.number)
+        return
+    copy.digest, copy.nbytes, copy.handle = event.digest, event.nbytes, event.handle
+    copy.origin = core.record(
+        Kind.STATE_LEFT,
+        peer=process_of(copy.joiner) if copy.joiner >= 0 else SYNCER,
+        value=float(abs(event.number)),
+        version=copy.seq,
+        digest=event.digest,
+        step=copy.step,
+        detail={"bytes": event.nbytes},
+    )
+    send_what_is_acknowledged(core)
+
+
+def send_what_is_acknowledged(core: LearnerCore) -> None:
+    """Send copies whose boundary is in the journal, those of snapshots once both MARKERs have come."""
+    state = core.state
+    for number, copy in list(state.copies.items()):
+        if copy.handle == UNSET or state.outbox.acked < copy.seq:
+            continue
+        if number < 0 and (state.cut is None or not all(state.cut.marked)):
+            continue
+        del state.copies[number]
+        _send(core, number, copy)
+    if state.cut is not None and state.cut.taken and all(state.cut.marked) and -state.cut.snapshot not in state.copies:
+        state.cut = None
+
+
+def _send(core: LearnerCore, number: int, copy: Copy) -> None:
+    state = core.state
+    if number < 0 and state.cut is not None:
+        copy.facts["in_flight"] = state.cut.in_flight
+    made = {name: getattr(copy, name) for name in ("step", "base", "digest", "nbytes", "origin", "facts", "handle")}
+    core.tell(StateCopy, bulk=True, number=abs(number), snapshot=number < 0, copied=copy.seq, **made)
+
+
+def forget_all(core: LearnerCore) -> None:
+    """Forget all requests after a new incarnation: they will be repeated."""
+    state = core.state
+    for copy in state.copies.values():
+        if copy.handle >= 0:
+            core.out.append(Release(copy.handle))
+    state.copies, state.wanted = {}, {}
+    _give_up(core)
+
+
+def _give_up(core: LearnerCore) -> None:
+    """Drop the snapshot that had reached this learner."""
+    cut = core.state.cut
+    if cut is None:
+        return
+    copy = core.state.copies.pop(-cut.snapshot, None)
+    if copy is not None and copy.handle >= 0:
+        core.out.append(Release(copy.handle))
+    release_what_is_behind(core, given_up=True)
+    core.state.cut = None
+
+
+def note_unsound(core: LearnerCore, sound: bool) -> None:
+    """Mark an unsound state (NaN or infinity), which the learner replaces at its next boundary."""
+    state = core.state
+    if not sound and state.rules >= STATES_HEAL and state.has_state:
+        state.spoilt = True
+
+
+def renewed(core: LearnerCore, digest: int) -> None:
+    """Record the renewal. Steps since the last folds are lost; a peer's moments may follow."""
+    state = core.state
+    count = state.fixed.fragments
+    core.record(
+        Kind.STATE_ADOPTED,
+        reason=RENEWED,
+        step=state.n,
+        digest=digest,
+        tokens=sum(state.c_tokens),
+        detail={"fragments": list(range(count))},
+    )
+    state.spoilt = False
+    state.c_steps, state.c_tokens = [0] * count, [0] * count
+    state.published = Published(state.n, [0] * count, [0] * count, state.total_tokens)
+    for copies in state.captures.values():
+        for copy in copies:
+            copy.before_renewal = True
+    state.wanted = {}
+    state.awaiting = state.fixed.recovery == "peer"
+    core.send_metadata()

@@ -1,0 +1,1 @@
+"""The syncer's state machine: `machine` dispatches each input to the module of its job."""

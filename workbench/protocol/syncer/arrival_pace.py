@@ -1,0 +1,55 @@
+"""Rounds of asynchronous methods: every K arrivals make a merge (docs/protocol.md, "Pace by arrivals")."""
+
+from __future__ import annotations
+
+from workbench.protocol.records import Kind, process_of
+from workbench.protocol.syncer import early_pulls, late_contributions, merging
+from workbench.protocol.syncer.state import Member, Round, RoundState, SyncerCore, SyncerState
+
+
+def local_steps(state: SyncerState, member: Member) -> int:
+    """Return the steps in a learner's next contribution: H, or floor(H v_m / v_max) (DyLU, arXiv 2401.09135)."""
+    if not state.fixed.dynamic_steps:
+        return state.fixed.period
+    fastest_ns = min(m.median_ns for m in state.members.values() if early_pulls.is_active(m))
+    return max(1, state.fixed.period * fastest_ns // max(member.median_ns, 1))
+
+
+def send_pulls(core: SyncerCore) -> None:
+    """Keep one PULL of every fragment with every learner, and replace lost ones."""
+    state = core.state
+    if not state.began or state.ending:
+        return
+    for member in filter(early_pulls.is_active, state.members.values()):
+        limit_ns = early_pulls.answer_limit_ns(state, member) + 2 * state.fixed.period * max(member.recent)
+        for p in range(state.fixed.fragments):
+            reservation = member.reserved.get(p)
+            unanswered = reservation is not None and reservation.contribution is None
+            if reservation and unanswered and core.now - reservation.sent_at > limit_ns * (1 + member.unanswered):
+                member.unanswered += 1  # its link may only be slower than known
+                late_contributions.cancel(core, member, p, "pulled_again")
+            if early_pulls.can_pull(core, member, p):
+                early_pulls.send(core, member, p, early_pulls.next_round(state, p), local_steps(state, member))
+
+
+def advance(core: SyncerCore, round_: Round) -> bool:
+    """Merge the K oldest buffered contributions, if there are so many; return whether the round moved."""
+    quorum = core.state.book.policy.quorum
+    members = late_contributions.buffered(core.state, round_.p)[:quorum]
+    if not members or round_.state >= RoundState.MERGING:
+        return False
+    t, p = round_.t, round_.p
+    if round_.state == RoundState.OPEN:
+        round_.state, round_.first_ready_at = RoundState.READY, core.now
+        core.record(Kind.ROUND_READY, round=t, fragment=p, peer=process_of(members[0].learner))
+    if len(members) < quorum:
+        return False
+    round_.quorum_at = round_.grace_ended_at = core.now
+    late_contributions.take(core, round_, members)
+    training = (m.learner for m in core.possible() if m.healed and m.learner not in round_.here)
+    round_.left_out = dict.fromkeys(training, "not_its_turn")
+    core.record(Kind.QUORUM_REACHED, round=t, fragment=p)
+    detail = {"admitted": sorted(round_.here), "left_out": dict(round_.left_out)}
+    core.record(Kind.GRACE_ENDED, round=t, fragment=p, reason="all_admitted", detail=detail)
+    merging.merge(core, round_)
+    return True

@@ -1,0 +1,46 @@
+"""Settings of one learner, with its share of a global batch or its assignment, and the CHANGE that carries them."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from workbench.algorithms.assignments import Assignment
+from workbench.protocol.messages import Change
+from workbench.protocol.rules import EQUAL_SHARES
+from workbench.protocol.settings import SECOND
+from workbench.protocol.syncer.state import Member, SyncerCore, SyncerState
+
+
+def takes_turns(state: SyncerState) -> bool:
+    """Return whether the present shares have a remainder that goes round the learners."""
+    return state.rules >= EQUAL_SHARES and len(set(state.shares.values())) > 1
+
+
+def assignment_of(state: SyncerState, learner: int) -> Assignment:
+    """Return a learner's assignment; a size of 0 in the stored one follows the live settings."""
+    stored = state.assignments.get(learner, Assignment(0, 0))
+    settings = state.book.learner
+    return stored._replace(
+        batch=stored.batch or settings.batch, accumulation=stored.accumulation or settings.accumulation
+    )
+
+
+def values_for(state: SyncerState, member: Member) -> dict[str, Any]:
+    """Return the learner settings of one learner for WELCOME and CHANGE."""
+    values, shares = state.book.learner.as_values(), state.shares
+    if member.learner in state.assignments:
+        batch, accumulation, deadline_s, slowdown, _ = assignment_of(state, member.learner)
+        timing = {"deadline_ns": int(deadline_s * SECOND), "slowdown": slowdown}
+        return values | {"batch": batch, "accumulation": accumulation} | timing
+    if member.learner not in shares:
+        return values
+    values["accumulation"] = shares[member.learner]
+    if takes_turns(state):
+        values["turns"] = [sum(shares.values()), len(shares), sorted(shares).index(member.learner)]
+    return values
+
+
+def send_settings(core: SyncerCore, member: Member) -> None:
+    state = core.state
+    settings = values_for(state, member)
+    core.tell(member, Change, revision=state.book.revision, settings=settings, origin=state.changed_seq)

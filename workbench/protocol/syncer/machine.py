@@ -1,0 +1,352 @@
+"""Syncer machine: from an input and the time to actions, without sockets, threads, clocks or arrays.
+
+It consists of membership, arrivals, one round machine for each round in flight, updates and settings. Drivers
+call `SyncerMachine.handle` with each event and execute the returned actions in order. They call it with `Woken` at
+`SyncerMachine.wake_at`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from workbench.errors import ConfigError
+from workbench.protocol import events as ev
+from workbench.protocol.actions import Action, Finish
+from workbench.protocol.messages import Beat, End
+from workbench.protocol.records import NEVER, UNSET, Kind, process_of
+from workbench.protocol.rules import LATE_MERGES, NEWEST
+from workbench.protocol.settings import SECOND, FixedSettings, SettingsBook
+from workbench.protocol.syncer import (
+    admission,
+    arrival_pace,
+    arrivals,
+    budget,
+    checkpoints,
+    early_pulls,
+    guards,
+    late_contributions,
+    membership,
+    merging,
+    rounds,
+    state_transfers,
+    updates,
+)
+from workbench.protocol.syncer.learner_settings import send_settings
+from workbench.protocol.syncer.state import (
+    LATE_WAKE_NS,
+    Member,
+    PullState,
+    Round,
+    RoundState,
+    SyncerCore,
+    SyncerState,
+    shift,
+)
+
+
+def new_state(fixed: FixedSettings, book: SettingsBook, rules: int = NEWEST) -> SyncerState:
+    """Return the state of a new syncer, in which version 0 of every fragment is the initial weights."""
+    count = fixed.fragments
+    state = SyncerState(
+        fixed=fixed,
+        book=book,
+        members={},
+        versions=[0] * count,
+        version_rounds=[0] * count,
+        merged_at=[NEVER] * count,
+        sync_since=[UNSET] * count,
+        outer_revision=[0] * count,
+        rules=rules,
+    )
+    state.next_t, state.next_p = fixed.round_after(0)
+    state.closed_below = state.next_t
+    return state
+
+
+class SyncerMachine:
+    """State machine of the syncer; its state is from `new_state`, or from `restart.restore` after a crash."""
+
+    def __init__(self, state: SyncerState) -> None:
+        self.core = SyncerCore(state)
+
+    @property
+    def state(self) -> SyncerState:
+        """Everything that the machine knows."""
+        return self.core.state
+
+    @property
+    def wake_at(self) -> int:
+        """Latest time at which the machine wants `Woken` [ns]."""
+        return self.core.state.wake_at
+
+    def start(
+        self,
+        now: int,
+        reason: str = "new",
+        uncommitted: Sequence[tuple[int, int, int]] = (),
+        cut: dict[str, Any] | None = None,
+        aborted: Sequence[tuple[int, int]] = (),
+    ) -> list[Action]:
+        """Return the first actions of a process.
+
+        ``reason`` is ``new``, ``restart`` (during the run) or ``resume`` (after its end or loss). ``uncommitted`` and
+        ``aborted`` are as in `restart.Recovered`, ``cut`` is the snapshot to which a resume returned, from
+        `restart.cut_of`.
+        """
+        core = self._begin(now)
+        state = core.state
+        state.incarnation += 1
+        detail: dict[str, Any] = {"rules": state.rules} if state.rules else {}
+        core.record(Kind.SYNCER_STARTED, reason=reason, detail=detail if cut is None else detail | {"cut": cut})
+        if reason == "resume":
+            state.finished = False  # it may have been ended in order
+            state.resumed_from = -1 if cut is None else state.resumed_from
+        state.snapshot_at = now
+        if cut is not None:
+            core.record(Kind.RESTORED, value=float(cut["snapshot"]), digest=cut["digest"])
+            for t, p in aborted:
+                core.record(Kind.ROUND_ABORTED, round=t, fragment=p, reason="rolled_back")
+            _fit_quorum(core)
+        if reason != "new":
+            for t, p, version in uncommitted:
+                core.record(Kind.MERGE_COMMITTED, round=t, fragment=p, version=version, reason="recovered")
+            for round_ in state.rounds.values():
+                round_.opened_at = now
+                core.record(Kind.ROUND_RESTARTED, round=round_.t, fragment=round_.p, setting=round_.revision)
+            for member in state.members.values():
+                late_contributions.cancel_all(core, member, "restart")
+            guards.judge_quorum(core)
+        if state.start_until == UNSET:
+            state.start_until = now + state.fixed.start_limit_ns
+        state.next_beat = now + state.fixed.heartbeat_ns
+        return self._settle()
+
+    def handle(self, now: int, event: ev.SyncerInput) -> list[Action]:
+        core = self._begin(now)
+        state = core.state
+        if state.finished:
+            if isinstance(event, ev.RecordsCame):
+                arrivals.take_foreign_records(core, event.process, event.records)
+            return core.out
+        if state.wake_at != UNSET and now > state.wake_at + LATE_WAKE_NS:
+            gap = now - state.wake_at
+            shift(state, gap, now - state.fixed.heartbeat_limit_ns + LATE_WAKE_NS)
+            core.record(Kind.SELF_STOPPED, value=gap / SECOND)
+        handler = _HANDLERS.get(type(event))
+        if handler is not None:
+            handler(core, event)
+        return self._settle()
+
+    def _begin(self, now: int) -> SyncerCore:
+        core = self.core
+        core.now = now
+        core.out = []
+        return core
+
+    def _settle(self) -> list[Action]:
+        """Handle everything that is due by now, then set the next wake-up."""
+        core = self.core
+        _expire(core)
+        _beat(core)
+        advance = arrival_pace.advance if core.state.fixed.pace == "arrivals" else rounds.advance
+        moving = True
+        while moving:
+            moving = False
+            _tend_reservations(core)
+            for round_ in list(core.state.rounds.values()):
+                while round_.t in core.state.rounds and advance(core, round_):
+                    moving = True
+            moving = rounds.open_rounds(core) or moving
+        checkpoints.start_when_due(core)
+        _end_when_done(core)
+        core.state.wake_at = _next_wake(core)
+        return core.out
+
+
+def _tend_reservations(core: SyncerCore) -> None:
+    """End the reservations that cannot be merged, and make those that are due."""
+    if core.state.fixed.pace == "arrivals":
+        late_contributions.expire(core)
+        arrival_pace.send_pulls(core)
+    elif any(member.reserved or member.lagging for member in core.state.members.values()):
+        late_contributions.expire(core)
+        early_pulls.free_for_quorum(core)
+        early_pulls.send_due(core)
+
+
+DOUBLINGS_MAX = 10
+
+
+def _expire(core: SyncerCore) -> None:
+    """Handle all expired timeouts: heartbeats, stalls, unanswered pulls, the start limit."""
+    state, now = core.state, core.now
+    for member in state.members.values():
+        if not member.connected:
+            continue
+        if now - member.last_heard >= state.fixed.heartbeat_limit_ns:
+            membership.lose(core, member, "heartbeat")
+        elif member.healed and not member.stalled and now - member.metadata_at > admission.fresh_for_ns(member):
+            member.stalled = True
+            core.record(
+                Kind.LEARNER_STALLED, peer=process_of(member.learner), value=(now - member.metadata_at) / SECOND
+            )
+    for round_ in list(state.rounds.values()):
+        if round_.state == RoundState.READY and round_.stuck_since != UNSET:
+            _break_silent(core, round_)
+    state_transfers.expire(core)
+    checkpoints.expire(core)
+    if not state.began and state.start_until != UNSET and now >= state.start_until and state.members:
+        membership.begin(core, "start_limit")
+    guards.expect_quorum(core)
+
+
+def _stuck_limit_ns(core: SyncerCore, member: Member) -> int:
+    """Return the time limit of a pull in a round without a quorum, after which the connection counts as broken.
+
+    The limit doubles after every loss until an answer arrives. A link on which a fragment takes longer is slow, not
+    broken, and another incarnation would only send the fragment again.
+    """
+    least = max(2 * core.state.fixed.heartbeat_limit_ns, int(8 * member.pull_ema))
+    return least << min(member.unanswered, DOUBLINGS_MAX)
+
+
+def _break_silent(core: SyncerCore, round_: Round) -> None:
+    """Close a living connection that lost a PULL or its answer: the PULL can only be repeated on a new one."""
+    for learner, pull in round_.pulls.items():
+        member = core.state.members[learner]
+        if (
+            member.connected
+            and pull.incarnation == member.incarnation
+            and pull.state == PullState.OUTSTANDING
+            and core.now - round_.stuck_since >= _stuck_limit_ns(core, member)
+        ):
+            member.unanswered += 1
+            membership.lose(core, member, "unanswered")
+
+
+def _beat(core: SyncerCore) -> None:
+    """Send a heartbeat, which also acknowledges records."""
+    state = core.state
+    if core.now < state.next_beat:
+        return
+    state.next_beat = core.now + state.fixed.heartbeat_ns
+    for member in state.members.values():
+        if member.connected:
+            core.tell(member, Beat)
+
+
+def _end_when_done(core: SyncerCore) -> None:
+    state = core.state
+    if reason := budget.reached(state, core.now):
+        _start_ending(core, reason)
+    if state.ending and not state.finished:
+        busy = bool(state.rounds) or any(m.connected for m in state.members.values())
+        busy = busy or state.snapshot is not None
+        if not busy or core.now >= state.ending_until:
+            state.finished = True
+            core.record(Kind.RUN_ENDED, reason=state.ending, value=float(state.merges))
+            core.out.append(Finish(state.ending))
+
+
+def _start_ending(core: SyncerCore, reason: str) -> None:
+    """Tell the learners to leave; rounds in flight are aborted, but merges in progress are completed."""
+    state = core.state
+    if state.ending:
+        return
+    state.ending = reason
+    state.ending_until = core.now + state.fixed.heartbeat_limit_ns
+    for member in state.members.values():
+        if member.connected:
+            core.tell(member, End, reason=reason)
+        late_contributions.cancel_all(core, member, "run_ended")
+    for round_ in list(state.rounds.values()):
+        if round_.state < RoundState.MERGING:
+            merging.abort(core, round_, "run_ended")
+    if state.snapshot is not None and not state.snapshot.writing:
+        checkpoints.abandon(core, "run_ended")
+
+
+def _next_wake(core: SyncerCore) -> int:
+    """Return the earliest time at which something may be due."""
+    state = core.state
+    if state.finished:
+        return UNSET
+    wake = min(state.next_beat, checkpoints.wake_at(core), state_transfers.wake_at(core))
+    if state.ending:
+        wake = min(wake, state.ending_until)
+    elif (spent_at := budget.wake_at(state)) is not None:
+        wake = min(wake, spent_at)
+    if not state.began and state.start_until > core.now:
+        wake = min(wake, state.start_until)
+    if state.short_since != UNSET and not (state.quorum_lost or state.began or state.ending):
+        wake = min(wake, state.short_since + guards.SHORT_LIMIT_NS)
+    for member in state.members.values():
+        if member.connected:
+            wake = min(wake, member.last_heard + state.fixed.heartbeat_limit_ns)
+            if member.healed and not member.stalled:
+                wake = min(wake, member.metadata_at + admission.fresh_for_ns(member) + 1)
+    for round_ in state.rounds.values():
+        if round_.state == RoundState.GRACE:
+            wake = min(wake, round_.quorum_at + round_.window_ns)
+        elif round_.state == RoundState.PULLING:
+            wake = min(wake, round_.pull_until)
+    return max(wake, core.now + 1)
+
+
+def _settings_asked(core: SyncerCore, event: ev.SettingsAsked) -> None:
+    """Apply or refuse a change; update waiting rounds, and send learners their settings."""
+    state = core.state
+    try:
+        _check_rules(state, event.values)
+        state.book.apply(event.values, state.fixed, len(guards.expected_learners(state)))
+    except ConfigError as error:
+        core.record(Kind.SETTING_REFUSED, reason=str(error), detail={"values": dict(event.values), "who": event.who})
+        return
+    state.changed_seq = core.record(
+        Kind.SETTING_CHANGED,
+        setting=state.book.revision,
+        round=state.next_t,
+        detail={"values": dict(event.values), "who": event.who},
+    )
+    for round_ in list(state.rounds.values()) if event.abort_rounds else ():
+        if round_.state < RoundState.MERGING and round_.settings != state.book.merge:
+            merging.abort(core, round_, "replaced")
+    for round_ in state.rounds.values():
+        rounds.renew_limits(core, round_)
+    guards.judge_quorum(core)
+    membership.share_again(core)
+    for member in state.members.values():
+        if member.connected:
+            send_settings(core, member)
+
+
+def _check_rules(state: SyncerState, values: dict[str, Any]) -> None:
+    """Refuse settings that would have no effect under the rules with which the run began."""
+    for key in ("max_staleness", "early_pull"):
+        if values.get(key) and state.rules < LATE_MERGES:
+            raise ConfigError(f"{key} cannot change: this run began under rules without late merges; start a new run")
+
+
+def _fit_quorum(core: SyncerCore) -> None:
+    """Lower a restored quorum to the number of learners that were not removed since."""
+    there = len(guards.expected_learners(core.state))
+    if there < core.state.book.policy.quorum:
+        _settings_asked(core, ev.SettingsAsked({"quorum": there}, "resume"))
+
+
+_HANDLERS: dict[type, Any] = {
+    ev.Received: arrivals.received,
+    ev.Disconnected: lambda core, event: membership.disconnected(core, event.connection),
+    ev.RecordsCame: lambda core, event: arrivals.foreign_records(core, event.process, event.records),
+    ev.MergeDone: merging.merge_done,
+    ev.CommitDone: merging.commit_done,
+    ev.Handed: lambda core, event: updates.handed(core, event.connection, event.fragment, event.version),
+    ev.SettingsAsked: _settings_asked,
+    ev.QuarantineAsked: guards.quarantine_asked,
+    ev.AddAsked: membership.add_asked,
+    ev.RemoveAsked: membership.remove_asked,
+    ev.SnapshotAsked: checkpoints.asked,
+    ev.SnapshotWritten: checkpoints.written,
+    ev.StopAsked: lambda core, event: _start_ending(core, event.reason),
+}

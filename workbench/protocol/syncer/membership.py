@@ -1,0 +1,372 @@
+"""Membership: joins, re-joins, losses and progress of learners (docs/protocol.md, "Membership")."""
+
+from __future__ import annotations
+
+from workbench.protocol.actions import Fail
+from workbench.protocol.events import AddAsked, RemoveAsked
+from workbench.protocol.messages import Join, Metadata, Welcome
+from workbench.protocol.records import UNSET, Kind, label_of, process_of
+from workbench.protocol.syncer import (
+    checkpoints,
+    guards,
+    late_contributions,
+    rounds,
+    state_transfers,
+    unrecorded_steps,
+    updates,
+    work,
+)
+from workbench.protocol.syncer.learner_settings import send_settings, takes_turns, values_for
+from workbench.protocol.syncer.state import Member, SyncerCore, SyncerState
+
+
+def joined(core: SyncerCore, connection: int, message: Join) -> None:
+    """Handle a JOIN; a process older than the present one is sent away."""
+    state = core.state
+    member = state.members.get(message.learner)
+    if member is not None and message.process_number < max(member.process_number, member.ended + 1):
+        core.dismiss(connection, "superseded")
+        return
+    if _foreign(core, message):
+        return
+    unwanted = state.ending or ("removed" if message.learner in state.removed else "")
+    if unwanted:
+        core.dismiss(connection, unwanted)
+        return
+    member = state.member(message.learner)
+    healed_before = member.healed
+    if member.connected and member.connection == connection and member.process_number == message.process_number:
+        member.last_heard = core.now
+        _welcome(core, member, rejoin=message.has_state, origin=member.joined_seq)
+    else:
+        _take_in(core, connection, member, message)
+    _progress(core, member, message)
+    if member.source == "own" and member.healed and not healed_before:
+        core.record(Kind.LEARNER_HEALED, peer=process_of(member.learner), step=message.n)
+    updates.seen(core, member)
+    start_rounds(core)
+
+
+def _take_in(core: SyncerCore, connection: int, member: Member, message: Join) -> None:
+    """Admit a JOIN on another connection, or of another process, which ends the previous one."""
+    known = message.process_number == member.process_number
+    if member.connected:
+        lose(core, member, "socket" if known else "superseded")
+    missing = (0, 0)
+    if not known:
+        _fresh_process(core, member)
+        missing = unrecorded_steps.take_report(member, message.process_number, message.identity)
+    member.process_number = message.process_number
+    member.connection = connection
+    _admit(core, member, known or message.has_state, message, missing)
+
+
+def _foreign(core: SyncerCore, message: Join | Metadata) -> bool:
+    """Stop for a learner with versions that this run has not made: its state belongs to another run."""
+    for p, base in enumerate(message.base):
+        if base > core.state.versions[p]:
+            core.out.append(
+                Fail(
+                    f"{label_of(process_of(message.learner))} holds version {base} of fragment {p}, the syncer "
+                    f"{core.state.versions[p]}: a foreign or damaged state; start a new run or resume from a checkpoint"
+                )
+            )
+            return True
+    return False
+
+
+def _fresh_process(core: SyncerCore, member: Member) -> None:
+    """Reset everything that a learner's former process held or was sent."""
+    fragments = core.state.fixed.fragments
+    member.healed = False
+    member.stalled = False
+    member.base = [-1] * fragments
+    member.c_steps = [0] * fragments
+    member.anew = [0] * fragments
+    guards.note_renewal(member)
+    member.pull_ema = member.send_ema = -1.0
+    member.recent_pulls = []
+    member.forget_steps()
+
+
+def _admit(
+    core: SyncerCore, member: Member, rejoin: bool, join: Join | None = None, missing: tuple[int, int] = (0, 0)
+) -> None:
+    """Record and assign the next incarnation; it is not clean for any fragment until its METADATA, or JOIN, arrives.
+
+    ``missing`` are the steps and tokens of its earlier lives that the journal lacks.
+    """
+    member.incarnation += 1
+    member.connected = True
+    member.last_heard = member.metadata_at = core.now
+    member.blocked = ["rejoined"] * core.state.fixed.fragments
+    member.asked = {}
+    member.asked_early = {}
+    member.offered = {}
+    member.pending = {}
+    member.sent = {}
+    member.in_hand = UNSET
+    state_transfers.choose_source(core, member, join)
+    member.joined_seq = core.record(
+        Kind.LEARNER_JOINED,
+        peer=process_of(member.learner),
+        value=float(member.process_number),
+        version=member.incarnation,
+        step=member.last_step + 1,
+        steps=missing[0],
+        tokens=missing[1],
+        reason="restored" if member.source == "own" else "rejoin" if rejoin else "process",
+        detail={} if join is None else dict(join.identity),
+    )
+    share_with(core, member)
+    work.assign(core, but=member)
+    _welcome(core, member, rejoin, member.joined_seq)
+    guards.judge_quorum(core)
+    state_transfers.begin(core, member)
+
+
+def _welcome(core: SyncerCore, member: Member, rejoin: bool, origin: int) -> None:
+    state = core.state
+    core.tell(
+        member,
+        Welcome,
+        epoch=state.epoch,
+        versions=list(state.versions),
+        t=state.closed_below,
+        revision=state.book.revision,
+        settings=values_for(state, member),
+        first_step=member.last_step + 1,
+        first_seq=member.known_seq + 1,
+        rejoin=rejoin,
+        origin=origin,
+        source=member.source,
+        snapshot=state.resumed_from if member.source == "own" else state.snapshot_done,
+        rules=state.rules,
+    )
+
+
+def start_rounds(core: SyncerCore) -> None:
+    """Start rounds when all learners have joined; the syncer machine has the time limit."""
+    state = core.state
+    if not state.began and state.members and all(m in state.members for m in guards.expected_learners(state)):
+        begin(core, "all")
+
+
+def begin(core: SyncerCore, reason: str) -> None:
+    """Allow rounds to open from now on."""
+    core.state.began = True
+    if core.state.fixed.until_ns:
+        core.state.began_at = core.now
+    core.state.short_since = UNSET
+    core.record(Kind.ROUNDS_BEGAN, value=float(len(core.state.members)), reason=reason)
+    share_again(core)
+    guards.judge_quorum(core)
+
+
+def progressed(core: SyncerCore, member: Member, message: Metadata) -> None:
+    """Handle METADATA of the present incarnation: progress, health, and missing updates."""
+    if _foreign(core, message):
+        return
+    healed_before = member.healed
+    if message.n > member.n and message.step_ns > 0:
+        member.sample_step(message.step_ns)
+    _progress(core, member, message)
+    if healed_before and not member.healed:
+        state_transfers.gives_none(core, member.learner)
+    if member.healed and not healed_before:
+        core.record(
+            Kind.LEARNER_HEALED,
+            cause=(process_of(member.learner), message.origin),
+            peer=process_of(member.learner),
+            step=message.n,
+        )
+    updates.seen(core, member)
+    guards.release_renewed(core, member)
+    if message.awaiting:
+        state_transfers.still_waits(core, member)
+    if message.revision < core.state.book.revision:
+        send_settings(core, member)
+
+
+def _progress(core: SyncerCore, member: Member, message: Join | Metadata) -> None:
+    """Handle the fields that METADATA and JOIN share."""
+    member.metadata_at = core.now
+    member.stalled = False
+    member.n = message.n
+    member.g = message.g
+    member.c_steps = message.c_steps
+    member.base = message.base
+    member.healed = message.healed
+    member.blocked = [""] * len(member.base)
+
+
+def lose(core: SyncerCore, member: Member, reason: str, who: str = "") -> None:
+    """Declare a learner lost; ``who`` requested that."""
+    core.record(
+        Kind.LEARNER_LOST,
+        peer=process_of(member.learner),
+        version=member.incarnation,
+        step=member.n,
+        reason=reason,
+        detail={"who": who} if who else {},
+    )
+    member.connected = False
+    member.pending = {}
+    member.sent = {}
+    member.in_hand = UNSET
+    member.lagging = ""
+    late_contributions.cancel_all(core, member, "gone")
+    rounds.lost(core, member.learner)
+    state_transfers.lost(core, member.learner)
+    checkpoints.lost(core, member.learner)
+    share_without(core, member.learner)
+    guards.judge_quorum(core)
+
+
+def left(core: SyncerCore, member: Member, why: str) -> None:
+    """Handle a learner's farewell: this process does not come back."""
+    if not core.state.ending:
+        member.ended = max(member.ended, member.process_number)
+    if core.state.ending:
+        lose(core, member, "ended")
+    else:
+        lose(core, member, "left", why)
+
+
+def disconnected(core: SyncerCore, connection: int) -> None:
+    for member in core.state.members.values():
+        if member.connection == connection:
+            if member.connected:
+                lose(core, member, "socket")
+            member.connection = UNSET
+
+
+def process_ended(core: SyncerCore, learner: int, process_number: int) -> None:
+    """Handle the end of a process as seen by the supervisor; its remaining messages are refused."""
+    member = core.state.members.get(learner)
+    if member is None:
+        return
+    member.ended = max(member.ended, process_number)
+    if member.process_number == process_number:
+        if member.connected:
+            lose(core, member, "exit")
+        else:
+            share_without(core, learner)
+
+
+def refused_message(core: SyncerCore, connection: int, learner: int) -> None:
+    """Handle a message of another incarnation: a declared-lost process that still lives re-joins."""
+    member = core.state.members.get(learner)
+    if member is None or member.connection != connection or member.connected or core.state.ending:
+        return
+    if member.process_number > member.ended:
+        _admit(core, member, rejoin=True)
+
+
+REMOVED = "removed"
+"""Reason for the loss of a removed learner."""
+
+
+def next_learner(state: SyncerState) -> int:
+    """Return the id of the next learner: all lower ids are taken."""
+    return max(state.fixed.learners, *(m + 1 for m in (*state.added, *state.members)), 0)
+
+
+def add_asked(core: SyncerCore, event: AddAsked) -> None:
+    """Expect one more learner; its process starts when this is in the journal."""
+    state = core.state
+    if state.ending:
+        _refused(core, "add", event.who, "the run is ending: no learner is added any more")
+        return
+    learner = next_learner(state)
+    state.added.append(learner)
+    core.record(Kind.LEARNER_ADDED, peer=process_of(learner), detail={"who": event.who})
+    guards.judge_quorum(core)
+
+
+def remove_asked(core: SyncerCore, event: RemoveAsked) -> None:
+    """Remove a learner for good: its unmerged work is lost, and its further messages are refused."""
+    state, learner = core.state, event.learner
+    why_not = why_not_remove(state, learner)
+    if why_not:
+        _refused(core, "remove", event.who, why_not)
+        return
+    state.removed.append(learner)
+    member = state.members.get(learner)
+    if member is None:
+        core.record(Kind.LEARNER_LOST, peer=process_of(learner), reason=REMOVED, detail={"who": event.who})
+    else:
+        if member.connected:
+            core.dismiss(member.connection, REMOVED, member.known_seq)
+        member.ended = max(member.ended, member.process_number)
+        lose(core, member, REMOVED, event.who)
+    guards.judge_quorum(core)
+    start_rounds(core)
+
+
+def why_not_remove(state: SyncerState, learner: int) -> str:
+    """Return why a learner cannot be removed, "" if it can."""
+    label, there = label_of(process_of(learner)), guards.expected_learners(state)
+    if learner not in there:
+        labels = ", ".join(label_of(process_of(m)) for m in there)
+        return (
+            f"{label} was removed already" if learner in state.removed else f"there is no {label}; there are {labels}"
+        )
+    if len(there) <= state.book.policy.quorum:
+        return f"without {label} {len(there) - 1} learners are left for quorum = {state.book.policy.quorum}; " + (
+            "add one first" if len(there) == 1 else f"set quorum={len(there) - 1} first, or add one"
+        )
+    return ""
+
+
+def _refused(core: SyncerCore, what: str, who: str, why: str) -> None:
+    core.record(Kind.SETTING_REFUSED, reason=why, detail={"values": {what: True}, "who": who})
+
+
+SHARING = "global_batch"
+
+
+def shares_of(state: SyncerState, there: list[int]) -> dict[int, int]:
+    """Return each learner's micro-batches of a step, with the remainder at the first learners (`takes_turns`)."""
+    policy = state.book.policy
+    if not policy.global_batch or not there:
+        return {}
+    each, more = divmod(round(policy.global_batch / state.book.learner.batch), len(there))
+    return {learner: max(1, min(each + (i < more), policy.accumulation_max)) for i, learner in enumerate(there)}
+
+
+def share_with(core: SyncerCore, member: Member) -> None:
+    """Give a new learner its share; before rounds begin, all expected learners have one."""
+    state = core.state
+    there = state.shares if state.began else guards.expected_learners(state)
+    _share_out(core, sorted({*there, member.learner}), but=member)
+
+
+def share_without(core: SyncerCore, learner: int) -> None:
+    """Give the share of a learner to the others."""
+    if not core.state.ending:
+        _share_out(core, [m for m in core.state.shares if m != learner])
+
+
+def share_again(core: SyncerCore) -> None:
+    """Distribute the batch again after a change of settings."""
+    _share_out(core, [m.learner for m in core.state.members.values() if m.connected])
+
+
+def _share_out(core: SyncerCore, there: list[int], but: Member | None = None) -> None:
+    state = core.state
+    shares = shares_of(state, there)
+    if shares == state.shares:
+        return
+    state.shares = shares
+    state.book.apply({}, state.fixed)
+    state.changed_seq = core.record(
+        Kind.SETTING_CHANGED,
+        setting=state.book.revision,
+        round=state.next_t,
+        detail={"values": {}, "who": SHARING, "shares": [list(one) for one in shares.items()]}
+        | ({"in_turn": True} if takes_turns(state) else {}),
+    )
+    for member in state.members.values():
+        if member.connected and member is not but:
+            send_settings(core, member)

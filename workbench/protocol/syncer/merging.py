@@ -1,0 +1,245 @@
+"""Second half of a round: contributions become a committed version, or the round is skipped."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from workbench.algorithms.custom_parts import RuleFailed, discount_of, weight_rule
+from workbench.algorithms.rng import sub_seed
+from workbench.algorithms.topology import TopologyContext, exchange_of
+from workbench.config.combinations import STAR
+from workbench.config.schema import WITH_MOMENTUM
+from workbench.protocol.actions import Commit, Merge, Release
+from workbench.protocol.events import CommitDone, MergeDone
+from workbench.protocol.records import CODEC, DECLINED, RULE, UNSET, Kind
+from workbench.protocol.rules import LATE_MERGES
+from workbench.protocol.syncer import admission, early_pulls, guards, late_contributions, updates, work
+from workbench.protocol.syncer.learner_settings import assignment_of
+from workbench.protocol.syncer.state import Contribution, Round, RoundState, SyncerCore
+
+
+def merge(core: SyncerCore, round_: Round) -> None:
+    """Merge the contributions of a round, except those that a guard refuses."""
+    guards.refuse_norms(core, round_)
+    _order(core, round_)
+
+
+def _order(core: SyncerCore, round_: Round) -> None:
+    """Order the merge of the contributions; skip the round if all weights are zero or a weight rule fails."""
+    try:
+        _order_weighed(core, round_)
+    except RuleFailed as error:
+        skip(core, round_, RULE, str(error))
+
+
+def _order_weighed(core: SyncerCore, round_: Round) -> None:
+    state = core.state
+    version = state.versions[round_.p]
+    weigh = weight_rule(round_.settings.weights)
+    learners = sorted(round_.here)
+    used = [round_.here[m] for m in learners]
+    weights = [weigh(c.steps, c.tokens, version - c.base_version) for c in used]
+    if not learners or sum(weights) <= 0.0:
+        refused = [why for why in round_.left_out.values() if why in (*guards.REFUSED, CODEC)]
+        skip(core, round_, "weights_zero" if learners else (refused or ["nonfinite"])[-1])
+        return
+    if round_.state != RoundState.MERGING:
+        round_.state = RoundState.MERGING
+        round_.merge_at = core.now
+        round_.kept_bases = late_contributions.bases_to_keep(state, round_.p)
+    round_.merging, round_.weights = learners, weights
+    round_.options = _options(core, round_, used)
+    settings = {
+        "merge": round_.settings.merge,
+        "outer": round_.settings.outer,
+        "outer_rate": round_.settings.outer_rate,
+        "outer_momentum": round_.settings.outer_momentum,
+        "anchor": state.fixed.anchor,
+        "weights": weights,
+        "seed": state.fixed.seed,
+        **round_.options,
+    }
+    core.out.append(
+        Merge(
+            round_.t,
+            round_.p,
+            version + 1,
+            learners,
+            [c.handle for c in used],
+            weights,
+            [c.base_version for c in used],
+            settings,
+            round_.fresh_outer,
+            [c.steps for c in used],
+            round_.kept_bases,
+        )
+    )
+
+
+def _options(core: SyncerCore, round_: Round, used: list[Contribution]) -> dict[str, Any]:
+    """Return the settings of a merge that its record has only where they act."""
+    state, settings = core.state, round_.settings
+    options: dict[str, Any] = {} if settings.correct == "none" else {"correct": settings.correct}
+    if state.rules < LATE_MERGES:
+        return options
+    if any(c.base_version < state.versions[round_.p] for c in used):
+        options["anchor"] = "base"
+        scale = discount_of(settings.weights, round_.weights, [(c.steps, c.tokens) for c in used])
+        if scale != 1.0:
+            options["scale"] = scale
+    if settings.outer not in (*WITH_MOMENTUM, "sgd"):
+        options["shaped"] = True
+    if state.fixed.sends_gradients and state.book.learner.rate_scale != 1.0:
+        options["rate_scale"] = state.book.learner.rate_scale
+    if late := [[m, state.members[m].progress] for m in round_.merging if state.members[m].progress < 1.0]:
+        options["progress"] = late
+    return options if state.fixed.topology == STAR else options | _exchange(core, round_, used)
+
+
+def _exchange(core: SyncerCore, round_: Round, used: list[Contribution]) -> dict[str, Any]:
+    """Return the mixing of an emulated topology, if it has one, and the bytes on its logical links."""
+    state, version = core.state, core.state.versions[round_.p] + 1
+    rows = [
+        (learner, weight, assignment_of(state, learner).instance, contribution.nbytes)
+        for learner, weight, contribution in zip(round_.merging, round_.weights, used, strict=True)
+    ]
+    ctx = TopologyContext.of(rows, round_.p, version, sub_seed(state.fixed.seed, "topology", round_.p, version))
+    mixing, traffic = exchange_of(state.fixed.topology, ctx)
+    options: dict[str, Any] = {"link_bytes": [list(sent) for sent in zip(*traffic, strict=True)]}
+    if mixing is not None:
+        options["mixing"] = [mixing.params.tolist(), mixing.gradients.tolist(), mixing.pull, mixing.with_momentum]
+    return options
+
+
+def merge_done(core: SyncerCore, done: MergeDone) -> None:
+    """Handle a computed merge: journal it, then order its slot to become the current one."""
+    round_ = core.state.rounds.get(done.round)
+    if round_ is None or round_.state != RoundState.MERGING:
+        return
+    if done.trouble:
+        skip(core, round_, RULE, done.trouble)
+        return
+    if guards.refuse_opposed(core, round_, done):
+        _order(core, round_)
+        return
+    if not done.finite:
+        skip(core, round_, "nonfinite")
+        return
+    round_.state = RoundState.COMMITTING
+    version = core.state.versions[round_.p] + 1
+    used = [round_.here[m] for m in round_.merging]
+    flagged = guards.count_merge(
+        core.state.members, round_.p, round_.merging, [c.steps for c in used], done.norms, done.cosines
+    )
+    core.record(
+        Kind.MERGED,
+        round=round_.t,
+        fragment=round_.p,
+        version=version,
+        base_version=version - 1,
+        tokens=sum(c.tokens for c in used),
+        steps=sum(c.steps for c in used),
+        digest=done.digest,
+        setting=round_.revision,
+        reason=round_.settings.merge,
+        detail=_detail(core, round_, used, done)
+        | ({} if done.resultant is None else {"resultant": done.resultant})
+        | ({"flagged": flagged} if flagged else {})
+        | done.measures,
+    )
+    work.assign_after(core, round_, done)
+    core.out.append(Commit(round_.t, round_.p, version))
+
+
+def _detail(core: SyncerCore, round_: Round, used: list[Contribution], done: MergeDone) -> dict[str, Any]:
+    """Return the details of a merge's record, see `records.DETAILS`."""
+    settings = round_.settings
+    reservations = [core.state.members[learner].reserved.get(round_.p) for learner in round_.merging]
+    pulled_for = [reservation.round if reservation else round_.t for reservation in reservations]
+    return {
+        **round_.options,
+        **({"pulled_for": pulled_for} if any(reservations) else {}),
+        "learners": list(round_.merging),
+        "steps_captured": [c.step for c in used],
+        "c_steps": [c.steps for c in used],
+        "c_tokens": [c.tokens for c in used],
+        "weights": round_.weights,
+        "base_versions": [c.base_version for c in used],
+        "norms": done.norms,
+        "cosines": done.cosines,
+        "digests": done.digests,
+        "norm": done.norm,
+        "outer_digest": done.outer_digest,
+        "weights_rule": settings.weights,
+        "fresh_outer": round_.fresh_outer,
+        "outer": settings.outer,
+        "outer_rate": settings.outer_rate,
+        "outer_momentum": settings.outer_momentum,
+        "first_ready_ns": round_.first_ready_at,
+        "quorum_ns": round_.quorum_at,
+        "grace_ns": round_.grace_ended_at,
+        "pull_ns": round_.merge_at,
+        "merge_ns": core.now,
+    }
+
+
+def commit_done(core: SyncerCore, done: CommitDone) -> None:
+    """Handle a committed merge: close the round and send the new version to every connected learner."""
+    state = core.state
+    round_ = state.rounds.get(done.round)
+    if round_ is None or round_.state != RoundState.COMMITTING:
+        return
+    p = round_.p
+    state.versions[p] = done.version
+    state.version_rounds[p] = round_.t
+    state.outer_revision[p] = round_.revision
+    state.merged_at[p] = core.now
+    state.merges += 1
+    for learner in round_.merging:
+        member = state.members[learner]
+        member.last_merged[p] = done.version
+        member.last_merged_step[p] = round_.here[learner].step
+        # a far learner that alone kept the steps of its round trip would outweigh the others with older work
+        if p in member.reserved and member.lagging != early_pulls.FAR:
+            member.merged_buffered[p] = done.version
+    for learner, (blocking, background) in zip(round_.merging, round_.options.get("link_bytes", ()), strict=False):
+        state.members[learner].link_bytes[p] = (done.version, (blocking, background))
+    core.record(Kind.MERGE_COMMITTED, round=round_.t, fragment=p, version=done.version)
+    early_pulls.classify(state, round_)
+    admission.count_left_out(core, round_)
+    _close(core, round_)
+    waited = round_.merge_at - round_.enough_at if round_.enough_at != UNSET else 0
+    updates.broadcast(core, p, round_.grace_ended_at + waited)  # the wait for more than K is not part of xi_sync
+
+
+def skip(core: SyncerCore, round_: Round, reason: str, line: str = "") -> None:
+    """Close a round without a merge, and notify its learners. ``line`` adds details to the reason."""
+    detail = {"line": line} if line else {}
+    core.record(Kind.ROUND_SKIPPED, round=round_.t, fragment=round_.p, reason=reason, steps=1, detail=detail)
+    admission.count_left_out(core, round_)
+    _close(core, round_)
+    updates.notify(core, round_.t)
+
+
+def decline(core: SyncerCore, round_: Round) -> None:
+    """Close a round for which the trigger saw no need. Nobody is left out of it."""
+    core.state.declined += 1
+    core.record(Kind.ROUND_SKIPPED, round=round_.t, fragment=round_.p, reason=DECLINED, steps=1)
+    _close(core, round_)
+    updates.notify(core, round_.t)
+
+
+def abort(core: SyncerCore, round_: Round, reason: str) -> None:
+    """Close a round that cannot be completed."""
+    core.record(Kind.ROUND_ABORTED, round=round_.t, fragment=round_.p, reason=reason)
+    _close(core, round_)
+    updates.notify(core, round_.t)
+
+
+def _close(core: SyncerCore, round_: Round) -> None:
+    for contribution in round_.here.values():
+        if contribution.handle >= 0:
+            core.out.append(Release(contribution.handle))
+    late_contributions.round_closed(core, round_)
+    del core.state.rounds[round_.t]
+    core.state.renew_closed_below()

@@ -1,0 +1,279 @@
+"""State of a restarted syncer, from its journal or a snapshot (docs/protocol.md, "Syncer restart")."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+import msgspec
+
+from workbench.protocol.records import DECLINED, FIRST_LEARNER, RENEWED, SYNCER, UNSET, Kind, Record, learner_of, merged
+from workbench.protocol.rules import FIRST, rules_of
+from workbench.protocol.settings import FixedSettings, SettingsBook
+from workbench.protocol.syncer import budget, guards, unrecorded_steps, work
+from workbench.protocol.syncer.arrivals import folded_anew, note_step
+from workbench.protocol.syncer.machine import new_state
+from workbench.protocol.syncer.state import Contribution, Reservation, SyncerState, counted, new_member
+
+
+class Recovered(msgspec.Struct):
+    """Restarted syncer, ready for `SyncerMachine.start`."""
+
+    state: SyncerState
+    uncommitted: list[tuple[int, int, int]]  # (round, fragment, version) of merges whose slot may not be current yet
+    reopened: list[int]  # rounds that were open
+    # (round, fragment) of open rounds that are given up: the run returns to a snapshot
+    aborted: list[tuple[int, int]] = []
+
+
+RESTORED = (
+    "versions", "version_rounds", "outer_revision", "merges", "began", "book", "tokens_made", "loss_reached",
+    "declined", "assignments",
+)  # fmt: skip
+RESTORED_OF_MEMBERS = ("last_merged", "last_merged_step", "anew", "quarantined", "kept_since")
+"""Parts of the state that a return to a snapshot restores; process numbers and the journal remain as they are."""
+
+
+class Restoring(msgspec.Struct):
+    """A state during its reconstruction."""
+
+    state: SyncerState
+    uncommitted: dict[int, tuple[int, int, int]] = {}
+    kept: dict[int, bytes] = {}  # the state at each snapshot
+    aborted: list[tuple[int, int]] = []
+
+
+def restore(
+    fixed: FixedSettings, book: SettingsBook, records: Iterable[Record], cut: dict[str, Any] | None = None
+) -> Recovered:
+    """Rebuild versions, rounds, members and settings from the records of a journal.
+
+    ``book`` has the initial settings of the run; changes in the journal are applied again. With a ``cut``, from
+    `cut_of`, the run returns to that snapshot, which begins the next epoch.
+    """
+    restoring = Restoring(new_state(fixed, book, FIRST))
+    state = restoring.state
+    for record in records:
+        state.clock = merged(state.clock, record.clock)
+        budget.count(state, (record,))
+        if record.process == SYNCER:
+            state.seq = record.seq
+            state.incarnation = record.incarnation
+            state.epoch = record.epoch
+        elif record.process >= FIRST_LEARNER:
+            _learner_record(state, record)
+        else:
+            state.known_seq[record.process] = record.seq
+        _apply(restoring, record)
+        _apply_buffer(state, record)
+    if cut is not None:
+        _go_back(restoring, cut, state.epoch + 1)
+    state.next_t, state.next_p = state.fixed.round_after(max(state.opened_t, state.next_t - 1))
+    for member in state.members.values():
+        member.connected = False
+        member.connection = UNSET
+    state.renew_closed_below()
+    found = restoring
+    return Recovered(state, list(found.uncommitted.values()), sorted(state.rounds), found.aborted)
+
+
+def cut_of(records: Iterable[Record], snapshot: int = -1) -> dict[str, Any] | None:
+    """Return the cut of a snapshot that a resume can return to, by default the newest; None without such a snapshot.
+
+    It has ``snapshot``, ``versions``, ``steps`` (own step of every learner), ``parts`` and ``open`` (own step, and
+    tokens of the open intervals by fragment, of learners with a state in it), and ``digest``.
+    """
+    found: dict[int, dict[str, Any]] = {}
+    for record in records:
+        if record.kind == Kind.SNAPSHOT_COMPLETED:
+            number = int(record.value)
+            detail = {name: record.detail[name] for name in ("versions", "steps", "parts", "open")}
+            found[number] = {"snapshot": number, **detail, "digest": record.digest}
+        elif record.kind == Kind.SYNCER_STARTED and record.detail.get("cut"):
+            back = record.detail["cut"]["snapshot"]
+            found = {number: one for number, one in found.items() if number <= back}
+    return found.get(max(found, default=-1) if snapshot < 0 else snapshot)
+
+
+def _go_back(restoring: Restoring, cut: dict[str, Any], epoch: int) -> None:
+    """Restore everything in a snapshot."""
+    state, back = restoring.state, msgspec.msgpack.decode(restoring.kept[cut["snapshot"]], type=SyncerState)
+    restoring.aborted = [(r.t, r.p) for r in state.rounds.values()]
+    restoring.uncommitted.clear()
+    state.epoch, state.rounds, state.finished = epoch, {}, False
+    for name in RESTORED:
+        setattr(state, name, getattr(back, name))
+    state.next_t = min(back.rounds, default=back.opened_t + 1)
+    state.opened_t = state.next_t - 1
+    steps = {int(m): n for m, n in cut["steps"].items()}
+    for learner, member in state.members.items():
+        then = back.members.get(learner) or new_member(learner, state.fixed.fragments)
+        for name in RESTORED_OF_MEMBERS:
+            setattr(member, name, getattr(then, name))
+        member.last_step = steps.get(learner, 0)
+    state.snapshot_done = state.resumed_from = cut["snapshot"]
+    state.snapshot_steps = {int(m): n for m, n in cut["parts"].items()}
+    state.snapshot_merges = state.rounds_done
+
+
+def _learner_record(state: SyncerState, record: Record) -> None:
+    member = state.member(learner_of(record.process))
+    member.known_seq = record.seq
+    if record.kind == Kind.STEP_ENDED:
+        note_step(state, member, record)
+        member.sample_step(record.detail["end_ns"] - record.detail["start_ns"])
+    elif record.kind == Kind.UPDATE_FOLDED:
+        folded_anew(member, record)
+    elif record.kind == Kind.STATE_ADOPTED and record.reason == RENEWED:
+        guards.note_renewal(member)
+
+
+def _apply(restoring: Restoring, record: Record) -> None:
+    kind, state, uncommitted = record.kind, restoring.state, restoring.uncommitted
+    if kind in _SNAPSHOT_KINDS and record.process == SYNCER:
+        _apply_snapshot(restoring, record)
+    elif kind == Kind.ROUNDS_BEGAN:
+        state.began = True
+        if state.fixed.until_ns:
+            state.began_at = record.time_ns
+    elif kind == Kind.LEARNER_JOINED:
+        _joined(state, record)
+    elif kind == Kind.PROCESS_ENDED and learner_of(record.peer) in state.members:
+        member = state.member(learner_of(record.peer))
+        member.ended = max(member.ended, int(record.value))
+    elif kind == Kind.LEARNER_LOST and record.reason == "left":
+        member = state.member(learner_of(record.peer))
+        member.ended = max(member.ended, member.process_number)
+    elif kind == Kind.LEARNER_ADDED:
+        state.added.append(learner_of(record.peer))
+    elif kind == Kind.LEARNER_LOST and record.reason == "removed":
+        _removed(state, record)
+    elif kind == Kind.SETTING_CHANGED:
+        _apply_setting(state, record)
+    elif kind == Kind.ROUND_OPENED:
+        _reopen(state, record)
+    elif kind == Kind.MERGED:
+        _apply_merge(state, record)
+        uncommitted[record.round] = (record.round, record.fragment, record.version)
+    elif kind == Kind.MERGE_COMMITTED:
+        uncommitted.pop(record.round, None)
+    elif kind == Kind.ROUND_SKIPPED and record.reason == "backlog":
+        state.next_t = int(record.value)
+    elif kind in (Kind.ROUND_SKIPPED, Kind.ROUND_ABORTED):
+        state.rounds.pop(record.round, None)
+        state.declined += record.reason == DECLINED
+    elif kind == Kind.FRAGMENT_DROPPED and record.reason in guards.POISON:
+        _refused(state, record)
+    elif kind in (Kind.QUORUM_LOST, Kind.QUORUM_REGAINED):
+        state.quorum_lost = kind == Kind.QUORUM_LOST
+    elif kind == Kind.RUN_ENDED:
+        state.finished = True
+
+
+def _apply_buffer(state: SyncerState, record: Record) -> None:
+    """Follow the buffer, so that a new syncer can drop on record what died with the old one."""
+    if record.kind == Kind.FRAGMENT_BUFFERED:
+        reservation = Reservation(record.round, record.base_version, record.reason, UNSET, cause=record.cause)
+        reservation.contribution = Contribution(**counted(record), handle=UNSET)
+        reservation.detail = record.detail | {"buffered_ns": record.time_ns}
+        state.member(learner_of(record.peer)).reserved[record.fragment] = reservation
+    elif "buffered_ns" in record.detail:
+        state.member(learner_of(record.peer)).reserved.pop(record.fragment, None)
+
+
+_SNAPSHOT_KINDS = (Kind.SNAPSHOT_RECORDED, Kind.SNAPSHOT_COMPLETED, Kind.SYNCER_STARTED)
+
+
+def _apply_snapshot(restoring: Restoring, record: Record) -> None:
+    """Handle records of started and complete snapshots, and of a return to one."""
+    state = restoring.state
+    if record.kind == Kind.SNAPSHOT_RECORDED:
+        state.snapshot_serial = int(record.value)
+        state.snapshot_merges = state.rounds_done
+        restoring.kept[state.snapshot_serial] = msgspec.msgpack.encode(state)
+    elif record.kind == Kind.SNAPSHOT_COMPLETED:
+        state.snapshot_done = int(record.value)
+        state.snapshot_steps = {int(m): n for m, n in record.detail["parts"].items()}
+    else:
+        _started(restoring, record)
+
+
+def _started(restoring: Restoring, record: Record) -> None:
+    """Take the rules of a syncer's start, and return to its snapshot if it did."""
+    state = restoring.state
+    state.rules = rules_of(record)
+    if record.detail.get("cut"):
+        _go_back(restoring, record.detail["cut"], record.epoch)
+        restoring.aborted = []
+    elif record.reason == "resume":
+        state.finished = False
+        state.resumed_from = -1
+
+
+def _removed(state: SyncerState, record: Record) -> None:
+    """Refuse all later processes of a removed learner."""
+    learner = learner_of(record.peer)
+    state.removed.append(learner)
+    member = state.members.get(learner)
+    if member is not None:
+        member.ended = max(member.ended, member.process_number)
+
+
+def _joined(state: SyncerState, record: Record) -> None:
+    """Handle a join: incarnations continue; another process has its own steps, and no pending new folds."""
+    member = state.member(learner_of(record.peer))
+    if member.process_number != int(record.value):
+        member.forget_steps()
+        member.anew = [0] * state.fixed.fragments
+        guards.note_renewal(member)
+        unrecorded_steps.take_report(member, int(record.value), record.detail)
+    member.process_number = int(record.value)
+    member.incarnation = record.version
+
+
+def _apply_setting(state: SyncerState, record: Record) -> None:
+    values = record.detail["values"]
+    if "quarantined" in values:
+        member = state.member(learner_of(record.peer))
+        guards.set_quarantined(member, values["quarantined"], record.detail["who"])
+        if values["quarantined"] and record.step >= 0:
+            guards.keep_out(state, member, record.fragment, record.step, record.seq)
+    else:
+        state.book.apply(values, state.fixed, len(guards.expected_learners(state)))
+        state.changed_seq = record.seq
+        if "shares" in record.detail:
+            state.shares = dict(record.detail["shares"])
+        work.restore(state, record)
+
+
+def _refused(state: SyncerState, record: Record) -> None:
+    """Handle a contribution that was refused for its content."""
+    member = state.member(learner_of(record.peer))
+    guards.count_refusal(member, record.reason, record.detail)
+    if record.reason in guards.REFUSED:
+        state.anew_serial += 1
+        member.anew[record.fragment] = state.anew_serial
+
+
+def _reopen(state: SyncerState, record: Record) -> None:
+    """Add an opened round to the table until a record closes it; its arithmetic is that of its opening."""
+    state.opened_t = record.round
+    state.next_t = record.round + 1
+    state.open_round(record.round, record.fragment, record.setting, now=0)
+
+
+def _apply_merge(state: SyncerState, record: Record) -> None:
+    """Handle a merge: versions, contributions, and timings for the averages (all except the send)."""
+    p, detail = record.fragment, record.detail
+    state.rounds.pop(record.round, None)
+    state.versions[p] = record.version
+    state.version_rounds[p] = record.round
+    state.outer_revision[p] = record.setting
+    state.merges += 1
+    state.sample_quorum(detail["quorum_ns"] - detail["first_ready_ns"])
+    state.sample_sync(detail["merge_ns"] - detail["grace_ns"])
+    for learner, step in zip(detail["learners"], detail["steps_captured"], strict=True):
+        member = state.member(learner)
+        member.last_merged[p] = record.version
+        member.last_merged_step[p] = step
+    guards.count_merge(state.members, p, detail["learners"], detail["c_steps"], detail["norms"], detail["cosines"])

@@ -1,0 +1,377 @@
+"""Rounds (t, p) from their opening to the PULLs (docs/protocol.md, "Rounds" and "Pacing and grace").
+
+`merging` has the second half.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from statistics import median_low
+
+from workbench.algorithms.custom_parts import RuleFailed
+from workbench.protocol.messages import Pull
+from workbench.protocol.records import RULE, UNSET, Kind, process_of
+from workbench.protocol.rules import BUSY_MACHINES, FAR_LINKS, FAR_PACE
+from workbench.protocol.syncer import admission, early_pulls, late_contributions, merging, trigger, updates
+from workbench.protocol.syncer.state import Contribution, Member, PullRecord, PullState, Round, RoundState, SyncerCore
+
+ASKED_KEPT = 256
+"""Largest number of unanswered PULLs of a learner whose late answers are still measured."""
+
+SLOW_LINK = 2
+"""Pull time above which a link is slow, as a multiple of the median over the connected learners."""
+
+
+def candidates(core: SyncerCore, round_: Round) -> tuple[int, list[Member], list[Member]]:
+    """Return the count toward K, the clean learners not yet asked, and the admitted ones among them.
+
+    A ready learner counts if the rule would admit it (``paced`` may not), else a round could end its grace without a
+    learner to ask. Once K learners have reached the round, every admitted one counts. A learner whose fragment is here
+    counts. One that was pulled in its present incarnation and has not sent does not, until its fragment comes.
+    """
+    state = core.state
+    p, t, now = round_.p, round_.t, core.now
+    eligible = admission.ELIGIBILITY[state.book.policy.eligibility]
+    count = len(round_.here) + len(round_.guarded)
+    clean: list[Member] = []
+    admitted: list[Member] = []
+    for member in state.members.values():
+        if member.learner in round_.here or not admission.is_clean(state, member, p, now):
+            continue
+        if was_asked(round_, member):
+            continue
+        clean.append(member)
+        if eligible(state, member, round_):
+            admitted.append(member)
+    behind = sum(member.g < t for member in admitted)
+    if behind and (state.rules < FAR_PACE or admission.pace_step(state) < t):
+        count -= behind
+    return count + len(admitted), clean, admitted
+
+
+def was_asked(round_: Round, member: Member) -> bool:
+    """Return whether a learner gets no further PULL of this round.
+
+    There is one PULL for each incarnation. But a refusal, or a dropped answer, is an answer too: after newer METADATA
+    (before that the learner is not clean) it may be asked again. Otherwise a round that needs it would wait for ever.
+    """
+    if member.learner in round_.guarded:
+        return True
+    pull = round_.pulls.get(member.learner)
+    return (
+        pull is not None
+        and pull.incarnation == member.incarnation
+        and pull.state not in (PullState.REFUSED, PullState.DROPPED)
+    )
+
+
+def any_ready(core: SyncerCore, round_: Round) -> int:
+    """Return the first ready learner of an open round, UNSET if there is none."""
+    for member in core.state.members.values():
+        if member.g >= round_.t and admission.is_clean(core.state, member, round_.p, core.now):
+            return member.learner
+    return next(iter(round_.here), UNSET)
+
+
+def advance(core: SyncerCore, round_: Round) -> bool:
+    """Make the next due transition; return whether there was one."""
+    step = _STEPS.get(round_.state)
+    return step(core, round_) if step else False
+
+
+def _from_open(core: SyncerCore, round_: Round) -> bool:
+    learner = any_ready(core, round_)
+    if learner == UNSET:
+        return False
+    round_.state = RoundState.READY
+    if round_.first_ready_at == UNSET:
+        round_.first_ready_at = core.now
+        core.record(Kind.ROUND_READY, round=round_.t, fragment=round_.p, peer=process_of(learner))
+    return True
+
+
+def _from_ready(core: SyncerCore, round_: Round) -> bool:
+    count, _, _ = candidates(core, round_)
+    if count < core.state.book.policy.quorum:
+        return False
+    round_.state = RoundState.GRACE
+    round_.quorum_at = core.now
+    core.state.sample_quorum(core.now - round_.first_ready_at)
+    policy = core.state.book.policy
+    round_.window_ns = admission.GRACE[policy.grace](core.state)
+    core.record(
+        Kind.QUORUM_REACHED,
+        round=round_.t,
+        fragment=round_.p,
+        value=-1.0 if round_.window_ns >= admission.FOREVER else round_.window_ns / 1e9,
+    )
+    return True
+
+
+def _from_grace(core: SyncerCore, round_: Round) -> bool:
+    count, clean, admitted = candidates(core, round_)
+    if count < core.state.book.policy.quorum:
+        _back_to_ready(core, round_)
+        return True
+    over = core.now >= round_.quorum_at + round_.window_ns
+    if (len(admitted) < len(clean) or _awaits_more(core, round_, admitted)) and not over:
+        return False
+    try:
+        is_declined = trigger.declines(core.state, round_, admitted)
+    except RuleFailed as error:
+        merging.skip(core, round_, RULE, str(error))
+        return True
+    if is_declined:
+        merging.decline(core, round_)
+    else:
+        _pull(core, round_, admitted, over and len(admitted) < len(clean))
+    return True
+
+
+def _awaits_more(core: SyncerCore, round_: Round, admitted: list[Member]) -> bool:
+    """Return whether a learner in lock step has yet to finish its step for this round."""
+    accounted_for = {*round_.here, *(member.learner for member in admitted)}
+    return any(
+        member.learner not in accounted_for
+        and admission.is_awaited(core.state, member)
+        and not was_asked(round_, member)
+        for member in core.state.members.values()
+    )
+
+
+def _pull(core: SyncerCore, round_: Round, admitted: list[Member], over: bool) -> None:
+    """Pull all admitted learners at the end of grace."""
+    state = core.state
+    round_.state = RoundState.PULLING
+    round_.grace_ended_at = core.now
+    asked = {m.learner for m in admitted}
+    answered = {m: why for m, why in round_.left_out.items() if m in round_.pulls and m not in round_.here}
+    left_out = {
+        m.learner: admission.why_not(state, m, round_, core.now)
+        for m in state.members.values()
+        if m.connected
+        and m.healed
+        and m.learner not in asked
+        and m.learner not in round_.here
+        and not was_asked(round_, m)
+        and not (round_.p in m.reserved and m.reserved[round_.p].is_buffered)
+    }
+    round_.left_out = left_out | {m: why for m, why in answered.items() if m not in asked}
+    core.record(
+        Kind.GRACE_ENDED,
+        round=round_.t,
+        fragment=round_.p,
+        value=(core.now - round_.quorum_at) / 1e9,
+        reason="over" if over else "all_admitted",
+        detail={"admitted": sorted(asked), "left_out": dict(round_.left_out)},
+    )
+    for member in admitted:
+        _send_pull(core, round_, member)
+    renew_limits(core, round_)
+
+
+def _send_pull(core: SyncerCore, round_: Round, member: Member) -> None:
+    base = member.base[round_.p]
+    origin = core.record(
+        Kind.PULL_SENT,
+        peer=process_of(member.learner),
+        round=round_.t,
+        fragment=round_.p,
+        base_version=base,
+        reason=round_.settings.codec,
+    )
+    round_.pulls[member.learner] = PullRecord(member.incarnation, core.now, base)
+    note_asked(member, round_.t, core.now)
+    core.tell(
+        member, Pull, round=round_.t, fragment=round_.p, base_version=base, codec=round_.settings.codec, origin=origin
+    )
+
+
+def note_asked(member: Member, t: int, now: int) -> None:
+    """Store the time of a PULL until its answer, even beyond the end of the round."""
+    member.asked[t] = now
+    if len(member.asked) > ASKED_KEPT:
+        del member.asked[next(iter(member.asked))]
+
+
+def is_outstanding(round_: Round, member: Member) -> bool:
+    """Return whether a learner was pulled in its present incarnation and has not answered."""
+    pull = round_.pulls.get(member.learner)
+    return (
+        pull is not None
+        and pull.state == PullState.OUTSTANDING
+        and member.connected
+        and pull.incarnation == member.incarnation
+    )
+
+
+def _from_pulling(core: SyncerCore, round_: Round) -> bool:
+    enough = len(round_.here) + len(round_.guarded) >= core.state.book.policy.quorum
+    if core.state.rules >= FAR_LINKS:
+        if enough != (round_.enough_at != UNSET):  # from now on, the others have less time, or more again
+            round_.enough_at = core.now if enough else UNSET
+            renew_limits(core, round_)
+        if not enough:
+            _pull_more(core, round_)
+    outstanding = [m for m in core.state.members.values() if is_outstanding(round_, m)]
+    if core.now < round_.pull_until and _waits(core, round_, outstanding):
+        return False
+    if not enough:
+        _back_to_ready(core, round_)
+        return True
+    if core.now < (until := early_pulls.expected_until(core.state, round_)):
+        round_.pull_until = until
+        return False
+    for member in outstanding:
+        round_.pulls[member.learner].state = PullState.LIMIT
+        round_.left_out[member.learner] = "pull_limit"
+        member.blocked[round_.p] = "pull_limit"
+        late_contributions.reserve_late(core, round_, member)
+    late_contributions.take(core, round_, late_contributions.buffered(core.state, round_.p))
+    merging.merge(core, round_)
+    return True
+
+
+def _pull_more(core: SyncerCore, round_: Round) -> None:
+    """Pull learners that became ready after the grace window: they may answer before one on a slow link.
+
+    If links of the usual speed provide fewer than K fragments, admitted learners are pulled too. Otherwise a far
+    learner would set the pace, and one that is behind could never catch up.
+    """
+    _, _, admitted = candidates(core, round_)
+    if not admitted:
+        return
+    slow = _slow_link_ns(core)
+    quick = sum(is_outstanding(round_, m) and m.pull_ema <= slow for m in core.state.members.values())
+    enough = len(round_.here) + len(round_.guarded) + quick >= core.state.book.policy.quorum
+    more = [m for m in admitted if m.g >= round_.t or not (enough or slow == math.inf)]
+    for member in more:
+        round_.left_out.pop(member.learner, None)
+        _send_pull(core, round_, member)
+    if more:
+        renew_limits(core, round_)
+
+
+def _slow_link_ns(core: SyncerCore) -> float:
+    """Return the average pull time above which a link is slow compared to the other connected learners' links."""
+    known = [m.pull_ema for m in core.state.members.values() if m.connected and m.pull_ema >= 0]
+    return SLOW_LINK * median_low(known) if known and core.state.rules >= BUSY_MACHINES else math.inf
+
+
+def _waits(core: SyncerCore, round_: Round, outstanding: list[Member]) -> bool:
+    """Return whether a round waits for a fragment: for any until K have arrived, then for those expected in time."""
+    if round_.enough_at == UNSET:
+        return bool(outstanding)
+    slow, until = _slow_link_ns(core), round_.pull_until
+    room = min(until, _room_until(core, round_))
+    return any(
+        round_.pulls[m.learner].sent_at + m.pull_ema <= (room if m.pull_ema > slow else until) for m in outstanding
+    )
+
+
+def _back_to_ready(core: SyncerCore, round_: Round) -> None:
+    """Return to READY with fewer than K; grace starts again after the next quorum, the time of unanswered PULLs now."""
+    round_.state = RoundState.READY
+    round_.quorum_at = UNSET
+    round_.stuck_since = core.now
+    round_.enough_at = UNSET
+
+
+def renew_limits(core: SyncerCore, round_: Round) -> None:
+    """Compute the grace window or the pull limit of a waiting round from the current settings."""
+    state = core.state
+    if round_.state == RoundState.GRACE:
+        round_.window_ns = admission.GRACE[state.book.policy.grace](state)
+    elif round_.state == RoundState.PULLING:
+        outstanding = [m for m in state.members.values() if is_outstanding(round_, m)]
+        since = round_.grace_ended_at
+        if state.rules >= FAR_LINKS:
+            since = max([since, *(round_.pulls[m.learner].sent_at for m in outstanding)])
+        round_.pull_until = since + admission.pull_limit_ns(state, outstanding)
+        if round_.enough_at != UNSET:
+            round_.pull_until = min(round_.pull_until, _rest_until(core, round_))
+
+
+def _rest_until(core: SyncerCore, round_: Round) -> int:
+    """Return the time until which a round with K fragments waits for the others [ns].
+
+    Whatever the grace policy, learners with equally fast links get the usual time of a pull.
+    """
+    usual = max((core.state.members[m].pull_ema for m in round_.here), default=-1.0)
+    return max(_room_until(core, round_), round_.enough_at + int(admission.PULLS * usual))
+
+
+def _room_until(core: SyncerCore, round_: Round) -> int:
+    """Return the time until which the grace policy allows late fragments [ns]."""
+    return round_.quorum_at + admission.ROOM[core.state.book.policy.grace](core.state)
+
+
+def lost(core: SyncerCore, learner: int) -> None:
+    """Note a lost learner: it answers none of its pulls, but its sent fragments stay."""
+    for round_ in core.state.rounds.values():
+        pull = round_.pulls.get(learner)
+        if pull is not None and pull.state == PullState.OUTSTANDING:
+            pull.state = PullState.GONE
+            round_.left_out[learner] = "gone"
+
+
+def keep(core: SyncerCore, round_: Round, learner: int, contribution: Contribution) -> None:
+    """Keep an arrived fragment."""
+    round_.here[learner] = contribution
+    pull = round_.pulls.get(learner)
+    if pull is not None:
+        pull.state = PullState.ARRIVED
+
+
+_STEPS: dict[int, Callable[[SyncerCore, Round], bool]] = {
+    RoundState.OPEN: _from_open,
+    RoundState.READY: _from_ready,
+    RoundState.GRACE: _from_grace,
+    RoundState.PULLING: _from_pulling,
+}
+
+
+def skip_backlog(core: SyncerCore) -> None:
+    """Skip the whole periods by which the learners are ahead, which keeps the order of fragments."""
+    state = core.state
+    ahead = admission.pace_step(state)
+    if ahead < state.next_t + state.fixed.period or state.fixed.pace != "steps":
+        return
+    first, period = state.next_t, state.fixed.period
+    periods = (ahead - first) // period
+    state.next_t = first + periods * period
+    core.record(
+        Kind.ROUND_SKIPPED,
+        round=first,
+        fragment=-1,
+        reason="backlog",
+        steps=periods * state.fixed.fragments,
+        value=float(state.next_t),
+    )
+    state.renew_closed_below()
+    updates.notify(core, first)
+
+
+def open_rounds(core: SyncerCore) -> bool:
+    """Open all rounds that may open: in order of t, before they are due, one at a time for each fragment."""
+    state = core.state
+    if not state.began or state.ending:
+        return False
+    opened = False
+    while len(state.rounds) < min(state.fixed.in_flight_max, state.fixed.rounds - state.rounds_done):
+        skip_backlog(core)
+        while state.version_rounds[state.next_p] >= state.next_t:  # a restored snapshot has merged it already
+            state.next_t, state.next_p = state.fixed.round_after(state.next_t)
+        t, p = state.next_t, state.next_p
+        if any(r.p == p for r in state.rounds.values()):
+            break
+        revision = state.book.revision
+        state.open_round(t, p, revision, core.now)
+        core.record(Kind.ROUND_OPENED, round=t, fragment=p, version=state.versions[p], setting=revision)
+        state.opened_t = t
+        state.next_t, state.next_p = state.fixed.round_after(t)
+        opened = True
+    if opened:
+        state.renew_closed_below()
+    return opened

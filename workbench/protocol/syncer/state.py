@@ -1,0 +1,478 @@
+"""State of the syncer machine, its rounds and its learners, as plain data."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import IntEnum
+from typing import Any
+
+import msgspec
+
+from workbench.algorithms.assignments import Assignment
+from workbench.protocol.actions import Action, Append, Send
+from workbench.protocol.messages import BULK, CONTROL, End, Message
+from workbench.protocol.records import EMA_FACTOR, NEVER, SYNCER, UNSET, Kind, Record, ema, merged, ticked
+from workbench.protocol.rules import LEAD_AWAITS_UPDATE
+from workbench.protocol.settings import FixedSettings, MergeSettings, SettingsBook
+
+
+class RoundState(IntEnum):
+    """States of a round (docs/protocol.md, "Rounds"); closed rounds leave the table."""
+
+    OPEN = 0
+    READY = 1
+    GRACE = 2
+    PULLING = 3
+    MERGING = 4
+    COMMITTING = 5
+
+
+class PullState(IntEnum):
+    """Outcomes of a PULL."""
+
+    OUTSTANDING = 0
+    ARRIVED = 1
+    REFUSED = 2
+    DROPPED = 3
+    GONE = 4
+    LIMIT = 5
+
+
+class PullRecord(msgspec.Struct, gc=False):
+    """A PULL of one round: the incarnation, the time [ns], and its outcome (a `PullState`)."""
+
+    incarnation: int
+    sent_at: int
+    base_version: int
+    state: int = PullState.OUTSTANDING
+
+
+class Contribution(msgspec.Struct, gc=False):
+    """An arrived fragment: its counters after own step ``step``, and its payload under ``handle``."""
+
+    base_version: int
+    step: int
+    steps: int
+    tokens: int
+    digest: int
+    handle: int
+    norm: float = 0.0  # of its difference to the current version, measured by the receiver
+    nbytes: int = 0
+
+
+def counted(contribution: Any) -> dict[str, Any]:
+    """Return the columns that a contribution, its message and its records share."""
+    names = ("base_version", "step", "steps", "tokens", "digest")
+    return {name: getattr(contribution, name) for name in names}
+
+
+class Reservation(msgspec.Struct):
+    """A PULL that no round waits for, and then its answer (`workbench.protocol.syncer.late_contributions`)."""
+
+    round: int  # that the PULL named
+    base_version: int
+    codec: str
+    sent_at: int
+    early: bool = False  # whether it was sent ahead of its round; otherwise its round merged without it
+    contribution: Contribution | None = None
+    arrived_seq: int = UNSET  # record of the arrival, whose cause and detail are the next two
+    cause: tuple[int, int] | None = None
+    detail: dict[str, Any] = {}
+    taken: bool = False  # whether a round is merging it
+
+    @property
+    def is_buffered(self) -> bool:
+        return self.contribution is not None and not self.taken
+
+
+class Round(msgspec.Struct):
+    """One round (t, p). Times are in ns of the syncer's clock, UNSET if not reached."""
+
+    t: int  # global step at which it is due
+    p: int  # fragment
+    state: int  # a `RoundState`
+    revision: int  # of the settings at its opening
+    settings: MergeSettings  # at its opening
+    fresh_outer: bool  # whether the outer state is reset before the merge
+    opened_at: int
+    first_ready_at: int = UNSET
+    quorum_at: int = UNSET
+    window_ns: int = 0  # grace window
+    grace_ended_at: int = UNSET
+    pull_until: int = UNSET  # time limit of its PULLs
+    merge_at: int = UNSET
+    pulls: dict[int, PullRecord] = {}  # by learner
+    here: dict[int, Contribution] = {}  # arrived fragments by learner
+    guarded: list[int] = []  # learners refused by a guard: they count toward K, and are not asked again
+    left_out: dict[int, str] = {}  # reasons for absent learners
+    merging: list[int] = []  # contributors, from MERGING on
+    weights: list[float] = []  # of these
+    stuck_since: int = UNSET  # when it lost its quorum; the time limit of unanswered PULLs starts then
+    enough_at: int = UNSET  # when K fragments had arrived
+    kept_bases: list[int] = []  # versions that its merge keeps for reservations
+    options: dict[str, Any] = {}  # settings of its merge that are recorded only where they act
+
+
+RECENT_STEPS = 50
+"""Number of steps for the median of durations."""
+RECENT_PULLS = 5
+"""Number of round trips that time an early PULL."""
+
+
+class Sent(msgspec.Struct, gc=False):
+    """An UPDATE that was handed to the transport, and whose version no METADATA has shown yet."""
+
+    version: int
+    at: int
+
+
+class Member(msgspec.Struct):
+    """A learner from the syncer's view. Lists are by fragment, times in ns of the syncer's clock."""
+
+    learner: int
+    process_number: int
+    incarnation: int
+    connection: int
+    connected: bool  # whether the connection counts as alive
+    base: list[int]  # from its latest METADATA or JOIN, like c_steps, n, g and healed
+    c_steps: list[int]
+    last_merged: list[int]  # version with its last merged contribution, -1 for none
+    last_merged_step: list[int]  # own step of that contribution
+    blocked: list[str]  # why it is not clean until newer METADATA: reason of a refusal or a drop
+    anew: list[int]  # above 0: it must fold the fragment anew, and has not confirmed that
+    ended: int = -1  # highest number of an ended process
+    healed: bool = False
+    quarantined: bool = False
+    last_heard: int = NEVER
+    metadata_at: int = NEVER
+    n: int = 0
+    g: int = 0
+    recent: list[int] = []  # durations of its last steps [ns]
+    median_ns: int = 0  # of these
+    step_ema: float = -1.0  # moving average of its steps [ns]; xi_step is the median of these over learners
+    pull_ema: float = -1.0  # moving average from PULL to answer [ns], -1 without one
+    send_ema: float = -1.0  # the same from an UPDATE to the METADATA with its version
+    known_seq: int = 0  # last record in the journal
+    joined_seq: int = 0  # record of its join
+    asked_again_at: int = NEVER  # last request for missing records
+    last_step: int = 0  # last own step in the journal
+    asked: dict[int, int] = {}  # times of unanswered PULLs of this incarnation, by round
+    unanswered: int = 0  # consecutive losses because of a missing answer
+    pending: dict[int, int] = {}  # waiting versions by fragment
+    in_hand: int = UNSET  # fragment at the transport
+    sent: dict[int, Sent] = {}  # sent versions that no METADATA has shown yet
+    rounds_missed: int = 0  # consecutive closed rounds without it
+    missed_why: dict[str, int] = {}  # the same by cause
+    stalled: bool = False  # METADATA too old
+    norms: dict[int, list[float]] = {}  # of its last merged contributions, by fragment
+    norm_steps: dict[int, list[int]] = {}  # own steps of these
+    opposed: int = 0  # consecutive rounds in which it opposed the others
+    poisonings: int = 0  # consecutive contributions that were refused for their content
+    suspect: bool = False  # one was refused for its content since its last merge: no peer gets its state
+    relapses: int = 0  # quarantines by the guard since its last merge
+    kept_since: int = UNSET  # own step at the start of a quarantine by the guard
+    renewal: int = 0  # number of the requested renewal of its state, 0 when that is done
+    source: str = "initial"  # starting state of its process
+    begin_seq: int = 0  # record of a later decision about it
+    recent_pulls: list[int] = []  # its last round trips from PULL to answer [ns]
+    lagging: str = ""  # far or slow, if it is pulled early
+    reserved: dict[int, Reservation] = {}  # by fragment, like the next three
+    asked_early: dict[int, tuple[int, int]] = {}  # round and time of an unanswered early PULL
+    offered: dict[int, int] = {}  # version of the last UPDATE to this incarnation
+    merged_buffered: dict[int, int] = {}  # last version with a buffered contribution of it while it was not far
+    first_number: int = UNSET  # process number of the first life of its present process
+    accounted: dict[int, tuple[int, int]] = {}  # steps and tokens that the journal has of each process, by that number
+    link_bytes: dict[int, tuple[int, tuple[int, int]]] = {}  # last merged version, and its `Update.link_bytes`
+    summaries: dict[int, tuple[int, list[float]]] = {}  # base version, and the latest summary for the trigger
+    summary_error: str = ""  # of the trigger, in place of its latest summary
+    recent_sequence_s: list[float] = []  # time for one sequence in its last steps, under a work policy
+    step_size: int = 0  # sequences of its last step, under a work policy
+    progress: float = 1.0  # share of its last step that was done by the deadline
+
+    def sample_pull(self, round_trip_ns: int) -> None:
+        """Sample the time from a PULL to its answer."""
+        self.unanswered = 0
+        self.pull_ema = ema(self.pull_ema, round_trip_ns)
+        self.recent_pulls = [*self.recent_pulls, round_trip_ns][-RECENT_PULLS:]
+
+    def sample_step(self, step_ns: int) -> None:
+        """Sample an own step: the moving average (xi_step is the median of these) and the median."""
+        self.recent.append(step_ns)
+        if len(self.recent) > RECENT_STEPS:
+            del self.recent[0]
+        self.median_ns = sorted(self.recent)[len(self.recent) // 2]
+        self.step_ema = ema(self.step_ema, step_ns)
+
+    def forget_steps(self) -> None:
+        """Forget the step times of an earlier process."""
+        self.recent = []
+        self.recent_sequence_s = []
+        self.median_ns = 0
+        self.step_ema = -1.0
+
+
+def new_member(learner: int, fragments: int) -> Member:
+    """Return an unknown learner: no process, no connection, nothing to merge."""
+    return Member(
+        learner=learner,
+        process_number=-1,
+        incarnation=0,
+        connection=UNSET,
+        connected=False,
+        base=[-1] * fragments,
+        c_steps=[0] * fragments,
+        last_merged=[-1] * fragments,
+        last_merged_step=[-1] * fragments,
+        blocked=[""] * fragments,
+        anew=[0] * fragments,
+    )
+
+
+class SyncerState(msgspec.Struct):
+    """Complete state of the syncer machine. Lists are by fragment, times in ns of the syncer's clock."""
+
+    fixed: FixedSettings
+    book: SettingsBook
+    members: dict[int, Member]  # by id, ascending
+    versions: list[int]
+    version_rounds: list[int]  # round of each version
+    merged_at: list[int]  # time of each version
+    sync_since: list[int]  # end of grace of a version that was not handed to a transport yet, otherwise UNSET
+    outer_revision: list[int]  # settings revision of the outer state
+    rules: int = 0  # revision of the protocol's rules (`workbench.protocol.rules`)
+    incarnation: int = 0
+    epoch: int = 0
+    seq: int = 0
+    clock: tuple[int, ...] = ()
+    known_seq: dict[int, int] = {}  # last record in the journal of processes other than learners
+    changed_seq: int = 0  # record of the last change of settings
+    rounds: dict[int, Round] = {}  # in flight, by t, ascending
+    opened_t: int = 0  # last opened round
+    next_t: int = 1  # of the next round, like next_p
+    next_p: int = 0
+    closed_below: int = 1  # oldest round that is not closed
+    merges: int = 0
+    began: bool = False  # whether rounds may open
+    start_until: int = UNSET  # start limit
+    short_since: int = UNSET  # start of a lack of learners before rounds begin
+    next_beat: int = 0
+    xi_quorum: float = 0.0  # moving average [ns], like xi_sync; known after the first sample
+    xi_sync: float = 0.0
+    xi_quorum_known: bool = False
+    xi_sync_known: bool = False
+    transfers: dict[int, Transfer] = {}  # states on their way, by joiner
+    transfer_serial: int = 0  # number of the last request
+    snapshot: Snapshotting | None = None  # in progress
+    snapshot_wanted: str = ""  # author of a request for another one
+    snapshot_serial: int = 0  # number of the last started one
+    snapshot_done: int = -1  # newest complete one, -1 for none
+    snapshot_steps: dict[int, int] = {}  # own steps of the learners in it
+    snapshot_at: int = 0  # start of the last one
+    snapshot_merges: int = 0  # `rounds_done` at that time
+    resumed_from: int = -1  # snapshot to which this epoch returned, -1 for none
+    added: list[int] = []
+    removed: list[int] = []  # learners that are gone for good
+    shares: dict[int, int] = {}  # micro-batches of a step by learner, for a constant global batch
+    quorum_lost: bool = False  # fewer than K learners can become ready
+    anew_serial: int = 0  # number of the last request to fold anew
+    ending: str = ""  # reason of the end
+    ending_until: int = UNSET  # time limit for the learners to leave
+    finished: bool = False
+    wake_at: int = UNSET
+    began_at: int = UNSET  # start of rounds, for runs with a budget; so are the next two
+    tokens_made: int = 0  # of all steps
+    loss_reached: bool = False  # an evaluation has reached the target loss
+    declined: int = 0  # rounds that the trigger closed without a merge
+    assignments: dict[int, Assignment] = {}  # of the work policy, by learner
+    work_error: str = ""  # its last recorded error
+
+    @property
+    def rounds_done(self) -> int:
+        """Rounds that count towards ``rounds``."""
+        return self.merges + self.declined
+
+    def member(self, learner: int) -> Member:
+        """Return a learner, which is added if it is unknown."""
+        if learner not in self.members:
+            self.members[learner] = new_member(learner, self.fixed.fragments)
+            self.members = dict(sorted(self.members.items()))
+        return self.members[learner]
+
+    def open_round(self, t: int, p: int, revision: int, now: int) -> None:
+        """Add (t, p) to the table with the current arithmetic settings, which have this revision."""
+        fresh_outer = self.outer_revision[p] < self.book.outer_since
+        self.rounds[t] = Round(t, p, RoundState.OPEN, revision, self.book.merge, fresh_outer, now)
+
+    def sample_quorum(self, wait_ns: int) -> None:
+        """Sample xi_quorum: from the first ready learner to the K-th."""
+        self.xi_quorum = _sampled(self.xi_quorum, wait_ns, self.xi_quorum_known)
+        self.xi_quorum_known = True
+
+    def sample_sync(self, sync_ns: int) -> None:
+        """Sample xi_sync: from the end of grace to the UPDATE's hand-over to the transport."""
+        self.xi_sync = _sampled(self.xi_sync, sync_ns, self.xi_sync_known)
+        self.xi_sync_known = True
+
+    def closed_for(self, member: Member) -> int:
+        """Return the oldest round that a learner with a lead must not count as closed by a message's header.
+
+        A heartbeat overtakes an UPDATE on a slow link. The learner would step on, and the fold overwrite those steps.
+        """
+        lead = self.book.learner.lead
+        if lead is None or self.rules < LEAD_AWAITS_UPDATE:
+            return self.closed_below
+        if self.fixed.fold_at == "due" and lead < self.fixed.overlap:  # the fold needs steps beyond the lead
+            return self.closed_below
+        versions = zip(member.base, self.versions, self.version_rounds, strict=True)
+        return min([self.closed_below, *(t for base, version, t in versions if 0 <= base < version)])
+
+    def renew_closed_below(self) -> None:
+        """Update the oldest round that is not closed."""
+        self.closed_below = min(self.rounds, default=self.next_t)
+
+
+def _sampled(average: float, sample: float, known: bool) -> float:
+    return average + EMA_FACTOR * (sample - average) if known else float(sample)
+
+
+def shift(state: SyncerState, gap: int, heard_least: int = NEVER) -> None:
+    """Shift all times by ``gap`` after this process was suspended (docs/protocol.md, "Suspended processes").
+
+    No learner counts as last heard of before ``heard_least``: messages that arrived meanwhile are handled before any
+    timeout.
+    """
+
+    def moved(at: int) -> int:
+        return at if at in (UNSET, NEVER) else at + gap
+
+    def move(one: Any, *names: str) -> None:
+        for name in names:
+            setattr(one, name, moved(getattr(one, name)))
+
+    move(state, "start_until", "short_since", "ending_until", "next_beat", "snapshot_at")
+    if state.snapshot is not None:
+        move(state.snapshot, "started_at")
+    for transfer in state.transfers.values():
+        move(transfer, "asked_at")
+    state.merged_at = [moved(at) for at in state.merged_at]
+    state.sync_since = [moved(at) for at in state.sync_since]
+    for member in state.members.values():
+        move(member, "last_heard", "metadata_at", "asked_again_at")
+        member.last_heard = max(member.last_heard, heard_least)
+        member.asked = {t: moved(at) for t, at in member.asked.items()}
+        member.asked_early = {p: (t, moved(at)) for p, (t, at) in member.asked_early.items()}
+        for reservation in member.reserved.values():
+            move(reservation, "sent_at")
+        for sent in member.sent.values():
+            move(sent, "at")
+    for round_ in state.rounds.values():
+        move(round_, "opened_at", "first_ready_at", "quorum_at", "grace_ended_at", "pull_until", "merge_at")
+        move(round_, "stuck_since", "enough_at")
+        for pull in round_.pulls.values():
+            move(pull, "sent_at")
+
+
+class Transfer(msgspec.Struct):
+    """Transfer of a peer's state to a joiner."""
+
+    joiner: int
+    incarnation: int
+    number: int = UNSET  # of the current request
+    donor: int = UNSET  # learner that was asked, UNSET while waiting for a snapshot
+    tried: list[int] = []  # learners that were asked before
+    stamp: list[int] = []  # versions at the time of the request
+    asked_at: int = UNSET  # time of the request, later that of sending the state to the joiner [ns]
+    relayed: bool = False  # whether the state was sent to the joiner
+    handle: int = UNSET  # its payload until it has arrived
+
+
+class Part(msgspec.Struct):
+    """Participant of a snapshot: its received MARKERs, and its state."""
+
+    incarnation: int
+    marked: list[bool] = msgspec.field(default_factory=lambda: [False, False])
+    kept: bool = False
+    seq: int = UNSET
+    step: int = UNSET
+    base: list[int] = []
+    digest: int = 0
+    nbytes: int = 0
+    facts: dict[str, Any] = {}
+
+
+class Snapshotting(msgspec.Struct):
+    """A snapshot in progress."""
+
+    number: int
+    seq: int  # record of the syncer's own state
+    started_at: int  # [ns]
+    manifest: dict[str, Any]  # the syncer's part, from `snapshots.manifest_of`
+    parts: dict[int, Part] = {}  # participants that are not lost
+    # headers of messages from before their channel's MARKER that came after the syncer's state
+    in_flight: list[dict[str, Any]] = []
+    handles: list[int] = []  # payloads of the parts
+    writing: bool = False
+
+
+LATE_WAKE_NS = 500_000_000
+"""Delay of a wake-up above which the process counts as suspended (docs/protocol.md, "Suspended processes")."""
+
+
+class SyncerCore:
+    """State, time, and the actions for the current input."""
+
+    __slots__ = ("now", "out", "state")
+
+    def __init__(self, state: SyncerState) -> None:
+        self.state = state
+        self.now = 0
+        self.out: list[Action] = []
+
+    def record(self, kind: Kind, cause: tuple[int, int] | None = None, **columns: Any) -> int:
+        """Make the syncer's next record, written before any later action; return its seq."""
+        state = self.state
+        state.seq += 1
+        state.clock = ticked(state.clock, SYNCER, state.seq)
+        made = Record(
+            kind, SYNCER, state.incarnation, state.seq, self.now, state.clock, cause, epoch=state.epoch, **columns
+        )
+        self.append([made])
+        return state.seq
+
+    def append(self, records: list[Record]) -> None:
+        """Write ``records`` to the journal before everything that follows."""
+        if self.out and type(self.out[-1]) is Append:
+            self.out[-1].records.extend(records)
+        else:
+            self.out.append(Append(list(records)))
+
+    def hear(self, clock: tuple[int, ...]) -> None:
+        """Update the clock at a receive: elementwise maximum."""
+        self.state.clock = merged(self.state.clock, clock)
+
+    def tell(self, member: Member, kind: Callable[..., Message], bulk: bool = False, **fields: Any) -> None:
+        """Send a learner a message of a kind; the fields that all messages have are filled in here."""
+        state, acked = self.state, member.known_seq
+        common = {"acked": acked, "closed_below": state.closed_for(member), "clock": state.clock}
+        message = kind(incarnation=member.incarnation, **common, **fields)
+        self.out.append(Send(member.connection, BULK if bulk else CONTROL, message))
+
+    def dismiss(self, connection: int, reason: str, acked: int = 0) -> None:
+        """Send away a process that is not wanted."""
+        self.out.append(
+            Send(
+                connection,
+                CONTROL,
+                End(
+                    incarnation=-1,
+                    reason=reason,
+                    acked=acked,
+                    closed_below=self.state.closed_below,
+                    clock=self.state.clock,
+                ),
+            )
+        )
+
+    def possible(self) -> list[Member]:
+        """Return the learners that may count toward a quorum: connected and not quarantined."""
+        return [m for m in self.state.members.values() if m.connected and not m.quarantined]

@@ -1,0 +1,217 @@
+"""Transfer of a peer's state to a joining learner (docs/protocol.md, "State of a joining learner").
+
+The syncer asks on behalf of the joiner, because it knows the healed learners. The state must have at least the syncer's
+versions. No snapshot starts during a transfer.
+"""
+
+from __future__ import annotations
+
+from workbench.protocol.actions import Release
+from workbench.protocol.messages import Beat, Begin, CopyAsked, Join, PeerState, StateCopy, StateUnusable
+from workbench.protocol.records import FOREVER, UNSET, Kind, process_of
+from workbench.protocol.rules import STATES_HEAL
+from workbench.protocol.syncer.state import Member, SyncerCore, Transfer
+
+
+def choose_source(core: SyncerCore, member: Member, message: Join | None) -> None:
+    """Choose the starting state of a process before its WELCOME; without a JOIN it was declared lost."""
+    state = core.state
+    waits = member.source == "peer"
+    member.source = "initial"
+    if message is not None:
+        if message.restored >= 0 and not message.has_state:
+            if message.restored == state.resumed_from and message.n == member.last_step:
+                member.source = "own"
+                return
+            count = len(message.base)  # this run has passed that snapshot
+            message.base, message.c_steps, message.c_tokens = [-1] * count, [0] * count, [0] * count
+            message.g, message.healed = 0, False
+        waits = not message.has_state or message.awaiting
+    if waits and state.fixed.recovery == "peer" and state.rounds_done > 0:
+        member.source = "peer" if _donors(core, member.learner, []) else _without_peer(core, member.learner)
+
+
+def _without_peer(core: SyncerCore, learner: int) -> str:
+    return "snapshot" if learner in core.state.snapshot_steps else "initial"
+
+
+def begin(core: SyncerCore, member: Member) -> None:
+    """Ask a peer, after the joiner's WELCOME."""
+    if member.source == "peer":
+        transfer = core.state.transfers[member.learner] = Transfer(member.learner, member.incarnation)
+        _ask_next(core, transfer)
+
+
+def _donors(core: SyncerCore, joiner: int, tried: list[int]) -> list[Member]:
+    """Return the peers that can give their state: first those with all current versions, then by speed.
+
+    A learner with a refused contribution since its last merge is left out, because its whole state may be bad.
+    """
+    state = core.state
+    suspects = [m.learner for m in state.members.values() if m.suspect] if state.rules >= STATES_HEAL else []
+    able = [
+        m
+        for m in state.members.values()
+        if m.connected
+        and m.healed
+        and not m.stalled
+        and not m.quarantined
+        and m.learner not in (joiner, *tried, *suspects)
+    ]
+
+    def rank(member: Member) -> tuple[bool, bool, float, int]:
+        behind = any(base < version for base, version in zip(member.base, state.versions, strict=True))
+        return bool(member.lagging), behind, member.step_ema, member.learner
+
+    return sorted(able, key=rank)
+
+
+def _ask_next(core: SyncerCore, transfer: Transfer) -> None:
+    """Ask the next peer; during a snapshot, wait until it is taken (not until it is on disk)."""
+    state = core.state
+    _let_go(core, transfer)
+    transfer.donor, transfer.relayed, transfer.asked_at = UNSET, False, core.now
+    if state.snapshot is not None and not state.snapshot.writing:
+        return
+    donors = _donors(core, transfer.joiner, transfer.tried)
+    if not donors:
+        _give_up(core, transfer)
+        return
+    donor = donors[0]
+    state.transfer_serial += 1
+    transfer.number, transfer.donor, transfer.stamp = state.transfer_serial, donor.learner, list(state.versions)
+    for p, reservation in donor.reserved.items():  # newer versions are withheld from it
+        transfer.stamp[p] = reservation.base_version
+    transfer.tried.append(donor.learner)
+    origin = core.record(
+        Kind.STATE_ASKED,
+        peer=process_of(donor.learner),
+        value=float(transfer.number),
+        detail={"joiner": process_of(transfer.joiner), "stamp": list(transfer.stamp)},
+    )
+    stamp = list(transfer.stamp)
+    core.tell(donor, CopyAsked, number=transfer.number, joiner=transfer.joiner, stamp=stamp, origin=origin)
+
+
+def _give_up(core: SyncerCore, transfer: Transfer) -> None:
+    """Let the joiner start without a peer's state, because no peer is left."""
+    state = core.state
+    del state.transfers[transfer.joiner]
+    member = state.members[transfer.joiner]
+    member.source = _without_peer(core, transfer.joiner)
+    member.begin_seq = core.record(
+        Kind.STATE_UNAVAILABLE, peer=process_of(transfer.joiner), value=float(transfer.number), reason=member.source
+    )
+    tell_to_begin(core, member)
+
+
+def still_waits(core: SyncerCore, member: Member) -> None:
+    """Handle a joiner that still waits: without a running transfer our BEGIN was lost, so send it again."""
+    if member.learner not in core.state.transfers and member.source != "peer":
+        tell_to_begin(core, member)
+
+
+def tell_to_begin(core: SyncerCore, member: Member) -> None:
+    origin = max(member.begin_seq, member.joined_seq)
+    core.tell(member, Begin, source=member.source, snapshot=core.state.snapshot_done, origin=origin)
+
+
+def copied(core: SyncerCore, member: Member) -> None:
+    """Acknowledge a copy's boundary at once, because its donor may be idle."""
+    if member.connected:
+        core.tell(member, Beat)
+
+
+def copy_came(core: SyncerCore, member: Member, message: StateCopy) -> None:
+    """Pass a peer's state on to its joiner, if that still waits; a state that did not arrive whole is dropped."""
+    state = core.state
+    transfer = next(
+        (t for t in state.transfers.values() if t.number == message.number and t.donor == member.learner), None
+    )
+    if transfer is None or transfer.relayed:
+        core.out.append(Release(message.handle))
+        return
+    if message.handle < 0:
+        _ask_next(core, transfer)
+        return
+    joiner = state.members[transfer.joiner]
+    transfer.relayed, transfer.handle, transfer.asked_at = True, message.handle, core.now
+    origin = core.record(
+        Kind.STATE_SENT,
+        cause=(process_of(member.learner), message.origin),
+        peer=process_of(joiner.learner),
+        value=float(message.number),
+        version=message.copied,
+        digest=message.digest,
+        detail={"donor": process_of(member.learner), "bytes": message.nbytes},
+    )
+    given = {name: getattr(message, name) for name in ("number", "copied", "digest", "nbytes", "handle")}
+    core.tell(joiner, PeerState, bulk=True, donor=process_of(member.learner), origin=origin, **given)
+
+
+def unusable(core: SyncerCore, member: Member, message: StateUnusable) -> None:
+    """Ask the next peer, because a transferred state was incomplete or not finite."""
+    for transfer in list(core.state.transfers.values()):
+        if transfer.number == message.number and member.learner in (transfer.joiner, transfer.donor):
+            _ask_next(core, transfer)
+
+
+def ended(core: SyncerCore, joiner: int) -> None:
+    """End the transfer of a joiner that has its state, or is gone."""
+    transfer = core.state.transfers.pop(joiner, None)
+    if transfer is not None:
+        _let_go(core, transfer)
+
+
+def adopted(core: SyncerCore, member: Member) -> None:
+    """Note that a joiner has recorded its starting state."""
+    member.source = "initial"
+    ended(core, member.learner)
+
+
+def renewed(core: SyncerCore, member: Member) -> None:
+    """Get a peer's moments for a learner that has replaced its state."""
+    ended(core, member.learner)
+    if member.connected and core.state.fixed.recovery == "peer":
+        able = _donors(core, member.learner, [])
+        member.source = "peer" if able else _without_peer(core, member.learner)
+        begin(core, member)
+
+
+def lost(core: SyncerCore, learner: int) -> None:
+    """Handle a lost learner: its own transfer ends, and joiners that wait for its state ask the next peer."""
+    ended(core, learner)
+    gives_none(core, learner)
+
+
+def gives_none(core: SyncerCore, learner: int) -> None:
+    """Ask the next donor, because a learner is gone or its state is invalid."""
+    for transfer in list(core.state.transfers.values()):
+        if transfer.donor == learner and not transfer.relayed:
+            _ask_next(core, transfer)
+
+
+def snapshot_over(core: SyncerCore) -> None:
+    """Start the transfers that waited for a snapshot."""
+    for transfer in list(core.state.transfers.values()):
+        if transfer.donor == UNSET:
+            _ask_next(core, transfer)
+
+
+def expire(core: SyncerCore) -> None:
+    """Ask the next peer after a timeout of donor or joiner."""
+    for transfer in list(core.state.transfers.values()):
+        if transfer.donor != UNSET and core.now - transfer.asked_at >= core.state.fixed.state_limit_ns:
+            _ask_next(core, transfer)
+
+
+def wake_at(core: SyncerCore) -> int:
+    """Return when the next transfer times out."""
+    limit = core.state.fixed.state_limit_ns
+    return min((t.asked_at + limit for t in core.state.transfers.values() if t.donor != UNSET), default=FOREVER)
+
+
+def _let_go(core: SyncerCore, transfer: Transfer) -> None:
+    if transfer.handle != UNSET:
+        core.out.append(Release(transfer.handle))
+        transfer.handle = UNSET

@@ -1,0 +1,113 @@
+"""UPDATEs and notices to learners, with one waiting version for each fragment, and one rule to send again."""
+
+from __future__ import annotations
+
+from workbench.protocol.messages import Notice, Update
+from workbench.protocol.records import UNSET, Kind, ema, process_of
+from workbench.protocol.settings import SECOND
+from workbench.protocol.syncer.state import Member, Sent, SyncerCore
+
+
+def broadcast(core: SyncerCore, p: int, grace_ended_at: int) -> None:
+    """Send the new version of ``p`` to every connected learner, merged or not."""
+    state = core.state
+    connected = [m.learner for m in state.members.values() if m.connected]
+    state.sync_since[p] = grace_ended_at if connected else UNSET
+    for learner in connected:
+        enqueue(core, state.members[learner], p)
+
+
+def enqueue(core: SyncerCore, member: Member, p: int) -> None:
+    """Queue the current version of ``p`` for the learner; it replaces an older waiting one."""
+    if is_withheld(core, member, p):
+        member.pending.pop(p, None)
+        return
+    member.pending[p] = core.state.versions[p]
+    pump(core, member)
+
+
+def is_withheld(core: SyncerCore, member: Member, p: int) -> bool:
+    """Return whether the learner must stay on its base, because work on that may still be merged."""
+    return p in member.reserved and member.reserved[p].base_version < core.state.versions[p]
+
+
+def pump(core: SyncerCore, member: Member) -> None:
+    """Hand the next waiting UPDATE to the transport, which takes one at a time."""
+    if member.in_hand != UNSET or not member.pending or not member.connected:
+        return
+    state = core.state
+    p = next(iter(member.pending))
+    version = member.pending.pop(p)
+    member.in_hand = p
+    member.offered[p] = version
+    anew = member.anew[p]
+    was_buffered = member.merged_buffered.get(p) == member.last_merged[p]
+    merged_version, link_bytes = member.link_bytes.get(p, (UNSET, None))
+    origin = core.record(
+        Kind.UPDATE_SENT,
+        peer=process_of(member.learner),
+        fragment=p,
+        version=version,
+        round=state.version_rounds[p],
+        value=1.0 if anew else 0.0,
+    )
+    core.tell(
+        member,
+        Update,
+        bulk=True,
+        fragment=p,
+        version=version,
+        round=state.version_rounds[p],
+        last_merged=member.last_merged[p],
+        last_merged_step=member.last_merged_step[p],
+        anew=anew,
+        origin=origin,
+        renewal=member.renewal,
+        # the steps that it keeps were made before these versions, so the bound holds for them too
+        carry=was_buffered and version - member.last_merged[p] < state.book.policy.max_staleness,
+        link_bytes=link_bytes if merged_version == version else None,
+    )
+
+
+def handed(core: SyncerCore, connection: int, p: int, version: int) -> None:
+    """Note that the transport took an UPDATE; the first one of a version ends the sync time of its round."""
+    state = core.state
+    for member in state.members.values():
+        if member.connection == connection and member.connected and member.in_hand == p:
+            member.in_hand = UNSET
+            member.sent[p] = Sent(version, core.now)
+            if version == state.versions[p] and state.sync_since[p] != UNSET:
+                state.sample_sync(core.now - state.sync_since[p])
+                state.sync_since[p] = UNSET
+            pump(core, member)
+            return
+
+
+def seen(core: SyncerCore, member: Member) -> None:
+    """Handle the bases in a METADATA: their versions have arrived; missing ones are sent again unless in flight."""
+    state = core.state
+    for p in list(member.sent):
+        sent = member.sent[p]
+        if member.base[p] >= sent.version and not member.anew[p]:
+            member.send_ema = ema(member.send_ema, core.now - sent.at)
+            del member.sent[p]
+    for p, version in enumerate(state.versions):
+        if (member.base[p] < version or member.anew[p]) and not _on_its_way(core, member, p, version):
+            enqueue(core, member, p)
+
+
+def _on_its_way(core: SyncerCore, member: Member, p: int, version: int) -> bool:
+    if p in member.pending or member.in_hand == p:
+        return True
+    sent = member.sent.get(p)
+    if sent is None or sent.version != version:
+        return False
+    patience = 2 * (member.send_ema if member.send_ema >= 0 else SECOND)
+    return core.now - sent.at < patience
+
+
+def notify(core: SyncerCore, t: int) -> None:
+    """Tell every connected learner that a round was closed without an update."""
+    for member in core.state.members.values():
+        if member.connected:
+            core.tell(member, Notice, round=t)

@@ -1,0 +1,355 @@
+"""`what_if`: rerun a recorded run with something changed."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property, partial
+from pathlib import Path
+from typing import Any
+
+import xarray as xr
+
+from workbench.config import RunConfig
+from workbench.config.load import asked
+from workbench.datasets import open_text
+from workbench.datasets.prepare import inherit_data_files
+from workbench.errors import ConfigError
+from workbench.faults.kinds import Fault
+from workbench.protocol.events import SettingsAsked
+from workbench.replay.environment import admit_parts, check_data, prepare_replay
+from workbench.replay.what_if.changes import (
+    ARITHMETIC,
+    SCHEDULE,
+    Changes,
+    ChildFaults,
+    changes_of,
+    check_alone,
+    check_live,
+    fault_words,
+    needs_simulation,
+    plan_of,
+)
+from workbench.replay.what_if.durations import KeyedTimes, Measured, posted
+from workbench.replay.what_if.fork import assemble
+from workbench.replay.what_if.parent import Branch, Parent, read_parent
+from workbench.replay.what_if.recompute import WHO, Cut, NotHeard, Present, Retelling, learners_at
+from workbench.replay.what_if.renumbering import PutIn, Renumbered, Turn, in_force, openings, turn_of
+from workbench.replay.what_if.result import (
+    RunWriter,
+    WhatIf,
+    answering,
+    calibrated,
+    header_of,
+    numbers_of,
+    unlike,
+    words_of,
+)
+from workbench.replay.what_if.simulation import from_start, go_on, patience_of
+from workbench.replay.what_if.twin import TwinTimes, at_recorded_times
+from workbench.tape import open_tape
+from workbench.tape.run_files import folder_of
+from workbench.tape.run_folder import check_free, next_folder
+from workbench.training.frozen_file import check_frozen
+from workbench.training.program import TrainingProgram
+from workbench.virtual.jax_backend import InMemory, Numbers
+from workbench.virtual.world import World
+
+__all__ = ["WhatIf", "what_if"]
+
+Progress = Callable[[int, int], None]
+"""Function that takes (merges done, merges of the run)."""
+
+
+def what_if(
+    run: str | Path | xr.DataTree,
+    changes: Mapping[str, Any] | None = None,
+    /,
+    *,
+    seeds: int = 1,
+    from_round: int | None = None,
+    without: Sequence[int | str] = (),
+    moved: Mapping[int, float] | None = None,
+    added: Sequence[Fault] = (),
+    resimulate: bool = False,
+    out: str | Path | None = None,
+    path: str = "",
+    progress: Progress | None = None,
+    trust: Any = False,
+    **values: Any,
+) -> WhatIf:
+    """Rerun a recorded run with something changed; the answer is a run of its own.
+
+    Changes of arithmetic (merge, weights, outer optimiser, fold, inner.rate) keep the schedule of the tape and
+    recompute everything, or everything from a round on: one exact answer. Changes of the schedule (quorum, grace, …, a
+    fault removed, moved or added) run the machines on the recorded inputs up to the first record that differs. From
+    there on virtual time takes over, with the tape's durations by key, and draws where it has none.
+
+    With ``method=`` the answer is a virtual twin: that method runs from the start on the recorded step times, links and
+    failures. ``period``, ``fragments``, ``overlap`` and ``inner.optimizer`` can then change too.
+
+    Parameters
+    ----------
+    run : path or xarray.DataTree
+        Run folder, tape, or an open tape.
+    changes, **values
+        Keys of the configuration with their new values; dotted ones in ``changes``.
+    seeds : int
+        Children with draws of their own; an arithmetic answer has one, whatever is asked for.
+    from_round : int, optional
+        The change acts from the opening of this round on (the one that counts, where a resume took rounds back). It is
+        a change of the settings that were in force then. Faults have times of their own.
+    without : sequence of int or str
+        Faults to remove: numbers, kinds (``"kill"``) or kinds at a learner (``"kill:2"``). ``"end"`` and ``"end:2"``
+        keep processes running that ended without an injected fault.
+    moved : mapping of int to float, optional
+        Fault by number to the time at which it strikes instead [s from the start of rounds].
+    added : sequence of Fault, optional
+        Faults to add; their times count from the start of rounds.
+    resimulate : bool
+        Simulate from the start, whatever is changed. Without a change this tests the timing model: ``calibration``
+        compares the merges with the parent's.
+    out : path, optional
+        Folder of the child, or of ``seed-0``, ``seed-1``, … with several seeds; by default the next free one below
+        ``runs/``.
+    path : str, optional
+        Folder of the parent, if ``run`` is an open tape.
+    progress : callable, optional
+        Called repeatedly with (merges done, merges of the run).
+    trust : bool, function or list of functions
+        Allows functions that are stored with the run to be executed; see `workbench.replay`.
+
+    Raises
+    ------
+    TapeError
+        There is no tape, or it lacks what the question needs.
+    ConfigError
+        A change that no tape can answer for, or an unknown key, value or fault.
+    StorageFull, KeyboardInterrupt
+        On a full disk, or on Ctrl-C. Finished children are named, the rest is removed.
+    """
+    folder = next_folder("what-if") if out is None else Path(out)
+    check_free(folder)
+    parent = read_parent(run, path)
+    admit_parts(parent.tape, trust)
+    wanted = changes_of(in_force(parent, from_round), asked({**(changes or {}), **values}))
+    if seeds < 1:
+        raise ConfigError(f"seeds = {seeds}; allowed: from 1")
+    faults = ChildFaults.of(parent, without, moved or {}, added)
+    if from_round is not None:
+        last = max((t for _, t in openings(parent.records)), default=-1)
+        check_live(wanted.values, from_round, last)
+        check_alone(wanted.values, faults.is_changed, resimulate)
+    question = _Question(parent, wanted, faults, from_round, resimulate, seeds, progress)
+    with answering(folder) as question.whole:
+        return question.answer(folder)
+
+
+@dataclass
+class _Question:
+    parent: Parent
+    wanted: Changes
+    faults: ChildFaults
+    from_round: int | None
+    resimulate: bool
+    seeds: int
+    progress: Progress | None
+    used: Counter[str] = field(default_factory=Counter)
+    drawn: Counter[str] = field(default_factory=Counter)
+    present: dict[int, Present] = field(default_factory=dict)  # learners at the branch
+    unheard: bool = False
+    said: int = -1  # merges at the last call of ``progress``
+    whole: list[Path] = field(default_factory=list)  # finished children
+
+    def answer(self, out: Path) -> WhatIf:
+        """Make the children and compare them with the parent."""
+        prepare_replay(self.parent.tape)
+        text = open_text(self.parent.config.data, folder_of(self.parent.tape))
+        check_data(self.parent.tape, text)
+        self.program = TrainingProgram(self.config, text)
+        check_frozen(self.program.frozen, self.parent.header)
+        if self._is_new_from_start():
+            return self._simulated(out)
+        told, branch = self._retold()
+        if branch is None:
+            self._keep(out, told)
+            return self._outcome(self._asked(), None)
+        try:
+            self.present = learners_at(self.parent, told, branch, self._times(0, told).measured.offsets)
+        except NotHeard:
+            self.unheard = True
+            return self._simulated(out)
+        self._make_children(out, partial(self._go_on, told, branch))
+        return self._outcome(SCHEDULE, branch)
+
+    def _simulated(self, out: Path) -> WhatIf:
+        self._make_children(out, self._start_again)
+        return self._outcome(SCHEDULE, None)
+
+    def _retold(self) -> tuple[Retelling, Branch | None]:
+        """Recompute the tape up to its branch; a change of arithmetic, or a numeric fault, may have none."""
+        if self._asked() == ARITHMETIC and (self.faults.removed or self.turn is not None):
+            put_in = None if self.turn is None else PutIn(self.parent.records, self.turn, self.wanted.values)
+            renumbered = Renumbered(self.parent.records, self.faults.removed, put_in)
+            told = Retelling(self.parent, self.config, self._numbers(), renumbered=renumbered)
+            if told.run(self._say) is None:
+                return told, None
+        asked = (self.turn, self.wanted.values) if self.turn is not None else None
+        told = Retelling(self.parent, self.config, self._numbers(), self.faults.cut_ns, asked)
+        return told, told.run(self._say)
+
+    def _numbers(self) -> Numbers:
+        return Numbers(self.config, self.program, InMemory(self.config.snapshots_kept))
+
+    @cached_property
+    def turn(self) -> Turn | None:
+        """Place from which a change from a round on acts."""
+        return None if self.from_round is None else turn_of(self.parent, self.from_round)
+
+    @property
+    def config(self) -> RunConfig:
+        """Configuration at the start of the child; a change from a round on is requested when that round opens."""
+        return self.parent.config if self.from_round is not None else self.wanted.config
+
+    def _asked(self) -> str:
+        if self.resimulate or (self.faults.cut_ns is not None and not self.faults.are_numeric):
+            return SCHEDULE
+        return self.wanted.kind
+
+    def _is_new_from_start(self) -> bool:
+        late = any(fault.kind == "late" for fault in self.faults.added)
+        is_asked = self.resimulate or (self.from_round is None and self.wanted.from_start)
+        return is_asked or self.unheard or late or needs_simulation(self.parent.config)
+
+    def _say(self, merges: int) -> None:
+        if self.progress is not None and merges != self.said:
+            self.said = merges
+            self.progress(merges, self.wanted.config.rounds)
+
+    # the children
+
+    def _make_children(self, out: Path, make: Callable[[Path, int], None]) -> None:
+        for seed in range(self.seeds):
+            path = out if self.seeds == 1 else out / f"seed-{seed}"
+            make(path, seed)
+            self.whole.append(path)
+
+    def _keep(self, path: Path, told: Retelling) -> None:
+        """Write the answer that keeps the schedule of the tape."""
+        clock = str(self.parent.header.get("clock", "virtual"))
+        writer = self._writer(path, clock, self._lineage(None, self._asked(), len(told.records), 0))
+        writer.take(told.log)
+        writer.close(bool(self.parent.header["closed"]))
+        self.whole.append(path)
+
+    def _go_on(self, told: Retelling, branch: Branch, path: Path, seed: int) -> None:
+        """Simulate what comes after a branch."""
+        writer = self._writer(path, "virtual", self._lineage(branch, SCHEDULE, branch.event, seed))
+        writer.take(told.log)
+        times = self._times(seed, told)
+        coming = plan_of(self.faults.kept, self.faults.added, branch.time_ns - 1, self.config.learners)
+        struck = [s for s in self.faults.kept if s.time_ns < branch.time_ns]
+        cut = Cut(branch, self.present, struck, self.faults.ends, coming)
+        world = assemble(self.parent, told, cut, times, writer.append, alone=seed == self.seeds - 1)
+        self._finish(world, writer, times)
+
+    def _start_again(self, path: Path, seed: int) -> None:
+        """Simulate the whole run."""
+        writer = self._writer(path, "virtual", self._lineage(None, SCHEDULE, 0, seed))
+        times = self._times(seed)
+        kept = at_recorded_times(self.faults.kept) if self.wanted.is_twin else self.faults.kept
+        coming = plan_of(kept, self.faults.added, -1, self.config.learners)
+        ends = [end for end in self.faults.ends if end.learner < self.config.learners]
+        world = from_start(self.parent, self._numbers(), times, coming, ends, writer.append, self.wanted.is_twin)
+        if self.turn is not None:
+            world.at(self.turn.time_ns, world.ask, (SettingsAsked(dict(self.wanted.values), WHO),))
+        self._finish(world, writer, times)
+
+    def _writer(self, path: Path, clock: str, lineage: dict[str, Any]) -> RunWriter:
+        writer = RunWriter(path, self.config, header_of(self.parent, self.config, self.program, clock, lineage))
+        if parent := folder_of(self.parent.tape):
+            inherit_data_files(parent, path)
+        return writer
+
+    def _finish(self, world: World, writer: RunWriter, times: KeyedTimes) -> None:
+        # another method may wait out an outage in which the parent went on merging
+        patience_ns = patience_of(self.parent) + self.wanted.is_twin * self.parent.ended_ns
+        try:
+            go_on(world, patience_ns, self._say)
+        except BaseException:
+            writer.release()
+            raise
+        writer.close()
+        self.used += times.asked
+        self.drawn += times.drawn
+
+    def _times(self, seed: int, told: Retelling | None = None) -> KeyedTimes:
+        if self.wanted.is_twin:
+            size_ratio = self.parent.config.fragments / self.config.fragments
+            return TwinTimes(self.measured, seed, self.wanted.bytes_ratio, size_ratio)
+        epoch = told.machine.state.epoch if told is not None else 0
+        return KeyedTimes(self.measured, seed, self.wanted.bytes_ratio, epoch)
+
+    @cached_property
+    def measured(self) -> list[Measured]:
+        """Durations of the tape, by epoch."""
+        mail, heard = posted(self.parent), self.parent.heard
+        parts = enumerate(self.parent.by_epoch)
+        return [Measured(part, [sent for sent in mail if sent.epoch == epoch], heard) for epoch, part in parts]
+
+    def _lineage(self, branch: Branch | None, kind: str, shared: int, seed: int) -> dict[str, Any]:
+        kept = kind == ARITHMETIC and (bool(self.faults.removed) or self.turn is not None)  # with the schedule
+        return {
+            "run_id": self.parent.header["run_id"],
+            "path": self.parent.path,
+            "generation": self.parent.generation + 1,
+            "event": self._event(branch),
+            "class": kind,
+            "shared_events": shared,
+            "recomputed": kept or (self.from_round is None and self.wanted.computes_anew),
+            "changes": dict(self.wanted.values),
+            "from_round": self.from_round,
+            "without": self.faults.gone,
+            "seed": seed,
+        }
+
+    def _event(self, branch: Branch | None) -> int | None:
+        """Return the event at which the answer leaves its parent; for a removed fault the event of its strike."""
+        if branch is None and self._is_new_from_start():
+            return 0
+        if branch is None:
+            return self.turn.event if self.turn is not None else None
+        gone = self.faults.first_gone
+        return gone if branch.before and gone is not None else branch.event
+
+    def _outcome(self, kind: str, branch: Branch | None) -> WhatIf:
+        parent, event = self.parent, self._event(branch)
+        shared = branch.event if branch is not None else len(parent.records)
+        there = event is not None and event < len(parent.records)
+        cores = str(parent.header.get("fingerprint", {}).get("visible_cores", ""))
+        real, same = parent.header.get("clock") == "real", not (self.wanted.values or self.faults.is_changed)
+        tapes = [open_tape(path) for path in self.whole]
+        return WhatIf(
+            kind=kind,
+            asked=self._asked(),
+            changes=dict(self.wanted.values),
+            without=tuple(self.faults.gone),
+            added=tuple(fault_words(fault, parent.began_ns) for fault in self.faults.added),
+            branch_event=event,
+            branch=words_of(parent.records[event], event, parent.began_ns) if there and event is not None else "",
+            shared_events=event if branch is None and event is not None else shared,
+            parent=numbers_of(parent.tape),
+            children=[numbers_of(tape) for tape in tapes],
+            runs=list(self.whole),
+            drawn=dict(self.drawn),
+            used=dict(self.used),
+            rebuilt=sum(learner.made for learner in self.present.values()),
+            differing=sum(learner.differing for learner in self.present.values()),
+            learners_per_core=parent.config.learners / int(cores) if real and cores.isdecimal() else None,
+            seeds_asked=self.seeds,
+            unlike=unlike(parent.records, tapes[0]) if same and not self.resimulate else None,
+            calibration=calibrated(parent.records, tapes) if same and self.resimulate else None,
+            from_round=self.from_round,
+            unheard=self.unheard,
+        )

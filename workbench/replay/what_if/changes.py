@@ -1,0 +1,436 @@
+"""Changes that a what-if may make to settings and faults, and how each is answered: by recomputing the tape, or by
+simulation.
+
+A change of arithmetic keeps the schedule. So records may differ in `VALUES`; any other difference is a branch.
+"""
+
+from __future__ import annotations
+
+import tomllib
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from itertools import islice
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from workbench.algorithms.codecs import encode
+from workbench.config import RunConfig, diff
+from workbench.config.combinations import ALWAYS, FIXED, has_rows
+from workbench.config.keys import METHOD, SETTINGS, live_keys, setting_of, slot_of
+from workbench.config.methods import horizon_of, method_name
+from workbench.errors import ConfigError
+from workbench.faults.active import seeded
+from workbench.faults.kinds import (
+    ENDING_KINDS,
+    LASTING_KINDS,
+    NUMBER_KINDS,
+    Fault,
+    FaultPlan,
+    kind_and_target,
+    struck_fault,
+)
+from workbench.faults.scenario import fault_of
+from workbench.protocol.records import SYNCER, Kind, Record, same
+from workbench.protocol.settings import SECOND
+from workbench.replay.what_if.parent import END, SHOWN, Ended, Parent, ends_of, ends_without
+
+ARITHMETIC, SCHEDULE = "arithmetic", "schedule"
+"""Classes of an answer: one exact run on the schedule of the tape, or virtual time from a branch on."""
+
+ARITHMETIC_KEYS = tuple(key for key, setting in SETTINGS.items() if setting.what_if == "exact")
+"""Keys that change results but not the schedule."""
+
+START_KEYS = tuple(key for key, setting in SETTINGS.items() if setting.what_if == "start")
+"""Keys whose effects no record shows, so that the answer is simulated from the start of the run."""
+
+SCHEDULE_KEYS = (*(key for key, setting in SETTINGS.items() if setting.what_if == "schedule"), *START_KEYS)
+LIVE_KEYS = tuple(key for key in live_keys() if SETTINGS[key].what_if)
+"""Keys that can change from a round on."""
+TWIN_KEYS = (
+    METHOD,
+    "period",
+    "fragments",
+    "overlap",
+    "fragmentation",
+    "pace",
+    "inner.optimizer",
+    "inner.payload",
+    "inner.gradient_delay",
+)
+"""Further keys that can change together with ``method``, since nothing of the recorded schedule is kept."""
+
+
+class Changes(NamedTuple):
+    """The changes of a question."""
+
+    config: RunConfig  # the parent's with the changes
+    values: dict[str, Any]  # keys that differ, with their new values
+    kind: str  # `ARITHMETIC` or `SCHEDULE`, according to the keys
+    from_start: bool  # the answer is simulated from the start of the run
+    bytes_ratio: float = 1.0  # new size of a contribution over the recorded one
+
+    @property
+    def is_twin(self) -> bool:
+        """Whether another method runs on the recorded speeds, links and failures."""
+        return METHOD in self.values
+
+    @property
+    def computes_anew(self) -> bool:
+        """Whether values change where the schedule does not."""
+        return any(key in ARITHMETIC_KEYS for key in self.values)
+
+
+def changes_of(parent: RunConfig, wanted: Mapping[str, Any]) -> Changes:
+    """Check and sort the changes of a configuration; `ConfigError` for one that is impossible, or not for this tape."""
+    is_twin = METHOD in wanted
+    for name in wanted:
+        if is_twin and (slot_of(name) or name) in TWIN_KEYS:
+            continue
+        setting_of(name)
+        key = slot_of(name) or name
+        if key not in (*ARITHMETIC_KEYS, *SCHEDULE_KEYS):
+            why = SETTINGS[key].why_not or "it has no influence on a recorded run"
+            why += ", unless a method is named too" if key in TWIN_KEYS else ""
+            raise ConfigError(
+                f"what-if cannot change {key}: {why}; allowed: {', '.join(ARITHMETIC_KEYS)} (exact), "
+                f"{', '.join(SCHEDULE_KEYS)} (virtual time); for {key} train another run"
+            )
+    config = parent.set(dict(wanted))
+    if config.until.epochs:
+        raise ConfigError("what-if cannot change until.epochs: a run stores them as tokens; allowed: until.tokens")
+    values = {key: new for key, (_, new) in diff(parent, config).items()}
+    if is_twin and config.inner.batch != parent.inner.batch:
+        raise ConfigError(
+            "what-if cannot switch to or from data_parallel: the tape has the step times of another batch size, and "
+            "one process has no failures of single learners; try elastic_data_parallel",
+            code="conflict",
+            key=METHOD,
+        )
+    _check_learners(parent, config)
+    if (
+        "rounds" in wanted and "rounds" in values and not config.inner.horizon
+    ):  # more merges, at the learning rates of the tape
+        config = config.set({"inner.horizon": horizon_of(parent)})
+    ratio = _payload_bytes(config.codec) / _payload_bytes(parent.codec)
+    if is_twin:
+        return Changes(config, {METHOD: method_name(wanted[METHOD]), **values}, SCHEDULE, True, ratio)
+    if needs_simulation(parent):
+        return Changes(config, values, SCHEDULE, True, ratio)
+    schedule = any(key in SCHEDULE_KEYS and not (key == "codec" and ratio == 1.0) for key in values)
+    kind = SCHEDULE if schedule else ARITHMETIC
+    return Changes(config, values, kind, any(key in START_KEYS for key in values), ratio)
+
+
+def needs_simulation(config: RunConfig) -> bool:
+    """Return whether the tape cannot be recomputed: its schedule follows the numbers, or each learner has a model."""
+    return has_rows(config.topology) or config.trigger != ALWAYS or config.work != FIXED
+
+
+def check_live(values: Mapping[str, Any], from_round: int, last_round: int) -> None:
+    """Refuse keys that cannot change from a round on, and rounds that the tape lacks (`ConfigError`)."""
+    if not 1 <= from_round <= last_round:
+        raise ConfigError(f"from_round = {from_round}; allowed: 1 to {last_round}, the last round that the tape opens")
+    for key in values:
+        if key not in LIVE_KEYS:
+            raise ConfigError(
+                f"what-if cannot change {key} from a round on: it holds for a whole run; allowed: "
+                f"{', '.join(LIVE_KEYS)}; leave from_round out"
+            )
+
+
+def check_alone(values: Mapping[str, Any], faults: bool, resimulate: bool) -> None:
+    """Refuse changes that cannot be combined with a change from a round on (`ConfigError`)."""
+    if resimulate:
+        raise ConfigError(
+            "from_round shares the tape up to a round, resimulate restarts from the beginning; leave one of the two out"
+        )
+    if faults:
+        raise ConfigError(
+            "from_round applies to settings, but faults have their own times; ask for changed faults without from_round"
+        )
+    if not values:
+        raise ConfigError("from_round without a setting that changes; name one, for example quorum=2 (--set quorum=2)")
+
+
+def _check_learners(parent: RunConfig, config: RunConfig) -> None:
+    if config.learners > parent.learners:
+        raise ConfigError(
+            f"what-if cannot make learners = {config.learners}: the tape knows the durations of {parent.learners}; "
+            f"allowed: 1 to {parent.learners}"
+        )
+    if config.learners < parent.learners and config.data.shards == "file":
+        raise ConfigError(
+            "what-if cannot change learners with data.shards = 'file': the shards would be others; allowed: "
+            f"{parent.learners}"
+        )
+
+
+def _payload_bytes(codec: str) -> int:
+    values = np.linspace(-1, 1, 4096, dtype=np.float32)
+    return int(encode(0, values, np.zeros_like(values), codec).nbytes)
+
+
+VALUES: dict[Kind, frozenset[str]] = {
+    Kind.STATE_ADOPTED: frozenset({"digest", "tokens"}),
+    Kind.RESTORED: frozenset({"digest"}),
+    Kind.STATE_LEFT: frozenset({"digest"}),
+    Kind.STATE_SENT: frozenset({"digest"}),
+    Kind.SNAPSHOT_COMPLETED: frozenset({"digest", "detail"}),
+    Kind.STEP_ENDED: frozenset({"value", "detail"}),
+    Kind.UPDATE_FOLDED: frozenset({"steps", "tokens", "value", "reason"}),
+    Kind.FRAGMENT_CAPTURED: frozenset({"steps", "tokens", "digest"}),
+    Kind.SETTING_APPLIED: frozenset({"detail"}),
+    Kind.FRAGMENT_ARRIVED: frozenset({"steps", "tokens", "digest"}),
+    Kind.FRAGMENT_BUFFERED: frozenset({"steps", "tokens", "digest"}),
+    Kind.FRAGMENT_DROPPED: frozenset({"steps", "tokens", "digest", "detail"}),
+    Kind.MERGED: frozenset({"steps", "tokens", "digest", "reason", "detail"}),
+    Kind.EVALUATED: frozenset({"value", "tokens", "detail"}),
+}
+"""Columns in which a change of arithmetic shows while the schedule is kept; other kinds have none."""
+
+_NONE: frozenset[str] = frozenset()
+
+
+def differs(recorded: Record, made: Record) -> str:
+    """Return the first column of the schedule in which two records differ, "" if there is none."""
+    if recorded == made:
+        return ""
+    if recorded.kind != made.kind:
+        return "kind"
+    values = VALUES.get(Kind(recorded.kind), _NONE)
+    for column in Record.__struct_fields__:
+        if column not in values and not same(getattr(recorded, column), getattr(made, column)):
+            return column
+    return ""
+
+
+class Struck(NamedTuple):
+    """A fault of the tape: its number, time and event there, and whether its target was present.
+
+    ``began_ns`` is the start of training, from which displayed times count; a ``skipped`` fault came due while nothing
+    ran.
+    """
+
+    number: int
+    time_ns: int
+    event: int
+    effect: bool
+    fault: Fault
+    began_ns: int = 0
+    skipped: bool = False
+
+    @property
+    def name(self) -> str:
+        """Text for people."""
+        at_s = (self.time_ns - self.began_ns) / SECOND
+        return f"{kind_and_target(self.fault)} at {at_s:.2f} s (fault {self.number})"
+
+
+def fault_words(fault: Fault, began_ns: int) -> str:
+    if fault.kind == "late":
+        return f"{kind_and_target(fault)}, started {fault.for_ns / SECOND:.2f} s later"
+    when = f"{(fault.at_ns - began_ns) / SECOND:.2f} s"
+    if fault.is_tied:
+        when = f"round {fault.at_round}" if fault.at_round >= 0 else f"merge {fault.at_merge}"
+    return f"{kind_and_target(fault)} at {when}"
+
+
+def faults_of(parent: Parent) -> list[Struck]:
+    """All faults of a tape, in order."""
+    scripted = _scripted(parent)
+    found: list[Struck] = []
+    for event, r in enumerate(parent.records):
+        if r.kind == Kind.FAULT_INJECTED:
+            own = int(r.detail.get("fault", len(found) + 1))
+            # a resume of real processes restarts the numbers of faults
+            number = own if all(s.number != own for s in found) else max(s.number for s in found) + 1
+            fault = _fault(r, number, _end_of(parent.records, event, own), parent)
+            effect = bool(r.detail.get("effect"))
+            skipped = bool(r.detail.get("skipped"))
+            found.append(Struck(number, r.time_ns, event, effect, _tied(fault, scripted), parent.began_ns, skipped))
+    return sorted(found, key=lambda s: s.time_ns)
+
+
+def _end_of(records: Sequence[Record], event: int, number: int) -> Record | None:
+    """Return the record that ends the fault of an event; None if another fault has its number before that."""
+    mine = (r for r in islice(records, event + 1, None) if r.kind in (Kind.FAULT_INJECTED, Kind.FAULT_ENDED))
+    found = next((r for r in mine if r.detail.get("fault") == number), None)
+    return found if found is not None and found.kind == Kind.FAULT_ENDED else None
+
+
+def _fault(r: Record, number: int, ended: Record | None, parent: Parent) -> Fault:
+    fault = struck_fault(r)
+    for_ns = fault.for_ns
+    if r.reason in LASTING_KINDS and ended is not None:
+        for_ns = ended.time_ns - r.time_ns
+    if r.reason in ENDING_KINDS:
+        for_ns = _back_after(r, parent.records, for_ns)
+    return replace(fault, for_ns=for_ns, seed=seeded(fault, number, parent.config.seed))
+
+
+def _back_after(r: Record, records: Sequence[Record], planned: int) -> int:
+    """Return the time from a kill to the next start, which includes the supervisor's own delay."""
+    kind = Kind.SYNCER_STARTED if r.peer == SYNCER else Kind.PROCESS_STARTED
+    for later in records:
+        mine = later.kind == kind and (r.peer == SYNCER or later.peer == r.peer)
+        if mine and later.time_ns > r.time_ns:
+            return max(1, later.time_ns - r.time_ns)
+    return planned
+
+
+def _scripted(parent: Parent) -> list[Fault]:
+    """Return the faults of the scenario that the run was started with."""
+    text = parent.header.get("faults", {}).get("scenario", "")
+    try:
+        tables = tomllib.loads(text).get("fault", []) if text else []
+        return [fault_of(table, "scenario", parent.config.learners) for table in tables]
+    except (tomllib.TOMLDecodeError, ConfigError):
+        return []  # of another version: its faults keep their time
+
+
+def _tied(fault: Fault, scripted: list[Fault]) -> Fault:
+    """Return the fault tied to its round or number of merges, if the scenario ties it, with its seed."""
+    for given in scripted:
+        if (given.kind, given.learner) == (fault.kind, fault.learner):
+            scripted.remove(given)
+            seed = given.seed if given.seed >= 0 else fault.seed
+            return replace(fault, at_round=given.at_round, at_merge=given.at_merge, seed=seed)
+    return fault
+
+
+def chosen(struck: Sequence[Struck], without: Sequence[int | str]) -> list[Struck]:
+    """Return the faults to remove: by number, by kind, or by kind and learner (``kill:2``); `ConfigError` if there are
+    none.
+
+    ``end`` and ``end:2`` name processes that ended without a fault; see `ends_without`.
+    """
+    found: dict[int, Struck] = {}
+    for name in without:
+        if str(name).partition(":")[0] == END:
+            continue
+        mine = [s for s in struck if _is_called(s, str(name))]
+        if not mine:
+            raise ConfigError(
+                f"without = {name!r}: the tape has no such fault; allowed: its number, a kind (kill), or a "
+                f"kind at a learner (kill:2); {_known(struck)}"
+            )
+        found.update({s.number: s for s in mine})
+    return list(found.values())
+
+
+def _known(struck: Sequence[Struck]) -> str:
+    more = f" and {len(struck) - SHOWN} more" if len(struck) > SHOWN else ""
+    return f"the tape has {'; '.join(s.name for s in struck[:SHOWN]) or 'none'}{more}"
+
+
+def _check_moved(
+    parent: Parent, struck: Sequence[Struck], removed: Sequence[Struck], moved: Mapping[int, float]
+) -> None:
+    """Refuse unknown faults, and times at which nothing can strike (`ConfigError`)."""
+    last = (parent.ended_ns - parent.began_ns) / SECOND
+    for number, seconds in moved.items():
+        if all(s.number != number for s in struck):
+            raise ConfigError(f"moved: there is no fault {number}; {_known(struck)}")
+        if any(s.number == number for s in removed):
+            raise ConfigError(f"fault {number} is both removed and moved; leave one of the two out")
+        if not 0.0 <= seconds <= last:
+            raise ConfigError(
+                f"moved: fault {number} to {seconds:g} s; allowed: 0 to {last:.2f}, seconds from the start of training "
+                "to the end of the tape; to remove it, name it in without"
+            )
+
+
+def _is_called(struck: Struck, name: str) -> bool:
+    kind, _, learner = name.partition(":")
+    if name.isdecimal():
+        return struck.number == int(name)
+    return struck.fault.kind == kind and (not learner or learner.lstrip("L") == str(struck.fault.learner))
+
+
+def _from(began_ns: int, fault: Fault) -> Fault:
+    """Convert a fault's time from the start of training to the run's clock."""
+    return fault if fault.is_tied or fault.kind == "late" else replace(fault, at_ns=began_ns + fault.at_ns)
+
+
+def _first_ns(parent: Parent, fault: Fault) -> int:
+    """Return when a fault strikes if everything happens as on the tape; later than the tape, if that is too short."""
+    if not fault.is_tied:
+        return max(0, fault.at_ns)
+    if fault.at_round >= 0:
+        opened = (r.time_ns for r in parent.records if r.kind == Kind.ROUND_OPENED and r.round >= fault.at_round)
+        return next(opened, parent.ended_ns)
+    merged = (r.time_ns for r in parent.records if r.kind == Kind.MERGED)
+    return next(islice(merged, max(0, fault.at_merge - 1), None), parent.ended_ns)
+
+
+@dataclass(frozen=True)
+class ChildFaults:
+    """Faults of the child: kept, removed and new ones."""
+
+    kept: list[Struck]
+    removed: list[Struck]
+    added: list[Fault]
+    ends: list[Ended]
+    added_ns: list[int]
+    """Earliest time of each added fault."""
+    spared: list[Ended]
+    """Process ends that are left out."""
+
+    @classmethod
+    def of(
+        cls, parent: Parent, without: Sequence[int | str], moved: Mapping[int, float], added: Sequence[Fault]
+    ) -> ChildFaults:
+        """Sort the faults of a tape; times count from the start of training. `ConfigError` for impossible ones."""
+        struck, began = faults_of(parent), parent.began_ns
+        removed = chosen(struck, without)
+        _check_moved(parent, struck, removed, moved)
+        new = [_from(began, fault) for fault in added]
+        for s in struck:
+            if s.number in moved:
+                removed.append(s)
+                at_ns = began + int(moved[s.number] * SECOND)
+                new.append(replace(s.fault, at_ns=at_ns, at_round=-1, at_merge=-1))
+        gone = {s.number for s in removed}
+        kept = [s for s in struck if s.number not in gone]
+        ends = ends_of(parent, {(s.fault.learner, s.time_ns) for s in struck if s.fault.kind in ENDING_KINDS})
+        spared = ends_without(ends, without)
+        staying = [end for end in ends if end not in spared]
+        return cls(kept, removed, new, staying, [_first_ns(parent, fault) for fault in new], spared)
+
+    @property
+    def is_changed(self) -> bool:
+        """Whether anything differs from the tape."""
+        return bool(self.removed or self.added or self.spared)
+
+    @property
+    def gone(self) -> list[str]:
+        """Removed faults and ends in words."""
+        return [s.name for s in self.removed] + [e.name for e in self.spared]
+
+    @property
+    def first_gone(self) -> int | None:
+        """Event of the first removed fault or end, if it is the first difference."""
+        acted = [(s.time_ns, s.event) for s in self.removed if s.effect] + [(e.first_ns, e.event) for e in self.spared]
+        return next((event for time_ns, event in acted if time_ns == self.cut_ns), None)
+
+    @property
+    def cut_ns(self) -> int | None:
+        """Time before which nothing differs from the tape."""
+        times = [s.time_ns for s in self.removed if s.effect] + self.added_ns + [e.first_ns for e in self.spared]
+        return min(times, default=None)
+
+    @property
+    def are_numeric(self) -> bool:
+        """Whether only numeric faults were removed, and nothing else changed."""
+        changed = self.added or self.spared
+        return bool(self.removed) and not changed and all(s.fault.kind in NUMBER_KINDS for s in self.removed)
+
+
+def plan_of(struck: Iterable[Struck], added: Sequence[Fault], after_ns: int, learners: int) -> FaultPlan:
+    """Return the faults after a time: the tape's own, which keep their time or round, and added ones."""
+    faults = [s.fault for s in struck if s.time_ns > after_ns and not s.skipped] + [
+        f for f in added if f.is_tied or f.at_ns > after_ns
+    ]
+    kept = [f for f in faults if f.learner < learners]
+    return FaultPlan(tuple(sorted(kept, key=lambda f: f.at_ns)))

@@ -1,0 +1,469 @@
+"""Simulated world that continues a tape from a branch: every machine in its state, operations still in progress."""
+
+from __future__ import annotations
+
+import copy
+from collections import defaultdict
+from collections.abc import Callable, Hashable
+from typing import Any
+
+import msgspec
+
+from workbench.faults.active import OWN_PARTS, TO_LEARNER
+from workbench.faults.kinds import NUMBER_KINDS
+from workbench.protocol import actions as act
+from workbench.protocol import events as ev
+from workbench.protocol.learner import state_copy
+from workbench.protocol.learner.input_log import stored
+from workbench.protocol.learner.state import LearnerState
+from workbench.protocol.messages import Fragment, Join, PeerState, StateCopy, Update
+from workbench.protocol.records import EVALUATOR, FOREVER, SUPERVISOR, UNSET, Kind, learner_of, process_of
+from workbench.protocol.settings import learner_settings_of
+from workbench.protocol.syncer.state import RoundState
+from workbench.replay.what_if.changes import Struck
+from workbench.replay.what_if.durations import KeyedTimes, overlap, spans_of
+from workbench.replay.what_if.parent import Life, Parent
+from workbench.replay.what_if.recompute import Cut, Present, Retelling
+from workbench.replay.what_if.simulation import come_again, end_again, world_of
+from workbench.supervisor import events as fleet
+from workbench.supervisor.events import NEVER
+from workbench.training.states import state_digest
+from workbench.virtual import actions as virtual
+from workbench.virtual import lifecycle
+from workbench.virtual.backend import CaptureNumbers
+from workbench.virtual.jax_backend import Numbers
+from workbench.virtual.network import Connection as Link
+from workbench.virtual.processes import LearnerProcess, SyncerProcess
+from workbench.virtual.world import Journal, World
+
+CUTS = ("cut", "cut_down")
+"""Faults that keep messages from a learner."""
+
+
+def assemble(parent: Parent, told: Retelling, cut: Cut, times: KeyedTimes, journal: Journal, alone: bool) -> World:
+    """Make the world of a branch, up to which ``told`` was run.
+
+    If this is the ``alone`` continuation, it may change the retelling in place; else it works on copies.
+    """
+    numbers, machine = told.numbers, told.machine
+    if not alone:
+        numbers, machine, cut = _copied(numbers, machine, cut)
+    return _Assembly(parent, told, cut, times, numbers, machine, journal).build()
+
+
+class _Assembly:
+    """A world under construction: machines in their state, and everything that arrives or completes later."""
+
+    def __init__(
+        self,
+        parent: Parent,
+        told: Retelling,
+        cut: Cut,
+        times: KeyedTimes,
+        numbers: Numbers,
+        machine: Any,
+        journal: Journal,
+    ) -> None:
+        self.parent, self.told, self.cut, self.times, self.numbers = parent, told, cut, times, numbers
+        self.branch, self.now, self.past = cut.branch, cut.branch.time_ns, cut.branch.past_ns
+        self.down = next((s for s in cut.struck if _is_down(s, self.now)), None)  # kill of the syncer that still acts
+        self._cuts = spans_of(parent.records, CUTS)
+        self._left: dict[Hashable, list[Any]] = defaultdict(list)  # messages of learners
+        self.world = world_of(numbers, times, journal, parent.header.get("fingerprint", {}))
+        self.world.heap.clear()
+        self.world.now = self.now
+        self.world.syncer = SyncerProcess(machine.state, told.lives)
+        self.world.tell(fleet.Started(self.world.fleet.syncer, told.lives, None))
+        self.world.syncer.machine, self.world.syncer.started = machine, True
+        self.world.syncer.sent = told.number - sum(isinstance(a, act.Send) for a in self.branch.actions)
+
+    def build(self) -> World:
+        """Build all parts, in order of their dependencies."""
+        self._past()
+        self._links()
+        state = self.world.syncer.machine.state
+        for learner in (*range(state.fixed.learners), *state.added):
+            self._learner(learner)
+        self._foreign()
+        self._faults()
+        self._syncer()
+        come_again(self.world, self.parent, self.times, self.now, self.branch.number)
+        return self.world
+
+    def _later(self, at: int, what: Callable[..., None], *arguments: Any) -> None:
+        """Schedule what was to come at a time, or now if that is past."""
+        self.world.at(max(at, self.now), what, arguments)
+
+    def _past(self) -> None:
+        world = self.world
+        world.records = list(self.told.records)
+        world.evaluations.begin_again(None)
+        self.times.epoch = self.told.machine.state.epoch
+        for r in world.records:
+            if r.kind == Kind.SYNCER_STARTED and r.detail.get("cut"):
+                self.times.sent.clear()
+                world.evaluations.evaluated_at = -1
+            elif r.kind == Kind.UPDATE_SENT:
+                self.times.sent[learner_of(r.peer), r.fragment, r.version] += 1
+            elif r.kind == Kind.EVALUATED:
+                world.evaluations.evaluated_at, world.evaluations.last_loss = r.steps, r.value
+
+    def _links(self) -> None:
+        """Add the connections to the present syncer; those that one of the two ends uses are open."""
+        network, members = self.world.network, self.world.syncer.machine.state.members
+        network.count = self.branch.number
+        for number, item in enumerate(self.parent.inputs):
+            event = self.parent.decoded(number)
+            if not isinstance(event, ev.Received) or not isinstance(event.message, Join):
+                continue
+            asked, connection = event.message, event.connection
+            network.opened = max(network.opened, connection)
+            if item.incarnation == self.told.lives:
+                link = network.connections[connection] = Link(connection, asked.learner, asked.process_number)
+                member, found = members.get(asked.learner), self.cut.present.get(asked.learner)
+                known = (member and member.connection, found and found.machine.state.connection)
+                link.open = connection in known and self.down is None
+
+    # learners
+
+    def _learner(self, learner: int) -> None:
+        """Add a learner's present process, and the next if an event before the branch starts it."""
+        world, told = self.world, self.parent.lives.get(learner, [])
+        begun = [life for life in told if life.started_ns <= self.past]
+        gone = not begun or begun[-1].has_ended(self.past)
+        lost_ns = min((loss.at_ns for loss in self.parent.losses if loss.again_ns > self.past), default=FOREVER)
+        coming = next((life for life in told if self.past < life.started_ns <= lost_ns), None)
+        if gone and coming is not None:
+            world.at(coming.started_ns, lifecycle.start_learner, (world, learner, coming.number))
+        if not begun:
+            return
+        process = LearnerProcess(learner, begun[-1].number, world.fixed, learner_settings_of(world.config), True)
+        self.times.numbers[learner] = process.number
+        world.learners[learner] = process
+        world.fleet.expect(learner)
+        managed = world.fleet.learners[learner]
+        world.tell(fleet.Started(managed, process.number, None))
+        found = self.cut.present.get(learner)
+        for send in found.sent if found is not None else ():
+            self._left[_name(send.connection, send.message)].append(send.message)
+        if gone:
+            process.alive = False
+            world.fleet.starts.expect_end(managed, NEVER)  # the next start is that of the tape
+            self.numbers.drop(learner)
+            managed.alive = begun[-1].seen_ns > self.past
+            if managed.alive:
+                world.at(begun[-1].seen_ns, lifecycle.note_end, (world, learner, process.number, "SIGKILL"))
+        elif found is not None:
+            self._alive(process, found, begun[-1])
+        else:  # it has not been given a state: it asks by itself
+            self._starting(process, begun[-1])
+
+    def _starting(self, process: LearnerProcess, life: Life) -> None:
+        if life.snapshot >= 0:
+            facts = self.numbers.facts(life.snapshot, process.learner)
+            state_copy.restore(process.machine.state, facts, life.snapshot)
+        at = life.started_ns + self.times.start_ns(process.learner, life.number)
+        self._later(at, lifecycle.wake_up_learner, self.world, process)
+
+    def _alive(self, process: LearnerProcess, found: Present, life: Life) -> None:
+        """Take a learner's machine over, with the step, adoption and copies in progress and the messages to it."""
+        process.machine, process.started = found.machine, True
+        state, offset = found.machine.state, self.times.measured.offsets[process.learner]
+        if process.learner in self.numbers.learners and state.n:
+            self.numbers.learners[process.learner].publish()
+        self._held(state)
+        if state.stepping:
+            since, order = found.orders[act.StartStep]
+            self._stepping(process, since + offset, order)
+        if state.adopting is not None:
+            since, _ = found.orders[act.Adopt]
+            if state.adopting.handle >= 0:
+                state.adopting.handle = self.numbers.share(state.adopting.handle)
+            at = since + offset + self.times.adopt_ns(process.learner, life.number, state.adopting.source)
+            self._later(at, virtual.adopted, self.world, process, state.adopting)
+        self._copies(process, found)
+        self._mail(process)
+        self._connecting(process, life, offset)
+        self._later(state.wake_at, _wake, self.world, process)
+
+    def _theta_handle(self, p: int, version: int) -> int:
+        """Return the handle of a version in flight to a learner."""
+        return self.numbers.keep(self.told.versions.kept(p, version))
+
+    def _held(self, state: LearnerState) -> None:
+        """Give a learner the payloads of messages that it has received and not used."""
+        for p, update in state.inbox.items():
+            update.handle = self._theta_handle(p, update.version)
+        state.early = {p: self._with_payload(message) for p, message in state.early.items()}
+        state.offered = self._with_payload(state.offered)
+
+    def _with_payload(self, message: Any) -> Any:
+        """Return a message of the syncer with a payload of its own."""
+        if isinstance(message, Update):
+            return msgspec.structs.replace(message, handle=self._theta_handle(message.fragment, message.version))
+        if isinstance(message, PeerState):
+            return msgspec.structs.replace(message, handle=self.numbers.share(message.handle))
+        return message
+
+    def _mail(self, process: LearnerProcess) -> None:
+        """Add the messages on their way to a living learner, at the time at which they came if they did.
+
+        What came after the last record of a process that was killed is not on the tape: it comes now.
+        """
+        learner, state = process.learner, process.machine.state
+        offset = self.times.measured.offsets[learner]
+        link = self.world.network.connections.get(state.connection)
+        if link is None:
+            return
+        pending = {id(action) for action in self.branch.actions}
+        mine = [s for s in self.told.sent if s.send.connection == state.connection and id(s.send) not in pending]
+        last = [UNSET, UNSET]
+        for s in mine:
+            if s.serial in self.parent.heard:
+                last[s.send.channel] = s.serial
+        for s in mine:
+            message: Any = s.send.message
+            heard = self.parent.heard.get(s.serial)
+            if heard is not None:
+                at = heard + offset
+                if at <= self.past:
+                    continue
+            elif s.serial < last[s.send.channel] or self._was_cut(learner, s.time_ns):
+                continue  # a later one came, or none could come
+            else:
+                at = s.time_ns + self.times.message_ns(learner, TO_LEARNER, message, 0)
+            if isinstance(message, PeerState) and message.handle not in self.numbers.payloads:
+                continue
+            message = self._with_payload(message)
+            at = link.last_at[TO_LEARNER][s.send.channel] = max(at, self.now, link.last_at[TO_LEARNER][s.send.channel])
+            self.world.at(at, virtual.arrive_down, (self.world, state.connection, message))
+
+    def _was_cut(self, learner: int, time_ns: int) -> bool:
+        return any(start <= time_ns < end for start, end in self._cuts[learner])
+
+    def _copies(self, process: LearnerProcess, found: Present) -> None:
+        """Add copies of a learner's state: being made, or waiting to leave."""
+        offset = self.times.measured.offsets[process.learner]
+        for number, copied in process.machine.state.copies.items():
+            data = self.told.handed_on.left(process.process, copied.seq)
+            if data is None:
+                continue
+            handle = self.numbers.keep(data)
+            if copied.handle != UNSET:
+                copied.handle = handle
+                continue
+            since, _ = found.orders[act.CopyState, number]
+            took = self.times.copy_ns(process.learner, abs(number), number < 0)
+            made = CaptureNumbers(state_digest(data), data.nbytes, handle)
+            self._later(since + offset + took, virtual.copied, self.world, process, number, made)
+
+    def _connecting(self, process: LearnerProcess, life: Life, offset: int) -> None:
+        """Add the end of a connection, and the beginning of one, that the learner has not noticed."""
+        state = process.machine.state
+        for item in self.parent.inputs_of(process.process, life.number):
+            at, event = item.time_ns, stored(item.data)
+            if at + offset <= self.past or not isinstance(event, ev.Connected | ev.Disconnected):
+                continue
+            link = self.world.network.connections.get(event.connection)
+            if isinstance(event, ev.Disconnected):
+                comes = event.connection == state.connection and (link is None or not link.open)
+            else:
+                comes = state.connection == UNSET and self.down is None and link is not None
+                if comes and link is not None:
+                    link.open = True
+            if comes:
+                self.world.at(at + offset, self.world.give, (process, event))
+            return
+
+    def _stepping(self, process: LearnerProcess, since: int, order: act.StartStep) -> None:
+        process.step = msgspec.structs.replace(order, batch=self._batch(process, order))
+        process.step_start = since + self.times.pause_ns(process.learner, order.step)
+        process.step_end = since + self.times.step_ns(process.learner, order.step)
+
+    def _batch(self, process: LearnerProcess, order: act.StartStep) -> int:
+        """Return the sequences of a step in progress: a fault may have taken some when it began."""
+        ended = (r for r in self.parent.records if r.kind == Kind.STEP_ENDED and r.process == process.process)
+        same = (r for r in ended if r.step == order.step and r.time_ns >= self.now)
+        return int(next((r.detail["batch"] for r in same), order.batch))
+
+    def _slowed(self, process: LearnerProcess) -> None:
+        """Return the delay of a step in progress under a slow-down or a stall."""
+        if process.step is None:
+            return
+        world, whole = self.world, process.step_end - process.step_start
+        factor = world.network.acting.slow_factor(process.learner)
+        process.injected_ns = int(whole * (factor - 1.0)) if factor > 1.0 else 0
+        spans = [(s.time_ns, s.time_ns + s.fault.for_ns) for s in self.cut.struck if _stalls(s, process.learner)]
+        run, stood = whole + process.injected_ns, overlap(spans, process.step_start, self.now)
+        process.step_end = process.step_start + run + stood
+        process.token += 1
+        if process.stops:
+            process.step_left = process.step_end - self.now
+        else:
+            world.at(process.step_end, virtual.step_ended, (world, process, process.token))
+
+    # supervisor, evaluator, faults
+
+    def _foreign(self) -> None:
+        world, state = self.world, self.world.syncer.machine.state
+        for foreign, process in ((world.supervisor, SUPERVISOR), (world.evaluations.process, EVALUATOR)):
+            own = [r for r in self.told.records if r.process == process]
+            foreign.seq, foreign.epoch = state.known_seq.get(process, 0), state.epoch
+            foreign.clock = own[-1].clock if own else ()
+            foreign.life = own[-1].incarnation if own else 1
+        kept = {s.event for s in self.cut.struck}
+        for event, r in enumerate(self.parent.records):
+            is_late = r.process == SUPERVISOR and r.seq > state.known_seq.get(SUPERVISOR, 0) and r.time_ns <= self.past
+            if is_late and (r.kind != Kind.FAULT_INJECTED or event in kept):
+                columns = {c: getattr(r, c) for c in ("peer", "value", "reason", "detail")}
+                world.supervisor.record(r.time_ns, Kind(r.kind), **columns)
+        if world.supervisor.unsent:
+            world.at(self.now, world.report, (world.supervisor,))
+
+    def _faults(self) -> None:
+        """Continue the faults that act, plan those to come, and end processes that end by themselves."""
+        world = self.world
+        for s in self.cut.struck:
+            world.tell(fleet.TakenUp(s.fault, s.time_ns, s.effect, self._used(s)))
+        world.tell(fleet.Planned(self.cut.plan.faults))
+        for process in world.learners.values():
+            self._slowed(process)
+        for end in self.cut.ends:
+            if end.time_ns > self.now and end.learner < world.config.learners:
+                world.at(end.time_ns, end_again, (world, end))
+
+    def _used(self, s: Struck) -> int:
+        """On how many contributions, or before how many steps, a numeric fault has acted."""
+        if s.fault.kind not in NUMBER_KINDS:
+            return 0
+        applied = (r for r in self.told.records if r.kind == Kind.FAULT_APPLIED and r.reason == s.fault.kind)
+        mine = (r for r in applied if r.process == process_of(s.fault.learner) and r.time_ns >= s.time_ns)
+        return sum(min(r.detail["round"], 0) == OWN_PARTS.get(s.fault.part, 0) for r in mine)
+
+    # the syncer
+
+    def _syncer(self) -> None:
+        """Add the syncer, with what is in progress there, and its pending answer to the input of the branch."""
+        world, process = self.world, self.world.syncer
+        if self.down is not None:
+            process.alive = world.fleet.syncer.alive = False
+            world.at(self.down.time_ns + max(self.down.fault.for_ns, 1), lifecycle.restart_syncer, (world,))
+            return
+        process.stops += 1
+        self._merges()
+        self._snapshot()
+        self._inputs()
+        self._handed()
+        world.at(self.now, self._take_over)
+
+    def _take_over(self) -> None:
+        """Let the syncer carry out its answer to the input of the branch; its records are in the journal already."""
+        world, process = self.world, self.world.syncer
+        for action in self.branch.actions:
+            if type(action) is not act.Append:
+                virtual.do_for_syncer(world, process, action)
+        lifecycle.resume(world, process)
+        world.evaluations.when_due()
+        world.schedule_wake(process)
+
+    def _merges(self) -> None:
+        """Add merges and commits in progress, except those that the branch's answer starts."""
+        world, state = self.world, self.world.syncer.machine.state
+        begun = {a.round for a in self.branch.actions if isinstance(a, act.Merge | act.Commit)}
+        for t, round_ in state.rounds.items():
+            if t in begun:
+                continue
+            if round_.state == RoundState.MERGING and t in self.told.orders:
+                at = round_.merge_at + self.times.merge_ns(round_.p, t)
+                self._later(at, virtual.merged, world, world.syncer, self.told.orders[t])
+            elif round_.state == RoundState.COMMITTING:
+                made = [r.time_ns for r in self.told.records if r.kind == Kind.MERGED and r.round == t]
+                order = act.Commit(t, round_.p, state.versions[round_.p] + 1)
+                at = made[-1] + self.times.commit_ns(round_.p, t)
+                self._later(at, virtual.committed, world, world.syncer, order)
+
+    def _snapshot(self) -> None:
+        """Add a snapshot whose parts have arrived and that is not on disk yet."""
+        begun = {a.snapshot for a in self.branch.actions if isinstance(a, act.WriteSnapshot)}
+        for number, (since, order) in self.told.writing.items():
+            if number not in begun:
+                at = since + self.times.write_ns(number)
+                self._later(at, virtual.written, self.world, self.world.syncer, order)
+
+    def _inputs(self) -> None:
+        """Add the messages on their way to the syncer, at the time at which they came."""
+        world = self.world
+        for number in range(self.branch.number + (0 if self.branch.before else 1), len(self.parent.inputs)):
+            item, event = self.parent.inputs[number], self.parent.decoded(number)
+            if item.incarnation != self.told.lives:
+                break
+            if isinstance(event, ev.Received):
+                left = self._left.get(_name(event.connection, event.message))
+                message = self._loaded(left.pop()) if left else None
+                if message is not None:
+                    self._later(item.time_ns, virtual.arrive_up, world, event.connection, message)
+            elif isinstance(event, ev.Disconnected) and self._closed_before(event.connection):
+                self._later(item.time_ns, world.give, world.syncer, event)
+
+    def _loaded(self, message: Any) -> Any:
+        """Return a message with its new payload; None if that is gone."""
+        if isinstance(message, Fragment):
+            return self.told.fragment_under_way(message)
+        if isinstance(message, StateCopy):
+            data = self.told.handed_on.left(process_of(message.learner), message.copied)
+            if data is None:
+                return None
+            changed = self.told.handed_on.message(message, process_of(message.learner))
+            return msgspec.structs.replace(changed, handle=self.numbers.keep(data))
+        return message
+
+    def _closed_before(self, connection: int) -> bool:
+        """Return whether the process of a connection has ended."""
+        link = self.world.network.connections.get(connection)
+        process = self.world.learners.get(link.learner) if link is not None else None
+        return link is not None and process is not None and (not process.alive or process.number != link.process_number)
+
+    def _handed(self) -> None:
+        """Add UPDATEs in the transport, except those of the branch's answer."""
+        world = self.world
+        answered = [a for a in self.branch.actions if _is_update(a)]
+        sending = {(a.connection, a.message.fragment) for a in answered}
+        for member in world.syncer.machine.state.members.values():
+            p = member.in_hand
+            if p == UNSET or (member.connection, p) in sending:
+                continue
+            mine = (s for s in reversed(self.told.sent) if s.send.connection == member.connection)
+            sent = next((s for s in mine if _is_update(s.send) and s.send.message.fragment == p), None)  # type: ignore[union-attr]
+            if sent is not None:
+                message: Any = sent.send.message
+                at = sent.time_ns + self.times.handed_before(member.learner, message.origin)
+                self._later(at, world.give, world.syncer, ev.Handed(member.connection, p, message.version))
+
+
+def _name(connection: int, message: Any) -> Hashable:
+    """Return a key for a learner's message; repeated messages have the same."""
+    return connection, type(message), tuple(message.clock)
+
+
+def _is_update(action: Any) -> bool:
+    return isinstance(action, act.Send) and isinstance(action.message, Update)
+
+
+def _wake(world: World, process: LearnerProcess) -> None:
+    if process.alive and not process.stops:
+        world.give(process, ev.Woken())
+
+
+def _stalls(s: Struck, learner: int) -> bool:
+    return s.fault.kind == "stall" and s.fault.learner == learner and s.effect
+
+
+def _is_down(s: Struck, now: int) -> bool:
+    return s.fault.kind == "kill_syncer" and s.effect and s.time_ns <= now < s.time_ns + max(s.fault.for_ns, 1)
+
+
+def _copied(numbers: Numbers, machine: Any, cut: Cut) -> tuple[Numbers, Any, Cut]:
+    """Return copies that share nothing mutable; text and compiled functions are shared."""
+    shared = (numbers.program, numbers.config, numbers.fragmentation)
+    memo: dict[int, Any] = {id(item): item for item in shared}
+    return copy.deepcopy((numbers, machine, cut), memo)

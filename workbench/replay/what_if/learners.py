@@ -1,0 +1,304 @@
+"""Learners of a counterfactual: their programs executed again with other settings, their new records, and the states
+and merged versions that they will still take.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+import msgspec
+import numpy as np
+
+from workbench.errors import ConfigError
+from workbench.protocol.actions import Adopt, StartStep
+from workbench.protocol.learner.folding import counters_after, rule_of
+from workbench.protocol.messages import StateCopy
+from workbench.protocol.records import RENEWED, Kind, Record, learner_of
+from workbench.protocol.settings import LearnerSettings
+from workbench.replay.learners import Copies, Copy, adopt_copied, state_bytes
+from workbench.replay.program import METHODS, Programs, Step
+from workbench.replay.syncer import Copied, States
+from workbench.replay.what_if.renumbering import Changed, Renumbered
+from workbench.training.states import state_digest
+from workbench.virtual.jax_backend import Numbers
+
+
+class HandedOn:
+    """Copies of learners' states by process and record; arrays are kept only if they are used."""
+
+    def __init__(self, programs: Programs) -> None:
+        self.states = States(programs)
+        self._made: dict[tuple[int, int], tuple[int, dict[str, Any]]] = {}  # digest and counters
+        self._on_the_way: dict[tuple[int, int], tuple[int, np.ndarray]] = {}
+
+    def put(self, r: Record, data: np.ndarray, n: int, counters: dict[str, Any]) -> None:
+        """Keep the state that a learner's record copies.
+
+        The bytes are kept until they reach the syncer, or until the next copy for the same addressee.
+        """
+        self._on_the_way[r.process, r.peer] = r.seq, data
+        self._made[r.process, r.seq] = state_digest(data), counters
+        if self.states.wants(r):
+            self.states.put(r, Copied(data, n, [], {}))
+
+    def left(self, process: int, seq: int) -> np.ndarray | None:
+        """Return the bytes of a copy that has not reached the syncer."""
+        mine = (data for (who, _), (at, data) in self._on_the_way.items() if (who, at) == (process, seq))
+        return next(mine, None)
+
+    def arrived(self, process: int, seq: int) -> np.ndarray | None:
+        """Return the bytes of a copy that reaches the syncer, and forget them."""
+        found = self.left(process, seq)
+        self._on_the_way = {key: one for key, one in self._on_the_way.items() if (key[0], one[0]) != (process, seq)}
+        return found
+
+    def digest(self, process: int, seq: int, recorded: int) -> int:
+        """Return the digest of a copy; the recorded one if the copy was not made here."""
+        return self._made.get((process, seq), (recorded,))[0]
+
+    def message(self, message: StateCopy, process: int) -> StateCopy:
+        """Return a copy in flight to the syncer, with the new values."""
+        if (process, message.copied) not in self._made:
+            return message
+        digest, counters = self._made[process, message.copied]
+        facts = {**message.facts, **counters} if message.facts else message.facts
+        return msgspec.structs.replace(message, digest=digest, facts=facts)
+
+
+VERSIONS_KEPT = 3
+
+Name = tuple[int, int]
+"""(fragment, version)."""
+Dated = tuple[int, int, int]
+"""(epoch, fragment, version)."""
+
+
+class Versions:
+    """Merged versions that will still be folded or evaluated, by the parent's records and programs."""
+
+    def __init__(self, records: Sequence[Record], programs: Mapping[int, list[Step]], numbers: Numbers) -> None:
+        self.numbers, self.epoch = numbers, 0
+        folds = (s.record for steps in programs.values() for s in steps if s.record.kind == Kind.UPDATE_FOLDED)
+        evals = (r for r in records if r.kind == Kind.EVALUATED)
+        self._folds: Counter[Dated] = Counter((r.epoch, r.fragment, r.version) for r in folds)
+        self._evals: Counter[Dated] = Counter(
+            (r.epoch, *name) for r in evals for name in enumerate(r.detail["versions"])
+        )
+        self._thetas: dict[Name, np.ndarray] = {(p, 0): flat.copy() for p, flat in enumerate(numbers.initial)}
+        self._alike: dict[Name, bool] = dict.fromkeys(self._thetas, True)
+        self._tokens: dict[Name, int] = dict.fromkeys(self._thetas, 0)
+        merges = (r for r in records if r.kind == Kind.MERGED)
+        self._recorded: dict[Dated, Record] = {(r.epoch, r.fragment, r.version): r for r in merges}
+        self._recorded_tokens: dict[Name, int] = dict.fromkeys(self._thetas, 0)
+
+    def theta(self, p: int, version: int) -> np.ndarray:
+        """Return a version (size,) for one fold."""
+        self._folds[self.epoch, p, version] -= 1
+        return self._thetas[p, version]
+
+    def kept(self, p: int, version: int) -> np.ndarray:
+        """Return a version that may be in flight to a learner; the current one if it is no longer kept."""
+        found = self._thetas.get((p, version))
+        return found if found is not None else self.numbers.current[p]
+
+    def merged(self, record: Record) -> None:
+        """Note a merge, and whether the parent has the same bits."""
+        name, before = (record.fragment, record.version), (record.fragment, record.version - 1)
+        there = self._recorded.get((self.epoch, *name))
+        self._alike[name] = there is not None and there.digest == record.digest
+        self._tokens[name] = self._tokens[before] + record.tokens
+        self._recorded_tokens[name] = self._recorded_tokens[before] + (there.tokens if there is not None else 0)
+
+    def keep(self, p: int, version: int) -> None:
+        """Keep the current version if it will be folded or evaluated; drop versions that are no longer needed."""
+        self._thetas[p, version] = self.numbers.syncer.theta(p).copy()
+        for name in [k for k in self._thetas if k[0] == p and k[1] <= version - VERSIONS_KEPT]:
+            if self._folds[self.epoch, *name] <= 0 and self._evals[self.epoch, *name] <= 0:
+                del self._thetas[name]
+
+    def go_back(self, versions: Sequence[int]) -> None:
+        """Start another epoch: these versions become current, and later merges are removed."""
+        self.epoch += 1
+        for held in (self._thetas, self._alike, self._tokens, self._recorded_tokens):
+            for name in [name for name in held if name[1] > versions[name[0]]]:
+                del held[name]  # type: ignore[attr-defined]
+        for p, version in enumerate(versions):
+            self._thetas[p, version] = self.numbers.current[p].copy()
+
+    def evaluated(self, record: Record) -> Record:
+        """Return a new evaluation; the parent's if the weights are equal."""
+        names = list(enumerate(record.detail["versions"]))
+        self._evals.subtract((self.epoch, *name) for name in names)
+        if all(self._alike.get(name, False) for name in names):
+            return record
+        found = self.numbers.program.scores([self._thetas[name] for name in names])
+        record = msgspec.structs.replace(record, value=found.loss, detail={**record.detail, **found.detail})
+        if all(self._tokens[name] == self._recorded_tokens[name] for name in names):
+            return record
+        sizes = self.numbers.fragmentation.sizes
+        tokens = sum(size * self._tokens[name] for size, name in zip(sizes, names, strict=True)) // sum(sizes)
+        return msgspec.structs.replace(record, tokens=tokens)
+
+
+Theta = Callable[[int, int], np.ndarray]
+"""Function from (fragment, version) to the syncer's parameters (size,)."""
+
+
+class RetoldLearner:
+    """One learner through all its processes. Its program keeps the order of the tape; values are recomputed.
+
+    ``steps`` is its program, with captures next to the publication of their host copies. ``theta`` gives the versions
+    to fold, ``settings`` are learners' settings by revision.
+    """
+
+    def __init__(
+        self,
+        process: int,
+        steps: Sequence[Step | Changed],
+        records: list[Record],
+        numbers: Numbers,
+        theta: Theta,
+        settings: dict[int, LearnerSettings],
+        handed_on: HandedOn,
+        renumbered: Renumbered,
+    ) -> None:
+        self.process, self.learner = process, learner_of(process)
+        self._steps, self._records, self._numbers, self._theta, self._by_revision = (
+            steps, records, numbers, theta, settings,
+        )  # fmt: skip
+        self._handed_on, self._renumbered = handed_on, renumbered
+        self._at = 0
+        self._place = {step.event: place for place, step in enumerate(steps)}
+        self._values: dict[int, dict[str, Any]] = {}
+        self.handles: dict[int, int] = {}  # payloads by the seq of the record of their capture
+        fragments = numbers.config.fragments
+        self.settings, self.changed = settings[0], settings[0]  # the latter with the added change
+        self._c_steps, self._c_tokens, self._total, self._n = [0] * fragments, [0] * fragments, 0, 0
+        self._copies = Copies()
+        self._counted: list[tuple[int, tuple[int, ...], tuple[int, ...]]] = []
+
+    def renew(self, event: int) -> Record:
+        """Execute the program up to a record; return the record with its new values."""
+        record = self._records[event]
+        while self._at <= self._place.get(event, -1):
+            step = self._steps[self._at]
+            self._at += 1
+            if isinstance(step, Changed):
+                self.settings = self.changed
+            else:
+                self._values[step.event] = getattr(self, METHODS[step.record.kind])(step, step.record) or {}
+        values = self._values.pop(event, {})
+        if record.kind == Kind.STATE_LEFT:
+            values["digest"] = self._handed_on.digest(self.process, record.version, record.digest)
+        if "detail" in values:
+            values["detail"] = {**record.detail, **values["detail"]}
+        return msgspec.structs.replace(record, **values) if values else record
+
+    def counters_at(self, seq: int) -> tuple[list[int], list[int]] | None:
+        """Return steps and tokens by fragment after the learner's record ``seq``, None if they are not kept."""
+        at = bisect_right(self._counted, seq, key=lambda entry: entry[0]) - 1
+        return (list(self._counted[at][1]), list(self._counted[at][2])) if at >= 0 else None
+
+    def _count(self, r: Record) -> None:
+        self._counted.append((r.seq, tuple(self._c_steps), tuple(self._c_tokens)))
+        del self._counted[:-512]
+
+    def _begin(self, r: Record, counters: dict[str, Any]) -> None:
+        """Start a process with these counters."""
+        self.settings = self._by_revision[0]
+        self._c_steps, self._c_tokens = list(counters["c_steps"]), list(counters["c_tokens"])
+        self._total, self._copies = counters["total_tokens"], Copies()
+        self._counted.clear()
+        self._count(r)
+
+    def on_state_adopted(self, step: Step, r: Record) -> dict[str, Any]:
+        """Take the first weights, moments from a peer or a snapshot, or a state in place of a spoilt one."""
+        none = [0] * self._numbers.config.fragments
+        if r.reason == "initial":
+            self._begin(r, {"c_steps": none, "c_tokens": none, "total_tokens": 0})
+            return {"digest": self._numbers.adopt(self.learner, r.reason)}
+        if r.reason == RENEWED:  # work since the last folds is lost
+            digest, _ = self._numbers.adopt_state(self.learner, Adopt(RENEWED))
+            lost = list(range(len(none)))
+        else:
+            found = self._handed_on.states.taken(r)
+            assert found is not None, "the record of a copy stands before that of whoever takes it"
+            digest, lost = found.digest, adopt_copied(self._numbers.learners[self.learner], r, found)
+        tokens = sum(self._c_tokens[p] for p in lost)
+        for p in lost:
+            self._c_steps[p] = self._c_tokens[p] = 0
+        self._count(r)
+        return {"digest": digest, "tokens": tokens}
+
+    def on_restored(self, step: Step, r: Record) -> dict[str, Any]:
+        """Restore the learner from a snapshot: arrays, counters, and copies without a fate."""
+        number = int(r.value)
+        digest, whole = self._numbers.adopt_state(self.learner, Adopt("own", snapshot=number))
+        assert whole, "the checkpoint that the run went back to is on the shelf"
+        facts = self._numbers.facts(number, self.learner)
+        self._begin(r, facts)
+        self._n = facts["n"]
+        names = ("round", "step", "base_version", "total_tokens", "decided", "taken")
+        for p, copies in facts["captures"].items():
+            self._copies[int(p)] = [Copy(-1, *(copy[name] for name in names)) for copy in copies]
+        return {"digest": digest}
+
+    def on_state_copied(self, step: Step, r: Record) -> None:
+        """Keep the learner's state for a peer or a snapshot."""
+        data = state_bytes(self._numbers.learners[self.learner], step, self._copies)
+        self._handed_on.put(r, data, self._n, {"c_steps": list(self._c_steps), "c_tokens": list(self._c_tokens)})
+
+    on_snapshot_recorded = on_state_copied
+
+    def on_step_ended(self, step: Step, r: Record) -> dict[str, Any]:
+        d, scale = r.detail, self.settings.rate_scale
+        done = self._numbers.step(self.learner, StartStep(r.step, r.global_step, d["batch"], d["accumulation"], scale))
+        self._n = r.step
+        self._total += done.tokens
+        self._c_steps = [c + 1 for c in self._c_steps]
+        self._c_tokens = [c + done.tokens for c in self._c_tokens]
+        self._count(r)
+        return {"value": done.loss, "detail": {"measures": done.measures} if done.measures else {}}
+
+    def on_update_folded(self, step: Step, r: Record) -> dict[str, Any]:
+        p, executor = r.fragment, self._numbers.learners[self.learner]
+        rule, alpha = rule_of(self.settings, r.base_version, int(r.detail.get("anew", 0)), r.detail)
+        before, n = (self._c_steps[p], self._c_tokens[p]), r.detail["reference"]
+        executor.fold(p, self._theta(p, r.version), r.version, rule, alpha, n if n >= 0 else None)
+        copy = next((c for c in self._copies[p] if c.n == n), None)
+        since = (self._n - copy.n, self._total - copy.total) if copy is not None else None
+        self._c_steps[p], self._c_tokens[p] = counters_after(rule, *before, since)
+        self._copies.release(p, executor.forget)
+        self._count(r)
+        return {"reason": rule, "value": alpha, "steps": before[0], "tokens": before[1]}
+
+    def fold_unrecorded(self, r: Record, theta: np.ndarray) -> None:
+        """Fold an update whose record was lost with the process."""
+        reference = r.detail["reference"] if r.detail["reference"] >= 0 else None
+        self._numbers.learners[self.learner].fold(r.fragment, theta, r.version, r.reason, r.value, reference)
+
+    def on_fragment_captured(self, step: Step, r: Record) -> dict[str, Any]:
+        p = r.fragment
+        self._numbers.learners[self.learner].publish_fragment(p)
+        made = self._numbers.capture(self.learner, p, r.step, r.reason, step.poison)
+        if made.trouble:
+            raise ConfigError(f"codec = {r.reason} cannot take what this run would send: {made.trouble}")
+        self.handles[r.seq] = made.handle
+        self._copies[p].append(Copy(step.event, r.round, r.step, r.base_version, self._total))
+        counted = {"steps": self._c_steps[p], "tokens": self._c_tokens[p]}
+        return {"digest": made.digest, "value": made.error, "detail": {"bytes": made.nbytes}, **counted}
+
+    def on_contribution_acknowledged(self, step: Step, r: Record) -> None:
+        self._copies.decide(r)
+
+    def on_setting_applied(self, step: Step, r: Record) -> dict[str, Any]:
+        self.settings = self._by_revision.get(self._renumbered.setting(r), self.settings)
+        share = {key: value for key, value in r.detail["values"].items() if key in ("accumulation", "turns")}
+        return {"detail": {"values": {**self.settings.as_values(), **share}}}
+
+    def on_fault_applied(self, step: Step, r: Record) -> None:
+        assert step.poison is not None
+        self._numbers.poison(self.learner, r.fragment, step.poison, r.detail["round"])

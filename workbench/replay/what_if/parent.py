@@ -1,0 +1,368 @@
+"""Data that a counterfactual reads from its parent: records, inputs, learners' processes and their connections."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from itertools import chain, pairwise
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import xarray as xr
+
+from workbench.config import RunConfig, from_toml
+from workbench.errors import ConfigError
+from workbench.protocol.learner.input_log import Begun, stored
+from workbench.protocol.records import SYNCER, Kind, Record, learner_of
+from workbench.protocol.settings import SECOND
+from workbench.replay.environment import check_training
+from workbench.replay.machines import decoded_input
+from workbench.tape import Input, TapeError, open_tape
+from workbench.utils.paths import local_path
+
+
+class Loss(NamedTuple):
+    """Resume of a run that had ended or had lost all its processes."""
+
+    event: int  # of the syncer's start
+    at_ns: int  # last time before the resume
+    again_ns: int  # time of the resume
+    cut: dict[str, Any] | None  # of the snapshot to which the run returned; None if it continued from the last merge
+
+    @property
+    def snapshot(self) -> int:
+        return int(self.cut["snapshot"]) if self.cut is not None else -1
+
+
+@dataclass(frozen=True)
+class Parent:
+    """A run as its tape has it."""
+
+    path: str  # folder of the run
+    tape: xr.DataTree
+    config: RunConfig  # at the start
+    records: list[Record]  # in journal order
+    inputs: list[Input]  # of the syncer's machine
+    positions: list[int]  # for each input, how many records stand before it
+    noted: list[list[Input]]  # for each input, those of learners that came with it
+
+    @property
+    def header(self) -> Mapping[str, Any]:
+        """Root attributes of the tape."""
+        return {str(key): value for key, value in self.tape.attrs.items()}
+
+    @property
+    def generation(self) -> int:
+        """0 for a run that happened, 1 for an answer about one, 2 for an answer about that."""
+        parent = self.header.get("parent")
+        return int(parent.get("generation", 1)) if isinstance(parent, Mapping) else 0
+
+    @cached_property
+    def began_ns(self) -> int:
+        """Start of rounds, from which displayed times count."""
+        return next((r.time_ns for r in self.records if r.kind == Kind.ROUNDS_BEGAN), 0)
+
+    @cached_property
+    def ended_ns(self) -> int:
+        """The last time on the tape."""
+        return max(r.time_ns for r in self.records)
+
+    @cached_property
+    def starts(self) -> list[int]:
+        """Events at which an incarnation of the syncer starts."""
+        return [i for i, r in enumerate(self.records) if r.process == SYNCER and r.kind == Kind.SYNCER_STARTED]
+
+    @cached_property
+    def losses(self) -> list[Loss]:
+        """Every resume of the run."""
+        found = []
+        for event in self.starts:
+            r = self.records[event]
+            if r.reason == "resume" and event:
+                at_ns = max(before.time_ns for before in self.records[:event])
+                found.append(Loss(event, min(at_ns, r.time_ns), r.time_ns, r.detail.get("cut")))
+        return found
+
+    @cached_property
+    def ends(self) -> list[int]:
+        """End of the records of each input: those before the next input, or before the syncer's next start."""
+        ends = []
+        lives = set(self.starts)
+        after = [*self.positions[1:], len(self.records)]
+        for start, stop in zip(self.positions, after, strict=True):
+            ends.append(next((i for i in range(start, stop) if i in lives), stop))
+        return ends
+
+    @cached_property
+    def by_epoch(self) -> list[Parent]:
+        """The run split at each return to a snapshot, by epoch."""
+        last = max(r.epoch for r in self.records)
+        if not last:
+            return [self]
+        lives = [self.records[event].epoch for event in self.starts]
+        parts = []
+        for epoch in range(last + 1):
+            events = [i for i, r in enumerate(self.records) if r.epoch == epoch]
+            mine = [i for i, item in enumerate(self.inputs) if lives[max(1, item.incarnation) - 1] == epoch]
+            records, inputs = [self.records[i] for i in events], [self.inputs[i] for i in mine]
+            positions = [bisect_left(events, self.positions[i]) for i in mine]
+            noted = [self.noted[i] for i in mine]
+            parts.append(Parent(self.path, self.tape, self.config, records, inputs, positions, noted))
+        return parts
+
+    @cached_property
+    def of_learners(self) -> dict[int, list[Input]]:
+        """Inputs of each learner's machine, by process; none on tapes from before they were recorded."""
+        found: dict[int, list[Input]] = defaultdict(list)
+        for item in chain.from_iterable(self.noted):
+            found[item.process].append(item)
+        return found
+
+    @cached_property
+    def records_of(self) -> dict[int, list[Record]]:
+        found: dict[int, list[Record]] = defaultdict(list)
+        for record in self.records:
+            found[record.process].append(record)
+        return found
+
+    @cached_property
+    def heard(self) -> dict[int, int]:
+        """Times at which messages of the syncer came, by number, on the clocks of their learners."""
+        every = ((stored(item.data), item.time_ns) for item in chain.from_iterable(self.noted))
+        return {found: time_ns for found, time_ns in every if isinstance(found, int)}
+
+    def inputs_of(self, process: int, number: int) -> list[Input]:
+        found: list[Input] = []
+        mine = False
+        for item in self.of_learners[process]:
+            first = stored(item.data)
+            mine = first.number == number if isinstance(first, Begun) else mine
+            if mine:
+                found.append(item)
+        return found
+
+    @cached_property
+    def event_of(self) -> dict[tuple[int, int], int]:
+        """Event of each record by (process, seq)."""
+        return {(r.process, r.seq): i for i, r in enumerate(self.records)}
+
+    @cached_property
+    def lives(self) -> dict[int, list[Life]]:
+        """All processes of each learner in order."""
+        return lives_of(self)
+
+    def decoded(self, number: int) -> Any:
+        """Return an input of the syncer's machine; raises `TapeError` if the tape is of another version."""
+        return decoded_input(self.inputs[number], number, "ask")
+
+
+def read_parent(run: str | Path | xr.DataTree, path: str = "") -> Parent:
+    """Read everything that a counterfactual needs from a run; ``path`` names the folder of an open tape.
+
+    Raises `TapeError` if there is no tape, or it has no training run or no events.
+    """
+    tape = run if isinstance(run, xr.DataTree) else open_tape(run)
+    check_training(tape, path or ("" if isinstance(run, xr.DataTree) else str(run)))
+    records, inputs = tape.wb.records(), tape.wb.inputs()
+    if not records or not inputs:
+        raise TapeError(f"{tape.name} has no events; expected a run that its syncer has recorded")
+    numbers = [i for i, item in enumerate(inputs) if item.process == SYNCER]
+    noted = [inputs[i + 1 : j] for i, j in pairwise([*numbers, len(inputs)])]
+    positions = tape["inputs"].dataset["event"].values[numbers].tolist()
+    if not isinstance(run, xr.DataTree):
+        path = str(local_path(run).resolve())
+    config = from_toml(tape.attrs["config"])
+    return Parent(path or str(tape.name), tape, config, records, [inputs[i] for i in numbers], positions, noted)
+
+
+class Branch(NamedTuple):
+    """Place at which a counterfactual leaves the tape."""
+
+    event: int  # first of the tape that does not happen as recorded
+    time_ns: int  # of the syncer [ns]
+    number: int  # of the syncer's input at the branch, already handled unless ``before``
+    before: bool  # whether the branch lies before that input
+    what: str  # column that differs, or the reason
+    actions: list[Any]  # the machine's answer to that input, not yet carried out
+
+    @property
+    def past_ns(self) -> int:
+        """Time up to which everything happened as on the tape, exclusive if a fault of that time was removed."""
+        return self.time_ns - self.before
+
+
+JOINING_NS = 5_000_000
+"""Assumed time from such a process's start to its join [ns]."""
+
+
+class ByHand(NamedTuple):
+    """A process: its number, time of its first join, and time, event and reason of its final loss (-1: none) [ns]."""
+
+    learner: int
+    number: int
+    joined_ns: int
+    lost_ns: int
+    lost_event: int
+    how: str
+
+    @property
+    def began_ns(self) -> int:
+        """Assumed time of its start."""
+        return max(0, self.joined_ns - JOINING_NS)
+
+
+def by_hand(records: Sequence[Record]) -> list[ByHand]:
+    """Return all processes of a tape that joined without a supervisor's start, in order."""
+    started = {(r.peer, int(r.value)) for r in records if r.kind == Kind.PROCESS_STARTED}
+    found: dict[tuple[int, int], ByHand] = {}
+    present: dict[int, tuple[int, int]] = {}
+    for event, r in enumerate(records):
+        if r.kind == Kind.LEARNER_JOINED and (r.peer, int(r.value)) not in started:
+            key = present[r.peer] = r.peer, int(r.value)
+            first = found.get(key, ByHand(learner_of(r.peer), int(r.value), r.time_ns, -1, -1, ""))
+            found[key] = first._replace(lost_ns=-1, lost_event=-1, how="")
+        elif r.kind == Kind.LEARNER_LOST and r.peer in present and r.reason != "ended":
+            key = present[r.peer]
+            found[key] = found[key]._replace(lost_ns=r.time_ns, lost_event=event, how=r.reason)
+    return list(found.values())
+
+
+class Life(NamedTuple):
+    """One process of a learner: times of start, end and detected end (-1: none), and the snapshot that it had first."""
+
+    learner: int
+    number: int
+    started_ns: int
+    ended_ns: int
+    seen_ns: int
+    snapshot: int = -1
+
+    def has_ended(self, now: int) -> bool:
+        return 0 <= self.ended_ns <= now
+
+
+def lives_of(parent: Parent) -> dict[int, list[Life]]:
+    """Return all processes of each learner in order; a killed one ended at its kill, whenever that was noticed.
+
+    A resume ends all earlier processes. If it returns to a snapshot, each learner's next process starts from there.
+    """
+    found: dict[int, list[Life]] = {}
+    first, parts, snapshot = 0, set[int](), -1
+    for loss in (*parent.losses, None):
+        made = _lives_in(parent.records[first : loss.event if loss is not None else None])
+        for learner, own in made.items():
+            if learner in parts:
+                own[0] = own[0]._replace(snapshot=snapshot)
+            found.setdefault(learner, []).extend(own)
+        if loss is not None:
+            for own in found.values():
+                own[:] = [_ended(life, loss.at_ns) if life.seen_ns < 0 else life for life in own]
+            first, snapshot = loss.event, loss.snapshot
+            parts = {int(m) for m in loss.cut["parts"]} if loss.cut is not None else set()
+    return found
+
+
+def _lives_in(records: Sequence[Record]) -> dict[int, list[Life]]:
+    """Return the processes that were started between two resumes."""
+    found: dict[int, list[Life]] = {}
+    for r in sorted(records, key=lambda r: r.time_ns):
+        learner = learner_of(r.peer)
+        if r.kind == Kind.PROCESS_STARTED and learner >= 0:
+            found.setdefault(learner, []).append(Life(learner, int(r.value), r.time_ns, -1, -1))
+            continue
+        own = found.get(learner, [])
+        if r.kind == Kind.PROCESS_ENDED:
+            own[:] = [_ended(life, r.time_ns) if life.number == int(r.value) else life for life in own]
+        elif own and own[-1].ended_ns < 0 and _kills(r):
+            own[-1] = own[-1]._replace(ended_ns=r.time_ns)
+    for p in by_hand(records):
+        found.setdefault(p.learner, []).append(Life(p.learner, p.number, p.began_ns, p.lost_ns, p.lost_ns))
+    return found
+
+
+def _kills(r: Record) -> bool:
+    return r.kind == Kind.FAULT_INJECTED and r.reason in ("kill", "exit") and bool(r.detail.get("effect"))
+
+
+def _ended(life: Life, seen_ns: int) -> Life:
+    return life._replace(ended_ns=life.ended_ns if life.ended_ns >= 0 else seen_ns, seen_ns=seen_ns)
+
+
+SHOWN = 8
+"""Largest number of ends in an error message."""
+END = "end"
+"""Name of such ends in a question."""
+
+
+class Ended(NamedTuple):
+    """End of a learner's process without a fault, with the time of the next start (-1: none).
+
+    ``event`` is the first record of the end, of ``first_ns``; ``began_ns`` is the start of rounds.
+    """
+
+    learner: int
+    time_ns: int
+    how: str
+    again_ns: int
+    event: int
+    first_ns: int
+    began_ns: int
+
+    @property
+    def name(self) -> str:
+        """Text for people."""
+        return f"end of L{self.learner}'s process at {(self.first_ns - self.began_ns) / SECOND:.2f} s"
+
+
+def ends_of(parent: Parent, killed: Collection[tuple[int, int]]) -> list[Ended]:
+    """Return the learner processes that ended without a fault; ``killed`` are (learner, time) of the others."""
+    found = []
+    for event, r in enumerate(parent.records):
+        learner = learner_of(r.peer)
+        if r.kind != Kind.PROCESS_ENDED or learner < 0 or r.reason == "exit 0":
+            continue
+        if any(m == learner and 0 <= r.time_ns - at < 2 * SECOND for m, at in killed):
+            continue
+        later = (x for x in parent.records[event:] if x.kind == Kind.PROCESS_STARTED and x.peer == r.peer)
+        again = next((x.time_ns for x in later), -1)
+        found.append(Ended(learner, r.time_ns, r.reason, again, *_told_first(parent, r), parent.began_ns))
+    others = by_hand(parent.records)
+    for p in others:
+        after = (q.began_ns for q in others if q.learner == p.learner and q.number > p.number)
+        if p.lost_ns >= 0:
+            again = next(after, -1)
+            found.append(Ended(p.learner, p.lost_ns, p.how, again, p.lost_event, p.lost_ns, parent.began_ns))
+    return found
+
+
+def _told_first(parent: Parent, ended: Record) -> tuple[int, int]:
+    """Return the first record of an end (event, time): the syncer may see it before the supervisor does."""
+    signs = (
+        (r.time_ns, event)
+        for event, r in enumerate(parent.records)
+        if r.kind in (Kind.PROCESS_ENDED, Kind.LEARNER_LOST)
+        and r.peer == ended.peer
+        and abs(r.time_ns - ended.time_ns) < 2 * SECOND
+    )
+    time_ns, event = min(signs)
+    return event, time_ns
+
+
+def ends_without(ends: Sequence[Ended], without: Sequence[int | str]) -> list[Ended]:
+    """Return the ends to leave out: all (``end``), or those of a learner (``end:2``); `ConfigError` without any."""
+    found: list[Ended] = []
+    for name in without:
+        kind, _, learner = str(name).partition(":")
+        if kind != END:
+            continue
+        mine = [e for e in ends if not learner or learner.lstrip("L") == str(e.learner)]
+        if not mine:
+            known = "; ".join(e.name for e in ends[:SHOWN]) or "none"
+            raise ConfigError(
+                f"without = {name!r}: there is no such end of a process without a fault; the tape has {known}"
+            )
+        found += [e for e in mine if e not in found]
+    return found

@@ -1,0 +1,435 @@
+"""A tape recomputed on its own schedule: the syncer's machine runs on its recorded inputs.
+
+The machine makes the syncer's records; the learners' programs renew theirs. The first record that differs from the tape
+in a column of the schedule is a branch. From there on the tape no longer says what would have happened.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from itertools import takewhile
+from typing import Any, NamedTuple
+
+import msgspec
+
+from workbench.config import RunConfig
+from workbench.faults.kinds import FaultPlan
+from workbench.protocol import actions as act
+from workbench.protocol import events as ev
+from workbench.protocol.actions import Adopt, CopyState, Send, StartStep
+from workbench.protocol.learner.input_log import JournalledLearner
+from workbench.protocol.messages import Fragment, Join, Metadata, StateCopy
+from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind, Record, process_of
+from workbench.protocol.settings import learner_settings_of, settings_book_of
+from workbench.protocol.syncer import restart
+from workbench.protocol.syncer.late_contributions import payload_handles
+from workbench.replay.machines import LearnerRerun, SyncerRerun
+from workbench.replay.program import read_programs
+from workbench.replay.what_if.changes import Struck, differs
+from workbench.replay.what_if.learners import HandedOn, RetoldLearner, Versions
+from workbench.replay.what_if.parent import Branch, Ended, Life, Parent
+from workbench.replay.what_if.renumbering import PutIn, Renumbered, Turn
+from workbench.tape import Input
+from workbench.virtual.jax_backend import Numbers
+
+OWN_HANDLES = 1 << 52
+"""First handle of new payloads; each generation of answers has its own range."""
+
+
+class Sent(NamedTuple):
+    """A message of the syncer, and when it was sent."""
+
+    time_ns: int
+    send: act.Send
+
+    @property
+    def serial(self) -> int:
+        """Number of the message."""
+        return self.send.message.serial  # type: ignore[union-attr]
+
+
+_encode = msgspec.msgpack.Encoder().encode
+_record = msgspec.msgpack.Decoder(Record).decode
+
+WHO = "what-if"
+"""Author of the changes, for the tape."""
+
+
+class Retelling(SyncerRerun):
+    """A parent's journal made again under another configuration.
+
+    ``numbers`` has the executors under that configuration. ``stop_ns`` branches before the first input at or after that
+    time, even if no record differs. ``asked`` requests settings at a turn, and branches after the next input.
+    ``renumbered`` has the removed records of numeric faults, or the added ones of a change that keeps the schedule.
+    """
+
+    def __init__(
+        self,
+        parent: Parent,
+        config: RunConfig,
+        numbers: Numbers,
+        stop_ns: int | None = None,
+        asked: tuple[Turn, Mapping[str, Any]] | None = None,
+        renumbered: Renumbered | None = None,
+    ) -> None:
+        super().__init__(config, parent.records)
+        self.parent, self.numbers = parent, numbers
+        self.stop_ns, self.asked, self.renumbered = stop_ns, asked, renumbered or Renumbered()
+        self.log: list[tuple[list[Input], list[Record]]] = []  # the new journal so far
+        self.records: list[Record] = []
+        self.sent: list[Sent] = []  # all messages of the syncer
+        self.done: list[Any] = []
+        self._torn = {*self.starts, *([] if parent.header["closed"] else [len(parent.records)])}
+        numbers.next_handle = OWN_HANDLES * (parent.generation + 1)
+        self.settings = {0: learner_settings_of(config)}  # by revision
+        self.orders: dict[int, act.Merge] = {}  # merges in progress, by round
+        self.writing: dict[int, tuple[int, act.WriteSnapshot]] = {}  # snapshots since a time [ns]
+        self.renewed: dict[tuple[int, int], Record] = {}
+        read = read_programs(parent.records)
+        self.handed_on = HandedOn(read)
+        self.versions = Versions(parent.records, read.steps, numbers)
+        made = (parent.records, numbers, self.versions.theta, self.settings, self.handed_on, self.renumbered)
+        self.learners = {
+            p: RetoldLearner(p, self.renumbered.program(p, steps), *made)
+            for p, steps in read.steps.items()
+            if p >= FIRST_LEARNER
+        }
+
+    def run(self, progress: Callable[[int], None] | None = None) -> Branch | None:
+        """Handle all inputs, or those before the branch, and return the branch."""
+        for number, item in enumerate(self.parent.inputs):
+            if self.stop_ns is not None and item.time_ns >= self.stop_ns:
+                self.start_up_to(sum(self.recorded[event].time_ns < self.stop_ns for event in self.starts))
+                return Branch(len(self.records), self.stop_ns, number, True, "fault", [])
+            self.start_up_to(item.incarnation)
+            put_in = self.renumbered.put_in
+            if put_in is not None and put_in.turn.number == number:
+                self._put_in(put_in, item.time_ns)
+            if self.asked is not None and self.asked[0].number == number:
+                return self._ask(self.asked[1], number, item)
+            branch = self._take(number, item)
+            if branch is not None:
+                return branch
+            if progress is not None:
+                progress(self.machine.state.merges)
+        self.start_up_to(len(self.starts))
+        return None
+
+    # the syncer
+
+    def started(self, now: int, actions: list[Any]) -> None:
+        self.done = actions
+        self._journal([], self._note(now, actions))
+        self._snapshots(now, actions)
+
+    def restored(self, event: int, cut: dict[str, Any] | None) -> tuple[dict[str, Any] | None, restart.Recovered]:
+        """Return a restarted syncer, from the new journal and the slots or a snapshot."""
+        cut = restart.cut_of(self.records, cut["snapshot"]) if cut else None
+        state = self.machine.state
+        held = payload_handles(state)
+        held += [transfer.handle for transfer in state.transfers.values()]
+        for handle in (*held, *(state.snapshot.handles if state.snapshot is not None else ())):
+            self.numbers.release(handle)
+        self.numbers.incomplete.clear()
+        self.writing.clear()
+        self.orders = {}
+        found = restart.restore(self.fixed, settings_book_of(self.config), self.records, cut)
+        if cut is None:
+            self.numbers.recover(found.state.versions)
+        else:
+            self.numbers.go_back(cut["snapshot"])
+            self.versions.go_back(found.state.versions)
+            for revision in [r for r in self.settings if r > found.state.book.revision]:
+                del self.settings[revision]
+        for p, version in enumerate(found.state.versions):
+            self.versions.keep(p, version)
+        return cut, found
+
+    def _put_in(self, put_in: PutIn, now: int) -> None:
+        """Request the change that keeps the schedule: it adds one record and changes no behaviour."""
+        put_in.revision = self.machine.state.book.revision
+        self._request(put_in.values, now)
+        put_in.settings = self.settings[put_in.revision + 1]
+        for learner in self.learners.values():
+            learner.changed = put_in.settings
+
+    def _ask(self, values: Mapping[str, Any], number: int, item: Input) -> Branch:
+        """Request other settings before an input, and branch there."""
+        first, asked = len(self.records), self._request(values, item.time_ns)
+        self._take(number, item)
+        return Branch(first, item.time_ns, number, False, "round", [*asked, *self.done])
+
+    def _request(self, values: Mapping[str, Any], now: int) -> list[Any]:
+        event = ev.SettingsAsked(dict(values), WHO)
+        asked = self._handled(now, event)
+        self._journal([Input(SYNCER, self.lives, now, _encode(event))], self._note(now, asked))
+        return asked
+
+    def _handled(self, now: int, event: Any) -> list[Any]:
+        """Return the machine's answer, and remember the learners' settings by revision."""
+        done = self.machine.handle(now, event)
+        book = self.machine.state.book
+        if book.revision not in self.settings:
+            self.settings[book.revision] = msgspec.structs.replace(book.learner)
+        return done
+
+    def _take(self, number: int, item: Input) -> Branch | None:
+        start, stop = self.parent.positions[number], self.parent.ends[number]
+        event = self.substituted(self.parent.decoded(number))
+        self.done = done = self._handled(item.time_ns, event)
+        made = self._note(item.time_ns, done)
+        recorded = self.renumbered.records(self.parent.records[start:stop])
+        if stop in self._torn:  # of the last input of a life that was killed only a part may be in the journal
+            made = made[: len(recorded)]
+        own = Input(item.process, item.incarnation, item.time_ns, _encode(event))
+        self._journal([own, *self.renumbered.inputs(self.parent.noted[number])], made)
+        if isinstance(event, ev.CommitDone):
+            self.numbers.commit(event.fragment, event.version)
+            self.versions.keep(event.fragment, event.version)
+        self._snapshots(item.time_ns, done)
+        found = _difference(start, recorded, made)
+        if found is None:
+            self._release(done)
+            return None
+        return Branch(found[0], item.time_ns, number, False, found[1], done)
+
+    def _note(self, now: int, done: list[Any]) -> list[Record]:
+        """Compare the machine's records, and remember its messages and merges."""
+        made: list[Record] = []
+        for action in done:
+            kind = type(action)
+            if kind is act.Append:
+                made += [_record(_encode(record)) for record in action.records]
+            elif kind is act.Send:
+                self.count(action.message)
+                self.sent.append(Sent(now, action))
+            elif kind is act.Merge:
+                self.orders[action.round] = action
+        for record in made:
+            if record.kind == Kind.MERGED:
+                self.versions.merged(record)
+        return made
+
+    def _snapshots(self, now: int, done: list[Any]) -> None:
+        """Take and assemble snapshots when the machine orders it; write them when the tape did."""
+        for action in done:
+            kind = type(action)
+            if kind is act.TakeSnapshot:
+                self.numbers.take_snapshot(action.snapshot, action.versions)
+            elif kind is act.KeepPart:
+                self.numbers.keep_part(action.snapshot, action.learner, action.handle)
+            elif kind is act.WriteSnapshot:
+                self.writing[action.snapshot] = now, action
+            elif kind is act.DropSnapshot:
+                self.numbers.drop_snapshot(action.snapshot)
+                self.writing.pop(action.snapshot, None)
+
+    def _release(self, done: list[Any]) -> None:
+        for action in done:
+            if type(action) is act.Release:
+                self.numbers.release(action.handle)
+
+    def _journal(self, inputs: list[Input], records: list[Record]) -> None:
+        self.log.append((inputs, records))
+        self.records += records
+
+    # inputs with recomputed values
+
+    def substituted(self, event: Any) -> Any:
+        """Return an input of the syncer's machine with its new values."""
+        if isinstance(event, ev.Received):
+            return self._received(event)
+        if isinstance(event, ev.RecordsCame):
+            came = self.renumbered.records(event.records)
+            return ev.RecordsCame(event.process, [self._evaluated(record) for record in came])
+        if isinstance(event, ev.MergeDone) and event.round in self.orders:
+            return self.numbers.merge(self.orders.pop(event.round))
+        if isinstance(event, ev.SnapshotWritten) and not event.reason and event.snapshot in self.writing:
+            _, order = self.writing.pop(event.snapshot)
+            return ev.SnapshotWritten(event.snapshot, *self.numbers.write_snapshot(order))
+        return event
+
+    def _received(self, event: ev.Received) -> ev.Received:
+        sent: Any = event.message
+        process = process_of(sent.learner)
+        kept = [r for r in sent.records if (r.process, r.seq) not in self.renumbered.gone]
+        message = msgspec.structs.replace(sent, records=[made for record in kept for made in self._renewed(record)])
+        if isinstance(message, Metadata | Join):
+            message = self.counted(message)
+        if isinstance(message, Fragment):
+            return self._fragment(event, message)
+        if isinstance(message, StateCopy):
+            data = self.handed_on.arrived(process, message.copied)
+            if data is not None and message.handle >= 0:  # an incomplete one is dropped
+                self.numbers.payloads[message.handle] = data
+            message = self.handed_on.message(message, process)
+        return msgspec.structs.replace(event, message=self.renumbered.message(message, process))
+
+    def _event_of(self, record: Record) -> int | None:
+        """Return the event of a learner's record; None if it never entered the journal."""
+        event = self.parent.event_of.get((record.process, record.seq))
+        return None if event is None or differs(self.parent.records[event], record) else event
+
+    def _renewed(self, record: Record) -> list[Record]:
+        """Return a learner's record with new values, behind added ones; one without an event stays as it is."""
+        event, key = self._event_of(record), (record.process, record.seq)
+        if event is None:
+            return [record]
+        if key not in self.renewed:
+            renewed = self.renumbered.record(self.learners[record.process].renew(event))
+            self.renewed[key] = _record(_encode(renewed))
+        return [*self.renumbered.before(record), self.renewed[key]]
+
+    def counted(self, message: Any) -> Any:
+        """Return a message with new counters, if a fold keeps other steps than before; not after the journal's end."""
+        process = process_of(message.learner)
+        seq = message.clock[process] if process < len(message.clock) else 0
+        found = self.learners[process].counters_at(seq) if (process, seq) in self.parent.event_of else None
+        if found is None:
+            return message
+        return msgspec.structs.replace(message, c_steps=found[0], c_tokens=found[1])
+
+    def _fragment(self, event: ev.Received, message: Fragment) -> ev.Received:
+        """Store a contribution's payload under the tape's handle."""
+        process = process_of(message.learner)
+        captured = self.renewed.get((process, message.origin))
+        own = self.learners[process].handles.pop(message.origin, None) if captured is not None else None
+        message = self.renumbered.message(message, process)
+        if captured is None or own is None or (message.handle < 0 and not self.renumbered.gone):
+            return msgspec.structs.replace(event, message=message)
+        handle = message.handle if message.handle >= 0 else own
+        self.numbers.payloads[handle] = self.numbers.payloads.pop(own)
+        values = {"steps": captured.steps, "tokens": captured.tokens, "digest": captured.digest}
+        message = msgspec.structs.replace(message, handle=handle, nbytes=captured.detail["bytes"], **values)
+        return ev.Received(event.connection, message, *self.numbers.looks(message.handle))
+
+    def advance(self, process: int, made: Sequence[Record]) -> None:
+        """Execute a learner's program up to records that are not in the journal; the last ones may never have been."""
+        for record in made:
+            if self._event_of(record) is not None:
+                self._renewed(record)
+            elif record.kind == Kind.UPDATE_FOLDED:
+                theta = self.versions.kept(record.fragment, record.version)
+                self.learners[process].fold_unrecorded(record, theta)
+
+    def now(self, records: Sequence[Record]) -> list[Record]:
+        """Return a learner's records with their new values."""
+        return [self.renewed.get((r.process, r.seq), r) for r in records]
+
+    def fragment_under_way(self, message: Fragment) -> Fragment | None:
+        """Return a contribution in flight with its new payload; None if that is gone."""
+        process = process_of(message.learner)
+        captured = self.renewed.get((process, message.origin))
+        own = self.learners[process].handles.get(message.origin)
+        if captured is None or own is None:
+            return None
+        return msgspec.structs.replace(
+            message, steps=captured.steps, tokens=captured.tokens, digest=captured.digest, handle=own
+        )
+
+    def _evaluated(self, record: Record) -> Record:
+        """Return an evaluation; the tape's own if the weights are unchanged."""
+        if record.kind != Kind.EVALUATED:
+            return record
+        key = (record.process, record.seq)
+        if key not in self.renewed:
+            self.renewed[key] = self.versions.evaluated(record)
+        return self.renewed[key]
+
+
+def _difference(start: int, recorded: list[Record], made: list[Record]) -> tuple[int, str] | None:
+    """Return the first event that differs from the tape, and the column."""
+    for k, (there, here) in enumerate(zip(recorded, made, strict=False)):
+        column = differs(there, here)
+        if column:
+            return start + k, column
+    if len(made) == len(recorded):
+        return None
+    return start + min(len(made), len(recorded)), "kind"
+
+
+class NotHeard(Exception):
+    """The tape lacks a learner's inputs."""
+
+
+class Present(NamedTuple):
+    """A process of a learner at a branch; times are those of its own clock [ns]."""
+
+    machine: JournalledLearner
+    orders: dict[Any, tuple[int, Any]]  # last (time, order) for a step, an adoption, and each copy
+    sent: list[Send]  # its messages
+    made: int  # records made again
+    differing: int  # how many of them are not those of the tape
+
+
+class Cut(NamedTuple):
+    """Starting point of a simulated world."""
+
+    branch: Branch
+    present: dict[int, Present]  # by learner
+    struck: Sequence[Struck]  # faults that struck before and stay
+    ends: Sequence[Ended]  # of processes without a fault
+    plan: FaultPlan  # faults that are still to come
+
+
+def learners_at(parent: Parent, told: Retelling, branch: Branch, offsets: Mapping[int, int]) -> dict[int, Present]:
+    """Return each learner's last process before a branch: messages of a dead one may still be in flight.
+
+    ``offsets`` lead from the learners' clocks to the syncer's. Raises `NotHeard`.
+    """
+    present = {}
+    for learner in (*range(told.config.learners), *told.machine.state.added):
+        begun = [life for life in parent.lives.get(learner, ()) if life.started_ns <= branch.past_ns]
+        found = present_at(parent, told, begun[-1], branch.past_ns - offsets[learner]) if begun else None
+        if found is not None:
+            present[learner] = found
+    return present
+
+
+def present_at(parent: Parent, told: Retelling, life: Life, past_ns: int) -> Present | None:
+    """Return a learner's process at a time of its own clock; None if it had not yet been given a state.
+
+    Its arrays in ``told`` advance to the same point. Raises `NotHeard` if the tape lacks the learner's inputs.
+    """
+    process = process_of(life.learner)
+    member = told.machine.state.members.get(life.learner)
+    joined = member is not None and member.process_number == life.number
+    own = parent.records_of[process]
+    inputs = parent.inputs_of(process, life.number)
+    if not inputs:
+        if joined and any(r.incarnation == member.incarnation for r in own):  # type: ignore[union-attr]
+            raise NotHeard
+        return None
+    sent = {s.send.message.serial: s.send for s in told.sent}  # type: ignore[union-attr]
+
+    def message(serial: int) -> tuple[int, Any]:
+        if serial not in sent:
+            raise NotHeard
+        return sent[serial].connection, sent[serial].message
+
+    rerun = LearnerRerun(
+        life.learner, told.config, own, message, lambda snapshot: told.numbers.facts(snapshot, life.learner)
+    )
+    orders: dict[Any, tuple[int, Any]] = {}
+    messages: list[Send] = []
+    for item in takewhile(lambda item: item.time_ns <= past_ns, inputs):
+        for action in rerun.take(item):
+            if isinstance(action, Send):
+                messages.append(action)
+            elif isinstance(action, StartStep | Adopt):
+                orders[type(action)] = item.time_ns, action
+            elif isinstance(action, CopyState):
+                orders[CopyState, action.number] = item.time_ns, action
+    if rerun.machine is None:
+        return None
+    state = rerun.machine.state
+    if joined and state.has_state and state.seq < member.known_seq:  # type: ignore[union-attr]
+        raise NotHeard
+    made = list(rerun.made)
+    told.advance(process, made)
+    state.outbox.unacked = told.now(state.outbox.unacked)
+    for send in messages:
+        send.message.records = told.now(send.message.records)  # type: ignore[union-attr]
+    pairs = zip(rerun.recorded(), made, strict=False)
+    differing = sum(bool(differs(there, here)) for there, here in pairs if there.incarnation <= here.incarnation)
+    return Present(rerun.machine, orders, messages, len(made), differing)

@@ -1,0 +1,297 @@
+"""Answer to a what-if: its run folder, an ordinary one whose header names its parent; and parent against child."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import cached_property
+from itertools import pairwise
+from pathlib import Path
+from statistics import median
+from typing import Any, NamedTuple
+
+import xarray as xr
+from msgspec.structs import astuple
+
+from workbench import display
+from workbench.algorithms.digest import digest
+from workbench.config import RunConfig, registry, to_toml
+from workbench.protocol.learner.input_log import Row
+from workbench.protocol.records import Kind, Record, label_of, same
+from workbench.replay.what_if.parent import Parent
+from workbench.tape import Input, create_run_folder, open_tape
+from workbench.tape.errors import is_full, no_room
+from workbench.training.program import TrainingProgram, run_header
+from workbench.virtual.train import Writer
+
+NUMBERS = (
+    "val_loss_last", "tokens_merged", "tokens_processed", "participation", "goodput", "merges", "rounds", "time_s",
+    "participation_of_possible", "merged_share",
+)  # fmt: skip
+"""Compared keys of `workbench.analysis.run_summary`."""
+
+
+@dataclass(frozen=True)
+class WhatIf:
+    """A counterfactual; usable wherever a run folder is.
+
+    Attributes
+    ----------
+    kind : str
+        ``arithmetic``: one exact answer on the schedule of the tape; ``schedule``: virtual time from the branch on.
+    asked : str
+        Class of the question. An arithmetic question may have a ``schedule`` answer, if changed values changed a
+        decision.
+    changes : dict
+        Keys with their new values.
+    without : tuple of str
+        Faults that were removed, in words.
+    branch_event : int or None
+        Event of the parent at which the child branches off; None if it does not.
+    branch : str
+        That event in words.
+    shared_events : int
+        Number of events before the branch.
+    parent : dict
+        Numbers of the parent.
+    children : list of dict
+        The same of each child.
+    runs : list of Path
+        Folders of the children.
+    drawn, used : dict by kind
+        Durations that were drawn because the tape lacks them, and all durations needed, over all children.
+    rebuilt, differing : int
+        Records that learners' machines made again at the branch, and how many of them differ from the tape.
+    learners_per_core : float or None
+        On the parent's machine.
+    added : tuple of str
+        Added faults in words; a moved fault is removed and added.
+    seeds_asked : int
+        Requested number of children; an arithmetic answer has one.
+    unlike : int or None
+        Number of records that differ from the parent, if nothing was changed.
+    calibration : Calibration or None
+        Accuracy of the simulation, if nothing was changed and everything was simulated.
+    from_round : int or None
+        First round with the change.
+    unheard : bool
+        The tape lacks the learners' inputs, so the answer is simulated from the start.
+    """
+
+    kind: str
+    asked: str
+    changes: dict[str, Any]
+    without: tuple[str, ...]
+    branch_event: int | None
+    branch: str
+    shared_events: int
+    parent: dict[str, Any]
+    children: list[dict[str, Any]]
+    runs: list[Path]
+    drawn: dict[str, int]
+    used: dict[str, int]
+    rebuilt: int
+    differing: int
+    learners_per_core: float | None
+    added: tuple[str, ...] = ()
+    seeds_asked: int = 1
+    unlike: int | None = None
+    calibration: Calibration | None = None
+    from_round: int | None = None
+    unheard: bool = False
+
+    def __fspath__(self) -> str:
+        """Folder of the first child."""
+        return os.fspath(self.runs[0])
+
+    @property
+    def path(self) -> Path:
+        """Folder of the first child."""
+        return self.runs[0]
+
+    @cached_property
+    def tape(self) -> xr.DataTree:
+        """Tape of the first child."""
+        return open_tape(self.runs[0])
+
+    @property
+    def seeds(self) -> int:
+        return len(self.children)
+
+    @property
+    def interval(self) -> dict[str, tuple[float, float, float] | None]:
+        """Median, smallest and largest value of each number over the seeds; None if a child has none."""
+        return {name: _spread([child[name] for child in self.children]) for name in self.parent}
+
+    def to_json(self) -> dict[str, Any]:
+        """Return everything as plain data."""
+        return {
+            "class": self.kind,
+            "asked": self.asked,
+            "seeds": self.seeds,
+            "seeds_asked": self.seeds_asked,
+            "branch_event": self.branch_event,
+            "branch": self.branch,
+            "shared_events": self.shared_events,
+            "changed": bool(self.changes or self.without or self.added),
+            "changes": self.changes,
+            "from_round": self.from_round,
+            "unheard": self.unheard,
+            "without": list(self.without),
+            "added": list(self.added),
+            "bit_exact": None if self.unlike is None else self.unlike == 0,
+            "records_unlike": self.unlike,
+            "calibration": None if self.calibration is None else self.calibration._asdict(),
+            "parent": self.parent,
+            "child": {name: spread[0] if spread else None for name, spread in self.interval.items()},
+            "interval": {name: list(spread) if spread else None for name, spread in self.interval.items()},
+            "children": self.children,
+            "durations_used": self.used,
+            "durations_drawn": self.drawn,
+            "learner_records_rebuilt": self.rebuilt,
+            "learner_records_differing": self.differing,
+            "learners_per_core": self.learners_per_core,
+            "tape": str(self.path),
+            "tapes": [str(path) for path in self.runs],
+        }
+
+    def __repr__(self) -> str:
+        where = f" from event {self.branch_event}" if self.branch_event is not None else ""
+        return f"WhatIf({self.kind}{where}, {self.seeds} seed{'s' * (self.seeds != 1)}, {self.path})"
+
+    def _repr_html_(self) -> str:
+        return display.html(self)
+
+
+def numbers_of(tape: xr.DataTree) -> dict[str, Any]:
+    """Return loss, merged tokens, participation, goodput, merges, and the time from the start of rounds to the end."""
+    found: Mapping[str, Any] = tape.wb.summary()
+    return {name: found[name] for name in NUMBERS}
+
+
+def words_of(record: Record, event: int, began_ns: int) -> str:
+    """Return an event in words, with its time from the start of rounds."""
+    where = "".join(f", {k} {v}" for k, v in (("round", record.round), ("fragment", record.fragment)) if v >= 0)
+    peer = f" of {label_of(record.peer)}" if record.peer >= 0 else ""
+    name = Kind(record.kind).name.lower().replace("_", " ")
+    time_s = (record.time_ns - began_ns) / 1e9
+    at = f"at {time_s:.2f} s" if time_s >= 0 else "before training began"
+    return f"event {event} {at}: {name}{peer}{where} ({label_of(record.process)})"
+
+
+def _spread(values: Sequence[Any]) -> tuple[float, float, float] | None:
+    if any(value is None for value in values):
+        return None
+    return median(values), min(values), max(values)
+
+
+class Calibration(NamedTuple):
+    """A run simulated again without a change, compared with its tape merge by merge; the children count together."""
+
+    merges: list[int]  # of the parent, then of each child
+    interval_error: float  # median relative error of the intervals between merges; NaN without intervals
+    same_set: float  # share of the merges that hold contributions of the same learners
+
+    def text(self) -> str:
+        """Return the result in one line."""
+        return (
+            f"intervals between merges off by {self.interval_error:.2%} (median), the same learners in "
+            f"{self.same_set:.1%} of the merges"
+        )
+
+
+def calibrated(parent: Sequence[Record], children: Sequence[xr.DataTree]) -> Calibration:
+    """Compare the merges of children with those of their parent; a merge that only one has counts as different."""
+    there = _merges(parent)
+    errors: list[float] = []
+    alike, count, merges = 0, 0, [len(there)]
+    for tape in children:
+        here = _merges(tape.wb.records())
+        merges.append(len(here))
+        alike += sum(a.detail["learners"] == b.detail["learners"] for a, b in zip(there, here, strict=False))
+        count += max(len(there), len(here))
+        pairs = zip(_intervals(there), _intervals(here), strict=False)
+        errors += [abs(b - a) / max(1, a) for a, b in pairs]
+    return Calibration(merges, median(errors) if errors else float("nan"), alike / count if count else float("nan"))
+
+
+def _merges(records: Sequence[Record]) -> list[Record]:
+    return [r for r in records if r.kind == Kind.MERGED]
+
+
+def _intervals(merges: Sequence[Record]) -> list[int]:
+    return [b.time_ns - a.time_ns for a, b in pairwise(merges)]
+
+
+def unlike(parent: Sequence[Record], child: xr.DataTree) -> int:
+    """Return how many records differ in some column, or exist in only one of the two."""
+    made = child.wb.records()
+    pairs = zip(map(astuple, parent), map(astuple, made), strict=False)
+    return sum(not same(a, b) for a, b in pairs) + abs(len(parent) - len(made))
+
+
+@contextmanager
+def answering(out: Path) -> Iterator[list[Path]]:
+    """Keep only whole answers in ``out`` if Ctrl-C or a full disk ends a question; asked again it gives the same.
+
+    Yields a list to which the caller adds each finished answer. `KeyboardInterrupt` and `StorageFull` name them.
+    """
+    existed, whole = out.exists(), list[Path]()
+    try:
+        yield whole
+    except BaseException as error:
+        full = is_full(error)
+        if not full and not isinstance(error, KeyboardInterrupt):
+            raise
+        _remove_begun(out, whole, existed)
+        left = f"whole are {', '.join(map(str, whole))}, what else was begun is removed" if whole else GONE
+        raise (no_room(f"the answer in {out}", left) if full else KeyboardInterrupt(f"interrupted; {left}")) from error
+
+
+GONE = "what was begun of the answer is removed"
+
+
+def _remove_begun(out: Path, whole: Sequence[Path], existed: bool) -> None:
+    if not out.is_dir() or out in whole:
+        return
+    for each in out.iterdir():
+        if each.is_dir() and each not in whole:
+            shutil.rmtree(each)
+        elif not each.is_dir():
+            each.unlink()
+    if not existed and not whole:
+        out.rmdir()
+
+
+def header_of(
+    parent: Parent, config: RunConfig, program: TrainingProgram, clock: str, lineage: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Return the header of a counterfactual; ``lineage`` names its parent, and is part of its identity."""
+    made = run_header(config, program.text, program, clock, parent.header["faults"])
+    own = f"{made['run_id']} {sorted(lineage.items())!r}"
+    return {**made, "run_id": f"{digest(own.encode()):016x}-{made['run_id'][-8:]}", "parent": dict(lineage)}
+
+
+class RunWriter(Writer):
+    """Journal and tape of a counterfactual, in a new folder; ``header`` is from `header_of`."""
+
+    def __init__(self, out: Path, config: RunConfig, header: dict[str, Any]) -> None:
+        super().__init__(create_run_folder(out, to_toml(config)), header)
+
+    def take(self, log: Sequence[tuple[list[Input], list[Record]]]) -> None:
+        for inputs, records in log:
+            self._store_parts(records)
+            self.journal.append([*inputs, *records])
+
+    def append(self, inputs: list[Row], records: list[Record]) -> None:
+        self._store_parts(records)
+        super().append(inputs, records)
+
+    def _store_parts(self, records: Sequence[Record]) -> None:
+        """Store the parts that the parent was switched to with its answers."""
+        for record in records:
+            if record.kind == Kind.SETTING_CHANGED:
+                registry.store(self.folder.path, map(str, record.detail["values"].values()))

@@ -1,0 +1,164 @@
+"""Simulated world of a counterfactual: its start, the external events that it repeats, and its run to the end.
+
+External events are control commands, losses of the whole run, and resumes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from itertools import islice, pairwise
+from typing import Any
+
+from workbench.faults.kinds import NO_FAULTS, SCENARIO, FaultPlan
+from workbench.protocol import events as ev
+from workbench.protocol.divergence import FAILED
+from workbench.protocol.events import StopAsked
+from workbench.protocol.records import Kind
+from workbench.protocol.rules import LATE_MERGES, NEWEST, recorded_rules
+from workbench.protocol.settings import SECOND
+from workbench.protocol.syncer import restart
+from workbench.protocol.syncer.budget import REACHED
+from workbench.replay.what_if.durations import KeyedTimes
+from workbench.replay.what_if.parent import Ended, Loss, Parent
+from workbench.supervisor.events import NEVER
+from workbench.training.environment import fingerprint
+from workbench.virtual import lifecycle
+from workbench.virtual.jax_backend import Numbers
+from workbench.virtual.world import Journal, World
+
+EXOGENOUS = (
+    ev.SettingsAsked, ev.QuarantineAsked, ev.AddAsked, ev.RemoveAsked, ev.SnapshotAsked, ev.StopAsked,
+)  # fmt: skip
+"""Inputs from outside the run, which are repeated at their time."""
+
+
+def comes_again(event: Any) -> bool:
+    """Return whether an input comes from outside the run and is no fault: faults are planned again."""
+    if isinstance(event, StopAsked) and event.reason in FAILED:
+        return False  # the parent's own outcome, which the change may avoid
+    return isinstance(event, EXOGENOUS) and getattr(event, "who", "") != SCENARIO
+
+
+def end_again(world: World, end: Ended) -> None:
+    """End a process by itself as recorded, and start the next."""
+    process = world.learners.get(end.learner)
+    if process is None or not process.alive:
+        return
+    world.fleet.starts.expect_end(world.fleet.learners[end.learner], end.again_ns if end.again_ns >= 0 else NEVER)
+    lifecycle.kill_learner(world, end.learner, end.how)
+
+
+def resume_again(world: World, loss: Loss, times: KeyedTimes) -> None:
+    """Resume the run as recorded: from that snapshot, the newest one, or the last merge."""
+    cut = None
+    if loss.cut is not None:
+        cut = restart.cut_of(world.records, loss.snapshot) or restart.cut_of(world.records)
+    if cut is not None:
+        times.epoch += 1
+        times.sent.clear()
+    lifecycle.resume_run(world, cut["snapshot"] if cut is not None else None)
+
+
+def come_again(
+    world: World, parent: Parent, times: KeyedTimes, after_ns: int, first: int = 0, settings: bool = True
+) -> None:
+    """Repeat external events at their time, from an input on: commands, losses of all processes, resumes."""
+    world.outlasting = (end_again, lifecycle.lose_everything, resume_again)
+    for number in range(first, len(parent.inputs)):
+        item, event = parent.inputs[number], parent.decoded(number)
+        if not settings and isinstance(event, ev.SettingsAsked):
+            continue
+        if comes_again(event) and item.time_ns > after_ns and not _is_idle(parent, number, event):
+            world.at(item.time_ns, world.ask, (event,))
+    for loss in parent.losses:
+        if loss.again_ns > after_ns:
+            world.at(loss.at_ns + 1, lifecycle.lose_everything, (world,))
+            world.at(loss.again_ns, resume_again, (world, loss, times))
+
+
+def _is_idle(parent: Parent, number: int, event: Any) -> bool:
+    """Return whether a request for the end of the run came when it was ending anyway."""
+    if not isinstance(event, ev.StopAsked):
+        return False
+    later = islice(parent.records, parent.positions[number], None)
+    return next((r.reason for r in later if r.kind == Kind.RUN_ENDED), event.reason) != event.reason
+
+
+def goes_on(world: World) -> bool:
+    """Return whether an ended run is resumed; one with all of its merges only resumes to return to a snapshot."""
+    coming = (arguments[1] for _, _, what, arguments in world.heap if what is resume_again)
+    return any(world.finished not in REACHED or loss.cut is not None for loss in coming)
+
+
+NO_MERGES = "no merges"
+"""Reason for ending a counterfactual without further merges."""
+
+
+class Stopped(RuntimeError):
+    """A counterfactual that cannot continue."""
+
+
+def world_of(
+    numbers: Numbers, times: KeyedTimes, journal: Journal, fingerprint: Mapping[str, str], plan: FaultPlan = NO_FAULTS
+) -> World:
+    """Return a new world with the durations of a tape, which hold the time that a limited bandwidth takes."""
+    config, sizes, identity = numbers.config, numbers.fragmentation.sizes, {"fingerprint": fingerprint}
+    if config.virtual.bandwidth:
+        config = config.set({"virtual.bandwidth": 0.0})
+    return World(config, numbers, plan, journal, sizes=sizes, identity=identity, durations=times)
+
+
+def from_start(
+    parent: Parent,
+    numbers: Numbers,
+    times: KeyedTimes,
+    plan: FaultPlan,
+    ends: Sequence[Ended],
+    journal: Journal,
+    is_twin: bool = False,
+) -> World:
+    """Return a world that starts like the parent: processes, faults and commands at their times.
+
+    A twin has today's rules, and none of the live changes of settings, which belong to the parent's method.
+    """
+    late = tuple(replace(f, for_ns=max(1, f.at_ns + f.for_ns)) if f.kind == "late" else f for f in plan.faults)
+    world = world_of(numbers, times, journal, fingerprint(), replace(plan, faults=late))
+    rules, config = recorded_rules(parent.records), numbers.config
+    if (config.max_staleness, config.early_pull) != (parent.config.max_staleness, parent.config.early_pull):
+        rules = max(rules, LATE_MERGES)  # under older rules the change would have no effect
+    world.syncer.machine.state.rules = NEWEST if is_twin else rules
+    come_again(world, parent, times, -1, settings=not is_twin)
+    for end in ends:
+        world.at(end.time_ns, end_again, (world, end))
+    return world
+
+
+def go_on(world: World, patience_ns: int, progress: Callable[[int], None] | None = None) -> None:
+    """Run a world to its end; ask it to end if no merge comes for ``patience_ns``.
+
+    Raises `Stopped` if its syncer found an invalid state, or there are no further events.
+    """
+    count, merges, merged_at = 0, -1, world.now
+    while (not world.finished or goes_on(world)) and not world.failed:
+        if not world.heap:
+            raise Stopped(f"the counterfactual stopped at {world.now / SECOND:.1f} s: there are no further events")
+        world.step()
+        state = world.syncer.machine.state
+        if state.rounds_done != merges:
+            merges, merged_at = state.rounds_done, world.now
+        if world.now - merged_at > patience_ns and world.syncer.alive and not (state.ending or goes_on(world)):
+            world.give(world.syncer, StopAsked(NO_MERGES))
+        count += 1
+        if progress is not None and count % 256 == 0:
+            progress(merges)
+    if world.failed:
+        raise Stopped(f"the counterfactual's syncer stopped: {world.failed}")
+    world.evaluations.when_due(last=True)
+
+
+def patience_of(parent: Parent) -> int:
+    """Return the time without a merge after which a counterfactual is ended: well above the parent's longest [ns]."""
+    times = [r.time_ns for r in parent.records if r.kind == Kind.MERGED]
+    gaps = [b - a for a, b in pairwise(times)]
+    return max(10 * max([*gaps, *times[:1]], default=0), 30 * SECOND)

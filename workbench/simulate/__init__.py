@@ -1,7 +1,0 @@
-"""Virtual time: the driver of all machines in one process, its network and faults, training, and the explorer."""
-
-import sys
-
-from workbench.callable_package import CallablePackage
-
-sys.modules[__name__].__class__ = CallablePackage

@@ -1,0 +1,277 @@
+"""Inputs of the supervisor's machine, the actions that it returns, and the processes that both are about.
+
+The docstring of an input says what has happened, that of an action what the driver has to do.
+"""
+
+from __future__ import annotations
+
+import signal
+from dataclasses import dataclass
+from typing import Any, Literal, NamedTuple
+
+from workbench.faults.active import Acting
+from workbench.faults.kinds import Fault
+from workbench.faults.plan import Rest
+from workbench.protocol.learner.state import LearnerState
+from workbench.protocol.records import Kind
+from workbench.protocol.settings import SECOND
+
+BACKOFF_FIRST_NS = SECOND // 2
+BACKOFF_MAX_NS = 30 * SECOND
+FAILED_STARTS_MAX = 5
+NOT_PLANNED, NEVER = -1, -2
+"""Sentinels for `Managed.restart_at`: the back-off decides when, or there is no restart."""
+REMOVED = "removed"
+"""State of a removed learner whose process has ended."""
+NEVER_SEEN = "never seen"
+"""State of a learner that is started by hand, before it connects."""
+
+
+def exit_code(state: LearnerState) -> int:
+    """Return the exit code of a learner that has left: 0, or that of the signal which told it to go.
+
+    After the latter another process takes its place.
+    """
+    parting = state.parting
+    return 0 if parting is None or state.ending != parting.reason else 128 + signal.Signals[parting.reason]
+
+
+@dataclass(eq=False)
+class Managed:
+    """Process that is restarted when it dies: one object for all its starts.
+
+    ``state`` is ``waiting`` (for its start), ``starting``, ``running``, ``done`` (about to end in order), ``ended``,
+    ``failed`` or `REMOVED`.
+    """
+
+    role: str
+    label: str
+    process: int = -1  # number on the tape, -1 if the tape does not know it
+    learner: int = -1
+    state: str = "waiting"
+    number: int = 0  # of the present start
+    alive: bool = False  # its process exists, as far as the supervisor knows
+    ready: bool = False  # a learner has compiled its step, and joins when it is told to
+    steady: bool = False  # the present process has made progress (`Healthy`)
+    proven: bool = False  # one of its processes has made progress
+    overdue: bool = False  # the run began without this learner, which has not been ready since
+    failed_starts: int = 0  # in a row, without any progress
+    backoff_ns: int = BACKOFF_FIRST_NS
+    restart_at: int = NOT_PLANNED  # planned time of the next start [ns]
+    stops: int = 0  # faults that suspend it now
+    line: str = ""  # error message of a process that failed
+    line_of: int = 0  # number of that start
+    how: str = ""  # end of the last process: exit 0, SIGKILL
+    pid: int = 0  # for the driver, like link, the connection to its process
+    link: Any = None
+
+    def send(self, message: dict[str, Any]) -> bool:
+        """Send a message; return False if there is no process to read it."""
+        return self.link is not None and self.link.send(message)
+
+    def next_backoff_ns(self) -> int:
+        """Return the restart back-off [ns]; it doubles until a process makes progress."""
+        wait, self.backoff_ns = self.backoff_ns, min(2 * self.backoff_ns, BACKOFF_MAX_NS)
+        return wait
+
+    def got_somewhere(self) -> None:
+        """Reset the restart back-off, as the present process makes progress."""
+        self.failed_starts, self.backoff_ns, self.steady = 0, BACKOFF_FIRST_NS, True
+        self.proven = True
+        if self.state == "starting":
+            self.state = "running"
+
+
+# inputs
+
+
+class Planned(NamedTuple):
+    """Faults are to strike at their times."""
+
+    faults: tuple[Fault, ...]
+
+
+class PlanBegan(NamedTuple):
+    """Faults may strike; their times count from ``zero_ns``, or from now if that is None."""
+
+    zero_ns: int | None = None
+
+
+class Resumed(NamedTuple):
+    """The run continues with the rest of its plan, after ``merges`` merges and the round ``round_``."""
+
+    rest: Rest
+    merges: int
+    round: int
+
+
+class Due(NamedTuple):
+    """A fault strikes now, or waits for its state of a round."""
+
+    fault: Fault
+
+
+class TakenUp(NamedTuple):
+    """A fault struck before this machine was started, and still acts; it has acted on ``used`` messages so far."""
+
+    fault: Fault
+    began_ns: int
+    effect: bool
+    used: int
+
+
+class Progress(NamedTuple):
+    """The syncer has done so many merges, and opened this round; ``states`` of its rounds, where they are known."""
+
+    merges: int
+    round: int
+    states: frozenset[int] = frozenset()
+
+
+class Over(NamedTuple):
+    """A fault is over: its time is up, or it has acted ``count`` times."""
+
+    number: int
+    why: str = "over"
+
+
+class Healed(NamedTuple):
+    """All that lasts on a learner is to end."""
+
+    learner: int
+
+
+class FirstStart(NamedTuple):
+    """A learner is to start with the run, unless a fault makes it late."""
+
+    managed: Managed
+
+
+class StartDue(NamedTuple):
+    """A process is to start, unless another has started after ``after``."""
+
+    managed: Managed
+    after: int
+
+
+class Started(NamedTuple):
+    """A process exists; its start is recorded with ``detail``, unless that is None."""
+
+    managed: Managed
+    number: int
+    detail: dict[str, Any] | None
+
+
+class Healthy(NamedTuple):
+    """A process makes progress: a learner has made a step, the syncer a merge. This resets the restart back-off."""
+
+    managed: Managed
+
+
+class Ended(NamedTuple):
+    """A process is gone; ``how``: its exit code or signal, empty if all are gone that could have reported it."""
+
+    managed: Managed
+    number: int
+    how: str
+
+
+class Roster(NamedTuple):
+    """Learners that the syncer has added and removed so far."""
+
+    added: tuple[int, ...]
+    removed: tuple[int, ...]
+
+
+class Evaluating(NamedTuple):
+    """Whether evaluations are still to come, each of which takes so long."""
+
+    pending: bool
+    seconds: float = 0.0
+
+
+class StopAsked(NamedTuple):
+    """The run is to end in order, in a ``hurry`` within seconds."""
+
+    reason: str
+    hurry: bool = False
+
+
+class Finished(NamedTuple):
+    """The syncer has ended the run."""
+
+    reason: str
+
+
+class Lost(NamedTuple):
+    """The run cannot continue; ``code`` is its exit code, ``line`` the message that says why."""
+
+    code: int
+    line: str
+
+
+class LimitReached(NamedTuple):
+    """The time for a removed learner, for all learners or for the whole end is up."""
+
+    what: Managed | Literal["learners", "run"]
+
+
+# actions
+
+
+class WakeAt(NamedTuple):
+    """Pass an event to the machine at a time [ns]; None: at once, after the actions before this one."""
+
+    at_ns: int | None
+    event: Any
+
+
+class Record(NamedTuple):
+    """Record an event of the supervisor."""
+
+    kind: Kind
+    columns: dict[str, Any]
+
+
+class Start(NamedTuple):
+    """Start a process."""
+
+    managed: Managed
+
+
+class Signal(NamedTuple):
+    """Signal a process."""
+
+    managed: Managed
+    name: Literal["SIGKILL", "SIGSTOP", "SIGCONT"]
+
+
+class Strike(NamedTuple):
+    """Have a learner's process carry out a fault in numbers, ``used`` times already, or end itself."""
+
+    managed: Managed
+    acting: Acting
+    used: int = 0
+
+
+class TellLink(NamedTuple):
+    """Tell both ends of a learner's link which faults act on it now."""
+
+    learner: int
+    acting: list[Acting]
+
+
+class ChangeRoster(NamedTuple):
+    """Ask the syncer for one learner more, or for one less."""
+
+    fault: Fault
+
+
+class StopSyncer(NamedTuple):
+    """Ask the syncer to end the run."""
+
+    reason: str
+
+
+class Close(NamedTuple):
+    """Have the journal closed: syncer, recorder and other helpers finish."""

@@ -1,0 +1,356 @@
+"""Supervisor's machine: it takes events and the time, and returns what to start, signal, tell and record.
+
+It owns no process, socket or clock. `workbench.engine.supervisor.driver` carries its actions out with processes,
+`workbench.virtual.lifecycle` in virtual time. Faults are in `workbench.faults.injector`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Literal
+
+from workbench.faults.injector import Strikes
+from workbench.faults.kinds import Fault
+from workbench.protocol.divergence import ADVICE, DIVERGED
+from workbench.protocol.records import EVALUATOR, SYNCER, Kind, label_of, process_of
+from workbench.protocol.settings import SECOND
+from workbench.supervisor import events as ev
+from workbench.supervisor.events import FAILED_STARTS_MAX, NEVER, NEVER_SEEN, NOT_PLANNED, REMOVED, Managed
+
+LINE_MAX = 200
+"""Longest part of a process's last line that is recorded [characters]."""
+UNFINISHED = "exit without a word"
+"""Recorded end of a process that exited with code 0 before it was done."""
+
+
+class Starts:
+    """Decisions about processes that start and end; no process of a learner in ``removed`` is started any more."""
+
+    def __init__(self, core: Supervisor) -> None:
+        self._core = core
+        self.removed: set[int] = set()
+
+    def due(self, managed: Managed, after: int) -> None:
+        """Start a process, unless that has happened since it was planned."""
+        if after == managed.number:
+            self.start(managed)
+
+    def start(self, managed: Managed) -> None:
+        core = self._core
+        if managed.learner in self.removed:
+            managed.state = REMOVED
+        elif core.by_hand and managed.learner >= 0:
+            managed.state = NEVER_SEEN if managed.state == "waiting" else managed.state
+        elif managed.alive or managed.state == "starting":
+            return
+        elif not core.ending.finished or managed is core.recorder:
+            managed.number += 1
+            self._begins(managed)
+            core.do(ev.Start(managed))
+
+    @staticmethod
+    def _begins(managed: Managed) -> None:
+        managed.state, managed.restart_at, managed.stops = "starting", NOT_PLANNED, 0
+        managed.ready = managed.steady = False
+
+    def started(self, managed: Managed, number: int, detail: dict[str, Any] | None) -> None:
+        """Handle a process that exists, whoever started it."""
+        core = self._core
+        if managed.number != number:
+            managed.number = number
+            self._begins(managed)
+        managed.alive = True
+        if managed.learner >= 0 and core.ending.finished:
+            core.do(ev.Signal(managed, "SIGKILL"))  # it was asked for before the end, and there is nothing to join
+        if detail is not None and managed.process >= 0:
+            core.record(Kind.PROCESS_STARTED, peer=managed.process, value=float(number), detail=dict(detail))
+
+    def expect_end(self, managed: Managed, restart_at: int) -> None:
+        """Plan the restart of a process that is ended on purpose, which is no failure; a syncer is always restarted."""
+        syncer = managed is self._core.syncer
+        managed.restart_at = self._core.now + 1 if syncer and restart_at == NEVER else restart_at
+        managed.got_somewhere()
+
+    def ended(self, managed: Managed, number: int, how: str) -> None:
+        """Record the end of a process, and start another one or go on with the end of the run."""
+        core = self._core
+        if not how:
+            managed.alive, managed.stops, managed.state = False, 0, "ended" if core.ending.finished else "waiting"
+            core.ending.look()
+            return
+        if managed.process >= 0:
+            detail = {"line": managed.line[:LINE_MAX]} if managed.line and managed.line_of == number else {}
+            core.record(Kind.PROCESS_ENDED, peer=managed.process, value=float(number), reason=how, detail=detail)
+        if number != managed.number:
+            return
+        managed.alive, managed.how = False, how
+        if managed is core.preparer:
+            if how != "exit 0":
+                line = managed.line or f"the run could not be prepared: {how}"
+                core.ending.lose(WRONG if how == "exit 2" and managed.line else LOST, line)
+        elif managed is core.syncer:
+            self._syncer(how)
+        elif managed is core.recorder:
+            refused = bool(core.ending.line) and how.startswith("exit")  # the tape of a lost run cannot be closed
+            if managed.state == "done" or core.ending.hurry or refused:
+                managed.state = "ended"
+            else:
+                self._again(managed, how if how != "exit 0" else UNFINISHED)
+        elif core.ending.finished or managed is core.keeper:
+            managed.state = "ended"
+        else:
+            self._again(managed, how)
+        core.ending.look()
+
+    def _again(self, managed: Managed, how: str) -> None:
+        """Back off, then start again; a process that never becomes healthy is marked as failed."""
+        core = self._core
+        if managed.learner in self.removed:
+            managed.state = REMOVED
+            return
+        if how == "exit 0" and managed is not core.evaluator:
+            managed.state = "ended"
+            return
+        if not managed.steady:
+            managed.failed_starts += 1
+        if managed.failed_starts >= FAILED_STARTS_MAX:
+            managed.state = "failed"
+        elif managed.restart_at == NEVER:
+            managed.state = "ended"
+        else:
+            at = core.now + managed.next_backoff_ns() if managed.restart_at == NOT_PLANNED else managed.restart_at
+            managed.state = "waiting"
+            core.wake_at(max(core.now, at), ev.StartDue(managed, managed.number))
+
+    def _syncer(self, how: str) -> None:
+        syncer, ending = self._core.syncer, self._core.ending
+        if syncer.state == "done" or (ending.finished and not syncer.line):
+            syncer.state = "ended"
+        elif syncer.line:
+            never_up = how == "exit 2" and syncer.number == self._core.numbers.get(SYNCER, 0) + 1
+            ending.lose(WRONG if never_up else LOST, syncer.line)
+        else:
+            self._again(syncer, how if how != "exit 0" else UNFINISHED)
+            if syncer.state == "failed":
+                ending.lose(LOST, f"the syncer failed {FAILED_STARTS_MAX} times in a row ({how}); see its log")
+
+    def follow(self, added: tuple[int, ...], removed: tuple[int, ...]) -> None:
+        core = self._core
+        for learner in sorted(added):
+            if core.learner(learner) is None:
+                core.expect(learner)
+                self.start(core.learners[learner])
+        for learner in removed:
+            managed = core.learner(learner)
+            if managed is None or learner in self.removed:
+                continue
+            self.removed.add(learner)
+            if managed.alive or managed.state == "starting":
+                core.wake_at(core.now + core.leave_ns, ev.LimitReached(managed))
+            else:
+                managed.state = REMOVED
+
+
+END_LIMIT_S = 60.0
+EVALUATIONS = 4
+"""Time for evaluations at the end, in multiples of the last one."""
+HURRY_LIMIT_S = 4.0
+LEARNERS_LIMIT_S = 3.0
+LOST_LIMIT_S = 30.0
+"""Time to close the tape of a lost run [s]."""
+DONE, AGAINST, WRONG, LOST = 0, 1, 2, 3
+NOT_READY = "not ready within start_limit_s"
+NOT_BY_HAND = "no step has reached the syncer; a learner that is not needed can be removed (workbench control)"
+"""Causes of a learner that never started and said nothing."""
+
+
+class Ending:
+    """Sequence of a run's end: learners, last evaluation, journal, tape.
+
+    ``code`` is the exit code of the run, ``line`` the message that explains it. ``stopping`` and ``finished`` are the
+    reasons for which the syncer was told to end the run and has ended it, empty before. In a ``hurry`` there are
+    seconds left, not minutes. At last the journal is ``closing``, and the run is ``over``.
+    """
+
+    def __init__(self, core: Supervisor) -> None:
+        self._core = core
+        self.code, self.line = DONE, ""
+        self.stopping = self.finished = ""
+        self.hurry = self.closing = self.over = False
+        self.evaluating = ev.Evaluating(False)
+
+    def stop(self, reason: str, hurry: bool) -> None:
+        """End the run in order; in a hurry the rest is left undone."""
+        core = self._core
+        if hurry and not self.hurry:
+            self.hurry = True
+            self._limit(HURRY_LIMIT_S, "run")
+        if self.stopping or self.finished:
+            return
+        self.stopping = reason
+        if not hurry:
+            self._limit(self._limit_s(), "run")
+        if core.syncer.number == 0:
+            self.lose(LOST, "stopped before the run began")
+        for learner in core.learners:
+            if learner.stops:
+                core.do(ev.Signal(learner, "SIGCONT"))
+        core.do(ev.StopSyncer(reason))
+
+    def _limit_s(self) -> float:
+        """Return the time for an end in order [s]: one evaluation may be in progress, and the last is to come."""
+        return END_LIMIT_S + EVALUATIONS * self.evaluating.seconds
+
+    def _limit(self, seconds: float, what: Literal["learners", "run"]) -> None:
+        self._core.wake_at(self._core.now + int(seconds * SECOND), ev.LimitReached(what))
+
+    def finish(self, reason: str) -> None:
+        """Handle the syncer's end of the run: learners leave, the last evaluation runs, then the journal closes."""
+        self.finished = reason
+        for learner in self._core.learners:
+            if learner.state == "starting" or learner.stops or self._core.strikes.acting.is_cut(learner.learner):
+                self._core.do(ev.Signal(learner, "SIGKILL"))  # it has not joined, or cannot hear that it is over
+        self._limit(LEARNERS_LIMIT_S, "learners")
+        self._limit(self._limit_s(), "run")
+        self.look()
+
+    def lose(self, code: int, line: str) -> None:
+        """End a run that cannot continue: complete the tape from the journal, then end everything."""
+        if not self.line:
+            self.code, self.line = code, line
+        self.finished = self.finished or "lost"
+        self._limit(LOST_LIMIT_S if self._core.syncer.number else 0.0, "run")
+        self._end_learners()
+        self._close()
+        self.look()
+
+    def evaluates(self, pending: bool, seconds: float) -> None:
+        self.evaluating = ev.Evaluating(pending, seconds)
+        self.look()
+
+    def look(self) -> None:
+        """Start the next stage if nothing is left to wait for."""
+        core = self._core
+        if not self.finished or self.over or any(learner.alive for learner in core.learners):
+            return
+        evaluator = core.evaluator
+        pending = self.evaluating.pending and (evaluator.alive or evaluator.state == "starting")
+        if pending and not (self.hurry or self.line):
+            return
+        if not self.closing:
+            self._close()
+        self.over = core.recorder.state == "ended" and not core.syncer.alive
+
+    def _end_learners(self) -> None:
+        for learner in self._core.learners:
+            self._core.do(ev.Signal(learner, "SIGKILL"))
+
+    def _close(self) -> None:
+        """Close the journal: syncer and recorder finish, the evaluator leaves."""
+        self.closing = True
+        self._core.do(ev.Close())
+        recorder = self._core.recorder
+        if recorder.state == "waiting" and recorder.number:
+            self._core.starts.start(recorder)  # it died, and the tape is still to be closed
+        elif not recorder.alive and recorder.state != "starting":
+            recorder.state = "ended"
+
+    def limit_reached(self, what: Managed | Literal["learners", "run"]) -> None:
+        """Kill what should have ended by now."""
+        if isinstance(what, Managed):
+            self._core.do(ev.Signal(what, "SIGKILL"))
+        elif what == "learners":
+            self._end_learners()
+        elif not self.over:
+            if not self.line and not self.hurry:
+                self.code, self.line = LOST, f"the run did not end within {self._limit_s():.0f} s of being told to"
+            self.over = True
+
+    def outcome(self) -> tuple[int, str]:
+        failed = [learner.label for learner in self._core.learners if learner.state == "failed"]
+        if self.code == DONE and self.finished == DIVERGED:
+            return AGAINST, f"diverged: {ADVICE}"
+        if self.code == DONE and failed:
+            return AGAINST, f"{', '.join(failed)} failed {FAILED_STARTS_MAX} times in a row without one step"
+        if self.code == DONE and (absent := self._never_started()):
+            cause = absent[0].line or absent[0].how or (NOT_BY_HAND if self._core.by_hand else NOT_READY)
+            return AGAINST, f"{', '.join(learner.label for learner in absent)} never managed to start: {cause}"
+        return self.code, self.line
+
+    def _never_started(self) -> list[Managed]:
+        """Return the learners that failed or were overdue and made no step, unless they were removed."""
+        expected = [learner for learner in self._core.learners if learner.learner not in self._core.starts.removed]
+        return [learner for learner in expected if not learner.proven and (learner.failed_starts or learner.overdue)]
+
+
+LEAVE_NS = 5 * SECOND
+"""Time for a removed learner to leave by itself [ns]."""
+
+
+class Supervisor:
+    """State of a run's processes, and of the faults that strike them.
+
+    Faults without a seed derive theirs from ``seed``, that of the run. Learners that people start ``by_hand`` cannot be
+    started, signalled or struck. A removed learner has ``leave_ns`` to leave by itself. ``refuses`` tells whether the
+    syncer would refuse a fault that changes the roster, where that is known.
+    """
+
+    def __init__(
+        self,
+        learners: int,
+        seed: int,
+        by_hand: bool = False,
+        leave_ns: int = LEAVE_NS,
+        refuses: Callable[[Fault], bool] = lambda fault: False,
+    ) -> None:
+        self.seed, self.by_hand, self.leave_ns, self.refuses = seed, by_hand, leave_ns, refuses
+        self.now = 0
+        self.numbers: dict[int, int] = {}  # last start of each process before a resume
+        self._out: list[Any] = []
+        self.preparer = Managed("prepare", "prepare")
+        self.syncer = Managed("syncer", "syncer", SYNCER)
+        self.recorder = Managed("recorder", "recorder")
+        self.evaluator = Managed("evaluator", "evaluator", EVALUATOR)
+        self.keeper = Managed("keeper", "keeper")
+        self.learners: list[Managed] = []
+        self.expect(learners - 1)
+        self.strikes, self.starts, self.ending = strikes, starts, ending = Strikes(self), Starts(self), Ending(self)
+        self._handlers: dict[type, Callable[..., Any]] = {
+            ev.Planned: strikes.plan, ev.PlanBegan: strikes.begin, ev.Resumed: strikes.go_on, ev.Due: strikes.due,
+            ev.TakenUp: strikes.take_up, ev.Progress: strikes.progress, ev.Over: strikes.over, ev.Healed: strikes.heal,
+            ev.FirstStart: strikes.first_start, ev.StartDue: starts.due, ev.Started: starts.started,
+            ev.Healthy: Managed.got_somewhere, ev.Ended: starts.ended, ev.Roster: starts.follow,
+            ev.Evaluating: ending.evaluates, ev.StopAsked: ending.stop, ev.Finished: ending.finish,
+            ev.Lost: ending.lose, ev.LimitReached: ending.limit_reached,
+        }  # fmt: skip
+
+    def handle(self, now: int, event: Any) -> list[Any]:
+        """Take an event at a time [ns]; return the actions, which are to be carried out in order."""
+        self.now = now
+        self._handlers[type(event)](*event)
+        out, self._out = self._out, []
+        return out
+
+    # for its parts
+
+    def do(self, action: Any) -> None:
+        self._out.append(action)
+
+    def record(self, kind: Kind, **columns: Any) -> None:
+        self.do(ev.Record(kind, columns))
+
+    def wake_at(self, at_ns: int | None, event: Any) -> None:
+        self.do(ev.WakeAt(at_ns, event))
+
+    def learner(self, learner: int) -> Managed | None:
+        return self.learners[learner] if learner < len(self.learners) else None
+
+    def expect(self, learner: int) -> None:
+        """Have a place for each learner up to this one."""
+        for m in range(len(self.learners), learner + 1):
+            number = self.numbers.get(process_of(m), 0)
+            self.learners.append(Managed("learner", label_of(process_of(m)), process_of(m), m, number=number))
+
+    def target(self, fault: Fault) -> Managed | None:
+        """Return the process that a fault strikes, None if there is no such learner yet."""
+        return self.syncer if fault.learner < 0 else self.learner(fault.learner)

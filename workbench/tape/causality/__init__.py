@@ -1,0 +1,1 @@
+"""Causal order of a tape's events, and the state of the run at any of them."""

@@ -1,0 +1,65 @@
+"""Checkpoint that a new run starts from: frozen and checked before its corpus is tokenized."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+from pathlib import Path
+
+from workbench.config import RunConfig
+from workbench.config.hf.pretrained import is_run, parent_settings
+from workbench.config.load import build
+from workbench.datasets import open_text
+from workbench.errors import ConfigError
+from workbench.tape.checkpoints.weights import stored_weights, write_safetensors
+
+
+def resolve_pretrained(config: RunConfig) -> RunConfig:
+    """Return the configuration that a new run records; `ConfigError` if it does not fit ``model.pretrained``."""
+    if not config.model.pretrained:
+        return config
+    from workbench.models.building import manifest  # loads JAX, but no device
+    from workbench.models.pretrained import check_pretrained
+    from workbench.training.initial_weights import frozen_tensors
+
+    config = _with_frozen_parent(config)
+    # The code of a custom model may take a device from the learners; its tensors are checked when they are loaded.
+    check_pretrained(config, [] if config.model.own else [tensor.name for tensor in manifest(config.model)])
+    if not config.model.own:
+        frozen_tensors(config.model)  # refuses a wrong pattern
+    if _needs_token_shards(config) and not open_text(config.data).tokenized:
+        raise ConfigError(
+            f"{config.model.pretrained} reads token ids and has no tokenizer; add --tokenizer, or give token shards",
+            code="conflict",
+            key="data.tokenizer",
+        )
+    return config
+
+
+def _needs_token_shards(config: RunConfig) -> bool:
+    if config.data.tokenizer or config.data.own or config.model.kind == "gpt2":
+        return False
+    parent = parent_settings(config.model.pretrained)
+    return parent is None or build(parent).data.tokenized
+
+
+def _with_frozen_parent(config: RunConfig) -> RunConfig:
+    """If ``model.pretrained`` is a run, export its weights to its ``checkpoints/`` and name that file instead.
+
+    The parent may train on, while a replay of the new run needs the weights of this moment.
+    """
+    if not is_run(config.model.pretrained) or config.model.from_scratch:
+        return config
+    weights = stored_weights(config.model.pretrained)
+    path = Path(config.model.pretrained, "checkpoints", f"{weights.digest}.safetensors").resolve()
+    if not path.exists():
+        draft = path.with_name(f".{path.name}.{os.getpid()}")
+        try:
+            path.parent.mkdir(mode=0o700, exist_ok=True)
+            write_safetensors(weights, draft)
+            draft.replace(path)
+        except OSError as error:
+            raise ConfigError(f"{error}; export the run elsewhere (--format safetensors) and give that file") from error
+        finally:
+            draft.unlink(missing_ok=True)
+    return replace(config, model=replace(config.model, pretrained=str(path)))

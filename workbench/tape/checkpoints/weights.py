@@ -1,0 +1,224 @@
+"""Global weights that a run has stored, checked against the digests in its journal. No step is recomputed."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import numpy as np
+import xxhash
+
+from workbench.algorithms.digest import digest
+from workbench.algorithms.flat_tensors import assemble, with_frozen
+from workbench.config import RunConfig, from_toml, to_toml
+from workbench.config.hf.pretrained import EXPORT_FORMAT
+from workbench.errors import ConfigError
+from workbench.protocol.records import Kind
+from workbench.tape.errors import TapeError
+from workbench.tape.journal.file import read_header
+from workbench.tape.journal.tail import JournalTail
+from workbench.tape.run_files import folder_of, fragmentation_of_header
+from workbench.tape.run_folder import RunFolder, open_run_folder
+from workbench.training.checkpoint_files import SYNCER, SnapshotDamaged, read_part
+from workbench.training.frozen_file import check_frozen, initial_digest, recorded_frozen
+
+if TYPE_CHECKING:
+    import xarray as xr
+
+    from workbench.algorithms.fragment_slots import FragmentSlots
+
+READS_MAX = 20
+"""Attempts to copy all fragments of a running run before merges overwrite one."""
+RECOMPUTE = "workbench export --recompute replays the tape instead"
+
+
+class RunWeights(NamedTuple):
+    """Global weights of a run after ``merges`` merges: float32 by name, and the digest that ``train`` prints.
+
+    ``params`` include frozen tensors; the digest is of the others.
+    """
+
+    params: dict[str, np.ndarray]
+    config: RunConfig
+    run_id: str
+    merges: int
+    digest: str
+
+    @property
+    def metadata(self) -> dict[str, str]:
+        """Provenance that is stored with exported weights."""
+        return {
+            "workbench_format": EXPORT_FORMAT,
+            "run_id": self.run_id,
+            "merges": str(self.merges),
+            "digest": self.digest,
+            "config": to_toml(self.config),
+        }
+
+
+def run_weights(
+    header: Mapping[str, Any], flats: Sequence[np.ndarray], merges: int, frozen: Mapping[str, np.ndarray] | None = None
+) -> RunWeights:
+    """Return named weights from a run's header and its flat fragments, float32 (size,) each.
+
+    Without ``frozen``, the run's frozen tensors are made from its configuration, as a replay makes them.
+    """
+    if frozen is None:
+        frozen = _recomputed_frozen(header)
+    params = with_frozen(assemble(flats, header["manifest"]), frozen)
+    return RunWeights(params, from_toml(header["config"]), header["run_id"], merges, _digest_of(flats))
+
+
+def _recomputed_frozen(header: Mapping[str, Any]) -> dict[str, np.ndarray]:
+    if "frozen" not in header:
+        return {}
+    from workbench.training.initial_weights import frozen_values  # loads JAX
+
+    frozen = frozen_values(from_toml(header["config"]))
+    check_frozen(frozen, header)
+    return frozen
+
+
+def _digest_of(flats: Sequence[np.ndarray]) -> str:
+    hasher = xxhash.xxh3_64()
+    for flat in flats:
+        hasher.update(flat.data)
+    return hasher.hexdigest()
+
+
+class MergeLog:
+    """Version and digest of each fragment according to a journal: now, and in each snapshot."""
+
+    def __init__(self, journal: Path, fragments: int) -> None:
+        self._tail = JournalTail(journal)
+        self._digests: list[dict[int, int]] = [{0: 0} for _ in range(fragments)]
+        self.current = [(0, 0)] * fragments  # (version, digest); version 0 has no digest of its own
+        self.snapshots: dict[int, list[tuple[int, int]]] = {}
+        self.catch_up()
+
+    def catch_up(self) -> bool:
+        """Read what the journal has gained; return whether there was anything."""
+        start = self._tail.offset
+        for record in self._tail.records():
+            if record.kind == Kind.MERGED:
+                self._digests[record.fragment][record.version] = record.digest
+                self.current[record.fragment] = (record.version, record.digest)
+            elif record.kind == Kind.SNAPSHOT_COMPLETED:
+                self.snapshots[int(record.value)] = self._with_digests(record.detail["versions"])
+            elif record.kind == Kind.SYNCER_STARTED and record.detail.get("cut"):
+                self.current = self._with_digests(record.detail["cut"]["versions"])
+        return self._tail.offset > start
+
+    def _with_digests(self, versions: Sequence[int]) -> list[tuple[int, int]]:
+        return [(version, digests[version]) for version, digests in zip(versions, self._digests, strict=True)]
+
+
+def stored_weights(run: str | Path, snapshot: int | None = None) -> RunWeights:
+    """Return the weights after the last merge, or those of a snapshot. The run may be running.
+
+    `TapeError` if they are not stored, or differ from the recorded digests.
+    """
+    folder = open_run_folder(run)
+    if not folder.journal.exists():
+        raise TapeError(f"{folder.path} stores no weights: it has no journal; {RECOMPUTE}")
+    header = read_header(folder.journal)
+    if not header.get("config") or not header.get("initial_digest"):
+        raise TapeError(f"{folder.path} has no weights: it is an imported log or a simulated cluster")
+    log = MergeLog(folder.journal, from_toml(header["config"]).fragments)
+    if snapshot is None:
+        flats, source = _read_current(folder, header, log), folder.slots
+    else:
+        flats, source = _read_snapshot(folder, snapshot, log), folder.snapshots / str(snapshot)
+    recorded = log.current if snapshot is None else log.snapshots[snapshot]
+    try:
+        frozen = recorded_frozen(folder.path, header)
+    except ConfigError as error:
+        raise TapeError(f"{error}; {RECOMPUTE}") from error
+    initial = [] if all(version for version, _ in recorded) else _initial_digests(folder, header, len(flats), frozen)
+    for fragment, (version, expected) in enumerate(recorded):
+        if digest(flats[fragment]) != (expected if version else initial[fragment]):
+            raise TapeError(f"{source} is damaged: fragment {fragment} differs from its recorded hash; {RECOMPUTE}")
+    return run_weights(header, flats, sum(version for version, _ in recorded), frozen)
+
+
+def final_params(tape: xr.DataTree) -> dict[str, np.ndarray] | None:
+    """Return the stored weights if they are intact, and those after the last merge of this tape; else None."""
+    source = folder_of(tape)
+    if source is None or not tape.attrs["closed"] or tape["events"].dataset["epoch"].values.any():
+        return None  # after a rollback, the last merge may not be in the stored weights
+    try:
+        weights = stored_weights(source)
+        unchanged = RunFolder(source).journal.stat().st_size == tape.attrs["journal_offset"]
+    except (ConfigError, TapeError):
+        return None
+    return weights.params if unchanged and weights.run_id == tape.attrs["run_id"] else None
+
+
+def _open_slots(folder: RunFolder, header: dict[str, Any], fragments: int) -> list[FragmentSlots]:
+    from workbench.algorithms.fragment_slots import read_slots  # loads numba
+
+    try:
+        return read_slots(folder.slots, fragmentation_of_header(header, fragments).sizes)
+    except FileNotFoundError as error:
+        raise TapeError(f"{folder.path} stores no weights: it has no file slots; {RECOMPUTE}") from error
+    except (ConfigError, OSError) as error:
+        raise TapeError(f"cannot read the stored weights: {error}; {RECOMPUTE}") from error
+
+
+def _copy(slots: Sequence[FragmentSlots], versions: Sequence[int]) -> list[np.ndarray] | None:
+    flats = [np.empty(fragment.theta.shape[1], np.float32) for fragment in slots]
+    copied = (fragment.read(version, flat) for fragment, version, flat in zip(slots, versions, flats, strict=True))
+    return flats if all(copied) else None
+
+
+def _read_current(folder: RunFolder, header: dict[str, Any], log: MergeLog) -> list[np.ndarray]:
+    slots = _open_slots(folder, header, len(log.current))
+    for _ in range(READS_MAX):
+        if flats := _copy(slots, [version for version, _ in log.current]):
+            return flats
+        if not log.catch_up():
+            raise TapeError(f"{folder.slots} is damaged: it lacks a version that the journal names; {RECOMPUTE}")
+    raise TapeError(f"{folder.path} merges faster than its weights can be copied; export a checkpoint (--checkpoint N)")
+
+
+def _read_snapshot(folder: RunFolder, number: int, log: MergeLog) -> list[np.ndarray]:
+    try:
+        arrays = read_part(folder.snapshots, number, SYNCER)
+    except SnapshotDamaged as error:
+        raise TapeError(str(error)) from error
+    if number not in log.snapshots:
+        raise TapeError(f"checkpoint {number} of {folder.path} is not recorded as complete")
+    return [arrays[f"theta/{fragment}"] for fragment in range(len(log.current))]
+
+
+def _initial_digests(
+    folder: RunFolder, header: dict[str, Any], fragments: int, frozen: Mapping[str, np.ndarray]
+) -> list[int]:
+    """Return the digest of each fragment before its first merge; the header has only one for all together."""
+    flats = _copy(_open_slots(folder, header, fragments), [0] * fragments) if folder.slots.exists() else None
+    if flats is None:
+        from workbench.training.initial_weights import initial_weights  # loads JAX
+
+        flats = initial_weights(from_toml(header["config"]))
+    if f"{initial_digest(flats, frozen):016x}" != header["initial_digest"]:
+        raise TapeError(f"the initial weights of {folder.path} differ from their recorded hash; {RECOMPUTE}")
+    return [digest(flat) for flat in flats]
+
+
+def save_tensors(tensors: Mapping[str, np.ndarray], path: Path, metadata: dict[str, str]) -> None:
+    """Write a safetensors file; `OSError` if that fails."""
+    from safetensors import SafetensorError
+    from safetensors.numpy import save_file
+
+    # safetensors writes an array's buffer as it is, without regard to its strides
+    contiguous = {name: np.asarray(tensor, order="C") for name, tensor in tensors.items()}
+    try:
+        save_file(contiguous, path, metadata)
+    except SafetensorError as error:
+        raise OSError(f"cannot write {path}: {error}") from error
+
+
+def write_safetensors(weights: RunWeights, path: Path) -> None:
+    """Write the weights under our own names, with the run's configuration."""
+    save_tensors(weights.params, path, weights.metadata)

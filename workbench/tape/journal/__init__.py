@@ -1,0 +1,1 @@
+"""The journal: the append-only file from which the tape is made."""

@@ -1,0 +1,253 @@
+"""Stored columns of a tape, and the attributes of its root.
+
+Columns are Zarr v3 arrays as `workbench.tape.store.arrays` writes them, opened and read without zarr. A tape has some 140 of
+them. zarr's own array objects cost ten times as much to open, and five times as much to read.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import math
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import numpy as np
+from zarr.core.buffer import default_buffer_prototype
+from zarr.core.sync import sync
+
+from workbench.tape.errors import TapeError, damaged
+from workbench.tape.journal.file import PROCESSES_MAX
+from workbench.tape.schema import FORMAT_NAME, GROUPS, SCHEMA_VERSION, Group, Variable
+from workbench.tape.store.arrays import array_metadata, decode
+from workbench.tape.store.row_builders import FRAGMENTS_MAX
+
+CHUNK_BYTES_MAX = 1 << 30
+UNCHECKED_BYTES = 16 << 20
+"""Columns up to this size [bytes] are not checked for missing chunks."""
+AXIS_MAX = {"process": PROCESSES_MAX, "learner": PROCESSES_MAX, "fragment": FRAGMENTS_MAX}
+
+Key = int | slice | np.ndarray[Any, Any]
+"""Rows to read, or columns of a table's second axis."""
+
+
+class StoredColumn:
+    """One variable of a stored table, at a path such as ``events/kind``; rows are read when they are asked for."""
+
+    def __init__(self, store: Any, path: str, variable: Variable, metadata: Mapping[str, Any]) -> None:
+        self.path, self.variable, self._store = path, variable, store
+        self.shape = tuple(map(int, metadata["shape"]))
+        self.chunks = tuple(map(int, metadata["chunk_grid"]["configuration"]["chunk_shape"]))
+        self.dims, self.attrs = tuple(metadata["dimension_names"]), dict(metadata["attributes"])
+        self.dtype = variable.numpy
+
+    @property
+    def nbytes(self) -> int:
+        """Size in memory, without that of texts [bytes]."""
+        return math.prod(self.shape) * self.dtype.itemsize
+
+    def __getitem__(self, key: Key | tuple[Key, ...]) -> np.ndarray[Any, Any]:
+        return read([self], key)[0]
+
+    def keys(self, numbers: Iterable[int]) -> list[str]:
+        """Return the places of chunks, given their numbers along the rows."""
+        if len(self.shape) == 1:
+            return [f"{self.path}/c/{number}" for number in numbers]
+        wide = range(-(-self.shape[1] // self.chunks[1]))
+        return [f"{self.path}/c/{number}/{one}" for number in numbers for one in wide]
+
+    def joined(self, chunks: Sequence[bytes | None], rows: int) -> np.ndarray[Any, Any]:
+        """Return the chunks of so many rows of chunks as one array, which each is put into at once."""
+        high, *wide = self.chunks
+        across = -(-self.shape[1] // wide[0]) if wide else 1
+        whole = np.empty((rows * high, *(across * width for width in wide)), self.dtype)
+        for number, chunk in enumerate(chunks):
+            row, column = divmod(number, across)
+            place = slice(row * high, (row + 1) * high), *(slice(column * w, (column + 1) * w) for w in wide)
+            whole[place] = decode(chunk, self.chunks, self.variable)
+        return whole
+
+
+def read(columns: Sequence[StoredColumn], key: Key | tuple[Key, ...] = slice(None)) -> list[np.ndarray[Any, Any]]:
+    """Read the same rows of several columns, whose chunks are fetched together.
+
+    ``key`` names rows, and columns of the second axis; each index acts on its own axis.
+    """
+    rows, *across = key if isinstance(key, tuple) else (key,)
+    placed = [_placed(rows, column.shape[0], column.chunks[0]) for column in columns]
+    wanted = [column.keys(numbers) for column, (numbers, _) in zip(columns, placed, strict=True)]
+    stores = [column._store for column in columns]
+    chunks = iter(sync(_fetch([(s, name) for s, names in zip(stores, wanted, strict=True) for name in names])))
+    found = []
+    for column, names, (numbers, within) in zip(columns, wanted, placed, strict=True):
+        whole = column.joined([next(chunks) for _ in names], len(numbers))
+        part = whole[within]
+        if len(column.shape) == 2:
+            part = part[..., : column.shape[1]][..., across[0] if across else slice(None)]
+        most = 2 * part.size > whole.size and part.flags.c_contiguous  # else a copy frees the rest of the chunks
+        found.append(part if most else np.array(part, column.dtype))
+    return found
+
+
+def _placed(rows: Key, count: int, chunk: int) -> tuple[Sequence[int], Key]:
+    """Return the numbers of the chunks that hold these rows, and where the rows are in those chunks."""
+    if isinstance(rows, slice):
+        start, stop, step = rows.indices(count)
+        if step > 0:
+            first = start // chunk
+            numbers = range(first, max(first, -(-stop // chunk)) if start < stop else first)
+            return numbers, slice(start - first * chunk, max(start, stop) - first * chunk, step)
+        rows = np.arange(start, stop, step)
+    if isinstance(rows, np.ndarray):
+        rows = np.where(rows < 0, rows + count, rows)
+        if rows.size and not 0 <= rows.min() <= rows.max() < count:
+            raise IndexError(f"rows from {rows.min()} to {rows.max()}; there are {count}")
+        wanted = np.unique(rows // chunk)
+        return wanted.tolist(), np.searchsorted(wanted, rows // chunk) * chunk + rows % chunk
+    row = range(count)[rows]
+    return [row // chunk], row % chunk
+
+
+async def _fetch(places: Iterable[tuple[Any, str]]) -> list[bytes | None]:
+    """Return what lies in these places of stores, None for a chunk that was never written."""
+    prototype = default_buffer_prototype()
+
+    async def one(store: Any, name: str) -> bytes | None:
+        found = await store.get(name, prototype)
+        return None if found is None else found.to_bytes()
+
+    return await asyncio.gather(*(one(store, name) for store, name in places))
+
+
+def attributes_of(store: Any, paths: Sequence[str]) -> list[dict[str, Any]]:
+    """Return the attributes of groups; "" is the root. A group that is not there has none."""
+    found = sync(_fetch([(store, f"{path}/zarr.json".lstrip("/")) for path in paths]))
+    return [{} if text is None else dict(json.loads(text)["attributes"]) for text in found]
+
+
+def open_columns(store: Any, rows: Any, path: Path, tables: Iterable[str] = tuple(GROUPS)) -> dict[str, StoredColumn]:
+    """Return the columns of a tape by path, after a check of the sizes that they claim.
+
+    ``rows`` are those of each table, as the root of the tape says. A column is refused if it is missing, of another
+    type, or longer than its table, or if it claims more chunks than the store holds.
+    """
+    wanted: list[tuple[str, Group, Variable, int]] = []
+    for group in map(GROUPS.__getitem__, tables):
+        claimed = rows.get(group.name, 0 if group.added else None) if isinstance(rows, dict) else None
+        if not isinstance(claimed, int) or claimed < 0:
+            raise damaged(path, f"its root does not say how many rows /{group.where} has")
+        wanted += [(f"{group.where}/{variable.name}", group, variable, claimed) for variable in group.variables]
+    texts = sync(_fetch([(store, f"{name}/zarr.json") for name, *_ in wanted]))
+    found: dict[str, StoredColumn] = {}
+    for (name, group, variable, claimed), text in zip(wanted, texts, strict=True):
+        if text is None and (variable.added or (group.added and not claimed)):  # an older tape
+            dims = (group.dim, variable.axis) if variable.axis else (group.dim,)
+            text = array_metadata(variable, [claimed, 0][: len(dims)], [group.chunk, 8][: len(dims)], dims, [])
+        if text is None:
+            raise damaged(path, f"/{name} is missing")
+        metadata = json.loads(text)
+        _check_kind(name, group, variable, metadata, path)
+        found[name] = StoredColumn(store, name, variable, metadata)
+        _check_size(found[name], claimed, path)
+    return found
+
+
+def _check_kind(name: str, group: Group, variable: Variable, metadata: Mapping[str, Any], path: Path) -> None:
+    dims = (group.dim, variable.axis) if variable.axis else (group.dim,)
+    expected = variable.dtype, dims, ("vlen-utf8" if variable.dtype == "string" else "bytes", "zstd")
+    codecs = tuple(codec["name"] for codec in metadata["codecs"])
+    stored = metadata["data_type"], tuple(metadata["dimension_names"]), codecs
+    if stored != expected:
+        raise damaged(
+            path, "/{} has type {}, dims {} and codecs {}, not {}, {} and {}".format(name, *stored, *expected)
+        )
+    chunks = metadata["chunk_grid"]["configuration"]["chunk_shape"]
+    if not len(metadata["shape"]) == len(chunks) == len(dims) or min(chunks) < 1:
+        raise damaged(path, f"/{name} has shape {metadata['shape']} and chunks {chunks}")
+
+
+def _check_size(column: StoredColumn, claimed: int, path: Path) -> None:
+    name, axis = f"/{column.path}", column.variable.axis
+    if column.shape[0] != claimed:
+        raise damaged(path, f"{name} has {column.shape[0]} rows, but the tape says {claimed} for its table")
+    if axis and not 0 <= column.shape[1] <= AXIS_MAX[axis]:
+        raise TapeError(f"{path} is refused: {name} has {column.shape[1]} columns; allowed: {AXIS_MAX[axis]}")
+    if math.prod(column.chunks) * column.dtype.itemsize > CHUNK_BYTES_MAX:
+        raise TapeError(f"{path} is refused: a chunk of {name} has shape {column.chunks}, over {CHUNK_BYTES_MAX} bytes")
+    if column.variable.added:  # it has no chunks for rows from before it; the table's other columns vouch for its size
+        return
+    if column.nbytes > UNCHECKED_BYTES and _stored_chunks(column) < -(-column.shape[0] // column.chunks[0]):
+        raise damaged(path, f"{name} claims {column.nbytes} bytes, but the store lacks the chunks for them")
+
+
+def _stored_chunks(column: StoredColumn) -> int:
+    """Return the stored chunks along the rows, by listing them, not by the column's shape."""
+    prefix = f"{column.path}/"
+
+    async def count() -> int:
+        keys = [key.removeprefix(prefix).split("/") async for key in column._store.list_prefix(prefix)]
+        return len({parts[1] for parts in keys if parts[0] == "c"})
+
+    return int(sync(count()))
+
+
+_NEEDED = ("run_id", "words", "rows", "journal_offset", "closed")
+
+
+def header_attributes(header: Mapping[str, Any]) -> dict[str, msgspec.Raw]:
+    """Return a journal's header for `root_attributes`, encoded once for all commits: a manifest can be megabytes long.
+
+    The header brings ``run_id``, ``config`` (TOML), ``seeds`` by name, ``code_version``, ``manifest`` (tensor: shape,
+    dtype, kind, fragment), ``initial_digest``, ``data_manifest`` and ``parent``.
+    """
+    run = {key: value for key, value in header.items() if key not in ("magic", "format")}
+    return {key: msgspec.Raw(msgspec.json.encode(plain(value))) for key, value in run.items()}
+
+
+def root_attributes(
+    header: Mapping[str, msgspec.Raw], *, words: list[str], journal_offset: int, rows: dict[str, int], closed: bool
+) -> dict[str, Any]:
+    """Return the attributes of the root group: the journal's header (`header_attributes`), and the tape's own."""
+    return {
+        "run_id": "",
+        **header,
+        "format": FORMAT_NAME,
+        "schema_version": SCHEMA_VERSION,
+        "words": list(words),
+        "rows": rows,
+        "journal_offset": journal_offset,
+        "closed": closed,
+    }
+
+
+def plain(value: Any) -> Any:
+    """Return a value for JSON: bytes as hex, numbers that JSON lacks as text."""
+    if isinstance(value, str | int):  # most of a long manifest
+        return value
+    if isinstance(value, Mapping):
+        return {str(key): plain(item) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [plain(item) for item in value]
+    if isinstance(value, bytes):
+        return value.hex()
+    if isinstance(value, float) and not math.isfinite(value):
+        return str(value)
+    return value if isinstance(value, float) or value is None else str(value)
+
+
+def check_root(attrs: dict[str, Any], path: Path | str) -> dict[str, Any]:
+    """Return the root attributes of a readable tape; refuse another store, a newer schema and missing attributes."""
+    if attrs.get("format") != FORMAT_NAME:
+        raise TapeError(f"{path} holds data of something else: its root lacks format = {FORMAT_NAME!r}")
+    version = attrs.get("schema_version")
+    if not isinstance(version, int) or version > SCHEMA_VERSION:
+        raise TapeError(
+            f"{path} has schema version {version}, newer than {SCHEMA_VERSION}, the newest known here; "
+            "update the workbench"
+        )
+    missing = [name for name in _NEEDED if name not in attrs]
+    if missing:
+        raise damaged(path, f"its root lacks {', '.join(missing)}")
+    return attrs

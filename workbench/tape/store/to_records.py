@@ -1,0 +1,288 @@
+"""Conversion of a tape back to the records it was made of, in journal order."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import cached_property
+from typing import Any
+
+import msgspec
+import numpy as np
+import xarray as xr
+
+from workbench.protocol.records import SYNCER, Kind, Record
+from workbench.tape.causality.index import Ints
+from workbench.tape.causality.queries import index_of
+from workbench.tape.errors import TapeError, first_line
+from workbench.tape.journal.file import Input
+from workbench.tape.schema import EVENTS, GROUPS, NO_WORD
+from workbench.tape.store.row_builders import EVAL_COLUMNS, FOLD_COLUMNS, STEP_COLUMNS, STEP_MEASURES
+from workbench.tape.store.tables import ARRIVAL_COLUMNS, LIST_COLUMNS, MERGE_COLUMNS
+
+ByEvent = dict[int, dict[str, Any]]
+
+
+def records(tree: xr.DataTree) -> list[Record]:
+    """Return all records of a tape, equal to those that were journaled."""
+    events = tree["events"].dataset
+    if not events.sizes.get("event"):
+        return []
+    columns = {v.name: events[v.name].values for v in EVENTS.variables}
+    details, stored = _details(tree, columns["kind"]), _stored_details(tree)
+    left = dict(zip(stored.events.tolist(), stored.rows(np.arange(len(stored.events))), strict=True))
+    lists = {name: values.tolist() for name, values in columns.items()}
+    causes = _causes(columns)
+    words = tree.attrs["words"]
+    result = []
+    for row in range(len(lists["kind"])):
+        detail, cause = details.get(row, {}), causes.get(row)
+        reason_code = lists["reason"][row]
+        reason = words[reason_code] if 0 <= reason_code < len(words) else ""
+        if row in left:
+            rest, absent, lost_cause, lost_reason = left[row]
+            for key in absent:
+                detail.pop(key, None)
+            if "learners" in rest:
+                for key in LIST_COLUMNS:
+                    detail.pop(key, None)
+            detail.update(rest)
+            cause = lost_cause or cause
+            reason = lost_reason if reason_code == NO_WORD and lost_reason is not None else reason
+        result.append(_record(lists, row, cause, reason, detail))
+    return result
+
+
+_PLAIN = [name for name in Record.__struct_fields__ if name not in ("clock", "cause", "reason", "detail")]
+
+
+def _record(lists: dict[str, list[Any]], row: int, cause: Any, reason: str, detail: dict[str, Any]) -> Record:
+    clock = lists["clock"][row]
+    while clock and clock[-1] < 0:
+        clock.pop()
+    plain = {name: lists[name][row] for name in _PLAIN}
+    return Record(**plain, clock=tuple(clock), cause=cause, reason=reason, detail=detail)
+
+
+def inputs(tree: xr.DataTree) -> list[Input]:
+    table = tree["inputs"].dataset
+    columns = [table[name].values.tolist() for name in ("process", "incarnation", "time_ns")]
+    data = Slices(table, table["data"].values.tobytes()).of(slice(None))
+    return [Input(*row) for row in zip(*columns, data, strict=True)]
+
+
+class Slices:
+    """Slices of flat bytes, each named by a row of a table."""
+
+    def __init__(self, table: Any, data: bytes) -> None:
+        self._offsets, self._lengths = np.asarray(table["offset"]), np.asarray(table["bytes"])
+        self._data, ends = data, self._offsets + self._lengths
+        if len(ends) and (min(self._offsets.min(), self._lengths.min()) < 0 or ends.max() > len(data)):
+            raise TapeError(f"a slice lies outside the {len(data)} bytes stored")
+
+    def of(self, rows: Any) -> list[bytes]:
+        places = zip(self._offsets[rows].tolist(), self._lengths[rows].tolist(), strict=True)
+        return [self._data[offset : offset + length] for offset, length in places]
+
+
+ARRAY_32 = b"\xdd"
+"""Beginning of a MessagePack array, before its length in four bytes."""
+_decoder = msgspec.msgpack.Decoder(list[tuple[dict[str, Any], list[str], tuple[int, int] | None, str | None]])
+
+
+class Details:
+    """Details of events beyond the columns of all tables, decoded on first use because a long tape has many."""
+
+    def __init__(self, table: Any, data: bytes) -> None:
+        self.events, self._slices = np.asarray(table["event"]), Slices(table, data)
+        self._found, self._known = np.empty(len(self.events), object), np.zeros(len(self.events), bool)
+
+    def rows(self, rows: np.ndarray[Any, Any]) -> list[tuple[dict[str, Any], list[str], Any, Any]]:
+        """Return detail, absent keys, cause and reason of some rows, as /details holds them."""
+        new = rows[~self._known[rows]]
+        pieces = self._slices.of(new)
+        distinct = list(dict.fromkeys(pieces))  # many events have the same details
+        try:  # one call for all is faster
+            whole = _decoder.decode(ARRAY_32 + len(distinct).to_bytes(4, "big") + b"".join(distinct))
+        except msgspec.DecodeError as error:
+            raise TapeError(f"the details of events are damaged: {first_line(error)}") from error
+        found = dict(zip(distinct, whole, strict=True))
+        self._found[new] = np.fromiter(map(found.__getitem__, pieces), object, len(new))
+        self._known[new] = True
+        return list(self._found[rows])
+
+    def of(self, events: np.ndarray[Any, Any]) -> dict[int, dict[str, Any]]:
+        """Return the details of some events, ascending, by event; without those that have none."""
+        rows = np.searchsorted(self.events, events)
+        rows = rows[np.r_[self.events, -1][rows] == events]
+        return {event: row[0] for event, row in zip(self.events[rows].tolist(), self.rows(rows), strict=True)}
+
+
+def _stored_details(tree: xr.DataTree) -> Details:
+    table = tree["details"].dataset
+    return Details(table, table["data"].values.tobytes())
+
+
+def _causes(columns: dict[str, np.ndarray[Any, Any]]) -> dict[int, tuple[int, int]]:
+    rows = np.flatnonzero(columns["cause"] >= 0)
+    sends = columns["cause"][rows]
+    if len(sends) and (sends >= len(columns["cause"])).any():
+        raise TapeError(f"/events/cause names event {int(sends.max())}, but there are {len(columns['cause'])}")
+    pairs = zip(columns["process"][sends].tolist(), columns["seq"][sends].tolist(), strict=True)
+    return dict(zip(rows.tolist(), pairs, strict=True))
+
+
+def _details(tree: xr.DataTree, kinds: np.ndarray[Any, Any]) -> ByEvent:
+    result: ByEvent = {}
+    kept = {"steps": STEP_COLUMNS, "folds": FOLD_COLUMNS, "evals": EVAL_COLUMNS, "merges": MERGE_COLUMNS}
+    for name, names in kept.items():
+        _from_table(tree, name, names, "event", slice(None), result)
+    measures: ByEvent = {}
+    measured = [name for name in STEP_MEASURES if name in tree["steps"].dataset]  # older netCDF exports have none
+    _from_table(tree, "steps", measured, "event", slice(None), measures)
+    for event, values in measures.items():
+        result.setdefault(event, {})["measures"] = values
+    _eval_versions(tree["evals"].dataset, result)
+    for key, kind in (("event", Kind.FRAGMENT_ARRIVED), ("fate_event", Kind.FRAGMENT_DROPPED)):
+        rows = tree["contributions"].dataset[key].values
+        mine = (rows >= 0) & (rows < len(kinds))
+        mine[mine] = kinds[rows[mine]] == kind
+        _from_table(tree, "contributions", ARRIVAL_COLUMNS, key, mine, result)
+    _merge_lists(tree, result)
+    return result
+
+
+def _from_table(tree: xr.DataTree, name: str, names: Iterable[str], key: str, rows: Any, result: ByEvent) -> None:
+    """Add the values of some columns to the details of the events that the column ``key`` names."""
+    table = tree[name].dataset
+    events = table[key].values[rows].tolist()
+    for column in names:
+        fill = GROUPS[name].variable(column).fill
+        for event, value in zip(events, table[column].values[rows].tolist(), strict=True):
+            if value != fill and value == value:
+                result.setdefault(event, {})[column] = value
+
+
+def _eval_versions(table: xr.Dataset, result: ByEvent) -> None:
+    for event, versions in zip(table["event"].values.tolist(), table["versions"].values.tolist(), strict=True):
+        while versions and versions[-1] == -1:
+            versions.pop()
+        if versions:
+            result.setdefault(event, {})["versions"] = versions
+
+
+def _merge_lists(tree: xr.DataTree, result: ByEvent) -> None:
+    """Return the lists of MERGED records: the cells of their contributions, by learner."""
+    table = tree["contributions"].dataset
+    merge, learner = table["merge"].values, table["learner"].values
+    order = np.lexsort((learner, merge))
+    order = order[merge[order] >= 0]
+    if not len(order):
+        return
+    columns = {key: table[name].values[order].tolist() for key, name in LIST_COLUMNS.items()}
+    columns["learners"] = learner[order].tolist()
+    numbers, starts = np.unique(merge[order], return_index=True)
+    stops = [*starts[1:].tolist(), len(order)]
+    events = tree["merges"].dataset["event"].values
+    if int(numbers[-1]) >= len(events):
+        raise TapeError(f"/contributions/merge names merge {int(numbers[-1])}, but there are {len(events)}")
+    for number, start, stop in zip(numbers.tolist(), starts.tolist(), stops, strict=True):
+        detail = result.setdefault(int(events[number]), {})
+        detail.update({key: values[start:stop] for key, values in columns.items()})
+
+
+class OwnEvents:
+    """Columns of a tape, and the places of each kind of event among its process's own."""
+
+    def __init__(self, tree: xr.DataTree) -> None:
+        self.tree = tree
+        self.index = index_of(tree)
+        self.words = [*tree.attrs["words"], ""]
+        self._columns: dict[str, np.ndarray[Any, Any]] = {}
+        self._places: dict[tuple[Any, ...], Ints] = {}
+        self._details: dict[Kind, dict[int, dict[str, Any]]] = {}
+        self._by_round: tuple[Ints, Ints] | None = None
+
+    def __getitem__(self, name: str) -> np.ndarray[Any, Any]:
+        if name not in self._columns:
+            self._columns[name] = self.tree["events"].dataset[name].values
+        return self._columns[name]
+
+    @cached_property
+    def _detailed(self) -> Details:
+        return _stored_details(self.tree)
+
+    @cached_property
+    def began_ns(self) -> int:
+        """Start of rounds; see `workbench.tape.store.to_records.origin_ns`."""
+        return origin_ns(self["kind"], self["time_ns"])
+
+    def places(self, q: int, kind: Kind, **equal: int) -> Ints:
+        """Return the places, among the events of process ``q``, of a kind whose columns have these values."""
+        key = (q, kind, *sorted(equal.items()))
+        if key not in self._places:
+            if q >= len(self.index.rows):
+                return np.zeros(0, np.int64)
+            if equal:
+                (name, value), *rest = equal.items()
+                found = self.places(q, kind, **dict(rest))
+                keep = self[name][self.index.rows[q][found]] == value
+                self._places[key] = found[keep]
+            else:
+                self._places[key] = np.flatnonzero(self["kind"][self.index.rows[q]] == kind)
+        return self._places[key]
+
+    def last(self, q: int, kind: Kind, stop: int, **equal: int) -> int:
+        """Return the place of the last such event before place ``stop``, -1 for none."""
+        places = self.places(q, kind, **equal)
+        at = int(np.searchsorted(places, stop))
+        return int(places[at - 1]) if at else -1
+
+    def count(self, q: int, kind: Kind, stop: int, **equal: int) -> int:
+        """Return the number of such events before place ``stop``."""
+        return int(np.searchsorted(self.places(q, kind, **equal), stop))
+
+    def event(self, q: int, place: int) -> int:
+        return int(self.index.rows[q][place])
+
+    def value(self, name: str, q: int, place: int) -> Any:
+        return self[name][self.index.rows[q][place]].item()
+
+    def reason(self, q: int, place: int) -> str:
+        return str(self.words[self.value("reason", q, place)])
+
+    def of_round(self, round_: int) -> Ints:
+        if self._by_round is None:
+            rows = self.index.rows[SYNCER]
+            rounds = self["round"][rows]
+            order = np.argsort(rounds, kind="stable")
+            self._by_round = rows[order], rounds[order]
+        rows, rounds = self._by_round
+        return rows[np.searchsorted(rounds, round_) : np.searchsorted(rounds, round_, "right")]
+
+    def detail(self, event: int) -> dict[str, Any]:
+        """Return the details of one event beyond its columns."""
+        return self._detailed.of(np.array([event])).get(event, {})
+
+    def details(self, kind: Kind) -> dict[int, dict[str, Any]]:
+        """Return the details of a kind's events beyond their columns, by event."""
+        if kind not in self._details:
+            self._details[kind] = self._detailed.of(np.flatnonzero(self["kind"] == kind))
+        return self._details[kind]
+
+
+def own_events(tree: xr.DataTree) -> OwnEvents:
+    """Return the events of a tape by process and kind; the result is cached."""
+    events: OwnEvents = tree.wb.kept(OwnEvents)
+    return events
+
+
+def origin_ns(kinds: np.ndarray[Any, Any], times: np.ndarray[Any, Any]) -> int:
+    """Return the start of rounds [ns of a process's clock]; before it the first join of a learner, or the first event.
+
+    ``kinds`` and ``times`` are those of all events, in the order of the journal; 0 without any.
+    """
+    for kind in (Kind.ROUNDS_BEGAN, Kind.LEARNER_JOINED):
+        found = np.flatnonzero(kinds == kind)
+        if len(found):
+            return int(times[found[0]])
+    return int(times[0]) if len(times) else 0

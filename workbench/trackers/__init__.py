@@ -1,0 +1,1 @@
+"""Metrics for experiment trackers, written during a run or afterwards."""

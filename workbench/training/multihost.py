@@ -1,0 +1,165 @@
+"""A learner over several hosts: the same compiled step runs on each, and the first host tells the others its inputs.
+
+Batches are split over the hosts, so each holds all parameters. What a step returned stays on the devices; only arrays
+that came from elsewhere, as a fold, travel again. Moments are split over all devices, and gathered when someone reads
+them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+import msgspec
+import numpy as np
+from jax.sharding import Mesh, NamedSharding, PartitionSpec
+
+from workbench.config import RunConfig
+from workbench.datasets import Text
+from workbench.models.building import Parameters
+from workbench.models.layers import Measures
+from workbench.training.custom_data import CustomLoader
+from workbench.training.initial_weights import fragmentation_of
+from workbench.training.mesh import mesh_of, put
+from workbench.training.program import TrainingProgram, step_input
+from workbench.training.step import train_step
+
+
+class Inputs(msgspec.Struct, frozen=True, tag="step"):
+    """Inputs of a step that the other hosts lack.
+
+    ``parameters`` are new ones by name, ``moments`` new leaves of the optimiser's state by their place, ``batch`` the
+    leaves of the whole batch, ``rate`` the learning rate. Only the first step brings the ``frozen`` tensors.
+    """
+
+    parameters: dict[str, np.ndarray]
+    moments: dict[int, np.ndarray]
+    batch: list[np.ndarray]
+    rate: float
+    frozen: dict[str, np.ndarray] = {}
+
+
+class Gather(msgspec.Struct, frozen=True, tag="gather"):
+    """Order to give the first host all moments."""
+
+
+class Meet(msgspec.Struct, frozen=True, tag="meet"):
+    """First order: make a `Part`, which all hosts do at the same time."""
+
+
+Order = Inputs | Gather | Meet
+
+
+class Part:
+    """One host's part in the steps of a learner; ``config`` is the same on all hosts.
+
+    After a step ``parameters`` and ``moments``, the leaves of the optimiser's state, are spread over all hosts.
+    """
+
+    def __init__(self, config: RunConfig) -> None:
+        mesh = mesh_of(config.inner.mesh)
+        assert mesh is not None
+        compiled = train_step(config.model, config.inner, fragmentation_of(config).tensors)
+        self._step = compiled.step
+        self._parameter_places, moment_places = compiled.shardings
+        self._frozen_places = compiled.frozen_shardings
+        self._moment_places, self.structure = jax.tree.flatten(moment_places)
+        data = CustomLoader(config).batch(0, 1) if config.data.own else 0
+        self._batch = jax.tree.structure(step_input(config, data, 0, 1, 1))
+        everywhere = NamedSharding(mesh, PartitionSpec())
+        self._gather = jax.jit(lambda moments: jax.tree.map(jnp.copy, moments), out_shardings=everywhere)
+        self.parameters: Parameters = {}
+        self.frozen: Parameters = {}
+        self.moments: list[Any] = [None] * len(self._moment_places)
+        _meet(mesh)
+
+    def step(self, new: Inputs) -> tuple[jax.Array, Measures]:
+        self.parameters |= {name: put(value, self._parameter_places[name]) for name, value in new.parameters.items()}
+        self.frozen |= {name: put(value, self._frozen_places[name]) for name, value in new.frozen.items()}
+        for at, value in new.moments.items():
+            self.moments[at] = put(value, self._moment_places[at])
+        state, batch = jax.tree.unflatten(self.structure, self.moments), jax.tree.unflatten(self._batch, new.batch)
+        self.parameters, state, loss, measures = self._step(
+            self.parameters, state, batch, np.float32(new.rate), self.frozen
+        )
+        self.moments = jax.tree.leaves(state)
+        return loss, measures
+
+    def gather(self) -> list[Any]:
+        """Return all moments, whole on each host."""
+        return jax.block_until_ready(self._gather(self.moments))
+
+    def do(self, order: Inputs | Gather) -> None:
+        if isinstance(order, Gather):
+            self.gather()
+        else:
+            jax.block_until_ready(self.step(order))
+
+
+def _meet(mesh: Mesh) -> None:
+    """Connect the devices of each row and column of a mesh, and all of them.
+
+    JAX does so at the first sum, and waits half a minute there. One host may need longer to compile its step.
+    """
+    axes = mesh.axis_names
+    ones = put(np.ones(mesh.devices.shape, np.float32), NamedSharding(mesh, PartitionSpec(*axes)))
+    left = [PartitionSpec(*(name for name in axes if name != summed)) for summed in axes]
+    sums = jax.jit(
+        lambda x: [*(x.sum(at) for at in range(x.ndim)), x.sum()],
+        out_shardings=[NamedSharding(mesh, spec) for spec in (*left, PartitionSpec())],
+    )
+    jax.block_until_ready(sums(ones))
+
+
+class SpreadProgram(TrainingProgram):
+    """Program of the host that speaks for a learner; ``tell`` sends an order to the others, which carry them out in
+    turn.
+    """
+
+    def __init__(self, config: RunConfig, text: Text, tell: Callable[[Order], None]) -> None:
+        super().__init__(config, text)
+        self._tell = tell
+        tell(Meet())
+        self._part = Part(config)
+        self.step = self._together
+
+    def _together(self, parameters: Parameters, state: Any, batch: Any, rate: np.float32) -> Any:
+        """Make a step on all hosts (`workbench.training.step.Step`)."""
+        part, moments = self._part, jax.tree.leaves(state)
+        new = Inputs(
+            {name: np.asarray(value) for name, value in parameters.items() if value is not part.parameters.get(name)},
+            {at: np.asarray(leaf) for at, leaf in enumerate(moments) if leaf is not part.moments[at]},
+            [np.asarray(leaf) for leaf in jax.tree.leaves(batch)],
+            float(rate),
+            {} if part.frozen else self.frozen,
+        )
+        self._tell(new)
+        loss, measures = part.step(new)
+        return dict(part.parameters), jax.tree.unflatten(part.structure, part.moments), loss, measures
+
+    def fresh_state(self, parameters: Parameters) -> Any:
+        """See `TrainingProgram.fresh_state`; the next step takes it to the other hosts."""
+        here = {name: jnp.asarray(np.asarray(value)) for name, value in parameters.items()}
+        return train_step(self.config.model, replace(self.config.inner, mesh=""), self.fragmentation.tensors).init(here)
+
+    def put_opt_state(self, opt_state: Any) -> Any:
+        """Return a copy on this host, which the next step takes to the others."""
+        return jax.tree.map(np.array, opt_state)
+
+    def put_batch(self, batch: Any) -> Any:
+        """Leave a batch on this host; the step takes it to the others."""
+        return batch
+
+    def donatable(self, opt_state: Any) -> Any:
+        """Return opt_state itself, since `whole` has gathered a copy."""
+        return opt_state
+
+    def whole(self, moments: list[Any]) -> list[Any]:
+        """See `TrainingProgram.whole`; those of the last step are gathered from all hosts."""
+        if not moments or moments[0] is not self._part.moments[0]:
+            return moments
+        self._tell(Gather())
+        return self._part.gather()

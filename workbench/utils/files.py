@@ -1,0 +1,210 @@
+"""Text files in all common encodings and compressions, with size limits; and TOML, with helpful errors."""
+
+from __future__ import annotations
+
+import bz2
+import codecs
+import gzip
+import json
+import lzma
+import os
+import re
+import shlex
+import tomllib
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from workbench.errors import ConfigError
+from workbench.utils.paths import local_path
+
+TEXT_BYTES_MAX = 64 << 20
+"""Largest file that is read whole [bytes], also after decompression."""
+
+# UTF-32 comes first: its little-endian mark begins with that of UTF-16.
+_MARKS = (
+    (codecs.BOM_UTF32_LE, "utf-32"),
+    (codecs.BOM_UTF32_BE, "utf-32"),
+    (codecs.BOM_UTF8, "utf-8-sig"),
+    (codecs.BOM_UTF16_LE, "utf-16"),
+    (codecs.BOM_UTF16_BE, "utf-16"),
+)
+_PACKED: tuple[tuple[bytes, str, Any], ...] = (
+    (b"\x1f\x8b", "gzip", gzip.open),
+    (b"BZh", "bzip2", bz2.open),
+    (b"\xfd7zXZ\x00", "xz", lzma.open),
+)
+_UNPACKED = ((b"PK\x03\x04", "a zip archive"), (b"\x28\xb5\x2f\xfd", "compressed with zstd"))
+_TYPOGRAPHIC = str.maketrans({"\u00a0": " ", "\u202f": " ", "\u200b": "", "“": '"', "”": '"', "‘": "'", "’": "'"})
+_FENCE = re.compile(r"\A\s*```[^\n`]*\n(.*?)\n?```\s*\Z", re.DOTALL)
+
+
+def typed(path: str | Path) -> str:
+    """Return a path as typed in a shell.
+
+    >>> typed("runs/first"), typed("runs/try (2)")
+    ('runs/first', "'runs/try (2)'")
+    """
+    return shlex.quote(str(path))
+
+
+def read_text(path: str | Path, what: str) -> str:
+    """Return the text of a regular file of any common encoding and compression; ``what`` names it in errors."""
+    file = local_path(path, what)
+    try:
+        if file.exists() and not file.is_file():
+            raise ConfigError(f"{what} {_short(path)} cannot be read: it is not a regular file; allowed: a text file")
+        size = file.stat().st_size
+        if size > TEXT_BYTES_MAX:
+            raise ConfigError(f"{what} {_short(path)} has {size} bytes; allowed: up to {TEXT_BYTES_MAX}")
+        with open_bytes(file) as stream:
+            raw = stream.read(TEXT_BYTES_MAX + 1)
+        if len(raw) > TEXT_BYTES_MAX:
+            raise ConfigError(f"{what} {_short(path)} has over {TEXT_BYTES_MAX} bytes when decompressed")
+        return decoded(raw)
+    except (OSError, EOFError, ValueError, lzma.LZMAError) as error:
+        if isinstance(error, ConfigError):
+            raise
+        reason = error.strerror if isinstance(error, OSError) and error.strerror else str(error)
+        raise ConfigError(f"{what} {_short(path)} cannot be read: {reason}") from error
+
+
+def open_bytes(path: Path) -> Any:
+    """Open a file for reading bytes, decompressed if it is a gzip, bzip2 or xz file; refuse other archives by name."""
+    with path.open("rb") as stream:
+        head = stream.read(6)
+    for mark, name in _UNPACKED:
+        if head.startswith(mark):
+            raise ValueError(f"it is {name}; unpack it first")
+    opener = next((opener for mark, _, opener in _PACKED if head.startswith(mark)), None)
+    return opener(path, "rb") if opener else path.open("rb")
+
+
+def private(path: str, flags: int) -> int:
+    """Open a file, which nobody else may read if it is new (0600), for ``open(path, "ab", opener=private)``."""
+    return os.open(path, flags, 0o600)
+
+
+def write_private(path: Path, content: bytes | memoryview) -> None:
+    """Write a file (0600), whole or not at all."""
+    draft = path.with_name(f".{path.name}.{os.getpid()}")
+    try:
+        with open(draft, "wb", opener=private) as file:
+            file.write(content)
+        draft.replace(path)
+    finally:
+        draft.unlink(missing_ok=True)
+
+
+def encoding_of(head: bytes) -> str:
+    """Return the encoding of a file from its first bytes: by its mark, by zero bytes, else UTF-8."""
+    for mark, name in _MARKS:
+        if head.startswith(mark):
+            return name
+    pairs = len(head) // 2
+    if pairs >= 2:
+        # Windows tools also write UTF-16 without a mark; Latin text then has a zero in every other byte.
+        if head[1 : 2 * pairs : 2].count(0) > 0.8 * pairs and head[0 : 2 * pairs : 2].count(0) == 0:
+            return "utf-16-le"
+        if head[0 : 2 * pairs : 2].count(0) > 0.8 * pairs and head[1 : 2 * pairs : 2].count(0) == 0:
+            return "utf-16-be"
+    return "utf-8"
+
+
+def decoded(raw: bytes) -> str:
+    r"""Return text with line ends ``\n``; for bytes of another encoding the error has the line and the remedy.
+
+    >>> decoded("a = 1\r\n".encode("utf-16"))
+    'a = 1\n'
+    """
+    encoding = encoding_of(raw[:4096])
+    try:
+        text = raw.decode(encoding)
+    except UnicodeDecodeError as error:
+        line = raw[: error.start].count(b"\n") + 1
+        what = f"byte 0x{raw[error.start]:02x} in line {line} is not {encoding.removesuffix('-sig').upper()} text"
+        raise ValueError(f"{what}; save the file as UTF-8") from error
+    return text.replace("\r\n", "\n").replace("\r", "\n")
+
+
+def parse_toml(text: str, where: str) -> dict[str, Any]:
+    r"""Return the tables of TOML text; an error names ``where`` it is from, the line and the likely cause.
+
+    Code fences and typographic spaces or quotes, such as from a copied web page, are accepted.
+
+    >>> parse_toml("```toml\nrounds =\u00a05\n```", "the text")
+    {'rounds': 5}
+    """
+    fenced = _FENCE.match(text)
+    text = fenced[1] if fenced else text
+    try:
+        return tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        try:
+            return tomllib.loads(text.translate(_TYPOGRAPHIC))
+        except tomllib.TOMLDecodeError:
+            raise ConfigError(f"{where} is not TOML: {_cause(text, error)}") from error
+
+
+def _cause(text: str, error: tomllib.TOMLDecodeError) -> str:
+    """Return the parser's message, with the cause if it can be recognised."""
+    said = str(error)
+    found = re.search(r"at line (\d+)", said)
+    lines = text.split("\n")
+    line = lines[int(found[1]) - 1].strip() if found and int(found[1]) <= len(lines) else ""
+    start = next((each.strip() for each in lines if each.strip() and not each.strip().startswith("#")), "")
+    if start.startswith("{") or (start.startswith("[") and not re.match(r"\[\[?[\w.\"' -]+\]\]?\s*(#|$)", start)):
+        return f"{said}; this looks like JSON; expected lines such as rounds = 5"
+    if re.match(r"(---|[\w.-]+:(\s|$))", start):
+        return f"{said}; this looks like YAML; expected lines such as rounds = 5"
+    if re.search(r'=\s*"[^"]*\\', line):
+        return f"{said}; in double quotes a backslash begins an escape: write the path in single quotes, or with /"
+    if re.search(r"=\s*[^\"'\[{\s#]*,", line):
+        return f"{said}; numbers have a point, and no comma"
+    if re.search(r"=\s*[A-Za-z_][\w.-]*\s*(#|$)", line) and not re.search(r"=\s*(true|false|inf|nan)\b", line):
+        return f"{said}; text stands in quotes"
+    return said
+
+
+def _short(path: str | Path) -> str:
+    text = repr(str(path))
+    return text if len(text) <= 120 else f"{text[:100]}… ({len(text)} characters)"
+
+
+def write_toml(flat: Mapping[str, Any]) -> str:
+    """Return TOML for a flat table of dotted keys: plain keys first, then one section for each group."""
+    lines = [f"{key} = {value_text(value)}" for key, value in flat.items() if "." not in key]
+    for group in dict.fromkeys(key.partition(".")[0] for key in flat if "." in key):
+        inner = [(key.split(".", 1)[1], value) for key, value in flat.items() if key.startswith(f"{group}.")]
+        lines += ["", f"[{group}]", *(f"{name} = {value_text(value)}" for name, value in inner)]
+    return "\n".join(lines) + "\n"
+
+
+def value_text(value: Any) -> str:
+    """Return a value as TOML; ``None`` is the word ``"none"``."""
+    if value is None:
+        return '"none"'
+    if isinstance(value, bool):
+        return "true" if value else "false"
+    if isinstance(value, list | tuple):
+        return f"[{', '.join(value_text(item) for item in value)}]"
+    if isinstance(value, str):
+        # JSON's escapes are also TOML's, except that TOML requires an escape for the delete character.
+        return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
+    return repr(float(value) if isinstance(value, float) else value)  # numpy writes its type too
+
+
+def read_toml(text: str, where: str = "the TOML text") -> dict[str, Any]:
+    """Return the values in TOML text by dotted key, without checking the keys."""
+    return dotted(parse_toml(text, where))
+
+
+def dotted(tree: Mapping[str, Any]) -> dict[str, Any]:
+    """Return nested tables as one table of dotted keys; an empty table remains as a value."""
+    table: dict[str, Any] = {}
+    for key, value in tree.items():
+        if isinstance(value, Mapping) and value:
+            table.update({f"{key}.{name}": item for name, item in dotted(value).items()})
+        else:
+            table[key] = value
+    return table

@@ -1,0 +1,241 @@
+"""Lanes and the learner grid as files: SVG, and a GIF of the grid over time."""
+
+from __future__ import annotations
+
+import tomllib
+from collections.abc import Iterator, Sequence
+from os import PathLike
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import xarray as xr
+
+from workbench.analysis.tables import tables_of
+from workbench.errors import ConfigError
+from workbench.exporters.api import Target
+from workbench.utils.paths import local_path
+from workbench.views.palette import QUIET, Theme, theme_of
+from workbench.views.sources import Source, known, span_s
+from workbench.views.status import STATES, Cell, cell, then_cells
+from workbench.views.svg_renderer import Box, Picture, Shape, Text, shortened, sign, to_svg
+
+LEAST, HEIGHT, GAP, HEAD = 148, 78, 8, 34
+"""Least width, height and margin of a cell, and height of the title [pixels]."""
+FOOT = 10
+WIDTH = 640
+LANES_WIDTH = 1000
+
+
+def grid_picture(
+    cells: Sequence[Cell], theme: Theme, title: str, width: int = WIDTH, part: float | None = None
+) -> Picture:
+    """Draw the grid.
+
+    cells: as `workbench.views.status` makes them
+    title: stands above it
+    width: [pixels]
+    part: progress of a film, 0 to 1, shown as a bar below the grid
+    """
+    columns = max(1, min(len(cells), (width - GAP) // (LEAST + GAP)))
+    rows = -(-len(cells) // columns) if cells else 0
+    height = HEAD + rows * (HEIGHT + GAP) + (FOOT if part is not None else 0)
+    room = (width - GAP) / columns
+    shapes: list[Shape] = [Text(GAP, 22, shortened(title, width - 2 * GAP, 13), theme.text, 13, bold=True)]
+    for number, one in enumerate(cells):
+        x, y = GAP + number % columns * room, HEAD + number // columns * (HEIGHT + GAP)
+        shapes += _cell(one, theme, x, float(y), room - GAP)
+    if part is not None:
+        y = height - FOOT
+        shapes += [Box(GAP, y, width - 2 * GAP, 3, theme.grid), Box(GAP, y, part * (width - 2 * GAP), 3, theme.text)]
+    return Picture(width, height, theme.ground, shapes, title)
+
+
+def _cell(one: Cell, theme: Theme, x: float, y: float, width: float) -> list[Shape]:
+    quiet, room = QUIET[theme.name], width - 22
+    return [
+        Box(x, y, width, HEIGHT, theme.ground, theme.faint, said=f"{one['label']} {one['word']}"),
+        Box(x, y, 5, HEIGHT, one["colour"]),
+        Text(x + 14, y + 19, one["label"], theme.text, 13, bold=True),
+        *sign(one["sign"], x + 20, y + 34, 5, theme.text),
+        Text(x + 32, y + 38, one["word"], theme.text, 13, bold=True),
+        Text(x + 14, y + 54, shortened(one["numbers"], room, 11.5), quiet, 11.5),
+        Text(x + 14, y + 69, shortened(one["note"], room, 11.5), quiet, 11.5),
+    ]
+
+
+FILM_S = 20.0
+"""Longest film at its usual speed [s]."""
+PICTURES_MAX = 1500
+PER_SECOND = 8.0
+PER_SECOND_MAX = 50.0
+WHAT = ("lanes", "grid")
+
+
+class Film:
+    """Pictures of the learner grid, from one time of a tape to another. Raises ConfigError: numbers that make no film,
+    or one with too many pictures.
+
+    start_s, end_s: [s from the start of rounds]; the whole run by default
+    speed: seconds of the run in one of the film; by default what makes it `FILM_S` long, and never less than 1
+    per_second: pictures in a second of the film
+    theme: ``light`` or ``dark``
+    width: [pixels]
+    """
+
+    def __init__(
+        self, source: Source, start_s: float | None = None, end_s: float | None = None, speed: float | None = None,
+        per_second: float = PER_SECOND, theme: str = "light", width: int = WIDTH,
+    ) -> None:  # fmt: skip
+        self._tape, self._theme, self._width = _tape(source), theme_of(theme), width
+        self.start_s, self.end_s = _span(self._tape, start_s, end_s)
+        length_s = self.end_s - self.start_s
+        self.speed = max(1.0, length_s / FILM_S) if speed is None else speed
+        if not self.speed > 0 or not 0 < per_second <= PER_SECOND_MAX:
+            allowed = f"above 0, and above 0 up to {PER_SECOND_MAX:g}"
+            raise ConfigError(f"speed = {self.speed:g}, per_second = {per_second:g}; allowed: {allowed}")
+        self.every_s = 1.0 / per_second
+        self.count = 1 + round(length_s / self.speed * per_second)
+        if self.count > PICTURES_MAX:
+            helps = f"give a speed of {length_s * per_second / (PICTURES_MAX - 1):.3g}"
+            raise ConfigError(f"{self.count:,} pictures are too many for a GIF; allowed: {PICTURES_MAX:,}, {helps}")
+        events = self._tape["events"].dataset
+        times = np.asarray(tables_of(self._tape).since_began(events["time_ns"].values), float)
+        self._until_s = np.maximum.accumulate(times)
+
+    def pictures(self) -> Iterator[Picture]:
+        for number in range(self.count):
+            part = number / max(1, self.count - 1)
+            yield self.picture(self.start_s + part * (self.end_s - self.start_s), part)
+
+    def picture(self, time_s: float, part: float | None = None) -> Picture:
+        event = int(np.clip(np.searchsorted(self._until_s, time_s, "right") - 1, 0, len(self._until_s) - 1))
+        return self.at(event, time_s, part)
+
+    def at(self, event: int, time_s: float | None = None, part: float | None = None) -> Picture:
+        moment = self._tape.wb.at(event)
+        said = f"{_name(self._tape)} · {self._until_s[event] if time_s is None else time_s:.1f} s"
+        title = f"{said} · {moment.merges:,} merges"
+        return grid_picture(then_cells(moment), self._theme, title, self._width, part)
+
+    def whole(self) -> list[Picture]:
+        """Return all pictures in one size, with room for learners that come later."""
+        drawn = list(self.pictures())
+        height = max(one.height for one in drawn)
+        return [one._replace(height=height) for one in drawn]
+
+    def colours(self) -> Picture:
+        """Return a picture with every colour of the film."""
+        cells = [cell(f"L{n}", state, n, 0.0, 1.0, [], "") for n, state in enumerate(STATES)]
+        return grid_picture(cells, self._theme, self.picture(self.end_s).title, self._width, 0.5)
+
+
+def gif(source: Source, path: str | PathLike[str], *, force: bool = False, **options: Any) -> Path:
+    """Write the learner grid over time as a GIF; return the file.
+
+    Parameters
+    ----------
+    source : tape, run folder or run
+    path : path
+        Ends in .gif.
+    force : bool
+        Replace what is there.
+    **options
+        As `Film` takes them: ``start_s``, ``end_s``, ``speed``, ``per_second``, ``theme``, ``width``.
+
+    Raises
+    ------
+    ConfigError
+        Another ending, a name that is taken, or numbers that make no film.
+    """
+    from workbench.views.svg_renderer import film
+
+    target = _target(path, ".gif", force)
+    made = Film(source, **options)
+    with target as partial:
+        film(made.whole(), made.colours(), made.every_s, partial)
+    return target.path
+
+
+def svg(source: Source, path: str | PathLike[str], *, what: str = "lanes", force: bool = False, **options: Any) -> Path:
+    """Write lanes, or the learner grid at one time, as SVG; return the file.
+
+    Parameters
+    ----------
+    source : tape, run folder or run
+    path : path
+        Ends in .svg.
+    what : str
+        ``lanes``, or ``grid``: at the end of the time that is shown.
+    force : bool
+        Replace what is there.
+    **options
+        ``start_s``, ``end_s`` [s from the start of rounds], ``theme``, ``width`` [pixels]; of lanes ``learners``.
+
+    Raises
+    ------
+    ConfigError
+        Another ending, a name that is taken, or nothing that can be drawn.
+    """
+    target = _target(path, ".svg", force)
+    text = svg_text(source, what, **options)
+    with target as partial:
+        partial.write_text(text, encoding="utf-8")
+    return target.path
+
+
+def svg_text(source: Source, what: str = "lanes", **options: Any) -> str:
+    """Return the text that `svg` writes."""
+    if what not in WHAT:
+        raise ConfigError(f"what = {what!r}; allowed: {', '.join(WHAT)}")
+    if what == "grid":
+        made = Film(source, **options, speed=1e12)
+        return to_svg(made.picture(made.end_s))
+    return _lanes(_tape(source), **options)
+
+
+def _lanes(
+    tape: xr.DataTree,
+    start_s: float | None = None,
+    end_s: float | None = None,
+    theme: str = "light",
+    width: int | None = None,
+    learners: Sequence[int] | None = None,
+) -> str:
+    from workbench.views import static
+    from workbench.views.lanes import swimlanes
+
+    low, high = _span(tape, start_s, end_s)
+    figure = swimlanes(tape, start_s=low, end_s=high, learners=learners, theme=theme, width=width or LANES_WIDTH)
+    return static.svg_text({f"{_name(tape)} · {low:.2f} to {high:.2f} s": figure})
+
+
+def _target(path: str | PathLike[str], suffix: str, force: bool) -> Target:
+    target = local_path(path)
+    if target.suffix != suffix:
+        raise ConfigError(f"{target} does not end in {suffix}; type {target.with_suffix(suffix)}")
+    return Target(target, folder=False, force=force)
+
+
+def _tape(source: Source) -> xr.DataTree:
+    found = known(source)
+    if not isinstance(found, xr.DataTree):
+        raise ConfigError("pictures are drawn from a whole tape; give a tape, a run folder or a run")
+    if not found["events"].sizes["event"]:
+        raise ConfigError("this tape holds no event yet; wait until its run has begun")
+    return found
+
+
+def _span(tape: xr.DataTree, start_s: float | None, end_s: float | None) -> tuple[float, float]:
+    whole = span_s(tape) or (0.0, 1.0)
+    low, high = whole[0] if start_s is None else start_s, whole[1] if end_s is None else end_s
+    if not low < high:
+        raise ConfigError(f"from {low:g} s to {high:g} s is no time; the run is {whole[1]:.1f} s long")
+    return low, high
+
+
+def _name(tape: xr.DataTree) -> str:
+    """Return the run's name with a detail that distinguishes it."""
+    config = tomllib.loads(str(tape.attrs.get("config") or ""))
+    named = [f"{key} {config[key]}" for key in ("preset", "seed") if config.get(key, "") != ""]
+    return " · ".join([str(tape.name or "run"), *named])

@@ -1,0 +1,237 @@
+"""Numbers with units, and names of the tape, as the terminal and the pages write them."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from workbench.config.aliases import about  # noqa: F401  # with the other times
+
+SPEEDS = ((1e9, "GB/s"), (1e6, "MB/s"), (1e3, "kB/s"), (1.0, "B/s"))
+
+
+def percent(share: float | None) -> str:
+    """Return a share as percent; only 0 and 1 are written as 0 and 100 %.
+
+    >>> percent(0.9269), percent(1.0), percent(0.99999), percent(0.0003), percent(None)
+    ('92.7 %', '100 %', '>99.9 %', '<0.1 %', 'none')
+    """
+    if share is None:
+        return "none"
+    if share in (0.0, 1.0):
+        return f"{share * 100:.0f} %"
+    if 0.9995 <= share < 1.0:
+        return ">99.9 %"
+    if 0.0 < share < 0.0005:
+        return "<0.1 %"
+    return f"{share * 100:.1f} %"
+
+
+def figure_text(value: float | None, how: str) -> str:
+    """Return a number of a run in its format, ``.1%`` for a share.
+
+    >>> figure_text(0.85081, ".1%"), figure_text(4480.4, ",.0f"), figure_text(None, ".4f")
+    ('85.1 %', '4,480', 'none')
+    """
+    if value is None or how == ".1%":
+        return percent(value)
+    return format(value, how).replace("%", " %")
+
+
+def difference_text(less: float | None, how: str) -> str:
+    """Return a difference with as many digits as its figure, or a note that it is smaller; "" for none."""
+    if less is None:
+        return ""
+    if how.endswith("%"):
+        points = f"{less * 100:+.1f} points"
+        return points if abs(less) >= 0.0005 else "less than 0.1 points" if less else "the same"
+    text = format(less, "+" + how)
+    if text.strip("+-0.,"):
+        return text
+    return f"less than {10.0 ** -int(how.rstrip('f')[-1]):g}" if less else "the same"
+
+
+def seconds(value: float | None) -> str:
+    """Return a time with a suitable unit.
+
+    >>> seconds(0.0), seconds(0.003), seconds(1.05), seconds(89.76), seconds(7265.0), seconds(-0.5)
+    ('0 s', '3 ms', '1.05 s', '89.8 s', '2 h 1 min', '-500 ms')
+    """
+    if value is None:
+        return "none"
+    if value < 0:
+        return f"-{seconds(-value)}"
+    if value >= 3600:
+        return f"{int(value // 3600)} h {int(value % 3600 // 60)} min"
+    if value >= 600:
+        return f"{int(value // 60)} min {int(value % 60)} s"
+    unit, scale = ("s", 1.0) if value >= 1 or value == 0 else ("ms", 1e3) if value >= 1e-3 else ("µs", 1e6)
+    return f"{value * scale:.3g} {unit}"
+
+
+def moment(value: float | None) -> str:
+    """Return a time counted from the start of rounds, for a column of such times.
+
+    >>> moment(1.05), moment(-6.2)
+    ('1.05 s', '6.2 s before')
+    """
+    return f"{seconds(-value)} before" if value is not None and value < 0 else seconds(value)
+
+
+def at(value: float) -> str:
+    """Return a time counted from the start of rounds, for a sentence.
+
+    >>> at(1.05), at(-6.2)
+    ('at 1.05 s', '6.2 s before training began')
+    """
+    return f"{moment(value)} training began" if value < 0 else f"at {seconds(value)}"
+
+
+REASONS = {
+    # why a contribution is not merged, or a learner is left out
+    "not_ready": "it had not reached the round's step",
+    "not_fresh": "no progress report came from it in time",
+    "base_behind": "the newest version had not reached it yet",
+    "base_differs": "it had another version when it was asked",
+    "update_unfolded": "it had not yet taken in an update of the fragment",
+    "no_steps": "it had made no step since it folded the fragment",
+    "pull_limit": "its contribution did not come in time",
+    "not_its_turn": "other contributions filled the merge",
+    "pulled_again": "the quorum needed its learner, which was pulled again",
+    "unanswered": "it did not answer",
+    "late": "it came after the round was closed",
+    "gone": "its learner was lost meanwhile",
+    "stale": "it was based on a version that is too old",
+    "nonfinite": "it held NaN or an infinity",
+    "guard": "a guard refused its numbers",
+    "shape": "it had another size or type",
+    "codec": "the codec failed",
+    "incarnation": "it came from an earlier life of its learner",
+    "duplicate": "it had come already",
+    "records": "records that belong before it were missing",
+    "quarantined": "its learner is quarantined",
+    "rejoined": "it was lost and came back meanwhile",
+    "round_skipped": "the round was skipped",
+    "healing": "it was new, and still syncing its weights",
+    # why a round ended without a merge
+    "backlog": "merging had fallen behind the learners",
+    "declined": "the trigger saw no need for a merge",
+    "weights_zero": "all weights were 0",
+    "rule": "a merge rule, outer optimiser, weight, topology or trigger failed",
+    "rolled_back": "the run went back to a checkpoint",
+    "run_ended": "the run ended",
+    "replaced": "a resume replaced its settings",
+    # why a learner no longer counts
+    "exit": "its process ended",
+    "socket": "its connection broke",
+    "heartbeat": "nothing was heard of it",
+    "superseded": "a newer process took its place",
+    "left": "it left",
+    "ended": "it had nothing left to do",
+    "removed": "it was removed on request",
+    # how a process began
+    "process": "a new process",
+    "rejoin": "back after it was lost",
+    "restored": "from a checkpoint",
+    "new": "a new run",
+    "restart": "again, from its journal",
+    "resume": "the run continues",
+}
+"""Reasons of all kinds of record; a missing one is shown as it is (an exit code, a signal, a sentence)."""
+
+
+def because(reason: str) -> str:
+    """Return a reason in words.
+
+    >>> because("pull_limit"), because("SIGKILL")
+    ('its contribution did not come in time (pull_limit)', 'SIGKILL')
+    """
+    return f"{REASONS[reason]} ({reason})" if reason in REASONS else reason
+
+
+USUAL_WORDS = {"left_out": "excluded", "not_fresh": "too slow", "pull_limit": "timed out", "healing": "syncing weights"}
+
+
+def word(reason: str) -> str:
+    return USUAL_WORDS.get(reason, reason.replace("_", " "))
+
+
+def label(learner: int | None) -> str:
+    """Return a learner's label, the syncer's for None."""
+    return "syncer" if learner is None else f"L{learner}"
+
+
+LABELS_MAX = 8
+
+
+def labels(learners: Sequence[int]) -> str:
+    """Return the names of learners, or just how many there are if more than `LABELS_MAX`."""
+    return ", ".join(map(label, learners)) if len(learners) <= LABELS_MAX else f"{len(learners)} learners"
+
+
+def values(changed: Mapping[str, Any]) -> str:
+    """Return settings with their values.
+
+    >>> values({"quorum": 2, "lead": None})
+    'quorum = 2, lead = none'
+    """
+    return ", ".join(f"{key} = {'none' if value is None else value}" for key, value in changed.items())
+
+
+def change(detail: Mapping[str, Any]) -> str:
+    """Return a change of settings, or of the shares of a global batch.
+
+    >>> change({"values": {}, "shares": [[0, 2], [1, 1]]})
+    'micro-batches L0 2, L1 1'
+    >>> change({"values": {}, "shares": [[0, 2], [1, 1]], "in_turn": True})
+    '3 micro-batches, dealt in turn to L0, L1'
+    >>> change({"values": {}, "assignments": [[0, 16, 0, 0.0, 1.0, -1], [2, 16, 0, 0.0, 1.0, -1]]})
+    'the work of L0, L2'
+    """
+    if detail.get("who") == "work" or "assignments" in detail:
+        return f"the work of {labels([row[0] for row in detail.get('assignments', ())]) or 'the learners'}"
+    shares = dict(detail.get("shares", ()))
+    if detail.get("in_turn"):
+        return f"{sum(shares.values())} micro-batches, dealt in turn to {labels(sorted(shares))}"
+    if shares:
+        return "micro-batches " + ", ".join(f"{label(learner)} {count}" for learner, count in shares.items())
+    return values(detail.get("values") or {}) or "no shares of the global batch"
+
+
+def slope(found: Sequence[Any], loss: float = math.inf) -> str:
+    """Return whether a loss still falls, from its trend; "" if that is unclear.
+
+    found: slope [1/s], with the ends of its interval, as of `workbench.analysis.statistics.trend`
+    loss: its present value. A loss that would be gone within a minute falls by the second.
+
+    >>> slope((-0.01, -0.02, -0.005), 2.0), slope((-0.1, -0.2, -0.05), 2.0), slope((0.0, -0.1, 0.1))
+    ('falling 0.6 a minute', 'falling 0.1 a second', 'no clear trend')
+    """
+    middle, low, high, *_ = found
+    if math.isnan(low):
+        return ""
+    if low <= 0 <= high:
+        return "no clear trend"
+    fast = abs(middle) * 60 > loss
+    speed = f"{abs(middle):.2g} a second" if fast else f"{abs(middle) * 60:.2g} a minute"
+    return f"{'falling' if middle < 0 else 'rising'} {speed}"
+
+
+def speed_unit(most: float) -> tuple[float, str]:
+    """Return the unit for speeds up to this many bytes a second, and how many it is.
+
+    >>> speed_unit(2.5e6)
+    (1000000.0, 'MB/s')
+    """
+    return next((unit for unit in SPEEDS if most >= unit[0]), SPEEDS[-1])
+
+
+def plural(number: float, one: str, many: str = "") -> str:
+    return f"{number:,} {one if number == 1 else many or one + 's'}"
+
+
+def some(rows: Sequence[Any], most: int, rest: str = "") -> tuple[Sequence[Any], str]:
+    """Return the first rows, and a line with the number of hidden ones ("" if none); ``rest`` says where they are."""
+    hidden = len(rows) - most
+    return (rows, "") if hidden <= 0 else (rows[:most], f"not shown: {hidden:,} more{rest}")

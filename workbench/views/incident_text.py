@@ -1,0 +1,240 @@
+"""Faults of a run with their effects, and the incidents of its syncer, in words."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from workbench.faults.kinds import COUNTED_KINDS, LASTING_KINDS
+from workbench.protocol.records import RENEWED
+from workbench.views import formatting
+
+FAULTS_MAX = 8
+LOSSES = formatting.REASONS | {
+    "socket": "its connection closed", "superseded": "another process took its place", "left": "it left on request",
+}  # fmt: skip
+
+
+def heading(rows: list[Mapping[str, Any]]) -> str:
+    counts = Counter(row["kind"].removesuffix("_syncer") for row in rows if row["effect"])
+    kinds = ", ".join(f"{number} {kind}" for kind, number in counts.most_common()) or "none"
+    missed = len(rows) - counts.total()
+    return f"faults that struck: {kinds}{f' ({missed:,} without a target)' if missed else ''}"
+
+
+def unstruck(rows: list[Mapping[str, Any]]) -> str:
+    """Return the faults that were planned for after the end of the run."""
+    shown, _ = formatting.some(rows, FAULTS_MAX)
+    places = {"at_s": "at {:g} s", "at_round": "at round {:,}", "at_merge": "at merge {:,}"}
+    planned = [f"{named(row)} {places[row['trigger']].format(row['at'])}" for row in shown]
+    more = f" and {len(rows) - len(shown):,} more" if len(rows) > len(shown) else ""
+    return f"{', '.join(planned)}{more}: the run was over before"
+
+
+def struck_at(row: Mapping[str, Any]) -> str:
+    """Return the time of a fault; a late start counts from the start of the run."""
+    return "start" if row["kind"] == "late" else formatting.moment(row["time_s"])
+
+
+def named(row: Mapping[str, Any]) -> str:
+    """Return the kind of a fault with its target, as ``kill L1``."""
+    return f"{row['kind'].removesuffix('_syncer')} {formatting.label(row['learner'])}"
+
+
+def struck(row: Mapping[str, Any]) -> str:
+    lasted = "" if row["kind"] in COUNTED_KINDS or row["for_s"] == 0 else f" for {formatting.seconds(row['for_s'])}"
+    forever = " permanently" if row["for_s"] is None else lasted
+    return f"{named(row)}{forever}"
+
+
+def effect(row: Mapping[str, Any]) -> str:
+    if row["skipped"]:
+        return "skipped: due while nothing ran"
+    if not row["effect"]:
+        return "none: its target was gone"
+    if row["learner"] is None:
+        gap = row["without_merge_s"]
+        between = "no merge before or after it" if gap is None else f"{formatting.seconds(gap)} between two merges"
+        return f"{between}{phases(row)}"
+    missed = row["merges_missed"]
+    if row["merged_again_s"] is None and row["for_s"] is None and row["kind"] in LASTING_KINDS:
+        return f"missed {formatting.plural(missed, 'merge')}, never healed{phases(row)}"
+    if row["merged_again_s"] is None:
+        return f"missed {formatting.plural(missed, 'merge')}, not merged again{phases(row)}"
+    if not missed:
+        return "missed no merge"
+    return f"missed {formatting.plural(missed, 'merge')}{phases(row)}"
+
+
+PHASES = {
+    "noticed": "noticed", "restarted": "restarted", "state": "state received", "step": "first step",
+    "merge": "merged again",
+}  # fmt: skip
+
+
+def phases(row: Mapping[str, Any]) -> str:
+    """Return how long after the fault each phase of the recovery was reached."""
+    after = row["after_s"]
+    reached = [f"{name} {formatting.seconds(after[key])}" for key, name in PHASES.items() if after[key] is not None]
+    return f"; after it: {', '.join(reached)}" if reached else ""
+
+
+def _some(lines: list[tuple[str, str]], rest: str) -> Iterator[tuple[str, str]]:
+    """Yield the first lines, and one that counts the others."""
+    shown, more = formatting.some(lines, FAULTS_MAX, rest)
+    yield from shown
+    if more:
+        yield "", more
+
+
+def sentences(found: Mapping[str, Any], rest: str = "") -> Iterator[tuple[str, str]]:
+    """Yield the syncer's incidents, by kind; ``rest`` says where those are that are not shown."""
+    causes = dict.fromkeys(row["cause"] for row in found["starved"])
+    for cause in causes:
+        rows = [row for row in found["starved"] if row["cause"] == cause]
+        who = ", ".join(f"{formatting.label(row['learner'])} {row['rounds_missed']:,}" for row in rows)
+        remedy = f"; try {rows[0]['remedy']}" if rows[0]["remedy"] else ""
+        because = f"{who} rounds, most often because: {formatting.word(cause)}{remedy}"
+        yield "starved", f"in no merge for two periods or more: {because}"
+    if found["stalled"]:
+        who = ", ".join(f"{formatting.label(row['learner'])} {times(row['reports'])}" for row in found["stalled"])
+        yield "stalled", f"made no step for so long that rounds stopped waiting for it: {who}"
+    if found.get("quorum_awaited_s"):
+        awaited = formatting.seconds(found["quorum_awaited_s"])
+        yield "learners", f"awaited at the start: for {awaited} fewer than K had joined"
+    if found["quorums_lost"]:
+        yield "quorum lost", lost_quorums(found["quorums_lost"], found["quorum_lost_s"])
+    if found["own_stops"]:
+        row = max(found["own_stops"], key=lambda row: row["for_s"])
+        longest = f"{formatting.seconds(row['for_s'])} {formatting.at(row['time_s'])}"
+        yield "syncer late", f"woken more than 0.5 s late {times(len(found['own_stops']))}, at most {longest}"
+    if found["syncer_restarts"]:
+        yield "syncer", f"started again {times(found['syncer_restarts'])}"
+    yield from came_back(found, rest)
+    yield from guarded(found, rest)
+    yield from _some([("ended by itself", _own_end(row)) for row in found["own_ends"]], rest)
+    failed = [("function failed", _failed(row)) for row in found.get("functions_failed", ())]
+    yield from _some(failed, rest)
+    yield from _some([("left", _left(row)) for row in found.get("left_by_hand", ())], rest)
+    yield from _some([("settings", _changed(row)) for row in found["settings_changed"]], rest)
+
+
+def _own_end(row: Mapping[str, Any]) -> str:
+    said = f": {row['line']}" if row["line"] else ""
+    return f"{row['process']} {formatting.at(row['time_s'])}, {row['how']}{said}"
+
+
+def _failed(row: Mapping[str, Any]) -> str:
+    return f"{row['place']}, {times(row['times'])} from {formatting.moment(row['first_s'])} on: {row['error']}"
+
+
+def _left(row: Mapping[str, Any]) -> str:
+    again = (
+        "it never came back" if row["again_s"] is None else f"it came back {formatting.seconds(row['again_s'])} later"
+    )
+    how = LOSSES.get(row["reason"], row["reason"])
+    return f"{formatting.label(row['learner'])} {formatting.at(row['time_s'])}, {how}; {again}"
+
+
+def _changed(row: Mapping[str, Any]) -> str:
+    who = f", by {row['who']}" if row["who"] else ""
+    text = f"{formatting.change(row)}, changed {formatting.at(row['time_s'])} (revision {row['revision']}{who})"
+    moved = pace_change(row.get("before"), row.get("after"), row.get("confounders", ()))
+    return f"{text}; {moved}" if moved else text
+
+
+def pace_change(
+    before: Mapping[str, Any] | None, after: Mapping[str, Any] | None, confounders: Sequence[str] = ()
+) -> str:
+    """Return the pace of merging around a change, with whatever else happened then; "" if one side is too short.
+
+    >>> one = {"merges_per_s": 5.3, "learners": 3.1, "grace_s": 0.285}
+    >>> pace_change(one, {"merges_per_s": 3.6, "learners": 4.0, "grace_s": 0.525})
+    'merges a second 5.3 → 3.6, learners in a merge 3.1 → 4.0, grace window 285 ms → 525 ms'
+    """
+    if before is None or after is None:
+        return ""
+    others = ", ".join(confounders[:5]) + (f" and {len(confounders) - 5} more" if len(confounders) > 5 else "")
+    together = f"together with {others}, so not its effect alone: " if others else ""
+    return (
+        f"{together}merges a second {before['merges_per_s']:.1f} → {after['merges_per_s']:.1f}, "
+        f"learners in a merge {before['learners']:.1f} → {after['learners']:.1f}, "
+        f"grace window {formatting.seconds(before['grace_s'])} → {formatting.seconds(after['grace_s'])}"
+    )
+
+
+def came_back(found: Mapping[str, Any], rest: str = "") -> Iterator[tuple[str, str]]:
+    """Yield how learners and the run recovered, and the snapshots."""
+    yield from _some([("recovered", recovered(row)) for row in found.get("recoveries", ())], rest)
+    taken = found.get("snapshots", {})
+    if taken.get("complete"):
+        newest = f"the newest, {taken['newest']}, {formatting.at(taken['newest_s'])}"
+        yield "checkpoints", f"{taken['complete']:,} complete, {newest}"
+    given_up = [
+        ("checkpoint", f"{row['snapshot']} given up {formatting.at(row['time_s'])}: {row['reason']}")
+        for row in taken.get("given_up", ())
+    ]
+    yield from _some(given_up, rest)
+    for row in found.get("resumes", []):
+        back = "from where it was: nothing that was merged is lost"
+        if row["snapshot"] is not None:
+            back = f"back to checkpoint {row['snapshot']} (epoch {row['epoch']})"
+        yield "resumed", f"{formatting.at(row['time_s'])}, {back}"
+
+
+def recovered(row: Mapping[str, Any]) -> str:
+    """Return the state that a learner started with."""
+    who = f"{formatting.label(row['learner'])} {formatting.at(row['time_s'])}"
+    if row["source"] == "own":
+        return f"{who}: as it was in checkpoint {row['snapshot']}"
+    if row["source"] == RENEWED:
+        return f"{who}: its state was corrupt; reset to the last merged versions, with a new optimiser state"
+    if row["source"] == "snapshot":
+        return f"{who}: its optimiser state from checkpoint {row['snapshot']}"
+    size = "" if row["bytes"] is None else f", {row['bytes'] / 1e6:.3g} MB"
+    took = "" if row["took_s"] is None else f" in {formatting.seconds(row['took_s'])}"
+    return f"{who}: the state of {row['donor']}{size}{took}"
+
+
+def guarded(found: Mapping[str, Any], rest: str = "") -> Iterator[tuple[str, str]]:
+    directions = found.get("directions")
+    if directions and directions["cancelled"]:
+        yield (
+            "noise magnified",
+            f"learners' directions cancelled in {directions['cancelled']:,} of {directions['merges']:,} merges, where "
+            f"rda lengthens what is left; resultant length {directions['least']:.2g} at round "
+            f"{directions['least_round']:,}",
+        )
+    for row in found.get("refused", ()):
+        parts = [f"{times(count)} {formatting.word(reason)}" for reason, count in row["reasons"].items()]
+        parts += (
+            [f"flagged in {formatting.plural(row['flagged'], 'merge')}: against the others"] if row["flagged"] else []
+        )
+        yield "refused" if row["reasons"] else "flagged", f"{formatting.label(row['learner'])}: {', '.join(parts)}"
+    yield from _some([_quarantine(row) for row in found.get("quarantines", ())], rest)
+
+
+def _quarantine(row: Mapping[str, Any]) -> tuple[str, str]:
+    why = f": {row['why']}" if row["why"] else ""
+    said = f"{formatting.label(row['learner'])} at {formatting.seconds(row['time_s'])}, by {row['who']}{why}"
+    return "quarantined" if row["quarantined"] else "released", said
+
+
+def times(number: int) -> str:
+    """Return ``once``, or for example ``3 times``."""
+    return "once" if number == 1 else f"{number:,} times"
+
+
+def lost_quorums(rows: list[Mapping[str, Any]], total_s: float) -> str:
+    longest = max(rows, key=lambda row: row["for_s"])
+    often = "once," if len(rows) == 1 else f"{times(len(rows))}, {formatting.seconds(total_s)} in all, longest"
+    missing = f", {' and '.join(longest['missing'])} missing" if longest["missing"] else ""
+    open_ = "" if longest["regained"] else ", not regained"
+    if longest["quarantined"]:
+        who = " and ".join(longest["quarantined"])
+        open_ += f"; {who} quarantined, which workbench control RUN release {longest['quarantined'][0]} ends"
+    return (
+        f"{often} {formatting.seconds(longest['for_s'])} {formatting.at(longest['start_s'])}: "
+        f"{longest['possible']} of the {longest['quorum']} that K asks for{missing}{open_}"
+    )

@@ -1,0 +1,391 @@
+"""Status of a running run in words: states of learners as word, sign and colour, cells of the learner grid, alerts."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from workbench.protocol.records import label_of
+from workbench.views import formatting
+from workbench.views.palette import BLUE, GREEN, ORANGE, PURPLE, SKY, VERMILLION
+
+if TYPE_CHECKING:
+    from workbench.tape.causality.run_state import LearnerThen, Moment
+
+LOOKS = {
+    "training": ("▸", GREEN), "starting": ("…", SKY), "waiting": ("…", SKY), "syncing": ("↻", BLUE),
+    "quarantined": ("⊘", PURPLE), "slow": ("~", ORANGE), "stalled": ("‖", ORANGE), "stopped": ("‖", ORANGE),
+    "partitioned": ("⇎", PURPLE), "silent": ("✕", VERMILLION), "down": ("✕", VERMILLION), "lost": ("✕", VERMILLION),
+    "failed": ("✕", VERMILLION), "left": ("·", "#808080"), "ended": ("·", "#808080"), "removed": ("·", "#808080"),
+}  # fmt: skip
+"""Sign and colour of each state; the word always stands beside them."""
+STATES = {word: sign for word, (sign, _) in LOOKS.items()}
+
+COLOURS = {word: colour for word, (_, colour) in LOOKS.items()}
+LOST_AS = {"heartbeat": "silent", "ended": "ended", "left": "left", "removed": "removed"}
+"""State of a learner without a connection, by the reason for its loss."""
+OVER = ("left", "ended", "removed")
+"""States that are final."""
+FOR_GOOD = ("left", "ended", "removed", "failed", "quarantined")
+"""States that end only on request: such learners are not waited for."""
+
+
+def since(status: dict[str, Any], digits: int = 1) -> str:
+    """Return how long a run has lasted, as text: from the start of rounds, or before that from its own start.
+
+    >>> since({"elapsed_s": 12.5, "began_s": 2.5}), since({"elapsed_s": 1.0})
+    ('10.0 s of training', '1.0 s since the start')
+    """
+    origin_s = status.get("began_s")
+    if origin_s is None:
+        return f"{status['elapsed_s']:.{digits}f} s since the start"
+    return f"{max(0.0, status['elapsed_s'] - origin_s):.{digits}f} s of training"
+
+
+def absent(learners: Sequence[dict[str, Any]]) -> tuple[list[int], dict[str, list[int]]]:
+    """Return the learners that may still come by themselves, and the other absent ones by state.
+
+    >>> absent([{"learner": 0, "state": "ended"}, {"learner": 1, "state": "starting"}])
+    ([1], {'ended': [0]})
+    """
+    waited_for: list[int] = []
+    gone: dict[str, list[int]] = {}
+    for one in learners:
+        if one.get("counts"):
+            continue
+        state = state_of(one)
+        (gone.setdefault(state, []) if state in FOR_GOOD else waited_for).append(one["learner"])
+    return waited_for, gone
+
+
+def troubles(status: dict[str, Any]) -> list[tuple[str, str]]:
+    """Return what holds a run up, by name."""
+    found = [("in no merge", left_out(status)), ("syncer", syncer_silence(status))]
+    found += [("storage", status.get("storage_full", "")), ("merge rule", status.get("rule_failed", ""))]
+    found += [("mirror", mirror_lag(status))]
+    return [(name, text) for name, text in found if text]
+
+
+MIRROR_LAG_S = 15.0
+"""Lag of a mirror that is shown even without an error [s]."""
+
+
+def mirror_lag(status: dict[str, Any]) -> str:
+    """Return how far the mirror is behind and why; empty if it keeps up.
+
+    >>> mirror_lag({"mirror": {"lag_s": 42.2, "error": "the mirror s3://b/run cannot be used: it cannot be reached"}})
+    '42 s behind: it cannot be reached'
+    """
+    mirror = status.get("mirror")
+    if not mirror or mirror.get("standby") or not (mirror["error"] or mirror["lag_s"] > MIRROR_LAG_S):
+        return ""
+    cause = mirror["error"].rpartition("cannot be used: ")[2]
+    return f"{mirror['lag_s']:.0f} s behind" + (f": {cause}" if cause else "")
+
+
+def last_merge(status: dict[str, Any]) -> str:
+    last = status.get("last_merge")
+    if not last:
+        return "none yet"
+    ago_s, who = max(0.0, status["elapsed_s"] - last["time_s"]), formatting.labels(last["learners"]) or "nobody"
+    return f"{ago_s:4.1f} s ago, round {last['round']:,}, fragment {last['fragment']}, of {who}"
+
+
+def quorum_of(status: dict[str, Any]) -> tuple[int, str]:
+    """Return how many learners count for the quorum, and who else does not.
+
+    >>> quorum_of({"learners": [{"learner": 0, "state": "ended"}, {"learner": 1, "state": "starting"}]})
+    (0, ', L0 ended, waiting for L1')
+    """
+    waited_for, gone = absent(status["learners"])
+    missing = "".join(f", {formatting.labels(learners)} {state}" for state, learners in gone.items())
+    present = sum(bool(one.get("counts")) for one in status["learners"])
+    waits = status.get("quorum_lost") or status.get("gathers") or present < status.get("quorum", 1)
+    if waited_for:
+        verb = "waiting for" if waits or not status.get("began", True) else "merging without"
+        missing += f", {verb} {formatting.labels(waited_for)}"
+    return present, missing
+
+
+def remaining(learners: Sequence[dict[str, Any]]) -> int:
+    """Return the number of learners in the run, without removed ones.
+
+    >>> remaining([{"learner": 0, "state": "removed"}, {"learner": 1, "state": "failed"}])
+    1
+    """
+    return sum(state_of(one) != "removed" for one in learners)
+
+
+def kept_out(status: dict[str, Any]) -> list[int]:
+    """Return the quarantined learners that the quorum needs: nothing merges until one is released.
+
+    >>> kept_out({"quorum_lost": True, "learners": [{"learner": 0}, {"learner": 1, "quarantined": True}]})
+    [1]
+    """
+    learners = status["learners"] if status.get("quorum_lost") else ()
+    return [one["learner"] for one in learners if one.get("quarantined")]
+
+
+def left_out(status: dict[str, Any]) -> str:
+    """Return a note about learners that no merge takes, with what would help, "" if there is none.
+
+    >>> starved = {"cause": "pull_limit", "remedy": "overlap = 7", "rounds": 24}
+    >>> left_out({"learners": [{"learner": 0}, {"learner": 2, "starved": starved}]})
+    'L2 (timed out; try overlap = 7)'
+    """
+    starved = {one["learner"]: one["starved"] for one in status["learners"] if one.get("starved")}
+    return ", ".join(f"L{m} ({formatting.word(one['cause'])}{_helps(one)})" for m, one in starved.items())
+
+
+def _helps(starved: dict[str, Any]) -> str:
+    return f"; try {starved['remedy']}" if starved["remedy"] else ""
+
+
+def losses(learners: Sequence[dict[str, Any]]) -> list[float]:
+    """Return the last losses of the learners that train as usual: not of one that is new, quarantined or not there."""
+    there = (one for one in learners if one.get("connected") and one.get("healed", True) and not one.get("quarantined"))
+    return [one["loss"] for one in there if one.get("loss") is not None and math.isfinite(one["loss"])]
+
+
+BEHIND, NAMED = 1.0, 2
+"""Versions behind the median from which a learner is named; most learners that are named."""
+
+
+def troubled(learners: Sequence[dict[str, Any]]) -> str:
+    """Return who is gone, held up or behind, the worst first; "" if nobody is.
+
+    >>> fine = {"state": "running", "connected": True, "healed": True, "behind": 0.2}
+    >>> troubled([{**fine, "learner": 0}, {**fine, "learner": 1, "behind": 3.0}, {"learner": 2, "state": "failed"}])
+    'L2 failed, L1 3.0 versions behind'
+    """
+    states = {one["learner"]: state_of(one) for one in learners}
+    found = [f"L{m} {state}" for m, state in states.items() if state not in ("training", "slow", *OVER)]
+    there = (one for one in learners if states[one["learner"]] in ("training", "slow"))
+    lag = {one["learner"]: float(one.get("behind") or 0.0) for one in there}
+    usual = sorted(lag.values())[(len(lag) - 1) // 2] if lag else 0.0
+    late = sorted(((value, m) for m, value in lag.items() if value >= usual + BEHIND), reverse=True)
+    left = len(found) + len(late) - NAMED
+    lags = ", ".join(f"L{m} {value:.1f}" for value, m in late[: max(0, NAMED - len(found))])
+    said = ", ".join([*found[:NAMED], *([f"{lags} versions behind"] if lags else [])])
+    return f"{said} and {left} more" if left > 0 else said
+
+
+def fault_name(kind: str, process: int) -> str:
+    """Return the name of a fault with its target.
+
+    >>> fault_name("kill", 4), fault_name("kill_syncer", 0), fault_name("lose_up", 3)
+    ('kill L1', 'kill syncer', 'lose up L0')
+    """
+    target = label_of(process)
+    return f"{kind.removesuffix(f'_{target}')} {target}".replace("_", " ")
+
+
+SILENT_S = 2.0
+
+
+def syncer_silence(status: dict[str, Any]) -> str:
+    """Return a note about a syncer that has not reported for a while, "" if it has.
+
+    >>> syncer_silence({"syncer": {"state": "stopped", "silent_s": 7.4}})
+    'stopped, silent for 7 s: merges and learners are shown as of then'
+    >>> syncer_silence({"syncer": {"state": "running", "silent_s": 0.3}})
+    ''
+    """
+    syncer = status.get("syncer") or {}
+    silent_s = float(syncer.get("silent_s") or 0.0)
+    if silent_s < SILENT_S:
+        return ""
+    return f"{syncer['state']}, silent for {silent_s:.0f} s: merges and learners are shown as of then"
+
+
+def silence(learner: dict[str, Any]) -> str:
+    return f"no heartbeat for {learner.get('silent_s') or 0.0:.0f} s"
+
+
+def state_of(learner: dict[str, Any]) -> str:
+    """Return the word for a learner's state, from its process and its connection."""
+    process = learner["state"]
+    if process in ("failed", "ended", "removed", "stopped", "starting", "lost", "left", "silent"):
+        return str(process)
+    if process == "waiting":
+        return "down" if learner["number"] else "waiting"
+    acting = learner.get("acting", ())
+    if any(kind.startswith("cut") for kind in acting):
+        return "partitioned"
+    if not learner.get("connected"):
+        return LOST_AS.get(learner.get("lost", ""), "waiting")
+    if learner.get("stalled"):
+        return "stalled"
+    if not learner.get("healed"):
+        return "syncing"
+    if learner.get("quarantined"):
+        return "quarantined"
+    return "slow" if "slow" in acting else "training"
+
+
+Cell = dict[str, Any]
+GONE = ("down", "failed", "ended", "removed", "lost", "left")
+
+
+def live_cell(one: dict[str, Any], *, may_control: bool) -> Cell:
+    state = state_of(one)
+    starts = max(one.get("number") or 0, one.get("starts") or 0)
+    acting = [kind.replace("_", " ") for kind in one.get("acting", ())]
+    said = silence(one) if state == "silent" else str(one.get("how") or "") if state in GONE else ""
+    notes = [
+        said,
+        formatting.plural(starts - 1, "restart") if starts > 1 else "",
+        f"fault: {', '.join(acting)}" if acting else "",
+    ]
+    link = one.get("link")
+    if link and ("rtt_s" in link or not {*acting}.isdisjoint(("delay", "bandwidth", "loss"))):
+        notes.append(link_words(link))
+    acts = may_control and state not in ("ended", "removed", "lost", "left")
+    button = "" if not acts else "revive" if state in GONE else "kill"
+    return cell(str(one["label"]), state, one.get("step"), one.get("behind"), one.get("loss"), notes, button)
+
+
+def link_words(link: dict[str, float]) -> str:
+    """Return what passes over a learner's link both ways, of what the run needs, and its round trip.
+
+    >>> passes, needed = {"up_per_s": 2e5, "down_per_s": 3e5}, {"up_needed_per_s": 1e6, "down_needed_per_s": 1e6}
+    >>> link_words({**passes, **needed, "rtt_s": 0.08})
+    '0.5 of 2 MB/s, 80 ms'
+    """
+    passing, needed = (link[f"up{what}_per_s"] + link[f"down{what}_per_s"] for what in ("", "_needed"))
+    scale, unit = formatting.speed_unit(needed)
+    way = f", {link['rtt_s'] * 1e3:.3g} ms" if "rtt_s" in link else ""
+    return f"{passing / scale:,.3g} of {needed / scale:,.3g} {unit}{way}"
+
+
+def ended_cell(one: dict[str, Any]) -> Cell:
+    """Return the cell of a learner of a run that is over; it has no buttons."""
+    kept = state_of(one) if one["state"] in ("removed", "left", "failed") else "ended"
+    return {**live_cell(one, may_control=False), "word": kept, "sign": STATES[kept], "colour": COLOURS[kept]}
+
+
+def then_cells(moment: Moment) -> list[Cell]:
+    return [then_cell(one, moment) for one in moment.learners if one.expected]
+
+
+def then_cell(then: LearnerThen, moment: Moment) -> Cell:
+    notes = [f"fault: {', '.join(then.faults)}" if then.faults else "", f"merged {then.merged:,}"]
+    behind = _behind(then, moment)
+    return cell(f"L{then.learner}", state_then(then, moment), then.n, behind, then.loss, notes, "")
+
+
+def behind_then(moment: Moment) -> dict[int, float]:
+    """Return how many versions each learner was behind at a moment, as the mean over fragments."""
+    return {one.learner: _behind(one, moment) for one in moment.learners}
+
+
+def _behind(then: LearnerThen, moment: Moment) -> float:
+    versions = list(moment.versions)
+    held = [max(base, 0) for base in then.base] or [0] * len(versions)
+    return sum(v - b for v, b in zip(versions, held, strict=True)) / max(len(versions), 1)
+
+
+def state_then(then: LearnerThen, moment: Moment) -> str:
+    if then.removed or moment.ended:
+        return "removed" if then.removed else "ended"
+    process = "running"
+    if not then.alive:
+        process = "waiting"
+    elif any(kind.startswith("stall") for kind in then.faults):
+        process = "stopped"
+    elif not then.connected and not any(kind.startswith("cut") for kind in then.faults):
+        process = "lost" if then.incarnation else "starting"
+    return state_of({
+        "state": process, "number": then.n >= 0 or then.incarnation, "acting": then.faults, "connected": True,
+        "stalled": then.stalled, "healed": then.healed, "quarantined": then.quarantined,
+    })  # fmt: skip
+
+
+def cell(label: str, state: str, step: Any, behind: Any, loss: Any, notes: list[str], button: str) -> Cell:
+    numbers = [
+        f"step {step:,}" if step is not None and step >= 0 else "",
+        f"loss {loss:.3f}" if loss is not None and loss == loss else "",
+    ]
+    late = [f"{behind:.1f} versions behind" if behind is not None and state not in GONE else ""]
+    return {
+        "label": label, "word": state, "sign": STATES[state], "colour": COLOURS[state], "button": button,
+        "numbers": " · ".join(filter(None, numbers)), "note": " · ".join(filter(None, late + notes)),
+    }  # fmt: skip
+
+
+DEAD = ("down", "failed", "lost", "silent")
+DEAD_S, STALLED_S = 10.0, 15.0
+"""Time without a learner's process, and without a merge, after which it is an alert [s]."""
+WORSE = 1.2
+"""Validation loss over the lowest one from which a run diverges."""
+FREE_LEAST = 2 << 30
+"""Free space on the run's disk below which it is an alert [bytes]."""
+
+
+class Alert(NamedTuple):
+    """One alert.
+
+    kind: ``stalled``, ``diverging``, ``dead``, ``starved``, ``disk`` or ``mirror``
+    learner: -1: the whole run
+    """
+
+    kind: str
+    learner: int
+    text: str
+
+
+class Alerts:
+    """Alerts of one run; it remembers since when things have been as they are."""
+
+    def __init__(self) -> None:
+        self._merges, self._merged_s = -1, 0.0
+        self._lowest = math.inf
+        self._gone_s: dict[int, float] = {}
+
+    def look(self, status: dict[str, Any], *, why: str = "", free: int = FREE_LEAST) -> list[Alert]:
+        """Return the present alerts.
+
+        status: of the run
+        why: why its last rounds brought no merge, if that is known
+        free: space on its disk [bytes]
+        """
+        now_s, learners = status["elapsed_s"], status["learners"]
+        if status.get("began_s") is None or status["phase"] != "running":
+            return []
+        found = [*self._stalled(status, now_s, why), *self._diverging(status)]
+        for one in learners:
+            m, state = one["learner"], state_of(one)
+            if state not in DEAD:
+                self._gone_s.pop(m, None)
+            elif now_s - self._gone_s.setdefault(m, now_s) >= DEAD_S:
+                found.append(Alert("dead", m, f"L{m} is {state}"))
+            if starved := one.get("starved"):
+                under = f" under {', '.join(map(formatting.word, one['acting']))}" if one.get("acting") else ""
+                why = formatting.REASONS.get(starved["cause"], formatting.word(starved["cause"]))
+                found.append(Alert("starved", m, f"L{m} is in no merge{under}: {why}{_helps(starved)}"))
+        if free < FREE_LEAST or status.get("storage_full"):
+            found.append(Alert("disk", -1, f"{free / 1e9:.1f} GB are left on the disk of the run"))
+        if (lag := mirror_lag(status)) and status["mirror"]["lag_s"] > MIRROR_LAG_S:  # not for one failed request
+            found.append(Alert("mirror", -1, f"the mirror is {lag}"))
+        return found
+
+    def _stalled(self, status: dict[str, Any], now_s: float, why: str) -> list[Alert]:
+        if (done := status["merges"] + status.get("declined", 0)) != self._merges:
+            self._merges, self._merged_s = done, now_s
+        if now_s - self._merged_s < STALLED_S:
+            return []
+        at_s = self._merged_s - (status.get("began_s") or 0.0)
+        return [Alert("stalled", -1, f"no merge since the one at {at_s:.0f} s{f': {why}' if why else ''}")]
+
+    def _diverging(self, status: dict[str, Any]) -> list[Alert]:
+        told = [one["loss"] for one in status["learners"] if one.get("connected") and one.get("loss") is not None]
+        if told and not losses(status["learners"]) and not any(map(math.isfinite, told)):
+            return [Alert("diverging", -1, "the training loss is NaN")]
+        loss = status.get("val_loss")
+        if loss is None:
+            return []
+        self._lowest = min(self._lowest, loss if math.isfinite(loss) else math.inf)
+        if math.isfinite(loss) and loss <= WORSE * abs(self._lowest):
+            return []
+        return [Alert("diverging", -1, f"the validation loss is {loss:.3f}, and was {self._lowest:.3f}")]

@@ -1,0 +1,287 @@
+"""Execution of the machines' actions in virtual time: arithmetic, messages, and the events that follow."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from workbench.algorithms.trigger import NUMBER_BYTES, SUMMARY
+from workbench.config.combinations import ALWAYS, FIXED, STAR
+from workbench.faults.active import TO_LEARNER, TO_SYNCER
+from workbench.protocol import actions as act
+from workbench.protocol import events as ev
+from workbench.protocol.messages import Fragment, PeerState, StateCopy, Update
+from workbench.protocol.syncer.late_contributions import payload_handles
+from workbench.supervisor.events import Ended, Healthy, exit_code
+from workbench.virtual.backend import CaptureNumbers
+from workbench.virtual.processes import LearnerProcess, SyncerProcess
+
+if TYPE_CHECKING:
+    from workbench.virtual.world import World
+
+
+def do_for_syncer(world: World, process: SyncerProcess, action: Any) -> None:
+    """Carry out one action of the syncer; its input is journalled before anything leaves."""
+    kind = type(action)
+    if kind is act.Append:
+        world.journal_records(action.records)
+    elif kind is act.Send:
+        world.journal_inputs()
+        send_down(world, process, action)
+    elif kind is act.Merge:
+        took = world.times.merge_ns(action.fragment, action.round)
+        world.at(world.now + took, merged, (world, process, action))
+    elif kind is act.Commit:
+        took = world.times.commit_ns(action.fragment, action.round)
+        world.at(world.now + took, committed, (world, process, action))
+    elif kind is act.Release:
+        world.arithmetic.release(action.handle)
+    elif kind is act.TakeSnapshot:
+        world.arithmetic.take_snapshot(action.snapshot, action.versions)
+    elif kind is act.KeepPart:
+        world.arithmetic.keep_part(action.snapshot, action.learner, action.handle)
+    elif kind is act.WriteSnapshot:
+        world.at(world.now + world.times.write_ns(action.snapshot), written, (world, process, action))
+    elif kind is act.DropSnapshot:
+        world.arithmetic.drop_snapshot(action.snapshot)
+    elif kind is act.Finish:
+        world.finished = action.reason
+    elif kind is act.Fail:
+        world.failed = action.reason
+
+
+def merged(world: World, process: SyncerProcess, order: act.Merge) -> None:
+    """Compute a merge at its end, so that a killed syncer has not made it."""
+    if process.alive:
+        world.give(process, world.arithmetic.merge(order))
+
+
+def committed(world: World, process: SyncerProcess, order: act.Commit) -> None:
+    if process.alive:
+        world.arithmetic.commit(order.fragment, order.version)
+        world.give(process, ev.CommitDone(order.round, order.fragment, order.version))
+        world.evaluations.when_due()
+
+
+def written(world: World, process: SyncerProcess, order: act.WriteSnapshot) -> None:
+    """Write a snapshot at its end, so that a killed syncer has none."""
+    if process.alive:
+        digest, reason = world.arithmetic.write_snapshot(order)
+        world.give(process, ev.SnapshotWritten(order.snapshot, digest, reason))
+
+
+def do_for_learner(world: World, process: LearnerProcess, action: Any) -> None:
+    kind, learner = type(action), process.learner
+    if kind is act.Send:
+        send_up(world, action)
+    elif kind is act.StartStep:
+        _begin_step(world, process, action)
+    elif kind is act.Publish:
+        world.arithmetic.publish(learner, action.fragment)
+    elif kind is act.Capture:
+        _capture(world, process, action)
+    elif kind is act.Fold:
+        world.arithmetic.fold(learner, action)
+    elif kind is act.ForgetCapture:
+        world.arithmetic.forget(learner, action.fragment, action.step, action.taken)
+    elif kind is act.Release:
+        world.arithmetic.release(action.handle)
+    elif kind is act.Adopt:
+        _adopt(world, process, action)
+    elif kind is act.CopyState:
+        made = world.arithmetic.copy_state(learner, action)
+        took = world.times.copy_ns(learner, abs(action.number), action.snapshot)
+        world.at(world.now + took, copied, (world, process, action.number, made))
+    elif kind is act.Connect:
+        connect(world, process)
+    elif kind is act.Leave:
+        process.alive = False
+        world.arithmetic.drop(learner)
+        how = f"exit {exit_code(process.machine.state)}"
+        world.tell(Ended(world.fleet.learners[learner], process.number, how))
+
+
+def _adopt(world: World, process: LearnerProcess, order: act.Adopt) -> None:
+    took = world.times.adopt_ns(process.learner, process.number, order.source)
+    if took:
+        world.at(world.now + took, adopted, (world, process, order))
+    else:
+        adopted(world, process, order)
+
+
+def adopted(world: World, process: LearnerProcess, order: act.Adopt) -> None:
+    """Give a learner the state that its machine ordered, if its process is still alive."""
+    if not process.alive:
+        return
+    if order.source == "initial":
+        world.give(process, ev.Adopted(world.arithmetic.adopt(process.learner, order.source)))
+    else:
+        world.give(process, ev.Adopted(*world.arithmetic.adopt_state(process.learner, order)))
+
+
+def copied(world: World, process: LearnerProcess, number: int, made: CaptureNumbers) -> None:
+    """Pass on the encoded copy of a state, unless its process has ended."""
+    if process.alive:
+        world.give(process, ev.StateCopied(number, made.digest, made.nbytes, made.handle, made.sound))
+    else:
+        world.arithmetic.release(made.handle)
+
+
+def _begin_step(world: World, process: LearnerProcess, order: act.StartStep) -> None:
+    for part, fragment, poison, event in process.poisons.before_step(world.fixed.fragments, order.step):
+        world.give(process, event)
+        world.arithmetic.poison(process.learner, fragment, poison, part)
+    world.use_up(process.poisons)
+    whole = _step_ns(world, process.learner, order)
+    slow = world.network.acting.slow_factor(process.learner)
+    process.progress = order.progress(whole * max(slow, 1.0))
+    process.time_factor = process.progress * order.slowdown
+    whole = int(whole * process.progress)
+    process.injected_ns = int(whole * (slow - 1.0)) if slow > 1.0 else 0
+    process.step = _without_lost_slices(world, process.learner, order)
+    process.step_start = world.now + world.times.pause_ns(process.learner, order.step)
+    process.step_end = world.now + whole + process.injected_ns
+    process.token += 1
+    world.at(process.step_end, step_ended, (world, process, process.token))
+
+
+def _step_ns(world: World, learner: int, order: act.StartStep) -> int:
+    """Return the time of a whole step without faults; under a work policy it is in proportion to the sequences."""
+    inner = world.config.inner
+    if world.fixed.work == FIXED:
+        return world.times.step_ns(learner, order.step, order.accumulation / inner.accumulation)
+    sequences = order.batch * order.accumulation / (inner.batch * inner.accumulation)
+    return int(world.times.step_ns(learner, order.step) * sequences * order.slowdown)
+
+
+def _without_lost_slices(world: World, learner: int, order: act.StartStep) -> act.StartStep:
+    """Return the order with fewer sequences if a fault takes some; a user's batch function always returns all."""
+    left = order.batch if world.config.data.own else world.network.acting.sequences(learner, order.batch, order.step)
+    return order if left == order.batch else msgspec.structs.replace(order, batch=left)
+
+
+def step_ended(world: World, process: LearnerProcess, token: int) -> None:
+    """End an inner step, unless its process was killed or suspended meanwhile."""
+    if token != process.token or not process.alive or process.step is None:
+        return
+    numbers = world.arithmetic.step(process.learner, process.step)
+    process.step = None
+    managed = world.fleet.learners[process.learner]
+    if not managed.steady:
+        world.tell(Healthy(managed))
+    counted = (numbers.loss, numbers.tokens, numbers.batch, numbers.accumulation)
+    timing = (process.step_start, process.injected_ns)
+    world.give(process, ev.StepEnded(*counted, *timing, numbers.measures, process.progress, process.time_factor))
+
+
+def _capture(world: World, process: LearnerProcess, order: act.Capture) -> None:
+    found = process.poisons.on_capture(order.fragment, order.round)
+    poison = None
+    if found is not None:
+        poison, event = found
+        world.give(process, event)
+        world.use_up(process.poisons)
+    made = world.arithmetic.capture(process.learner, order.fragment, order.step, order.codec, poison)
+    world.give(process, ev.Captured(order.round, order.fragment, *made))
+
+
+CONTROL_BYTES = 256
+
+
+def send_up(world: World, action: act.Send) -> None:
+    """Send a learner's message to the syncer."""
+    message: Any = action.message
+    nbytes = _bytes_up(world, message)
+    at = world.network.delivery_at(world.now, action.connection, TO_SYNCER, action.channel, nbytes, message)
+    if at >= 0:
+        world.at(at, arrive_up, (world, action.connection, message))
+    elif isinstance(message, Fragment | StateCopy):
+        world.arithmetic.release(message.handle)
+
+
+def _bytes_up(world: World, message: Any) -> int:
+    """Return the size of a learner's message. An emulated topology's bytes are on the way back: see `send_down`."""
+    if isinstance(message, Fragment) and world.fixed.topology != STAR:
+        return 0
+    if isinstance(message, Fragment | StateCopy):
+        return message.nbytes
+    if world.fixed.trigger == ALWAYS:
+        return CONTROL_BYTES
+    summaries = (record.detail.get("measures", {}).get(SUMMARY, ()) for record in message.records)
+    return CONTROL_BYTES + NUMBER_BYTES * sum(map(len, summaries))
+
+
+def send_down(world: World, process: SyncerProcess, action: act.Send) -> None:
+    """Send a syncer's message to a learner; for an UPDATE, report when the transport has taken it."""
+    message: Any = action.message
+    message.serial = process.next_serial()
+    nbytes = CONTROL_BYTES
+    is_update = type(message) is Update
+    connection = world.network.connections.get(action.connection)
+    background_bytes = 0
+    if is_update:
+        learner = connection.learner if connection else -1
+        message.handle, nbytes = world.arithmetic.update(message.fragment, message.version, learner)
+        nbytes, background_bytes = message.link_bytes or (nbytes, 0)
+    elif type(message) is PeerState:
+        message.handle, nbytes = world.arithmetic.share(message.handle), message.nbytes
+    at = world.network.delivery_at(world.now, action.connection, TO_LEARNER, action.channel, nbytes, message)
+    if at >= 0:
+        world.at(at, arrive_down, (world, action.connection, message))
+    elif isinstance(message, Update | PeerState):
+        world.arithmetic.release(message.handle)
+    if is_update:
+        event = ev.Handed(action.connection, message.fragment, message.version)
+        free = connection.free_at[TO_LEARNER][action.channel] if connection is not None else 0
+        taken = world.times.handed_ns(connection.learner, message.fragment, message.version) if connection else 0
+        world.at(max(world.now, free) + taken, world.give, (process, event))
+    if background_bytes and connection is not None:
+        world.network.occupy(world.now, connection, TO_LEARNER, action.channel, background_bytes)
+
+
+def arrive_up(world: World, connection: int, message: Any) -> None:
+    """Deliver a learner's message, after a check of a contribution's payload."""
+    if type(message) is StateCopy and not world.syncer.alive:
+        world.arithmetic.release(message.handle)
+    elif type(message) is not Fragment:
+        world.give(world.syncer, ev.Received(connection, message))
+    elif world.syncer.alive:
+        world.give(world.syncer, ev.Received(connection, message, *world.arithmetic.looks(message.handle)))
+    else:
+        world.arithmetic.release(message.handle)
+
+
+def arrive_down(world: World, connection: int, message: Any) -> None:
+    """Deliver a message of the syncer, if the receiving process is still alive."""
+    link = world.network.connections[connection]
+    process = world.learners[link.learner]
+    if process.number == link.process_number and process.alive:
+        world.give(process, ev.Received(connection, message))
+    elif isinstance(message, Update | PeerState):
+        world.arithmetic.release(message.handle)
+
+
+def connect(world: World, process: LearnerProcess) -> None:
+    """Open another connection, if the syncer is there and the link is not cut."""
+    world.network.close(process.machine.state.connection)
+    reachable = world.syncer.alive and world.syncer.started
+    if reachable and not world.network.acting.is_cut(process.learner):
+        number = world.network.open(process.learner, process.number).number
+        world.at(world.now + 2 * world.delay_ns(), _connected, (world, process, number))
+
+
+def _connected(world: World, process: LearnerProcess, number: int) -> None:
+    if world.network.connections[number].open:
+        world.give(process, ev.Connected(number))
+
+
+def release_what_died(world: World, process: SyncerProcess) -> None:
+    """Release the payloads of a killed syncer, in its rounds and in flight."""
+    state = process.machine.state
+    kept = payload_handles(state) + [transfer.handle for transfer in state.transfers.values()]
+    for handle in (*kept, *(state.snapshot.handles if state.snapshot is not None else ())):
+        world.arithmetic.release(handle)
+    for waiting in process.queue:
+        if isinstance(waiting, ev.Received) and isinstance(waiting.message, Fragment | StateCopy):
+            world.arithmetic.release(waiting.message.handle)

@@ -1,0 +1,348 @@
+"""Interface between the virtual-time driver and arithmetic, and a stub that only counts steps and tokens."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+
+from workbench.algorithms.corruption import AFTER_CODEC, NOT_FINITE, Poison
+from workbench.faults.active import GRADIENT, MOMENTS, WEIGHTS
+from workbench.protocol.actions import Adopt, CopyState, Fold, Merge, StartStep, WriteSnapshot
+from workbench.protocol.events import MergeDone
+from workbench.protocol.records import RENEWED
+
+if TYPE_CHECKING:
+    from workbench.training.program import Scores
+
+
+class StepNumbers(NamedTuple):
+    """Results of an inner step; ``measures`` are the model's numbers besides its loss."""
+
+    loss: float
+    tokens: int
+    batch: int
+    accumulation: int
+    measures: dict[str, Any]
+
+
+class CaptureNumbers(NamedTuple):
+    """An encoded host copy; with ``trouble`` there is none, because the codec failed."""
+
+    digest: int
+    nbytes: int
+    handle: int
+    sound: bool = True
+    trouble: str = ""
+    error: float = 0.0
+
+
+class Arithmetic(Protocol):
+    """Arrays of all processes of a virtual run; messages refer to payloads by handles.
+
+    See `workbench.protocol.actions` for the orders.
+    """
+
+    # learners
+    def adopt(self, learner: int, source: str) -> int: ...  # returns the digest of the first weights
+    def drop(self, learner: int) -> None: ...
+    def step(self, learner: int, order: StartStep) -> StepNumbers: ...
+    def publish(self, learner: int, fragment: int) -> None: ...  # to the host copy; all fragments, if -1
+    def capture(self, learner: int, fragment: int, step: int, codec: str, poison: Poison | None) -> CaptureNumbers: ...
+    def poison(self, learner: int, fragment: int, poison: Poison, part: int = WEIGHTS) -> None: ...  # its own
+    def fold(self, learner: int, order: Fold) -> None: ...
+    def forget(self, learner: int, fragment: int, step: int, taken: bool = False) -> None: ...  # a captured copy
+    def copy_state(self, learner: int, order: CopyState) -> CaptureNumbers: ...
+    def adopt_state(self, learner: int, order: Adopt) -> tuple[int, bool]: ...  # digest; whether it could be used
+
+    # payloads
+    def update(self, fragment: int, version: int, learner: int = -1) -> tuple[int, int]: ...  # handle and bytes
+    def looks(self, handle: int) -> tuple[bool, bool, float, str]: ...  # finite, fits, norm, error of its codec
+    def share(self, handle: int) -> int: ...  # another handle for the same payload, which outlives the first
+    def release(self, handle: int) -> None: ...
+
+    # the syncer
+    def merge(self, order: Merge) -> MergeDone: ...
+    def commit(self, fragment: int, version: int) -> None: ...
+    def recover(self, versions: list[int]) -> None: ...  # make the slots with the journal's versions current
+    def evaluate(self) -> Scores | None: ...  # of the committed fragments; None if nothing is computed
+
+    # snapshots
+    def take_snapshot(self, snapshot: int, versions: list[int]) -> None: ...
+    def keep_part(self, snapshot: int, learner: int, handle: int) -> None: ...
+    def write_snapshot(self, order: WriteSnapshot) -> tuple[int, str]: ...  # digest, or the error
+    def drop_snapshot(self, snapshot: int) -> None: ...
+    def go_back(self, snapshot: int) -> None: ...
+    def facts(self, snapshot: int, learner: int) -> dict[str, Any]: ...  # a learner's counters
+
+
+class Payloads:
+    """Contents of messages by the handles that these hold."""
+
+    def __init__(self) -> None:
+        self.payloads: dict[int, Any] = {}
+        self.next_handle = 0
+
+    def keep(self, payload: Any) -> int:
+        """Return a new handle for a payload."""
+        self.next_handle += 1
+        self.payloads[self.next_handle] = payload
+        return self.next_handle
+
+    def share(self, handle: int) -> int:
+        return self.keep(self.payloads[handle]) if handle in self.payloads else handle
+
+    def release(self, handle: int) -> None:
+        self.payloads.pop(handle, None)
+
+
+class Work(NamedTuple):
+    """A contribution without numbers: its own steps since the base, and its appearance to a guard."""
+
+    learner: int
+    fragment: int
+    base_version: int
+    steps: tuple[int, ...]
+    finite: bool
+    fits: bool = True
+    foreign: bool = False
+    norm: float = 1.0
+    cosine: float = 1.0
+
+
+_POINTS = {"flip": -1.0, "random": 0.0}
+
+
+class Held(NamedTuple):
+    """A learner's state without numbers: its work since the last folds, its bases, and the kept copies."""
+
+    learner: int
+    work: tuple[tuple[int, ...], ...]
+    base: tuple[int, ...]
+    kept: dict[tuple[int, int], tuple[int, ...]]
+    foreign: frozenset[int]
+    sound: bool
+
+
+FRAGMENT_BYTES = 4096
+"""Size of a fragment in runs without numbers."""
+
+
+class Ledgered(Payloads):
+    """Stub of `Arithmetic` without weights: it tracks which own steps each learner's fragments hold.
+
+    It ignores the machines' counters, so that they can be checked against it.  It also keeps which values are not
+    finite.  They spread as in real training: through the loss and the gradient into all fragments and moments.
+    """
+
+    def __init__(self, fragments: int, tokens: int = 512, fragment_bytes: int = FRAGMENT_BYTES) -> None:
+        super().__init__()
+        self.fragments = fragments
+        self.tokens = tokens
+        self.fragment_bytes = fragment_bytes
+        self.foreign: set[tuple[int, int]] = set()
+        self.taken: dict[int, list[int]] = {}
+        self.parts: dict[tuple[int, int], Held] = {}
+        self.written: dict[int, WriteSnapshot] = {}
+        self.work: dict[int, list[list[int]]] = {}
+        self.base: dict[int, list[int]] = {}
+        self.host: dict[int, list[tuple[int, ...]]] = {}
+        self.kept: dict[tuple[int, int, int], tuple[int, ...]] = {}
+        self.unsound: set[tuple[int, int]] = set()
+        self.spoilt_moments: set[int] = set()
+        self.spoilt_gradient: set[int] = set()
+        self.published_unsound: set[tuple[int, int]] = set()
+        self.versions = [0] * fragments
+        self.slots: list[dict[int, list[Work]]] = [{0: []} for _ in range(fragments)]
+
+    def adopt(self, learner: int, source: str) -> int:
+        self.work[learner] = [[] for _ in range(self.fragments)]
+        self.base[learner] = [-1] * self.fragments
+        self.host[learner] = [()] * self.fragments
+        for p in range(self.fragments):
+            self.foreign.discard((learner, p))
+        self._make_sound(learner)
+        return 1
+
+    def _make_sound(self, learner: int) -> None:
+        self.unsound = {(m, p) for m, p in self.unsound if m != learner}
+        self.spoilt_moments.discard(learner)
+        self.spoilt_gradient.discard(learner)
+
+    def is_sound(self, learner: int) -> bool:
+        """Whether all weights and moments of a learner are finite."""
+        return learner not in self.spoilt_moments and all(m != learner for m, _ in self.unsound)
+
+    def drop(self, learner: int) -> None:
+        self.work.pop(learner, None)
+        self.kept = {key: value for key, value in self.kept.items() if key[0] != learner}
+
+    def step(self, learner: int, order: StartStep) -> StepNumbers:
+        for steps in self.work[learner]:
+            steps.append(order.step)
+        loss = math.nan if any(m == learner for m, _ in self.unsound) else 0.0
+        if loss != 0.0 or learner in self.spoilt_gradient:
+            self.spoilt_moments.add(learner)
+        if learner in self.spoilt_moments:
+            self.unsound.update((learner, p) for p in range(self.fragments))
+        self.spoilt_gradient.discard(learner)
+        return StepNumbers(loss, self.tokens, order.batch, order.accumulation, {})
+
+    def publish(self, learner: int, fragment: int) -> None:
+        work, host = self.work[learner], self.host[learner]
+        for p in range(self.fragments) if fragment < 0 else (fragment,):
+            host[p] = tuple(work[p])
+            move = self.published_unsound.add if (learner, p) in self.unsound else self.published_unsound.discard
+            move((learner, p))
+
+    def capture(self, learner: int, fragment: int, step: int, codec: str, poison: Poison | None) -> CaptureNumbers:
+        steps = self.host[learner][fragment]
+        self.kept[learner, fragment, step] = steps
+        kind = poison.kind if poison is not None else ""
+        sound = (learner, fragment) not in self.published_unsound
+        finite = sound and not (poison is not None and _spoils(poison))
+        foreign = (learner, fragment) in self.foreign
+        looks = abs(poison.factor) if poison is not None and kind == "scale" else 1.0
+        points = _POINTS.get(kind, 1.0) if poison is None or poison.factor >= 0 else -1.0
+        work = Work(
+            learner,
+            fragment,
+            self.base[learner][fragment],
+            steps,
+            finite,
+            kind not in AFTER_CODEC,
+            foreign,
+            looks,
+            points,
+        )
+        handle = self.keep(work)
+        return CaptureNumbers(hash((learner, fragment, *steps)) & 0xFFFFFFFF, self.fragment_bytes, handle, sound)
+
+    def poison(self, learner: int, fragment: int, poison: Poison, part: int = WEIGHTS) -> None:
+        if not _spoils(poison):
+            return
+        if part == MOMENTS:
+            self.spoilt_moments.add(learner)
+        elif part == GRADIENT:
+            self.spoilt_gradient.add(learner)
+        else:
+            self.unsound.add((learner, fragment))
+
+    def fold(self, learner: int, order: Fold) -> None:
+        p = order.fragment
+        if order.rule == "overwrite":  # other rules keep values that are not finite
+            self.unsound.discard((learner, p))
+            self.foreign.discard((learner, p))
+        if order.rule == "delay_corrected":
+            gone = set(self.kept.get((learner, p, order.reference), ())) if order.reference >= 0 else set()
+            self.work[learner][p] = [n for n in self.work[learner][p] if n not in gone]
+        else:
+            self.work[learner][p] = []
+        self.base[learner][p] = order.version
+
+    def forget(self, learner: int, fragment: int, step: int, taken: bool = False) -> None:
+        self.kept.pop((learner, fragment, step), None)
+
+    def update(self, fragment: int, version: int, learner: int = -1) -> tuple[int, int]:
+        return self.keep((fragment, version)), self.fragment_bytes
+
+    def looks(self, handle: int) -> tuple[bool, bool, float, str]:
+        payload = self.payloads[handle]
+        return (payload.finite, payload.fits, payload.norm, "") if isinstance(payload, Work) else (True, True, 1.0, "")
+
+    def merge(self, order: Merge) -> MergeDone:
+        used = [w for handle in order.handles if isinstance(w := self.payloads[handle], Work)]
+        self.slots[order.fragment][order.version] = used
+        digest = merged_digest(order.fragment, order.version, order.learners)
+        norms, cosines = [w.norm for w in used], [w.cosine if len(used) > 1 else 0.0 for w in used]
+        return MergeDone(order.round, order.fragment, True, digest, 1, 1.0, norms, cosines, [1] * len(used))
+
+    def commit(self, fragment: int, version: int) -> None:
+        self.versions[fragment] = version
+        self.slots[fragment].pop(version - 2, None)
+
+    def recover(self, versions: list[int]) -> None:
+        self.versions = list(versions)
+
+    def copy_state(self, learner: int, order: CopyState) -> CaptureNumbers:
+        work = tuple(tuple(steps) for steps in self.work[learner])
+        kept = {(p, step): steps for (m, p, step), steps in self.kept.items() if m == learner}
+        foreign = frozenset(p for m, p in self.foreign if m == learner)
+        sound = self.is_sound(learner)
+        held = Held(learner, work, tuple(self.base[learner]), kept if order.snapshot else {}, foreign, sound)
+        return CaptureNumbers(_digest_of(held), self.fragment_bytes * self.fragments, self.keep(held), sound)
+
+    def adopt_state(self, learner: int, order: Adopt) -> tuple[int, bool]:
+        """See `Arithmetic.adopt_state`; a peer's fragments hold its work and nothing of the learner's own."""
+        if order.source == RENEWED:
+            self.work[learner] = [[] for _ in range(self.fragments)]
+            self._make_sound(learner)
+            return 1, True
+        if order.source == "snapshot":
+            part = self.parts.get((order.snapshot, learner))
+            return 1, part is not None and part.sound
+        own = order.source == "own"
+        held = self.parts.get((order.snapshot, learner)) if own else self.payloads.get(order.handle)
+        if not isinstance(held, Held):
+            return 0, False
+        if not own and not held.sound:
+            return 0, False
+        if not own:
+            self.foreign.update((learner, p) for p in order.fragments)
+            for p in order.fragments:
+                self.work[learner][p] = []
+            return _digest_of(held), _digest_of(held) == order.digest
+        self.adopt(learner, "initial")
+        self.work[learner] = [list(steps) for steps in held.work]
+        self.base[learner] = list(held.base)
+        self.kept |= {(learner, *key): steps for key, steps in held.kept.items()}
+        self.foreign.update((learner, p) for p in held.foreign)
+        if not held.sound:
+            self.spoilt_moments.add(learner)
+        return _digest_of(held), True
+
+    def take_snapshot(self, snapshot: int, versions: list[int]) -> None:
+        self.taken[snapshot] = list(self.versions)
+
+    def keep_part(self, snapshot: int, learner: int, handle: int) -> None:
+        held = self.payloads[handle]
+        assert isinstance(held, Held)
+        self.parts[snapshot, learner] = held
+
+    def write_snapshot(self, order: WriteSnapshot) -> tuple[int, str]:
+        self.written[order.snapshot] = order
+        return order.snapshot, ""
+
+    def drop_snapshot(self, snapshot: int) -> None:
+        self.taken.pop(snapshot, None)
+        self.parts = {key: held for key, held in self.parts.items() if key[0] != snapshot}
+
+    def copy_snapshots(self, source: Ledgered, numbers: Sequence[int]) -> None:
+        """Take these snapshots, and nothing else, from another host."""
+        self.taken = {number: source.taken[number] for number in numbers}
+        self.written = {number: source.written[number] for number in numbers}
+        self.parts = {key: held for key, held in source.parts.items() if key[0] in numbers}
+
+    def go_back(self, snapshot: int) -> None:
+        self.versions = list(self.taken[snapshot])
+
+    def facts(self, snapshot: int, learner: int) -> dict[str, Any]:
+        facts: dict[str, Any] = self.written[snapshot].manifest["learners"][str(learner)]["facts"]
+        return facts
+
+    def evaluate(self) -> Scores | None:
+        return None
+
+
+def _spoils(poison: Poison) -> bool:
+    """Return whether a fault makes values not finite; a flipped bit does so in half of the cases."""
+    return poison.kind in NOT_FINITE or (poison.kind == "bits" and poison.seed % 2 == 1)
+
+
+def merged_digest(fragment: int, version: int, learners: Sequence[int]) -> int:
+    """Return a stand-in for the digest of a version that merges the work of these learners."""
+    return hash((fragment, version, *learners)) & 0xFFFFFFFF
+
+
+def _digest_of(held: Held) -> int:
+    return hash((held.learner, held.work, held.base)) & 0xFFFFFFFF

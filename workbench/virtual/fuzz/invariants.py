@@ -1,0 +1,303 @@
+"""Invariants of docs/protocol.md, checked after every event of a virtual run.
+
+`Watch` sees every input, action and record. It has its own account of the truth (journalled records, open rounds, steps
+in each learner's parameters) and trusts no counter of a machine.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from workbench.algorithms.custom_parts import weight_rule
+from workbench.protocol import actions as act
+from workbench.protocol.messages import Fragment, Metadata, StateCopy, Update
+from workbench.protocol.records import SYNCER, Kind, Record, label_of, learner_of
+from workbench.protocol.rules import LATE_MERGES
+from workbench.protocol.syncer.state import RoundState, SyncerState
+from workbench.virtual.backend import Held, Ledgered, Work
+from workbench.virtual.fuzz.journal_checks import JournalChecks, Liveness, broken
+from workbench.virtual.world import World
+
+
+class Watch:
+    """Observer of a world that raises `InvariantBroken` at the event that breaks an invariant.
+
+    Its world computes with the ``ledger``. The ``bound`` B on gaps between merges holds for schedules without lost
+    messages.
+    """
+
+    def __init__(self, learners: int, ledger: Ledgered, bound: bool = False) -> None:
+        self.ledger, self.fragments = ledger, ledger.fragments
+        self.merged_steps: dict[tuple[int, int], set[int]] = {}
+        self.bases: dict[int, tuple[int, list[int]]] = {}
+        self.own_steps: dict[tuple[int, int], int] = {}
+        self.touched: set[int] = set()
+        self.merged_by: dict[tuple[int, int], list[tuple[int, tuple[int, ...]]]] = {}
+        self.snapshots: dict[int, tuple[list[int], dict[int, int]]] = {}
+        self.kept_bases: dict[int, set[int]] = {}
+        self.captured_on: dict[tuple[int, int, int], int] = {}  # base by (learner, fragment, own step)
+        self.journal = JournalChecks(learners, ledger.fragments)
+        self.liveness = Liveness(bound)
+        self._checks: dict[type, Callable[[World, int, Any], None]] = {
+            act.Append: self._appends,
+            act.Send: self._sends,
+            act.Merge: self._merges,
+            act.Commit: self._commits,
+            act.TakeSnapshot: self._snapshot_begins,
+            act.KeepPart: self._part_comes,
+            act.StartStep: self._starts,
+            act.Capture: self._captures,
+            act.Fold: self._folds,
+            act.Adopt: self._adopts,
+        }
+
+    def successor(self, ledger: Ledgered, history: Sequence[Record], state: SyncerState) -> Watch:
+        """Return the observer of another host, which is about to return to a snapshot in a prefix of this journal.
+
+        ``history`` is that prefix, ``state`` the syncer's at its end.
+        """
+        watch = Watch(state.fixed.learners, ledger)
+        watch.merged_by = {key: list(merges) for key, merges in self.merged_by.items()}
+        watch.journal.catch_up(history, state)
+        return watch
+
+    # the three hooks
+
+    def on_input(self, world: World, process: int, event: Any) -> None:
+        """Remember the process, whose state may change."""
+        self.touched.add(process)
+
+    def on_action(self, world: World, process: int, action: act.Action) -> None:
+        """Check an action before it is carried out."""
+        check = self._checks.get(type(action))
+        if check is not None:
+            check(world, process, action)
+
+    def after_event(self, world: World) -> None:
+        """Check the states of the processes with an input."""
+        if not self.touched:
+            return
+        touched, self.touched = self.touched, set()
+        for process in touched:
+            if process != SYNCER:
+                learner = world.learners[learner_of(process)]
+                if learner.alive and learner.started:
+                    self._bases_rise(learner.learner, learner.number, learner.machine.state)
+        if SYNCER in touched:
+            self._syncer_state(world)
+        if SYNCER in touched or world.syncer.stops or not world.syncer.alive:  # its own suspension is no gap
+            self.liveness.look(world)
+
+    def _syncer_state(self, world: World) -> None:
+        syncer = world.syncer
+        if syncer.alive and syncer.started:
+            state = syncer.machine.state
+            fragments = [r.p for r in state.rounds.values()]
+            if len(fragments) > state.fixed.in_flight_max or len(set(fragments)) != len(fragments):
+                broken("4: rounds in flight", [(r.t, r.p) for r in state.rounds.values()])
+            unmerged = {t for t, r in state.rounds.items() if r.state != RoundState.COMMITTING}
+            if unmerged != set(self.journal.open):
+                broken("rounds of the machine and of the journal differ", (sorted(unmerged), sorted(self.journal.open)))
+            for member in state.members.values():
+                if len(member.pending) > self.fragments:
+                    broken("10: updates that wait", member.pending)
+
+    # both
+
+    def _sends(self, world: World, process: int, action: act.Send) -> None:
+        if process == SYNCER:
+            self._syncer_sends(action.message)
+        else:
+            self._learner_sends(world, process, action.message)
+
+    # the syncer
+
+    def _appends(self, world: World, process: int, action: act.Append) -> None:
+        for record in action.records:
+            self.journal.take(world, record)
+            if record.kind == Kind.MERGED:
+                self.liveness.merged(world, record)
+            elif record.kind == Kind.SYNCER_STARTED and record.reason == "resume":
+                self._resumed(record)
+
+    def _commits(self, world: World, process: int, order: act.Commit) -> None:
+        if self.journal.versions[order.fragment] != order.version:
+            broken("6: commit without its record in the journal", order)
+
+    def _syncer_sends(self, message: Any) -> None:
+        for process, seq in enumerate(message.clock):
+            if seq > self.journal.seqs.get(process, 0):
+                broken("6: an effect before its record", (type(message).__name__, label_of(process), seq))
+        if type(message) is Update and message.version > self.journal.committed[message.fragment]:
+            broken("5: UPDATE before its commit", (message.fragment, message.version))
+
+    def _merges(self, world: World, process: int, order: act.Merge) -> None:
+        state = world.syncer.machine.state
+        round_ = state.rounds[order.round]
+        if order.learners != sorted(set(order.learners)):
+            broken("2: a learner twice in a merge", order.learners)
+        if len(round_.here) + len(round_.guarded) < state.book.policy.quorum:
+            broken("a merge of fewer than K", order.learners)
+        expected = self.journal.opened_at[order.round]
+        if any(
+            order.settings[key] != getattr(expected, key) for key in ("merge", "outer", "outer_rate", "outer_momentum")
+        ):
+            broken("14: arithmetic of another revision than at OPEN", order.settings)
+        self.journal.merging.add(order.round)
+        for learner, handle, weight in zip(order.learners, order.handles, order.weights, strict=True):
+            self._contribution(world, order, learner, handle, weight)
+        at_hand = {order.version - 1, *self.kept_bases.get(order.fragment, ())}
+        if not at_hand.issuperset(order.kept_bases):
+            broken("17: a base is kept that is gone", (order.kept_bases, at_hand))
+        self.kept_bases[order.fragment] = {*order.kept_bases, *(at_hand & set(order.base_versions))}
+
+    def _contribution(self, world: World, order: act.Merge, learner: int, handle: int, weight: float) -> None:
+        work = self.ledger.payloads[handle]
+        assert isinstance(work, Work)
+        counted = world.syncer.machine.state.rounds[order.round].here[learner]
+        if work.learner != learner or work.fragment != order.fragment or work.foreign:
+            broken("2: another learner's work", work)
+        was_buffered = (order.round, learner) in self.journal.from_buffer
+        if not was_buffered and learner not in self.journal.ever_pulled.get(order.round, ()):
+            broken("3: merged without having been admitted", (order.round, learner))
+        if not work.finite or not work.steps or counted.steps != len(work.steps) or counted.step != work.steps[-1]:
+            broken("3: what is merged is not what was counted", (work, counted.steps, counted.step))
+        behind = self.journal.versions[order.fragment] - work.base_version
+        allowed = 0 if world.fixed.anchor == "current" else world.fixed.anchors_kept
+        if was_buffered and work.base_version in self.kept_bases.get(order.fragment, ()):
+            allowed = behind  # the journal's checks have the bound
+        if not 0 <= behind <= allowed or order.version != self.journal.versions[order.fragment] + 1:
+            broken("3: rests on another version", (work.base_version, self.journal.versions[order.fragment]))
+        if self.journal.steps.get(learner, 0) < work.steps[-1]:
+            broken("6: the sender's records are not complete", (learner, work.steps[-1]))
+        rule = weight_rule(self.journal.opened_at[order.round].weights)
+        if weight != rule(counted.steps, counted.tokens, behind):
+            broken("weight is not that of the rule", (learner, weight))
+        seen = self.merged_steps.setdefault((learner, order.fragment), set())
+        if not seen.isdisjoint(work.steps):
+            broken("2: a step is merged twice", (learner, order.fragment, sorted(seen & set(work.steps))))
+        world.at(world.now + 1, self._note_merged, (world, order, learner, work.steps))
+
+    def _note_merged(self, world: World, order: act.Merge, learner: int, steps: tuple[int, ...]) -> None:
+        """Count steps as merged when their merge is in the journal."""
+        if (order.round, learner) in self.journal.refused:
+            return
+        if self.journal.versions[order.fragment] >= order.version:
+            self.merged_steps[learner, order.fragment].update(steps)
+            self.merged_by.setdefault((learner, order.fragment), []).append((order.version, steps))
+        elif order.round in self.journal.open and order.round in self.journal.merging and world.syncer.alive:
+            world.at(world.now + 1_000_000, self._note_merged, (world, order, learner, steps))
+
+    # snapshots, and what follows from them
+
+    def _snapshot_begins(self, world: World, process: int, order: act.TakeSnapshot) -> None:
+        if order.versions != self.ledger.versions:
+            broken("12: a snapshot of other versions than the slots hold", (order.versions, self.ledger.versions))
+        inside = {
+            learner: max(
+                (steps[-1] for (m, _), held in self.merged_by.items() if m == learner for _, steps in held), default=0
+            )
+            for learner in world.learners
+        }
+        self.snapshots[order.snapshot] = (list(order.versions), inside)
+
+    def _part_comes(self, world: World, process: int, order: act.KeepPart) -> None:
+        """Check a snapshot by what the learner's parameters contain, not by its counters."""
+        held = self.ledger.payloads[order.handle]
+        assert isinstance(held, Held)
+        versions, inside = self.snapshots[order.snapshot]
+        if held.learner != order.learner:
+            broken("12: another learner's part", (order.learner, held.learner))
+        if any(base > version for base, version in zip(held.base, versions, strict=True)):
+            broken("12: a snapshot with a base above its version", (order.learner, held.base, versions))
+        part = world.syncer.machine.state.snapshot.parts[order.learner]
+        if inside.get(order.learner, 0) > part.step:
+            broken("12: Theta holds work captured after the stored step", (order.learner, inside, part.step))
+
+    def _adopts(self, world: World, process: int, order: act.Adopt) -> None:
+        if order.source != "peer":
+            return
+        base = self.ledger.base[learner_of(process)]
+        over = [p for p in order.fragments if base[p] >= 0]
+        if over:
+            broken("11 (section): a peer's parameters over fragments that the syncer has sent", (process, over, base))
+
+    def _resumed(self, record: Any) -> None:
+        """Note that all processes are new, and that merges after a cut are undone."""
+        self.bases = {}
+        self.own_steps = {}
+        cut = record.detail.get("cut")
+        if not cut:
+            return
+        for (_, p), held in self.merged_by.items():
+            held[:] = [(version, steps) for version, steps in held if version <= cut["versions"][p]]
+        self.merged_steps = {key: {n for _, steps in held for n in steps} for key, held in self.merged_by.items()}
+
+    # learners
+
+    def _learner_sends(self, world: World, process: int, message: Any) -> None:
+        learner = learner_of(process)
+        if type(message) is StateCopy:
+            self._copy_leaves(world, process, message)
+        work = self.ledger.work.get(learner)
+        if type(message) is Metadata and work is not None:
+            for p, steps in enumerate(work):
+                if message.c_steps[p] != len(steps):
+                    broken("counters differ from the work since the last fold", (learner, p, message.c_steps[p], steps))
+        elif type(message) is Fragment:
+            payload = self.ledger.payloads[message.handle]
+            assert isinstance(payload, Work)
+            if message.steps != len(payload.steps) or message.base_version != payload.base_version:
+                broken("counters captured with another copy", (learner, message.steps, payload))
+
+    def _copy_leaves(self, world: World, process: int, message: StateCopy) -> None:
+        """Check that a state leaves only after its boundary is in the journal, and not before the stamp."""
+        if self.journal.seqs.get(process, 0) < message.copied:
+            broken("6: a state before the records of its boundary", (label_of(process), message.copied))
+        stamp = self.journal.stamps.get(message.number, [])
+        held = self.ledger.payloads[message.handle]
+        assert isinstance(held, Held)
+        if not message.snapshot and any(base < least for base, least in zip(held.base, stamp, strict=True)):
+            broken("11 (section): a peer's state from before the stamp", (label_of(process), held.base, stamp))
+
+    def _captures(self, world: World, process: int, order: act.Capture) -> None:
+        state = world.learners[learner_of(process)].machine.state
+        p = order.fragment
+        if p in state.inbox:
+            broken("3: captured while an UPDATE lies unfolded", (learner_of(process), p))
+        if not self.ledger.host[learner_of(process)][p]:
+            broken("3: captured without a step", (learner_of(process), p))
+        self.captured_on[learner_of(process), p, order.step] = self.ledger.base[learner_of(process)][p]
+
+    def _folds(self, world: World, process: int, order: act.Fold) -> None:
+        """Check that what a fold keeps, the change since its reference, holds no earlier fold."""
+        learner, p = learner_of(process), order.fragment
+        if order.rule != "delay_corrected" or world.learners[learner].machine.state.rules < LATE_MERGES:
+            return
+        base = self.ledger.base[learner][p]
+        if self.captured_on.get((learner, p, order.reference), base) != base:
+            broken("16: an outer step is applied twice", (learner, p, order.reference, base))
+
+    def _starts(self, world: World, process: int, order: act.StartStep) -> None:
+        learner = learner_of(process)
+        key = (learner, world.learners[learner].number)
+        if order.step != self.own_steps.get(key, order.step - 1) + 1:
+            broken("8: own step repeated or left out", (key, self.own_steps.get(key), order.step))
+        self.own_steps[key] = order.step
+
+    def _bases_rise(self, learner: int, number: int, state: Any) -> None:
+        known = self.bases.get(learner)
+        if known is None or known[0] != number or known[1] != state.base:
+            before = known[1] if known is not None and known[0] == number else state.base
+            if any(new < old for new, old in zip(state.base, before, strict=True)):
+                broken("9: base falls", (learner, before, state.base))
+            if any(base > version for base, version in zip(state.base, self.journal.committed, strict=True)):
+                broken("9: base above version", (learner, state.base, self.journal.committed))
+            self.bases[learner] = (number, list(state.base))
+        if len(state.inbox) > self.fragments:
+            broken("10: inbox", (learner, len(state.inbox)))
+        if (state.has_state or state.restored >= 0) and self.journal.healed.get(learner, (-1, 0))[0] != number:
+            self.journal.healed[learner] = (number, 0)
+        if self.journal.healed.get(learner) == (number, 0) and min(state.base) >= 0:
+            self.journal.healed[learner] = (number, state.n + 1)

@@ -1,0 +1,323 @@
+"""Real arithmetic for the virtual-time driver, by the executors of real processes; and its snapshots."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, NamedTuple, Protocol
+
+import msgspec
+import numpy as np
+
+from workbench.algorithms.corruption import Poison
+from workbench.algorithms.custom_parts import RuleFailed
+from workbench.algorithms.digest import digest
+from workbench.algorithms.fragment_slots import RuleMemory, mapped_slots, slots_needed
+from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, Arrived, SyncerArithmetic
+from workbench.config import RunConfig
+from workbench.config.combinations import has_rows
+from workbench.faults.active import WEIGHTS
+from workbench.protocol.actions import Adopt, CopyState, Fold, Merge, StartStep, WriteSnapshot
+from workbench.protocol.events import MergeDone
+from workbench.protocol.records import RENEWED
+from workbench.tape.run_folder import RunFolder
+from workbench.training.checkpoint_files import (
+    SYNCER,
+    SnapshotDamaged,
+    keep_newest,
+    learner_part,
+    read_manifest,
+    read_part,
+    write_snapshot,
+)
+from workbench.training.gradients import inner_step_of
+from workbench.training.initial_weights import initial_weights
+from workbench.training.learner_arithmetic import LearnerArithmetic
+from workbench.training.program import Scores, TrainingProgram
+from workbench.training.states import (
+    StateArrays,
+    SyncerPart,
+    from_bytes,
+    learner_arrays,
+    learner_state,
+    state_digest,
+    syncer_part,
+)
+from workbench.virtual.backend import CaptureNumbers, Payloads, StepNumbers
+
+
+class Outgoing(NamedTuple):
+    """A contribution in flight."""
+
+    fragment: int
+    base_version: int
+    codec: str
+    payload: Any
+    digest: int
+    learner: int = -1
+
+
+class Incomplete(NamedTuple):
+    """An unfinished snapshot: the syncer's part, and the learners' so far."""
+
+    syncer: SyncerPart
+    learners: dict[int, np.ndarray]
+
+
+class Numbers(Payloads):
+    """Real training in virtual time: one executor per learner and one for the syncer, in one process.
+
+    Without ``snapshots``, a folder or shelf, none is written. ``slots`` is the file of the committed fragments; by
+    default they are in memory.
+    """
+
+    def __init__(
+        self,
+        config: RunConfig,
+        program: TrainingProgram,
+        snapshots: Path | Shelf | None = None,
+        slots: Path | None = None,
+    ) -> None:
+        super().__init__()
+        self.config = config
+        self.program = program
+        self.fragmentation = program.fragmentation
+        self.initial = initial_weights(config)
+        count, sizes = slots_needed(config.anchor, config.anchors_kept), self.fragmentation.sizes
+        mapped = mapped_slots(slots, sizes, count, OUTER_VECTORS) if slots is not None else None
+        memory = RuleMemory(None if slots is None else RunFolder(slots.parent).memory)
+        inner_step = inner_step_of(config, self.fragmentation)
+        self.syncer = SyncerArithmetic(
+            self.fragmentation, self.initial, mapped, count, memory, inner_step, has_rows(config.topology)
+        )
+        self.learners: dict[int, LearnerArithmetic] = {}
+        self.snapshots: Shelf | None = (
+            OnDisk(snapshots, config.snapshots_kept) if isinstance(snapshots, Path) else snapshots
+        )
+        self.incomplete: dict[int, Incomplete] = {}
+        self.current: list[np.ndarray] = [flat.copy() for flat in self.initial]
+
+    def adopt(self, learner: int, source: str) -> int:
+        made = LearnerArithmetic(self.config, learner, self.program, self.fragmentation)
+        made.load(self.initial)
+        self.learners[learner] = made
+        return made.digest()
+
+    def drop(self, learner: int) -> None:
+        self.learners.pop(learner, None)
+
+    def step(self, learner: int, order: StartStep) -> StepNumbers:
+        done = self.learners[learner].step(
+            order.step, order.global_step, order.rate_scale, order.batch, order.accumulation
+        )
+        return StepNumbers(*done)
+
+    def publish(self, learner: int, fragment: int) -> None:
+        """See `Arithmetic.publish`; a fold renews the host copy of its fragment itself."""
+        if fragment < 0:
+            self.learners[learner].publish()
+
+    def capture(self, learner: int, fragment: int, step: int, codec: str, poison: Poison | None) -> CaptureNumbers:
+        executor = self.learners[learner]
+        try:
+            made = executor.capture(fragment, step, codec, poison)
+        except RuleFailed as error:
+            return CaptureNumbers(0, 0, -1, True, str(error))
+        base_version = executor.base_versions[fragment]
+        handle = self.keep(Outgoing(fragment, base_version, codec, made.payload, made.digest, learner))
+        return CaptureNumbers(made.digest, made.nbytes, handle, made.sound, error=made.error)
+
+    def poison(self, learner: int, fragment: int, poison: Poison, part: int = WEIGHTS) -> None:
+        self.learners[learner].poison(fragment, poison, part)
+
+    def fold(self, learner: int, order: Fold) -> None:
+        theta = self.payloads[order.handle]
+        assert isinstance(theta, np.ndarray)
+        reference = order.reference if order.reference >= 0 else None
+        self.learners[learner].fold(order.fragment, theta, order.version, order.rule, order.alpha, reference)
+
+    def forget(self, learner: int, fragment: int, step: int, taken: bool = False) -> None:
+        if learner in self.learners:
+            self.learners[learner].forget(fragment, step, taken)
+
+    def update(self, fragment: int, version: int, learner: int = -1) -> tuple[int, int]:
+        """See `Arithmetic.update`; addressees without a row share one copy, made when the version was committed."""
+        theta = self.syncer.rows(fragment).get(learner, self.current[fragment])
+        return self.keep(theta), theta.nbytes
+
+    def looks(self, handle: int) -> tuple[bool, bool, float, str]:
+        """See `Arithmetic.looks`: decodes, as the receiver does before its machine sees the header."""
+        sent = self.payloads[handle]
+        assert isinstance(sent, Outgoing)
+        found = self.syncer.look(sent.fragment, sent.payload, sent.codec, sent.base_version, sent.digest, sent.learner)
+        if found.arrived is not None:
+            self.payloads[handle] = found.arrived
+        return found.finite, found.fits, found.norm, found.trouble
+
+    def merge(self, order: Merge) -> MergeDone:
+        used = [self.payloads[handle] for handle in order.handles]
+        arrived = [item for item in used if isinstance(item, Arrived)]
+        return MergeDone(order.round, order.fragment, *self.syncer.carry_out(order, arrived))
+
+    def commit(self, fragment: int, version: int) -> None:
+        self.syncer.commit(fragment, version)
+        self.current[fragment] = self.syncer.theta(fragment).copy()
+
+    def recover(self, versions: list[int]) -> None:
+        for p, version in enumerate(versions):
+            if not self.syncer.restore(p, version):
+                raise RuntimeError(f"no slot holds version {version} of fragment {p}, which the journal names")
+            self.current[p] = self.syncer.theta(p).copy()
+
+    def copy_state(self, learner: int, order: CopyState) -> CaptureNumbers:
+        executor = self.learners[learner]
+        arrays = executor.hold(order.captured if order.snapshot else None).arrays(self.fragmentation)
+        data = arrays.to_bytes()
+        return CaptureNumbers(state_digest(data), data.nbytes, self.keep(data), executor.is_sound(arrays))
+
+    def adopt_state(self, learner: int, order: Adopt) -> tuple[int, bool]:
+        executor = self.learners.get(learner)
+        if order.source == RENEWED and executor is not None:
+            executor.renew()
+            return executor.digest(), True
+        if order.source == "peer":
+            data = self.payloads.get(order.handle)
+            if not isinstance(data, np.ndarray) or state_digest(data) != order.digest or executor is None:
+                return 0, False
+            given = from_bytes(data)
+            if not executor.is_sound(given):
+                return 0, False
+            executor.adopt_peer(given, order.fragments)
+            return order.digest, True
+        state = self._stored(order.snapshot, learner)
+        if state is None:
+            return 0, False
+        if executor is None or order.source == "own":
+            executor = LearnerArithmetic(self.config, learner, self.program, self.fragmentation)
+        if order.source == "own":
+            facts = self.facts(order.snapshot, learner)
+            executor.restore(state, facts["n"], facts["base"])
+            self.learners[learner] = executor
+        elif executor.is_sound(state):
+            executor.load_moments(state.moments)
+        else:
+            return 0, False
+        return state_digest(state.to_bytes()), True
+
+    def _stored(self, snapshot: int, learner: int) -> StateArrays | None:
+        if self.snapshots is None:
+            return None
+        try:
+            return learner_state(self.snapshots.part(snapshot, learner_part(learner)))
+        except SnapshotDamaged:
+            return None
+
+    def take_snapshot(self, snapshot: int, versions: list[int]) -> None:
+        outers = [self.syncer.outer_state(p) for p in range(len(versions))]
+        self.incomplete[snapshot] = Incomplete(SyncerPart(list(self.current), outers), {})
+
+    def keep_part(self, snapshot: int, learner: int, handle: int) -> None:
+        data = self.payloads[handle]
+        assert isinstance(data, np.ndarray)
+        self.incomplete[snapshot].learners[learner] = data
+
+    def write_snapshot(self, order: WriteSnapshot) -> tuple[int, str]:
+        taken = self.incomplete.pop(order.snapshot)
+        if self.snapshots is None:
+            return 0, "this run keeps no checkpoints"
+        parts = {SYNCER: taken.syncer.arrays()}
+        parts |= {learner_part(m): learner_arrays(from_bytes(data)) for m, data in sorted(taken.learners.items())}
+        try:
+            self.snapshots.write(order.snapshot, {**order.manifest, "outer": taken.syncer.rules}, parts)
+        except OSError as error:
+            return 0, f"it could not be written: {error.strerror or error}"
+        return taken.syncer.digest, ""
+
+    def drop_snapshot(self, snapshot: int) -> None:
+        self.incomplete.pop(snapshot, None)
+
+    def go_back(self, snapshot: int) -> None:
+        assert self.snapshots is not None
+        manifest = self.snapshots.manifest(snapshot)
+        part = syncer_part(self.snapshots.part(snapshot, SYNCER), manifest["outer"])
+        for p, version in enumerate(manifest["versions"]):
+            self.syncer.install(p, version, part.thetas[p], part.outers[p])
+            self.current[p] = self.syncer.theta(p).copy()
+
+    def facts(self, snapshot: int, learner: int) -> dict[str, Any]:
+        assert self.snapshots is not None
+        facts: dict[str, Any] = self.snapshots.manifest(snapshot)["learners"][str(learner)]["facts"]
+        return facts
+
+    def evaluate(self) -> Scores | None:
+        return self.program.scores(self.current)
+
+    def digest(self) -> int:
+        """Return the xxh3-64 of the committed weights in the order of the fragments."""
+        return digest(np.concatenate(self.current))
+
+
+Arrays = Mapping[str, np.ndarray]
+
+
+class Shelf(Protocol):
+    """Snapshots by number: a manifest, and parts of named arrays; `SnapshotDamaged` for one that is not there.
+
+    A snapshot is written whole, or not at all with an `OSError`.
+    """
+
+    def write(self, number: int, manifest: Mapping[str, Any], parts: Mapping[str, Arrays]) -> None: ...
+    def manifest(self, number: int) -> dict[str, Any]: ...
+    def part(self, number: int, name: str) -> dict[str, np.ndarray]: ...
+
+
+class OnDisk:
+    """Snapshots in a folder, the newest ``kept`` of them (0: all)."""
+
+    def __init__(self, folder: Path, kept: int) -> None:
+        self.folder, self.kept = folder, kept
+
+    def write(self, number: int, manifest: Mapping[str, Any], parts: Mapping[str, Arrays]) -> None:
+        write_snapshot(self.folder, number, manifest, parts)
+        keep_newest(self.folder, self.kept)
+
+    def manifest(self, number: int) -> dict[str, Any]:
+        return read_manifest(self.folder, number)
+
+    def part(self, number: int, name: str) -> dict[str, np.ndarray]:
+        return read_part(self.folder, number, name)
+
+
+class InMemory:
+    """Snapshots in memory, the newest ``kept`` of them (0: all)."""
+
+    def __init__(self, kept: int) -> None:
+        self.kept = kept
+        self._found: dict[int, tuple[bytes, Mapping[str, Arrays]]] = {}
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> InMemory:
+        """Return another shelf with the same snapshots, whose arrays are never written."""
+        copied = InMemory(self.kept)
+        copied._found = dict(self._found)
+        return copied
+
+    def write(self, number: int, manifest: Mapping[str, Any], parts: Mapping[str, Arrays]) -> None:
+        self._found[number] = msgspec.json.encode(dict(manifest)), parts
+        for old in sorted(self._found)[: -self.kept if self.kept else 0]:
+            del self._found[old]
+
+    def manifest(self, number: int) -> dict[str, Any]:
+        found: dict[str, Any] = msgspec.json.decode(self._snapshot(number)[0])
+        return found
+
+    def part(self, number: int, name: str) -> dict[str, np.ndarray]:
+        parts = self._snapshot(number)[1]
+        if name not in parts:
+            raise SnapshotDamaged(f"checkpoint {number} holds nothing of {name}")
+        return {key: array.copy() for key, array in parts[name].items()}
+
+    def _snapshot(self, number: int) -> tuple[bytes, Mapping[str, Arrays]]:
+        if number not in self._found:
+            there = ", ".join(map(str, sorted(self._found))) or "none"
+            raise SnapshotDamaged(f"there is no checkpoint {number}; there are: {there}")
+        return self._found[number]

@@ -1,0 +1,269 @@
+"""Lives of virtual processes: start, suspension and end, also of the whole run, as the supervisor's machine orders."""
+
+from __future__ import annotations
+
+from heapq import heapify
+from typing import TYPE_CHECKING, Any
+
+from workbench.faults.kinds import SCENARIO, Fault
+from workbench.faults.plan import Rest
+from workbench.protocol import events as ev
+from workbench.protocol.events import AddAsked, RemoveAsked, StopAsked
+from workbench.protocol.learner import state_copy
+from workbench.protocol.records import Kind
+from workbench.protocol.settings import learner_settings_of, settings_book_of
+from workbench.protocol.syncer import guards, membership, restart
+from workbench.protocol.syncer.state import SyncerState
+from workbench.supervisor import events as fleet
+from workbench.supervisor.events import Ended, FirstStart, Resumed, StartDue, Started
+from workbench.virtual.actions import release_what_died, step_ended
+from workbench.virtual.processes import LearnerProcess, SyncerProcess, VirtualProcess
+
+if TYPE_CHECKING:
+    from workbench.virtual.world import World
+
+
+def start_learner(world: World, learner: int, number: int, snapshot: int | None = None) -> None:
+    """Start a learner process, with its part of a snapshot; its machine starts after the start-up time."""
+    journalled = world.journal is not None
+    process = LearnerProcess(learner, number, world.fixed, learner_settings_of(world.config), journalled)
+    if snapshot is not None:
+        state_copy.restore(process.machine.state, world.arithmetic.facts(snapshot, learner), snapshot)
+    world.learners[learner] = process
+    world.fleet.expect(learner)
+    world.tell(Started(world.fleet.learners[learner], number, world.identity))
+    world.at(world.now + world.times.start_ns(learner, number), wake_up_learner, (world, process))
+
+
+def wake_up_learner(world: World, process: LearnerProcess) -> None:
+    if process.alive:
+        process.started = True
+        world.do_all(process, process.machine.start(world.now))
+        world.schedule_wake(process)
+
+
+def kill_learner(world: World, learner: int, how: str = "SIGKILL") -> None:
+    """Kill a learner's process; later the supervisor sees its end and the syncer its closed socket."""
+    process = world.learners[learner]
+    process.alive = False
+    process.token += 1
+    process.queue.clear()
+    world.arithmetic.drop(learner)
+    number = process.machine.state.connection
+    world.network.close(number)
+    gone = world.times.gone_ns(learner, process.number, world.network.count)
+    world.at(world.now + gone, _tell_syncer, (world, number))
+    seen = world.times.ended_ns(learner, process.number)
+    if seen:
+        world.at(world.now + seen, note_end, (world, learner, process.number, how))
+    else:
+        note_end(world, learner, process.number, how)
+
+
+def note_end(world: World, learner: int, number: int, how: str) -> None:
+    world.tell(Ended(world.fleet.learners[learner], number, how))
+
+
+def start_syncer(
+    world: World,
+    reason: str,
+    uncommitted: tuple[tuple[int, int, int], ...],
+    cut: dict[str, Any] | None = None,
+    aborted: tuple[tuple[int, int], ...] = (),
+) -> None:
+    """Start the syncer's machine, and send it the others' records."""
+    process = world.syncer
+    process.started = True
+    world.do_all(process, process.machine.start(world.now, reason, uncommitted, cut, aborted))
+    world.schedule_wake(process)
+    for foreign in (world.supervisor, world.evaluations.process):
+        world.report(foreign)
+    world.evaluations.when_due()
+
+
+def restart_syncer(world: World) -> None:
+    """Start a new syncer process from the journal and the slots."""
+    found = restart.restore(world.fixed, settings_book_of(world.config), world.records)
+    world.arithmetic.recover(found.state.versions)
+    replace_syncer(world, found.state)
+    start_syncer(world, "restart", tuple(found.uncommitted))
+
+
+def replace_syncer(world: World, state: SyncerState) -> None:
+    world.syncer = SyncerProcess(state, world.syncer.life + 1)
+    world.tell(Started(world.fleet.syncer, world.syncer.life, None))
+
+
+def kill_syncer(world: World) -> None:
+    """Kill the syncer: events that are not in the journal never happened, and every connection closes."""
+    world.syncer.alive = False
+    release_what_died(world, world.syncer)
+    world.syncer.queue.clear()
+    for connection in list(world.network.connections.values()):
+        if connection.open:
+            connection.open = False
+            at = world.now + world.delay_ns()
+            world.at(at, _tell_learner, (world, connection.learner, connection.number))
+    world.tell(Ended(world.fleet.syncer, world.syncer.life, "SIGKILL"))
+
+
+def stop(world: World, process: VirtualProcess) -> None:
+    """Suspend a process: inputs wait, and the step in progress pauses."""
+    process.stops += 1
+    if process.stops == 1 and isinstance(process, LearnerProcess) and process.step is not None:
+        process.step_left = process.step_end - world.now
+        process.token += 1
+
+
+def resume(world: World, process: VirtualProcess) -> None:
+    """Continue a process: the step continues, and waiting inputs are handled in order."""
+    process.stops -= 1
+    if process.stops or not process.alive:
+        return
+    if isinstance(process, LearnerProcess) and process.step is not None:
+        process.step_end = world.now + process.step_left
+        world.at(process.step_end, step_ended, (world, process, process.token))
+    waiting = process.queue
+    if not waiting and process.started:
+        waiting.append(ev.Woken())
+    while waiting and process.alive and not process.stops:
+        world.take(process, waiting.popleft())
+
+
+def _tell_syncer(world: World, number: int) -> None:
+    world.give(world.syncer, ev.Disconnected(number))
+
+
+def _tell_learner(world: World, learner: int, number: int) -> None:
+    world.give(world.learners[learner], ev.Disconnected(number))
+
+
+def lose_everything(world: World) -> None:
+    """Kill every process, supervisor and evaluator too; messages in flight are lost, planned faults stay."""
+    world.lost = True
+    for learner, process in world.learners.items():
+        if process.alive:
+            process.alive = False
+            process.token += 1
+            world.arithmetic.drop(learner)
+    if world.syncer.alive:
+        release_what_died(world, world.syncer)
+    world.syncer.alive = False
+    for connection in world.network.connections.values():
+        connection.open = False
+    for managed in (world.fleet.syncer, *world.fleet.learners):
+        world.tell(Ended(managed, managed.number, ""))
+    world.heap = [
+        event
+        for event in world.heap
+        if event[2] in (world.ask, *world.outlasting) or (event[2] == world.tell and isinstance(event[3][0], PLANNED))
+    ]
+    heapify(world.heap)
+    world.inputs = []
+
+
+def resume_run(world: World, snapshot: int | None = None, rest: Rest | None = None) -> None:
+    """Resume from the journal and the slots, or from a snapshot (-1: the newest); new processes start.
+
+    ``rest`` is the rest of the fault plan, for a new world; a world that lost its processes still has it. Raises
+    `LookupError` if there is no such snapshot.
+    """
+    cut = None
+    if snapshot is not None:
+        cut = restart.cut_of(world.records, snapshot)
+        if cut is None:
+            raise LookupError(f"there is no checkpoint {snapshot} to go back to")
+    found = restart.restore(world.fixed, settings_book_of(world.config), world.records, cut)
+    if cut is None:
+        world.arithmetic.recover(found.state.versions)
+    else:
+        world.arithmetic.go_back(cut["snapshot"])
+    world.finished = world.failed = ""
+    world.lost = False
+    for foreign in (world.supervisor, world.evaluations.process):
+        foreign.begin_again(found.state.known_seq.get(foreign.process, 0), found.state.epoch, found.state.clock)
+    world.evaluations.begin_again(cut)
+    replace_syncer(world, found.state)
+    start_syncer(world, "resume", tuple(found.uncommitted), cut, tuple(found.aborted))
+    if rest is not None:
+        world.tell(Resumed(rest, found.state.merges, found.state.opened_t))
+    parts = cut["parts"] if cut is not None else {}
+    for learner, member in found.state.members.items():
+        if learner in found.state.removed:
+            continue
+        world.fleet.expect(learner)
+        number = max(member.process_number, member.ended, world.fleet.learners[learner].number) + 1
+        start_learner(world, learner, number, cut["snapshot"] if cut is not None and str(learner) in parts else None)
+    for learner in guards.expected_learners(found.state):
+        if learner not in found.state.members:
+            world.fleet.expect(learner)
+            managed = world.fleet.learners[learner]
+            world.tell(StartDue(managed, managed.number) if rest is None else FirstStart(managed))
+
+
+PLANNED = (fleet.Due, fleet.Over)
+"""Events that remain after a loss of all processes: planned faults, and the ends of lasting ones."""
+
+
+def refuses(world: World, fault: Fault) -> bool:
+    """Return whether the syncer will refuse to change the roster."""
+    state = world.syncer.machine.state
+    return bool(state.ending if fault.kind == "add" else membership.why_not_remove(state, fault.learner))
+
+
+def carry_out(world: World, action: Any) -> None:
+    """Carry out one action of the supervisor's machine."""
+    match action:
+        case fleet.WakeAt(at_ns=at_ns, event=event):
+            if at_ns is None:
+                world.tell(event)
+            else:
+                world.at(at_ns, world.tell, (event,))
+        case fleet.Record(kind=kind, columns=columns):
+            if kind == Kind.FAULT_INJECTED and columns["detail"]["effect"]:
+                world.struck.append((columns["reason"], _states(world, columns["reason"])))
+            world.supervise(kind, **columns)
+        case fleet.Start(managed=managed):
+            if managed.learner < 0:
+                restart_syncer(world)
+            else:
+                start_learner(world, managed.learner, managed.number)
+        case fleet.Signal() | fleet.Strike():
+            _act_on(world, action)
+        case fleet.TellLink(learner=learner, acting=acting):
+            world.network.acting.set(learner, acting)
+        case fleet.ChangeRoster(fault=fault):
+            asked = AddAsked(SCENARIO) if fault.kind == "add" else RemoveAsked(fault.learner, SCENARIO)
+            world.give(world.syncer, asked)
+        case fleet.Close():
+            world.syncer.alive, world.fleet.syncer.state = False, "done"
+            world.tell(fleet.Ended(world.fleet.syncer, world.syncer.life, "exit 0"))
+        case fleet.StopSyncer(reason=reason):
+            world.give(world.syncer, StopAsked(reason))
+
+
+def _states(world: World, kind: str) -> tuple[int, ...]:
+    """Return the states of the rounds in flight when a fault of this kind struck."""
+    there = world.syncer.alive or kind == "kill_syncer"
+    return tuple(r.state for r in world.syncer.machine.state.rounds.values()) if there else ()
+
+
+def _act_on(world: World, action: fleet.Signal | fleet.Strike) -> None:
+    """Send a signal or a fault to a process, if it is alive."""
+    learner = action.managed.learner
+    process = world.syncer if learner < 0 else world.learners.get(learner)
+    if process is None or not process.alive:
+        return
+    if isinstance(action, fleet.Strike):
+        if action.acting.fault.kind == "exit":
+            kill_learner(world, learner, "exit 1")
+        else:
+            world.learners[learner].poisons.add(action.acting, action.used)
+    elif action.name == "SIGSTOP":
+        stop(world, process)
+    elif action.name == "SIGCONT":
+        resume(world, process)
+    elif learner < 0:
+        kill_syncer(world)
+    else:
+        kill_learner(world, learner)

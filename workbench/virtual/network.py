@@ -1,0 +1,250 @@
+"""Modelled durations (a pure function of seed, learner and own step) and network, with two channels each way."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from workbench.algorithms import rng
+from workbench.config import RunConfig, VirtualConfig, flatten
+from workbench.config.methods import is_joint
+from workbench.config.validate import SYNCER_COSTS
+from workbench.errors import ConfigError
+from workbench.faults.active import ActingFaults
+from workbench.protocol.messages import BULK
+from workbench.protocol.settings import SECOND
+from workbench.utils.files import read_text
+
+_LOSSES = 3
+
+
+@dataclass(slots=True)
+class Connection:
+    """One connection of a learner process, with the state of each direction and channel."""
+
+    number: int
+    learner: int
+    process_number: int
+    open: bool = True
+    free_at: list[list[int]] = field(default_factory=lambda: [[0, 0], [0, 0]])
+    last_at: list[list[int]] = field(default_factory=lambda: [[0, 0], [0, 0]])
+
+
+class Network:
+    """Delivery times and losses of messages; ``acting`` are the faults of links, and slow-downs of their learners."""
+
+    def __init__(self, times: Durations, loss: float, bandwidth: float, seed: int) -> None:
+        self.times = times
+        self.loss = loss
+        self.bandwidth = bandwidth
+        self.seed = seed
+        self.connections: dict[int, Connection] = {}
+        self.count = 0
+        self.opened = 0
+        self.acting = ActingFaults()
+
+    def open(self, learner: int, process_number: int) -> Connection:
+        self.opened += 1
+        connection = Connection(self.opened, learner, process_number)
+        self.connections[self.opened] = connection
+        return connection
+
+    def close(self, number: int) -> None:
+        """Close a connection for new messages; those in flight still arrive."""
+        connection = self.connections.get(number)
+        if connection is not None:
+            connection.open = False
+
+    def delivery_at(self, now: int, number: int, direction: int, channel: int, nbytes: int, message: Any = None) -> int:
+        """Return when a message sent now arrives [ns]; -1 if it is lost."""
+        connection = self.connections.get(number)
+        if connection is None or not connection.open:
+            return -1
+        learner = connection.learner
+        if self.acting.is_cut(learner, direction):
+            return -1
+        self.count += 1
+        if self.acting.takes(learner, direction):
+            return -1
+        if self.loss > 0.0 and rng.uniform(self.seed, _LOSSES, self.count) < self.loss:
+            return -1
+        start = self.occupy(now, connection, direction, channel, nbytes)
+        delay = self.times.message_ns(learner, direction, message, self.count)
+        delay += self.acting.added_ns(learner, direction)
+        at = max(start + delay, connection.last_at[direction][channel])
+        connection.last_at[direction][channel] = at
+        return at
+
+    def occupy(self, now: int, connection: Connection, direction: int, channel: int, nbytes: int) -> int:
+        """Queue bytes on a channel; return when the last of them leaves [ns]."""
+        sent_at = max(now, connection.free_at[direction][channel])
+        limits = (self.bandwidth, self.acting.bytes_per_s(connection.learner) if channel == BULK else 0.0)
+        bandwidth = min((limit for limit in limits if limit > 0.0), default=0.0)
+        if bandwidth > 0.0:
+            sent_at += int(nbytes / bandwidth * SECOND)
+            connection.free_at[direction][channel] = sent_at
+        return sent_at
+
+
+STEP_S_MIN, STEP_S_MAX = 1e-6, 1e5
+_STEPS = 1
+_DELAYS = 2
+
+
+COMMIT_NS = 100_000
+COPY_NS, WRITE_NS = 5_000_000, 20_000_000
+
+
+class Durations:
+    """Durations of all operations [ns], and start times of processes; subclasses replace these usual ones."""
+
+    def begin_ns(self, process: int) -> int:
+        """Return the time of a process's first start."""
+        return 0
+
+    def start_ns(self, learner: int, number: int) -> int:
+        """Return the time from the start of a learner's process to its machine."""
+        return 0
+
+    def adopt_ns(self, learner: int, number: int, source: str) -> int:
+        """Return the time until a new process has its first state (``initial``, ``own``), or until a later one."""
+        return 0
+
+    def copy_ns(self, learner: int, number: int, snapshot: bool) -> int:
+        """Return the time to encode a learner's state, for request or snapshot ``number``."""
+        return COPY_NS
+
+    def write_ns(self, snapshot: int) -> int:
+        """Return the time to write a snapshot whose parts are there."""
+        return WRITE_NS
+
+    def step_ns(self, learner: int, n: int, work: float = 1.0) -> int:
+        """Return the time from a boundary to the end of own step ``n``, without injected slow-downs.
+
+        ``work`` is the number of its micro-batches relative to the usual one.
+        """
+        return 0
+
+    def pause_ns(self, learner: int, n: int) -> int:
+        """Return the part of that time before the step itself begins."""
+        return 0
+
+    def delay_ns(self, count: int) -> int:
+        """Return the one-way delay of events other than messages, after ``count`` messages."""
+        return 0
+
+    def message_ns(self, learner: int, direction: int, message: Any, count: int) -> int:
+        """Return the one-way delay of a message from or to a learner, the ``count``-th of all."""
+        return self.delay_ns(count)
+
+    def merge_ns(self, fragment: int, round_: int) -> int:
+        """Return the duration of a merge."""
+        return 0
+
+    def commit_ns(self, fragment: int, round_: int) -> int:
+        """Return the time until a merged version is current."""
+        return COMMIT_NS
+
+    def handed_ns(self, learner: int, fragment: int, version: int) -> int:
+        """Return the time until the transport has taken an UPDATE on a free channel."""
+        return 0
+
+    def gone_ns(self, learner: int, number: int, count: int) -> int:
+        """Return the time until the syncer sees the closed socket of a killed process, after ``count`` messages."""
+        return self.delay_ns(count)
+
+    def ended_ns(self, learner: int, number: int) -> int:
+        """Return the time until the supervisor sees the end of a killed process."""
+        return 0
+
+    def late_ns(self, rounds: Sequence[int]) -> int:
+        """Return the delay of the syncer's wake-up at the end of these rounds' grace windows; without rounds 0."""
+        return 0
+
+
+class StepTimes(Durations):
+    """Durations from a configuration; ``seed`` is a sub-seed of the run."""
+
+    def __init__(self, config: VirtualConfig, seed: int, commit_ns: int = COMMIT_NS) -> None:
+        self._commit_ns = commit_ns
+        self.config = config
+        self.seed = seed
+        self.trace = read_trace(config.trace) if config.step_model == "trace" else {}
+
+    def step_ns(self, learner: int, n: int, work: float = 1.0) -> int:
+        c = self.config
+        factor = work * (c.slow[learner] if learner < len(c.slow) else 1.0)
+        if c.step_model == "trace":
+            mine = self.trace.get(learner) or self.trace[-1]
+            return int(mine[(n - 1) % len(mine)] * factor * SECOND)
+        mean = c.step_s * factor * SECOND
+        if c.step_model == "fixed" or c.jitter == 0.0:
+            return int(mean)
+        z = rng.gaussian(self.seed, _STEPS, learner, n)
+        if c.step_model == "jitter":
+            return int(max(mean * (1.0 + c.jitter * z), 0.05 * mean))
+        sigma = math.sqrt(math.log1p(c.jitter**2))
+        return int(mean * math.exp(sigma * z - 0.5 * sigma**2))
+
+    def start_ns(self, learner: int, number: int) -> int:
+        return int(self.config.start_s * SECOND)
+
+    def merge_ns(self, fragment: int, round_: int) -> int:
+        return int(self.config.merge_s * SECOND)
+
+    def commit_ns(self, fragment: int, round_: int) -> int:
+        return self._commit_ns
+
+    def delay_ns(self, count: int) -> int:
+        c = self.config
+        if c.delay_jitter == 0.0:
+            return int(c.delay_s * SECOND)
+        z = rng.gaussian(self.seed, _DELAYS, count)
+        return int(max(c.delay_s * (1.0 + c.delay_jitter * z), 0.1 * c.delay_s) * SECOND)
+
+    def message_ns(self, learner: int, direction: int, message: Any, count: int) -> int:
+        far_s = self.config.far_s
+        return self.delay_ns(count) + (int(far_s[learner] * SECOND) if learner < len(far_s) else 0)
+
+
+def modelled_times(config: RunConfig) -> StepTimes:
+    """Return the durations of a run. Data parallel training needs its syncer only for the tape, so that is free."""
+    seed = rng.sub_seed(config.seed, "virtual", "steps")
+    if not is_joint(flatten(config)):
+        return StepTimes(config.virtual, seed)
+    free: dict[str, Any] = {key.removeprefix("virtual."): 0.0 for key in SYNCER_COSTS}
+    return StepTimes(replace(config.virtual, **free), seed, commit_ns=0)
+
+
+def read_trace(path: str) -> dict[int, list[float]]:
+    """Return durations [s] by learner from a file; -1 holds those of lines without a learner.
+
+    If every line names one, -1 holds all of them, for learners that the file does not name. Raises `ConfigError` for a
+    missing file, or a line that is neither ``seconds`` nor ``learner,seconds``.
+    """
+    found: dict[int, list[float]] = {}
+    for number, line in enumerate(read_text(path, "virtual.trace =").splitlines(), 1):
+        if line.strip():
+            learner, seconds = _trace_line(line, f"{path} line {number}")
+            found.setdefault(learner, []).append(seconds)
+    if not found:
+        raise ConfigError(f"{path} holds no durations; one number of seconds per line is expected")
+    if -1 not in found:
+        found[-1] = [s for times in found.values() for s in times]
+    return found
+
+
+def _trace_line(line: str, where: str) -> tuple[int, float]:
+    """Return learner (-1 for none) and duration [s] of one line."""
+    try:
+        *named, last = line.split(",")
+        learner, seconds = (int(named[0]) if named else -1), float(last)
+        if len(named) > 1 or (named and learner < 0):
+            raise ValueError(line)
+    except ValueError as error:
+        raise ConfigError(f"{where}: {line.strip()!r} is not 'seconds' or 'learner,seconds'") from error
+    if not STEP_S_MIN <= seconds <= STEP_S_MAX:
+        raise ConfigError(f"{where}: a step of {seconds} s; allowed: {STEP_S_MIN:g} to {STEP_S_MAX:g}")
+    return learner, seconds

@@ -1,0 +1,115 @@
+"""Processes of a virtual run: a machine with its state in the operating system, and the evaluator."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+from workbench.faults.active import Poisons
+from workbench.protocol.actions import StartStep
+from workbench.protocol.learner import input_log
+from workbench.protocol.learner import machine as learner_module
+from workbench.protocol.learner import state as learner_state
+from workbench.protocol.records import EVALUATOR, SYNCER, ForeignProcess, Kind, Record, process_of
+from workbench.protocol.settings import FixedSettings, LearnerSettings
+from workbench.protocol.syncer import machine as syncer_module
+from workbench.protocol.syncer.budget import is_evaluation_due, spacing
+from workbench.protocol.syncer.state import SyncerState
+from workbench.tape.checkpoints.resume_point import merged_tokens
+
+if TYPE_CHECKING:
+    from workbench.virtual.world import World
+
+
+class VirtualProcess:
+    """Common state of learners and the syncer: alive, suspended, and inputs that wait meanwhile."""
+
+    alive = True
+    started = False
+    stops = 0
+    scheduled_wake = -1
+
+    def __init__(self, machine: Any, process: int) -> None:
+        self.machine = machine
+        self.process = process
+        self.queue: deque[Any] = deque()
+
+
+class LearnerProcess(VirtualProcess):
+    """A learner process with its present step."""
+
+    step: StartStep | None = None
+    step_start = step_end = step_left = injected_ns = token = 0
+    progress = time_factor = 1.0
+
+    def __init__(
+        self, learner: int, number: int, fixed: FixedSettings, settings: LearnerSettings, journalled: bool = False
+    ) -> None:
+        make = input_log.JournalledLearner if journalled else learner_module.LearnerMachine
+        super().__init__(make(learner_state.new_state(learner, number, fixed, settings)), process_of(learner))
+        self.learner = learner
+        self.number = number
+        self.poisons = Poisons()
+
+
+class SyncerProcess(VirtualProcess):
+    """The syncer process; ``life`` separates its operations from those of an earlier one, ``sent`` counts messages."""
+
+    sent = 0
+
+    def __init__(self, state: SyncerState, life: int) -> None:
+        super().__init__(syncer_module.SyncerMachine(state), SYNCER)
+        self.life = life
+
+    def next_serial(self) -> int:
+        self.sent += 1
+        return input_log.first_number(self.machine.state.incarnation) + self.sent
+
+
+class Evaluations:
+    """Past evaluations, and the tokens merged until then; ``sizes`` of the fragments weigh their tokens."""
+
+    def __init__(self, world: World, sizes: Sequence[int]) -> None:
+        self._world = world
+        self._sizes = list(sizes)
+        self.process = ForeignProcess(EVALUATOR)
+        self.evaluated_at = -1  # merges at the last evaluation, -1 for none
+        self._evaluated_round = -1  # with the declined rounds
+        self.last_loss: float | None = None
+        self.merged_tokens = [0] * len(self._sizes)
+
+    def begin_again(self, cut: dict[str, Any] | None) -> None:
+        """Continue after a resume or a return to a snapshot."""
+        self.evaluated_at = self._evaluated_round = -1
+        self.merged_tokens = merged_tokens(self._world.records, len(self._sizes), cut)
+
+    def note(self, record: Record) -> None:
+        """Note a merge in the journal."""
+        self.merged_tokens[record.fragment] += record.tokens
+
+    def when_due(self, last: bool = False) -> None:
+        """Evaluate at the start, at intervals of `spacing`, and at the end (``last``)."""
+        world = self._world
+        state = world.syncer.machine.state
+        every, merges = world.config.eval_every, state.merges
+        due = last or not merges % max(spacing(merges, every), 1) or merges == world.config.rounds
+        if state.declined:
+            due = last or is_evaluation_due(state.rounds_done, self._evaluated_round, every)
+        if not every or merges == self.evaluated_at or not due:
+            return
+        found = world.arithmetic.evaluate()
+        if found is None:
+            return
+        self.evaluated_at, self._evaluated_round = merges, state.rounds_done
+        self.last_loss = found.loss
+        tokens = sum(size * merged for size, merged in zip(self._sizes, self.merged_tokens, strict=True))
+        self.process.record(
+            world.now,
+            Kind.EVALUATED,
+            value=found.loss,
+            steps=merges,
+            tokens=tokens // sum(self._sizes),
+            detail={"versions": list(state.versions), "seconds": 0.0, **found.detail},
+        )
+        world.report(self.process)

@@ -1,0 +1,71 @@
+"""Detection of a run in virtual time that waits for what will never come, such as a learner that is gone for good.
+
+With real processes such a run waits for its operator. In virtual time there is none, and all future faults are known.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from workbench.protocol.settings import SECOND
+from workbench.supervisor import events as fleet
+from workbench.virtual.world import World
+
+PERIODS = 20
+"""Periods without a merge, beyond the protocol's timeouts, after which a run has stalled."""
+RECOVERIES_MAX = 20
+"""Times that the wait starts again because a fault ends: one that repeats for ever must not keep a run alive."""
+
+
+class StallDetector:
+    """The wait since the last merge of a world whose model has ``model_bytes``."""
+
+    def __init__(self, world: World, model_bytes: int) -> None:
+        self._world = world
+        self._model_bytes = model_bytes
+        self._merges = -1
+        self._since_ns = self._recovery_ns = self._recoveries = 0
+        self._period_s = 0.0
+
+    def has_stalled(self) -> bool:
+        """Return whether no further merge is to be expected; call it regularly."""
+        world, config = self._world, self._world.config
+        state = world.syncer.machine.state
+        if config.until.seconds and state.began:  # the budget ends it, and the wait is part of its result
+            return False
+        if state.rounds_done != self._merges:
+            self._merges, self._since_ns = state.rounds_done, world.now
+            self._recoveries, self._period_s = 0, 0.0
+            return False
+        self._period_s = max(self._period_s, self._longest_period_s())
+        self._recovery_ns = max([self._recovery_ns, *self._planned_recoveries_ns()])
+        timeouts_s = config.start_limit_s + config.state_limit_s + config.heartbeat_limit_s + config.virtual.start_s
+        if world.now - self._since_ns < (timeouts_s + PERIODS * self._period_s) * SECOND:
+            return False
+        if self._recovery_ns > self._since_ns and self._recoveries < RECOVERIES_MAX:
+            self._since_ns = self._recovery_ns
+            self._recoveries += 1
+            return False
+        return True
+
+    def _longest_period_s(self) -> float:
+        """Return the time of H steps of the slowest learner and of one exchange over the slowest link."""
+        world, config = self._world, self._world.config
+        virtual = config.virtual
+        step_ns = max((process.step_end - process.step_start for process in world.learners.values()), default=0)
+        faults = [acting.fault for learner in world.learners for acting in world.fleet.strikes.acting.of(learner)]
+        bandwidths = [virtual.bandwidth, *(fault.bytes_per_s for fault in faults)]
+        transfer_s = max((self._model_bytes / bandwidth for bandwidth in bandwidths if bandwidth), default=0.0)
+        delay_s = virtual.delay_s + max((fault.delay_ns for fault in faults), default=0) / SECOND
+        delay_s += max(virtual.far_s, default=0.0)
+        steps_s = (config.period + config.grace_cap_steps) * step_ns / SECOND
+        exchange_s = 2 * transfer_s + 4 * delay_s + config.grace_s + virtual.merge_s
+        return float(steps_s + exchange_s) / (1 - virtual.loss) ** 2
+
+    def _planned_recoveries_ns(self) -> Iterator[int]:
+        """Yield the times at which a fault ends, a process starts or the roster changes."""
+        for time_ns, _, call, arguments in self._world.heap:
+            event = arguments[0] if call == self._world.tell else None
+            changes_roster = isinstance(event, fleet.Due) and event.fault.kind in ("add", "remove")
+            if changes_roster or isinstance(event, fleet.Over | fleet.StartDue | fleet.FirstStart):
+                yield time_ns

@@ -1,0 +1,475 @@
+"""Training run in virtual time, and its resume: real gradients, modelled clock and network, a journal and a tape."""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from types import FrameType
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from workbench.algorithms.buffer_size import check_buffer_fits
+from workbench.algorithms.syncer_arithmetic import load_parts
+from workbench.config import RunConfig, flatten, load, registry, to_toml
+from workbench.config.load import asked
+from workbench.datasets import open_text
+from workbench.datasets.prepare import data_warnings, resolve, store_data_files
+from workbench.errors import ConfigError
+from workbench.faults.kinds import NO_FAULTS, FaultPlan
+from workbench.faults.plan import REAL, facts_of, numbered, plan_clock, skipped_line
+from workbench.faults.scenario import AskedFaults, plan_of
+from workbench.models.custom import constants_note
+from workbench.protocol.divergence import ADVICE, DIVERGED, FAILED, STALLED, DivergenceDetector
+from workbench.protocol.events import SettingsAsked, StopAsked
+from workbench.protocol.learner.input_log import Row
+from workbench.protocol.records import Kind, Record, failure_of
+from workbench.protocol.syncer import guards
+from workbench.tape.checkpoints.resume_point import (
+    admit_parts,
+    check_text,
+    look,
+    passed_over,
+    replacements,
+    rest_for,
+    resumable,
+    set_tape_aside,
+    slots_of,
+)
+from workbench.tape.checkpoints.warm_start import resolve_pretrained
+from workbench.tape.journal.file import Input, JournalWriter
+from workbench.tape.outages import config_under, outages, read_simulated
+from workbench.tape.recorder import Recorder
+from workbench.tape.run_files import put_back
+from workbench.tape.run_folder import RunFolder, create_run_folder, folder_for
+from workbench.trackers.tensorboard import LiveLog
+from workbench.training.checks import checked_weights
+from workbench.training.environment import fingerprint
+from workbench.training.frozen_file import recorded_frozen, save_frozen
+from workbench.training.process_setup import VIRTUAL, prepare_process
+from workbench.training.program import TrainingProgram, run_header
+from workbench.virtual.jax_backend import Numbers
+from workbench.virtual.lifecycle import resume_run
+from workbench.virtual.stalls import StallDetector
+from workbench.virtual.world import World
+
+if TYPE_CHECKING:
+    from xarray import DataTree
+
+
+EVENTS_PER_LOOK = 200
+FAILURES_MAX = 30
+"""Errors of a user's functions in a row that end a run, and ten more for each merge: nobody can change them here."""
+INTERRUPTED = "interrupted"
+"""Reason of a run that Ctrl-C ended."""
+
+
+class Progress(NamedTuple):
+    """Progress of a run."""
+
+    merges: int
+    rounds: int  # opened
+    time_s: float  # virtual
+    loss: float | None  # last validation loss [nats per byte]
+    waits_for: str = ""  # reason for which nothing is merged
+    declined: int = 0  # rounds that the trigger closed without a merge
+
+
+class TrainedRun(NamedTuple):
+    """Result of a run.
+
+    Attributes
+    ----------
+    path : Path
+        Run folder.
+    merges : int
+        Done.
+    wall_s, virtual_s : float
+        Real and virtual seconds.
+    digest : int
+        xxh3-64 of the final weights in the order of the fragments.
+    """
+
+    path: Path
+    merges: int
+    wall_s: float
+    virtual_s: float
+    digest: int
+
+    @property
+    def tape(self) -> DataTree:
+        """The tape, an `xarray.DataTree`."""
+        from workbench.tape import open_tape
+
+        return open_tape(self.path)
+
+
+class RunLost(RuntimeError):
+    """The run cannot continue: an invalid state, or no events are left."""
+
+
+class RunFailed(RunLost):
+    """The ``outcome`` of a ``run`` is ``diverged`` or ``stalled``. It was ended in order: its tape is closed."""
+
+    def __init__(self, run: TrainedRun, outcome: str, cause: str) -> None:
+        super().__init__(run, outcome, cause)
+        self.run, self.outcome, self.cause = run, outcome, cause
+
+    def __str__(self) -> str:
+        return f"{self.outcome} at merge {self.run.merges}: {self.cause}"
+
+
+class Writer:
+    """The syncer's journal, and the recorder that follows it about once a second."""
+
+    def __init__(self, folder: RunFolder, header: dict[str, Any]) -> None:
+        self.folder = folder
+        self.journal = JournalWriter(folder.journal, header)
+        self.recorder = Recorder(folder)
+        self.tensorboard = LiveLog(folder, header)
+        self.began = self.drained = time.monotonic()
+        self.divergence = DivergenceDetector()
+        self.failures: list[str] = []
+        """Errors of the user's functions since the last merge."""
+
+    def append(self, inputs: list[Row], records: list[Record]) -> None:
+        """Write inputs of the machine and the records that follow from them."""
+        self.journal.append([*(Input(*item) for item in inputs), *records])
+        self.divergence.observe(records)
+        self.failures += filter(None, map(failure_of, records))
+        if any(record.kind == Kind.MERGED for record in records):
+            self.failures.clear()
+
+    def follow(self) -> None:
+        """Drain the journal into the tape if the interval has passed."""
+        now = time.monotonic()
+        if now - self.drained >= self.recorder.interval_s(now - self.began):
+            self.drained = now
+            self.recorder.drain()
+            self.tensorboard.follow()
+
+    def close(self, complete: bool = True) -> None:
+        """Complete the tape, and close it if the run has reached its end."""
+        self.journal.close()
+        self.tensorboard.close()
+        if complete:
+            self.recorder.close()
+        else:
+            self.recorder.drain()
+            self.recorder.release()
+
+    def release(self) -> None:
+        """Release the locks after an error; the journal stays."""
+        self.journal.close()
+        self.tensorboard.close()
+        self.recorder.release()
+
+
+def train_virtual(
+    config: RunConfig | None = None,
+    out: str | Path | None = None,
+    faults: AskedFaults = NO_FAULTS,
+    progress: Callable[[Progress], None] | None = None,
+    **settings: Any,
+) -> TrainedRun:
+    """Train by Decoupled DiLoCo in virtual time, in this process; return when the run is over.
+
+    A busy machine changes neither the course of the run nor its weights.
+
+    Parameters
+    ----------
+    config : RunConfig, optional
+    out : path, optional
+        Folder of the run, refused if it holds anything; by default a new one under ``runs``.
+    faults : list of dict, path or FaultPlan, optional
+        Tables of a scenario (`docs/faults.md`), or its file.
+    progress : callable, optional
+        Called repeatedly.
+    **settings
+        Settings by name, over those of ``config``, as for `workbench.launch`.
+
+    Raises
+    ------
+    ConfigError
+        The data cannot be used, or the folder is not empty.
+    RunLost
+        The run failed. If it diverged or stalled, the error has the attributes ``outcome`` and ``run``.
+    KeyboardInterrupt
+        After Ctrl-C. The syncer has ended the run; after a second Ctrl-C the tape was closed at once.
+
+    Examples
+    --------
+    >>> killed = [{"kind": "kill", "learner": 1, "at_s": 4.0, "down_s": 2.0}]
+    >>> run = wb.train_virtual(preset="tiny-4", rounds=60, faults=killed)  # doctest: +SKIP
+    >>> run.tape.wb.summary()["tokens_lost"]  # doctest: +SKIP
+    """
+    began = time.monotonic()
+    config = load(**settings) if config is None else config.set(asked(settings))
+    program = checked_program(config)
+    for warning in data_warnings(program.config.data, program.text):
+        print(f"workbench: {warning}", file=sys.stderr, flush=True)
+    return train_program(program, out, faults, progress, began)
+
+
+def train_program(
+    program: TrainingProgram,
+    out: str | Path | None,
+    faults: AskedFaults,
+    progress: Callable[[Progress], None] | None,
+    began: float,
+) -> TrainedRun:
+    """Train a `checked_program` as `train_virtual` does; ``began`` is the `time.monotonic` of the start [s]."""
+    config = program.config
+    plan = plan_of(faults, config)
+    header = run_header(config, program.text, program, "virtual", facts_of(plan, config, "virtual"))
+    folder = create_run_folder(folder_for(config) if out is None else out, to_toml(config))
+    store_data_files(config.data, folder.path)
+    save_frozen(folder.path, program.frozen)
+    numbers = Numbers(config, program, folder.snapshots, folder.slots)
+    writer = Writer(folder, header)
+
+    return finish(lambda: _world(numbers, writer, header, numbered(plan)), numbers.digest, writer, progress, began)
+
+
+def checked_program(config: RunConfig) -> TrainingProgram:
+    """Return the program of a new run; raise `ConfigError` for parts, data or a model that cannot be trained."""
+    prepare_process(config, VIRTUAL)
+    load_parts(flatten(config))
+    config = resolve_pretrained(config)
+    text = open_text(config.data)
+    config = resolve(config, text)
+    program = TrainingProgram(config, text)
+    checked_weights(program, config.learners, in_one_process=True)
+    check_buffer_fits(config.max_staleness, config.learners, sum(program.fragmentation.sizes))
+    if note := constants_note(config.model):
+        print(f"workbench: {note}", file=sys.stderr, flush=True)
+    return program
+
+
+def _world(
+    numbers: Numbers,
+    writer: Writer,
+    header: dict[str, Any],
+    plan: FaultPlan = NO_FAULTS,
+    history: Sequence[Record] = (),
+) -> World:
+    """Return the world of a run, whose records go to its journal."""
+    identity = {"host": socket.gethostname(), "pid": os.getpid(), "fingerprint": fingerprint()}
+    sizes = numbers.fragmentation.sizes
+    return World(
+        numbers.config,
+        numbers,
+        plan,
+        journal=writer.append,
+        sizes=sizes,
+        identity=identity,
+        history=history,
+        plan_from_rounds=plan_clock(header.get("faults") or {}, "virtual") == REAL,
+    )
+
+
+def train_under(
+    cluster: str | Path,
+    out: str | Path,
+    config: RunConfig | None = None,
+    *,
+    keep_batch: bool = False,
+    like: RunConfig | None = None,
+    progress: Callable[[Progress], None] | None = None,
+    **settings: Any,
+) -> TrainedRun:
+    """Train in virtual time with the outages of a simulated cluster; raises as `train_virtual` does.
+
+    Parameters
+    ----------
+    cluster : path
+        Its tape, from `workbench.simulate_tape`.
+    out : path
+        Folder of the run; refused if it holds anything.
+    config : RunConfig, optional
+        By default one with the learners, the length and the durations of the cluster.
+    keep_batch : bool
+        Without some of its slices a learner makes longer steps, instead of smaller batches.
+    like : RunConfig, optional
+        The run of which ``config`` is a baseline: the outages are stretched as for that run.
+    progress : callable, optional
+        Called repeatedly.
+    **settings
+        Settings by name, over those of ``config``.
+    """
+    found = read_simulated(cluster)
+    config = config_under(found, **settings) if config is None else config.set(asked(settings))
+    return train_virtual(config, out, outages(found, config, keep_batch=keep_batch, like=like), progress)
+
+
+def finish(
+    make: Callable[[], World],
+    digest: Callable[[], int],
+    writer: Writer,
+    progress: Callable[[Progress], None] | None,
+    began: float,
+) -> TrainedRun:
+    """Make a world, run it to its end, close the tape; raises as `train_virtual` does.
+
+    ``digest`` returns that of the final weights.
+    """
+    try:
+        world = make()
+        with first_interrupt() as interrupted:
+            cause = _go(world, writer, progress, interrupted)
+    except KeyboardInterrupt:
+        writer.close()
+        raise
+    except BaseException:
+        writer.release()
+        raise
+    writer.close()
+    if world.finished == INTERRUPTED:
+        raise KeyboardInterrupt
+    merges = world.syncer.machine.state.merges
+    run = TrainedRun(writer.folder.path, merges, time.monotonic() - began, world.now / 1e9, digest())
+    if world.finished in FAILED:
+        raise RunFailed(run, world.finished, cause)
+    return run
+
+
+def _go(
+    world: World, writer: Writer, progress: Callable[[Progress], None] | None, interrupted: Callable[[], bool]
+) -> str:
+    """Run the world to its end, with regular updates of tape and progress; return why it failed, if it did."""
+    numbers = world.arithmetic
+    # a simulated cluster trains no model, and repairs all of its outages
+    stalls = StallDetector(world, 4 * sum(numbers.fragmentation.sizes)) if isinstance(numbers, Numbers) else None
+    cause = ""
+    count = 0
+    while not world.finished and not world.failed:
+        if not world.heap:
+            raise RunLost(f"the run stopped at {world.now / 1e9:.1f} s of virtual time: there are no further events")
+        world.step()
+        count += 1
+        state = world.syncer.machine.state
+        if world.syncer.alive and not state.ending:
+            if interrupted():
+                world.give(world.syncer, StopAsked(INTERRUPTED))
+            elif writer.divergence.has_diverged(state):
+                cause = ADVICE
+                world.give(world.syncer, StopAsked(DIVERGED))
+            elif stalls is not None and count % EVENTS_PER_LOOK == 0 and stalls.has_stalled():
+                cause = _what_is_missing(world) or "rounds no longer end in a merge; workbench inspect shows why"
+                world.give(world.syncer, StopAsked(STALLED))
+        if len(writer.failures) > FAILURES_MAX + 10 * world.syncer.machine.state.merges:
+            raise RunLost(f"no merge succeeds any more: {writer.failures[-1]}")
+        if count % EVENTS_PER_LOOK == 0:
+            writer.follow()
+            if progress is not None:
+                progress(_progress(world))
+    if progress is not None:
+        progress(_progress(world))
+    if world.failed:
+        raise RunLost(world.failed)
+    world.evaluations.when_due(last=True)
+    return cause
+
+
+def _progress(world: World) -> Progress:
+    state = world.syncer.machine.state
+    loss = world.evaluations.last_loss
+    return Progress(state.merges, state.opened_t, world.now / 1e9, loss, _what_is_missing(world), state.declined)
+
+
+def _what_is_missing(world: World) -> str:
+    state = world.syncer.machine.state
+    if not world.syncer.alive:
+        return "the syncer is down"
+    if not state.quorum_lost:
+        return ""
+    present = {m.learner for m in state.members.values() if m.connected and not m.quarantined}
+    missing = ", ".join(f"L{m}" for m in guards.expected_learners(state) if m not in present)
+    kept_out = ", ".join(f"L{m}" for m in guards.quarantined_learners(state))
+    why = f"; {kept_out} quarantined by a guard until its state is sound" if kept_out else ""
+    return f"no quorum: {len(present)} of {state.book.policy.quorum} needed, missing {missing}{why}"
+
+
+@contextmanager
+def first_interrupt() -> Iterator[Callable[[], bool]]:
+    """Yield a function that returns whether Ctrl-C was pressed; a second Ctrl-C raises `KeyboardInterrupt`.
+
+    With another handler installed, or outside the main thread, signals stay as they are.
+    """
+    pressed = threading.Event()
+
+    def note(number: int, frame: FrameType | None) -> None:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        pressed.set()
+
+    ours = threading.current_thread() is threading.main_thread()
+    if not ours or signal.getsignal(signal.SIGINT) is not signal.default_int_handler:
+        yield pressed.is_set
+        return
+    signal.signal(signal.SIGINT, note)
+    try:
+        yield pressed.is_set
+    finally:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def resume_virtual(
+    run: str | Path,
+    snapshot: int | None = None,
+    progress: Callable[[Progress], None] | None = None,
+    faults: bool = True,
+    say: Callable[[str], None] = lambda line: None,
+    trust: Any = False,
+    settings: Mapping[str, Any] | None = None,
+) -> TrainedRun:
+    """Resume a run in virtual time; raises as `train_virtual` does.
+
+    By default no merge is lost, unless the file of the committed fragments is damaged; then the run returns to the
+    newest snapshot, or to the given one. Without ``faults`` pending ones do not strike, and lasting ones end. ``say``
+    receives lines about skipped snapshots and faults. ``trust`` allows functions that are stored with the run to be
+    executed; see `workbench.replay`. Live ``settings`` change before the first merge. If the run cannot continue
+    (`ConfigError`), the folder is unchanged.
+    """
+    began = time.monotonic()
+    found = resumable(run)
+    if found.header.get("clock") != "virtual":
+        raise ConfigError(f"{found.folder.path} is a run of real processes; its clock is not virtual")
+    admit_parts(found, trust)
+    config = found.config
+    rest = rest_for(found, faults)
+    prepare_process(config, VIRTUAL, recorded=[found.header.get("fingerprint") or {}])
+    text = open_text(config.data, found.folder.path)
+    check_text(found, text)
+    recorded_frozen(found.folder.path, found.header)
+    program = TrainingProgram(config, text, found.folder.path)
+    cut = look(found, snapshot)
+    replaced = replacements(found, cut, settings or {})
+    registry.store(found.folder.path, map(str, replaced.values()))
+    half = passed_over(found, cut) if snapshot is None else ""
+    for line in (set_tape_aside(found), put_back(found.folder, found.header["config"]), half):
+        if line:
+            say(line)
+    writer = Writer(found.folder, found.header)  # this locks the run against another resume
+    try:
+        if cut is not None and slots_of(found) is None:
+            found.folder.slots.unlink(missing_ok=True)
+        numbers = Numbers(config, program, found.folder.snapshots, found.folder.slots)
+    except BaseException:
+        writer.release()
+        raise
+
+    def make() -> World:
+        world = _world(numbers, writer, found.header, history=found.records)
+        resume_run(world, None if cut is None else cut["snapshot"], rest)
+        if replaced:
+            world.ask(SettingsAsked(replaced, "resume", abort_rounds=True))
+        if world.fleet.strikes.skipped:
+            say(skipped_line(world.fleet.strikes.skipped))
+        return world
+
+    return finish(make, numbers.digest, writer, progress, began)

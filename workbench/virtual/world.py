@@ -1,0 +1,273 @@
+"""Virtual-time driver: the machines of all processes, an event heap, and a modelled network.
+
+It has no protocol logic: it passes events to the machines and carries out their actions in order.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from heapq import heappop, heappush
+from typing import Any, Protocol
+
+import msgspec
+
+from workbench.algorithms.rng import sub_seed
+from workbench.config import RunConfig
+from workbench.faults.active import ActingFaults, Poisons
+from workbench.faults.kinds import NO_FAULTS, FaultPlan
+from workbench.protocol import actions as act
+from workbench.protocol import events as ev
+from workbench.protocol.learner import input_log
+from workbench.protocol.messages import Noted
+from workbench.protocol.records import SUPERVISOR, SYNCER, ForeignProcess, Kind, Record, learner_of
+from workbench.protocol.settings import FixedSettings, fixed_settings_of, settings_book_of
+from workbench.protocol.syncer import machine as syncer
+from workbench.protocol.syncer.state import RoundState, SyncerState
+from workbench.supervisor import events as fleet
+from workbench.supervisor.machine import Supervisor
+from workbench.virtual.actions import do_for_learner, do_for_syncer
+from workbench.virtual.backend import Arithmetic
+from workbench.virtual.lifecycle import carry_out, refuses, start_syncer
+from workbench.virtual.network import Durations, Network, modelled_times
+from workbench.virtual.processes import Evaluations, LearnerProcess, SyncerProcess, VirtualProcess
+
+REPORT_NS = 1_000_000
+REMOVE_LIMIT_NS = 2_000_000_000
+"""Time for a removed learner to leave by itself [ns]."""
+
+
+Journal = Callable[[list[input_log.Row], list[Record]], None]
+"""Function that takes inputs and records that belong together."""
+
+
+class Observer(Protocol):
+    """Observer of a world, which changes nothing."""
+
+    def on_input(self, world: World, process: int, event: Any) -> None: ...  # before a machine handles it
+    def on_action(self, world: World, process: int, action: act.Action) -> None: ...  # before it is carried out
+    def after_event(self, world: World) -> None: ...  # with all of its consequences
+
+
+class World:
+    """One virtual run.
+
+    ``plan`` has the faults to inject. The ``journal`` takes inputs and records that belong together; inputs come
+    encoded as (process, incarnation, time_ns, bytes). ``sizes`` of the fragments weigh the tokens that an evaluation
+    reports; equal by default. Every process start is recorded with the ``identity``: host, pid and fingerprint.
+    ``durations`` are by default those of ``config.virtual``. With a ``history``, the journal of a run that is resumed,
+    nothing starts before `workbench.virtual.lifecycle.resume_run`. The plan's times count from launch, or with
+    ``plan_from_rounds`` from the start of rounds.
+    """
+
+    def __init__(
+        self,
+        config: RunConfig,
+        arithmetic: Arithmetic,
+        plan: FaultPlan = NO_FAULTS,
+        journal: Journal | None = None,
+        observer: Observer | None = None,
+        sizes: Sequence[int] = (),
+        identity: dict[str, Any] | None = None,
+        durations: Durations | None = None,
+        history: Sequence[Record] = (),
+        plan_from_rounds: bool = False,
+    ) -> None:
+        self.config = config
+        self.fixed: FixedSettings = fixed_settings_of(config)
+        self.arithmetic = arithmetic
+        self.journal = journal
+        self.observer = observer
+        modelled = modelled_times(config)
+        self.times: Durations = durations or modelled
+        link = modelled.config
+        self.network = Network(self.times, link.loss, link.bandwidth, sub_seed(config.seed, "virtual", "network"))
+        self.now = max((record.time_ns for record in history), default=0)
+        self.order = 0
+        self.events = 0
+        self.heap: list[tuple[int, int, Callable[..., None], tuple[Any, ...]]] = []
+        self.records: list[Record] = list(history)
+        self.inputs: list[input_log.Row] = []
+        self.noted: list[Noted] = []
+        self.finished = ""
+        self.failed = ""
+        self.outlasting: tuple[Callable[..., None], ...] = ()
+        self.after_end: Callable[[World], None] | None = None
+        self.lost = False
+        self.identity = identity or {}
+        self.supervisor = ForeignProcess(SUPERVISOR)
+        self.evaluations = Evaluations(self, list(sizes) or [1] * config.fragments)
+        self.syncer = SyncerProcess(syncer.new_state(self.fixed, settings_book_of(config)), 1)
+        self.learners: dict[int, LearnerProcess] = {}
+        self.struck: list[tuple[str, tuple[int, ...]]] = []
+        self.fleet = Supervisor(
+            config.learners, config.seed, leave_ns=REMOVE_LIMIT_NS, refuses=lambda fault: refuses(self, fault)
+        )
+        self.tell(fleet.Started(self.fleet.syncer, 1, None))
+        began_ns = next((record.time_ns for record in history if record.kind == Kind.ROUNDS_BEGAN), None)
+        self._plan_waits = plan_from_rounds and began_ns is None
+        if not self._plan_waits:
+            self.tell(fleet.PlanBegan(began_ns if plan_from_rounds else 0))
+        self.tell(fleet.Planned(plan.faults))
+        self._encode = msgspec.msgpack.Encoder().encode
+        if not history:
+            self._begin()
+
+    def _begin(self) -> None:
+        """Start every process of a new run."""
+        self.at(self.times.begin_ns(SYNCER), start_syncer, (self, "new", ()))
+        for managed in self.fleet.learners:
+            at = 0 if managed.learner in self.fleet.strikes.late else self.times.begin_ns(managed.process)
+            self.at(at, self.tell, (fleet.FirstStart(managed),))
+
+    # the heap
+
+    def at(self, time_ns: int, what: Callable[..., None], arguments: tuple[Any, ...] = ()) -> None:
+        """Schedule a call; equal times keep the order of scheduling."""
+        self.order += 1
+        heappush(self.heap, (time_ns, self.order, what, arguments))
+
+    def run(self, until_ns: int | None = None, until: Callable[[World], bool] | None = None) -> None:
+        """Run until the run has finished or failed, or the given time or condition is reached."""
+        while self.heap and not self.finished and not self.failed:
+            if until_ns is not None and self.heap[0][0] > until_ns:
+                self.now = until_ns
+                return
+            self.step()
+            if until is not None and until(self):
+                return
+
+    def wind_down(self) -> None:
+        """Let the supervisor end all processes after the end of the run."""
+        self.observer = self.after_end = None
+        self.tell(fleet.Finished(self.finished))
+        while not self.fleet.ending.over:
+            self.step()
+
+    def step(self) -> None:
+        self.now, _, what, arguments = heappop(self.heap)
+        self.events += 1
+        what(*arguments)
+        if self.fleet.strikes.waiting and self.syncer.alive:
+            state = self.syncer.machine.state
+            states = frozenset(r.state for r in state.rounds.values())
+            self.tell(fleet.Progress(state.merges, state.opened_t, states))
+        self.use_up(self.network.acting)
+        if self.observer is not None:
+            self.observer.after_event(self)
+        if self.finished and self.after_end is not None:
+            self.after_end(self)
+
+    def delay_ns(self) -> int:
+        """Return the one-way delay of a socket that opens or closes [ns]."""
+        return self.times.delay_ns(self.network.count)
+
+    # inputs
+
+    def give(self, process: VirtualProcess, event: Any) -> None:
+        """Pass an input to a machine, now or when its suspended process continues."""
+        if not process.alive or not process.started:
+            return
+        if process.stops:
+            process.queue.append(event)
+        else:
+            self.take(process, event)
+
+    def take(self, process: VirtualProcess, event: Any) -> None:
+        """Pass an input to a running machine, and carry out its actions."""
+        if self.observer is not None:
+            self.observer.on_input(self, process.process, event)
+        if process.process == SYNCER and self.journal is not None:
+            self.noted = input_log.taken_out(event)
+            self.inputs.append((SYNCER, process.machine.state.incarnation, self.now, self._encode(event)))
+        self.do_all(process, process.machine.handle(self.now, event))
+        self.journal_inputs()
+        self.schedule_wake(process)
+
+    def schedule_wake(self, process: VirtualProcess) -> None:
+        """Schedule a machine's next wake-up."""
+        wake = process.machine.wake_at
+        if wake >= 0 and (process.scheduled_wake < 0 or wake < process.scheduled_wake):
+            process.scheduled_wake = wake
+            late = self.times.late_ns(_graces(process.machine.state, wake)) if process is self.syncer else 0
+            self.at(wake + late, self._wake, (process, wake))
+
+    def _wake(self, process: VirtualProcess, asked: int) -> None:
+        if process.scheduled_wake != asked or not process.alive:
+            return
+        process.scheduled_wake = -1
+        if process.stops:
+            return
+        if self.now >= process.machine.wake_at:
+            self.take(process, ev.Woken())
+        else:
+            self.schedule_wake(process)
+
+    def ask(self, event: Any) -> None:
+        """Send a request from outside the run to the syncer; a dead one does not receive it."""
+        self.give(self.syncer, event)
+
+    def do_all(self, process: VirtualProcess, todo: list[act.Action]) -> None:
+        for action in todo:
+            if self.observer is not None:
+                self.observer.on_action(self, process.process, action)
+            if isinstance(process, SyncerProcess):
+                do_for_syncer(self, process, action)
+            elif isinstance(process, LearnerProcess):
+                do_for_learner(self, process, action)
+
+    # the journal
+
+    def journal_records(self, records: list[Record]) -> None:
+        """Write records after the input that they follow from, in one write."""
+        if self.journal is not None:
+            inputs, self.inputs = self.inputs, []
+            self.journal(inputs + input_log.rows_with(records, self.noted), records)
+        self.records.extend(records)
+        for record in records:
+            if record.kind == Kind.MERGED:
+                self.evaluations.note(record)
+            elif record.kind == Kind.ROUNDS_BEGAN and self._plan_waits:
+                # 1 ns later: a what-if plans the same faults from launch, and would order ties differently.
+                self.at(self.now + 1, self.tell, (fleet.PlanBegan(),))
+            elif record.kind == Kind.LEARNER_ADDED:
+                self.at(self.now, self.tell, (fleet.Roster((learner_of(record.peer),), ()),))
+            elif record.kind == Kind.LEARNER_LOST and record.reason == "removed":
+                self.tell(fleet.Roster((), (learner_of(record.peer),)))
+
+    def journal_inputs(self) -> None:
+        """Write the current input, if it was not written with a record."""
+        if self.inputs:
+            self.journal_records([])
+
+    # the supervisor
+
+    def tell(self, event: Any) -> None:
+        """Pass an event to the supervisor's machine, and carry out its actions."""
+        for action in self.fleet.handle(self.now, event):
+            carry_out(self, action)
+
+    def use_up(self, where: ActingFaults | Poisons) -> None:
+        """Report faults that have acted on their last message."""
+        if where.used_up:
+            numbers, where.used_up = where.used_up, []
+            for number in numbers:
+                self.tell(fleet.Over(number, "used_up"))
+
+    def supervise(self, kind: Kind, **columns: Any) -> None:
+        """Make a record of the supervisor and send it to the syncer."""
+        self.supervisor.record(self.now, kind, **columns)
+        self.at(self.now + REPORT_NS, self.report, (self.supervisor,))
+
+    def report(self, foreign: ForeignProcess) -> None:
+        """Send the syncer records that are not journalled; its predecessor may have died with them."""
+        if not (self.syncer.alive and self.syncer.started):
+            return
+        known = self.syncer.machine.state.known_seq.get(foreign.process, 0)
+        foreign.unsent = [record for record in foreign.unsent if record.seq > known]
+        if foreign.unsent:
+            self.give(self.syncer, ev.RecordsCame(foreign.process, list(foreign.unsent)))
+
+
+def _graces(state: SyncerState, wake: int) -> list[int]:
+    """Return the rounds whose grace window ends at a time."""
+    return [t for t, r in state.rounds.items() if r.state == RoundState.GRACE and r.quorum_at + r.window_ns == wake]
