@@ -304,8 +304,24 @@ def _home(value: Any) -> tuple[str, str] | None:
     module, name = getattr(value, "__module__", None), getattr(value, "__name__", None)
     if not isinstance(module, str) or not isinstance(name, str) or module == "__main__" or not name.isidentifier():
         return None
-    found = sys.modules.get(module)
-    return (module, name) if found is not None and getattr(found, name, None) is value else None
+    if getattr(sys.modules.get(module), name, None) is not value:
+        return None
+    return _public_module(module, name), name
+
+
+def _public_module(module: str, name: str) -> str:
+    """Return the outermost package of the workbench that exports a name of ``module``, else ``module`` itself.
+
+    Stored code is executed by later releases, in which the defining module may have moved.
+    """
+    words = module.split(".")
+    if words[0] != "workbench":
+        return module
+    for depth in range(1, len(words)):
+        package = sys.modules[".".join(words[:depth])]
+        if name in getattr(package, "__all__", ()) and getattr(package, name) is getattr(sys.modules[module], name):
+            return package.__name__
+    return module
 
 
 def _literal(value: Any) -> str | None:
