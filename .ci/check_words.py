@@ -35,15 +35,15 @@ def findings(path: Path) -> Iterator[str]:
         where = f"{path.relative_to(ROOT)}:{line}"
         if RIDDLE.match(text):
             yield f"{where}: begins with {text.split()[0]!r}; say what it does (a verb) or is (a noun)"
-        if found := OUTSIDE.search(text):
-            yield f"{where}: cites {found[0]!r}, which is not in the repository; cite a page of docs/, or say it here"
+        if match := OUTSIDE.search(text):
+            yield f"{where}: cites {match[0]!r}, which is not in the repository; cite a page of docs/, or say it here"
 
 
 def main() -> int:
     """Check all Python files; return 1 if something was found."""
-    found = [line for folder in FOLDERS for path in sorted((ROOT / folder).rglob("*.py")) for line in findings(path)]
-    print("\n".join(found), end="\n" if found else "")
-    return 1 if found else 0
+    problems = [line for folder in FOLDERS for path in sorted((ROOT / folder).rglob("*.py")) for line in findings(path)]
+    print("\n".join(problems), end="\n" if problems else "")
+    return 1 if problems else 0
 
 
 if __name__ == "__main__":

@@ -103,7 +103,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 def pytest_terminal_summary(terminalreporter: Any) -> None:
     """Say which files the time went to, so that what grows is seen."""
     spent: Counter[str] = Counter()
-    for report in (one for some in terminalreporter.stats.values() for one in some if hasattr(one, "duration")):
+    for report in (entry for some in terminalreporter.stats.values() for entry in some if hasattr(entry, "duration")):
         spent[report.nodeid.partition("::")[0]] += report.duration
     slowest = [(file, seconds) for file, seconds in spent.most_common(SHOWN) if seconds >= SHOWN_FROM_S]
     if slowest:

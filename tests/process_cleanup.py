@@ -29,14 +29,14 @@ def watch() -> subprocess.Popen[bytes]:
 
 def marked(mark: str) -> list[int]:
     """Processes that have inherited a mark."""
-    wanted, found = f"{MARK}={mark}".encode(), []
+    wanted, pids = f"{MARK}={mark}".encode(), []
     for folder in Path("/proc").glob("[0-9]*"):
         try:
             if wanted in (folder / "environ").read_bytes().split(b"\0"):
-                found.append(int(folder.name))
+                pids.append(int(folder.name))
         except OSError:  # it has ended, or is somebody else's
             continue
-    return found
+    return pids
 
 
 def end_all(mark: str) -> None:

@@ -62,7 +62,7 @@ def ledger_of(records: list[Record], config: RunConfig) -> Ledger:
 
 def excesses(records: list[Record], tables: Any, config: RunConfig) -> list[tuple[float, float, float]]:
     """Gaps between merges beyond B (start, gap, B) [s], those apart that the syncer's own outage explains."""
-    found = gaps(tables_of(tables, config))
+    waits = gaps(tables_of(tables, config))
     ups = [r.time_ns for r in of_kind(records, Kind.SYNCER_STARTED)]
     outages = [
         (r.time_ns, next((up for up in ups if up > r.time_ns), r.time_ns) + int(OUTAGE_SLACK_S * SECOND))
@@ -72,7 +72,7 @@ def excesses(records: list[Record], tables: Any, config: RunConfig) -> list[tupl
     return [
         (start / SECOND, (end - start) / SECOND, bound)
         for start, end, bound, excess in zip(
-            found.start_ns.tolist(), found.end_ns.tolist(), found.bound_s.tolist(), found.excess_s.tolist(), strict=True
+            waits.start_ns.tolist(), waits.end_ns.tolist(), waits.bound_s.tolist(), waits.excess_s.tolist(), strict=True
         )
         if excess > 0 and not any(start < back and end > out for out, back in outages)
     ]
@@ -99,13 +99,13 @@ def after_kills(records: list[Record]) -> dict[str, float]:
         for name, seen in (("others merge", merges), ("victim trains", steps), ("victim is merged", again)):
             if seen:
                 times[name].append((seen[0].time_ns - kill.time_ns) / SECOND)
-    return {name: median(found) for name, found in times.items() if found}
+    return {name: median(samples) for name, samples in times.items() if samples}
 
 
 def shares(tables: Any) -> tuple[float, list[float]]:
     """Participation of the run, and of each learner."""
-    found = participation_of(tables)
-    return float(found.share), np.asarray(found.per_learner).tolist()
+    participation = participation_of(tables)
+    return float(participation.share), np.asarray(participation.per_learner).tolist()
 
 
 class Losses(NamedTuple):

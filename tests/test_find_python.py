@@ -25,16 +25,16 @@ def test_a_shim_that_does_not_run_is_passed_over(tmp_path: Path) -> None:
     for version in ("3.14", "3.13", "3.12", "3.11"):
         command(tmp_path / "shims" / f"python{version}", "echo not for you >&2; exit 127")
     real = command(tmp_path / "real" / f"python{VERSION}", f'exec "{sys.executable}" "$@"')
-    found = find(tmp_path, f"{tmp_path / 'shims'}{os.pathsep}{tmp_path / 'real'}")
-    assert (found.returncode, found.stdout.strip()) == (0, str(real))
+    result = find(tmp_path, f"{tmp_path / 'shims'}{os.pathsep}{tmp_path / 'real'}")
+    assert (result.returncode, result.stdout.strip()) == (0, str(real))
 
 
 def test_an_interpreter_in_pyenvs_own_folder_counts(tmp_path: Path) -> None:
     real = command(tmp_path / f".pyenv/versions/{VERSION}.0/bin/python", f'exec "{sys.executable}" "$@"')
-    found = find(tmp_path, str(tmp_path))
-    assert found.returncode == 0
+    result = find(tmp_path, str(tmp_path))
+    assert result.returncode == 0
     # A machine's own Python in these folders may be newer, and then goes first.
-    assert found.stdout.strip() == str(real) or found.stdout.startswith(("/usr/local/bin/", "/opt/homebrew/bin/"))
+    assert result.stdout.strip() == str(real) or result.stdout.startswith(("/usr/local/bin/", "/opt/homebrew/bin/"))
 
 
 def test_only_the_version_asked_for_is_taken(tmp_path):

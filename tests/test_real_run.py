@@ -52,17 +52,17 @@ def trained(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
     (folder / "faults.toml").write_text(FAULTS)
     sets = ("--set", f"rounds={ROUNDS}", "--set", f"eval_every={ROUNDS}")  # the first and the last loss are looked at
     words = ("--preset", "tiny-4", *sets, "--faults", folder / "faults.toml")
-    found: dict[str, Any] = workbench("train", *words, "--out", folder / "run")
-    print({key: found[key] for key in ("wall_s", "val_loss_last", "goodput", "participation")})
-    return found
+    summary: dict[str, Any] = workbench("train", *words, "--out", folder / "run")
+    print({key: summary[key] for key in ("wall_s", "val_loss_last", "goodput", "participation")})
+    return summary
 
 
 @pytest.mark.timeout(2 * HANG_GUARD_S)
 def test_the_run_learns_and_whoever_was_killed_is_merged_again(trained: dict[str, Any]) -> None:
-    found = bar.look(Path(trained["tape"]))
+    result = bar.look(Path(trained["tape"]))
     assert trained["merges"] == ROUNDS
-    assert found.returned == {1: True, 3: True}
-    assert found.met, found
+    assert result.returned == {1: True, 3: True}
+    assert result.met, result
     assert trained["val_loss_first"] > 5.5
 
 

@@ -188,34 +188,37 @@ def _short_claims(results: Results, rates: Rates) -> Iterator[list[str]]:
     ]
 
 
-def _answer(question: Question, found: xr.Dataset, pictures: Path) -> Iterator[str]:
+def _answer(question: Question, results: xr.Dataset, pictures: Path) -> Iterator[str]:
     """Yield figure, means and comparisons of a question."""
-    if not found["val_loss"].notnull().any():
+    if not results["val_loss"].notnull().any():
         yield "Not measured yet."
         return
-    over = [str(dim) for dim in found["val_loss"].dims if dim not in ("variant", "seed")]
-    conditions = [{over[0]: value} for value in found[over[0]].values.tolist()] if over else [{}]
-    heads = [f"{value} {key}" for one in conditions for key, value in one.items()] or ["loss"]
+    over = [str(dim) for dim in results["val_loss"].dims if dim not in ("variant", "seed")]
+    conditions = [{over[0]: value} for value in results[over[0]].values.tolist()] if over else [{}]
+    heads = [f"{value} {key}" for condition in conditions for key, value in condition.items()] or ["loss"]
     rows = {
-        name: [mean_interval(_known(found["val_loss"].sel(variant=name, **one))) for one in conditions]
-        for name in found["variant"].values.tolist()
+        name: [mean_interval(_known(results["val_loss"].sel(variant=name, **condition))) for condition in conditions]
+        for name in results["variant"].values.tolist()
     }
     file = f"findings-{question.study}.svg"
     (pictures / file).write_text(to_svg(dots(rows, heads, f"validation loss [{question.unit}]")), encoding="utf-8")
     yield f"![Validation loss of each]({pictures.name}/{file})"
-    more = [f"{name} [{unit}]" if (unit := found[name].attrs["units"]) != "1" else name for name in question.more]
+    more = [f"{name} [{unit}]" if (unit := results[name].attrs["units"]) != "1" else name for name in question.more]
     lines = [
         [
             name,
             *(_plus_minus(value) for value in values),
-            *(_short(_known(found[one].sel(variant=name))) for one in question.more),
+            *(_short(_known(results[metric].sel(variant=name))) for metric in question.more),
         ]
         for name, values in rows.items()
     ]
     yield _table([f"loss [{question.unit}]", *(heads if over else ["mean"]), *more], lines)
     yield _table(
         ["comparison", *(heads if over else ["loss"])],
-        [[f"{a} against {b}", *(_verdict(found.sel(one), (a, b)) for one in conditions)] for a, b in question.pairs],
+        [
+            [f"{a} against {b}", *(_verdict(results.sel(condition), (a, b)) for condition in conditions)]
+            for a, b in question.pairs
+        ],
     )
 
 
@@ -223,16 +226,16 @@ def _known(values: xr.DataArray) -> list[float]:
     return [value for value in values.values.ravel().tolist() if value == value]
 
 
-def _verdict(found: xr.Dataset, pair: tuple[str, str]) -> str:
+def _verdict(results: xr.Dataset, pair: tuple[str, str]) -> str:
     """Say which is better, in a few words."""
-    told = verdict(found, "val_loss", between=pair, key="variant")
-    if math.isnan(told.low):
+    comparison = verdict(results, "val_loss", between=pair, key="variant")
+    if math.isnan(comparison.low):
         return "not measured yet"
-    if told.better is None:
-        return f"not shown ({told.low:+.3f} to {told.high:+.3f})"
-    low, high = sorted((abs(told.low), abs(told.high)))
-    word = "better" if told.better == pair[0] else "worse"
-    return f"**{word}** by {abs(told.difference):.3f} ({low:.3f} to {high:.3f})"
+    if comparison.better is None:
+        return f"not shown ({comparison.low:+.3f} to {comparison.high:+.3f})"
+    low, high = sorted((abs(comparison.low), abs(comparison.high)))
+    word = "better" if comparison.better == pair[0] else "worse"
+    return f"**{word}** by {abs(comparison.difference):.3f} ({low:.3f} to {high:.3f})"
 
 
 def _staleness(pictures: Path) -> Iterator[str]:
@@ -261,8 +264,8 @@ def _table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
     return "\n".join(f"| {' | '.join(row)} |" for row in (head, ["---"] * len(head), *rows))
 
 
-def _plus_minus(found: tuple[float, float, float]) -> str:
-    middle, low, _ = found
+def _plus_minus(interval: tuple[float, float, float]) -> str:
+    middle, low, _ = interval
     return "" if middle != middle else f"{middle:.3f}" + (f" ± {middle - low:.3f}" if low == low else "")
 
 
@@ -273,18 +276,18 @@ def _short(values: Sequence[float]) -> str:
 
 def dots(rows: Mapping[str, Sequence[tuple[float, float, float]]], heads: Sequence[str], name: str) -> Picture:
     """Draw a row for each name, and in it a point with its interval for each head."""
-    numbers = [value for found in rows.values() for one in found for value in one if value == value]
+    numbers = [value for intervals in rows.values() for interval in intervals for value in interval if value == value]
     scale = Scale.of(numbers, LEFT, WIDTH - RIGHT)
     height = TOP + ROW * len(rows) + BOTTOM
     shapes = [
         *_ticks(scale, TOP, height - BOTTOM),
         Text((LEFT + WIDTH - RIGHT) / 2, height - 8, name, LIGHT.text, anchor="middle"),
     ]
-    for i, (label, found) in enumerate(rows.items()):
+    for i, (label, intervals) in enumerate(rows.items()):
         y = TOP + ROW * (i + 0.5)
         shapes.append(Text(LEFT - 10, y + 4, label.replace("_", " "), LIGHT.text, anchor="end"))
-        for k, (middle, low, high) in enumerate(found):
-            at = y + 7 * (k - (len(found) - 1) / 2) / max(1, len(found) / 2)
+        for k, (middle, low, high) in enumerate(intervals):
+            at = y + 7 * (k - (len(intervals) - 1) / 2) / max(1, len(intervals) / 2)
             if low == low:
                 shapes.append(Stroke([(scale(low), at), (scale(high), at)], line_colour(LIGHT, k), width=2))
             if middle == middle:

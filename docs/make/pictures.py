@@ -120,9 +120,9 @@ def what_if(page: Any, address: str, runs: Path) -> None:
 def goodput() -> None:
     """Draw the goodput of 1.2 million chips over the number of learners."""
     methods = ["decoupled", "synchronous_diloco"]
-    found = wb.simulate(chips=1_200_000, learners=[1, 2, 4, 8, 16, 32], method=methods, mtbi_years=1, seeds=3)
+    results = wb.simulate(chips=1_200_000, learners=[1, 2, 4, 8, 16, 32], method=methods, mtbi_years=1, seeds=3)
     path = FOLDER / "goodput.svg"
-    path.write_text(goodput_svg(found), encoding="utf-8")
+    path.write_text(goodput_svg(results), encoding="utf-8")
     print(f"{path.relative_to(FOLDER.parents[1])}: {path.stat().st_size / 1000:.0f} kB", flush=True)
 
 

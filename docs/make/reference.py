@@ -42,10 +42,13 @@ def sentence(thing: Any) -> str:
 
 def signature(function: Callable[..., Any], *, method: bool = False) -> str:
     """Return the parameters of a function with their defaults, without types."""
-    found = inspect.signature(function)
-    kept = [one.replace(annotation=one.empty) for one in found.parameters.values()][method:]
-    kept = [one.replace(default=...) if len(repr(one.default)) > DEFAULT_MAX else one for one in kept]
-    return str(found.replace(parameters=kept, return_annotation=inspect.Signature.empty))
+    original = inspect.signature(function)
+    kept = [parameter.replace(annotation=parameter.empty) for parameter in original.parameters.values()][method:]
+    kept = [
+        parameter.replace(default=...) if len(repr(parameter.default)) > DEFAULT_MAX else parameter
+        for parameter in kept
+    ]
+    return str(original.replace(parameters=kept, return_annotation=inspect.Signature.empty))
 
 
 def commands() -> Iterator[str]:
@@ -72,18 +75,18 @@ A key lists its usual value and the allowed ones.
 | kind | does | keys | drawn by `--chaos` |
 |---|---|---|---|"""
     for kind, row in FAULTS.items():
-        keys = "; ".join(f"`{one.key}` {_values(one)}" for one in row.parameters)
+        keys = "; ".join(f"`{parameter.key}` {_values(parameter)}" for parameter in row.parameters)
         yield f"| `{kind}` | {row.does} | {keys} | {'yes' if row.drawn else 'no'} |"
 
 
-def _values(one: Parameter) -> str:
+def _values(parameter: Parameter) -> str:
     """Return the usual value of a fault's parameter, and the others."""
-    if isinstance(one.usual, bool):
-        return str(one.usual).lower()
-    if isinstance(one.usual, str):
-        return f"{one.usual} ({', '.join(PARTS[1:])})"
-    usual = "drawn" if one.usual < one.low else f"{one.usual:g}"
-    return f"{usual} ({one.low:g} to {one.high:g})"
+    if isinstance(parameter.usual, bool):
+        return str(parameter.usual).lower()
+    if isinstance(parameter.usual, str):
+        return f"{parameter.usual} ({', '.join(PARTS[1:])})"
+    usual = "drawn" if parameter.usual < parameter.low else f"{parameter.usual:g}"
+    return f"{usual} ({parameter.low:g} to {parameter.high:g})"
 
 
 def tape() -> Iterator[str]:
@@ -104,10 +107,10 @@ table below is a group. Variables with codes carry their meanings as CF `flag_va
         if group.where != last:
             yield f"\n## {group.where}\n\n| variable | dimensions | type | meaning |\n|---|---|---|---|"
         last = group.where
-        for one in group.variables:
-            dims = f"{group.dim}, {one.axis}" if one.axis else group.dim
-            unit = "" if one.units == "1" else f" [{one.units}]"
-            yield f"| `{one.name}` | {dims} | {one.dtype} | {one.long_name}{unit} |"
+        for variable in group.variables:
+            dims = f"{group.dim}, {variable.axis}" if variable.axis else group.dim
+            unit = "" if variable.units == "1" else f" [{variable.units}]"
+            yield f"| `{variable.name}` | {dims} | {variable.dtype} | {variable.long_name}{unit} |"
 
 
 def tables() -> Iterator[str]:
@@ -122,21 +125,21 @@ def tables() -> Iterator[str]:
         method = getattr(accessor, name)
         if not callable(method):
             continue
-        found = None if _needs_arguments(method) or name in ("weights", "explore") else _result(method)
-        if not isinstance(found, xr.Dataset) or name == "events":
+        result = None if _needs_arguments(method) or name in ("weights", "explore") else _result(method)
+        if not isinstance(result, xr.Dataset) or name == "events":
             rest.append(f"| `{name}{signature(method)}` | {sentence(method)} |")
             continue
         yield f"\n## {name}\n\n{sentence(method)}\n\n| variable | dimensions | meaning |\n|---|---|---|"
-        for label, one in found.variables.items():
-            unit = one.attrs.get("units", "1")
-            meaning = one.attrs.get("long_name", "") + ("" if unit == "1" else f" [{unit}]")
-            yield f"| `{label}` | {', '.join(map(str, one.dims))} | {meaning} |"
+        for label, variable in result.variables.items():
+            unit = variable.attrs.get("units", "1")
+            meaning = variable.attrs.get("long_name", "") + ("" if unit == "1" else f" [{unit}]")
+            yield f"| `{label}` | {', '.join(map(str, variable.dims))} | {meaning} |"
     yield "\n## Questions and single numbers\n\n| method | |\n|---|---|"
     yield from rest
 
 
 def _needs_arguments(method: Callable[..., Any]) -> bool:
-    return any(one.default is one.empty for one in inspect.signature(method).parameters.values())
+    return any(parameter.default is parameter.empty for parameter in inspect.signature(method).parameters.values())
 
 
 def _result(method: Callable[..., Any]) -> Any:
@@ -197,16 +200,23 @@ protocol runs again in virtual time, from the first difference or from the start
 
 
 def _setting(key: str, value: Any) -> str:
-    one = SETTINGS[key]
+    setting = SETTINGS[key]
     default = "none" if value is None else str(value).lower() if isinstance(value, bool) else str(value)
-    meaning = one.help
+    meaning = setting.help
     if key in ALIASES:
         meaning += "; alias " + ", ".join(f"`{alias}`" for alias in ALIASES[key])
-    if one.acts_with:
-        other, *acting = one.acts_with
+    if setting.acts_with:
+        other, *acting = setting.acts_with
         acting = ["none" if value is None else value for value in acting]
         meaning += f"; only with {other} = {' or '.join(acting)}" if acting else f"; only with {other} above 0"
-    cells = [f"`{key}`", f"`{default}`" if default else "", allowed(key), meaning, LIVE[one.live], WHAT_IF[one.what_if]]
+    cells = [
+        f"`{key}`",
+        f"`{default}`" if default else "",
+        allowed(key),
+        meaning,
+        LIVE[setting.live],
+        WHAT_IF[setting.what_if],
+    ]
     return f"| {' | '.join(cells)} |".replace("\n", " ")
 
 

@@ -135,8 +135,8 @@ class Results:
     def __init__(self, path: Path = RESULTS) -> None:
         self.path = path
         self.settings = words(RunConfig(), load(**SMALL))
-        found = json.loads(path.read_text(encoding="utf-8")) if path.exists() else {}
-        rows = found["runs"] if found.get("settings") == self.settings else []
+        stored = json.loads(path.read_text(encoding="utf-8")) if path.exists() else {}
+        rows = stored["runs"] if stored.get("settings") == self.settings else []
         self.runs: dict[Key, dict[str, Any]] = {
             (row.pop("settings"), row.pop("chaos", ""), row.pop("seed")): row for row in rows
         }
@@ -145,10 +145,10 @@ class Results:
         """Return the numbers of a run, None if it has not been made."""
         return self.runs.get(key_of(cell))
 
-    def keep(self, cell: Cell, found: dict[str, Any]) -> None:
+    def keep(self, cell: Cell, metrics: dict[str, Any]) -> None:
         """Add a run to the file."""
         self.runs[key_of(cell)] = {
-            name: round(value, 5) if isinstance(value, float) else value for name, value in found.items()
+            name: round(value, 5) if isinstance(value, float) else value for name, value in metrics.items()
         }
         self.write()
 
@@ -166,8 +166,8 @@ class Results:
 
 def words(usual: RunConfig, config: RunConfig) -> str:
     """Return the settings that differ, as ``--set`` takes them."""
-    found = {key: value for key, (_, value) in diff(usual, config).items() if key != "seed"}
-    return " ".join(f"{key}={_word(value)}" for key, value in found.items())
+    changed = {key: value for key, (_, value) in diff(usual, config).items() if key != "seed"}
+    return " ".join(f"{key}={_word(value)}" for key, value in changed.items())
 
 
 def _word(value: Any) -> str:
@@ -182,12 +182,12 @@ def key_of(cell: Cell) -> Key:
 def cells_in(study: Study, rates: Rates, seeds: Sequence[int]) -> list[Cell]:
     """Return the runs of a study, the first seed of all before the second; their first place is the variant's."""
     axes = [axis_of(key, values) for key, values in study.over.items()]
-    found = []
+    cells = []
     for i, (label, variant) in enumerate(study.variants.items()):
         base = load(**SMALL).set(asked({**variant.settings, **rates.get(variant.rates, {})}))
         for cell in cells_of(base, {}, axes, seeds):
-            found.append(Cell((i, *cell.place), f"{label}, {cell.name}", cell.config, variant.chaos))
-    return sorted(found, key=lambda cell: cell.place[-1])
+            cells.append(Cell((i, *cell.place), f"{label}, {cell.name}", cell.config, variant.chaos))
+    return sorted(cells, key=lambda cell: cell.place[-1])
 
 
 def table_of(study: Study, rates: Rates, seeds: Sequence[int], results: Results) -> xr.Dataset:

@@ -46,8 +46,8 @@ def delta_of(rule: str, v: ArrayLike, w: ArrayLike) -> np.ndarray:
         return combine(rule, v, w)[0]
     shares = shares_of(np.asarray(w, np.float64)).astype(np.float32)
     with flush_to_zero(), np.errstate(all="ignore"):
-        found: np.ndarray = function_of("aggregators", Part(rule, {}))(np.array(v, np.float32), shares, None)
-    return found
+        delta: np.ndarray = function_of("aggregators", Part(rule, {}))(np.array(v, np.float32), shares, None)
+    return delta
 
 
 def syncer(

@@ -104,9 +104,9 @@ def test_oracle_against_compiled_form(rule: str, learners: int, size: int) -> No
 @pytest.mark.parametrize("seed", range(4))
 def test_no_point_is_nearer_to_all_than_the_geometric_median(seed: int) -> None:
     v = random_differences(seed, 3 + 2 * seed, 6)
-    found = delta_of("geometric_median", v, np.ones(len(v)))
+    median = delta_of("geometric_median", v, np.ones(len(v)))
     best = optimize.minimize(lambda z: oracle.distances(v, z), v.mean(0), method="Powell", tol=1e-9)
-    assert oracle.distances(v, found) <= best.fun * (1 + 1e-6)
+    assert oracle.distances(v, median) <= best.fun * (1 + 1e-6)
 
 
 @pytest.mark.parametrize("rule", COMPILED)
@@ -143,8 +143,8 @@ def cancelled(v: np.ndarray, w: Any) -> bool:
 def test_order_of_learners_matters_in_rounding_only(rule: str) -> None:
     v, w = random_differences(5, 7, 700), np.arange(1.0, 8.0)
     order = np.random.default_rng(1).permutation(7)
-    one, other = delta_of(rule, v, w), delta_of(rule, v[order], w[order])
-    assert oracle.ulps(one, other, np.abs(one).max()) <= 4
+    delta, other = delta_of(rule, v, w), delta_of(rule, v[order], w[order])
+    assert oracle.ulps(delta, other, np.abs(delta).max()) <= 4
 
 
 @pytest.mark.parametrize("rule", RULES)

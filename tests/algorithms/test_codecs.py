@@ -150,11 +150,11 @@ def test_whole_steps_are_off_by_half_a_step_at_most(codec: str, steps: int, v: A
 @given(v=SMALL)
 def test_signs_have_a_shorter_error_than_nothing_and_two_bits_than_one(v: Any) -> None:
     zero = np.zeros(30, np.float32)
-    one, two = (
+    one_bit, two = (
         np.linalg.norm(v + decode(0, encode(0, -v, zero, codec), zero, codec)) for codec in ("one_bit", "two_bit")
     )
     norm = np.linalg.norm(v.astype(np.float64))
-    assert two <= one + 1e-6 * norm and one <= norm * (1 - 1 / 30) ** 0.5 + 1e-6 * norm
+    assert two <= one_bit + 1e-6 * norm and one_bit <= norm * (1 - 1 / 30) ** 0.5 + 1e-6 * norm
 
 
 def whole(*, times: int = 2) -> Any:
@@ -195,11 +195,11 @@ def raising(*, at: int = 9) -> Any:
 
 
 @pytest.mark.parametrize(
-    ("own", "said"),
+    ("own", "message"),
     [(too_long, "returned 800 bytes for 40 parameters; its bound is 224"), (too_short, "shape"), (raising, "line")],
 )
-def test_a_codec_that_fails_is_named(own: Any, said: str) -> None:
-    with pytest.raises(RuleFailed, match=f"{own.__name__}.*{said}"):
+def test_a_codec_that_fails_is_named(own: Any, message: str) -> None:
+    with pytest.raises(RuleFailed, match=f"{own.__name__}.*{message}"):
         encode(0, np.ones(40, np.float32), np.zeros(40, np.float32), str(own_part(own)))
 
 

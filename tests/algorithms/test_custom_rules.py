@@ -88,7 +88,7 @@ def test_a_rule_remembers() -> None:
 
 
 @pytest.mark.parametrize(
-    ("rule", "line", "said"),
+    ("rule", "line", "message"),
     [
         (raises, 2, "IndexError"),
         (short, 0, r"shape \(2,\); expected \(4,\)"),
@@ -100,9 +100,9 @@ def test_a_rule_remembers() -> None:
         (odd_state, 0, "its state holds a object"),
     ],
 )
-def test_a_failure_names_rule_line_and_reason(rule: Any, line: int, said: str) -> None:
+def test_a_failure_names_rule_line_and_reason(rule: Any, line: int, message: str) -> None:
     where = rule.__code__.co_firstlineno + line
-    with pytest.raises(RuleFailed, match=f"{rule.__name__}, line {where}: .*{said}"):
+    with pytest.raises(RuleFailed, match=f"{rule.__name__}, line {where}: .*{message}"):
         apply_rule(own_part(rule), V, W, b"")
 
 
@@ -187,11 +187,11 @@ def test_an_outer_optimizer_of_ones_own_steps_as_the_engines(own: Any) -> None:
 
 
 def test_an_optimizer_with_a_state_of_several_arrays_repeats() -> None:
-    part, theta, found = own_part(adam), V[0], []
+    part, theta, results = own_part(adam), V[0], []
     for _ in range(2):
         first, memory = apply_outer(part, theta, V[1], b"")
-        found.append(apply_outer(part, first, V[2], memory))
-    assert found[0][1] == found[1][1] and np.array_equal(found[0][0], found[1][0])
+        results.append(apply_outer(part, first, V[2], memory))
+    assert results[0][1] == results[1][1] and np.array_equal(results[0][0], results[1][0])
     assert np.allclose(first, theta - 0.5 * np.sign(V[1]), atol=1e-5)
 
 
@@ -203,8 +203,8 @@ def test_memories_are_told_apart() -> None:
 def test_what_an_optimizer_and_a_weight_may_not_be() -> None:
     with pytest.raises(RuleFailed, match=r"stops, line .*4 values that are not finite"):
         apply_outer(own_part(stops), V[0], V[1], b"")
-    for rule, said in ((below, "below, line .*returned -1"), (by_age, "by_age, line .*ZeroDivisionError")):
-        with pytest.raises(RuleFailed, match=said):
+    for rule, message in ((below, "below, line .*returned -1"), (by_age, "by_age, line .*ZeroDivisionError")):
+        with pytest.raises(RuleFailed, match=message):
             weight_rule(str(own_part(rule)))(3, 30, 0)
     with pytest.raises(ConfigError, match=r"write def weighs\(steps, tokens, age"):
         RunConfig().set(weights=weighs)

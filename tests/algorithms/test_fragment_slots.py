@@ -112,10 +112,10 @@ def test_blank_slots_have_the_shapes_of_those_in_memory(tmp_path: Path) -> None:
 def test_what_a_killed_process_committed_is_there(tmp_path: Path) -> None:
     ended = subprocess.run([sys.executable, "-c", WRITE_AND_DIE, str(tmp_path / "c")], check=False)
     assert ended.returncode == -signal.SIGKILL
-    found = mapped_slots(tmp_path / "c", SIZES, 2, 1)
-    assert found[1].find(7) == 1
-    assert (found[1].theta == [[0] * 17, [3] * 17]).all() and (found[1].outer[1] == 4).all()
-    assert not found[0].theta.any() and not found[2].outer.any()
+    slots = mapped_slots(tmp_path / "c", SIZES, 2, 1)
+    assert slots[1].find(7) == 1
+    assert (slots[1].theta == [[0] * 17, [3] * 17]).all() and (slots[1].outer[1] == 4).all()
+    assert not slots[0].theta.any() and not slots[2].outer.any()
 
 
 def test_a_reader_sees_the_writer_and_cannot_write(tmp_path: Path) -> None:

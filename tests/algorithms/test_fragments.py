@@ -154,8 +154,8 @@ def test_each_fragment_is_due_once_in_any_period(size: tuple[int, int], start: i
 def test_next_due_is_the_first_step_after(size: tuple[int, int], step: int) -> None:
     fragments, period = size
     places = offsets(fragments, period)
-    found = next_due(step, places, period)
-    assert found == next(t for t in range(step + 1, step + period + 1) if due_fragment(t, places, period) >= 0)
+    due_step = next_due(step, places, period)
+    assert due_step == next(t for t in range(step + 1, step + period + 1) if due_fragment(t, places, period) >= 0)
 
 
 def test_one_fragment_a_step_when_there_are_as_many_as_steps() -> None:

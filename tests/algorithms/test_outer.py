@@ -46,12 +46,12 @@ def stepped(value: str, turns: int) -> list[np.ndarray]:
 
 def test_delayed_nesterov_is_nesterov_at_every_merge_and_follows_the_published_recursion() -> None:
     theta, state = np.zeros(40), None
-    for turn, found in enumerate(stepped("delayed_nesterov(every=1, rate=0.7, momentum=0.9)", 5)):
+    for turn, actual in enumerate(stepped("delayed_nesterov(every=1, rate=0.7, momentum=0.9)", 5)):
         delta = np.random.default_rng(turn).standard_normal(40)
         theta, state = step("nesterov", theta, delta, state, 0.7, 0.9)
-        assert np.allclose(found, theta, atol=1e-5)
+        assert np.allclose(actual, theta, atol=1e-5)
     b, total, theta, n, c, eta, mu = 0.0, 0.0, np.zeros(40), 3, 0.2, 0.7, 0.9
-    for turn, found in enumerate(stepped("delayed_nesterov(every=3, spread=0.2, rate=0.7, momentum=0.9)", 7)):
+    for turn, actual in enumerate(stepped("delayed_nesterov(every=3, spread=0.2, rate=0.7, momentum=0.9)", 7)):
         g = np.random.default_rng(turn).standard_normal(40)
         total = total + g
         if (turn + 1) % n:
@@ -59,7 +59,7 @@ def test_delayed_nesterov_is_nesterov_at_every_merge_and_follows_the_published_r
         else:
             b, total = mu * b + total / n, 0.0
             theta = theta - eta * ((1 - c * n + c) * mu * b + g / n)
-        assert np.allclose(found, theta, atol=1e-5)
+        assert np.allclose(actual, theta, atol=1e-5)
 
 
 @pytest.mark.parametrize(
@@ -73,14 +73,14 @@ def test_delayed_nesterov_is_nesterov_at_every_merge_and_follows_the_published_r
 def test_an_optimizer_of_optax_by_name(value: str, same: Any) -> None:
     theta = np.zeros(40, np.float32)
     state = same.init(theta)
-    for turn, found in enumerate(stepped(value, 3)):
+    for turn, actual in enumerate(stepped(value, 3)):
         updates, state = same.update(np.random.default_rng(turn).standard_normal(40).astype(np.float32), state, theta)
         theta = theta + np.asarray(updates)
-        assert np.allclose(found, theta, atol=1e-6)
+        assert np.allclose(actual, theta, atol=1e-6)
 
 
 @pytest.mark.parametrize(
-    ("value", "said"),
+    ("value", "message"),
     [
         ("optax(name='nadir')", "'nadir' is not a function of optax"),
         ("optax(more='speed=3')", "unexpected keyword argument 'speed'"),
@@ -88,8 +88,8 @@ def test_an_optimizer_of_optax_by_name(value: str, same: Any) -> None:
         ("delayed_nesterov(every=0)", "every from 1"),
     ],
 )
-def test_an_optimizer_that_cannot_step_is_refused_before_a_run(value: str, said: str) -> None:
-    with pytest.raises(ConfigError, match=said):
+def test_an_optimizer_that_cannot_step_is_refused_before_a_run(value: str, message: str) -> None:
+    with pytest.raises(ConfigError, match=message):
         load_parts({"outer": value})
 
 

@@ -92,8 +92,8 @@ def test_the_resultant_of_a_fragment_notices_a_large_tensor_that_cancels_and_not
     for scale, bounds in ((1.0, (0, 2e-4)), (1e-4, (0.99, 1.0))):
         cancelling = [np.concatenate([v, scale * v]), np.concatenate([v, scale * (-v + np.float32(1e-4) * v[::-1])])]
         arithmetic = SyncerArithmetic(fragment(specs, 1, "balanced"), [np.zeros(400, np.float32)])
-        found = advance(arithmetic, 0, cancelling).resultant
-        assert found is not None and bounds[0] < found <= bounds[1]
+        resultant = advance(arithmetic, 0, cancelling).resultant
+        assert resultant is not None and bounds[0] < resultant <= bounds[1]
         assert advance(arithmetic, 0, cancelling, settings=PLAIN).resultant is None
 
 

@@ -31,9 +31,9 @@ def test_weights_are_zero_exactly_without_work(rule: str, steps: int, tokens: in
 @given(batch=st.integers(1, 10**6), steps=st.integers(1, 10**4), factor=st.integers(1, 100))
 def test_default_is_linear_in_steps_and_quadratic_in_batch(batch: int, steps: int, factor: int) -> None:
     rule = WEIGHTS["tokens2_per_step"]
-    one = rule(steps, steps * batch, 0)
-    assert rule(factor * steps, factor * steps * batch, 0) == pytest.approx(factor * one)
-    assert rule(steps, steps * batch * factor, 0) == pytest.approx(factor**2 * one)
+    weight = rule(steps, steps * batch, 0)
+    assert rule(factor * steps, factor * steps * batch, 0) == pytest.approx(factor * weight)
+    assert rule(steps, steps * batch * factor, 0) == pytest.approx(factor**2 * weight)
 
 
 def test_uniform_counts_heads_and_tokens_counts_tokens() -> None:

@@ -43,19 +43,19 @@ def test_every_accessor_gives_the_same_from_tape_and_tables(tape: xr.DataTree) -
     }  # fmt: skip
     assert tables_of(tape).sizes == [2, 4, 6]
     for name, function in ACCESSORS.items():
-        found, wanted = getattr(tape.wb, name)(), function(made, **given.get(name, {}))
+        actual, wanted = getattr(tape.wb, name)(), function(made, **given.get(name, {}))
         if name in ("behind", "ledger", "merged_share", "token_fates", "token_fates_by_round", "tokens_by_reason"):
-            assert type(found) is type(wanted)  # tables alone do not know the sizes
+            assert type(actual) is type(wanted)  # tables alone do not know the sizes
         elif isinstance(wanted, xr.Dataset | xr.DataArray):
-            xr.testing.assert_equal(found, wanted)
+            xr.testing.assert_equal(actual, wanted)
         else:
-            assert found == wanted
+            assert actual == wanted
 
 
 def test_datasets_carry_units_and_names(tape: xr.DataTree) -> None:
     for name in ACCESSORS:
-        found = getattr(tape.wb, name)()
-        for variable in found.data_vars.values() if isinstance(found, xr.Dataset) else ():
+        result = getattr(tape.wb, name)()
+        for variable in result.data_vars.values() if isinstance(result, xr.Dataset) else ():
             assert variable.attrs["units"] and variable.attrs["long_name"], (name, variable.name)
     goodput = tape.wb.goodput()
     assert float(goodput["goodput"] + goodput["badput"].sum()) == pytest.approx(1.0)
@@ -63,26 +63,26 @@ def test_datasets_carry_units_and_names(tape: xr.DataTree) -> None:
 
 
 def test_summary_has_the_keys_of_train(tape: xr.DataTree) -> None:
-    found = summary(tape)
-    assert list(found) == [
+    metrics = summary(tape)
+    assert list(metrics) == [
         "rounds", "merges", "tokens_processed", "tokens_merged", "tokens_overwritten", "tokens_not_merged",
         "tokens_blended", "tokens_lost", "tokens_rolled_back", "tokens_local", "epochs",
         "val_loss_first", "val_loss_last",
         "merged_share", "goodput", "participation_of_possible", "uptime", "merge_availability", "participation",
         "time_s",
     ]  # fmt: skip
-    assert found["merges"] == CONFIG.rounds and found["rounds"] >= CONFIG.rounds
-    parts = sum(v for k, v in found.items() if k.startswith("tokens_") and k != "tokens_processed")
-    assert parts == pytest.approx(found["tokens_processed"])
-    assert 0.5 < found["goodput"] < 1 and found["uptime"] > 0.9 and 0.5 < found["participation"] <= 1
-    assert found["merged_share"] == found["tokens_merged"] / found["tokens_processed"]
-    assert found["val_loss_first"] == 5.5 and found["val_loss_last"] == 2.5
+    assert metrics["merges"] == CONFIG.rounds and metrics["rounds"] >= CONFIG.rounds
+    parts = sum(v for k, v in metrics.items() if k.startswith("tokens_") and k != "tokens_processed")
+    assert parts == pytest.approx(metrics["tokens_processed"])
+    assert 0.5 < metrics["goodput"] < 1 and metrics["uptime"] > 0.9 and 0.5 < metrics["participation"] <= 1
+    assert metrics["merged_share"] == metrics["tokens_merged"] / metrics["tokens_processed"]
+    assert metrics["val_loss_first"] == 5.5 and metrics["val_loss_last"] == 2.5
 
 
 def test_summary_of_nothing_is_none() -> None:
-    found = summary(tables_of_records([]))
-    assert found["goodput"] is None and found["participation"] is None and found["val_loss_last"] is None
-    assert found["merges"] == 0 and found["tokens_processed"] == 0
+    metrics = summary(tables_of_records([]))
+    assert metrics["goodput"] is None and metrics["participation"] is None and metrics["val_loss_last"] is None
+    assert metrics["merges"] == 0 and metrics["tokens_processed"] == 0
 
 
 def test_a_tape_without_a_manifest_has_no_sizes() -> None:
@@ -100,5 +100,7 @@ def test_what_a_tape_is_asked_wrongly_is_one_line_that_says_what_it_takes(tape: 
     with pytest.raises(TypeError, match=r"it takes \(bins=60\)$"):
         tape.wb.goodput_over_time(parts=3)
     names = dir(tape.wb)
-    assert {"why", "at", "events", "staleness", "closed"} <= set(names) and all(hasattr(tape.wb, one) for one in names)
+    assert {"why", "at", "events", "staleness", "closed"} <= set(names) and all(
+        hasattr(tape.wb, name) for name in names
+    )
     assert not {"records", "inputs", "kept", "words", "arrows"} & set(names)

@@ -53,18 +53,18 @@ def start(*more: Record) -> list[Record]:
 
 
 def test_a_gap_begins_when_enough_learners_have_reached_the_round() -> None:
-    found = gaps(tables_of_records(start(), PLAIN))
-    assert found.start_ns.tolist() == [3 * SECOND, 15 * SECOND] and found.end_ns.tolist() == [15 * SECOND, 20 * SECOND]
-    assert found.bound_s.tolist() == pytest.approx([(2 + 1 + 2) * 1.0 + 0.25 + 0.5] * 2)
-    assert found.excess_s.tolist() == pytest.approx([12 - 5.75, 0])
-    assert found.merge_availability == pytest.approx(1 - 6.25 / 20)
+    waits = gaps(tables_of_records(start(), PLAIN))
+    assert waits.start_ns.tolist() == [3 * SECOND, 15 * SECOND] and waits.end_ns.tolist() == [15 * SECOND, 20 * SECOND]
+    assert waits.bound_s.tolist() == pytest.approx([(2 + 1 + 2) * 1.0 + 0.25 + 0.5] * 2)
+    assert waits.excess_s.tolist() == pytest.approx([12 - 5.75, 0])
+    assert waits.merge_availability == pytest.approx(1 - 6.25 / 20)
 
 
 def test_it_is_interrupted_while_too_few_are_connected_and_there_is_no_bound_for_all() -> None:
     gone = rec(Kind.LEARNER_LOST, 5, peer=process_of(1), reason="heartbeat")
-    found = gaps(tables_of_records(start(gone, joined(1, 8, reason="rejoin")), PLAIN))
-    assert found.start_ns.tolist() == [3 * SECOND, 8 * SECOND, 15 * SECOND]
-    assert found.end_ns.tolist()[:2] == [5 * SECOND, 15 * SECOND]
+    waits = gaps(tables_of_records(start(gone, joined(1, 8, reason="rejoin")), PLAIN))
+    assert waits.start_ns.tolist() == [3 * SECOND, 8 * SECOND, 15 * SECOND]
+    assert waits.end_ns.tolist()[:2] == [5 * SECOND, 15 * SECOND]
     assert gaps(tables_of_records(start(), PLAIN.set(grace="all"))).merge_availability == 1.0
 
 
@@ -73,8 +73,12 @@ def test_a_quarantined_learner_and_a_changed_quorum_count() -> None:
         Kind.SETTING_CHANGED, 5, SYNCER, peer=process_of(1), detail={"values": {"quarantined": True}, "who": "test"}
     )
     assert gaps(tables_of_records(start(out), PLAIN)).end_ns.tolist() == [5 * SECOND]
-    one = rec(Kind.SETTING_CHANGED, 7, SYNCER, setting=1, detail={"values": {"quorum": 1}, "who": "test"})
-    assert gaps(tables_of_records(start(out, one), PLAIN)).start_ns.tolist() == [3 * SECOND, 7 * SECOND, 15 * SECOND]
+    new_quorum = rec(Kind.SETTING_CHANGED, 7, SYNCER, setting=1, detail={"values": {"quorum": 1}, "who": "test"})
+    assert gaps(tables_of_records(start(out, new_quorum), PLAIN)).start_ns.tolist() == [
+        3 * SECOND,
+        7 * SECOND,
+        15 * SECOND,
+    ]
 
 
 def test_from_a_fault_on_the_steps_before_it_count() -> None:
@@ -84,16 +88,16 @@ def test_from_a_fault_on_the_steps_before_it_count() -> None:
     records = sorted([*records, ended(30)], key=lambda record: record.time_ns)
     assert gaps(tables_of_records(records, PLAIN)).bound_s.tolist() == pytest.approx([5 * 4 + 0.75])
     records.insert(0, fault(0, 3.5, "slow", 29))
-    found = gaps(tables_of_records(records, PLAIN))
-    assert found.start_ns.tolist() == [11 * SECOND] and found.bound_s.tolist() == pytest.approx([5.75])
+    waits = gaps(tables_of_records(records, PLAIN))
+    assert waits.start_ns.tolist() == [11 * SECOND] and waits.bound_s.tolist() == pytest.approx([5.75])
 
 
 def test_a_run_in_virtual_time_keeps_the_bound_until_its_syncer_is_dead() -> None:
     assert gaps(tables_of_records(simulated(), CONFIG)).merge_availability == 1.0
-    found = gaps(tables_of_records(simulated((*FAULTS, Fault("kill_syncer", 4 * SECOND, for_ns=8 * SECOND))), CONFIG))
-    excess = found.excess_s[found.excess_s > 0]
+    waits = gaps(tables_of_records(simulated((*FAULTS, Fault("kill_syncer", 4 * SECOND, for_ns=8 * SECOND))), CONFIG))
+    excess = waits.excess_s[waits.excess_s > 0]
     assert len(excess) == 1 and 5 < excess[0] < 8
-    assert found.merge_availability == pytest.approx(1 - excess[0] / (found.span_ns * 1e-9))
+    assert waits.merge_availability == pytest.approx(1 - excess[0] / (waits.span_ns * 1e-9))
 
 
 def test_nothing_to_wait_for() -> None:

@@ -12,11 +12,11 @@ def test_who_dropped_out_is_named_once_with_the_first_reason() -> None:
         lost(1, 5.0, "heartbeat"), joined(1, 6.0, 2), lost(1, 7.0, "exit"),
         lost(3, 8.0, "removed"), lost(0, 20.0, "ended"), lost(2, 20.0, "ended"), ended(20.0),
     ]  # fmt: skip
-    found = dropouts(tables_of_records(records), 5)
-    assert [(one["learner"], one["time_s"], one["reason"]) for one in found] == [
+    rows = dropouts(tables_of_records(records), 5)
+    assert [(row["learner"], row["time_s"], row["reason"]) for row in rows] == [
         ("L1", 4.0, "heartbeat"), ("L4", None, "never joined"),
     ]  # fmt: skip
-    assert dropouts_text(found) == "dropped out: L1 at 4.0 s (heartbeat), L4 never joined"
+    assert dropouts_text(rows) == "dropped out: L1 at 4.0 s (heartbeat), L4 never joined"
 
 
 def test_a_run_that_kept_everybody_has_none() -> None:

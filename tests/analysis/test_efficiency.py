@@ -18,7 +18,7 @@ from workbench.protocol.records import Kind, Record
 
 def test_efficiency_against_a_walk_over_the_records() -> None:
     records = with_evals(simulated())
-    found = efficiency(tables_of_records(records))
+    curve = efficiency(tables_of_records(records))
     processed, merges, opened, spent = 0, 0, set[int](), {0: (0, 0)}
     for record in records:
         processed += record.tokens if record.kind == Kind.STEP_ENDED else 0
@@ -27,10 +27,10 @@ def test_efficiency_against_a_walk_over_the_records() -> None:
         if record.kind == Kind.MERGED:
             merges += 1
             spent[merges] = processed, len(opened)
-    assert found["merges"].values.tolist() == [0, 60] and found["loss"].values.tolist() == [5.5, 2.5]
-    assert found["tokens_processed"].values.tolist() == [0, spent[60][0]]
-    assert found["rounds"].values.tolist() == [0, spent[60][1]]
-    assert found["tokens_merged"].values.tolist() == [0, 6000]
+    assert curve["merges"].values.tolist() == [0, 60] and curve["loss"].values.tolist() == [5.5, 2.5]
+    assert curve["tokens_processed"].values.tolist() == [0, spent[60][0]]
+    assert curve["rounds"].values.tolist() == [0, spent[60][1]]
+    assert curve["tokens_merged"].values.tolist() == [0, 6000]
     part = math.log(5.5 / 4.0) / math.log(5.5 / 2.5)
     took = tokens_to(tables_of_records(records), 4.0)
     assert took == pytest.approx(part * spent[60][0]) and (took.after, took.by) == (0, spent[60][0])
@@ -44,13 +44,13 @@ def test_behind_a_loss_that_is_not_finite_there_is_no_line() -> None:
 
 
 def test_fates_over_time_are_the_ledger_s_and_add_up() -> None:
-    found = token_fates(tables_of_records(ledger_vector()))
+    fates = token_fates(tables_of_records(ledger_vector()))
     first, last = (
-        {f: t for f, t in zip(found["fate"].values.tolist(), row, strict=True) if t} for row in found["tokens"].values
+        {f: t for f, t in zip(fates["fate"].values.tolist(), row, strict=True) if t} for row in fates["tokens"].values
     )
-    assert first == {"merged": 150, "local": 150} and found["processed"].values.tolist() == [300, 600]
+    assert first == {"merged": 150, "local": 150} and fates["processed"].values.tolist() == [300, 600]
     assert last == {"merged": 150, "overwritten": 50, "not_merged": 250, "local": 150}
-    assert found["time_s"].values.tolist() == [3, 6]
+    assert fates["time_s"].values.tolist() == [3, 6]
     whole = token_fates(tables_of_records(simulated()))
     assert np.allclose(whole["tokens"].sum("fate"), whole["processed"]) and whole.sizes["merge"] == 60
     assert (np.diff(whole["tokens"].sel(fate="merged")) > 0).all() and np.allclose(whole["share"].sum("fate"), 1)
@@ -93,21 +93,21 @@ def test_ratio_between_runs_over_seeds(tmp_path: Path) -> None:
         for seed, last in enumerate((2.0, 2.1, 2.3)):
             sides[side].append(tmp_path / f"{side}{seed}")
             taped(sides[side][-1], with_loss(last + shift), CONFIG.set(seed=seed))
-    found = efficiency_ratio(sides["a"], list(reversed(sides["b"])), 4.0, "merges")
+    ratio = efficiency_ratio(sides["a"], list(reversed(sides["b"])), 4.0, "merges")
     wanted = [
         [60 * math.log(5.5 / 4) / math.log(5.5 / (last + shift)) for last in (2.0, 2.1, 2.3)] for shift in (1.0, 0.0)
     ]
-    assert found.a == pytest.approx(wanted[0]) and found.b == pytest.approx(wanted[1])
-    assert found.method == "paired t" and found.low < found.ratio < found.high and found.unreached == (0, 0)
-    assert found.ratio == pytest.approx(math.exp(np.log(wanted[0]).mean() - np.log(wanted[1]).mean()))
-    assert (found.least, found.most) == (0, math.inf), "one evaluation at the start and one at the end tell nothing"
-    assert found.to_json()["brackets_a"] == [[0, 60]] * 3
+    assert ratio.a == pytest.approx(wanted[0]) and ratio.b == pytest.approx(wanted[1])
+    assert ratio.method == "paired t" and ratio.low < ratio.ratio < ratio.high and ratio.unreached == (0, 0)
+    assert ratio.ratio == pytest.approx(math.exp(np.log(wanted[0]).mean() - np.log(wanted[1]).mean()))
+    assert (ratio.least, ratio.most) == (0, math.inf), "one evaluation at the start and one at the end tell nothing"
+    assert ratio.to_json()["brackets_a"] == [[0, 60]] * 3
     other = efficiency_ratio(sides["a"][:2], sides["b"], 4.0, "merges")
     assert other.method == "Welch t" and other.to_json()["n_a"] == 2
     none = efficiency_ratio(sides["a"], sides["b"][0], 2.5)
     assert math.isnan(none.ratio) and none.unreached == (3, 0) and none.method == "none"
     assert none.unreached_runs == tuple(map(str, sides["a"])) == tuple(none.to_json()["unreached_runs"])
-    assert found.unreached_runs == ()
+    assert ratio.unreached_runs == ()
     with pytest.raises(ConfigError, match="level = 95"):
         efficiency_ratio(sides["a"], sides["b"], 4.0, level=95)
     with pytest.raises(ConfigError, match=r"'tokens'.*tokens_processed"):

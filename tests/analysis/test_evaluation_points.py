@@ -32,19 +32,21 @@ def runs(tmp_path_factory: pytest.TempPathFactory) -> list[Path]:
 def test_runs_that_differ_in_eval_every_alone_are_not_shown_apart(runs: list[Path]) -> None:
     fine = wb.open_tape(runs[0]).wb.efficiency()
     target = float(fine["loss"][12])
-    found = wb.compare(*runs[:2], axis="merges", reach=[target])
-    assert found.settings == {"eval_every": [1, 20]} and np.array_equal(found.curves["loss"][0], fine["loss"])
-    assert (found.curves["difference"] == 0).all() and (found.curves["least"] == found.curves["most"]).all()
-    one, other = found.reached[0]["brackets"]["merges"]
-    assert one == other and one[1] - one[0] == 1
+    comparison = wb.compare(*runs[:2], axis="merges", reach=[target])
+    assert comparison.settings == {"eval_every": [1, 20]} and np.array_equal(comparison.curves["loss"][0], fine["loss"])
+    assert (comparison.curves["difference"] == 0).all() and (
+        comparison.curves["least"] == comparison.curves["most"]
+    ).all()
+    bracket, other = comparison.reached[0]["brackets"]["merges"]
+    assert bracket == other and bracket[1] - bracket[0] == 1
     ratio = wb.efficiency_ratio(runs[0], runs[1], target)
     assert ratio.ratio == 1 and ratio.a == ratio.b
 
 
 def test_another_method_shares_no_evaluation_behind_the_first_merge_that_differs(runs: list[Path]) -> None:
-    found = wb.compare(runs[0], runs[2], axis="merges")
-    least, most = found.curves["least"][1].values, found.curves["most"][1].values
-    measured = found.curves["merges"].values[least == most].tolist()
+    comparison = wb.compare(runs[0], runs[2], axis="merges")
+    least, most = comparison.curves["least"][1].values, comparison.curves["most"][1].values
+    measured = comparison.curves["merges"].values[least == most].tolist()
     assert {0, 20, 40} <= set(measured) and len(measured) < 10
 
 
@@ -55,11 +57,11 @@ def test_missing_points_are_computed_afterwards_and_seen_by_every_reader(
     before = {path: path.read_bytes() for path in run.rglob("*") if path.is_file()}
     fine = wb.open_tape(runs[0]).wb.efficiency()
     target = float(fine["loss"][12])
-    found = wb.evaluate(run, [3, -1], reach=[target])
-    merges = found["merges"].values
+    curve = wb.evaluate(run, [3, -1], reach=[target])
+    merges = curve["merges"].values
     assert {0, 3, 20, 40} < set(merges.tolist()) and len(merges) < 12
     for name in fine:
-        assert np.array_equal(found[name], fine[name][merges]), f"{name} is that of the run that was evaluated there"
+        assert np.array_equal(curve[name], fine[name][merges]), f"{name} is that of the run that was evaluated there"
     tape = wb.open_tape(run)
     took = tape.wb.tokens_to(target, "merges")
     assert took.by - took.after == 1 and took == wb.open_tape(runs[0]).wb.tokens_to(target, "merges")
@@ -76,6 +78,6 @@ def test_a_run_is_measured_again_on_the_validation_set_of_another(runs: list[Pat
     apart = wb.compare(runs[1], small)
     assert apart.yardsticks[0]["digest"] != apart.yardsticks[1]["digest"]
     wb.evaluate(small, like=runs[1])
-    found = wb.compare(runs[1], small)
-    assert found.yardsticks[0] == found.yardsticks[1] and found.differences["val_loss_last"] == [0, 0]
+    comparison = wb.compare(runs[1], small)
+    assert comparison.yardsticks[0] == comparison.yardsticks[1] and comparison.differences["val_loss_last"] == [0, 0]
     assert wb.open_tape(small).wb.summary()["val_loss_last"] == apart.figures[1]["val_loss_last"]

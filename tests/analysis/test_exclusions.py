@@ -19,15 +19,15 @@ def grace_ended(time_s: float, left_out: dict[int, str]) -> Record:
     return rec(Kind.GRACE_ENDED, time_s, round=1, fragment=0, detail={"admitted": [0], "left_out": left_out})
 
 
-def told(*between: Record, included: tuple[int, ...] = (0,)) -> list[str]:
+def standings_with(*between: Record, included: tuple[int, ...] = (0,)) -> list[str]:
     """Standing of learner 1 in a merge at 5 s whose round was opened at 1 s."""
     fleet = [record for m in (0, 1) for record in (joined(m), healed(m, 0.5))]
     opened = rec(Kind.ROUND_OPENED, 1, round=1, fragment=0)
     merge = merged(1, 5, 1, included)
     records = [began(0), *fleet, opened, *(r for r in between if r.time_ns < 5 * SECOND), merge]
     after = [r for r in between if r.time_ns >= 5 * SECOND]
-    found = tables_of_records([*records, *after, ended(9)])
-    return [str(word) for word in standings(found, participation_of(found))[0]]
+    tables = tables_of_records([*records, *after, ended(9)])
+    return [str(word) for word in standings(tables, participation_of(tables))[0]]
 
 
 @pytest.mark.parametrize(
@@ -45,29 +45,29 @@ def told(*between: Record, included: tuple[int, ...] = (0,)) -> list[str]:
     ],
 )
 def test_the_reason_of_a_learner_that_is_not_in_a_merge(between: list[Record], standing: str) -> None:
-    assert told(*between) == ["included", standing]
+    assert standings_with(*between) == ["included", standing]
 
 
 def test_a_learner_under_a_fault_is_not_expected() -> None:
     stall = rec(
         Kind.FAULT_INJECTED, 2, 1, peer=process_of(1), reason="stall", detail={"until_ns": 3 * SECOND, "effect": 1}
     )
-    assert told(stall) == ["included", "fault"]
-    assert told(stall, included=(0, 1)) == ["included", "included_unexpected"]
+    assert standings_with(stall) == ["included", "fault"]
+    assert standings_with(stall, included=(0, 1)) == ["included", "included_unexpected"]
 
 
 def test_one_that_came_within_the_round_was_healing() -> None:
-    assert told(lost(1, 2), joined(1, 2.5, 2), healed(1, 3)) == ["included", "healing"]
+    assert standings_with(lost(1, 2), joined(1, 2.5, 2), healed(1, 3)) == ["included", "healing"]
 
 
 @pytest.mark.parametrize(
     "extra", [(), (Fault("nan", 4 * SECOND, learner=0), Fault("kill_syncer", 9 * SECOND, for_ns=SECOND))]
 )
 def test_every_learner_adds_up_to_the_merges(extra: tuple[Fault, ...]) -> None:
-    found = tables_of_records(simulated((*FAULTS, *extra)), CONFIG)
-    whole = participation_of(found)
-    assert [sum(mine.values()) for mine in counts(standings(found, whole))] == [CONFIG.rounds] * CONFIG.learners
-    story = report(found)
+    tables = tables_of_records(simulated((*FAULTS, *extra)), CONFIG)
+    whole = participation_of(tables)
+    assert [sum(mine.values()) for mine in counts(standings(tables, whole))] == [CONFIG.rounds] * CONFIG.learners
+    story = report(tables)
     for row in story["by_learner"]:
         kept_out = row["left_out_count"] + row["not_expected_count"]
         assert row["included"] + row["included_unexpected"] + kept_out == row["merges"] == CONFIG.rounds

@@ -22,23 +22,23 @@ def run(*more: Record) -> list[Record]:
 
 
 def test_the_longest_wait_around_a_fault_stands_beside_the_bound_from_before_it() -> None:
-    found = fault_waits(tables_of_records(run(fault(1, 10, "stall", 15)), PLAIN))
-    assert [(w["kind"], w["learner"], w["start_s"], w["for_s"]) for w in found] == [("stall", 1, 10.0, 5.0)]
-    assert found[0]["longest_s"] == pytest.approx(5.0), "from 8 s to 13 s; the next merge, at 16 s, ends 3 s"
-    assert found[0]["bound_s"] == pytest.approx(bound_s(PLAIN, [1.0, 1.0], 0.0, 0.25))
+    rows = fault_waits(tables_of_records(run(fault(1, 10, "stall", 15)), PLAIN))
+    assert [(w["kind"], w["learner"], w["start_s"], w["for_s"]) for w in rows] == [("stall", 1, 10.0, 5.0)]
+    assert rows[0]["longest_s"] == pytest.approx(5.0), "from 8 s to 13 s; the next merge, at 16 s, ends 3 s"
+    assert rows[0]["bound_s"] == pytest.approx(bound_s(PLAIN, [1.0, 1.0], 0.0, 0.25))
 
 
 def test_a_fault_after_the_last_merge_and_one_that_lasts_for_ever() -> None:
-    found = fault_waits(tables_of_records(run(fault(0, 17, "kill", 10**6), fault(1, 2, "cut", 2)), PLAIN))
-    assert [w["kind"] for w in found] == ["cut", "kill"]
-    assert found[1]["start_s"] + found[1]["for_s"] == pytest.approx(20)
-    assert [w["longest_s"] for w in found] == [None, None]
+    rows = fault_waits(tables_of_records(run(fault(0, 17, "kill", 10**6), fault(1, 2, "cut", 2)), PLAIN))
+    assert [w["kind"] for w in rows] == ["cut", "kill"]
+    assert rows[1]["start_s"] + rows[1]["for_s"] == pytest.approx(20)
+    assert [w["longest_s"] for w in rows] == [None, None]
 
 
 def test_while_the_syncer_itself_stands_still_nobody_waits_for_it() -> None:
     stopped = rec(Kind.SELF_STOPPED, 12.5, SYNCER, value=3.0)
-    found = fault_waits(tables_of_records(run(fault(1, 10, "stall", 15), stopped), PLAIN))
-    assert found[0]["longest_s"] == pytest.approx(3.0), "8 to 13 s is 2 s now; 13 to 16 s is the longest"
+    rows = fault_waits(tables_of_records(run(fault(1, 10, "stall", 15), stopped), PLAIN))
+    assert rows[0]["longest_s"] == pytest.approx(3.0), "8 to 13 s is 2 s now; 13 to 16 s is the longest"
     waits = gaps(tables_of_records(run(), PLAIN)), gaps(tables_of_records(run(stopped), PLAIN))
     assert [w.stopped_ns.sum() for w in waits] == [0, 3 * SECOND]
     assert waits[0].start_ns.tolist() == waits[1].start_ns.tolist()

@@ -42,26 +42,26 @@ def test_who_is_merged_once_more_from_before_a_fault_has_not_recovered() -> None
 
 
 def test_the_phases_of_a_recovery_follow_each_other() -> None:
-    found = tables_of_records(simulated())
-    kill = fault_effects(found)[0]
+    tables = tables_of_records(simulated())
+    kill = fault_effects(tables)[0]
     phases = list(kill["after_s"].values())
     assert None not in phases and phases == sorted(phases)
     assert kill["after_s"]["restarted"] == pytest.approx(kill["for_s"])
-    stall, slow = (row["after_s"] for row in fault_effects(found)[1:])
+    stall, slow = (row["after_s"] for row in fault_effects(tables)[1:])
     assert (stall["restarted"], stall["state"], slow["noticed"]) == (None, None, None)
     assert stall["noticed"] < 1.0 < stall["step"] < stall["merge"]
-    costs = fault_costs(found)
+    costs = fault_costs(tables)
     assert costs["after_s"].values[0].tolist() == phases
     assert costs["recovered"].values.all() and costs["learner"].values.tolist() == [1, 2, 0]
 
 
 def test_faults_of_a_run_are_all_there() -> None:
-    found, start_s = fault_effects(tables_of_records(simulated())), tables_of_records(simulated()).span_ns[0] / SECOND
-    assert [(row["kind"], row["learner"], row["for_s"]) for row in found] == [
+    effects, start_s = fault_effects(tables_of_records(simulated())), tables_of_records(simulated()).span_ns[0] / SECOND
+    assert [(row["kind"], row["learner"], row["for_s"]) for row in effects] == [
         (f.kind, f.learner, f.for_ns / SECOND) for f in FAULTS
     ]
-    assert [row["time_s"] for row in found] == pytest.approx([f.at_ns / SECOND - start_s for f in FAULTS])
-    kill, stall, slow = found
+    assert [row["time_s"] for row in effects] == pytest.approx([f.at_ns / SECOND - start_s for f in FAULTS])
+    kill, stall, slow = effects
     assert kill["merges_missed"] > 5 and 3 < kill["merged_again_s"] < 4
     assert stall["merges_missed"] > 5
     assert slow["effect"]
@@ -74,25 +74,25 @@ def test_what_the_syncer_reports_by_hand() -> None:
         steps, peer = sum(causes.values()), process_of(learner)
         return rec(Kind.LEARNER_STARVED, time_s, peer=peer, reason=cause, steps=steps, detail=detail)
 
-    found = tables_of_records([
+    tables = tables_of_records([
         began(0), joined(0), joined(1), starved(1, 2, {"late": 4}), starved(1, 3, {"not_fresh": 9, "late": 1}),
         starved(0, 3, {"late": 5}), rec(Kind.LEARNER_STALLED, 4, peer=process_of(1), value=1.0),
         rec(Kind.QUORUM_LOST, 5, value=1, steps=2, detail={"missing": ["L1"]}),
         rec(Kind.QUORUM_REGAINED, 6, value=2, steps=2),
         rec(Kind.QUORUM_LOST, 8, value=0, steps=2), rec(Kind.SELF_STOPPED, 8.5, value=0.7), ended(9),
     ])  # fmt: skip
-    first, second = incidents.starved(found)
+    first, second = incidents.starved(tables)
     assert (first["learner"], first["rounds_missed"], first["cause"], first["remedy"]) == (0, 5, "late", "against late")
     assert second == {
         "learner": 1, "reports": 2, "rounds_missed": 14, "first_s": 2.0, "cause": "not_fresh",
         "remedy": "against not_fresh",
     }  # fmt: skip
-    assert incidents.stalled(found) == [{"learner": 1, "reports": 1, "first_s": 4.0}]
-    lost = incidents.quorums_lost(found)
+    assert incidents.stalled(tables) == [{"learner": 1, "reports": 1, "first_s": 4.0}]
+    lost = incidents.quorums_lost(tables)
     assert [(row["start_s"], row["for_s"], row["regained"]) for row in lost] == [(5.0, 1.0, True), (8.0, 1.0, False)]
     assert (lost[0]["missing"], lost[0]["possible"], lost[0]["quorum"]) == (["L1"], 1, 2)
-    assert incidents.own_stops(found) == [{"time_s": 8.5, "for_s": 0.7}]
-    assert incidents.syncer_restarts(found) == 0
+    assert incidents.own_stops(tables) == [{"time_s": 8.5, "for_s": 0.7}]
+    assert incidents.syncer_restarts(tables) == 0
 
 
 def test_what_the_syncer_reports_of_a_run() -> None:

@@ -32,17 +32,17 @@ def merged(version: int, learners: list[int], norms: list[float], cosine: list[f
 
 def test_norms_and_cosines_by_hand() -> None:
     """Two orthogonal ones of weight 1 and 3, then one alone."""
-    found = geometry(
+    stats = geometry(
         tables_of_records([merged(1, [0, 2], [4.0, 2.0], [0.0, 0.0], 1.25), merged(2, [1], [3.0], [0.0], 3.0)])
     )
-    assert found["norm"].values == pytest.approx(np.array([[4, np.nan, 2], [np.nan, 3, np.nan]]), nan_ok=True)
-    assert found["weight"].values == pytest.approx(np.array([[0.25, np.nan, 0.75], [np.nan, 1, np.nan]]), nan_ok=True)
-    assert found["norm_ratio"].values.tolist() == [0.5, 1.0] and found["m"].values.tolist() == [2, 1]
-    assert found["mean_cosine"].values.tolist() == pytest.approx([0.0, np.nan], nan_ok=True)
-    assert np.isnan(found["cosine"].values[1]).all() and found.attrs["source"] == "recorded on the tape"
-    assert found["contributors"].values.tolist() == [1, 2]
-    assert found["norm_ratio_of"].values.tolist() == [1.0, 0.5]
-    assert found["mean_cosine_merges"].values.tolist() == [0, 1]
+    assert stats["norm"].values == pytest.approx(np.array([[4, np.nan, 2], [np.nan, 3, np.nan]]), nan_ok=True)
+    assert stats["weight"].values == pytest.approx(np.array([[0.25, np.nan, 0.75], [np.nan, 1, np.nan]]), nan_ok=True)
+    assert stats["norm_ratio"].values.tolist() == [0.5, 1.0] and stats["m"].values.tolist() == [2, 1]
+    assert stats["mean_cosine"].values.tolist() == pytest.approx([0.0, np.nan], nan_ok=True)
+    assert np.isnan(stats["cosine"].values[1]).all() and stats.attrs["source"] == "recorded on the tape"
+    assert stats["contributors"].values.tolist() == [1, 2]
+    assert stats["norm_ratio_of"].values.tolist() == [1.0, 0.5]
+    assert stats["mean_cosine_merges"].values.tolist() == [0, 1]
 
 
 def test_merges_whose_directions_cancel_are_counted() -> None:
@@ -75,30 +75,30 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> tuple[Live, xr.DataTree]:
 
 def test_pairs_by_exact_replay_give_what_the_tape_recorded(run: tuple[Live, xr.DataTree]) -> None:
     tape = run[1]
-    found, recorded = wb.geometry(tape), geometry(tape)
-    assert found.attrs["source"] == "recomputed by exact replay" and found.sizes["merge"] == 16
-    assert found["norm"].values == pytest.approx(recorded["norm"].values, rel=1e-5, nan_ok=True)
+    replayed, recorded = wb.geometry(tape), geometry(tape)
+    assert replayed.attrs["source"] == "recomputed by exact replay" and replayed.sizes["merge"] == 16
+    assert replayed["norm"].values == pytest.approx(recorded["norm"].values, rel=1e-5, nan_ok=True)
     weights = tape.wb.merge_learner()["weight"].values
     several = 0
     for row in range(16):
         who = np.flatnonzero(~np.isnan(recorded["norm"].values[row]))
         several += len(who) > 1
-        lengths, w = found["norm"].values[row, who], weights[row, who]
-        inner = found["pair_cosine"].values[row][np.ix_(who, who)] * np.outer(lengths, lengths)
+        lengths, w = replayed["norm"].values[row, who], weights[row, who]
+        inner = replayed["pair_cosine"].values[row][np.ix_(who, who)] * np.outer(lengths, lengths)
         share = w / w.sum()
         to_others = cosines(w.tolist(), np.diag(inner).tolist(), (inner @ share).tolist(), float(share @ inner @ share))
         if len(who) > 1:
             assert to_others == pytest.approx(recorded["cosine"].values[row, who].tolist(), abs=2e-3)
         mean = np.sqrt(share @ inner @ share)
-        assert mean == pytest.approx(float(found["merged_norm"][row]), rel=1e-3)  # merge = mean: Delta is the mean
-        assert float(found["mean_norm_ratio"][row]) == pytest.approx(mean / (share @ lengths))
-        assert found["cosine_to_mean"].values[row, who] == pytest.approx((inner @ share) / lengths / mean)
+        assert mean == pytest.approx(float(replayed["merged_norm"][row]), rel=1e-3)  # merge = mean: Delta is the mean
+        assert float(replayed["mean_norm_ratio"][row]) == pytest.approx(mean / (share @ lengths))
+        assert replayed["cosine_to_mean"].values[row, who] == pytest.approx((inner @ share) / lengths / mean)
     assert several > 8
-    pairs = found["pair_cosine"].values
+    pairs = replayed["pair_cosine"].values
     assert np.array_equal(pairs, pairs.transpose(0, 2, 1), equal_nan=True)
-    m = int(found["m"].values.max())
-    of_m = found["mean_cosine"].values[found["m"].values == m]
-    assert float(found["mean_cosine_of"].sel(contributors=m)) == pytest.approx(of_m.mean())
+    m = int(replayed["m"].values.max())
+    of_m = replayed["mean_cosine"].values[replayed["m"].values == m]
+    assert float(replayed["mean_cosine_of"].sel(contributors=m)) == pytest.approx(of_m.mean())
 
 
 def test_other_weights_than_the_tape_s_are_refused(run: tuple[Live, xr.DataTree], tmp_path: Path) -> None:

@@ -18,8 +18,8 @@ def steps(learner: int, start: float, end: float, took: float, gap: float, first
 
 
 def seconds(shares: TimeShares, learner: int) -> dict[str, float]:
-    found = dict(zip(CAUSES, (shares.badput_ns[learner] * 1e-9).tolist(), strict=True))
-    return {cause: round(value, 6) for cause, value in found.items() if value}
+    badput_s = dict(zip(CAUSES, (shares.badput_ns[learner] * 1e-9).tolist(), strict=True))
+    return {cause: round(value, 6) for cause, value in badput_s.items() if value}
 
 
 def test_vector_of_the_definition() -> None:
@@ -101,18 +101,18 @@ def test_uptime_reaches_two_median_steps_beyond_a_step() -> None:
 
 
 def test_shares_of_a_run_with_faults_add_up_and_match_a_walk_over_its_milliseconds() -> None:
-    found = tables_of_records(simulated())
-    shares = time_shares(found)
+    tables = tables_of_records(simulated())
+    shares = time_shares(tables)
     assert shares.goodput + sum(shares.badput.values()) == pytest.approx(1.0)
     assert (shares.badput_ns >= -1).all()
-    milliseconds = _walk(found)
+    milliseconds = _walk(tables)
     assert shares.useful_ns * 1e-6 == pytest.approx(milliseconds, rel=0.01)
     assert shares.badput["down"] > 0 and shares.badput["injected"] > 0 and shares.badput["lost"] > 0
 
 
-def _walk(found: Tables) -> list[float]:
+def _walk(tables: Tables) -> list[float]:
     """Milliseconds inside steps and outside the stall, less what was injected."""
-    events, steps = found["events"], found["steps"]
+    events, steps = tables["events"], tables["steps"]
     closed = int(events["time_ns"][events["kind"] == Kind.RUN_ENDED][0])
     began_ns = int(events["time_ns"][events["kind"] == Kind.ROUNDS_BEGAN][0])
     result = []

@@ -30,7 +30,7 @@ def run(*more: Record) -> list[Record]:
 
 
 def test_only_ends_that_no_fault_explains_are_told_with_the_last_line() -> None:
-    found = own_ends(
+    rows = own_ends(
         tables_of_records(
             run(
                 fault(0, 5, "kill", 6),
@@ -42,17 +42,17 @@ def test_only_ends_that_no_fault_explains_are_told_with_the_last_line() -> None:
             )
         )
     )
-    assert [(row["time_s"], row["process"], row["how"], row["line"]) for row in found] == [
+    assert [(row["time_s"], row["process"], row["how"], row["line"]) for row in rows] == [
         (7.0, "L1", "exit 3", "RuntimeError: no more text"),
         (9.0, "syncer", "SIGKILL", ""),
     ]
-    told = dict(sentences({**NOTHING, "syncer_restarts": 0, "own_ends": found[:1], "settings_changed": []}))
-    assert told == {"ended by itself": "L1 at 7 s, exit 3: RuntimeError: no more text"}
+    lines = dict(sentences({**NOTHING, "syncer_restarts": 0, "own_ends": rows[:1], "settings_changed": []}))
+    assert lines == {"ended by itself": "L1 at 7 s, exit 3: RuntimeError: no more text"}
 
 
 def test_processes_that_nobody_watched_are_told_with_what_came_after() -> None:
     started = rec(Kind.PROCESS_STARTED, 0, SUPERVISOR, peer=process_of(1), value=1.0)
-    found = left_by_hand(
+    rows = left_by_hand(
         tables_of_records(
             run(
                 started,
@@ -65,10 +65,10 @@ def test_processes_that_nobody_watched_are_told_with_what_came_after() -> None:
             )
         )
     )
-    assert [(row["learner"], row["time_s"], row["again_s"]) for row in found] == [(0, 7.0, 2.5), (0, 12.0, None)]
-    told = [said for name, said in sentences({**NOTHING, "syncer_restarts": 0, "own_ends": [], "left_by_hand": found,
+    assert [(row["learner"], row["time_s"], row["again_s"]) for row in rows] == [(0, 7.0, 2.5), (0, 12.0, None)]
+    lines = [line for name, line in sentences({**NOTHING, "syncer_restarts": 0, "own_ends": [], "left_by_hand": rows,
                                               "settings_changed": []}) if name == "left"]  # fmt: skip
-    assert told == [
+    assert lines == [
         "L0 at 7 s, its connection closed; it came back 2.5 s later",
         "L0 at 12 s, it left on request; it never came back",
     ]
@@ -76,9 +76,9 @@ def test_processes_that_nobody_watched_are_told_with_what_came_after() -> None:
 
 def test_settings_that_changed_are_told_with_who_and_when() -> None:
     change = rec(Kind.SETTING_CHANGED, 4, SYNCER, setting=2, detail={"values": {"grace": "fixed"}, "who": "cli"})
-    found = settings_changed(tables_of_records(run(change)))
-    told = {"time_s": 4.0, "revision": 2, "who": "cli", "values": {"grace": "fixed"}}
-    assert found == [{**told, "before": None, "after": None}]
+    rows = settings_changed(tables_of_records(run(change)))
+    expected = {"time_s": 4.0, "revision": 2, "who": "cli", "values": {"grace": "fixed"}}
+    assert rows == [{**expected, "before": None, "after": None}]
 
 
 def test_who_left_for_good_is_never_merged_again() -> None:
@@ -102,17 +102,17 @@ def test_refusals_flags_and_quarantines_are_told_by_learner() -> None:
         detail = {"values": {"quarantined": quarantined}, "who": who}
         return rec(Kind.SETTING_CHANGED, time_s, setting=0, peer=process_of(1), reason=why, detail=detail)
 
-    told = tables_of_records(
+    tables = tables_of_records(
         run(
             dropped(2, 1, "nonfinite"), dropped(3, 1, "guard"), dropped(4, 1, "nonfinite"), dropped(5, 0, "late"),
             quarantine(6, True, "guard", "3 in a row"), quarantine(8, False, "cli", ""),
         )
     )  # fmt: skip
-    assert refused(told) == [{"learner": 1, "reasons": {"nonfinite": 2, "guard": 1}, "flagged": 0}]
-    assert settings_changed(told) == []
-    found = {"refused": refused(told), "quarantines": quarantines(told)}
+    assert refused(tables) == [{"learner": 1, "reasons": {"nonfinite": 2, "guard": 1}, "flagged": 0}]
+    assert settings_changed(tables) == []
+    report = {"refused": refused(tables), "quarantines": quarantines(tables)}
     quiet = {**NOTHING, "syncer_restarts": 0, "own_ends": [], "settings_changed": []}
-    assert dict(sentences({**quiet, **found})) == {
+    assert dict(sentences({**quiet, **report})) == {
         "refused": "L1: 2 times nonfinite, once guard",
         "quarantined": "L1 at 6 s, by guard: 3 in a row",
         "released": "L1 at 8 s, by cli",
@@ -129,10 +129,10 @@ def test_failed_functions_are_told_by_place() -> None:
         failed(5, "mine, line 3: IndexError: 8"),
         failed(6, "", reason="guard"),
     ]
-    found = functions_failed(tables_of_records(run(*skipped, refused_)))
-    told = [said for _, said in sentences({**NOTHING, "syncer_restarts": 0, "own_ends": [], "functions_failed": found,
+    rows = functions_failed(tables_of_records(run(*skipped, refused_)))
+    lines = [line for _, line in sentences({**NOTHING, "syncer_restarts": 0, "own_ends": [], "functions_failed": rows,
                                            "settings_changed": []})]  # fmt: skip
-    assert told == [
+    assert lines == [
         "mine, line 3, 2 times from 3 s on: IndexError: 8",
         "coarse, once from 4 s on: its bound is 4",
     ]

@@ -18,10 +18,10 @@ def test_tables_hold_all_that_the_ledger_reads(seed: int) -> None:
     ledger = Ledger(1, sizes)
     for record in records:
         ledger.apply(record)
-    found = ledger_of(tables_of(tables_of_records(records), sizes=sizes))
-    found.check()
-    assert found.totals() == ledger.totals() and found.by_reason() == ledger.by_reason()
-    assert _books(found) == _books(ledger)
+    vectorized = ledger_of(tables_of(tables_of_records(records), sizes=sizes))
+    vectorized.check()
+    assert vectorized.totals() == ledger.totals() and vectorized.by_reason() == ledger.by_reason()
+    assert _books(vectorized) == _books(ledger)
 
 
 def _books(ledger: Ledger) -> list[dict[str, int]]:
@@ -36,10 +36,10 @@ def test_ordinary_cycles_are_booked_together(fold: str, monkeypatch: pytest.Monk
         one_by_one.apply(record)
     applied, apply = [], Ledger.apply
     monkeypatch.setattr(Ledger, "apply", lambda ledger, record: (applied.append(record), apply(ledger, record))[1])
-    found = ledger_of(tables_of(tables_of_records(records), sizes=sizes))
-    found.check()
-    assert (found.counts(), found.by_reason()) == (one_by_one.counts(), one_by_one.by_reason())
-    assert _books(found) == _books(one_by_one)
+    vectorized = ledger_of(tables_of(tables_of_records(records), sizes=sizes))
+    vectorized.check()
+    assert (vectorized.counts(), vectorized.by_reason()) == (one_by_one.counts(), one_by_one.by_reason())
+    assert _books(vectorized) == _books(one_by_one)
     assert len(applied) < len(records) / 5
 
 
@@ -73,8 +73,8 @@ def test_steady_state_share_is_bounded_by_the_tail() -> None:
 
 
 def test_fates_after_every_merge_end_at_the_totals() -> None:
-    found = tables_of(tables_of_records(simulated()), sizes=[1, 2, 3])
-    fates, ledger = fates_at_merges(found), ledger_of(found)
+    tables = tables_of(tables_of_records(simulated()), sizes=[1, 2, 3])
+    fates, ledger = fates_at_merges(tables), ledger_of(tables)
     names = [name for name in fates if name.startswith("tokens_")]
     parts = sum(fates[name] for name in names if name != "tokens_processed")
     assert len(fates["round"]) == CONFIG.rounds and np.allclose(parts, fates["tokens_processed"])

@@ -169,8 +169,8 @@ def test_the_sentence_says_who_what_why_and_by_how_much(tmp_path: Path) -> None:
 def test_the_critical_path_of_the_same(tmp_path: Path) -> None:
     tape = tape_of(by_hand(), tmp_path / "run")
     path = tape.wb.critical_path(-1)
-    told = [(stage.name, round(stage.seconds, 3), stage.waited_for) for stage in path.stages]
-    assert told == [
+    stages = [(stage.name, round(stage.seconds, 3), stage.waited_for) for stage in path.stages]
+    assert stages == [
         ("opened", 0.0, ()),
         ("first_ready", 0.41, ("L0",)),
         ("quorum", 0.0, ("L0",)),

@@ -18,11 +18,11 @@ def test_a_percentile_is_a_value_that_occurred() -> None:
 
 
 def test_useful_time_by_hand() -> None:
-    found = tables_of_records([
+    tables = tables_of_records([
         began(0), joined(0), joined(1), step(0, 0, 1), step(0, 1, 3, 2, injected_s=1), step(1, 2, 3), ended(4),
     ])  # fmt: skip
-    assert found.edges_ns(4).tolist() == [0, 1e9, 2e9, 3e9, 4e9]
-    assert useful_course(found, 4).tolist() == [[1, 0.5, 0.5, 0], [0, 0, 1, 0]]
+    assert tables.edges_ns(4).tolist() == [0, 1e9, 2e9, 3e9, 4e9]
+    assert useful_course(tables, 4).tolist() == [[1, 0.5, 0.5, 0], [0, 0, 1, 0]]
 
 
 def test_a_run_is_closed_when_its_learners_are_told_to_leave() -> None:
@@ -41,16 +41,16 @@ def test_a_run_is_closed_when_its_learners_are_told_to_leave() -> None:
 
 
 def test_useful_time_over_the_run_adds_up_to_that_of_goodput() -> None:
-    found = tables_of_records(simulated())
-    shares, course, edges = time_shares(found), useful_course(found, 7), found.edges_ns(7)
+    tables = tables_of_records(simulated())
+    shares, course, edges = time_shares(tables), useful_course(tables, 7), tables.edges_ns(7)
     assert (course <= 1).all()
     useful_ns = course.sum(1) * (edges[1] - edges[0])
     assert useful_ns.tolist() == pytest.approx(shares.useful_ns.tolist(), rel=1e-3)
 
 
 def test_badput_over_the_run_adds_up_to_that_of_goodput() -> None:
-    found = tables_of_records(simulated())
-    shares, course = time_shares(found), goodput_over_time(found, 9)
+    tables = tables_of_records(simulated())
+    shares, course = time_shares(tables), goodput_over_time(tables, 9)
     useful_s, badput_s = ((course["allocated_s"] * course[name]).sum("bin") for name in ("goodput", "badput"))
     assert float(useful_s) * 1e9 == pytest.approx(shares.useful_ns.sum())
     assert (badput_s * 1e9).values.tolist() == pytest.approx(shares.badput_ns.sum(0).tolist(), abs=1e3)
@@ -58,33 +58,33 @@ def test_badput_over_the_run_adds_up_to_that_of_goodput() -> None:
 
 
 def test_badput_over_time_by_hand() -> None:
-    found = tables_of_records([
+    tables = tables_of_records([
         began(0), joined(0), joined(1), step(0, 0, 1), step(0, 1, 3, 2, injected_s=1), step(1, 2, 3), ended(4),
     ])  # fmt: skip
-    told = goodput_over_time(found, bins=4)
-    assert told["allocated_s"].values.tolist() == [2, 2, 2, 2]
-    assert told["goodput"].values.tolist() == [0.5, 0.25, 0.75, 0]
-    assert told["badput"].sel(cause="injected").values.tolist() == [0, 0.25, 0.25, 0]
-    assert told["start_s"].values.tolist() == [0, 1, 2, 3]
-    assert (told["goodput"] + told["badput"].sum("cause")).values.tolist() == [1, 1, 1, 1]
+    curve = goodput_over_time(tables, bins=4)
+    assert curve["allocated_s"].values.tolist() == [2, 2, 2, 2]
+    assert curve["goodput"].values.tolist() == [0.5, 0.25, 0.75, 0]
+    assert curve["badput"].sel(cause="injected").values.tolist() == [0, 0.25, 0.25, 0]
+    assert curve["start_s"].values.tolist() == [0, 1, 2, 3]
+    assert (curve["goodput"] + curve["badput"].sum("cause")).values.tolist() == [1, 1, 1, 1]
 
 
 def test_participation_by_hand() -> None:
-    found = tables_of_records(
+    tables = tables_of_records(
         [began(0), joined(0), joined(1), merged(1, 1, 1, (0, 1)), merged(2, 3.5, 1, (1,)), ended(4)]
     )
-    told = participation_of(found)
-    told.expected[:] = [[True, True], [True, False]]
-    assert told.of_possible == told.included.sum() / told.included.size
-    per_learner, share, contributors = participation_course(found, told, 2)
+    participation = participation_of(tables)
+    participation.expected[:] = [[True, True], [True, False]]
+    assert participation.of_possible == participation.included.sum() / participation.included.size
+    per_learner, share, contributors = participation_course(tables, participation, 2)
     assert per_learner[:, 0].tolist() == [1, 1] and per_learner[0, 1] == 0 and np.isnan(per_learner[1, 1])
     assert share.tolist() == [1, 0]
     assert contributors.tolist() == [2, 1]
-    assert np.isnan(participation_course(found, told, 8)[2][1])  # no merge in that part
+    assert np.isnan(participation_course(tables, participation, 8)[2][1])  # no merge in that part
 
 
 def test_participation_over_the_run_adds_up() -> None:
-    found = tables_of_records(simulated())
-    told = participation_of(found)
-    *_, contributors = participation_course(found, told, 1)
-    assert contributors[0] == pytest.approx(told.included.sum() / len(told.included))
+    tables = tables_of_records(simulated())
+    participation = participation_of(tables)
+    *_, contributors = participation_course(tables, participation, 1)
+    assert contributors[0] == pytest.approx(participation.included.sum() / len(participation.included))

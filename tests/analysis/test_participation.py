@@ -13,7 +13,7 @@ def opened(round_: int, time_s: float) -> Record:
 
 
 def test_expected_is_healed_connected_and_without_a_fault_during_the_round() -> None:
-    found = participation_of(tables_of_records([
+    participation = participation_of(tables_of_records([
         joined(0), joined(1), joined(2), healed(0), healed(1), began(),
         opened(1, 1), healed(2, 1.5), merged(1, 2, 1, (0, 1)),  # L2 healed too late
         opened(2, 3), fault(1, 3.5, "slow", 6), merged(2, 4, 2, (0,)),  # L1 under a fault
@@ -22,11 +22,17 @@ def test_expected_is_healed_connected_and_without_a_fault_during_the_round() -> 
         opened(5, 10), lost(2, 10.5), merged(5, 11, 5, (1,)), ended(12),
     ]))  # fmt: skip
     expected = [[True, True, False], [True, False, True], [True, False, True], [False, True, True], [True, True, False]]
-    assert found.expected.tolist() == expected
-    assert found.share == (2 + 1 + 1 + 1 + 1) / (2 + 2 + 2 + 2 + 2)
-    assert found.per_learner.tolist() == [3 / 4, 1.0, 0.0]
-    assert found.alive.sum(1).tolist() == [3, 3, 3, 3, 2] and found.reachable.sum(1).tolist() == [3, 3, 3, 3, 2]
-    assert found.included.sum(1).tolist() == [2, 1, 2, 1, 1]
+    assert participation.expected.tolist() == expected
+    assert participation.share == (2 + 1 + 1 + 1 + 1) / (2 + 2 + 2 + 2 + 2)
+    assert participation.per_learner.tolist() == [3 / 4, 1.0, 0.0]
+    assert participation.alive.sum(1).tolist() == [3, 3, 3, 3, 2] and participation.reachable.sum(1).tolist() == [
+        3,
+        3,
+        3,
+        3,
+        2,
+    ]
+    assert participation.included.sum(1).tolist() == [2, 1, 2, 1, 1]
 
 
 def test_the_close_of_a_round_is_its_commit() -> None:
@@ -36,14 +42,14 @@ def test_the_close_of_a_round_is_its_commit() -> None:
 
 
 def test_nobody_expected_is_no_number() -> None:
-    found = participation_of(tables_of_records([joined(0), began(), opened(1, 1), merged(1, 2, 1), ended(3)]))
-    assert np.isnan(found.share) and np.isnan(found.per_learner).all()
+    participation = participation_of(tables_of_records([joined(0), began(), opened(1, 1), merged(1, 2, 1), ended(3)]))
+    assert np.isnan(participation.share) and np.isnan(participation.per_learner).all()
 
 
 def test_a_run_in_virtual_time_against_a_walk_over_its_records() -> None:
     records = simulated()
-    found = participation_of(tables_of_records(records))
-    assert found.share > 0.9
+    participation = participation_of(tables_of_records(records))
+    assert participation.share > 0.9
     connected, ready, merges, since = set(), set(), [], {}
     faulty = [(r.peer, r.time_ns, r.detail["until_ns"]) for r in records if r.kind == Kind.FAULT_INJECTED]
     opened_ns: dict[int, int] = {}
@@ -68,4 +74,4 @@ def test_a_run_in_virtual_time_against_a_walk_over_its_records() -> None:
                 and not any(p == process_of(m) and a <= record.time_ns and b >= first for p, a, b in faulty)
                 for m in range(CONFIG.learners)
             ])  # fmt: skip
-    assert found.expected.tolist() == merges
+    assert participation.expected.tolist() == merges

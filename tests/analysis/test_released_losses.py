@@ -32,22 +32,22 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def test_figures_that_were_right_are_the_same(run: Path) -> None:
-    told: dict[str, Any] = json.loads((run / "told.json").read_text(encoding="utf-8"))
+    released: dict[str, Any] = json.loads((run / "told.json").read_text(encoding="utf-8"))
     tape = wb.open_tape(run)
-    found, efficiency = tape.wb.summary(), tape.wb.efficiency()
+    summary, efficiency = tape.wb.summary(), tape.wb.efficiency()
     for name in ("merges", "rounds", "tokens_processed", "tokens_merged", "val_loss_first", "val_loss_last", "time_s"):
-        assert found[name] == pytest.approx(told["summary"][name]), name
+        assert summary[name] == pytest.approx(released["summary"][name]), name
     for name in ("loss", "tokens_processed", "tokens_merged", "merges", "rounds"):
-        assert efficiency[name].values.tolist() == told["efficiency"][name], name
+        assert efficiency[name].values.tolist() == released["efficiency"][name], name
     yardstick = tape.wb.yardstick()
     assert (yardstick.sequences, yardstick.context, yardstick.text_bytes) == (BATCH * BATCHES, 16, 1000)
 
 
 def test_more_points_are_measured_on_the_set_that_the_run_had(run: Path) -> None:
     before = wb.open_tape(run).wb.efficiency()
-    found = wb.evaluate(run, [3, 7])
-    assert found["merges"].values.tolist() == [0, 3, 6, 7, 12, 18, 24]
-    loss = dict(zip(found["merges"].values.tolist(), found["loss"].values.tolist(), strict=True))
+    curve = wb.evaluate(run, [3, 7])
+    assert curve["merges"].values.tolist() == [0, 3, 6, 7, 12, 18, 24]
+    loss = dict(zip(curve["merges"].values.tolist(), curve["loss"].values.tolist(), strict=True))
     assert loss[0] > loss[3] > loss[6] > loss[7] > loss[12] == before["loss"][2]
     config = config_of(wb.open_tape(run))
     again = TrainingProgram(config, open_text(config.data)).scores(wb.replay(run).flat_weights(11)).loss

@@ -35,8 +35,8 @@ def tape(tmp_path_factory: pytest.TempPathFactory) -> xr.DataTree:
 
 @pytest.fixture(scope="module")
 def report(tape: xr.DataTree) -> dict[str, Any]:
-    found: dict[str, Any] = REPORTS["overview"](tape)
-    return found
+    overview: dict[str, Any] = REPORTS["overview"](tape)
+    return overview
 
 
 def test_summary_and_badput_are_those_of_the_release(tape: xr.DataTree) -> None:

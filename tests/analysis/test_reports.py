@@ -15,8 +15,8 @@ from workbench.protocol.records import Kind
 
 
 def test_the_reports_say_what_the_summary_says() -> None:
-    found = tables_of_records(with_evals(simulated()), CONFIG)
-    whole, short = REPORTS["overview"](found), summary(found)
+    tables = tables_of_records(with_evals(simulated()), CONFIG)
+    whole, short = REPORTS["overview"](tables), summary(tables)
     assert {f"tokens_{fate}": tokens for fate, tokens in whole["ledger"]["fates"].items()} == pytest.approx({
         name: value for name, value in short.items() if name.startswith("tokens_") and name != "tokens_processed"
     })  # fmt: skip
@@ -33,37 +33,37 @@ def test_the_reports_say_what_the_summary_says() -> None:
 
 
 def test_goodput_and_badput_of_each_learner_add_up_to_one() -> None:
-    found = REPORTS["goodput"](tables_of_records(simulated(), CONFIG))
-    for row in found["by_learner"]:
+    report = REPORTS["goodput"](tables_of_records(simulated(), CONFIG))
+    for row in report["by_learner"]:
         assert row["goodput"] + sum(row["badput"].values()) == pytest.approx(1.0)
         assert row["useful_s"] + sum(row["badput_s"].values()) == pytest.approx(row["allocated_s"])
-    assert found["goodput"] + sum(found["badput"].values()) == pytest.approx(1.0)
-    assert found["useful_s"] + sum(found["badput_s"].values()) == pytest.approx(found["allocated_s"])
+    assert report["goodput"] + sum(report["badput"].values()) == pytest.approx(1.0)
+    assert report["useful_s"] + sum(report["badput_s"].values()) == pytest.approx(report["allocated_s"])
 
 
 def test_rounds_are_counted_by_outcome_and_by_learners() -> None:
-    found = REPORTS["rounds"](
+    report = REPORTS["rounds"](
         tables_of_records(simulated((*FAULTS, Fault("kill_syncer", 9 * SECOND, for_ns=SECOND))), CONFIG)
     )
-    assert sum(found["outcomes"].values()) == found["opened"]
-    assert sum(row["merges"] for row in found["contributors"]) == found["outcomes"]["merged"] == CONFIG.rounds
-    assert sum(row["share"] for row in found["contributors"]) == pytest.approx(1.0)
-    assert found["between_merges_s"]["count"] == CONFIG.rounds - 1
-    longest = found["longest_between"][0]
-    assert longest["for_s"] == found["between_merges_s"]["max"] and 8 < longest["start_s"] < 10
-    assert found["durations_s"]["total"]["median"] >= found["durations_s"]["grace"]["median"]
+    assert sum(report["outcomes"].values()) == report["opened"]
+    assert sum(row["merges"] for row in report["contributors"]) == report["outcomes"]["merged"] == CONFIG.rounds
+    assert sum(row["share"] for row in report["contributors"]) == pytest.approx(1.0)
+    assert report["between_merges_s"]["count"] == CONFIG.rounds - 1
+    longest = report["longest_between"][0]
+    assert longest["for_s"] == report["between_merges_s"]["max"] and 8 < longest["start_s"] < 10
+    assert report["durations_s"]["total"]["median"] >= report["durations_s"]["grace"]["median"]
 
 
 def test_staleness_of_a_slow_learner_is_warned_of() -> None:
     config = CONFIG.set({"grace": "none", "virtual.slow": (1.0, 1.0, 3.0)})
-    found = REPORTS["staleness"](tables_of_records(simulated((), config), config))
-    usual, _, slow = found["effective_period"]
+    report = REPORTS["staleness"](tables_of_records(simulated((), config), config))
+    usual, _, slow = report["effective_period"]
     assert not usual["unusual"] and usual["median"] == config.period
     assert slow["unusual"] and slow["median"] < config.period / 2 and slow["below"] > 0.9 * slow["count"]
-    assert found["all"]["versions"]["max"] == 0
-    assert sum(row["versions"]["count"] for row in found["by_learner"]) == found["contributions"]
-    assert sum(row["versions"]["count"] for row in found["by_fragment"]) == found["contributions"]
-    assert found["behind"][0]["median"] < 1
+    assert report["all"]["versions"]["max"] == 0
+    assert sum(row["versions"]["count"] for row in report["by_learner"]) == report["contributions"]
+    assert sum(row["versions"]["count"] for row in report["by_fragment"]) == report["contributions"]
+    assert report["behind"][0]["median"] < 1
 
 
 def test_a_ledger_that_does_not_balance_is_told_with_its_numbers() -> None:
@@ -71,8 +71,8 @@ def test_a_ledger_that_does_not_balance_is_told_with_its_numbers() -> None:
     whole = REPORTS["ledger"](tables_of_records(records, CONFIG))
     assert whole["balanced"] and whole["fault"] == "" and abs(whole["difference"]) < 1e-6
     lacking = [r for i, r in enumerate(records) if not (r.kind == Kind.STEP_ENDED and 400 < i < 500)]
-    found = REPORTS["ledger"](tables_of_records(lacking, CONFIG))
-    assert not found["balanced"] and "fragment" in found["fault"]
+    report = REPORTS["ledger"](tables_of_records(lacking, CONFIG))
+    assert not report["balanced"] and "fragment" in report["fault"]
 
 
 @pytest.mark.parametrize(
@@ -88,9 +88,9 @@ def test_how_a_run_ended(records: list, written: bool, state: str) -> None:
 
 
 def test_what_differs_from_the_preset_is_named() -> None:
-    found = facts(tables_of_records([], CONFIG))
-    assert found["changed"]["period"] == [12, 6]
-    assert "merge" not in found["changed"]
+    run_facts = facts(tables_of_records([], CONFIG))
+    assert run_facts["changed"]["period"] == [12, 6]
+    assert "merge" not in run_facts["changed"]
 
 
 @pytest.mark.parametrize("name", REPORTS)
@@ -113,7 +113,7 @@ CALLS_A_ROUND = 12
 """Calls that a further round may cost; it has some 30 events."""
 
 
-def _calls(found: Any) -> int:
+def _calls(tables: Any) -> int:
     """Count the calls of functions, also of built-in ones, in an overview."""
     count = 0
 
@@ -123,7 +123,7 @@ def _calls(found: Any) -> int:
 
     sys.setprofile(called)
     try:
-        REPORTS["overview"](found)
+        REPORTS["overview"](tables)
     finally:
         sys.setprofile(None)
     return count

@@ -26,21 +26,21 @@ def of(array: np.ndarray) -> np.ndarray:
 def test_spans_are_the_sets_of_their_times(
     a: list[tuple[int, int]], b: list[tuple[int, int]], window: tuple[int, int], count: int
 ) -> None:
-    one, two = spans.union(a), spans.union(b)
-    assert (one[:, 1] > one[:, 0]).all() and (one[1:, 0] > one[:-1, 1]).all()
-    assert (of(one) == bits(a)).all() and spans.length(one) == bits(a).sum()
-    assert (of(spans.intersect(one, two)) == (bits(a) & bits(b))).all()
-    assert (of(spans.subtract(one, two)) == (bits(a) & ~bits(b))).all()
-    assert (spans.inside(one, np.arange(LENGTH)) == bits(a)).all()
-    assert spans.covered(one, window[0], window[1]) == bits(a)[window[0] : window[1]].sum()
-    assert (of(spans.clip(one, min(window), max(window))) == (bits(a) & bits([(min(window), max(window))]))).all()
+    first, two = spans.union(a), spans.union(b)
+    assert (first[:, 1] > first[:, 0]).all() and (first[1:, 0] > first[:-1, 1]).all()
+    assert (of(first) == bits(a)).all() and spans.length(first) == bits(a).sum()
+    assert (of(spans.intersect(first, two)) == (bits(a) & bits(b))).all()
+    assert (of(spans.subtract(first, two)) == (bits(a) & ~bits(b))).all()
+    assert (spans.inside(first, np.arange(LENGTH)) == bits(a)).all()
+    assert spans.covered(first, window[0], window[1]) == bits(a)[window[0] : window[1]].sum()
+    assert (of(spans.clip(first, min(window), max(window))) == (bits(a) & bits([(min(window), max(window))]))).all()
     several = [bits(a).astype(int), bits(b).astype(int), bits([window]).astype(int)]
-    assert (of(spans.at_least([one, two, spans.union([window])], count)) == (sum(several) >= count)).all()
+    assert (of(spans.at_least([first, two, spans.union([window])], count)) == (sum(several) >= count)).all()
     start, end = min(window), max(window)
     if start < end:
-        assert bool(spans.contains(one, np.array([start]), np.array([end]))[0]) == bool(bits(a)[start:end].all())
-    meets = any(low <= end and high >= start for low, high in one.tolist())
-    assert bool(spans.touches(one, np.array([start]), np.array([end]))[0]) == meets
+        assert bool(spans.contains(first, np.array([start]), np.array([end]))[0]) == bool(bits(a)[start:end].all())
+    meets = any(low <= end and high >= start for low, high in first.tolist())
+    assert bool(spans.touches(first, np.array([start]), np.array([end]))[0]) == meets
 
 
 rows = st.lists(st.tuples(st.integers(-2, 3), st.integers(0, 2)), max_size=12)
@@ -54,7 +54,7 @@ def test_last_before_finds_the_row_that_a_search_finds(
     columns = [np.array([key[i] for key in keys], np.int64) * scale for i in range(2)]
     asked = [np.array([key[i] for key in wanted], np.int64) * scale for i in range(2)]
     order = np.arange(len(keys)) * 2
-    found = last_before(columns, order, asked, np.array([key[2] for key in wanted]))
-    for (first, second, before), row in zip(wanted, found.tolist(), strict=True):
+    rows = last_before(columns, order, asked, np.array([key[2] for key in wanted]))
+    for (first, second, before), row in zip(wanted, rows.tolist(), strict=True):
         fitting = [i for i, key in enumerate(keys) if key == (first, second) and 2 * i < before]
         assert row == (fitting[-1] if fitting else -1)

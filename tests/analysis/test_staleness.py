@@ -34,25 +34,25 @@ def merged(round_: int, version: int, time_ns: int, base: int) -> Record:
 
 
 def test_staleness_of_a_contribution_by_hand() -> None:
-    found = staleness_of(tables_of_records([
+    staleness = staleness_of(tables_of_records([
         folded(0, 1_000, -1), arrived(4, 0, 3_000, 3_500), merged(4, 1, 4_000, 0),
         folded(1, 5_000, 0), rec(Kind.MERGED, 5_500, fragment=0, round=10, version=2),
         arrived(16, 1, 7_000, 7_500), folded(1, 7_200, 1), merged(16, 3, 9_000, 1),
         arrived(22, 3, 9_500, 9_600),
         rec(Kind.FRAGMENT_DROPPED, 9_700, peer=process_of(0), fragment=0, round=22, step=3, reason="late"),
     ]))  # fmt: skip
-    assert found["versions"].tolist() == pytest.approx([0, 1, np.nan], nan_ok=True)
-    assert found["rounds"].tolist() == pytest.approx([np.nan, 12, 6], nan_ok=True)
-    assert found["seconds"].tolist() == pytest.approx(
+    assert staleness["versions"].tolist() == pytest.approx([0, 1, np.nan], nan_ok=True)
+    assert staleness["rounds"].tolist() == pytest.approx([np.nan, 12, 6], nan_ok=True)
+    assert staleness["seconds"].tolist() == pytest.approx(
         [2e-6, 2e-6, np.nan], nan_ok=True
     )  # a later refold is not its base
-    assert found["lag"].tolist() == pytest.approx([1e-6, 2e-6, np.nan], nan_ok=True)
-    assert found["steps"].tolist() == [2, 2, 2]
+    assert staleness["lag"].tolist() == pytest.approx([1e-6, 2e-6, np.nan], nan_ok=True)
+    assert staleness["steps"].tolist() == [2, 2, 2]
 
 
 def test_a_run_in_virtual_time_against_a_walk_over_its_records() -> None:
     records = simulated(rules=LATE_MERGES)
-    found = staleness_of(tables_of_records(records))
+    staleness = staleness_of(tables_of_records(records))
     bases: dict[tuple[int, int], tuple[int, int]] = {}
     rounds: dict[tuple[int, int], int] = {}
     came: dict[tuple[int, int], tuple[int, int]] = {}
@@ -67,7 +67,7 @@ def test_a_run_in_virtual_time_against_a_walk_over_its_records() -> None:
             for m, base in zip(record.detail["learners"], record.detail["base_versions"], strict=True):
                 version, folded_ns = came[process_of(m), record.fragment]
                 assert version == base
-                row = (found["round"] == record.round) & (found["learner"] == m) & (found["fate"] == MERGED)
+                row = (staleness["round"] == record.round) & (staleness["learner"] == m) & (staleness["fate"] == MERGED)
                 at = int(np.flatnonzero(row)[0])
                 origin = rounds.get((record.fragment, base))
                 since = record.round - origin if origin is not None else np.nan
@@ -76,16 +76,16 @@ def test_a_run_in_virtual_time_against_a_walk_over_its_records() -> None:
     contributions = tables_of_records(records)["contributions"]
     for versions, since, folded_ns, at, merged_ns in expected:
         captured = int(contributions["captured_ns"][at])
-        got = [found[name][at] for name in ("versions", "rounds", "seconds", "lag")]
+        got = [staleness[name][at] for name in ("versions", "rounds", "seconds", "lag")]
         wanted = [versions, since, (captured - folded_ns) * 1e-9, (merged_ns - captured) * 1e-9]
         assert got == pytest.approx(wanted, nan_ok=True)
-    steady = found["rounds"][found["fate"] == MERGED]
-    assert np.nanmedian(steady) == CONFIG.period and set(found["versions"][found["fate"] == MERGED]) == {0, 1}
+    steady = staleness["rounds"][staleness["fate"] == MERGED]
+    assert np.nanmedian(steady) == CONFIG.period and set(staleness["versions"][staleness["fate"] == MERGED]) == {0, 1}
 
 
 def test_behind_against_a_walk_over_the_records() -> None:
     records, sizes = simulated(), [1, 2, 5]
-    at, found = behind_of(Tables(tables_of_records(records), sizes))
+    at, behind = behind_of(Tables(tables_of_records(records), sizes))
     version = [0] * 3
     base = [[-1] * 3 for _ in range(3)]
     row = 0
@@ -97,15 +97,15 @@ def test_behind_against_a_walk_over_the_records() -> None:
         elif record.kind == Kind.MERGED:
             version[record.fragment] = record.version
             wanted = [sum(s * (v - b) for s, v, b in zip(sizes, version, held, strict=True)) / 8 for held in base]
-            assert found[row].tolist() == pytest.approx(wanted)
+            assert behind[row].tolist() == pytest.approx(wanted)
             row += 1
     assert row == len(at)
 
 
 def test_effective_period_and_its_warning() -> None:
     folds = [folded(v, v, v - 1, step) for v, step in ((0, 2), (1, 8), (2, 11), (3, 23), (4, 28))]
-    found = periods_of(tables_of_records([*folds, folded(5, 9, -1, 30), folded(6, 10, 5, 36)]), 8)
-    assert found["steps"].tolist() == [6, 3, 12, 5, 6] and found["unusual"].tolist() == [
+    periods = periods_of(tables_of_records([*folds, folded(5, 9, -1, 30), folded(6, 10, 5, 36)]), 8)
+    assert periods["steps"].tolist() == [6, 3, 12, 5, 6] and periods["unusual"].tolist() == [
         False,
         True,
         False,
@@ -135,6 +135,6 @@ def test_many_contributions_take_less_than_a_second() -> None:
         "version": rng.integers(0, 5000, 2 * count), "time_ns": np.arange(2 * count) * 1000,
     }  # fmt: skip
     began = time.process_time()
-    found = staleness_of(Tables({"contributions": contributions, "merges": merges, "events": events}))
-    assert len(found["seconds"]) == count and np.isfinite(found["seconds"]).any()
+    staleness = staleness_of(Tables({"contributions": contributions, "merges": merges, "events": events}))
+    assert len(staleness["seconds"]) == count and np.isfinite(staleness["seconds"]).any()
     assert time.process_time() - began < 1.0

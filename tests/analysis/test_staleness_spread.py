@@ -14,19 +14,19 @@ from workbench.tape.schema import MERGED
 
 def test_spread_by_learner_and_fragment_against_one_pair_at_a_time() -> None:
     made = tables_of_records(simulated())
-    rows, found = staleness_of(made), staleness_by_learner_and_fragment(made)
+    rows, stats = staleness_of(made), staleness_by_learner_and_fragment(made)
     merged = rows["fate"] == MERGED
-    assert dict(found.sizes) == {"statistic": 3, "measure": 5, "learner": 3, "fragment": 3}
-    for measure in found["measure"].values:
+    assert dict(stats.sizes) == {"statistic": 3, "measure": 5, "learner": 3, "fragment": 3}
+    for measure in stats["measure"].values:
         for learner in range(3):
             for fragment in range(3):
                 mine = merged & (rows["learner"] == learner) & (rows["fragment"] == fragment)
                 wanted = spread(rows[measure][mine])
-                cell = found.sel(learner=learner, fragment=fragment)
+                cell = stats.sel(learner=learner, fragment=fragment)
                 assert told_of(cell, measure) == pytest.approx(wanted)
-    units = {measure: found[measure].attrs["units"] for measure in found["measure"].values}
+    units = {measure: stats[measure].attrs["units"] for measure in stats["measure"].values}
     assert units == {"versions": "1", "steps": "1", "rounds": "1", "seconds": "s", "lag": "s"}
-    assert int(found["count"].sel(measure="steps").sum()) == merged.sum()
+    assert int(stats["count"].sel(measure="steps").sum()) == merged.sum()
 
 
 def told_of(cell: xr.Dataset, measure: str) -> dict[str, float]:
@@ -37,7 +37,7 @@ def told_of(cell: xr.Dataset, measure: str) -> dict[str, float]:
 
 def test_spread_over_time_against_one_part_at_a_time() -> None:
     made = tables_of_records(simulated())
-    rows, found = staleness_of(made), staleness_over_time(made, bins=7)
+    rows, stats = staleness_of(made), staleness_over_time(made, bins=7)
     began, closed = made.span_ns
     merged_ns = made["events"]["time_ns"][made["merges"]["event"][rows["merge"]]]
     part = np.minimum((merged_ns - began) * 7 // (closed - began), 6)
@@ -45,12 +45,12 @@ def test_spread_over_time_against_one_part_at_a_time() -> None:
         mine = (rows["fate"] == MERGED) & (part == at)
         for measure in ("versions", "steps", "lag"):
             wanted = spread(rows[measure][mine])
-            assert told_of(found.isel(bin=at), measure) == pytest.approx(wanted)
-    assert found["start_s"].values[0] == 0 and found["end_s"].values[-1] == pytest.approx((closed - began) * 1e-9)
-    assert int(found["count"].sel(measure="steps").sum()) == (rows["fate"] == MERGED).sum()
+            assert told_of(stats.isel(bin=at), measure) == pytest.approx(wanted)
+    assert stats["start_s"].values[0] == 0 and stats["end_s"].values[-1] == pytest.approx((closed - began) * 1e-9)
+    assert int(stats["count"].sel(measure="steps").sum()) == (rows["fate"] == MERGED).sum()
 
 
 def test_a_run_without_merges_has_empty_spreads() -> None:
-    found = staleness_over_time(tables_of_records([]), bins=3)
-    assert int(found["count"].sum()) == 0 and np.isnan(found["lag"]).all()
+    stats = staleness_over_time(tables_of_records([]), bins=3)
+    assert int(stats["count"].sum()) == 0 and np.isnan(stats["lag"]).all()
     assert staleness_by_learner_and_fragment(tables_of_records([])).sizes["learner"] == 0

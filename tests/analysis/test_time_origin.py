@@ -27,13 +27,13 @@ def later(record: Record, by_ns: int) -> Record:
     return msgspec.structs.replace(record, time_ns=record.time_ns + by_ns, detail=moved)
 
 
-def rounded(found: Any) -> Any:
+def rounded(data: Any) -> Any:
     """The same with floats to the microsecond."""
-    if isinstance(found, dict):
-        return {name: rounded(value) for name, value in found.items() if name != "began_s"}
-    if isinstance(found, list | tuple):
-        return [rounded(value) for value in found]
-    return round(found, 6) if isinstance(found, float) else found
+    if isinstance(data, dict):
+        return {name: rounded(value) for name, value in data.items() if name != "began_s"}
+    if isinstance(data, list | tuple):
+        return [rounded(value) for value in data]
+    return round(data, 6) if isinstance(data, float) else data
 
 
 def test_no_table_depends_on_how_long_the_processes_took_to_start() -> None:
@@ -44,10 +44,10 @@ def test_no_table_depends_on_how_long_the_processes_took_to_start() -> None:
         assert rounded(report(tables_of_records(moved, CONFIG))) == rounded(
             report(tables_of_records(records, CONFIG))
         ), name
-    told = REPORTS["overview"](tables_of_records(records, CONFIG))
-    duration = told["run"]["duration_s"]
-    assert told["run"]["began_s"] > 0
-    assert all(0 < row["time_s"] < duration for row in told["faults"])
+    overview = REPORTS["overview"](tables_of_records(records, CONFIG))
+    duration = overview["run"]["duration_s"]
+    assert overview["run"]["began_s"] > 0
+    assert all(0 < row["time_s"] < duration for row in overview["faults"])
     assert goodput.report(tables_of_records(records, CONFIG))["edges_s"][0] == 0.0
     assert participation.report(tables_of_records(records, CONFIG))["over_time"]["edges_s"][-1] == pytest.approx(
         duration
@@ -75,10 +75,10 @@ def test_a_starved_learner_has_the_cause_that_participation_names(
     config = config.set(max_staleness=0, early_pull=False)  # otherwise these learners are merged
     world = world_of(config)
     world.run(until_ns=400 * SECOND)
-    told = REPORTS["overview"](tables_of_records(world.records, config))
+    overview = REPORTS["overview"](tables_of_records(world.records, config))
     table = participation.report(tables_of_records(world.records, config))
-    assert told["incidents"]["starved"]
-    for row in told["incidents"]["starved"]:
+    assert overview["incidents"]["starved"]
+    for row in overview["incidents"]["starved"]:
         mine = table["by_learner"][row["learner"]]
         assert mine["left_out"][row["cause"]] == max(mine["left_out"].values())
         knows_the_link = "its link takes" in row["remedy"]  # then the syncer named numbers that fit it

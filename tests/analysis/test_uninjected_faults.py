@@ -24,12 +24,12 @@ fault = [
 def test_faults_beyond_the_end_are_named_by_the_clock_that_they_count_on() -> None:
     opened = [rec(Kind.ROUND_OPENED, 2 + t / 10, round=t) for t in range(1, 8)]
     merges = [merged(t, 2 + t, t) for t in (1, 2, 3)]
-    found = tables_of_records([joined(0), joined(1), began(2.0), *opened, *merges, ended(7.0)])
+    tables = tables_of_records([joined(0), joined(1), began(2.0), *opened, *merges, ended(7.0)])
     both = [
         {"kind": "kill_syncer", "learner": None, "trigger": "at_s", "at": 7.5},
         {"kind": "nan", "learner": 0, "trigger": "at_round", "at": 8},
         {"kind": "kill", "learner": 0, "trigger": "at_merge", "at": 4},
     ]
-    assert unstruck(found, SCENARIO, "virtual") == both
-    assert unstruck(found, SCENARIO, "real") == [{"kind": "stall", "learner": 0, "trigger": "at_s", "at": 5.5}, *both]
-    assert unstruck(found, "", "real") == []
+    assert unstruck(tables, SCENARIO, "virtual") == both
+    assert unstruck(tables, SCENARIO, "real") == [{"kind": "stall", "learner": 0, "trigger": "at_s", "at": 5.5}, *both]
+    assert unstruck(tables, "", "real") == []

@@ -17,14 +17,14 @@ def test_tokens_are_those_before_the_newest_merge_in_the_weights() -> None:
         evaluated(0, 0, 5.0), step(0, 0, 1), step(1, 0, 1), merged(1, 1.1, 1, (0, 1)), step(0, 1, 2, 2),
         merged(2, 2.1, 1, (0,), fragment=1), step(1, 1, 3, 2), evaluated(3, 1, 4.0), evaluated(4, 2, 3.0),
     ]  # fmt: skip
-    found = tables_of_records(records)
-    assert processed_at_merges(found).tolist() == [20, 30]
-    curve = curve_of(found)
+    tables = tables_of_records(records)
+    assert processed_at_merges(tables).tolist() == [20, 30]
+    curve = curve_of(tables)
     assert {name: values.tolist() for name, values in curve.items()} == {
         "loss": [5.0, 4.0, 3.0], "merges": [0, 1, 2], "tokens": [0, 100, 200], "tokens_processed": [0, 20, 30],
         "time_s": [0.0, pytest.approx(1.1), pytest.approx(2.1)],
     }  # fmt: skip
-    assert validation.validation_curve(found)["time_s"].values.tolist() == [0.0, 3.0, 4.0]
+    assert validation.validation_curve(tables)["time_s"].values.tolist() == [0.0, 3.0, 4.0]
 
 
 def test_a_loss_is_reached_the_first_time_that_it_is_passed() -> None:
@@ -37,15 +37,15 @@ def test_a_loss_is_reached_the_first_time_that_it_is_passed() -> None:
 
 
 def test_the_report_asks_for_round_losses_that_were_passed() -> None:
-    found = validation.report(tables_of_records(with_evals(simulated())))
-    assert [row["loss"] for row in found["reached"]] == [5.0, 4.0, 3.5, 3.0, 2.75, 2.5]
-    assert (found["first"], found["last"], found["best"], found["evaluations"]) == (5.5, 2.5, 2.5, 2)
-    assert found["reached"][-1]["merges"] == CONFIG.rounds
+    report = validation.report(tables_of_records(with_evals(simulated())))
+    assert [row["loss"] for row in report["reached"]] == [5.0, 4.0, 3.5, 3.0, 2.75, 2.5]
+    assert (report["first"], report["last"], report["best"], report["evaluations"]) == (5.5, 2.5, 2.5, 2)
+    assert report["reached"][-1]["merges"] == CONFIG.rounds
     assert [row["loss"] for row in validation.report(tables_of_records(simulated()), losses=[1.0])["reached"]] == [1.0]
     processed = sum(r.tokens for r in simulated() if r.kind == Kind.STEP_ENDED)
-    assert 0 < found["curve"]["tokens_processed"][-1] <= processed
+    assert 0 < report["curve"]["tokens_processed"][-1] <= processed
 
 
 def test_a_run_without_evaluations_has_no_losses() -> None:
-    found = validation.report(tables_of_records([]))
-    assert (found["first"], found["last"], found["best"], found["reached"]) == (None, None, None, [])
+    report = validation.report(tables_of_records([]))
+    assert (report["first"], report["last"], report["best"], report["reached"]) == (None, None, None, [])

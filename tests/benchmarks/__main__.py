@@ -49,9 +49,9 @@ def main(words: list[str]) -> int:
     load = [os.getloadavg()[0]]
     rows: list[Any] = []
     for name in arguments.names or BENCHMARKS:
-        found = import_module(f"tests.benchmarks.bench_{name}").run()
-        print_rows(found)
-        rows += found
+        new_rows = import_module(f"tests.benchmarks.bench_{name}").run()
+        print_rows(new_rows)
+        rows += new_rows
         load.append(os.getloadavg()[0])
     if arguments.out is not None:
         arguments.out.write_text(json.dumps(_kept(words, rows, load), indent=1) + "\n", encoding="utf-8")

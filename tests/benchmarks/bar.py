@@ -65,8 +65,8 @@ def look(run: Path) -> Found:
 def alone(steps: int) -> float:
     """Validation loss of the best learner alone after so many own steps; that of 300 for fewer."""
     recorded = [json.loads(path.read_text(encoding="utf-8")) for path in ALONE]
-    lengths = [one["learners"][0]["steps"][-1] for one in recorded]
-    best = [min(learner["val_loss"][-1] for learner in one["learners"]) for one in recorded]
+    lengths = [run["learners"][0]["steps"][-1] for run in recorded]
+    best = [min(learner["val_loss"][-1] for learner in run["learners"]) for run in recorded]
     return float(np.interp(steps, lengths, best))
 
 
@@ -86,13 +86,13 @@ def _returned(records: Sequence[Record]) -> dict[int, bool]:
 
 def main() -> int:
     """Say whether the run meets the bar."""
-    found = look(Path(sys.argv[1]))
-    bar = min(BELOW, found.alone - BETTER_BY)
-    back = [f"L{m} {'is' if again else 'was NOT'} merged again" for m, again in found.returned.items()]
-    print(f"\nvalidation loss {found.loss:.3f}, bar {bar:.3f}: {'met' if found.met else 'NOT met'}")
-    print(f"best learner alone: {found.alone:.3f} in {found.steps} local steps (recorded)")
+    result = look(Path(sys.argv[1]))
+    bar = min(BELOW, result.alone - BETTER_BY)
+    back = [f"L{m} {'is' if again else 'was NOT'} merged again" for m, again in result.returned.items()]
+    print(f"\nvalidation loss {result.loss:.3f}, bar {bar:.3f}: {'met' if result.met else 'NOT met'}")
+    print(f"best learner alone: {result.alone:.3f} in {result.steps} local steps (recorded)")
     print(f"killed on the way: {', '.join(back) or 'nobody'}")
-    return 0 if found.met else 1
+    return 0 if result.met else 1
 
 
 if __name__ == "__main__":

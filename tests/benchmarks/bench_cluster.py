@@ -95,8 +95,8 @@ def run(days: float = 0.5, seeds: int = 4) -> list[Row]:
     theirs = [plainly(LARGE, days, seed) for seed in range(seeds)]
     slower = timed(plainly, LARGE, days, 0, repeats=1) / timed(simulate_run, LARGE, days=days)
     rows.append(Row("cluster: the same model in SimPy, time", slower, "x", 50.0, slower >= 50))
-    (one, low, high), (other, least, most) = mean_interval(ours), mean_interval(theirs)
-    apart = abs(one - other)
+    (our_mean, low, high), (other, least, most) = mean_interval(ours), mean_interval(theirs)
+    apart = abs(our_mean - other)
     within = apart <= (high - low + most - least) / 2
     rows.append(Row("cluster: its goodput, apart from ours (intervals meet)", 100 * apart, "points", None, within))
     return rows

@@ -112,12 +112,12 @@ def run() -> list[Row]:
     process.start()
     process.join()
     assert process.exitcode == 0, "the measuring process failed"
-    found: Measured = results.get()
-    cpu = found.platform == "cpu"
-    where = "this is a CPU: no mark" if cpu else found.kind
-    rows = [Row(f"step alone ({where})", 1e3 * median(found.step_s["alone"]), "ms", None, True)]
+    measured: Measured = results.get()
+    cpu = measured.platform == "cpu"
+    where = "this is a CPU: no mark" if cpu else measured.kind
+    rows = [Row(f"step alone ({where})", 1e3 * median(measured.step_s["alone"]), "ms", None, True)]
     for name, words in (("learner", "a learner adds"), ("copied", "with a host copy in each step")):
-        pairs = zip(found.step_s[name], found.step_s["alone"], strict=True)
+        pairs = zip(measured.step_s[name], measured.step_s["alone"], strict=True)
         added = spread_of([100 * (own / alone - 1) for own, alone in pairs])
         limit = None if cpu else ADDED_MAX
         rows += [
@@ -125,7 +125,7 @@ def run() -> list[Row]:
             Row("    95 % interval of this median: from", added.low, "%", None, True),
             Row("    to", added.high, "%", None, True),
         ]
-    return [*rows, Row("host copy of a fragment, digest included", found.copied_per_s / 1e9, "GB/s", None, True)]
+    return [*rows, Row("host copy of a fragment, digest included", measured.copied_per_s / 1e9, "GB/s", None, True)]
 
 
 if __name__ == "__main__":

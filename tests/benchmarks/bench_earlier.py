@@ -55,9 +55,9 @@ def run(revision: str = FIRST_RELEASE, pairs: int = PAIRS, names: Sequence[str] 
         subprocess.run(["tar", "-x", "-C", str(there)], input=archive.stdout, check=True)
         for pair in range(pairs):
             for name in names:
-                found = {tree: _figures(tree, name) for tree in ((here, there) if pair % 2 else (there, here))}
-                for figure, speed in found[here].items():
-                    ratios.setdefault(figure, []).append(speed / found[there][figure])
+                speeds = {tree: _figures(tree, name) for tree in ((here, there) if pair % 2 else (there, here))}
+                for figure, speed in speeds[here].items():
+                    ratios.setdefault(figure, []).append(speed / speeds[there][figure])
     return [
         Row(f"{words}, over {revision}", middle := median(ratios[figure]), "ratio", BUDGET, middle >= BUDGET)
         for figure, words in FIGURES.items()

@@ -101,7 +101,7 @@ def run(pairs: int = PAIRS, window_s: float = WINDOW_S) -> list[Row]:
 def _rows(measured: Measured, config: RunConfig, place: Place) -> list[Row]:
     tokens = config.inner.batch * config.inner.accumulation * config.model.context
     engine, alone = ([tokens / mean(steps) for steps in windows] for windows in (measured.engine, measured.alone))
-    ratio = spread_of([one / other for one, other in zip(engine, alone, strict=True)])
+    ratio = spread_of([engine_speed / other for engine_speed, other in zip(engine, alone, strict=True)])
     engine_cpu_s = measured.engine_cpu_s / sum(map(len, measured.engine))
     alone_cpu_s = measured.alone_cpu_s / sum(map(len, measured.alone))
     budget = place.budget

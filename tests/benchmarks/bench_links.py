@@ -90,16 +90,19 @@ def _measure(pairs: int, window_s: float) -> Measured:
                 windows[link].append((near, far))
         real.stop()
         records = read_journal(real.path / "journal").records
-    near_s = [near for found in windows.values() for near, _ in found]
+    near_s = [near for link_windows in windows.values() for near, _ in link_windows]
     steps = [
         (r.detail["end_ns"] - r.detail["start_ns"]) * NS
         for r in records
         if r.kind == Kind.STEP_ENDED and r.process != FIRST_LEARNER + FAR and any(_holds(w, r) for w in near_s)
     ]
-    courses = {link: [tuple(_course(records, w) for w in pair) for pair in found] for link, found in windows.items()}
+    courses = {
+        link: [tuple(_course(records, w) for w in pair) for pair in link_windows]
+        for link, link_windows in windows.items()
+    }
     return Measured(
-        {link: [near for near, _ in found] for link, found in courses.items()},
-        {link: [far for _, far in found] for link, found in courses.items()},
+        {link: [near for near, _ in link_pairs] for link, link_pairs in courses.items()},
+        {link: [far for _, far in link_pairs] for link, link_pairs in courses.items()},
         mean(steps),
         pstdev(steps) / mean(steps),
     )

@@ -214,7 +214,7 @@ def _live(root: Path, browser: Any, pairs: int, window_s: float) -> list[Row]:
             if is_open:
                 page.locator(".cell").first.wait_for()
             time.sleep(SETTLE_S)
-            ours = [one for one in psutil.Process().children(recursive=True) if _is_page(one)]
+            ours = [process for process in psutil.Process().children(recursive=True) if _is_page(process)]
             before = _used_s(ours)
             windows[is_open].append(watched(run, window_s))
             if is_open:
@@ -225,7 +225,9 @@ def _live(root: Path, browser: Any, pairs: int, window_s: float) -> list[Row]:
                 look(is_open)
         page.close()
         run.stop()
-    merges = [one.time_ns / 1e9 for one in read_journal(root / "run" / "journal").records if one.kind == Kind.MERGED]
+    merges = [
+        record.time_ns / 1e9 for record in read_journal(root / "run" / "journal").records if record.kind == Kind.MERGED
+    ]
 
     def rate(window: Window) -> float:
         return sum(window.begin_s < at < window.end_s for at in merges) / (window.end_s - window.begin_s)
@@ -251,7 +253,7 @@ def _is_page(process: psutil.Process) -> bool:
 
 
 def _used_s(processes: list[psutil.Process]) -> float:
-    return sum(sum(one.cpu_times()[:2]) for one in processes if one.is_running())
+    return sum(sum(process.cpu_times()[:2]) for process in processes if process.is_running())
 
 
 if __name__ == "__main__":

@@ -44,7 +44,7 @@ def run(pairs: int = PAIRS, window_s: float = WINDOW_S, model=None, settle_s=SET
             pids = engine.status()["processes"]
             for _ in range(pairs):
                 with stopped(pids):
-                    alone.append([one.steps_s for one in reference.measure(window_s)])
+                    alone.append([measured.steps_s for measured in reference.measure(window_s)])
                     if peer is not None:
                         theirs.append(peer.ratio(window_s))
                 time.sleep(settle_s)
@@ -59,17 +59,17 @@ def run(pairs: int = PAIRS, window_s: float = WINDOW_S, model=None, settle_s=SET
 
 
 def _rows(words: str, ratios: list[float], budget: float | None) -> list[Row]:
-    found = spread_of(ratios)
+    spread = spread_of(ratios)
     return [
         Row(
             f"two learners on two cores, {words} over bare loops",
-            found.middle,
+            spread.middle,
             "ratio",
             budget,
-            budget is None or found.middle >= budget,
+            budget is None or spread.middle >= budget,
         ),
-        Row("  95 % interval of this median: from", found.low, "ratio", None, True),
-        Row("  to", found.high, "ratio", None, True),
+        Row("  95 % interval of this median: from", spread.low, "ratio", None, True),
+        Row("  to", spread.high, "ratio", None, True),
     ]
 
 

@@ -37,12 +37,12 @@ def run(turns: int = TURNS) -> list[Row]:
             folder = root / "many" / f"{index // 1000}"
             folder.mkdir(parents=True, exist_ok=True)
             (folder / f"{index}.txt").write_bytes(row.tobytes())
-        found = [[first_step_s(root / data, root) for data in ("one.txt", "many")] for _ in range(turns)]
-    one, many = (median(column) for column in zip(*found, strict=True))
+        times_s = [[first_step_s(root / data, root) for data in ("one.txt", "many")] for _ in range(turns)]
+    single, many = (median(column) for column in zip(*times_s, strict=True))
     return [
-        Row("first step with one file", one, "s", None, True),
+        Row("first step with one file", single, "s", None, True),
         Row(f"  with {FILES:,} files of the same bytes", many, "s", None, True),
-        Row("  one file over many", one / many, "ratio", BUDGET, one / many >= BUDGET),
+        Row("  one file over many", single / many, "ratio", BUDGET, single / many >= BUDGET),
     ]
 
 

@@ -110,15 +110,15 @@ class _Syncer:
                 self._begin(begun)
                 begun += 1
             self.wire.wait(0 if begun < fragments and begun - done < self.in_flight else 1000)
-            for found in self.mergers.take():
-                if not isinstance(found, MergeDone):
-                    self._looked(*found)
+            for result in self.mergers.take():
+                if not isinstance(result, MergeDone):
+                    self._looked(*result)
                     continue
                 most = max(most, memory_of(os.getpid())) if look_at_memory else 0
-                self.versions[found.fragment] += 1
-                self.mergers.commit(found.fragment, self.versions[found.fragment])
+                self.versions[result.fragment] += 1
+                self.mergers.commit(result.fragment, self.versions[result.fragment])
                 for m in range(LEARNERS):
-                    self.mergers.release(found.fragment * LEARNERS + m)
+                    self.mergers.release(result.fragment * LEARNERS + m)
                 done += 1
         return most
 
@@ -204,13 +204,13 @@ def run(parameters: int = PARAMETERS, processes: Sequence[int] = PROCESSES) -> l
         process.start()
         process.join()
         assert process.exitcode == 0, "the measuring process failed"
-        found: Measured = results.get()
-        met = found.memory <= MEMORY_MAX
+        measured: Measured = results.get()
+        met = measured.memory <= MEMORY_MAX
         rows.append(
-            Row(f"syncer, {count} merging: memory over parameters (at most)", found.memory, "x", MEMORY_MAX, met)
+            Row(f"syncer, {count} merging: memory over parameters (at most)", measured.memory, "x", MEMORY_MAX, met)
         )
-        rows.append(Row("  a fragment merged", found.merge_s * 1e3, "ms", None, True))
-        rows.append(Row("  the same bytes copied", found.copy_s * 1e3, "ms", None, True))
+        rows.append(Row("  a fragment merged", measured.merge_s * 1e3, "ms", None, True))
+        rows.append(Row("  the same bytes copied", measured.copy_s * 1e3, "ms", None, True))
     return rows
 
 

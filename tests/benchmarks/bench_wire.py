@@ -179,11 +179,11 @@ def _across(keys: tuple[KeyPair, KeyPair] | None) -> tuple[float, float]:
     bare, bare_sender, end_bare = _bare(keys)
     with closing(SyncerWire(RUN, [PARAMETERS], listen="tcp://127.0.0.1:0", keys=server)) as wire:
         receive, sender = _wired(wire, client)
-        found = _interleaved({"wire": (receive, sender), "bare": (bare, bare_sender)})
+        rates = _interleaved({"wire": (receive, sender), "bare": (bare, bare_sender)})
         sender.close()
         bare_sender.close()
     end_bare()
-    return found["wire"], found["bare"]
+    return rates["wire"], rates["bare"]
 
 
 def run() -> list[Row]:

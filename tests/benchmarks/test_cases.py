@@ -13,8 +13,8 @@ SMALL = {"model.layers": 1, "model.width": 16, "model.heads": 2, "model.kv_heads
 
 def case_of(mode: str, label: str) -> Case:
     """The case with this label."""
-    (found,) = chosen(mode, label)
-    return found
+    (case,) = chosen(mode, label)
+    return case
 
 
 def test_labels_are_unique_and_all_modes_hold_every_case() -> None:

@@ -60,13 +60,13 @@ def small_run(small_words: list[str], tmp_path_factory: pytest.TempPathFactory) 
 
 
 @pytest.fixture
-def told(capsys: pytest.CaptureFixture[str]) -> Callable[..., dict[str, Any]]:
+def run_json(capsys: pytest.CaptureFixture[str]) -> Callable[..., dict[str, Any]]:
     """Run a verb with --json and return what it printed; its exit code must be as expected."""
 
     def tell(*words: str, code: int = 0) -> dict[str, Any]:
         capsys.readouterr()
         assert main([*words, "--json"]) == code
-        found: dict[str, Any] = json.loads(capsys.readouterr().out)
-        return found
+        report: dict[str, Any] = json.loads(capsys.readouterr().out)
+        return report
 
     return tell

@@ -22,18 +22,18 @@ def words(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
 
 def test_bench_measures_one_learner_and_all_at_once(
-    words: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str], told: Callable[..., dict[str, Any]]
+    words: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str], run_json: Callable[..., dict[str, Any]]
 ) -> None:
-    found = told(*words, "--out", str(tmp_path / "figures.json"))
-    assert [one["learners"] for one in found["reference"]] == [1, 2]
-    assert json.loads((tmp_path / "figures.json").read_text()) == found
-    for one in found["reference"]:
-        assert one["tokens_per_s"] > 0 and one["tokens_per_s_all"] >= one["tokens_per_s"]
-        assert 0 < one["step_s"] <= one["step_p95_s"]
-        assert one["peak_bytes"] > 50 << 20
-    assert found["tokens_a_step"] == 32
+    report = run_json(*words, "--out", str(tmp_path / "figures.json"))
+    assert [row["learners"] for row in report["reference"]] == [1, 2]
+    assert json.loads((tmp_path / "figures.json").read_text()) == report
+    for row in report["reference"]:
+        assert row["tokens_per_s"] > 0 and row["tokens_per_s_all"] >= row["tokens_per_s"]
+        assert 0 < row["step_s"] <= row["step_p95_s"]
+        assert row["peak_bytes"] > 50 << 20
+    assert report["tokens_a_step"] == 32
     for name in ("merge", "wire"):
-        assert found[name]["ratio"] == pytest.approx(found[name]["bytes_per_s"] / found[name]["copy_bytes_per_s"])
+        assert report[name]["ratio"] == pytest.approx(report[name]["bytes_per_s"] / report[name]["copy_bytes_per_s"])
 
 
 def test_bench_prints_units_and_what_the_figures_are_for(
@@ -44,12 +44,12 @@ def test_bench_prints_units_and_what_the_figures_are_for(
         "peak_bytes": 275 << 20,
     }  # fmt: skip
     speed = {"bytes_per_s": 9.4e9, "copy_bytes_per_s": 1e10, "seconds": 0.1, "ratio": 0.94}
-    found = {
+    report = {
         "preset": "tiny-4", "parameters": 434_816, "tokens_a_step": 512, "learners": 4, "cores": 2, "load_before": 3.0,
         "threads": None, "merge_rule": "rda", "outer": "nesterov", "merge": speed, "wire": speed,
         "reference": [rates, rates | {"learners": 4}],
     }  # fmt: skip
-    monkeypatch.setattr("workbench.cli.doctor.measure", lambda config, seconds: found)
+    monkeypatch.setattr("workbench.cli.doctor.measure", lambda config, seconds: report)
     assert main(["bench", "--preset", "tiny-4"]) == 0
     text = capsys.readouterr().out
     for part in ("26,687", "18.8 ms", "275 MiB", "9.40 GB/s", "0.94", "4 learners", "throughput ratio", "load 3.0"):

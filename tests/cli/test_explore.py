@@ -44,9 +44,9 @@ def test_a_broken_rule_is_code_1_with_the_command_that_repeats_it(
 
 def test_json_holds_the_failures(asked: list[dict[str, Any]], capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["explore", "--seeds", "2", "--json"]) == 1
-    found = json.loads(capsys.readouterr().out)
-    assert found["failures"] == [{"seed": 1, "message": "rule 4", "command": "workbench explore --seed 1"}]
-    assert (found["schedules"], found["events"], found["merges"]) == (2, 200, 20)
+    report = json.loads(capsys.readouterr().out)
+    assert report["failures"] == [{"seed": 1, "message": "rule 4", "command": "workbench explore --seed 1"}]
+    assert (report["schedules"], report["events"], report["merges"]) == (2, 200, 20)
 
 
 def test_one_seed_tells_its_story(asked: list[dict[str, Any]], capsys: pytest.CaptureFixture[str]) -> None:
@@ -61,9 +61,9 @@ def test_a_printed_schedule_runs_again(asked: list[dict[str, Any]], capsys: pyte
     from workbench.virtual.fuzz.random_schedules import draw
 
     assert main(["explore", "--schedule", draw(5).text()]) == 0
-    told = capsys.readouterr().out
+    stdout = capsys.readouterr().out
     assert main(["explore", "--seed", "5"]) == 0
-    assert capsys.readouterr().out == told
+    assert capsys.readouterr().out == stdout
     assert main(["explore", "--schedule", "{"]) == 2
 
 

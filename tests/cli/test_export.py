@@ -20,12 +20,12 @@ from workbench.tape.errors import StorageFull
 Tell = Callable[..., dict[str, Any]]
 
 
-def test_each_format_from_the_command_line(tmp_path: Path, told: Tell, capsys: pytest.CaptureFixture[str]) -> None:
+def test_each_format_from_the_command_line(tmp_path: Path, run_json: Tell, capsys: pytest.CaptureFixture[str]) -> None:
     made = str(run(tmp_path / "run", 2.0))
-    found = told("export", made, "--format", "perfetto", "--out", str(tmp_path / "t.json"))
-    assert found["files"] == 1 and found["bytes"] == (tmp_path / "t.json").stat().st_size
+    report = run_json("export", made, "--format", "perfetto", "--out", str(tmp_path / "t.json"))
+    assert report["files"] == 1 and report["bytes"] == (tmp_path / "t.json").stat().st_size
     assert any(e["ph"] == "X" for e in json.loads((tmp_path / "t.json").read_text())["traceEvents"])
-    assert told("export", made, "--format", "csv", "--out", str(tmp_path / "csv"))["files"] == 12
+    assert run_json("export", made, "--format", "csv", "--out", str(tmp_path / "csv"))["files"] == 12
     assert main(["export", made, "--format", "netcdf", "--out", str(tmp_path / "t.nc")]) == 0
     assert "one file" in capsys.readouterr().out
     with xr.open_datatree(tmp_path / "t.nc", engine="h5netcdf") as read:
@@ -37,7 +37,7 @@ def test_each_format_from_the_command_line(tmp_path: Path, told: Tell, capsys: p
 
 def test_wrong_requests(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert tuple(WRITERS) == TABLES
-    for words, said in (
+    for words, message in (
         (["no/run", "--format", "csv", "--out", str(tmp_path / "a")], "no/run holds no tape"),
         (["run", "--format", "xlsx", "--out", "a"], "invalid choice: 'xlsx'"),
         (["run", "--format", "csv"], "--out"),
@@ -49,7 +49,7 @@ def test_wrong_requests(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> N
         (["run", "--format", "csv", "--out", str(tmp_path)], "exists; type --force"),
     ):
         assert main(["export", *words]) == 2
-        assert said in capsys.readouterr().err
+        assert message in capsys.readouterr().err
     assert list(tmp_path.iterdir()) == []
 
 
@@ -58,9 +58,9 @@ def test_a_place_that_takes_nothing(format: str, name: str, tmp_path: Path, caps
     """Its mode allows it, the system does not."""
     made = str(run(tmp_path / "run", 2.0))
     assert main(["export", made, "--format", format, "--out", f"/proc/{name}"]) == 2
-    said = capsys.readouterr().err
-    assert f"--out /proc/{name}: " in said and "the folder /proc " in said and "folder" in said.split("; type")[1]
-    assert said.count("\n") == 1 and "Errno" not in said
+    stderr = capsys.readouterr().err
+    assert f"--out /proc/{name}: " in stderr and "the folder /proc " in stderr and "folder" in stderr.split("; type")[1]
+    assert stderr.count("\n") == 1 and "Errno" not in stderr
 
 
 @pytest.mark.parametrize("name", ["x.nc", "x.json", "x.json.gz", "x.gif", "x.svg", "csv", "x.npz"])
@@ -73,9 +73,9 @@ def test_a_full_disk_is_one_line_and_leaves_nothing(
     more = ["--picture", "lanes"] if suffix == ".svg" else []
     with files_up_to(500):
         assert main([*words, "--out", str(tmp_path / name), *more]) == 3
-    said = [line for line in capsys.readouterr().err.splitlines() if line.startswith("workbench: ")]
-    assert len(said) == 1
-    assert f"no room for {tmp_path / name}: the disk is full; what was begun is removed; free space there" in said[0]
+    errors = [line for line in capsys.readouterr().err.splitlines() if line.startswith("workbench: ")]
+    assert len(errors) == 1
+    assert f"no room for {tmp_path / name}: the disk is full; what was begun is removed; free space there" in errors[0]
     assert list(tmp_path.iterdir()) == []
 
 

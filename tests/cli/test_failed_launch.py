@@ -35,9 +35,9 @@ def test_an_outcome_that_is_none_is_none(text: str, tmp_path: Path, capsys: pyte
     assert "the run ended before" not in capsys.readouterr().err
 
 
-@pytest.mark.parametrize(("reason", "said"), [("stopped", "stopped after"), ("SIGTERM", "stopped (SIGTERM) after")])
-def test_the_end_of_a_run_is_said_once(reason: str, said: str) -> None:
+@pytest.mark.parametrize(("reason", "expected"), [("stopped", "stopped after"), ("SIGTERM", "stopped (SIGTERM) after")])
+def test_the_end_of_a_run_is_said_once(reason: str, expected: str) -> None:
     run = {
         "state": "stopped", "state_reason": reason, "merges": 3, "merges_wanted": 9, "duration_s": 1.0, "clock": "real"
     }  # fmt: skip
-    assert overview.state(run | {"imported": False})[0].startswith(said)
+    assert overview.state(run | {"imported": False})[0].startswith(expected)

@@ -23,11 +23,13 @@ def words(tmp_path: Path) -> list[str]:
 
 
 def test_a_log_is_imported_inspected_and_exported(
-    tmp_path: Path, words: list[str], told: Tell, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path, words: list[str], run_json: Tell, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(words) == 0
-    said = capsys.readouterr().out
-    assert "3 replicas, 18 steps, 3 syncs from 23 lines, 2 of neither" in said and "not in the log: rounds" in said
+    printed = capsys.readouterr().out
+    assert (
+        "3 replicas, 18 steps, 3 syncs from 23 lines, 2 of neither" in printed and "not in the log: rounds" in printed
+    )
     run = str(tmp_path / "run")
     assert main(["inspect", run]) == 0
     page = " ".join(capsys.readouterr().out.split())
@@ -36,12 +38,12 @@ def test_a_log_is_imported_inspected_and_exported(
     assert "counted over 6.7 s, from the first report of the log to its last" in page
     assert "4 participants of syncs that they do not report themselves, placed by time stamps" in page
     assert "L2 c 5 500 2" in page and "stopped (log ends): " not in page and "of 3 merges" in page
-    found = told("inspect", run)
-    assert found["clocks"] == "derived" and found["learners"][2]["lives"] == 2 and "rounds" in found["untold"]
-    assert told("inspect", run, "participation")["merges"] == 3
-    goodput = told("inspect", run, "goodput")["goodput"]
+    report = run_json("inspect", run)
+    assert report["clocks"] == "derived" and report["learners"][2]["lives"] == 2 and "rounds" in report["untold"]
+    assert run_json("inspect", run, "participation")["merges"] == 3
+    goodput = run_json("inspect", run, "goodput")["goodput"]
     assert goodput == pytest.approx(8.5 / 19.8, abs=0.001)  # one of 18 steps was made again
-    assert told("inspect", run, "ledger")["balanced"]
+    assert run_json("inspect", run, "ledger")["balanced"]
     out = tmp_path / "t.json"
     assert main(["export", run, "--format", "perfetto", "--out", str(out)]) == 0
     trace = json.loads(out.read_text())["traceEvents"]
@@ -52,19 +54,21 @@ def test_a_log_is_imported_inspected_and_exported(
         assert f"has no {table}: " in capsys.readouterr().err
     for verb in (["replay", run], ["what-if", run, "--set", "merge=mean"]):
         assert main(verb) == 2
-        said = capsys.readouterr().err
-        assert said.startswith(f"workbench: {run} is an import of another trainer's logs: it cannot be replayed")
-        assert said.count("\n") == 1
+        printed = capsys.readouterr().err
+        assert printed.startswith(f"workbench: {run} is an import of another trainer's logs: it cannot be replayed")
+        assert printed.count("\n") == 1
     tape = open_tape(run)
     with pytest.raises(TapeError, match="this tape has no critical_path: a log of syncs has no openings"):
         tape.wb.critical_path(1)
 
 
-def test_the_second_dialect_tells_what_it_can(tmp_path: Path, told: Tell, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_second_dialect_tells_what_it_can(
+    tmp_path: Path, run_json: Tell, capsys: pytest.CaptureFixture[str]
+) -> None:
     (tmp_path / "map.toml").write_text(RANKS_MAP)
     logs = [str(write(tmp_path / f"{name}.log", lines)) for name, lines in ranks().items()]
-    found = told("import", *logs, "--map", str(tmp_path / "map.toml"), "--out", str(tmp_path / "run"))
-    assert found["replicas"] == ["rank0", "rank1", "rank2"] and found["untold"]["goodput"].startswith(
+    report = run_json("import", *logs, "--map", str(tmp_path / "map.toml"), "--out", str(tmp_path / "run"))
+    assert report["replicas"] == ["rank0", "rank1", "rank2"] and report["untold"]["goodput"].startswith(
         "no line says how"
     )
     assert main(["inspect", str(tmp_path / "run")]) == 0

@@ -53,8 +53,8 @@ def test_faults_that_the_run_was_too_short_for_are_named(small_run: Path, monkey
     monkeypatch.setattr("sys.stdout", printed)
     for part in overview.incidents(report):
         output.console().print(part)
-    said = " ".join(printed.getvalue().split())
-    assert "never struck kill L2 at 999 s, stall syncer at merge 2,000: the run was over before" in said
+    stdout = " ".join(printed.getvalue().split())
+    assert "never struck kill L2 at 999 s, stall syncer at merge 2,000: the run was over before" in stdout
     assert REPORTS["overview"](open_tape(small_run))["faults_unstruck"] == []
     assert REPORTS["overview"](tape, written=True)["run"]["state"] == "finished"
 
@@ -88,8 +88,8 @@ def test_a_wait_in_which_no_merge_was_due_is_explained_beside_the_availability()
     def report(quorum: int) -> dict[str, Any]:
         config = CONFIG.set(quorum=quorum)
         records = simulated((Fault("kill", 4 * SECOND, learner=1, for_ns=20 * SECOND),), config)
-        found: dict[str, Any] = REPORTS["overview"](tables_of_records(records, config))["rounds"]
-        return found
+        rounds: dict[str, Any] = REPORTS["overview"](tables_of_records(records, config))["rounds"]
+        return rounds
 
     def lines(quorum: int) -> list[str]:
         return [str(line) for line in tables.waits(report(quorum)) if isinstance(line, Text)]
@@ -105,7 +105,7 @@ def test_a_wait_in_which_no_merge_was_due_is_explained_beside_the_availability()
 
 
 @pytest.mark.parametrize(
-    ("code", "line", "said"),
+    ("code", "line", "message"),
     [
         (0, "", ""),
         (1, "L1 failed 5 times in a row without one step", "ended with exit code 1: L1 failed 5 times in a row"),
@@ -114,21 +114,23 @@ def test_a_wait_in_which_no_merge_was_due_is_explained_beside_the_availability()
     ],
 )
 def test_however_a_run_ended_its_outcome_is_told(
-    code: int, line: str, said: str, small_run: Path, tmp_path: Path, terminal: Callable[..., str], told: Tell
+    code: int, line: str, message: str, small_run: Path, tmp_path: Path, terminal: Callable[..., str], run_json: Tell
 ) -> None:
     run = journaled(tmp_path / "run", small_run, lambda i, r: r.kind == Kind.RUN_ENDED)
     write_private(run / OUTCOME_FILE, json.dumps({"code": code, "line": line}).encode())
     for words in ([], ["ledger"]):
         out = terminal(str(run), *words)
         assert "cut off after 60 of 60 merges" in out
-        assert said in out if said else "ended with" not in out
-    assert told("inspect", str(run))["run"]["outcome"] == {"code": code, "line": line}
-    assert told("inspect", str(small_run))["run"]["outcome"] is None
+        assert message in out if message else "ended with" not in out
+    assert run_json("inspect", str(run))["run"]["outcome"] == {"code": code, "line": line}
+    assert run_json("inspect", str(small_run))["run"]["outcome"] is None
 
 
-@pytest.mark.parametrize(("kind", "said"), [("late", "start late L1 for 8 s"), ("cut", "6.2 s before cut L1 for 8 s")])
+@pytest.mark.parametrize(
+    ("kind", "message"), [("late", "start late L1 for 8 s"), ("cut", "6.2 s before cut L1 for 8 s")]
+)
 def test_what_came_before_rounds_began_is_not_at_a_negative_time(
-    kind: str, said: str, capsys: pytest.CaptureFixture[str]
+    kind: str, message: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     kinds = ("starved", "stalled", "quorums_lost", "own_stops", "own_ends", "settings_changed", "syncer_restarts")
     nothing: dict[str, list[Any]] = {name: [] for name in kinds}
@@ -144,11 +146,11 @@ def test_what_came_before_rounds_began_is_not_at_a_negative_time(
         "merges_missed": 0,
     }
     faults = [{**row, "merged_again_s": 2.0}]
-    found = {**nothing, "quorums_lost": [lost], "quorum_lost_s": 8.0}
-    for part in overview.incidents({"faults": faults, "faults_unstruck": [], "incidents": found}):
+    incidents = {**nothing, "quorums_lost": [lost], "quorum_lost_s": 8.0}
+    for part in overview.incidents({"faults": faults, "faults_unstruck": [], "incidents": incidents}):
         output.console().print(part)
     out = " ".join(capsys.readouterr().out.split())
-    assert said in out and "once, 8 s 6.2 s before training began: 1 of the 2" in out and "-6.2" not in out
+    assert message in out and "once, 8 s 6.2 s before training began: 1 of the 2" in out and "-6.2" not in out
 
 
 def test_faults_without_effect_are_counted_apart() -> None:
@@ -187,28 +189,28 @@ def test_every_table_tells_what_it_is_for(
 
 
 @pytest.mark.parametrize("table", TABLES)
-def test_json_is_the_report_and_the_rows_behind_it(table: str, small_run: Path, told: Tell) -> None:
+def test_json_is_the_report_and_the_rows_behind_it(table: str, small_run: Path, run_json: Tell) -> None:
     tape = open_tape(small_run)
-    found = told("inspect", str(small_run), table)
-    assert (found["table"], found["path"], found["run"]["state"]) == (table, str(small_run), "finished")
-    assert set(REPORTS[table](tape)) <= set(found)
+    report = run_json("inspect", str(small_run), table)
+    assert (report["table"], report["path"], report["run"]["state"]) == (table, str(small_run), "finished")
+    assert set(REPORTS[table](tape)) <= set(report)
     rows = ACCESSORS[ROWS[table]](tape)
-    assert found["rows"]["dims"] == dict(rows.sizes)
-    assert set(found["rows"]["data_vars"]) == set(map(str, rows.data_vars))
-    few = told("inspect", str(small_run), table, "--rows", "-2")
+    assert report["rows"]["dims"] == dict(rows.sizes)
+    assert set(report["rows"]["data_vars"]) == set(map(str, rows.data_vars))
+    few = run_json("inspect", str(small_run), table, "--rows", "-2")
     assert all(few["rows"]["dims"][dim] == 2 for dim in rows.sizes if dim in ("merge", "contribution", "row"))
 
 
-def test_the_numbers_of_the_json(small_run: Path, told: Tell) -> None:
-    goodput = told("inspect", str(small_run), "goodput")
+def test_the_numbers_of_the_json(small_run: Path, run_json: Tell) -> None:
+    goodput = run_json("inspect", str(small_run), "goodput")
     for row in goodput["by_learner"]:
         assert row["goodput"] + sum(row["badput"].values()) == pytest.approx(1.0)
-    rounds = told("inspect", str(small_run), "rounds")
+    rounds = run_json("inspect", str(small_run), "rounds")
     assert sum(row["merges"] for row in rounds["contributors"]) == 60
-    validation = told("inspect", str(small_run), "validation", "--reach", "5.3,0.001")
+    validation = run_json("inspect", str(small_run), "validation", "--reach", "5.3,0.001")
     assert [row["loss"] for row in validation["reached"]] == [5.3, 0.001]
     assert validation["reached"][1]["merges"] is None
-    overview = told("inspect", str(small_run))
+    overview = run_json("inspect", str(small_run))
     assert overview["validation"]["last"] == validation["last"]
     assert len(overview["learners"]) == 3
 
@@ -223,12 +225,12 @@ def test_rows_are_those_asked_for(small_run: Path, terminal: Callable[..., str])
 
 
 def test_a_ledger_that_does_not_balance_is_code_1(
-    small_run: Path, tmp_path: Path, terminal: Callable[..., str], told: Tell
+    small_run: Path, tmp_path: Path, terminal: Callable[..., str], run_json: Tell
 ) -> None:
     run = journaled(tmp_path / "run", small_run, lambda i, record: record.kind == Kind.STEP_ENDED and 400 < i < 500)
     assert "token accounting: NOT balanced in 3 learners x 6 fragments: L" in terminal(str(run), "ledger", code=1)
     assert "NOT balanced" in terminal(str(run), code=1)
-    assert told("inspect", str(run), "ledger", code=1)["balanced"] is False
+    assert run_json("inspect", str(run), "ledger", code=1)["balanced"] is False
 
 
 def test_a_run_that_was_cut_off_is_told_up_to_there(
@@ -293,8 +295,8 @@ def test_the_words_below_the_learners_are_one_paragraph(small_run: Path, capsys:
 
 def test_a_quorum_that_was_awaited_is_not_lost(capsys: pytest.CaptureFixture[str]) -> None:
     kinds = ("starved", "stalled", "quorums_lost", "own_stops", "own_ends", "settings_changed", "syncer_restarts")
-    found: dict[str, Any] = {name: [] for name in kinds} | {"quorum_lost_s": 0.0, "quorum_awaited_s": 13.2}
-    for part in overview.incidents({"faults": [], "faults_unstruck": [], "incidents": found}):
+    incidents: dict[str, Any] = {name: [] for name in kinds} | {"quorum_lost_s": 0.0, "quorum_awaited_s": 13.2}
+    for part in overview.incidents({"faults": [], "faults_unstruck": [], "incidents": incidents}):
         output.console().print(part)
     out = " ".join(capsys.readouterr().out.split())
     assert "learners awaited at the start: for 13.2 s fewer than K had joined" in out and "lost" not in out

@@ -126,8 +126,8 @@ def test_a_run_that_never_began_is_named_by_every_verb_and_its_folder_is_taken_a
     JournalWriter(folder.journal, {"run_id": "a", "config": to_toml(RunConfig())}).close()
     for verb in ("inspect", "replay", "resume"):
         assert main([verb, str(run)]) == 2
-        said = capsys.readouterr().err
-        assert f"workbench train --config '{folder.config}' --out '{run}'" in said and said.count("\n") == 1
+        stderr = capsys.readouterr().err
+        assert f"workbench train --config '{folder.config}' --out '{run}'" in stderr and stderr.count("\n") == 1
     (run / "notes.txt").write_text("mine")
     with pytest.raises(ConfigError, match="already holds"):
         create_run_folder(run, "")

@@ -17,10 +17,10 @@ def test_all_keys_are_told_and_no_run_begins(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     assert main(["train", "--preset", "small-8", "--set", "lead=none", "--keys"]) == 0
-    told = capsys.readouterr().out
-    assert from_toml(told) == preset("small-8")
-    assert sum(" # " in line for line in told.splitlines()) == len(SETTINGS)
-    assert any(line.split() == ["quorum", "=", "1", "#", "1", "to", "4096"] for line in told.splitlines())
+    stdout = capsys.readouterr().out
+    assert from_toml(stdout) == preset("small-8")
+    assert sum(" # " in line for line in stdout.splitlines()) == len(SETTINGS)
+    assert any(line.split() == ["quorum", "=", "1", "#", "1", "to", "4096"] for line in stdout.splitlines())
     assert not list(tmp_path.iterdir())
 
 
@@ -29,8 +29,8 @@ def test_each_value_says_where_it_comes_from(tmp_path: Path, capsys: pytest.Capt
     file.write_text("learners = 3\n[inner]\nbatch = 2\n")
     flags = ["--config", str(file), "--preset", "tiny-4", "--seed", "7", "--set", "inner.batch=4"]
     assert main(["train", *flags, "--keys", "--json"]) == 0
-    told = json.loads(capsys.readouterr().out)
-    origins = {key: row["from"] for key, row in told.items() if row["from"] != "default"}
+    settings = json.loads(capsys.readouterr().out)
+    origins = {key: row["from"] for key, row in settings.items() if row["from"] != "default"}
     assert origins == {
         "preset": "command line",
         "learners": str(file),
@@ -38,4 +38,4 @@ def test_each_value_says_where_it_comes_from(tmp_path: Path, capsys: pytest.Capt
         "seed": "command line",
         "inner.batch": "command line",
     }
-    assert told["inner.batch"]["value"] == 4 and told["grace"]["allowed"] == "none, fixed, adaptive, all"
+    assert settings["inner.batch"]["value"] == 4 and settings["grace"]["allowed"] == "none, fixed, adaptive, all"

@@ -26,8 +26,8 @@ from workbench.tape import open_tape
 class Shown:
     """A run that has one status after another."""
 
-    def __init__(self, found: list[dict[str, Any] | None]) -> None:
-        self.found = list(found)
+    def __init__(self, statuses: list[dict[str, Any] | None]) -> None:
+        self.found = list(statuses)
 
     @property
     def running(self) -> bool:
@@ -46,11 +46,11 @@ def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def one_down() -> dict[str, Any]:
-    found = status(merges=41)
-    found["learners"][1] = learner(
+    run_status = status(merges=41)
+    run_status["learners"][1] = learner(
         1, state="waiting", number=1, line="ValueError: seven", line_of=1, how="exit 3", connected=False
     )
-    return found
+    return run_status
 
 
 def test_without_a_terminal_lines_come_with_changes_and_failures_once(capsys: pytest.CaptureFixture[str]) -> None:

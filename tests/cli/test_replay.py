@@ -130,7 +130,7 @@ def test_json_is_the_report(outcome: Choose, capsys: pytest.CaptureFixture[str])
 
 
 def test_machines_that_differ_are_code_1_unless_left_out(
-    outcome: Choose, capsys: pytest.CaptureFixture[str], told: Callable[..., dict[str, Any]]
+    outcome: Choose, capsys: pytest.CaptureFixture[str], run_json: Callable[..., dict[str, Any]]
 ) -> None:
     outcome(None, Machines("event 5: merged of syncer: step is 1 on the tape, 2 here", compared=5))
     assert main(["replay", "run"]) == 1
@@ -138,21 +138,21 @@ def test_machines_that_differ_are_code_1_unless_left_out(
     assert "protocol matches no" in out
     assert "events reproduced 5 of 90" in out
     assert "event 5: merged of syncer: step is 1" in out
-    assert told("replay", "run", code=1)["machines_agree"] is False
+    assert run_json("replay", "run", code=1)["machines_agree"] is False
     assert main(["replay", "run", "--weights-only"]) == 0
     assert "not run again (--weights-only)" in capsys.readouterr().out
-    assert told("replay", "run", "--weights-only")["machine_records"] is None
+    assert run_json("replay", "run", "--weights-only")["machine_records"] is None
 
 
 def test_nothing_to_compare_is_said_and_is_code_0(
-    outcome: Choose, capsys: pytest.CaptureFixture[str], told: Callable[..., dict[str, Any]]
+    outcome: Choose, capsys: pytest.CaptureFixture[str], run_json: Callable[..., dict[str, Any]]
 ) -> None:
     outcome(None, Machines(records=0, compared=0)).bit_exact = None
     assert main(["replay", "run"]) == 0
     out = capsys.readouterr().out
     assert out.count("nothing to compare") == 2
     assert "yes" not in out
-    assert (told("replay", "run")["bit_exact"], told("replay", "run")["machines_agree"]) == (None, None)
+    assert (run_json("replay", "run")["bit_exact"], run_json("replay", "run")["machines_agree"]) == (None, None)
 
 
 @pytest.mark.parametrize(
@@ -215,8 +215,8 @@ def test_a_changed_config_is_a_warning(small_run: Path, tmp_path: Path, capsys: 
     (run / "config.toml").write_text(text.replace("rounds = 60", "rounds = 61"), encoding="utf-8")
     assert main(["replay", str(run), "--json"]) == 0
     out, err = capsys.readouterr()
-    found = json.loads(out)
-    assert "rounds is 61, on the tape 60" in found["config_difference"]
-    assert f"workbench: warning: {found['config_difference']}\n" in err
-    assert (found["bit_exact"], found["machines_agree"]) == (True, True)
-    assert found["machine_records"] > 100
+    report = json.loads(out)
+    assert "rounds is 61, on the tape 60" in report["config_difference"]
+    assert f"workbench: warning: {report['config_difference']}\n" in err
+    assert (report["bit_exact"], report["machines_agree"]) == (True, True)
+    assert report["machine_records"] > 100

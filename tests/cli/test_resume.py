@@ -16,9 +16,9 @@ from workbench.tape.checkpoints.resume_point import move_text, resumable
 def refused(capsys: pytest.CaptureFixture[str], *words: str) -> str:
     """The one line that a request is refused with."""
     assert main(list(words)) == 2
-    said = capsys.readouterr()
-    assert not said.out and said.err.count("\n") == 1
-    return said.err
+    captured = capsys.readouterr()
+    assert not captured.out and captured.err.count("\n") == 1
+    return captured.err
 
 
 def test_a_run_that_has_done_all_its_merges_has_nothing_to_go_on_with(

@@ -13,7 +13,7 @@ from workbench.cli.main import main
 from workbench.cluster_sim import published
 
 
-def said(capsys, *words) -> tuple[int, str, str]:
+def run_simulate(capsys, *words) -> tuple[int, str, str]:
     code = main(["simulate", *words])
     out, err = capsys.readouterr()
     return code, out, err
@@ -21,7 +21,7 @@ def said(capsys, *words) -> tuple[int, str, str]:
 
 def test_the_published_tables_as_json(capsys, monkeypatch) -> None:
     monkeypatch.setattr(published, "DAYS", 1.0)
-    _, out, _ = said(capsys, "--paper", "--json", "--seeds", "2")
+    _, out, _ = run_simulate(capsys, "--paper", "--json", "--seeds", "2")
     rows = json.loads(out)
     keys = "system learners chips goodput goodput_published uptime uptime_published low high"
     assert len(rows) == 30 and all(list(row) == keys.split() for row in rows)
@@ -31,16 +31,16 @@ def test_the_published_tables_as_json(capsys, monkeypatch) -> None:
 
 def test_cells_as_json_and_as_a_table(capsys) -> None:
     words = ("--chips", "1.2M", "--learners", "1,8", "--days", "1", "--seeds", "2", "--tokens", "1T")
-    code, out, _ = said(capsys, *words, "--json")
+    code, out, _ = run_simulate(capsys, *words, "--json")
     cells = json.loads(out)
     assert code == 0 and [cell["learners"] for cell in cells] == [1, 8]
     assert cells[0]["goodput"] < cells[1]["goodput"] and cells[0]["time_to_budget"] > cells[1]["time_to_budget"]
-    code, out, _ = said(capsys, *words)
+    code, out, _ = run_simulate(capsys, *words)
     assert code == 0 and "goodput" in out and "█" in out
 
 
 def test_a_plan_says_how_many_learners(capsys) -> None:
-    code, out, _ = said(capsys, "--plan", "--days", "2", "--seeds", "1", "--json")
+    code, out, _ = run_simulate(capsys, "--plan", "--days", "2", "--seeds", "1", "--json")
     plan = json.loads(out)
     assert code == 0 and plan["learners"] == 8 and str(plan["learners"]) in plan["sentence"]
 
@@ -62,13 +62,13 @@ def test_a_plan_says_how_many_learners(capsys) -> None:
     ],
 )
 def test_a_wrong_request_gets_one_line(words, named, capsys) -> None:
-    code, out, err = said(capsys, *words.split())
+    code, out, err = run_simulate(capsys, *words.split())
     assert (code, out) == (2, "") and named in err and err.count("\n") == 1
 
 
 def test_ctrl_c_leaves_what_was_done() -> None:
-    found = wb.simulate(
+    results = wb.simulate(
         learners=[1, 2, 4, 8], days=20, seeds=30, progress=lambda *_: os.kill(os.getpid(), signal.SIGINT)
     )
-    assert found.attrs["interrupted"] == 1 and 0 < int(found.seeds.sum()) < 120
-    assert float(found.goodput.max()) > 0.5
+    assert results.attrs["interrupted"] == 1 and 0 < int(results.seeds.sum()) < 120
+    assert float(results.goodput.max()) > 0.5

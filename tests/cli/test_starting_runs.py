@@ -30,7 +30,7 @@ def run_at(stage: str, small_run: Path, path: Path) -> RunFolder:
     return folder
 
 
-def said(words: list[str], run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> str:
+def error_of(words: list[str], run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> str:
     words = [str(tmp_path / "child") if word == "OUT" else word for word in words]
     assert main([words[0], str(run), *words[1:]]) == 2
     out, err = capsys.readouterr()
@@ -46,7 +46,7 @@ def test_a_run_that_is_starting(
 ) -> None:
     folder = run_at(stage, small_run, tmp_path / "run")
     with FileLock(folder.supervisor_lock, "the run"):
-        assert "is starting: nothing is recorded yet; ask again in some seconds" in said(
+        assert "is starting: nothing is recorded yet; ask again in some seconds" in error_of(
             words, folder.path, tmp_path, capsys
         )
 
@@ -57,8 +57,8 @@ def test_a_run_that_ended_before_anything_was_recorded(
     stage: str, words: list[str], small_run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     folder = run_at(stage, small_run, tmp_path / "run")
-    told = said(words, folder.path, tmp_path, capsys)
-    assert "its run ended before anything was recorded; train it again (workbench train --config" in told
+    error = error_of(words, folder.path, tmp_path, capsys)
+    assert "its run ended before anything was recorded; train it again (workbench train --config" in error
     if stage == "folder":
         (folder.path / "outcome.json").write_text('{"code": 3, "line": "no room"}')
-        assert "ended before it began, with exit code 3: no room" in said(words, folder.path, tmp_path, capsys)
+        assert "ended before it began, with exit code 3: no room" in error_of(words, folder.path, tmp_path, capsys)

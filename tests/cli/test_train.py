@@ -134,9 +134,9 @@ def test_ctrl_c_says_where_the_tape_is(stand_in: Put, tmp_path: Path, capsys: py
         raise KeyboardInterrupt
 
     stand_in("workbench.virtual.train", train_virtual=train, RunFailed=RunFailed)
-    for seed, said in (("0", "workbench: interrupted\n"), ("1", f"workbench inspect {tmp_path / 'run'}\n")):
+    for seed, message in (("0", "workbench: interrupted\n"), ("1", f"workbench inspect {tmp_path / 'run'}\n")):
         assert main(["train", *VIRTUAL, "--seed", seed, "--out", str(tmp_path / "run")]) == 130
-        assert capsys.readouterr().err.endswith(said)
+        assert capsys.readouterr().err.endswith(message)
 
 
 def test_faults_come_from_a_file_and_from_chance(

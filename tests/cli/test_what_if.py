@@ -25,14 +25,14 @@ def test_an_arithmetic_question_is_answered_exactly(
     small_run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["what-if", str(small_run), "--set", "merge=mean", "--out", str(tmp_path / "child"), "--json"]) == 0
-    told = json.loads(capsys.readouterr().out)
-    assert (told["class"], told["seeds"], told["branch_event"]) == ("arithmetic", 1, None)
-    assert told["changes"] == {"merge": "mean"}
-    assert told["child"]["merges"] == told["parent"]["merges"] == 60
-    assert told["child"]["val_loss_last"] != told["parent"]["val_loss_last"]
-    assert main(["replay", told["tape"], "--json"]) == 0
+    report = json.loads(capsys.readouterr().out)
+    assert (report["class"], report["seeds"], report["branch_event"]) == ("arithmetic", 1, None)
+    assert report["changes"] == {"merge": "mean"}
+    assert report["child"]["merges"] == report["parent"]["merges"] == 60
+    assert report["child"]["val_loss_last"] != report["parent"]["val_loss_last"]
+    assert main(["replay", report["tape"], "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["machines_agree"] is True
-    assert main(["inspect", told["tape"]]) == 0
+    assert main(["inspect", report["tape"]]) == 0
     assert "merge mean" in capsys.readouterr().out
 
 
@@ -49,8 +49,8 @@ def test_live_changes_of_what_is_asked_about_are_told() -> None:
             )
         }  # fmt: skip
 
-    found: Any = Found
-    assert list(_changed_again(found)) == ["merge = median"]
+    result: Any = Found
+    assert list(_changed_again(result)) == ["merge = median"]
 
 
 def test_a_page_says_class_branch_and_what_was_drawn(
@@ -67,7 +67,7 @@ def test_a_page_says_class_branch_and_what_was_drawn(
     assert "fault injected of L1" in page
     drawn = page.split("drawn durations that the tape does not have, from others of their kind: ")[1]
     counts = re.findall(r"[\d,]+ of [\d,]+ ([a-z ]+)", drawn.split("times count")[0])
-    assert {"steps", "messages"} <= {one.strip() for one in counts} and len(set(counts)) == len(counts)
+    assert {"steps", "messages"} <= {count.strip() for count in counts} and len(set(counts)) == len(counts)
     assert page.count("times count from the start of training") == 1 and "training time [s]" in page
     assert f"timing model's; to see how much, with nothing changed: workbench what-if {small_run} --resimulate" in page
     assert "least" in page
@@ -91,7 +91,7 @@ def test_arithmetic_from_a_round_on_says_where_it_leaves_the_parent(
 
 
 @pytest.mark.parametrize(
-    ("words", "told"),
+    ("words", "message"),
     [
         (["--set", "model.width=32"], "what-if cannot change model.width"),
         (["--set", "seed=3"], "what-if cannot change seed"),
@@ -110,11 +110,11 @@ def test_arithmetic_from_a_round_on_says_where_it_leaves_the_parent(
     ],
 )
 def test_what_cannot_be_asked_is_one_line_and_exit_code_2(
-    words: list[str], told: str, small_run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    words: list[str], message: str, small_run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["what-if", str(small_run), *words, "--out", str(tmp_path / "child")]) == 2
     error = capsys.readouterr().err
-    assert told in error
+    assert message in error
     assert error.count("\n") == 1
     assert not (tmp_path / "child").exists()
 
@@ -128,13 +128,13 @@ def test_a_question_without_a_change_says_so_and_compares(
     assert "came out again, bit for bit" in page
     assert "so that 2 seeds give the same" in page
     assert main(["what-if", str(small_run), "--resimulate", "--out", str(tmp_path / "again"), "--json"]) == 0
-    told = json.loads(capsys.readouterr().out)
+    report = json.loads(capsys.readouterr().out)
     with_times = open_tape(small_run).wb
-    assert told["parent"]["time_s"] == pytest.approx(compare(small_run, small_run).figures[0]["time_s"])
+    assert report["parent"]["time_s"] == pytest.approx(compare(small_run, small_run).figures[0]["time_s"])
     assert with_times.at(0).time_s < 0 and repr(with_times.at(0)).startswith("event 0, before training began: ")
-    assert told["calibration"]["merges"] == [60, 60]
-    assert told["calibration"]["interval_error"] <= 0.1
-    assert told["calibration"]["same_set"] >= 0.9
+    assert report["calibration"]["merges"] == [60, 60]
+    assert report["calibration"]["interval_error"] <= 0.1
+    assert report["calibration"]["same_set"] >= 0.9
 
 
 def test_moved() -> None:
@@ -151,8 +151,8 @@ def test_a_full_disk_leaves_whole_answers_alone(
         capsys.readouterr()
         with files_up_to(60_000):
             assert main(["what-if", str(small_run), *words, "--out", str(out)]) == 3
-        (said,) = [line for line in capsys.readouterr().err.splitlines() if line.startswith("workbench: ")]
-        assert f"no room for the answer in {out}: the disk is full; what was begun of the answer is removed" in said
+        (error,) = [line for line in capsys.readouterr().err.splitlines() if line.startswith("workbench: ")]
+        assert f"no room for the answer in {out}: the disk is full; what was begun of the answer is removed" in error
         assert not out.exists()
 
 
@@ -183,8 +183,8 @@ def test_ctrl_c_says_what_is_left(
     assert f"whole are {out / 'seed-0'}, what else was begun is removed\n" in capsys.readouterr().err
     assert [each.name for each in out.iterdir()] == ["seed-0"]
     assert main([*words, "--seeds", "2"]) == 2
-    said = capsys.readouterr().err
-    assert f"already holds answers of an earlier question (seed-0 whole); delete them (rm -r {out}) or give a" in said
+    stderr = capsys.readouterr().err
+    assert f"already holds answers of an earlier question (seed-0 whole); delete them (rm -r {out}) or give a" in stderr
 
 
 def test_a_folder_in_which_an_answer_was_killed_is_named(

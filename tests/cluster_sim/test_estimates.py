@@ -21,10 +21,10 @@ SHARES = ("goodput", "away", "detect", "resize", "restart", "redo", "repair_wait
 @pytest.mark.parametrize("cluster", CLUSTERS)
 def test_a_sketch_is_near_the_simulation(cluster: Cluster, method: str) -> None:
     exact = simulate(cluster, learners=LEARNERS, method=method, days=3, seeds=2)
-    found = sketch(cluster, LEARNERS, method)
-    assert abs(found.goodput - exact.goodput).max() < 0.03
-    assert (found.bandwidth == exact.bandwidth).all()
-    assert found[list(SHARES)].to_array().sum("variable").values == pytest.approx([1.0] * 3, abs=1e-6)
+    estimate = sketch(cluster, LEARNERS, method)
+    assert abs(estimate.goodput - exact.goodput).max() < 0.03
+    assert (estimate.bandwidth == exact.bandwidth).all()
+    assert estimate[list(SHARES)].to_array().sum("variable").values == pytest.approx([1.0] * 3, abs=1e-6)
 
 
 def test_a_plan_can_be_of_learners_that_wait_for_each_other() -> None:

@@ -115,14 +115,14 @@ def test_a_law_is_found_again_and_the_wrong_one_refused(tmp_path) -> None:
 def test_a_cluster_fails_and_is_repaired_as_its_log(tmp_path) -> None:
     log = write_log(tmp_path / "log.csv", ExponentialRepair(9 * HOUR))
     cluster = log.cluster(chips=65_536, learners=4, node_chips=8)
-    found = wb.simulate(cluster, days=30, seeds=4)
+    results = wb.simulate(cluster, days=30, seeds=4)
     expected = log.per_node_day * 65_536 / 8
-    assert float(found.failures) == pytest.approx(expected, rel=0.1)
-    assert float(found.away) == pytest.approx(log.per_node_day * 9 / 24, rel=0.2)
+    assert float(results.failures) == pytest.approx(expected, rel=0.1)
+    assert float(results.away) == pytest.approx(log.per_node_day * 9 / 24, rel=0.2)
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "message"),
     [
         ("", "is empty"),
         ("node,time,event\n", "is empty"),
@@ -137,8 +137,8 @@ def test_a_cluster_fails_and_is_repaired_as_its_log(tmp_path) -> None:
     ],
     ids=lambda value: value if value.isascii() and "\n" not in value else "",
 )
-def test_one_line_names_what_is_wrong(text, said, tmp_path) -> None:
+def test_one_line_names_what_is_wrong(text, message, tmp_path) -> None:
     (tmp_path / "log.csv").write_text(text)
     with pytest.raises(ConfigError) as caught:
         wb.read_failures(tmp_path / "log.csv")
-    assert said in str(caught.value) and "\n" not in str(caught.value)
+    assert message in str(caught.value) and "\n" not in str(caught.value)

@@ -54,27 +54,27 @@ def test_bandwidth_is_within_five_percent(column, published) -> None:
     """Or within the last digit that is printed; 100 steps between exchanges, 36 of them free, fit the table."""
     method, bits, step_s, sites = column
     cluster = Cluster(wire_bits=bits, step_s=step_s, period=100, fragments=18, overlap=2)
-    found = [bandwidth_gbit_s(cluster, method, share, sites) for share in (0.50, 0.75, 0.90, 0.95)]
-    for value, printed in zip(found, published, strict=True):
+    bandwidths = [bandwidth_gbit_s(cluster, method, share, sites) for share in (0.50, 0.75, 0.90, 0.95)]
+    for value, printed in zip(bandwidths, published, strict=True):
         last_digit = 10.0 ** -len(str(printed).partition(".")[2]) if printed < 1 else 0.0
         assert abs(value - printed) <= max(0.05 * printed, last_digit / 2)
 
 
 def test_llama_3_is_interrupted_as_often_as_it_was() -> None:
-    found = wb.simulate("llama3", method="data_parallel", days=54, seeds=20)
-    assert float(found.failures) * 54 == pytest.approx(419, abs=41)
-    assert float(found.goodput) > 0.9
+    results = wb.simulate("llama3", method="data_parallel", days=54, seeds=20)
+    assert float(results.failures) * 54 == pytest.approx(419, abs=41)
+    assert float(results.goodput) > 0.9
 
 
 @pytest.mark.parametrize(("chips", "hours"), [(16_384, 1.8), (131_072, 0.23)])
 def test_rsc_fails_as_projected(chips, hours) -> None:
-    found = wb.simulate("rsc", chips=chips, method="data_parallel", days=60, seeds=8)
-    assert 24 * float(found.uptime) / float(found.failures) == pytest.approx(hours, rel=0.1)
+    results = wb.simulate("rsc", chips=chips, method="data_parallel", days=60, seeds=8)
+    assert 24 * float(results.uptime) / float(results.failures) == pytest.approx(hours, rel=0.1)
 
 
 def test_ft_hsdp_gains_what_it_gained() -> None:
-    found = wb.simulate("ft-hsdp", method=["data_parallel", "elastic_data_parallel"], days=30, seeds=8)
-    assert found.goodput.values == pytest.approx([0.44, 0.80], abs=0.04)
+    results = wb.simulate("ft-hsdp", method=["data_parallel", "elastic_data_parallel"], days=30, seeds=8)
+    assert results.goodput.values == pytest.approx([0.44, 0.80], abs=0.04)
 
 
 def test_scavenged_chips_shorten_the_same_work() -> None:
@@ -92,5 +92,5 @@ def test_scavenged_chips_shorten_the_same_work() -> None:
 )
 def test_mixed_speeds_cost_nothing_where_nobody_waits(rules, goodput) -> None:
     mixed = Cluster(mtbi_years=1e5, slow_learners=0.5, slow_factor=1.18, step_spread=0.1)
-    found = simulate_rounds(mixed, rounds=80, rules=rules)
-    assert found.goodput == pytest.approx(goodput, abs=0.02)
+    result = simulate_rounds(mixed, rounds=80, rules=rules)
+    assert result.goodput == pytest.approx(goodput, abs=0.02)

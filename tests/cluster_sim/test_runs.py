@@ -60,7 +60,7 @@ def test_goodput_can_be_had_from_the_events_alone() -> None:
 def test_a_lost_site_stops_its_learners_alone() -> None:
     calm = Cluster(mtbi_years=1e6, sites=4, site_mtbi_years=0.01, site_repair_h=2)
     run = simulate_run(calm, days=3, events=True)
-    stops = [[tuple(row[:2]) for row in one] for one in run.stop_table]
+    stops = [[tuple(row[:2]) for row in rows] for rows in run.stop_table]
     assert sum(map(bool, stops)) >= 2
     assert all(stops[2 * site] == stops[2 * site + 1] for site in range(4)) and stops[0] != stops[2]
 

@@ -64,9 +64,9 @@ def test_a_batch_is_the_slices_that_a_learner_has(simulated: Path) -> None:
 def test_training_has_the_same_outages_and_the_same_learners_in_each_merge(
     simulated: Path, trained: xr.DataTree
 ) -> None:
-    one, other = wb.open_tape(simulated), trained
-    assert (one["merges"]["included"].values == other["merges"]["included"].values).all()
-    ours, theirs = faults(tables_of(one)), faults(tables_of(other))
+    tape, other = wb.open_tape(simulated), trained
+    assert (tape["merges"]["included"].values == other["merges"]["included"].values).all()
+    ours, theirs = faults(tables_of(tape)), faults(tables_of(other))
     assert len(ours.kind) > 20 and (ours.kind == theirs.kind).all()
     assert (ours.start_ns == theirs.start_ns).all() and (ours.end_ns == theirs.end_ns).all()
 
@@ -127,22 +127,24 @@ def test_diloco_has_the_same_names_in_training_and_in_the_simulator() -> None:
 
 def test_the_same_chips_fail_after_the_same_work_in_one_learner() -> None:
     three = simulate_run(HARD, days=0.1, events=True)
-    one = simulate_run(HARD, "elastic_data_parallel", days=0.1, events=True, as_of=3)
+    single = simulate_run(HARD, "elastic_data_parallel", days=0.1, events=True, as_of=3)
     first = min(losses[0, 0] for losses in three.loss_table if len(losses))
-    assert one.loss_table[0][0, 0] == pytest.approx(first)
+    assert single.loss_table[0][0, 0] == pytest.approx(first)
 
 
 def test_outages_are_stretched_to_the_length_of_a_training(simulated: Path) -> None:
-    found = read_simulated(simulated)
-    longer = outages(found, config_under(found, rounds=10 * STEPS, period=6, fragments=6))
-    assert [fault.at_ns for fault in longer.faults] == [10 * fault.at_ns for fault in found.faults]
-    real = outages(found, config_under(found, "real", **{"until.seconds": 21.6}), "real")
-    assert [fault.at_ns for fault in real.faults] == pytest.approx([fault.at_ns / 10 for fault in found.faults], abs=1)
+    simulation = read_simulated(simulated)
+    longer = outages(simulation, config_under(simulation, rounds=10 * STEPS, period=6, fragments=6))
+    assert [fault.at_ns for fault in longer.faults] == [10 * fault.at_ns for fault in simulation.faults]
+    real = outages(simulation, config_under(simulation, "real", **{"until.seconds": 21.6}), "real")
+    assert [fault.at_ns for fault in real.faults] == pytest.approx(
+        [fault.at_ns / 10 for fault in simulation.faults], abs=1
+    )
 
 
 def test_steps_get_longer_where_the_batch_is_kept(simulated: Path) -> None:
-    found = read_simulated(simulated)
-    plan = outages(found, config_under(found), keep_batch=True)
+    simulation = read_simulated(simulated)
+    plan = outages(simulation, config_under(simulation), keep_batch=True)
     slow = [fault for fault in plan.faults if fault.kind == "slow"]
     assert {fault.kind for fault in plan.faults} == {"stall", "slow"}
     assert {fault.factor for fault in slow} == {2.0}
@@ -154,11 +156,11 @@ def test_a_run_that_is_too_short_for_a_failure_has_no_outages() -> None:
 
 def test_outages_of_a_run_as_faults() -> None:
     run = simulate_run(HARD.set(learners=1, chips=100_000), days=0.05, events=True)
-    found = outages_of(run)
+    injected = outages_of(run)
     first = next(row for row in run.stop_table[0] if row[2] < 2)
     after = next((stop for stop, _, _ in run.stop_table[0] if stop > first[1]), 0.05 * 86_400)
     at, over = round(first[1] * 1e9), round(after * 1e9)
-    assert Fault("shrink", at, 0, over - at, share=first[2] / 2) in found
+    assert Fault("shrink", at, 0, over - at, share=first[2] / 2) in injected
 
 
 @pytest.mark.parametrize(
@@ -166,9 +168,9 @@ def test_outages_of_a_run_as_faults() -> None:
     [({"learners": 2}, "virtual", "learners = 2 under .*allowed: 3, or 1"), ({}, "real", "--until seconds=60")],
 )
 def test_what_cannot_be_trained_under_it(simulated: Path, settings: dict[str, Any], clock: str, line: str) -> None:
-    found = read_simulated(simulated)
+    simulation = read_simulated(simulated)
     with pytest.raises(ConfigError, match=line):
-        outages(found, config_under(found, clock, **settings), clock)
+        outages(simulation, config_under(simulation, clock, **settings), clock)
 
 
 def test_a_simulated_tape_has_no_weights_to_replay(simulated: Path) -> None:

@@ -18,14 +18,18 @@ PARTS = ("topology", "trigger", "work", "merge", "correct", "codec", "weights", 
 TEXT = st.text(st.characters(codec="utf-8"), max_size=12)
 
 
-def _values(key: str, one: Setting) -> st.SearchStrategy[Any]:
-    if one.slot and key not in CHOICES:
+def _values(key: str, setting: Setting) -> st.SearchStrategy[Any]:
+    if setting.slot and key not in CHOICES:
         return st.just("")
     if key in CHOICES:
         return st.sampled_from(CHOICES[key])
-    if math.isfinite(one.low):
-        return st.integers(int(one.low), int(one.high)) if one.kind is int else st.floats(one.low, one.high)
-    if one.kind is bool:
+    if math.isfinite(setting.low):
+        return (
+            st.integers(int(setting.low), int(setting.high))
+            if setting.kind is int
+            else st.floats(setting.low, setting.high)
+        )
+    if setting.kind is bool:
         return st.booleans()
     return TEXT
 
@@ -53,7 +57,7 @@ def _draw_model(draw, flat):
 @st.composite
 def configs(draw: st.DrawFn) -> RunConfig:
     """Draw a configuration that `RunConfig` accepts, every key free within its range."""
-    flat = {key: draw(_values(key, one)) for key, one in SETTINGS.items()}
+    flat = {key: draw(_values(key, setting)) for key, setting in SETTINGS.items()}
     flat["lead"] = draw(st.none() | st.integers(0, 100))
     if flat["pace"] == "arrivals":
         flat |= {"lead": None, "fold_at": "receipt"}

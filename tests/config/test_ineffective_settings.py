@@ -67,6 +67,6 @@ def test_a_live_change_is_judged_by_what_is_in_force_after_it() -> None:
 def test_every_configuration_can_be_judged_and_no_key_is_told_twice(config: RunConfig) -> None:
     for clock in ("real", "virtual"):
         notes = idle_notes(flatten(config), SETTINGS, clock)
-        told = [key for note in notes for key in note.split(" ha")[0].split(", ")]
-        assert len(told) == len(set(told)) and set(told) <= set(SETTINGS)
+        keys = [key for note in notes for key in note.split(" ha")[0].split(", ")]
+        assert len(keys) == len(set(keys)) and set(keys) <= set(SETTINGS)
         assert not any("{" in note.split(" with ")[1] for note in notes)

@@ -39,8 +39,8 @@ def test_a_change_of_learners_keeps_the_method() -> None:
 def test_a_method_replaces_another_whole(first: str) -> None:
     base = RunConfig(rounds=240)
     for second in METHODS:
-        found = diff(base.set(method=second), base.set(method=first).set(method=second))
-        assert set(found) <= {"eval_every"}  # a whole number of merges
+        changed = diff(base.set(method=second), base.set(method=first).set(method=second))
+        assert set(changed) <= {"eval_every"}  # a whole number of merges
 
 
 def test_an_unknown_method_is_refused_with_the_known_ones() -> None:

@@ -84,7 +84,7 @@ def counts(v: Any, w: Any, state: Any) -> Any:
 
 
 @pytest.mark.parametrize(
-    ("function", "said"),
+    ("function", "message"),
     [
         (uses_file, "uses LOG, an open file"),
         (uses_lock, "uses LOCK, a lock"),
@@ -94,8 +94,8 @@ def counts(v: Any, w: Any, state: Any) -> Any:
         (len, "allowed: a function"),
     ],
 )
-def test_what_cannot_travel_is_refused_by_name(function: Callable[..., Any], said: str) -> None:
-    with pytest.raises(ConfigError, match=said):
+def test_what_cannot_travel_is_refused_by_name(function: Callable[..., Any], message: str) -> None:
+    with pytest.raises(ConfigError, match=message):
         RunConfig().set(merge=function)
 
 

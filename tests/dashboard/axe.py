@@ -24,11 +24,11 @@ def findings(page: Any, part: str | None = None, **options: Any) -> list[str]:
     sync = pytest.importorskip("axe_playwright_python.sync_playwright", reason="axe is missing: type make setup")
     results = sync.Axe().run(page, context=part, options={"resultTypes": ["violations"], **options})
     return [
-        f"{found['impact']} {found['id']}: {_place(node)} {' '.join(node['html'].split())[:160]}"
-        for found in results.response["violations"]
-        if found["impact"] in GRAVE
-        for node in found["nodes"]
-        if not _is_excluded(found["id"], _place(node))
+        f"{violation['impact']} {violation['id']}: {_place(node)} {' '.join(node['html'].split())[:160]}"
+        for violation in results.response["violations"]
+        if violation["impact"] in GRAVE
+        for node in violation["nodes"]
+        if not _is_excluded(violation["id"], _place(node))
     ]
 
 
@@ -40,15 +40,15 @@ def assert_accessible(tab: Tab, name: str, pictures: Path | None) -> None:
         page.wait_for_function("theme => document.documentElement.dataset.theme === theme", arg=theme)
         page.set_viewport_size({"width": width, "height": 900})
         page.wait_for_timeout(300)  # colours fade
-        found = findings(page, **options)
-        assert found == [], (name, theme, width, "\n".join(found))
+        violations = findings(page, **options)
+        assert violations == [], (name, theme, width, "\n".join(violations))
         if pictures is not None:
             page.screenshot(path=pictures / f"{name}-{theme}-{width}.png", full_page=True)
 
 
 def _place(node: dict[str, Any]) -> str:
     """Selectors from the page inwards, through shadow roots."""
-    parts = [one if isinstance(one, list) else [one] for one in node["target"]]
+    parts = [target if isinstance(target, list) else [target] for target in node["target"]]
     return " >>> ".join(selector for part in parts for selector in part)
 
 

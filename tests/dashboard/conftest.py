@@ -44,5 +44,5 @@ def root(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(scope="package")
 def pages(root: Path) -> Iterator[Served]:
     """One server for all tests in a browser."""
-    with served(root) as found:
-        yield found
+    with served(root) as server:
+        yield server

@@ -80,7 +80,7 @@ class Seeming(Run):
         """Return the records since the last call, after a short wait as on a socket."""
         time.sleep(min(timeout_s, BATCH_S))
         since, self.told = self.told, self.now_s()
-        records = sorted((*_steps(since, self.told), *_merges(since, self.told)), key=lambda one: one.time_ns)
+        records = sorted((*_steps(since, self.told), *_merges(since, self.told)), key=lambda record: record.time_ns)
         self.made += len(records)
         return [Batch(1, 0, records, None, 0)]
 
@@ -134,8 +134,8 @@ class Measured(NamedTuple):
         """
         self.server.stdin.write("\n")
         self.server.stdin.flush()
-        told: dict[str, float] = json.loads(self.server.stdout.readline())
-        return told
+        metrics: dict[str, float] = json.loads(self.server.stdout.readline())
+        return metrics
 
 
 @contextmanager
@@ -207,8 +207,8 @@ def _answer(site: _Site, pages: Any, ticks: list[float], looks: list[float], sho
     me = psutil.Process()
     for _ in sys.stdin:
         gc.collect()
-        used, names = me.cpu_times(), [type(one).__name__ for one in gc.get_objects()]
-        told = {
+        used, names = me.cpu_times(), [type(obj).__name__ for obj in gc.get_objects()]
+        metrics = {
             "cpu_s": used.user + used.system - time.thread_time(), "rss": me.memory_info().rss,
             "blocks": sys.getallocatedblocks(),
             "pages": sum(name in ("LiveView", "ReplayView", "_Compare") for name in names),
@@ -218,7 +218,7 @@ def _answer(site: _Site, pages: Any, ticks: list[float], looks: list[float], sho
             "looks": looks[0], "look_most_s": looks[2], "show_most_s": shows[2],
         }  # fmt: skip
         looks[2] = shows[2] = 0.0
-        print(json.dumps(told), flush=True)
+        print(json.dumps(metrics), flush=True)
 
 
 if __name__ == "__main__":

@@ -69,7 +69,7 @@ class Tab:
         self.page.set_default_timeout(GUARD_MS)
         self.errors: list[str] = []
         self.asked: set[str] = set()
-        self.page.on("console", lambda said: self.errors.append(said.text) if said.type == "error" else None)
+        self.page.on("console", lambda message: self.errors.append(message.text) if message.type == "error" else None)
         self.page.on("pageerror", lambda error: self.errors.append(f"{error} {error.stack}"))
         self.page.on("request", lambda request: self.asked.add(request.url))
         self.page.on("websocket", lambda socket: self.asked.add(socket.url))

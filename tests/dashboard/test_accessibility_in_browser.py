@@ -91,8 +91,8 @@ def test_what_is_wrong_in_a_shadow_root_is_found(pages: Served, browser: Any) ->
       root.innerHTML = "<button></button><p style='color: #bbb; background: #fff'>faint letters</p>";
       document.body.append(host);
     }""")
-    found = "\n".join(findings(tab.page, "body > div:last-of-type"))
-    assert "button-name" in found and "color-contrast" in found and ">>>" in found
+    violations = "\n".join(findings(tab.page, "body > div:last-of-type"))
+    assert "button-name" in violations and "color-contrast" in violations and ">>>" in violations
     tab.close(pages.port)
 
 

@@ -51,8 +51,8 @@ def test_a_role_needs_its_token_and_a_name_of_this_server(token: str, host: str,
 
 
 def test_drawn_tokens_differ_and_given_ones_are_checked() -> None:
-    one, other = new_access(), new_access()
-    assert len({one.view, one.control, other.view, other.control}) == 4
+    access, other = new_access(), new_access()
+    assert len({access.view, access.control, other.view, other.control}) == 4
     with pytest.raises(ConfigError, match="the view token has 3 characters"):
         new_access(view="abc")
     with pytest.raises(ConfigError, match="two different ones"):
@@ -88,8 +88,8 @@ def test_an_address_says_where_and_never_what_to_do() -> None:
 def test_an_address_of_a_comparison_names_all_its_runs_in_order() -> None:
     many = Address("compare", "g", others=tuple("abcdef"))
     assert address_in(many.query("t")) == many
-    found = address_in("?page=compare&run=b&run=&run=a&others=c")
-    assert (found.run, found.others) == ("b", ("a", "c"))
+    address = address_in("?page=compare&run=b&run=&run=a&others=c")
+    assert (address.run, address.others) == ("b", ("a", "c"))
     assert address_in("?page=compare&others=a&others=b").others == ("b",)
     assert address_in("?page=replay&run=b&run=a").run == "a"
     twice = {"page": ["compare"], "run": ["b", "a"]}
@@ -126,8 +126,8 @@ def test_a_single_run_may_be_given_and_new_ones_go_elsewhere(tmp_path: Path) -> 
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
-    with served(tmp_path_factory.mktemp("runs")) as found:
-        yield found
+    with served(tmp_path_factory.mktemp("runs")) as server:
+        yield server
 
 
 UPGRADE = {
@@ -195,5 +195,5 @@ def test_who_leaves_in_the_middle_leaves_no_trace_in_the_log_and_faults_do(caplo
 
     with ThreadPoolExecutor(1) as own:  # the tests with a browser leave a loop in this thread
         own.submit(asyncio.run, all_of_them()).result()
-    told = [record.exc_info[1] for record in caplog.records if record.exc_info]
-    assert [str(one) for one in told] == ["a fault"]
+    errors = [record.exc_info[1] for record in caplog.records if record.exc_info]
+    assert [str(error) for error in errors] == ["a fault"]

@@ -42,12 +42,12 @@ def tape() -> xr.DataTree:
 
 @pytest.fixture(scope="module")
 def tab(pages: Served, browser: Any) -> Iterator[Tab]:
-    found = Tab(browser)
-    found.page.goto(pages.url(pages.control, "replay", DEMO.name, START))
-    found.at(START)
-    until(lambda: len(found.page.evaluate(LANES)) > 1, "lanes are drawn")
-    yield found
-    found.close(pages.port)
+    new_tab = Tab(browser)
+    new_tab.page.goto(pages.url(pages.control, "replay", DEMO.name, START))
+    new_tab.at(START)
+    until(lambda: len(new_tab.page.evaluate(LANES)) > 1, "lanes are drawn")
+    yield new_tab
+    new_tab.close(pages.port)
 
 
 def shown(tape: xr.DataTree, depth: int) -> int:
@@ -55,8 +55,8 @@ def shown(tape: xr.DataTree, depth: int) -> int:
     process = tape["events"].dataset["process"].values
     without = (SUPERVISOR, EVALUATOR)
     return sum(
-        process[one.cause] not in without and process[one.effect] not in without
-        for one in tape.wb.arrows(START, depth=depth)
+        process[arrow.cause] not in without and process[arrow.effect] not in without
+        for arrow in tape.wb.arrows(START, depth=depth)
     )
 
 
@@ -79,24 +79,24 @@ def test_arrows_are_direct_at_first_go_deeper_and_are_hidden_with_the_cone(tab: 
 def test_a_pattern_is_found_stepped_through_and_stands_in_the_link(
     tab: Tab, tape: xr.DataTree, pages: Served, browser: Any
 ) -> None:
-    page, found = tab.page, tape.wb.find(PATTERN)
-    firsts = np.unique(found["event"].values[:, 0])
+    page, matches = tab.page, tape.wb.find(PATTERN)
+    firsts = np.unique(matches["event"].values[:, 0])
     after = firsts[firsts >= tab.event]
     assert len(after) > 1
     page.keyboard.press("/")
     page.get_by_role("combobox", name="command").fill("sent, excluded, re-sent")
     page.keyboard.press("Enter")
     tab.at(int(after[0]))
-    page.get_by_text(f"of {found.sizes['match']:,}: L").wait_for()
+    page.get_by_text(f"of {matches.sizes['match']:,}: L").wait_for()
     page.keyboard.press("x")
     tab.at(int(after[1]))
     page.get_by_role("button", name="excluded: event").first.click()
-    row = int(np.flatnonzero(found["event"].values[:, 0] == after[1])[0])
-    tab.at(int(found["event"].values[row, 1]))
+    row = int(np.flatnonzero(matches["event"].values[:, 0] == after[1])[0])
+    tab.at(int(matches["event"].values[row, 1]))
     other = Tab(browser)
     other.page.goto(page.url)
     other.at(tab.event)
-    other.page.get_by_text(f"match {row + 1} of {found.sizes['match']:,}: L").wait_for()
+    other.page.get_by_text(f"match {row + 1} of {matches.sizes['match']:,}: L").wait_for()
     other.close(pages.port)
     page.get_by_role("button", name="close: search for nothing").click()
     page.wait_for_function("() => !window.location.search.includes('find')")

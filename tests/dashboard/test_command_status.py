@@ -24,8 +24,8 @@ def merged(round_: int, at_s: float, *learners: int) -> Record:
 def shown(*clicked: Command) -> Commands:
     kept = Commands()
     kept.began_s = 0.0
-    for one in clicked:
-        kept.add(one)
+    for command in clicked:
+        kept.add(command)
     return kept
 
 
@@ -111,9 +111,9 @@ def test_a_killed_syncer_is_seen_to_start_again_though_it_took_its_telemetry_alo
     click = commands.fault("kill_syncer", -1)
     kept.add(click)
     click.answered({"done": "kill_syncer", "fault": 7})
-    for after_s, one in enumerate((status("running", 1), status("waiting", 1), status("running", 2))):
+    for after_s, run_status in enumerate((status("running", 1), status("waiting", 1), status("running", 2))):
         assert click.seen == ""
-        kept.look(one, click.answered_s + after_s)
+        kept.look(run_status, click.answered_s + after_s)
     assert click.seen == "started again (start 2)"
 
 

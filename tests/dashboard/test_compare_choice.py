@@ -8,11 +8,11 @@ from workbench.dashboard.urls import Address
 
 
 def test_runs_that_do_not_fit_are_named() -> None:
-    def said(count: int) -> list[Any]:
+    def banners(count: int) -> list[Any]:
         names = [f"r/{at}" for at in range(count)]
         session: Any = SimpleNamespace(address=Address("compare", names[0], others=tuple(names[1:])))
         return left_out(named(session))
 
-    assert said(26) == []
-    (banner,) = said(28)
+    assert banners(26) == []
+    (banner,) = banners(28)
     assert "Left out: r/26, r/27." in banner.object

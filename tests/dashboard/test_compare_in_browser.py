@@ -50,21 +50,21 @@ def test_a_fork_from_the_cursor_is_laid_beside_its_parent_with_linked_cursors(
     )
     page.get_by_role("link", name="Compare with the run").click(timeout=FORK_GUARD_MS)
     page.locator("table.then tr[data-event]").nth(1).wait_for()
-    found = compare(open_tape(parent), open_tape(fork))
-    assert found.divergences[1] is not None
+    comparison = compare(open_tape(parent), open_tape(fork))
+    assert comparison.divergences[1] is not None
     story = page.locator("table.story").inner_text()
-    assert found.divergences[1].text(("A", "B")) in story and "recorded 100%" in story
+    assert comparison.divergences[1].text(("A", "B")) in story and "recorded 100%" in story
     assert re.search(r"✓ recorded \d+% ≈ re-simulated \d+%", story)
     quorum = page.get_by_role("row", name=re.compile(r"^quorum\b")).inner_text().split("\t")
     assert quorum[1] == "2" and re.fullmatch(r"2, 4 from round \d+", quorum[2]), quorum
     merges = page.get_by_role("row", name=re.compile(r"^merges\b")).inner_text()
-    assert ("the same" in merges) == (found.differences["merges"][1] == 0)
+    assert ("the same" in merges) == (comparison.differences["merges"][1] == 0)
     _assert_linked(tab, parent, fork)
     page.locator("canvas").nth(1).wait_for()
     assert_accessible(tab, "compare", pictures)
     tab.picture(pictures, "compare")
     page.get_by_role("link", name="in B").click()
-    tab.at(int(found.divergences[1].other_event or 0))
+    tab.at(int(comparison.divergences[1].other_event or 0))
     tab.close(pages.port)
 
 
@@ -79,8 +79,8 @@ def _assert_linked(tab: Tab, parent: Path, fork: Path) -> None:
         for _ in range(3):
             page.keyboard.press("Shift+ArrowRight")
         page.locator('.strip[aria-valuenow="300"]').wait_for()
-        lines = [one.timeline(axis) for one in both]
-        low, high = min(one.low for one in lines), max(one.high for one in lines)
+        lines = [recording.timeline(axis) for recording in both]
+        low, high = min(line.low for line in lines), max(line.high for line in lines)
         value = low + 0.3 * (high - low)
         for line in lines:
             event = int(np.searchsorted(line.until, value, "right")) - 1

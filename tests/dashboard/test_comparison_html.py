@@ -24,7 +24,7 @@ def linked(*paths: Path) -> Any:
 
 
 @pytest.mark.parametrize(
-    ("less", "name", "said"),
+    ("less", "name", "expected"),
     [
         (7e-05, "val_loss_last", "+0.0001"),
         (-4e-05, "val_loss_last", "less than 0.0001"),
@@ -37,8 +37,8 @@ def linked(*paths: Path) -> Any:
         (-171128.0, "tokens_merged", "-171,128"),
     ],
 )
-def test_a_difference_has_the_digits_of_its_figure(less: float, name: str, said: str) -> None:
-    assert difference_text(less, FIGURES[name][1]) == said
+def test_a_difference_has_the_digits_of_its_figure(less: float, name: str, expected: str) -> None:
+    assert difference_text(less, FIGURES[name][1]) == expected
 
 
 def said_of(linked: Any) -> str:
@@ -65,10 +65,12 @@ def test_over_seeds_leaves_out_a_run_of_the_same_seed(tmp_path: Path) -> None:
     assert "A, C, n = 2" in html and "so no further seed: B" in html
     assert said_of(linked(a, a)) == "No difference: bit for bit the same run."
     d, e = (run(tmp_path / f"d{seed}", 3.0, CONFIG.set(seed=seed, quorum=2), digest=7 + seed) for seed in (0, 9))
-    said = said_of(linked(a, c, d, e))
-    assert "quorum 1 (A, B)" in said and "quorum 2 (C, D)" in said and "(0.900 nats per byte; 95% interval -" in said, (
-        said
-    )
+    headline = said_of(linked(a, c, d, e))
+    assert (
+        "quorum 1 (A, B)" in headline
+        and "quorum 2 (C, D)" in headline
+        and "(0.900 nats per byte; 95% interval -" in headline
+    ), headline
 
 
 def test_eight_runs_are_two_groups_whose_differences_are_paired_by_seed(tmp_path: Path) -> None:

@@ -32,13 +32,13 @@ def test_captions_point_at_what_they_speak_of(recording: Recording) -> None:
     for caption in CAPTIONS:
         moment = recording.tape.wb.at(recording.at_time(caption.time_s))
         seen[caption.title] = moment
-    assert all(one.alive and one.healed and not one.faults for one in seen["grid"].learners)
-    assert [one.alive for one in seen["lanes"].learners] == [True, False, True, True]
+    assert all(learner.alive and learner.healed and not learner.faults for learner in seen["grid"].learners)
+    assert [learner.alive for learner in seen["lanes"].learners] == [True, False, True, True]
     assert seen["quorum"].settings["quorum"] == 2 and not seen["quorum"].quorum_lost
     assert seen["grace"].learners[2].faults == ("slow",) and seen["grace"].settings["grace"] == "adaptive"
     cut = seen["staleness"].learners[3]
     assert cut.faults == ("cut",)
-    behind = [np.mean(np.subtract(seen["staleness"].versions, one.base)) for one in seen["staleness"].learners]
+    behind = [np.mean(np.subtract(seen["staleness"].versions, learner.base)) for learner in seen["staleness"].learners]
     assert behind[3] == max(behind) > 1
 
 

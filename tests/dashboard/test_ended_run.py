@@ -49,8 +49,8 @@ def test_the_numbers_are_of_the_whole_run_and_what_is_gone_is_said(tmp_path: Pat
     shutil.rmtree(run)
     gone = whole_run(run)
     assert gone.state == GONE and "folder is gone" in sentence((3, f"see {run}/logs"), gone)
-    said = way_on(run, gone, TAPE, RUNS)
-    assert TAPE not in said and RUNS in said and not gone.report
+    links = way_on(run, gone, TAPE, RUNS)
+    assert TAPE not in links and RUNS in links and not gone.report
 
 
 def test_who_stopped_a_run_and_how_to_go_on_are_said() -> None:
@@ -72,7 +72,7 @@ def test_a_run_that_was_lost_is_told_from_one_that_ended(tmp_path: Path, left: s
 
 def test_cells_of_a_run_that_is_over_keep_who_was_removed() -> None:
     learners = [{"learner": m, "label": f"L{m}", "state": state} for m, state in enumerate(("running", "removed"))]
-    cells = [ended_cell({**one, "connected": True, "healed": True}) for one in learners]
+    cells = [ended_cell({**learner, "connected": True, "healed": True}) for learner in learners]
     assert [(cell["word"], cell["button"]) for cell in cells] == [("ended", ""), ("removed", "")]
 
 
@@ -88,12 +88,12 @@ def test_the_figure_is_drawn_once_more_when_the_run_is_over(monkeypatch: pytest.
     host: Any = SimpleNamespace(soon=asked.append)
     figure = SoFar(site, host, Path("run"))
     monkeypatch.setattr(live_figures, "EVERY_S", 1e9)
-    for over, count, said in ((False, 1, "again every"), (True, 2, "the run is over")):
+    for over, count, message in ((False, 1, "again every"), (True, 2, "the run is over")):
         figure.tick(shown=True, over=over)
         with ThreadPoolExecutor(1) as own:  # the tests with a browser leave a loop in this thread
             own.submit(asyncio.run, asked[-1]()).result()
         figure.tick(shown=True, over=over)
-        assert len(asked) == count and said in figure.said.object
+        assert len(asked) == count and message in figure.said.object
 
 
 def test_nothing_can_be_pressed_or_sent_when_the_run_is_over() -> None:

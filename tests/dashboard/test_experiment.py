@@ -25,9 +25,9 @@ TEXTS = form_of(BASE)[1]
 
 
 def made(**texts: str) -> Experiment:
-    found, problems = read({**TEXTS, **texts}, BASE)
-    assert found is not None, problems
-    return found
+    experiment, problems = read({**TEXTS, **texts}, BASE)
+    assert experiment is not None, problems
+    return experiment
 
 
 def test_a_form_that_nobody_touched_is_its_beginning() -> None:
@@ -37,15 +37,15 @@ def test_a_form_that_nobody_touched_is_its_beginning() -> None:
 
 def test_settings_become_a_run_and_the_same_as_code(tmp_path: Path) -> None:
     kill = {"kind": "kill", "learner": 1, "down_s": 5.0, "at_s": 10.0}
-    found = made(**{"merge": "mean", "model.width": "64", "method": "decoupled"})._replace(faults=(kill,))
-    assert (found.config.merge, found.config.model.width) == ("mean", 64)
-    for said in ("--set merge=mean --set model.width=64 --faults faults.toml", 'kind = "kill"'):
-        assert said in found.command()
-    (tmp_path / "faults.toml").write_text(found.command().partition("END'\n")[2].partition("END")[0])
-    assert load_faults(tmp_path / "faults.toml", found.config) == found.plan()
-    words = found.python().partition("wb.launch")[2]
-    assert eval(f"dict{words}") == {"preset": "tiny-4", **found.changed, "faults": [kill]}
-    assert load(preset="tiny-4", **found.changed) == found.config
+    experiment = made(**{"merge": "mean", "model.width": "64", "method": "decoupled"})._replace(faults=(kill,))
+    assert (experiment.config.merge, experiment.config.model.width) == ("mean", 64)
+    for expected in ("--set merge=mean --set model.width=64 --faults faults.toml", 'kind = "kill"'):
+        assert expected in experiment.command()
+    (tmp_path / "faults.toml").write_text(experiment.command().partition("END'\n")[2].partition("END")[0])
+    assert load_faults(tmp_path / "faults.toml", experiment.config) == experiment.plan()
+    words = experiment.python().partition("wb.launch")[2]
+    assert eval(f"dict{words}") == {"preset": "tiny-4", **experiment.changed, "faults": [kill]}
+    assert load(preset="tiny-4", **experiment.changed) == experiment.config
 
 
 @pytest.mark.parametrize("method", METHODS)
@@ -56,20 +56,20 @@ def test_every_method_can_be_chosen(method: str) -> None:
 
 
 def test_what_is_wrong_is_said_at_its_field() -> None:
-    for texts, at, said in (
+    for texts, at, message in (
         ({"quorum": "many"}, "quorum", "allowed: 1 to 4096"), ({"quorum": "9"}, "quorum", "(try quorum = 4)"),
         ({"seeds": "0"}, "seeds", "allowed: 1 to 100"),
         ({"vary": "merge", "values of vary": "rda"}, "values of vary", "two"),
         ({"vary": "merge", "values of vary": "rda, meen"}, "values of vary", "meen"),
     ):  # fmt: skip
-        found, problems = read({**TEXTS, **texts}, BASE)
-        assert found is None and list(problems) == [at] and said in problems[at]
+        experiment, problems = read({**TEXTS, **texts}, BASE)
+        assert experiment is None and list(problems) == [at] and message in problems[at]
 
 
 def test_several_values_or_seeds_become_a_sweep_whose_results_fill(tmp_path: Path) -> None:
-    found = made(**{"vary": "merge", "values of vary": "rda, mean", "seeds": "3"})
-    assert found.runs == 6 and made(seeds="2").sweep.endswith('[sweep]\nmerge = ["rda"]\n')
-    (tmp_path / "sweep.toml").write_text(found.sweep)
+    experiment = made(**{"vary": "merge", "values of vary": "rda, mean", "seeds": "3"})
+    assert experiment.runs == 6 and made(seeds="2").sweep.endswith('[sweep]\nmerge = ["rda"]\n')
+    (tmp_path / "sweep.toml").write_text(experiment.sweep)
     data = planned(tmp_path / "sweep.toml").so_far(tmp_path)
     assert data["val_loss"].shape == (2, 3) and "Results: 0 of 6 runs" in result_html(data, "", "")
     data["val_loss"][:] = [[1.50, 1.52, 1.49], [1.56, 1.57, 1.54]]

@@ -39,13 +39,13 @@ VISIBLE_FIGURES = """[...Bokeh.index.query(view => view.model.type === "Figure")
 
 @pytest.fixture(scope="module")
 def tab(pages: Served, browser: Any) -> Iterator[Tab]:
-    found = Tab(browser)
-    found.page.goto(pages.url(pages.control, "replay", DEMO.name, AT))
-    found.at(AT)
-    found.drawn("What each process did")
-    found.drawn("Validation")
-    yield found
-    found.close(pages.port)
+    new_tab = Tab(browser)
+    new_tab.page.goto(pages.url(pages.control, "replay", DEMO.name, AT))
+    new_tab.at(AT)
+    new_tab.drawn("What each process did")
+    new_tab.drawn("Validation")
+    yield new_tab
+    new_tab.close(pages.port)
 
 
 @pytest.fixture

@@ -59,10 +59,10 @@ def test_where_no_round_follows_there_is_nothing_to_change(form: ForkForm, recor
 def test_several_values_are_several_questions(form: ForkForm, recording: Recording) -> None:
     form.move(int(recording.places("round")[3]))
     typed(form, change="grace")
-    hint = next(one["hint"] for one in form.fields.fields if one["key"] == "to")
+    hint = next(field["hint"] for field in form.fields.fields if field["key"] == "to")
     assert hint.startswith("now ") and {"none", "fixed"} <= set(hint.replace(",", "").split())
     assert not typed(form, to="none, fixed")
-    assert [one.changes for one in form.questions()] == [(("grace", "none"),), (("grace", "fixed"),)]
+    assert [question.changes for question in form.questions()] == [(("grace", "none"),), (("grace", "fixed"),)]
     typed(form, change="quorum")
     assert "quorum = 'many'" in typed(form, to="1, many")["to"]
 
@@ -76,12 +76,12 @@ def test_a_question_about_the_whole_run_is_put_into_the_fields(form: ForkForm, r
 
 
 def test_pages_do_not_speak_of_the_command_line() -> None:
-    said = "quorum = 9, but there are 4 learners; no merge can wait for more (try --set quorum=4)"
-    assert page_words(said).endswith("(try quorum = 4)")
+    message = "quorum = 9, but there are 4 learners; no merge can wait for more (try --set quorum=4)"
+    assert page_words(message).endswith("(try quorum = 4)")
     assert page_words("--set a.b=1; or --set c=2, d") == "a.b = 1; or c = 2, d"
-    one = Command.__new__(Command)
-    one.what, one.requested, one.refused = "set quorum", "now", said
-    assert "--set" not in clicks_html([one])
+    command = Command.__new__(Command)
+    command.what, command.requested, command.refused = "set quorum", "now", message
+    assert "--set" not in clicks_html([command])
 
 
 def test_a_question_may_change_two_settings(form: ForkForm) -> None:

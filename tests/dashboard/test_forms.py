@@ -53,12 +53,12 @@ def test_a_change_is_undone_once_by_what_held_before() -> None:
     clicks = Commands()
     change = commands.change({"merge": "mean", "lead": 3}, {"merge": "rda", "lead": None})
     slow, kill = commands.fault("slow", 1, factor=2.0), commands.fault("kill", 0)
-    for one in (change, slow, kill):
-        clicks.add(one)
-    assert [one.number for one in clicks.kept] == [0, 1, 2]
+    for click in (change, slow, kill):
+        clicks.add(click)
+    assert [click.number for click in clicks.kept] == [0, 1, 2]
     assert clicks.inverse("0") is None  # not acknowledged yet
-    for one in (change, slow, kill):
-        one.answered({"revision": 4, "round": 9, "fault": 1})
+    for click in (change, slow, kill):
+        click.answered({"revision": 4, "round": 9, "fault": 1})
     undone = clicks.inverse("0")
     assert undone is not None and undone.request["values"] == {"merge": "rda", "lead": None}
     assert clicks.inverse("0") is None and clicks.inverse("2") is None and clicks.inverse("x") is None

@@ -23,8 +23,8 @@ BEHIND = {0: 0.0, 1: 3.5, 2: 1.0, 3: 3.5}
 
 
 def press(choice: LaneChoice, how: str, learner: int | None = None) -> LaneChoice:
-    said = {"do": "lanes", "how": how} | ({} if learner is None else {"learner": str(learner)})
-    return choice.heard(said, range(4), BEHIND)
+    message = {"do": "lanes", "how": how} | ({} if learner is None else {"learner": str(learner)})
+    return choice.heard(message, range(4), BEHIND)
 
 
 def test_lanes_are_sorted_pinned_and_hidden_and_come_back() -> None:
@@ -59,10 +59,10 @@ def test_a_learner_that_is_added_gets_a_lane_below_the_others() -> None:
 
 
 def test_every_button_of_the_lanes_is_a_command() -> None:
-    said = [one[2] for one in lane_commands(range(3))]
+    messages = [command[2] for command in lane_commands(range(3))]
     assert all(lanes_html(LaneChoice(), range(3)).count(f'data-how="{how}"') == n
                for how, n in (("pinned", 3), ("hidden", 3), ("late", 1)))  # fmt: skip
-    assert len(said) == 3 + 2 * 3 and {one["do"] for one in said} == {"lanes"}
+    assert len(messages) == 3 + 2 * 3 and {message["do"] for message in messages} == {"lanes"}
 
 
 def test_a_layout_comes_back_from_its_file() -> None:
@@ -72,7 +72,7 @@ def test_a_layout_comes_back_from_its_file() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "message"),
     [
         ("", "not a layout"),
         ("[" * 100_000, "not a layout"),
@@ -83,8 +83,8 @@ def test_a_layout_comes_back_from_its_file() -> None:
         (f'{{"format": "{FORMAT}", "page": "live", "theme": {{}}}}', "not a layout .*theme"),
     ],
 )
-def test_what_is_no_layout_is_refused_in_a_sentence(text: str, said: str) -> None:
-    with pytest.raises(ConfigError, match=said) as caught:
+def test_what_is_no_layout_is_refused_in_a_sentence(text: str, message: str) -> None:
+    with pytest.raises(ConfigError, match=message) as caught:
         layout_of(text)
     assert "\n" not in str(caught.value)
 

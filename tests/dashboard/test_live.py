@@ -27,26 +27,26 @@ def test_a_fault_that_found_nobody_is_listed_as_that_and_drawn_nowhere(tmp_path:
     spans = Spans()
     for effect in (1, 0):
         spans.note(fault(1, 2.0 + effect, "stall", 6.0, effect=effect))
-    assert [(one.start_s, one.name) for one in spans.lasting(4.0, {})] == [(3.0, "stall")]
+    assert [(span.start_s, span.name) for span in spans.lasting(4.0, {})] == [(3.0, "stall")]
     assert not spans.boxes(4.0)
     assert sentence(fault(1, 3.0, "stall", effect=0)) == "fault: stall L1: found no process"
     taped(tmp_path / "run", simulated((*FAULTS, Fault("stall", int(2.2 * SECOND), learner=1, for_ns=SECOND))))
     recording = Recording(tmp_path / "run")
-    said = [
+    lines = [
         sentence(recording.record(event))
         for event in range(recording.count)
         if recording.column("kind")[event] == int(Kind.FAULT_INJECTED)
     ]
-    assert said[:2] == ["fault: kill L1 for 1 s", "fault: stall L1: found no process"]
-    found = bands(recording.tape)
-    assert [one.name for one in found] == ["kill L1", "stall L2", "slow L0"]
+    assert lines[:2] == ["fault: kill L1 for 1 s", "fault: stall L1: found no process"]
+    fault_bands = bands(recording.tape)
+    assert [band.name for band in fault_bands] == ["kill L1", "stall L2", "slow L0"]
     late = Spans()  # of a page that comes while L0 is still slow
     late.look([{"learner": 0, "state": "running", "acting": ["slow"]}], 99.0)
     for _ in range(2):
         late.before(recording.tape)
-    assert [one.name for one in late.marks] == ["kill", "stall"]
+    assert [span.name for span in late.marks] == ["kill", "stall"]
     began_s = tables_of(recording.tape).span_ns[0] / SECOND
-    assert [one.start_s for one in late.lasting(99.0, {}, 0.0)] == [found[-1].start_s + began_s]
+    assert [span.start_s for span in late.lasting(99.0, {}, 0.0)] == [fault_bands[-1].start_s + began_s]
 
 
 CUT = (Fault("cut", 6 * SECOND, learner=1, for_ns=6 * SECOND), Fault("slow", 3 * SECOND, 0, 2 * SECOND, factor=3.0))
@@ -66,7 +66,7 @@ def watched(records: list[Record]) -> Iterator[tuple[Spans, float, list[dict[str
 
 def test_work_counts_when_it_was_done_and_what_is_not_reported_yet_is_said() -> None:
     records = simulated(CUT, CONFIG.set({"rounds": 150}))
-    found, began_s = (
+    tables, began_s = (
         tables_of_records(records),
         next(r.time_ns for r in records if r.kind == Kind.ROUNDS_BEGAN) / SECOND,
     )
@@ -77,7 +77,7 @@ def test_work_counts_when_it_was_done_and_what_is_not_reported_yet_is_said() -> 
             continue
         shares = spans.shares(now_s, began_s, learners)
         window = round(max(began_s, now_s - WINDOW_S) * SECOND), round(now_s * SECOND)
-        truth = shares_within(found, [window])[0]
+        truth = shares_within(tables, [window])[0]
         there = [m for m in range(3) if m not in shares.unheard]
         assert set(shares.unheard) <= {1} and shares.goodput is not None and shares.tokens_per_s is not None
         true = truth.useful_ns[there].sum() / truth.allocated_ns[there].sum()
@@ -114,8 +114,8 @@ def test_the_vitals_tell_what_waiting_costs_and_where_time_is_lost() -> None:
     assert pace is not None and pace["merges_per_s"] > 1 and 1 <= pace["learners"] <= 3
     status = {"learners": learners, "merges": 30, "rounds": 60, "quorum": 1}
     html = live_html(status, Now(Shares(0.8, 9.0, {}, (1, 0.2)), {0, 1}, pace, (-0.01, -0.02, -0.005)))
-    for said in ("falling 0.6 a minute", "a second", "left", "grace window", "most is lost by L1", "/ 2<"):
-        assert said in html, said
+    for expected in ("falling 0.6 a minute", "a second", "left", "grace window", "most is lost by L1", "/ 2<"):
+        assert expected in html, expected
 
 
 def test_discarded_work_shows_beside_goodput_also_while_a_learner_is_unheard() -> None:
@@ -142,31 +142,31 @@ def test_a_change_is_judged_by_the_time_since_it_and_a_loss_stands_at_its_merge(
 
 
 def test_learners_that_were_removed_are_not_expected_for_a_quorum() -> None:
-    one = {"state": "running", "connected": True, "healed": True, "counts": True}
-    learners = [{**one, "learner": m} for m in range(3)] + [{"learner": 3, "state": "removed"}]
+    healthy = {"state": "running", "connected": True, "healed": True, "counts": True}
+    learners = [{**healthy, "learner": m} for m in range(3)] + [{"learner": 3, "state": "removed"}]
     status = {"learners": learners, "merges": 3, "rounds": 9, "quorum": 3}
     assert "3 of 3" in live_html(status, Now(Shares(None, None, {})))
 
 
 def test_what_lasts_reaches_from_its_start_or_the_windows_to_now() -> None:
-    spans, told = Spans(), {"slow": 1, "cut": 2}
+    spans, fault_numbers = Spans(), {"slow": 1, "cut": 2}
     spans.note(joined(0, 0.0))
-    for kind, number in told.items():
+    for kind, number in fault_numbers.items():
         spans.note(fault(0, 1.0 + number, kind, 2.0**62 / SECOND, fault=number, effect=1))
     spans.note(fault(1, 4.0, "kill", 5.0, fault=3, effect=1))
     spans.note(rec(Kind.PROCESS_ENDED, 4.1, SUPERVISOR, peer=process_of(1), value=1, reason="SIGKILL"))
-    seen = {one.name or one.what: (one.process, one.start_s, one.end_s) for one in spans.lasting(6.0, {0: 2.5})}
+    seen = {span.name or span.what: (span.process, span.start_s, span.end_s) for span in spans.lasting(6.0, {0: 2.5})}
     assert seen == {
         "slow": (process_of(0), 2.0, 6.0), "cut": (process_of(0), 3.0, 6.0), "down: kill": (process_of(1), 4.0, 6.0),
         "nothing heard yet": (process_of(0), 3.5, 6.0),
     }  # fmt: skip
-    assert {one.start_s for one in spans.lasting(60.0, {})} == {50.0}
+    assert {span.start_s for span in spans.lasting(60.0, {})} == {50.0}
     assert not spans.marks
     spans.note(joined(1, 60.0, 2))
     spans.note(rec(Kind.FAULT_ENDED, 61.0, SUPERVISOR, peer=process_of(0), reason="cut", detail={"fault": 2}))
-    over = [(one.what, one.start_s, one.end_s) for one in spans.marks]
+    over = [(span.what, span.start_s, span.end_s) for span in spans.marks]
     assert over == [("fault: kill", 4.0, 60.0), ("fault: cut", 3.0, 61.0)]
-    assert [one.name for one in spans.lasting(62.0, {})] == ["slow"]
+    assert [span.name for span in spans.lasting(62.0, {})] == ["slow"]
     spans.look([{"learner": 0, "state": "running", "acting": []}], 63.0)
     assert not spans.lasting(64.0, {})
 
@@ -177,8 +177,8 @@ def test_what_lasted_before_the_page_came_is_drawn_from_its_left_edge() -> None:
         {"learner": 0, "state": "running", "acting": ["slow"]}, {"learner": 1, "state": "failed", "acting": []}
     ]  # fmt: skip
     spans.look(learners, 30.0)
-    assert [(one.name, one.start_s) for one in spans.lasting(31.0, {})] == [("slow", 21.0), ("down", 21.0)]
-    spans.look([{**one, "state": "running", "connected": True, "acting": []} for one in learners], 33.0)
+    assert [(span.name, span.start_s) for span in spans.lasting(31.0, {})] == [("slow", 21.0), ("down", 21.0)]
+    spans.look([{**learner, "state": "running", "connected": True, "acting": []} for learner in learners], 33.0)
     assert not spans.lasting(34.0, {})
 
 
@@ -201,5 +201,5 @@ def test_injected_sleep_is_drawn_apart_from_the_step() -> None:
     spans = Spans()
     times = {"start_ns": 0, "end_ns": 3 * SECOND, "injected_ns": 2 * SECOND, "waited_ns": 0}
     spans.note(rec(Kind.STEP_ENDED, 3.0, process_of(0), step=1, detail=times))
-    boxes = [(one.start_s, one.end_s, one.what) for one in spans.boxes(9.0)]
+    boxes = [(box.start_s, box.end_s, box.what) for box in spans.boxes(9.0)]
     assert boxes == [(0.0, 1.0, "step"), (1.0, 3.0, "injected into step")]

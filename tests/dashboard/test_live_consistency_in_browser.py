@@ -30,10 +30,10 @@ CURVE = """() => [...Bokeh.documents[0]._all_models.values()]
 
 @pytest.fixture(scope="module")
 def run(root: Path) -> Iterator[Run]:
-    with launch(tiny(LEARNERS, quorum=1, period=12), root / "reported") as found:
-        found.wait(rounds=3, timeout_s=120)
-        yield found
-        found.stop()
+    with launch(tiny(LEARNERS, quorum=1, period=12), root / "reported") as launched:
+        launched.wait(rounds=3, timeout_s=120)
+        yield launched
+        launched.stop()
 
 
 @pytest.fixture(scope="module")
@@ -45,10 +45,10 @@ def server(root: Path) -> Iterator[tuple[Served, ExitStack]]:
 
 @pytest.fixture(scope="module")
 def tab(server: tuple[Served, ExitStack], browser: Any, run: Run) -> Tab:
-    found, pages = Tab(browser), server[0]
-    found.page.goto(pages.url(pages.control, "live", f"{run.path.parent.name}/{run.path.name}"))
-    all_train(found)
-    return found
+    new_tab, pages = Tab(browser), server[0]
+    new_tab.page.goto(pages.url(pages.control, "live", f"{run.path.parent.name}/{run.path.name}"))
+    all_train(new_tab)
+    return new_tab
 
 
 def all_train(tab: Tab) -> None:

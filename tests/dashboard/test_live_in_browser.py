@@ -112,8 +112,8 @@ def test_the_button_of_a_cell_kills_and_what_came_of_it_is_followed(watched: tup
 
 
 def _merged_since(run: Run, learner: int, merges: int) -> bool:
-    found = of_kind(records_of(run.path), Kind.MERGED)[merges:]
-    return any(learner in record.detail["learners"] for record in found)
+    later = of_kind(records_of(run.path), Kind.MERGED)[merges:]
+    return any(learner in record.detail["learners"] for record in later)
 
 
 def test_settings_are_acknowledged_with_a_round_obeyed_by_later_merges_and_undone(watched: tuple[Tab, Run]) -> None:
@@ -126,15 +126,15 @@ def test_settings_are_acknowledged_with_a_round_obeyed_by_later_merges_and_undon
     page.get_by_role("button", name="apply").click()
     row = clicks(tab, "grace_s = 0.05")
     row.get_by_text("acts on it").wait_for()
-    said = re.findall(r"revision (\d+), round (\d+)", row.inner_text())
-    revision, round_ = (int(number) for number in said[0])
+    acknowledgements = re.findall(r"revision (\d+), round (\d+)", row.inner_text())
+    revision, round_ = (int(number) for number in acknowledgements[0])
     page.get_by_role("button", name="undo: set").first.click()
     clicks(tab, "merge = rda").get_by_text("acts on it").wait_for()
     tab.field("merge", "rda")
     tab.field("grace", "adaptive")
     until(lambda: len(_merges_of(run, revision + 1)) > 2, "merges are made by the undone settings")
-    changed = [one for one in of_kind(records_of(run.path), Kind.SETTING_CHANGED) if one.setting == revision]
-    assert [one.round for one in changed] == [round_]
+    changed = [record for record in of_kind(records_of(run.path), Kind.SETTING_CHANGED) if record.setting == revision]
+    assert [record.round for record in changed] == [round_]
     assert changed[0].detail["values"] == {"merge": "mean", "grace": "fixed", "grace_s": 0.05}
     until(lambda: glance(run.path).changed, "the change is on the tape")
     assert matches("merge=mean", "run", summary(run.path))
@@ -145,7 +145,7 @@ def test_settings_are_acknowledged_with_a_round_obeyed_by_later_merges_and_undon
 
 
 def _merges_of(run: Run, revision: int) -> list[Any]:
-    return [one for one in of_kind(records_of(run.path), Kind.MERGED) if one.setting == revision]
+    return [record for record in of_kind(records_of(run.path), Kind.MERGED) if record.setting == revision]
 
 
 def test_what_is_refused_says_why_and_the_field_goes_back(watched: tuple[Tab, Run]) -> None:
@@ -175,7 +175,7 @@ def test_figures_of_the_run_so_far_are_drawn_and_drawn_again(watched: tuple[Tab,
 
 def reach(tab: Tab, title: str) -> float:
     """Return the end of a figure's axis of rounds or time."""
-    return max(float(end) for said, end in tab.page.evaluate(TITLES) if said.startswith(title))
+    return max(float(end) for text, end in tab.page.evaluate(TITLES) if text.startswith(title))
 
 
 def test_lanes_show_the_last_seconds_or_the_whole_run_one_key_apart(watched: tuple[Tab, Run]) -> None:
@@ -222,7 +222,7 @@ def test_times_count_from_the_start_of_rounds(watched: tuple[Tab, Run]) -> None:
     until(lambda: reach(tab, lanes) >= before["elapsed_s"] - before["began_s"], "the lanes reach that moment")
     reached_s, status = reach(tab, lanes), run.status()
     assert reached_s <= status["elapsed_s"] - status["began_s"]
-    began = next(one for one in records_of(run.path) if one.kind == Kind.ROUNDS_BEGAN)
+    began = next(record for record in records_of(run.path) if record.kind == Kind.ROUNDS_BEGAN)
     assert status["began_s"] == pytest.approx(began.time_ns / 1e9)
 
 
@@ -251,11 +251,11 @@ def test_a_storm_strikes_at_the_rate_of_its_slider_and_calms_down(watched: tuple
     page.get_by_role("slider", name="faults per minute").focus()
     page.keyboard.press("Home")
     page.get_by_text("The storm is calm").wait_for()
-    assert {one.peer for one in _poisoned(run)} <= {process_of(m) for m in range(LEARNERS)}
+    assert {record.peer for record in _poisoned(run)} <= {process_of(m) for m in range(LEARNERS)}
 
 
 def _poisoned(run: Run) -> list[Any]:
-    return [one for one in of_kind(records_of(run.path), Kind.FAULT_INJECTED) if one.reason == "nan"]
+    return [record for record in of_kind(records_of(run.path), Kind.FAULT_INJECTED) if record.reason == "nan"]
 
 
 def test_a_learner_is_added_and_removed_by_clicks(watched: tuple[Tab, Run]) -> None:

@@ -51,12 +51,12 @@ class Passing(WebSocketHandler):
         if self.request.headers.get("Upgrade", "").lower() == "websocket":
             await super().get(*args, **kwargs)
             return
-        found = await AsyncHTTPClient().fetch(
+        response = await AsyncHTTPClient().fetch(
             self.address("http"), headers={"Host": self.request.host}, raise_error=False
         )
-        self.set_status(found.code)
-        self.set_header("Content-Type", found.headers.get("Content-Type", "text/plain"))
-        self.finish(found.body)
+        self.set_status(response.code)
+        self.set_header("Content-Type", response.headers.get("Content-Type", "text/plain"))
+        self.finish(response.body)
 
     async def open(self, *args: str, **kwargs: str) -> None:
         kept = {
@@ -83,22 +83,22 @@ class Passing(WebSocketHandler):
 @pytest.fixture
 def proxied(pages: Served) -> Iterator[str]:
     """Address of the server's pages behind a path."""
-    ready, found = threading.Event(), list[Any]()
+    ready, port_and_loop = threading.Event(), list[Any]()
 
     def serve() -> None:
         asyncio.set_event_loop(asyncio.new_event_loop())
         sock, port = bind_unused_port()
         server = HTTPServer(Application([(f"{PREFIX}/.*", Passing, {"port": pages.port})]))
         server.add_socket(sock)
-        found.extend((port, IOLoop.current()))
+        port_and_loop.extend((port, IOLoop.current()))
         ready.set()
         IOLoop.current().start()
 
     thread = threading.Thread(target=serve, daemon=True)
     thread.start()
     ready.wait()
-    yield f"http://localhost:{found[0]}{PREFIX}/"
-    found[1].add_callback(found[1].stop)
+    yield f"http://localhost:{port_and_loop[0]}{PREFIX}/"
+    port_and_loop[1].add_callback(port_and_loop[1].stop)
     thread.join()
 
 

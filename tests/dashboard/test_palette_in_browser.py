@@ -34,12 +34,12 @@ LANES = (
 
 @pytest.fixture(scope="module")
 def tab(pages: Served, browser: Any) -> Iterator[Tab]:
-    found = Tab(browser)
-    found.page.goto(pages.url(pages.control, "replay", DEMO.name, START))
-    found.at(START)
-    found.page.locator("canvas").nth(1).wait_for()
-    yield found
-    found.close(pages.port)
+    new_tab = Tab(browser)
+    new_tab.page.goto(pages.url(pages.control, "replay", DEMO.name, START))
+    new_tab.at(START)
+    new_tab.page.locator("canvas").nth(1).wait_for()
+    yield new_tab
+    new_tab.close(pages.port)
 
 
 def test_commands_are_found_by_typing_and_do_what_their_keys_do(tab: Tab) -> None:
@@ -106,8 +106,8 @@ def test_a_part_of_the_run_is_chosen_by_keys_and_by_dragging_and_told_with_units
     table.wait_for()
     low, high = (round(float(recording.time_s[event]), 3) for event in (START, 900))
     page.get_by_role("heading", name=f"Selection: {low:.3f} to {high:.3f} s").wait_for()
-    found = open_tape(DEMO).wb.within(low, high)
-    counts = dict(zip(found["quantity"].values.tolist(), found["count"].values.tolist(), strict=True))
+    stats = open_tape(DEMO).wb.within(low, high)
+    counts = dict(zip(stats["quantity"].values.tolist(), stats["count"].values.tolist(), strict=True))
     rows = {row.split("\t")[0]: row.split("\t")[1] for row in table.inner_text().splitlines()[1:]}
     assert {name: int(count.replace(",", "")) for name, count in rows.items()} == counts
     assert page.evaluate(BROKEN) == []
@@ -147,9 +147,9 @@ def test_a_layout_is_saved_and_loaded(tab: Tab, tmp_path: Path, pages: Served, b
         page.get_by_role("button", name="save: this layout").click()
     path = tmp_path / waiting.value.suggested_filename
     waiting.value.save_as(path)
-    told = json.loads(path.read_text(encoding="utf-8"))
-    assert told["hidden"] == ["why", "training curves"]
-    assert told["lanes"]["hidden"] == [2] and told["theme"] == "dark"
+    layout = json.loads(path.read_text(encoding="utf-8"))
+    assert layout["hidden"] == ["why", "training curves"]
+    assert layout["lanes"]["hidden"] == [2] and layout["theme"] == "dark"
     other = Tab(browser)
     other.page.goto(pages.url(pages.view, "replay", DEMO.name, START))
     other.at(START)

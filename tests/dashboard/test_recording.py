@@ -47,9 +47,11 @@ def test_a_look_agrees_with_the_tape(recording: Recording) -> None:
     look = recording.look(event)
     assert str(look.why) == str(tape.wb.why(5))
     assert look.counts == (len(tape.wb.past(event)), len(tape.wb.future(event)), len(tape.wb.concurrent(event)))
-    assert [one for one, rel in look.rows if rel == "now"] == [event]
-    assert all((one in tape.wb.past(event)) == (rel == "past") for one, rel in look.rows if one != event)
-    cells = [then_cell(one, look.moment) for one in look.moment.learners]
+    assert [row_event for row_event, rel in look.rows if rel == "now"] == [event]
+    assert all(
+        (row_event in tape.wb.past(event)) == (rel == "past") for row_event, rel in look.rows if row_event != event
+    )
+    cells = [then_cell(learner, look.moment) for learner in look.moment.learners]
     assert len(cells) == len(tape.wb.learners) and all(cell["sign"] == STATES[cell["word"]] for cell in cells)
 
 
@@ -57,7 +59,7 @@ def test_a_killed_learner_is_down_at_the_cursor(recording: Recording) -> None:
     words = set()
     for event in range(0, recording.count, max(1, recording.count // 150)):
         moment = recording.tape.wb.at(event)
-        words |= {then_cell(one, moment)["word"] for one in moment.learners}
+        words |= {then_cell(learner, moment)["word"] for learner in moment.learners}
     assert {"training", "down"} <= words, words
 
 
@@ -77,8 +79,8 @@ def test_a_damaged_tape_is_one_sentence(tmp_path: Path) -> None:
     assert "\n" not in str(caught.value) and "journal" in str(caught.value)
 
 
-def look(course: Course, time_s: float, *told: float | None) -> None:
-    learners = [{"loss": loss, "connected": loss is not None} for loss in told]
+def look(course: Course, time_s: float, *losses: float | None) -> None:
+    learners = [{"loss": loss, "connected": loss is not None} for loss in losses]
     course.look({"elapsed_s": time_s, "learners": learners})
 
 
@@ -105,9 +107,9 @@ def test_the_mean_loss_does_not_jump_when_learners_leave_and_is_unknown_without_
 
 
 def test_the_past_of_a_course_is_the_mean_over_learners_as_looks_would_have_found_it(recording: Recording) -> None:
-    steps, found = recording.tape["steps"].dataset, recorded(recording.tape)[0]
+    steps, points = recording.tape["steps"].dataset, recorded(recording.tape)[0]
     ended_s, loss, learner = steps["end_ns"].values / 1e9, steps["loss"].values, steps["learner"].values
-    before_faults = [point for point in found if 1.2 < point.time_s < 1.9]
+    before_faults = [point for point in points if 1.2 < point.time_s < 1.9]
     assert before_faults
     for point in before_faults:
         last = [loss[(learner == m) & (ended_s <= point.time_s)][-1] for m in range(3)]
@@ -143,11 +145,11 @@ def test_goodput_is_useful_over_allocated_time() -> None:
     spans = Spans()
     spans.note(rec(Kind.LEARNER_JOINED, 0.0, SYNCER, peer=process_of(0), value=1.0))
     spans.note(step_record(0, 1000, 250))  # type: ignore[arg-type]
-    one = {"learner": 0, "state": "running", "connected": True, "healed": True, "stepped": 1}
-    assert spans.shares(2.0, 0.0, [one]).goodput == pytest.approx(0.75 / 1.0)
+    learner = {"learner": 0, "state": "running", "connected": True, "healed": True, "stepped": 1}
+    assert spans.shares(2.0, 0.0, [learner]).goodput == pytest.approx(0.75 / 1.0)
     for known_idle in ({"stalled": True}, {"state": "stopped"}, {"state": "waiting", "connected": False}):
-        assert spans.shares(2.0, 0.0, [{**one, **known_idle}]).goodput == pytest.approx(0.75 / 2.0)
-    assert spans.shares(2.0, 0.0, []) == spans.shares(2.0, None, [one]) == Shares(None, None, {})
+        assert spans.shares(2.0, 0.0, [{**learner, **known_idle}]).goodput == pytest.approx(0.75 / 2.0)
+    assert spans.shares(2.0, 0.0, []) == spans.shares(2.0, None, [learner]) == Shares(None, None, {})
 
 
 def test_tokens_are_told_when_they_have_been_counted(recording: Recording) -> None:
@@ -166,7 +168,10 @@ def test_past_and_future_of_a_look_are_those_of_the_tape(recording: Recording, p
     look, wb = recording.look(event, show="everything"), recording.tape.wb
     past, future = wb.past(event).mask(), wb.future(event).mask()
     assert look.counts == (past.sum(), future.sum(), recording.count - 1 - past.sum() - future.sum())
-    words = {one: "past" if past[one] else "future" if future[one] else "beside" for one, _ in look.rows}
+    words = {
+        row_event: "past" if past[row_event] else "future" if future[row_event] else "beside"
+        for row_event, _ in look.rows
+    }
     assert dict(look.rows) == words | {event: "now"}
     process = recording.column("process")
     assert [q for q, *_ in look.lanes] == np.unique(process).tolist()

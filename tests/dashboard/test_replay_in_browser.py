@@ -41,11 +41,11 @@ def recording() -> Recording:
 
 @pytest.fixture(scope="module")
 def tab(pages: Served, browser: Any) -> Iterator[Tab]:
-    found = Tab(browser)
-    found.page.goto(pages.url(pages.view, "replay", DEMO.name, START))
-    found.at(START)
-    yield found
-    found.close(pages.port)
+    new_tab = Tab(browser)
+    new_tab.page.goto(pages.url(pages.view, "replay", DEMO.name, START))
+    new_tab.at(START)
+    yield new_tab
+    new_tab.close(pages.port)
 
 
 def go(tab: Tab, url: str, event: int) -> None:
@@ -80,8 +80,8 @@ def expected_after(tape: xr.DataTree, key: str, event: int) -> int:
     plain = {"ArrowRight": event + 1, "ArrowLeft": event - 1, "Home": 0, "End": last}
     if key in plain:
         return plain[key]
-    found, forward = ways[key]
-    return following(found, event, forward)
+    events, forward = ways[key]
+    return following(events, event, forward)
 
 
 def test_it_stays_narrow(tab: Tab, pictures: Path | None) -> None:
@@ -115,7 +115,10 @@ def assert_state(tab: Tab, tape: xr.DataTree, event: int) -> None:
         assert (f"loss {then.loss:.3f}" in text) == (then.loss == then.loss), (event, text)
         assert all(fault.replace("_", " ") in text for fault in then.faults), (event, text)
     vitals = tab.page.locator(".vitals").inner_text()
-    alive, reachable = sum(one.alive for one in moment.learners), sum(one.connected for one in moment.learners)
+    alive, reachable = (
+        sum(learner.alive for learner in moment.learners),
+        sum(learner.connected for learner in moment.learners),
+    )
     assert f"merges\n{moment.merges}\n" in vitals and f"{alive} / {reachable}" in vitals, (event, vitals)
     assert moment.validation is None or f"validation {moment.validation[1]:.3f}" in vitals
 
@@ -167,8 +170,8 @@ def test_the_past_of_a_merge_is_what_comparing_all_clocks_says(tab: Tab, tape: x
             i: "now" if i == merge else "beside" if i in beside else "past" if i in past else "future" for i in rows
         }
         counts = tab.page.get_by_text("events happened before it").inner_text()
-        found = [int(number.replace(",", "")) for number in re.findall(r"(\d[\d,]*) (?:events|after|are)", counts)]
-        assert found == [len(past), len(future), len(seq) - len(past) - len(future) - 1]
+        numbers = [int(number.replace(",", "")) for number in re.findall(r"(\d[\d,]*) (?:events|after|are)", counts)]
+        assert numbers == [len(past), len(future), len(seq) - len(past) - len(future) - 1]
         why = tab.page.locator(".why").inner_text()
         assert why == str(tape.wb.why(int(np.flatnonzero(tape["merges"].dataset["event"].values == merge)[0])))
 
@@ -193,13 +196,13 @@ def test_a_link_opens_the_same_view_in_another_browser_and_back_goes_back(
     tab.at(fault)
     other = Tab(browser)
     go(other, page.url, fault)
-    for one in (tab, other):
-        one.page.get_by_text(f"Event {merge:,} (held").wait_for()
-        one.page.locator('.cell.chosen[data-learner="2"]').wait_for()
-        assert one.page.get_by_label("list").input_value() == "faults"
-        assert one.page.get_by_label("timeline").input_value() == "causal rank"
-        assert one.page.locator(".ends").inner_text().endswith("events before it")
-    shown = [[row.inner_text() for row in one.page.locator(".row.can").all()] for one in (tab, other)]
+    for each_tab in (tab, other):
+        each_tab.page.get_by_text(f"Event {merge:,} (held").wait_for()
+        each_tab.page.locator('.cell.chosen[data-learner="2"]').wait_for()
+        assert each_tab.page.get_by_label("list").input_value() == "faults"
+        assert each_tab.page.get_by_label("timeline").input_value() == "causal rank"
+        assert each_tab.page.locator(".ends").inner_text().endswith("events before it")
+    shown = [[row.inner_text() for row in each_tab.page.locator(".row.can").all()] for each_tab in (tab, other)]
     assert shown[0] == shown[1] and len(shown[0]) >= 2
     other.close(pages.port)
     page.go_back()

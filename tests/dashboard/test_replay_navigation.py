@@ -31,20 +31,20 @@ def test_places_are_found_as_people_type_them(recording: Recording) -> None:
     assert event_of(recording, f"round {rounds[opened[7]]}") == opened[7]
     assert event_of(recording, "merge 3") == np.flatnonzero(kinds == int(Kind.MERGED))[3]
     assert event_of(recording, "fault 1") == recording.places("fault")[1]
-    for text, said in (
+    for text, message in (
         ("somewhere", "is not a place; type event 120"),
         ("event 99,999,999", "there is no event 99,999,999: the last is"),
         ("merge 100000", "there is no merge 100,000: the last is 85"),
         ("round 1", "no round 1 was opened; rounds are named"),
     ):
-        with pytest.raises(ConfigError, match=said):
+        with pytest.raises(ConfigError, match=message):
             event_of(recording, text)
 
 
 def test_the_table_of_a_part_says_what_the_tape_holds(recording: Recording) -> None:
-    found = recording.tape.wb.within(5.0, 12.0)
+    stats = recording.tape.wb.within(5.0, 12.0)
     rows = {name: (count, mean, total) for name, count, mean, total in zip(
-        *(found[name].values.tolist() for name in ("quantity", "count", "mean", "total")), strict=True
+        *(stats[name].values.tolist() for name in ("quantity", "count", "mean", "total")), strict=True
     )}  # fmt: skip
     events, steps = recording.tape["events"].dataset, recording.tape["steps"].dataset
     inside = (recording.time_s >= 5.0) & (recording.time_s < 12.0)
@@ -67,8 +67,8 @@ def test_the_table_of_a_part_says_what_the_tape_holds(recording: Recording) -> N
 def test_every_command_is_said_once(recording: Recording) -> None:
     panes = Panes()
     panes.card("events")
-    found = commands(recording, panes)
-    names = [name for name, *_ in found]
+    entries = commands(recording, panes)
+    names = [name for name, *_ in entries]
     assert len(set(names)) == len(names)
 
 

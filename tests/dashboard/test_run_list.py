@@ -24,14 +24,14 @@ def test_a_run_says_its_state_results_settings_and_age(tmp_path: Path) -> None:
     taped(run, simulated())
     hour_ago = time.time() - 3700
     os.utime(run / "journal", (hour_ago, hour_ago))
-    said = summary(run)
-    assert (said.state, said.merges, said.settings["learners"]) == ("✓ finished", 60, 3)
-    assert said.changed_s == pytest.approx(hour_ago, abs=1)
-    assert matches("learners=3", "run", said) and not matches("learners=30", "run", said)
+    row = summary(run)
+    assert (row.state, row.merges, row.settings["learners"]) == ("✓ finished", 60, 3)
+    assert row.changed_s == pytest.approx(hour_ago, abs=1)
+    assert matches("learners=3", "run", row) and not matches("learners=30", "run", row)
     alike = tmp_path / "alike"
     taped(alike, simulated(), clock="real")
-    found = pace_like(CONFIG, [run, DEMO, alike])  # the first two are in virtual time
-    assert found is not None and found[0] == alike and found[1] > 1
+    pace = pace_like(CONFIG, [run, DEMO, alike])  # the first two are in virtual time
+    assert pace is not None and pace[0] == alike and pace[1] > 1
     assert pace_like(CONFIG.set({"learners": 2}), [alike]) is None
     (run / OUTCOME_FILE).write_text('{"code": 3, "line": "lost"}', encoding="utf-8")
     assert summary(run).state == "✕ failed (exit code 3)"

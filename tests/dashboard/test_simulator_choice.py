@@ -51,9 +51,9 @@ def test_python_and_command_ask_for_the_same_cluster(choice: Choice) -> None:
     assert asked == {"cluster": case.cluster, "method": case.method, "days": case.days}
     parser = Parser()
     verb.add_simulate(parser)
-    found = parser.parse_args(shlex.split(made["command"])[2:])
-    assert found.plan and (found.method, found.days, found.seeds) == (case.method, case.days, 3)
-    assert cluster_of(found.preset).set(learners=1, **verb.numbers_of(found)) == case.cluster
+    args = parser.parse_args(shlex.split(made["command"])[2:])
+    assert args.plan and (args.method, args.days, args.seeds) == (case.method, case.days, 3)
+    assert cluster_of(args.preset).set(learners=1, **verb.numbers_of(args)) == case.cluster
 
 
 @pytest.mark.parametrize("choice", CHOICES.values(), ids=CHOICES)
@@ -72,9 +72,9 @@ def test_a_training_is_under_the_same_cluster_with_its_learners(choice: Choice) 
     simulating, training = (shlex.split(line)[2:] for line in made["train_command"].splitlines())
     parser = Parser()
     verb.add_simulate(parser)
-    found = parser.parse_args(simulating)
-    assert cluster_of(found.preset).set(**verb.numbers_of(found)) == case.cluster.set(learners=4)
-    assert training == ["--under", str(found.out)]
+    args = parser.parse_args(simulating)
+    assert cluster_of(args.preset).set(**verb.numbers_of(args)) == case.cluster.set(learners=4)
+    assert training == ["--under", str(args.out)]
 
 
 @pytest.mark.parametrize(

@@ -22,14 +22,14 @@ EXACT = "95 % interval"
 
 @pytest.fixture(scope="module")
 def tab(pages: Served, browser: Any) -> Iterator[Tab]:
-    found = Tab(browser)
-    found.page.goto(pages.url(pages.view))
-    found.page.get_by_role("link", name="simulator").click()
-    found.page.locator(".answer").wait_for()
+    new_tab = Tab(browser)
+    new_tab.page.goto(pages.url(pages.view))
+    new_tab.page.get_by_role("link", name="simulator").click()
+    new_tab.page.locator(".answer").wait_for()
     sim = ";".join(f"{key}={value}" for key, value in NUMBERS.items())
-    found.page.goto(pages.url(pages.view, "simulator", sim=sim))
-    yield found
-    found.close(pages.port)
+    new_tab.page.goto(pages.url(pages.view, "simulator", sim=sim))
+    yield new_tab
+    new_tab.close(pages.port)
 
 
 def test_the_answer_is_that_of_a_plan(tab: Tab) -> None:

@@ -43,8 +43,8 @@ FRAMES = (
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Measured]:
     root = tmp_path_factory.mktemp("runs")
-    with measured(root) as found:
-        yield found
+    with measured(root) as running:
+        yield running
 
 
 def over(server: Measured, seconds: float) -> dict[str, float]:
@@ -65,7 +65,7 @@ def test_a_run_of_many_learners_costs_little(server: Measured, browser: Any) -> 
     tab.close(server.served.port)
     until(lambda: server.figures()["pages"] == 0, "the page is forgotten", FORGOTTEN_S)
     alone = over(server, ALONE_S)
-    rates = {key: one["cpu_s"] / one["wall_s"] for key, one in (("watched", watched), ("alone", alone))}
+    rates = {key: usage["cpu_s"] / usage["wall_s"] for key, usage in (("watched", watched), ("alone", alone))}
     each_s = (rates["watched"] - rates["alone"]) * watched["wall_s"] / watched["ticks"]
     print(
         f"{LEARNERS} learners, {watched['events'] / watched['wall_s']:,.0f} events/s: {rates['watched']:.3f} CPU s/s "
@@ -79,17 +79,17 @@ def test_a_run_of_many_learners_costs_little(server: Measured, browser: Any) -> 
 
 def test_memory_comes_back_when_visitors_leave(server: Measured, browser: Any) -> None:
     """The interpreter's arenas stay as large as the most visitors at once made them; later ones take no more."""
-    told = []
+    samples = []
     for visitors in (3, VISITORS, VISITORS):
         visit(server, browser, visitors)
         most = server.figures()
         forgotten(server)
-        told.append(server.figures())
-        left = ", ".join(f"{told[-1][name]:,.0f} {name}" for name in ("rss", "blocks", "figures", "documents"))
+        samples.append(server.figures())
+        left = ", ".join(f"{samples[-1][name]:,.0f} {name}" for name in ("rss", "blocks", "figures", "documents"))
         print(
             f"{visitors} visitors: {most['sessions']:.0f} sessions and {most['rss']:,.0f} bytes at most; after: {left}"
         )
-    before, first, after = told
+    before, first, after = samples
     assert after["figures"] <= before["figures"] and after["documents"] <= before["documents"] and after["pages"] == 0
     assert after["blocks"] < BLOCKS_LIMIT * before["blocks"]
     assert after["rss"] - first["rss"] < GROWTH_LIMIT_BYTES
@@ -107,8 +107,8 @@ def forgotten(server: Measured) -> None:
     """Wait until nothing is kept for anybody."""
 
     def none() -> bool:
-        told = server.figures()
-        return told["sessions"] == told["pages"] == 0
+        metrics = server.figures()
+        return metrics["sessions"] == metrics["pages"] == 0
 
     until(none, "all are forgotten", FORGOTTEN_S)
 
@@ -163,8 +163,8 @@ def _in_a_browser(root: Path, browser: Any, recording: Recording) -> None:
             event = recording.step(event, by, forward=True)
             tab.page.keyboard.press(key)
             tab.at(event)
-            told = server.figures()
-            most.append(told["look_most_s"] + told["show_most_s"])
+            metrics = server.figures()
+            most.append(metrics["look_most_s"] + metrics["show_most_s"])
         print(
             f"in the browser: {shown_s:.1f} s to the state ({used_s:.1f} CPU s of the server), {drawn_s:.1f} s to the "
             f"figures and the tokens; a step takes {np.median(most) * 1e3:.0f} ms of the server (median), "

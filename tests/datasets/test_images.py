@@ -54,13 +54,15 @@ def test_a_folder_gives_each_picture_with_its_class(folder: Path) -> None:
 
 
 def test_what_is_no_whole_picture_is_passed_over_by_name(folder: Path) -> None:
-    told = "\n".join(opened(build(asked({"model": "vit", "data.source": "path", "data.path": str(folder)}))).warnings)
+    warnings = "\n".join(
+        opened(build(asked({"model": "vit", "data.source": "path", "data.path": str(folder)}))).warnings
+    )
     for name in (
         "red/cut.png is not an image, or it is damaged",
         "green/notes.txt is not an image",
         "loose.png lies in no",
     ):
-        assert name in told
+        assert name in warnings
 
 
 def test_a_folder_with_one_class_is_refused_by_name(folder: Path) -> None:
@@ -69,11 +71,11 @@ def test_a_folder_with_one_class_is_refused_by_name(folder: Path) -> None:
         open_text(config)
     (folder.parent / "one").mkdir()
     (folder.parent / "one" / "red").symlink_to(folder / "red")
-    one = folder.parent / "single"
-    (one / "red").mkdir(parents=True)
-    (one / "red" / "0.png").write_bytes((folder / "red" / "0.png").read_bytes())
+    single = folder.parent / "single"
+    (single / "red").mkdir(parents=True)
+    (single / "red" / "0.png").write_bytes((folder / "red" / "0.png").read_bytes())
     with pytest.raises(ConfigError, match="holds images of one class, red"):
-        open_text(DataConfig(source="path", path=str(one), files="pictures"))
+        open_text(DataConfig(source="path", path=str(single), files="pictures"))
 
 
 def test_digits_are_held_out_at_the_end() -> None:

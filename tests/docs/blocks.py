@@ -31,12 +31,12 @@ class Block(NamedTuple):
 def blocks(page: Path) -> list[Block]:
     """Return the blocks of a page in order; indented lines that begin with a program's name are ``shell``."""
     text = page.read_text(encoding="utf-8")
-    found = [(match.start(), Block(match[1], match[2])) for match in FENCE.finditer(text)]
+    located = [(match.start(), Block(match[1], match[2])) for match in FENCE.finditer(text)]
     rest = FENCE.sub(lambda match: re.sub(r"[^\n]", " ", match[0]), text)
     for match in re.finditer(r"(?<=\n\n)((?: {4}.*\n)+)", rest):
         if match[1].split()[:1] and match[1].split()[0] in PROGRAMS:
-            found.append((match.start(), Block("shell", match[1])))
-    return [block for _, block in sorted(found)]
+            located.append((match.start(), Block("shell", match[1])))
+    return [block for _, block in sorted(located)]
 
 
 def commands(block: Block) -> list[str]:

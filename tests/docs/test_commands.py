@@ -143,8 +143,8 @@ class Workspace:
 
 def _merges(run: str) -> int:
     try:
-        with wb.attach(run) as found:
-            return int(found.status()["merges"])
+        with wb.attach(run) as attached:
+            return int(attached.status()["merges"])
     except wb.ConfigError:
         return -1
 
@@ -178,9 +178,9 @@ def workspace(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Workspace]:
     with pytest.MonkeyPatch.context() as patch:
         patch.chdir(folder)
         shorten(str(folder / "my-texts"), MERGES)
-        found = Workspace(folder, str(folder / "my-texts"))
-        yield found
-        found.close()
+        space = Workspace(folder, str(folder / "my-texts"))
+        yield space
+        space.close()
         PRESETS.update(kept)
 
 

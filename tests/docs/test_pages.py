@@ -75,4 +75,4 @@ def sentences(page: Path) -> list[str]:
     text = re.sub(r"^ {4}.*$", "", text, flags=re.MULTILINE)
     text = re.sub(r"!?\[([^]]*)\]\([^)]*\)", r"\1", text)
     parts = re.split(r"\n\s*\n|\n(?=[-#|] |\d+\. )|\|", text)
-    return [" ".join(one.split()) for part in parts for one in re.split(r"(?<=[.?!])\s", part)]
+    return [" ".join(sentence.split()) for part in parts for sentence in re.split(r"(?<=[.?!])\s", part)]

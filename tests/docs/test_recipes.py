@@ -24,22 +24,22 @@ def scripts(path: Path) -> list[str]:
     text = path.read_text(encoding="utf-8")
     if path.suffix != ".yaml":
         return [text]
-    jobs = [one for one in yaml.safe_load_all(text) if one["kind"] == "Job"]
+    jobs = [manifest for manifest in yaml.safe_load_all(text) if manifest["kind"] == "Job"]
     return [container["args"][0] for job in jobs for container in job["spec"]["template"]["spec"]["containers"]]
 
 
 def commands(script: str) -> list[list[str]]:
     """Return the words of each command of the workbench, with 0 for what the shell puts in."""
     text = re.sub(r"\$\([^)]*\)|\$\w+", "0", script.replace("\\\n", " "))
-    found = []
+    invocations = []
     for line in text.splitlines():
         lexer = shlex.shlex(line, posix=True, punctuation_chars=True)
         lexer.whitespace_split = True
         words = list(lexer)
         for start in (i for i, word in enumerate(words) if word == "workbench"):
             end = next((i for i in range(start, len(words)) if set(words[i]) <= SEPARATORS), len(words))
-            found.append(words[start:end])
-    return found
+            invocations.append(words[start:end])
+    return invocations
 
 
 @pytest.mark.parametrize("path", sorted(RECIPES.iterdir()), ids=lambda path: path.name)
@@ -52,22 +52,22 @@ def test_a_recipe_can_be_read(path: Path) -> None:
 
 
 def test_names_in_the_manifests_fit() -> None:
-    found: dict[str, Any] = {
-        f"{one['kind']} {one['metadata']['name']}": one["spec"]
-        for one in yaml.safe_load_all((RECIPES / "kubernetes.yaml").read_text(encoding="utf-8"))
+    specs: dict[str, Any] = {
+        f"{manifest['kind']} {manifest['metadata']['name']}": manifest["spec"]
+        for manifest in yaml.safe_load_all((RECIPES / "kubernetes.yaml").read_text(encoding="utf-8"))
     }
-    service = found["Service syncer"]
-    assert service["clusterIP"] == "None" and f"Job {service['selector']['job-name']}" in found
+    service = specs["Service syncer"]
+    assert service["clusterIP"] == "None" and f"Job {service['selector']['job-name']}" in specs
     assert [port["port"] for port in service["ports"]] == [5555, 5556]
-    syncer, learner = (found[f"Job {name}"]["template"]["spec"] for name in ("syncer", "learner"))
+    syncer, learner = (specs[f"Job {name}"]["template"]["spec"] for name in ("syncer", "learner"))
     assert "tcp://syncer:5555" in learner["containers"][0]["args"][0]
-    assert "PersistentVolumeClaim " + syncer["volumes"][1]["persistentVolumeClaim"]["claimName"] in found
+    assert "PersistentVolumeClaim " + syncer["volumes"][1]["persistentVolumeClaim"]["claimName"] in specs
     notice_s = re.search(r"notice_s=(\d+)", learner["containers"][0]["args"][0])
     assert notice_s and int(notice_s[1]) < learner["terminationGracePeriodSeconds"]
     assert learner["containers"][0]["resources"]["limits"]["nvidia.com/gpu"] == 1
-    endings = [rule for rule in found["Job syncer"]["podFailurePolicy"]["rules"] if rule["action"] == "FailJob"]
+    endings = [rule for rule in specs["Job syncer"]["podFailurePolicy"]["rules"] if rule["action"] == "FailJob"]
     assert [rule["onExitCodes"]["values"] for rule in endings] == [[1]], "a run that is over is not resumed"
-    assert found["Job learner"]["backoffLimitPerIndex"] > 0 and learner["restartPolicy"] == "Never"
+    assert specs["Job learner"]["backoffLimitPerIndex"] > 0 and learner["restartPolicy"] == "Never"
 
 
 def submit(folder: Path, recipe: str, program: str) -> list[str]:

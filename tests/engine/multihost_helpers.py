@@ -114,13 +114,15 @@ class ByHand:
 
     def state(self, number: int) -> dict[str, Any]:
         """Return a learner's entry in the run's status."""
-        found: dict[str, Any] = self.run.status()["learners"][number]
-        return found
+        entry: dict[str, Any] = self.run.status()["learners"][number]
+        return entry
 
     def stepping(self, number: int, start: int) -> None:
         """Wait until the given start of a learner has made a step."""
         until(
-            lambda: (one := self.state(number))["number"] == start and one["state"] == "connected" and one["step"] > 0,
+            lambda: (
+                (entry := self.state(number))["number"] == start and entry["state"] == "connected" and entry["step"] > 0
+            ),
             f"start {start} of learner {number} steps",
         )
 

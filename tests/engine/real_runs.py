@@ -77,15 +77,15 @@ class Journal:
         self.known: list[Record] = []
 
     def records(self) -> list[Record]:
-        found = read_journal(self.path, self.offset)
-        self.offset = found.offset
-        self.known += found.records
+        journal = read_journal(self.path, self.offset)
+        self.offset = journal.offset
+        self.known += journal.records
         return self.known
 
     def ended(self, kind: str, learner: int) -> bool:
         """Whether a fault of this kind is over."""
-        found = of_kind(self.records(), Kind.FAULT_ENDED)
-        return any((r.reason, r.peer) == (kind, process_of(learner)) for r in found)
+        ends = of_kind(self.records(), Kind.FAULT_ENDED)
+        return any((r.reason, r.peer) == (kind, process_of(learner)) for r in ends)
 
     def has_merged(self, learner: int, after: Kind, value: float | None = None) -> bool:
         """Whether a learner is in a merge that came after the first record of a kind (and value) that concerns it."""

@@ -72,8 +72,8 @@ def test_the_command_line_refuses_it_with_code_2(
     run: Run, words: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["control", str(run.path), *words]) == 2
-    said = capsys.readouterr().err
-    assert said.count("\n") == 1 and "allowed: " in said
+    stderr = capsys.readouterr().err
+    assert stderr.count("\n") == 1 and "allowed: " in stderr
 
 
 def test_numbers_of_numpy_are_sent_as_pythons() -> None:

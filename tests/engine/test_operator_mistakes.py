@@ -90,16 +90,16 @@ def test_of_two_resumes_at_once_one_goes_on_and_the_other_says_so(lost: Path) ->
     words = [sys.executable, "-m", "workbench", "resume", str(path)]
     pipe = subprocess.PIPE
     both = [subprocess.Popen(words, stdout=pipe, stderr=pipe, text=True) for _ in range(2)]
-    until(lambda: any(one.poll() is not None for one in both), "one of the two is turned away")
+    until(lambda: any(process.poll() is not None for process in both), "one of the two is turned away")
     loser, winner = both if both[0].poll() is not None else both[::-1]
-    said = loser.communicate()[1]
-    assert loser.returncode == 2 and said.count("\n") == 1, said
+    stderr = loser.communicate()[1]
+    assert loser.returncode == 2 and stderr.count("\n") == 1, stderr
     until(lambda: held(RunFolder(path).supervisor_lock) and (path / "control.json").exists(), "the other listens")
     run = attach(path)
     further(run, 5)
     run.stop()
-    said = winner.communicate(timeout=GUARD_S)[1]
-    assert winner.returncode == 0, said
+    stderr = winner.communicate(timeout=GUARD_S)[1]
+    assert winner.returncode == 0, stderr
     check_closed(path)
 
 
@@ -118,13 +118,13 @@ def resumed(killed: Path, tmp_path_factory: pytest.TempPathFactory) -> dict[str,
     recorded = (path / "config.toml").read_text()
     (path / "config.toml").write_text(recorded.replace("outer_rate = 0.5", "outer_rate = 0.25"))
     facts: dict[str, Any] = {"path": path, "recorded": recorded, "cut": len(records_of(path))}
-    with contextlib.redirect_stderr(io.StringIO()) as said:
+    with contextlib.redirect_stderr(io.StringIO()) as stderr:
         run = resume(path)
     further(run, 5)
     assert run._supervisor is not None
     run._supervisor.send_signal(signal.SIGKILL)
     run.stop()
-    facts |= {"said": said.getvalue(), "lost": len(records_of(path))}
+    facts |= {"said": stderr.getvalue(), "lost": len(records_of(path))}
     with resume(path) as run:
         further(run, 5)
     return facts
@@ -137,10 +137,10 @@ def test_a_journal_that_was_cut_goes_on_from_a_snapshot_and_its_tape_is_laid_ane
 
 def journal_length(path: Path, seq: int) -> int:
     """Length of the journal up to a record of the syncer."""
-    found = read_journal(path / "journal", 0, 1)
-    while (0, seq) not in [(r.process, r.seq) for r in found.records]:
-        found = read_journal(path / "journal", found.offset, 1)
-    return found.offset
+    journal = read_journal(path / "journal", 0, 1)
+    while (0, seq) not in [(r.process, r.seq) for r in journal.records]:
+        journal = read_journal(path / "journal", journal.offset, 1)
+    return journal.offset
 
 
 def test_a_live_setting_that_was_edited_in_the_file_is_put_back_and_said(resumed: dict[str, Any]) -> None:
@@ -178,7 +178,7 @@ def ill_treated(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
         facts["third"] = run.snapshot()
         until(lambda: named(run, "wb-recorder") > 0, "another recorder")
         with ThreadPoolExecutor(2) as both:
-            facts["added"] = [one.result() for one in [both.submit(run.add), both.submit(run.add)]]
+            facts["added"] = [future.result() for future in [both.submit(run.add), both.submit(run.add)]]
         evaluations = len(of_kind(records_of(path), Kind.EVALUATED))
         for number in range(4):
             run.kill(number % 2, down_s=0.1)

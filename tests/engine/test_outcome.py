@@ -81,8 +81,8 @@ def test_waiting_says_once_that_a_rule_fails(folder: RunFolder, capsys: pytest.C
             return {"merges": self.merges, "rule_failed": f"mine, line 3: ValueError: {self.merges}"}
 
     assert Failing(folder, None).wait(rounds=3) == 3
-    said = "workbench: mine, line 3: ValueError: 1; the run goes on with the last merged weights\n"
-    assert capsys.readouterr().err == said
+    expected = "workbench: mine, line 3: ValueError: 1; the run goes on with the last merged weights\n"
+    assert capsys.readouterr().err == expected
 
 
 def test_a_full_disk_is_said_with_its_place() -> None:

@@ -46,7 +46,7 @@ def struck(tmp_path_factory: pytest.TempPathFactory) -> Path:
         run.poison(2, "flip", persistent=True)
         run.poison(1, "scale", factor=4.0)
         spent = (("random", 0), ("flip", 2), ("scale", 1))
-        until(lambda: all(journal.ended(*one) for one in spent), "all are used up")
+        until(lambda: all(journal.ended(*fault) for fault in spent), "all are used up")
         run.cut(2, direction="up")
         run.kill(2, down_s=0.1)
         until(lambda: run.status()["learners"][2]["number"] == 2, "another process is there")
@@ -68,9 +68,9 @@ def records(struck: Path) -> list[Record]:
     return records_of(struck)
 
 
-def one(records: list[Record], kind: Kind, reason: str) -> Record:
-    (found,) = [r for r in of_kind(records, kind) if r.reason == reason]
-    return found
+def only_record(records: list[Record], kind: Kind, reason: str) -> Record:
+    (record,) = [r for r in of_kind(records, kind) if r.reason == reason]
+    return record
 
 
 def test_struck_run_replays_bit_for_bit_and_its_machine_decides_again(struck: Path) -> None:
@@ -81,7 +81,7 @@ def test_struck_run_replays_bit_for_bit_and_its_machine_decides_again(struck: Pa
 
 
 def test_a_learner_that_is_cut_off_trains_on_and_comes_back_as_the_same_process(records: list[Record]) -> None:
-    began, over = (one(records, kind, "cut") for kind in (Kind.FAULT_INJECTED, Kind.FAULT_ENDED))
+    began, over = (only_record(records, kind, "cut") for kind in (Kind.FAULT_INJECTED, Kind.FAULT_ENDED))
     assert began.detail["until_ns"] - began.time_ns == pytest.approx(CUT_S * 1e9, rel=1e-2)
     print(f"cut for {over.value:.3f} s")
     assert over.value >= CUT_S and over.detail["why"] == "over"
@@ -117,16 +117,16 @@ def test_bad_numbers_are_the_learners_own_records_and_do_what_they_are_for(recor
 
 
 def test_faults_may_wait_for_a_merge_or_a_round(records: list[Record]) -> None:
-    lost = one(records, Kind.FAULT_INJECTED, "lose_up")
+    lost = only_record(records, Kind.FAULT_INJECTED, "lose_up")
     assert len(of_kind(records[: records.index(lost)], Kind.MERGED)) >= 10
-    assert one(records, Kind.FAULT_ENDED, "lose_up").detail["why"] == "used_up"
-    delayed = one(records, Kind.FAULT_INJECTED, "delay")
+    assert only_record(records, Kind.FAULT_ENDED, "lose_up").detail["why"] == "used_up"
+    delayed = only_record(records, Kind.FAULT_INJECTED, "delay")
     assert of_kind(records[: records.index(delayed)], Kind.ROUND_OPENED)
     assert delayed.detail["until_ns"] == FOREVER_NS, "nobody healed it"
 
 
 def test_a_link_stays_cut_for_the_next_process_until_it_is_healed(records: list[Record]) -> None:
-    cut, healed = (one(records, kind, "cut_up") for kind in (Kind.FAULT_INJECTED, Kind.FAULT_ENDED))
+    cut, healed = (only_record(records, kind, "cut_up") for kind in (Kind.FAULT_INJECTED, Kind.FAULT_ENDED))
     assert cut.detail["until_ns"] == FOREVER_NS and healed.detail["why"] == "healed"
     joined = next(r for r in of_kind(records, Kind.LEARNER_JOINED) if (r.peer, r.value) == (process_of(2), 2.0))
     assert joined.time_ns > healed.time_ns
@@ -135,19 +135,19 @@ def test_a_link_stays_cut_for_the_next_process_until_it_is_healed(records: list[
 def test_exit_code_1_from_inside_and_a_fault_on_what_is_gone(records: list[Record]) -> None:
     ends = [r.reason for r in of_kind(records, Kind.PROCESS_ENDED) if r.peer == process_of(1)]
     assert ends == ["exit 1"]
-    stall = one(records, Kind.FAULT_INJECTED, "stall")
+    stall = only_record(records, Kind.FAULT_INJECTED, "stall")
     assert stall.detail["effect"] == 0 and stall.detail["until_ns"] <= stall.time_ns
 
 
 def test_a_learner_under_a_fault_is_not_expected(struck: Path, records: list[Record]) -> None:
     tables = tables_of(open_tape(struck))
-    found, (opened, closed) = participation_of(tables), windows(tables)
+    participation, (opened, closed) = participation_of(tables), windows(tables)
     for kind, learner in (("cut", 1), ("slow", 2), ("cut_up", 2)):
-        began, over = (one(records, k, kind).time_ns for k in (Kind.FAULT_INJECTED, Kind.FAULT_ENDED))
+        began, over = (only_record(records, k, kind).time_ns for k in (Kind.FAULT_INJECTED, Kind.FAULT_ENDED))
         inside = (np.asarray(closed) > began) & (np.asarray(opened) < over)
-        assert inside.any() and not found.expected[inside, learner].any(), kind
-    healed = one(records, Kind.FAULT_ENDED, "cut").time_ns
-    assert found.expected[np.asarray(opened) > healed, 1].any()
+        assert inside.any() and not participation.expected[inside, learner].any(), kind
+    healed = only_record(records, Kind.FAULT_ENDED, "cut").time_ns
+    assert participation.expected[np.asarray(opened) > healed, 1].any()
 
 
 def test_a_late_learner_joins_rounds_that_began_without_it(tmp_path: Path) -> None:
@@ -160,7 +160,7 @@ def test_a_late_learner_joins_rounds_that_began_without_it(tmp_path: Path) -> No
     records = records_of(tmp_path / "run")
     (began,) = of_kind(records, Kind.ROUNDS_BEGAN)
     (joined,) = [r for r in of_kind(records, Kind.LEARNER_JOINED) if r.peer == process_of(1)]
-    fault = one(records, Kind.FAULT_INJECTED, "late")
+    fault = only_record(records, Kind.FAULT_INJECTED, "late")
     print(f"rounds began at {began.time_ns / 1e9:.1f} s, the late learner joined at {joined.time_ns / 1e9:.1f} s")
     assert fault.time_ns + 8 * 10**9 <= joined.time_ns
     assert (began.reason, began.value) == ("start_limit", 1.0) or began.time_ns >= joined.time_ns

@@ -23,12 +23,12 @@ from workbench.views.incident_text import sentences
 
 def adopted(journal: Journal, learner: int, source: str) -> list[Record]:
     """Records of a learner's adoptions from a source."""
-    found = of_kind(journal.records(), Kind.STATE_ADOPTED)
-    return [r for r in found if r.process == process_of(learner) and r.reason == source]
+    adoptions = of_kind(journal.records(), Kind.STATE_ADOPTED)
+    return [r for r in adoptions if r.process == process_of(learner) and r.reason == source]
 
 
 @pytest.fixture(scope="module")
-def told(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
+def recovered_run(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
     """One run in three sittings: a learner is lost, a snapshot taken, all killed; resumed twice."""
     path = tmp_path_factory.mktemp("runs") / "run"
     facts: dict[str, Any] = {"path": path}
@@ -66,14 +66,14 @@ def merges_since(journal: Journal, since: int) -> int:
 
 
 @pytest.fixture(scope="module")
-def records(told: dict[str, Any]) -> list[Record]:
-    return records_of(told["path"])
+def records(recovered_run: dict[str, Any]) -> list[Record]:
+    return records_of(recovered_run["path"])
 
 
-def test_the_whole_tape_replays_bit_for_bit_and_its_machine_decides_again(told: dict[str, Any]) -> None:
-    report = replay(told["path"])
+def test_the_whole_tape_replays_bit_for_bit_and_its_machine_decides_again(recovered_run: dict[str, Any]) -> None:
+    report = replay(recovered_run["path"])
     assert report.bit_exact, report.first_difference
-    again = rerun_machines(told["path"])
+    again = rerun_machines(recovered_run["path"])
     assert again.equal, again.first_difference
 
 
@@ -89,9 +89,11 @@ def test_a_peers_state_is_the_donors_own_to_the_last_bit(records: list[Record]) 
         assert left.digest == record.digest
 
 
-def test_snapshots_hold_every_learner_and_what_was_in_flight(told: dict[str, Any], records: list[Record]) -> None:
-    number = told["snapshot"]
-    manifest = read_manifest(told["path"] / "snapshots", number)
+def test_snapshots_hold_every_learner_and_what_was_in_flight(
+    recovered_run: dict[str, Any], records: list[Record]
+) -> None:
+    number = recovered_run["snapshot"]
+    manifest = read_manifest(recovered_run["path"] / "snapshots", number)
     assert set(manifest["learners"]) == {"0", "1", "2"}
     assert {entry["kind"] for entry in manifest["in_flight"]} <= {"fragment", "metadata"}
     (complete,) = [r for r in of_kind(records, Kind.SNAPSHOT_COMPLETED) if r.value == number]
@@ -106,43 +108,50 @@ def test_snapshots_hold_every_learner_and_what_was_in_flight(told: dict[str, Any
     assert complete.detail["versions"] == manifest["versions"]
 
 
-def test_a_resume_after_everything_was_killed_loses_no_merge(told: dict[str, Any], records: list[Record]) -> None:
-    before, after = records[: told["lost_at"]], records[told["lost_at"] : told["stopped_at"]]
+def test_a_resume_after_everything_was_killed_loses_no_merge(
+    recovered_run: dict[str, Any], records: list[Record]
+) -> None:
+    before, after = records[: recovered_run["lost_at"]], records[recovered_run["lost_at"] : recovered_run["stopped_at"]]
     (started,) = of_kind(after, Kind.SYNCER_STARTED)
     assert started.reason == "resume" and not started.detail.get("cut") and started.epoch == 0
     versions = {p: [r.version for r in of_kind(before + after, Kind.MERGED) if r.fragment == p] for p in range(3)}
-    for found in versions.values():
-        assert all(later == earlier + 1 for earlier, later in pairwise(found))
+    for history in versions.values():
+        assert all(later == earlier + 1 for earlier, later in pairwise(history))
     assert started.time_ns > max(r.time_ns for r in before)
 
 
-def test_a_resume_from_a_snapshot_begins_an_epoch_with_its_state(told: dict[str, Any], records: list[Record]) -> None:
-    after = records[told["stopped_at"] :]
+def test_a_resume_from_a_snapshot_begins_an_epoch_with_its_state(
+    recovered_run: dict[str, Any], records: list[Record]
+) -> None:
+    after = records[recovered_run["stopped_at"] :]
     (started,) = of_kind(after, Kind.SYNCER_STARTED)
-    assert started.epoch == 1 and started.detail["cut"]["snapshot"] == told["snapshot"]
-    (complete,) = [r for r in of_kind(records, Kind.SNAPSHOT_COMPLETED) if r.value == told["snapshot"]]
+    assert started.epoch == 1 and started.detail["cut"]["snapshot"] == recovered_run["snapshot"]
+    (complete,) = [r for r in of_kind(records, Kind.SNAPSHOT_COMPLETED) if r.value == recovered_run["snapshot"]]
     restored = [r for r in of_kind(after, Kind.RESTORED) if learner_of(r.process) >= 0]
     assert {learner_of(r.process): r.step for r in restored} == {int(m): n for m, n in complete.detail["parts"].items()}
     first = {r.fragment: r.version for r in reversed(of_kind(after, Kind.MERGED))}
     assert all(version == complete.detail["versions"][p] + 1 for p, version in first.items())
 
 
-def test_a_snapshot_that_is_not_there_is_refused_in_one_line(told: dict[str, Any]) -> None:
+def test_a_snapshot_that_is_not_there_is_refused_in_one_line(recovered_run: dict[str, Any]) -> None:
     with pytest.raises(ConfigError, match=r"there is no checkpoint 99 in .*; there are: "):
-        resume(told["path"], snapshot=99)
-    assert told["snapshot"] in snapshot_numbers(resumable(told["path"]))
+        resume(recovered_run["path"], snapshot=99)
+    assert recovered_run["snapshot"] in snapshot_numbers(resumable(recovered_run["path"]))
 
 
-def test_inspect_tells_who_came_back_and_how(told: dict[str, Any]) -> None:
-    found = REPORTS["overview"](open_tape(told["path"]))["incidents"]
-    first = found["recoveries"][0]
+def test_inspect_tells_who_came_back_and_how(recovered_run: dict[str, Any]) -> None:
+    incidents = REPORTS["overview"](open_tape(recovered_run["path"]))["incidents"]
+    first = incidents["recoveries"][0]
     assert (first["learner"], first["source"]) == (1, "peer") and first["donor"] in ("L0", "L2")
     assert first["bytes"] > 10_000 and first["took_s"] > 0
-    assert {row["learner"] for row in found["recoveries"] if row["source"] == "own"} == {0, 1, 2}
-    assert found["snapshots"]["complete"] == 1 and found["snapshots"]["newest"] == told["snapshot"]
-    assert [(row["epoch"], row["snapshot"]) for row in found["resumes"]] == [(0, None), (1, told["snapshot"])]
-    assert found["syncer_restarts"] == 0
-    said = [line for kind, line in sentences(found) if kind in ("recovered", "checkpoints", "resumed")]
-    print(*said, sep="\n")
-    assert any(f"the state of {first['donor']}" in line for line in said)
-    assert any(f"back to checkpoint {told['snapshot']} (epoch 1)" in line for line in said)
+    assert {row["learner"] for row in incidents["recoveries"] if row["source"] == "own"} == {0, 1, 2}
+    assert incidents["snapshots"]["complete"] == 1 and incidents["snapshots"]["newest"] == recovered_run["snapshot"]
+    assert [(row["epoch"], row["snapshot"]) for row in incidents["resumes"]] == [
+        (0, None),
+        (1, recovered_run["snapshot"]),
+    ]
+    assert incidents["syncer_restarts"] == 0
+    lines = [line for kind, line in sentences(incidents) if kind in ("recovered", "checkpoints", "resumed")]
+    print(*lines, sep="\n")
+    assert any(f"the state of {first['donor']}" in line for line in lines)
+    assert any(f"back to checkpoint {recovered_run['snapshot']} (epoch 1)" in line for line in lines)

@@ -42,8 +42,8 @@ class Struck(NamedTuple):
 
 def learner_is_back(run: Run, learner: int, number: int) -> bool:
     """Whether the given start of a learner has made a step."""
-    one = run.status()["learners"][learner]
-    return bool(one["number"] == number and one["state"] == "running" and one.get("stepped") == number)
+    entry = run.status()["learners"][learner]
+    return bool(entry["number"] == number and entry["state"] == "running" and entry.get("stepped") == number)
 
 
 def merged(run: Run, more: int) -> None:
@@ -62,8 +62,8 @@ def struck(tmp_path_factory: pytest.TempPathFactory) -> Struck:
         merged(run, 5)
         run.kill(2, down_s=0.1)
         until(lambda: learner_is_back(run, 1, 2) and learner_is_back(run, 2, 2), "both learners step again")
-        told = run.status()["learners"][1]["pid"]
-        os.kill(told, signal.SIGTERM)
+        terminated_pid = run.status()["learners"][1]["pid"]
+        os.kill(terminated_pid, signal.SIGTERM)
         until(lambda: learner_is_back(run, 1, 3), "the learner that was told to go is replaced")
         run.stall(0, 0.3)
         before = run.status()["merges"]
@@ -179,10 +179,10 @@ def test_supervisor_records_every_start_and_end(struck: Struck) -> None:
 
 
 def test_evaluations_are_of_committed_versions(struck: Struck) -> None:
-    found = of_kind(records_of(struck.path), Kind.EVALUATED)
-    assert found[0].steps == 0
-    assert all(sum(r.detail["versions"]) == r.steps for r in found)
-    assert found[-1].value < found[0].value
+    evals = of_kind(records_of(struck.path), Kind.EVALUATED)
+    assert evals[0].steps == 0
+    assert all(sum(r.detail["versions"]) == r.steps for r in evals)
+    assert evals[-1].value < evals[0].value
 
 
 def test_ledger_of_a_struck_run_balances(struck: Struck) -> None:
@@ -259,12 +259,12 @@ def test_run_ends_with_the_script_that_launched_it(tmp_path: Path) -> None:
 def test_learner_that_never_steps_is_given_up_and_can_be_revived(tmp_path: Path) -> None:
     path = tmp_path / "run"
 
-    def one() -> dict[str, Any]:
-        found: dict[str, Any] = run.status()["learners"][1]
-        return found
+    def learner_status() -> dict[str, Any]:
+        entry: dict[str, Any] = run.status()["learners"][1]
+        return entry
 
     def killed_again() -> bool:
-        now = one()
+        now = learner_status()
         if now["state"] in ("starting", "running") and now["pid"] and now["pid"] not in killed:
             killed.append(now["pid"])
             os.kill(now["pid"], signal.SIGKILL)
@@ -273,11 +273,11 @@ def test_learner_that_never_steps_is_given_up_and_can_be_revived(tmp_path: Path)
     killed: list[int] = []
     with launch(tiny(learners=2), path) as run:
         run.wait(rounds=3, timeout_s=GUARD_S)
-        until(lambda: one()["state"] == "running", "the learner has stepped")
+        until(lambda: learner_status()["state"] == "running", "the learner has stepped")
         until(killed_again, "the learner is given up")
         assert len(killed) == 6, "one that had stepped, five that had not"
         merged(run, 3)
         run.revive(1)
-        until(lambda: one()["state"] == "running" and one()["number"] == 7, "it steps again")
+        until(lambda: learner_status()["state"] == "running" and learner_status()["number"] == 7, "it steps again")
         until(killed_again, "the learner is given up once more")
     assert run.outcome() == (1, "L1 failed 5 times in a row without one step")

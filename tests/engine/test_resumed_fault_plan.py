@@ -35,7 +35,7 @@ def planned(records: list[Record], number: int) -> list[Record]:
 
 
 @pytest.fixture(scope="module")
-def told(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
+def resumed_run(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
     """One run in two sittings, with a fault of its plan behind the last record of the first."""
     path = tmp_path_factory.mktemp("runs") / "run"
     journal = Journal(path)
@@ -43,10 +43,10 @@ def told(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
     run.wait(rounds=25, timeout_s=GUARD_S)
     until(lambda: bool(planned(journal.records(), 4)), "the fault that repeats has struck")
     kill_everything(run)
-    found = resumable(path)
-    rest = rest_for(found)
-    due_ns = max(r.time_ns for r in found.records) - rest.began_ns + MS
-    rewrite_header(path, faults=facts_of(FaultPlan((*PLAN, Fault("kill", due_ns, 1, SECOND))), found.config, "real"))
+    stored = resumable(path)
+    rest = rest_for(stored)
+    due_ns = max(r.time_ns for r in stored.records) - rest.began_ns + MS
+    rewrite_header(path, faults=facts_of(FaultPlan((*PLAN, Fault("kill", due_ns, 1, SECOND))), stored.config, "real"))
     journal = Journal(path)
     with resume(path) as run:
         until(lambda: run.status()["learners"][1]["acting"] == ["slow"], "what lasted acts on")
@@ -60,29 +60,29 @@ def told(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
     return {"path": path, "rest": rest, "skipped": skipped, "records": journal.records()}
 
 
-def test_every_planned_fault_struck_as_often_as_was_planned(told: dict[str, Any]) -> None:
-    counts = [len(planned(told["records"], number)) for number in range(1, len(PLAN) + 1)]
+def test_every_planned_fault_struck_as_often_as_was_planned(resumed_run: dict[str, Any]) -> None:
+    counts = [len(planned(resumed_run["records"], number)) for number in range(1, len(PLAN) + 1)]
     assert counts == [1, 1, 1, 6, 0], "the last lies behind the end"
-    numbers = [r.detail["fault"] for r in of_kind(told["records"], Kind.FAULT_INJECTED)]
+    numbers = [r.detail["fault"] for r in of_kind(resumed_run["records"], Kind.FAULT_INJECTED)]
     assert numbers == list(range(1, len(numbers) + 1))
 
 
-def test_the_rest_is_what_the_journal_did_not_show(told: dict[str, Any]) -> None:
-    to_come = [fault.planned for fault in told["rest"].to_come]
+def test_the_rest_is_what_the_journal_did_not_show(resumed_run: dict[str, Any]) -> None:
+    to_come = [fault.planned for fault in resumed_run["rest"].to_come]
     assert {3, 5} <= set(to_come) and not {1, 2} & set(to_come)
-    assert [hand.fault.kind for hand in told["rest"].acting if hand.fault.kind == "slow"] == ["slow"]
+    assert [hand.fault.kind for hand in resumed_run["rest"].acting if hand.fault.kind == "slow"] == ["slow"]
 
 
-def test_what_was_due_while_nothing_ran_is_skipped_recorded_and_said(told: dict[str, Any]) -> None:
-    (record,) = planned(told["records"], DURING_THE_START)
+def test_what_was_due_while_nothing_ran_is_skipped_recorded_and_said(resumed_run: dict[str, Any]) -> None:
+    (record,) = planned(resumed_run["records"], DURING_THE_START)
     assert record.detail["skipped"] and not record.detail["effect"]
-    found = [r for r in of_kind(told["records"], Kind.FAULT_INJECTED) if r.detail.get("skipped")]
-    assert len(told["skipped"]) == len(found), "one that repeats may be due in the same moments"
-    assert any(said.startswith("kill of L1 at ") for said in told["skipped"])
+    skipped = [r for r in of_kind(resumed_run["records"], Kind.FAULT_INJECTED) if r.detail.get("skipped")]
+    assert len(resumed_run["skipped"]) == len(skipped), "one that repeats may be due in the same moments"
+    assert any(line.startswith("kill of L1 at ") for line in resumed_run["skipped"])
 
 
-def test_the_whole_tape_replays_bit_for_bit(told: dict[str, Any]) -> None:
-    report = replay(told["path"])
+def test_the_whole_tape_replays_bit_for_bit(resumed_run: dict[str, Any]) -> None:
+    report = replay(resumed_run["path"])
     assert report.bit_exact, report.first_difference
-    again = rerun_machines(told["path"])
+    again = rerun_machines(resumed_run["path"])
     assert again.equal, again.first_difference

@@ -44,7 +44,9 @@ def changed(tmp_path_factory: pytest.TempPathFactory) -> Path:
             run.remove(2)
         with pytest.raises(ConfigError, match="there is no L9; there are L2, L3"):
             run.remove(9)
-        until(lambda: [one["state"] for one in run.status()["learners"]][:2] == ["removed"] * 2, "both are gone")
+        until(
+            lambda: [learner["state"] for learner in run.status()["learners"]][:2] == ["removed"] * 2, "both are gone"
+        )
         run.wait(rounds=int(run.status()["merges"]) + 5, timeout_s=GUARD_S)
         with pytest.raises(ConfigError, match="there is no process for a kill"):
             run.kill(0)
@@ -73,7 +75,7 @@ def test_the_books_balance_and_the_removed_are_allocated_no_further(changed: Pat
         ledger.check_last()
     assert ledger.processed(2) > 0 and ledger.processed(3) > 0
     there = presences(tables_of(open_tape(changed)))
-    assert [bool(one.removed_ns >= 0) for one in there] == [True, True, False, False]
+    assert [bool(learner.removed_ns >= 0) for learner in there] == [True, True, False, False]
     assert np.sum(there[3].alive[:, 1] - there[3].alive[:, 0]) > 0
 
 

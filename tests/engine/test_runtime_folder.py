@@ -78,8 +78,8 @@ def test_a_process_in_another_container_sweeps_only_what_is_dead() -> None:
     dead._lock.release()
     script = OWNER.replace("RuntimeFolder.create().path", "RuntimeFolder.sweep()")
     words = [*apart, sys.executable, "-c", script, str(root)]
-    found = subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=True)
-    assert found.stdout.strip() == str([dead.path]) and folder.path.exists()
+    result = subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=True)
+    assert result.stdout.strip() == str([dead.path]) and folder.path.exists()
     folder.remove()
 
 

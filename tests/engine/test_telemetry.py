@@ -85,28 +85,28 @@ def turn(sender: TelemetrySender, clock: Clock, records: list[Record]) -> bool:
 
 def joined(sender: TelemetrySender, clock: Clock, telemetry: Telemetry) -> list[Batch]:
     """Turn until the subscription has been seen; the batches that it brought."""
-    found: list[Batch] = []
+    batches: list[Batch] = []
 
     def seen() -> bool:
         clock.now += PAUSE_S
         sender.turn(status)
-        found.extend(telemetry.take(0.01))  # a socket that is not asked does not subscribe again either
-        return bool(found)
+        batches.extend(telemetry.take(0.01))  # a socket that is not asked does not subscribe again either
+        return bool(batches)
 
     until(seen, "somebody subscribes")
-    return found
+    return batches
 
 
 def taken(telemetry: Telemetry, enough: Callable[[list[Batch]], bool]) -> list[Batch]:
     """Batches until there are enough of them."""
-    found: list[Batch] = []
+    batches: list[Batch] = []
 
     def take() -> bool:
-        found.extend(telemetry.take(0.05))
-        return enough(found)
+        batches.extend(telemetry.take(0.05))
+        return enough(batches)
 
     until(take, "enough batches have come")
-    return found
+    return batches
 
 
 def test_nothing_is_collected_or_encoded_while_nobody_subscribes(sender: TelemetrySender, clock: Clock) -> None:
@@ -130,9 +130,11 @@ def test_a_subscriber_gets_records_and_status_from_its_start_on(
         assert (first.first, first.records, first.status, first.missed) == (42, [], {"merges": 7}, 0)
         sent = some_records(2 * RECORDS_A_BATCH + 1)
         turn(sender, clock, sent)
-        found = taken(telemetry, lambda batches: sum(len(b.records) for b in batches) == len(sent))
-        assert [record for batch in found for record in batch.records] == sent
-        assert [batch.sequence for batch in found] == list(range(found[0].sequence, found[0].sequence + len(found)))
+        received = taken(telemetry, lambda batches: sum(len(b.records) for b in batches) == len(sent))
+        assert [record for batch in received for record in batch.records] == sent
+        assert [batch.sequence for batch in received] == list(
+            range(received[0].sequence, received[0].sequence + len(received))
+        )
         assert telemetry.missed == 0
 
 
@@ -148,10 +150,10 @@ def test_batches_are_at_least_so_far_apart_and_status_comes_four_times_a_second(
             sender.turn(status)
         clock.now += PAUSE_S
         sender.turn(status)
-        found = taken(telemetry, lambda batches: sum(len(b.records) for b in batches) == count)
+        received = taken(telemetry, lambda batches: sum(len(b.records) for b in batches) == count)
         lasted = clock.now - start
-        assert len(found) <= lasted / BATCH_EVERY_S + 1
-        assert lasted / STATUS_EVERY_S - 2 <= sum(b.status is not None for b in found) <= lasted / STATUS_EVERY_S + 1
+        assert len(received) <= lasted / BATCH_EVERY_S + 1
+        assert lasted / STATUS_EVERY_S - 2 <= sum(b.status is not None for b in received) <= lasted / STATUS_EVERY_S + 1
 
 
 def test_what_waits_is_sent_soon_though_nothing_else_happens(
@@ -175,15 +177,15 @@ def test_who_sleeps_is_told_how_much_it_missed(folder: Path, sender: TelemetrySe
         for _ in range(4 * BACKLOG):  # nothing is taken meanwhile
             turn(sender, clock, some_records(3, sent))
             sent += 3
-        found = telemetry.take(1.0)
+        received = telemetry.take(1.0)
         while more := telemetry.take(0.2):
-            found += more
+            received += more
         turn(sender, clock, some_records(3, sent))
-        found += taken(telemetry, lambda batches: any(b.records and b.records[0].seq == sent + 1 for b in batches))
-        shown = sum(len(batch.records) for batch in found)
+        received += taken(telemetry, lambda batches: any(b.records and b.records[0].seq == sent + 1 for b in batches))
+        shown = sum(len(batch.records) for batch in received)
         assert telemetry.missed > 0
         assert shown + telemetry.missed == sent + 3
-        assert sum(batch.missed for batch in found) == telemetry.missed
+        assert sum(batch.missed for batch in received) == telemetry.missed
 
 
 def test_a_stopped_subscriber_costs_neither_time_nor_memory(
@@ -222,19 +224,19 @@ def test_what_waits_for_a_late_turn_is_bounded_and_counted(folder: Path, sender:
     with Telemetry(folder) as telemetry:
         joined(sender, clock, telemetry)
         turn(sender, clock, some_records(COLLECTED_MAX + 10))
-        found = taken(telemetry, lambda batches: sum(len(b.records) for b in batches) == COLLECTED_MAX)
+        received = taken(telemetry, lambda batches: sum(len(b.records) for b in batches) == COLLECTED_MAX)
         assert telemetry.missed == 10
-        assert found[-1].records[-1].seq == COLLECTED_MAX + 10
+        assert received[-1].records[-1].seq == COLLECTED_MAX + 10
 
 
 def test_subscribers_come_and_go_without_each_other(folder: Path, sender: TelemetrySender, clock: Clock) -> None:
-    with Telemetry(folder) as one:
-        joined(sender, clock, one)
+    with Telemetry(folder) as first:
+        joined(sender, clock, first)
         with Telemetry(folder) as two:
             until(lambda: turn(sender, clock, []) and bool(two.take(0.02)), "the second one gets something")
         turn(sender, clock, some_records(5))
-        taken(one, lambda batches: sum(len(b.records) for b in batches) == 5)
-        assert one.missed == 0
+        taken(first, lambda batches: sum(len(b.records) for b in batches) == 5)
+        assert first.missed == 0
     until(lambda: not turn(sender, clock, []), "nobody is left")
 
 
@@ -280,11 +282,11 @@ def test_a_subscriber_of_a_real_run_sees_the_journal_and_outlives_the_syncer(tmp
     with launch(tiny(learners=2), tmp_path / "run") as run:
         telemetry = run.telemetry()
         run.wait(rounds=3, timeout_s=GUARD_S)
-        batches = taken(telemetry, lambda found: sum(len(batch.records) for batch in found) > 100)
+        batches = taken(telemetry, lambda received: sum(len(batch.records) for batch in received) > 100)
         assert telemetry.missed == 0
         run.kill("syncer", down_s=0.01)
-        batches += taken(telemetry, lambda found: telemetry.missed > 0)
-        batches += taken(telemetry, lambda found: any(batch.status for batch in found))
+        batches += taken(telemetry, lambda received: telemetry.missed > 0)
+        batches += taken(telemetry, lambda received: any(batch.status for batch in received))
         run.set(grace_gamma=0.5)
         run.stop()
         batches += list(telemetry)
@@ -299,8 +301,8 @@ def test_a_subscriber_of_a_real_run_sees_the_journal_and_outlives_the_syncer(tmp
     assert at == len(journal), "the last record came"
     shown = {record.kind for batch in batches for record in batch.records}
     assert {Kind.STEP_ENDED, Kind.MERGED, Kind.SETTING_CHANGED, Kind.RUN_ENDED} <= shown
-    found = next(batch.status for batch in reversed(batches) if batch.status)
-    assert found["merges"] > 3 and set(found["learners"]) == {"0", "1"}
+    run_status = next(batch.status for batch in reversed(batches) if batch.status)
+    assert run_status["merges"] > 3 and set(run_status["learners"]) == {"0", "1"}
     print(f"{at - start} records, not shown: {telemetry.missed}")
     telemetry.close()
 

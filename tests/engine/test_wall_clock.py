@@ -47,7 +47,7 @@ def test_who_reads_the_wall_clock_is_known() -> None:
             if isinstance(node, ast.Attribute) and ast.unparse(node) in WALL:
                 readers.add(str(path.relative_to(PACKAGE)))
             if isinstance(node, ast.ImportFrom) and node.module == "time":
-                names = {f"time.{one.name}" for one in node.names}
+                names = {f"time.{alias.name}" for alias in node.names}
                 assert not names & WALL, f"{path} hides {names} behind a name of its own"
     assert readers == set(READERS)
 

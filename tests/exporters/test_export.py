@@ -126,7 +126,7 @@ def test_what_exists_is_replaced_only_when_asked(tape: xr.DataTree, tmp_path: Pa
 
 
 @pytest.mark.parametrize(
-    ("format", "out", "said"),
+    ("format", "out", "message"),
     [
         ("perfetto", "no/folder/t.json", "does not exist; make it first"),
         ("perfetto", "", "is not a name"),
@@ -138,12 +138,12 @@ def test_what_exists_is_replaced_only_when_asked(tape: xr.DataTree, tmp_path: Pa
     ],
 )
 def test_names_that_cannot_be(
-    tape: xr.DataTree, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, format: str, out: str, said: str
+    tape: xr.DataTree, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, format: str, out: str, message: str
 ) -> None:
     monkeypatch.chdir(tmp_path)
     Path("file").write_text("")
     Path("folder").mkdir()
-    with pytest.raises(ConfigError, match=said):
+    with pytest.raises(ConfigError, match=message):
         wb.export(tape, format, out, force=True)
 
 

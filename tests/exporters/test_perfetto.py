@@ -35,8 +35,8 @@ def events(tape: xr.DataTree, tmp_path_factory: pytest.TempPathFactory) -> list[
     path = wb.export(tape, "perfetto", tmp_path_factory.mktemp("out") / "trace.json")
     read: dict[str, Any] = json.loads(path.read_text(encoding="utf-8"))
     assert read["displayTimeUnit"] == "ms"
-    found: list[Event] = read["traceEvents"]
-    return found
+    trace_events: list[Event] = read["traceEvents"]
+    return trace_events
 
 
 def slices(events: list[Event], process: int, track: int) -> list[Event]:

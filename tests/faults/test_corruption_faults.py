@@ -9,8 +9,8 @@ def test_faults_act_on_the_next_contributions_one_after_the_other() -> None:
     assert poisons.on_capture(0, 1) is None
     poisons.add(Acting(4, Fault("scale", 0, 1, factor=2.0, count=2, seed=7)))
     poisons.add(Acting(5, Fault("nan", 0, 1, seed=8)))
-    found = [poisons.on_capture(p, 10 + p) for p in range(4)]
-    kinds = [item[0].kind if item is not None else None for item in found]
+    captures = [poisons.on_capture(p, 10 + p) for p in range(4)]
+    kinds = [item[0].kind if item is not None else None for item in captures]
     assert kinds == ["scale", "scale", "nan", None]
     assert poisons.used_up == [4, 5]
     assert poisons.on_weights() is None
@@ -20,7 +20,7 @@ def test_a_fault_on_a_billion_contributions_begins_at_once_and_goes_on_where_it_
     poisons = Poisons()
     poisons.add(Acting(4, Fault("flip", 0, 1, count=10**9, seed=7)), used=10**9 - 1)
     poisons.add(Acting(5, Fault("nan", 0, 1, count=10**9, seed=8)))
-    assert [found[0].kind for p in range(3) if (found := poisons.on_capture(p, 10))] == ["flip", "nan", "nan"]
+    assert [captured[0].kind for p in range(3) if (captured := poisons.on_capture(p, 10))] == ["flip", "nan", "nan"]
     assert poisons.used_up == [4]
 
 
@@ -41,9 +41,9 @@ def test_a_persistent_fault_acts_on_the_weights_too_once() -> None:
     assert poisons.on_weights() is None, "not before its contribution"
     captured = poisons.on_capture(2, 9)
     assert captured is not None
-    found = poisons.on_weights()
-    assert found is not None
-    fragment, poison, event = found
+    on_weights = poisons.on_weights()
+    assert on_weights is not None
+    fragment, poison, event = on_weights
     assert (fragment, poison, event.detail["round"]) == (2, captured[0], WEIGHTS)
     assert poisons.on_weights() is None
 

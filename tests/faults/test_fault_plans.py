@@ -21,7 +21,7 @@ def scenario(tmp_path: Path) -> Path:
     return tmp_path / "storm.toml"
 
 
-def one(**keys: Any) -> str:
+def fault_toml(**keys: Any) -> str:
     return "[[fault]]\n" + "".join(
         f"{k} = {v}\n" for k, v in {"kind": '"kill"', "at_s": 1, "learner": 0, **keys}.items() if v is not None
     )
@@ -49,7 +49,7 @@ def test_a_scenario_is_read_in_order_of_time(scenario: Path) -> None:
 @pytest.mark.parametrize("kind", FAULT_KINDS)
 def test_every_kind_can_be_scripted(scenario: Path, kind: str) -> None:
     when = {"at_s": None} if kind == "late" else {}
-    scenario.write_text(one(kind=f'"{kind}"', **when))
+    scenario.write_text(fault_toml(kind=f'"{kind}"', **when))
     (fault,) = load_faults(scenario, CONFIG).faults
     assert fault.kind == kind and fault.learner == (-1 if kind in (*SYNCER_KINDS, "add") else 0)
 
@@ -73,7 +73,7 @@ def test_what_a_kind_has_of_its_own_and_when_it_strikes(scenario: Path) -> None:
 def test_links_are_as_a_scenario_says_from_the_start_to_the_end(scenario: Path) -> None:
     scenario.write_text(
         "[[link]]\nlearners = [2, 3]\ndelay_s = 0.04\nbytes_per_s = 1e7\n"
-        + one()
+        + fault_toml()
         + "[[link]]\nlearners = [1]\nshare = 0.01\n"
     )
     far = [(Fault("delay", 0, m, delay_ns=40_000_000), Fault("bandwidth", 0, m, bytes_per_s=1e7)) for m in (2, 3)]
@@ -97,43 +97,43 @@ def test_links_are_as_a_scenario_says_from_the_start_to_the_end(scenario: Path) 
         ("[[faults]]\nkind = 'kill'\n", "'faults'"),
         ("[[fault]\n", "is not TOML"),
         ("fault = [3]\n", "fault 1: 3 is not a table of keys"),
-        (one(kind='"explode"'), "fault 1: kind = 'explode' is unknown; allowed: kill, stall"),
+        (fault_toml(kind='"explode"'), "fault 1: kind = 'explode' is unknown; allowed: kill, stall"),
         ("[[fault]]\nat_s = 1\n", "fault 1: kind is missing"),
         ("[[fault]]\nkind = [1]\nat_s = 1\n", "fault 1: kind = [1] is unknown"),
-        (one(when_s=3), "fault 1: unknown key 'when_s' of a kill; allowed: at_merge, at_round, at_s, down_s"),
+        (fault_toml(when_s=3), "fault 1: unknown key 'when_s' of a kill; allowed: at_merge, at_round, at_s, down_s"),
         ('[[fault]]\nkind = "kill"\nlearner = 0\n', "fault 1: at_s (seconds from the start) is missing"),
-        (one() + one(at_s=-1), "fault 2: at_s = -1; allowed: a number from 0"),
-        (one(at_s='"soon"'), "fault 1: at_s = 'soon'; allowed: a number from 0"),
-        (one(at_s="true"), "fault 1: at_s = True"),
-        (one(at_s="nan"), "fault 1: at_s = nan"),
-        (one(at_s="inf"), "fault 1: at_s = inf"),
+        (fault_toml() + fault_toml(at_s=-1), "fault 2: at_s = -1; allowed: a number from 0"),
+        (fault_toml(at_s='"soon"'), "fault 1: at_s = 'soon'; allowed: a number from 0"),
+        (fault_toml(at_s="true"), "fault 1: at_s = True"),
+        (fault_toml(at_s="nan"), "fault 1: at_s = nan"),
+        (fault_toml(at_s="inf"), "fault 1: at_s = inf"),
         ('[[fault]]\nkind = "kill"\nat_s = 1\n', "fault 1: learner = -1; allowed: 0 to 3"),
-        (one(learner=4), "fault 1: learner = 4; allowed: 0 to 3"),
-        (one(learner="true"), "fault 1: learner = True; allowed: 0 to 3"),
-        (one(learner=1.0), "fault 1: learner = 1.0; allowed: 0 to 3"),
-        (one(for_s=-3), "fault 1: for_s = -3; allowed: a number from 0"),
-        (one(down_s='"long"'), "fault 1: down_s = 'long'"),
-        (one(for_s=1, down_s=2), "fault 1: for_s and down_s name the same length; give one of them"),
-        (one(factor=2), "fault 1: unknown key 'factor' of a kill"),
-        (one(kind='"slow"', factor=0.5), "fault 1: factor = 0.5; allowed: a number from 1 to 1e+09"),
-        (one(kind='"nan"', count=0), "fault 1: count = 0; allowed: a whole number from 1"),
-        (one(kind='"nan"', count=1.5), "fault 1: count = 1.5; allowed: a whole number from 1"),
-        (one(kind='"nan"', for_s=1), "fault 1: unknown key 'for_s' of a nan"),
-        (one(kind='"nan"', persistent=1), "fault 1: persistent = 1; allowed: true or false"),
-        (one(kind='"scale"', factor='"big"'), "fault 1: factor = 'big'; allowed: a number from -1e+09"),
-        (one(kind='"delay"', factor=2), "fault 1: unknown key 'factor' of a delay; allowed: at_merge"),
-        (one(kind='"delay"', delay_s=-1), "fault 1: delay_s = -1; allowed: a number from 0"),
-        (one(kind='"delay"', jitter_s="inf"), "fault 1: jitter_s = inf; allowed: a number from 0"),
-        (one(kind='"loss"', share=1.5), "fault 1: share = 1.5; allowed: a number from 0 to 1"),
-        (one(kind='"loss"', seed=-1), "fault 1: seed = -1; allowed: a whole number from 0"),
-        (one(kind='"bandwidth"', bytes_per_s=0), "fault 1: bytes_per_s = 0; allowed: a number from 1"),
-        (one(kind='"late"'), "fault 1: unknown key 'at_s' of a late; allowed: kind, learner, start_s"),
-        (one(kind='"late"', at_s=None, start_s=-1), "fault 1: start_s = -1; allowed: a number from 0"),
-        (one(at_round=3), "fault 1: at_s and at_round both say when it strikes; give one of them"),
-        (one(at_s=None, at_merge=-3), "fault 1: at_merge = -3; allowed: a whole number from 0"),
-        (one(times=3), "fault 1: times = 3 without every_s; give the seconds between two of them"),
-        (one(every_s=0), "fault 1: every_s = 0; allowed: a number from 0.001"),
-        (one(every_s=1, times=0), "fault 1: times = 0; allowed: a whole number from 1"),
+        (fault_toml(learner=4), "fault 1: learner = 4; allowed: 0 to 3"),
+        (fault_toml(learner="true"), "fault 1: learner = True; allowed: 0 to 3"),
+        (fault_toml(learner=1.0), "fault 1: learner = 1.0; allowed: 0 to 3"),
+        (fault_toml(for_s=-3), "fault 1: for_s = -3; allowed: a number from 0"),
+        (fault_toml(down_s='"long"'), "fault 1: down_s = 'long'"),
+        (fault_toml(for_s=1, down_s=2), "fault 1: for_s and down_s name the same length; give one of them"),
+        (fault_toml(factor=2), "fault 1: unknown key 'factor' of a kill"),
+        (fault_toml(kind='"slow"', factor=0.5), "fault 1: factor = 0.5; allowed: a number from 1 to 1e+09"),
+        (fault_toml(kind='"nan"', count=0), "fault 1: count = 0; allowed: a whole number from 1"),
+        (fault_toml(kind='"nan"', count=1.5), "fault 1: count = 1.5; allowed: a whole number from 1"),
+        (fault_toml(kind='"nan"', for_s=1), "fault 1: unknown key 'for_s' of a nan"),
+        (fault_toml(kind='"nan"', persistent=1), "fault 1: persistent = 1; allowed: true or false"),
+        (fault_toml(kind='"scale"', factor='"big"'), "fault 1: factor = 'big'; allowed: a number from -1e+09"),
+        (fault_toml(kind='"delay"', factor=2), "fault 1: unknown key 'factor' of a delay; allowed: at_merge"),
+        (fault_toml(kind='"delay"', delay_s=-1), "fault 1: delay_s = -1; allowed: a number from 0"),
+        (fault_toml(kind='"delay"', jitter_s="inf"), "fault 1: jitter_s = inf; allowed: a number from 0"),
+        (fault_toml(kind='"loss"', share=1.5), "fault 1: share = 1.5; allowed: a number from 0 to 1"),
+        (fault_toml(kind='"loss"', seed=-1), "fault 1: seed = -1; allowed: a whole number from 0"),
+        (fault_toml(kind='"bandwidth"', bytes_per_s=0), "fault 1: bytes_per_s = 0; allowed: a number from 1"),
+        (fault_toml(kind='"late"'), "fault 1: unknown key 'at_s' of a late; allowed: kind, learner, start_s"),
+        (fault_toml(kind='"late"', at_s=None, start_s=-1), "fault 1: start_s = -1; allowed: a number from 0"),
+        (fault_toml(at_round=3), "fault 1: at_s and at_round both say when it strikes; give one of them"),
+        (fault_toml(at_s=None, at_merge=-3), "fault 1: at_merge = -3; allowed: a whole number from 0"),
+        (fault_toml(times=3), "fault 1: times = 3 without every_s; give the seconds between two of them"),
+        (fault_toml(every_s=0), "fault 1: every_s = 0; allowed: a number from 0.001"),
+        (fault_toml(every_s=1, times=0), "fault 1: times = 0; allowed: a whole number from 1"),
     ],
 )
 def test_a_scenario_that_cannot_work_is_refused(scenario: Path, text: str, complaint: str) -> None:
@@ -153,7 +153,7 @@ def test_a_scenario_that_cannot_be_read_is_refused(scenario: Path, tmp_path: Pat
 
 
 def test_plans_add_up_in_order_of_time(scenario: Path) -> None:
-    scenario.write_text(one(at_s=6))
+    scenario.write_text(fault_toml(at_s=6))
     both = load_faults(scenario, CONFIG) + parse_chaos("mtbi=5", CONFIG, 20.0)
     assert [f.at_ns for f in both.faults] == sorted(f.at_ns for f in both.faults)
     assert Fault("kill", 6 * SECOND, 0, 3 * SECOND) in both.faults

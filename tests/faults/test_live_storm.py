@@ -13,7 +13,7 @@ def test_a_storm_strikes_as_often_as_its_rate_says_whoever_and_whatever_is_allow
     struck = [strike for _ in range(40_000) for strike in storm.advance(STEP_S)]
     expected = 40_000 * STEP_S / 60 * 30
     assert abs(len(struck) - expected) < 4 * expected**0.5 and storm.count == len(struck)
-    assert {one.learner for one in struck} == {0, 1, 2} and {one.kind for one in struck} == {"nan", "stall"}
+    assert {fault.learner for fault in struck} == {0, 1, 2} and {fault.kind for fault in struck} == {"nan", "stall"}
 
 
 def test_a_rate_acts_at_once_and_none_is_calm() -> None:
@@ -49,6 +49,6 @@ def test_a_storm_strikes_whoever_is_there_now() -> None:
     storm = Storm(2)
     storm.rate = RATE_MAX
     storm.learners = (1, 4)
-    assert {one.learner for _ in range(100) for one in storm.advance(1.0)} == {1, 4}
+    assert {fault.learner for _ in range(100) for fault in storm.advance(1.0)} == {1, 4}
     struck, storm.learners = storm.count, ()
     assert [storm.advance(10.0) for _ in range(10)] == [[]] * 10 and storm.count == struck

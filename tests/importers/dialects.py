@@ -66,7 +66,7 @@ def events() -> list[dict[str, Any]]:
 
 def ranks(count: int = 3, steps: int = 6, every: int = 2) -> dict[str, list[dict[str, Any]]]:
     """Lines of each rank of the second dialect, all in every sync, their wall clocks an hour apart."""
-    found: dict[str, list[dict[str, Any]]] = {}
+    logs: dict[str, list[dict[str, Any]]] = {}
     for rank in range(count):
         start = datetime(2026, 1, 31, 12, tzinfo=UTC) + timedelta(hours=rank)
         lines = []
@@ -75,5 +75,5 @@ def ranks(count: int = 3, steps: int = 6, every: int = 2) -> dict[str, list[dict
             if n % every == every - 1:
                 state |= {"outer_step": n // every, "quorum": [f"rank{r}" for r in range(count)]}
             lines.append({"ts": (start + timedelta(seconds=n + rank / 10)).isoformat(), "state": state})
-        found[f"rank{rank}"] = lines
-    return found
+        logs[f"rank{rank}"] = lines
+    return logs

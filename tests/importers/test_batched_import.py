@@ -40,8 +40,8 @@ def log(path: Path, seed: int) -> Path:
 
 
 def records(path: Path) -> tuple[validate.Counts, Bulk]:
-    found, lines = open_log(path), Lines()
-    counts = validate.read_log(found, 0, recognise(found).log_map, "a", lines)
+    opened, lines = open_log(path), Lines()
+    counts = validate.read_log(opened, 0, recognise(opened).log_map, "a", lines)
     lines.close()
     return counts, Bulk(list(telling.records_of(history_of(lines, [path]))))
 
@@ -49,24 +49,24 @@ def records(path: Path) -> tuple[validate.Counts, Bulk]:
 @pytest.mark.parametrize("seed", range(5))
 def test_many_lines_at_once_give_the_same_records(tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     path = log(tmp_path / "log.jsonl", seed)
-    found = records(path)
+    batched = records(path)
     monkeypatch.setattr(validate, "ROWS", 1)
     monkeypatch.setattr(telling, "BLOCK", 1)
     one_by_one = records(path)
-    assert found[0] == one_by_one[0] and found[0].torn == 1
-    assert list(map(str, found[1])) == list(map(str, one_by_one[1])) and len(found[1]) > 300
+    assert batched[0] == one_by_one[0] and batched[0].torn == 1
+    assert list(map(str, batched[1])) == list(map(str, one_by_one[1])) and len(batched[1]) > 300
 
 
 def test_columns_say_the_same_as_records(tmp_path: Path) -> None:
     bulk = records(log(tmp_path / "log.jsonl", 1))[1]
     listed, words = list(bulk), Words()
     assert [str(bulk[at]) for at in range(len(bulk))] == list(map(str, listed))
-    found, wanted = bulk.columns(3, words), columns_of(listed, 3, words)
+    actual, wanted = bulk.columns(3, words), columns_of(listed, 3, words)
     for name, column in wanted.columns.items():
-        np.testing.assert_array_equal(found.columns[name], column, name)
-        assert found.columns[name].dtype == column.dtype
-    np.testing.assert_array_equal(found.caused, wanted.caused)
-    np.testing.assert_array_equal(found.causes, wanted.causes)
+        np.testing.assert_array_equal(actual.columns[name], column, name)
+        assert actual.columns[name].dtype == column.dtype
+    np.testing.assert_array_equal(actual.caused, wanted.caused)
+    np.testing.assert_array_equal(actual.causes, wanted.causes)
     encode, decode = msgspec.msgpack.Encoder().encode, msgspec.msgpack.Decoder(list[Record]).decode
     read = [record for payload in bulk.payloads(encode) for record in decode(payload)]
     assert str(read) == str(decode(encode(listed)))

@@ -78,10 +78,10 @@ LOGS: dict[str, str | bytes] = {
 @pytest.mark.parametrize("name", LOGS)
 def test_steps_losses_and_evaluations_of_a_log_without_a_map(name: str, tmp_path: Path) -> None:
     (tmp_path / name).write_text(LOGS[name], encoding="utf-8")
-    found = import_logs([tmp_path / name], None, tmp_path / "run")
-    tape = wb.open_tape(found.path)
+    report = import_logs([tmp_path / name], None, tmp_path / "run")
+    tape = wb.open_tape(report.path)
     assert tape["steps"].dataset["loss"].values.tolist() == LOSSES
-    assert (found.steps, found.syncs, found.torn, found.damaged) == (3, 0, 0, 0)
+    assert (report.steps, report.syncs, report.torn, report.damaged) == (3, 0, 0, 0)
     assert set(tape["evals"].dataset["loss"].values.tolist()) == {3.5}
     assert tape["incarnations"].dataset["number"].values.max() == 1  # nobody was started again
 
@@ -109,9 +109,9 @@ def test_steps_losses_and_evaluations_of_a_log_without_a_map(name: str, tmp_path
 def test_consoles(name: str, line: str, duration_s: float, tmp_path: Path) -> None:
     text = "starting up\n" + "".join(line.format(n=n, loss=loss) + "\n" for n, loss in enumerate(LOSSES))
     (tmp_path / name).write_text("\x1b[32m" + text)
-    found = import_logs([tmp_path / name], None, tmp_path / "run")
-    steps = wb.open_tape(found.path)["steps"].dataset
-    assert steps["loss"].values.tolist() == LOSSES and found.skipped == 1
+    report = import_logs([tmp_path / name], None, tmp_path / "run")
+    steps = wb.open_tape(report.path)["steps"].dataset
+    assert steps["loss"].values.tolist() == LOSSES and report.skipped == 1
     if duration_s:
         assert ((steps["end_ns"] - steps["start_ns"]).values / 1e9).tolist() == [duration_s] * 3
 
@@ -119,8 +119,8 @@ def test_consoles(name: str, line: str, duration_s: float, tmp_path: Path) -> No
 def test_event_files_of_tensorboard(tmp_path: Path) -> None:
     path = tmp_path / "events.out.tfevents.1.host"
     path.write_bytes(event_file() + b"\x40\0\0")  # a crash cut off the last record
-    found = import_logs([path], None, tmp_path / "run")
-    assert wb.open_tape(found.path)["steps"].dataset["loss"].values.tolist() == LOSSES
+    report = import_logs([path], None, tmp_path / "run")
+    assert wb.open_tape(report.path)["steps"].dataset["loss"].values.tolist() == LOSSES
 
 
 def test_commits_of_torchft_as_documents_in_a_row(tmp_path: Path) -> None:
@@ -131,8 +131,8 @@ def test_commits_of_torchft_as_documents_in_a_row(tmp_path: Path) -> None:
     ]
     path = tmp_path / "otel.log"
     path.write_text("\n".join(json.dumps(row, indent=4) for row in rows))
-    found = import_logs([path], None, tmp_path / "run")
-    assert found.replicas == ("train_0", "train_1") and (found.steps, found.syncs) == (6, 2)
+    report = import_logs([path], None, tmp_path / "run")
+    assert report.replicas == ("train_0", "train_1") and (report.steps, report.syncs) == (6, 2)
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le"])
@@ -141,8 +141,8 @@ def test_encodings_and_compression_change_nothing(encoding: str, tmp_path: Path)
         text = str(LOGS[name]).replace("\n", "\r\n")
         path = tmp_path / f"{name}.gz"
         path.write_bytes(gzip.compress(text.encode(encoding)))
-        found = import_logs([path], None, tmp_path / str(at))
-        assert wb.open_tape(found.path)["steps"].dataset["loss"].values.tolist() == LOSSES
+        report = import_logs([path], None, tmp_path / str(at))
+        assert wb.open_tape(report.path)["steps"].dataset["loss"].values.tolist() == LOSSES
 
 
 def test_workers_are_named_by_what_differs_in_their_paths(tmp_path: Path) -> None:
@@ -171,15 +171,15 @@ def test_a_damaged_line_among_many_is_passed_over_and_named(tmp_path: Path) -> N
     lines = json_lines([{"step": n, "time": n, "loss": 3.0} for n in range(100)]).splitlines()
     lines[50] = lines[50][:9]
     (tmp_path / "log.jsonl").write_text("\n".join(lines) + "\n")
-    found = import_logs([tmp_path / "log.jsonl"], None, tmp_path / "run")
-    assert (found.steps, found.damaged) == (100, 1) and any("line 51" in remark for remark in found.remarks)
+    report = import_logs([tmp_path / "log.jsonl"], None, tmp_path / "run")
+    assert (report.steps, report.damaged) == (100, 1) and any("line 51" in remark for remark in report.remarks)
 
 
 def test_a_suggested_map_reads_what_was_recognised(tmp_path: Path) -> None:
     path = tmp_path / "log.jsonl"
     path.write_text(str(LOGS["wandb.jsonl"]))
-    found = recognise(open_log(path)).log_map
-    assert map_of(toml_of(found)) == found
+    log_map = recognise(open_log(path)).log_map
+    assert map_of(toml_of(log_map)) == log_map
 
 
 @pytest.mark.parametrize(
@@ -249,7 +249,7 @@ def test_a_log_saved_again_by_other_tools_says_the_same(tmp_path: Path, text: st
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "message"),
     [
         ("```json\n" + json_lines(CLEAN) + "```\n", "begins with ```"),
         ("step,loss,tokens\n", "holds no values"),
@@ -257,9 +257,9 @@ def test_a_log_saved_again_by_other_tools_says_the_same(tmp_path: Path, text: st
         (json_lines([{"step": 1, "loss": 2.5, "ts": 1e30}]), "time_unit may name another"),
     ],
 )
-def test_a_log_that_cannot_be_read_is_refused_with_the_cause(tmp_path: Path, text: str, said: str) -> None:
+def test_a_log_that_cannot_be_read_is_refused_with_the_cause(tmp_path: Path, text: str, message: str) -> None:
     (tmp_path / "log").write_text(text)
-    with pytest.raises(TapeError, match=said):
+    with pytest.raises(TapeError, match=message):
         lines_of(tmp_path / "log")
 
 
@@ -277,6 +277,6 @@ def test_the_logs_of_a_folder_are_found(tmp_path: Path) -> None:
     assert import_logs([tmp_path / "workers"], None, tmp_path / "both").replicas == ("w0", "w1")
     (tmp_path / "workers" / "more.csv").write_text("step,loss\n0,4\n")
     (tmp_path / "none").mkdir()
-    for folder, said in (("workers", "several kinds"), ("none", "holds no log")):
-        with pytest.raises(TapeError, match=said):
+    for folder, message in (("workers", "several kinds"), ("none", "holds no log")):
+        with pytest.raises(TapeError, match=message):
             import_logs([tmp_path / folder], None, tmp_path / "no")

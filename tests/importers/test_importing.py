@@ -23,8 +23,8 @@ from workbench.tape.ledger.incremental import Ledger
 
 
 def imported(folder: Path, lines: list[dict[str, Any]]) -> tuple[Imported, xr.DataTree]:
-    found = import_logs([write(folder / "log.jsonl", lines)], map_of(EVENTS_MAP), folder / "run")
-    return found, wb.open_tape(found.path)
+    report = import_logs([write(folder / "log.jsonl", lines)], map_of(EVENTS_MAP), folder / "run")
+    return report, wb.open_tape(report.path)
 
 
 @pytest.fixture(scope="module")
@@ -57,13 +57,13 @@ def test_a_tape_of_events_holds_steps_syncs_and_lives(tape: xr.DataTree) -> None
     assert merges["round"].values.tolist() == [10, 20, 30] and merges["version"].values.tolist() == [1, 2, 3]
     assert merges["included"].values[:, :3].tolist() == [[1, 1, 1], [1, 1, 0], [1, 0, 1]]
     rows = tape["contributions"].dataset
-    found = {
+    contributions = {
         (r, m): (n, c, v)
         for r, m, n, c, v in zip(
             *(rows[k].values.tolist() for k in ("round", "learner", "step", "c_steps", "base_version")), strict=True
         )
     }
-    assert found == {
+    assert contributions == {
         (10, 0): (1, 2, 0), (10, 1): (1, 2, 0), (10, 2): (1, 2, 0), (20, 0): (3, 2, 1), (20, 1): (3, 2, 1),
         (30, 0): (5, 2, 2), (30, 2): (2, 2, -1),  # what c started again from is not in the log
     }  # fmt: skip
@@ -143,8 +143,8 @@ def test_pasts_are_those_of_a_walk_over_orders_and_memberships(tape: xr.DataTree
     for tree in (tape, of_ranks):
         kinds = tree["events"].dataset["kind"].values
         for event, wanted in brute_force(tree).items():
-            found = tree.wb.past(event).events()
-            assert set(found[np.isin(kinds[found], (Kind.STEP_ENDED, Kind.MERGED))].tolist()) == wanted
+            past = tree.wb.past(event).events()
+            assert set(past[np.isin(kinds[past], (Kind.STEP_ENDED, Kind.MERGED))].tolist()) == wanted
 
 
 def test_clocks_an_hour_apart_order_nothing(of_ranks: xr.DataTree) -> None:
@@ -177,9 +177,9 @@ def test_what_suffices_is_told_and_the_rest_refused_with_the_reason(tape: xr.Dat
     assert "goodput" not in tape.wb.untold and "uptime" in of_ranks.wb.untold
     with pytest.raises(TapeError, match="it cannot be replayed"):
         wb.replay(tape)
-    found = wb.compare(tape, of_ranks)
-    assert found.figures[1]["goodput"] is None and found.figures[0]["tokens_processed"] == 1800
-    assert found.figures[1]["tokens_processed"] is None and found.figures[0]["merges"] == 3
+    comparison = wb.compare(tape, of_ranks)
+    assert comparison.figures[1]["goodput"] is None and comparison.figures[0]["tokens_processed"] == 1800
+    assert comparison.figures[1]["tokens_processed"] is None and comparison.figures[0]["merges"] == 3
 
 
 def test_a_run_of_the_workbench_tells_everything(tmp_path: Path) -> None:
@@ -197,9 +197,9 @@ def test_participants_that_are_not_listed_are_those_that_report(tmp_path: Path) 
         for r in (7, 12)
     ]
     log_map = map_of('time = "t"\nreplica = "id"\nstep = "n"\nsync = "s"')
-    found = import_logs([write(tmp_path / "log", lines)], log_map, tmp_path / "run")
-    assert found.replicas == ("7", "12") and found.syncs == 2
-    assert wb.open_tape(found.path)["merges"].dataset["included"].values[:, :2].tolist() == [[1, 1], [1, 1]]
+    report = import_logs([write(tmp_path / "log", lines)], log_map, tmp_path / "run")
+    assert report.replicas == ("7", "12") and report.syncs == 2
+    assert wb.open_tape(report.path)["merges"].dataset["included"].values[:, :2].tolist() == [[1, 1], [1, 1]]
 
 
 def test_a_count_of_syncs_on_each_line_reports_a_sync_where_it_rises(tmp_path: Path) -> None:
@@ -209,15 +209,15 @@ def test_a_count_of_syncs_on_each_line_reports_a_sync_where_it_rises(tmp_path: P
         for name in "ab"
     ]
     (tmp_path / "log.csv").write_text("\n".join(["time,replica,step,outer_step", *lines]) + "\n")
-    found = import_logs([tmp_path / "log.csv"], None, tmp_path / "run")
-    assert (found.steps, found.syncs) == (10, 2)
-    assert wb.open_tape(found.path)["merges"].dataset["round"].values.tolist() == [1, 2]
+    report = import_logs([tmp_path / "log.csv"], None, tmp_path / "run")
+    assert (report.steps, report.syncs) == (10, 2)
+    assert wb.open_tape(report.path)["merges"].dataset["round"].values.tolist() == [1, 2]
 
 
 def test_a_sync_at_once_with_its_step_and_a_sync_before_any_step(tmp_path: Path) -> None:
     lines = [commit(0.5, "a", 0, "ab"), step(1, "a", 0), step(1, "b", 0), commit(2, "a", 1, "a")]
-    found, tape = imported(tmp_path, lines)
-    assert (found.steps, found.syncs) == (2, 2)
+    report, tape = imported(tmp_path, lines)
+    assert (report.steps, report.syncs) == (2, 2)
     assert tape["contributions"].dataset["c_steps"].values.tolist() == [0, 0, 1]
     ledger = Ledger(2, [1])
     for record in tape.wb.records():
@@ -245,8 +245,8 @@ def test_a_late_stamp_of_another_machine_does_not_break_the_order(tmp_path: Path
 def test_what_a_crash_cut_off_at_the_end_is_counted(tmp_path: Path) -> None:
     path = write(tmp_path / "log.jsonl", events())
     path.write_bytes(path.read_bytes() + b'{"t": 8.0, "event": "st')
-    found = import_logs([path], map_of(EVENTS_MAP), tmp_path / "run")
-    assert found.torn == 1 and found.steps == 18 and found.lines == len(events()) + 1
+    report = import_logs([path], map_of(EVENTS_MAP), tmp_path / "run")
+    assert report.torn == 1 and report.steps == 18 and report.lines == len(events()) + 1
 
 
 BAD = [
@@ -271,28 +271,28 @@ BAD = [
 ]  # fmt: skip
 
 
-@pytest.mark.parametrize(("line", "found", "expected"), BAD)
-def test_bad_lines_are_named_with_what_was_expected(tmp_path: Path, line: bytes, found: str, expected: str) -> None:
+@pytest.mark.parametrize(("line", "problem", "expected"), BAD)
+def test_bad_lines_are_named_with_what_was_expected(tmp_path: Path, line: bytes, problem: str, expected: str) -> None:
     path = write(tmp_path / "log.jsonl", [step(1, "a", 0)])
     path.write_bytes(path.read_bytes() + line.rstrip(b"\n") + b"\n")
-    with pytest.raises(TapeError, match=rf"log\.jsonl, ({found}).*expected .*{expected}") as caught:
+    with pytest.raises(TapeError, match=rf"log\.jsonl, ({problem}).*expected .*{expected}") as caught:
         import_logs([path], map_of(EVENTS_MAP), tmp_path / "run")
     assert len(str(caught.value)) < 600 and "\n" not in str(caught.value) and not (tmp_path / "run").exists()
 
 
 def test_lines_that_contradict_each_other_are_both_named(tmp_path: Path) -> None:
     base = [step(1, "a", 0), step(1, "b", 0), commit(2, "a", 4, "ab")]
-    for line, said in (
+    for line, message in (
         (commit(3, "b", 4, "b"), "line 4: sync 4 with b; expected the participants of .*line 3: a, b"),
         (commit(3, "a", 3, "ab"), "line 4: a reports sync 3 behind sync 4 .*line 3.*numbers that rise"),
     ):
-        with pytest.raises(TapeError, match=said):
+        with pytest.raises(TapeError, match=message):
             import_logs([write(tmp_path / "log", [*base, line])], map_of(EVENTS_MAP), tmp_path / "run")
 
 
 def test_sizes_are_limited_before_anything_is_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path, log_map = write(tmp_path / "log", events()), map_of(EVENTS_MAP)
-    for module, name, value, said in (
+    for module, name, value, message in (
         (validate, "FILE_BYTES_MAX", 100, "bytes; allowed: up to 100"),
         (parsers, "LINE_BYTES_MAX", 50, "line 2: more than 50 bytes; expected shorter lines"),
         (validate, "FILES_MAX", 0, "1 logs; allowed: up to 0"),
@@ -300,11 +300,14 @@ def test_sizes_are_limited_before_anything_is_read(tmp_path: Path, monkeypatch: 
     ):
         with monkeypatch.context() as patch:
             patch.setattr(module, name, value)
-            with pytest.raises(TapeError, match=said):
+            with pytest.raises(TapeError, match=message):
                 import_logs([path], log_map, tmp_path / "run")
     os.mkfifo(tmp_path / "pipe")
-    for other, said in ((tmp_path / "none", "there is no such file"), (tmp_path / "pipe", "it is not a regular file")):
-        with pytest.raises(TapeError, match=said):
+    for other, message in (
+        (tmp_path / "none", "there is no such file"),
+        (tmp_path / "pipe", "it is not a regular file"),
+    ):
+        with pytest.raises(TapeError, match=message):
             import_logs([other], log_map, tmp_path / "run")
     with pytest.raises(TapeError, match="no line reports a step or a sync"):
         import_logs([write(tmp_path / "empty", [{"t": 1}])], log_map, tmp_path / "run")
@@ -323,5 +326,5 @@ def test_records_of_a_process_are_numbered_and_clocked(tape: xr.DataTree) -> Non
 
 def test_a_condition_that_no_line_meets_is_named(tmp_path: Path) -> None:
     log = write(tmp_path / "log.jsonl", [{"n": n, "kind": "train", "outer": n} for n in range(3)])
-    found = import_logs([log], map_of('step = "n"\nsync = "outer"\n[sync_when]\nkimd = "sync"'), tmp_path / "run")
-    assert found.syncs == 0 and "none has kimd = 'sync'; they have missing (3)" in found.remarks[0]
+    report = import_logs([log], map_of('step = "n"\nsync = "outer"\n[sync_when]\nkimd = "sync"'), tmp_path / "run")
+    assert report.syncs == 0 and "none has kimd = 'sync'; they have missing (3)" in report.remarks[0]

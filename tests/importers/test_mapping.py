@@ -8,7 +8,7 @@ from workbench.importers.field_map import KEYS, map_of
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "message"),
     [
         ("time = ", "is not TOML"),
         ('time = "t"', "lacks step"),
@@ -19,8 +19,8 @@ from workbench.importers.field_map import KEYS, map_of
         (EVENTS_MAP.replace('event = "step"', "event = [1]"), r"step_when = {'event': \[1\]}; expected a table"),
     ],
 )
-def test_maps_that_cannot_be(text: str, said: str) -> None:
-    with pytest.raises(ConfigError, match=said):
+def test_maps_that_cannot_be(text: str, message: str) -> None:
+    with pytest.raises(ConfigError, match=message):
         map_of(text)
 
 

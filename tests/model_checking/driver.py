@@ -231,8 +231,10 @@ class Draft:
 
     def _does_merge(self, order: int) -> None:
         invariants.need(not self.work, "4: two merges at once", self.work)
-        found = self.world.order(order)
-        invariants.merge_ordered(self.world.small.quorum, tuple(self.committed), found, self.machines.tables.works)
+        merge_order = self.world.order(order)
+        invariants.merge_ordered(
+            self.world.small.quorum, tuple(self.committed), merge_order, self.machines.tables.works
+        )
         self.work = ("merge", order)
 
     def _does_commit(self, t: int, p: int, version: int) -> None:

@@ -65,9 +65,9 @@ class Journals:
 
     def restored(self, records: tuple[Record, ...]) -> Restored:
         """Return the state that a restart makes of records."""
-        found = restart.restore(self.fixed, self.book(), records)
-        canonical_forms.tidy_syncer(found.state)
-        return Restored(found.state, found.uncommitted)
+        restored = restart.restore(self.fixed, self.book(), records)
+        canonical_forms.tidy_syncer(restored.state)
+        return Restored(restored.state, restored.uncommitted)
 
 
 def compacted(records: tuple[Record, ...]) -> tuple[Record, ...]:

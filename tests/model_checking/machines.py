@@ -48,10 +48,10 @@ class Machines:
 
     def once(self, key: tuple[Any, ...], compute: Callable[..., Any], *arguments: Any) -> Any:
         """Return the result of ``compute``, computed once for each key."""
-        found = self._known.get(key)
-        if found is None:
-            found = self._known[key] = compute(*arguments)
-        return found
+        result = self._known.get(key)
+        if result is None:
+            result = self._known[key] = compute(*arguments)
+        return result
 
     def learner(self, life: int, event: Event) -> Outcome:
         """Let a learner handle an input."""
@@ -81,8 +81,8 @@ class Machines:
         return self.once(("restart", journal), self._restarted, journal)
 
     def _restarted(self, journal: int) -> Outcome:
-        found = self.tables.journals.get(journal)
-        return start(self.tables, found.state, "restart", found.uncommitted)
+        restored = self.tables.journals.get(journal)
+        return start(self.tables, restored.state, "restart", restored.uncommitted)
 
     def append(self, journal: int, batch: int) -> int:
         """Append a batch of records to a journal."""

@@ -148,8 +148,8 @@ def path_text(small: Small, moves: Sequence[Move]) -> str:
     """
     plain = Small()
     names = [f.name for f in fields(Small)]
-    said = [n for n in names if n == "quorum" or getattr(small, n) != getattr(plain, n)]
-    return " ".join([*(f"{name}={getattr(small, name)}" for name in said), "|", *map(move_text, moves)])
+    shown = [n for n in names if n == "quorum" or getattr(small, n) != getattr(plain, n)]
+    return " ".join([*(f"{name}={getattr(small, name)}" for name in shown), "|", *map(move_text, moves)])
 
 
 def move_text(move: Move) -> str:

@@ -259,10 +259,10 @@ def search(
     """
     total = Report()
     for root in roots:
-        found = Search(root, limit).run()
+        result = Search(root, limit).run()
         if progress is not None:
-            progress(root, found)
-        total += found
+            progress(root, result)
+        total += result
     return total
 
 

@@ -74,7 +74,7 @@ def small_number(world: World, number: int) -> int:
     return learner + LEARNERS * before
 
 
-def said(record: Record) -> tuple[Any, ...]:
+def canonical(record: Record) -> tuple[Any, ...]:
     """A record without times, clocks and numbers that the small world does not keep."""
     places = (record.peer, record.fragment, record.round, record.version, record.base_version)
     return Kind(record.kind).name, record.process, *places, record.step, record.global_step, record.steps, record.reason
@@ -117,9 +117,9 @@ def in_small_world(moves: list[Move]) -> list[Record]:
 def test_same_inputs_give_the_same_journal() -> None:
     for seed in range(6):
         listener = Listener()
-        wanted = [said(r) for r in in_virtual_time(listener, seed) if r.process != SUPERVISOR]
-        found = [said(r) for r in in_small_world(listener.moves) if r.process != SUPERVISOR]
-        assert found == wanted
+        wanted = [canonical(r) for r in in_virtual_time(listener, seed) if r.process != SUPERVISOR]
+        actual = [canonical(r) for r in in_small_world(listener.moves) if r.process != SUPERVISOR]
+        assert actual == wanted
         kinds = {entry[0] for entry in wanted}
         assert {"MERGED", "FRAGMENT_CAPTURED", "LEARNER_LOST", "QUORUM_LOST", "QUORUM_REGAINED"} <= kinds
         assert ("kill", 1) in listener.moves and len(wanted) > 150

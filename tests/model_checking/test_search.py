@@ -121,13 +121,13 @@ BUGS: dict[str, tuple[Root, ModuleType, str, str, str]] = {
 def test_planted_bug_is_found_and_its_path_replays(name: str) -> None:
     root, module, line, instead, what = BUGS[name]
     with planted(module, line, instead):
-        with pytest.raises(Violation, match=what) as found:
+        with pytest.raises(Violation, match=what) as caught:
             search.search([root])
         with pytest.raises(Violation, match=what) as again:
-            search.replay(found.value.path)
-    assert again.value.path == found.value.path
-    assert str(found.value).endswith(f"replay: {found.value.path}")
-    search.replay(found.value.path)
+            search.replay(caught.value.path)
+    assert again.value.path == caught.value.path
+    assert str(caught.value).endswith(f"replay: {caught.value.path}")
+    search.replay(caught.value.path)
 
 
 @pytest.mark.slow

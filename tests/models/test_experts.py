@@ -22,7 +22,7 @@ SMALL = ModelConfig(kind="moe", layers=1, width=16, heads=2, kv_heads=1, mlp=32,
 def test_each_token_gets_the_experts_that_have_room() -> None:
     experts = build_model(SMALL, 3).layers[0].mlp
     x = np.random.default_rng(0).standard_normal((2, 8, 16)).astype(np.float32)
-    found, measured = experts(jnp.asarray(x))
+    output, measured = experts(jnp.asarray(x))
     tokens, room = x.reshape(16, 16), 6  # 0.75 x 16 tokens x 2 choices / 4 experts
     probabilities = np.asarray(jax.nn.softmax(tokens @ experts.router[...]))
     expected, taken, dropped = np.zeros_like(tokens), np.zeros(4, int), 0
@@ -35,7 +35,7 @@ def test_each_token_gets_the_experts_that_have_room() -> None:
             hidden = jax.nn.silu(tokens[token] @ experts.gate[...][e]) * (tokens[token] @ experts.up[...][e])
             expected[token] += chances[e] * np.asarray(hidden @ experts.down[...][e])
     assert dropped > 0
-    np.testing.assert_allclose(np.asarray(found).reshape(16, 16), expected, rtol=1e-4, atol=1e-5)
+    np.testing.assert_allclose(np.asarray(output).reshape(16, 16), expected, rtol=1e-4, atol=1e-5)
     np.testing.assert_allclose(measured["load"], taken / 32, rtol=1e-6)
     assert float(measured["dropped"]) == pytest.approx(dropped / 32)
     assert float(measured["balance"]) == pytest.approx(4 * (taken / 32 @ probabilities.mean(0)), rel=1e-5)

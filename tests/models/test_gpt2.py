@@ -56,10 +56,10 @@ def test_windows_of_text_become_as_many_tokens_as_the_context_needs(folder: Path
     model = build(asked({"model": str(folder), "model.context": 5})).model
     texts = ["nd then it rained", "ab " + " " * 14, "\u00e4" * 8 + "x"]
     windows = np.stack([np.frombuffer(text.encode().ljust(17)[:17], np.uint8) for text in texts])
-    found = tokens_of(windows[None], model)
-    assert found.shape == (1, 3, 6) and found.dtype == np.int32
+    tokens = tokens_of(windows[None], model)
+    assert tokens.shape == (1, 3, 6) and tokens.dtype == np.int32
     assert (
-        tokenizer(model.pretrained).decode(found[0, 0].tolist()).replace("Ġ", " ").replace(" ", "").startswith("then")
+        tokenizer(model.pretrained).decode(tokens[0, 0].tolist()).replace("Ġ", " ").replace(" ", "").startswith("then")
     )
 
 

@@ -38,5 +38,5 @@ def weights() -> dict[str, np.ndarray]:
         shapes |= {f"h.{layer}.{norm}.{part}": (WIDTH,) for norm in ("ln_1", "ln_2") for part in ("weight", "bias")}
     shapes |= {"ln_f.weight": (WIDTH,), "ln_f.bias": (WIDTH,)}
     draw = np.random.default_rng(0)
-    found = {f"transformer.{n}": 0.3 * draw.standard_normal(s).astype(np.float32) for n, s in sorted(shapes.items())}
-    return {**found, "transformer.h.0.attn.bias": np.ones((1, 1, POSITIONS, POSITIONS), np.float32)}
+    params = {f"transformer.{n}": 0.3 * draw.standard_normal(s).astype(np.float32) for n, s in sorted(shapes.items())}
+    return {**params, "transformer.h.0.attn.bias": np.ones((1, 1, POSITIONS, POSITIONS), np.float32)}

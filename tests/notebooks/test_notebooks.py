@@ -101,10 +101,10 @@ def test_it_runs_to_its_end_and_answers_its_question(notebook: Path, kernel: tup
     for index, cell in enumerate(made.cells):
         client.execute_cell(cell, index)
     print(f"{notebook.stem}: {time.perf_counter() - start:.0f} s (on two free cores: under {LIMIT_S:.0f} s)")
-    said = "\n".join(_texts(made))
-    assert [words for words in ANSWERS[notebook.stem] if words not in said] == []
+    output = "\n".join(_texts(made))
+    assert [words for words in ANSWERS[notebook.stem] if words not in output] == []
     assert list(folder.iterdir()) == []
-    runs = set(re.findall(r"<Run (\S+),", said))
+    runs = set(re.findall(r"<Run (\S+),", output))
     assert len(runs) == (notebook.stem in REAL)
     for run in runs:
         assert not Path(run).exists()
@@ -113,13 +113,13 @@ def test_it_runs_to_its_end_and_answers_its_question(notebook: Path, kernel: tup
 
 def _texts(made: Any) -> list[str]:
     """Return the outputs that a reader sees as text, without figures."""
-    found = []
+    texts = []
     for cell in made.cells:
         for output in cell.get("outputs", ()):
             data = output.get("data", {})
             plain = re.sub(r"<[^>]+>", " ", data.get("text/html", "")) if "text/html" in data else ""
-            found += [output.get("text", ""), data.get("text/plain", ""), re.sub(r"\s+", " ", plain)]
-    return found
+            texts += [output.get("text", ""), data.get("text/plain", ""), re.sub(r"\s+", " ", plain)]
+    return texts
 
 
 def _command_line(pid: str) -> str:

@@ -202,11 +202,11 @@ class Talk:
 
     def restarted(self) -> Talk:
         """Another syncer process, from the journal of this one; the puppets' connections are gone."""
-        found = restart.restore(fixed_of(self.config), settings_book_of(self.config), self.records)
-        after = Talk(SyncerMachine(found.state))
+        restored = restart.restore(fixed_of(self.config), settings_book_of(self.config), self.records)
+        after = Talk(SyncerMachine(restored.state))
         after.config, after.now, after.records = self.config, self.now, list(self.records)
         after.puppets, after.connections = self.puppets, self.connections
-        after._keep(after.machine.start(after.now, "restart", found.uncommitted))
+        after._keep(after.machine.start(after.now, "restart", restored.uncommitted))
         return after
 
 

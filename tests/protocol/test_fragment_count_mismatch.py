@@ -47,8 +47,8 @@ def test_a_join_of_another_number_of_fragments_is_refused_and_changes_nothing(
 def test_metadata_of_another_number_of_fragments_counts_for_nothing() -> None:
     talk = begun(period=4, fragments=3)
     before = untouched(talk)
-    said = msgspec.structs.replace(talk.puppets[0].metadata(), base=[0, 0], n=9, g=9)
-    talk.says(0, said)
+    metadata = msgspec.structs.replace(talk.puppets[0].metadata(), base=[0, 0], n=9, g=9)
+    talk.says(0, metadata)
     (refused,) = talk.of(Kind.MESSAGE_REFUSED)
     assert refused.reason == "METADATA of another run: base has 2 entries, the run 3 fragments"
     assert untouched(talk) == before

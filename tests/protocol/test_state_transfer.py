@@ -22,8 +22,8 @@ def with_a_joiner(**keys: Any) -> Talk:
 
 def asked(talk: Talk) -> list[tuple[int, int]]:
     """(peer, number) of the requests for a state, in order."""
-    found = [(m, o.number) for m in range(3) for o in talk.to(m, msg.CopyAsked)]
-    return sorted(found, key=lambda one: one[1])
+    requests = [(m, o.number) for m in range(3) for o in talk.to(m, msg.CopyAsked)]
+    return sorted(requests, key=lambda request: request[1])
 
 
 def state_of(puppet: Puppet, number: int, snapshot: bool = False, handle: int = 77) -> msg.StateCopy:

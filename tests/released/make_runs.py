@@ -106,13 +106,13 @@ def write(folder: Path) -> None:
     os.chdir(folder)
     if not list(folder.iterdir()):
         make()
-        for path in [found for pattern in LEFT_OUT for found in folder.glob(pattern)]:
+        for path in [match for pattern in LEFT_OUT for match in folder.glob(pattern)]:
             shutil.rmtree(path) if path.is_dir() else path.unlink()
         with tarfile.open(ARCHIVE, "w:xz", preset=9) as archive:
             for path in sorted(Path().iterdir()):
                 archive.add(path)
-    told = {name: ask(*words) for name, words in READ.items()}
-    (HERE / "told.json").write_text(json.dumps(told, indent=1, sort_keys=True) + "\n", encoding="utf-8")
+    answers = {name: ask(*words) for name, words in READ.items()}
+    (HERE / "told.json").write_text(json.dumps(answers, indent=1, sort_keys=True) + "\n", encoding="utf-8")
 
 
 if __name__ == "__main__":

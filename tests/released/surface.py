@@ -61,7 +61,7 @@ def missing(old: Any, new: Any, where: str = "") -> list[str]:
         lost = [f"{where}/{key} is gone" for key in old if key not in new]
         return lost + [line for key in old if key in new for line in missing(old[key], new[key], f"{where}/{key}")]
     if isinstance(old, list) and isinstance(new, list) and old and isinstance(old[0], Mapping):
-        return [line for one, other in zip(old, new, strict=False) for line in missing(one, other, f"{where}/0")]
+        return [line for item, other in zip(old, new, strict=False) for line in missing(item, other, f"{where}/0")]
     if isinstance(old, list) and isinstance(new, list):
         return [f"{where}: {item!r} is gone" for item in old if item not in new]
     return [] if old == new and type(old) is type(new) else [f"{where}: {old!r} has become {new!r}"]
@@ -69,19 +69,19 @@ def missing(old: Any, new: Any, where: str = "") -> list[str]:
 
 def arguments_of(function: Callable[..., Any]) -> dict[str, Any]:
     """Return each argument of a function: its place, whether it may be named, and its default."""
-    found: dict[str, Any] = {}
-    for place, one in enumerate(inspect.signature(function).parameters.values()):
+    arguments: dict[str, Any] = {}
+    for place, parameter in enumerate(inspect.signature(function).parameters.values()):
         entry: dict[str, Any] = {}
-        if one.kind in (one.POSITIONAL_ONLY, one.POSITIONAL_OR_KEYWORD):
+        if parameter.kind in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD):
             entry["place"] = place
-        if one.kind in (one.KEYWORD_ONLY, one.POSITIONAL_OR_KEYWORD):
+        if parameter.kind in (parameter.KEYWORD_ONLY, parameter.POSITIONAL_OR_KEYWORD):
             entry["named"] = True
-        if one.kind in (one.VAR_POSITIONAL, one.VAR_KEYWORD):
+        if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
             entry["any"] = True
-        elif one.default is not one.empty:
-            entry["default"] = repr(one.default) if isinstance(one.default, PLAIN) else "an object"
-        found[one.name] = entry
-    return found
+        elif parameter.default is not parameter.empty:
+            entry["default"] = repr(parameter.default) if isinstance(parameter.default, PLAIN) else "an object"
+        arguments[parameter.name] = entry
+    return arguments
 
 
 def arguments_at(module: str, name: str) -> dict[str, Any]:
@@ -92,27 +92,27 @@ def arguments_at(module: str, name: str) -> dict[str, Any]:
 
 def members_of(thing: Any) -> dict[str, Any]:
     """Public members of a module, a class or an object: arguments where it can be called, else nothing."""
-    found: dict[str, Any] = {}
+    members: dict[str, Any] = {}
     for name in dir(thing):
         if not name.startswith("_"):
             value = inspect.getattr_static(type(thing), name, None)
             lazy = isinstance(value, property) or hasattr(value, "func")
             value = None if lazy else getattr(thing, name)
-            found[name] = arguments_of(value) if inspect.isroutine(value) else {}
-    return found
+            members[name] = arguments_of(value) if inspect.isroutine(value) else {}
+    return members
 
 
 def names(tape: Any) -> dict[str, Any]:
     """Names of the package, of its classes and figures, and of a tape."""
-    found: dict[str, Any] = {}
+    exported: dict[str, Any] = {}
     for name in (name for name in wb.__all__ if name != "RunConfig"):  # nobody counts 50 settings: see below
         value = getattr(wb, name)
         if inspect.ismodule(value) and callable(value):  # the package and its function have one name
             value = wb.__getattr__(name)
-        found[name] = arguments_of(value) if callable(value) and not _is_error(value) else {}
+        exported[name] = arguments_of(value) if callable(value) and not _is_error(value) else {}
     figures = {name: getattr(wb.views, name) for name in wb.views.__all__}
     return {
-        "workbench": found,
+        "workbench": exported,
         "workbench.views": {name: arguments_of(value) if callable(value) else {} for name, value in figures.items()},
         "Run": members_of(wb.Run),
         "RunConfig": {name: {} for name in members_of(wb.RunConfig())},
@@ -155,7 +155,7 @@ def flags(verb: str) -> dict[str, Any]:
         parser = asked.parser
     else:
         return {}
-    found: dict[str, Any] = {}
+    entries: dict[str, Any] = {}
     places = 0
     for action in parser._actions:
         entry: dict[str, Any] = {"takes": str(action.nargs if action.nargs is not None else "one")}
@@ -166,11 +166,11 @@ def flags(verb: str) -> dict[str, Any]:
                 entry["optional"] = True
             if isinstance(action.default, int | float):
                 entry["default"] = repr(action.default)
-            found.update(dict.fromkeys(action.option_strings, entry))
+            entries.update(dict.fromkeys(action.option_strings, entry))
         else:
-            found[f"place {places}"] = entry
+            entries[f"place {places}"] = entry
             places += 1
-    return found
+    return entries
 
 
 def verbs() -> list[str]:
@@ -184,11 +184,11 @@ def verbs() -> list[str]:
 
 def settings_of(config: Any) -> dict[str, Any]:
     """All settings by dotted key, as plain data."""
-    found: dict[str, Any] = {}
+    settings: dict[str, Any] = {}
     for key, value in vars(config).items():
         group = value if type(value).__module__ != "builtins" else None
-        found.update({f"{key}.{k}": v for k, v in vars(group).items()} if group else {key: value})
-    return {key: list(value) if isinstance(value, tuple) else value for key, value in found.items()}
+        settings.update({f"{key}.{k}": v for k, v in vars(group).items()} if group else {key: value})
+    return {key: list(value) if isinstance(value, tuple) else value for key, value in settings.items()}
 
 
 def takes(key: str, value: Any, beside: Mapping[str, Any]) -> bool:
@@ -203,11 +203,11 @@ def takes(key: str, value: Any, beside: Mapping[str, Any]) -> bool:
 def shape(value: Any) -> Any:
     """Keys of plain data, without values."""
     if isinstance(value, Mapping):
-        return {key: shape(one) for key, one in value.items()}
+        return {key: shape(item) for key, item in value.items()}
     return [shape(value[0])] if isinstance(value, list) and value and isinstance(value[0], Mapping) else None
 
 
-def told(*words: str | Path) -> Any:
+def run_json(*words: str | Path) -> Any:
     """Return what a verb prints with ``--json``.
 
     Raises
@@ -216,38 +216,38 @@ def told(*words: str | Path) -> Any:
         It ended with an exit code other than 0.
     """
     printed = io.StringIO()
-    with contextlib.redirect_stdout(printed), contextlib.redirect_stderr(io.StringIO()) as said:
+    with contextlib.redirect_stdout(printed), contextlib.redirect_stderr(io.StringIO()) as stderr:
         code = main([*map(str, words), "--json"])
     if code:
-        raise RuntimeError(f"exit code {code}: {said.getvalue()}")
+        raise RuntimeError(f"exit code {code}: {stderr.getvalue()}")
     return json.loads(printed.getvalue())
 
 
 def answers_of_verbs(scratch: Path) -> dict[str, Any]:
     """Keys of what verbs print that need no run that goes on; the stored runs lie in the working folder."""
-    found = {
-        "explore": told("explore", "--seeds", "2", "--processes", "1"),
-        "doctor": told("doctor"),
-        "keys": told("keys", scratch / "keys", "--learners", "1"),
-        "export": told("export", "plain", "--format", "csv", "--out", scratch / "csv"),
+    answers = {
+        "explore": run_json("explore", "--seeds", "2", "--processes", "1"),
+        "doctor": run_json("doctor"),
+        "keys": run_json("keys", scratch / "keys", "--learners", "1"),
+        "export": run_json("export", "plain", "--format", "csv", "--out", scratch / "csv"),
     }
-    found["explore"]["coverage"] = None  # its keys are what the schedules happened to meet
-    return {verb: shape(answer) for verb, answer in found.items()}
+    answers["explore"]["coverage"] = None  # its keys are what the schedules happened to meet
+    return {verb: shape(answer) for verb, answer in answers.items()}
 
 
 def answers_of_running(run: Path) -> dict[str, Any]:
     """Resume a run of real processes, act on it and stop it; keys of what the verbs print."""
     going = wb.resume(run)
     going.wait(going.tape["merges"].sizes["merge"] + 2)
-    found = {
-        "status": told("control", run, "status"),
-        "set": told("control", run, "set", "outer_rate=0.4"),
-        "stall": told("control", run, "stall", "1", "--for", "0.1"),
-        "snapshot": told("snapshot", run),
-        "stop": told("stop", run),
+    answers = {
+        "status": run_json("control", run, "status"),
+        "set": run_json("control", run, "set", "outer_rate=0.4"),
+        "stall": run_json("control", run, "stall", "1", "--for", "0.1"),
+        "snapshot": run_json("snapshot", run),
+        "stop": run_json("stop", run),
     }
     going.stop()
-    return {verb: shape(answer) for verb, answer in found.items()}
+    return {verb: shape(answer) for verb, answer in answers.items()}
 
 
 def struck_run(faults: Mapping[str, list[str]], out: Path) -> dict[str, Any]:
@@ -267,12 +267,12 @@ def struck_run(faults: Mapping[str, list[str]], out: Path) -> dict[str, Any]:
     scenario.write_text("fault = [\n" + ",\n".join(lines) + "\n]\n", encoding="utf-8")
     sets = [f"{key}={value}" for key, value in {**SMALL, "learners": len(faults)}.items()]
     words = ["train", "--clock", "virtual", "--faults", scenario, "--out", out]
-    summary = told(*words, *(word for one in sets for word in ("--set", one)))
+    summary = run_json(*words, *(word for setting in sets for word in ("--set", setting)))
     tape = wb.open_tape(out)
-    struck = [one for one in tape.wb.records() if one.kind == Kind.FAULT_INJECTED]
+    struck = [record for record in tape.wb.records() if record.kind == Kind.FAULT_INJECTED]
     return {
         "train": shape(summary),
-        "struck": {one.reason: {"seconds": one.value, **_given(one.detail)} for one in struck},
+        "struck": {record.reason: {"seconds": record.value, **_given(record.detail)} for record in struck},
         "tape": schema(tape),
     }
 
@@ -284,20 +284,20 @@ def _given(detail: Mapping[str, Any]) -> dict[str, Any]:
 
 def schema(tape: Any) -> dict[str, Any]:
     """Groups of a tape with their variables: type, dimensions, units and codes."""
-    found: dict[str, Any] = {"attributes": sorted(tape.attrs)}
+    layout: dict[str, Any] = {"attributes": sorted(tape.attrs)}
     for group in tape.subtree:
         variables: dict[str, Any] = {}
-        for name, one in group.dataset.variables.items():
-            codes = zip(np.atleast_1d(one.attrs.get("flag_values", [])).tolist(),
-                        str(one.attrs.get("flag_meanings", "")).split(), strict=False)  # fmt: skip
+        for name, variable in group.dataset.variables.items():
+            codes = zip(np.atleast_1d(variable.attrs.get("flag_values", [])).tolist(),
+                        str(variable.attrs.get("flag_meanings", "")).split(), strict=False)  # fmt: skip
             variables[str(name)] = {
-                "type": str(one.dtype),
-                "dimensions": " ".join(map(str, one.dims)),
-                "units": one.attrs.get("units"),
+                "type": str(variable.dtype),
+                "dimensions": " ".join(map(str, variable.dims)),
+                "units": variable.attrs.get("units"),
                 "codes": {str(code): word for code, word in codes},
             }
-        found[group.path] = variables
-    return found
+        layout[group.path] = variables
+    return layout
 
 
 def main_of_release(runs: Path) -> None:
@@ -319,7 +319,7 @@ def main_of_release(runs: Path) -> None:
     faults = {kind: list(keys_of(kind)) for kind in FAULT_KINDS}
     os.chdir(runs)
     with tempfile.TemporaryDirectory() as scratch:
-        found = {
+        surface = {
             "names": names(wb.open_tape("kills")),
             "returned": returned(Path(scratch)),
             "verbs": {verb: flags(verb) for verb in verbs()},
@@ -331,7 +331,7 @@ def main_of_release(runs: Path) -> None:
             "answers": answers_of_verbs(Path(scratch)),
             "running": answers_of_running(shutil.copytree("stopped", Path(scratch) / "stopped")),
         }
-    FILE.write_text(json.dumps(found, indent=1, sort_keys=True) + "\n", encoding="utf-8")
+    FILE.write_text(json.dumps(surface, indent=1, sort_keys=True) + "\n", encoding="utf-8")
 
 
 def returned(folder: Path) -> dict[str, Any]:
@@ -339,8 +339,8 @@ def returned(folder: Path) -> dict[str, Any]:
     replayed = wb.replay("plain", upto=0)
     answer = wb.what_if("plain", {"merge": "mean"}, out=folder / "answer")
     compared = wb.compare("plain", "kills")
-    found = {"replay(…)": replayed, "replay(…).report": replayed.report, "what_if(…)": answer, "compare(…)": compared}
-    return {name: members_of(value) for name, value in found.items()}
+    results = {"replay(…)": replayed, "replay(…).report": replayed.report, "what_if(…)": answer, "compare(…)": compared}
+    return {name: members_of(value) for name, value in results.items()}
 
 
 if __name__ == "__main__":

@@ -56,11 +56,11 @@ def unlike(old: Any, new: Any, bits: bool, where: str = "") -> Iterator[str]:
                 yield from unlike(value, new[key], bits, f"{where}/{key}")
     elif isinstance(old, list) and isinstance(new, list):
         if len(old) == len(new):
-            for number, (one, other) in enumerate(zip(old, new, strict=True)):
-                yield from unlike(one, other, bits, f"{where}/{number}")
+            for number, (item, other) in enumerate(zip(old, new, strict=True)):
+                yield from unlike(item, other, bits, f"{where}/{number}")
             return
         left = iter(new)
-        if not all(any(not list(unlike(one, other, bits)) for other in left) for one in old):
+        if not all(any(not list(unlike(item, other, bits)) for other in left) for item in old):
             yield f"{where}: {len(old)} have become {len(new)}, not only with more between them"
     elif isinstance(old, float) and isinstance(new, int | float) and not isinstance(new, bool):
         if not math.isclose(old, new, rel_tol=1e-6 if bits else NEAR, abs_tol=1e-9 if bits else NEAR):
@@ -80,8 +80,8 @@ def test_an_answer_is_what_it_was(question: str, among_runs: Path, tmp_path: Pat
     new = make_runs.ask(*words)
     unheard = new["json"].get("unheard", False)
     assert unheard == (old["json"].get("class") == "schedule" and old["json"]["branch_event"] > 0)
-    found = list(unlike(old, new, same_bits and not unheard))
-    assert [line for line in found if not (unheard and line.split("/")[2].split(":")[0] in ANEW)] == []
+    differences = list(unlike(old, new, same_bits and not unheard))
+    assert [line for line in differences if not (unheard and line.split("/")[2].split(":")[0] in ANEW)] == []
 
 
 @pytest.mark.parametrize("run", ["plain", "kills", "live", "stopped", "child"])

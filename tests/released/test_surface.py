@@ -42,9 +42,9 @@ def test_a_comparison_finds_what_is_gone_and_what_has_changed() -> None:
 
 
 def test_names_and_arguments(among_runs: Path) -> None:
-    found = surface.names(wb.open_tape("kills"))
-    assert missing(OLD["names"], found) == []
-    assert list(_asked_for(OLD["names"], found)) == []
+    current = surface.names(wb.open_tape("kills"))
+    assert missing(OLD["names"], current) == []
+    assert list(_asked_for(OLD["names"], current)) == []
 
 
 def test_names_of_what_functions_return(among_runs: Path, tmp_path: Path) -> None:
@@ -62,9 +62,9 @@ def _asked_for(old: Mapping[str, Any], new: Mapping[str, Any]) -> Any:
 
 @pytest.mark.parametrize("verb", OLD["verbs"])
 def test_flags(verb: str) -> None:
-    found = surface.flags(verb)
-    assert missing(OLD["verbs"][verb], found) == []
-    added = {flag: entry for flag, entry in found.items() if flag.startswith("-") and flag not in OLD["verbs"][verb]}
+    current = surface.flags(verb)
+    assert missing(OLD["verbs"][verb], current) == []
+    added = {flag: entry for flag, entry in current.items() if flag.startswith("-") and flag not in OLD["verbs"][verb]}
     assert [flag for flag, entry in added.items() if "optional" not in entry] == []
 
 
@@ -81,8 +81,8 @@ def test_settings_may_have_the_values_they_could_have() -> None:
 
 
 def test_presets() -> None:
-    found = {name: surface.settings_of(config) for name, config in wb.presets().items()}
-    assert missing({name: {**values, **CORRECTED} for name, values in OLD["presets"].items()}, found) == []
+    current = {name: surface.settings_of(config) for name, config in wb.presets().items()}
+    assert missing({name: {**values, **CORRECTED} for name, values in OLD["presets"].items()}, current) == []
 
 
 def test_each_kind_of_fault_takes_its_keys_and_does_the_same_without_them(struck: dict[str, Any]) -> None:

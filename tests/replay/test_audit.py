@@ -27,12 +27,12 @@ def test_wrong_bits_that_were_injected_are_found_in_their_steps_and_the_run_repl
     report = replayed(run)
     assert report.bit_exact and report.final_digest == run.digest, report.first_difference
     assert Rerun(run.config, run.records).run(run.inputs).equal
-    found = audit(tape_of(run, tmp_path / "run"))
-    assert [(one.process, one.step, one.since, one.injected) for one in found.wrong] == [
+    audit_report = audit(tape_of(run, tmp_path / "run"))
+    assert [(error.process, error.step, error.since, error.injected) for error in audit_report.wrong] == [
         ("L1", n, n - 1, True) for n in steps
     ]
-    assert all(len(one.tensors) == 1 for one in found.wrong) and found.noted == found.steps
-    assert found.verdict == "L1 computed wrongly"
+    assert all(len(error.tensors) == 1 for error in audit_report.wrong) and audit_report.noted == audit_report.steps
+    assert audit_report.verdict == "L1 computed wrongly"
 
 
 def _is_step(record: Record, process: int) -> bool:
@@ -53,8 +53,8 @@ def test_an_error_that_nobody_injected_is_found_too(
     with monkeypatch.context() as patch:
         patch.setattr(LearnerArithmetic, "step", broken)
         run = live(config_of(text_path, audit_every=every, rounds=12))
-    found = audit(tape_of(run, tmp_path / "run"))
-    (wrong,) = found.wrong
+    audit_report = audit(tape_of(run, tmp_path / "run"))
+    (wrong,) = audit_report.wrong
     assert wrong.process == "L2" and not wrong.injected and wrong.since < 9 <= wrong.step
     if exact:
         assert (wrong.step, wrong.since, len(wrong.tensors)) == (9, 8, 1)
@@ -62,6 +62,6 @@ def test_an_error_that_nobody_injected_is_found_too(
 
 def test_a_sound_run_has_nothing_wrong(text_path: Path, tmp_path: Path) -> None:
     run = live(config_of(text_path, audit_every=4, rounds=8))
-    found = audit(tape_of(run, tmp_path / "run"))
-    assert found.verdict == "nothing wrong was found" and not found.wrong
-    assert 0.1 < found.noted / found.steps < 0.45, "one step in four, drawn"
+    audit_report = audit(tape_of(run, tmp_path / "run"))
+    assert audit_report.verdict == "nothing wrong was found" and not audit_report.wrong
+    assert 0.1 < audit_report.noted / audit_report.steps < 0.45, "one step in four, drawn"

@@ -132,10 +132,10 @@ def program_records(run: Live, kind: Kind) -> list[tuple[int, Record]]:
         if r.kind == Kind.MERGED
         for learner, step in zip(r.detail["learners"], r.detail["steps_captured"], strict=True)
     }
-    found = [(event, r) for event, r in enumerate(run.records) if r.kind == kind]
+    records = [(event, r) for event, r in enumerate(run.records) if r.kind == kind]
     if kind == Kind.FRAGMENT_CAPTURED:
-        found = [(e, r) for e, r in found if (r.process - FIRST_LEARNER, r.round, r.step) in taken]
-    return found
+        records = [(e, r) for e, r in records if (r.process - FIRST_LEARNER, r.round, r.step) in taken]
+    return records
 
 
 def test_the_run_is_bit_exact_before_anything_is_changed(tape: xr.DataTree, run: Live) -> None:

@@ -157,8 +157,8 @@ def test_a_source_that_was_changed_in_the_folder_is_refused(folder: Path, monkey
 
 
 def test_a_what_if_compares_it_with_rda(run: Live, folder: Path, tmp_path: Path) -> None:
-    found = what_if(folder, merge="rda", out=tmp_path / "rda")
-    assert found.asked == "arithmetic"  # though a round that the broken rule skipped is merged now
+    result = what_if(folder, merge="rda", out=tmp_path / "rda")
+    assert result.asked == "arithmetic"  # though a round that the broken rule skipped is merged now
     assert replay(tmp_path / "rda").report.bit_exact
 
 

@@ -93,10 +93,10 @@ def killed_in_mid_input(run: Live) -> tuple[list[Record], list[Input], int]:
     records = [record for _, written in run.log[:at] for record in written]
     inputs = [item for written, _ in run.log[:at] for item in written]
     fixed = fixed_settings_of(run.config)
-    found = restart.restore(fixed, settings_book_of(run.config), records)
-    machine = SyncerMachine(found.state)
+    restored = restart.restore(fixed, settings_book_of(run.config), records)
+    machine = SyncerMachine(restored.state)
     now, first = records[-1].time_ns + SECOND, len(records)
-    done = machine.start(now, "restart", found.uncommitted)
+    done = machine.start(now, "restart", restored.uncommitted)
     for _ in range(3):
         now += SECOND
         inputs.append(Input(SYNCER, machine.state.incarnation, now, msgspec.msgpack.encode(Woken())))

@@ -40,14 +40,14 @@ def fault(seq: int, round_: int) -> Record:
 def program(*records: Record) -> list[str]:
     """Steps of L0 as short texts."""
     texts = []
-    for found in read_programs(records).steps[L0]:
-        r = found.record
+    for instruction in read_programs(records).steps[L0]:
+        r = instruction.record
         if r.kind == Kind.STEP_ENDED:
             texts.append(f"step {r.step}")
         elif r.kind == Kind.UPDATE_FOLDED:
             texts.append(f"fold {r.version}")
         elif r.kind == Kind.FRAGMENT_CAPTURED:
-            texts.append(f"{found.poison.kind if found.poison else ''}copy {r.step} on {r.base_version}")
+            texts.append(f"{instruction.poison.kind if instruction.poison else ''}copy {r.step} on {r.base_version}")
     return texts
 
 

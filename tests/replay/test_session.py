@@ -203,19 +203,19 @@ def two(tape: xr.DataTree) -> Iterator[Replayed]:
 def test_two_workers_give_the_same_weights_on_the_way_and_in_the_end(two: Replayed, tape: xr.DataTree) -> None:
     for merge, p, there in [list(merges(tape))[at] for at in (4, 1, 15)]:
         assert digest(two.flat_weights(merge)[p]) == there
-    one = replay(tape).report
+    serial = replay(tape).report
     both = two.verify()
-    assert both.final_digest == one.final_digest
-    assert (both.steps, both.captures, both.merges_compared) == (one.steps, one.captures, one.merges_compared)
+    assert both.final_digest == serial.final_digest
+    assert (both.steps, both.captures, both.merges_compared) == (serial.steps, serial.captures, serial.merges_compared)
 
 
 def test_two_workers_find_what_one_finds(tape: xr.DataTree) -> None:
     event = int(tape.wb.events(Kind.UPDATE_FOLDED)["event"].values[-3])
     other = changed(tape, event, "version", lambda value: value + 50)
-    one, both = replay(other).report, replay(other, workers=2).report
-    assert one.difference is not None
-    assert both.difference == one.difference
-    assert (both.bit_exact, both.match, both.largest) == (one.bit_exact, one.match, one.largest)
+    serial, both = replay(other).report, replay(other, workers=2).report
+    assert serial.difference is not None
+    assert both.difference == serial.difference
+    assert (both.bit_exact, both.match, both.largest) == (serial.bit_exact, serial.match, serial.largest)
 
 
 def test_states_that_learners_take_from_each_other_go_between_processes(tape: xr.DataTree, run: Live) -> None:
@@ -225,9 +225,9 @@ def test_states_that_learners_take_from_each_other_go_between_processes(tape: xr
     other = changed(tape, event, "digest", lambda value: value ^ 1)
     session = replay(other, workers=3)
     assert isinstance(session._execution, ParallelReplay)
-    one, many = replay(other).report, session.report
-    assert one.difference is not None and one.difference.event == event
-    assert many.difference == one.difference and many.final_digest == one.final_digest == run.digest
+    serial, many = replay(other).report, session.report
+    assert serial.difference is not None and serial.difference.event == event
+    assert many.difference == serial.difference and many.final_digest == serial.final_digest == run.digest
 
 
 def test_a_worker_that_dies_is_one_line(tape: xr.DataTree) -> None:

@@ -44,18 +44,18 @@ def trained(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, xr.Dataset]
 
 
 def test_a_sweep_has_settings_and_seeds_as_dimensions(trained: tuple[Path, xr.Dataset]) -> None:
-    found = trained[1]
-    assert dict(found.sizes) == {"merge": 2, "seed": 2}
-    assert len(np.unique(found["val_loss"])) == 4
-    assert (found["merges"] == 8).all()
-    tape = wb.open_tape(str(found["run"].sel(merge="mean", seed=1).item()))
-    assert tape.wb.efficiency()["loss"].values[-1] == found["val_loss"].sel(merge="mean", seed=1)
+    results = trained[1]
+    assert dict(results.sizes) == {"merge": 2, "seed": 2}
+    assert len(np.unique(results["val_loss"])) == 4
+    assert (results["merges"] == 8).all()
+    tape = wb.open_tape(str(results["run"].sel(merge="mean", seed=1).item()))
+    assert tape.wb.efficiency()["loss"].values[-1] == results["val_loss"].sel(merge="mean", seed=1)
 
 
 def test_what_is_done_is_not_trained_again(
     trained: tuple[Path, xr.Dataset], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    folder, found = trained
+    folder, results = trained
     asked: list[str] = []
 
     def run(workers: Workers, function: Any, order: Order) -> dict[str, Any]:
@@ -66,9 +66,9 @@ def test_what_is_done_is_not_trained_again(
     monkeypatch.setattr(Workers, "run", run)
     words = ["sweep", str(folder / "sweep.toml"), "--out", str(folder / "runs")]
     assert main([*words, "--json"]) == 0
-    told = json.loads(capsys.readouterr().out)
-    assert [row["val_loss"] for row in told["runs"]] == found["val_loss"].values.ravel().tolist()
-    assert told["verdicts"][0]["pairs"] == 2
+    report = json.loads(capsys.readouterr().out)
+    assert [row["val_loss"] for row in report["runs"]] == results["val_loss"].values.ravel().tolist()
+    assert report["verdicts"][0]["pairs"] == 2
     assert asked == []
     assert main([*words, "--seeds", "3"]) == 1  # the new runs have no numbers here
     assert sorted(name.rpartition("_")[0] for name in asked) == ["merge-mean_seed-2", "merge-rda_seed-2"]
@@ -117,7 +117,7 @@ def test_random_faults_make_other_runs_and_wrong_ones_are_refused_before_any(tmp
     assert order_of(struck, tmp_path, "").folder != order_of(cell, tmp_path, "").folder
     axes = [axis_of(key, values) for key, values in {"chaos": ["", struck.chaos], "merge": ["rda", "mean"]}.items()]
     varied = cells_of(cell.config, {}, axes, [cell.config.seed])
-    assert [one.chaos for one in varied] == ["", "", struck.chaos, struck.chaos]
+    assert [cell.chaos for cell in varied] == ["", "", struck.chaos, struck.chaos]
     assert axes[0].labels == ("none", struck.chaos) and varied[0].config == varied[2].config
     with pytest.raises(ConfigError, match="chaos"):
         wb.sweep({"merge": ["rda"]}, seeds=1, out=tmp_path, chaos="mtbi=40s,kinds=flood")

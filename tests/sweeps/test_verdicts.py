@@ -17,38 +17,40 @@ EASY, HARD = np.random.default_rng(0).normal(0, 0.001, 5), np.array([0.5, -0.3, 
 
 def sweep(first: Any, second: Any, **attrs: str) -> xr.Dataset:
     """Two merge rules over seeds."""
-    said = {"better": "lower", "units": "nats per byte", **attrs}
-    return xr.Dataset({"val_loss": (("merge", "seed"), np.array([first, second]), said)}, {"merge": ["rda", "mean"]})
+    all_attrs = {"better": "lower", "units": "nats per byte", **attrs}
+    return xr.Dataset(
+        {"val_loss": (("merge", "seed"), np.array([first, second]), all_attrs)}, {"merge": ["rda", "mean"]}
+    )
 
 
 def test_a_difference_beyond_its_interval_names_the_better_one() -> None:
     seeds = HARD + 2  # seeds differ much, the two rules hardly: only pairs tell
-    found = verdict(sweep(seeds, seeds + 0.02 + EASY), between=("mean", "rda"))
-    assert (found.better, found.pairs) == ("rda", 5)
-    assert 0 < found.low < found.difference < found.high
-    assert str(found).startswith("rda is better than mean: val_loss is lower by 0.02")
+    result = verdict(sweep(seeds, seeds + 0.02 + EASY), between=("mean", "rda"))
+    assert (result.better, result.pairs) == ("rda", 5)
+    assert 0 < result.low < result.difference < result.high
+    assert str(result).startswith("rda is better than mean: val_loss is lower by 0.02")
     assert verdict(sweep(seeds, seeds + 0.02 + EASY, better="higher"), between=("rda", "mean")).better == "mean"
 
 
 def test_a_difference_within_its_interval_tells_nothing() -> None:
-    found = verdict(sweep(HARD * 0 + 2, 2.05 + HARD), between=("rda", "mean"))
-    assert found.better is None and found.low < 0 < found.high
-    assert "no significant difference" in str(found) and "seeds would tell" in str(found)
+    result = verdict(sweep(HARD * 0 + 2, 2.05 + HARD), between=("rda", "mean"))
+    assert result.better is None and result.low < 0 < result.high
+    assert "no significant difference" in str(result) and "seeds would tell" in str(result)
 
 
 def test_missing_runs_leave_their_pairs_out() -> None:
-    found = verdict(sweep([1.0, math.nan, 1.0], [2.0, 2.0, math.nan]), between=("rda", "mean"))
-    assert (found.better, found.pairs) == (None, 1)
-    assert found.failed == (1, 1)
+    result = verdict(sweep([1.0, math.nan, 1.0], [2.0, 2.0, math.nan]), between=("rda", "mean"))
+    assert (result.better, result.pairs) == (None, 1)
+    assert result.failed == (1, 1)
 
 
 def test_other_settings_are_averaged_over_seed_by_seed() -> None:
-    one = sweep([1.0, 1.1, 1.2], [1.5, 1.6, 1.71])
-    both = xr.concat([one, one + 1], dim="learners", combine_attrs="override").assign_coords(learners=[2, 4])
-    both["val_loss"].attrs = one["val_loss"].attrs
-    found = verdict(both, between=("rda", "mean"))
-    assert (found.better, found.over, found.pairs) == ("rda", ("learners",), 3)
-    assert found.difference == pytest.approx(-0.5033, abs=1e-4)
+    single = sweep([1.0, 1.1, 1.2], [1.5, 1.6, 1.71])
+    both = xr.concat([single, single + 1], dim="learners", combine_attrs="override").assign_coords(learners=[2, 4])
+    both["val_loss"].attrs = single["val_loss"].attrs
+    result = verdict(both, between=("rda", "mean"))
+    assert (result.better, result.over, result.pairs) == ("rda", ("learners",), 3)
+    assert result.difference == pytest.approx(-0.5033, abs=1e-4)
 
 
 @pytest.mark.parametrize("between", [("rda", "median"), ("rda", "rda")])

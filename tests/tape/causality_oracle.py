@@ -89,19 +89,19 @@ def pasts(records: list[Record], heard: Heard) -> list[int]:
     """
     event_of = {heard.serial[r.process, r.seq, r.time_ns]: event for event, r in enumerate(records)}
     places = {(r.process, r.seq): event for event, r in enumerate(records)}
-    found: list[int] = []
+    masks: list[int] = []
     for event, r in enumerate(records):
         if r.kind == Kind.SYNCER_STARTED and r.reason == "restart":
-            found.append((1 << event) - 1)
+            masks.append((1 << event) - 1)
             continue
         causes = {event_of[serial] for serial in _bits(heard.known[r.process, r.seq, r.time_ns])}
         causes |= {places[place] for place in ((r.process, r.seq - 1), r.cause) if place is not None and place[1] > 0}
         assert max(causes, default=-1) < event, "the journal is a linear extension of the causal order"
         past = 0
         for cause in causes:
-            past |= 1 << cause | found[cause]
-        found.append(past)
-    return found
+            past |= 1 << cause | masks[cause]
+        masks.append(past)
+    return masks
 
 
 def _bits(known: int) -> Iterator[int]:

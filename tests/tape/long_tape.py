@@ -131,5 +131,5 @@ class _Shift:
 def _later(value: Any, by: int) -> Any:
     """Return a number, or each of a list, that much later; -1 stands for none."""
     if isinstance(value, list):
-        return [_later(one, by) for one in value]
+        return [_later(item, by) for item in value]
     return value + by if value >= 0 else value

@@ -45,8 +45,8 @@ def test_a_difference_is_one_line(run: Path, text: bytes | None, part: str) -> N
     (run / "config.toml").unlink()
     if text is not None:
         (run / "config.toml").write_bytes(text)
-    found = config_difference(run, TAPE)
-    assert found is not None
-    assert str(run / "config.toml") in found
-    assert part in found
-    assert "\n" not in found
+    difference = config_difference(run, TAPE)
+    assert difference is not None
+    assert str(run / "config.toml") in difference
+    assert part in difference
+    assert "\n" not in difference

@@ -40,12 +40,12 @@ def test_kill_in_mid_commit_loses_and_doubles_nothing(tmp_path: Path) -> None:
         assert child.stdout.readline() == "ready\n"
         time.sleep(chance.uniform(0.02, 0.5))
         child.send_signal(signal.SIGKILL)
-        told = [int(line) for line in child.stdout.read().splitlines(keepends=True) if line.endswith("\n")]
+        appended = [int(line) for line in child.stdout.read().splitlines(keepends=True) if line.endswith("\n")]
         child.stdout.close()
         child.wait()
         journal = read_journal(tmp_path / "journal")
         assert [r.seq for r in journal.records] == list(range(1, len(journal.records) + 1))
-        assert not told or len(journal.records) >= told[-1]
+        assert not appended or len(journal.records) >= appended[-1]
         tree = open_tape(tmp_path)
         assert tree.wb.records() == journal.records
         assert [i.data for i in tree.wb.inputs()] == [b"%d" % r.seq for r in journal.records]

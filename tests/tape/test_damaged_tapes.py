@@ -43,11 +43,11 @@ def one_line(path: Path, match: str) -> None:
 def test_damage_says_what_to_type(closed: Path, tape: Path, tmp_path: Path) -> None:
     snapshot = max((tape / "snapshots").iterdir(), key=lambda path: path.stat().st_size)
     snapshot.unlink()
-    said = "is damaged, .*: a file of it is missing; .*, "
-    one_line(tape, f"{said}restore a copy of it: there is no journal beside it from which it could be rebuilt$")
+    message = "is damaged, .*: a file of it is missing; .*, "
+    one_line(tape, f"{message}restore a copy of it: there is no journal beside it from which it could be rebuilt$")
     shutil.copy(closed / "journal", tmp_path / "journal")
     anew = rf"delete the folder \(rm -r {tape}\) and open {tmp_path} again: the tape is rebuilt from its journal"
-    one_line(tmp_path, said + anew)
+    one_line(tmp_path, message + anew)
     shutil.rmtree(tape)
     assert open_tape(tmp_path).wb.records() == RECORDS
 

@@ -24,9 +24,9 @@ def test_a_run_of_its_own_is_recorded() -> None:
 
 
 def test_what_lies_before_the_branch_is_the_parents_what_lies_behind_it_is_simulated() -> None:
-    found = marks(tape({"shared_events": 3, "recomputed": False}))
-    assert found.values.tolist() == [0, 0, 0, 1, 1]
-    assert found.attrs["flag_meanings"] == "recorded re_simulated recomputed"
+    event_marks = marks(tape({"shared_events": 3, "recomputed": False}))
+    assert event_marks.values.tolist() == [0, 0, 0, 1, 1]
+    assert event_marks.attrs["flag_meanings"] == "recorded re_simulated recomputed"
 
 
 def test_values_of_another_arithmetic_are_recomputed_decisions_are_not() -> None:

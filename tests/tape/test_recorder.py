@@ -93,8 +93,8 @@ def test_every_column_is_filled_by_some_kind(tmp_path: Path) -> None:
 def test_snapshots_have_a_row_for_each_process_and_their_fate(tmp_path: Path) -> None:
     rows = open_tape(written(tmp_path / "run", snapshot_records()))["snapshots"].dataset
     columns = ("snapshot", "learner", "step", "seq", "digest", "bytes", "fate")
-    found = list(zip(*(rows[name].values.tolist() for name in columns), strict=True))
-    assert found == [(1, -1, -1, 1, 8, -1, 1), (2, -1, -1, 2, 0, -1, 2), (1, 0, 7, 1, 9, 64, 1)]
+    actual = list(zip(*(rows[name].values.tolist() for name in columns), strict=True))
+    assert actual == [(1, -1, -1, 1, 8, -1, 1), (2, -1, -1, 2, 0, -1, 2), (1, 0, 7, 1, 9, 64, 1)]
     assert rows["versions"].values[:, :2].tolist() == [[3, 2]] * 3
 
 

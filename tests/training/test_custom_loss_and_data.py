@@ -23,9 +23,9 @@ SECOND = 10**9
 
 def net(*, width: int = 8) -> Any:
     def init(key: Any) -> Any:
-        one, two = jax.random.split(key)
+        hidden_key, two = jax.random.split(key)
         return {
-            "hidden": {"w": jax.random.normal(one, (4, width)), "b": jnp.zeros(width)},
+            "hidden": {"w": jax.random.normal(hidden_key, (4, width)), "b": jnp.zeros(width)},
             "out": jax.random.normal(two, (width,)),
         }
 
@@ -98,8 +98,11 @@ def test_a_loss_or_data_that_fail_are_refused_by_name_and_line(tmp_path: Path) -
     def gone(seed: int, learner: int, n: int) -> Any:
         return {}["gone"]
 
-    for data, said in ((waves, r"unfit, line \d+: ValueError: not enough values"), (gone, r"gone, line \d+: KeyError")):
-        with pytest.raises(ConfigError, match=said):
+    for data, message in (
+        (waves, r"unfit, line \d+: ValueError: not enough values"),
+        (gone, r"gone, line \d+: KeyError"),
+    ):
+        with pytest.raises(ConfigError, match=message):
             train_virtual(config_of(model=unfit, data=data, fragments=1), tmp_path / "run")
 
 

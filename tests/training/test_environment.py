@@ -24,17 +24,17 @@ def test_fingerprint_names_what_bits_depend_on(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setenv("XLA_FLAGS", "--xla_cpu_enable_fast_math=false")
     monkeypatch.setenv("OPENBLAS_CORETYPE", "Haswell")
     monkeypatch.setenv("PJRT_NPROC", "1")
-    found = fingerprint()
-    assert found["jaxlib"] == jaxlib.__version__
-    assert (found["xla_flags"], found["openblas_coretype"], found["nproc"]) == (
+    facts = fingerprint()
+    assert facts["jaxlib"] == jaxlib.__version__
+    assert (facts["xla_flags"], facts["openblas_coretype"], facts["nproc"]) == (
         "--xla_cpu_enable_fast_math=false",
         "Haswell",
         "1",
     )
-    assert found["visible_cores"] == str(len(os.sched_getaffinity(0)))
-    assert found["flush_to_zero"] == "false"
-    assert found["device_kind"] and found["cpu_features"] and "+" in found["code"]
-    assert fingerprint() == found
+    assert facts["visible_cores"] == str(len(os.sched_getaffinity(0)))
+    assert facts["flush_to_zero"] == "false"
+    assert facts["device_kind"] and facts["cpu_features"] and "+" in facts["code"]
+    assert fingerprint() == facts
 
 
 def test_fingerprint_without_device_does_not_load_jax() -> None:

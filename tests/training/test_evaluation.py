@@ -25,12 +25,13 @@ def test_validation_loss_is_the_mean_over_the_heldout_batches(config: RunConfig,
 
 def test_the_validation_set_is_the_same_at_every_batch_size(config: RunConfig, text: Text) -> None:
     wide = config.set({"inner.batch": 32, "learners": 1, "merge": "mean"})
-    one, other = (TrainingProgram(each, text) for each in (config, wide))
-    assert np.array_equal(one.heldout, other.heldout)
+    program, other = (TrainingProgram(each, text) for each in (config, wide))
+    assert np.array_equal(program.heldout, other.heldout)
     weights = initial_weights(config)
-    assert one.scores(weights) == other.scores(weights)
+    assert program.scores(weights) == other.scores(weights)
     stored = [
-        run_header(each, text, one, "virtual", {"chaos": "", "scenario": ""})["yardstick"] for each in (config, wide)
+        run_header(each, text, program, "virtual", {"chaos": "", "scenario": ""})["yardstick"]
+        for each in (config, wide)
     ]
     assert stored[0] == stored[1]
     assert (stored[0]["sequences"], stored[0]["context"], stored[0]["text_bytes"]) == (16, 16, text.heldout.size)

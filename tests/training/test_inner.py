@@ -82,14 +82,14 @@ def test_muon_turns_the_matrices_within_the_model_and_leaves_the_rest_to_adamw()
     shapes = {"embedding": (8, 6), "head": (6, 8), "layers.0.mlp.up": (6, 4), "norm.scale": (6,)}
     drawn = np.random.default_rng(0)
     parameters, gradients = ({n: drawn.standard_normal(s, np.float32) for n, s in shapes.items()} for _ in range(2))
-    found = {}
+    updates = {}
     for name in ("muon", "adamw"):
         transformation = inner_optimizer(InnerConfig(optimizer=name, clip=0.0, decay=0.0))
-        found[name], _ = transformation.update(gradients, transformation.init(parameters), parameters)
+        updates[name], _ = transformation.update(gradients, transformation.init(parameters), parameters)
     for name in ("embedding", "head", "norm.scale"):
-        ratio = found["muon"][name] / found["adamw"][name]
+        ratio = updates["muon"][name] / updates["adamw"][name]
         assert ratio == pytest.approx(float(ratio.mean()), rel=1e-3) and ratio.min() > 0
-    turned = np.asarray(found["muon"]["layers.0.mlp.up"])
+    turned = np.asarray(updates["muon"]["layers.0.mlp.up"])
     assert np.sum(turned * gradients["layers.0.mlp.up"]) > 0
     lengths = np.linalg.svd(turned)[1] / (0.2 * 6**0.5)
     assert lengths.min() > 0.6 and lengths.max() < 1.3

@@ -57,14 +57,14 @@ def test_one_and_four_devices_agree_and_a_run_on_a_mesh_replays_bit_for_bit(tmp_
         env={**os.environ, "XLA_FLAGS": SOON},
     )  # fmt: skip
     assert done.returncode == 0, done.stderr[-2000:]
-    told = json.loads(done.stdout.splitlines()[-1])
-    assert told["replay"] is True
-    whole, sharded = told["custom"]
+    report = json.loads(done.stdout.splitlines()[-1])
+    assert report["replay"] is True
+    whole, sharded = report["custom"]
     assert (whole["shard"], sharded["shard"]) == ([2, 64, 4], [2, 16, 4])
     assert sharded["losses"] == pytest.approx(whole["losses"], rel=1e-3)
-    assert [told[mesh]["parts"] for mesh in ("", "data=4", "data=2,model=2")] == [1, 4, 4]
+    assert [report[mesh]["parts"] for mesh in ("", "data=4", "data=2,model=2")] == [1, 4, 4]
     for mesh in ("data=4", "data=2,model=2"):
-        assert told[mesh]["losses"] == pytest.approx(told[""]["losses"], rel=1e-5)
+        assert report[mesh]["losses"] == pytest.approx(report[""]["losses"], rel=1e-5)
 
 
 @pytest.mark.parametrize(

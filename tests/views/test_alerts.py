@@ -13,8 +13,8 @@ FINE = {"state": "running", "connected": True, "healed": True, "loss": 2.0, "num
 
 
 def status(time_s: float, merges: int, *learners: dict[str, Any], **more: Any) -> dict[str, Any]:
-    told = [{**FINE, "learner": m, **one} for m, one in enumerate(learners)]
-    return {"elapsed_s": time_s, "began_s": 1.0, "phase": "running", "merges": merges, "learners": told, **more}
+    entries = [{**FINE, "learner": m, **learner} for m, learner in enumerate(learners)]
+    return {"elapsed_s": time_s, "began_s": 1.0, "phase": "running", "merges": merges, "learners": entries, **more}
 
 
 def test_alerts_name_what_lasts_and_nothing_else() -> None:
@@ -24,10 +24,10 @@ def test_alerts_name_what_lasts_and_nothing_else() -> None:
     assert alerts.look(late) == [Alert("dead", 1, "L1 is failed")]
     nan = {"loss": float("nan")}
     starved = {"starved": {"cause": "pull_limit", "remedy": "overlap = 7", "rounds": 24}}
-    found = alerts.look(status(7.0 + DEAD_S + STALLED_S, 2, nan, {**nan, **starved}), why="skipped round 9", free=1)
-    assert [one.kind for one in found] == ["stalled", "diverging", "starved", "disk"]
-    assert "skipped round 9" in found[0].text and "try overlap = 7" in found[2].text
-    assert [one.kind for one in alerts.look(status(99.0, 3, {}, val_loss=9.0), free=FREE_LEAST)] == ["diverging"]
+    raised = alerts.look(status(7.0 + DEAD_S + STALLED_S, 2, nan, {**nan, **starved}), why="skipped round 9", free=1)
+    assert [alert.kind for alert in raised] == ["stalled", "diverging", "starved", "disk"]
+    assert "skipped round 9" in raised[0].text and "try overlap = 7" in raised[2].text
+    assert [alert.kind for alert in alerts.look(status(99.0, 3, {}, val_loss=9.0), free=FREE_LEAST)] == ["diverging"]
     assert not alerts.look(status(100.0, 4, {}, val_loss=2.0))
 
 

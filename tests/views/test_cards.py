@@ -132,7 +132,7 @@ def test_a_counterfactual_has_a_card_with_both_and_the_spread_over_seeds() -> No
     was = {"val_loss_last": 3.5, "tokens_merged": 1000.0, "participation_of_possible": None, "merges": 40}
     children = [was | {"val_loss_last": 3.0}, was | {"val_loss_last": 3.25, "tokens_merged": 1200.0}]
     runs = [Path("runs/a"), Path("runs/b")]
-    found = WhatIf(
+    result = WhatIf(
         "schedule",
         "schedule",
         {"quorum": 2},
@@ -149,7 +149,7 @@ def test_a_counterfactual_has_a_card_with_both_and_the_spread_over_seeds() -> No
         0,
         None,
     )
-    page = found._repr_html_()
+    page = result._repr_html_()
     for words in (
         "quorum = 2, without kill L1",
         "3.5000",

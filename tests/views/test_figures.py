@@ -48,14 +48,14 @@ def drawn(figure: hv.Overlay) -> Any:
 
 def addresses(page: str) -> list[str]:
     """Return the addresses that a page's elements load."""
-    found: list[str] = []
+    urls: list[str] = []
 
     class Reader(HTMLParser):
         def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
-            found.extend(str(value) for name, value in attrs if name in ("src", "href", "srcset", "data"))
+            urls.extend(str(value) for name, value in attrs if name in ("src", "href", "srcset", "data"))
 
     Reader().feed(page)
-    return found
+    return urls
 
 
 def points(figure: Any) -> int:
@@ -69,8 +69,8 @@ def test_all_have_one_signature(name: str) -> None:
     given = inspect.signature(getattr(views, name)).parameters
     first, *rest = given.values()
     assert first.name == "source" and first.default is first.empty
-    assert all(one.kind is one.KEYWORD_ONLY for one in rest)
-    assert [one.name for one in rest[-3:]] == ["width", "height", "theme"]
+    assert all(parameter.kind is parameter.KEYWORD_ONLY for parameter in rest)
+    assert [parameter.name for parameter in rest[-3:]] == ["width", "height", "theme"]
     assert (given["width"].default, given["height"].default, given["theme"].default) == (None, None, "light")
 
 
@@ -94,7 +94,7 @@ def test_almost_nothing_is_drawn_with_ranges_and_a_word(name: str, run: Any) -> 
     ranges = (figure.x_range.start, figure.x_range.end, figure.y_range.start, figure.y_range.end)
     assert np.isfinite(ranges).all() and ranges[0] < ranges[1] and ranges[2] < ranges[3]
     if run is nothing:
-        (word,) = made.traverse(lambda one: one, [hv.Labels])
+        (word,) = made.traverse(lambda element: element, [hv.Labels])
         assert len(str(word["text"][0])) > 8
 
 
@@ -113,8 +113,8 @@ def test_a_saved_page_has_no_webgl_and_the_users_own_plots_keep_it() -> None:
 
 @pytest.mark.parametrize("name", sorted(FROM_DATASETS))
 def test_a_dataset_draws_what_the_run_does(name: str) -> None:
-    told = ACCESSORS[FROM_DATASETS[name]](faulty())
-    assert points(drawn(getattr(views, name)(told))) > 0
+    dataset = ACCESSORS[FROM_DATASETS[name]](faulty())
+    assert points(drawn(getattr(views, name)(dataset))) > 0
     with pytest.raises(ConfigError, match=f"expected one of tape.wb.{FROM_DATASETS[name]}"):
         getattr(views, name)(xr.Dataset({"other": ("x", [1.0])}))
 
@@ -136,10 +136,10 @@ def test_a_hundred_thousand_steps_stay_few_points(name: str) -> None:
 def test_faults_stand_behind_and_are_named() -> None:
     assert [band.name for band in bands(faulty())] == ["kill L1", "nan L0", "kill syncer", "stall L2", "slow L0"]
     made = views.behind(faulty())
-    spans = made.traverse(lambda one: one, [hv.VSpans])[0]
-    assert made.traverse(lambda one: one)[1] is spans  # the first layer: behind all others
+    spans = made.traverse(lambda element: element, [hv.VSpans])[0]
+    assert made.traverse(lambda element: element)[1] is spans  # the first layer: behind all others
     assert list(spans["fault"]) == [band.name for band in bands(faulty())]
-    labels = [one.text for one in drawn(made).center if type(one).__name__ == "Label"]
+    labels = [item.text for item in drawn(made).center if type(item).__name__ == "Label"]
     assert labels == list(spans["fault"])
 
 
@@ -152,13 +152,13 @@ def test_times_count_from_the_start_of_rounds() -> None:
 
 
 def test_an_open_tape_is_one_run() -> None:
-    (curve,) = views.loss(open_tape(DEMO)).traverse(lambda one: one, [hv.Curve])
+    (curve,) = views.loss(open_tape(DEMO)).traverse(lambda element: element, [hv.Curve])
     assert curve.label == "validation loss"
 
 
 def test_losses_of_several_runs_are_told_apart_by_name_and_colour() -> None:
     made = views.loss({"RDA": faulty(), "mean": faulty()}, x="tokens_merged")
-    curves = made.traverse(lambda one: one, [hv.Curve])
+    curves = made.traverse(lambda element: element, [hv.Curve])
     assert [curve.label for curve in curves] == ["RDA", "mean"]
     colours = [curve.opts.get("style").kwargs["color"] for curve in curves]
     assert len(set(colours)) == 2
@@ -167,25 +167,29 @@ def test_losses_of_several_runs_are_told_apart_by_name_and_colour() -> None:
 
 def test_swimlanes_show_steps_stops_faults_and_what_came_late() -> None:
     made = views.swimlanes(faulty())
-    named = {one.label for one in made.traverse(lambda one: one, [hv.Rectangles, hv.Segments])}
+    named = {element.label for element in made.traverse(lambda layer: layer, [hv.Rectangles, hv.Segments])}
     assert {"step", "injected", "fault", "stopped", "merge"} <= named
     assert drawn(made).yaxis[0].major_label_overrides[3] == "syncer"
     records = [began(0), joined(0), step(0, 0, 1), arrived(0, 1, 1.2), dropped(0, 1, 1.2), ended(2)]
-    late = views.swimlanes(tables_of_records(records)).traverse(lambda one: one, [hv.Rectangles])[-1]
+    late = views.swimlanes(tables_of_records(records)).traverse(lambda element: element, [hv.Rectangles])[-1]
     assert late.label == "not merged" and list(late["reason"]) == ["late"]
-    glyphs = [one.glyph for one in drawn(views.swimlanes(tables_of_records(records))).renderers]
+    glyphs = [renderer.glyph for renderer in drawn(views.swimlanes(tables_of_records(records))).renderers]
     assert any(getattr(glyph, "hatch_pattern", None) == "/" for glyph in glyphs)
 
 
 def test_a_part_of_a_long_run_has_boxes_again_and_arrows() -> None:
     whole, part = views.swimlanes(long()), views.swimlanes(faulty(), start_s=1.0, end_s=3.0)
-    assert whole.traverse(lambda one: one, [hv.Image]) and not part.traverse(lambda one: one, [hv.Image])
-    assert {"contribution", "update"} <= {one.label for one in part.traverse(lambda one: one, [hv.Segments])}
+    assert whole.traverse(lambda element: element, [hv.Image]) and not part.traverse(
+        lambda element: element, [hv.Image]
+    )
+    assert {"contribution", "update"} <= {
+        element.label for element in part.traverse(lambda layer: layer, [hv.Segments])
+    }
     assert drawn(part).x_range.start == 1.0
 
 
 def test_goodput_and_badput_fill_the_whole() -> None:
-    areas = views.goodput(faulty(), bins=20).traverse(lambda one: one, [hv.Area])
+    areas = views.goodput(faulty(), bins=20).traverse(lambda element: element, [hv.Area])
     assert areas[0].label == "goodput" and {"down", "injected"} <= {area.label for area in areas}
     top = areas[-1].dimension_values("top")
     assert np.allclose(top[top > 0], 1.0)
@@ -193,7 +197,7 @@ def test_goodput_and_badput_fill_the_whole() -> None:
 
 def test_who_is_not_in_a_merge_is_hatched_not_only_coloured() -> None:
     figure = drawn(views.contributions(faulty()))
-    hatched = [one for one in figure.renderers if getattr(one.glyph, "hatch_pattern", None) == "/"]
+    hatched = [renderer for renderer in figure.renderers if getattr(renderer.glyph, "hatch_pattern", None) == "/"]
     assert len(hatched) >= 1
     assert [figure.yaxis[0].major_label_overrides[row] for row in (2, 1, 0)] == ["L0", "L1", "L2"]
 
@@ -203,12 +207,12 @@ def test_waits_longer_than_the_bound_stand_out() -> None:
     healed = rec(Kind.LEARNER_HEALED, 0, peer=3)
     merges = [merged(t, t / 10, t, (0,)) for t in range(1, 20)] + [merged(30, 12, 20, (0,)), merged(31, 12.1, 21, (0,))]
     run = tables_of_records(sorted([began(0), joined(0), healed, *steps, *merges, ended(20)], key=lambda r: r.time_ns))
-    labels = {one.label for one in views.waits(run).traverse(lambda one: one, [hv.Segments])}
+    labels = {element.label for element in views.waits(run).traverse(lambda layer: layer, [hv.Segments])}
     assert labels == {"wait", "longer than B"}
 
 
 @pytest.mark.parametrize(
-    ("call", "said"),
+    ("call", "message"),
     [
         (lambda: views.loss(faulty(), theme="blue"), "theme = 'blue'; allowed: light, dark"),
         (lambda: views.loss(faulty(), x="steps"), "x = 'steps'; allowed: tokens_processed"),
@@ -217,8 +221,8 @@ def test_waits_longer_than_the_bound_stand_out() -> None:
         (lambda: views.save({}, "page.txt"), "type page.html"),
     ],
 )
-def test_what_cannot_be_drawn_is_refused_with_what_can(call: Any, said: str) -> None:
-    with pytest.raises(ConfigError, match=re.escape(said)):
+def test_what_cannot_be_drawn_is_refused_with_what_can(call: Any, message: str) -> None:
+    with pytest.raises(ConfigError, match=re.escape(message)):
         call()
 
 
@@ -247,7 +251,7 @@ def test_ticks_of_small_numbers_keep_their_zeros_and_those_of_large_ones_their_t
     high: float, kind: Any
 ) -> None:
     options = Axis("loss", "loss less that of A [nat]", -high / 10, high).formatter()
-    assert [type(one) for one in options.values()] == ([] if kind is None else [kind])
+    assert [type(option) for option in options.values()] == ([] if kind is None else [kind])
     if kind is BasicTickFormatter:
         assert options[""].power_limit_low <= -6
     assert Axis("loss", "loss", 1e-3, high, log=True).formatter() == {}
@@ -256,11 +260,11 @@ def test_ticks_of_small_numbers_keep_their_zeros_and_those_of_large_ones_their_t
 @pytest.mark.parametrize("name", ["staleness", "contributions"])
 def test_a_fault_tints_its_learners_row_alone_and_one_of_the_syncer_all_rows(name: str) -> None:
     made = getattr(views, name)(faulty())
-    boxes = next(one for one in made.traverse(lambda one: one, [hv.Rectangles]) if "fault" in one.vdims)
+    boxes = next(element for element in made.traverse(lambda layer: layer, [hv.Rectangles]) if "fault" in element.vdims)
     rows = {label: (low, high) for _, low, _, high, label in boxes.data.itertuples(index=False)}
     height = {f"L{m}": (1.5 - m, 2.5 - m) for m in range(3)}
     assert rows == {name: height[name[-2:]] for name in ("kill L1", "nan L0", "stall L2", "slow L0")}
-    spans = next(iter(made.traverse(lambda one: one, [hv.VSpans])))
+    spans = next(iter(made.traverse(lambda element: element, [hv.VSpans])))
     assert list(spans["fault"]) == ["kill syncer"]
 
 

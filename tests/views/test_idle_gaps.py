@@ -33,8 +33,8 @@ def window(low: float, high: float, *learners: int) -> Window:
 def test_a_gap_is_where_nobody_with_a_lane_does_anything(idle: Tables) -> None:
     both = idle_gaps(idle, window(0.0, 5.0, 0, 1), 0.5)
     assert both.start_s.round(6).tolist() == [1.0, 2.2] and both.end_s.round(6).tolist() == [2.0, 4.0]
-    one = idle_gaps(idle, window(0.0, 5.0, 0), 0.5)
-    assert one.start_s.round(6).tolist() == [1.0] and one.end_s.round(6).tolist() == [4.0]
+    single = idle_gaps(idle, window(0.0, 5.0, 0), 0.5)
+    assert single.start_s.round(6).tolist() == [1.0] and single.end_s.round(6).tolist() == [4.0]
     assert len(idle_gaps(idle, window(0.0, 5.0, 0, 1), 2.5).start_s) == 0
 
 
@@ -67,7 +67,7 @@ def test_places_and_times_belong_together(edges: list[float], times: list[float]
 def test_lanes_with_narrow_gaps_say_the_real_times(idle: Tables) -> None:
     figure: Any = hv.render(views.swimlanes(idle, collapse_s=0.5), backend="bokeh")
     assert figure.x_range.end < 3.0
-    said = figure.below[0].major_label_overrides or {}
-    assert "5" in {str(text) for text in said.values()}
+    labels = figure.below[0].major_label_overrides or {}
+    assert "5" in {str(text) for text in labels.values()}
     whole: Any = hv.render(views.swimlanes(idle), backend="bokeh")
     assert whole.x_range.end == pytest.approx(5.0)

@@ -17,9 +17,9 @@ from workbench.views.simulation_card import goodput_figure
     ids=lambda varied: "x".join(varied) or "none",
 )  # fmt: skip
 def test_a_simulation_draws_itself(varied) -> None:
-    found = wb.simulate(days=0.2, seeds=2, **varied)
-    card = found._repr_html_()
+    results = wb.simulate(days=0.2, seeds=2, **varied)
+    card = results._repr_html_()
     assert card.count('role="img"') == 1 and "2 runs of 0.2 days" in card and "uptime" in card
-    drawn = [layer.dimension_values(1) for layer in goodput_figure(found) if isinstance(layer, hv.Curve)]
-    np.testing.assert_allclose(np.sort(drawn, axis=None), np.sort(100 * found.goodput.values, axis=None))
-    assert 'role="img"' not in found[["uptime"]]._repr_html_()
+    drawn = [layer.dimension_values(1) for layer in goodput_figure(results) if isinstance(layer, hv.Curve)]
+    np.testing.assert_allclose(np.sort(drawn, axis=None), np.sort(100 * results.goodput.values, axis=None))
+    assert 'role="img"' not in results[["uptime"]]._repr_html_()

@@ -29,7 +29,7 @@ def tape(tmp_path_factory: pytest.TempPathFactory) -> xr.DataTree:
 
 
 def texts(svg: str) -> list[str]:
-    return [one.text or "" for one in ElementTree.fromstring(svg).iterfind(".//s:text", NAMES)]
+    return [element.text or "" for element in ElementTree.fromstring(svg).iterfind(".//s:text", NAMES)]
 
 
 def test_shapes_are_the_same_as_svg_and_as_pixels() -> None:
@@ -49,9 +49,9 @@ def test_shapes_are_the_same_as_svg_and_as_pixels() -> None:
 
 def test_every_sign_of_a_state_can_be_drawn() -> None:
     assert set(STATES.values()) <= FILLED.keys() | DRAWN.keys()
-    for one in set(STATES.values()):
-        drawn = to_image(Picture(20, 20, "#ffffff", sign(one, 10, 10, 5, "#000000")))
-        assert np.asarray(drawn).min() < 128, one
+    for symbol in set(STATES.values()):
+        drawn = to_image(Picture(20, 20, "#ffffff", sign(symbol, 10, 10, 5, "#000000")))
+        assert np.asarray(drawn).min() < 128, symbol
 
 
 @pytest.mark.parametrize("theme", ["light", "dark"])
@@ -61,8 +61,8 @@ def test_the_grid_says_what_the_cells_of_the_pages_say(tape: xr.DataTree, theme:
     event = int(np.searchsorted(film._until_s, 4.0, "right")) - 1
     cells = then_cells(tape.wb.at(event))
     assert len(cells) == len(tape.wb.learners)
-    for one in cells:
-        assert one["label"] in shown and one["word"] in shown and one["numbers"] in shown
+    for cell in cells:
+        assert cell["label"] in shown and cell["word"] in shown and cell["numbers"] in shown
     assert (LIGHT if theme == "light" else DARK).ground in svg_text(tape, "grid", theme=theme)
 
 
@@ -76,9 +76,9 @@ def test_a_film_has_its_length_and_its_words_change(tape: xr.DataTree, tmp_path:
             lengths.append(film.info["duration"])
     assert len(lengths) > 5 and sum(lengths) == pytest.approx(2100, abs=110)
     made = Film(tape, 0.0, whole_s, speed=whole_s / 2, per_second=10)
-    words = {shape.text for one in made.pictures() for shape in one.shapes if isinstance(shape, Text)}
+    words = {shape.text for frame in made.pictures() for shape in frame.shapes if isinstance(shape, Text)}
     assert words >= {"training", "down"}
-    assert len({one.height for one in made.whole()}) == 1
+    assert len({frame.height for frame in made.whole()}) == 1
 
 
 def test_lanes_name_their_processes_and_the_faults_in_their_time(tape: xr.DataTree, tmp_path: Path) -> None:
@@ -92,7 +92,7 @@ def test_lanes_name_their_processes_and_the_faults_in_their_time(tape: xr.DataTr
 
 
 def test_what_cannot_be_drawn_is_refused_in_a_sentence(tape: xr.DataTree, tmp_path: Path) -> None:
-    for said, ask in (
+    for message, ask in (
         ("does not end in .gif", lambda: views.gif(tape, tmp_path / "a.png")),
         ("no time; the run is", lambda: views.gif(tape, tmp_path / "a.gif", start_s=3, end_s=2)),
         ("give a speed of", lambda: views.gif(tape, tmp_path / "a.gif", speed=1e-4)),
@@ -102,6 +102,6 @@ def test_what_cannot_be_drawn_is_refused_in_a_sentence(tape: xr.DataTree, tmp_pa
         ("names a learner twice", lambda: views.svg(tape, tmp_path / "a.svg", learners=[0, 0])),
         ("a whole tape", lambda: views.svg(tape["events"].dataset, tmp_path / "a.svg")),
     ):
-        with pytest.raises(ConfigError, match=said):
+        with pytest.raises(ConfigError, match=message):
             ask()
     assert list(tmp_path.iterdir()) == [] and PICTURES_MAX > 1000

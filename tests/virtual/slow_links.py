@@ -70,5 +70,5 @@ def course_of(records: list[Record], learners: int, skipped: float = 0.25) -> Co
 
 def remedy_of(course: Course) -> dict[str, int]:
     """Keys and values that the last report of a starved learner names."""
-    said = course.starved[-1].detail["remedy"].split(";")[0]
-    return {key: int(value) for key, value in (pair.split(" = ") for pair in said.split(", "))}
+    remedy = course.starved[-1].detail["remedy"].split(";")[0]
+    return {key: int(value) for key, value in (pair.split(" = ") for pair in remedy.split(", "))}

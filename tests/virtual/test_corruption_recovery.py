@@ -47,7 +47,7 @@ def drawn(seed: int) -> Schedule:
 
 def unsound_steps(records: list[Record], learner: int) -> list[str]:
     """Steps of a learner that computed NaN more than two rounds after its first fold since it was struck or began."""
-    found, folded, merges = [], False, 0
+    unsound, folded, merges = [], False, 0
     for r in records:
         if r.kind == Kind.MERGED:
             merges += folded
@@ -58,8 +58,8 @@ def unsound_steps(records: list[Record], learner: int) -> list[str]:
         elif r.kind == Kind.UPDATE_FOLDED:
             folded = True
         elif r.kind == Kind.STEP_ENDED and r.value != r.value and merges > 2:
-            found.append(f"L{learner}, step {r.step}")
-    return found
+            unsound.append(f"L{learner}, step {r.step}")
+    return unsound
 
 
 def run(seed: int) -> World:

@@ -24,10 +24,10 @@ def test_fixed_steps_are_all_alike() -> None:
 
 
 def test_jitter_is_gaussian_with_the_given_coefficient_of_variation() -> None:
-    found = steps(step_model="jitter", step_s=0.1, jitter=0.1)
-    assert found.mean() == pytest.approx(0.1, rel=0.01)
-    assert found.std() / found.mean() == pytest.approx(0.1, rel=0.05)
-    z = (found - found.mean()) / found.std()
+    durations = steps(step_model="jitter", step_s=0.1, jitter=0.1)
+    assert durations.mean() == pytest.approx(0.1, rel=0.01)
+    assert durations.std() / durations.mean() == pytest.approx(0.1, rel=0.05)
+    z = (durations - durations.mean()) / durations.std()
     assert abs((z**3).mean()) < 0.15 and (z**4).mean() == pytest.approx(3.0, abs=0.3)
     assert np.mean(np.abs(z) < 1) == pytest.approx(0.683, abs=0.02)
 
@@ -37,11 +37,11 @@ def test_no_step_is_shorter_than_a_twentieth_of_the_mean() -> None:
 
 
 def test_heavy_steps_have_the_mean_the_spread_and_a_longer_tail() -> None:
-    found = steps(step_model="heavy", step_s=0.1, jitter=0.5, count=20_000)
-    assert found.mean() == pytest.approx(0.1, rel=0.02)
-    assert found.std() / found.mean() == pytest.approx(0.5, rel=0.08)
-    assert np.log(found).std() == pytest.approx(np.sqrt(np.log1p(0.25)), rel=0.03)
-    assert found.max() > 0.1 + 5 * 0.05
+    durations = steps(step_model="heavy", step_s=0.1, jitter=0.5, count=20_000)
+    assert durations.mean() == pytest.approx(0.1, rel=0.02)
+    assert durations.std() / durations.mean() == pytest.approx(0.5, rel=0.08)
+    assert np.log(durations).std() == pytest.approx(np.sqrt(np.log1p(0.25)), rel=0.03)
+    assert durations.max() > 0.1 + 5 * 0.05
 
 
 @pytest.mark.parametrize("model", ["fixed", "jitter", "heavy"])
@@ -65,8 +65,8 @@ def test_a_duration_is_a_function_of_seed_learner_and_step_alone() -> None:
 def test_delays() -> None:
     assert {StepTimes(VirtualConfig(delay_s=0.02), SEED).delay_ns(i) for i in range(5)} == {20 * MS}
     times = StepTimes(VirtualConfig(delay_s=0.02, delay_jitter=0.5), SEED)
-    found = np.array([times.delay_ns(i) for i in range(4000)]) / MS
-    assert found.mean() == pytest.approx(20, rel=0.05) and found.min() == pytest.approx(2.0)
+    delays_ms = np.array([times.delay_ns(i) for i in range(4000)]) / MS
+    assert delays_ms.mean() == pytest.approx(20, rel=0.05) and delays_ms.min() == pytest.approx(2.0)
 
 
 @pytest.fixture
@@ -77,8 +77,8 @@ def trace(tmp_path: Path) -> Path:
 def test_a_trace_is_repeated_when_it_ends(trace: Path) -> None:
     trace.write_text("0.1\n0.2\n\n0.3\n")
     assert read_trace(str(trace)) == {-1: [0.1, 0.2, 0.3]}
-    found = steps(5, 5, step_model="trace", trace=str(trace))
-    assert found.tolist() == [0.1, 0.2, 0.3, 0.1, 0.2]
+    durations = steps(5, 5, step_model="trace", trace=str(trace))
+    assert durations.tolist() == [0.1, 0.2, 0.3, 0.1, 0.2]
 
 
 def test_a_trace_may_name_learners_and_those_it_does_not_name_get_all(trace: Path) -> None:

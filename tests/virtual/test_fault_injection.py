@@ -49,9 +49,9 @@ def test_without_a_number_of_times_it_comes_as_long_as_the_run_goes_on() -> None
 
 def test_every_end_names_its_fault_and_how_long_it_acted() -> None:
     world = finished(world_of(CONFIG, [Fault("cut_up", SECOND, 1, SECOND), Fault("delay", SECOND, 1, 2 * SECOND)]))
-    found = {r.detail["fault"]: r for r in struck(world)}
+    injected = {r.detail["fault"]: r for r in struck(world)}
     for end in of_kind(world, Kind.FAULT_ENDED):
-        began = found[end.detail["fault"]]
+        began = injected[end.detail["fault"]]
         assert (end.reason, end.peer, end.detail["began_ns"]) == (began.reason, began.peer, began.time_ns)
         assert end.time_ns == began.detail["until_ns"] and end.value == began.value
     assert sorted(ends(world)) == [("cut_up", "over"), ("delay", "over")]

@@ -25,12 +25,12 @@ def most_apart(world: World) -> int:
 
 def steps(world: World, last: int) -> list[tuple[float, str, int, float]]:
     """(start [ms], learner, own step, waited before it [ms]) of the first steps, in order of time."""
-    found = [
+    rows = [
         (r.detail["start_ns"] / MS, f"L{learner_of(r.process)}", r.step, r.detail["waited_ns"] / MS)
         for r in of_kind(world, Kind.STEP_ENDED)
         if r.step <= last
     ]
-    return sorted(found)
+    return sorted(rows)
 
 
 def two_learners(lead: int, rounds: int) -> World:

@@ -28,19 +28,19 @@ def changed(
 
 def acknowledged(world: World) -> Record:
     """The one acknowledgement."""
-    (found,) = of_kind(world, Kind.SETTING_CHANGED)
+    (record,) = of_kind(world, Kind.SETTING_CHANGED)
     assert not of_kind(world, Kind.SETTING_REFUSED)
-    assert found.setting == 1 and found.detail["who"] == "somebody" and found.time_ns == AT_NS
-    return found
+    assert record.setting == 1 and record.detail["who"] == "somebody" and record.time_ns == AT_NS
+    return record
 
 
 def test_arithmetic_acts_on_the_rounds_opened_later() -> None:
     world = finished(changed({"merge": "mean", "outer_rate": 0.25}))
-    found = acknowledged(world)
-    assert found.detail["values"] == {"merge": "mean", "outer_rate": 0.25}
-    at = world.records.index(found)
+    change = acknowledged(world)
+    assert change.detail["values"] == {"merge": "mean", "outer_rate": 0.25}
+    at = world.records.index(change)
     before = {r.round for r in world.records[:at] if r.kind == Kind.ROUND_OPENED}
-    assert found.round == max(before) + 1  # the first round that it acts on
+    assert change.round == max(before) + 1  # the first round that it acts on
     merged = of_kind(world, Kind.MERGED)
     for record in merged:
         old = record.round in before

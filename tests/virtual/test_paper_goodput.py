@@ -49,16 +49,16 @@ def _picture(slow: tuple[float, ...], jitter: float, step_s: float, keys: tuple[
     settings = {"learners": len(slow), "rounds": ROUNDS, "period": H, "fragments": H, "overlap": 2, **dict(keys)}
     virtual = {"step_s": step_s, "jitter": jitter, "slow": slow}
     world = finished(world_of(config_of(virtual, max_staleness=0, early_pull=False, **settings)))
-    found = tables_of_records(world.records)
-    part, shares = analysis.participation(found), analysis.goodput(found)
-    folds = analysis.effective_period(found, H)
+    tables = tables_of_records(world.records)
+    part, shares = analysis.participation(tables), analysis.goodput(tables)
+    folds = analysis.effective_period(tables, H)
     steps, learner = folds["steps"].to_numpy(), folds["learner"].to_numpy()
-    steady = found["events"]["step"][folds["event"].to_numpy()] > 2 * H
-    merged = found["events"]["time_ns"][found["merges"]["event"]]
+    steady = tables["events"]["step"][folds["event"].to_numpy()] > 2 * H
+    merged = tables["events"]["time_ns"][tables["merges"]["event"]]
     return Picture(
         float(shares["goodput"]),
         float(shares["badput"].sel(cause="waiting")),
-        float(analysis.uptime(found)),
+        float(analysis.uptime(tables)),
         float(part["participation"]),
         part["per_learner"].to_numpy(),
         np.array([steps[steady & (learner == m)].mean() for m in range(len(slow))]),
@@ -74,11 +74,11 @@ def lock_step_goodput(slowdown: float, jitter: float = 0.1) -> float:
 
 
 def test_lock_step_wastes_what_the_barrier_costs() -> None:
-    found = picture(MIXED, **LOCK_STEP)
-    assert found.goodput == pytest.approx(0.84, abs=0.02)
-    assert found.goodput == pytest.approx(lock_step_goodput(SLOWDOWN), abs=0.005)
-    assert found.goodput + found.waiting == pytest.approx(1.0, abs=0.005)
-    assert (found.per_learner == 1.0).all() and (found.period == H).all()
+    metrics = picture(MIXED, **LOCK_STEP)
+    assert metrics.goodput == pytest.approx(0.84, abs=0.02)
+    assert metrics.goodput == pytest.approx(lock_step_goodput(SLOWDOWN), abs=0.005)
+    assert metrics.goodput + metrics.waiting == pytest.approx(1.0, abs=0.005)
+    assert (metrics.per_learner == 1.0).all() and (metrics.period == H).all()
 
 
 def test_eighteen_percent_slower_means_longer_steps() -> None:
@@ -97,17 +97,17 @@ def test_without_overlap_the_transfer_is_waited_for_too() -> None:
 
 
 def test_a_lead_of_two_hides_half_of_the_waiting() -> None:
-    found = picture(MIXED, **LEAD_2)
-    assert found.goodput == pytest.approx(0.92, abs=0.015)
-    assert found.goodput + found.waiting == pytest.approx(1.0, abs=0.005)
-    assert (found.per_learner == 1.0).all()
-    assert found.period == pytest.approx(np.full(M, H), abs=0.1)
+    metrics = picture(MIXED, **LEAD_2)
+    assert metrics.goodput == pytest.approx(0.92, abs=0.015)
+    assert metrics.goodput + metrics.waiting == pytest.approx(1.0, abs=0.005)
+    assert (metrics.per_learner == 1.0).all()
+    assert metrics.period == pytest.approx(np.full(M, H), abs=0.1)
 
 
 @pytest.mark.parametrize("keys", [NEVER_WAIT, NO_GRACE, ADAPTIVE], ids=["K=8", "K=1, no grace", "K=1, adaptive"])
 def test_learners_that_never_wait_are_always_useful(keys: dict[str, Any]) -> None:
-    found = picture(MIXED, **keys)
-    assert found.goodput > 0.995 and found.waiting == 0.0 and found.uptime > 0.9999
+    metrics = picture(MIXED, **keys)
+    assert metrics.goodput > 0.995 and metrics.waiting == 0.0 and metrics.uptime > 0.9999
 
 
 def test_only_grace_lets_the_slow_half_take_part() -> None:
@@ -126,9 +126,9 @@ def test_grace_costs_no_round() -> None:
 
 def test_who_paces_has_the_period_and_others_in_proportion_to_their_speed() -> None:
     for keys in (NO_GRACE, ADAPTIVE):
-        found = picture(MIXED, **keys)
-        assert found.period[FAST] == pytest.approx(np.full(4, H), rel=0.05)
-        assert found.period[SLOW] == pytest.approx(np.full(4, H / SLOWDOWN), rel=0.05)
+        metrics = picture(MIXED, **keys)
+        assert metrics.period[FAST] == pytest.approx(np.full(4, H), rel=0.05)
+        assert metrics.period[SLOW] == pytest.approx(np.full(4, H / SLOWDOWN), rel=0.05)
     last = picture(MIXED, **NEVER_WAIT)
     assert last.period[SLOW] == pytest.approx(np.full(4, H), rel=0.05)
     assert last.period[FAST] == pytest.approx(np.full(4, H * SLOWDOWN), rel=0.05)
@@ -136,11 +136,11 @@ def test_who_paces_has_the_period_and_others_in_proportion_to_their_speed() -> N
 
 @pytest.mark.parametrize(("jitter", "least"), [(0.03, 1.0), (0.1, 0.998), (0.3, 0.99)])
 def test_equal_learners_all_take_part_with_adaptive_grace(jitter: float, least: float) -> None:
-    found = picture(EQUAL, jitter, grace_gamma=0.8, grace_cap_steps=1.5)
-    assert found.participation >= least
-    assert found.goodput > 0.995
-    assert found.period.mean() == pytest.approx(H, rel=0.11 if jitter == 0.3 else 0.02)
-    assert found.median_period >= 20
+    metrics = picture(EQUAL, jitter, grace_gamma=0.8, grace_cap_steps=1.5)
+    assert metrics.participation >= least
+    assert metrics.goodput > 0.995
+    assert metrics.period.mean() == pytest.approx(H, rel=0.11 if jitter == 0.3 else 0.02)
+    assert metrics.median_period >= 20
 
 
 @pytest.mark.parametrize(("jitter", "low", "high"), [(0.03, 0.98, 1.0), (0.1, 0.95, 0.985), (0.3, 0.87, 0.95)])
@@ -150,17 +150,17 @@ def test_a_cap_of_one_step_leaves_some_out(jitter: float, low: float, high: floa
 
 @pytest.mark.parametrize(("jitter", "low", "high"), [(0.03, 0.9, 1.0), (0.1, 0.55, 0.75), (0.3, 0.4, 0.65)])
 def test_the_step_rule_leaves_healthy_learners_out(jitter: float, low: float, high: float) -> None:
-    found = picture(EQUAL, jitter, eligibility="step")
-    assert low <= found.participation <= high
-    assert found.period.mean() == pytest.approx(H, rel=0.1)
+    metrics = picture(EQUAL, jitter, eligibility="step")
+    assert low <= metrics.participation <= high
+    assert metrics.period.mean() == pytest.approx(H, rel=0.1)
 
 
 @pytest.mark.parametrize("jitter", [0.03, 0.1, 0.3])
 def test_the_paced_rule_takes_everybody(jitter: float) -> None:
-    found = picture(EQUAL, jitter, eligibility="paced")
-    assert (found.per_learner == 1.0).all()
+    metrics = picture(EQUAL, jitter, eligibility="paced")
+    assert (metrics.per_learner == 1.0).all()
     if jitter < 0.3:  # for 0.3 see the next test
-        assert found.period == pytest.approx(np.full(M, H), rel=0.1)
+        assert metrics.period == pytest.approx(np.full(M, H), rel=0.1)
 
 
 def test_the_first_of_eight_paces_faster_than_the_mean() -> None:

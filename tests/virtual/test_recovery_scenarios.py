@@ -54,13 +54,13 @@ def test_q13_the_window_fits_the_arrivals_and_forgets_a_straggler_at_once() -> N
     config = config_of({"step_s": 0.3, "jitter": 0.0}, learners=3, quorum=2, rounds=120, **SMALL)
     world = finished(world_of(config, [*late, straggler]))
     cap_s = config.grace_cap_steps * config.virtual.step_s
-    told = waits(world)
-    assert all(wait_s <= cap_s + 1e-9 for _, wait_s in told), "never above the cap"
+    merge_waits = waits(world)
+    assert all(wait_s <= cap_s + 1e-9 for _, wait_s in merge_waits), "never above the cap"
     (ended,) = [r for r in of_kind(world, Kind.FAULT_ENDED) if r.reason == "stall"]
-    during = [m for m, _ in told if 11 * SECOND < m.time_ns < ended.time_ns]
+    during = [m for m, _ in merge_waits if 11 * SECOND < m.time_ns < ended.time_ns]
     assert during and all(2 not in m.detail["learners"] for m in during), "nobody waited the 2 s"
-    back = next(n for n, (m, _) in enumerate(told) if m.time_ns > ended.time_ns and 2 in m.detail["learners"])
-    gaps = [(b.time_ns - a.time_ns) / SECOND for (a, _), (b, _) in pairwise(told)]
+    back = next(n for n, (m, _) in enumerate(merge_waits) if m.time_ns > ended.time_ns and 2 in m.detail["learners"])
+    gaps = [(b.time_ns - a.time_ns) / SECOND for (a, _), (b, _) in pairwise(merge_waits)]
     before_s = max(gaps[10:20])
     assert all(gap <= before_s * 1.05 for gap in gaps[back + 1 : back + 10]), "as fast as before one round later"
 

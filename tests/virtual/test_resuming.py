@@ -211,9 +211,9 @@ PLANNED = FaultPlan(
 
 def strikes(run: Path) -> list[tuple[int, str, bool]]:
     """Number in the plan, kind and effect of what struck; each fault of the run has a number of its own."""
-    found = [r for r in open_tape(run).wb.records() if r.kind == Kind.FAULT_INJECTED]
-    assert [r.detail["fault"] for r in found] == list(range(1, len(found) + 1))
-    return [(r.detail["planned"], r.reason, bool(r.detail["effect"])) for r in found]
+    records = [r for r in open_tape(run).wb.records() if r.kind == Kind.FAULT_INJECTED]
+    assert [r.detail["fault"] for r in records] == list(range(1, len(records) + 1))
+    return [(r.detail["planned"], r.reason, bool(r.detail["effect"])) for r in records]
 
 
 def test_planned_faults_go_on_where_the_run_was_lost(struck: Path) -> None:
@@ -223,8 +223,8 @@ def test_planned_faults_go_on_where_the_run_was_lost(struck: Path) -> None:
     skipped: list[str] = []
     resume_virtual(run, say=skipped.append)
     assert check(run) == [0]
-    found = strikes(run)
-    assert sorted(found) == sorted(
+    injected = strikes(run)
+    assert sorted(injected) == sorted(
         [(1, "cut", True), *4 * [(2, "kill", True)], (3, "loss", True), (4, "nan", True), (5, "kill_syncer", True)]
     ), "each planned fault as often as it was planned; the last is behind the end of the run"
     assert not skipped
@@ -252,14 +252,14 @@ def test_a_resume_can_leave_the_plan_out(struck: Path) -> None:
 
 def test_what_came_due_while_nothing_ran_is_skipped_and_said(lost: Path) -> None:
     run = lost
-    found = resumable(run)
-    due = FaultPlan((Fault("kill", 0, 1, 300 * MS, at_merge=found.merges), Fault("kill", 0, 2, 300 * MS, at_merge=40)))
-    rewrite_header(run, faults=facts_of(due, found.config, "virtual"))
+    stored = resumable(run)
+    due = FaultPlan((Fault("kill", 0, 1, 300 * MS, at_merge=stored.merges), Fault("kill", 0, 2, 300 * MS, at_merge=40)))
+    rewrite_header(run, faults=facts_of(due, stored.config, "virtual"))
     skipped: list[str] = []
     resume_virtual(run, say=skipped.append)
     assert check(run) == [0]
     assert strikes(run) == [(1, "kill", False), (2, "kill", True)]
-    assert f"skipped, since nothing ran when they were due: kill of L1 at merge {found.merges}" in skipped
+    assert f"skipped, since nothing ran when they were due: kill of L1 at merge {stored.merges}" in skipped
 
 
 def spoils(v: Any, w: Any, state: Any) -> Any:

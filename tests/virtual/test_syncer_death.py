@@ -27,8 +27,8 @@ SIZES: dict[str, Any] = {"learners": 2, "rounds": 16, "period": 4, "fragments": 
 
 def outer_digest_of(numbers: Numbers, p: int) -> int:
     """Digest of the outer state in the current slot of a fragment."""
-    found = numbers.syncer.outer_state(p)
-    return outer_digest(found.rule, found.steps, [digest(vector) for vector in found.vectors])
+    state = numbers.syncer.outer_state(p)
+    return outer_digest(state.rule, state.steps, [digest(vector) for vector in state.vectors])
 
 
 @pytest.mark.parametrize("state", [RoundState.MERGING, RoundState.COMMITTING])

@@ -118,10 +118,10 @@ def bytes_max(size: int) -> int:
 @functools.lru_cache(maxsize=64)
 def _functions_of(value: str) -> _Functions:
     part = read_part(value)
-    found = function_of(FOLDER, part)(**part.options)
-    if type(found) is not tuple or len(found) not in (2, 3) or not all(map(callable, found)):
+    functions = function_of(FOLDER, part)(**part.options)
+    if type(functions) is not tuple or len(functions) not in (2, 3) or not all(map(callable, functions)):
         raise TypeError("it returned something else than the functions encode, decode and, if wanted, max_bytes")
-    encode, decode, *bound = found
+    encode, decode, *bound = functions
     max_bytes = bound[0] if bound else lambda size: 4 * size + 64
     return _Functions(_with_context(encode), _with_context(decode), max_bytes)
 
@@ -183,8 +183,8 @@ def encode_own(value: str, values: np.ndarray, base: np.ndarray, memory: bytes, 
             return Coded(np.array([NOT_FINITE], np.uint8), memory)
         with running(FOLDER, part):
             codec = _functions_of(value)
-            found = codec.encode(v.copy(), memory_of(part, memory), ctx)
-            data, state = found if type(found) is tuple and len(found) == 2 else (found, None)
+            encoded = codec.encode(v.copy(), memory_of(part, memory), ctx)
+            data, state = encoded if type(encoded) is tuple and len(encoded) == 2 else (encoded, None)
             raw, most = np.frombuffer(data, np.uint8), min(int(codec.max_bytes(v.size)), bytes_max(v.size) - 1)
             if raw.size > most:
                 raise ValueError(f"it returned {raw.size} bytes for {v.size} parameters; its bound is {most}")
@@ -208,5 +208,5 @@ def _decoded(value: str, payload: Any, size: int, ctx: TensorContext) -> np.ndar
     if raw[-1] == NOT_FINITE:
         return np.full(size, np.nan, np.float32)
     with running(FOLDER, part):
-        found = _functions_of(value).decode(raw[:-1], size, ctx)
-    return vector_of(FOLDER, part, found, size, finite=False)
+        decoded = _functions_of(value).decode(raw[:-1], size, ctx)
+    return vector_of(FOLDER, part, decoded, size, finite=False)

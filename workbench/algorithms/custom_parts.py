@@ -119,14 +119,20 @@ def packed(folder: str, part: Part, state: Any) -> bytes:
         raise RuleFailed(f"{where(folder, part)}: {error}") from error
 
 
-def vector_of(folder: str, part: Part, found: Any, size: int, finite: bool = True) -> np.ndarray:
+def vector_of(folder: str, part: Part, returned: Any, size: int, finite: bool = True) -> np.ndarray:
     """Return a function's result as float32 (size,); raise `RuleFailed` for another shape or, if asked, NaN."""
     try:
-        if found is None or np.iscomplexobj(found):
+        if returned is None or np.iscomplexobj(returned):
             raise TypeError
-        vector = np.ascontiguousarray(np.asarray(found), np.float32)
+        vector = np.ascontiguousarray(np.asarray(returned), np.float32)
     except (TypeError, ValueError) as error:
-        held = "nothing" if found is None else "complex numbers" if np.iscomplexobj(found) else type(found).__name__
+        held = (
+            "nothing"
+            if returned is None
+            else "complex numbers"
+            if np.iscomplexobj(returned)
+            else type(returned).__name__
+        )
         raise RuleFailed(f"{where(folder, part)}: it returned {held}; expected {size} real numbers") from error
     if vector.shape != (size,):
         raise RuleFailed(f"{where(folder, part)}: it returned shape {vector.shape}; expected {(size,)}")
@@ -232,8 +238,8 @@ def apply_rule(
     """
     state = memory_of(part, memory)
     with running(FOLDER, part) as function:
-        found = function(v, w, state, **_keywords(function, part, ctx))
-    delta, state = found if type(found) is tuple and len(found) == 2 else (found, None)
+        returned = function(v, w, state, **_keywords(function, part, ctx))
+    delta, state = returned if type(returned) is tuple and len(returned) == 2 else (returned, None)
     kept = b"" if state is None else packed(FOLDER, part, state)
     return vector_of(FOLDER, part, delta, v.shape[1]), kept
 
@@ -255,10 +261,10 @@ def apply_outer(
     with running(OUTER, part) as function:
         if returns_another(function):
             optimizer = function(**_keywords(function, part, ctx))
-            found = _transformed(optimizer, theta, delta, state, ctx if shaped else None)
+            returned = _transformed(optimizer, theta, delta, state, ctx if shaped else None)
         else:
-            found = function(theta, delta, state, **_keywords(function, part, ctx))
-    after, state = found if type(found) is tuple and len(found) == 2 else (found, None)
+            returned = function(theta, delta, state, **_keywords(function, part, ctx))
+    after, state = returned if type(returned) is tuple and len(returned) == 2 else (returned, None)
     return vector_of(OUTER, part, after, theta.size), packed(OUTER, part, state)
 
 
@@ -297,7 +303,7 @@ def discount_of(value: str, weights: Sequence[float], counts: Sequence[tuple[int
 
 def _weight(part: Part, steps: int, tokens: int, age: int) -> float:
     with running(WEIGHT, part) as function:
-        found = float(function(steps, tokens, age, **part.options))
-    if not 0 <= found <= WEIGHT_MAX:
-        raise RuleFailed(f"{where(WEIGHT, part)}: it returned {found}; expected a number from 0 to {WEIGHT_MAX:g}")
-    return found
+        weight = float(function(steps, tokens, age, **part.options))
+    if not 0 <= weight <= WEIGHT_MAX:
+        raise RuleFailed(f"{where(WEIGHT, part)}: it returned {weight}; expected a number from 0 to {WEIGHT_MAX:g}")
+    return weight

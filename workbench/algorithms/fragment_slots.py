@@ -50,8 +50,8 @@ class FragmentSlots(NamedTuple):
 
     def find(self, version: int) -> int:
         """Return the slot with ``version``, -1 if there is none."""
-        found = np.flatnonzero(self.header[:, VERSION] == version + 1)
-        return int(found[0]) if version >= 0 and found.size else -1
+        matches = np.flatnonzero(self.header[:, VERSION] == version + 1)
+        return int(matches[0]) if version >= 0 and matches.size else -1
 
     def version(self, slot: int) -> int:
         """Return the version in ``slot``, -1 if blank."""
@@ -222,15 +222,15 @@ def _cut(memory: mmap.mmap, sizes: Sequence[int], slot_count: int, outer_vectors
         at += nbytes
         return raw[at - nbytes : at]
 
-    found = []
+    slots = []
     for size in sizes:
         row = _row_bytes(size)
         header = take(_header_bytes(slot_count)).view(np.int64)[: slot_count * HEADER_WORDS]
         theta = take(slot_count * row).view(np.float32).reshape(slot_count, row // 4)[:, :size]
         outer = take(slot_count * outer_vectors * row).view(np.float32)
         outer = outer.reshape(slot_count, outer_vectors, row // 4)[..., :size]
-        found.append(FragmentSlots(theta, outer, header.reshape(slot_count, HEADER_WORDS), memory))
-    return found
+        slots.append(FragmentSlots(theta, outer, header.reshape(slot_count, HEADER_WORDS), memory))
+    return slots
 
 
 def _allocate(fd: int, nbytes: int) -> None:

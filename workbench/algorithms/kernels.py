@@ -68,9 +68,9 @@ class VectorWriter:
 
     def splat(self, scalar: Any) -> Any:
         """Return a vector with ``scalar`` in every lane."""
-        one = self.builder.insert_element(ir.Constant(VECTOR, ir.Undefined), scalar, ir.IntType(32)(0))
+        first_lane = self.builder.insert_element(ir.Constant(VECTOR, ir.Undefined), scalar, ir.IntType(32)(0))
         mask = ir.Constant(ir.VectorType(ir.IntType(32), LANES), [0] * LANES)
-        return self.builder.shuffle_vector(one, ir.Constant(VECTOR, ir.Undefined), mask)
+        return self.builder.shuffle_vector(first_lane, ir.Constant(VECTOR, ir.Undefined), mask)
 
 
 BLOCK = 512
@@ -139,8 +139,8 @@ def _write_group(
     def accumulate(row: Any, pairs: Any) -> None:
         address = w.offset(sums, row, 4 * LANES)
         lanes = w.load(address)
-        for one, other in pairs:
-            lanes = w.fma(one, other, lanes)
+        for factor, other in pairs:
+            lanes = w.fma(factor, other, lanes)
         w.store(lanes, address)
 
     with cgutils.for_range(builder, learners) as loop:

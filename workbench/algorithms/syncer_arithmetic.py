@@ -269,8 +269,8 @@ class SyncerArithmetic:
 
     def outer_state(self, p: int) -> OuterState:
         """Return a copy of the outer state of fragment ``p``, for a snapshot."""
-        found = self._outer_in(p, self._slot(p), self.version(p))
-        return found._replace(vectors=found.vectors.copy())
+        state = self._outer_in(p, self._slot(p), self.version(p))
+        return state._replace(vectors=state.vectors.copy())
 
     def _outer_in(self, p: int, slot: int, version: int) -> OuterState:
         slots, memory = self._slots[p], self._memory.get(p, version)
@@ -358,7 +358,7 @@ class SyncerArithmetic:
         except RuleFailed as error:
             none = [0.0] * len(learners)
             return MergeOutcome(False, 0, 0, 0.0, none, none, digests, None, str(error))
-        norms, cosines = (dict(zip(info.used, found, strict=True)) for found in (info.norms, info.cosines))
+        norms, cosines = (dict(zip(info.used, values, strict=True)) for values in (info.norms, info.cosines))
         return MergeOutcome(
             math.isfinite(info.norm), info.digest, info.outer_digest, info.norm,
             [norms.get(m, 0.0) for m in learners], [cosines.get(m, 0.0) for m in learners], digests, info.resultant,

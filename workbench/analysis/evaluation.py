@@ -148,10 +148,10 @@ class _Measure:
             return
         behind = int(np.flatnonzero(self.done == merges)[-1]) + 1 if merges else 0
         weights = self._session.flat_weights(behind - 1) if merges else initial_weights(self.config)
-        found = self._program.scores(weights)
-        row = Evaluated(behind, merges, self._tokens(behind), found.loss, self.measured_on.digest, found.accuracy)
+        scores = self._program.scores(weights)
+        row = Evaluated(behind, merges, self._tokens(behind), scores.loss, self.measured_on.digest, scores.accuracy)
         add_evaluations(self.folder, str(self.run.attrs["run_id"]), [row], self.measured_on._asdict())
-        self.losses[merges] = found.loss
+        self.losses[merges] = scores.loss
 
     def _tokens(self, behind: int) -> int:
         """Return the tokens in the merges of the weights, weighted by fragment size."""
@@ -177,8 +177,8 @@ def _close_in(measure: _Measure, loss: float, total: int) -> None:
         measure(int(reached.after + reached.by) // 2)
 
 
-def to_json(found: xr.Dataset) -> dict[str, Any]:
-    return {str(name): column.values.tolist() for name, column in found.data_vars.items()}
+def to_json(curve: xr.Dataset) -> dict[str, Any]:
+    return {str(name): column.values.tolist() for name, column in curve.data_vars.items()}
 
 
 BLOCK = 1 << 16
@@ -229,16 +229,16 @@ def geometry(run: RunLike, progress: Progress | None = None) -> xr.Dataset:
         The replay differs from the run.
     """
     tape, config, text, programs = to_replay(opened(run), trust=False, data=None)
-    found = recorded_geometry(tables_of(tape))
-    merges, learners = found["norm"].shape
+    recorded = recorded_geometry(tables_of(tape))
+    merges, learners = recorded["norm"].shape
     if merges * learners * learners > CELLS_MAX:
         raise TapeError(f"{merges} merges of {learners} learners have {merges * learners**2} pairs; up to {CELLS_MAX}")
     execution = Replay(config, TrainingProgram(config, text), programs)
     pairs, columns = _measured(_watched(execution, progress), (merges, learners))
     data = by_merge(columns, _NAMES)
     data["pair_cosine"] = variable(("merge", "learner", "other"), pairs, "cosine between two outer gradients")
-    data["merged_norm"] = variable("merge", found["merged_norm"], "norm of the merged outer gradient, recorded")
-    coords = {**merge_coords(tape, found), "other": np.arange(learners)}
+    data["merged_norm"] = variable("merge", recorded["merged_norm"], "norm of the merged outer gradient, recorded")
+    coords = {**merge_coords(tape, recorded), "other": np.arange(learners)}
     return against_m(xr.Dataset(data, coords, {"source": RECOMPUTED}), ("mean_cosine", "mean_norm_ratio"))
 
 
@@ -280,34 +280,34 @@ class Watched:
 
 def gram(anchors: Sequence[np.ndarray] | Array, values: Sequence[np.ndarray] | Array) -> Array:
     """Return the inner products <v_i, v_j> of v = anchor - value, in float64, block by block."""
-    found = np.zeros((len(values), len(values)))
+    products = np.zeros((len(values), len(values)))
     for start in range(0, len(values[0]), BLOCK):
         end = start + BLOCK
         v = np.stack(
             [np.subtract(a[start:end], x[start:end], dtype=np.float64) for a, x in zip(anchors, values, strict=True)]
         )
-        found += v @ v.T
-    return found
+        products += v @ v.T
+    return products
 
 
 def _measured(seen: Sequence[Seen], shape: tuple[int, int]) -> tuple[Array, dict[str, Array]]:
     merges, learners = shape
     pairs = np.full((merges, learners, learners), np.nan)
-    found = {name: np.full(merges if name.startswith("mean_") else shape, np.nan) for name in _NAMES}
+    columns = {name: np.full(merges if name.startswith("mean_") else shape, np.nan) for name in _NAMES}
     for row, (who, weights, inner, ages, update_cosines) in enumerate(seen):
         lengths, share, mine = np.sqrt(np.diag(inner)), weights / weights.sum(), (row, list(who))
         dots = inner @ share
         mean = float(np.sqrt(max(share @ dots, 0.0)))
         with np.errstate(invalid="ignore", divide="ignore"):
             cosine = np.clip(inner / np.outer(lengths, lengths), -1, 1)
-            found["cosine_to_mean"][mine] = np.clip(dots / (lengths * mean), -1, 1)
-            found["mean_norm_ratio"][row] = mean / (share @ lengths)
-        found["norm"][mine] = lengths
-        found["age"][mine], found["weight"][mine], found["cosine_to_update"][mine] = ages, share, update_cosines
+            columns["cosine_to_mean"][mine] = np.clip(dots / (lengths * mean), -1, 1)
+            columns["mean_norm_ratio"][row] = mean / (share @ lengths)
+        columns["norm"][mine] = lengths
+        columns["age"][mine], columns["weight"][mine], columns["cosine_to_update"][mine] = ages, share, update_cosines
         pairs[row][np.ix_(who, who)] = cosine
         if len(who) > 1:
-            found["mean_cosine"][row] = cosine[~np.eye(len(who), dtype=bool)].mean()
-    return pairs, found
+            columns["mean_cosine"][row] = cosine[~np.eye(len(who), dtype=bool)].mean()
+    return pairs, columns
 
 
 _NAMES = {

@@ -75,25 +75,25 @@ def missed(merged: MergeRound, learner: int, then: Moment) -> Missed:
     named = {int(key): str(why) for key, why in left_out.items()}
     buffered = merged.of(Kind.FRAGMENT_BUFFERED, peer=peer).tolist()
     if named.get(learner) == "not_its_turn":
-        found = _lacked(merged, learner, named[learner], grace)
+        absence = _lacked(merged, learner, named[learner], grace)
     elif dropped:
-        found = _dropped(merged, learner, dropped[-1])
+        absence = _dropped(merged, learner, dropped[-1])
     elif refused:
-        found = _lacked(merged, learner, merged.reason(refused[-1]), refused[-1])
+        absence = _lacked(merged, learner, merged.reason(refused[-1]), refused[-1])
     elif buffered:
-        found = _buffered(merged, learner, buffered[-1])
+        absence = _buffered(merged, learner, buffered[-1])
     elif pulled >= 0:
-        found = _unanswered(merged, learner, pulled)
+        absence = _unanswered(merged, learner, pulled)
     elif learner in named:
-        found = _lacked(merged, learner, named[learner], grace)
+        absence = _lacked(merged, learner, named[learner], grace)
     else:
-        found = _absent(merged, learner, then)
-    step_of = dropped[-1] if dropped else found.came
-    return found._replace(
+        absence = _absent(merged, learner, then)
+    step_of = dropped[-1] if dropped else absence.came
+    return absence._replace(
         step=int(own["step"][step_of]) if step_of >= 0 else -1,
         faults=then.learners[learner].faults,
-        heard=merged.heard(found.decided, learner),
-        came_seq=int(own["seq"][found.came]) if found.came >= 0 else -1,
+        heard=merged.heard(absence.decided, learner),
+        came_seq=int(own["seq"][absence.came]) if absence.came >= 0 else -1,
     )
 
 
@@ -106,18 +106,18 @@ def _dropped(merged: MergeRound, learner: int, event: int) -> Missed:
     captured = merged.time_ns(came) if came >= 0 else -1
     if 0 <= merged.grace_ns < captured:
         by_s = (captured - merged.grace_ns) * NS
-        said = f"its fragment left {_s(by_s)} after the grace window closed"
+        explanation = f"its fragment left {_s(by_s)} after the grace window closed"
     else:
         by_s = max(0, merged.time_ns(event) - merged.closed_ns) * NS
-        said = f"its fragment arrived {_s(by_s)} after the round had closed"
-    return Missed(learner, reason, said, by_s, decided=decided, came=came)
+        explanation = f"its fragment arrived {_s(by_s)} after the round had closed"
+    return Missed(learner, reason, explanation, by_s, decided=decided, came=came)
 
 
 def _buffered(merged: MergeRound, learner: int, event: int) -> Missed:
     """Explain a fragment that missed its round and waited for the next."""
     by_s = max(0, merged.time_ns(event) - merged.closed_ns) * NS
-    said = f"its fragment arrived {_s(by_s)} after the round had closed, and was kept for a later merge"
-    return Missed(learner, "late", said, by_s, decided=merged.event, came=int(merged.own["cause"][event]))
+    explanation = f"its fragment arrived {_s(by_s)} after the round had closed, and was kept for a later merge"
+    return Missed(learner, "late", explanation, by_s, decided=merged.event, came=int(merged.own["cause"][event]))
 
 
 def _unanswered(merged: MergeRound, learner: int, pulled: int) -> Missed:
@@ -127,12 +127,12 @@ def _unanswered(merged: MergeRound, learner: int, pulled: int) -> Missed:
     captured, lost = merged.next_of(learner, Kind.FRAGMENT_CAPTURED, heard, **where), merged.lost(learner)
     if lost > pulled:
         by_s = (merged.time_ns(lost) - asked_ns) * NS
-        said = f"it was lost {_s(by_s)} after it was asked"
-        return Missed(learner, "gone", said, by_s, decided=lost, came=captured)
+        explanation = f"it was lost {_s(by_s)} after it was asked"
+        return Missed(learner, "gone", explanation, by_s, decided=lost, came=captured)
     by_s = ((merged.closed_ns if merged.closed_ns >= 0 else merged.time_ns(merged.event)) - asked_ns) * NS
     sent = "" if captured < 0 else ", though it had sent its fragment"
-    said = f"it had not answered {_s(by_s)} after it was asked{sent}"
-    return Missed(learner, "unanswered", said, by_s, decided=pulled, came=captured)
+    explanation = f"it had not answered {_s(by_s)} after it was asked{sent}"
+    return Missed(learner, "unanswered", explanation, by_s, decided=pulled, came=captured)
 
 
 def _lacked(merged: MergeRound, learner: int, reason: str, decided: int) -> Missed:
@@ -143,11 +143,11 @@ def _lacked(merged: MergeRound, learner: int, reason: str, decided: int) -> Miss
     elif reason in WANTS_STEP:
         came = merged.next_of(learner, Kind.STEP_ENDED, heard)
     by_steps = _steps_short(merged, learner, heard) if reason in UNREADY else 0
-    said = _why_lacked(reason, by_steps)
+    explanation = _why_lacked(reason, by_steps)
     if came < 0:
-        return Missed(learner, reason, said, by_steps=by_steps, decided=decided)
+        return Missed(learner, reason, explanation, by_steps=by_steps, decided=decided)
     what, by_s = _too_late(merged, came, decided)
-    return Missed(learner, reason, f"{said}; {what}", by_s, by_steps, decided=decided, came=came)
+    return Missed(learner, reason, f"{explanation}; {what}", by_s, by_steps, decided=decided, came=came)
 
 
 def _too_late(merged: MergeRound, came: int, decided: int) -> tuple[str, float]:
@@ -184,10 +184,10 @@ def _why_lacked(reason: str, by_steps: int) -> str:
 
 def _fold_of(merged: MergeRound, learner: int, heard: int) -> int:
     """Return the learner's next fold of the fragment with the version at the start of the merge."""
-    found = merged.next_of(learner, Kind.UPDATE_FOLDED, heard, fragment=merged.fragment)
-    while found >= 0 and merged.own["version"][found] < merged.version - 1:
-        found = merged.next_of(learner, Kind.UPDATE_FOLDED, int(merged.own["seq"][found]), fragment=merged.fragment)
-    return found
+    fold = merged.next_of(learner, Kind.UPDATE_FOLDED, heard, fragment=merged.fragment)
+    while fold >= 0 and merged.own["version"][fold] < merged.version - 1:
+        fold = merged.next_of(learner, Kind.UPDATE_FOLDED, int(merged.own["seq"][fold]), fragment=merged.fragment)
+    return fold
 
 
 def _steps_short(merged: MergeRound, learner: int, heard: int) -> int:
@@ -213,15 +213,15 @@ def _absent(merged: MergeRound, learner: int, then: Moment) -> Missed:
     return Missed(learner, "healing", "it was recovering while the round gathered", decided=merged.event)
 
 
-def _returned(merged: MergeRound, learner: int, reason: str, said: str, kind: Kind) -> Missed:
+def _returned(merged: MergeRound, learner: int, reason: str, explanation: str, kind: Kind) -> Missed:
     """Return the absence of a learner until the syncer records its return after the merge."""
-    found = merged.about(learner, kind)
-    later = found[found > merged.event]
+    events = merged.about(learner, kind)
+    later = events[events > merged.event]
     if not len(later):
-        return Missed(learner, reason, said, decided=merged.event)
+        return Missed(learner, reason, explanation, decided=merged.event)
     by_s = (merged.time_ns(int(later[0])) - merged.time_ns(merged.event)) * NS
     back = "was in sync" if kind == Kind.LEARNER_HEALED else "joined"
-    return Missed(learner, reason, f"{said}, and {back} {_s(by_s)} after the merge", by_s, decided=merged.event)
+    return Missed(learner, reason, f"{explanation}, and {back} {_s(by_s)} after the merge", by_s, decided=merged.event)
 
 
 def _s(seconds: float) -> str:
@@ -293,31 +293,31 @@ def why(tape: xr.DataTree, merge: int) -> Why:
     TapeError
         When there is no such merge.
     """
-    found = merge_round(tape, merge)
-    taken = _taken(tape, found)
+    merged = merge_round(tape, merge)
+    taken = _taken(tape, merged)
     inside = {row.learner for row in taken}
-    then = tape.wb.at(found.event)
+    then = tape.wb.at(merged.event)
     there = (then.learners[m] for m in tape.wb.learners if m not in inside)
-    others = [one.learner for one in there if one.expected and not one.removed]
+    others = [state.learner for state in there if state.expected and not state.removed]
     return Why(
-        found.merge, found.event, found.round, found.fragment, found.version, taken,
-        tuple(missed(found, m, then)._replace(cause=_cause(tape, found, m)) for m in others),
+        merged.merge, merged.event, merged.round, merged.fragment, merged.version, taken,
+        tuple(missed(merged, m, then)._replace(cause=_cause(tape, merged, m)) for m in others),
     )  # fmt: skip
 
 
-def _taken(tape: xr.DataTree, found: MergeRound) -> tuple[Taken, ...]:
+def _taken(tape: xr.DataTree, merged: MergeRound) -> tuple[Taken, ...]:
     rows = tables_of(tape)["contributions"]
-    mine = np.flatnonzero(rows["merge"] == found.merge)
+    mine = np.flatnonzero(rows["merge"] == merged.merge)
     mine = mine[np.argsort(rows["learner"][mine], kind="stable")]
     names = ("learner", "step", "c_steps", "c_tokens", "base_version", "weight", "event", "captured_ns")
     columns = [rows[name][mine] for name in names]
     whole = float(columns[names.index("weight")].sum()) or 1.0
-    merged_ns, causes = found.time_ns(found.event), found.own["cause"]
+    merged_ns, causes = merged.time_ns(merged.event), merged.own["cause"]
     return tuple(
         Taken(
             learner, step, steps, tokens, base, weight / whole,
             (merged_ns - captured_ns) * NS if captured_ns >= 0 else float("nan"),
-            found.heard(found.event, learner), int(causes[event]) if event != found.event else -1,
+            merged.heard(merged.event, learner), int(causes[event]) if event != merged.event else -1,
         )
         for learner, step, steps, tokens, base, weight, event, captured_ns in zip(
             *(column.tolist() for column in columns), strict=True

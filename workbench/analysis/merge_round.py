@@ -35,8 +35,8 @@ class MergeRound(NamedTuple):
 
     def last(self, *kinds: Kind, peer: int = -1) -> int:
         """Return the last of `of` up to the merge; -1 for none."""
-        found = self.of(*kinds, peer=peer)
-        return int(found[found <= self.event].max(initial=-1))
+        events = self.of(*kinds, peer=peer)
+        return int(events[events <= self.event].max(initial=-1))
 
     def of(self, *kinds: Kind, peer: int = -1) -> Array:
         """Return the round's events of these kinds, of a peer if given."""
@@ -52,8 +52,8 @@ class MergeRound(NamedTuple):
 
     def lost(self, learner: int) -> int:
         """Return the event of the learner's last loss before the merge; -1 for none."""
-        found = self.about(learner, Kind.LEARNER_LOST)
-        return int(found[found < self.event].max(initial=-1))
+        events = self.about(learner, Kind.LEARNER_LOST)
+        return int(events[events < self.event].max(initial=-1))
 
     def time_ns(self, event: int) -> int:
         """Return the time of an event on its own process's clock."""
@@ -167,13 +167,13 @@ def critical_path(tape: xr.DataTree, merge: int) -> CriticalPath:
     TapeError
         When there is no such merge.
     """
-    found = merge_round(tape, merge)
+    merged = merge_round(tape, merge)
     stages: list[Stage] = []
-    for name, event, waited_for, because in _ends(found):
-        end_s = (found.time_ns(event) if event >= 0 else found.closed_ns) * NS
+    for name, event, waited_for, because in _ends(merged):
+        end_s = (merged.time_ns(event) if event >= 0 else merged.closed_ns) * NS
         before_s = stages[-1].time_s if stages else end_s
         stages.append(Stage(name, event, max(end_s, before_s), max(end_s - before_s, 0.0), waited_for, because))
-    return CriticalPath(found.merge, found.round, found.fragment, tuple(stages))
+    return CriticalPath(merged.merge, merged.round, merged.fragment, tuple(stages))
 
 
 def _ends(r: MergeRound) -> Iterator[tuple[str, int, tuple[str, ...], int]]:

@@ -51,8 +51,8 @@ def parts_of(pattern: str) -> list[str]:
     words = [word.removeprefix(AGAIN) for word in re.split(r"(?:->|→|,|\s)+", pattern.lower()) if word]
     unknown = next((word for word in words if word not in WORDS), "")
     if unknown or not 1 <= len(words) <= PARTS_MAX:
-        said = f"{unknown[:40]!r} in a pattern" if unknown else f"a pattern of {len(words)} words"
-        raise ConfigError(f"{said}; allowed: 1 to {PARTS_MAX} of {', '.join(WORDS)}, as in: sent, excluded, sent")
+        problem = f"{unknown[:40]!r} in a pattern" if unknown else f"a pattern of {len(words)} words"
+        raise ConfigError(f"{problem}; allowed: 1 to {PARTS_MAX} of {', '.join(WORDS)}, as in: sent, excluded, sent")
     return words
 
 
@@ -90,9 +90,9 @@ def find(tape: xr.DataTree, pattern: str, learner: int | None = None) -> xr.Data
             for match in _windows(events[here], words[here], wanted):
                 if all(index.before(a, b) for a, b in pairwise(match)):
                     rows.setdefault(match, (m, fragment))
-    found = sorted(rows.items())[:MATCHES_MAX]
-    at = np.array([match for match, _ in found], np.int64).reshape(len(found), len(parts))
-    whose, of = np.array([about for _, about in found], np.int64).reshape(len(found), 2).T
+    matches = sorted(rows.items())[:MATCHES_MAX]
+    at = np.array([match for match, _ in matches], np.int64).reshape(len(matches), len(parts))
+    whose, of = np.array([about for _, about in matches], np.int64).reshape(len(matches), 2).T
     times_s = tables.since_began(tables["events"]["time_ns"][at])
     return xr.Dataset(
         {
@@ -133,5 +133,5 @@ def _words(tables: Tables, names: list[str]) -> Array:
             at, who = np.array(left, np.int64).reshape(-1, 2).T
             pairs.append((at, who))
         parts += [np.stack([at, who, events["fragment"][at], np.full(len(at), number)]) for at, who in pairs]
-    found = np.concatenate(parts, axis=1)
-    return found[:, np.argsort(found[0], kind="stable")]
+    occurrences = np.concatenate(parts, axis=1)
+    return occurrences[:, np.argsort(occurrences[0], kind="stable")]

@@ -156,7 +156,7 @@ def imported(source: xr.DataTree) -> dict[str, Any]:
     ``untold`` has the reasons for missing tables. ``goodput`` is None if it cannot be told.
     """
     tables, untold = tables_of(source), source.wb.untold
-    found, stale = participation_of(tables), staleness_of(tables)
+    masks, stale = participation_of(tables), staleness_of(tables)
     shares = None if "goodput" in untold else time_shares(tables)
     times, steps, lives = tables.merged_ns, tables["steps"], presences(tables)
     step_counts = source.attrs["imported"].get("steps_by_replica")  # a row may stand for several steps
@@ -169,7 +169,7 @@ def imported(source: xr.DataTree) -> dict[str, Any]:
             "steps": step_counts[learner] if step_counts else int(mine.sum()),
             "tokens": int(steps["tokens"][mine].sum()),
             "syncs": int(synced.sum()),
-            "participation": or_none(found.per_learner[learner]),
+            "participation": or_none(masks.per_learner[learner]),
             "lives": len(lives[learner].lives),
             "steps_per_sync": spread(stale["steps"][synced])["median"],
             "goodput": None
@@ -182,7 +182,7 @@ def imported(source: xr.DataTree) -> dict[str, Any]:
         "clocks": source.wb.clocks,
         "untold": untold,
         "syncs": len(times),
-        "participation": or_none(found.share),
+        "participation": or_none(masks.share),
         "staleness": {name: spread(stale[name]) for name in ("versions", "steps")},
         "goodput": None if shares is None else shares.goodput,
         "between_syncs_s": spread(np.diff(times) * NS),

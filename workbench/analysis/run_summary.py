@@ -223,8 +223,8 @@ def _quantities(tables: Tables, start_s: float, end_s: float, *, shares: bool) -
         return np.asarray((at >= start_s) & (at < end_s))
 
     def happened(kind: Kind) -> Array:
-        found = tables.events_of(kind)
-        return found[inside(events["time_ns"][found])]
+        matches = tables.events_of(kind)
+        return matches[inside(events["time_ns"][matches])]
 
     ended = inside(steps["end_ns"])
     yield _mean("inner steps", (steps["end_ns"] - steps["start_ns"])[ended] * NS, "s a step", "learner s")

@@ -95,16 +95,16 @@ def mean_difference(
     Paired (the same seeds on both sides, in the same order): d_i = a_i - b_i, mean(d) ± t_{n-1} s_d / sqrt(n). Else
     Welch (1947): ± t_v sqrt(s_a²/n_a + s_b²/n_b) with Welch-Satterthwaite degrees of freedom v.
     """
-    one, other = np.asarray(a, float), np.asarray(b, float)
-    if not len(one) or not len(other):
+    sample, other = np.asarray(a, float), np.asarray(b, float)
+    if not len(sample) or not len(other):
         return UNKNOWN
-    middle = float(one.mean() - other.mean())
-    if paired and len(one) == len(other) >= 2:
-        error, degrees, method = _error(one - other), len(one) - 1.0, PAIRED
-    elif min(len(one), len(other)) >= 2:
-        squares = [_error(one) ** 2, _error(other) ** 2]
+    middle = float(sample.mean() - other.mean())
+    if paired and len(sample) == len(other) >= 2:
+        error, degrees, method = _error(sample - other), len(sample) - 1.0, PAIRED
+    elif min(len(sample), len(other)) >= 2:
+        squares = [_error(sample) ** 2, _error(other) ** 2]
         error, method = math.sqrt(sum(squares)), "Welch t"
-        parts = squares[0] ** 2 / (len(one) - 1) + squares[1] ** 2 / (len(other) - 1)
+        parts = squares[0] ** 2 / (len(sample) - 1) + squares[1] ** 2 / (len(other) - 1)
         degrees = sum(squares) ** 2 / parts if parts else 1.0
     else:
         return UNKNOWN._replace(middle=middle)
@@ -117,19 +117,19 @@ def log_ratio(a: Sequence[float] | Array, b: Sequence[float] | Array, *, paired:
 
     The logarithm makes the interval of b / a the reciprocal one.
     """
-    found = mean_difference(np.log(np.asarray(a, float)), np.log(np.asarray(b, float)), paired=paired, level=level)
-    return Interval(math.exp(found.middle), math.exp(found.low), math.exp(found.high), found.method)
+    difference = mean_difference(np.log(np.asarray(a, float)), np.log(np.asarray(b, float)), paired=paired, level=level)
+    return Interval(math.exp(difference.middle), math.exp(difference.low), math.exp(difference.high), difference.method)
 
 
 def mean_interval(values: Sequence[float], level: float = 0.95) -> tuple[float, float, float]:
     """Return the mean over seeds and its t-interval, mean ± t_{n-1} s / sqrt(n); NaN limits below two values."""
-    found = np.asarray(values, float)
-    if not len(found):
+    sample = np.asarray(values, float)
+    if not len(sample):
         return math.nan, math.nan, math.nan
-    middle = float(found.mean())
-    if len(found) < 2:
+    middle = float(sample.mean())
+    if len(sample) < 2:
         return middle, math.nan, math.nan
-    half = t_quantile(len(found) - 1, level) * _error(found)
+    half = t_quantile(len(sample) - 1, level) * _error(sample)
     return middle, middle - half, middle + half
 
 

@@ -114,7 +114,7 @@ class Tables(dict[str, Columns]):
     def events_of(self, *kinds: Kind) -> Array:
         """Return the indices into ``events`` of the given kinds, in journal order."""
         order, begins = self._by_kind
-        parts = [order[begins[one] : begins[one + 1]] for one in kinds]
+        parts = [order[begins[kind] : begins[kind + 1]] for kind in kinds]
         return parts[0] if len(parts) == 1 else np.sort(np.concatenate(parts))
 
     def details_of(self, *kinds: Kind) -> dict[int, dict[str, Any]]:
@@ -125,8 +125,10 @@ class Tables(dict[str, Columns]):
     @cached_property
     def left_out(self) -> dict[int, dict[int, str]]:
         """Learners that a GRACE_ENDED left out with the reasons, by event, where there are any."""
-        found = ((event, detail.get("left_out")) for event, detail in self.details_of(Kind.GRACE_ENDED).items())
-        return {event: {int(learner): str(why) for learner, why in named.items()} for event, named in found if named}
+        candidates = ((event, detail.get("left_out")) for event, detail in self.details_of(Kind.GRACE_ENDED).items())
+        return {
+            event: {int(learner): str(why) for learner, why in named.items()} for event, named in candidates if named
+        }
 
     def steps_of(self, learner: int, by: str = "start_ns") -> Array:
         """Return the rows of a learner's steps in /steps, in order of a column."""
@@ -242,8 +244,8 @@ class _Columns(Mapping[str, Array]):
 
     def __getitem__(self, name: str) -> Array:
         if name not in self._read:
-            found: Any = Details(self, self["data"].tobytes()) if name == "detail" else self._dataset[name].values
-            self._read[name] = self._words[found] if name == "reason" else found
+            values: Any = Details(self, self["data"].tobytes()) if name == "detail" else self._dataset[name].values
+            self._read[name] = self._words[values] if name == "reason" else values
         column: Array = self._read[name]
         return column
 
@@ -256,15 +258,17 @@ class _Columns(Mapping[str, Array]):
 
 def tables_of(source: Source, config: RunConfig | None = None, sizes: Sequence[int] | None = None) -> Tables:
     """Return the tables of a tape, read once; return tables unchanged, unless they are to have other attributes."""
-    found: Tables = source.wb.kept(_tables) if isinstance(source, xr.DataTree) else source
-    return found if config is None and sizes is None else Tables(found, sizes or found.sizes, config or found.config)
+    tables: Tables = source.wb.kept(_tables) if isinstance(source, xr.DataTree) else source
+    return (
+        tables if config is None and sizes is None else Tables(tables, sizes or tables.sizes, config or tables.config)
+    )
 
 
 def _tables(tree: xr.DataTree) -> Tables:
-    found = Tables({name: _Columns(tree, name) for name in GROUPS}, fragment_sizes(tree), config_of(tree))
+    tables = Tables({name: _Columns(tree, name) for name in GROUPS}, fragment_sizes(tree), config_of(tree))
     if tree.attrs.get("evaluations") or tree.attrs.get("other_yardstick"):
-        found["evals"] = _evaluations(tree, found)
-    return found
+        tables["evals"] = _evaluations(tree, tables)
+    return tables
 
 
 def _evaluations(tree: xr.DataTree, tables: Tables) -> Mapping[str, Array]:
@@ -292,8 +296,8 @@ def accuracies(evals: Mapping[str, Array], tables: Tables) -> Array:
     """Return the accuracy of evaluations (eval,) [%]; NaN for models that do not classify."""
     if "accuracy" in evals:
         return evals["accuracy"]
-    found = tables.details_of(Kind.EVALUATED)
-    return np.array([found.get(event, {}).get("accuracy", np.nan) for event in evals["event"].tolist()], float)
+    details = tables.details_of(Kind.EVALUATED)
+    return np.array([details.get(event, {}).get("accuracy", np.nan) for event in evals["event"].tolist()], float)
 
 
 def config_of(tape: xr.DataTree) -> RunConfig:
@@ -339,9 +343,11 @@ def on_one_yardstick(tapes: Sequence[xr.DataTree]) -> list[xr.DataTree]:
     own = [yardstick(tape) for tape in tapes]
     if None in own or len(set(own)) == 1:
         return list(tapes)
-    for one in dict.fromkeys(own):
-        if one is not None and all(one == mine or one.digest in _also(t) for mine, t in zip(own, tapes, strict=True)):
-            return [on_yardstick(tape, one) for tape in tapes]
+    for candidate in dict.fromkeys(own):
+        if candidate is not None and all(
+            candidate == mine or candidate.digest in _also(t) for mine, t in zip(own, tapes, strict=True)
+        ):
+            return [on_yardstick(tape, candidate) for tape in tapes]
     return list(tapes)
 
 
@@ -356,14 +362,14 @@ def tables_of_records(records: Sequence[Record], config: RunConfig | None = None
     laid = Laid()
     laid.enter(JournalContents({}, list(records), [], [], 0, 0))
     words = np.array([*laid.words.words, ""], object)
-    found: dict[str, Columns] = {}
+    groups: dict[str, Columns] = {}
     for name in GROUPS:
         table = laid.tables[name]
         columns = {variable: table.values(variable) for variable in table.columns}
-        found[name] = columns | ({"reason": words[columns["reason"]]} if "reason" in columns else {})
-    details, data = found["details"], laid.tables["detail_bytes"].values("data").tobytes()
-    found["details"] = {"event": details["event"], "detail": Details(details, data)}  # type: ignore[dict-item]
-    return Tables(found, config=config)
+        groups[name] = columns | ({"reason": words[columns["reason"]]} if "reason" in columns else {})
+    details, data = groups["details"], laid.tables["detail_bytes"].values("data").tobytes()
+    groups["details"] = {"event": details["event"], "detail": Details(details, data)}  # type: ignore[dict-item]
+    return Tables(groups, config=config)
 
 
 ROWS = 1 << 14

@@ -65,8 +65,8 @@ def timeline(tape: xr.DataTree, name: str, time_s: Floats) -> Timeline:
 def _ranks(tape: xr.DataTree) -> Floats:
     """Return the number of events in the past of each: earlier events have fewer."""
     index = index_of(tape)
-    found = np.zeros(index.count)
+    ranks = np.zeros(index.count)
     for p, (rows, clocks) in enumerate(zip(index.rows, index.clocks, strict=True)):
         for q, seqs in enumerate(index.seqs):
-            found[rows] += np.arange(len(rows)) if p == q else np.searchsorted(seqs, clocks[q], "right")
-    return found
+            ranks[rows] += np.arange(len(rows)) if p == q else np.searchsorted(seqs, clocks[q], "right")
+    return ranks

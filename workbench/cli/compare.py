@@ -74,53 +74,56 @@ def run_compare(arguments: argparse.Namespace) -> int:
 
     from workbench.analysis.compare.comparison import compare
 
-    found = compare(*arguments.runs, axis=arguments.axis, reach=reach)
-    output.tell(arguments.json, found.to_json(), shown(found))
+    comparison = compare(*arguments.runs, axis=arguments.axis, reach=reach)
+    output.tell(arguments.json, comparison.to_json(), shown(comparison))
     return 0
 
 
-def shown(found: Comparison) -> Iterator[Any]:
+def shown(comparison: Comparison) -> Iterator[Any]:
     """Yield the comparison; runs are named by letters."""
-    letters = [chr(ord("A") + number) for number in range(len(found.labels))]
+    letters = [chr(ord("A") + number) for number in range(len(comparison.labels))]
     heads = ("", *(f">{letter}" for letter in letters))
-    yield from _runs(found, letters)
+    yield from _runs(comparison, letters)
     yield ""
-    yield from _settings(found, letters)
+    yield from _settings(comparison, letters)
     yield ""
     verdicts = {True: "equal", False: "differs", None: "unknown"}
-    rows = [(HELD[name], verdicts[row["equal"]], *map(_held, row["values"])) for name, row in found.held.items()]
+    rows = [(HELD[name], verdicts[row["equal"]], *map(_held, row["values"])) for name, row in comparison.held.items()]
     yield aligned("held equal", ("", *heads), rows)
-    yield from (Text(f"caution: {caution}", style="yellow") for caution in found.cautions)
+    yield from (Text(f"caution: {caution}", style="yellow") for caution in comparison.cautions)
     yield ""
-    yield from _divergences(found, letters)
+    yield from _divergences(comparison, letters)
     yield ""
     rows = []
-    for name, less in found.differences.items():
+    for name, less in comparison.differences.items():
         how = format_of(name)
-        first, *others = (figure_text(run[name], how) for run in found.figures)
-        told = (difference_text(value, how) for value in less[1:])
-        apart = (f"{value} ({more})" if more else value for value, more in zip(others, told, strict=True))
-        rows.append((titled(name, found.unit), first, *apart))
+        first, *others = (figure_text(run[name], how) for run in comparison.figures)
+        differences = (difference_text(value, how) for value in less[1:])
+        apart = (f"{value} ({more})" if more else value for value, more in zip(others, differences, strict=True))
+        rows.append((titled(name, comparison.unit), first, *apart))
     yield aligned("at the end (difference to A)", heads, rows)
-    yield from _yardsticks(found, letters)
-    for row in found.reached:
+    yield from _yardsticks(comparison, letters)
+    for row in comparison.reached:
         yield ""
         yield aligned(
             f"to reach {row['loss']:g} nats (from the last evaluation above it to the first that is not)",
             heads,
-            [(AXES[name], *(_bracket(name, one) for one in brackets)) for name, brackets in row["brackets"].items()],
+            [
+                (AXES[name], *(_bracket(name, bracket) for bracket in brackets))
+                for name, brackets in row["brackets"].items()
+            ],
         )
-    if any(row["n"] > 1 for row in found.groups):
+    if any(row["n"] > 1 for row in comparison.groups):
         yield ""
-        yield from _groups(found, letters)
+        yield from _groups(comparison, letters)
     yield ""
-    yield from _losses(found, letters)
+    yield from _losses(comparison, letters)
 
 
-def _runs(found: Comparison, letters: list[str]) -> Iterator[Any]:
+def _runs(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
     """Yield a line for each run, with its parent."""
-    names = dict(zip(found.labels, letters, strict=True))
-    for letter, run in zip(letters, found.runs, strict=True):
+    names = dict(zip(comparison.labels, letters, strict=True))
+    for letter, run in zip(letters, comparison.runs, strict=True):
         line = Text.assemble((f"{letter}  {run['label']}", "bold"))
         if run["parent"]:
             at = f" from event {run['branch_event']}" if run["branch_event"] is not None else ""
@@ -128,16 +131,16 @@ def _runs(found: Comparison, letters: list[str]) -> Iterator[Any]:
         yield line
 
 
-def _settings(found: Comparison, letters: list[str]) -> Iterator[Any]:
+def _settings(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
     from workbench.analysis.compare.divergence import setting_title
 
-    for number in found.unknown:
+    for number in comparison.unknown:
         yield Text(f"settings of {letters[number]} are unknown: it was imported from the logs of another trainer")
-    if found.settings:
-        rows = [(setting_title(key), *map(_setting, values)) for key, values in found.settings.items()]
+    if comparison.settings:
+        rows = [(setting_title(key), *map(_setting, values)) for key, values in comparison.settings.items()]
         yield aligned("settings that differ", ("", *letters), rows)
-    elif len(letters) - len(found.unknown) > 1:
-        yield "no setting differs" + (" among the others" if found.unknown else "")
+    elif len(letters) - len(comparison.unknown) > 1:
+        yield "no setting differs" + (" among the others" if comparison.unknown else "")
 
 
 def _setting(value: Any) -> str:
@@ -150,8 +153,10 @@ def _held(value: Any) -> str:
     return "unknown" if value is None else value[:8] if isinstance(value, str) else output.number(value)
 
 
-def _divergences(found: Comparison, letters: list[str]) -> Iterator[Any]:
-    for letter, divergence, why in zip(letters[1:], found.divergences[1:], found.incomparable[1:], strict=True):
+def _divergences(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
+    for letter, divergence, why in zip(
+        letters[1:], comparison.divergences[1:], comparison.incomparable[1:], strict=True
+    ):
         if why:
             yield Text(f"no first divergence of {letter} from A: {why}")
         elif divergence is None:
@@ -159,7 +164,7 @@ def _divergences(found: Comparison, letters: list[str]) -> Iterator[Any]:
         else:
             basis = "event by event" if divergence.basis == "programs" else "merge by merge"
             yield Text(f"first divergence of {letter} from A ({basis}): {divergence.text(('A', letter))}")
-    if any(found.divergences):
+    if any(comparison.divergences):
         yield Text("times count from the start of training", style="dim")
 
 
@@ -176,45 +181,45 @@ def _bracket(axis: str, bracket: Any) -> str:
     return units.between(bracket, "{:.2f}".format if axis == "time_s" else units.count)
 
 
-def _yardsticks(found: Comparison, letters: list[str]) -> Iterator[Any]:
+def _yardsticks(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
     """Yield the validation sets of the runs, and losses that cannot be compared."""
-    first = found.yardsticks[0]
+    first = comparison.yardsticks[0]
     yield Text(f"losses of A were measured on {units.yardstick(first)}", style="dim")
-    for letter, label, other in zip(letters[1:], found.labels[1:], found.yardsticks[1:], strict=True):
+    for letter, label, other in zip(letters[1:], comparison.labels[1:], comparison.yardsticks[1:], strict=True):
         if other is None or first is None or other["digest"] != first["digest"]:
             yield Text(f"losses of {letter} do not compare with those of A: {units.yardstick(other)}", style="bold")
             if other is not None and first is not None:
-                line = f"workbench evaluate {typed(label)} --like {typed(found.labels[0])}"
+                line = f"workbench evaluate {typed(label)} --like {typed(comparison.labels[0])}"
                 yield Text(f"to measure them on one: {line}", style="dim")
 
 
-def _groups(found: Comparison, letters: list[str]) -> Iterator[Any]:
+def _groups(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
     """Yield intervals over runs that differ only in their seed."""
-    first = found.groups[0]
-    names = ["".join(letters[i] for i in row["runs"]) for row in found.groups]
-    heads = [f">{name} (n = {row['n']})" for name, row in zip(names, found.groups, strict=True)]
+    first = comparison.groups[0]
+    names = ["".join(letters[i] for i in row["runs"]) for row in comparison.groups]
+    heads = [f">{name} (n = {row['n']})" for name, row in zip(names, comparison.groups, strict=True)]
     rows = [
-        (titled(name, found.unit), *(_cell(name, row["figures"][name], row is first) for row in found.groups))
-        for name in found.differences
+        (titled(name, comparison.unit), *(_cell(name, row["figures"][name], row is first) for row in comparison.groups))
+        for name in comparison.differences
     ]
     title = f"mean over seeds, {first['level']:.0%} t-interval [difference to {names[0]}]"
     yield aligned(title, ("", *heads), rows)
-    methods = {row["method"] for row in found.groups} - {"none"}
+    methods = {row["method"] for row in comparison.groups} - {"none"}
     if methods:
         yield Text(f"differences: {' and '.join(sorted(methods))}", style="dim")
     for runs, why in (
-        (found.copies, "bit for bit another run, counted once"),
-        (found.repeats, "settings and seed of a run before, so no further seed"),
+        (comparison.copies, "bit for bit another run, counted once"),
+        (comparison.repeats, "settings and seed of a run before, so no further seed"),
     ):
         if runs:
             yield Text(f"{why}: {', '.join(letters[i] for i in runs)}", style="dim")
 
 
-def _cell(name: str, told: dict[str, Any], first: bool) -> str:
-    if told["mean"] is None:
+def _cell(name: str, stats: dict[str, Any], first: bool) -> str:
+    if stats["mean"] is None:
         return "none"
-    text = _interval(name, told)
-    return text if first or told["difference"] is None else f"{text} [{_interval(name, told['difference'], '+')}]"
+    text = _interval(name, stats)
+    return text if first or stats["difference"] is None else f"{text} [{_interval(name, stats['difference'], '+')}]"
 
 
 def _interval(name: str, three: dict[str, Any], sign: str = "") -> str:
@@ -223,22 +228,24 @@ def _interval(name: str, three: dict[str, Any], sign: str = "") -> str:
     return middle if three["low"] is None else f"{middle} ± {figure_text(three['high'] - three['mean'], how)}"
 
 
-def _losses(found: Comparison, letters: list[str]) -> Iterator[Any]:
+def _losses(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
     """Yield the losses at common points of the axis."""
-    points = found.curves[found.axis].values
+    points = comparison.curves[comparison.axis].values
     if not len(points):
-        yield Text(f"no common part of the axis {AXES[found.axis]}: a run has no evaluation, or they do not overlap")
+        yield Text(
+            f"no common part of the axis {AXES[comparison.axis]}: a run has no evaluation, or they do not overlap"
+        )
         return
-    loss, told = found.curves["loss"].values, found.curves["told"].values
-    measured = (found.curves["least"] == found.curves["most"]).values
+    loss, decisive = comparison.curves["loss"].values, comparison.curves["told"].values
+    measured = (comparison.curves["least"] == comparison.curves["most"]).values
     rows = [
         (
-            units.count(int(points[i])) if found.axis != "time_s" else f"{points[i]:.2f}",
-            *(_loss(loss[:, i], measured[run, i], told[run, i], run) for run in range(len(letters))),
+            units.count(int(points[i])) if comparison.axis != "time_s" else f"{points[i]:.2f}",
+            *(_loss(loss[:, i], measured[run, i], decisive[run, i], run) for run in range(len(letters))),
         )
         for i in output.spread_out(len(points), POINTS_MAX)
     ]
-    heads = (f">{AXES[found.axis]}", *(f">{letter}" for letter in letters))
+    heads = (f">{AXES[comparison.axis]}", *(f">{letter}" for letter in letters))
     yield aligned("validation loss [nats] (difference to A)", heads, rows)
     if any("~" in cell for row in rows for cell in row):
         yield Text("~: between two evaluations; (~): they are too far apart to tell a difference", style="dim")
@@ -246,9 +253,9 @@ def _losses(found: Comparison, letters: list[str]) -> Iterator[Any]:
         yield f"not shown: {len(points) - len(rows):,} points between these (--json has all)"
 
 
-def _loss(loss: Any, measured: bool, told: bool, run: int) -> str:
+def _loss(loss: Any, measured: bool, decisive: bool, run: int) -> str:
     """Return a run's loss at a point, with its difference to the first run if their evaluations allow one."""
     text = f"{'' if measured else '~'}{loss[run]:.4f}"
     if not run:
         return text
-    return f"{text} ({loss[run] - loss[0]:+.4f})" if told else f"{text} (~)"
+    return f"{text} ({loss[run] - loss[0]:+.4f})" if decisive else f"{text} (~)"

@@ -273,10 +273,10 @@ def run_bench(arguments: argparse.Namespace) -> int:
         raise ConfigError(f"--seconds {arguments.seconds:g} is not possible; allowed: up to {SECONDS_MAX:g}")
     if arguments.out is not None and arguments.out.exists():
         raise ConfigError(f"--out {arguments.out} exists; allowed: a new file")
-    found = measure(options.config_of(arguments), arguments.seconds)
+    benchmark = measure(options.config_of(arguments), arguments.seconds)
     if arguments.out is not None:
-        arguments.out.write_text(json.dumps(found, indent=2) + "\n", encoding="utf-8")
-    output.tell(arguments.json, found, _speeds(found))
+        arguments.out.write_text(json.dumps(benchmark, indent=2) + "\n", encoding="utf-8")
+    output.tell(arguments.json, benchmark, _speeds(benchmark))
     return 0
 
 
@@ -330,32 +330,32 @@ def _say(what: str) -> None:
     print(f"measuring: {what}", file=sys.stderr, flush=True)
 
 
-def _speeds(found: dict[str, Any]) -> Iterator[Any]:
-    reference, merge, wire = found["reference"], found["merge"], found["wire"]
-    name = found["preset"] or "this configuration"
-    threads = "JAX's own number of" if found["threads"] is None else found["threads"]
+def _speeds(benchmark: dict[str, Any]) -> Iterator[Any]:
+    reference, merge, wire = benchmark["reference"], benchmark["merge"], benchmark["wire"]
+    name = benchmark["preset"] or "this configuration"
+    threads = "JAX's own number of" if benchmark["threads"] is None else benchmark["threads"]
     yield (
-        f"{name}: {found['parameters']:,} parameters, {found['tokens_a_step']:,} tokens a step; "
-        f"{plural(found['cores'], 'core')}, {threads} threads a learner"
+        f"{name}: {benchmark['parameters']:,} parameters, {benchmark['tokens_a_step']:,} tokens a step; "
+        f"{plural(benchmark['cores'], 'core')}, {threads} threads a learner"
     )
     rows = [
-        ("tokens/s, each", *(f"{one['tokens_per_s']:,.0f}" for one in reference)),
-        ("tokens/s, all", *(f"{one['tokens_per_s_all']:,.0f}" for one in reference)),
-        ("step, median", *(f"{one['step_s'] * 1e3:.1f} ms" for one in reference)),
-        ("step, 95th percentile", *(f"{one['step_p95_s'] * 1e3:.1f} ms" for one in reference)),
-        ("peak memory of a learner", *(f"{one['peak_bytes'] / 2**20:,.0f} MiB" for one in reference)),
+        ("tokens/s, each", *(f"{row['tokens_per_s']:,.0f}" for row in reference)),
+        ("tokens/s, all", *(f"{row['tokens_per_s_all']:,.0f}" for row in reference)),
+        ("step, median", *(f"{row['step_s'] * 1e3:.1f} ms" for row in reference)),
+        ("step, 95th percentile", *(f"{row['step_p95_s'] * 1e3:.1f} ms" for row in reference)),
+        ("peak memory of a learner", *(f"{row['peak_bytes'] / 2**20:,.0f} MiB" for row in reference)),
     ]
-    heads = ["the step alone", *(f">{plural(one['learners'], 'learner')}" for one in reference)]
+    heads = ["the step alone", *(f">{plural(row['learners'], 'learner')}" for row in reference)]
     yield output.aligned("", heads, rows)
-    rule = f"merge, {found['merge_rule']} + {found['outer']}, {plural(found['learners'], 'learner')}"
+    rule = f"merge, {benchmark['merge_rule']} + {benchmark['outer']}, {plural(benchmark['learners'], 'learner')}"
     speeds = [
-        (what, f"{one['bytes_per_s'] / 1e9:.2f} GB/s", f"{one['ratio']:.2f}")
-        for what, one in ((rule, merge), ("fragment, learner to syncer", wire))
+        (what, f"{speed['bytes_per_s'] / 1e9:.2f} GB/s", f"{speed['ratio']:.2f}")
+        for what, speed in ((rule, merge), ("fragment, learner to syncer", wire))
     ]
     yield ""
     yield output.aligned("", ["besides the step", ">speed", ">over a copy"], speeds)
-    if found["load_before"] > LOAD_MAX:
-        load = f"load {found['load_before']:.1f}"
+    if benchmark["load_before"] > LOAD_MAX:
+        load = f"load {benchmark['load_before']:.1f}"
         yield Text(f"\nother programs were running ({load}): measure again when they are not", style="yellow")
     yield "\nthroughput ratio of a run: tokens/s of one of its learners over 'tokens/s, each'"
     yield "of as many learners at once (1: nothing is lost besides the step)"

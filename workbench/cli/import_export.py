@@ -63,27 +63,31 @@ def run_import(arguments: argparse.Namespace) -> int:
     if arguments.out is None:
         raise ConfigError("--out is missing: the folder of the run, for example --out runs/imported")
     with reporting("importing") as report:
-        found = import_logs(
+        imported = import_logs(
             arguments.files,
             arguments.map,
             arguments.out,
             lambda share, what: report(int(100 * share), 100, f"% {what}"),
         )
-    data = {**found._asdict(), "path": str(found.path)}
-    output.tell(arguments.json, data, _imported(found, recognised=arguments.map is None))
+    data = {**imported._asdict(), "path": str(imported.path)}
+    output.tell(arguments.json, data, _imported(imported, recognised=arguments.map is None))
     return 0
 
 
-def _imported(found: Imported, recognised: bool) -> Iterator[Any]:
-    left_out = {"of neither": found.skipped, "cut off at the end of a file": found.torn, "damaged": found.damaged}
-    counts = [plural(len(found.replicas), "replica"), plural(found.steps, "step"), plural(found.syncs, "sync")]
-    counts += [plural(found.evaluations, "evaluation")] if found.evaluations else []
-    lines = [plural(found.lines, "line"), *(f"{number:,} {what}" for what, number in left_out.items() if number)]
-    yield f"{found.path}: {', '.join(counts)} from {', '.join(lines)}"
-    yield from (f"recognised {line}" for line in found.recognised if recognised)
-    yield from (f"note: {line}" for line in found.remarks)
-    yield Text(f"not in the log: {', '.join(found.untold)}", style="dim")
-    yield f"more: workbench inspect {typed(found.path)}"
+def _imported(imported: Imported, recognised: bool) -> Iterator[Any]:
+    left_out = {
+        "of neither": imported.skipped,
+        "cut off at the end of a file": imported.torn,
+        "damaged": imported.damaged,
+    }
+    counts = [plural(len(imported.replicas), "replica"), plural(imported.steps, "step"), plural(imported.syncs, "sync")]
+    counts += [plural(imported.evaluations, "evaluation")] if imported.evaluations else []
+    lines = [plural(imported.lines, "line"), *(f"{number:,} {what}" for what, number in left_out.items() if number)]
+    yield f"{imported.path}: {', '.join(counts)} from {', '.join(lines)}"
+    yield from (f"recognised {line}" for line in imported.recognised if recognised)
+    yield from (f"note: {line}" for line in imported.remarks)
+    yield Text(f"not in the log: {', '.join(imported.untold)}", style="dim")
+    yield f"more: workbench inspect {typed(imported.path)}"
 
 
 def _print_map(path: Path) -> None:

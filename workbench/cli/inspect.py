@@ -111,11 +111,11 @@ def run_evaluate(arguments: argparse.Namespace) -> int:
     from workbench.analysis.evaluation import evaluate, to_json
 
     with reporting("merges replayed") as report:
-        found = evaluate(arguments.run, at, reach=reach, like=arguments.like, progress=report)
-    columns = [found[name].values.tolist() for name in ("merges", "tokens_processed", "loss")]
+        curve = evaluate(arguments.run, at, reach=reach, like=arguments.like, progress=report)
+    columns = [curve[name].values.tolist() for name in ("merges", "tokens_processed", "loss")]
     rows = [(count(merges), count(tokens), f"{loss:.4f}") for merges, tokens, loss in zip(*columns, strict=True)]
     drawn = output.aligned("", (">merges", ">tokens processed", ">loss [nats]"), rows)
-    output.tell(arguments.json, to_json(found), [drawn])
+    output.tell(arguments.json, to_json(curve), [drawn])
     return 0
 
 
@@ -125,7 +125,7 @@ def merges_in(text: str | None) -> list[int]:
     >>> merges_in("0,10,20-22,-1")
     [0, 10, 20, 21, 22, -1]
     """
-    found: list[int] = []
+    merges: list[int] = []
     for part in filter(None, map(str.strip, (text or "").split(","))):
         first, dash, last = part[1:].partition("-")
         try:
@@ -134,5 +134,5 @@ def merges_in(text: str | None) -> list[int]:
             raise ConfigError(f"--at {text}: {part!r} is not a number of merges; type {EXAMPLE}") from None
         if dash and not 0 <= begin <= end <= RANGE_MAX:
             raise ConfigError(f"--at {text}: {part!r} is not a range; type {EXAMPLE}")
-        found += range(begin, end + 1)
-    return found
+        merges += range(begin, end + 1)
+    return merges

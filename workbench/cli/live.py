@@ -68,7 +68,7 @@ class Line(NamedTuple):
 
 def picture(status: Status, width: int, height: int) -> Group:
     """Return a run's status as a drawing of at most this many cells."""
-    heads = [_heading(one, width) for one in heading(status)]
+    heads = [_heading(entry, width) for entry in heading(status)]
     whole = "; ".join(LEGEND)
     legend = [_fitted(Text(part, style=DIM), width) for part in ((whole,) if len(whole) <= width else LEGEND)]
     rows = learner_lines(status, width, max(1, height - len(heads) - 3 - len(legend)))
@@ -115,11 +115,11 @@ def remedy(status: Status, most: int = 10**6) -> str:
 
     The run is named if the line then has at most ``most`` characters, else it is RUN.
     """
-    found = kept_out(status)
-    if not found:
+    quarantined = kept_out(status)
+    if not quarantined:
         return ""
     whole, short = (
-        f"workbench control {typed(name)} release L{found[0]}" for name in (status.get("run", "RUN"), "RUN")
+        f"workbench control {typed(name)} release L{quarantined[0]}" for name in (status.get("run", "RUN"), "RUN")
     )
     return whole if len(whole) <= most else short
 
@@ -134,47 +134,47 @@ def _grace(status: Status) -> str:
 def learner_lines(status: Status, width: int, most: int) -> list[Text]:
     """Return a head and at most ``most`` lines; of more learners, those that only train are left out first."""
     learners = status["learners"]
-    labels = max([len("learner"), *(len(one["label"]) for one in learners)])
+    labels = max([len("learner"), *(len(learner["label"]) for learner in learners)])
     columns = "".join(f"{name:>{cells}}" for name, cells in COLUMNS)
     head = f"{'learner':<{labels}}  {'state':<{STATE_WIDTH + 2}}{columns}"
     shown = learners
     if len(learners) > most:
-        troubled = sorted(learners, key=lambda one: (state_of(one) == "training", one["learner"]))
-        shown = sorted(troubled[: max(0, most - 1)], key=lambda one: one["learner"])
+        troubled = sorted(learners, key=lambda learner: (state_of(learner) == "training", learner["learner"]))
+        shown = sorted(troubled[: max(0, most - 1)], key=lambda learner: learner["learner"])
     lines = [_fitted(Text(head, style=DIM), width)]
-    lines += [_fitted(_learner_line(one, labels, status["elapsed_s"]), width) for one in shown]
+    lines += [_fitted(_learner_line(learner, labels, status["elapsed_s"]), width) for learner in shown]
     if len(shown) < len(learners):
         lines.append(_fitted(Text(f"not shown: {len(learners) - len(shown)} learners", style=DIM), width))
     return lines
 
 
-def _learner_line(one: Status, labels: int, now_s: float) -> Text:
-    state = state_of(one)
+def _learner_line(learner: Status, labels: int, now_s: float) -> Text:
+    state = state_of(learner)
     style = COLOURS.get(state, BAD)
-    text = Text(f"{one['label']:<{labels}}  ")
+    text = Text(f"{learner['label']:<{labels}}  ")
     text.append(f"{STATES[state]} {state:<{STATE_WIDTH}}", style=style)
-    seen = one if state in STEPPING else {"step": one.get("step")}
+    seen = learner if state in STEPPING else {"step": learner.get("step")}
     values = (
         (seen.get("step"), ",.0f"), (seen.get("loss"), ".3f"), (seen.get("behind"), ".2f"),
         (seen.get("tokens_per_s"), ",.0f"),
     )  # fmt: skip
     for (_, cells), (value, how) in zip(COLUMNS, values, strict=True):
         text.append(f"{'' if value is None else format(value, how):>{cells}}")
-    note = note_of(one, state)
+    note = note_of(learner, state)
     return text.append(f"  {note}", style=DIM) if note else text
 
 
-def note_of(one: Status, state: str) -> str:
-    starts = max(one["number"], one.get("starts", 0))
+def note_of(learner: Status, state: str) -> str:
+    starts = max(learner["number"], learner.get("starts", 0))
     if state in ("down", "failed", "ended", "removed"):
-        return one.get("how", "")
-    if one["state"] == "never seen":
+        return learner.get("how", "")
+    if learner["state"] == "never seen":
         return "never seen"
     parts = [
-        silence(one) if state == "silent" else "",
-        "flagged" if one.get("flagged") else "",
+        silence(learner) if state == "silent" else "",
+        "flagged" if learner.get("flagged") else "",
         f"start {starts}" if starts > 1 else "",
-        f"on {_short(one['where'])}" if one.get("where") else "",
+        f"on {_short(learner['where'])}" if learner.get("where") else "",
     ]
     return ", ".join(part for part in parts if part)
 
@@ -188,23 +188,28 @@ def _short(where: str) -> str:
 def failures(status: Status) -> dict[tuple[str, int], str]:
     """Return one line for each failed process with a reason, by label and start."""
     return {
-        (one["label"], one["line_of"]): f"{one['label']} failed (start {one['line_of']}): {one['line']}; {one['log']}"
-        for one in status["learners"]
-        if one.get("line") and one.get("line_of")
+        (
+            learner["label"],
+            learner["line_of"],
+        ): f"{learner['label']} failed (start {learner['line_of']}): {learner['line']}; {learner['log']}"
+        for learner in status["learners"]
+        if learner.get("line") and learner.get("line_of")
     }
 
 
 def news(status: Status) -> dict[tuple[str, int], str]:
     """Return lines to print once above the picture: failures, and planned faults and files that were skipped."""
     skipped, files = status.get("skipped", []), status.get("skipped_files")
-    told = {("skipped", len(skipped)): skipped_line(skipped)} if skipped else {}
+    skipped_news = {("skipped", len(skipped)): skipped_line(skipped)} if skipped else {}
     notes = {("files", 0): files, ("model", 0): status.get("model_note")}
-    return failures(status) | told | {key: note for key, note in notes.items() if note}
+    return failures(status) | skipped_news | {key: note for key, note in notes.items() if note}
 
 
 def line(status: Status) -> str:
     loss = status.get("val_loss")
-    states = " ".join(f"{one['label']} {state}" for one in status["learners"] if (state := state_of(one)) != "training")
+    states = " ".join(
+        f"{learner['label']} {state}" for learner in status["learners"] if (state := state_of(learner)) != "training"
+    )
     quorum = _quorum(status)
     parts = [
         f"{status['phase']}: merges {status['merges']}/{status['rounds']}",
@@ -220,13 +225,13 @@ def line(status: Status) -> str:
 
 def changes(status: Status) -> tuple[Any, ...]:
     """Return the values whose changes get a line of their own."""
-    states = tuple(state_of(one) for one in status["learners"])
+    states = tuple(state_of(learner) for learner in status["learners"])
     return status["phase"], status.get("quorum_lost"), bool(mirror_lag(status)), states
 
 
-def _heading(one: Line, width: int) -> Text:
-    text = Text(f"{one.label:<{LABEL_WIDTH}} ", style="" if one.style else DIM)
-    text.append(one.text, style=one.style or "none")
+def _heading(entry: Line, width: int) -> Text:
+    text = Text(f"{entry.label:<{LABEL_WIDTH}} ", style="" if entry.style else DIM)
+    text.append(entry.text, style=entry.style or "none")
     return _fitted(text, width)
 
 
@@ -261,15 +266,15 @@ def _redraw(run: Run) -> None:
 
 
 def _print_lines(run: Run) -> None:
-    said, seen = 0.0, None
+    printed_at, seen = 0.0, None
 
     def show(status: dict[str, Any], news: list[str]) -> None:
-        nonlocal said, seen
+        nonlocal printed_at, seen
         for text in news:
             print(text, file=sys.stderr, flush=True)
-        now, found = time.monotonic(), changes(status)
-        if now - said >= PLAIN_EVERY_S or found != seen:
-            said, seen = now, found
+        now, current = time.monotonic(), changes(status)
+        if now - printed_at >= PLAIN_EVERY_S or current != seen:
+            printed_at, seen = now, current
             print(line(status), file=sys.stderr, flush=True)
 
     _follow(run, show)
@@ -277,13 +282,13 @@ def _print_lines(run: Run) -> None:
 
 def _follow(run: Run, show: Callable[[dict[str, Any], list[str]], None]) -> None:
     """Watch a run until it is over; each piece of news is printed once."""
-    told: set[tuple[str, int]] = set()
+    printed: set[tuple[str, int]] = set()
     while run.running:
         with suppress(ConfigError):  # while the supervisor starts or ends
             status = run.status()
-            found = news(status)
-            show(status, [text for key, text in found.items() if key not in told])
-            told.update(found)
+            latest = news(status)
+            show(status, [text for key, text in latest.items() if key not in printed])
+            printed.update(latest)
         time.sleep(LOOK_EVERY_S)
 
 
@@ -354,4 +359,4 @@ def _newest_digest(folder: RunFolder) -> int:
 
     sizes = fragmentation_of_header(read_header(folder.journal), read_config(folder.path).fragments).sizes
     slots = read_slots(folder.slots, sizes)
-    return digest(np.concatenate([one.theta[int(one.header[:, VERSION].argmax())] for one in slots]))
+    return digest(np.concatenate([fragment.theta[int(fragment.header[:, VERSION].argmax())] for fragment in slots]))

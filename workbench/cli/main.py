@@ -117,8 +117,8 @@ def _dispatch(words: list[str]) -> int:
     parser.flag("--debug", "show the traceback of an error")
     with suppress(ConfigError):  # then each process compiles for itself
         keep_compiled()
-    found = parser.parse_args(words[1:])
-    return int(found.verb(found))
+    arguments = parser.parse_args(words[1:])
+    return int(arguments.verb(arguments))
 
 
 def parser_of(name: str) -> Parser:

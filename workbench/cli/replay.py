@@ -190,19 +190,19 @@ def run_audit(arguments: argparse.Namespace) -> int:
     from workbench.replay.audit import audit
 
     with reporting("merges replayed") as report:
-        found = audit(
+        audited = audit(
             options.opened(arguments.run),
             progress=report,
             trust=arguments.trust,
             data=arguments.data,
         )
     rows = [
-        ("verdict", found.verdict),
-        ("inner steps recomputed", found.steps),
-        ("of these with noted tensors", found.noted or "none (audit_every was 0)"),
-        *(("wrong", one.text()) for one in found.wrong[:WRONG_SHOWN]),
+        ("verdict", audited.verdict),
+        ("inner steps recomputed", audited.steps),
+        ("of these with noted tensors", audited.noted or "none (audit_every was 0)"),
+        *(("wrong", wrong.text()) for wrong in audited.wrong[:WRONG_SHOWN]),
     ]
-    if len(found.wrong) > WRONG_SHOWN:
-        rows.append(("", f"and {len(found.wrong) - WRONG_SHOWN} more (--json)"))
-    output.tell(arguments.json, found.to_json(), [output.pairs("audit", rows)])
-    return 1 if found.wrong else 0
+    if len(audited.wrong) > WRONG_SHOWN:
+        rows.append(("", f"and {len(audited.wrong) - WRONG_SHOWN} more (--json)"))
+    output.tell(arguments.json, audited.to_json(), [output.pairs("audit", rows)])
+    return 1 if audited.wrong else 0

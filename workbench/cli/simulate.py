@@ -65,15 +65,15 @@ def run_simulate(arguments: argparse.Namespace) -> int:
     from workbench.cluster_sim.hardware import cluster_of
 
     cluster, numbers = cluster_of(arguments.preset), numbers_of(arguments)
-    told = None
+    description = None
     if arguments.log is not None:
         from workbench.cluster_sim.failure_logs import read_failures
 
         log = read_failures(arguments.log, nodes=arguments.nodes, unit=arguments.log_unit)
-        told = _described(log)
+        description = _described(log)
         cluster = log.cluster(cluster, node_chips=arguments.node_chips)
         if not arguments.json:
-            _show_log(log, told)
+            _show_log(log, description)
     if arguments.paper:
         return _compare_published(cluster.set(**numbers), arguments)
     if arguments.numbers:
@@ -82,7 +82,7 @@ def run_simulate(arguments: argparse.Namespace) -> int:
         return _plan(cluster, numbers, arguments)
     if arguments.out is not None:
         return _write_tape(cluster, numbers, arguments)
-    return _simulate(cluster, numbers, arguments, told)
+    return _simulate(cluster, numbers, arguments, description)
 
 
 def numbers_of(arguments: argparse.Namespace) -> dict[str, Any]:
@@ -107,10 +107,10 @@ def one_or_list(name: str, text: str) -> Any:
             return whole
         apart = text.strip().replace(",", ", ")
         raise ConfigError(f"{name} = {text.strip()} may mean {whole}, or {apart}; type {whole}, or '{apart}'")
-    found = [number_in(name, part) for part in text.split(",") if part.strip()]
-    if not found:
+    numbers = [number_in(name, part) for part in text.split(",") if part.strip()]
+    if not numbers:
         raise ConfigError(f"{name} has no value; allowed: a number, or several with commas")
-    return found if len(found) > 1 else found[0]
+    return numbers if len(numbers) > 1 else numbers[0]
 
 
 def _only_one(numbers: dict[str, Any], flag: str, more: str) -> None:
@@ -133,22 +133,22 @@ def _described(log: FailureLog) -> dict[str, Any]:
         "away": log.away,
         "rows": log.counts,
         "repair": {
-            law: {"law": str(one.law), "misfit": one.misfit, "bound": one.bound, "fits": one.fits}
-            for law, one in fits.items()
+            law: {"law": str(fit.law), "misfit": fit.misfit, "bound": fit.bound, "fits": fit.fits}
+            for law, fit in fits.items()
         },
     }
 
 
-def _show_log(log: FailureLog, told: dict[str, Any]) -> None:
+def _show_log(log: FailureLog, description: dict[str, Any]) -> None:
     odd = [f"{number:,} {word(what)}" for what, number in log.counts.items() if number and what != "rows"]
     lines = [
         ("failures", f"{len(log.start_s):,} of {log.nodes:,} nodes in {log.days:.4g} days"),
-        ("rate", f"{told['per_1000_node_days']:.3g} per 1,000 days of a node"),
+        ("rate", f"{description['per_1000_node_days']:.3g} per 1,000 days of a node"),
         ("away", percent(log.away)),
     ]
-    for law, one in told["repair"].items():
-        fits = "fits" if one["fits"] else "does not fit"
-        lines.append((f"repair, {law}", f"{one['law']}; misfit {one['misfit']:.3f}, {fits} (up to {one['bound']:.3f})"))
+    for law, fit in description["repair"].items():
+        fits = "fits" if fit["fits"] else "does not fit"
+        lines.append((f"repair, {law}", f"{fit['law']}; misfit {fit['misfit']:.3f}, {fits} (up to {fit['bound']:.3f})"))
     lines.append(("rows", f"{log.counts['rows']:,}{', among them ' if odd else ''}{', '.join(odd)}"))
     output.console().print(output.pairs(log.name, lines))
     print()
@@ -171,10 +171,10 @@ def _write_tape(cluster: Cluster, numbers: dict[str, Any], arguments: argparse.N
             rules=rules, progress=lambda now: report(now.merges, rounds, remark(now)),
         )  # fmt: skip
     tape = open_tape(path)
-    found = REPORTS["overview"](tape)
+    overview_report = REPORTS["overview"](tape)
     parts = [
-        *overview.header(str(path), found["run"]),
-        output.pairs("", [*overview.vitals(found)]),
+        *overview.header(str(path), overview_report["run"]),
+        output.pairs("", [*overview.vitals(overview_report)]),
         f"\nwhat happened:    workbench inspect {typed(path)}",
         f"train under this: workbench train --under {typed(path)}",
     ]
@@ -193,37 +193,37 @@ def _simulate(
         chips = numbers.get("chips", cluster.chips)
         every = chips if isinstance(chips, list) else [chips]
         numbers["learners"] = [m for m in (1, 2, 4, 8, 16) if not any(n % m for n in every)]
-    found = simulate(
+    simulation = simulate(
         cluster.set(learners=1), method=ways if len(ways) > 1 else (ways or [""])[0], days=arguments.days,
         seeds=arguments.seeds, rounds=arguments.rounds, quorum=arguments.quorum,
         tokens=number_in("tokens", arguments.tokens) if arguments.tokens else 0.0, **numbers,
     )  # fmt: skip
-    if not int(found.seeds.sum()):
+    if not int(simulation.seeds.sum()):
         raise KeyboardInterrupt("interrupted before the first run was done")
-    rows = _cells(found)
-    output.tell(arguments.json, rows if log is None else {"log": log, "cells": rows}, _drawn(found, rows))
-    if found.attrs["interrupted"]:
-        raise KeyboardInterrupt(f"interrupted after {plural(int(found.seeds.sum()), 'run')}")
+    rows = _cells(simulation)
+    output.tell(arguments.json, rows if log is None else {"log": log, "cells": rows}, _drawn(simulation, rows))
+    if simulation.attrs["interrupted"]:
+        raise KeyboardInterrupt(f"interrupted after {plural(int(simulation.seeds.sum()), 'run')}")
     return 0
 
 
-def _cells(found: Simulation) -> list[dict[str, Any]]:
+def _cells(simulation: Simulation) -> list[dict[str, Any]]:
     """Return each combination as plain data; intervals as ``NAME_low`` and ``NAME_high``."""
-    names = list(map(str, found.data_vars))
+    names = list(map(str, simulation.data_vars))
     ends = {
-        name.replace("interval", end): found[name].sel(limit=end, drop=True)
+        name.replace("interval", end): simulation[name].sel(limit=end, drop=True)
         for name in names
         if name.endswith("_interval")
         for end in ("low", "high")
     }
-    table = found.drop_dims("limit").assign(ends)
-    dimensions = list(found.seeds.dims)
+    table = simulation.drop_dims("limit").assign(ends)
+    dimensions = list(simulation.seeds.dims)
     if not dimensions:
-        return [{str(name): one.item() for name, one in table.data_vars.items()}]
+        return [{str(name): variable.item() for name, variable in table.data_vars.items()}]
     return table.to_dataframe(dimensions).reset_index().to_dict("records")
 
 
-def _drawn(found: Simulation, rows: list[dict[str, Any]]) -> Iterator[Any]:
+def _drawn(simulation: Simulation, rows: list[dict[str, Any]]) -> Iterator[Any]:
     """Return the table, with a bar for each goodput."""
 
     def known(write: Any) -> Any:
@@ -237,17 +237,17 @@ def _drawn(found: Simulation, rows: list[dict[str, Any]]) -> Iterator[Any]:
         "cost": ("cost", count),
     }
     columns: output.Columns = [
-        *((name if name == "method" else f">{word(name)}", name, _value) for name in map(str, found.seeds.dims)),
+        *((name if name == "method" else f">{word(name)}", name, _value) for name in map(str, simulation.seeds.dims)),
         (">goodput", "goodput", known(percent)),
         ("", "goodput", lambda share: output.bar(share, BAR)),
         (">± points", "half", known("{:.1f}".format)),
         (">uptime", "uptime", known(percent)),
         (">failures/day", "failures", known(count)),
         (">Gbit/s", "bandwidth", "{:.3g}".format),
-        *((f">{head}", name, known(write)) for name, (head, write) in more.items() if name in found),
+        *((f">{head}", name, known(write)) for name, (head, write) in more.items() if name in simulation),
     ]
     halves = [{**row, "half": (row["goodput_high"] - row["goodput_low"]) * 50} for row in rows]
-    days, seeds = found.attrs["days"], max(row["seeds"] for row in rows)
+    days, seeds = simulation.attrs["days"], max(row["seeds"] for row in rows)
     title = f"goodput; {plural(seeds, 'run')} of {days:g} days"
     return output.table(title, halves, columns)
 
@@ -260,11 +260,11 @@ def _plan(cluster: Cluster, numbers: dict[str, Any], arguments: argparse.Namespa
     from workbench.cluster_sim.planning import plan
 
     _only_one(numbers, "--plan", "; type several without --plan")
-    found = plan(cluster, method=arguments.method, days=arguments.days, seeds=arguments.seeds, **numbers)
-    rows = _cells(found.curve)
+    recommendation = plan(cluster, method=arguments.method, days=arguments.days, seeds=arguments.seeds, **numbers)
+    rows = _cells(recommendation.curve)
     names = ("learners", "goodput", "single", "bandwidth_gbit_s", "worth", "sentence")
-    data = {**{name: getattr(found, name) for name in names}, "curve": rows}
-    output.tell(arguments.json, data, [*_drawn(found.curve, rows), f"\n{found.sentence}"])
+    data = {**{name: getattr(recommendation, name) for name in names}, "curve": rows}
+    output.tell(arguments.json, data, [*_drawn(recommendation.curve, rows), f"\n{recommendation.sentence}"])
     return 0
 
 
@@ -283,7 +283,7 @@ def _compare_published(cluster: Cluster, arguments: argparse.Namespace) -> int:
         lines = []
         for first in range(0, len(rows), len(published.CHIPS)):
             row = rows[first : first + len(published.CHIPS)]
-            cells = [f"{getattr(one, name):.1f} / {getattr(one, f'{name}_published')}" for one in row]
+            cells = [f"{getattr(cell, name):.1f} / {getattr(cell, f'{name}_published')}" for cell in row]
             lines.append([NAMES.get(row[0].system, f"{row[0].learners}"), *cells])
         parts += [output.aligned(f"{name} by chips, simulated / published [%]", heads, lines), ""]
     bounds = f"reproduced: at most {published.WORST_POINTS:g} and {published.RMS_POINTS:g}"
@@ -295,16 +295,17 @@ def _compare_published(cluster: Cluster, arguments: argparse.Namespace) -> int:
 
 
 def _list_numbers(cluster: Cluster, as_json: bool) -> int:
-    found = [
-        one if isinstance(one.value, int | float) else one._replace(value=str(one.value)) for one in cluster.numbers()
+    numbers = [
+        number if isinstance(number.value, int | float) else number._replace(value=str(number.value))
+        for number in cluster.numbers()
     ]
     rows = []
-    for one in found:
-        value, (low, high) = one.value, one.limits
+    for number in numbers:
+        value, (low, high) = number.value, number.limits
         amount = value if isinstance(value, str) else f"{value:,g}" if value < 1e6 else f"{value:.4g}"
         limits = f"{low:g} to {high:g}" if high < math.inf else "a law of repair times"
-        rows.append([one.name, amount, one.unit, f"{one.about} ({limits}). Source: {one.source}"])
+        rows.append([number.name, amount, number.unit, f"{number.about} ({limits}). Source: {number.source}"])
     heads = ["number", ">value", "unit", "what it is (range) and where it comes from"]
     drawn = output.aligned(f"cluster {cluster.preset}", heads, rows)
-    output.tell(as_json, [one._asdict() for one in found], [drawn])
+    output.tell(as_json, [number._asdict() for number in numbers], [drawn])
     return 0

@@ -298,7 +298,10 @@ def rounds(report: Report, width: int) -> Iterator[Any]:
     if report["quorums_again"]:
         yield Text(f"went back: {plural(report['quorums_again'], 'time')} fewer than K were left after the quorum")
     yield ""
-    rows = [(about, *(seconds(report["durations_s"][state][one]) for one in SPREAD)) for state, about in STATES.items()]
+    rows = [
+        (about, *(seconds(report["durations_s"][state][statistic]) for statistic in SPREAD))
+        for state, about in STATES.items()
+    ]
     yield aligned("time of a merged round", ("", ">median", ">p95", ">max"), rows)
     yield ""
     columns: Columns = (
@@ -413,14 +416,14 @@ def _points(course: Report, unit: str) -> Iterator[Any]:
         yield f"not shown: {every - len(rows):,} evaluations between these (--rows 0 or --json has all)"
 
 
-def _reached(found: list[Report]) -> Any:
+def _reached(reaches: list[Report]) -> Any:
     """Return the cost of first reaching each loss."""
     formats = {"merges": count, "tokens_processed": count, "tokens": count, "time_s": seconds}
     rows = [
         (f"{row['loss']:g}", *(units.between(row["brackets"][name], write) for name, write in formats.items()))
         if row["merges"] is not None
         else (f"{row['loss']:g}", "not reached", "", "", "")
-        for row in found
+        for row in reaches
     ]
     title = "to reach a loss for the first time (from the last evaluation above it to the first that is not)"
     return aligned(title, (">loss", ">merges", ">tokens processed", ">tokens merged", ">time"), rows)

@@ -103,13 +103,13 @@ def run_train(arguments: argparse.Namespace) -> int:
 def _tell_keys(arguments: argparse.Namespace, config: RunConfig) -> int:
     """Print each key with its value, its allowed values and the origin of a changed value, as TOML or JSON."""
     sets = [f"preset={arguments.preset}"] if arguments.preset else []
-    found = origins(arguments.config, [*sets, *options.sets_of(arguments)])
+    sources = origins(arguments.config, [*sets, *options.sets_of(arguments)])
     if arguments.json:
         output.print_json(
             {
                 key: {
                     "value": value,
-                    "from": found.get(key, "default"),
+                    "from": sources.get(key, "default"),
                     "allowed": allowed(key),
                     "help": SETTINGS[key].help,
                     "live": SETTINGS[key].live,
@@ -125,7 +125,7 @@ def _tell_keys(arguments: argparse.Namespace, config: RunConfig) -> int:
             group = f"{line.strip('[]')}."
         name, is_value, _ = line.partition(" = ")
         key = group + name
-        origin = f"; from {found[key]}" if key in found else ""
+        origin = f"; from {sources[key]}" if key in sources else ""
         print(f"{line:<{KEY_WIDTH}} # {allowed(key)}{origin}" if is_value else line)
     return 0
 
@@ -185,14 +185,14 @@ def tell(out: Path, code: int, more: dict[str, Any], as_json: bool, strict: bool
     from workbench.tape import open_tape
 
     tape = open_tape(out)
-    found = {**summary(tape), **more, "tape": str(out)}
+    results = {**summary(tape), **more, "tape": str(out)}
     gone = dropouts(tables_of(tape), config_of(tape).learners) if strict else []
     if strict:
-        found["dropped_out"] = gone
-    output.tell(as_json, found, shown(tape, found))
+        results["dropped_out"] = gone
+    output.tell(as_json, results, shown(tape, results))
     if gone:
         print(f"workbench: {dropouts_text(gone)}", file=sys.stderr)
-    return code or (0 if is_balanced(found) and not gone else 1)
+    return code or (0 if is_balanced(results) and not gone else 1)
 
 
 def _virtual(config: RunConfig, out: Path, faults: FaultPlan) -> tuple[int, dict[str, Any]]:
@@ -247,15 +247,15 @@ def remark(now: Progress) -> str:
     return ", ".join(parts)
 
 
-def shown(tape: xr.DataTree, found: dict[str, Any]) -> Iterator[Any]:
+def shown(tape: xr.DataTree, results: dict[str, Any]) -> Iterator[Any]:
     """Yield the results in the words of ``workbench inspect``, and the next commands."""
     from workbench.analysis.reports import REPORTS
     from workbench.cli import overview
     from workbench.cli.tables import verdict
     from workbench.cli.units import seconds
 
-    report, path = REPORTS["overview"](tape), found["tape"]
-    more = [("wall time", seconds(found["wall_s"])), ("weights", f"hash {found['digest']}")]
+    report, path = REPORTS["overview"](tape), results["tape"]
+    more = [("wall time", seconds(results["wall_s"])), ("weights", f"hash {results['digest']}")]
     yield from overview.header(path, report["run"])
     yield output.pairs("", [*overview.vitals(report), *more])
     yield verdict(report["ledger"])
@@ -311,16 +311,16 @@ def run_resume(arguments: argparse.Namespace) -> int:
     path = Path(path)
     if arguments.data is not None:
         move_text(path, arguments.data)
-    found = resumable(path)
-    _say(rest_line(rest_for(found, faults)) if faults else "")
-    if found.header.get("clock") == "real":
+    stored = resumable(path)
+    _say(rest_line(rest_for(stored, faults)) if faults else "")
+    if stored.header.get("clock") == "real":
         code, more = see_through(resume(path, snapshot, detach=True, faults=faults, trust=trust, **settings))
     else:
         from workbench.virtual.train import resume_virtual
 
         code, more = virtual_outcome(
             path,
-            planned_merges(found.config),
+            planned_merges(stored.config),
             lambda progress: resume_virtual(path, snapshot, progress, faults, _say, trust, settings),
         )
     return tell(path, code, more, arguments.json, arguments.strict) if more else code

@@ -30,10 +30,10 @@ def unit(long: str) -> str:
     return long.replace(" per ", "/")
 
 
-def yardstick(told: Mapping[str, Any] | None) -> str:
-    if told is None:
+def yardstick(validation_set: Mapping[str, Any] | None) -> str:
+    if validation_set is None:
         return "an unknown validation set"
-    return f"{told['sequences']:,} validation sequences of {told['context']} tokens (hash {told['digest'][:8]})"
+    return f"{validation_set['sequences']:,} validation sequences of {validation_set['context']} tokens (hash {validation_set['digest'][:8]})"
 
 
 def compact(number: float) -> str:

@@ -97,7 +97,7 @@ def run_what_if(arguments: argparse.Namespace) -> int:
     if arguments.faults is not None:
         added = options.faults_in(arguments.faults, from_toml(tape.attrs["config"])).faults
     with reporting("merges") as report:
-        found = what_if(
+        answer = what_if(
             tape,
             values,
             seeds=arguments.seeds,
@@ -111,8 +111,8 @@ def run_what_if(arguments: argparse.Namespace) -> int:
             trust=arguments.trust,
             progress=report,
         )
-    output.tell(arguments.json, found.to_json(), shown(found, str(path)))
-    return 1 if found.unlike else 0
+    output.tell(arguments.json, answer.to_json(), shown(answer, str(path)))
+    return 1 if answer.unlike else 0
 
 
 def all_moved(texts: Sequence[str]) -> dict[int, float]:
@@ -135,98 +135,98 @@ def all_moved(texts: Sequence[str]) -> dict[int, float]:
     return moved
 
 
-def shown(found: WhatIf, run: str) -> Iterator[Any]:
+def shown(answer: WhatIf, run: str) -> Iterator[Any]:
     """Yield the answer: class, change and branch, then the parent's numbers beside it."""
-    yield output.pairs(f"what if: {run}", list(_facts(found)))
+    yield output.pairs(f"what if: {run}", list(_facts(answer)))
     yield Text("times count from the start of training", style="dim")
-    heads = ["", ">parent", ">what if", *([">least", ">most"] if found.seeds > 1 else [])]
-    yield output.aligned("", heads, [[titled(name), *_cells(found, name)] for name in ROWS])
-    if found.kind == "schedule" and found.calibration is None:
+    heads = ["", ">parent", ">what if", *([">least", ">most"] if answer.seeds > 1 else [])]
+    yield output.aligned("", heads, [[titled(name), *_cells(answer, name)] for name in ROWS])
+    if answer.kind == "schedule" and answer.calibration is None:
         yield Text(
             "the parent was recorded, the answer is modelled from the branch on: a part of the differences may be the "
             "timing model's; to see how much, with nothing changed:",
             style="dim",
         )
         yield f"  workbench what-if {typed(run)} --resimulate"
-    if found.learners_per_core is not None and found.kind == "schedule":
+    if answer.learners_per_core is not None and answer.kind == "schedule":
         yield Text(
-            f"learners per core: {found.learners_per_core:g}; on fewer cores than learners the speed of one depends "
+            f"learners per core: {answer.learners_per_core:g}; on fewer cores than learners the speed of one depends "
             "on the others, which durations of a tape do not show",
             style="dim",
         )
-    yield f"\nwhat happened: workbench inspect {typed(found.path)}"
-    yield f"bit for bit:   workbench replay {typed(found.path)}"
+    yield f"\nwhat happened: workbench inspect {typed(answer.path)}"
+    yield f"bit for bit:   workbench replay {typed(answer.path)}"
 
 
-def _cells(found: WhatIf, name: str) -> list[str]:
-    spread = found.interval[name] or (None, None, None)
-    values = found.parent[name], *spread[: 3 if found.seeds > 1 else 1]
+def _cells(answer: WhatIf, name: str) -> list[str]:
+    spread = answer.interval[name] or (None, None, None)
+    values = answer.parent[name], *spread[: 3 if answer.seeds > 1 else 1]
     return [figure_text(value, format_of(name)) for value in values]
 
 
-def _facts(found: WhatIf) -> Iterator[tuple[str, Any]]:
-    branched = found.branch_event is not None
+def _facts(answer: WhatIf) -> Iterator[tuple[str, Any]]:
+    branched = answer.branch_event is not None
     exact = ARITHMETIC.format(" from the branch on" if branched else "")
-    yield "class", exact if found.kind == "arithmetic" else SCHEDULE
-    changes = ", ".join(f"{key} = {value}" for key, value in found.changes.items())
-    gone, new = "; ".join(found.without), "; ".join(found.added)
+    yield "class", exact if answer.kind == "arithmetic" else SCHEDULE
+    changes = ", ".join(f"{key} = {value}" for key, value in answer.changes.items())
+    gone, new = "; ".join(answer.without), "; ".join(answer.added)
     parts = (changes, gone and f"without {gone}", new and f"with {new}")
-    since = "" if found.from_round is None else f", from round {found.from_round} on"
+    since = "" if answer.from_round is None else f", from round {answer.from_round} on"
     yield "changed", ("; ".join(part for part in parts if part) or "nothing") + since
-    if "topology" in found.changes:
+    if "topology" in answer.changes:
         yield "topology", "changes the bytes, but not the time of a transfer, which stays as recorded"
-    if again := ", ".join(_changed_again(found)):
+    if again := ", ".join(_changed_again(answer)):
         yield "changed again", f"during the run, as in the parent: {again}"
-    if found.unlike is not None:
-        every = f"all {found.shared_events:,} events came out again, bit for bit"
-        yield "the parent", f"{found.unlike:,} events came out otherwise" if found.unlike else every
-    if found.calibration is not None:
-        yield "timing model", found.calibration.text()
-        parent, *children = found.calibration.merges
+    if answer.unlike is not None:
+        every = f"all {answer.shared_events:,} events came out again, bit for bit"
+        yield "the parent", f"{answer.unlike:,} events came out otherwise" if answer.unlike else every
+    if answer.calibration is not None:
+        yield "timing model", answer.calibration.text()
+        parent, *children = answer.calibration.merges
         if any(merges != parent for merges in children):
             yield "merges", f"{', '.join(map(str, children))} against {parent}"
-    yield from _branch(found)
-    if found.asked != found.kind:
+    yield from _branch(answer)
+    if answer.asked != answer.kind:
         yield "turned", "a decision that depends on values changed the schedule at the branch"
-    if found.seeds > 1:
-        yield "seeds", found.seeds
-    elif found.seeds_asked > 1:
-        yield "seeds", f"1; nothing is drawn in this answer, so that {found.seeds_asked} seeds give the same"
-    if found.drawn:
-        yield "drawn", f"durations that the tape does not have, from others of their kind: {drawn(found)}"
+    if answer.seeds > 1:
+        yield "seeds", answer.seeds
+    elif answer.seeds_asked > 1:
+        yield "seeds", f"1; nothing is drawn in this answer, so that {answer.seeds_asked} seeds give the same"
+    if answer.drawn:
+        yield "drawn", f"durations that the tape does not have, from others of their kind: {drawn(answer)}"
 
 
-def _changed_again(found: WhatIf) -> Iterator[str]:
+def _changed_again(answer: WhatIf) -> Iterator[str]:
     """Yield the live changes of the parent that replace what was asked for."""
     from workbench.replay.what_if.recompute import WHO
 
-    made = found.tape["settings"].dataset
+    made = answer.tape["settings"].dataset
     rows = list(zip(*(made[name].values.tolist() for name in ("key", "value", "who")), strict=True))
     own = [at for at, (_, _, who) in enumerate(rows) if who == WHO]
     for key, value, _ in rows[max(own, default=-1) + 1 :]:
-        if key in found.changes:
+        if key in answer.changes:
             yield f"{key} = {json.loads(value)}"
 
 
-def _branch(found: WhatIf) -> Iterator[tuple[str, str]]:
-    if found.branch_event is None:
-        if found.kind == "schedule":
+def _branch(answer: WhatIf) -> Iterator[tuple[str, str]]:
+    if answer.branch_event is None:
+        if answer.kind == "schedule":
             yield "branch", "none: no decision comes out otherwise"
-    elif found.unheard:
+    elif answer.unheard:
         yield "branch", UNHEARD
-    elif not found.branch_event and not found.shared_events:
+    elif not answer.branch_event and not answer.shared_events:
         yield "branch", "at the start of the run: nothing is shared"
     else:
-        before = "" if found.from_round is None else f"where round {found.from_round} is about to be opened: "
-        yield "branch", before + (found.branch or f"event {found.branch_event}")
-        yield "shared", f"the first {plural(found.shared_events, 'event')} of the parent; what follows is recomputed"
+        before = "" if answer.from_round is None else f"where round {answer.from_round} is about to be opened: "
+        yield "branch", before + (answer.branch or f"event {answer.branch_event}")
+        yield "shared", f"the first {plural(answer.shared_events, 'event')} of the parent; what follows is recomputed"
 
 
-def drawn(found: WhatIf) -> str:
+def drawn(answer: WhatIf) -> str:
     """Return how many durations of each kind were missing on the tape, of those needed."""
     parts = []
     for name, kinds in DURATIONS.items():
-        missing, needed = (sum(counts.get(kind, 0) for kind in kinds) for counts in (found.drawn, found.used))
+        missing, needed = (sum(counts.get(kind, 0) for kind in kinds) for counts in (answer.drawn, answer.used))
         if missing:
             parts.append(f"{missing:,} of {needed:,} {name}")
     return ", ".join(parts)

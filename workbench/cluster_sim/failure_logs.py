@@ -99,8 +99,8 @@ def read_failures(
     if unit is not None and unit not in UNITS_S:
         raise ConfigError(f"unit = {unit!r} is unknown; allowed: {', '.join(UNITS_S)}")
     text = _text(file)
-    found = _of_jobs(file.name, _rows(text)) if is_sacct(text) else _of_table(file, text, unit)
-    return _log(file.name, _outages(found), nodes, days)
+    failures = _of_jobs(file.name, _rows(text)) if is_sacct(text) else _of_table(file, text, unit)
+    return _log(file.name, _outages(failures), nodes, days)
 
 
 class Failures(NamedTuple):
@@ -133,10 +133,10 @@ def _outages(failures: Failures) -> Failures:
     return failures._replace(node=node[kept], start_s=start[kept], end_s=end_s, counts=counts)
 
 
-def _log(name: str, found: Failures, nodes: int | None, days: float | None) -> FailureLog:
+def _log(name: str, failures: Failures, nodes: int | None, days: float | None) -> FailureLog:
     """Check the caller's numbers against the log, and let its times start at 0."""
-    start, end, seen = found.start_s, found.end_s, found.seen
-    first, last = found.covers
+    start, end, seen = failures.start_s, failures.end_s, failures.seen
+    first, last = failures.covers
     span = (last - first) / DAY_S
     if nodes is not None and nodes < seen:
         raise ConfigError(f"nodes = {nodes} are fewer than the {seen} that {name} names; allowed: from {seen}")
@@ -146,7 +146,7 @@ def _log(name: str, found: Failures, nodes: int | None, days: float | None) -> F
         raise ConfigError(f"all rows of {name} are of one moment; say what time it covers, as days=30")
     order = np.argsort(start, kind="stable")
     times = (start - first)[order], (end - first)[order]
-    return FailureLog(name, nodes or seen, days or span, *times, found.counts, found.node[order])
+    return FailureLog(name, nodes or seen, days or span, *times, failures.counts, failures.node[order])
 
 
 def _text(file: Path) -> str:
@@ -185,8 +185,8 @@ def _table(file: Path, text: str) -> pd.DataFrame:
     except TapeError as error:
         raise ConfigError(str(error)) from error
     except (ValueError, csv.Error, OSError) as error:
-        said = str(error).splitlines()[0][:120] if str(error) else type(error).__name__
-        raise ConfigError(f"{file.name} cannot be read as a table: {said}") from error
+        reason = str(error).splitlines()[0][:120] if str(error) else type(error).__name__
+        raise ConfigError(f"{file.name} cannot be read as a table: {reason}") from error
     if not len(table):
         raise ConfigError(f"{file.name} is empty; expected: a row for each failure")
     return table
@@ -204,16 +204,18 @@ def _of_table(file: Path, text: str, unit: str | None) -> Failures:
 
     table = _table(file, text)
     columns = {plain(name): name for name in table.columns}
-    found = {what: next((columns[name] for name in names if name in columns), None) for what, names in COLUMNS.items()}
-    if found["node"] is None or not ((found["time"] and found["event"]) or found["start"]):
+    column_of = {
+        what: next((columns[name] for name in names if name in columns), None) for what, names in COLUMNS.items()
+    }
+    if column_of["node"] is None or not ((column_of["time"] and column_of["event"]) or column_of["start"]):
         raise ConfigError(
             f"{file.name} has the columns {', '.join(map(str, table.columns[:12]))}; "
             "expected: node, time and event (down, up), or node, start and end, in the first line"
         )
-    state = columns.get("state") or columns.get("status") or found["event"]
+    state = columns.get("state") or columns.get("status") or column_of["event"]
     states = table[state].map(_state) if state else pd.Series("", table.index)
-    if found["start"] and _lists_jobs(columns, set(states)):
-        names = {found["node"]: "nodelist", found["start"]: "start", found["end"]: "end", state: "state"}
+    if column_of["start"] and _lists_jobs(columns, set(states)):
+        names = {column_of["node"]: "nodelist", column_of["start"]: "start", column_of["end"]: "end", state: "state"}
         jobs = (
             table.astype(object)
             .fillna("")
@@ -221,14 +223,14 @@ def _of_table(file: Path, text: str, unit: str | None) -> Failures:
             .rename(columns=lambda c: names.get(c, plain(c).replace("_", "")))
         )
         return _of_jobs(file.name, jobs.to_dict("records"), unit)
-    table = table[table[found["node"]].notna()]  # a line of blanks names none
+    table = table[table[column_of["node"]].notna()]  # a line of blanks names none
     if unit is None and set(columns) >= IN_DAYS:
         unit = "d"
-    nodes, repeated = table[found["node"]].astype(str).to_numpy(), table.astype(str).duplicated().to_numpy()
+    nodes, repeated = table[column_of["node"]].astype(str).to_numpy(), table.astype(str).duplicated().to_numpy()
     counts = NONE | {"rows": len(table), "repeated": int(repeated.sum())}
-    if found["start"] is not None:
-        times = start = seconds(file.name, table[found["start"]], unit)
-        end = seconds(file.name, table[found["end"]], unit) if found["end"] else start + durations(table)
+    if column_of["start"] is not None:
+        times = start = seconds(file.name, table[column_of["start"]], unit)
+        end = seconds(file.name, table[column_of["end"]], unit) if column_of["end"] else start + durations(table)
         if (end < start).any():
             row = np.flatnonzero(end < start)[0] + 1
             raise ConfigError(f"{file.name}: row {row} ends before it starts; expected: start, then end")
@@ -236,8 +238,8 @@ def _of_table(file: Path, text: str, unit: str | None) -> Failures:
         working = states[table.index].isin(WELL).to_numpy()
         counts["ignored"], start = int(working.sum()), np.where(working, np.nan, start)
     else:
-        times = seconds(file.name, table[found["time"]], unit)
-        start, end = _matched(file.name, table[found["event"]], nodes, np.where(repeated, np.nan, times), counts)
+        times = seconds(file.name, table[column_of["time"]], unit)
+        start, end = _matched(file.name, table[column_of["event"]], nodes, np.where(repeated, np.nan, times), counts)
     kept = np.isfinite(start) & ~repeated
     if not kept.any():
         raise ConfigError(f"{file.name} holds no failure; its {len(table):,} rows are of other events")
@@ -341,7 +343,7 @@ def _rows(text: str) -> list[dict[str, str]]:
     """Return the cells of a table from SLURM by column."""
     lines = [line for line in text.splitlines() if line.strip()]
     if _is_fixed_width(text):
-        spans = [found.span() for found in re.finditer("-+", "".join(lines[1:2]))]
+        spans = [match.span() for match in re.finditer("-+", "".join(lines[1:2]))]
         header, *rows = ([line[first:last].strip() for first, last in spans] for line in [lines[0], *lines[2:]])
     else:
         header, *rows = (line.split("|") for line in lines)
@@ -370,17 +372,17 @@ def _of_jobs(name: str, rows: list[dict[str, str]], unit: str | None = None) -> 
     def back(node: str, after_s: float) -> float:
         return next((start_s for start_s in starts[node] if start_s >= after_s), math.inf)
 
-    found = []
+    outages = []
     for job, of_job, end_s in zip(jobs, nodes, end.tolist(), strict=True):
         if job["state"].upper().split(" ")[0].rstrip("+") in FAILED and of_job and math.isfinite(end_s):
             unnamed = job.get("failednode", "").strip() not in of_job
             guessed = unnamed and len(of_job) > 1
             node = max(of_job, key=lambda node: back(node, end_s)) if unnamed else job["failednode"].strip()
-            found.append((node, end_s, back(node, end_s), guessed))
-    if not found:
+            outages.append((node, end_s, back(node, end_s), guessed))
+    if not outages:
         raise ConfigError(f"{name} lists {len(jobs):,} jobs, and none that a failed node ended (state NODE_FAIL)")
-    node_of, start_s, until_s, guesses = map(np.array, zip(*found, strict=True))
-    counts = {"ignored": len(jobs) - len(found), "guessed": int(guesses.sum()), "rows": len(jobs)}
+    node_of, start_s, until_s, guesses = map(np.array, zip(*outages, strict=True))
+    counts = {"ignored": len(jobs) - len(outages), "guessed": int(guesses.sum()), "rows": len(jobs)}
     covers = float(start.min()), float(np.nanmax([start, end]))
     return Failures(node_of, start_s, until_s, len(starts), NONE | counts, covers)
 
@@ -412,13 +414,13 @@ def nodes_of(text: str, where: str = "the list") -> tuple[str, ...]:
 
 def _numbers(text: str, where: str) -> list[str]:
     """Return the numbers of a range, as wide as its first."""
-    found: list[str] = []
+    numbers: list[str] = []
     for part in text.split(","):
         first, _, last = part.partition("-")
         if not first.isdecimal() or not (last or first).isdecimal() or int(last or first) - int(first) > NODES_MAX:
             raise ConfigError(f"{where}: [{text[:40]}] is not a range of nodes; expected as in node[01-04]")
-        found += [f"{number:0{len(first)}d}" for number in range(int(first), int(last or first) + 1)]
-    return found
+        numbers += [f"{number:0{len(first)}d}" for number in range(int(first), int(last or first) + 1)]
+    return numbers
 
 
 UNITS_S = {unit: SECONDS[unit] for unit in ("ns", "us", "ms", "s", "min", "h", "d")}
@@ -440,15 +442,15 @@ def seconds(name: str, column: pd.Series, unit: str | None) -> Array:
     column = column.mask(column.astype(str).str.strip().str.lower().isin(UNKNOWN))
     is_date = pd.api.types.is_datetime64_any_dtype(column)
     numbers = pd.Series(np.nan, column.index) if is_date else pd.to_numeric(column, errors="coerce")
-    given, found = column.notna(), pd.Series(np.nan, column.index)
+    given, times_s = column.notna(), pd.Series(np.nan, column.index)
     if numbers.notna().any():
         if (given & numbers.isna()).any():
             raise _two_spellings(name, column, numbers.notna(), given & numbers.isna())
-        found = numbers * _unit_s(name, numbers.to_numpy(float), unit, column.name)
+        times_s = numbers * _unit_s(name, numbers.to_numpy(float), unit, column.name)
     elif given.any():
         dates = _dates(name, column[given].astype(str).str.strip())
-        found[given] = (dates - pd.Timestamp(0, tz="UTC")) / pd.Timedelta(seconds=1)
-    return found.to_numpy(float)
+        times_s[given] = (dates - pd.Timestamp(0, tz="UTC")) / pd.Timedelta(seconds=1)
+    return times_s.to_numpy(float)
 
 
 def durations(table: pd.DataFrame) -> Array:
@@ -456,9 +458,9 @@ def durations(table: pd.DataFrame) -> Array:
     import pandas as pd
 
     for column in table.columns:
-        if told := DURATION.fullmatch(plain(column)):
+        if match := DURATION.fullmatch(plain(column)):
             with suppress(ValueError):  # another word than a unit of time
-                unit_s = pd.Timedelta(1, told[1]).total_seconds()
+                unit_s = pd.Timedelta(1, match[1]).total_seconds()
                 return pd.to_numeric(table[column], errors="coerce").to_numpy(float) * unit_s
     return np.full(len(table), np.nan)
 
@@ -493,10 +495,10 @@ def _dates(name: str, texts: pd.Series) -> pd.Series:
 
 def _two_spellings(name: str, column: pd.Series, like: pd.Series, other: pd.Series) -> ConfigError:
     """Return the error of a column with times in two formats; it shows one of each."""
-    rows = [int(np.flatnonzero(one.to_numpy())[0]) for one in (like, other)]
-    said = [f"{str(column.iloc[row])[:40]!r}" for row in rows]
+    rows = [int(np.flatnonzero(mask.to_numpy())[0]) for mask in (like, other)]
+    examples = [f"{str(column.iloc[row])[:40]!r}" for row in rows]
     places = [column.index[row] + 1 for row in rows]
     return ConfigError(
-        f"{name}: times are written in two ways, {said[0]} in row {places[0]} and {said[1]} in row {places[1]}; "
+        f"{name}: times are written in two ways, {examples[0]} in row {places[0]} and {examples[1]} in row {places[1]}; "
         "allowed: one spelling in a column"
     )

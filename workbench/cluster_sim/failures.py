@@ -142,19 +142,19 @@ def _drawn(names: list[str], config: RunConfig) -> list[str]:
 
 def _away(start_s: np.ndarray, end_s: np.ndarray, ends_known: bool) -> list[tuple[float, float | None]]:
     """Return the start and length of each absence of a node [s]: infinite for good, None if unknown."""
-    found: list[tuple[float, float | None]] = []
+    absences: list[tuple[float, float | None]] = []
     until = -math.inf
     for at, (start, end) in enumerate(zip(start_s.tolist(), end_s.tolist(), strict=True)):
         if math.isinf(end) and (not ends_known or at + 1 < len(start_s)):
             if start > until:
-                found.append((start, None))
+                absences.append((start, None))
         elif start > until:
-            found.append((start, end - start))
+            absences.append((start, end - start))
             until = end
         elif end > until:
-            found[-1] = (found[-1][0], end - found[-1][0])
+            absences[-1] = (absences[-1][0], end - absences[-1][0])
             until = end
-    return found
+    return absences
 
 
 def _counted(number: int, what: str) -> str:

@@ -82,9 +82,9 @@ class Cluster:
     def __post_init__(self) -> None:
         if isinstance(self.repair, str):
             object.__setattr__(self, "repair", parse_repair(self.repair))
-        for one in dataclasses.fields(self):
-            if "low" in one.metadata:
-                object.__setattr__(self, one.name, _checked(one, getattr(self, one.name)))
+        for spec in dataclasses.fields(self):
+            if "low" in spec.metadata:
+                object.__setattr__(self, spec.name, _checked(spec, getattr(self, spec.name)))
         if self.slice_chips > self.chips:
             raise ConfigError(
                 f"chips = {self.chips:,} do not fill one slice of slice_chips = {self.slice_chips:,}; "
@@ -105,7 +105,7 @@ class Cluster:
         ConfigError
             For an unknown name or a number that is not possible.
         """
-        known = [one.name for one in dataclasses.fields(self)]
+        known = [spec.name for spec in dataclasses.fields(self)]
         for name in numbers:
             if name not in known:
                 raise ConfigError(f"a cluster has no {name!r}; allowed: {', '.join(known[:-1])}")
@@ -137,14 +137,14 @@ class Cluster:
 
     def numbers(self) -> list[Number]:
         """Return every number with its unit, range, meaning and source."""
-        said = SOURCES.get(self.preset, {})
-        found = []
-        for one in dataclasses.fields(self)[:-1]:
-            value, about = getattr(self, one.name), one.metadata
-            source = said.get(one.name, about["source"] if value == one.default else "given")
+        sources = SOURCES.get(self.preset, {})
+        numbers = []
+        for spec in dataclasses.fields(self)[:-1]:
+            value, about = getattr(self, spec.name), spec.metadata
+            source = sources.get(spec.name, about["source"] if value == spec.default else "given")
             limits = (about.get("low", 0.0), about.get("high", math.inf))
-            found.append(Number(one.name, value, about["unit"], limits, about["about"], source))
-        return found
+            numbers.append(Number(spec.name, value, about["unit"], limits, about["about"], source))
+        return numbers
 
 
 class Number(NamedTuple):
@@ -177,9 +177,9 @@ def number_in(name: str, text: str) -> float:
     return whole if abs(value - whole) <= 1e-9 * abs(value) else value
 
 
-def _checked(one: dataclasses.Field[Any], value: Any) -> float:
-    low, high, unit = one.metadata["low"], one.metadata["high"], one.metadata["unit"]
-    whole = isinstance(one.default, int)
+def _checked(spec: dataclasses.Field[Any], value: Any) -> float:
+    low, high, unit = spec.metadata["low"], spec.metadata["high"], spec.metadata["unit"]
+    whole = isinstance(spec.default, int)
     try:
         number = float(value)
     except (TypeError, ValueError):
@@ -187,7 +187,7 @@ def _checked(one: dataclasses.Field[Any], value: Any) -> float:
     if isinstance(value, bool) or not low <= number <= high or (whole and number != int(number)):
         kind = "whole numbers from " if whole else ""
         raise ConfigError(
-            f"{one.name} = {value!r} is not possible ({one.metadata['about']}); "
+            f"{spec.name} = {value!r} is not possible ({spec.metadata['about']}); "
             f"allowed: {kind}{low:,g} to {high:,g} {unit}"
         )
     return int(number) if whole else number
@@ -261,11 +261,11 @@ SOURCES = {
 """Sources of a preset's numbers, where they differ from those of the published method."""
 
 
-def cluster_of(found: Cluster | str | None) -> Cluster:
+def cluster_of(cluster: Cluster | str | None) -> Cluster:
     """Return a cluster as it is, or a preset by its name; None stands for the published one."""
-    if isinstance(found, Cluster):
-        return found
-    name = "paper" if found is None else str(found)
+    if isinstance(cluster, Cluster):
+        return cluster
+    name = "paper" if cluster is None else str(cluster)
     if name not in PRESETS:
         hint = nearest(name, PRESETS)
         raise ConfigError(f"there is no cluster {name[:80]!r}{hint}; allowed: {', '.join(PRESETS)}")

@@ -154,20 +154,20 @@ def sketch(cluster: Cluster, learners: Sequence[int], method: str = "decoupled")
     for number in learners:
         whole = cluster.set(learners=number)
         chips = whole.learner_chips
-        one = whole.set(learners=1, chips=chips, slice_chips=min(whole.slice_chips, chips))
-        days = _days(one, DAYS_MAX * number)
+        single = whole.set(learners=1, chips=chips, slice_chips=min(whole.slice_chips, chips))
+        days = _days(single, DAYS_MAX * number)
         row = [Task(whole, method, days, seed, 0, RoundRules()) for seed in range(SKETCHED)]
         for task in row:
-            life = Life(one, True, task.seed, 0, np.empty((0, 4)))
+            life = Life(single, True, task.seed, 0, np.empty((0, 4)))
             stops = life.go_on(days * DAY_S, False)
             shares = mean_shares([life])
             if method != "decoupled":
-                own = _own_share(stops, days, one.period * one.step_s, number)
+                own = _own_share(stops, days, single.period * single.step_s, number)
                 shares = {name: share * own for name, share in shares.items()} | {"sync_wait": 1.0 - own}
             done[task] = Run(whole, method, days, task.seed, shares, math.nan, 0, len(stops)), None
         tasks.append(row)
-    found = labelled({"learners": list(learners)}, tasks, done, 0.0)
-    return found.drop_vars([f"{name}{end}" for name in ("uptime", "failures") for end in ("", "_interval")])
+    simulation = labelled({"learners": list(learners)}, tasks, done, 0.0)
+    return simulation.drop_vars([f"{name}{end}" for name in ("uptime", "failures") for end in ("", "_interval")])
 
 
 def _days(cluster: Cluster, most: float) -> float:

@@ -129,11 +129,11 @@ def stalls_of(run: Run) -> tuple[Fault, ...]:
 
 
 def _measured(run: Run, config: RunConfig, world: World) -> Rounds:
-    found = tables_of_records(world.records, config)
-    told = analysis.summary(found)
-    stale = analysis.staleness(found)
+    tables = tables_of_records(world.records, config)
+    summary = analysis.summary(tables)
+    stale = analysis.staleness(tables)
     merged = stale["merge"].values >= 0
-    sizes: Any = analysis.participation(found)["contributed"].values
+    sizes: Any = analysis.participation(tables)["contributed"].values
     stepping = run.shares["goodput"] + run.shares["away"]
     whole = run.shares["goodput"] / stepping if stepping else 0.0
 
@@ -141,12 +141,12 @@ def _measured(run: Run, config: RunConfig, world: World) -> Rounds:
         return float(np.nanmean(values)) if len(values) else float("nan")
 
     return Rounds(
-        float(told["goodput"] * whole),
-        told["participation"],
+        float(summary["goodput"] * whole),
+        summary["participation"],
         mean(sizes),
         mean(stale["versions"].values[merged]),
         mean(stale["steps"].values[merged]),
-        int(told["merges"]),
+        int(summary["merges"]),
     )
 
 
@@ -242,7 +242,7 @@ def _long_enough(cluster: Cluster, method: str, steps: int, seed: int) -> tuple[
             simulate_run(cluster, method, days=days, seed=seed, events=True),
             simulate_run(single, "elastic_data_parallel", days=days, seed=seed, events=True, as_of=cluster.learners),
         )
-        if min(one.shares["goodput"] + one.shares["away"] for one in both) * longer >= ENOUGH:
+        if min(run.shares["goodput"] + run.shares["away"] for run in both) * longer >= ENOUGH:
             return both
         longer *= 2
     raise ConfigError(f"this cluster trains less than {1 / LONGEST:.1%} of the time; allowed: fewer failures")
@@ -263,7 +263,7 @@ def outages_of(run: Run) -> tuple[Fault, ...]:
 
 def _header(config: RunConfig, plan: FaultPlan, run: Run, steps: int, alone: FaultPlan) -> dict[str, Any]:
     """Return the tape's header, as far as a cluster without a model has it."""
-    numbers = {one.name: str(one.value) for one in run.cluster.numbers()}
+    numbers = {number.name: str(number.value) for number in run.cluster.numbers()}
     toml, facts = to_toml(config), facts_of(plan, config, "virtual")
     about = {
         "cluster": numbers,

@@ -54,10 +54,12 @@ def reproduce(cluster: Cluster | None = None, *, seeds: int = 3) -> list[Row]:
     """
     rows = []
     for system, learners in GOODPUT:
-        found = simulate(cluster, method=system, learners=learners, chips=list(CHIPS), days=DAYS, seeds=seeds)
-        if found.attrs["interrupted"]:
+        simulation = simulate(cluster, method=system, learners=learners, chips=list(CHIPS), days=DAYS, seeds=seeds)
+        if simulation.attrs["interrupted"]:
             break
-        numbers = 100 * np.stack([found.goodput.values, found.uptime.values, *found.goodput_interval.values.T], axis=1)
+        numbers = 100 * np.stack(
+            [simulation.goodput.values, simulation.uptime.values, *simulation.goodput_interval.values.T], axis=1
+        )
         for column, (chips, (goodput, uptime, low, high)) in enumerate(zip(CHIPS, numbers.tolist(), strict=True)):
             published = GOODPUT[system, learners][column], UPTIME[system, learners][column]
             rows.append(Row(system, learners, chips, goodput, published[0], uptime, published[1], low, high))

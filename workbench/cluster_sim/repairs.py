@@ -199,18 +199,18 @@ def _weibull(times: Array, ages: Array) -> WeibullRepair:
         return WeibullRepair(power, shape, min(factor * scale, 3e9))
 
     def cost(logs: Array) -> float:
-        one = law(logs)
-        ratio = times / one.scale_s
-        raised = ratio**one.shape
-        density = np.log(one.power * one.shape / one.scale_s) + (one.shape - 1) * np.log(ratio) - raised
-        inside = (1 - 1 / one.power) * _log_below(times, one)
-        above = np.log(np.maximum(-np.expm1(_log_below(ages, one)), 1e-300))
+        weibull = law(logs)
+        ratio = times / weibull.scale_s
+        raised = ratio**weibull.shape
+        density = np.log(weibull.power * weibull.shape / weibull.scale_s) + (weibull.shape - 1) * np.log(ratio) - raised
+        inside = (1 - 1 / weibull.power) * _log_below(times, weibull)
+        above = np.log(np.maximum(-np.expm1(_log_below(ages, weibull)), 1e-300))
         return -float((density + inside).sum() + above.sum())
 
     starts = ([0.0, 0.0, 0.0], [1.0, -1.0, -1.5], [-0.7, 0.5, 0.3])
     options = {"maxiter": 4000, "maxfev": 4000, "xatol": 1e-5, "fatol": 1e-6}
     tries = [minimize(cost, start, method="Nelder-Mead", options=options) for start in starts]
-    return law(min(tries, key=lambda one: one.fun).x)
+    return law(min(tries, key=lambda attempt: attempt.fun).x)
 
 
 def _log_below(times: Array, law: WeibullRepair) -> Array:

@@ -135,7 +135,7 @@ def simulate_run(
         stops = [np.concatenate([before, life.go_on(end, keep)]) for before, life in zip(carried, lives, strict=True)]
         if not synchronous:
             down += _all_stopped(stops, start, end)
-        carried = [one[one[:, 1] > end] for one in stops]
+        carried = [spans[spans[:, 1] > end] for spans in stops]
     shares = mean_shares(lives)
     if synchronous:
         shares, down = _in_step(cluster, lives, shares, until)
@@ -236,7 +236,7 @@ def planned_absences(cluster: Cluster, days: float, seed: int) -> list[Array]:
             phase = np.random.default_rng(sub_seed(seed, "preemption", learner)).random()
             for at in np.arange(phase * cluster.preempt_every_d * DAY_S, until, cluster.preempt_every_d * DAY_S):
                 rows[learner].append((float(at), cluster.preempt_h * 3600.0, size, 0))
-    return [np.array(sorted(one), float).reshape(-1, 4) for one in rows]
+    return [np.array(sorted(absences), float).reshape(-1, 4) for absences in rows]
 
 
 def _learners_at(site: int, cluster: Cluster) -> range:
@@ -253,8 +253,8 @@ def mean_shares(lives: list[Life]) -> dict[str, float]:
 
 def _all_stopped(stops: list[Array], start: float, end: float) -> float:
     """Return the time [s] between two times in which every learner was stopped."""
-    begins = np.concatenate([one[:, 0] for one in stops]).clip(start, end)
-    ends = np.concatenate([one[:, 1] for one in stops]).clip(start, end)
+    begins = np.concatenate([spans[:, 0] for spans in stops]).clip(start, end)
+    ends = np.concatenate([spans[:, 1] for spans in stops]).clip(start, end)
     times = np.concatenate([begins, ends])
     change = np.concatenate([np.ones(len(begins), np.int64), -np.ones(len(ends), np.int64)])
     order = np.argsort(times, kind="stable")
@@ -294,6 +294,6 @@ def _in_step(
         waits = np.stack([starts[:-1] + mine, starts[1:], np.zeros(rounds)], axis=1)
         standing.append(np.concatenate([inside + shift * [1.0, 1.0, 0.0], waits]))
     own = np.array([bound[-1] for bound in bounds]).mean()
-    found = {name: share * own / total for name, share in shares.items()}
-    found["sync_wait"] = 1.0 - own / total
-    return found, _all_stopped(standing, 0.0, total) * until / total
+    scaled = {name: share * own / total for name, share in shares.items()}
+    scaled["sync_wait"] = 1.0 - own / total
+    return scaled, _all_stopped(standing, 0.0, total) * until / total

@@ -142,8 +142,8 @@ def simulate(
     cells = _cells(base, axes, varied)
     effort = check_effort(cells, days, seeds)
     tasks = [
-        [Task(one, way, days, seed, rounds if way == "decoupled" else 0, rules) for seed in range(seeds)]
-        for one, way in cells
+        [Task(variant, way, days, seed, rounds if way == "decoupled" else 0, rules) for seed in range(seeds)]
+        for variant, way in cells
     ]
     in_turn = [task for row in zip(*tasks, strict=True) for task in row]  # an early end leaves some seeds of each
     if progress is None and effort > ANNOUNCED_S:
@@ -151,17 +151,17 @@ def simulate(
     with reporting("runs", progress, QUIET_S) as report:
         all_runs = len(set(in_turn))
         done, interrupted = on_all_cores(in_turn, _run_task, lambda count: report(count, all_runs, ""))
-    found = labelled(varied, tasks, done, tokens)
-    found.attrs |= {"days": days, "cluster": str(base), "interrupted": int(interrupted)}
-    return found
+    simulation = labelled(varied, tasks, done, tokens)
+    simulation.attrs |= {"days": days, "cluster": str(base), "interrupted": int(interrupted)}
+    return simulation
 
 
 def check_effort(cells: Sequence[tuple[Cluster, str]], days: float, seeds: int) -> float:
     """Return the estimated time of the simulation [s]; refuse more than an hour."""
-    work = sum(failures_expected(one, days) * FAILURE_S + 2e-3 for one, _ in set(cells))
+    work = sum(failures_expected(cluster, days) * FAILURE_S + 2e-3 for cluster, _ in set(cells))
     effort = work * seeds / usable_cores()
     if effort > LIMIT_S:
-        failures = sum(failures_expected(one, days) for one, _ in cells) * seeds
+        failures = sum(failures_expected(cluster, days) for cluster, _ in cells) * seeds
         raise ConfigError(
             f"{failures:.2g} failures take about {effort / 3600:.1f} h to simulate; allowed: one hour "
             f"(days = {days * LIMIT_S / effort:.2g} would do, or fewer seeds)"
@@ -211,20 +211,20 @@ def _run_task(task: Task, workers: Workers) -> tuple[Run, Rounds | None]:
 def _values(task: Task, result: tuple[Run, Rounds | None], tokens: float) -> dict[str, float]:
     """Return the variables of one run; if learners wait for rounds, the goodput is that of the state machines."""
     run, rounds = result
-    found = {**run.shares, "uptime": run.uptime, "failures": run.failures / run.days}
+    metrics = {**run.shares, "uptime": run.uptime, "failures": run.failures / run.days}
     if rounds is not None:
-        found |= {name: getattr(rounds, name) for name in ROUND_VARIABLES}
+        metrics |= {name: getattr(rounds, name) for name in ROUND_VARIABLES}
         if task.rules != RoundRules():
-            found["sync_wait"] = max(0.0, run.goodput - rounds.goodput)
-            found["goodput"] = run.goodput - found["sync_wait"]
+            metrics["sync_wait"] = max(0.0, run.goodput - rounds.goodput)
+            metrics["goodput"] = run.goodput - metrics["sync_wait"]
     if task.cluster.scavenged:
-        found["relative_time"] = run.relative_time
+        metrics["relative_time"] = run.relative_time
     if tokens:
-        useful = task.cluster.chips * task.cluster.tokens_per_chip_s * found["goodput"]
-        found["time_to_budget"] = run.relative_time * tokens / useful / DAY_S if useful else math.inf
+        useful = task.cluster.chips * task.cluster.tokens_per_chip_s * metrics["goodput"]
+        metrics["time_to_budget"] = run.relative_time * tokens / useful / DAY_S if useful else math.inf
         if task.cluster.chip_hour_price:
-            found["cost"] = found["time_to_budget"] * 24 * task.cluster.chips * task.cluster.chip_hour_price
-    return found
+            metrics["cost"] = metrics["time_to_budget"] * 24 * task.cluster.chips * task.cluster.chip_hour_price
+    return metrics
 
 
 def labelled(
@@ -234,24 +234,24 @@ def labelled(
     tokens: float,
 ) -> Simulation:
     """Return means and intervals along the varied numbers; ``tasks`` holds the seeds of each combination."""
-    rows = [[_values(task, done[task], tokens) for task in one if task in done] for one in tasks]
+    rows = [[_values(task, done[task], tokens) for task in cell_tasks if task in done] for cell_tasks in tasks]
     names = [name for name in VARIABLES if any(name in value for row in rows for value in row)]
     shape = [len(values) for values in varied.values()]
     variables: dict[str, Any] = {}
     for name in names:
         unit, about = VARIABLES[name]
-        found = np.array([mean_interval([value[name] for value in row if name in value]) for row in rows])
-        said = {"units": unit, "long_name": about}
-        variables[name] = (list(varied), found[:, 0].reshape(shape), said)
+        intervals = np.array([mean_interval([value[name] for value in row if name in value]) for row in rows])
+        attrs = {"units": unit, "long_name": about}
+        variables[name] = (list(varied), intervals[:, 0].reshape(shape), attrs)
         limits = {"units": unit, "long_name": f"95 % interval of the mean over seeds: {about}"}
-        variables[f"{name}_interval"] = ([*varied, "limit"], found[:, 1:].reshape([*shape, 2]), limits)
-    links = [bandwidth_gbit_s(one[0].cluster, one[0].method) for one in tasks]
-    said = {"units": "Gbit/s", "long_name": "bandwidth of a link between sites that leaves 95 % of the time"}
-    variables["bandwidth"] = (list(varied), np.reshape(links, shape), said)
+        variables[f"{name}_interval"] = ([*varied, "limit"], intervals[:, 1:].reshape([*shape, 2]), limits)
+    links = [bandwidth_gbit_s(cell_tasks[0].cluster, cell_tasks[0].method) for cell_tasks in tasks]
+    attrs = {"units": "Gbit/s", "long_name": "bandwidth of a link between sites that leaves 95 % of the time"}
+    variables["bandwidth"] = (list(varied), np.reshape(links, shape), attrs)
     counts = {"units": "1", "long_name": "runs that the mean is of"}
     variables["seeds"] = (list(varied), np.reshape([len(row) for row in rows], shape), counts)
     coordinates: dict[str, Any] = {"limit": ["low", "high"]}
-    units = {one.name: one.metadata.get("unit", "") for one in dataclasses.fields(Cluster)}
+    units = {spec.name: spec.metadata.get("unit", "") for spec in dataclasses.fields(Cluster)}
     for name, values in varied.items():
         labels = [str(value) for value in values] if name in ("method", "repair") else values
         coordinates[name] = (name, labels, {"units": units.get(name, "")} if units.get(name) else {})

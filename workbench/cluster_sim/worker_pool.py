@@ -49,7 +49,7 @@ class Workers:
         try:
             pickle.dump((function, arguments), process.stdin)
             process.stdin.flush()
-            found, error = pickle.load(process.stdout)
+            result, error = pickle.load(process.stdout)
         except (EOFError, BrokenPipeError, pickle.UnpicklingError) as lost:
             if self.closed:
                 raise
@@ -59,7 +59,7 @@ class Workers:
         self.idle.put(process)
         if error is not None:
             raise error
-        return found
+        return result
 
     def _start(self) -> subprocess.Popen[bytes]:
         process = subprocess.Popen(

@@ -207,8 +207,8 @@ def number_of(key: str, text: str, kind: type) -> float | int:
         try:
             return int(text)
         except ValueError:
-            found = re.fullmatch(r"(.*?)\s*([kKM]?)", text.replace(",", "") if _THOUSANDS.fullmatch(text) else text)
-            number = float(found[1] if found else text) * _FACTORS[found[2] if found else ""]
+            match = re.fullmatch(r"(.*?)\s*([kKM]?)", text.replace(",", "") if _THOUSANDS.fullmatch(text) else text)
+            number = float(match[1] if match else text) * _FACTORS[match[2] if match else ""]
             if not number.is_integer():
                 raise
             return int(number)
@@ -238,9 +238,9 @@ def seconds_of(text: str) -> float:
     >>> seconds_of("200ms"), seconds_of("1.5 h"), seconds_of("40")
     (0.2, 5400.0, 40.0)
     """
-    found = re.fullmatch(r"\s*([+-]?[\d.]+(?:[eE][+-]?\d+)?)\s*([a-zµ]*)\s*", text)
-    if found and found[2] in ("", *SECONDS):
-        return float(found[1]) * (SECONDS[found[2]] if found[2] else 1.0)
+    match = re.fullmatch(r"\s*([+-]?[\d.]+(?:[eE][+-]?\d+)?)\s*([a-zµ]*)\s*", text)
+    if match and match[2] in ("", *SECONDS):
+        return float(match[1]) * (SECONDS[match[2]] if match[2] else 1.0)
     if re.fullmatch(r"\s*\d+,\d+\s*[a-zµ]*\s*", text):
         raise ValueError(f"{text!r} has a comma; type a decimal point, as in {text.strip().replace(',', '.')}")
     raise ValueError(f"{text!r} is not a length of time; type seconds, or a unit: 200ms, 40s, 5m, 1h")

@@ -130,8 +130,8 @@ class _Capture:
             )
         text, line = _text(function)
         self._taken[name] = value
-        for used, found in _used(function, text):
-            self._add(used, found, function.__name__)
+        for used, dependency in _used(function, text):
+            self._add(used, dependency, function.__name__)
         self._add_text(name, function.__code__.co_filename, line, text)
 
     def _add_class(self, value: type) -> None:
@@ -225,10 +225,10 @@ def _lambda_node(function: FunctionType) -> ast.Lambda:
 
 def plain(function: Any) -> FunctionType:
     """Return the Python function below decorators such as ``jax.jit``."""
-    found = inspect.unwrap(function) if callable(function) else function
-    if not isinstance(found, FunctionType) or found.__name__ == "<lambda>":
+    unwrapped = inspect.unwrap(function) if callable(function) else function
+    if not isinstance(unwrapped, FunctionType) or unwrapped.__name__ == "<lambda>":
         raise ConfigError(f"{_name(function)} is {_kind(function)}; allowed: a function, written with def")
-    return found
+    return unwrapped
 
 
 def signature_of(function: Any) -> inspect.Signature:

@@ -57,8 +57,8 @@ def completed(given: Mapping[str, Any]) -> dict[str, Any]:
             "model.patch": PATCH,
             "model.classes": count_classes(path),
         }
-    found = {**more, **given}
-    patches = found.get("data.pixels", DIGITS_SIDE) // max(1, found.get("model.patch", 2))
+    values = {**more, **given}
+    patches = values.get("data.pixels", DIGITS_SIDE) // max(1, values.get("model.patch", 2))
     return {**more, "model.context": patches**2, **given}
 
 

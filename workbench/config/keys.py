@@ -69,12 +69,12 @@ def resolve_options(values: Mapping[str, Any], present: Callable[[str], str]) ->
 
 def with_options(values: Mapping[str, Any], present: Callable[[str], str]) -> dict[str, Any]:
     """Move options of parts, such as ``merge.trim``, into the value of their slot, or into its ``present`` one."""
-    found = {key: value for key, value in values.items() if not slot_of(key)}
-    for key in values.keys() - found.keys():
+    merged = {key: value for key, value in values.items() if not slot_of(key)}
+    for key in values.keys() - merged.keys():
         slot, _, option = key.rpartition(".")
-        part = registry.read_part(found.get(slot) or present(slot))
-        found[slot] = str(part.changed({option: values[key]}))
-    return found
+        part = registry.read_part(merged.get(slot) or present(slot))
+        merged[slot] = str(part.changed({option: values[key]}))
+    return merged
 
 
 def options_of(slot: str, value: str) -> dict[str, Any]:
@@ -152,10 +152,10 @@ def shown(value: Any) -> str:
 
 def span(key: str) -> str:
     """Return the range of a number, "" for other keys."""
-    one = SETTINGS.get(key)
-    if one is None or not math.isfinite(one.low):
+    setting = SETTINGS.get(key)
+    if setting is None or not math.isfinite(setting.low):
         return ""
-    return " to ".join(str(limit) if isinstance(limit, int) else f"{limit:g}" for limit in (one.low, one.high))
+    return " to ".join(str(limit) if isinstance(limit, int) else f"{limit:g}" for limit in (setting.low, setting.high))
 
 
 def allowed(key: str) -> str:
@@ -170,8 +170,8 @@ def allowed(key: str) -> str:
 
 def convert(key: str, value: Any) -> Any:
     """Return a value in the type of its key; refuse one that the key cannot have beside any others."""
-    one = setting_of(key)
-    if one is None:
+    setting = setting_of(key)
+    if setting is None:
         return value
     if isinstance(value, os.PathLike):
         value = os.fspath(value)
@@ -179,21 +179,21 @@ def convert(key: str, value: Any) -> Any:
         value = join_paths(value)
     if key == "model.frozen" and isinstance(value, list | tuple) and all(isinstance(glob, str) for glob in value):
         value = ",".join(value)
-    if one.slot and (callable(value) or isinstance(value, str | tuple)):
+    if setting.slot and (callable(value) or isinstance(value, str | tuple)):
         if key in (inner_optimizers.OPTIMIZER, inner_optimizers.SCHEDULE):
-            return inner_optimizers.complete(key, one.choices, value)
-        return registry.complete(one.slot, key, value)
-    if isinstance(value, str) and (one.kind is not str or key in CHOICES):
-        value = _read(key, one, value.strip())
-    if value is None and one.optional:
+            return inner_optimizers.complete(key, setting.choices, value)
+        return registry.complete(setting.slot, key, value)
+    if isinstance(value, str) and (setting.kind is not str or key in CHOICES):
+        value = _read(key, setting, value.strip())
+    if value is None and setting.optional:
         return None
-    if not one.several:
-        return _checked(key, one.kind, value)
+    if not setting.several:
+        return _checked(key, setting.kind, value)
     if not isinstance(value, list | tuple):
         raise ConfigError(
             f"{key} = {shown(value)} is not a list; allowed: a list of numbers", code="wrong_type", key=key
         )
-    return tuple(_checked(key, one.kind, item) for item in value)
+    return tuple(_checked(key, setting.kind, item) for item in value)
 
 
 def _checked(key: str, kind: type, value: Any) -> Any:
@@ -216,10 +216,10 @@ def _checked(key: str, kind: type, value: Any) -> Any:
 
 def parse(key: str, text: str) -> Any:
     """Return the value in a text as typed in a shell or a form; the name of a part may still be that of a file."""
-    one, text = setting_of(key), text.strip()
-    if one is None:
+    setting, text = setting_of(key), text.strip()
+    if setting is None:
         return _literal(text)
-    if one.slot:
+    if setting.slot:
         return word_of(text, CHOICES.get(key, ()))
     return convert(key, text if key in CHOICES else unquoted(text))
 
@@ -231,16 +231,16 @@ def _literal(text: str) -> Any:
     return {"true": True, "false": False}.get(text.lower(), unquoted(text))
 
 
-def _read(key: str, one: Setting, text: str) -> Any:
+def _read(key: str, setting: Setting, text: str) -> Any:
     """Return what a text stands for; a text that stands for nothing is returned as it is, for its error."""
-    if one.optional and text.lower() == "none":
+    if setting.optional and text.lower() == "none":
         return None
-    if one.several:
+    if setting.several:
         items = text.removeprefix("[").removesuffix("]").split(",")
-        return [_number(key, one.kind, item.strip()) for item in items if item.strip()]
-    if one.kind is str:
+        return [_number(key, setting.kind, item.strip()) for item in items if item.strip()]
+    if setting.kind is str:
         return word_of(text, CHOICES[key])
-    return _number(key, one.kind, text)
+    return _number(key, setting.kind, text)
 
 
 def _number(key: str, kind: type, text: str) -> Any:

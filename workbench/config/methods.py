@@ -24,7 +24,7 @@ NO_LIMIT = int(SETTINGS["rounds"].high)
 
 def parse_until(texts: Iterable[str]) -> dict[str, float]:
     """Return the budgets in texts such as ``tokens=1e6``; each has a name of `ENDS` and a number above 0."""
-    found = {}
+    budgets = {}
     for text in texts:
         name, _, number = text.partition("=")
         try:
@@ -35,8 +35,8 @@ def parse_until(texts: Iterable[str]) -> dict[str, float]:
             raise ConfigError(
                 f"--until {text!r} is not a budget; allowed: epochs=1, tokens=1e6, seconds=60 or loss=2.0, above 0"
             )
-        found[name] = value
-    return found
+        budgets[name] = value
+    return budgets
 
 
 def step_tokens(config: RunConfig) -> int:
@@ -371,10 +371,10 @@ def _defining(name: str, values: Mapping[str, Any]) -> dict[str, Any]:
 
 def resolved(row: Mapping[str, Any], values: Mapping[str, Any]) -> dict[str, Any]:
     """Return the settings of a method, with the values of other keys in place of references to them."""
-    found = {key: values[value] if isinstance(value, Same) else value for key, value in row.items()}
-    if found.get("fold") == "blend" and not values["overlap"]:
-        found["fold"] = "overwrite"  # without overlap there are no steps that a blend could keep
-    return found
+    settings = {key: values[value] if isinstance(value, Same) else value for key, value in row.items()}
+    if settings.get("fold") == "blend" and not values["overlap"]:
+        settings["fold"] = "overwrite"  # without overlap there are no steps that a blend could keep
+    return settings
 
 
 def changed(before: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:

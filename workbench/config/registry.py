@@ -71,18 +71,18 @@ class Part(NamedTuple):
 
     def changed(self, options: Mapping[str, Any]) -> Part:
         """Return the part with other options, each of the type of its present value."""
-        found = dict(self.options)
+        updated = dict(self.options)
         for name, value in options.items():
-            if name not in found:
-                there = ", ".join(found) or "none"
+            if name not in updated:
+                there = ", ".join(updated) or "none"
                 raise ConfigError(f"{self.name} has no option {name!r}; it has: {there}")
-            kind = type(found[name])
+            kind = type(updated[name])
             if (type(value) is not kind and not (kind is float and type(value) is int)) or value != value:
-                problem = f"{self.name}: {name} = {value!r:.60} is not like {found[name]!r}, its present value"
+                problem = f"{self.name}: {name} = {value!r:.60} is not like {updated[name]!r}, its present value"
                 hint = f"""; a string needs quotes, in a shell '"{value!s:.60}"'""" if kind is str else ""
                 raise ConfigError(problem + hint)
-            found[name] = kind(value)
-        return self._replace(options=found)
+            updated[name] = kind(value)
+        return self._replace(options=updated)
 
 
 @functools.lru_cache(maxsize=256)
@@ -93,8 +93,8 @@ def read_part(text: str) -> Part:
     Part(name='trimmed', options={'trim': 0.25}, digest='3f2a90bc12345678')
     """
     digest = ""
-    if found := re.search(r"@([0-9a-f]{16})$", text):
-        text, digest = text[: found.start()], found[1]
+    if match := re.search(r"@([0-9a-f]{16})$", text):
+        text, digest = text[: match.start()], match[1]
     try:
         tree: Any = ast.parse(text, mode="eval").body
         if isinstance(tree, ast.Name):
@@ -116,11 +116,11 @@ def members(folder: str) -> Mapping[str, dict[str, Any]]:
     """
     if not _place(folder).is_dir():
         return {node.name: _options(node) for node in _functions(_place(folder).with_suffix(".py"))}
-    found: dict[str, dict[str, Any]] = {}
+    options_of: dict[str, dict[str, Any]] = {}
     for path in sorted(_place(folder).glob("[a-z]*.py")):
         own = [_options(node) for node in _functions(path) if node.name == path.stem]
-        found[path.stem] = own[0] if own else {}
-    return found
+        options_of[path.stem] = own[0] if own else {}
+    return options_of
 
 
 @functools.cache
@@ -129,7 +129,7 @@ def least_quorum(name: str) -> int:
     path = _place("aggregators") / f"{name}.py"
     lines = ast.parse(path.read_text(encoding="utf-8")).body if path.exists() else []
     assigned = (line for line in lines if isinstance(line, ast.Assign))
-    return next((ast.literal_eval(one.value) for one in assigned if ast.unparse(one.targets[0]) == "QUORUM"), 1)
+    return next((ast.literal_eval(node.value) for node in assigned if ast.unparse(node.targets[0]) == "QUORUM"), 1)
 
 
 def _place(folder: str) -> Path:
@@ -217,7 +217,7 @@ def own_part(function: Any) -> Part:
     if hasattr(function, "update"):
         return rebuilt_part(function, "optimizer")
     if isinstance(function, tuple):
-        names = ", ".join(getattr(one, "__name__", "?") for one in function)
+        names = ", ".join(getattr(member, "__name__", "?") for member in function)
         return Part("own", {}, _keep(f"{capture.source_of(*function)}\n\ndef own():\n    return {names}\n"))
     source = capture.source_of(function)
     plain = inspect.unwrap(function)
@@ -268,10 +268,10 @@ def from_file(value: Any) -> Any:
     finally:
         if sys.modules.get(spec.name) is module:  # its classes are stored as text, not imported
             del sys.modules[spec.name]
-    found = getattr(module, name, None)
-    if not callable(found):
+    function = getattr(module, name, None)
+    if not callable(function):
         raise ConfigError(f"{path} has no function {name!r}")
-    return found
+    return function
 
 
 def _reach_beside(file: Path) -> None:
@@ -303,8 +303,8 @@ def own_names(text: str) -> list[str]:
 
 
 def _name(text: str, digest: str) -> str:
-    found = re.search(rf"(\w+)(\([^@\n]*\))?@{digest}", text)
-    return found[1] if found else "part"
+    match = re.search(rf"(\w+)(\([^@\n]*\))?@{digest}", text)
+    return match[1] if match else "part"
 
 
 def stored(run: Path) -> dict[str, str]:
@@ -382,8 +382,8 @@ def _execute(name: str, digest: str) -> Callable[..., Any]:
         exec(compile(source, place, "exec"), space)
     except (Exception, SystemExit) as error:
         raise ConfigError(f"{name} cannot be loaded again: {line_about(error)}") from error
-    found: Callable[..., Any] = space[name]
-    return found
+    function: Callable[..., Any] = space[name]
+    return function
 
 
 def line_about(error: BaseException) -> str:

@@ -52,9 +52,9 @@ def shared(**known: Any) -> dict[str, Any]:
     return {"shared": known}
 
 
-def declared(one: dataclasses.Field[Any], annotation: Any, of: dataclasses.Field[Any] | None = None) -> Setting:
+def declared(spec: dataclasses.Field[Any], annotation: Any, of: dataclasses.Field[Any] | None = None) -> Setting:
     """Return the declaration of a field, with its type and the attributes of its group."""
-    own: Setting = one.metadata["setting"]
+    own: Setting = spec.metadata["setting"]
     common = {} if of is None else of.metadata["shared"]
     common = {name: value for name, value in common.items() if not getattr(own, name)}
     kind, *rest = get_args(annotation) or (annotation,)

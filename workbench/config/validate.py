@@ -258,9 +258,9 @@ def _check_mesh(config: RunConfig) -> None:
     fits = {name: math.gcd(count, *divided[name].values()) for name, count in axes.items()}
     for name, count in axes.items():
         if fits[name] != count:
-            told = ", ".join(f"{key} = {size}" for key, size in divided[name].items())
+            sizes_text = ", ".join(f"{key} = {size}" for key, size in divided[name].items())
             mesh = ",".join(f"{axis}={fit}" for axis, fit in fits.items())
-            line = f"inner.mesh = {text!r}: {name}={count} does not divide {told}; try --mesh {mesh}"
+            line = f"inner.mesh = {text!r}: {name}={count} does not divide {sizes_text}; try --mesh {mesh}"
             raise _conflict("inner.mesh", line)
 
 

@@ -75,7 +75,10 @@ class LastServed:
     """
 
     def __init__(self, folders: Sequence[Path]) -> None:
-        self._kept, self._key = Kept("served.json", SERVED_MAX), os.pathsep.join(str(one.resolve()) for one in folders)
+        self._kept, self._key = (
+            Kept("served.json", SERVED_MAX),
+            os.pathsep.join(str(folder.resolve()) for folder in folders),
+        )
         last = dict(self._kept.get(self._key) or {})
         self.view, self.control, self.port = last.get("view", ""), last.get("control", ""), int(last.get("port", 0))
 

@@ -48,7 +48,7 @@ class Folders:
 
     def names(self) -> list[str]:
         """Return the names of at most `FOUND_MAX` runs, the newest first."""
-        found: dict[str, float] = {}
+        changed_at: dict[str, float] = {}
         looked = 0
         for label, root in self._roots.items():
             waiting = [(root, label, 0)]
@@ -56,10 +56,10 @@ class Folders:
                 path, name, depth = waiting.pop()
                 looked += 1
                 if _is_run(path):
-                    found[name] = changed_s(path)
+                    changed_at[name] = changed_s(path)
                 elif depth < DEPTH_MAX:
-                    waiting += [(one, f"{name}/{one.name}", depth + 1) for one in _children(path)]
-        ordered = sorted(found, key=lambda name: (-found[name], name))
+                    waiting += [(child, f"{name}/{child.name}", depth + 1) for child in _children(path)]
+        ordered = sorted(changed_at, key=lambda name: (-changed_at[name], name))
         self.left_out = max(0, len(ordered) - FOUND_MAX)
         return ordered[:FOUND_MAX]
 
@@ -109,7 +109,9 @@ def _is_run(path: Path) -> bool:
 
 def _children(path: Path) -> list[Path]:
     try:
-        return [one for one in path.iterdir() if one.is_dir() and not one.is_symlink() and one.name[:1] != "."]
+        return [
+            child for child in path.iterdir() if child.is_dir() and not child.is_symlink() and child.name[:1] != "."
+        ]
     except OSError:
         return []
 
@@ -117,9 +119,9 @@ def _children(path: Path) -> list[Path]:
 def changed_s(path: Path) -> float:
     """Return the time of a run's last write [s since the epoch]."""
     folder = RunFolder(path)
-    for one in (folder.journal, folder.tape, folder.config):
+    for file in (folder.journal, folder.tape, folder.config):
         try:
-            return one.stat().st_mtime
+            return file.stat().st_mtime
         except OSError:
             continue
     return 0.0

@@ -52,10 +52,10 @@ class Question(NamedTuple):
         return ", ".join([*changes, *(f"without {fault}" for fault in self.without)]) or "nothing changed"
 
     def arguments(self) -> list[str]:
-        found = [f"--set={key}={value}" for key, value in self.changes]
-        found += [f"--without={fault}" for fault in self.without]
-        found += [f"--from-round={self.from_round}"] if self.from_round >= 0 and self.changes else []
-        return [*found, f"--seeds={self.seeds}"]
+        flags = [f"--set={key}={value}" for key, value in self.changes]
+        flags += [f"--without={fault}" for fault in self.without]
+        flags += [f"--from-round={self.from_round}"] if self.from_round >= 0 and self.changes else []
+        return [*flags, f"--seeds={self.seeds}"]
 
 
 class Job:
@@ -77,19 +77,19 @@ class Job:
 
     def run(self) -> None:
         """Do it, and wait until it is over."""
-        self.begun, said = True, list[str]()
+        self.begun, last_lines = True, list[str]()
         try:
             with subprocess.Popen(
                 self._command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True
             ) as self._process:
                 for line in self._process.stderr or ():
-                    if found := PROGRESS.search(line):
-                        more = f", {found[3]}" if found[3] else ""
-                        self.progress = f"{int(found[1]):,} of {int(found[2]):,} merges{more}"
+                    if match := PROGRESS.search(line):
+                        more = f", {match[3]}" if match[3] else ""
+                        self.progress = f"{int(match[1]):,} of {int(match[2]):,} merges{more}"
                     else:
-                        said = [*said, line.strip()][-20:]
+                        last_lines = [*last_lines, line.strip()][-20:]
             if code := self._process.returncode:
-                self.trouble = sentence_of(said) or f"it ended with exit code {code}"
+                self.trouble = sentence_of(last_lines) or f"it ended with exit code {code}"
         except OSError as error:
             self.trouble = str(error)
         self.over = True
@@ -134,5 +134,5 @@ class Fork(Job):
 
 def sentence_of(lines: Sequence[str]) -> str:
     shown = [line for line in lines if line]
-    told = [found[1] for line in shown if (found := ERROR.match(line))]
-    return (told or shown or [""])[-1][:SAID_MAX]
+    errors = [match[1] for line in shown if (match := ERROR.match(line))]
+    return (errors or shown or [""])[-1][:SAID_MAX]

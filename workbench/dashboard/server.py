@@ -55,14 +55,14 @@ class Pages:
 
     def elsewhere(self, token: str) -> list[str]:
         """Return instructions for a browser on another machine: over SSH and through JupyterHub."""
-        found, here = [], Address().query(token)
+        lines, here = [], Address().query(token)
         if (place := os.environ.get("SSH_CONNECTION", "").split()) and is_loopback(self.address):
             tunnel = f"ssh -N -L {self.port}:localhost:{self.port} {getuser()}@{place[2]}"
-            found.append(f"on your own machine, first type: {tunnel}")
+            lines.append(f"on your own machine, first type: {tunnel}")
         if prefix := os.environ.get("JUPYTERHUB_SERVICE_PREFIX"):
             hub = hub_url() or "https://YOUR-HUB"
-            found.append(f"through JupyterHub: {hub}{prefix}proxy/{self.port}/{here}")
-        return found
+            lines.append(f"through JupyterHub: {hub}{prefix}proxy/{self.port}/{here}")
+        return lines
 
     def run(self) -> None:
         configure_process(self.site.access.hosts)
@@ -77,8 +77,8 @@ class Pages:
 
 def hub_url() -> str:
     """Return scheme and host of the JupyterHub that this process belongs to, "" if they are not known."""
-    found = urlsplit(os.environ.get("JUPYTERHUB_PUBLIC_URL") or os.environ.get("JUPYTERHUB_HOST") or "")
-    return f"{found.scheme}://{found.netloc}" if found.netloc else ""
+    url = urlsplit(os.environ.get("JUPYTERHUB_PUBLIC_URL") or os.environ.get("JUPYTERHUB_HOST") or "")
+    return f"{url.scheme}://{url.netloc}" if url.netloc else ""
 
 
 def without_leavers(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:

@@ -106,9 +106,9 @@ def show(site: Site) -> Any:
     return page
 
 
-def unread_banner(said: Sequence[str]) -> Any:
+def unread_banner(ignored: Sequence[str]) -> Any:
     """Return a banner that names the ignored values of an address."""
-    return style.banner(f"Not understood in the address, and left out: {', '.join(said)}.")
+    return style.banner(f"Not understood in the address, and left out: {', '.join(ignored)}.")
 
 
 def trouble_parts(session: Session, sentence: str, badge: str = "") -> list[Any]:
@@ -124,24 +124,26 @@ def failure_parts(session: Session, error: Exception) -> list[Any]:
 
 
 def opening(
-    session: Session, name: str, said: str, read: Callable[[], Any], made: Callable[[Any, str], list[Any]]
+    session: Session, name: str, notice: str, read: Callable[[], Any], made: Callable[[Any, str], list[Any]]
 ) -> Any:
     """Return a page that says what it waits for, until it is made from what was ``read`` and from the browser's theme,
     or an error takes its place.
     """
     browser, theme = Browser(), "light"
 
-    def heard(said: dict[str, Any]) -> None:
+    def heard(message: dict[str, Any]) -> None:
         nonlocal theme
-        theme = str(said.get("theme", theme))
+        theme = str(message.get("theme", theme))
 
     browser.heard = heard
-    whole = style.page(session.header(name, "… opening"), style.banner(said, "Long tapes take some seconds."), browser)
+    whole = style.page(
+        session.header(name, "… opening"), style.banner(notice, "Long tapes take some seconds."), browser
+    )
 
     async def fill() -> None:
         try:
-            found = await wrap_future(session.site.reading.submit(read))
-            whole[:] = made(found, theme)
+            loaded = await wrap_future(session.site.reading.submit(read))
+            whole[:] = made(loaded, theme)
         except (TapeError, ConfigError, OSError) as error:
             whole[:] = trouble_parts(session, str(error), "✕ cannot be opened")
         except Exception as error:

@@ -178,8 +178,8 @@ class Site:
 
     def all_swept(self) -> list[str]:
         parent = self.folders.new_runs
-        found = [] if parent is None else sorted(parent.glob(f"*/{SWEEP}"), key=lambda path: -path.stat().st_mtime)
-        return [path.parent.name for path in found]
+        paths = [] if parent is None else sorted(parent.glob(f"*/{SWEEP}"), key=lambda path: -path.stat().st_mtime)
+        return [path.parent.name for path in paths]
 
     def take_text(self, name: str, at: int, data: bytes) -> Path:
         """Write a part of an uploaded text; return its path. Raises ConfigError: there is no folder for it, or it is
@@ -275,8 +275,8 @@ class Site:
         self._closed.set()
         with self._lock:
             busy: list[Any] = [*self._watchers.values(), *self._forks, *self.sweeps.values(), *self.resumes.values()]
-        for one in busy:
-            one.stop()
+        for job in busy:
+            job.stop()
         for threads in vars(self).values():
             if isinstance(threads, ThreadPoolExecutor):
                 threads.shutdown(wait=False, cancel_futures=True)

@@ -92,13 +92,13 @@ def address_of(arguments: Mapping[str, Sequence[bytes | str]]) -> Address:
 
     A comparison has all the runs that it names, in order.
     """
-    found = {key: _field(key, usual, _one(arguments, key)) for key, usual in Address._field_defaults.items()}
+    fields = {key: _field(key, usual, _one(arguments, key)) for key, usual in Address._field_defaults.items()}
     runs, others = ([_text(value) for value in arguments.get(key, ())] for key in ("run", "others"))
-    if found["page"] == COMPARE:
-        found["run"], *others = [*filter(None, runs), *others] or [""]
-        if found["at"] < 0 and _one(arguments, "axis") not in AXES:
-            found["axis"] = "tokens"
-    return Address(**found | {"others": tuple(others)[: RUNS_READ_MAX - 1], "at": min(found["at"], 1000)})
+    if fields["page"] == COMPARE:
+        fields["run"], *others = [*filter(None, runs), *others] or [""]
+        if fields["at"] < 0 and _one(arguments, "axis") not in AXES:
+            fields["axis"] = "tokens"
+    return Address(**fields | {"others": tuple(others)[: RUNS_READ_MAX - 1], "at": min(fields["at"], 1000)})
 
 
 def _field(key: str, usual: Any, text: str) -> Any:
@@ -120,8 +120,8 @@ def unread(arguments: Mapping[str, Sequence[bytes | str]], read: Address) -> tup
     >>> unread({"event": ["abc"], "axis": ["rank"]}, address_of({"event": ["abc"], "axis": ["rank"]}))
     ('event = abc',)
     """
-    told = {key: _one(arguments, key) for key in Address._fields if key in arguments and key not in ("run", "others")}
-    return tuple(f"{key} = {text[:UNREAD_MAX]}" for key, text in told.items() if text != str(getattr(read, key)))
+    given = {key: _one(arguments, key) for key in Address._fields if key in arguments and key not in ("run", "others")}
+    return tuple(f"{key} = {text[:UNREAD_MAX]}" for key, text in given.items() if text != str(getattr(read, key)))
 
 
 def token_of(arguments: Mapping[str, Sequence[bytes | str]]) -> str:

@@ -43,9 +43,9 @@ def tokens_of(windows: np.ndarray, model: ModelConfig) -> np.ndarray:
     in a window of spaces, they are repeated.
     """
     texts = [row.tobytes().decode("utf-8", "ignore") for row in windows.reshape(-1, windows.shape[-1])]
-    found = tokenizer(model.pretrained).encode_batch([text[max(0, text.find(" ")) :] for text in texts])
+    encodings = tokenizer(model.pretrained).encode_batch([text[max(0, text.find(" ")) :] for text in texts])
     length = model.context + 1
-    rows = [np.resize(np.array(each.ids or [0], np.int32), max(length, len(each.ids)))[:length] for each in found]
+    rows = [np.resize(np.array(each.ids or [0], np.int32), max(length, len(each.ids)))[:length] for each in encodings]
     return np.stack(rows).reshape(*windows.shape[:-1], length)
 
 

@@ -123,8 +123,8 @@ def differences(recorded: Sequence[Mapping[str, Any]], text: Text) -> tuple[list
     """
     before = {tuple(entry.get(key) for key in _ENTRY) for entry in recorded}
     now = {tuple(entry[key] for key in _ENTRY) for entry in text.manifest}
-    one = len({row[0] for row in before}) == len({row[0] for row in now}) == 1
-    if one and {row[1:] for row in before} == {row[1:] for row in now}:
+    single_file = len({row[0] for row in before}) == len({row[0] for row in now}) == 1
+    if single_file and {row[1:] for row in before} == {row[1:] for row in now}:
         return [], []
     changed = sorted({str(row[0]) for row in before - now})
     return changed, sorted({row[0] for row in now - before} - set(changed))

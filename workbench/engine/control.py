@@ -54,17 +54,17 @@ class ControlServer:
 
     def requests(self, client: Link) -> list[dict[str, Any]]:
         """Return the requests of a client with the right token; others are disconnected."""
-        found = []
+        accepted = []
         for request in client.read():
             token = request.pop("token", "")
             if not isinstance(token, str) or not hmac.compare_digest(token.encode(), self.token.encode()):
                 client.send({"error": "the control token does not fit this run"})
                 client.close()
                 break
-            found.append(request)
+            accepted.append(request)
         if client.closed and client in self.clients:
             self.clients.remove(client)
-        return found
+        return accepted
 
     def close(self) -> None:
         for client in self.clients:
@@ -99,7 +99,7 @@ def sendable(value: Any, name: str = "request") -> Any:
     if isinstance(value, str):
         if len(value) > TEXT_MAX:
             wrong, allowed = "is too long", f"up to {TEXT_MAX} characters"
-        elif any("\ud800" <= one <= "\udfff" for one in value):
+        elif any("\ud800" <= char <= "\udfff" for char in value):
             wrong, allowed = "is not valid text", "characters that UTF-8 can encode"
         else:
             return value

@@ -489,7 +489,7 @@ class Run:
             After ``timeout_s`` seconds.
         """
         until = None if timeout_s is None else time.monotonic() + timeout_s
-        told = {""}
+        reported = {""}
         while self.running:
             merges, failed, model_note = self._progress()
             if model_note and model_note != self._printed_model_note:  # known only once the run has built the model
@@ -497,8 +497,8 @@ class Run:
                 tell([model_note])
             if rounds is not None and merges >= rounds:
                 return merges
-            if (place := failed.partition(": ")[0]) not in told:
-                told.add(place)
+            if (place := failed.partition(": ")[0]) not in reported:
+                reported.add(place)
                 tell([f"{failed}; the run goes on with the last merged weights"])
             if until is not None and time.monotonic() > until:
                 raise TimeoutError(f"{self.path} did not get there within {timeout_s:g} s; see {self.folder.logs}")
@@ -592,8 +592,8 @@ class Run:
             self.stop()
 
     def __repr__(self) -> str:
-        said = "running" if self.running else f"over: {self.outcome()[1] or 'it ended as it should'}"
-        return f"<Run {self.path}, {said}>"
+        state = "running" if self.running else f"over: {self.outcome()[1] or 'it ended as it should'}"
+        return f"<Run {self.path}, {state}>"
 
 
 def start_supervisor(folder: RunFolder, detach: bool) -> subprocess.Popen[bytes]:

@@ -116,10 +116,10 @@ def wire() -> Yardstick:
 
 def _until(ask: Callable[[], list[Any]]) -> list[Any]:
     end = time.monotonic() + ARRIVE_LIMIT_S
-    while not (found := ask()):
+    while not (messages := ask()):
         if time.monotonic() > end:
             raise TimeoutError(f"nothing came over the wire within {ARRIVE_LIMIT_S:g} s")
-    return found
+    return messages
 
 
 def _by_turns(what: Callable[[], None], moved_bytes: int) -> Yardstick:
@@ -191,7 +191,7 @@ class Reference(AbstractContextManager["Reference"]):
         return [Measured(**answer) for answer in self._answers(seconds + GRACE_S)]
 
     def _answers(self, limit_s: float) -> list[dict[str, Any]]:
-        found = []
+        answers = []
         for link, order in zip(self._links, self._orders, strict=True):
             began = time.monotonic()
             answer = link.receive(limit_s)
@@ -200,8 +200,8 @@ class Reference(AbstractContextManager["Reference"]):
                 raise ReferenceFailed(f"the step alone could not be measured: {order.label}: {why}")
             if "failed" in answer:
                 raise ConfigError(answer["failed"])
-            found.append(answer)
-        return found
+            answers.append(answer)
+        return answers
 
     def _last_line(self, order: Order) -> str:
         for path in (Path(order.log), self._log):
@@ -236,15 +236,15 @@ class Rates(NamedTuple):
 
 
 def rates_of(measured: list[Measured]) -> Rates:
-    rates = [one.tokens_per_s for one in measured]
-    steps = sorted(step for one in measured for step in one.steps_s)
+    rates = [sample.tokens_per_s for sample in measured]
+    steps = sorted(step for sample in measured for step in sample.steps_s)
     return Rates(
         len(measured),
         median(rates),
         sum(rates),
         median(steps),
         steps[min(len(steps) - 1, int(0.95 * len(steps)))],
-        max(one.peak_bytes for one in measured),
+        max(sample.peak_bytes for sample in measured),
     )
 
 
@@ -288,5 +288,5 @@ def peak_bytes(pid: int | str = "self") -> int:
         text = Path(f"/proc/{pid}/status").read_text(errors="replace")
     except OSError:  # macOS has no /proc, and counts in bytes
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss if pid == "self" else 0
-    found = [line.split()[1] for line in text.splitlines() if line.startswith("VmHWM:")]
-    return int(found[0]) * 1024 if found else 0
+    peaks_kib = [line.split()[1] for line in text.splitlines() if line.startswith("VmHWM:")]
+    return int(peaks_kib[0]) * 1024 if peaks_kib else 0

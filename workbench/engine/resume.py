@@ -59,16 +59,16 @@ def find(run: Path, wish: Wish) -> tuple[Resumable, dict[str, Any] | None]:
     This checks everything that can be known, and changes nothing in the folder. `ConfigError` says why a run cannot be
     resumed, `TapeError` that there is none, or that its journal cannot be read.
     """
-    found = resumable(run)
-    if found.header.get("clock") != "real":
+    stored = resumable(run)
+    if stored.header.get("clock") != "real":
         raise ConfigError(f"{run} is a run in virtual time; its processes are not real")
-    check_cores(found.config)
-    rest_for(found, wish.faults)
-    cut = look(found, wish.snapshot)
-    load_initial(found.folder.path, fragmentation_of_header(found.header, found.config.fragments).sizes)
-    recorded_frozen(found.folder.path, found.header)
-    check_text(found, open_text(found.config.data, found.folder.path))
-    return found, cut
+    check_cores(stored.config)
+    rest_for(stored, wish.faults)
+    cut = look(stored, wish.snapshot)
+    load_initial(stored.folder.path, fragmentation_of_header(stored.header, stored.config.fragments).sizes)
+    recorded_frozen(stored.folder.path, stored.header)
+    check_text(stored, open_text(stored.config.data, stored.folder.path))
+    return stored, cut
 
 
 def resume(
@@ -140,8 +140,8 @@ def _resume(
     if data is not None:
         move_text(run, data)
     folder = open_run_folder(run)
-    seen, (found, cut) = _state_of(folder), find(folder.path, wish)
-    admit_parts(found, trust)
+    seen, (stored, cut) = _state_of(folder), find(folder.path, wish)
+    admit_parts(stored, trust)
     try:
         alone = FileLock(folder.path / "resume.lock", f"{run} is being resumed: its folder")
     except OSError as error:
@@ -150,15 +150,15 @@ def _resume(
         if held(folder.supervisor_lock):
             raise ConfigError(f"{run} is running; stop it first (workbench stop {typed(run)})")
         if _state_of(folder) != seen:
-            found, cut = find(folder.path, wish)
-        wish = msgspec.structs.replace(wish, settings=replacements(found, cut, settings))
-        mirrored = mirrored or continued_mirror(folder, found.offset)
-        here = "" if read_listening(folder.path) else placement_line(found.config)
-        tell([passed_over(found, cut) if wish.snapshot is None else "", here])
+            stored, cut = find(folder.path, wish)
+        wish = msgspec.structs.replace(wish, settings=replacements(stored, cut, settings))
+        mirrored = mirrored or continued_mirror(folder, stored.offset)
+        here = "" if read_listening(folder.path) else placement_line(stored.config)
+        tell([passed_over(stored, cut) if wish.snapshot is None else "", here])
         if mirrored is not None and cut is not None and (listening := read_listening(folder.path)):
             # Learners that are still there hold newer weights. Another instance tells them to go back too.
             save(folder.path / LISTENING_FILE, msgspec.structs.replace(listening, instance=secrets.token_hex(4)))
-        return _begin(found, wish, detach, mirrored)
+        return _begin(stored, wish, detach, mirrored)
 
 
 def standby(
@@ -176,13 +176,13 @@ def standby(
     with restored_folder(url, out, standby=True, lease_s=lease_s, trust=trust) as (folder, mirrored):
         if data is not None:
             move_text(folder.path, data)
-        found = resumable(folder.path)
-        admit_parts(found, trust)
-        check_cores(found.config)
-        recorded_frozen(folder.path, found.header)
-        check_text(found, open_text(found.config.data, folder.path))
+        stored = resumable(folder.path)
+        admit_parts(stored, trust)
+        check_cores(stored.config)
+        recorded_frozen(folder.path, stored.header)
+        check_text(stored, open_text(stored.config.data, folder.path))
         save(folder.path / LISTENING_FILE, listening)
-        return _begin(found, Wish(), True, mirrored)
+        return _begin(stored, Wish(), True, mirrored)
 
 
 def _state_of(folder: RunFolder) -> tuple[int, int]:
@@ -193,10 +193,10 @@ def _state_of(folder: RunFolder) -> tuple[int, int]:
     return there.st_size, there.st_mtime_ns
 
 
-def _begin(found: Resumable, wish: Wish, detach: bool, mirrored: MirrorSettings | None) -> Run:
+def _begin(stored: Resumable, wish: Wish, detach: bool, mirrored: MirrorSettings | None) -> Run:
     """Write the instructions for the supervisor of a resumed run, start it, and wait until it listens."""
-    folder = RunFolder(found.folder.path.resolve())
-    tell([set_tape_aside(found), put_back(folder, found.header["config"])])
+    folder = RunFolder(stored.folder.path.resolve())
+    tell([set_tape_aside(stored), put_back(folder, stored.header["config"])])
     for left in (OUTCOME_FILE, CONTROL_FILE):
         (folder.path / left).unlink(missing_ok=True)
     save(folder.path / PLAN_FILE, NO_FAULTS)

@@ -77,11 +77,11 @@ class RuntimeFolder:
 def _is_abandoned(path: Path) -> bool:
     """Return whether a folder's owner is gone; an old folder without an owner was left while it was made."""
     try:
-        found = path.lstat()
+        info = path.lstat()
     except OSError:
         return False
-    if found.st_uid != os.getuid() or found.st_mode & 0o170077 != 0o040000:
+    if info.st_uid != os.getuid() or info.st_mode & 0o170077 != 0o040000:
         return False  # another user's, or not a folder of ours
     if (path / OWNER_FILE).exists():
         return not held(path / OWNER_FILE)
-    return time.time() - found.st_mtime > MAKING_LIMIT_S
+    return time.time() - info.st_mtime > MAKING_LIMIT_S

@@ -179,13 +179,13 @@ class Telemetry:
 
     def take(self, timeout_s: float = 0.0) -> list[Batch]:
         """Return the received batches, at most `TAKEN_MAX`, after waiting up to ``timeout_s`` seconds for the first."""
-        found: list[Batch] = []
+        batches: list[Batch] = []
         wait_ms = max(0, math.ceil(timeout_s * 1e3))
-        while len(found) < TAKEN_MAX and self._socket.poll(0 if found else wait_ms):
+        while len(batches) < TAKEN_MAX and self._socket.poll(0 if batches else wait_ms):
             batch = self._batch(self._socket.recv(zmq.NOBLOCK))
             if batch is not None:
-                found.append(batch)
-        return found
+                batches.append(batch)
+        return batches
 
     def _batch(self, data: bytes) -> Batch | None:
         try:
@@ -206,9 +206,9 @@ class Telemetry:
         """Yield batches until the run is over."""
         while True:
             going = self._running()
-            found = self.take(END_LOOK_S)
-            yield from found
-            if not (found or going):
+            batches = self.take(END_LOOK_S)
+            yield from batches
+            if not (batches or going):
                 return
 
     def __enter__(self) -> Telemetry:

@@ -140,17 +140,17 @@ def write_netcdf(tape: xr.DataTree, path: Path) -> None:
 
 
 def _plain(data: xr.Dataset) -> xr.Dataset:
-    found = data.copy(deep=False)
-    found.attrs = _attributes(found.attrs)
-    for variable in found.variables.values():
+    plain = data.copy(deep=False)
+    plain.attrs = _attributes(plain.attrs)
+    for variable in plain.variables.values():
         variable.attrs = _attributes(variable.attrs)
-    return found
+    return plain
 
 
 def _attributes(attrs: Any) -> dict[str, Any]:
     texts = sorted(str(name) for name, value in attrs.items() if not _fits(value))
-    found = {str(name): json.dumps(value) if name in texts else value for name, value in attrs.items()}
-    return {**found, "json_attributes": json.dumps(texts)} if texts else found
+    encoded = {str(name): json.dumps(value) if name in texts else value for name, value in attrs.items()}
+    return {**encoded, "json_attributes": json.dumps(texts)} if texts else encoded
 
 
 def _fits(value: Any) -> bool:

@@ -147,9 +147,11 @@ def merge_spans(tape: xr.DataTree) -> list[tuple[int, int]]:
 
 def steps(tape: xr.DataTree) -> Iterator[Event]:
     names, track = ("n", "g", "tokens", "loss", "batch", "injected_ns", "waited_ns"), _Track()
-    for process, start, end, *told in rows_of(tape["steps"].dataset, "step", ("process", "start_ns", "end_ns", *names)):
+    for process, start, end, *values in rows_of(
+        tape["steps"].dataset, "step", ("process", "start_ns", "end_ns", *names)
+    ):
         span = track.place(process, start, end, least_ns=0)
-        yield slice_of(process, STEPS, f"step {told[0]}", *span, **dict(zip(names, told, strict=True)))
+        yield slice_of(process, STEPS, f"step {values[0]}", *span, **dict(zip(names, values, strict=True)))
 
 
 def contributions(tape: xr.DataTree, merges: list[tuple[int, int]]) -> Iterator[Event]:
@@ -161,13 +163,13 @@ def contributions(tape: xr.DataTree, merges: list[tuple[int, int]]) -> Iterator[
     words, track = [*tape.attrs["words"], ""], _Track()
     rows = rows_of(tape["contributions"].dataset, "contribution", ("learner", "captured_ns", "merge", *names))
     for row, (learner, captured, merge, *values) in enumerate(rows):
-        told = dict(zip(names, values, strict=True))
-        captured, process = captured if captured >= 0 else told["arrival_ns"], process_of(learner)
+        fields = dict(zip(names, values, strict=True))
+        captured, process = captured if captured >= 0 else fields["arrival_ns"], process_of(learner)
         if captured < 0:
             continue
-        told |= {"fate": FATES[told["fate"]], "reason": words[told["reason"]]}
+        fields |= {"fate": FATES[fields["fate"]], "reason": words[fields["reason"]]}
         start, end = track.place(process, captured)
-        yield slice_of(process, CONTRIBUTIONS, f"p{told['fragment']}, {told['fate']}", start, end, **told)
+        yield slice_of(process, CONTRIBUTIONS, f"p{fields['fragment']}, {fields['fate']}", start, end, **fields)
         if merge >= 0:
             into = (SYNCER, MERGES, merges[merge][0])
             yield from arrow("contribution", 2 * row, (process, CONTRIBUTIONS, start), into)
@@ -199,29 +201,31 @@ def merge_slices(tape: xr.DataTree, merges: list[tuple[int, int]]) -> Iterator[E
     table, names = tape["merges"].dataset, ("round", "fragment", "version", "tokens", "norm", "setting")
     contributors = table["included"].values.sum(1, dtype=np.int64).tolist()
     for values, span, count in zip(rows_of(table, "merge", names), merges, contributors, strict=True):
-        told = dict(zip(names, values, strict=True))
-        name = f"merge p{told['fragment']} v{told['version']}"
-        yield slice_of(SYNCER, MERGES, name, *span, contributions=count, **told)
+        fields = dict(zip(names, values, strict=True))
+        name = f"merge p{fields['fragment']} v{fields['version']}"
+        yield slice_of(SYNCER, MERGES, name, *span, contributions=count, **fields)
 
 
 def round_slices(tape: xr.DataTree) -> Iterator[Event]:
     """Yield a slice for each round on the track of its fragment, with its states inside."""
     tables = tables_of(tape)
-    found = rounds_of(tables)
-    order = np.lexsort((found["opened_ns"], found["fragment"]))
-    found = {name: column[order] for name, column in found.items()}
-    opened, fragment = found["opened_ns"], found["fragment"]
-    waits = np.nan_to_num(np.stack([found[name] for name in DURATIONS], 1) * SECOND).round().astype(np.int64)
+    columns = rounds_of(tables)
+    order = np.lexsort((columns["opened_ns"], columns["fragment"]))
+    columns = {name: column[order] for name, column in columns.items()}
+    opened, fragment = columns["opened_ns"], columns["fragment"]
+    waits = np.nan_to_num(np.stack([columns[name] for name in DURATIONS], 1) * SECOND).round().astype(np.int64)
     given_up = tables.events_of(Kind.ROUND_SKIPPED, Kind.ROUND_ABORTED)
     times = dict(zip(*(tables["events"][name][given_up].tolist() for name in ("round", "time_ns")), strict=True))
-    ended = np.array([times.get(number, tables.span_ns[1]) for number in found["round"].tolist()], np.int64)
-    ends = np.maximum(opened + waits.sum(1), np.where(found["outcome"] == MERGED, 0, ended))
+    ended = np.array([times.get(number, tables.span_ns[1]) for number in columns["round"].tolist()], np.int64)
+    ends = np.maximum(opened + waits.sum(1), np.where(columns["outcome"] == MERGED, 0, ended))
     following = np.where(fragment[:-1] == fragment[1:], opened[1:], FOREVER)
     ends = np.minimum(ends, np.r_[following, FOREVER][: len(ends)])
     for row, (start, end, p) in enumerate(zip(opened.tolist(), ends.tolist(), fragment.tolist(), strict=True)):
-        told: dict[str, Any] = {name: int(found[name][row]) for name in ("round", "fragment", "version", "included")}
-        outcome = OUTCOMES[found["outcome"][row]]
-        yield slice_of(SYNCER, ROUNDS + p, f"round {told['round']}, {outcome}", start, end, outcome=outcome, **told)
+        fields: dict[str, Any] = {
+            name: int(columns[name][row]) for name in ("round", "fragment", "version", "included")
+        }
+        outcome = OUTCOMES[columns["outcome"][row]]
+        yield slice_of(SYNCER, ROUNDS + p, f"round {fields['round']}, {outcome}", start, end, outcome=outcome, **fields)
         for state, wait in zip(("open", *STATES), waits[row].tolist(), strict=True):
             if wait and start + wait <= end:
                 yield slice_of(SYNCER, ROUNDS + p, state, start, start + wait)
@@ -240,10 +244,12 @@ def faults(tape: xr.DataTree) -> Iterator[Event]:
 def lives(tape: xr.DataTree) -> Iterator[Event]:
     names, close = ("number", "why_ended", "host", "pid", "state_from"), tables_of(tape).span_ns[1]
     rows = rows_of(tape["incarnations"].dataset, "incarnation", ("process", "start_ns", "end_ns", *names))
-    for number, (process, start, end, *told) in enumerate(rows):
+    for number, (process, start, end, *values) in enumerate(rows):
         if start >= 0:
             until = end if end >= 0 else close
-            yield from free_slice(process, "life", number, "life", start, until, **dict(zip(names, told, strict=True)))
+            yield from free_slice(
+                process, "life", number, "life", start, until, **dict(zip(names, values, strict=True))
+            )
 
 
 def evaluations(tape: xr.DataTree) -> Iterator[Event]:

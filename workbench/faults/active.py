@@ -96,19 +96,19 @@ class Poisons:
 
     def before_step(self, fragments: int, n: int) -> list[OnState]:
         """Return the faults on the learner's own state at its own step ``n``; their seeds choose the fragment."""
-        found = []
+        corruptions = []
         while (on_weights := self.on_weights()) is not None:
-            found.append(OnState(WEIGHTS, *on_weights))
+            corruptions.append(OnState(WEIGHTS, *on_weights))
         for _ in range(len(self._own)):  # another thread may add one meanwhile
             armed = self._own.popleft()
             poison, part = armed.next, OWN_PARTS[armed.fault.part]
             strikes = rng.uniform(poison.seed, n) < armed.share
             if strikes:
                 fragment = poison.seed % fragments
-                found.append(OnState(part, fragment, poison, _event(poison, fragment, part)))
+                corruptions.append(OnState(part, fragment, poison, _event(poison, fragment, part)))
             if not strikes or self._goes_on(armed):
                 self._own.append(armed)
-        return found
+        return corruptions
 
     def on_weights(self) -> tuple[int, Poison, FaultActed] | None:
         """Return the next fault on the learner's own fragment, None if there is none."""
@@ -169,10 +169,10 @@ class ActingFaults:
 
     def end(self, learner: int, number: int) -> Acting | None:
         """End a fault's effect and return it; None if it did not act."""
-        found = next((a for a in self.of(learner) if a.number == number), None)
-        if found is not None:
+        ended = next((a for a in self.of(learner) if a.number == number), None)
+        if ended is not None:
             self.set(learner, [a for a in self.of(learner) if a.number != number])
-        return found
+        return ended
 
     def set(self, learner: int, acting: list[Acting]) -> None:
         """Replace the faults of a learner; remaining counts are kept."""
@@ -265,7 +265,7 @@ def batches_under(faults: Iterable[Fault], learner: int, batch: int) -> set[int]
     """
     shares = {fault.share for fault in faults if fault.learner == learner and KEPT in FAULTS[fault.kind].parameters}
     wanted = [round(batch * share, 9) for share in shares]
-    return {max(1, size) for one in wanted for size in (math.floor(one), math.ceil(one))}
+    return {max(1, size) for exact in wanted for size in (math.floor(exact), math.ceil(exact))}
 
 
 def seeded(fault: Fault, number: int, run_seed: int) -> int:

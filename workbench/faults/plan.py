@@ -65,7 +65,9 @@ def facts_of(plan: FaultPlan, config: RunConfig, clock: str) -> dict[str, Any]:
     bare = [replace(fault, planned=0) for fault in plan.faults]
     if bare != list(_from_texts(facts, config, clock).faults):
         every = [asdict(fault).items() for fault in bare]
-        facts["faults"] = [{key: value for key, value in one if value != _DEFAULTS.get(key, MISSING)} for one in every]
+        facts["faults"] = [
+            {key: value for key, value in fields if value != _DEFAULTS.get(key, MISSING)} for fields in every
+        ]
     return facts
 
 

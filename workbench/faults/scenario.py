@@ -80,16 +80,18 @@ def load_faults(path: str | Path, config: RunConfig) -> FaultPlan:
     tables with learners and the properties of their links. It raises `ConfigError` as `plan_of` does.
     """
     text = read_text(path, "fault scenario")
-    found = parse_toml(text, f"fault scenario {str(path)!r}")
-    unknown = [key for key in found if key not in ("fault", "link")]
+    document = parse_toml(text, f"fault scenario {str(path)!r}")
+    unknown = [key for key in document if key not in ("fault", "link")]
     if unknown:
         raise ConfigError(
             f"fault scenario {str(path)!r}: unknown table or key {shown(unknown[0])}; allowed: [[fault]], [[link]]"
         )
-    faults, links = found.get("fault", []), found.get("link", [])
+    faults, links = document.get("fault", []), document.get("link", [])
     if not isinstance(faults, list) or not isinstance(links, list) or not (faults or links):
         raise ConfigError(f"fault scenario {str(path)!r} holds no [[fault]] table, and no [[link]] table")
-    lasting = [one for i, table in enumerate(links, 1) for one in _of_link(table, f"{path}, link {i}", config.learners)]
+    lasting = [
+        fault for i, table in enumerate(links, 1) for fault in _of_link(table, f"{path}, link {i}", config.learners)
+    ]
     return FaultPlan((*lasting, *faults_of_tables(faults, str(path), config)), scenario=text)
 
 
@@ -155,7 +157,7 @@ def fault_of(table: Any, where: str, learners: int, *, now: bool = False) -> Fau
     when = {} if at_once else _when(table, where)
     if kind == "add" and when.get("times") == 0:
         raise ConfigError(f"{where}: an add with every_s needs times: how many learners are added in all")
-    values = {"at_ns": 0, **when, **{one.field: _value(table, one, where) for one in own}}
+    values = {"at_ns": 0, **when, **{parameter.field: _value(table, parameter, where) for parameter in own}}
     if values.get("persistent") and values.get("part", CONTRIBUTION) != CONTRIBUTION:
         raise ConfigError(f"{where}: persistent = true goes with part = {CONTRIBUTION!r} alone; leave one of them out")
     return Fault(kind=kind, learner=learner, **values)
@@ -177,43 +179,43 @@ def _unquoted(value: Any) -> str:
 
 def _when(table: dict[str, Any], where: str) -> dict[str, Any]:
     """Return time and repetition of a fault, as fields of `Fault`."""
-    given = [one for one in AT if one.key in table]
+    given = [trigger for trigger in AT if trigger.key in table]
     if not given:
         raise ConfigError(f"{where}: at_s (seconds from the start) is missing; at_round or at_merge would do as well")
     if len(given) > 1:
-        both = " and ".join(one.key for one in given)
+        both = " and ".join(trigger.key for trigger in given)
         raise ConfigError(f"{where}: {both} both say when it strikes; give one of them")
-    found = {given[0].field: _value(table, given[0], where)}
+    timing = {given[0].field: _value(table, given[0], where)}
     if "every_s" in table:
-        found["every_ns"] = _value(table, EVERY, where)
-        found["times"] = _value(table, TIMES, where) if "times" in table else 0
+        timing["every_ns"] = _value(table, EVERY, where)
+        timing["times"] = _value(table, TIMES, where) if "times" in table else 0
     elif "times" in table:
         raise ConfigError(
             f"{where}: times = {shown(table['times'])} without every_s; give the seconds between two of them"
         )
-    return found
+    return timing
 
 
-def _value(table: dict[str, Any], one: Parameter, where: str) -> Any:
+def _value(table: dict[str, Any], parameter: Parameter, where: str) -> Any:
     """Return the value of a parameter for `Fault`, by default the usual one."""
-    value = table.get(one.key, one.usual)
-    if one.key not in table:
+    value = table.get(parameter.key, parameter.usual)
+    if parameter.key not in table:
         fits, allowed = True, ""
-    elif isinstance(one.usual, bool):
+    elif isinstance(parameter.usual, bool):
         fits, allowed = isinstance(value, bool), "true or false"
-    elif isinstance(one.usual, str):
+    elif isinstance(parameter.usual, str):
         fits, allowed = value in PARTS, ", ".join(PARTS)
     else:
-        whole = isinstance(one.usual, int)
+        whole = isinstance(parameter.usual, int)
         fits = isinstance(value, int if whole else int | float) and not isinstance(value, bool)
-        fits = fits and one.low <= value <= one.high
-        ends = f"{one.low:.0f} to {one.high:.0f}" if whole else f"{one.low:g} to {one.high:g}"
+        fits = fits and parameter.low <= value <= parameter.high
+        ends = f"{parameter.low:.0f} to {parameter.high:.0f}" if whole else f"{parameter.low:g} to {parameter.high:g}"
         allowed = f"a {'whole ' if whole else ''}number from {ends}"
     if not fits:
-        raise ConfigError(f"{where}: {one.key} = {shown(value)}; allowed: {allowed}{_unquoted(value)}")
-    if one.field.endswith("_ns"):
+        raise ConfigError(f"{where}: {parameter.key} = {shown(value)}; allowed: {allowed}{_unquoted(value)}")
+    if parameter.field.endswith("_ns"):
         return int(value * SECOND)
-    return float(value) if isinstance(one.usual, float) else value
+    return float(value) if isinstance(parameter.usual, float) else value
 
 
 CHAOS_FAULTS_MAX = 100_000
@@ -357,17 +359,17 @@ class Storm:
 
     def advance(self, passed_s: float) -> list[Strike]:
         """Return the faults of the next seconds, at the current rate."""
-        found: list[Strike] = []
+        due: list[Strike] = []
         if not self.learners:
-            return found
+            return due
         self._left -= self.rate / 60.0 * passed_s
         while self._left <= 0.0:
             kind, learner = rng.uniform_pair(self._seed, self.count, 1)
             struck = self.learners[int(learner * len(self.learners))]
-            found.append(Strike(self.kinds[int(kind * len(self.kinds))], struck))
+            due.append(Strike(self.kinds[int(kind * len(self.kinds))], struck))
             self.count += 1
             self._left += self._interval()
-        return found
+        return due
 
     def _interval(self) -> float:
         """Return the time until the next strike, in mean intervals."""

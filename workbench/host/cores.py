@@ -55,14 +55,14 @@ def parse_cores(text: str) -> list[tuple[int, ...]]:
 
 
 def _one_list(words: str) -> tuple[int, ...]:
-    found: set[int] = set()
+    cores: set[int] = set()
     for word in words.split(","):
         first, dash, last = word.partition("-")
         low, high = int(first), int(last) if dash else int(first)
         if not (first + last).isdecimal() or not 0 <= low <= high < CORE_MAX:
             raise ValueError(words)
-        found.update(range(low, high + 1))
-    return tuple(sorted(found))
+        cores.update(range(low, high + 1))
+    return tuple(sorted(cores))
 
 
 def cores_of(text: str, learner: int, learners: int, available: Sequence[int]) -> tuple[int, ...]:
@@ -179,5 +179,5 @@ def jax_settings(folder: Path) -> dict[str, Any]:
 def keep_compiled() -> None:
     """Let JAX, if this process or one that it starts loads it, keep compiled programs; an own choice stays in force."""
     if "JAX_COMPILATION_CACHE_DIR" not in os.environ:
-        found = jax_settings(made_private(compiled()))
-        os.environ.update({name.upper(): str(value) for name, value in found.items()})
+        settings = jax_settings(made_private(compiled()))
+        os.environ.update({name.upper(): str(value) for name, value in settings.items()})

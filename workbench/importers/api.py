@@ -141,10 +141,10 @@ def import_logs(
     total, before = sum(path.stat().st_size for path in paths) or 1, 0
     for number, (path, replica) in enumerate(zip(paths, names_of(paths), strict=True)):
         log = open_log(path)
-        found = Recognised(wanted, ()) if wanted else recognise(log)
+        detected = Recognised(wanted, ()) if wanted else recognise(log)
         log.tick = _ticker(report, before, total, path.name)
         before += path.stat().st_size
-        sources.append(_Source(log, found, digests[path], read_log(log, number, found.log_map, replica, lines)))
+        sources.append(_Source(log, detected, digests[path], read_log(log, number, detected.log_map, replica, lines)))
     lines.close()
     history = history_of(lines, paths, max(source.found.log_map.tokens_are for source in sources))
     del lines  # they may be large
@@ -216,37 +216,37 @@ def _mapped(log_map: LogMap) -> dict[str, Any]:
 
 
 def _recognised(sources: list[_Source]) -> list[str]:
-    found = []
+    lines = []
     for source in sources:
         log_map = source.found.log_map
         fields = ", ".join(f"{name} = {value}" for name, value in vars(log_map).items() if name in MEANINGS and value)
         left = source.found.left_out
         rest = f"; left out: {', '.join(left[:8])}{', …' if len(left) > 8 else ''}" if left else ""
-        found.append(f"{source.log.shape}: {fields}{rest}")
-    return list(dict.fromkeys(found))
+        lines.append(f"{source.log.shape}: {fields}{rest}")
+    return list(dict.fromkeys(lines))
 
 
 def _remarks(sources: list[_Source], history: History) -> list[str]:
     """Return notes on these logs for readers of the tape."""
-    found = [note for source in sources for note in (*source.counts.notes, *source.found.notes)]
-    found += [note for program in history.programs for note in program.notes]
+    remarks = [note for source in sources for note in (*source.counts.notes, *source.found.notes)]
+    remarks += [note for program in history.programs for note in program.notes]
     for program in history.programs:
         if (step := _nonfinite_since(program)) is not None:
-            found.append(f"the loss of {program.name} is NaN or infinite from step {step:,} on")
-    found += [
+            remarks.append(f"the loss of {program.name} is NaN or infinite from step {step:,} on")
+    remarks += [
         f"{s.counts.first_damaged}; {s.counts.damaged:,} damaged lines were passed over"
         for s in sources
         if s.counts.damaged
     ]
     if not history.syncs:
-        found.append("the logs report no committed syncs: steps and losses are there, merges are not")
+        remarks.append("the logs report no committed syncs: steps and losses are there, merges are not")
     if any(not source.found.log_map.time for source in sources):
-        found.append("the logs have no times: durations add up, or lines lie a second apart")
+        remarks.append("the logs have no times: durations add up, or lines lie a second apart")
     again = {program.name: program.lives[-1] for program in history.programs if program.lives and program.lives[-1]}
     if again:
         most = max(again, key=lambda name: again[name])
-        found.append(f"step numbers of {most} go back {again[most]} times: each is taken as a new start")
-    return list(dict.fromkeys(found))
+        remarks.append(f"step numbers of {most} go back {again[most]} times: each is taken as a new start")
+    return list(dict.fromkeys(remarks))
 
 
 def _nonfinite_since(program: Program) -> int | None:
@@ -273,11 +273,11 @@ def _counts_anew(history: History) -> bool:
 
 def _digest(path: Path) -> str:
     """Return the xxh3-64 of a file, in hexadecimal."""
-    found = xxhash.xxh3_64()
+    hasher = xxhash.xxh3_64()
     with path.open("rb") as file:
         while block := file.read(1 << 20):
-            found.update(block)
-    return found.hexdigest()
+            hasher.update(block)
+    return hasher.hexdigest()
 
 
 def _steps(history: History) -> int:
@@ -286,25 +286,25 @@ def _steps(history: History) -> int:
 
 def _untold(sources: list[_Source], history: History) -> dict[str, str]:
     columns = [program.columns for program in history.programs]
-    found = dict(_UNTOLD)
+    reasons = dict(_UNTOLD)
     if any(program.evals for program in history.programs):
-        del found["validation_curve"]
+        del reasons["validation_curve"]
         if history.syncs:
-            del found["efficiency"], found["tokens_to"]
+            del reasons["efficiency"], reasons["tokens_to"]
         else:
-            found |= dict.fromkeys(("efficiency", "tokens_to"), _NO_SYNCS)
+            reasons |= dict.fromkeys(("efficiency", "tokens_to"), _NO_SYNCS)
     if any((each["count"] > 1).any() for each in columns):
-        found["step_times"] = _NOT_EVERY_STEP
+        reasons["step_times"] = _NOT_EVERY_STEP
     if _counts_anew(history):
-        found |= dict.fromkeys(_OF_DURATIONS, _COUNTS_ANEW)
+        reasons |= dict.fromkeys(_OF_DURATIONS, _COUNTS_ANEW)
     if not _steps(history) or any((each["duration_ns"] < 0).any() for each in columns):
         mapped = any(source.found.log_map.duration for source in sources)
-        found |= dict.fromkeys(_OF_DURATIONS, _BAD_DURATIONS if mapped else _NO_DURATIONS)
+        reasons |= dict.fromkeys(_OF_DURATIONS, _BAD_DURATIONS if mapped else _NO_DURATIONS)
     if any(not source.found.log_map.time for source in sources):
-        found |= dict.fromkeys((*_OF_DURATIONS, "time_s"), _NO_TIMES)
+        reasons |= dict.fromkeys((*_OF_DURATIONS, "time_s"), _NO_TIMES)
     if not any(each["tokens"].any() for each in columns):
-        found |= dict.fromkeys(_OF_TOKENS, _NO_TOKENS)
-    return found
+        reasons |= dict.fromkeys(_OF_TOKENS, _NO_TOKENS)
+    return reasons
 
 
 def _in_bulks(records: Iterable[Record | Steps], most: int) -> Iterator[Bulk]:

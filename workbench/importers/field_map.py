@@ -80,13 +80,13 @@ def load_map(path: str | Path) -> LogMap:
 
 def map_of(text: str, where: str = "the map") -> LogMap:
     """Read a map from TOML text; ``where`` names it in errors."""
-    found = parse_toml(text, where)
-    for key, value in found.items():
+    table = parse_toml(text, where)
+    for key, value in table.items():
         _check(key, value, where)
-    missing = [key for key in _NEEDED if key not in found]
+    missing = [key for key in _NEEDED if key not in table]
     if missing:
         raise ConfigError(f'{where} lacks {", ".join(missing)}; type for example {missing[0]} = "{missing[0]}"')
-    return LogMap(**found)
+    return LogMap(**table)
 
 
 def _check(key: str, value: Any, where: str) -> None:
@@ -130,8 +130,8 @@ def _below(folder: Path) -> list[Path]:
     def is_visible(path: Path) -> bool:
         return path.is_file() and not any(part.startswith((".", "__MACOSX")) for part in path.relative_to(folder).parts)
 
-    found = [sorted(filter(is_visible, folder.rglob(pattern))) for pattern in PATTERNS]
-    kinds = [logs for logs in found if logs]
+    matches = [sorted(filter(is_visible, folder.rglob(pattern))) for pattern in PATTERNS]
+    kinds = [logs for logs in matches if logs]
     if not kinds:
         raise TapeError(f"{folder} holds no log; expected {', '.join(PATTERNS)}; another log can be named itself")
     if len(kinds) > 1:

@@ -208,7 +208,7 @@ def _shape(text: str) -> str:
 def _delimiter(lines: list[str]) -> str:
     """Return what separates the cells of a table, empty if the lines are no table."""
     rows = [line for line in lines if line.strip()]
-    found: dict[str, int] = {}
+    rows_fitting: dict[str, int] = {}
     for delimiter in (",", ";", "\t", "|"):
         widths = [len(next(csv.reader([row], delimiter=delimiter), [])) for row in rows]
         # A title may stand above the header; below it all rows are as wide as it.
@@ -217,8 +217,8 @@ def _delimiter(lines: list[str]) -> str:
         header = _header(rows, delimiter)
         # W&B puts names of runs, such as lr=0.1, into its header
         if "Step" in header or not any(_is_number(cell) or has_fields(f"{cell} ") for cell in header):
-            found[delimiter] = widths.count(max(widths))
-    return max(found, key=lambda delimiter: found[delimiter], default="")  # cells may hold the other ones
+            rows_fitting[delimiter] = widths.count(max(widths))
+    return max(rows_fitting, key=lambda delimiter: rows_fitting[delimiter], default="")  # cells may hold the other ones
 
 
 def _header(lines: list[str], delimiter: str) -> list[str]:
@@ -292,7 +292,7 @@ def _documents(log: Log, stream: BinaryIO) -> Iterator[tuple[int, dict[str, Any]
     if len(text) > DOCUMENT_BYTES_MAX:
         raise TapeError(f"{log.path} has over {DOCUMENT_BYTES_MAX:,} characters; expected one JSON object on each line")
     decoder, at = json.JSONDecoder(), 0
-    found: list[Any] = []
+    documents: list[Any] = []
     while at < len(text):
         at = _BETWEEN.match(text, at).end()  # type: ignore[union-attr]  # it also matches nothing
         if at >= len(text):
@@ -300,13 +300,13 @@ def _documents(log: Log, stream: BinaryIO) -> Iterator[tuple[int, dict[str, Any]
         try:
             value, at = decoder.raw_decode(text, at)
         except (ValueError, RecursionError) as error:
-            if not found:
+            if not documents:
                 line = text.count("\n", 0, getattr(error, "pos", 0)) + 1
                 raise TapeError(f"{log.path}, line {line}: no JSON ({str(error)[:80]}); expected an object") from error
             log.torn = 1
             break
-        found.append(value)
-    rows = found[0] if len(found) == 1 and isinstance(found[0], list) else found
+        documents.append(value)
+    rows = documents[0] if len(documents) == 1 and isinstance(documents[0], list) else documents
     if len(rows) == 1 and isinstance(rows[0], dict):
         lists = [each for each in rows[0].values() if isinstance(each, list) and each and isinstance(each[0], dict)]
         rows = max(lists, key=len, default=rows)

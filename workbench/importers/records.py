@@ -115,25 +115,25 @@ class _Teller:
 
     def _eventful(self, program: Program) -> Array:
         """Return whether each step begins a life, or an evaluation follows it."""
-        found = np.diff(np.array(program.lives), prepend=-1) > 0
-        found[[steps - 1 for steps, _ in program.evals if steps]] = True
-        return found
+        eventful = np.diff(np.array(program.lives), prepend=-1) > 0
+        eventful[[steps - 1 for steps, _ in program.evals if steps]] = True
+        return eventful
 
     def _block(self, places: Array, numbers: Array) -> Steps:
         """Return steps between which nothing else happens."""
-        found: dict[str, Array] = {name: np.empty(len(places), np.int64) for name in _STEP_COLUMNS}
-        found["value"] = np.empty(len(places))
+        columns: dict[str, Array] = {name: np.empty(len(places), np.int64) for name in _STEP_COLUMNS}
+        columns["value"] = np.empty(len(places))
         clock = np.empty((len(places), len(self.clocks)), np.int64)
         for place in np.unique(places).tolist():
             at = np.flatnonzero(places == place)
             mine = self._of_replica(place, slice(int(numbers[at[0]]), int(numbers[at[-1]]) + 1))
             for name, column in mine.items():
-                found[name][at] = column
+                columns[name][at] = column
             process = process_of(place)
             clock[at] = self.clocks[process]
             clock[at, process] = mine["seq"]
             self.clocks[process][process] += len(at)
-        return Steps(found, clock)
+        return Steps(columns, clock)
 
     def _of_replica(self, place: int, part: slice) -> dict[str, Any]:
         """Return the columns of successive steps of one replica, and count them."""

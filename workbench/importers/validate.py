@@ -94,10 +94,10 @@ def read_log(log: Log, file: int, log_map: LogMap, replica: str, lines: Lines) -
     ``file`` is its place among the files, ``replica`` that of lines without a name. An invalid value is refused with
     file, line, value and what is expected.
     """
-    reader, rows, found = _Reader(log.path, file, log_map, replica, lines), log.rows(), 0
+    reader, rows, taken = _Reader(log.path, file, log_map, replica, lines), log.rows(), 0
     while block := list(islice(rows, ROWS)):
-        found += reader.take(*zip(*block, strict=True))
-    skipped = log.lines - log.torn - log.damaged - found
+        taken += reader.take(*zip(*block, strict=True))
+    skipped = log.lines - log.torn - log.damaged - taken
     return Counts(log.lines, skipped, log.torn, log.damaged, log.first_damaged, reader.notes())
 
 
@@ -146,9 +146,9 @@ class _Reader:
         self.numbers = numbers
         step, sync = self._reported("step", self.map.step_when, rows), self._reported("sync", self.map.sync_when, rows)
         if self.map.committed:
-            told = self.get["committed"](rows)
-            sync = [n if n is not None and self._is_true(at, told[at]) else None for at, n in enumerate(sync)]
-        kept = [at for at, told in enumerate(zip(step, sync, strict=True)) if told != (None, None)]
+            committed = self.get["committed"](rows)
+            sync = [n if n is not None and self._is_true(at, committed[at]) else None for at, n in enumerate(sync)]
+        kept = [at for at, pair in enumerate(zip(step, sync, strict=True)) if pair != (None, None)]
         if len(kept) < len(rows):
             self.numbers, rows = [numbers[at] for at in kept], [rows[at] for at in kept]
             step, sync = [step[at] for at in kept], [sync[at] for at in kept]
@@ -200,15 +200,15 @@ class _Reader:
 
     def notes(self) -> tuple[str, ...]:
         """Return a hint if no line counted as a step, or as a sync, though some hold its number."""
-        found = []
+        hints = []
         for name, when in (("step", self.map.step_when), ("sync", self.map.sync_when)):
             if self.others[name] and not self.counted[name]:
                 seen = ", ".join(f"{value} ({count:,})" for value, count in self.others[name].most_common(3))
                 wanted = ", ".join(f"{path} = {value!r}" for path, value in when.items())
-                found.append(
+                hints.append(
                     f"{self.path}: lines hold {getattr(self.map, name)}, and none has {wanted}; they have {seen}"
                 )
-        return tuple(found)
+        return tuple(hints)
 
     def _is_true(self, at: int, value: Any) -> bool:
         if isinstance(value, str):
@@ -270,20 +270,23 @@ class _Reader:
 
     def _whole(self, name: str, values: Sequence[Any], what: str) -> Array:
         """Return the whole numbers of a field, -1 where there is none."""
-        found, none = self._real(name, values, what), ~_present(values)
+        numbers, none = self._real(name, values, what), ~_present(values)
         if name == "tokens":
-            none |= np.isnan(found)  # tables fill their gaps so
-        right = none | ((found >= 0) & (found <= NUMBER_MAX) & (found == np.rint(found)))
+            none |= np.isnan(numbers)  # tables fill their gaps so
+        right = none | ((numbers >= 0) & (numbers <= NUMBER_MAX) & (numbers == np.rint(numbers)))
         self._check(name, values, right, f"{what}, whole, from 0 to {NUMBER_MAX}")
-        return np.where(none, -1, found).astype(np.int64)
+        return np.where(none, -1, numbers).astype(np.int64)
 
     def _durations_ns(self, values: Sequence[Any]) -> Array:
-        found, unit_ns = self._real("duration", values, "a length of time"), UNITS_NS[self.map.duration_unit]
-        none = np.isnan(found)
+        durations, unit_ns = self._real("duration", values, "a length of time"), UNITS_NS[self.map.duration_unit]
+        none = np.isnan(durations)
         self._check(
-            "duration", values, none | ((found >= 0) & (found < TIME_NS_MAX / unit_ns)), "a length of time, from 0"
+            "duration",
+            values,
+            none | ((durations >= 0) & (durations < TIME_NS_MAX / unit_ns)),
+            "a length of time, from 0",
         )
-        return np.where(none, -1, np.rint(found * unit_ns)).astype(np.int64)
+        return np.where(none, -1, np.rint(durations * unit_ns)).astype(np.int64)
 
     def _made_up_times_ns(self, steps: Array, durations_ns: Array) -> Array:
         """Return times for a log that has none: durations add up over the steps, or rows lie a second apart."""
@@ -310,10 +313,10 @@ class _Reader:
                 return times
         if unit == "s" and "elapsed" in self.map.time.lower():
             values = list(map(elapsed_as_seconds, values))
-        found = self._real("time", values, f"a time in {unit}")
+        in_units = self._real("time", values, f"a time in {unit}")
         expected = f"a time in {unit}; the map's time_unit may name another unit"
-        self._check("time", values, np.abs(found) < TIME_NS_MAX / UNITS_NS[unit], expected)
-        return np.rint(found * UNITS_NS[unit]).astype(np.int64)
+        self._check("time", values, np.abs(in_units) < TIME_NS_MAX / UNITS_NS[unit], expected)
+        return np.rint(in_units * UNITS_NS[unit]).astype(np.int64)
 
     def _dates_ns(self, values: Sequence[Any]) -> Array | None:
         """Return the nanoseconds since 1970 of dates in another spelling than ISO's; None without a common one."""
@@ -333,11 +336,11 @@ class _Reader:
     def _iso_ns(self, at: int, value: Any) -> int:
         """Return the nanoseconds since 1970 of a time that is text."""
         try:
-            found = datetime.fromisoformat(value.strip().removesuffix(" UTC"))
+            timestamp = datetime.fromisoformat(value.strip().removesuffix(" UTC"))
         except (AttributeError, TypeError, ValueError):
             self.bad("time", at, value, "a time such as 2026-01-31T12:00:00.5Z")
-        found = found if found.tzinfo else found.replace(tzinfo=UTC)
-        return (found - _EPOCH) // _MICROSECOND * 1000
+        timestamp = timestamp if timestamp.tzinfo else timestamp.replace(tzinfo=UTC)
+        return (timestamp - _EPOCH) // _MICROSECOND * 1000
 
 
 def _present(values: Sequence[Any]) -> Array:
@@ -347,11 +350,11 @@ def _present(values: Sequence[Any]) -> Array:
     return np.array([value is not None for value in values])
 
 
-def _same(found: Any, wanted: Any) -> bool:
+def _same(value: Any, wanted: Any) -> bool:
     """Compare a field with the map's value; for text, case and outer blanks do not matter."""
-    if isinstance(found, str) and isinstance(wanted, str):
-        return found.strip().casefold() == wanted.strip().casefold()
-    return bool(found == wanted)
+    if isinstance(value, str) and isinstance(wanted, str):
+        return value.strip().casefold() == wanted.strip().casefold()
+    return bool(value == wanted)
 
 
 def _short(value: Any) -> str:

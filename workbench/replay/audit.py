@@ -60,18 +60,18 @@ class AuditReport(NamedTuple):
     @property
     def verdict(self) -> str:
         """One line with the conclusion."""
-        unexplained = [one for one in self.wrong if not one.injected]
+        unexplained = [wrong for wrong in self.wrong if not wrong.injected]
         if unexplained and self.environment:
             return f"cannot tell: this machine is another one ({'; '.join(self.environment)})"
         if self.wrong:
-            return f"{', '.join(dict.fromkeys(one.process for one in self.wrong))} computed wrongly"
+            return f"{', '.join(dict.fromkeys(wrong.process for wrong in self.wrong))} computed wrongly"
         return "nothing wrong was found"
 
     def to_json(self) -> dict[str, Any]:
         """Return the data of ``workbench audit --json``."""
         return {
             "verdict": self.verdict,
-            "wrong": [one._asdict() for one in self.wrong],
+            "wrong": [wrong._asdict() for wrong in self.wrong],
             "steps": self.steps,
             "steps_noted": self.noted,
             "environment": list(self.environment),
@@ -156,13 +156,13 @@ def audit(
     made = Replay(config, TrainingProgram(config, text), programs, learner=_Audited)
     made.run(progress=progress)
     learners = [learner for learner in made.learners.values() if isinstance(learner, _Audited)]
-    found = [entry for learner in learners for entry in learner.wrong]
+    entries = [entry for learner in learners for entry in learner.wrong]
     first = made.findings.first
-    if first is not None and not any(not wrong.injected for _, wrong in found):
+    if first is not None and not any(not wrong.injected for _, wrong in entries):
         tensors = made.fragmentation.layout(first.fragment).names if first.fragment >= 0 else ()
-        found.append((first.event, Wrong(first.process, made.syncer.merges - 1, -1, tuple(tensors), False)))
+        entries.append((first.event, Wrong(first.process, made.syncer.merges - 1, -1, tuple(tensors), False)))
     return AuditReport(
-        tuple(wrong for _, wrong in sorted(found, key=lambda entry: entry[0])),
+        tuple(wrong for _, wrong in sorted(entries, key=lambda entry: entry[0])),
         sum(learner.steps for learner in learners),
         sum(learner.noted for learner in learners),
         tuple(environment_differences(tape)),

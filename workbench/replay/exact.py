@@ -72,30 +72,30 @@ class KeptVersions:
 
     def made_by(self, merge: int) -> list[int]:
         """Return the merge event behind each fragment just after a merge; -1 for the initial weights."""
-        found = [-1] * len(self._initial)
+        events = [-1] * len(self._initial)
         snapshots: dict[float, list[int]] = {}
         left = merge + 1
         for event, r, *_ in self._steps:
             if r.kind == Kind.MERGED:
-                found[r.fragment] = event
+                events[r.fragment] = event
                 left -= 1
                 if not left:
                     break
             elif r.kind == Kind.SNAPSHOT_RECORDED:
-                snapshots[r.value] = list(found)
+                snapshots[r.value] = list(events)
             elif r.kind == Kind.RESTORED:
-                found = list(snapshots.get(r.value, found))
-        return found
+                events = list(snapshots.get(r.value, events))
+        return events
 
     def weights(self, merge: int) -> list[np.ndarray] | None:
         """Return the fragments (size,) just after a merge, read-only; None if some are not kept."""
-        found = []
+        fragments = []
         for p, event in enumerate(self.made_by(merge)):
             flat = self._kept.get(event) if event >= 0 else self._initial[p]
             if flat is None:
                 return None
-            found.append(flat)
-        return found
+            fragments.append(flat)
+        return fragments
 
 
 class Replayed:
@@ -178,10 +178,10 @@ class Replayed:
         if merge is None:
             return self.report.final
         merge = merge_number(self._execution.programs, merge)
-        found = self._kept.weights(merge) or self._sought(merge)
+        weights = self._kept.weights(merge) or self._sought(merge)
         if self._execution.findings.match == "diverged":
             raise ReplayDiffers(f"the replay has other weights than the run: {self._first()}")
-        return found
+        return weights
 
     def weights(self, merge: int | None = None) -> dict[str, np.ndarray]:
         """Return the global weights just after a merge by tensor name, float32; see `flat_weights`."""
@@ -215,10 +215,10 @@ class Replayed:
             self._execution = self._make()
         past = self._tape.wb.cut(event=self._execution.merges[merge].event)
         self._execution.run(self._order, self._done, limits(self._execution.programs, past))
-        found = self._kept.weights(merge)
-        if found is None:
+        weights = self._kept.weights(merge)
+        if weights is None:
             raise ReplayDiffers(f"merge {merge} cannot be replayed: {self._first()}")
-        return found
+        return weights
 
     def _first(self) -> str:
         first = self._execution.findings.first
@@ -363,7 +363,7 @@ def merge_table_differences(tape: xr.DataTree, merges: Sequence[Step]) -> list[D
     """Return for each column of /merges the first row that differs from its event among all merges of the tape."""
     table = tape["merges"].dataset
     rows = min(table.sizes.get("merge", 0), len(merges))
-    found = []
+    differences = []
     for name in ("digest", "outer_digest", "round", "fragment", "version") if rows else ():
         records = (merge.record for merge in merges[:rows])
         recorded = [r.detail[name] if name == "outer_digest" else getattr(r, name) for r in records]
@@ -372,5 +372,5 @@ def merge_table_differences(tape: xr.DataTree, merges: Sequence[Step]) -> list[D
             r, form = merges[row].record, "{:016x}" if name.endswith("digest") else "{}"
             place = (merges[row].event, "merged", label_of(SYNCER), r.round, r.fragment, "tape")
             values = form.format(there[row]), form.format(event[row])
-            found.append(Difference(*place, f"{name} in /merges", *values, row))
-    return found
+            differences.append(Difference(*place, f"{name} in /merges", *values, row))
+    return differences

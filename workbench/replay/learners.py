@@ -47,10 +47,10 @@ class Copies(defaultdict[int, list[Copy]]):
     def decide(self, r: Record) -> Copy | None:
         """Note the fate of the copy that a record acknowledges; return None if none waits for it."""
         waiting = (copy for copy in self[r.fragment] if not copy.decided)
-        found = next((copy for copy in waiting if (copy.round, copy.n) == (r.round, r.step)), None)
-        if found is not None:
-            found.decided, found.taken = True, bool(r.value)
-        return found
+        acknowledged = next((copy for copy in waiting if (copy.round, copy.n) == (r.round, r.step)), None)
+        if acknowledged is not None:
+            acknowledged.decided, acknowledged.taken = True, bool(r.value)
+        return acknowledged
 
     def release(self, p: int, forget: Callable[[int, int, bool], None]) -> None:
         """Forget the decided copies of a fragment, unless another capture after the same own step is not decided."""
@@ -68,10 +68,10 @@ def state_bytes(executor: LearnerArithmetic, step: Step, copies: Copies) -> np.n
     return executor.hold(held).arrays(executor.fragmentation).to_bytes()
 
 
-def adopt_copied(executor: LearnerArithmetic, r: Record, found: Copied) -> list[int]:
+def adopt_copied(executor: LearnerArithmetic, r: Record, copied: Copied) -> list[int]:
     """Take copied moments, and from a peer also the fragments that the syncer had not sent; return these."""
     unsent = [p for p, base in enumerate(executor.base_versions) if base < 0] if r.reason == "peer" else []
-    executor.adopt_peer(found.arrays, unsent)
+    executor.adopt_peer(copied.arrays, unsent)
     return unsent
 
 
@@ -148,11 +148,11 @@ class ReplayedLearner:
         if r.reason not in ("peer", "snapshot"):
             expected = f"expected 'initial', 'peer', 'snapshot' or {RENEWED!r}"
             raise self.findings.impossible(step, PLACE, f"a state from {r.reason!r}; {expected}")
-        found = self.syncer.states.taken(r)
-        if found is None:
+        copied = self.syncer.states.taken(r)
+        if copied is None:
             raise self.findings.impossible(step, PLACE, f"nothing was copied for this state from a {r.reason}")
-        self.findings.digests(step, PLACE, "hash of the adopted state", r.digest, found.digest)
-        adopt_copied(self.executor, r, found)
+        self.findings.digests(step, PLACE, "hash of the adopted state", r.digest, copied.digest)
+        adopt_copied(self.executor, r, copied)
 
     def on_state_copied(self, step: Step, r: Record) -> None:
         """Keep the learner's state if another process takes it."""
@@ -163,12 +163,12 @@ class ReplayedLearner:
     on_snapshot_recorded = on_state_copied
 
     def on_restored(self, step: Step, r: Record) -> None:
-        found = self.syncer.states.taken(r)
-        if found is None:
+        copied = self.syncer.states.taken(r)
+        if copied is None:
             raise self.findings.impossible(step, PLACE, f"nothing was recorded for checkpoint {r.value:g}")
-        self._begin(step, found.n).restore(found.arrays, found.n, found.base_versions)
-        self._copies = Copies({p: [replace(copy) for copy in held] for p, held in found.waiting.items()})
-        self.findings.digests(step, PLACE, "hash of the restored state", r.digest, found.digest)
+        self._begin(step, copied.n).restore(copied.arrays, copied.n, copied.base_versions)
+        self._copies = Copies({p: [replace(copy) for copy in held] for p, held in copied.waiting.items()})
+        self.findings.digests(step, PLACE, "hash of the restored state", r.digest, copied.digest)
 
     def on_step_ended(self, step: Step, r: Record) -> None:
         self.findings.values(step, "tape", "local step n", r.step, self.n + 1)
@@ -215,12 +215,12 @@ class ReplayedLearner:
             self.syncer.captured(step, made.payload, same)
 
     def on_contribution_acknowledged(self, step: Step, r: Record) -> None:
-        found = self._copies.decide(r)
-        if found is None:
+        acknowledged = self._copies.decide(r)
+        if acknowledged is None:
             what = f"acknowledges a copy for round {r.round} after local step {r.step}, but none waits"
             self.findings.contradiction(step, "tape", what)
             return
-        taken = self.syncer.merged_in(step) > found.base_version
+        taken = self.syncer.merged_in(step) > acknowledged.base_version
         self.findings.values(step, "tape", "whether it was taken", r.value, float(taken))
 
     def on_fault_applied(self, step: Step, r: Record) -> None:

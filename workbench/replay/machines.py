@@ -121,9 +121,9 @@ class SyncerRerun:
             r = self.recorded[event]
             cut, uncommitted, aborted = r.detail.get("cut"), list[tuple[int, int, int]](), list[tuple[int, int]]()
             if r.reason != "new":
-                cut, found = self.restored(event, cut)
-                self.machine = syncer.SyncerMachine(found.state)
-                uncommitted, aborted = found.uncommitted, found.aborted
+                cut, recovered = self.restored(event, cut)
+                self.machine = syncer.SyncerMachine(recovered.state)
+                uncommitted, aborted = recovered.uncommitted, recovered.aborted
             self.lives += 1
             self.number = 0
             self.started(r.time_ns, self.machine.start(r.time_ns, r.reason, uncommitted, cut, aborted))
@@ -184,8 +184,8 @@ class Rerun(SyncerRerun):
                     f"event {self.compared}: {name} and {left - 1} more are on the tape, "
                     "the machine makes no further record"
                 )
-        except MachineDiffers as found:
-            difference = str(found)
+        except MachineDiffers as error:
+            difference = str(error)
         return MachinesReport(difference is None, taken, len(self.recorded), self.compared, self.lives, difference)
 
     def started(self, now: int, actions: list[Action]) -> None:
@@ -255,10 +255,10 @@ class Rerun(SyncerRerun):
         self._compare_learner(self.learners[item.process])
 
     def _compare_learner(self, learner: LearnerRerun) -> None:
-        found = learner.compare()
-        if found is not None:
-            event = next(i for i, record in enumerate(self.recorded) if record is found[0])
-            raise MachineDiffers(_difference(event, *found))
+        mismatch = learner.compare()
+        if mismatch is not None:
+            event = next(i for i, record in enumerate(self.recorded) if record is mismatch[0])
+            raise MachineDiffers(_difference(event, *mismatch))
 
 
 def _difference(event: int, recorded: Record, made: Record) -> str:
@@ -298,13 +298,13 @@ class LearnerRerun:
 
         An input without its record is skipped: the syncer died while writing, and both follow again.
         """
-        found = decoded(stored, item.data, f"an input of {label_of(process_of(self.learner))}")
+        entry = decoded(stored, item.data, f"an input of {label_of(process_of(self.learner))}")
         following = self._at + len(self.made)
-        if isinstance(found, Begun):
-            return self._begin(found, item)
+        if isinstance(entry, Begun):
+            return self._begin(entry, item)
         if self.machine is None or following >= len(self.own):
             return []
-        done = self.machine.handle(item.time_ns, read(found, self.own[following], self._message))
+        done = self.machine.handle(item.time_ns, read(entry, self.own[following], self._message))
         self.made += self.machine.made
         return done
 

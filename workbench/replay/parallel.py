@@ -149,10 +149,10 @@ class Worker:
                 self.learners[process].execute(next(self.left[process]))
         except Impossible:
             stopped = True
-        found, learners = copy(self.findings), self.learners.values()
-        found.before = None  # the merging process has it
+        findings, learners = copy(self.findings), self.learners.values()
+        findings.before = None  # the merging process has it
         steps, captures = sum(learner.steps for learner in learners), sum(learner.captures for learner in learners)
-        return Done(stopped, found, steps, captures)
+        return Done(stopped, findings, steps, captures)
 
 
 def main(descriptor: int) -> int:
@@ -228,15 +228,20 @@ class ParallelReplay(Execution):
     def findings(self) -> Findings:
         """Differences found by all processes: the first in journal order, summed counts, the largest difference."""
         every = [self.here, *(worker.done.findings for worker in self._workers)]
-        found = Findings(self.here.before)
-        found.first = min((one.first for one in every if one.first is not None), key=lambda d: d.event, default=None)
-        found.count, found.largest = sum(one.count for one in every), max(one.largest for one in every)
-        return found
+        combined = Findings(self.here.before)
+        combined.first = min(
+            (findings.first for findings in every if findings.first is not None), key=lambda d: d.event, default=None
+        )
+        combined.count, combined.largest = (
+            sum(findings.count for findings in every),
+            max(findings.largest for findings in every),
+        )
+        return combined
 
     @property
     def compared(self) -> tuple[int, int]:
         done = [worker.done for worker in self._workers]
-        return sum(one.steps for one in done), sum(one.captures for one in done)
+        return sum(result.steps for result in done), sum(result.captures for result in done)
 
     def _execute(self, limits: Limits, order: str | int, progress: Progress | None) -> None:
         """Merge what is there, give idle workers their next steps, and hear what they make."""

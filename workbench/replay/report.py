@@ -93,8 +93,8 @@ class Findings:
             self._keep(difference)
 
     def _keep(self, difference: Difference) -> None:
-        def order(one: Difference) -> tuple[int, bool]:
-            return one.event, one.place == "tape"
+        def order(difference: Difference) -> tuple[int, bool]:
+            return difference.event, difference.place == "tape"
 
         self.count += 1
         if self.first is None or order(difference) < order(self.first):

@@ -237,17 +237,17 @@ class ReplayedSyncer:
     def _go_back(self, step: Step) -> None:
         """Restore the syncer from a snapshot, and start another epoch."""
         number = step.record.value
-        found = self._recorded.get(number)
-        if found is None:
+        checkpoint = self._recorded.get(number)
+        if checkpoint is None:
             raise self.findings.impossible(step, "tape", f"nothing was recorded for checkpoint {number:g}")
         self._kept.clear()
-        self._newest.append(list(found.versions))
-        self._merged.append(defaultdict(list, {key: list(entries) for key, entries in found.merged.items()}))
-        for p, version in enumerate(found.versions):
-            self.arithmetic.install(p, version, found.part.thetas[p], found.part.outers[p])
+        self._newest.append(list(checkpoint.versions))
+        self._merged.append(defaultdict(list, {key: list(entries) for key, entries in checkpoint.merged.items()}))
+        for p, version in enumerate(checkpoint.versions):
+            self.arithmetic.install(p, version, checkpoint.part.thetas[p], checkpoint.part.outers[p])
             self._keep_theta(p, version)
         what = "hash of the restored weights and outer state"
-        self.findings.digests(step, "merge", what, step.record.digest, found.part.digest)
+        self.findings.digests(step, "merge", what, step.record.digest, checkpoint.part.digest)
 
     def _merge(self, step: Step) -> None:
         """Merge, commit, and compare contributions, weights and results."""
@@ -303,13 +303,13 @@ class ReplayedSyncer:
 
     def _decoded(self, step: Step, c: Contribution) -> np.ndarray:
         """Return a contribution's decoded parameters, compared with the tape."""
-        found: list[tuple[_Payload, np.ndarray, int]] = []
+        candidates: list[tuple[_Payload, np.ndarray, int]] = []
         for sent in self._payloads[self._key(step, c)]:
             r = sent.captured
             values = self.arithmetic.decode(r.fragment, sent.payload, r.reason, r.base_version)
-            found.append((sent, values, digest(values)))
+            candidates.append((sent, values, digest(values)))
         # a copy may have been sent twice for one round, once with a fault on it
-        sent, values, decoded = next((entry for entry in found if entry[2] == c.digest), found[0])
+        sent, values, decoded = next((entry for entry in candidates if entry[2] == c.digest), candidates[0])
         who, r = label_of(process_of(c.learner)), sent.captured
         for what, recorded, computed in (
             ("inner steps", c.steps, r.steps),

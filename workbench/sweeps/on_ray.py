@@ -37,11 +37,11 @@ def on_ray(
     done: dict[Order, dict[str, Any]] = {}
     with first_interrupt() as interrupted:
         while waiting and not interrupted():
-            for one in ray.wait(list(waiting), timeout=LOOK_S)[0]:
-                order = waiting.pop(one)
+            for ref in ray.wait(list(waiting), timeout=LOOK_S)[0]:
+                order = waiting.pop(ref)
                 clear(Path(order.folder))
                 try:
-                    found, folder = ray.get(one)
+                    metrics, folder = ray.get(ref)
                 except ray.exceptions.RayTaskError as error:
                     raise error.cause from error
                 except ray.exceptions.RayError as error:  # its worker or its node died, each time
@@ -50,10 +50,10 @@ def on_ray(
                 Path(order.folder).mkdir(parents=True, exist_ok=True)
                 with tarfile.open(fileobj=io.BytesIO(folder)) as archive:
                     archive.extractall(order.folder, filter="data")
-                done[order] = keep(order, found)
+                done[order] = keep(order, metrics)
             look()
-    for one in waiting:
-        ray.cancel(one, force=True)
+    for ref in waiting:
+        ray.cancel(ref, force=True)
     return done, bool(waiting)
 
 
@@ -78,8 +78,8 @@ def train_away(order: Order) -> tuple[dict[str, Any], bytes]:
             "a machine of the Ray cluster has other versions of the workbench or its libraries, or other data"
         )
     with TemporaryDirectory() as place:
-        found = train(order._replace(folder=f"{place}/run"))
+        metrics = train(order._replace(folder=f"{place}/run"))
         packed = io.BytesIO()
         with tarfile.open(fileobj=packed, mode="w") as archive:
             archive.add(f"{place}/run", ".")
-    return found, packed.getvalue()
+    return metrics, packed.getvalue()

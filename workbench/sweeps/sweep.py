@@ -238,7 +238,7 @@ def planned(
     axes = [axis_of(key, values) for key, values in with_known_keys(asked.settings, TYPED).items()]
     base = base_of(config, fixed, axes)
     axes = [_resolved(axis, axes, base) for axis in axes]
-    chosen = seeds_of(next((one for one in (seeds, asked.seeds) if one is not None), SEEDS), base.seed)
+    chosen = seeds_of(next((given for given in (seeds, asked.seeds) if given is not None), SEEDS), base.seed)
     cells = [cell._replace(chaos=cell.chaos or chaos) for cell in cells_of(base, fixed, axes, chosen)]
     return Plan(axes, chosen, cells, searches_of(asked.tune if tune is None else tune, axes, cells))
 
@@ -257,7 +257,7 @@ def train_all(
     cells: Sequence[Cell],
     out: str | Path,
     progress: Progress | None = None,
-    keep: Callable[[Cell, dict[str, Any]], None] = lambda cell, found: None,
+    keep: Callable[[Cell, dict[str, Any]], None] = lambda cell, metrics: None,
     on: str = "",
 ) -> tuple[Trained, bool]:
     """Train the runs on all cores, or ``on`` Ray, in their order; finished ones are only read. Return also whether
@@ -271,12 +271,12 @@ def train_all(
     cell_of = {order: cell for cell, order in orders.items()}
     one_by_one = Lock()
 
-    def kept(order: Order, found: dict[str, Any]) -> dict[str, Any]:
-        if outcome_of(found) == CRASHED:
-            return found
+    def kept(order: Order, metrics: dict[str, Any]) -> dict[str, Any]:
+        if outcome_of(metrics) == CRASHED:
+            return metrics
         with one_by_one:
-            keep(cell_of[order], found)
-        return found
+            keep(cell_of[order], metrics)
+        return metrics
 
     def train_here(order: Order, _: Workers) -> dict[str, Any]:
         try:

@@ -78,11 +78,11 @@ def axis_of(key: str, values: Any) -> Axis:
     plain = [value.item() if isinstance(value, np.generic) else value for value in values]
     typed = [{key: str(value)} if key == CHAOS else asked({key: value}) for value in plain]
     key = next(iter(typed[0])) if key in GROUPS else key  # a function in place of a group
-    found = tuple(one[key] for one in typed)
-    if len({str(value) for value in found}) != len(found):
+    converted = tuple(setting[key] for setting in typed)
+    if len({str(value) for value in converted}) != len(converted):
         raise ConfigError(f"{key} = {list(values)!r:.60} holds a value twice; allowed: each once", key=key)
-    numbers = all(isinstance(value, int | float) and not isinstance(value, bool) for value in found)
-    return Axis(key, found, found if numbers else _labels(key, found))
+    numbers = all(isinstance(value, int | float) and not isinstance(value, bool) for value in converted)
+    return Axis(key, converted, converted if numbers else _labels(key, converted))
 
 
 def _labels(key: str, values: Sequence[Any]) -> tuple[str, ...]:
@@ -388,7 +388,7 @@ def clear(folder: Path) -> None:
         shutil.rmtree(folder)
 
 
-def number(found: Mapping[str, Any] | None, name: str) -> float:
+def number(metrics: Mapping[str, Any] | None, name: str) -> float:
     """Return a number of a run, NaN if it is missing."""
-    value = (found or {}).get(name)
+    value = (metrics or {}).get(name)
     return math.nan if value is None else float(value)

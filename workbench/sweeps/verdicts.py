@@ -144,7 +144,7 @@ def verdict(
     rda is better than mean: val_loss is lower by 0.0533 (95 % interval 0.039 to 0.0677, 3 paired seeds)
     """
     if variable not in sweep or "seed" not in sweep[variable].dims:
-        known = [str(name) for name, one in sweep.items() if "seed" in one.dims and one.dtype.kind == "f"]
+        known = [str(name) for name, array in sweep.items() if "seed" in array.dims and array.dtype.kind == "f"]
         raise ConfigError(f"{variable!r} is not a number of this sweep; allowed: {', '.join(known)}")
     column = sweep[variable]
     way = better or column.attrs.get("better", "")
@@ -156,7 +156,7 @@ def verdict(
     first, second = (column.sel({key: value}).drop_vars(key) for value in between)
     over = tuple(str(dim) for dim in first.dims if dim != "seed" and first.sizes[dim] > 1)
     others = [dim for dim in first.dims if dim != "seed"]
-    a, b = (one.mean(others, skipna=False).values.astype(float) for one in (first, second))
+    a, b = (side.mean(others, skipna=False).values.astype(float) for side in (first, second))
     both = np.isfinite(a) & np.isfinite(b)
     interval = mean_difference(a[both], b[both], paired=True, level=level)
     failed = failed_seeds(sweep.sel({key: between[0]}), variable), failed_seeds(sweep.sel({key: between[1]}), variable)
@@ -197,12 +197,10 @@ def _key_of(sweep: xr.Dataset, between: tuple[Any, Any]) -> str:
     if len(between) != 2 or between[0] == between[1]:
         raise ConfigError(f"between = {between!r:.60} must be two different values of one setting")
     varied = {str(dim): sweep[dim].values.tolist() for dim in sweep.dims if dim != "seed" and dim in sweep.coords}
-    found = [dim for dim, values in varied.items() if all(value in values for value in between)]
-    if len(found) == 1:
-        return found[0]
-    if found:
-        raise ConfigError(
-            f"{between[0]} and {between[1]} are values of {' and of '.join(found)}; give key={found[0]!r}"
-        )
+    keys = [dim for dim, values in varied.items() if all(value in values for value in between)]
+    if len(keys) == 1:
+        return keys[0]
+    if keys:
+        raise ConfigError(f"{between[0]} and {between[1]} are values of {' and of '.join(keys)}; give key={keys[0]!r}")
     there = "; ".join(f"{dim}: {', '.join(map(str, values))}" for dim, values in varied.items())
     raise ConfigError(f"no setting has the values {between[0]} and {between[1]}; the sweep has {there or 'none'}")

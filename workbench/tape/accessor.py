@@ -103,8 +103,8 @@ class TapeAccessor:
             wanted = [kind] if isinstance(kind, int | str) else list(kind)
             numbers = np.flatnonzero(np.isin(events["kind"].values, [_kind(k) for k in wanted]))
             events = events.isel(event=numbers)
-        found: xr.Dataset = described(events.assign_coords(event=numbers))
-        return found
+        selected: xr.Dataset = described(events.assign_coords(event=numbers))
+        return selected
 
     def reasons(self, dataset: xr.Dataset | xr.DataArray | None = None) -> np.ndarray[Any, Any]:
         """Return reasons as texts: of all events, or for the codes in ``dataset`` (its ``reason`` if it has one)."""
@@ -137,8 +137,8 @@ class TapeAccessor:
             data[name] = (("merge", "learner"), dense, column.attrs)
         coords = {name: ("merge", merges[name].values) for name in ("round", "fragment", "version")}
         labels = [f"L{m}" for m in range(shape[1])]
-        found = xr.Dataset(data, coords={**coords, "learner": np.arange(shape[1]), "label": ("learner", labels)})
-        return described(found)  # type: ignore[no-any-return]
+        dataset = xr.Dataset(data, coords={**coords, "learner": np.arange(shape[1]), "label": ("learner", labels)})
+        return described(dataset)  # type: ignore[no-any-return]
 
     def records(self) -> list[Record]:
         """Return all records in journal order, equal to those that were journaled."""
@@ -199,20 +199,20 @@ COORDINATES: dict[str, tuple[str, str]] = {
 """Units and long name of coordinates, by name."""
 
 
-def described(found: Any) -> Any:
+def described(data: Any) -> Any:
     """Give every variable of a Dataset or DataTree units and a long name if it lacks them; return other values
     unchanged.
     """
-    if not isinstance(found, xr.Dataset | xr.DataArray):
-        return found
-    for name in found.coords:
-        _fill(found.coords[name].variable.attrs, str(name))
-    if isinstance(found, xr.DataArray):
-        _fill(found.attrs, str(found.name or "value"))
-        return found
-    for name in found.data_vars:
-        _fill(found.variables[name].attrs, str(name))
-    return found
+    if not isinstance(data, xr.Dataset | xr.DataArray):
+        return data
+    for name in data.coords:
+        _fill(data.coords[name].variable.attrs, str(name))
+    if isinstance(data, xr.DataArray):
+        _fill(data.attrs, str(data.name or "value"))
+        return data
+    for name in data.data_vars:
+        _fill(data.variables[name].attrs, str(name))
+    return data
 
 
 def _fill(attrs: dict[Any, Any], name: str) -> None:

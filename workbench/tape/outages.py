@@ -60,13 +60,13 @@ def read_simulated(run: str | Path) -> Simulated:
     return Simulated(str(run), str(attrs["run_id"]), config, int(about["steps"]), faults, alone)
 
 
-def settings_under(found: Simulated, clock: str, given: Collection[str] = ()) -> list[str]:
+def settings_under(simulated: Simulated, clock: str, given: Collection[str] = ()) -> list[str]:
     """Return the settings that a training takes from a cluster, as ``KEY=VALUE`` texts, without the ``given`` keys.
 
     These are the learners and how rounds close; in virtual time also the durations, so that the same learners meet in
     the same merges.
     """
-    values = flatten(found.config)
+    values = flatten(simulated.config)
     keys = [*_ROUNDS, *(() if clock == REAL else (*_TIMES, *(key for key in values if key.startswith("virtual."))))]
     return [f"{key}={_typed(values[key])}" for key in keys if key not in (*given, "virtual.trace")]
 
@@ -77,7 +77,7 @@ def _typed(value: Any) -> str:
 
 
 def outages(
-    found: Simulated,
+    simulated: Simulated,
     config: RunConfig,
     clock: str = "virtual",
     *,
@@ -90,30 +90,30 @@ def outages(
     ``elastic_data_parallel``: every failure stops all of it. With ``keep_batch`` a learner without some of its slices
     makes longer steps, instead of smaller batches.
     """
-    if config.learners not in (1, found.config.learners):
+    if config.learners not in (1, simulated.config.learners):
         raise ConfigError(
-            f"learners = {config.learners} under {found.name}, which has {found.config.learners}; allowed: "
-            f"{found.config.learners}, or 1 for elastic data parallel training"
+            f"learners = {config.learners} under {simulated.name}, which has {simulated.config.learners}; allowed: "
+            f"{simulated.config.learners}, or 1 for elastic data parallel training"
         )
     if clock == REAL and not config.until.seconds:
         raise ConfigError(
-            f"how long real processes train under {found.name} is not known before; give --until seconds=60, or "
+            f"how long real processes train under {simulated.name} is not known before; give --until seconds=60, or "
             "--clock virtual"
         )
     length_s = config.until.seconds if clock == REAL else horizon_s(like or config)
-    factor = round(length_s / found.length_s, 9)
-    as_one = config.learners != found.config.learners or config.inner.payload == "gradient"
-    faults = tuple(_stretched(fault, factor, keep_batch) for fault in (found.alone if as_one else found.faults))
+    factor = round(length_s / simulated.length_s, 9)
+    as_one = config.learners != simulated.config.learners or config.inner.payload == "gradient"
+    faults = tuple(_stretched(fault, factor, keep_batch) for fault in (simulated.alone if as_one else simulated.faults))
     coming = [fault for fault in faults if fault.kind == "stall" and fault.at_ns < length_s * SECOND]
     note = (
-        f"under {found.name}: {len(coming)} outages in {length_s:.4g} s; 1 s of the cluster is {factor:.4g} s of the "
+        f"under {simulated.name}: {len(coming)} outages in {length_s:.4g} s; 1 s of the cluster is {factor:.4g} s of the "
         "training"
     )
     if as_one:
         note += "; all chips stop and resize at each outage, as the simulator's elastic_data_parallel"
         faults = tuple(replace(fault, learner=learner) for fault in faults for learner in range(config.learners))
     how = ", whole batches" if keep_batch else ""
-    return FaultPlan(faults, notes=(note,), under=f"{found.run_id} x {factor:g}{how}")
+    return FaultPlan(faults, notes=(note,), under=f"{simulated.run_id} x {factor:g}{how}")
 
 
 def _stretched(fault: Fault, factor: float, keep_batch: bool) -> Fault:
@@ -124,20 +124,20 @@ def _stretched(fault: Fault, factor: float, keep_batch: bool) -> Fault:
     return moved
 
 
-def config_under(found: Simulated, clock: str = "virtual", **settings: Any) -> RunConfig:
+def config_under(simulated: Simulated, clock: str = "virtual", **settings: Any) -> RunConfig:
     """Return a configuration with the learners and the length of a cluster, unless ``settings`` give them.
 
     A budget (``until.seconds``) ends it instead of the number of merges.
     """
-    taken = settings_under(found, clock, method_keys(settings.get("method", "")))
+    taken = settings_under(simulated, clock, method_keys(settings.get("method", "")))
     config = load(sets=taken, **settings)
     if "rounds" in settings:
         return config
     budget = {name: value for name, value in vars(config.until).items() if value}
-    config = as_long(found, config)
+    config = as_long(simulated, config)
     return config.ending_at(**budget) if budget else config
 
 
-def as_long(found: Simulated, config: RunConfig) -> RunConfig:
+def as_long(simulated: Simulated, config: RunConfig) -> RunConfig:
     """Return a configuration whose learners make as many steps as those of the cluster."""
-    return config.set(rounds=max(1, round(found.steps * config.fragments / config.period)))
+    return config.set(rounds=max(1, round(simulated.steps * config.fragments / config.period)))

@@ -163,10 +163,10 @@ def _in_memory(folder: RunFolder) -> xr.DataTree:
 
 def _tree(repository: Any, path: Path) -> xr.DataTree:
     with reading(path):
-        found = store.read_store(repository)
+        zarr_store = store.read_store(repository)
         tables = list(dict.fromkeys(group.where for group in GROUPS.values()))
-        attrs, *titles = attributes_of(found, ["", *tables])
-        columns = open_columns(found, check_root(attrs, path)["rows"], path)
+        attrs, *titles = attributes_of(zarr_store, ["", *tables])
+        columns = open_columns(zarr_store, check_root(attrs, path)["rows"], path)
         eager = not attrs["closed"] and sum(column.nbytes for column in columns.values()) <= EAGER_BYTES
         data = dict(zip(columns, read(list(columns.values())), strict=True)) if eager else {}
         variables = {where: _variables(where, columns, data, path) for where in tables}
@@ -182,11 +182,11 @@ def _variables(
     """Return the variables of a table by name: ``data``, or else columns that are read when they are looked at."""
     mine = {name: column for name, column in columns.items() if name.rpartition("/")[0] == where}
     small = _Small(mine) if sum(column.nbytes for column in mine.values()) <= SMALL_BYTES else None
-    found = {}
+    variables = {}
     for name, column in mine.items():
         lazy = indexing.MemoryCachedArray(indexing.LazilyIndexedArray(_TapeArray(column, small, path)))
-        found[name.rpartition("/")[2]] = xr.Variable(column.dims, data.get(name, lazy), column.attrs)
-    return found
+        variables[name.rpartition("/")[2]] = xr.Variable(column.dims, data.get(name, lazy), column.attrs)
+    return variables
 
 
 class _Small:
@@ -217,8 +217,8 @@ class _TapeArray(BackendArray):
             if self._table is None:
                 return self._column[key]
             rows, *across = key
-            found = self._table[self._column.path][rows]
-            return found[..., across[0]] if across else found
+            values = self._table[self._column.path][rows]
+            return values[..., across[0]] if across else values
 
 
 class Glance(NamedTuple):
@@ -243,9 +243,9 @@ def glance(path: Path) -> Glance:
     inner = tape if tape.is_dir() else path
     repository = store.open_repository(inner, for_all=False)
     with reading(inner):
-        found = store.read_store(repository)
-        attrs = check_root(attributes_of(found, [""])[0], inner)
-        evals = open_columns(found, attrs["rows"], inner, ["evals"])
+        zarr_store = store.read_store(repository)
+        attrs = check_root(attributes_of(zarr_store, [""])[0], inner)
+        evals = open_columns(zarr_store, attrs["rows"], inner, ["evals"])
         losses, tokens = (column.tolist() for column in read([evals["evals/loss"], evals["evals/tokens"]]))
         return Glance(
             int(attrs["rows"]["merges"]), losses[-1] if losses else None, bool(attrs["closed"]),

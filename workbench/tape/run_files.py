@@ -155,16 +155,16 @@ def read_evaluations(folder: Path, run_id: str) -> tuple[list[Evaluated], dict[s
     """Return the evaluations made after a run, and the validation set for each digest."""
     path = folder / FILE
     try:
-        found = msgspec.json.decode(path.read_bytes(), type=_File)
+        contents = msgspec.json.decode(path.read_bytes(), type=_File)
     except FileNotFoundError:
         return [], {}
     except (OSError, msgspec.DecodeError) as error:
         raise TapeError(f"{path} cannot be read ({error}); remove it and type workbench evaluate again") from error
-    if found.format > FORMAT:
-        raise TapeError(f"{path} has format {found.format}, newer than {FORMAT}; update the workbench")
-    if found.run_id != run_id:
-        raise TapeError(f"{path} is of the run {found.run_id}, not {run_id}; put it back where it was, or remove it")
-    return found.rows, found.yardsticks
+    if contents.format > FORMAT:
+        raise TapeError(f"{path} has format {contents.format}, newer than {FORMAT}; update the workbench")
+    if contents.run_id != run_id:
+        raise TapeError(f"{path} is of the run {contents.run_id}, not {run_id}; put it back where it was, or remove it")
+    return contents.rows, contents.yardsticks
 
 
 def add_evaluations(folder: Path, run_id: str, rows: Sequence[Evaluated], yardstick: Mapping[str, Any]) -> None:

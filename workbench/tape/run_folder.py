@@ -212,8 +212,8 @@ def _what(folder: RunFolder) -> tuple[str, str]:
         seeds = sorted(each for each in folder.path.glob("seed-*") if (each / "journal").exists())
         if not seeds:
             return "other files", ""
-        told = ", ".join(f"{each.name} {_how_far(RunFolder(each))[0] or 'whole'}" for each in seeds)
-        return f"answers of an earlier question ({told})", f"delete them (rm -r {typed(folder.path)}) or "
+        progress = ", ".join(f"{each.name} {_how_far(RunFolder(each))[0] or 'whole'}" for each in seeds)
+        return f"answers of an earlier question ({progress})", f"delete them (rm -r {typed(folder.path)}) or "
     how_far, answer = _how_far(folder)
     if not how_far:
         return "a run", ""
@@ -294,8 +294,8 @@ OUTCOME_FILE = "outcome.json"
 def read_outcome(run: Path) -> tuple[int, str] | None:
     """Return exit code and last line of a run that is over; None if its supervisor left none."""
     try:
-        found = json.loads((run / OUTCOME_FILE).read_bytes())
-        return int(found["code"]), str(found["line"])
+        outcome = json.loads((run / OUTCOME_FILE).read_bytes())
+        return int(outcome["code"]), str(outcome["line"])
     except (OSError, KeyError, TypeError, ValueError):
         return None
 

@@ -79,8 +79,8 @@ def sweep(folder: Path) -> None:
 
 def snapshots(folder: Path) -> list[int]:
     """Return the numbers of the existing snapshots in ascending order, without the first weights (0)."""
-    found = [int(path.parent.name) for path in folder.glob(f"*/{MANIFEST}") if path.parent.name.isdigit()]
-    return sorted(number for number in found if number > 0)
+    numbers = [int(path.parent.name) for path in folder.glob(f"*/{MANIFEST}") if path.parent.name.isdigit()]
+    return sorted(number for number in numbers if number > 0)
 
 
 def keep_newest(folder: Path, count: int) -> None:
@@ -95,15 +95,15 @@ def read_manifest(folder: Path, number: int) -> dict[str, Any]:
     try:
         if path.stat().st_size > MANIFEST_BYTES_MAX:
             raise SnapshotDamaged(f"{path} has {path.stat().st_size} bytes; allowed: up to {MANIFEST_BYTES_MAX}")
-        found = msgspec.json.decode(path.read_bytes(), type=dict[str, Any])
+        manifest = msgspec.json.decode(path.read_bytes(), type=dict[str, Any])
     except FileNotFoundError as error:
         there = ", ".join(map(str, snapshots(folder))) or "none"
         raise SnapshotDamaged(f"there is no checkpoint {number} in {folder}; there are: {there}") from error
     except (OSError, msgspec.MsgspecError) as error:
         raise SnapshotDamaged(f"{path} cannot be read: {error}") from error
-    if found.get("snapshot") != number or not isinstance(found.get("digests"), dict):
+    if manifest.get("snapshot") != number or not isinstance(manifest.get("digests"), dict):
         raise SnapshotDamaged(f"{path} is no manifest of checkpoint {number}")
-    return found
+    return manifest
 
 
 def read_part(folder: Path, number: int, part: str) -> dict[str, np.ndarray]:
@@ -112,9 +112,9 @@ def read_part(folder: Path, number: int, part: str) -> dict[str, np.ndarray]:
     if expected is None:
         raise SnapshotDamaged(f"checkpoint {number} in {folder} holds nothing of {part}")
     arrays = _load(folder / str(number) / part)
-    found = f"{arrays_digest(arrays):016x}"
-    if found != expected:
-        raise SnapshotDamaged(f"{part} of checkpoint {number} in {folder} has hash {found}; expected {expected}")
+    actual = f"{arrays_digest(arrays):016x}"
+    if actual != expected:
+        raise SnapshotDamaged(f"{part} of checkpoint {number} in {folder} has hash {actual}; expected {expected}")
     return arrays
 
 
@@ -132,10 +132,10 @@ def _load(path: Path) -> dict[str, np.ndarray]:
 
     try:
         with ocp.PyTreeCheckpointer() as checkpointer:
-            found = checkpointer.restore(path.resolve())
+            restored = checkpointer.restore(path.resolve())
     except (ValueError, OSError, KeyError) as error:
         raise SnapshotDamaged(f"{path} cannot be read: {str(error).partition(chr(10))[0]}") from error
-    return {name.replace(".", "/"): np.array(array) for name, array in found.items()}
+    return {name.replace(".", "/"): np.array(array) for name, array in restored.items()}
 
 
 def _sync(folder: Path) -> None:

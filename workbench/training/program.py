@@ -65,9 +65,9 @@ def scores(model: ModelConfig, parameters: Parameters, batches: Any) -> Scores:
     """
     measure = compiled_loss(model)
     with matmul_precision(model):
-        found = [measure(parameters, batch) for batch in batches]
-    loss = sum(float(loss) for loss, _ in found) / len(found)
-    right = [float(measured["accuracy"]) for _, measured in found if "accuracy" in measured]
+        outputs = [measure(parameters, batch) for batch in batches]
+    loss = sum(float(loss) for loss, _ in outputs) / len(outputs)
+    right = [float(measured["accuracy"]) for _, measured in outputs if "accuracy" in measured]
     return Scores(loss, sum(right) / len(right) if right else None)
 
 
@@ -239,10 +239,10 @@ def run_header(
     """
     initial = initial_digest(initial_weights(config), program.frozen)
     toml = to_toml(config)
-    told = toml + faults["chaos"] + faults["scenario"] + faults.get("under", "")
+    identity = toml + faults["chaos"] + faults["scenario"] + faults.get("under", "")
     data_manifest, tensors = text.manifest, program.fragmentation.tensors
     return {
-        "run_id": f"{digest(told.encode()):016x}-{initial & 0xFFFFFFFF:08x}",
+        "run_id": f"{digest(identity.encode()):016x}-{initial & 0xFFFFFFFF:08x}",
         "clock": clock,
         "config": toml,
         "seeds": {name: sub_seed(config.seed, name) for name in SEED_NAMES},

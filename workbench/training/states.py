@@ -48,12 +48,12 @@ class Header(msgspec.Struct, frozen=True):
     @property
     def shapes(self) -> dict[str, tuple[tuple[int, ...], str]]:
         """Shape and type of every following array, by its name in a snapshot."""
-        found: dict[str, tuple[tuple[int, ...], str]]
-        found = {f"parameters/{p}": ((size,), "float32") for p, size in enumerate(self.sizes)}
-        found |= {f"moments/{index}": (tuple(shape), dtype) for index, (shape, dtype) in enumerate(self.moments)}
-        found |= {f"bases/{p}": ((self.sizes[p],), "float32") for p in self.bases}
-        found |= {f"captured/{p}/{n}": ((self.sizes[p],), "float32") for p, n in self.captured}
-        return found | {f"coded/{p}/{n}": ((nbytes,), "uint8") for p, n, nbytes in self.coded or ()}
+        shapes: dict[str, tuple[tuple[int, ...], str]]
+        shapes = {f"parameters/{p}": ((size,), "float32") for p, size in enumerate(self.sizes)}
+        shapes |= {f"moments/{index}": (tuple(shape), dtype) for index, (shape, dtype) in enumerate(self.moments)}
+        shapes |= {f"bases/{p}": ((self.sizes[p],), "float32") for p in self.bases}
+        shapes |= {f"captured/{p}/{n}": ((self.sizes[p],), "float32") for p, n in self.captured}
+        return shapes | {f"coded/{p}/{n}": ((nbytes,), "uint8") for p, n, nbytes in self.coded or ()}
 
 
 class StateArrays(NamedTuple):
@@ -170,14 +170,14 @@ class SyncerPart(NamedTuple):
         return combine([*(digest(theta) for theta in self.thetas), *states])
 
     def arrays(self) -> dict[str, np.ndarray]:
-        found = {f"theta/{p}": theta for p, theta in enumerate(self.thetas)}
+        arrays = {f"theta/{p}": theta for p, theta in enumerate(self.thetas)}
         for p, outer in enumerate(self.outers):
-            found[f"outer/{p}/steps"] = np.array([outer.steps], np.int64)
+            arrays[f"outer/{p}/steps"] = np.array([outer.steps], np.int64)
             for index, vector in enumerate(outer.vectors):
-                found[f"outer/{p}/vector/{index}"] = vector
+                arrays[f"outer/{p}/vector/{index}"] = vector
             if outer.memory:
-                found[f"outer/{p}/memory"] = np.frombuffer(outer.memory, np.uint8)
-        return found
+                arrays[f"outer/{p}/memory"] = np.frombuffer(outer.memory, np.uint8)
+        return arrays
 
     @property
     def rules(self) -> list[str]:
@@ -204,11 +204,11 @@ def syncer_part(arrays: Mapping[str, np.ndarray], rules: list[str]) -> SyncerPar
 
 def learner_arrays(state: StateArrays) -> dict[str, np.ndarray]:
     """Return a learner's state as arrays by name, in the order of `Header`."""
-    found = {f"parameters/{p}": flat for p, flat in enumerate(state.parameters)}
-    found |= {f"moments/{index}": leaf for index, leaf in enumerate(state.moments)}
-    found |= {f"bases/{p}": flat for p, flat in sorted(state.bases.items())}
-    found |= {f"captured/{p}/{n}": state.captured[p, n] for p, n in sorted(state.captured)}
-    return found | {f"coded/{p}/{n}": state.coded[p, n] for p, n in sorted(state.coded)}
+    arrays = {f"parameters/{p}": flat for p, flat in enumerate(state.parameters)}
+    arrays |= {f"moments/{index}": leaf for index, leaf in enumerate(state.moments)}
+    arrays |= {f"bases/{p}": flat for p, flat in sorted(state.bases.items())}
+    arrays |= {f"captured/{p}/{n}": state.captured[p, n] for p, n in sorted(state.captured)}
+    return arrays | {f"coded/{p}/{n}": state.coded[p, n] for p, n in sorted(state.coded)}
 
 
 def learner_state(arrays: Mapping[str, np.ndarray]) -> StateArrays:

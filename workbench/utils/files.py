@@ -148,22 +148,22 @@ def parse_toml(text: str, where: str) -> dict[str, Any]:
 
 def _cause(text: str, error: tomllib.TOMLDecodeError) -> str:
     """Return the parser's message, with the cause if it can be recognised."""
-    said = str(error)
-    found = re.search(r"at line (\d+)", said)
+    message = str(error)
+    match = re.search(r"at line (\d+)", message)
     lines = text.split("\n")
-    line = lines[int(found[1]) - 1].strip() if found and int(found[1]) <= len(lines) else ""
+    line = lines[int(match[1]) - 1].strip() if match and int(match[1]) <= len(lines) else ""
     start = next((each.strip() for each in lines if each.strip() and not each.strip().startswith("#")), "")
     if start.startswith("{") or (start.startswith("[") and not re.match(r"\[\[?[\w.\"' -]+\]\]?\s*(#|$)", start)):
-        return f"{said}; this looks like JSON; expected lines such as rounds = 5"
+        return f"{message}; this looks like JSON; expected lines such as rounds = 5"
     if re.match(r"(---|[\w.-]+:(\s|$))", start):
-        return f"{said}; this looks like YAML; expected lines such as rounds = 5"
+        return f"{message}; this looks like YAML; expected lines such as rounds = 5"
     if re.search(r'=\s*"[^"]*\\', line):
-        return f"{said}; in double quotes a backslash begins an escape: write the path in single quotes, or with /"
+        return f"{message}; in double quotes a backslash begins an escape: write the path in single quotes, or with /"
     if re.search(r"=\s*[^\"'\[{\s#]*,", line):
-        return f"{said}; numbers have a point, and no comma"
+        return f"{message}; numbers have a point, and no comma"
     if re.search(r"=\s*[A-Za-z_][\w.-]*\s*(#|$)", line) and not re.search(r"=\s*(true|false|inf|nan)\b", line):
-        return f"{said}; text stands in quotes"
-    return said
+        return f"{message}; text stands in quotes"
+    return message
 
 
 def _short(path: str | Path) -> str:

@@ -37,8 +37,8 @@ HIDDEN = ("index", "level_0")
 
 def caption(name: str) -> str:
     """Return a sentence that says what a figure shows."""
-    told = (getattr(views, name).__doc__ or "").strip().splitlines()
-    return told[0] if told else ""
+    lines = (getattr(views, name).__doc__ or "").strip().splitlines()
+    return lines[0] if lines else ""
 
 
 def figure_table_html(figure: Any, lanes: Sequence[str] = ()) -> Markup:
@@ -46,14 +46,19 @@ def figure_table_html(figure: Any, lanes: Sequence[str] = ()) -> Markup:
     if isinstance(figure, GridPlot):
         panels: list[Any] = [child[0] for child in figure.children if isinstance(child[0], Plot)]
         return join(html("<h3>{}</h3>{}", panel.title.text, figure_table_html(panel)) for panel in panels)
-    labels = {id(one): item.label.value for legend in figure.legend for item in legend.items for one in item.renderers}
+    labels = {
+        id(renderer): item.label.value
+        for legend in figure.legend
+        for item in legend.items
+        for renderer in item.renderers
+    }
     seen: set[int] = set()
     parts = []
-    for renderer in (one for one in figure.renderers if isinstance(one, GlyphRenderer)):
+    for renderer in (candidate for candidate in figure.renderers if isinstance(candidate, GlyphRenderer)):
         source: Any = renderer.data_source
         if "image" in source.data and id(source) not in seen:
             seen.add(id(source))
-            parts += [_image(np.asarray(one, float), _names(figure, lanes)) for one in source.data["image"]]
+            parts += [_image(np.asarray(image, float), _names(figure, lanes)) for image in source.data["image"]]
             continue
         columns = {name: np.asarray(values) for name, values in source.data.items() if name not in HIDDEN}
         columns = {name: values for name, values in columns.items() if values.ndim == 1 and values.dtype != object}
@@ -84,8 +89,8 @@ def _image(image: Any, names: dict[int, str]) -> str:
     for number, values in reversed(list(enumerate(image))):
         there = values[np.isfinite(values)] if values.ndim == 1 else values[:0]
         if len(there):
-            told = (len(there), there.min(), there.mean(), there.max())
-            rows.append((_text(names.get(number, number)), *map(_text, told)))
+            stats = (len(there), there.min(), there.mean(), there.max())
+            rows.append((_text(names.get(number, number)), *map(_text, stats)))
     heads = ("row", "cells", "least", "mean", "most")
     return data_table(heads, rows, caption="each row of the picture") if rows else ""
 

@@ -42,25 +42,25 @@ def grid_picture(
     height = HEAD + rows * (HEIGHT + GAP) + (FOOT if part is not None else 0)
     room = (width - GAP) / columns
     shapes: list[Shape] = [Text(GAP, 22, shortened(title, width - 2 * GAP, 13), theme.text, 13, bold=True)]
-    for number, one in enumerate(cells):
+    for number, learner_cell in enumerate(cells):
         x, y = GAP + number % columns * room, HEAD + number // columns * (HEIGHT + GAP)
-        shapes += _cell(one, theme, x, float(y), room - GAP)
+        shapes += _cell(learner_cell, theme, x, float(y), room - GAP)
     if part is not None:
         y = height - FOOT
         shapes += [Box(GAP, y, width - 2 * GAP, 3, theme.grid), Box(GAP, y, part * (width - 2 * GAP), 3, theme.text)]
     return Picture(width, height, theme.ground, shapes, title)
 
 
-def _cell(one: Cell, theme: Theme, x: float, y: float, width: float) -> list[Shape]:
+def _cell(learner_cell: Cell, theme: Theme, x: float, y: float, width: float) -> list[Shape]:
     quiet, room = QUIET[theme.name], width - 22
     return [
-        Box(x, y, width, HEIGHT, theme.ground, theme.faint, said=f"{one['label']} {one['word']}"),
-        Box(x, y, 5, HEIGHT, one["colour"]),
-        Text(x + 14, y + 19, one["label"], theme.text, 13, bold=True),
-        *sign(one["sign"], x + 20, y + 34, 5, theme.text),
-        Text(x + 32, y + 38, one["word"], theme.text, 13, bold=True),
-        Text(x + 14, y + 54, shortened(one["numbers"], room, 11.5), quiet, 11.5),
-        Text(x + 14, y + 69, shortened(one["note"], room, 11.5), quiet, 11.5),
+        Box(x, y, width, HEIGHT, theme.ground, theme.faint, said=f"{learner_cell['label']} {learner_cell['word']}"),
+        Box(x, y, 5, HEIGHT, learner_cell["colour"]),
+        Text(x + 14, y + 19, learner_cell["label"], theme.text, 13, bold=True),
+        *sign(learner_cell["sign"], x + 20, y + 34, 5, theme.text),
+        Text(x + 32, y + 38, learner_cell["word"], theme.text, 13, bold=True),
+        Text(x + 14, y + 54, shortened(learner_cell["numbers"], room, 11.5), quiet, 11.5),
+        Text(x + 14, y + 69, shortened(learner_cell["note"], room, 11.5), quiet, 11.5),
     ]
 
 
@@ -114,15 +114,15 @@ class Film:
 
     def at(self, event: int, time_s: float | None = None, part: float | None = None) -> Picture:
         moment = self._tape.wb.at(event)
-        said = f"{_name(self._tape)} · {self._until_s[event] if time_s is None else time_s:.1f} s"
-        title = f"{said} · {moment.merges:,} merges"
+        heading = f"{_name(self._tape)} · {self._until_s[event] if time_s is None else time_s:.1f} s"
+        title = f"{heading} · {moment.merges:,} merges"
         return grid_picture(then_cells(moment), self._theme, title, self._width, part)
 
     def whole(self) -> list[Picture]:
         """Return all pictures in one size, with room for learners that come later."""
         drawn = list(self.pictures())
-        height = max(one.height for one in drawn)
-        return [one._replace(height=height) for one in drawn]
+        height = max(picture.height for picture in drawn)
+        return [picture._replace(height=height) for picture in drawn]
 
     def colours(self) -> Picture:
         """Return a picture with every colour of the film."""
@@ -218,12 +218,12 @@ def _target(path: str | PathLike[str], suffix: str, force: bool) -> Target:
 
 
 def _tape(source: Source) -> xr.DataTree:
-    found = known(source)
-    if not isinstance(found, xr.DataTree):
+    tape = known(source)
+    if not isinstance(tape, xr.DataTree):
         raise ConfigError("pictures are drawn from a whole tape; give a tape, a run folder or a run")
-    if not found["events"].sizes["event"]:
+    if not tape["events"].sizes["event"]:
         raise ConfigError("this tape holds no event yet; wait until its run has begun")
-    return found
+    return tape
 
 
 def _span(tape: xr.DataTree, start_s: float | None, end_s: float | None) -> tuple[float, float]:

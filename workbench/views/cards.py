@@ -52,81 +52,83 @@ CLASSES = {
 UNHEARD = "; the tape does not say what learners had heard later"
 
 
-def what_if_card(found: WhatIf) -> str:
-    changed = [f"{key} = {value}" for key, value in found.changes.items()]
-    changed += [f"without {fault}" for fault in found.without] + [f"with {fault}" for fault in found.added]
-    unlike = f"{found.unlike:,} events came out otherwise" if found.unlike else "came out again, bit for bit"
+def what_if_card(answer: WhatIf) -> str:
+    changed = [f"{key} = {value}" for key, value in answer.changes.items()]
+    changed += [f"without {fault}" for fault in answer.without] + [f"with {fault}" for fault in answer.added]
+    unlike = f"{answer.unlike:,} events came out otherwise" if answer.unlike else "came out again, bit for bit"
     lines = [
-        ("class", CLASSES.get(found.kind, found.kind)),
+        ("class", CLASSES.get(answer.kind, answer.kind)),
         ("changed", ", ".join(changed) or "nothing"),
-        ("the parent", "" if found.unlike is None else unlike),
-        ("timing model", found.calibration.text() if found.calibration is not None else ""),
-        ("left the tape at", f"{found.branch}{UNHEARD if found.unheard else ''}"),
-        ("seeds", str(found.seeds) if found.seeds > 1 else ""),
+        ("the parent", "" if answer.unlike is None else unlike),
+        ("timing model", answer.calibration.text() if answer.calibration is not None else ""),
+        ("left the tape at", f"{answer.branch}{UNHEARD if answer.unheard else ''}"),
+        ("seeds", str(answer.seeds) if answer.seeds > 1 else ""),
     ]
-    told = found.interval
+    intervals = answer.interval
     rows = [
-        (name, figure_text(found.parent[key], how), _spread(told[key], how))
+        (name, figure_text(answer.parent[key], how), _spread(intervals[key], how))
         for key, (name, how) in FIGURES.items()
-        if key in found.parent and key in told
+        if key in answer.parent and key in intervals
     ]
     heads = ("", "as it was", "what if")
     return markup.card(
-        str(found.path), "what if", [markup.facts(lines), markup.table(heads, rows, right=(False, True, True))]
+        str(answer.path), "what if", [markup.facts(lines), markup.table(heads, rows, right=(False, True, True))]
     )
 
 
-def _spread(found: tuple[float, float, float] | None, how: str) -> str:
+def _spread(interval: tuple[float, float, float] | None, how: str) -> str:
     """Return the median, with the smallest and largest value where seeds differ."""
-    if found is None:
+    if interval is None:
         return "none"
-    middle, low, high = found
+    middle, low, high = interval
     return figure_text(middle, how) + (f" ({figure_text(low, how)} to {figure_text(high, how)})" if low < high else "")
 
 
 def value_text(value: Any) -> str:
     if isinstance(value, dict):
-        value = [f"{key} = {one}" for key, one in value.items()]
+        value = [f"{key} = {item}" for key, item in value.items()]
     if isinstance(value, list | tuple):
         value = ", ".join(map(str, value))
     text = "–" if value is None else str(value).strip().replace("\n", " ") or "none"
     return text if len(text) <= VALUE_MAX else f"{text[: VALUE_MAX - 1]}…"
 
 
-def comparison_card(found: Comparison) -> str:
-    letters = [chr(ord("A") + number) for number in range(len(found.labels))]
-    parts = [markup.facts(_runs(found, letters)), markup.facts(_divergences(found, letters))]
-    if found.settings:
-        rows = [[setting_title(key), *map(value_text, values)] for key, values in found.settings.items()]
+def comparison_card(comparison: Comparison) -> str:
+    letters = [chr(ord("A") + number) for number in range(len(comparison.labels))]
+    parts = [markup.facts(_runs(comparison, letters)), markup.facts(_divergences(comparison, letters))]
+    if comparison.settings:
+        rows = [[setting_title(key), *map(value_text, values)] for key, values in comparison.settings.items()]
         parts.append(markup.table(("settings that differ", *letters), rows))
     else:
         parts.append(markup.note("no setting that is known differs"))
     heads = ("at the end (difference to A)", *letters)
-    parts.append(markup.table(heads, _figures(found), right=(False, *(True for _ in letters))))
+    parts.append(markup.table(heads, _figures(comparison), right=(False, *(True for _ in letters))))
     return markup.card(f"{len(letters)} runs", "compare", parts)
 
 
-def _runs(found: Comparison, letters: list[str]) -> Iterator[tuple[str, str]]:
-    names = dict(zip(found.labels, letters, strict=True))
-    for number, (letter, run) in enumerate(zip(letters, found.runs, strict=True)):
+def _runs(comparison: Comparison, letters: list[str]) -> Iterator[tuple[str, str]]:
+    names = dict(zip(comparison.labels, letters, strict=True))
+    for number, (letter, run) in enumerate(zip(letters, comparison.runs, strict=True)):
         text = str(run["label"])
         if run["parent"]:
             text += f", what-if ({run['class']}) of {names.get(run['parent'], run['parent'])}"
-        if number in found.unknown:
+        if number in comparison.unknown:
             text += ", imported: its settings are unknown"
         yield letter, text
 
 
-def _divergences(found: Comparison, letters: list[str]) -> Iterator[tuple[str, str]]:
-    for letter, divergence, why in zip(letters[1:], found.divergences[1:], found.incomparable[1:], strict=True):
+def _divergences(comparison: Comparison, letters: list[str]) -> Iterator[tuple[str, str]]:
+    for letter, divergence, why in zip(
+        letters[1:], comparison.divergences[1:], comparison.incomparable[1:], strict=True
+    ):
         nothing = why or "nothing that programs read, and no merge, differs"
         yield f"{letter} diverges from A", divergence.text(("A", letter)) if divergence is not None else nothing
 
 
-def _figures(found: Comparison) -> Iterator[list[str]]:
+def _figures(comparison: Comparison) -> Iterator[list[str]]:
     for name, (title, how) in FIGURES.items():
-        if name in found.differences:
-            pairs = zip(found.figures, found.differences[name], strict=True)
+        if name in comparison.differences:
+            pairs = zip(comparison.figures, comparison.differences[name], strict=True)
             cells = [(figure_text(run[name], how), difference_text(less, how)) for run, less in pairs]
             yield [title, cells[0][0], *(f"{value} ({less})" if less else value for value, less in cells[1:])]
 
@@ -148,13 +150,13 @@ def replay_card(report: ReplayReport) -> str:
 
 
 def waiting_card() -> str:
-    said = "nothing is computed yet; verify() executes everything, weights(merge) as far as that merge"
-    return markup.card("", "replay", [markup.note(said)])
+    note = "nothing is computed yet; verify() executes everything, weights(merge) as far as that merge"
+    return markup.card("", "replay", [markup.note(note)])
 
 
-def why_card(found: Why) -> str:
-    text = markup.paragraph(found.sentence)
-    return markup.card(f"merge {found.merge}, event {found.event}", "why", [text])
+def why_card(why: Why) -> str:
+    text = markup.paragraph(why.sentence)
+    return markup.card(f"merge {why.merge}, event {why.event}", "why", [text])
 
 
 KEYS_MAX, NAME_MAX = 2, 44
@@ -165,17 +167,17 @@ EQUAL = 0.0005
 """Difference below which two losses count as equal [nat]."""
 
 
-def names_of(found: Comparison, names: Sequence[str]) -> list[str]:
+def names_of(comparison: Comparison, names: Sequence[str]) -> list[str]:
     """Return a name for each run: the values of the settings that differ, else the last part of its own name."""
-    varied = naming(found.settings, [run["method"] for run in found.runs]) or found.settings
+    varied = naming(comparison.settings, [run["method"] for run in comparison.runs]) or comparison.settings
     own = [name.rpartition("/")[2] for name in names]
     if len(varied) > KEYS_MAX:
         return own
-    said = [
+    labels = [
         ", ".join(filter(None, (_value(key, values[number]) for key, values in varied.items())))
         for number in range(len(own))
     ]
-    return [text if text and len(text) <= NAME_MAX else name for text, name in zip(said, own, strict=True)]
+    return [text if text and len(text) <= NAME_MAX else name for text, name in zip(labels, own, strict=True)]
 
 
 def _value(key: str, value: Any) -> str:
@@ -186,25 +188,27 @@ def _value(key: str, value: Any) -> str:
     return value if isinstance(value, str) and value[:1].isalpha() else f"{usual_name(key)} {value}"
 
 
-def verdict(found: Comparison, names: Sequence[str]) -> str:
+def verdict(comparison: Comparison, names: Sequence[str]) -> str:
     """Return which run is better, and by how much; with an interval over seeds where there are some.
 
     names: of `names_of`
     """
-    if found.failed:  # the last loss of such a run is of its last sound weights, and may even look good
-        endings = " ".join(f"{_name(names, number)} {ending}." for number, ending in found.failed.items())
-        others = " For a verdict on the others, compare them alone." * (len(found.runs) - len(found.failed) > 1)
+    if comparison.failed:  # the last loss of such a run is of its last sound weights, and may even look good
+        endings = " ".join(f"{_name(names, number)} {ending}." for number, ending in comparison.failed.items())
+        others = " For a verdict on the others, compare them alone." * (
+            len(comparison.runs) - len(comparison.failed) > 1
+        )
         return f"No winner. {endings}{others}"
-    if not any(found.divergences) and not any(found.incomparable):
+    if not any(comparison.divergences) and not any(comparison.incomparable):
         return "No difference: bit for bit the same run."
-    sets = {None if one is None else one["digest"] for one in found.yardsticks}
+    sets = {None if validation_set is None else validation_set["digest"] for validation_set in comparison.yardsticks}
     if len(sets) > 1:
         return "Not comparable: their losses were measured on different validation sets."
     unsure = " Whether their validation set is the same was not recorded." if None in sets else ""
-    known = [row for row in found.groups if row["figures"]["val_loss_last"]["mean"] is not None]
-    if len(known) > 1 and any(row["n"] > 1 for row in known) and known[0] is found.groups[0]:
-        return _over_seeds(names, known, found.unit) + unsure
-    return _of_single_runs(found, names, _change(found)) + unsure
+    known = [row for row in comparison.groups if row["figures"]["val_loss_last"]["mean"] is not None]
+    if len(known) > 1 and any(row["n"] > 1 for row in known) and known[0] is comparison.groups[0]:
+        return _over_seeds(names, known, comparison.unit) + unsure
+    return _of_single_runs(comparison, names, _change(comparison)) + unsure
 
 
 def _change(comparison: Comparison) -> str:
@@ -234,47 +238,49 @@ def _over_seeds(names: Sequence[str], groups: list[dict[str, Any]], unit: str) -
     """Compare the first group with the best of the others, by their last validation losses."""
     first = groups[0]
     other = min(groups[1:], key=lambda row: row["figures"]["val_loss_last"]["mean"])
-    told = other["figures"]["val_loss_last"]["difference"]
-    mean, low, high = (told[name] for name in ("mean", "low", "high"))
+    difference = other["figures"]["val_loss_last"]["difference"]
+    mean, low, high = (difference[name] for name in ("mean", "low", "high"))
     better, worse = (other, first) if mean < 0 else (first, other)
     seeds = f"{formatting.plural(first['n'], 'seed')} against {other['n']}"
-    one, another = (_name(names, *row["runs"]) for row in (better, worse))
+    winner, another = (_name(names, *row["runs"]) for row in (better, worse))
     tokens = [row["figures"]["tokens_processed"]["mean"] for row in (better, worse)]
     unequal = ""
     if None not in tokens and abs(tokens[0] - tokens[1]) > WITHIN * max(tokens):
         unequal = f" They processed different numbers of tokens: {tokens[0]:,.0f} against {tokens[1]:,.0f}."
     if low is None or high is None:
         by = f"by {abs(mean):.3f} {unit} ({seeds})"
-        return f"{one}: a lower loss than {another} {by}. An interval needs two seeds of each.{unequal}"
+        return f"{winner}: a lower loss than {another} {by}. An interval needs two seeds of each.{unequal}"
     ends = sorted((abs(low), abs(high))) if low * high > 0 else [low, high]
     interval = f"{other['level']:.0%} interval {ends[0]:.3f} to {ends[1]:.3f}, {seeds}"
     if low * high <= 0:
-        return f"{one} and {another}: no significant difference ({abs(mean):.3f} {unit}; {interval}).{unequal}"
-    return f"{one}: better than {another} by {abs(mean):.3f} {unit} ({interval}).{unequal}"
+        return f"{winner} and {another}: no significant difference ({abs(mean):.3f} {unit}; {interval}).{unequal}"
+    return f"{winner}: better than {another} by {abs(mean):.3f} {unit} ({interval}).{unequal}"
 
 
-def _of_single_runs(found: Comparison, names: Sequence[str], change: str) -> str:
+def _of_single_runs(comparison: Comparison, names: Sequence[str], change: str) -> str:
     """Compare the last losses if the runs processed equally many tokens, else those at the last place that tells."""
-    last = [run["val_loss_last"] for run in found.figures]
-    if found.held["tokens"]["equal"] and None not in last:
+    last = [run["val_loss_last"] for run in comparison.figures]
+    if comparison.held["tokens"]["equal"] and None not in last:
         loss, where = np.array(last, float), "at the end, after equally many tokens"
     else:
-        curves = found.curves
+        curves = comparison.curves
         there = np.flatnonzero(curves["told"].values.all(0) & np.isfinite(curves["loss"].values).all(0))
         if not len(there):
             return "Not comparable: no evaluations lie close enough to each other."
         loss = curves["loss"].values[:, there[-1]]
-        where = f"at {curves[found.axis].values[there[-1]]:,.0f} processed tokens"
+        where = f"at {curves[comparison.axis].values[there[-1]]:,.0f} processed tokens"
     if change and abs(effect := loss[1] - loss[0]) >= EQUAL:
         direction = "raises" if effect > 0 else "lowers"
-        return f"{change} {direction} the validation loss by {abs(effect):.3f} {found.unit} {where} (one seed)."
+        return f"{change} {direction} the validation loss by {abs(effect):.3f} {comparison.unit} {where} (one seed)."
     order = np.argsort(loss, kind="stable").tolist()
     best, less = _name(names, order[0]), loss - loss[order[0]]
     if less.max() < EQUAL:
         return f"{' and '.join(_name(names, n) for n in sorted(order))} have the same loss {where} (one seed each)."
     others = ", than ".join(f"{_name(names, number)} by {less[number]:.3f}" for number in order[1 : RANKED_MAX + 1])
     rest = " The others are higher still." if len(order) > RANKED_MAX + 1 else ""
-    return f"{best} has a lower loss than {others} {found.unit} {where}.{rest} With one seed each, this may be noise."
+    return (
+        f"{best} has a lower loss than {others} {comparison.unit} {where}.{rest} With one seed each, this may be noise."
+    )
 
 
 def _name(names: Sequence[str], *numbers: int) -> str:
@@ -301,10 +307,10 @@ def tape_card(tape: xr.DataTree) -> str:
 
 
 def _lines(tape: xr.DataTree, run: dict[str, Any]) -> list[tuple[str, str]]:
-    told, config, struck = validation.report(tape), run["config"], fault_effects(tables_of(tape))
+    evaluated, config, struck = validation.report(tape), run["config"], fault_effects(tables_of(tape))
     changed = ", ".join(f"{key} = {now}" for key, (_, now) in run["changed"].items() if key != "preset")
     rule = f"merge {config['merge']}, outer {config['outer']}, quorum {config['quorum']}, grace {config['grace']}"
-    losses = [f"{told[name]:.3f}" for name in ("first", "last") if told.get(name) is not None]
+    losses = [f"{evaluated[name]:.3f}" for name in ("first", "last") if evaluated.get(name) is not None]
     faults = [f"{incident_text.named(fault)} at {fault['time_s']:.1f} s" for fault in struck]
     more = f" and {len(faults) - FAULTS_NAMED} more" if len(faults) > FAULTS_NAMED else ""
     events = tape["events"].dataset.sizes["event"]
@@ -313,7 +319,7 @@ def _lines(tape: xr.DataTree, run: dict[str, Any]) -> list[tuple[str, str]]:
         ("changed", changed),
         ("rule", rule),
         ("emulated", "; ".join(emulated(flatten(tables_of(tape).config)))),
-        ("validation loss", f"{' → '.join(losses)} {told['unit']}" if losses else "no evaluation"),
+        ("validation loss", f"{' → '.join(losses)} {evaluated['unit']}" if losses else "no evaluation"),
         ("faults", ", ".join(faults[:FAULTS_NAMED]) + more),
         ("events", f"{events:,}, numbered 0 to {events - 1:,}" if events else "0"),
     ]

@@ -72,22 +72,22 @@ def loss(
         raise ConfigError(f"x = {x!r}; allowed: {', '.join(AXES)}")
     check_smooth(smooth)
     look, runs = Look.of(width, height, theme), several(source)
-    found = {name: _curve(one, x) for name, one in runs.items()}
-    spans = [span_s(one) or () for one in runs.values()] if x == "time_s" else []  # losses end before their runs do
-    across = axis(x, X_LABELS[x], np.concatenate([*(at for at, _ in found.values()), *spans]), room=0.02)
+    curves = {name: _curve(run, x) for name, run in runs.items()}
+    spans = [span_s(run) or () for run in runs.values()] if x == "time_s" else []  # losses end before their runs do
+    across = axis(x, X_LABELS[x], np.concatenate([*(at for at, _ in curves.values()), *spans]), room=0.02)
     unit = " or ".join(dict.fromkeys("nats" if isinstance(run, xr.Dataset) else unit_of(run) for run in runs.values()))
-    axes = across, axis("loss", f"validation loss [{unit}]", np.concatenate([values for _, values in found.values()]))
+    axes = across, axis("loss", f"validation loss [{unit}]", np.concatenate([values for _, values in curves.values()]))
     layers: list[hv.Element] = []
     struck: list[Band] = []
-    if any(len(at) for at, _ in found.values()):
-        for number, (name, (at, values)) in enumerate(found.items()):
-            label = name if len(found) > 1 else "validation loss"
+    if any(len(at) for at, _ in curves.values()):
+        for number, (name, (at, values)) in enumerate(curves.items()):
+            label = name if len(curves) > 1 else "validation loss"
             layers += _with_mean(at, values, axes, label, look.theme, number, smooth, width=2)
             points, colour = hv.Scatter((at, values), *dims(*axes)), line_colour(look.theme, number)
             strength = FAINT if smooth else 1.0
             layers.append(points.opts(color=colour, alpha=strength, size=5, tools=["hover"], backend="bokeh"))
         struck = _on(next(iter(runs.values())), across) if len(runs) == 1 else []
-    named = len(found) > 1 or smooth > 0
+    named = len(curves) > 1 or smooth > 0
     return chart(layers, look, "Validation loss", axes, struck, empty="nothing was evaluated", legend=named)
 
 
@@ -98,14 +98,14 @@ def _with_mean(
     """Return a line in the colour of its number, and its moving average if it is smoothed."""
     look: dict[str, Any] = {"line_dash": line_dash(theme, number), "width": width}
     colour = line_colour(theme, number)
-    found = [line(at, values, axes, label, colour, alpha=FAINT if smooth else 1.0, interpolation=stairs, **look)]
-    return found + ([line(at, smoothed(values, smooth), axes, f"{label}, smoothed", colour, **look)] if smooth else [])
+    layers = [line(at, values, axes, label, colour, alpha=FAINT if smooth else 1.0, interpolation=stairs, **look)]
+    return layers + ([line(at, smoothed(values, smooth), axes, f"{label}, smoothed", colour, **look)] if smooth else [])
 
 
 def _curve(source: Known, x: str) -> tuple[np.ndarray, np.ndarray]:
-    found = dataset(source, "efficiency", "loss", x)
-    order = np.argsort(found[x].values, kind="stable")
-    return found[x].values[order].astype(float), found["loss"].values[order].astype(float)
+    efficiency = dataset(source, "efficiency", "loss", x)
+    order = np.argsort(efficiency[x].values, kind="stable")
+    return efficiency[x].values[order].astype(float), efficiency["loss"].values[order].astype(float)
 
 
 def _on(source: Known, across: Axis) -> list[Band]:
@@ -113,9 +113,9 @@ def _on(source: Known, across: Axis) -> list[Band]:
     struck = marks(source)
     if across.key == "time_s" or not struck:
         return struck
-    found = dataset(source, "efficiency", "loss")
-    order = np.argsort(found["time_s"].values, kind="stable")
-    times, places = found["time_s"].values[order], np.maximum.accumulate(found[across.key].values[order])
+    efficiency = dataset(source, "efficiency", "loss")
+    order = np.argsort(efficiency["time_s"].values, kind="stable")
+    times, places = efficiency["time_s"].values[order], np.maximum.accumulate(efficiency[across.key].values[order])
     return placed(struck, lambda at_s: np.interp(at_s, times, places))
 
 
@@ -133,10 +133,10 @@ def norms(
         Size [pixels]; ``light`` or ``dark``.
     """
     check_smooth(smooth)
-    look, found = Look.of(width, height, theme), tables(source, "norms")
-    values = found["merges"]["norm"].astype(float)
+    look, run_tables = Look.of(width, height, theme), tables(source, "norms")
+    values = run_tables["merges"]["norm"].astype(float)
     finite = np.isfinite(values) & (values > 0)
-    at, values, fragment = merged_s(found)[finite], values[finite], found["merges"]["fragment"][finite]
+    at, values, fragment = merged_s(run_tables)[finite], values[finite], run_tables["merges"]["fragment"][finite]
     across = time_axis(*(span_s(known(source)) or (0.0, 1.0)))
     axes = across, axis("outer_norm", "norm of the outer gradient", values, log=True)
     layers: list[hv.Element] = []
@@ -166,10 +166,10 @@ def participation(
     width, height, theme : optional
         Size [pixels]; ``light`` or ``dark``.
     """
-    look, found = Look.of(width, height, theme), known(source)
-    counts = dataset(found, "participation", *COUNTS)
-    if (span := span_s(found)) is not None:
-        across, at = time_axis(*span), merged_s(tables_of(found))  # type: ignore[arg-type]
+    look, given = Look.of(width, height, theme), known(source)
+    counts = dataset(given, "participation", *COUNTS)
+    if (span := span_s(given)) is not None:
+        across, at = time_axis(*span), merged_s(tables_of(given))  # type: ignore[arg-type]
     else:
         at = counts["round"].values.astype(float)
         across = axis("rounds", "round t", at, room=0.01)
@@ -182,7 +182,7 @@ def participation(
     share = float(counts["of_possible"]) if "of_possible" in counts else float("nan")
     title = "Learners at each merge"
     title += "" if np.isnan(share) else f" ({share * 100:.4g} % of all possible contributions)"
-    return chart(layers if len(at) else [], look, title, axes, marks(found), empty="nothing was merged")
+    return chart(layers if len(at) else [], look, title, axes, marks(given), empty="nothing was merged")
 
 
 BINS = 240
@@ -218,8 +218,8 @@ def step_times(
     """
     check_smooth(smooth)
     look, given = Look.of(width, height, theme), known(source)
-    steps = (found := tables(given, "step_times"))["steps"]
-    at, took = found.since_began(steps["end_ns"]), (steps["end_ns"] - steps["start_ns"]) * NS * 1e3
+    steps = (run_tables := tables(given, "step_times"))["steps"]
+    at, took = run_tables.since_began(steps["end_ns"]), (steps["end_ns"] - steps["start_ns"]) * NS * 1e3
     low, high = span_s(given) or (0.0, 1.0)
     edges = np.linspace(low, max(high, low + 1e-9), bins + 1)
     learners = np.unique(steps["learner"]).tolist()
@@ -243,8 +243,8 @@ def behind(source: Source, *, width: int | None = None, height: int | None = Non
         Size [pixels]; ``light`` or ``dark``.
     """
     look, given = Look.of(width, height, theme), known(source)
-    found = dataset(given, "behind", "behind")
-    at, values = found["time_s"].values, found["behind"].values
+    data = dataset(given, "behind", "behind")
+    at, values = data["time_s"].values, data["behind"].values
     if (span := span_s(given)) is not None:
         at = at + float(tables(given, "behind").since_began(0))
     across = time_axis(*(span or (float(at.min(initial=0.0)), float(at.max(initial=1.0)))))
@@ -264,11 +264,11 @@ def behind(source: Source, *, width: int | None = None, height: int | None = Non
 def _binned(at: Array, values: Array, edges: Array) -> tuple[Array, Array, Array, Array]:
     """Return median, smallest and largest value of each part that has one."""
     where = np.clip(np.searchsorted(edges, at, "right") - 1, 0, len(edges) - 2)
-    told = grouped_spread(values, where, len(edges) - 1)
+    stats = grouped_spread(values, where, len(edges) - 1)
     lowest = np.full(len(edges) - 1, np.inf)
     np.minimum.at(lowest, where, values)
-    some = told["count"] > 0
-    return edges[1:][some], told["median"][some], lowest[some], told["max"][some]
+    some = stats["count"] > 0
+    return edges[1:][some], stats["median"][some], lowest[some], stats["max"][some]
 
 
 def _drawn(lines: Lines, axes: tuple[Axis, Axis], theme: Theme, stairs: str, smooth: float = 0.0) -> list[hv.Element]:
@@ -307,11 +307,11 @@ def waits(
         Size [pixels]; ``light`` or ``dark``.
     """
     look, given = Look.of(width, height, theme), known(source)
-    found = tables(given, "waits")
-    at, wait = _waits(found)
+    run_tables = tables(given, "waits")
+    at, wait = _waits(run_tables)
     low, high = span_s(given) or (0.0, 1.0)
-    looks, began = np.linspace(low, high, LOOKS), found.span_ns[0]
-    fleet = fleet_of(tables_of(found, config))
+    looks, began = np.linspace(low, high, LOOKS), run_tables.span_ns[0]
+    fleet = fleet_of(tables_of(run_tables, config))
     bound = np.array([fleet.bound(time_ns) for time_ns in (began + looks / NS).astype(np.int64).tolist()])
     holds = np.isfinite(bound)
     axes = time_axis(low, high), axis("wait_s", "time to the next merge [s]", np.r_[wait, bound[holds]], log=True)
@@ -331,11 +331,11 @@ def waits(
     return chart(layers, look, title, axes, marks(given), empty="fewer than two merges")
 
 
-def _waits(found: Tables) -> tuple[Array, Array]:
-    began, closed = found.span_ns
-    merged = np.sort(found["events"]["time_ns"][found["merges"]["event"]])
+def _waits(run_tables: Tables) -> tuple[Array, Array]:
+    began, closed = run_tables.span_ns
+    merged = np.sort(run_tables["events"]["time_ns"][run_tables["merges"]["event"]])
     edges = np.unique(np.clip(merged, began, closed))
     if len(edges) < 2:
         return np.zeros(0), np.zeros(0)
-    stopped = spans.covered(self_stops(found), edges[:-1], edges[1:])
-    return np.asarray(found.since_began(edges[:-1])), np.maximum(np.diff(edges) - stopped, 1) * NS
+    stopped = spans.covered(self_stops(run_tables), edges[:-1], edges[1:])
+    return np.asarray(run_tables.since_began(edges[:-1])), np.maximum(np.diff(edges) - stopped, 1) * NS

@@ -78,11 +78,11 @@ def time_axis(low: float, high: float) -> Axis:
 
 def axis(key: str, label: str, values: Any, *, zero: bool = False, log: bool = False, room: float = 0.05) -> Axis:
     """Return an axis with some room around the values, which may be none, one, equal or not finite."""
-    found = np.asarray(values, float).ravel()
-    found = found[np.isfinite(found) & ((found > 0) | (not log))]
-    if not len(found):
+    finite = np.asarray(values, float).ravel()
+    finite = finite[np.isfinite(finite) & ((finite > 0) | (not log))]
+    if not len(finite):
         return Axis(key, label, *((0.1, 10.0) if log else (0.0, 1.0)), log)
-    low, high = float(found.min()), float(found.max())
+    low, high = float(finite.min()), float(finite.max())
     if log:
         return Axis(key, label, low / (1.2 if high > low else 2.0), high * (1.2 if high > low else 2.0), log)
     if zero:
@@ -200,21 +200,21 @@ def _grounds(bands: Sequence[Band], axes: tuple[Axis, Axis], theme: Theme, rows:
     least = 0.002 * (x.high - x.low)
     strength = 0.12 if theme.name == "light" else 0.2
     style = {"color": VERMILLION, "alpha": strength, "line_alpha": 0, "apply_ranges": False, "backend": "bokeh"}
-    changed = [one.start_s for one in bands if one.kind == SETTING]
+    changed = [band.start_s for band in bands if band.kind == SETTING]
     through, boxes = [], []
-    for one in (band for band in bands if band.kind != SETTING):
-        end_s, row = max(one.end_s, one.start_s + least), rows.get(label_of(one.process))
+    for band in (band for band in bands if band.kind != SETTING):
+        end_s, row = max(band.end_s, band.start_s + least), rows.get(label_of(band.process))
         if row is None:
-            through.append((one.start_s, end_s, one.name))
+            through.append((band.start_s, end_s, band.name))
         else:
-            boxes.append((one.start_s, row - 0.5, end_s, row + 0.5, one.name))
+            boxes.append((band.start_s, row - 0.5, end_s, row + 0.5, band.name))
     spans = hv.VSpans(through, [f"{x.key}_from", f"{x.key}_to"], "fault").opts(**style)
     keys = [f"{x.key}_from", f"{y.key}_from", f"{x.key}_to", f"{y.key}_to"]
-    found = [spans, hv.Rectangles(boxes, keys, "fault").opts(**style)] if boxes else [spans]
+    layers = [spans, hv.Rectangles(boxes, keys, "fault").opts(**style)] if boxes else [spans]
     if changed:
         dashes = {"color": theme.faint, "line_dash": "dashed", "apply_ranges": False, "backend": "bokeh"}
-        found.append(hv.VLines(changed, f"{x.key}_at").opts(**dashes))
-    return found
+        layers.append(hv.VLines(changed, f"{x.key}_at").opts(**dashes))
+    return layers
 
 
 def _said(text: str, x: Axis, y: Axis, theme: Theme) -> hv.Labels:

@@ -199,7 +199,7 @@ def change(detail: Mapping[str, Any]) -> str:
     return values(detail.get("values") or {}) or "no shares of the global batch"
 
 
-def slope(found: Sequence[Any], loss: float = math.inf) -> str:
+def slope(trend: Sequence[Any], loss: float = math.inf) -> str:
     """Return whether a loss still falls, from its trend; "" if that is unclear.
 
     found: slope [1/s], with the ends of its interval, as of `workbench.analysis.statistics.trend`
@@ -208,7 +208,7 @@ def slope(found: Sequence[Any], loss: float = math.inf) -> str:
     >>> slope((-0.01, -0.02, -0.005), 2.0), slope((-0.1, -0.2, -0.05), 2.0), slope((0.0, -0.1, 0.1))
     ('falling 0.6 a minute', 'falling 0.1 a second', 'no clear trend')
     """
-    middle, low, high, *_ = found
+    middle, low, high, *_ = trend
     if math.isnan(low):
         return ""
     if low <= 0 <= high:
@@ -227,8 +227,8 @@ def speed_unit(most: float) -> tuple[float, str]:
     return next((unit for unit in SPEEDS if most >= unit[0]), SPEEDS[-1])
 
 
-def plural(number: float, one: str, many: str = "") -> str:
-    return f"{number:,} {one if number == 1 else many or one + 's'}"
+def plural(number: float, singular: str, many: str = "") -> str:
+    return f"{number:,} {singular if number == 1 else many or singular + 's'}"
 
 
 def some(rows: Sequence[Any], most: int, rest: str = "") -> tuple[Sequence[Any], str]:

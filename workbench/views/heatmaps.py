@@ -33,8 +33,8 @@ def contributions(
         Size [pixels]; ``light`` or ``dark``.
     """
     given = known(source)
-    found = dataset(given, "participation", "included", "expected")
-    included, expected = found["included"].values, found["expected"].values
+    data = dataset(given, "participation", "included", "expected")
+    included, expected = data["included"].values, data["expected"].values
     states = np.where(included, np.where(expected, IN, IN_ANYHOW), np.where(expected, LEFT_OUT, ABSENT))
     merges, learners = states.shape
     labels = [f"L{m}" for m in range(learners)]
@@ -105,10 +105,10 @@ def staleness(
     if measure not in UNITS:
         raise ConfigError(f"measure = {measure!r}; allowed: {', '.join(UNITS)}")
     given = known(source)
-    found = dataset(given, "staleness", measure)
-    inside = found["merge"].values >= 0
-    learner, rounds = found["learner"].values[inside], found["round"].values[inside]
-    values, unit = _scaled(found[measure].values[inside].astype(float), UNITS[measure])
+    data = dataset(given, "staleness", measure)
+    inside = data["merge"].values >= 0
+    learner, rounds = data["learner"].values[inside], data["round"].values[inside]
+    values, unit = _scaled(data[measure].values[inside].astype(float), UNITS[measure])
     labels = [f"L{m}" for m in range(int(learner.max(initial=-1)) + 1)]
     look = Look.of(width, height, theme, usual=height_of(len(labels)))
     low, step, columns = _columns(rounds)

@@ -88,41 +88,41 @@ def _some(lines: list[tuple[str, str]], rest: str) -> Iterator[tuple[str, str]]:
         yield "", more
 
 
-def sentences(found: Mapping[str, Any], rest: str = "") -> Iterator[tuple[str, str]]:
+def sentences(incidents: Mapping[str, Any], rest: str = "") -> Iterator[tuple[str, str]]:
     """Yield the syncer's incidents, by kind; ``rest`` says where those are that are not shown."""
-    causes = dict.fromkeys(row["cause"] for row in found["starved"])
+    causes = dict.fromkeys(row["cause"] for row in incidents["starved"])
     for cause in causes:
-        rows = [row for row in found["starved"] if row["cause"] == cause]
+        rows = [row for row in incidents["starved"] if row["cause"] == cause]
         who = ", ".join(f"{formatting.label(row['learner'])} {row['rounds_missed']:,}" for row in rows)
         remedy = f"; try {rows[0]['remedy']}" if rows[0]["remedy"] else ""
         because = f"{who} rounds, most often because: {formatting.word(cause)}{remedy}"
         yield "starved", f"in no merge for two periods or more: {because}"
-    if found["stalled"]:
-        who = ", ".join(f"{formatting.label(row['learner'])} {times(row['reports'])}" for row in found["stalled"])
+    if incidents["stalled"]:
+        who = ", ".join(f"{formatting.label(row['learner'])} {times(row['reports'])}" for row in incidents["stalled"])
         yield "stalled", f"made no step for so long that rounds stopped waiting for it: {who}"
-    if found.get("quorum_awaited_s"):
-        awaited = formatting.seconds(found["quorum_awaited_s"])
+    if incidents.get("quorum_awaited_s"):
+        awaited = formatting.seconds(incidents["quorum_awaited_s"])
         yield "learners", f"awaited at the start: for {awaited} fewer than K had joined"
-    if found["quorums_lost"]:
-        yield "quorum lost", lost_quorums(found["quorums_lost"], found["quorum_lost_s"])
-    if found["own_stops"]:
-        row = max(found["own_stops"], key=lambda row: row["for_s"])
+    if incidents["quorums_lost"]:
+        yield "quorum lost", lost_quorums(incidents["quorums_lost"], incidents["quorum_lost_s"])
+    if incidents["own_stops"]:
+        row = max(incidents["own_stops"], key=lambda row: row["for_s"])
         longest = f"{formatting.seconds(row['for_s'])} {formatting.at(row['time_s'])}"
-        yield "syncer late", f"woken more than 0.5 s late {times(len(found['own_stops']))}, at most {longest}"
-    if found["syncer_restarts"]:
-        yield "syncer", f"started again {times(found['syncer_restarts'])}"
-    yield from came_back(found, rest)
-    yield from guarded(found, rest)
-    yield from _some([("ended by itself", _own_end(row)) for row in found["own_ends"]], rest)
-    failed = [("function failed", _failed(row)) for row in found.get("functions_failed", ())]
+        yield "syncer late", f"woken more than 0.5 s late {times(len(incidents['own_stops']))}, at most {longest}"
+    if incidents["syncer_restarts"]:
+        yield "syncer", f"started again {times(incidents['syncer_restarts'])}"
+    yield from came_back(incidents, rest)
+    yield from guarded(incidents, rest)
+    yield from _some([("ended by itself", _own_end(row)) for row in incidents["own_ends"]], rest)
+    failed = [("function failed", _failed(row)) for row in incidents.get("functions_failed", ())]
     yield from _some(failed, rest)
-    yield from _some([("left", _left(row)) for row in found.get("left_by_hand", ())], rest)
-    yield from _some([("settings", _changed(row)) for row in found["settings_changed"]], rest)
+    yield from _some([("left", _left(row)) for row in incidents.get("left_by_hand", ())], rest)
+    yield from _some([("settings", _changed(row)) for row in incidents["settings_changed"]], rest)
 
 
 def _own_end(row: Mapping[str, Any]) -> str:
-    said = f": {row['line']}" if row["line"] else ""
-    return f"{row['process']} {formatting.at(row['time_s'])}, {row['how']}{said}"
+    suffix = f": {row['line']}" if row["line"] else ""
+    return f"{row['process']} {formatting.at(row['time_s'])}, {row['how']}{suffix}"
 
 
 def _failed(row: Mapping[str, Any]) -> str:
@@ -164,10 +164,10 @@ def pace_change(
     )
 
 
-def came_back(found: Mapping[str, Any], rest: str = "") -> Iterator[tuple[str, str]]:
+def came_back(incidents: Mapping[str, Any], rest: str = "") -> Iterator[tuple[str, str]]:
     """Yield how learners and the run recovered, and the snapshots."""
-    yield from _some([("recovered", recovered(row)) for row in found.get("recoveries", ())], rest)
-    taken = found.get("snapshots", {})
+    yield from _some([("recovered", recovered(row)) for row in incidents.get("recoveries", ())], rest)
+    taken = incidents.get("snapshots", {})
     if taken.get("complete"):
         newest = f"the newest, {taken['newest']}, {formatting.at(taken['newest_s'])}"
         yield "checkpoints", f"{taken['complete']:,} complete, {newest}"
@@ -176,7 +176,7 @@ def came_back(found: Mapping[str, Any], rest: str = "") -> Iterator[tuple[str, s
         for row in taken.get("given_up", ())
     ]
     yield from _some(given_up, rest)
-    for row in found.get("resumes", []):
+    for row in incidents.get("resumes", []):
         back = "from where it was: nothing that was merged is lost"
         if row["snapshot"] is not None:
             back = f"back to checkpoint {row['snapshot']} (epoch {row['epoch']})"
@@ -197,8 +197,8 @@ def recovered(row: Mapping[str, Any]) -> str:
     return f"{who}: the state of {row['donor']}{size}{took}"
 
 
-def guarded(found: Mapping[str, Any], rest: str = "") -> Iterator[tuple[str, str]]:
-    directions = found.get("directions")
+def guarded(incidents: Mapping[str, Any], rest: str = "") -> Iterator[tuple[str, str]]:
+    directions = incidents.get("directions")
     if directions and directions["cancelled"]:
         yield (
             "noise magnified",
@@ -206,13 +206,13 @@ def guarded(found: Mapping[str, Any], rest: str = "") -> Iterator[tuple[str, str
             f"rda lengthens what is left; resultant length {directions['least']:.2g} at round "
             f"{directions['least_round']:,}",
         )
-    for row in found.get("refused", ()):
+    for row in incidents.get("refused", ()):
         parts = [f"{times(count)} {formatting.word(reason)}" for reason, count in row["reasons"].items()]
         parts += (
             [f"flagged in {formatting.plural(row['flagged'], 'merge')}: against the others"] if row["flagged"] else []
         )
         yield "refused" if row["reasons"] else "flagged", f"{formatting.label(row['learner'])}: {', '.join(parts)}"
-    yield from _some([_quarantine(row) for row in found.get("quarantines", ())], rest)
+    yield from _some([_quarantine(row) for row in incidents.get("quarantines", ())], rest)
 
 
 def _quarantine(row: Mapping[str, Any]) -> tuple[str, str]:

@@ -61,9 +61,11 @@ class Window(NamedTuple):
     def shows(self, learner: Array) -> Array:
         return np.isin(learner, self.learners)
 
-    def touches(self, found: Tables, start_ns: Array, end_ns: Array) -> Array:
+    def touches(self, run_tables: Tables, start_ns: Array, end_ns: Array) -> Array:
         """Return whether any part of [start, end] is shown."""
-        return np.asarray((found.since_began(end_ns) >= self.low) & (found.since_began(start_ns) <= self.high))
+        return np.asarray(
+            (run_tables.since_began(end_ns) >= self.low) & (run_tables.since_began(start_ns) <= self.high)
+        )
 
     @property
     def least_s(self) -> float:
@@ -75,13 +77,13 @@ def _boxes(start: Array, stop: Array, lane: Array, label: str) -> hv.Rectangles:
     return hv.Rectangles((start, lane - HALF, stop, lane + HALF), KEYS, label=label)
 
 
-def _step_boxes(found: Tables, window: Window, inside: Array) -> list[hv.Element]:
+def _step_boxes(run_tables: Tables, window: Window, inside: Array) -> list[hv.Element]:
     """Return a box for each step, with the parts that it waited, and that a fault injected."""
     if not inside.any():
         return []
-    steps = {name: values[inside] for name, values in found["steps"].items()}
+    steps = {name: values[inside] for name, values in run_tables["steps"].items()}
     lane = window.lanes_of(steps["learner"])
-    start, stop = found.since_began(steps["start_ns"]), found.since_began(steps["end_ns"])
+    start, stop = run_tables.since_began(steps["start_ns"]), run_tables.since_began(steps["end_ns"])
     injected_s, waited_s = (np.maximum(steps[name], 0) * NS for name in ("injected_ns", "waited_ns"))
     edge, box = 0.5 if len(lane) <= APART_MAX * window.lanes else 0.0, _boxes(start, stop, lane, "step")
     look = {"color": window.theme.lines[0], "line_color": window.theme.ground, "line_width": edge}
@@ -97,30 +99,30 @@ def _step_boxes(found: Tables, window: Window, inside: Array) -> list[hv.Element
     return layers
 
 
-def _step_strip(found: Tables, window: Window) -> list[hv.Element]:
+def _step_strip(run_tables: Tables, window: Window) -> list[hv.Element]:
     """Return the share of time in steps for each learner and moment, as an image below the syncer's lane."""
-    steps, edges = found["steps"], np.linspace(window.low, window.high, BINS + 1)
+    steps, edges = run_tables["steps"], np.linspace(window.low, window.high, BINS + 1)
     strip = np.full((window.lanes, BINS), np.nan)
     for row, learner in enumerate(window.learners):
         mine = np.flatnonzero(steps["learner"] == learner)
         mine = mine[np.argsort(steps["start_ns"][mine], kind="stable")]
-        low, high = (found.since_began(steps[name][mine]) for name in ("start_ns", "end_ns"))
+        low, high = (run_tables.since_began(steps[name][mine]) for name in ("start_ns", "end_ns"))
         strip[row + 1] = covered(low, high, edges)
     strip[strip == 0] = np.nan
     image = grid(strip, Axis("time_s", "", window.low, window.high), window.low, window.high)
     return [image.opts(cmap=list(window.theme.ramp), clim=(0.0, 1.0), backend="bokeh")]
 
 
-def round_layers(found: Tables, window: Window) -> list[hv.Element]:
+def round_layers(run_tables: Tables, window: Window) -> list[hv.Element]:
     """Return thin verticals where rounds opened, unless there are too many, and marks for merges in the
     syncer's lane.
     """
-    events, layers = found["events"], list[hv.Element]()
+    events, layers = run_tables["events"], list[hv.Element]()
     opened, merged = (
         at[(at >= window.low) & (at <= window.high)]
         for at in (
-            found.since_began(events["time_ns"][found.events_of(Kind.ROUND_OPENED)]),
-            found.since_began(events["time_ns"][found["merges"]["event"]]),
+            run_tables.since_began(events["time_ns"][run_tables.events_of(Kind.ROUND_OPENED)]),
+            run_tables.since_began(events["time_ns"][run_tables["merges"]["event"]]),
         )
     )
     if 0 < len(opened) <= ROUNDS_MAX:
@@ -163,15 +165,15 @@ def fault_layers(struck: Sequence[Band], window: Window) -> tuple[list[hv.Elemen
     return [bands.opts(**look, backend="bokeh")], above
 
 
-def late_layers(found: Tables, window: Window) -> list[hv.Element]:
+def late_layers(run_tables: Tables, window: Window) -> list[hv.Element]:
     """Return contributions that arrived but were not merged, hatched, from capture to arrival."""
-    rows = found["contributions"]
+    rows = run_tables["contributions"]
     start_ns = np.where(rows["captured_ns"] >= 0, rows["captured_ns"], rows["arrival_ns"])
     mine = (rows["fate"] == DROPPED) & (rows["arrival_ns"] >= 0)
-    mine &= window.touches(found, start_ns, rows["arrival_ns"]) & window.shows(rows["learner"])
+    mine &= window.touches(run_tables, start_ns, rows["arrival_ns"]) & window.shows(rows["learner"])
     if not mine.any():
         return []
-    start, stop = found.since_began(start_ns[mine]), found.since_began(rows["arrival_ns"][mine])
+    start, stop = run_tables.since_began(start_ns[mine]), run_tables.since_began(rows["arrival_ns"][mine])
     lane, reasons = window.lanes_of(rows["learner"][mine]), rows["reason"][mine].astype(str)
     ends = start, lane - HALF, np.maximum(stop, start + window.least_s), lane, reasons
     box = hv.Rectangles(ends, KEYS, ["reason"], label="not merged")
@@ -188,12 +190,12 @@ Ends = tuple[Array, Array, Array]
 """Departure [s], arrival [s] and learner of each arrow."""
 
 
-def arrow_layers(found: Tables, window: Window) -> list[hv.Element]:
+def arrow_layers(run_tables: Tables, window: Window) -> list[hv.Element]:
     """Return the arrows that begin and end in the window: of contributions up to the syncer, and of updates down."""
     layers: list[hv.Element] = []
     for (departure, arrival, learner), label, colour, marker in (
-        (contribution_ends(found), "contribution", window.theme.text, "triangle"),
-        (update_ends(found), "update", GREEN, "inverted_triangle"),
+        (contribution_ends(run_tables), "contribution", window.theme.text, "triangle"),
+        (update_ends(run_tables), "update", GREEN, "inverted_triangle"),
     ):
         inside = (departure >= window.low) & (arrival <= window.high) & window.shows(learner)
         if 0 < np.count_nonzero(inside) <= ARROWS_MAX:
@@ -207,25 +209,25 @@ def arrow_layers(found: Tables, window: Window) -> list[hv.Element]:
     return layers
 
 
-def contribution_ends(found: Tables) -> Ends:
+def contribution_ends(run_tables: Tables) -> Ends:
     """Return contributions, from capture at the learner to merge at the syncer."""
-    rows, merges = found["contributions"], found["merges"]
+    rows, merges = run_tables["contributions"], run_tables["merges"]
     mine = (rows["fate"] == MERGED) & (rows["merge"] >= 0) & (rows["captured_ns"] >= 0)
-    merged_ns = found["events"]["time_ns"][merges["event"][rows["merge"][mine]]]
-    return found.since_began(rows["captured_ns"][mine]), found.since_began(merged_ns), rows["learner"][mine]
+    merged_ns = run_tables["events"]["time_ns"][merges["event"][rows["merge"][mine]]]
+    return run_tables.since_began(rows["captured_ns"][mine]), run_tables.since_began(merged_ns), rows["learner"][mine]
 
 
-def update_ends(found: Tables) -> Ends:
+def update_ends(run_tables: Tables) -> Ends:
     """Return updates, from hand-over to the transport to the fold at each learner."""
-    events, merges = found["events"], found["merges"]
-    folds = found.events_of(Kind.UPDATE_FOLDED)
+    events, merges = run_tables["events"], run_tables["merges"]
+    folds = run_tables.events_of(Kind.UPDATE_FOLDED)
     rows = zip(*(merges[name].tolist() for name in ("fragment", "version", "send_ns")), strict=True)
     sent = {(fragment, version): time_ns for fragment, version, time_ns in rows if time_ns >= 0}
     keys = zip(events["fragment"][folds].tolist(), events["version"][folds].tolist(), strict=True)
     sent_ns = np.array([sent.get(key, -1) for key in keys], np.int64)
     known = sent_ns >= 0
     folded_ns, learner = events["time_ns"][folds][known], events["process"][folds][known] - FIRST_LEARNER
-    return found.since_began(sent_ns[known]), found.since_began(folded_ns), learner
+    return run_tables.since_began(sent_ns[known]), run_tables.since_began(folded_ns), learner
 
 
 KEPT = 0.15
@@ -252,8 +254,8 @@ class Gaps(NamedTuple):
             return time_s
         cut = np.asarray(time_s, float)[..., None] - (self.start_s + self.kept_s)
         gone = np.clip(cut, 0.0, self.end_s - self.start_s - self.kept_s).sum(-1)
-        found = np.asarray(time_s, float) - gone
-        return float(found) if np.ndim(time_s) == 0 else found
+        position = np.asarray(time_s, float) - gone
+        return float(position) if np.ndim(time_s) == 0 else position
 
     def meant(self, place: float) -> float:
         """Return the time at a place of the picture."""
@@ -265,11 +267,11 @@ class Gaps(NamedTuple):
 NONE = Gaps(np.zeros(0), np.zeros(0), 0.0)
 
 
-def idle_gaps(found: Tables, window: Window, least_s: float) -> Gaps:
+def idle_gaps(run_tables: Tables, window: Window, least_s: float) -> Gaps:
     """Find gaps of at least ``least_s`` without a step of a shown learner, a merge or the start of a fault."""
-    began, steps, events = found.span_ns[0], found["steps"], found["events"]
-    mine = window.touches(found, steps["start_ns"], steps["end_ns"]) & window.shows(steps["learner"])
-    marks = events["time_ns"][found.events_of(Kind.MERGED, Kind.FAULT_INJECTED)]
+    began, steps, events = run_tables.span_ns[0], run_tables["steps"], run_tables["events"]
+    mine = window.touches(run_tables, steps["start_ns"], steps["end_ns"]) & window.shows(steps["learner"])
+    marks = events["time_ns"][run_tables.events_of(Kind.MERGED, Kind.FAULT_INJECTED)]
     edges = began + np.round(np.array([window.low, window.high]) / NS).astype(np.int64)
     busy = union(np.concatenate([
         np.stack([steps["start_ns"][mine], steps["end_ns"][mine]], 1), np.stack([marks, marks + 1], 1),
@@ -281,9 +283,9 @@ def idle_gaps(found: Tables, window: Window, least_s: float) -> Gaps:
     return Gaps(start[long], end[long], KEPT * least_s)
 
 
-def squeezed(found: Tables, gaps: Gaps) -> Tables:
+def squeezed(run_tables: Tables, gaps: Gaps) -> Tables:
     """Return the same tables with every time at its place in the picture."""
-    began = found.span_ns[0]
+    began = run_tables.span_ns[0]
 
     def moved(column: Array) -> Array:
         at = gaps.shown((column - began) * NS)
@@ -295,7 +297,7 @@ def squeezed(found: Tables, gaps: Gaps) -> Tables:
             for name, values in table.items()
         }
 
-    return Tables({name: of(table) for name, table in found.items()})
+    return Tables({name: of(table) for name, table in run_tables.items()})
 
 
 def gap_layers(gaps: Gaps, window: Window) -> list[hv.Element]:
@@ -358,52 +360,52 @@ def swimlanes(
         Size [pixels]; ``light`` or ``dark``.
     """
     given = known(source)
-    found = tables(given, "swimlanes")
+    run_tables = tables(given, "swimlanes")
     whole = span_s(given) or (0.0, 1.0)
     low = whole[0] if start_s is None else start_s
     high = max(whole[1] if end_s is None else end_s, low + 1e-3)
-    shown = lanes_of(found, learners)
+    shown = lanes_of(run_tables, learners)
     labels = ["syncer", *(f"L{m}" for m in shown)]
     look = Look.of(width, height, theme, usual=max(height_of(len(labels)), LEGEND_HEIGHT))
     window = Window(low, high, shown, look.theme)
     struck = [
-        one
-        for one in bands(given)
-        if one.end_s >= low and one.start_s <= high and not np.isnan(window.lane(one.process))
+        band
+        for band in bands(given)
+        if band.end_s >= low and band.start_s <= high and not np.isnan(window.lane(band.process))
     ]
-    gaps = NONE if collapse_s is None else idle_gaps(found, window, max(collapse_s, 1e-3))
+    gaps = NONE if collapse_s is None else idle_gaps(run_tables, window, max(collapse_s, 1e-3))
     more = {}
     if len(gaps.start_s):
         more = {"xticks": ticks(gaps, window)}
-        found, struck = squeezed(found, gaps), placed(struck, gaps.shown)
+        run_tables, struck = squeezed(run_tables, gaps), placed(struck, gaps.shown)
         window = window._replace(high=gaps.shown(high))
-    steps, title = found["steps"], "What each process did"
-    inside = window.touches(found, steps["start_ns"], steps["end_ns"]) & window.shows(steps["learner"])
+    steps, title = run_tables["steps"], "What each process did"
+    inside = window.touches(run_tables, steps["start_ns"], steps["end_ns"]) & window.shows(steps["learner"])
     if (count := int(np.count_nonzero(inside))) > BOXES_MAX:
         title += f": share of the time in steps ({count:,} of them; boxes in a part with {BOXES_MAX:,})"
     behind, above = fault_layers(struck, window)
     layers = [
         *behind,
-        *(_step_strip(found, window) if count > BOXES_MAX else _step_boxes(found, window, inside)),
-        *round_layers(found, window),
+        *(_step_strip(run_tables, window) if count > BOXES_MAX else _step_boxes(run_tables, window, inside)),
+        *round_layers(run_tables, window),
         *above,
-        *late_layers(found, window),
-        *arrow_layers(found, window),
+        *late_layers(run_tables, window),
+        *arrow_layers(run_tables, window),
         *gap_layers(gaps, window),
     ]
     axes = time_axis(low, window.high), rows_axis(labels)
     return chart(layers, look, title, axes, empty="nothing happened", rows=labels, more=more)
 
 
-def lanes_of(found: Tables, learners: Sequence[int] | None) -> tuple[int, ...]:
+def lanes_of(run_tables: Tables, learners: Sequence[int] | None) -> tuple[int, ...]:
     """Return the learners with a lane: those asked for, or all. Raises ConfigError: one that the tape does not know, or
     twice the same.
     """
-    there = range(found.learners)
+    there = range(run_tables.learners)
     if learners is None:
         return tuple(there)
     unknown = [m for m in learners if m not in there]
     if unknown or len(set(learners)) < len(learners):
-        said = f"no learner {unknown[0]}" if unknown else "a learner twice"
-        raise ConfigError(f"learners = {list(learners)} names {said}; allowed: 0 to {len(there) - 1}, each once")
+        problem = f"no learner {unknown[0]}" if unknown else "a learner twice"
+        raise ConfigError(f"learners = {list(learners)} names {problem}; allowed: 0 to {len(there) - 1}, each once")
     return tuple(int(m) for m in learners)

@@ -79,11 +79,11 @@ def dress(figure: Any, theme: Theme) -> None:
     figure.outline_line_color = theme.grid
     if figure.title is not None:
         figure.title.text_color = theme.text
-    for one in figure.axis:
-        one.axis_label_text_color = one.major_label_text_color = theme.text
-        one.axis_label_text_font_style = "normal"
-        one.axis_line_color = one.major_tick_line_color = theme.faint
-        one.minor_tick_line_color = None
+    for axis in figure.axis:
+        axis.axis_label_text_color = axis.major_label_text_color = theme.text
+        axis.axis_label_text_font_style = "normal"
+        axis.axis_line_color = axis.major_tick_line_color = theme.faint
+        axis.minor_tick_line_color = None
     figure.grid.grid_line_color = theme.grid
     for legend in figure.legend:
         legend.background_fill_color = theme.ground

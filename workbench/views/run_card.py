@@ -72,27 +72,27 @@ def _quorum(status: Status) -> str:
     return f"✕ LOST: {text}{release}" if status.get("quorum_lost") else text
 
 
-def _learner(one: Status) -> markup.Row:
-    state = states.state_of(one)
-    seen = one if state in STEPPING else {"step": one.get("step")}
+def _learner(learner: Status) -> markup.Row:
+    state = states.state_of(learner)
+    seen = learner if state in STEPPING else {"step": learner.get("step")}
     numbers = ((seen.get("step"), ",.0f"), (seen.get("loss"), ".3f"), (seen.get("behind"), ".2f"),
                (seen.get("tokens_per_s"), ",.0f"))  # fmt: skip
-    starts = max(one.get("number") or 0, one.get("starts") or 0)
-    said = str(one.get("how") or "") if state in ("down", "failed", "ended") else ""
-    said = states.silence(one) if state == "silent" else said
+    starts = max(learner.get("number") or 0, learner.get("starts") or 0)
+    note = str(learner.get("how") or "") if state in ("down", "failed", "ended") else ""
+    note = states.silence(learner) if state == "silent" else note
     return (
-        str(one["label"]),
+        str(learner["label"]),
         markup.Cell(state, states.STATES[state], states.COLOURS[state]),
         *("" if value is None else format(value, how) for value, how in numbers),
-        said or (formatting.plural(starts - 1, "restart") if starts > 1 else ""),
+        note or (formatting.plural(starts - 1, "restart") if starts > 1 else ""),
     )
 
 
 def _over(run: Run) -> list[str]:
     code, line = run.outcome()
-    said = f"over: {line or 'it ended as it should'} (exit code {code})"
+    message = f"over: {line or 'it ended as it should'} (exit code {code})"
     return [
-        markup.verdict("✕", VERMILLION, said) if code else markup.verdict("✓", GREEN, said),
+        markup.verdict("✕", VERMILLION, message) if code else markup.verdict("✓", GREEN, message),
         markup.note(f'its tape: run.tape, or wb.open_tape("{run.path}")'),
     ]
 

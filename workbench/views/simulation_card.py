@@ -21,13 +21,13 @@ LINES_MAX = 14
 """Lines that can be told apart."""
 
 
-def simulation_card(found: xr.Dataset) -> str:
-    table = xr.Dataset._repr_html_(found)
-    runs, days = int(found.seeds.max()), found.attrs["days"]
-    said = f"{runs} runs of {days:g} days for each point; lines are means, bars 95 % intervals"
-    if found.attrs.get("interrupted"):
-        said += "; interrupted, so that some runs are missing"
-    parts = [goodput_svg(found), markup.note(said), markup.details("Dataset", Markup(table))]
+def simulation_card(simulation: xr.Dataset) -> str:
+    table = xr.Dataset._repr_html_(simulation)
+    runs, days = int(simulation.seeds.max()), simulation.attrs["days"]
+    caption = f"{runs} runs of {days:g} days for each point; lines are means, bars 95 % intervals"
+    if simulation.attrs.get("interrupted"):
+        caption += "; interrupted, so that some runs are missing"
+    parts = [goodput_svg(simulation), markup.note(caption), markup.details("Dataset", Markup(table))]
     return markup.card("goodput of a cluster", "simulation", parts)
 
 
@@ -90,7 +90,7 @@ def _label(value: Any) -> str:
     return str(value) if isinstance(value, str) else f"{value:,}" if value == int(value) else f"{value:g}"
 
 
-def _name(dimension: str, found: xr.Dataset) -> str:
-    unit = found[dimension].attrs.get("units", "") if dimension in found.coords else ""
+def _name(dimension: str, simulation: xr.Dataset) -> str:
+    unit = simulation[dimension].attrs.get("units", "") if dimension in simulation.coords else ""
     name = dimension.replace("_", " ").removesuffix(f" {unit}")
     return name if unit in ("", "1", name) else f"{name} [{unit}]"

@@ -59,13 +59,13 @@ def known(source: Source) -> Known:
 def several(source: Source) -> dict[str, Known]:
     """Return one or more sources by name, from a mapping, a sequence or a single one."""
     if isinstance(source, Mapping) and not isinstance(source, Known):  # trees and tables are mappings too
-        return {plain_name(name): known(one) for name, one in source.items()}
+        return {plain_name(name): known(run) for name, run in source.items()}
     if is_list(source):
-        found: dict[str, Known] = {}
-        for one in map(known, source):
-            name = _name(one)
-            found[name if name not in found else f"{name} ({len(found) + 1})"] = one
-        return found
+        by_name: dict[str, Known] = {}
+        for run in map(known, source):
+            name = _name(run)
+            by_name[name if name not in by_name else f"{name} ({len(by_name) + 1})"] = run
+        return by_name
     single = known(source)
     return {_name(single): single}
 
@@ -100,10 +100,10 @@ def dataset(source: Known, analysis: str, *needed: str, **options: Any) -> xr.Da
 
 def tables(source: Source, figure: str) -> Tables:
     """Return the tables of a source. Raises ConfigError: it is a Dataset, which has none."""
-    found = known(source)
-    if isinstance(found, xr.Dataset):
+    given = known(source)
+    if isinstance(given, xr.Dataset):
         raise ConfigError(f"{figure} is drawn from a whole tape, not from a Dataset; type wb.views.{figure}(tape)")
-    return tables_of(found)
+    return tables_of(given)
 
 
 def span_s(source: Known) -> tuple[float, float] | None:
@@ -118,11 +118,13 @@ def bands(source: Known) -> list[Band]:
     """Return the faults that acted, in order of time; none for a Dataset."""
     if isinstance(source, xr.Dataset):
         return []
-    found = tables_of(source)
-    struck, (_, closed) = faults(found), found.span_ns
+    run_tables = tables_of(source)
+    struck, (_, closed) = faults(run_tables), run_tables.span_ns
     order = np.argsort(struck.start_ns, kind="stable")
-    start_s = found.since_began(struck.start_ns)
-    end_s = found.since_began(np.clip(struck.end_ns, struck.start_ns, max(closed, int(struck.start_ns.max(initial=0)))))
+    start_s = run_tables.since_began(struck.start_ns)
+    end_s = run_tables.since_began(
+        np.clip(struck.end_ns, struck.start_ns, max(closed, int(struck.start_ns.max(initial=0))))
+    )
     return [
         Band(process, kind, fault_name(kind, process), float(start_s[i]), float(end_s[i]))
         for i in order.tolist()
@@ -138,14 +140,14 @@ def marks(source: Known) -> list[Band]:
         Band(SYNCER, SETTING, formatting.change(row), row["time_s"], row["time_s"])
         for row in settings_changed(tables_of(source))
     ]
-    return sorted([*bands(source), *changes], key=lambda one: one.start_s)
+    return sorted([*bands(source), *changes], key=lambda band: band.start_s)
 
 
 def placed(struck: Sequence[Band], place: Callable[[Array], Array]) -> list[Band]:
     """Return bands on another axis: ``place`` takes times [s from the start of rounds] to places."""
-    ends = np.array([(one.start_s, one.end_s) for one in struck]).reshape(len(struck), 2)
+    ends = np.array([(band.start_s, band.end_s) for band in struck]).reshape(len(struck), 2)
     moved = np.asarray(place(ends), float).tolist() if len(struck) else []
-    return [one._replace(start_s=a, end_s=b) for one, (a, b) in zip(struck, moved, strict=True)]
+    return [band._replace(start_s=a, end_s=b) for band, (a, b) in zip(struck, moved, strict=True)]
 
 
 SETTING = "setting"
@@ -154,8 +156,8 @@ SETTING = "setting"
 
 def rounds_at(source: Known, time_s: Array) -> Array:
     """Return the round of the newest merge at each time, -1 before the first."""
-    found = tables_of(source)  # type: ignore[arg-type]
-    times, rounds = merged_s(found), found["merges"]["round"]
+    run_tables = tables_of(source)  # type: ignore[arg-type]
+    times, rounds = merged_s(run_tables), run_tables["merges"]["round"]
     reached = np.r_[-1, np.maximum.accumulate(rounds)] if len(times) else np.array([-1])
     return np.asarray(reached[np.searchsorted(times, time_s, "right")])
 

@@ -33,15 +33,15 @@ def goodput(
     width, height, theme : optional
         Size [pixels]; ``light`` or ``dark``.
     """
-    look, found = Look.of(width, height, theme), known(source)
-    shares = dataset(found, "goodput_over_time", "goodput", "badput", bins=bins)
+    look, given = Look.of(width, height, theme), known(source)
+    shares = dataset(given, "goodput_over_time", "goodput", "badput", bins=bins)
     edges = np.r_[shares["start_s"].values, shares["end_s"].values[-1:]]
     across = time_axis(float(edges[0]), float(edges[-1])) if len(edges) else time_axis(0.0, 1.0)
     axes = across, axis("share", "share of allocated time", [0.0, 1.0], zero=True, room=0.0)
     parts = [("goodput", GREEN, shares["goodput"].values)]
     parts += [(name, CAUSES[name], shares["badput"].sel(cause=name).values) for name in shares["cause"].values.tolist()]
     layers = _stacked(parts, edges, axes, stairs=True)
-    return chart(layers, look, "Goodput and badput", axes, marks(found), empty="no learner has joined")
+    return chart(layers, look, "Goodput and badput", axes, marks(given), empty="no learner has joined")
 
 
 def _stacked(
@@ -80,15 +80,15 @@ def tokens(
         Size [pixels]; ``light`` or ``dark``.
     """
     look, given = Look.of(width, height, theme), known(source)
-    found = dataset(given, "token_fates", "tokens", "share")
-    kept = evenly(found.sizes["merge"], POINTS)
-    at = found["time_s"].values[kept]
+    fates = dataset(given, "token_fates", "tokens", "share")
+    kept = evenly(fates.sizes["merge"], POINTS)
+    at = fates["time_s"].values[kept]
     across = time_axis(*(span_s(given) or (0.0, float(at.max(initial=1.0)))))
-    values = np.nan_to_num(found["share" if share else "tokens"].values[kept])
+    values = np.nan_to_num(fates["share" if share else "tokens"].values[kept])
     label = "share of the tokens processed" if share else "tokens processed"
     key, room = ("token_share", 0.0) if share else ("tokens", 0.03)
     axes = across, axis(key, label, values.sum(1), zero=True, room=room)
-    named = zip(found["fate"].values.tolist(), values.T, strict=True)
+    named = zip(fates["fate"].values.tolist(), values.T, strict=True)
     layers = _stacked([(word(name), FATES[name], part) for name, part in named], at, axes, stairs=False)
     return chart(layers, look, "Where the tokens went", axes, marks(given), empty="nothing was merged")
 
@@ -108,16 +108,16 @@ def traffic(
     width, height, theme : optional
         Size [pixels]; ``light`` or ``dark``.
     """
-    look, found = Look.of(width, height, theme), tables(source, "traffic")
-    rows = found["contributions"]
+    look, run_tables = Look.of(width, height, theme), tables(source, "traffic")
+    rows = run_tables["contributions"]
     here = (rows["arrival_ns"] >= 0) & (rows["bytes"] > 0)
     low, high = span_s(known(source)) or (0.0, 1.0)
     edges = np.linspace(low, high if high > low else low + 1.0, bins + 1)
-    at, size, merged = found.since_began(rows["arrival_ns"]), rows["bytes"], rows["fate"] == MERGED
+    at, size, merged = run_tables.since_began(rows["arrival_ns"]), rows["bytes"], rows["fate"] == MERGED
     label, title = "contributions received", "Contributions on the wire"
-    if found.config.topology != STAR:
-        events, size = link_bytes(found)
-        at, here = found.since_began(found["events"]["time_ns"][events]), size > 0
+    if run_tables.config.topology != STAR:
+        events, size = link_bytes(run_tables)
+        at, here = run_tables.since_began(run_tables["events"]["time_ns"][events]), size > 0
         merged, label, title = here, "sent to peers", "Bytes on logical links, emulated"
     taken, left = (
         np.histogram(at[mine], edges, weights=size[mine])[0] / np.diff(edges)

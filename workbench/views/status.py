@@ -51,20 +51,20 @@ def absent(learners: Sequence[dict[str, Any]]) -> tuple[list[int], dict[str, lis
     """
     waited_for: list[int] = []
     gone: dict[str, list[int]] = {}
-    for one in learners:
-        if one.get("counts"):
+    for learner in learners:
+        if learner.get("counts"):
             continue
-        state = state_of(one)
-        (gone.setdefault(state, []) if state in FOR_GOOD else waited_for).append(one["learner"])
+        state = state_of(learner)
+        (gone.setdefault(state, []) if state in FOR_GOOD else waited_for).append(learner["learner"])
     return waited_for, gone
 
 
 def troubles(status: dict[str, Any]) -> list[tuple[str, str]]:
     """Return what holds a run up, by name."""
-    found = [("in no merge", left_out(status)), ("syncer", syncer_silence(status))]
-    found += [("storage", status.get("storage_full", "")), ("merge rule", status.get("rule_failed", ""))]
-    found += [("mirror", mirror_lag(status))]
-    return [(name, text) for name, text in found if text]
+    candidates = [("in no merge", left_out(status)), ("syncer", syncer_silence(status))]
+    candidates += [("storage", status.get("storage_full", "")), ("merge rule", status.get("rule_failed", ""))]
+    candidates += [("mirror", mirror_lag(status))]
+    return [(name, text) for name, text in candidates if text]
 
 
 MIRROR_LAG_S = 15.0
@@ -100,7 +100,7 @@ def quorum_of(status: dict[str, Any]) -> tuple[int, str]:
     """
     waited_for, gone = absent(status["learners"])
     missing = "".join(f", {formatting.labels(learners)} {state}" for state, learners in gone.items())
-    present = sum(bool(one.get("counts")) for one in status["learners"])
+    present = sum(bool(learner.get("counts")) for learner in status["learners"])
     waits = status.get("quorum_lost") or status.get("gathers") or present < status.get("quorum", 1)
     if waited_for:
         verb = "waiting for" if waits or not status.get("began", True) else "merging without"
@@ -114,7 +114,7 @@ def remaining(learners: Sequence[dict[str, Any]]) -> int:
     >>> remaining([{"learner": 0, "state": "removed"}, {"learner": 1, "state": "failed"}])
     1
     """
-    return sum(state_of(one) != "removed" for one in learners)
+    return sum(state_of(learner) != "removed" for learner in learners)
 
 
 def kept_out(status: dict[str, Any]) -> list[int]:
@@ -124,7 +124,7 @@ def kept_out(status: dict[str, Any]) -> list[int]:
     [1]
     """
     learners = status["learners"] if status.get("quorum_lost") else ()
-    return [one["learner"] for one in learners if one.get("quarantined")]
+    return [learner["learner"] for learner in learners if learner.get("quarantined")]
 
 
 def left_out(status: dict[str, Any]) -> str:
@@ -134,7 +134,7 @@ def left_out(status: dict[str, Any]) -> str:
     >>> left_out({"learners": [{"learner": 0}, {"learner": 2, "starved": starved}]})
     'L2 (timed out; try overlap = 7)'
     """
-    starved = {one["learner"]: one["starved"] for one in status["learners"] if one.get("starved")}
+    starved = {learner["learner"]: learner["starved"] for learner in status["learners"] if learner.get("starved")}
     return ", ".join(f"L{m} ({formatting.word(one['cause'])}{_helps(one)})" for m, one in starved.items())
 
 
@@ -144,8 +144,12 @@ def _helps(starved: dict[str, Any]) -> str:
 
 def losses(learners: Sequence[dict[str, Any]]) -> list[float]:
     """Return the last losses of the learners that train as usual: not of one that is new, quarantined or not there."""
-    there = (one for one in learners if one.get("connected") and one.get("healed", True) and not one.get("quarantined"))
-    return [one["loss"] for one in there if one.get("loss") is not None and math.isfinite(one["loss"])]
+    there = (
+        learner
+        for learner in learners
+        if learner.get("connected") and learner.get("healed", True) and not learner.get("quarantined")
+    )
+    return [learner["loss"] for learner in there if learner.get("loss") is not None and math.isfinite(learner["loss"])]
 
 
 BEHIND, NAMED = 1.0, 2
@@ -159,16 +163,16 @@ def troubled(learners: Sequence[dict[str, Any]]) -> str:
     >>> troubled([{**fine, "learner": 0}, {**fine, "learner": 1, "behind": 3.0}, {"learner": 2, "state": "failed"}])
     'L2 failed, L1 3.0 versions behind'
     """
-    states = {one["learner"]: state_of(one) for one in learners}
-    found = [f"L{m} {state}" for m, state in states.items() if state not in ("training", "slow", *OVER)]
-    there = (one for one in learners if states[one["learner"]] in ("training", "slow"))
-    lag = {one["learner"]: float(one.get("behind") or 0.0) for one in there}
+    states = {learner["learner"]: state_of(learner) for learner in learners}
+    named = [f"L{m} {state}" for m, state in states.items() if state not in ("training", "slow", *OVER)]
+    there = (learner for learner in learners if states[learner["learner"]] in ("training", "slow"))
+    lag = {learner["learner"]: float(learner.get("behind") or 0.0) for learner in there}
     usual = sorted(lag.values())[(len(lag) - 1) // 2] if lag else 0.0
     late = sorted(((value, m) for m, value in lag.items() if value >= usual + BEHIND), reverse=True)
-    left = len(found) + len(late) - NAMED
-    lags = ", ".join(f"L{m} {value:.1f}" for value, m in late[: max(0, NAMED - len(found))])
-    said = ", ".join([*found[:NAMED], *([f"{lags} versions behind"] if lags else [])])
-    return f"{said} and {left} more" if left > 0 else said
+    left = len(named) + len(late) - NAMED
+    lags = ", ".join(f"L{m} {value:.1f}" for value, m in late[: max(0, NAMED - len(named))])
+    text = ", ".join([*named[:NAMED], *([f"{lags} versions behind"] if lags else [])])
+    return f"{text} and {left} more" if left > 0 else text
 
 
 def fault_name(kind: str, process: int) -> str:
@@ -228,22 +232,24 @@ Cell = dict[str, Any]
 GONE = ("down", "failed", "ended", "removed", "lost", "left")
 
 
-def live_cell(one: dict[str, Any], *, may_control: bool) -> Cell:
-    state = state_of(one)
-    starts = max(one.get("number") or 0, one.get("starts") or 0)
-    acting = [kind.replace("_", " ") for kind in one.get("acting", ())]
-    said = silence(one) if state == "silent" else str(one.get("how") or "") if state in GONE else ""
+def live_cell(learner: dict[str, Any], *, may_control: bool) -> Cell:
+    state = state_of(learner)
+    starts = max(learner.get("number") or 0, learner.get("starts") or 0)
+    acting = [kind.replace("_", " ") for kind in learner.get("acting", ())]
+    reason = silence(learner) if state == "silent" else str(learner.get("how") or "") if state in GONE else ""
     notes = [
-        said,
+        reason,
         formatting.plural(starts - 1, "restart") if starts > 1 else "",
         f"fault: {', '.join(acting)}" if acting else "",
     ]
-    link = one.get("link")
+    link = learner.get("link")
     if link and ("rtt_s" in link or not {*acting}.isdisjoint(("delay", "bandwidth", "loss"))):
         notes.append(link_words(link))
     acts = may_control and state not in ("ended", "removed", "lost", "left")
     button = "" if not acts else "revive" if state in GONE else "kill"
-    return cell(str(one["label"]), state, one.get("step"), one.get("behind"), one.get("loss"), notes, button)
+    return cell(
+        str(learner["label"]), state, learner.get("step"), learner.get("behind"), learner.get("loss"), notes, button
+    )
 
 
 def link_words(link: dict[str, float]) -> str:
@@ -259,14 +265,14 @@ def link_words(link: dict[str, float]) -> str:
     return f"{passing / scale:,.3g} of {needed / scale:,.3g} {unit}{way}"
 
 
-def ended_cell(one: dict[str, Any]) -> Cell:
+def ended_cell(learner: dict[str, Any]) -> Cell:
     """Return the cell of a learner of a run that is over; it has no buttons."""
-    kept = state_of(one) if one["state"] in ("removed", "left", "failed") else "ended"
-    return {**live_cell(one, may_control=False), "word": kept, "sign": STATES[kept], "colour": COLOURS[kept]}
+    kept = state_of(learner) if learner["state"] in ("removed", "left", "failed") else "ended"
+    return {**live_cell(learner, may_control=False), "word": kept, "sign": STATES[kept], "colour": COLOURS[kept]}
 
 
 def then_cells(moment: Moment) -> list[Cell]:
-    return [then_cell(one, moment) for one in moment.learners if one.expected]
+    return [then_cell(learner, moment) for learner in moment.learners if learner.expected]
 
 
 def then_cell(then: LearnerThen, moment: Moment) -> Cell:
@@ -277,7 +283,7 @@ def then_cell(then: LearnerThen, moment: Moment) -> Cell:
 
 def behind_then(moment: Moment) -> dict[int, float]:
     """Return how many versions each learner was behind at a moment, as the mean over fragments."""
-    return {one.learner: _behind(one, moment) for one in moment.learners}
+    return {learner.learner: _behind(learner, moment) for learner in moment.learners}
 
 
 def _behind(then: LearnerThen, moment: Moment) -> float:
@@ -353,22 +359,22 @@ class Alerts:
         now_s, learners = status["elapsed_s"], status["learners"]
         if status.get("began_s") is None or status["phase"] != "running":
             return []
-        found = [*self._stalled(status, now_s, why), *self._diverging(status)]
-        for one in learners:
-            m, state = one["learner"], state_of(one)
+        alerts = [*self._stalled(status, now_s, why), *self._diverging(status)]
+        for learner in learners:
+            m, state = learner["learner"], state_of(learner)
             if state not in DEAD:
                 self._gone_s.pop(m, None)
             elif now_s - self._gone_s.setdefault(m, now_s) >= DEAD_S:
-                found.append(Alert("dead", m, f"L{m} is {state}"))
-            if starved := one.get("starved"):
-                under = f" under {', '.join(map(formatting.word, one['acting']))}" if one.get("acting") else ""
+                alerts.append(Alert("dead", m, f"L{m} is {state}"))
+            if starved := learner.get("starved"):
+                under = f" under {', '.join(map(formatting.word, learner['acting']))}" if learner.get("acting") else ""
                 why = formatting.REASONS.get(starved["cause"], formatting.word(starved["cause"]))
-                found.append(Alert("starved", m, f"L{m} is in no merge{under}: {why}{_helps(starved)}"))
+                alerts.append(Alert("starved", m, f"L{m} is in no merge{under}: {why}{_helps(starved)}"))
         if free < FREE_LEAST or status.get("storage_full"):
-            found.append(Alert("disk", -1, f"{free / 1e9:.1f} GB are left on the disk of the run"))
+            alerts.append(Alert("disk", -1, f"{free / 1e9:.1f} GB are left on the disk of the run"))
         if (lag := mirror_lag(status)) and status["mirror"]["lag_s"] > MIRROR_LAG_S:  # not for one failed request
-            found.append(Alert("mirror", -1, f"the mirror is {lag}"))
-        return found
+            alerts.append(Alert("mirror", -1, f"the mirror is {lag}"))
+        return alerts
 
     def _stalled(self, status: dict[str, Any], now_s: float, why: str) -> list[Alert]:
         if (done := status["merges"] + status.get("declined", 0)) != self._merges:
@@ -379,8 +385,12 @@ class Alerts:
         return [Alert("stalled", -1, f"no merge since the one at {at_s:.0f} s{f': {why}' if why else ''}")]
 
     def _diverging(self, status: dict[str, Any]) -> list[Alert]:
-        told = [one["loss"] for one in status["learners"] if one.get("connected") and one.get("loss") is not None]
-        if told and not losses(status["learners"]) and not any(map(math.isfinite, told)):
+        reported = [
+            learner["loss"]
+            for learner in status["learners"]
+            if learner.get("connected") and learner.get("loss") is not None
+        ]
+        if reported and not losses(status["learners"]) and not any(map(math.isfinite, reported)):
             return [Alert("diverging", -1, "the training loss is NaN")]
         loss = status.get("val_loss")
         if loss is None:

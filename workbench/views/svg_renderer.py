@@ -114,8 +114,8 @@ def _element(shape: Shape) -> str:
         return f'<{"polygon" if shape.fill else "polyline"} points="{points}" {look}{_opacity(shape.opacity)}/>'
     place = " ".join(f'{name}="{_number(getattr(shape, name))}"' for name in ("x", "y", "width", "height"))
     line = f' stroke="{shape.line}"' if shape.line else ""
-    said = f"<title>{escape(shape.said)}</title>" if shape.said else ""
-    drawn = f'<rect {place} fill="{shape.fill or "none"}"{line}{_opacity(shape.opacity)}>{said}</rect>'
+    title = f"<title>{escape(shape.said)}</title>" if shape.said else ""
+    drawn = f'<rect {place} fill="{shape.fill or "none"}"{line}{_opacity(shape.opacity)}>{title}</rect>'
     return drawn + (f'<rect {place} fill="url(#hatch)" opacity="0.5"/>' if shape.hatched else "")
 
 
@@ -203,7 +203,7 @@ def film(pictures: Iterable[Picture], colours: Picture, every_s: float, path: Pa
     every_s: how long each is seen [s]
     """
     palette = to_image(colours).quantize(COLOURS)
-    drawn = [to_image(one).quantize(palette=palette, dither=Image.Dither.NONE) for one in pictures]
+    drawn = [to_image(picture).quantize(palette=palette, dither=Image.Dither.NONE) for picture in pictures]
     drawn[0].save(
         path, format="GIF", save_all=True, append_images=drawn[1:], duration=round(every_s * 1e3), loop=0,
         optimize=False,
@@ -231,8 +231,8 @@ def _box(pen: Any, box: Box) -> None:
 def _colour(name: str, opacity: float) -> tuple[int, ...] | None:
     if not name:
         return None
-    found = tuple(int(name[i : i + 2], 16) for i in (1, 3, 5))
-    return (*found, round(255 * opacity))
+    rgb = tuple(int(name[i : i + 2], 16) for i in (1, 3, 5))
+    return (*rgb, round(255 * opacity))
 
 
 @cache

@@ -176,10 +176,10 @@ def step_ended(world: World, process: LearnerProcess, token: int) -> None:
 
 
 def _capture(world: World, process: LearnerProcess, order: act.Capture) -> None:
-    found = process.poisons.on_capture(order.fragment, order.round)
+    poisoning = process.poisons.on_capture(order.fragment, order.round)
     poison = None
-    if found is not None:
-        poison, event = found
+    if poisoning is not None:
+        poison, event = poisoning
         world.give(process, event)
         world.use_up(process.poisons)
     made = world.arithmetic.capture(process.learner, order.fragment, order.step, order.codec, poison)

@@ -149,10 +149,10 @@ class Numbers(Payloads):
         """See `Arithmetic.looks`: decodes, as the receiver does before its machine sees the header."""
         sent = self.payloads[handle]
         assert isinstance(sent, Outgoing)
-        found = self.syncer.look(sent.fragment, sent.payload, sent.codec, sent.base_version, sent.digest, sent.learner)
-        if found.arrived is not None:
-            self.payloads[handle] = found.arrived
-        return found.finite, found.fits, found.norm, found.trouble
+        look = self.syncer.look(sent.fragment, sent.payload, sent.codec, sent.base_version, sent.digest, sent.learner)
+        if look.arrived is not None:
+            self.payloads[handle] = look.arrived
+        return look.finite, look.fits, look.norm, look.trouble
 
     def merge(self, order: Merge) -> MergeDone:
         used = [self.payloads[handle] for handle in order.handles]
@@ -307,8 +307,8 @@ class InMemory:
             del self._found[old]
 
     def manifest(self, number: int) -> dict[str, Any]:
-        found: dict[str, Any] = msgspec.json.decode(self._snapshot(number)[0])
-        return found
+        manifest: dict[str, Any] = msgspec.json.decode(self._snapshot(number)[0])
+        return manifest
 
     def part(self, number: int, name: str) -> dict[str, np.ndarray]:
         parts = self._snapshot(number)[1]

@@ -83,10 +83,10 @@ def start_syncer(
 
 def restart_syncer(world: World) -> None:
     """Start a new syncer process from the journal and the slots."""
-    found = restart.restore(world.fixed, settings_book_of(world.config), world.records)
-    world.arithmetic.recover(found.state.versions)
-    replace_syncer(world, found.state)
-    start_syncer(world, "restart", tuple(found.uncommitted))
+    recovered = restart.restore(world.fixed, settings_book_of(world.config), world.records)
+    world.arithmetic.recover(recovered.state.versions)
+    replace_syncer(world, recovered.state)
+    start_syncer(world, "restart", tuple(recovered.uncommitted))
 
 
 def replace_syncer(world: World, state: SyncerState) -> None:
@@ -173,29 +173,31 @@ def resume_run(world: World, snapshot: int | None = None, rest: Rest | None = No
         cut = restart.cut_of(world.records, snapshot)
         if cut is None:
             raise LookupError(f"there is no checkpoint {snapshot} to go back to")
-    found = restart.restore(world.fixed, settings_book_of(world.config), world.records, cut)
+    recovered = restart.restore(world.fixed, settings_book_of(world.config), world.records, cut)
     if cut is None:
-        world.arithmetic.recover(found.state.versions)
+        world.arithmetic.recover(recovered.state.versions)
     else:
         world.arithmetic.go_back(cut["snapshot"])
     world.finished = world.failed = ""
     world.lost = False
     for foreign in (world.supervisor, world.evaluations.process):
-        foreign.begin_again(found.state.known_seq.get(foreign.process, 0), found.state.epoch, found.state.clock)
+        foreign.begin_again(
+            recovered.state.known_seq.get(foreign.process, 0), recovered.state.epoch, recovered.state.clock
+        )
     world.evaluations.begin_again(cut)
-    replace_syncer(world, found.state)
-    start_syncer(world, "resume", tuple(found.uncommitted), cut, tuple(found.aborted))
+    replace_syncer(world, recovered.state)
+    start_syncer(world, "resume", tuple(recovered.uncommitted), cut, tuple(recovered.aborted))
     if rest is not None:
-        world.tell(Resumed(rest, found.state.merges, found.state.opened_t))
+        world.tell(Resumed(rest, recovered.state.merges, recovered.state.opened_t))
     parts = cut["parts"] if cut is not None else {}
-    for learner, member in found.state.members.items():
-        if learner in found.state.removed:
+    for learner, member in recovered.state.members.items():
+        if learner in recovered.state.removed:
             continue
         world.fleet.expect(learner)
         number = max(member.process_number, member.ended, world.fleet.learners[learner].number) + 1
         start_learner(world, learner, number, cut["snapshot"] if cut is not None and str(learner) in parts else None)
-    for learner in guards.expected_learners(found.state):
-        if learner not in found.state.members:
+    for learner in guards.expected_learners(recovered.state):
+        if learner not in recovered.state.members:
             world.fleet.expect(learner)
             managed = world.fleet.learners[learner]
             world.tell(StartDue(managed, managed.number) if rest is None else FirstStart(managed))

@@ -224,16 +224,16 @@ def read_trace(path: str) -> dict[int, list[float]]:
     If every line names one, -1 holds all of them, for learners that the file does not name. Raises `ConfigError` for a
     missing file, or a line that is neither ``seconds`` nor ``learner,seconds``.
     """
-    found: dict[int, list[float]] = {}
+    step_times: dict[int, list[float]] = {}
     for number, line in enumerate(read_text(path, "virtual.trace =").splitlines(), 1):
         if line.strip():
             learner, seconds = _trace_line(line, f"{path} line {number}")
-            found.setdefault(learner, []).append(seconds)
-    if not found:
+            step_times.setdefault(learner, []).append(seconds)
+    if not step_times:
         raise ConfigError(f"{path} holds no durations; one number of seconds per line is expected")
-    if -1 not in found:
-        found[-1] = [s for times in found.values() for s in times]
-    return found
+    if -1 not in step_times:
+        step_times[-1] = [s for times in step_times.values() for s in times]
+    return step_times
 
 
 def _trace_line(line: str, where: str) -> tuple[int, float]:

@@ -98,18 +98,18 @@ class Evaluations:
             due = last or is_evaluation_due(state.rounds_done, self._evaluated_round, every)
         if not every or merges == self.evaluated_at or not due:
             return
-        found = world.arithmetic.evaluate()
-        if found is None:
+        scores = world.arithmetic.evaluate()
+        if scores is None:
             return
         self.evaluated_at, self._evaluated_round = merges, state.rounds_done
-        self.last_loss = found.loss
+        self.last_loss = scores.loss
         tokens = sum(size * merged for size, merged in zip(self._sizes, self.merged_tokens, strict=True))
         self.process.record(
             world.now,
             Kind.EVALUATED,
-            value=found.loss,
+            value=scores.loss,
             steps=merges,
             tokens=tokens // sum(self._sizes),
-            detail={"versions": list(state.versions), "seconds": 0.0, **found.detail},
+            detail={"versions": list(state.versions), "seconds": 0.0, **scores.detail},
         )
         world.report(self.process)

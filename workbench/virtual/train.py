@@ -302,9 +302,9 @@ def train_under(
     **settings
         Settings by name, over those of ``config``.
     """
-    found = read_simulated(cluster)
-    config = config_under(found, **settings) if config is None else config.set(asked(settings))
-    return train_virtual(config, out, outages(found, config, keep_batch=keep_batch, like=like), progress)
+    simulated = read_simulated(cluster)
+    config = config_under(simulated, **settings) if config is None else config.set(asked(settings))
+    return train_virtual(config, out, outages(simulated, config, keep_batch=keep_batch, like=like), progress)
 
 
 def finish(
@@ -436,35 +436,35 @@ def resume_virtual(
     (`ConfigError`), the folder is unchanged.
     """
     began = time.monotonic()
-    found = resumable(run)
-    if found.header.get("clock") != "virtual":
-        raise ConfigError(f"{found.folder.path} is a run of real processes; its clock is not virtual")
-    admit_parts(found, trust)
-    config = found.config
-    rest = rest_for(found, faults)
-    prepare_process(config, VIRTUAL, recorded=[found.header.get("fingerprint") or {}])
-    text = open_text(config.data, found.folder.path)
-    check_text(found, text)
-    recorded_frozen(found.folder.path, found.header)
-    program = TrainingProgram(config, text, found.folder.path)
-    cut = look(found, snapshot)
-    replaced = replacements(found, cut, settings or {})
-    registry.store(found.folder.path, map(str, replaced.values()))
-    half = passed_over(found, cut) if snapshot is None else ""
-    for line in (set_tape_aside(found), put_back(found.folder, found.header["config"]), half):
+    stored = resumable(run)
+    if stored.header.get("clock") != "virtual":
+        raise ConfigError(f"{stored.folder.path} is a run of real processes; its clock is not virtual")
+    admit_parts(stored, trust)
+    config = stored.config
+    rest = rest_for(stored, faults)
+    prepare_process(config, VIRTUAL, recorded=[stored.header.get("fingerprint") or {}])
+    text = open_text(config.data, stored.folder.path)
+    check_text(stored, text)
+    recorded_frozen(stored.folder.path, stored.header)
+    program = TrainingProgram(config, text, stored.folder.path)
+    cut = look(stored, snapshot)
+    replaced = replacements(stored, cut, settings or {})
+    registry.store(stored.folder.path, map(str, replaced.values()))
+    half = passed_over(stored, cut) if snapshot is None else ""
+    for line in (set_tape_aside(stored), put_back(stored.folder, stored.header["config"]), half):
         if line:
             say(line)
-    writer = Writer(found.folder, found.header)  # this locks the run against another resume
+    writer = Writer(stored.folder, stored.header)  # this locks the run against another resume
     try:
-        if cut is not None and slots_of(found) is None:
-            found.folder.slots.unlink(missing_ok=True)
-        numbers = Numbers(config, program, found.folder.snapshots, found.folder.slots)
+        if cut is not None and slots_of(stored) is None:
+            stored.folder.slots.unlink(missing_ok=True)
+        numbers = Numbers(config, program, stored.folder.snapshots, stored.folder.slots)
     except BaseException:
         writer.release()
         raise
 
     def make() -> World:
-        world = _world(numbers, writer, found.header, history=found.records)
+        world = _world(numbers, writer, stored.header, history=stored.records)
         resume_run(world, None if cut is None else cut["snapshot"], rest)
         if replaced:
             world.ask(SettingsAsked(replaced, "resume", abort_rounds=True))

@@ -46,13 +46,13 @@ def runs(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
 
 
 def test_a_baseline_has_the_joint_batch_the_tokens_and_the_yardstick_of_its_run(runs: tuple[Path, Path]) -> None:
-    found = wb.compare(*runs)
-    assert {name: row["equal"] for name, row in found.held.items() if name != "time_s"} == {
+    comparison = wb.compare(*runs)
+    assert {name: row["equal"] for name, row in comparison.held.items() if name != "time_s"} == {
         "tokens": True, "joint_batch": True, "steps": True, "yardstick": True,
     }  # fmt: skip
-    assert found.held["joint_batch"]["values"] == [STEP_TOKENS, STEP_TOKENS]
-    assert found.cautions == []
-    assert found.figures[0]["val_loss_first"] == found.figures[1]["val_loss_first"]
+    assert comparison.held["joint_batch"]["values"] == [STEP_TOKENS, STEP_TOKENS]
+    assert comparison.cautions == []
+    assert comparison.figures[0]["val_loss_first"] == comparison.figures[1]["val_loss_first"]
     assert wb.open_tape(runs[1]).attrs["clock"] == "virtual"
 
 
@@ -79,15 +79,15 @@ def test_a_baseline_takes_no_other_preset(runs: tuple[Path, Path], capsys: pytes
 
 
 def test_rates_that_were_not_tuned_and_one_learner_alone_are_named() -> None:
-    def told(*configs: RunConfig) -> list[str]:
+    def cautions_of(*configs: RunConfig) -> list[str]:
         equal = {"joint_batch": {"equal": len({c.learners for c in configs}) == 1}}
         return cautions([flatten(config) for config in configs], equal)
 
     run = RunConfig()
-    [untuned] = told(run, run.set(merge="mean"))
+    [untuned] = cautions_of(run, run.set(merge="mean"))
     assert "(mean: 0.5; rda: 0.5)" in untuned
     both = [config.set(outer_rate=rate) for config in (run, run.set(merge="mean")) for rate in (0.5, 0.75)]
-    assert told(*both) == told(run, run.set(outer_rate=0.7)) == []
-    assert told(*(one.set(outer="optax") for one in (run, run.set(merge="mean")))) == []
-    [alone] = told(run, run.set(learners=1))
+    assert cautions_of(*both) == cautions_of(run, run.set(outer_rate=0.7)) == []
+    assert cautions_of(*(config.set(outer="optax") for config in (run, run.set(merge="mean")))) == []
+    [alone] = cautions_of(run, run.set(learners=1))
     assert "--baseline" in alone

@@ -23,11 +23,11 @@ from workbench.protocol.records import Kind, Record
 
 def records(last: float, digest: int = 0) -> list[Record]:
     """Two merges and three evaluations."""
-    one, two = merged(0, 1.5, 1, (0,)), merged(6, 2.5, 2, (0,))
+    first_merge, two = merged(0, 1.5, 1, (0,)), merged(6, 2.5, 2, (0,))
     fields = {name: getattr(two, name) for name in Record.__struct_fields__}
     two = Record(**{**fields, "digest": digest})
     return [
-        joined(0), began(), evaluated(0.1, 0, 6.0, 1), step(0, 0, 1), one, evaluated(1.8, 1, 4.0, 2), step(0, 1, 2, 2),
+        joined(0), began(), evaluated(0.1, 0, 6.0, 1), step(0, 0, 1), first_merge, evaluated(1.8, 1, 4.0, 2), step(0, 1, 2, 2),
         two, evaluated(3.0, 2, last, 3), ended(4.0),
     ]  # fmt: skip
 
@@ -40,23 +40,26 @@ def run(folder: Path, last: float, config: RunConfig = CONFIG, digest: int = 0, 
 def test_two_runs_side_by_side(tmp_path: Path) -> None:
     a = run(tmp_path / "a", 2.0)
     b = run(tmp_path / "b", 3.0, CONFIG.set(quorum=2, merge="mean"), digest=5)
-    found = wb.compare(a, b, axis="merges", reach=[3.0, 1.0])
-    assert found.settings == {"quorum": [1, 2], "merge": ["rda", "mean"]}
-    assert found.first_divergence is not None and found.first_divergence.merge == 1
-    assert found.differences["val_loss_last"] == [0.0, 1.0] and found.figures[1]["val_loss_last"] == 3.0
-    assert found.curves["merges"].values.tolist() == [0, 1, 2]
-    assert found.curves["difference"].values.tolist() == [[0, 0, 0], [0, 0, 1]]
-    assert found.reached[0]["merges"] == [pytest.approx(1 + math.log(4 / 3) / math.log(2)), 2]
-    assert found.reached[0]["brackets"]["time_s"] == [[1.5, 2.5]] * 2 and found.reached[1]["time_s"] == [None, None]
-    assert found.to_json()["first_divergence"]["runs"] == [0, 1] and found.labels == [str(a), str(b)]
-    assert "2 settings differ; at 2.500 s, after 1 merge: the syncer merged" in repr(found)
+    comparison = wb.compare(a, b, axis="merges", reach=[3.0, 1.0])
+    assert comparison.settings == {"quorum": [1, 2], "merge": ["rda", "mean"]}
+    assert comparison.first_divergence is not None and comparison.first_divergence.merge == 1
+    assert comparison.differences["val_loss_last"] == [0.0, 1.0] and comparison.figures[1]["val_loss_last"] == 3.0
+    assert comparison.curves["merges"].values.tolist() == [0, 1, 2]
+    assert comparison.curves["difference"].values.tolist() == [[0, 0, 0], [0, 0, 1]]
+    assert comparison.reached[0]["merges"] == [pytest.approx(1 + math.log(4 / 3) / math.log(2)), 2]
+    assert comparison.reached[0]["brackets"]["time_s"] == [[1.5, 2.5]] * 2 and comparison.reached[1]["time_s"] == [
+        None,
+        None,
+    ]
+    assert comparison.to_json()["first_divergence"]["runs"] == [0, 1] and comparison.labels == [str(a), str(b)]
+    assert "2 settings differ; at 2.500 s, after 1 merge: the syncer merged" in repr(comparison)
 
 
 def test_the_same_run_twice_has_no_divergence(tmp_path: Path) -> None:
     a = run(tmp_path / "a", 2.0)
-    found = wb.compare(a, wb.open_tape(a))
-    assert found.to_json()["first_divergence"] is None and found.settings == {} and found.copies == [1]
-    assert "no divergence" in repr(found)
+    comparison = wb.compare(a, wb.open_tape(a))
+    assert comparison.to_json()["first_divergence"] is None and comparison.settings == {} and comparison.copies == [1]
+    assert "no divergence" in repr(comparison)
 
 
 def test_runs_that_differ_in_their_seed_get_intervals_in_pairs(tmp_path: Path) -> None:
@@ -71,17 +74,17 @@ def test_runs_that_differ_in_their_seed_get_intervals_in_pairs(tmp_path: Path) -
         for side in losses
         for seed, last in enumerate(losses[side])
     ]
-    found = wb.compare(*paths)
-    one, other = found.groups
-    assert (one["runs"], other["runs"], one["n"]) == ([0, 1], [2, 3], 2) and found.copies == []
-    loss = one["figures"]["val_loss_last"]
+    comparison = wb.compare(*paths)
+    group, other = comparison.groups
+    assert (group["runs"], other["runs"], group["n"]) == ([0, 1], [2, 3], 2) and comparison.copies == []
+    loss = group["figures"]["val_loss_last"]
     half = t_quantile(1, 0.95) * np.std(losses["a"], ddof=1) / np.sqrt(2)
     assert loss["mean"] == pytest.approx(2.1) and loss["high"] - loss["mean"] == pytest.approx(half)
     difference = other["figures"]["val_loss_last"]["difference"]
     d = np.subtract(losses["b"], losses["a"])
     assert other["method"] == "paired t" and difference["mean"] == pytest.approx(d.mean())
     assert difference["mean"] - difference["low"] == pytest.approx(t_quantile(1, 0.95) * d.std(ddof=1) / np.sqrt(2))
-    assert found.settings.keys() == {"seed", "quorum"} and loss["low"] < 2.1
+    assert comparison.settings.keys() == {"seed", "quorum"} and loss["low"] < 2.1
 
 
 def test_runs_of_the_same_seed_are_no_replicates(tmp_path: Path) -> None:
@@ -108,8 +111,8 @@ def test_a_setting_that_was_changed_on_the_way_has_all_that_was_in_force(tmp_pat
 
     values = {"quorum": 3, "inner.rate": 0.5, "merge": "mean"}
     change = rec(Kind.SETTING_CHANGED, 1.2, setting=1, detail={"values": values, "who": "me"})
-    found = wb.compare(changed("a"), changed("b", change))
-    assert found.settings == {
+    comparison = wb.compare(changed("a"), changed("b", change))
+    assert comparison.settings == {
         "quorum": [1, "1, 3 from round 6"],
         "merge": ["rda", "rda, mean from round 6"],
         "inner.rate": [CONFIG.inner.rate, f"{CONFIG.inner.rate}, 0.5 from round 6"],
@@ -123,12 +126,12 @@ def test_a_counterfactual_names_its_parent_and_brings_its_children(tmp_path: Pat
         run(tmp_path / f"c{s}", 2.5 + s, CONFIG.set(quorum=2), digest=s + 1, parent={**lineage, "seed": s})
         for s in (0, 1)
     ]
-    found = wb.compare(a, SimpleNamespace(runs=children))
-    assert [r["parent"] for r in found.runs] == [None, str(a), str(a)] and found.runs[1]["branch_event"] == 6
-    assert [d and d.basis for d in found.divergences] == [None, "programs", "programs"]
-    assert found.groups[1]["runs"] == [1, 2] and found.groups[1]["n"] == 2
-    assert found.settings["what-if seed"] == [None, 0, 1] and found.settings["quorum"] == [1, 2, 2]
-    assert "what-if changes" not in found.settings
+    comparison = wb.compare(a, SimpleNamespace(runs=children))
+    assert [r["parent"] for r in comparison.runs] == [None, str(a), str(a)] and comparison.runs[1]["branch_event"] == 6
+    assert [d and d.basis for d in comparison.divergences] == [None, "programs", "programs"]
+    assert comparison.groups[1]["runs"] == [1, 2] and comparison.groups[1]["n"] == 2
+    assert comparison.settings["what-if seed"] == [None, 0, 1] and comparison.settings["quorum"] == [1, 2, 2]
+    assert "what-if changes" not in comparison.settings
     assert "what-if seed" not in wb.compare(a, children[0]).settings
 
 
@@ -154,11 +157,11 @@ def imported(folder: Path, lines: list[dict[str, Any]]) -> Path:
 def test_an_import_has_unknown_settings_and_no_first_divergence(tmp_path: Path) -> None:
     a, b = run(tmp_path / "a", 2.0), run(tmp_path / "b", 3.0, CONFIG.set(quorum=2), digest=5)
     theirs = imported(tmp_path / "theirs", events())
-    found = wb.compare(a, theirs)
-    assert (found.settings, found.unknown, found.first_divergence) == ({}, [1], None)
-    told = found.to_json()
-    assert told["first_divergence"] is None and "second run is an import" in told["first_divergence_reason"]
-    assert "hold no hashes of what was merged" in repr(found) and told["settings_unknown"] == [1]
+    comparison = wb.compare(a, theirs)
+    assert (comparison.settings, comparison.unknown, comparison.first_divergence) == ({}, [1], None)
+    report = comparison.to_json()
+    assert report["first_divergence"] is None and "second run is an import" in report["first_divergence_reason"]
+    assert "hold no hashes of what was merged" in repr(comparison) and report["settings_unknown"] == [1]
     assert wb.compare(theirs, a).why_none.startswith("the first run is an import")
     three = wb.compare(a, theirs, b)
     assert three.settings == {"quorum": [1, None, 2]} and three.why_none == ""
@@ -167,9 +170,9 @@ def test_an_import_has_unknown_settings_and_no_first_divergence(tmp_path: Path) 
 
 
 def test_two_imports(tmp_path: Path) -> None:
-    one, other = imported(tmp_path / "one", events()), imported(tmp_path / "other", events()[:-4])
-    found = wb.compare(one, other)
-    assert (found.settings, found.unknown, [row["n"] for row in found.groups]) == ({}, [0, 1], [1, 1])
-    assert found.why_none.startswith("both runs are imports")
-    again = wb.compare(one, wb.open_tape(one))
+    first, other = imported(tmp_path / "one", events()), imported(tmp_path / "other", events()[:-4])
+    comparison = wb.compare(first, other)
+    assert (comparison.settings, comparison.unknown, [row["n"] for row in comparison.groups]) == ({}, [0, 1], [1, 1])
+    assert comparison.why_none.startswith("both runs are imports")
+    again = wb.compare(first, wb.open_tape(first))
     assert again.first_divergence is None and again.why_none == "", "one log is one run"

@@ -45,11 +45,16 @@ def test_the_first_event_that_programs_read_otherwise_is_named(tape: xr.DataTree
     for at in (late, early):
         changed[at] = altered(RECORDS[at], value=7.5)
     changed[early - 1] = altered(RECORDS[early - 1], time_ns=RECORDS[early - 1].time_ns + 1)  # read by no program
-    found = against(tape, tmp_path / "b", changed)
-    assert found is not None and (found.event, found.other_event) == (early, early)
-    assert (found.basis, found.kind, found.column, found.other_value) == ("programs", "step_ended", "value", 7.5)
-    assert found.merge == sum(r.kind == Kind.MERGED for r in RECORDS[:early])
-    assert f"(event {early})" in found.text() and "0.0 against 7.5" in found.text()
+    divergence = against(tape, tmp_path / "b", changed)
+    assert divergence is not None and (divergence.event, divergence.other_event) == (early, early)
+    assert (divergence.basis, divergence.kind, divergence.column, divergence.other_value) == (
+        "programs",
+        "step_ended",
+        "value",
+        7.5,
+    )
+    assert divergence.merge == sum(r.kind == Kind.MERGED for r in RECORDS[:early])
+    assert f"(event {early})" in divergence.text() and "0.0 against 7.5" in divergence.text()
 
 
 @pytest.mark.parametrize("run_id", ["r", "other"])
@@ -57,11 +62,11 @@ def test_its_time_counts_from_the_start_of_rounds(tape: xr.DataTree, tmp_path: P
     began = next(r.time_ns for r in RECORDS if r.kind == Kind.ROUNDS_BEGAN)
     at = [i for i, r in enumerate(RECORDS) if r.kind == Kind.MERGED][2]
     changed = [*RECORDS[:at], altered(RECORDS[at], digest=RECORDS[at].digest + 1), *RECORDS[at + 1 :]]
-    found = against(tape, tmp_path / "b", changed, run_id=run_id)
-    assert found is not None and began > 0
+    divergence = against(tape, tmp_path / "b", changed, run_id=run_id)
+    assert divergence is not None and began > 0
     seconds = (RECORDS[at].time_ns - began) / 1e9
-    assert found.event == at and found.time_s == pytest.approx(seconds)
-    assert f"at {seconds:.3f} s, after " in found.text() and found.text().endswith(f"(event {at})")
+    assert divergence.event == at and divergence.time_s == pytest.approx(seconds)
+    assert f"at {seconds:.3f} s, after " in divergence.text() and divergence.text().endswith(f"(event {at})")
 
 
 def test_the_order_between_processes_is_no_divergence(tape: xr.DataTree, tmp_path: Path) -> None:
@@ -74,22 +79,24 @@ def test_the_order_between_processes_is_no_divergence(tape: xr.DataTree, tmp_pat
 
 
 def test_a_run_that_ends_before_diverges_at_its_end(tape: xr.DataTree, tmp_path: Path) -> None:
-    found = against(tape, tmp_path / "b", RECORDS[:700])
-    assert found is not None and found.other_event is None and found.column == "program ended"
-    assert found.event is not None and found.event >= 700 and "second run has no such event" in found.text()
+    divergence = against(tape, tmp_path / "b", RECORDS[:700])
+    assert divergence is not None and divergence.other_event is None and divergence.column == "program ended"
+    assert (
+        divergence.event is not None and divergence.event >= 700 and "second run has no such event" in divergence.text()
+    )
     read = [i for i, r in enumerate(RECORDS) if i >= 700 and r.kind in COLUMNS_READ]
-    assert found.event == read[0]
+    assert divergence.event == read[0]
 
 
 def test_where_the_next_event_is_another_both_are_told(tape: xr.DataTree, tmp_path: Path) -> None:
     at = next(i for i, r in enumerate(RECORDS) if i > 200 and r.kind == Kind.UPDATE_FOLDED)
     learner = label_of(RECORDS[at].process)
     other = altered(RECORDS[at], kind=Kind.SETTING_APPLIED)
-    found = against(tape, tmp_path / "b", [*RECORDS[:at], other, *RECORDS[at:]])
-    assert found is not None and found.column == "kind"
-    assert f": in A, {learner} next folded an update (round " in found.text(("A", "B"))
-    assert f"); in B it applied a setting instead (event {at})" in found.text(("A", "B"))
-    assert f"in the first run, {learner} next folded" in found.text()
+    divergence = against(tape, tmp_path / "b", [*RECORDS[:at], other, *RECORDS[at:]])
+    assert divergence is not None and divergence.column == "kind"
+    assert f": in A, {learner} next folded an update (round " in divergence.text(("A", "B"))
+    assert f"); in B it applied a setting instead (event {at})" in divergence.text(("A", "B"))
+    assert f"in the first run, {learner} next folded" in divergence.text()
     short = against(tape, tmp_path / "c", RECORDS[:700])
     assert short is not None and "; B has no such event" in short.text(("A", "B"))
 
@@ -99,8 +106,13 @@ def test_a_child_is_compared_with_its_parent_event_by_event(tape: xr.DataTree, t
     at = merges[3]
     detail = {**RECORDS[at].detail, "weights": [2.0 for _ in RECORDS[at].detail["learners"]]}
     changed = [*RECORDS[:at], altered(RECORDS[at], detail=detail), *RECORDS[at + 1 :]]
-    found = against(tape, tmp_path / "b", changed, run_id="child", parent={"run_id": "r", "event": at, "seed": 0})
-    assert found is not None and found.event == at and found.column == "detail.weights" and found.merge == 3
+    divergence = against(tape, tmp_path / "b", changed, run_id="child", parent={"run_id": "r", "event": at, "seed": 0})
+    assert (
+        divergence is not None
+        and divergence.event == at
+        and divergence.column == "detail.weights"
+        and divergence.merge == 3
+    )
     assert against(tape, tmp_path / "c", changed, run_id="stranger") is None  # its digests are the same
 
 
@@ -108,9 +120,9 @@ def test_runs_of_their_own_are_compared_merge_by_merge(tape: xr.DataTree, tmp_pa
     merges = [i for i, r in enumerate(RECORDS) if r.kind == Kind.MERGED]
     at = merges[4]
     changed = [*RECORDS[:at], altered(RECORDS[at], digest=2**63 + 5), *RECORDS[at + 1 :]]
-    found = against(tape, tmp_path / "b", [r for r in changed if r.kind != Kind.GRACE_ENDED], run_id="other")
-    assert found is not None and found.basis == "merges" and found.merge == 4 and found.event == at
-    assert found.column == "digest" and found.to_json()["other_value"] == f"{2**63 + 5:016x}"
+    divergence = against(tape, tmp_path / "b", [r for r in changed if r.kind != Kind.GRACE_ENDED], run_id="other")
+    assert divergence is not None and divergence.basis == "merges" and divergence.merge == 4 and divergence.event == at
+    assert divergence.column == "digest" and divergence.to_json()["other_value"] == f"{2**63 + 5:016x}"
     short = against(tape, tmp_path / "c", RECORDS[: merges[2]], run_id="other")
     assert short is not None and (short.merge, short.event, short.other_event) == (2, merges[2], None)
 

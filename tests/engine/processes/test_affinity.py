@@ -50,10 +50,10 @@ def test_cores_that_are_not_there_are_refused_before_anything_is_written(tmp_pat
 
 def threads_named(pid: int, name: str) -> int:
     """Threads of a process that have this in their name."""
-    found = 0
+    count = 0
     for task in Path(f"/proc/{pid}/task").iterdir():
-        found += name in (task / "comm").read_text()
-    return found
+        count += name in (task / "comm").read_text()
+    return count
 
 
 def test_processes_have_the_threads_and_cores_that_they_were_given(tmp_path: Path) -> None:
@@ -61,7 +61,7 @@ def test_processes_have_the_threads_and_cores_that_they_were_given(tmp_path: Pat
     config = tiny(2).set({"machine.threads": 3, "machine.cores": "spread"})
     with launch(config, tmp_path / "run") as run:
         run.wait(rounds=5, timeout_s=GUARD_S)
-        pids = [one["pid"] for one in run.status()["learners"]]
+        pids = [learner["pid"] for learner in run.status()["learners"]]
         seen = [(sorted(os.sched_getaffinity(pid)), threads_named(pid, "XLAEigen")) for pid in pids]
         run.stop()
     expected = [list(place_of(config, m)) for m in range(2)]
@@ -82,8 +82,13 @@ def test_apart_leaves_cores_to_all_that_is_no_step(monkeypatch: pytest.MonkeyPat
     monkeypatch.delenv("PJRT_NPROC", raising=False)
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(8)))
     monkeypatch.setattr(cgroups, "cpu_quota", lambda: inf)
-    one = tiny(1).set({"machine.cores": "apart"})
-    assert (threads_of(one), place_of(one, 0), place_of(one, -1), beside_steps(one)) == (7, tuple(range(7)), (7,), (7,))
+    single = tiny(1).set({"machine.cores": "apart"})
+    assert (threads_of(single), place_of(single, 0), place_of(single, -1), beside_steps(single)) == (
+        7,
+        tuple(range(7)),
+        (7,),
+        (7,),
+    )
     three = tiny(3).set({"machine.cores": "apart"})
     assert (threads_of(three), [place_of(three, m) for m in (0, 2, 3, -1)]) == (2, [(0, 1), (4, 5), (0, 1), (6, 7)])
     assert beside_steps(tiny(3)) == ()

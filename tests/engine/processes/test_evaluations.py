@@ -90,11 +90,11 @@ def slow(tmp_path_factory: pytest.TempPathFactory) -> Slow:
     with launch(config, path) as run:
         until(lambda: run.status()["val_loss"] is not None, "the first evaluation is there")
         run.wait(rounds=run.status()["merges"] + 4 * EVERY, timeout_s=GUARD_S)
-        with contextlib.redirect_stderr(io.StringIO()) as said:
+        with contextlib.redirect_stderr(io.StringIO()) as stderr:
             assert run.set(grace_s=0.1) == 1
             assert run.set(who="night shift", quorum=2) == 2
         run.stop()
-    return Slow(path, said.getvalue().splitlines())
+    return Slow(path, stderr.getvalue().splitlines())
 
 
 def test_a_slow_evaluator_skips_and_the_last_evaluation_is_of_the_last_merge(slow: Slow) -> None:
@@ -109,8 +109,8 @@ def test_a_slow_evaluator_skips_and_the_last_evaluation_is_of_the_last_merge(slo
     assert [sum(record.detail["versions"]) for record in evals] == merges, "each names the versions that it is of"
     tape = open_tape(slow.path)
     assert np.asarray(tape["evals"].dataset["versions"]).sum(1).tolist() == merges
-    found = summary(tape)
-    assert (found["val_loss_first"], found["val_loss_last"]) == (evals[0].value, evals[-1].value)
+    metrics = summary(tape)
+    assert (metrics["val_loss_first"], metrics["val_loss_last"]) == (evals[0].value, evals[-1].value)
     assert REPORTS["validation"](tape)["curve"]["merges"] == merges
 
 

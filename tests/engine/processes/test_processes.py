@@ -53,8 +53,8 @@ def test_the_first_learners_wait_for_each_other_but_for_none_that_is_late_or_ove
 def test_another_interpreter_gets_good_memory_settings_unless_there_are_some(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("MALLOC_ARENA_MAX", "7")
     monkeypatch.delenv("MALLOC_TOP_PAD_", raising=False)
-    found = environment()
-    assert found["MALLOC_ARENA_MAX"] == "7" and found["MALLOC_TOP_PAD_"] == MALLOC_ADVICE["MALLOC_TOP_PAD_"]
+    env = environment()
+    assert env["MALLOC_ARENA_MAX"] == "7" and env["MALLOC_TOP_PAD_"] == MALLOC_ADVICE["MALLOC_TOP_PAD_"]
 
 
 def test_how_a_process_ended_has_a_name() -> None:
@@ -88,8 +88,8 @@ def test_plan_that_is_none_is_one_line(tmp_path: Path) -> None:
 def test_first_weights_are_read_back_and_those_of_another_model_refused(tmp_path: Path) -> None:
     weights = [np.arange(3, dtype=np.float32), np.ones(5, np.float32)]
     save_initial(tmp_path, weights)
-    for found, made in zip(load_initial(tmp_path, (3, 5)), weights, strict=True):
-        np.testing.assert_array_equal(found, made)
+    for loaded, made in zip(load_initial(tmp_path, (3, 5)), weights, strict=True):
+        np.testing.assert_array_equal(loaded, made)
     for sizes in ((3, 6), (3,)):
         with pytest.raises(ConfigError, match="weights of another model"):
             load_initial(tmp_path, sizes)

@@ -120,9 +120,9 @@ def test_every_process_has_a_pair_of_its_own_in_a_private_folder(tmp_path: Path)
     assert os.stat(folder).st_mode & 0o777 == 0o700
     assert {os.stat(path).st_mode & 0o777 for path in folder.iterdir()} == {0o600}
     server, clients = server_keys(folder), [client_keys(folder, m) for m in range(2)]
-    assert server.clients == {one.own.public for one in clients}
-    assert {one.server for one in clients} == {server.own.public}
-    assert len({server.own.secret, *(one.own.secret for one in clients)}) == 3
+    assert server.clients == {client.own.public for client in clients}
+    assert {client.server for client in clients} == {server.own.public}
+    assert len({server.own.secret, *(client.own.secret for client in clients)}) == 3
 
 
 def test_keys_that_are_there_stay(tmp_path: Path) -> None:

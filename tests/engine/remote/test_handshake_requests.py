@@ -52,9 +52,9 @@ def asked(transport: str, answer: Callable[[Ask], Facts | str], **changes: Clien
 @pytest.mark.parametrize("transport", ["tcp", "curve"])
 def test_facts_come_with_the_runs_own_time(transport: str) -> None:
     before = time.monotonic_ns()
-    found = asked(transport, lambda question: FACTS if question == QUESTION else "no")
-    assert found.facts == FACTS
-    assert before <= found.origin_ns + FACTS.now_ns <= time.monotonic_ns()
+    answer = asked(transport, lambda question: FACTS if question == QUESTION else "no")
+    assert answer.facts == FACTS
+    assert before <= answer.origin_ns + FACTS.now_ns <= time.monotonic_ns()
 
 
 def test_the_clock_is_read_from_the_answer_that_came_quickest(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -75,16 +75,16 @@ def test_the_clock_is_read_from_the_answer_that_came_quickest(monkeypatch: pytes
 
 
 def test_a_refusal_comes_as_it_was_said() -> None:
-    found = asked("tcp", lambda question: "seed = 3 at the learner, 4 at the syncer")
-    assert found == Answer(refusal="seed = 3 at the learner, 4 at the syncer")
+    answer = asked("tcp", lambda question: "seed = 3 at the learner, 4 at the syncer")
+    assert answer == Answer(refusal="seed = 3 at the learner, 4 at the syncer")
 
 
 def test_a_key_that_is_not_on_the_list_is_told_at_once() -> None:
     with pair("curve") as both, serving(both):
         assert both.client is not None
         stranger_keys = ClientKeys(make_keys(), both.client.server)
-        found = ask(both.syncer.address, stranger_keys, QUESTION, 30.0)
-        assert "not on the syncer's list" in found.refusal
+        answer = ask(both.syncer.address, stranger_keys, QUESTION, 30.0)
+        assert "not on the syncer's list" in answer.refusal
         until(lambda: both.syncer.refused["key"] >= 1)
 
 

@@ -45,24 +45,24 @@ def test_hosts_agree_on_settings_and_versions_before_anything_starts(port: int, 
 
     first = FirstHost(3, address, keys, claims)
     with ThreadPoolExecutor() as others:
-        gathered, one = others.submit(first.gather, LATER), others.submit(agreed, 1)
+        gathered, agreement = others.submit(first.gather, LATER), others.submit(agreed, 1)
         for key, value in (("inner.rate", "0.5"), ("jaxlib", "0.1")):
             with pytest.raises(ConfigError, match=f"{key} = {value} at host 2, {claims[key]} at host 0; type the same"):
                 agreed(2, **{key: value})
         agreed(2)
-        one.result()
+        agreement.result()
         gathered.result()
     first.close(0, "")
 
 
 def test_a_host_without_the_others_says_who_is_missing(port: int) -> None:
     address = f"tcp://127.0.0.1:{port}"
-    said = f"no host 0 answers at {address} within connect_limit_s = 0.3; start"
-    with closing(OtherHost(0, 1, 2, address, None)) as host, pytest.raises(NoAnswer, match=said):
+    message = f"no host 0 answers at {address} within connect_limit_s = 0.3; start"
+    with closing(OtherHost(0, 1, 2, address, None)) as host, pytest.raises(NoAnswer, match=message):
         host.agree({}, SOON)
     first = FirstHost(3, address, None, {"--learner": "0"})
-    said = f"hosts 1, 2 of 3 did not come to {address} within connect_limit_s = 0.3; start the learner there with"
-    with pytest.raises(NoAnswer, match=f"{said} --host 1/3"):
+    message = f"hosts 1, 2 of 3 did not come to {address} within connect_limit_s = 0.3; start the learner there with"
+    with pytest.raises(NoAnswer, match=f"{message} --host 1/3"):
         first.gather(SOON)
     with pytest.raises(ConfigError, match="already in use"):
         FirstHost(3, address, None, {})

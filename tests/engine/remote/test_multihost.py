@@ -227,18 +227,18 @@ def test_garbage_is_counted_said_in_few_lines_and_takes_no_memory(played: Played
 
 def test_status_tells_who_was_seen_and_where(played: Played) -> None:
     before, during = played.statuses
-    assert [one["state"] for one in before["learners"]] == ["never seen", "never seen"]
-    assert [one["state"] for one in during["learners"]] == ["connected", "connected"]
-    assert all(one["where"] == f"{socket.gethostname()}, pid {pid}" for one, pid in zip(
-        during["learners"], (one.process.pid for one in played.members[:2]), strict=True
+    assert [learner["state"] for learner in before["learners"]] == ["never seen", "never seen"]
+    assert [learner["state"] for learner in during["learners"]] == ["connected", "connected"]
+    assert all(learner["where"] == f"{socket.gethostname()}, pid {pid}" for learner, pid in zip(
+        during["learners"], (member.process.pid for member in played.members[:2]), strict=True
     ))  # fmt: skip
 
 
 def test_the_command_line_of_each_learner_is_printed(played: Played) -> None:
-    said = played.hand.syncer.said
+    stderr = played.hand.syncer.said
     for m in range(2):
         line = f"workbench learner --connect {played.statuses[0]['address']} --learner {m}"
-        assert f"{line} --config {played.hand.config} --keys {played.hand.keys}" in said
+        assert f"{line} --config {played.hand.config} --keys {played.hand.keys}" in stderr
 
 
 def test_everybody_leaves_with_the_code_that_fits(played: Played) -> None:
@@ -333,15 +333,15 @@ def test_a_learner_whose_syncer_is_gone_for_good_trains_on_and_ends(tmp_path: Pa
         assert learner.ended() == 3
         print(f"ended {time.monotonic() - began:.1f} s after its syncer")
         assert "the limit is --patience 3" in learner.last and "trains on" in learner.said
-        told = json.loads(learner.out.read_text())
-        assert told["code"] == 3 and told["step"] > 0
-        (saved,) = (tmp_path / "runs" / "orphans").glob(f"L0-step-{told['step']}-*")
+        report = json.loads(learner.out.read_text())
+        assert report["code"] == 3 and report["step"] > 0
+        (saved,) = (tmp_path / "runs" / "orphans").glob(f"L0-step-{report['step']}-*")
         params, opt_state = (load_file(saved / f"{name}.safetensors") for name in ("params", "opt_state"))
         config = load(model=saved / "params.safetensors")
         initial = initial_values(tiny().model, sub_seed(config.seed, "weights"))
         assert config.model.width == tiny().model.width and params.keys() == initial.keys()
         assert all(0 < abs(params[name] - initial[name]).max() < 1 for name in params)
         # Adam counts its steps; one more may have been under way when the learner gave up.
-        assert {int(leaf) for leaf in opt_state.values() if leaf.ndim == 0} <= {told["step"], told["step"] + 1}
+        assert {int(leaf) for leaf in opt_state.values() if leaf.ndim == 0} <= {report["step"], report["step"] + 1}
     finally:
         hand.close()

@@ -52,9 +52,9 @@ def changed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]
 
 
 def test_what_to_type_for_it_is_printed_and_its_key_is_made(changed: dict[str, Any]) -> None:
-    said = changed["said"]
-    assert "learners [1]" in said and "workbench learner --connect tcp://127.0.0.1:" in said
-    assert "--learner 1 --config" in said and f"--keys {changed['keys']}" in said
+    stderr = changed["said"]
+    assert "learners [1]" in stderr and "workbench learner --connect tcp://127.0.0.1:" in stderr
+    assert "--learner 1 --config" in stderr and f"--keys {changed['keys']}" in stderr
     assert client_keys(changed["keys"], 1)
 
 

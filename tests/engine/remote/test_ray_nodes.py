@@ -92,18 +92,18 @@ def test_a_node_that_differs(name: str, remedy: str) -> None:
 
 def test_a_text_travels_unless_it_is_large(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     (tmp_path / "poems" / "old").mkdir(parents=True)
-    one, two = tmp_path / "poems" / "one.txt", tmp_path / "poems" / "old" / "two.txt"
-    one.write_text("a" * 100)
+    first, two = tmp_path / "poems" / "one.txt", tmp_path / "poems" / "old" / "two.txt"
+    first.write_text("a" * 100)
     two.write_text("b" * 100)
 
     def travels(path: Path) -> dict[str, Path]:
         return travelling_text(RunConfig().set({"data.source": "path", "data.path": str(path)}))
 
-    assert travels(one.parent) == {"text/poems/one.txt": one, "text/poems/old/two.txt": two}
-    assert travels(one) == {"text/one.txt": one}
+    assert travels(first.parent) == {"text/poems/one.txt": first, "text/poems/old/two.txt": two}
+    assert travels(first) == {"text/one.txt": first}
     assert travelling_text(RunConfig()) == {}
     monkeypatch.setattr(ray_nodes, "TEXT_BYTES_MAX", 150)
-    assert travels(one.parent) == {}
+    assert travels(first.parent) == {}
 
 
 def test_the_state_of_a_learner_travels(tmp_path: Path) -> None:

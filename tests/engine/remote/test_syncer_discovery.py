@@ -60,9 +60,9 @@ def test_it_asks_until_somebody_answers_and_says_at_once_that_it_waits(
     script: Script, capsys: pytest.CaptureFixture[str]
 ) -> None:
     script.answers = [Answer(trouble=NOBODY), Answer(trouble=NOBODY), Answer(FACTS, 5)]
-    found = Finding(ADDRESS, None, 1, Limit("connect_limit_s", 60.0))
-    found.agree({"seed": "0"})
-    assert (found.facts, found.origin_ns, len(script.questions)) == (FACTS, 5, 3)
+    handshake = Finding(ADDRESS, None, 1, Limit("connect_limit_s", 60.0))
+    handshake.agree({"seed": "0"})
+    assert (handshake.facts, handshake.origin_ns, len(script.questions)) == (FACTS, 5, 3)
     assert script.questions[0] == Ask(1, {"seed": "0"})
     assert capsys.readouterr().err == f"L1 waits for the syncer at {ADDRESS}, 0 s (nothing answers there)\n"
 
@@ -84,9 +84,9 @@ def test_nobody_within_the_limit_is_one_line_and_takes_the_whole_limit(
 ) -> None:
     clock = Clock()
     monkeypatch.setattr(handshake, "time", clock)
-    found = Finding(ADDRESS, None, 0, Limit("connect_limit_s", 0.2))
+    search = Finding(ADDRESS, None, 0, Limit("connect_limit_s", 0.2))
     with pytest.raises(NoAnswer) as missing:
-        found.agree({})
+        search.agree({})
     assert clock.now == pytest.approx(100.2)
     assert len(script.questions) == 5, "after 0, 10, 30, 70 and 150 ms"
     assert str(missing.value).startswith(
@@ -110,9 +110,9 @@ def test_patience_bounds_the_first_connection_too(
 
     monkeypatch.setattr(handshake, "time", clock)
     monkeypatch.setattr(handshake, "ask", nobody)
-    found = Finding(ADDRESS, None, 0, first_limit(60.0, patience_s))
+    search = Finding(ADDRESS, None, 0, first_limit(60.0, patience_s))
     with pytest.raises(NoAnswer) as missing:
-        found.agree({})
+        search.agree({})
     assert str(missing.value).startswith(f"found no syncer at {ADDRESS} within {limit} (nothing answers there)")
     assert clock.now == pytest.approx(100.0 + max(min(patience_s, 60.0), ANSWER_LEAST_S))
     assert min(waits) >= ANSWER_LEAST_S
@@ -136,12 +136,12 @@ def test_what_differs_between_the_machines_and_whose_place_is_taken_is_said(
     script: Script, capsys: pytest.CaptureFixture[str]
 ) -> None:
     script.answers = [Answer(FACTS, 5)]
-    found = Finding(ADDRESS, None, 2, Limit("connect_limit_s", 60.0))
-    found.agree({})
-    found.look({"numpy": "1", "jaxlib": "3"})
-    said = capsys.readouterr().err
-    assert "jaxlib 2 there, 3 here" in said and "numpy" not in said
-    assert "replaces the process that is L2 now (far, pid 7)" in said
+    handshake = Finding(ADDRESS, None, 2, Limit("connect_limit_s", 60.0))
+    handshake.agree({})
+    handshake.look({"numpy": "1", "jaxlib": "3"})
+    stderr = capsys.readouterr().err
+    assert "jaxlib 2 there, 3 here" in stderr and "numpy" not in stderr
+    assert "replaces the process that is L2 now (far, pid 7)" in stderr
 
 
 @pytest.mark.parametrize(

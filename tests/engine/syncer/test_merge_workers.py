@@ -64,8 +64,8 @@ def merged(folder: Path, count: int) -> tuple[list[Any], list[int]]:
     looked: dict[int, Look] = {}
 
     def have(looks: int, merges: int) -> bool:
-        for found in mergers.take():
-            done.append(found) if isinstance(found, MergeDone) else looked.update([found])
+        for result in mergers.take():
+            done.append(result) if isinstance(result, MergeDone) else looked.update([result])
         return len(looked) == looks and len(done) == merges
 
     for version in range(2):
@@ -99,7 +99,7 @@ def merged(folder: Path, count: int) -> tuple[list[Any], list[int]]:
             until(partial(have, 0, 0), "the end of a process is noticed")
     mergers.close()
     norms = [looked[handle].norm for handle in sorted(looked)]
-    results = [*norms, *sorted(done, key=lambda one: (one.round, one.fragment))]
+    results = [*norms, *sorted(done, key=lambda merge: (merge.round, merge.fragment))]
     return results, [digest(arithmetic.theta(p)) for p in range(FRAGMENTS)]
 
 

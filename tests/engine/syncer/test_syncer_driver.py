@@ -53,7 +53,7 @@ class FakeWire:
         self.disconnected.append(connection)
 
 
-def made(tmp_path: Path, said: list[str]) -> tuple[SyncerDriver, FakeWire]:
+def made(tmp_path: Path, messages: list[str]) -> tuple[SyncerDriver, FakeWire]:
     config = RunConfig(learners=1, period=1, fragments=1, overlap=0)
     fixed = fixed_settings_of(config)
     wire = FakeWire(tmp_path / "journal")
@@ -66,7 +66,7 @@ def made(tmp_path: Path, said: list[str]) -> tuple[SyncerDriver, FakeWire]:
         JournalWriter(tmp_path / "journal", {"run_id": "r"}),
         StatusBook([8]),
         0,
-        said.append,
+        messages.append,
         tmp_path,
     )
     driver.begin("new", [])
@@ -98,8 +98,8 @@ def test_a_journal_without_room_holds_everything_back_until_there_is_some(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(syncer_driver, "STORAGE_RETRY_S", 0.0)
-    said: list[str] = []
-    driver, wire = made(tmp_path, said)
+    messages: list[str] = []
+    driver, wire = made(tmp_path, messages)
     append, tries = driver.journal.append, 0
 
     def full(items: Any) -> int:
@@ -112,7 +112,7 @@ def test_a_journal_without_room_holds_everything_back_until_there_is_some(
 
     monkeypatch.setattr(driver.journal, "append", full)
     driver.give(join())
-    assert said == ["no room"] * 3 and driver.book.storage_full == ""
+    assert messages == ["no room"] * 3 and driver.book.storage_full == ""
     assert any(isinstance(m, Welcome) for _, m, _ in wire.sent)
     driver.close()
 

@@ -19,7 +19,7 @@ from workbench.virtual.lifecycle import lose_everything, resume_run
 from workbench.virtual.world import World
 
 
-def told(world: World) -> tuple[bool, bool, float | None]:
+def quorum_status(world: World) -> tuple[bool, bool, float | None]:
     """(waits for learners to start, quorum lost, since when [s]) as the status says it."""
     book = StatusBook([1] * world.config.fragments)
     book.note(world.records)
@@ -30,22 +30,22 @@ def told(world: World) -> tuple[bool, bool, float | None]:
 def test_a_run_that_is_ending_asks_for_no_quorum() -> None:
     world = world_of(config_of(learners=2, quorum=2), [Fault("kill", SECOND, learner=1)])
     world.run(until_ns=10 * SECOND)
-    assert told(world)[1]
+    assert quorum_status(world)[1]
     world.give(world.syncer, StopAsked(DIVERGED))
-    assert told(world) == (False, False, None)
+    assert quorum_status(world) == (False, False, None)
 
 
 def test_learners_that_start_after_a_resume_are_no_lost_quorum() -> None:
     config = config_of({"start_s": 3.0}, learners=3, quorum=2, rounds=200, start_limit_s=5.0)
     world = world_of(config)
     world.run(until_ns=8 * SECOND)
-    assert told(world) == (False, False, None)
+    assert quorum_status(world) == (False, False, None)
     lose_everything(world)
     resume_run(world)
     world.run(until_ns=world.now + 2 * SECOND)
-    assert told(world) == (True, False, None)
+    assert quorum_status(world) == (True, False, None)
     world.run(until_ns=world.now + 3 * SECOND)
-    assert told(world) == (False, False, None)
+    assert quorum_status(world) == (False, False, None)
 
 
 def test_learners_that_start_one_after_the_other_are_awaited() -> None:
@@ -54,11 +54,11 @@ def test_learners_that_start_one_after_the_other_are_awaited() -> None:
     world = world_of(config_of({}, learners=2, quorum=2, rounds=200, start_limit_s=60.0), [late])
     world.run(until_ns=6 * SECOND)
     assert any(record.kind == Kind.QUORUM_LOST for record in world.records)
-    assert told(world) == (True, False, None)
+    assert quorum_status(world) == (True, False, None)
     rows = incidents.quorums_lost(tables_of_records(world.records))
     assert [row["awaited"] for row in rows] == [True]
     world.run(until_ns=15 * SECOND)
-    assert told(world) == (False, False, None) and world.syncer.machine.state.began
+    assert quorum_status(world) == (False, False, None) and world.syncer.machine.state.began
 
 
 def test_learners_that_do_not_come_are_a_lost_quorum() -> None:
@@ -68,7 +68,7 @@ def test_learners_that_do_not_come_are_a_lost_quorum() -> None:
     resume_run(world)
     began = world.now / SECOND
     world.run(until_ns=world.now + 6 * SECOND)
-    gathers, lost, since = told(world)
+    gathers, lost, since = quorum_status(world)
     assert (gathers, lost) == (False, True)
     assert since is not None and began <= since < began + 1.0
 
@@ -99,7 +99,9 @@ def test_links_tell_what_passes_and_what_the_run_needs() -> None:
     world.run(until_ns=40 * SECOND)
     book = StatusBook([100] * config.fragments)
     book.note(world.records)
-    near, _, far = (one["link"] for one in book.status(world.syncer.machine.state, world.now)["learners"].values())
+    near, _, far = (
+        learner["link"] for learner in book.status(world.syncer.machine.state, world.now)["learners"].values()
+    )
     assert near["up_needed_per_s"] == pytest.approx(4000, rel=0.1) == near["down_needed_per_s"]
     assert near["up_per_s"] == pytest.approx(4000, rel=0.1) == near["down_per_s"]
     assert far["up_per_s"] < 1100 < far["up_needed_per_s"]

@@ -35,10 +35,10 @@ def _pair(path: Path, slots: int = 3) -> tuple[BlockWriter, BlockReader]:
 def test_what_is_written_is_read(tmp_path: Path, dtype: type) -> None:
     writer, reader = _pair(tmp_path)
     array: np.ndarray = np.arange(777).astype(dtype)
-    found = writer.write(array)
+    descriptor = writer.write(array)
     out = np.zeros_like(array)
-    assert found == Descriptor("b", 0, 1, array.nbytes)
-    assert reader.read(found, out)
+    assert descriptor == Descriptor("b", 0, 1, array.nbytes)
+    assert reader.read(descriptor, out)
     np.testing.assert_array_equal(out, array)
     assert os.stat(writer.path).st_mode & 0o777 == 0o600
 
@@ -109,12 +109,12 @@ def test_no_room_is_an_error_and_leaves_no_file(tmp_path: Path) -> None:
 
 def test_a_new_file_leaves_the_readers_of_the_old_one_alone(tmp_path: Path) -> None:
     writer, reader = _pair(tmp_path)
-    found = writer.write(np.full(1000, 3, np.float32))
-    view = reader.view(found)
+    descriptor = writer.write(np.full(1000, 3, np.float32))
+    view = reader.view(descriptor)
     other = BlockWriter(tmp_path / "b", 3, SIZE)
     other.write(np.zeros(1000, np.float32))
     other.close()
-    assert view is not None and (view.view(np.float32) == 3).all() and reader.holds(found)
+    assert view is not None and (view.view(np.float32) == 3).all() and reader.holds(descriptor)
 
 
 def test_a_writer_killed_in_mid_write_never_shows_torn_data(tmp_path: Path) -> None:

@@ -21,12 +21,12 @@ def test_messages_come_whole_and_in_order() -> None:
     sent = [{"number": n, "text": "x" * n, "raw": bytes(n)} for n in (0, 1, 5000, 300_000)]
     for message in sent:
         assert a.send(message)
-    found = []
+    received = []
     for _ in sent:
         while (came := b.receive(0.01)) is None:
             a.flush()
-        found.append(came)
-    assert found == sent
+        received.append(came)
+    assert received == sent
     a.close()
     assert b.receive(1.0) is None and b.closed
 
@@ -53,11 +53,11 @@ def test_what_is_no_frame_closes_the_link_and_allocates_nothing(data: bytes) -> 
 
 def test_who_watches_a_link_is_told_once_before_it_closes() -> None:
     a, b = both()
-    told: list[int] = []
-    a.on_close = lambda: told.append(a.fileno())
+    closed_fds: list[int] = []
+    a.on_close = lambda: closed_fds.append(a.fileno())
     a.close()
     a.close()
-    assert len(told) == 1 and told[0] >= 0
+    assert len(closed_fds) == 1 and closed_fds[0] >= 0
     assert not a.send({"late": True})
     b.close()
 

@@ -226,13 +226,13 @@ def test_a_full_channel_does_not_block(transport: str) -> None:
         while both.syncer.send(number, BULK, update(LARGE, sent), large):
             sent += 1
             assert sent < 2000
-        told = 0
+        sent_down = 0
         while both.syncer.send(number, CONTROL, syncer_messages()[1]):
-            told += 1
-            assert told < 100_000
-        assert sent >= 8 and told >= 500
+            sent_down += 1
+            assert sent_down < 100_000
+        assert sent >= 8 and sent_down >= 500
         until(lambda: len(both.turn().handed) == sent)
-        until(lambda: sum(isinstance(m, Pull) for _, m in both.turn().down) == told)
+        until(lambda: sum(isinstance(m, Pull) for _, m in both.turn().down) == sent_down)
         assert both.syncer.send(number, CONTROL, syncer_messages()[1])
 
 

@@ -102,10 +102,10 @@ def test_a_file_is_gone_when_nobody_needs_it() -> None:
         send_up(both, number, state_of(1))
         until(lambda: both.turn().up)
         (came,) = copies(both)
-        found = both.syncer.place(came.handle)
-        assert found is not None and (both.folder.path / found.file).exists()
+        descriptor = both.syncer.place(came.handle)
+        assert descriptor is not None and (both.folder.path / descriptor.file).exists()
         both.syncer.release(came.handle)
-        until(lambda: both.turn() and not (both.folder.path / found.file).exists())
+        until(lambda: both.turn() and not (both.folder.path / descriptor.file).exists())
 
 
 def test_a_state_survives_its_connection_and_leaves_no_file() -> None:

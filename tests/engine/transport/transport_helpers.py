@@ -42,9 +42,9 @@ TRANSPORTS = ("mapped", "tcp", "curve")
 def until(done: Callable[[], Any]) -> Any:
     """Repeat until something true comes back; a hang fails."""
     end = time.monotonic() + HANG_S
-    while not (found := done()):
+    while not (result := done()):
         assert time.monotonic() < end, "nothing happened for a minute"
-    return found
+    return result
 
 
 class Pair:

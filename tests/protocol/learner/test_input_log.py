@@ -23,10 +23,10 @@ def journalled() -> Alone:
 
 def names(message: Any) -> list[tuple[int, str]]:
     """Inputs in a message: the record that each goes with, and what it was."""
-    found = []
+    inputs = []
     for noted in message.inputs:
-        found.append((noted.seq, type(stored(noted.data)).__name__))
-    return found
+        inputs.append((noted.seq, type(stored(noted.data)).__name__))
+    return inputs
 
 
 def test_inputs_go_with_the_next_record_and_are_dropped_with_it() -> None:

@@ -21,8 +21,8 @@ def losses(talk: Talk) -> list[tuple[int, str]]:
 
 
 def joins(talk: Talk, learner: int) -> list[tuple[str, int, int]]:
-    found = [r for r in talk.of(Kind.LEARNER_JOINED) if learner_of(r.peer) == learner]
-    return [(r.reason, r.version, int(r.value)) for r in found]
+    records = [r for r in talk.of(Kind.LEARNER_JOINED) if learner_of(r.peer) == learner]
+    return [(r.reason, r.version, int(r.value)) for r in records]
 
 
 def test_a_joiner_gets_incarnation_stamp_settings_and_its_first_step() -> None:
@@ -279,8 +279,8 @@ def test_who_leaves_by_itself_is_gone_until_another_process_comes() -> None:
     assert losses(talk) == [(0, "left")] and not talk.of(Kind.RUN_ENDED)
     talk.says(0, talk.puppets[0].heartbeat())
     assert len(joins(talk, 0)) == 1, "what bulk still brings is no sign of life"
-    found = restart.restore(fixed_of(talk.config), settings_book_of(talk.config), talk.records)
-    assert found.state.members[0].ended == talk.member(0).ended == 1
+    restored = restart.restore(fixed_of(talk.config), settings_book_of(talk.config), talk.records)
+    assert restored.state.members[0].ended == talk.member(0).ended == 1
     talk.join(0, number=2)
     assert joins(talk, 0)[-1] == ("process", 2, 2)
 

@@ -274,16 +274,16 @@ def test_skipped_and_aborted_rounds_stay_closed() -> None:
     before = begun()
     before.step(0, MS, g=2)
     before.answer(0, T, finite=False)
-    found = restart.restore(fixed_of(before.config), settings_book_of(before.config), before.records)
-    assert found.reopened == [4] and found.uncommitted == []
+    restored = restart.restore(fixed_of(before.config), settings_book_of(before.config), before.records)
+    assert restored.reopened == [4] and restored.uncommitted == []
     before.give(ev.StopAsked("asked"))
-    found = restart.restore(fixed_of(before.config), settings_book_of(before.config), before.records)
-    assert found.reopened == []
+    restored = restart.restore(fixed_of(before.config), settings_book_of(before.config), before.records)
+    assert restored.reopened == []
 
 
 def test_a_run_that_has_ended_stays_ended() -> None:
     before = merged_once(rounds=1)
     for m in (0, 1):
         before.says(m, before.puppets[m].metadata(leaving=True))
-    found = restart.restore(fixed_of(before.config), settings_book_of(before.config), before.records)
-    assert found.state.finished
+    restored = restart.restore(fixed_of(before.config), settings_book_of(before.config), before.records)
+    assert restored.state.finished

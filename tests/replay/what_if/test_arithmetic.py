@@ -28,47 +28,47 @@ def losses(records: list[Record]) -> list[float]:
 
 def test_without_a_change_the_parent_comes_out_bit_for_bit(faulty: Told, tmp_path: Path) -> None:
     parent = faulty
-    found = wb.what_if(parent.path, out=tmp_path / "same")
-    assert (found.kind, found.branch_event, found.seeds) == ("arithmetic", None, 1)
-    assert (found.unlike, found.to_json()["bit_exact"], found.to_json()["changed"]) == (0, True, False)
+    result = wb.what_if(parent.path, out=tmp_path / "same")
+    assert (result.kind, result.branch_event, result.seeds) == ("arithmetic", None, 1)
+    assert (result.unlike, result.to_json()["bit_exact"], result.to_json()["changed"]) == (0, True, False)
     there, here = read_journal(parent.path / "journal"), read_journal(tmp_path / "same" / "journal")
     assert here.records == there.records
     assert here.inputs == there.inputs
-    assert found.parent == found.children[0]
-    assert set(found.tape.wb.marks().values.tolist()) == {0}, "all of it is the parent's"
-    assert found.tape.attrs["parent"]["run_id"] == parent.tape.attrs["run_id"] != found.tape.attrs["run_id"]
-    assert found.tape.attrs["parent"]["path"] == str(parent.path)
+    assert result.parent == result.children[0]
+    assert set(result.tape.wb.marks().values.tolist()) == {0}, "all of it is the parent's"
+    assert result.tape.attrs["parent"]["run_id"] == parent.tape.attrs["run_id"] != result.tape.attrs["run_id"]
+    assert result.tape.attrs["parent"]["path"] == str(parent.path)
 
 
 def test_another_merge_rule_gives_what_a_run_with_it_gives_on_the_same_schedule(quiet: Told, tmp_path: Path) -> None:
-    found = wb.what_if(quiet.tape, merge="mean", seeds=3, out=tmp_path / "mean")
+    result = wb.what_if(quiet.tape, merge="mean", seeds=3, out=tmp_path / "mean")
     trained = live(quiet.run.config.set(merge="mean"))
-    assert found.tape.wb.records() == trained.records, "virtual time does not depend on what is computed"
-    assert (found.kind, found.seeds, found.seeds_asked, found.unlike) == ("arithmetic", 1, 3, None)
-    assert found.children[0]["val_loss_last"] != found.parent["val_loss_last"]
-    marks = found.tape.wb.marks()
-    kinds = found.tape["events"].dataset["kind"].values
+    assert result.tape.wb.records() == trained.records, "virtual time does not depend on what is computed"
+    assert (result.kind, result.seeds, result.seeds_asked, result.unlike) == ("arithmetic", 1, 3, None)
+    assert result.children[0]["val_loss_last"] != result.parent["val_loss_last"]
+    marks = result.tape.wb.marks()
+    kinds = result.tape["events"].dataset["kind"].values
     assert (marks.values[kinds == Kind.MERGED] == 2).all()
     assert (marks.values[kinds == Kind.PULL_SENT] == 0).all()
 
 
 @pytest.mark.parametrize("change", CHANGES, ids=lambda change: " ".join(change))
 def test_every_arithmetic_change_is_exact_and_replays(faulty: Told, change: dict[str, Any], tmp_path: Path) -> None:
-    found = wb.what_if(faulty.tape, change, out=tmp_path / "child")
-    assert (found.kind, found.branch_event) == ("arithmetic", None)
-    records = found.tape.wb.records()
+    result = wb.what_if(faulty.tape, change, out=tmp_path / "child")
+    assert (result.kind, result.branch_event) == ("arithmetic", None)
+    records = result.tape.wb.records()
     assert [(r.kind, r.process, r.seq, r.time_ns) for r in records] == [
         (r.kind, r.process, r.seq, r.time_ns) for r in faulty.run.records
     ]
     assert losses(records)[0] == losses(faulty.run.records)[0], "nothing was merged yet"
     assert losses(records)[-1] != losses(faulty.run.records)[-1]
-    assert wb.replay(found.tape).verify().bit_exact
+    assert wb.replay(result.tape).verify().bit_exact
 
 
 def test_a_fold_that_keeps_more_counts_more(quiet: Told, tmp_path: Path) -> None:
-    found = wb.what_if(quiet.tape, fold="delay_corrected", out=tmp_path / "child")
-    assert found.children[0]["tokens_merged"] > found.parent["tokens_merged"]
-    weights = found.tape.wb.merge_learner()["weight"].values
+    result = wb.what_if(quiet.tape, fold="delay_corrected", out=tmp_path / "child")
+    assert result.children[0]["tokens_merged"] > result.parent["tokens_merged"]
+    weights = result.tape.wb.merge_learner()["weight"].values
     assert np.nanmax(weights) > np.nanmax(quiet.tape.wb.merge_learner()["weight"].values)
 
 
@@ -77,11 +77,11 @@ def test_a_decision_that_depends_on_values_is_taken_again(faulty: Told, tmp_path
     dropped = [
         i for i, r in enumerate(faulty.run.records) if r.kind == Kind.FRAGMENT_DROPPED and r.reason == "nonfinite"
     ]
-    found = wb.what_if(faulty.tape, guard_nonfinite=False, out=tmp_path / "child")
-    assert found.kind == "schedule"
-    assert found.branch_event == dropped[0]
-    assert wb.replay(found.tape).report.bit_exact
-    assert open_tape(found.path).wb.records()[: dropped[0]] == faulty.run.records[: dropped[0]]
+    result = wb.what_if(faulty.tape, guard_nonfinite=False, out=tmp_path / "child")
+    assert result.kind == "schedule"
+    assert result.branch_event == dropped[0]
+    assert wb.replay(result.tape).report.bit_exact
+    assert open_tape(result.path).wb.records()[: dropped[0]] == faulty.run.records[: dropped[0]]
 
 
 NUMERIC = (
@@ -98,28 +98,28 @@ def poisoned(text_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Told:
 
 
 def test_numeric_faults_that_are_gone_leave_what_a_run_without_them_gives(poisoned: Told, tmp_path: Path) -> None:
-    found = wb.what_if(poisoned.tape, without=["scale", "flip"], out=tmp_path / "child")
-    assert (found.kind, found.branch_event) == ("arithmetic", None)
+    result = wb.what_if(poisoned.tape, without=["scale", "flip"], out=tmp_path / "child")
+    assert (result.kind, result.branch_event) == ("arithmetic", None)
     clean = live(poisoned.run.config, NUMERIC[2:])
     columns = ("kind", "process", "time_ns", "fragment", "round", "version", "step", "value", "digest", "tokens")
     rows = [
         sorted(tuple(getattr(r, c) for c in columns) for r in records)
-        for records in (found.tape.wb.records(), clean.records)
+        for records in (result.tape.wb.records(), clean.records)
     ]
     assert rows[0] == rows[1]
     assert len(rows[0]) < len(poisoned.run.records)
-    assert rerun_machines(found.tape).equal
-    assert wb.replay(found.tape).verify().bit_exact
+    assert rerun_machines(result.tape).equal
+    assert wb.replay(result.tape).verify().bit_exact
 
 
 def test_a_numeric_fault_that_was_refused_was_a_decision(poisoned: Told, tmp_path: Path) -> None:
     """Without it the guard refuses nothing: another schedule, from the fault on."""
-    found = wb.what_if(poisoned.tape, without=["nan"], out=tmp_path / "child")
-    assert (found.kind, found.asked) == ("schedule", "arithmetic")
-    assert found.branch_event is not None
-    assert poisoned.run.records[found.branch_event].kind == Kind.FAULT_INJECTED
-    assert not any(r.kind == Kind.FRAGMENT_DROPPED and r.reason == "nonfinite" for r in found.tape.wb.records())
-    assert wb.replay(found.tape).verify().bit_exact
+    result = wb.what_if(poisoned.tape, without=["nan"], out=tmp_path / "child")
+    assert (result.kind, result.asked) == ("schedule", "arithmetic")
+    assert result.branch_event is not None
+    assert poisoned.run.records[result.branch_event].kind == Kind.FAULT_INJECTED
+    assert not any(r.kind == Kind.FRAGMENT_DROPPED and r.reason == "nonfinite" for r in result.tape.wb.records())
+    assert wb.replay(result.tape).verify().bit_exact
 
 
 SCHEDULE = (
@@ -146,11 +146,17 @@ FROM: dict[str, dict[str, Any]] = {
 def test_arithmetic_from_a_round_on_shares_what_is_before_and_keeps_the_schedule(
     name: str, faulty: Told, tmp_path: Path
 ) -> None:
-    found = wb.what_if(faulty.tape, FROM[name], from_round=16, out=tmp_path / "child")
-    there, here = faulty.run.records, found.tape.wb.records()
-    at = found.branch_event
-    assert (found.kind, found.asked, found.drawn, found.used, found.seeds) == ("arithmetic", "arithmetic", {}, {}, 1)
-    assert at is not None and found.shared_events == at > 0
+    result = wb.what_if(faulty.tape, FROM[name], from_round=16, out=tmp_path / "child")
+    there, here = faulty.run.records, result.tape.wb.records()
+    at = result.branch_event
+    assert (result.kind, result.asked, result.drawn, result.used, result.seeds) == (
+        "arithmetic",
+        "arithmetic",
+        {},
+        {},
+        1,
+    )
+    assert at is not None and result.shared_events == at > 0
     assert here[:at] == there[:at], "bit for bit"
     change = here[at]
     assert (change.kind, change.detail) == (Kind.SETTING_CHANGED, {"values": FROM[name], "who": "what-if"})
@@ -166,21 +172,21 @@ def test_arithmetic_from_a_round_on_shares_what_is_before_and_keeps_the_schedule
     if name != "learners":  # what learners change they change for the rounds in flight, too
         assert merges[1][:older] == merges[0][:older]
     assert all(a != b for a, b in zip(merges[0][older + 4 :], merges[1][older + 4 :], strict=True))
-    marks = found.tape.wb.marks().values
+    marks = result.tape.wb.marks().values
     assert set(marks[:at].tolist()) == {0} and set(marks[at:].tolist()) == {0, 2}
-    assert found.tape.attrs["parent"]["event"] == at
-    report = rerun_machines(found.tape)
+    assert result.tape.attrs["parent"]["event"] == at
+    report = rerun_machines(result.tape)
     assert report.equal, report.first_difference
-    assert wb.replay(found.tape).verify().bit_exact
-    assert found.children[0]["val_loss_last"] != found.parent["val_loss_last"]
+    assert wb.replay(result.tape).verify().bit_exact
+    assert result.children[0]["val_loss_last"] != result.parent["val_loss_last"]
 
 
 def test_learners_apply_a_change_at_the_first_boundary_at_which_they_have_heard_of_it(
     faulty: Told, tmp_path: Path
 ) -> None:
     """A learner that starts later begins with the new setting; all learners fold by the new rule."""
-    found = wb.what_if(faulty.tape, fold="blend", from_round=8, out=tmp_path / "child")
-    records = found.tape.wb.records()
+    result = wb.what_if(faulty.tape, fold="blend", from_round=8, out=tmp_path / "child")
+    records = result.tape.wb.records()
     change = next(r for r in records if r.kind == Kind.SETTING_CHANGED and r.detail["who"] == "what-if")
     applied = [r for r in records if r.kind == Kind.SETTING_APPLIED and r.setting == change.setting]
     assert {r.process for r in applied} == {3, 4, 5}
@@ -195,10 +201,10 @@ def test_a_decision_that_arithmetic_from_a_round_on_takes_otherwise_changes_the_
     quiet: Told, tmp_path: Path
 ) -> None:
     """Outer steps that make a model diverge give updates that are not finite: refused, where nothing was before."""
-    found = wb.what_if(quiet.tape, {"outer_rate": 100.0, "inner.rate": 1000.0}, from_round=12, out=tmp_path / "child")
-    assert (found.asked, found.kind) == ("arithmetic", "schedule")
-    change = next(r for r in check(found, quiet) if r.kind == Kind.SETTING_CHANGED)
-    assert change.round >= 12 and found.branch_event is not None
+    result = wb.what_if(quiet.tape, {"outer_rate": 100.0, "inner.rate": 1000.0}, from_round=12, out=tmp_path / "child")
+    assert (result.asked, result.kind) == ("arithmetic", "schedule")
+    change = next(r for r in check(result, quiet) if r.kind == Kind.SETTING_CHANGED)
+    assert change.round >= 12 and result.branch_event is not None
 
 
 def test_a_question_of_a_question_is_answered_like_any_other(quiet: Told, tmp_path: Path) -> None:

@@ -30,7 +30,7 @@ def test_what_no_tape_can_answer_for_is_refused_in_one_line(key: str, quiet: Tol
 
 
 @pytest.mark.parametrize(
-    ("arguments", "told"),
+    ("arguments", "message"),
     [
         ({"without": ["stall"]}, "the tape has no such fault"),
         ({"without": [7]}, "the tape has none"),
@@ -46,9 +46,9 @@ def test_what_no_tape_can_answer_for_is_refused_in_one_line(key: str, quiet: Tol
     ],
 )
 def test_other_impossible_questions_are_refused_too(
-    arguments: dict[str, Any], told: str, quiet: Told, tmp_path: Path
+    arguments: dict[str, Any], message: str, quiet: Told, tmp_path: Path
 ) -> None:
-    with pytest.raises(ConfigError, match=told):
+    with pytest.raises(ConfigError, match=message):
         wb.what_if(quiet.tape, out=tmp_path / "child", **arguments)
 
 

@@ -55,24 +55,24 @@ def parent(tmp_path_factory: pytest.TempPathFactory) -> xr.DataTree:
 def test_the_tape_knows_the_starts_from_what_the_syncer_saw(parent: xr.DataTree) -> None:
     records = parent.wb.records()
     assert {r.peer for r in records if r.kind == Kind.PROCESS_STARTED}.isdisjoint(map(process_of, range(LEARNERS)))
-    found = by_hand(records)
-    assert [process.learner for process in found].count(VICTIM) == 2 and len(found) == LEARNERS + 1
-    first, again = (process for process in found if process.learner == VICTIM)
+    processes = by_hand(records)
+    assert [process.learner for process in processes].count(VICTIM) == 2 and len(processes) == LEARNERS + 1
+    first, again = (process for process in processes if process.learner == VICTIM)
     assert first.joined_ns < first.lost_ns < again.joined_ns and first.how == "socket"
 
 
 def test_without_a_change_the_parent_comes_out_bit_for_bit(parent: xr.DataTree, tmp_path: Path) -> None:
-    found = wb.what_if(parent, out=tmp_path / "same")
-    assert found.kind == "arithmetic"
-    assert found.tape.wb.records() == parent.wb.records()
+    result = wb.what_if(parent, out=tmp_path / "same")
+    assert result.kind == "arithmetic"
+    assert result.tape.wb.records() == parent.wb.records()
 
 
 def test_simulated_again_from_the_start_everybody_comes_and_goes_as_then(parent: xr.DataTree, tmp_path: Path) -> None:
-    found = wb.what_if(parent, resimulate=True, out=tmp_path / "child")
-    assert found.calibration is not None
-    print(f"{found.calibration.text()}; merges {found.calibration.merges}; drawn {found.drawn}")
-    assert not {"start", "adopt"} & found.drawn.keys(), "the tape has them, under the numbers of its own processes"
-    here, there = found.tape.wb.records(), parent.wb.records()
+    result = wb.what_if(parent, resimulate=True, out=tmp_path / "child")
+    assert result.calibration is not None
+    print(f"{result.calibration.text()}; merges {result.calibration.merges}; drawn {result.drawn}")
+    assert not {"start", "adopt"} & result.drawn.keys(), "the tape has them, under the numbers of its own processes"
+    here, there = result.tape.wb.records(), parent.wb.records()
     came, comes = ([r for r in made if r.kind == Kind.LEARNER_JOINED] for made in (there, here))
     assert [r.peer for r in comes] == [r.peer for r in came]
     assert max(abs(a.time_ns - b.time_ns) for a, b in zip(came, comes, strict=True)) < SLACK_NS
@@ -85,32 +85,34 @@ def test_simulated_again_from_the_start_everybody_comes_and_goes_as_then(parent:
 
 
 def test_another_quorum_waits_for_the_one_that_was_down(parent: xr.DataTree, tmp_path: Path) -> None:
-    found = wb.what_if(parent, quorum=LEARNERS, out=tmp_path / "child")
-    assert found.kind == "schedule"
-    here, there = found.tape.wb.records(), parent.wb.records()
+    result = wb.what_if(parent, quorum=LEARNERS, out=tmp_path / "child")
+    assert result.kind == "schedule"
+    here, there = result.tape.wb.records(), parent.wb.records()
     without = [
         sum(r.kind == Kind.MERGED and len(r.detail["learners"]) < LEARNERS for r in made) for made in (here, there)
     ]
     assert without[0] == 0 and without[1] > 0
     joined = [sorted(r.peer for r in made if r.kind == Kind.LEARNER_JOINED) for made in (here, there)]
     assert joined[0] == joined[1]
-    report = rerun_machines(found.tape)
+    report = rerun_machines(result.tape)
     assert report.equal, report.first_difference
-    assert wb.replay(found.tape).verify().bit_exact
+    assert wb.replay(result.tape).verify().bit_exact
 
 
 def test_had_the_process_not_been_killed_it_would_have_gone_on(parent: xr.DataTree, tmp_path: Path) -> None:
-    found = wb.what_if(parent, without=[f"end:{VICTIM}"], out=tmp_path / "child")
-    assert found.kind == "schedule" and found.without[0].startswith(f"end of L{VICTIM}'s process at ")
-    there, here = parent.wb.records(), found.tape.wb.records()
-    assert there[found.branch_event].kind == Kind.LEARNER_LOST and there[found.branch_event].peer == process_of(VICTIM)
+    result = wb.what_if(parent, without=[f"end:{VICTIM}"], out=tmp_path / "child")
+    assert result.kind == "schedule" and result.without[0].startswith(f"end of L{VICTIM}'s process at ")
+    there, here = parent.wb.records(), result.tape.wb.records()
+    assert there[result.branch_event].kind == Kind.LEARNER_LOST and there[result.branch_event].peer == process_of(
+        VICTIM
+    )
     assert [r.peer for r in here if r.kind == Kind.LEARNER_JOINED].count(process_of(VICTIM)) == 1
     gone, again = (process for process in by_hand(there) if process.learner == VICTIM)
     meanwhile = [r for r in here if r.kind == Kind.MERGED and gone.lost_ns < r.time_ns < again.joined_ns]
     assert any(VICTIM in r.detail["learners"] for r in meanwhile)
-    report = rerun_machines(found.tape)
+    report = rerun_machines(result.tape)
     assert report.equal, report.first_difference
-    assert wb.replay(found.tape).verify().bit_exact
+    assert wb.replay(result.tape).verify().bit_exact
     with pytest.raises(
         wb.ConfigError, match="there is no such end of a process without a fault; the tape has end of L1"
     ):
@@ -119,6 +121,6 @@ def test_had_the_process_not_been_killed_it_would_have_gone_on(parent: xr.DataTr
 
 def test_another_merge_rule_from_a_round_on(parent: xr.DataTree, tmp_path: Path) -> None:
     rounds = [r.round for r in parent.wb.records() if r.kind == Kind.ROUND_OPENED]
-    found = wb.what_if(parent, merge="mean", from_round=rounds[len(rounds) // 2], out=tmp_path / "child")
-    assert found.kind == "arithmetic" and found.branch_event is not None
-    assert wb.replay(found.tape).verify().bit_exact
+    result = wb.what_if(parent, merge="mean", from_round=rounds[len(rounds) // 2], out=tmp_path / "child")
+    assert result.kind == "arithmetic" and result.branch_event is not None
+    assert wb.replay(result.tape).verify().bit_exact

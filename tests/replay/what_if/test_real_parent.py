@@ -33,20 +33,20 @@ def merged_of(records: list[Record], learner: int) -> int:
 
 
 def test_without_a_change_the_parent_comes_out_bit_for_bit(parent: xr.DataTree, tmp_path: Path) -> None:
-    found = wb.what_if(parent, out=tmp_path / "same")
-    assert found.kind == "arithmetic"
-    assert found.tape.wb.records() == parent.wb.records()
-    assert found.tape.wb.inputs() == parent.wb.inputs()
+    result = wb.what_if(parent, out=tmp_path / "same")
+    assert result.kind == "arithmetic"
+    assert result.tape.wb.records() == parent.wb.records()
+    assert result.tape.wb.inputs() == parent.wb.inputs()
 
 
 def test_another_merge_rule_keeps_the_schedule(parent: xr.DataTree, tmp_path: Path) -> None:
-    found = wb.what_if(parent, merge="mean", out=tmp_path / "mean")
-    assert found.kind == "arithmetic"
-    there, here = parent.wb.records(), found.tape.wb.records()
+    result = wb.what_if(parent, merge="mean", out=tmp_path / "mean")
+    assert result.kind == "arithmetic"
+    there, here = parent.wb.records(), result.tape.wb.records()
     assert [(r.kind, r.process, r.seq, r.time_ns) for r in there] == [
         (r.kind, r.process, r.seq, r.time_ns) for r in here
     ]
-    assert wb.replay(found.tape).verify().bit_exact
+    assert wb.replay(result.tape).verify().bit_exact
 
 
 def test_simulated_again_the_victim_takes_a_peers_state(parent: xr.DataTree, tmp_path: Path) -> None:
@@ -71,19 +71,19 @@ def test_the_timing_model_gives_the_merges_of_a_stored_real_run(
 
 
 def test_without_the_kill_more_is_merged(parent: xr.DataTree, tmp_path: Path) -> None:
-    found = wb.what_if(parent, without=["kill"], out=tmp_path / "child")
-    assert found.kind == "schedule"
-    at = found.branch_event
+    result = wb.what_if(parent, without=["kill"], out=tmp_path / "child")
+    assert result.kind == "schedule"
+    at = result.branch_event
     assert at is not None
     assert parent.wb.records()[at].kind == Kind.FAULT_INJECTED
     before = merged_of(parent.wb.records(), 1)
-    assert min(merged_of(open_tape(path).wb.records(), 1) for path in found.runs) > before
-    assert min(child["goodput"] for child in found.children) > found.parent["goodput"]
-    assert found.drawn["step"] > 0
-    assert found.learners_per_core is not None
-    print(f"{found.differing} of {found.rebuilt} records of learners came out otherwise; drawn {found.drawn}")
-    assert found.differing <= 0.05 * found.rebuilt
-    assert wb.replay(found.tape).verify().bit_exact
+    assert min(merged_of(open_tape(path).wb.records(), 1) for path in result.runs) > before
+    assert min(child["goodput"] for child in result.children) > result.parent["goodput"]
+    assert result.drawn["step"] > 0
+    assert result.learners_per_core is not None
+    print(f"{result.differing} of {result.rebuilt} records of learners came out otherwise; drawn {result.drawn}")
+    assert result.differing <= 0.05 * result.rebuilt
+    assert wb.replay(result.tape).verify().bit_exact
 
 
 def test_a_branch_behind_snapshots_and_the_state_that_a_peer_gave(parent: xr.DataTree, tmp_path: Path) -> None:
@@ -91,11 +91,11 @@ def test_a_branch_behind_snapshots_and_the_state_that_a_peer_gave(parent: xr.Dat
     taken = next(i for i, r in enumerate(records) if r.kind == Kind.STATE_ADOPTED and r.reason == "peer")
     assert any(r.kind == Kind.SNAPSHOT_COMPLETED for r in records)
     behind = [r.round for r in records[taken:] if r.kind == Kind.ROUND_OPENED]
-    found = wb.what_if(parent, from_round=behind[len(behind) // 2], quorum=3, out=tmp_path / "child")
-    assert found.kind == "schedule" and found.shared_events > taken
-    assert found.tape.wb.records()[: found.shared_events] == records[: found.shared_events]
-    print(f"{found.differing} of {found.rebuilt} records of learners came out otherwise; drawn {found.drawn}")
-    assert found.differing <= 0.05 * found.rebuilt
-    assert found.children[0]["merges"] > 0.5 * found.parent["merges"]
-    assert rerun_machines(found.tape).equal
-    assert wb.replay(found.tape).verify().bit_exact
+    result = wb.what_if(parent, from_round=behind[len(behind) // 2], quorum=3, out=tmp_path / "child")
+    assert result.kind == "schedule" and result.shared_events > taken
+    assert result.tape.wb.records()[: result.shared_events] == records[: result.shared_events]
+    print(f"{result.differing} of {result.rebuilt} records of learners came out otherwise; drawn {result.drawn}")
+    assert result.differing <= 0.05 * result.rebuilt
+    assert result.children[0]["merges"] > 0.5 * result.parent["merges"]
+    assert rerun_machines(result.tape).equal
+    assert wb.replay(result.tape).verify().bit_exact

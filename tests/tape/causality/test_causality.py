@@ -85,12 +85,12 @@ def test_a_cut_at_a_time_is_the_greatest_that_holds_all_its_causes(seed: int, sh
 def test_direct_causes_close_to_the_whole_past_and_effects_are_their_converse(seed: int, data: st.DataObject) -> None:
     run = run_of(seed)
     direct = [run.order.direct_causes(event) for event in range(len(run.records))]
-    found: list[int] = []
+    masks: list[int] = []
     for links in direct:
-        found.append(0)
+        masks.append(0)
         for link in links:
-            found[-1] |= found[link.event] | 1 << link.event
-    assert found == run.pasts
+            masks[-1] |= masks[link.event] | 1 << link.event
+    assert masks == run.pasts
     for event in data.draw(st.lists(st.sampled_from(range(len(direct))), min_size=5, max_size=20)):
         effects = [(e, link.how) for e, links in enumerate(direct) for link in links if link.event == event]
         assert [tuple(link) for link in run.order.direct_effects(event)] == effects
@@ -215,14 +215,14 @@ def test_nothing_recorded_has_an_order_too() -> None:
 def test_arrows_are_direct_steps_the_nearest_first_and_none_twice() -> None:
     run = run_of(7)
     event, deep = len(run.records) // 2, 3
-    found = list(run.order.arrows(event, deep))
+    arrows = list(run.order.arrows(event, deep))
     direct = {(link.event, event, link.how) for link in run.order.direct_causes(event)}
     direct |= {(event, link.event, link.how) for link in run.order.direct_effects(event)}
-    assert {one[:3] for one in found if abs(one.depth) == 1} == direct
-    assert len({one[:2] for one in found}) == len(found)
-    depths = [abs(one.depth) for one in found]
+    assert {arrow[:3] for arrow in arrows if abs(arrow.depth) == 1} == direct
+    assert len({arrow[:2] for arrow in arrows}) == len(arrows)
+    depths = [abs(arrow.depth) for arrow in arrows]
     assert depths == sorted(depths) and set(depths) == {1, 2, 3}
-    for one in found:
-        assert (one.cause, one.how) in run.order.direct_causes(one.effect)
-        assert (one.effect == event or run.is_before(one.effect, event)) == (one.depth < 0)
-        assert (one.cause == event or run.is_before(event, one.cause)) == (one.depth > 0)
+    for arrow in arrows:
+        assert (arrow.cause, arrow.how) in run.order.direct_causes(arrow.effect)
+        assert (arrow.effect == event or run.is_before(arrow.effect, event)) == (arrow.depth < 0)
+        assert (arrow.cause == event or run.is_before(event, arrow.cause)) == (arrow.depth > 0)

@@ -209,10 +209,12 @@ def test_a_tape_without_a_configuration_has_moments_too(plain: Any) -> None:
     then: Moment = plain.wb.at(-1)
     assert (then.settings, then.ended, then.merges, then.versions) == ({}, "rounds", 4, (2, 2))
     assert then.validation == (4, 2.0)
-    told = repr(then).splitlines()
-    assert told[0].startswith(f"event {then.event}, {then.time_s:.3f} s from the start of training: 4 merges, ended (")
-    assert told[1] == "fragments at versions 2, 2"
-    assert told[2] == "L0: alive, healed; local step 3, global step 4, loss 2 nat, fragments folded up to versions 2, 2"
+    lines = repr(then).splitlines()
+    assert lines[0].startswith(f"event {then.event}, {then.time_s:.3f} s from the start of training: 4 merges, ended (")
+    assert lines[1] == "fragments at versions 2, 2"
+    assert (
+        lines[2] == "L0: alive, healed; local step 3, global step 4, loss 2 nat, fragments folded up to versions 2, 2"
+    )
     assert then.to_dict()["learners"][0]["base"] == (2, 2)
     middle: Moment = plain.wb.at(int(plain.wb.events(Kind.FRAGMENT_ARRIVED)["event"].values[0]))
     assert middle.rounds == (RoundThen(0, 0, 0, 1, "OPEN", middle.rounds[0].since_s, {0: "arrived"}),)

@@ -173,20 +173,20 @@ def test_a_snapshot_that_is_asked_for_and_is_not_there_changes_nothing(real: Pat
 
 
 def test_slots_of_another_size_make_way_for_the_snapshot(virtual: Path, other: Path, tmp_path: Path) -> None:
-    run, said = tmp_path / "run", list[str]()
+    run, messages = tmp_path / "run", list[str]()
     shutil.copytree(virtual, run)
     shutil.copyfile(RunFolder(other).slots, RunFolder(run).slots)
     cut = look(resumable(run), None)
     assert cut is not None and cut["snapshot"] == snapshot_numbers(resumable(run))[-1]
-    assert resume_virtual(run, say=said.append).merges == ROUNDS
-    assert len(said) == 1 and "the journal was cut" in said[0] and (run / "tape.ahead-1").is_dir()
+    assert resume_virtual(run, say=messages.append).merges == ROUNDS
+    assert len(messages) == 1 and "the journal was cut" in messages[0] and (run / "tape.ahead-1").is_dir()
 
 
 def test_a_run_that_has_merged_nothing_needs_no_slots(virtual: Path, tmp_path: Path) -> None:
     run = tmp_path / "run"
     shutil.copytree(virtual, run)
     RunFolder(run).slots.unlink()
-    found = resumable(run)
-    records = found.records[: next(i for i, record in enumerate(found.records) if record.kind == Kind.MERGED)]
-    nothing = [0] * found.config.fragments
-    assert look(found._replace(records=records, versions=nothing, digests=nothing, merges=0), None) is None
+    stored = resumable(run)
+    records = stored.records[: next(i for i, record in enumerate(stored.records) if record.kind == Kind.MERGED)]
+    nothing = [0] * stored.config.fragments
+    assert look(stored._replace(records=records, versions=nothing, digests=nothing, merges=0), None) is None

@@ -77,17 +77,17 @@ def test_no_altered_byte_makes_records_vanish_in_silence(tmp_path: Path, flip: i
     data = path.read_bytes()
     for at in range(len(data)):
         path.write_bytes(data[:at] + bytes([data[at] ^ flip]) + data[at + 1 :])
-        found = seqs_of(path)
+        seqs = seqs_of(path)
         in_last = at >= ends[-2]
-        if isinstance(found, str):
+        if isinstance(seqs, str):
             assert (
-                "not a journal" in found
-                or f"{len(data) - max(e for e in ends if e <= at)} bytes follow" in found
-                or (ends[1] < at < ends[2] and "bytes follow" in found)
+                "not a journal" in seqs
+                or f"{len(data) - max(e for e in ends if e <= at)} bytes follow" in seqs
+                or (ends[1] < at < ends[2] and "bytes follow" in seqs)
             )  # the second append has two frames
         else:
-            assert found == [1, 2, 3, 4] or (in_last and found == [1, 2, 3]), f"byte {at}"
-        if not in_last and found == [1, 2, 3, 4]:
+            assert seqs == [1, 2, 3, 4] or (in_last and seqs == [1, 2, 3]), f"byte {at}"
+        if not in_last and seqs == [1, 2, 3, 4]:
             assert data[at - 4 : at + 4].count(0) >= 3  # the padding of a head
 
 

@@ -233,14 +233,14 @@ def test_every_step_has_the_fate_of_the_brute_force_ledger(seed: int, events: in
     for m in range(ledger.learners):
         for p in range(2):
             assert held(ledger, p, m) == {k: v for k, v in fleet.reference.book(m, p).items() if v}
-    found: Counter[str] = Counter()
+    actual: Counter[str] = Counter()
     for fate, reasons in ledger.by_reason().items():
         for reason, tokens in reasons.items():
-            found[default(f"{fate}:{reason}")] += round(tokens * sum(sizes))
+            actual[default(f"{fate}:{reason}")] += round(tokens * sum(sizes))
     expected: Counter[str] = Counter()
     for fate, weighted in fleet.reference.reasons(sizes).items():
         expected[default(fate)] += weighted
-    assert {k: v for k, v in found.items() if v and k[-1] != ":"} == {k: v for k, v in expected.items() if ":" in k}
+    assert {k: v for k, v in actual.items() if v and k[-1] != ":"} == {k: v for k, v in expected.items() if ":" in k}
 
 
 def default(fate: str) -> str:

@@ -38,22 +38,22 @@ def stored() -> dict[str, tuple[StoredColumn, Any]]:
     metadata = list(table.metadata(["word"]))
     chunks = [item for item in table.chunks() if item[0] != f"{group.where}/{group.variables[0].name}/c/1"]
     sync(_put(store, [*metadata, *chunks]))
-    found = {}
+    columns = {}
     for variable in group.variables:
         path = f"{group.where}/{variable.name}"
         array: Any = zarr.open_array(store, path=path, mode="r")
-        found[path] = StoredColumn(store, path, variable, array.metadata.to_dict()), array
-    return found
+        columns[path] = StoredColumn(store, path, variable, array.metadata.to_dict()), array
+    return columns
 
 
 @pytest.mark.parametrize("key", KEYS, ids=str)
 def test_rows_are_those_that_zarr_reads(stored: dict[str, tuple[StoredColumn, Any]], key: Any) -> None:
     columns = [column for column, _ in stored.values()]
     assert {len(column.shape) for column in columns} == {1, 2}
-    for found, (column, array) in zip(read(columns, key), stored.values(), strict=True):
+    for actual, (column, array) in zip(read(columns, key), stored.values(), strict=True):
         expected = np.asarray(array[...])[key]
-        assert found.dtype == column.dtype and found.shape == expected.shape
-        np.testing.assert_array_equal(found, expected)
+        assert actual.dtype == column.dtype and actual.shape == expected.shape
+        np.testing.assert_array_equal(actual, expected)
 
 
 def test_both_axes_are_indexed_each_by_itself(stored: dict[str, tuple[StoredColumn, Any]]) -> None:

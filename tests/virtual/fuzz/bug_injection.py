@@ -11,14 +11,14 @@ from typing import Any
 
 def _functions(names: dict[str, Any], module: str) -> dict[str, FunctionType]:
     """Functions that a module defines, and methods of its classes, by qualified name."""
-    found: dict[str, FunctionType] = {}
+    functions: dict[str, FunctionType] = {}
     for value in names.values():
         members = vars(value).values() if inspect.isclass(value) else (value,)
         for member in members:
             function = member.fget if isinstance(member, property) else member
             if isinstance(function, FunctionType) and function.__module__ == module:
-                found[function.__qualname__] = function
-    return found
+                functions[function.__qualname__] = function
+    return functions
 
 
 @contextmanager

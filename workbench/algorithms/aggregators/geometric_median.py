@@ -39,9 +39,9 @@ def geometric_median(v: np.ndarray, w: np.ndarray, state: Any) -> np.ndarray:
 
 def _squares(v: np.ndarray) -> np.ndarray:
     """Return the squared distances between contributions, (learner, learner) float64."""
-    found = np.zeros((len(v), len(v)))
+    distances = np.zeros((len(v), len(v)))
     for start in range(0, v.shape[1], PIECE):
         piece = v[:, start : start + PIECE].astype(np.float64)
         for m in range(1, len(v)):
-            found[m, :m] += np.add.reduce(np.square(piece[:m] - piece[m]), axis=1)
-    return found + found.T
+            distances[m, :m] += np.add.reduce(np.square(piece[:m] - piece[m]), axis=1)
+    return distances + distances.T

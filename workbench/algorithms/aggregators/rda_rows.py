@@ -23,10 +23,10 @@ def apply(inputs: AggregatorInputs) -> tuple[OuterGradient, Geometry]:
         gradient, geometry = RDA.apply(inputs._replace(low=low, high=low + row, out=out))
         np.multiply(gradient.direction, np.float32(gradient.factor), out=out)
         seen.append(geometry)
-    merged = math.fsum(one.merged for one in seen)
-    noise = math.fsum(one.merged / one.resultant for one in seen if one.resultant > 0)
-    squares, dots = (np.sum([getattr(one, name) for one in seen], axis=0) for name in ("squares", "dots"))
-    average = math.fsum(one.average for one in seen)
+    merged = math.fsum(geometry.merged for geometry in seen)
+    noise = math.fsum(geometry.merged / geometry.resultant for geometry in seen if geometry.resultant > 0)
+    squares, dots = (np.sum([getattr(geometry, name) for geometry in seen], axis=0) for name in ("squares", "dots"))
+    average = math.fsum(geometry.average for geometry in seen)
     resultant = merged / noise if noise else math.nan
     return OuterGradient(inputs.out, 1.0), Geometry(squares, dots, average, merged, resultant)
 

@@ -10,8 +10,8 @@ from workbench.algorithms.jit import kernel
 
 @kernel
 def _step(theta, direction, factor, momentum, rate, decay, theta_out, momentum_out):  # type: ignore[no-untyped-def]
-    one = np.float32(1)
-    of_gradient, of_momentum = one + one - decay, (decay + decay - one) * (one - decay)
+    unity = np.float32(1)
+    of_gradient, of_momentum = unity + unity - decay, (decay + decay - unity) * (unity - decay)
     for j in range(len(theta)):
         d = factor * direction[j]
         b = decay * momentum[j] + d

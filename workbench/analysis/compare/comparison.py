@@ -122,8 +122,8 @@ class Comparison:
 
     def to_json(self) -> dict[str, Any]:
         """Return everything as plain data."""
-        found = self.first_divergence
-        first = None if found is None else {"runs": [0, self._earliest()], **found.to_json()}
+        divergence = self.first_divergence
+        first = None if divergence is None else {"runs": [0, self._earliest()], **divergence.to_json()}
         return {
             **{name: getattr(self, name) for name in _PLAIN},
             "settings_unknown": self.unknown,
@@ -138,8 +138,8 @@ class Comparison:
         }
 
     def __repr__(self) -> str:
-        found = self.first_divergence
-        where = found.text() if found is not None else self.why_none or "no divergence"
+        divergence = self.first_divergence
+        where = divergence.text() if divergence is not None else self.why_none or "no divergence"
         return f"<Comparison of {', '.join(self.labels)}: {len(self.settings)} settings differ; {where}>"
 
     def _repr_html_(self) -> str:
@@ -208,7 +208,9 @@ def compare(
         curves=curves(tapes, labels, axis),
         held=equal,
         cautions=[*(f"{labels[number]} {ending}" for number, ending in failed.items()), *cautions(settings, equal)],
-        yardsticks=[None if one is None else one._asdict() for one in map(yardstick, tapes)],
+        yardsticks=[
+            None if validation_set is None else validation_set._asdict() for validation_set in map(yardstick, tapes)
+        ],
         unit=units.pop() if len(units) == 1 else "nats",
         failed=failed,
     )
@@ -252,9 +254,9 @@ def _faults(tables: Tables) -> list[dict[str, Any]]:
 
 
 def _reached(tapes: Sequence[xr.DataTree], losses: Sequence[float]) -> list[dict[str, Any]]:
-    found, rows = efficiencies_of(tapes) if losses else [], list[dict[str, Any]]()
+    efficiencies, rows = efficiencies_of(tapes) if losses else [], list[dict[str, Any]]()
     for loss in losses:
-        took = {of: [first_reach(run["loss"], run[of], loss) for run in found] for of in REACHED}
+        took = {of: [first_reach(run["loss"], run[of], loss) for run in efficiencies] for of in REACHED}
         row = {of: [or_none(reach) for reach in runs] for of, runs in took.items()}
         rows.append({"loss": loss, **row, "brackets": {of: [bracket(r) for r in runs] for of, runs in took.items()}})
     return rows
@@ -266,10 +268,12 @@ def curves(tapes: Sequence[xr.DataTree], labels: Sequence[str], axis: str) -> xr
     Between two evaluations of a run the logarithm of the loss is interpolated. ``least`` and ``most`` are the losses
     measured around a point, both equal to ``loss`` if it was measured there.
     """
-    found = efficiencies_of(tapes)
-    points = common_points([columns[axis] for columns in found])
-    loss, least, most = (np.stack(each) for each in zip(*(at_points(run, axis, points) for run in found), strict=True))
-    told = ((least == most) & (least[0] == most[0])) | (least > most[0]) | (most < least[0])
+    efficiencies = efficiencies_of(tapes)
+    points = common_points([columns[axis] for columns in efficiencies])
+    loss, least, most = (
+        np.stack(each) for each in zip(*(at_points(run, axis, points) for run in efficiencies), strict=True)
+    )
+    decisive = ((least == most) & (least[0] == most[0])) | (least > most[0]) | (most < least[0])
     both = ("run", "point")
     return xr.Dataset(
         {
@@ -277,7 +281,7 @@ def curves(tapes: Sequence[xr.DataTree], labels: Sequence[str], axis: str) -> xr
             "difference": variable(both, loss - loss[0], f"validation loss less that of {labels[0]} [nats]"),
             "least": variable(both, least, "lower of the losses measured around it [nats]"),
             "most": variable(both, most, "higher of the losses measured around it [nats]"),
-            "told": variable(both, told, "whether the evaluations tell the difference"),
+            "told": variable(both, decisive, "whether the evaluations tell the difference"),
         },
         coords={"run": list(labels), axis: variable("point", points, MEANINGS[axis])},
     )

@@ -144,11 +144,11 @@ class Divergence(NamedTuple):
 
     def to_json(self) -> dict[str, Any]:
         """Return everything as plain data; digests in hexadecimal."""
-        found = self._asdict()
+        fields = self._asdict()
         for name in ("value", "other_value"):
-            if self.column.endswith("digest") and isinstance(found[name], int):
-                found[name] = f"{found[name]:016x}"
-        return {**found, "text": self.text()}
+            if self.column.endswith("digest") and isinstance(fields[name], int):
+                fields[name] = f"{fields[name]:016x}"
+        return {**fields, "text": self.text()}
 
 
 def first_divergence(a: xr.DataTree, b: xr.DataTree) -> Divergence | None:
@@ -157,11 +157,11 @@ def first_divergence(a: xr.DataTree, b: xr.DataTree) -> Divergence | None:
     Related runs (see `related`) are compared event by event for each process, in the columns that a replay reads.
     The earliest difference in the journal of ``a`` counts. Other runs are compared merge by merge.
     """
-    found = _of_programs(a.wb.records(), b.wb.records()) if related(a, b) else _of_merges(a, b)
-    if found is None:
+    divergence = _of_programs(a.wb.records(), b.wb.records()) if related(a, b) else _of_merges(a, b)
+    if divergence is None:
         return None
-    began_ns, _ = tables_of(a if found.event is not None else b).span_ns
-    return found._replace(time_s=found.time_s - began_ns * NS)
+    began_ns, _ = tables_of(a if divergence.event is not None else b).span_ns
+    return divergence._replace(time_s=divergence.time_s - began_ns * NS)
 
 
 def incomparable(a: xr.DataTree, b: xr.DataTree) -> str:
@@ -175,20 +175,20 @@ def incomparable(a: xr.DataTree, b: xr.DataTree) -> str:
 
 def related(a: xr.DataTree, b: xr.DataTree) -> bool:
     """Return whether runs have one identity, one parent, or one descends from the other."""
-    one, other = ({tree.attrs.get("run_id"), (tree.attrs.get("parent") or {}).get("run_id")} for tree in (a, b))
-    return bool((one & other) - {None, ""})
+    ids, other = ({tree.attrs.get("run_id"), (tree.attrs.get("parent") or {}).get("run_id")} for tree in (a, b))
+    return bool((ids & other) - {None, ""})
 
 
 def _of_programs(a: list[Record], b: list[Record]) -> Divergence | None:
-    one, other = _programs(a), _programs(b)
-    found = [
+    programs, other = _programs(a), _programs(b)
+    places = [
         place
-        for process in sorted({*one, *other})
-        if (place := _part(a, b, one.get(process, []), other.get(process, []))) is not None
+        for process in sorted({*programs, *other})
+        if (place := _part(a, b, programs.get(process, []), other.get(process, []))) is not None
     ]
-    if not found:
+    if not places:
         return None
-    event, other_event, column = min(found, key=lambda place: place[0] if place[0] is not None else place[1] or 0)
+    event, other_event, column = min(places, key=lambda place: place[0] if place[0] is not None else place[1] or 0)
     record = a[event] if event is not None else b[other_event or 0]
     before = a[: event if event is not None else len(a)]
     return Divergence(
@@ -200,19 +200,19 @@ def _of_programs(a: list[Record], b: list[Record]) -> Divergence | None:
 
 def _programs(records: list[Record]) -> dict[int, list[int]]:
     """Return the events of each process's program."""
-    found: dict[int, list[int]] = {}
+    programs: dict[int, list[int]] = {}
     for event, record in enumerate(records):
         mine = record.process == SYNCER if record.kind == Kind.MERGED else record.process >= FIRST_LEARNER
         if mine and record.kind in COLUMNS_READ:
-            found.setdefault(record.process, []).append(event)
-    return found
+            programs.setdefault(record.process, []).append(event)
+    return programs
 
 
 def _part(
-    a: list[Record], b: list[Record], one: list[int], other: list[int]
+    a: list[Record], b: list[Record], events: list[int], other: list[int]
 ) -> tuple[int | None, int | None, str] | None:
     """Return the events at which the programs of one process diverge, and the column."""
-    for event, other_event in zip_longest(one, other):
+    for event, other_event in zip_longest(events, other):
         column = ENDED if event is None or other_event is None else _differs(a[event], b[other_event])
         if column:
             return event, other_event, column
@@ -226,8 +226,8 @@ def _differs(a: Record, b: Record) -> str:
     """
     if a.kind != b.kind:
         return "kind"
-    found = [c for c in COLUMNS_READ[Kind(a.kind)] if not same(_read(a, c), _read(b, c))]
-    return next((c for c in found if c not in _FOLLOWING), next(iter(found), ""))
+    differing = [c for c in COLUMNS_READ[Kind(a.kind)] if not same(_read(a, c), _read(b, c))]
+    return next((c for c in differing if c not in _FOLLOWING), next(iter(differing), ""))
 
 
 def _read(record: Record, column: str) -> Any:
@@ -241,25 +241,25 @@ def _read(record: Record, column: str) -> Any:
 def _value(records: list[Record], event: int | None, column: str) -> Any:
     if event is None or column == ENDED:
         return None
-    found = _read(records[event], column)
-    return Kind(found).name.lower() if column == "kind" else found
+    value = _read(records[event], column)
+    return Kind(value).name.lower() if column == "kind" else value
 
 
 _OF_MERGE = ("digest", "round", "fragment", "version")
 
 
 def _of_merges(a: xr.DataTree, b: xr.DataTree) -> Divergence | None:
-    one, other = ({name: tree["merges"].dataset[name].values for name in (*_OF_MERGE, "event")} for tree in (a, b))
-    counts = len(one["event"]), len(other["event"])
+    merges, other = ({name: tree["merges"].dataset[name].values for name in (*_OF_MERGE, "event")} for tree in (a, b))
+    counts = len(merges["event"]), len(other["event"])
     both = slice(min(counts))
-    unequal = np.any([one[name][both] != other[name][both] for name in _OF_MERGE], axis=0)
+    unequal = np.any([merges[name][both] != other[name][both] for name in _OF_MERGE], axis=0)
     at = int(unequal.argmax()) if unequal.any() else min(counts)
     if at == counts[0] == counts[1]:
         return None
-    column = next((name for name in _OF_MERGE if at < min(counts) and one[name][at] != other[name][at]), ENDED)
-    event, other_event = (int(run["event"][at]) if at < len(run["event"]) else None for run in (one, other))
-    value, other_value = (None if column == ENDED else int(run[column][at]) for run in (one, other))
-    tree, mine = (a, one) if event is not None else (b, other)
+    column = next((name for name in _OF_MERGE if at < min(counts) and merges[name][at] != other[name][at]), ENDED)
+    event, other_event = (int(run["event"][at]) if at < len(run["event"]) else None for run in (merges, other))
+    value, other_value = (None if column == ENDED else int(run[column][at]) for run in (merges, other))
+    tree, mine = (a, merges) if event is not None else (b, other)
     time_s = int(tree["events"].dataset["time_ns"][int(mine["event"][at])]) * NS
     return Divergence(
         "merges", event, other_event, "merged", label_of(SYNCER), column, value, other_value,

@@ -33,9 +33,9 @@ LEVEL = 0.95
 
 def figures_of(tapes: Sequence[xr.DataTree]) -> list[Figures]:
     """Return the same keys of `workbench.analysis.run_summary.summary` for all tapes; None if one has no such number."""
-    found = [summary(tape) for tape in tapes]
-    names = dict.fromkeys(name for run in found for name in run)
-    return [{name: run.get(name) for name in names} for run in found]
+    summaries = [summary(tape) for tape in tapes]
+    names = dict.fromkeys(name for run in summaries for name in run)
+    return [{name: run.get(name) for name in names} for run in summaries]
 
 
 def differences(figures: Sequence[Figures]) -> dict[str, list[float | None]]:
@@ -73,15 +73,15 @@ def group_rows(figures: Sequence[Figures], groups: Sequence[list[int]], seeds: S
     for group in groups:
         paired = group != groups[0] and in_pairs([seeds[i] for i in group], [seeds[i] for i in groups[0]])
         order = [sorted(runs, key=lambda i: str(seeds[i])) if paired else runs for runs in (group, groups[0])]
-        told, method = {}, "none"
+        intervals, method = {}, "none"
         for name in figures[0]:
             mine, first = ([figures[i][name] for i in runs] for runs in order)
-            told[name] = {**_three(mean_interval(mine, LEVEL) if None not in mine else ()), "difference": None}
+            intervals[name] = {**_three(mean_interval(mine, LEVEL) if None not in mine else ()), "difference": None}
             if group != groups[0] and None not in (*mine, *first):
                 difference = mean_difference(mine, first, paired=paired, level=LEVEL)
-                told[name]["difference"] = _three(difference[:3])
+                intervals[name]["difference"] = _three(difference[:3])
                 method = difference.method if method == "none" else method
-        rows.append({"runs": group, "n": len(group), "level": LEVEL, "method": method, "figures": told})
+        rows.append({"runs": group, "n": len(group), "level": LEVEL, "method": method, "figures": intervals})
     return rows
 
 
@@ -121,15 +121,15 @@ def _in_force(asked: dict[str, Any], tape: xr.DataTree) -> dict[str, Any]:
     """Return the configuration with the changes during the run, and the round from which each acted."""
     rows, events = tape["settings"].dataset, tape["events"].dataset
     opened = np.flatnonzero(events["kind"].values == int(Kind.ROUND_OPENED))
-    rounds, found = events["round"].values, dict(asked)
+    rounds, settings = events["round"].values, dict(asked)
     columns = (rows[name].values.tolist() for name in ("key", "value", "event"))
     for key, text, event in zip(*columns, strict=True):
         if key == "quarantined":  # the state of a learner, which the tape keeps among the settings
             continue
         later = opened[np.searchsorted(opened, event) :]
         since = f"from round {int(rounds[later[0]])}" if len(later) else "at its end"
-        found[key] = f"{_plain(found.get(key))}, {_plain(json.loads(text))} {since}"
-    return found
+        settings[key] = f"{_plain(settings.get(key))}, {_plain(json.loads(text))} {since}"
+    return settings
 
 
 def _plain(value: Any) -> str:
@@ -139,9 +139,9 @@ def _plain(value: Any) -> str:
 
 def differing(settings: Sequence[dict[str, Any] | None]) -> dict[str, list[Any]]:
     """Return the keys that differ between runs with known settings, with the value of each (None: it has none)."""
-    told = [run for run in settings if run is not None]
-    keys = dict.fromkeys(key for run in told for key in run)
-    rows = {key: [run.get(key) for run in told] for key in keys}
+    known = [run for run in settings if run is not None]
+    keys = dict.fromkeys(key for run in known for key in run)
+    rows = {key: [run.get(key) for run in known] for key in keys}
     if len({value for value in rows.get(SEEDS[1], ()) if value is not None}) < 2:
         rows.pop(SEEDS[1], None)  # the one counterfactual, or several with the same draws
     differ = [key for key, values in rows.items() if any(value != values[0] for value in values)]
@@ -169,14 +169,14 @@ def naming(varied: Mapping[str, list[Any]], methods: Sequence[str]) -> dict[str,
 
 def groups_of(settings: Sequence[dict[str, Any] | None]) -> list[list[int]]:
     """Return runs by number that share all settings except their seeds, in order of their first; unknown ones alone."""
-    found: dict[str, list[int]] = {}
+    groups: dict[str, list[int]] = {}
     for number, run in enumerate(settings):
         if run is None:
-            found[f"unknown {number}"] = [number]
+            groups[f"unknown {number}"] = [number]
             continue
         kept = {key: value for key, value in run.items() if key not in (*SEEDS, *NAMES_ONLY)}
-        found.setdefault(json.dumps(kept, sort_keys=True, default=str), []).append(number)
-    return list(found.values())
+        groups.setdefault(json.dumps(kept, sort_keys=True, default=str), []).append(number)
+    return list(groups.values())
 
 
 WITHIN = 0.02
@@ -194,18 +194,18 @@ def held(
     """
     sets = [yardstick(tape) for tape in tapes]
     values: dict[str, list[Any]] = {
-        "tokens": [found["tokens_processed"] for found in figures],
+        "tokens": [run["tokens_processed"] for run in figures],
         "joint_batch": [
             None if run is None or _is_resized(tape, run) else _joint_batch(run)
             for tape, run in zip(tapes, settings, strict=True)
         ],
         "steps": [_steps(tape) for tape in tapes],
-        "time_s": [found["time_s"] for found in figures],
-        "yardstick": [None if found is None else found.digest for found in sets],
+        "time_s": [run["time_s"] for run in figures],
+        "yardstick": [None if validation_set is None else validation_set.digest for validation_set in sets],
     }
     batch = max((size for size in values["joint_batch"] if size is not None), default=0)
     spare = {"tokens": 2 * batch, "steps": 2}
-    return {name: {"equal": _equal(found, spare.get(name, 0)), "values": found} for name, found in values.items()}
+    return {name: {"equal": _equal(per_run, spare.get(name, 0)), "values": per_run} for name, per_run in values.items()}
 
 
 def _is_resized(tape: xr.DataTree, run: dict[str, Any]) -> bool:
@@ -247,7 +247,7 @@ def cautions(settings: Sequence[dict[str, Any] | None], held_equal: dict[str, di
     Outer gradients of merge rules differ in length, so that one outer rate does not suit all. Of one learner they are
     the same under every rule.
     """
-    runs, rates, found = [run for run in settings if run is not None], dict[str, set[str]](), []
+    runs, rates, messages = [run for run in settings if run is not None], dict[str, set[str]](), []
     several = [run for run in runs if run["learners"] > 1]
     for run in several:
         if idle_beside("outer_rate", run, ""):
@@ -255,22 +255,22 @@ def cautions(settings: Sequence[dict[str, Any] | None], held_equal: dict[str, di
         rates.setdefault(str(run["merge"]), set()).add(str(run["outer_rate"]))
     if len(rates) > 1 and min(map(len, rates.values())) < 2:
         tried = "; ".join(f"{rule}: {', '.join(sorted(own))}" for rule, own in sorted(rates.items()))
-        found.append(
+        messages.append(
             f"outer_rate was not tuned for each merge rule ({tried}): rda makes longer outer steps than mean at the "
             "same rate, and a higher rate for mean closes most of the difference; compare each rule at its best of "
             "several rates"
         )
     single = any(run["learners"] == 1 and run.get("data.streams", 1) == 1 for run in runs)
     if single and several and not held_equal["joint_batch"]["equal"]:
-        found.append(
+        messages.append(
             "learners = 1 is not data parallel: its batch is that of one learner, so it makes more steps from the same "
             "tokens; workbench train --baseline RUN trains data parallel on the global batch of RUN"
         )
     # After a live change a value is a history, as in "rda, mean from round 57".
     named = [{**run, "merge": re.split(r"[(,@]", run["merge"])[0]} for run in runs]
     if labels := dict.fromkeys(label for run in named for label in emulated(run)):
-        found.append(f"emulated in some runs: {'; '.join(labels)}")
-    return found
+        messages.append(f"emulated in some runs: {'; '.join(labels)}")
+    return messages
 
 
 def failures(tapes: Sequence[xr.DataTree]) -> dict[int, str]:
@@ -333,8 +333,8 @@ def baseline(run: RunLike) -> RunConfig:
         raise ConfigError(
             f"{tape.name} was imported from another trainer's logs, which do not describe its model and data"
         )
-    found = summary(tape)
-    tokens = found["tokens_processed"] - found["tokens_rolled_back"]
+    totals = summary(tape)
+    tokens = totals["tokens_processed"] - totals["tokens_rolled_back"]
     steps = round(tokens / step_tokens(config))
     if steps < 1:
         raise ConfigError(

@@ -135,11 +135,11 @@ class Fleet:
     def flights(self) -> Array:
         """Rounds in flight, (flight, 3): the round, since when and until when [ns]."""
         events, opens = self.tables["events"], (Kind.ROUND_OPENED, Kind.ROUND_RESTARTED)
-        told = self.tables.events_of(*opens, Kind.MERGE_COMMITTED, Kind.ROUND_SKIPPED, Kind.ROUND_ABORTED)
-        told = told[np.argsort(events["round"][told], kind="stable")]
-        round_, since = events["round"][told].astype(np.int64), events["time_ns"][told]
+        transitions = self.tables.events_of(*opens, Kind.MERGE_COMMITTED, Kind.ROUND_SKIPPED, Kind.ROUND_ABORTED)
+        transitions = transitions[np.argsort(events["round"][transitions], kind="stable")]
+        round_, since = events["round"][transitions].astype(np.int64), events["time_ns"][transitions]
         until = np.where(np.diff(round_, append=-1) == 0, np.r_[since[1:], FOREVER][: len(since)], FOREVER)
-        return np.stack([round_, since, until], 1)[np.isin(events["kind"][told], opens)]
+        return np.stack([round_, since, until], 1)[np.isin(events["kind"][transitions], opens)]
 
     @cached_property
     def pulls(self) -> list[tuple[Array, Array]]:
@@ -225,14 +225,14 @@ def _clean(tables: Tables, steps: list[tuple[Array, Array]]) -> list[Array]:
 
 def _quarantines(tables: Tables) -> dict[int, Array]:
     """Return the times in which learners were kept out by hand or by a guard."""
-    found: dict[int, Array] = {}
+    quarantines: dict[int, Array] = {}
     for event, detail in tables.details_of(Kind.SETTING_CHANGED).items():
         out = detail.get("values", {}).get("quarantined")
         if out is not None:
             learner, time_ns = learner_of(int(tables["events"]["peer"][event])), int(tables["events"]["time_ns"][event])
-            before = spans.clip(found.get(learner, spans.EMPTY), spans.NEVER, time_ns)
-            found[learner] = spans.union([*before.tolist(), (time_ns, tables.span_ns[1] if out else time_ns)])
-    return found
+            before = spans.clip(quarantines.get(learner, spans.EMPTY), spans.NEVER, time_ns)
+            quarantines[learner] = spans.union([*before.tolist(), (time_ns, tables.span_ns[1] if out else time_ns)])
+    return quarantines
 
 
 def _policies(tables: Tables) -> list[tuple[int, RunConfig]]:
@@ -268,18 +268,18 @@ def fault_waits(tables: Tables) -> list[dict[str, Any]]:
     between two merges around it, without suspensions of the syncer; None without two such merges. ``bound_s`` is B at
     its start, ``learner`` -1 for the syncer.
     """
-    found, stopped, rows = faults(tables), self_stops(tables), []
+    injected, stopped, rows = faults(tables), self_stops(tables), []
     merged = np.sort(tables["events"]["time_ns"][tables.events_of(Kind.MERGED)])
     fleet = fleet_of(tables)
-    for i in np.argsort(found.start_ns, kind="stable").tolist():
-        start = int(found.start_ns[i])
-        end = int(min(found.end_ns[i], max(tables.span_ns[1], start)))
+    for i in np.argsort(injected.start_ns, kind="stable").tolist():
+        start = int(injected.start_ns[i])
+        end = int(min(injected.end_ns[i], max(tables.span_ns[1], start)))
         first, last = int(np.searchsorted(merged, start, "right")) - 1, int(np.searchsorted(merged, end))
         edges = merged[max(first, 0) : last + 1]
         between = np.diff(edges) - spans.covered(stopped, edges[:-1], edges[1:])
         rows.append({
-            "kind": str(found.kind[i]),
-            "learner": max(learner_of(int(found.process[i])), -1),
+            "kind": str(injected.kind[i]),
+            "learner": max(learner_of(int(injected.process[i])), -1),
             "start_s": tables.since_began(start),
             "for_s": (end - start) * NS,
             "longest_s": float(between.max()) * NS if len(between) else None,
@@ -296,12 +296,12 @@ def merge_availability(source: Source, config: RunConfig | None = None) -> xr.Da
     xarray.Dataset
         ``merge_availability`` and, by gap, ``start_s``, ``gap_s``, ``bound_s`` and ``excess_s`` [s].
     """
-    found = gaps(tables_of(source, config))
+    merge_gaps = gaps(tables_of(source, config))
     columns = {
-        "start_s": found.start_ns * NS,
-        "gap_s": (found.end_ns - found.start_ns) * NS,
-        "bound_s": found.bound_s,
-        "excess_s": found.excess_s,
+        "start_s": merge_gaps.start_ns * NS,
+        "gap_s": (merge_gaps.end_ns - merge_gaps.start_ns) * NS,
+        "bound_s": merge_gaps.bound_s,
+        "excess_s": merge_gaps.excess_s,
     }
     meanings = {
         "start_s": "K clean learners had reached the round [s]",
@@ -309,5 +309,5 @@ def merge_availability(source: Source, config: RunConfig | None = None) -> xr.Da
         "bound_s": "bound B on that time [s]",
         "excess_s": "time beyond the bound [s]",
     }
-    share = variable((), found.merge_availability, "1 - time beyond the bound / time of the run")
+    share = variable((), merge_gaps.merge_availability, "1 - time beyond the bound / time of the run")
     return dataset("gap", columns, meanings).assign(merge_availability=share)

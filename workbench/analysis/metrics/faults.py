@@ -93,7 +93,7 @@ class _Fault(NamedTuple):
 
 def _faults(tables: Tables) -> list[_Fault]:
     events, details, known = tables["events"], tables.details_of(Kind.FAULT_INJECTED), ends(tables)
-    found, upcoming = list[_Fault](), dict[int, int]()
+    injected, upcoming = list[_Fault](), dict[int, int]()
     for event in reversed(tables.events_of(Kind.FAULT_INJECTED).tolist()):
         process, start, detail = int(events["peer"][event]), int(events["time_ns"][event]), details.get(event, {})
         until = known.get(detail.get("fault", -1), int(detail.get("until_ns", start)))
@@ -101,20 +101,20 @@ def _faults(tables: Tables) -> list[_Fault]:
         left = ended[(ended > event) & (events["reason"][ended] == LEFT)]
         left_ns = int(events["time_ns"][left].min(initial=tables.span_ns[1]))
         next_ns, kind = upcoming.get(process, ENDLESS_NS), str(events["reason"][event])
-        found.append(_Fault(event, kind, process, start, until, detail, next_ns, left_ns))
+        injected.append(_Fault(event, kind, process, start, until, detail, next_ns, left_ns))
         if acted(detail):
             upcoming[process] = start - EARLY_NS
-    return found[::-1]
+    return injected[::-1]
 
 
 @once
 def _signs(tables: Tables, process: int, *kinds: Kind) -> Array:
     """Return the events of the given kinds that concern a process; of dropped fragments those that were refused."""
-    events, found = tables["events"], tables.events_of(*kinds)
-    kind, reason = events["kind"][found], events["reason"][found].astype(str)
+    events, matches = tables["events"], tables.events_of(*kinds)
+    kind, reason = events["kind"][matches], events["reason"][matches].astype(str)
     own = np.isin(kind, (Kind.SELF_STOPPED, Kind.SYNCER_STARTED))  # the syncer's name no peer
     counts = (kind != Kind.FRAGMENT_DROPPED) | np.isin(reason, REFUSED)
-    return found[counts & (own | (events["peer"][found] == process))]
+    return matches[counts & (own | (events["peer"][matches] == process))]
 
 
 def _first(tables: Tables, fault: _Fault, *kinds: Kind) -> int | None:
@@ -132,7 +132,7 @@ def _first_ns(tables: Tables, fault: _Fault, *kinds: Kind) -> int | None:
 
 def _effect(tables: Tables, fault: _Fault) -> dict[str, Any]:
     learner, endless = learner_of(fault.process), not 0 <= fault.until_ns < ENDLESS_NS
-    found: dict[str, Any] = {
+    row: dict[str, Any] = {
         "time_s": tables.since_began(fault.start_ns),
         "kind": fault.kind,
         "learner": learner if learner >= 0 else None,
@@ -140,14 +140,14 @@ def _effect(tables: Tables, fault: _Fault) -> dict[str, Any]:
         "effect": acted(fault.detail),
         "skipped": bool(fault.detail.get("skipped")),
     }
-    if not found["effect"]:
-        return found
+    if not row["effect"]:
+        return row
     if learner < 0:
-        return found | _of_syncer(tables, fault)
+        return row | _of_syncer(tables, fault)
     over = fault.until_ns
     if endless:
         over = fault.start_ns if fault.kind in (*COUNTED_KINDS, "add") else ENDLESS_NS
-    return found | _of_learner(tables, fault, learner, over)
+    return row | _of_learner(tables, fault, learner, over)
 
 
 def _of_syncer(tables: Tables, fault: _Fault) -> dict[str, Any]:
@@ -241,10 +241,10 @@ def unstruck(tables: Tables, scenario: str, clock: str) -> list[dict[str, Any]]:
         "at_round": int(events["round"][tables.events_of(Kind.ROUND_OPENED)].max(initial=-1)),
         "at_merge": len(tables["merges"]["event"]),
     }
-    found = []
+    pending = []
     for table in tomllib.loads(scenario).get("fault", []):
         for trigger, reached in come.items():
             if trigger in table and table[trigger] > reached:
                 target = table.get("learner") if not table["kind"].endswith("_syncer") else None
-                found.append({"kind": table["kind"], "learner": target, "trigger": trigger, "at": table[trigger]})
-    return found
+                pending.append({"kind": table["kind"], "learner": target, "trigger": trigger, "at": table[trigger]})
+    return pending

@@ -30,9 +30,9 @@ def geometry_of(tables: Tables) -> dict[str, Array]:
         return np.bincount(merge, values, shape[0])
 
     def dense(values: Array) -> Array:
-        found = np.full(shape, np.nan)
-        found[merge, learner] = values
-        return found
+        matrix = np.full(shape, np.nan)
+        matrix[merge, learner] = values
+        return matrix
 
     count, details = np.bincount(merge, minlength=shape[0]), tables.details_of(Kind.MERGED)
     share = weight / np.maximum(total(weight), np.finfo(float).tiny)[merge]
@@ -63,15 +63,15 @@ def cancelled(tables: Tables) -> dict[str, Any]:
 
     ``merges`` have a known resultant length, of which ``least`` is the smallest (None without any).
     """
-    found = geometry_of(tables)
-    known = np.flatnonzero(~np.isnan(found["resultant"]))
-    least = int(known[np.argmin(found["resultant"][known])]) if len(known) else None
-    low = found["resultant"][known] < CANCELLING * found["resultant_orthogonal"][known]
+    columns = geometry_of(tables)
+    known = np.flatnonzero(~np.isnan(columns["resultant"]))
+    least = int(known[np.argmin(columns["resultant"][known])]) if len(known) else None
+    low = columns["resultant"][known] < CANCELLING * columns["resultant_orthogonal"][known]
     return {
         "merges": len(known),
         "cancelled": int(low.sum()),
-        "least": None if least is None else float(found["resultant"][least]),
-        "least_round": None if least is None else int(found["round"][least]),
+        "least": None if least is None else float(columns["resultant"][least]),
+        "least_round": None if least is None else int(columns["round"][least]),
     }
 
 
@@ -105,8 +105,8 @@ def geometry(source: Source) -> xr.Dataset:
         The attribute ``source`` is ``recorded``.
     """
     tables = tables_of(source)
-    found = geometry_of(tables)
-    result = xr.Dataset(by_merge(found, _NAMES), merge_coords(source, found), {"source": RECORDED})
+    columns = geometry_of(tables)
+    result = xr.Dataset(by_merge(columns, _NAMES), merge_coords(source, columns), {"source": RECORDED})
     return against_m(result, ("mean_cosine", "norm_ratio"))
 
 
@@ -116,12 +116,12 @@ def by_merge(columns: Mapping[str, Array], meanings: Mapping[str, str]) -> dict[
     return {name: variable(both[: columns[name].ndim], columns[name], text) for name, text in meanings.items()}
 
 
-def merge_coords(source: Source, found: dict[str, Array]) -> dict[str, Any]:
+def merge_coords(source: Source, columns: dict[str, Array]) -> dict[str, Any]:
     tables = tables_of(source)
     return {
-        "learner": np.arange(found["norm"].shape[1]),
-        **{name: ("merge", found[name]) for name in ("round", "fragment", "version", "event")},
-        "m": variable("merge", found["contributors"], "contributions in the merge"),
+        "learner": np.arange(columns["norm"].shape[1]),
+        **{name: ("merge", columns[name]) for name in ("round", "fragment", "version", "event")},
+        "m": variable("merge", columns["contributors"], "contributions in the merge"),
         "time_s": variable("merge", tables.since_began(tables.merged_ns), "from the start of rounds [s]"),
     }
 
@@ -143,14 +143,14 @@ def against_m(data: xr.Dataset, names: tuple[str, ...]) -> xr.Dataset:
 def router_load(source: Source) -> xr.Dataset:
     """Return the distribution of tokens over experts in each step; empty for a model without experts."""
     tables = tables_of(source)
-    found = {event: detail.get("measures", {}) for event, detail in tables.details_of(Kind.STEP_ENDED).items()}
-    told = {event: measures for event, measures in found.items() if "load" in measures}
+    step_metrics = {event: detail.get("measures", {}) for event, detail in tables.details_of(Kind.STEP_ENDED).items()}
+    routed = {event: measures for event, measures in step_metrics.items() if "load" in measures}
     steps = tables["steps"]
-    rows = np.flatnonzero(np.isin(steps["event"], list(told)))
+    rows = np.flatnonzero(np.isin(steps["event"], list(routed)))
 
     def column(name: str, *dims: str) -> tuple[tuple[str, ...], Array]:
-        values: Any = [measures[name] for measures in told.values()]
-        return ("step", *dims), np.array(values, float) if told else np.empty((0,) * (1 + len(dims)))
+        values: Any = [measures[name] for measures in routed.values()]
+        return ("step", *dims), np.array(values, float) if routed else np.empty((0,) * (1 + len(dims)))
 
     return xr.Dataset(
         {

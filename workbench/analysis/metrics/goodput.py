@@ -174,9 +174,9 @@ def _of_learner(
     rest = spans.subtract(spans.union([window]), spans.union(np.stack([start, steps["end_ns"]], 1)))
     gaps = gaps | {"waiting": spans.union(np.stack([start - steps["before_ns"], start], 1))}
     for cause in ("down", "starting", "recovering", "waiting", "lost"):
-        found = spans.intersect(rest, gaps[cause])
-        parts[cause] += spans.length(found)
-        rest = spans.subtract(rest, found)
+        overlap = spans.intersect(rest, gaps[cause])
+        parts[cause] += spans.length(overlap)
+        rest = spans.subtract(rest, overlap)
     parts["overhead"] += spans.length(rest)
     return [parts[name] for name in ("useful", *CAUSES)]
 
@@ -188,7 +188,7 @@ def _gap_causes(
 
     The steps of a process come after its WELCOME and before the next process's in the journal.
     """
-    found: dict[str, list[tuple[int, int]]] = {"starting": [], "recovering": [], "lost": []}
+    by_cause: dict[str, list[tuple[int, int]]] = {"starting": [], "recovering": [], "lost": []}
     for life, following in zip_longest(presence.lives, presence.lives[1:]):
         until = following.joined_event if following is not None and following.joined_event >= 0 else FOREVER
         first, last = np.searchsorted(steps["event"], [life.joined_event, until]) if life.joined_event >= 0 else (0, 0)
@@ -199,12 +199,12 @@ def _gap_causes(
         since = life.joined_event if life.joined_event >= 0 else FOREVER
         mine = adoptions[(adoptions >= since) & (adoptions < before_step)]
         state = min(int(tables["events"]["time_ns"][mine[-1]]), ready) if len(mine) else joined
-        found["recovering"].append((joined, state))
-        found["starting"] += [(life.started_ns, joined), (max(joined, state), ready)]
+        by_cause["recovering"].append((joined, state))
+        by_cause["starting"] += [(life.started_ns, joined), (max(joined, state), ready)]
         if life.died and first < last:
-            found["lost"].append((int(steps["end_ns"][last - 1]), end))
+            by_cause["lost"].append((int(steps["end_ns"][last - 1]), end))
     down = np.concatenate([spans.subtract(spans.union([(0, FOREVER)]), presence.alive), stopped])
-    return {"down": spans.union(down), **{cause: spans.union(given) for cause, given in found.items()}}
+    return {"down": spans.union(down), **{cause: spans.union(given) for cause, given in by_cause.items()}}
 
 
 def uptime_of(tables: Tables) -> float:
@@ -228,15 +228,15 @@ def useful_course(tables: Tables, bins: int) -> Array:
 
     An outage counts as nothing, as does the time before the learner came.
     """
-    edges, found = tables.edges_ns(bins).astype(np.int64), np.zeros((tables.learners, bins))
+    edges, useful_ns = tables.edges_ns(bins).astype(np.int64), np.zeros((tables.learners, bins))
     for learner in range(tables.learners):
         steps, stopped = _steps_of(tables, learner), faults(tables).spans(process_of(learner), STOPS)
         first, last = (tables.bin_of(bins, steps[name]) for name in ("begin_ns", "end_ns"))
         row = np.repeat(np.arange(len(first)), last - first + 1)  # a step once for each bin that it meets
         at = first[row] + np.arange(len(row)) - np.searchsorted(row, row)
         parts = _in_steps((edges[at], edges[at + 1]), {name: column[row] for name, column in steps.items()}, stopped)
-        found[learner] = np.bincount(at, parts["useful"], bins)
-    return np.round(found / np.maximum(np.diff(edges), 1), 9)
+        useful_ns[learner] = np.bincount(at, parts["useful"], bins)
+    return np.round(useful_ns / np.maximum(np.diff(edges), 1), 9)
 
 
 def goodput(source: Source) -> xr.Dataset:
@@ -276,9 +276,9 @@ def goodput_over_time(source: Source, bins: int = 60) -> xr.Dataset:
         was allocated; ``start_s`` and ``end_s`` (bin), from the start of rounds.
     """
     tables = tables_of(source)
-    found = shares_within(tables, list(pairwise(tables.edges_ns(bins).astype(np.int64).tolist())))
-    useful_s = np.array([part.useful_ns.sum() for part in found]) * NS
-    badput_s = np.array([part.badput_ns.sum(0) for part in found]) * NS
+    shares = shares_within(tables, list(pairwise(tables.edges_ns(bins).astype(np.int64).tolist())))
+    useful_s = np.array([part.useful_ns.sum() for part in shares]) * NS
+    badput_s = np.array([part.badput_ns.sum(0) for part in shares]) * NS
     allocated_s = useful_s + badput_s.sum(1)
     whole = np.where(allocated_s > 0, allocated_s, np.nan)
     return xr.Dataset(

@@ -57,8 +57,8 @@ def _events(tables: Tables, *kinds: Kind) -> list[_Event]:
 
 def _by_learner(tables: Tables, kind: Kind) -> list[tuple[int, list[_Event]]]:
     """Return the events of a kind by the learner that they are about, ascending."""
-    ordered = sorted(_events(tables, kind), key=lambda one: one.learner)
-    return [(learner, list(mine)) for learner, mine in groupby(ordered, key=lambda one: one.learner)]
+    ordered = sorted(_events(tables, kind), key=lambda event: event.learner)
+    return [(learner, list(mine)) for learner, mine in groupby(ordered, key=lambda event: event.learner)]
 
 
 def starved(tables: Tables) -> list[dict[str, Any]]:
@@ -66,18 +66,18 @@ def starved(tables: Tables) -> list[dict[str, Any]]:
 
     ``cause`` is the one that was named most often.
     """
-    remedies = {one.reason: str(one.detail.get("remedy", "")) for one in _events(tables, Kind.LEARNER_STARVED)}
+    remedies = {event.reason: str(event.detail.get("remedy", "")) for event in _events(tables, Kind.LEARNER_STARVED)}
     rows = []
     for learner, mine in _by_learner(tables, Kind.LEARNER_STARVED):
         causes = Counter[str]()
-        for one in mine:
-            causes.update(one.detail.get("causes") or {one.reason: one.steps})
+        for event in mine:
+            causes.update(event.detail.get("causes") or {event.reason: event.steps})
         cause = causes.most_common(1)[0][0]
-        remedies_for_link = {one.reason: str(one.detail.get("remedy", "")) for one in mine}
+        remedies_for_link = {event.reason: str(event.detail.get("remedy", "")) for event in mine}
         rows.append({
             "learner": learner,
             "reports": len(mine),
-            "rounds_missed": sum(one.steps for one in mine),
+            "rounds_missed": sum(event.steps for event in mine),
             "first_s": mine[0].time_s,
             "cause": cause,
             "remedy": (remedies | remedies_for_link).get(cause, ""),
@@ -87,8 +87,8 @@ def starved(tables: Tables) -> list[dict[str, Any]]:
 
 def stalled(tables: Tables) -> list[dict[str, Any]]:
     """Return learners whose METADATA became too old because they made no step, by learner."""
-    found = _by_learner(tables, Kind.LEARNER_STALLED)
-    return [{"learner": learner, "reports": len(mine), "first_s": mine[0].time_s} for learner, mine in found]
+    stalls = _by_learner(tables, Kind.LEARNER_STALLED)
+    return [{"learner": learner, "reports": len(mine), "first_s": mine[0].time_s} for learner, mine in stalls]
 
 
 def quorums_lost(tables: Tables) -> list[dict[str, Any]]:
@@ -101,30 +101,30 @@ def quorums_lost(tables: Tables) -> list[dict[str, Any]]:
     regained = _events(tables, Kind.QUORUM_REGAINED)
     closed = tables.span_ns[1]
     result = []
-    for one in _events(tables, Kind.QUORUM_LOST):
-        at = bisect(regained, one.event, key=lambda other: other.event)
+    for lost in _events(tables, Kind.QUORUM_LOST):
+        at = bisect(regained, lost.event, key=lambda other: other.event)
         again = regained[at] if at < len(regained) else None
         result.append({
-            "start_s": one.time_s,
-            "for_s": ((closed if again is None else again.time_ns) - one.time_ns) * NS,
+            "start_s": lost.time_s,
+            "for_s": ((closed if again is None else again.time_ns) - lost.time_ns) * NS,
             "regained": again is not None,
-            "possible": int(one.value),
-            "quorum": one.steps,
-            "missing": list(one.detail.get("missing", ())),
-            "quarantined": list(one.detail.get("quarantined", ())),
-            "awaited": not len(first) or one.event < int(first[0]),
+            "possible": int(lost.value),
+            "quorum": lost.steps,
+            "missing": list(lost.detail.get("missing", ())),
+            "quarantined": list(lost.detail.get("quarantined", ())),
+            "awaited": not len(first) or lost.event < int(first[0]),
         })  # fmt: skip
     return result
 
 
 def own_stops(tables: Tables) -> list[dict[str, Any]]:
     """Return the suspensions that the syncer noticed."""
-    return [{"time_s": one.time_s, "for_s": one.value} for one in _events(tables, Kind.SELF_STOPPED)]
+    return [{"time_s": event.time_s, "for_s": event.value} for event in _events(tables, Kind.SELF_STOPPED)]
 
 
 def syncer_restarts(tables: Tables) -> int:
     """Return the syncer's starts during the run."""
-    return sum(one.reason == "restart" for one in _events(tables, Kind.SYNCER_STARTED))
+    return sum(event.reason == "restart" for event in _events(tables, Kind.SYNCER_STARTED))
 
 
 def own_ends(tables: Tables) -> list[dict[str, Any]]:
@@ -133,27 +133,27 @@ def own_ends(tables: Tables) -> list[dict[str, Any]]:
     ``how`` is an exit code or a signal, ``line`` the last line of output, or empty.
     """
     struck: dict[int, list[int]] = {}
-    for one in _events(tables, Kind.FAULT_INJECTED):
-        if one.reason in DEADLY:
-            struck.setdefault(one.peer, []).append(one.time_ns)
-    closed, found = tables.span_ns[1], []
-    for one in _events(tables, Kind.PROCESS_ENDED):
-        by_fault = any(0 <= one.time_ns - at_ns < FAULT_SHOWS_NS for at_ns in struck.get(one.peer, ()))
-        if one.reason != "exit 0" and one.time_ns < closed and not by_fault:
-            line = str(one.detail.get("line", ""))
-            found.append({"time_s": one.time_s, "process": label_of(one.peer), "how": one.reason, "line": line})
-    return found
+    for event in _events(tables, Kind.FAULT_INJECTED):
+        if event.reason in DEADLY:
+            struck.setdefault(event.peer, []).append(event.time_ns)
+    closed, rows = tables.span_ns[1], []
+    for event in _events(tables, Kind.PROCESS_ENDED):
+        by_fault = any(0 <= event.time_ns - at_ns < FAULT_SHOWS_NS for at_ns in struck.get(event.peer, ()))
+        if event.reason != "exit 0" and event.time_ns < closed and not by_fault:
+            line = str(event.detail.get("line", ""))
+            rows.append({"time_s": event.time_s, "process": label_of(event.peer), "how": event.reason, "line": line})
+    return rows
 
 
 def functions_failed(tables: Tables) -> list[dict[str, Any]]:
     """Return where functions of the user failed (name and line), how often, and the last ``error`` there."""
-    found: dict[str, dict[str, Any]] = {}
-    for one in _events(tables, Kind.ROUND_SKIPPED, Kind.PULL_REFUSED, Kind.FRAGMENT_DROPPED, Kind.SETTING_REFUSED):
-        if "line" in one.detail:
-            place, _, error = str(one.detail["line"]).partition(": ")
-            row = found.setdefault(place, {"place": place, "first_s": one.time_s, "times": 0})
+    by_place: dict[str, dict[str, Any]] = {}
+    for event in _events(tables, Kind.ROUND_SKIPPED, Kind.PULL_REFUSED, Kind.FRAGMENT_DROPPED, Kind.SETTING_REFUSED):
+        if "line" in event.detail:
+            place, _, error = str(event.detail["line"]).partition(": ")
+            row = by_place.setdefault(place, {"place": place, "first_s": event.time_s, "times": 0})
             row.update(times=row["times"] + 1, error=error)
-    return list(found.values())
+    return list(by_place.values())
 
 
 def left_by_hand(tables: Tables) -> list[dict[str, Any]]:
@@ -161,47 +161,47 @@ def left_by_hand(tables: Tables) -> list[dict[str, Any]]:
 
     ``reason`` is that of the loss, ``again_s`` the time until another process of the learner joined, or None.
     """
-    watched = {(one.peer, one.value) for one in _events(tables, Kind.PROCESS_STARTED)}
+    watched = {(event.peer, event.value) for event in _events(tables, Kind.PROCESS_STARTED)}
     joins = {
-        learner: [one for one in mine if (one.peer, one.value) not in watched]
+        learner: [event for event in mine if (event.peer, event.value) not in watched]
         for learner, mine in _by_learner(tables, Kind.LEARNER_JOINED)
     }
-    found = []
-    for one in _events(tables, Kind.LEARNER_LOST):
-        mine = joins.get(one.learner, [])
-        at = bisect(mine, one.event, key=lambda join: join.event)
+    rows = []
+    for lost in _events(tables, Kind.LEARNER_LOST):
+        mine = joins.get(lost.learner, [])
+        at = bisect(mine, lost.event, key=lambda join: join.event)
         after = mine[at] if at < len(mine) else None
         came_back = at and after is not None and after.value == mine[at - 1].value
-        if not at or came_back or one.reason in WANTED:
+        if not at or came_back or lost.reason in WANTED:
             continue
-        again_s = None if after is None else (after.time_ns - one.time_ns) * NS
-        found.append({"learner": one.learner, "time_s": one.time_s, "reason": one.reason, "again_s": again_s})
-    return found
+        again_s = None if after is None else (after.time_ns - lost.time_ns) * NS
+        rows.append({"learner": lost.learner, "time_s": lost.time_s, "reason": lost.reason, "again_s": again_s})
+    return rows
 
 
 def settings_changed(tables: Tables) -> list[dict[str, Any]]:
     """Return accepted changes of live settings in order, with the pace of merging before and after each."""
     changed = [
-        one
-        for one in _events(tables, Kind.SETTING_CHANGED)
-        if "quarantined" not in one.detail.get("values", {}) and "assignments" not in one.detail
+        event
+        for event in _events(tables, Kind.SETTING_CHANGED)
+        if "quarantined" not in event.detail.get("values", {}) and "assignments" not in event.detail
     ]
-    times = [one.time_ns for one in changed]
-    found = []
-    for one, low, high in zip(changed, [tables.span_ns[0], *times], [*times[1:], tables.span_ns[1]], strict=False):
-        before, after = around(tables["merges"], one.time_ns, low, high)
-        shares: dict[str, Any] = {key: one.detail[key] for key in ("shares", "in_turn") if key in one.detail}
-        found.append({
-            "time_s": one.time_s,
-            "revision": one.setting,
-            "who": str(one.detail.get("who", "")),
-            "values": dict(one.detail.get("values", {})),
+    times = [event.time_ns for event in changed]
+    rows = []
+    for change, low, high in zip(changed, [tables.span_ns[0], *times], [*times[1:], tables.span_ns[1]], strict=False):
+        before, after = around(tables["merges"], change.time_ns, low, high)
+        shares: dict[str, Any] = {key: change.detail[key] for key in ("shares", "in_turn") if key in change.detail}
+        rows.append({
+            "time_s": change.time_s,
+            "revision": change.setting,
+            "who": str(change.detail.get("who", "")),
+            "values": dict(change.detail.get("values", {})),
             **shares,
             "before": before,
             "after": after,
-            **({"confounders": confounders(tables, one.time_ns, low, high)} if before and after else {}),
+            **({"confounders": confounders(tables, change.time_ns, low, high)} if before and after else {}),
         })  # fmt: skip
-    return found
+    return rows
 
 
 def refused(tables: Tables) -> list[dict[str, Any]]:
@@ -222,14 +222,14 @@ def quarantines(tables: Tables) -> list[dict[str, Any]]:
     """Return quarantines and releases in order; ``why`` is the reason of a guard."""
     return [
         {
-            "time_s": one.time_s,
-            "learner": one.learner,
-            "quarantined": bool(one.detail["values"]["quarantined"]),
-            "who": str(one.detail.get("who", "")),
-            "why": one.reason,
+            "time_s": event.time_s,
+            "learner": event.learner,
+            "quarantined": bool(event.detail["values"]["quarantined"]),
+            "who": str(event.detail.get("who", "")),
+            "why": event.reason,
         }
-        for one in _events(tables, Kind.SETTING_CHANGED)
-        if "quarantined" in one.detail.get("values", {})
+        for event in _events(tables, Kind.SETTING_CHANGED)
+        if "quarantined" in event.detail.get("values", {})
     ]
 
 
@@ -245,23 +245,23 @@ def dropouts(tables: Tables, learners: int) -> list[dict[str, Any]]:
     """
     lost = _by_learner(tables, Kind.LEARNER_LOST)
     known = {learner for learner, _ in (*lost, *_by_learner(tables, Kind.LEARNER_JOINED))}
-    found: list[tuple[int, float | None, str]] = []
-    found += [(learner, None, NEVER_JOINED) for learner in range(learners) if learner not in known]
+    dropped: list[tuple[int, float | None, str]] = []
+    dropped += [(learner, None, NEVER_JOINED) for learner in range(learners) if learner not in known]
     for learner, mine in lost:
-        found += [(learner, one.time_s, one.reason) for one in mine if one.reason not in WANTED][:1]
+        dropped += [(learner, event.time_s, event.reason) for event in mine if event.reason not in WANTED][:1]
     return [
         {"learner": label_of(process_of(learner)), "time_s": time_s, "reason": reason}
-        for learner, time_s, reason in sorted(found)
+        for learner, time_s, reason in sorted(dropped)
     ]
 
 
-def dropouts_text(found: list[dict[str, Any]]) -> str:
+def dropouts_text(rows: list[dict[str, Any]]) -> str:
     """Return one line that names the learners that dropped out; empty without any."""
     named = [
-        f"{one['learner']} {one['reason']}"
-        if one["time_s"] is None
-        else f"{one['learner']} at {one['time_s']:.1f} s ({one['reason']})"
-        for one in found
+        f"{row['learner']} {row['reason']}"
+        if row["time_s"] is None
+        else f"{row['learner']} at {row['time_s']:.1f} s ({row['reason']})"
+        for row in rows
     ]
     return f"dropped out: {', '.join(named)}" if named else ""
 
@@ -273,30 +273,32 @@ def recoveries(tables: Tables) -> list[dict[str, Any]]:
     versions that it held, since its own numbers were spoilt). ``donor``, ``bytes`` and ``snapshot`` are None where the
     source has none. ``took_s`` counts since the process took part, or was renewed.
     """
-    sent = {(d["donor"], one.version): d["bytes"] for one in _events(tables, Kind.STATE_SENT) if (d := one.detail)}
+    sent = {
+        (d["donor"], event.version): d["bytes"] for event in _events(tables, Kind.STATE_SENT) if (d := event.detail)
+    }
     since: dict[int, int] = {}
-    found = []
-    for one in _events(tables, Kind.STATE_ADOPTED, Kind.RESTORED):
-        learner = learner_of(one.process)
+    rows = []
+    for event in _events(tables, Kind.STATE_ADOPTED, Kind.RESTORED):
+        learner = learner_of(event.process)
         if learner < 0:
             continue
-        initial = one.kind == Kind.STATE_ADOPTED and one.reason == "initial"
-        if initial or one.reason == RENEWED:
-            since[one.process] = one.time_ns
+        initial = event.kind == Kind.STATE_ADOPTED and event.reason == "initial"
+        if initial or event.reason == RENEWED:
+            since[event.process] = event.time_ns
         if initial:
             continue
-        source = "own" if one.kind == Kind.RESTORED else one.reason
-        timed = source not in ("own", RENEWED) and one.process in since
-        found.append({
-            "time_s": one.time_s,
+        source = "own" if event.kind == Kind.RESTORED else event.reason
+        timed = source not in ("own", RENEWED) and event.process in since
+        rows.append({
+            "time_s": event.time_s,
             "learner": learner,
             "source": source,
-            "donor": label_of(one.peer) if source == "peer" else None,
-            "snapshot": None if source in ("peer", RENEWED) else int(one.value),
-            "took_s": (one.time_ns - since[one.process]) * NS if timed else None,
-            "bytes": sent.get((one.peer, one.version)) if source == "peer" else None,
+            "donor": label_of(event.peer) if source == "peer" else None,
+            "snapshot": None if source in ("peer", RENEWED) else int(event.value),
+            "took_s": (event.time_ns - since[event.process]) * NS if timed else None,
+            "bytes": sent.get((event.peer, event.version)) if source == "peer" else None,
         })  # fmt: skip
-    return found
+    return rows
 
 
 def snapshots_taken(tables: Tables) -> dict[str, Any]:
@@ -308,8 +310,8 @@ def snapshots_taken(tables: Tables) -> dict[str, Any]:
         "newest": None if newest is None else int(newest.value),
         "newest_s": None if newest is None else newest.time_s,
         "given_up": [
-            {"time_s": one.time_s, "snapshot": int(one.value), "reason": why_given_up(one.reason, one.detail)}
-            for one in _events(tables, Kind.SNAPSHOT_ABANDONED)
+            {"time_s": event.time_s, "snapshot": int(event.value), "reason": why_given_up(event.reason, event.detail)}
+            for event in _events(tables, Kind.SNAPSHOT_ABANDONED)
         ],
     }
 
@@ -317,7 +319,7 @@ def snapshots_taken(tables: Tables) -> dict[str, Any]:
 def resumes(tables: Tables) -> list[dict[str, Any]]:
     """Return the resumes of the run in order, and the snapshot that each returned to (None: nothing lost)."""
     return [
-        {"time_s": one.time_s, "epoch": one.epoch, "snapshot": (one.detail.get("cut") or {}).get("snapshot")}
-        for one in _events(tables, Kind.SYNCER_STARTED)
-        if one.reason == "resume"
+        {"time_s": event.time_s, "epoch": event.epoch, "snapshot": (event.detail.get("cut") or {}).get("snapshot")}
+        for event in _events(tables, Kind.SYNCER_STARTED)
+        if event.reason == "resume"
     ]

@@ -46,9 +46,9 @@ def token_fates(source: Source) -> xr.Dataset:
         (merge), from the start of rounds.
     """
     tables = tables_of(source)
-    found = fates_at_merges(tables)
-    names = [name for name in found if name.startswith("tokens_") and name != "tokens_processed"]
-    tokens, processed = np.stack([found[name] for name in names], 1), found["tokens_processed"].astype(float)
+    fates = fates_at_merges(tables)
+    names = [name for name in fates if name.startswith("tokens_") and name != "tokens_processed"]
+    tokens, processed = np.stack([fates[name] for name in names], 1), fates["tokens_processed"].astype(float)
     with np.errstate(invalid="ignore"):
         share = tokens / np.where(processed > 0, processed, np.nan)[:, None]
     return xr.Dataset(
@@ -59,8 +59,8 @@ def token_fates(source: Source) -> xr.Dataset:
         },
         coords={
             "fate": [name.removeprefix("tokens_") for name in names],
-            "round": ("merge", found["round"]),
-            "event": ("merge", found["event"]),
+            "round": ("merge", fates["round"]),
+            "event": ("merge", fates["event"]),
             "time_s": variable("merge", tables.since_began(tables.merged_ns), "from the start of rounds [s]"),
         },
     )
@@ -68,14 +68,14 @@ def token_fates(source: Source) -> xr.Dataset:
 
 def token_fates_by_round(source: Source) -> xr.Dataset:
     """Return the run totals of the token ledger just after every merge."""
-    found = fates_at_merges(tables_of(source))
-    return dataset("merge", found, {}).set_coords(["round", "event"])
+    fates = fates_at_merges(tables_of(source))
+    return dataset("merge", fates, {}).set_coords(["round", "event"])
 
 
 def tokens_by_reason(source: Source) -> xr.DataArray:
     """Return the tokens at the end of the tape by fate and reason."""
-    found = ledger_of(tables_of(source)).by_reason()
-    rows = [(fate, reason, tokens) for fate, reasons in found.items() for reason, tokens in reasons.items()]
+    by_fate = ledger_of(tables_of(source)).by_reason()
+    rows = [(fate, reason, tokens) for fate, reasons in by_fate.items() for reason, tokens in reasons.items()]
     fates, reasons, tokens = zip(*rows, strict=True) if rows else ((), (), ())
     return xr.DataArray(
         xr.Variable(*variable("reason", np.array(tokens, float), "tokens, weighted by fragment size")),
@@ -98,9 +98,9 @@ def ledger(source: Source) -> dict[str, Any]:
     workbench.tape.ledger.incremental.LedgerError
         When a book does not balance.
     """
-    found = ledger_of(tables_of(source))
-    found.check()
-    return found.totals()
+    token_ledger = ledger_of(tables_of(source))
+    token_ledger.check()
+    return token_ledger.totals()
 
 
 def report(source: Source) -> dict[str, Any]:
@@ -112,17 +112,17 @@ def report(source: Source) -> dict[str, Any]:
     tables = tables_of(source)
     ledger, fault, sizes = ledger_of(tables), "", tables.sizes
     totals = {name.removeprefix("tokens_"): value for name, value in ledger.totals().items()}
-    processed, found = totals.pop("processed"), math.fsum(totals.values())
+    processed, accounted = totals.pop("processed"), math.fsum(totals.values())
     try:
         ledger.check()
     except LedgerError as error:
         fault = str(error)
-    if not fault and abs(processed - found) > 1e-9 * max(processed, 1.0):
-        fault = f"{processed:,.1f} tokens processed, but the outcomes add up to {found:,.1f}"
+    if not fault and abs(processed - accounted) > 1e-9 * max(processed, 1.0):
+        fault = f"{processed:,.1f} tokens processed, but the outcomes add up to {accounted:,.1f}"
     reasons = [
         {"fate": fate, "reason": reason, "tokens": tokens, "share": _part(tokens, processed)}
-        for fate, told in ledger.by_reason().items()
-        for reason, tokens in told.items()
+        for fate, reasons in ledger.by_reason().items()
+        for reason, tokens in reasons.items()
         if reason
     ]
     return {
@@ -134,7 +134,7 @@ def report(source: Source) -> dict[str, Any]:
         "processed": processed,
         "fates": totals,
         "shares": {fate: _part(tokens, processed) for fate, tokens in totals.items()},
-        "difference": processed - found,
+        "difference": processed - accounted,
         "reasons": sorted(reasons, key=lambda row: -row["tokens"]),
         "by_learner": by_learner(ledger),
     }

@@ -97,7 +97,7 @@ Key = tuple[int, int, int]
 """(epoch, round, learner)."""
 
 
-def standings(tables: Tables, found: Participation) -> Array:
+def standings(tables: Tables, masks: Participation) -> Array:
     """Return the standing of every learner at every merge as a word.
 
     That is ``included``; ``included_unexpected`` (a contribution of a learner that was not expected); one of `ABSENCES`
@@ -105,10 +105,10 @@ def standings(tables: Tables, found: Participation) -> Array:
     FRAGMENT (``late``, ``pull_limit``, …), of its refusal, ``unanswered`` (pulled, nothing came), that which
     GRACE_ENDED names (``not_fresh``, ``base_behind``, …), ``unknown`` where no record tells.
     """
-    absences = np.select([~found.alive, found.faulty, ~found.reachable], ABSENCES[:3], ABSENCES[3])
-    present = np.where(found.expected, INCLUDED, UNEXPECTED_BUT_INCLUDED)
-    standing = np.where(found.included, present, absences).astype(object)
-    without, learners = np.nonzero(found.expected & ~found.included)
+    absences = np.select([~masks.alive, masks.faulty, ~masks.reachable], ABSENCES[:3], ABSENCES[3])
+    present = np.where(masks.expected, INCLUDED, UNEXPECTED_BUT_INCLUDED)
+    standing = np.where(masks.included, present, absences).astype(object)
+    without, learners = np.nonzero(masks.expected & ~masks.included)
     epochs, rounds = (tables["merges"][name][without] for name in ("epoch", "round"))
     reasons = _reasons(tables, np.unique(rounds))
     keys = zip(epochs.tolist(), rounds.tolist(), learners.tolist(), strict=True)
@@ -148,7 +148,7 @@ def counts(standing: Array) -> list[dict[str, int]]:
     return [dict(Counter(standing[:, learner].tolist()).most_common()) for learner in range(standing.shape[1])]
 
 
-def participation_course(tables: Tables, found: Participation, bins: int) -> tuple[Array, Array, Array]:
+def participation_course(tables: Tables, masks: Participation, bins: int) -> tuple[Array, Array, Array]:
     """Return the participation in the merges of each bin.
 
     These are the included of the expected by learner (learner, bin) and over all (bin,), NaN where none was expected in
@@ -157,13 +157,13 @@ def participation_course(tables: Tables, found: Participation, bins: int) -> tup
     where = tables.bin_of(bins, tables.merged_ns)
     both, expected = (
         np.array([np.bincount(where[of_learner], minlength=bins) for of_learner in mask.T]).reshape(-1, bins)
-        for mask in (found.included & found.expected, found.expected)
+        for mask in (masks.included & masks.expected, masks.expected)
     )
     with np.errstate(invalid="ignore"):
         return (
             both / expected,
             both.sum(0) / expected.sum(0),
-            np.bincount(where, found.included.sum(1), bins) / np.bincount(where, minlength=bins),
+            np.bincount(where, masks.included.sum(1), bins) / np.bincount(where, minlength=bins),
         )
 
 
@@ -178,24 +178,24 @@ def participation(source: Source) -> xr.Dataset:
         ``alive``, ``reachable`` and ``contributed`` (merge), the numbers of learners.
     """
     tables = tables_of(source)
-    found = participation_of(tables)
+    masks = participation_of(tables)
     both = ("merge", "learner")
     return xr.Dataset(
         {
-            "included": variable(both, found.included, "contribution is in the merge"),
-            "expected": variable(both, found.expected, "healed, connected and under no fault"),
-            "of_possible": variable((), found.of_possible, "contributions over merges x learners"),
+            "included": variable(both, masks.included, "contribution is in the merge"),
+            "expected": variable(both, masks.expected, "healed, connected and under no fault"),
+            "of_possible": variable((), masks.of_possible, "contributions over merges x learners"),
             "of_possible_per_learner": variable(
-                "learner", found.per_learner_of_possible, "share of all merges with the learner's contribution"
+                "learner", masks.per_learner_of_possible, "share of all merges with the learner's contribution"
             ),
-            "participation": variable((), found.share, "included of the expected"),
-            "per_learner": variable("learner", found.per_learner, "included of the expected"),
-            "alive": variable("merge", found.alive.sum(1), "learners whose process lives"),
-            "reachable": variable("merge", found.reachable.sum(1), "learners that are connected"),
-            "contributed": variable("merge", found.included.sum(1), "learners in the merge"),
+            "participation": variable((), masks.share, "included of the expected"),
+            "per_learner": variable("learner", masks.per_learner, "included of the expected"),
+            "alive": variable("merge", masks.alive.sum(1), "learners whose process lives"),
+            "reachable": variable("merge", masks.reachable.sum(1), "learners that are connected"),
+            "contributed": variable("merge", masks.included.sum(1), "learners in the merge"),
         },
         coords={
-            "learner": np.arange(found.included.shape[1]),
+            "learner": np.arange(masks.included.shape[1]),
             **{name: ("merge", tables["merges"][name]) for name in ("round", "fragment", "version")},
         },
     )
@@ -216,24 +216,24 @@ def report(source: Source) -> dict[str, Any]:
     ``alive``, ``reachable`` and ``contributed`` are numbers of merges.
     """
     tables = tables_of(source)
-    found = participation_of(tables)
-    told = counts(standings(tables, found))
-    by_time, share, contributors = participation_course(tables, found, BINS)
+    masks = participation_of(tables)
+    standing_counts = counts(standings(tables, masks))
+    by_time, share, contributors = participation_course(tables, masks, BINS)
     learners = [
-        _of_learner(learner, mine, found) | {"over_time": list(map(or_none, by_time[learner]))}
-        for learner, mine in enumerate(told)
+        _of_learner(learner, mine, masks) | {"over_time": list(map(or_none, by_time[learner]))}
+        for learner, mine in enumerate(standing_counts)
     ]
     left_out = _sum(row["left_out"] for row in learners)
     config = tables.config
     remedies = {cause: remedy_of(cause, config, config.lead) for cause in left_out if cause in REMEDIES}
     return {
-        "merges": len(found.included),
-        "of_possible": or_none(found.of_possible),
-        "possible": found.included.size,
-        "contributed": int(found.included.sum()),
-        "participation": or_none(found.share),
-        "expected": int(found.expected.sum()),
-        "included": int((found.included & found.expected).sum()),
+        "merges": len(masks.included),
+        "of_possible": or_none(masks.of_possible),
+        "possible": masks.included.size,
+        "contributed": int(masks.included.sum()),
+        "participation": or_none(masks.share),
+        "expected": int(masks.expected.sum()),
+        "included": int((masks.included & masks.expected).sum()),
         "left_out": left_out,
         "not_expected": _sum(row["not_expected"] for row in learners),
         "remedies": {cause: remedy for cause, (remedy, _) in remedies.items()},
@@ -247,27 +247,27 @@ def report(source: Source) -> dict[str, Any]:
     }
 
 
-def _of_learner(learner: int, told: Mapping[str, int], found: Participation) -> dict[str, Any]:
-    not_expected = {reason: told[reason] for reason in ABSENCES if reason in told}
+def _of_learner(learner: int, standing_counts: Mapping[str, int], masks: Participation) -> dict[str, Any]:
+    not_expected = {reason: standing_counts[reason] for reason in ABSENCES if reason in standing_counts}
     left_out, known = Counter[str](), (INCLUDED, UNEXPECTED_BUT_INCLUDED, *ABSENCES)
-    for reason, count in told.items():
+    for reason, count in standing_counts.items():
         if reason not in known:
             left_out[cause_of(reason)] += count
     return {
         "learner": learner,
-        "merges": len(found.included),
-        "of_possible": or_none(found.per_learner_of_possible[learner]),
-        "expected": int(found.expected[:, learner].sum()),
-        "included": told.get(INCLUDED, 0),
-        "participation": or_none(found.per_learner[learner]),
+        "merges": len(masks.included),
+        "of_possible": or_none(masks.per_learner_of_possible[learner]),
+        "expected": int(masks.expected[:, learner].sum()),
+        "included": standing_counts.get(INCLUDED, 0),
+        "participation": or_none(masks.per_learner[learner]),
         "left_out": dict(left_out.most_common()),
         "left_out_count": left_out.total(),
-        "included_unexpected": told.get(UNEXPECTED_BUT_INCLUDED, 0),
+        "included_unexpected": standing_counts.get(UNEXPECTED_BUT_INCLUDED, 0),
         "not_expected": not_expected,
         "not_expected_count": sum(not_expected.values()),
-        "alive": int(found.alive[:, learner].sum()),
-        "reachable": int(found.reachable[:, learner].sum()),
-        "contributed": int(found.included[:, learner].sum()),
+        "alive": int(masks.alive[:, learner].sum()),
+        "reachable": int(masks.reachable[:, learner].sum()),
+        "contributed": int(masks.included[:, learner].sum()),
     }
 
 

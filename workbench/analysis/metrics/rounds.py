@@ -67,8 +67,8 @@ def rounds_of(tables: Tables) -> dict[str, Array]:
         return at_rows(events["time_ns"], last(kind))
 
     def of_merge(column: Array) -> Array:
-        found = at_rows(column, row)
-        return np.where(found >= 0, found, np.nan)
+        values = at_rows(column, row)
+        return np.where(values >= 0, values, np.nan)
 
     chain = [
         events["time_ns"][opened], time(Kind.ROUND_READY), time(Kind.QUORUM_REACHED), time(Kind.GRACE_ENDED),
@@ -88,9 +88,9 @@ def rounds_of(tables: Tables) -> dict[str, Array]:
 
 def rounds(source: Source) -> xr.Dataset:
     """Return one row for each round with the time of each of its states."""
-    found = rounds_of(tables_of(source))
+    columns = rounds_of(tables_of(source))
     meanings = {name: f"time of the round in {name[:-2]} [s]" for name in DURATIONS} | {"opened_ns": "opened [ns]"}
-    return dataset("row", found | {"outcome": np.array(OUTCOMES)[found["outcome"]]}, meanings)
+    return dataset("row", columns | {"outcome": np.array(OUTCOMES)[columns["outcome"]]}, meanings)
 
 
 def breakdown(source: Source) -> xr.Dataset:
@@ -104,27 +104,29 @@ def breakdown(source: Source) -> xr.Dataset:
         ``count``, ``median_s``, ``p95_s``, ``max_s`` (state).
     """
     tables = tables_of(source)
-    found = rounds_of(tables)
-    state_s = np.stack([found[name] for name in DURATIONS[1:]], 1)
-    merged = state_s[found["outcome"] == MERGED]
-    told = grouped_spread(merged.ravel(), np.tile(np.arange(len(STATES)), len(merged)), len(STATES))
+    columns = rounds_of(tables)
+    state_s = np.stack([columns[name] for name in DURATIONS[1:]], 1)
+    merged = state_s[columns["outcome"] == MERGED]
+    spreads = grouped_spread(merged.ravel(), np.tile(np.arange(len(STATES)), len(merged)), len(STATES))
     whole = merged[~np.isnan(merged).any(1)]
     with np.errstate(invalid="ignore"):
         share = whole.sum(0) / whole.sum()
     return xr.Dataset(
         {
             "state_s": variable(("row", "state"), state_s, "time of the round in the state [s]"),
-            "open_s": variable("row", found["open_s"], "opening until the first learner was ready [s]"),
+            "open_s": variable("row", columns["open_s"], "opening until the first learner was ready [s]"),
             "total_s": variable("row", state_s.sum(1), "first learner ready until UPDATE was sent [s]"),
             "share": variable("state", share, "share of the state in the time of merged rounds"),
-            "count": variable("state", told.pop("count"), "merged rounds with a value"),
-            **{f"{name}_s": variable("state", x, f"{name} of the time in the state [s]") for name, x in told.items()},
+            "count": variable("state", spreads.pop("count"), "merged rounds with a value"),
+            **{
+                f"{name}_s": variable("state", x, f"{name} of the time in the state [s]") for name, x in spreads.items()
+            },
         },
         coords={
             "state": list(STATES),
-            "opened_s": variable("row", tables.since_began(found["opened_ns"]), "opened, from start of rounds [s]"),
-            "outcome": ("row", np.array(OUTCOMES)[found["outcome"]]),
-            **{name: ("row", found[name]) for name in ("round", "fragment", "version", "included")},
+            "opened_s": variable("row", tables.since_began(columns["opened_ns"]), "opened, from start of rounds [s]"),
+            "outcome": ("row", np.array(OUTCOMES)[columns["outcome"]]),
+            **{name: ("row", columns[name]) for name in ("round", "fragment", "version", "included")},
             "row": np.arange(len(state_s)),
         },
     )
@@ -145,18 +147,18 @@ def report(source: Source) -> dict[str, Any]:
     it (None if there were no two), and B from the step times before it (infinite if there was none).
     """
     tables = tables_of(source)
-    found = rounds_of(tables)
-    merged = found["outcome"] == MERGED
-    durations = {name.removesuffix("_s"): found[name][merged] for name in DURATIONS}
+    columns = rounds_of(tables)
+    merged = columns["outcome"] == MERGED
+    durations = {name.removesuffix("_s"): columns[name][merged] for name in DURATIONS}
     quorums, times = len(tables.events_of(Kind.QUORUM_REACHED)), np.sort(tables.since_began(tables.merged_ns))
     waits = np.diff(times)
     return {
-        "opened": len(found["round"]),
-        "outcomes": dict(Counter(OUTCOMES[outcome] for outcome in found["outcome"].tolist())),
+        "opened": len(columns["round"]),
+        "outcomes": dict(Counter(OUTCOMES[outcome] for outcome in columns["outcome"].tolist())),
         "skipped": _reasons(tables, Kind.ROUND_SKIPPED),
         "aborted": _reasons(tables, Kind.ROUND_ABORTED),
         "restarted": len(tables.events_of(Kind.ROUND_RESTARTED)),
-        "quorums_again": max(0, quorums - int((~np.isnan(found["grace_s"])).sum())),
+        "quorums_again": max(0, quorums - int((~np.isnan(columns["grace_s"])).sum())),
         "durations_s": {
             **{name: spread(took) for name, took in durations.items()},
             "total": spread(np.sum([durations[name.removesuffix("_s")] for name in DURATIONS[1:]], 0)),
@@ -179,30 +181,30 @@ def _contributors(tables: Tables) -> list[dict[str, Any]]:
     counts = tables["merges"]["included"].sum(1, dtype=np.int64)
     numbers, merges = np.unique(counts, return_counts=True)
     return [
-        {"learners": learners, "merges": found, "share": found / len(counts)}
-        for learners, found in zip(numbers.tolist(), merges.tolist(), strict=True)
+        {"learners": learners, "merges": count, "share": count / len(counts)}
+        for learners, count in zip(numbers.tolist(), merges.tolist(), strict=True)
     ]
 
 
-def _gaps(tables: Tables, found: Gaps) -> dict[str, Any]:
+def _gaps(tables: Tables, merge_gaps: Gaps) -> dict[str, Any]:
     columns = {
-        "start_s": tables.since_began(found.start_ns),
-        "gap_s": (found.end_ns - found.start_ns) * NS,
-        "self_stopped_s": found.stopped_ns * NS,
-        "bound_s": found.bound_s,
-        "excess_s": found.excess_s,
+        "start_s": tables.since_began(merge_gaps.start_ns),
+        "gap_s": (merge_gaps.end_ns - merge_gaps.start_ns) * NS,
+        "self_stopped_s": merge_gaps.stopped_ns * NS,
+        "bound_s": merge_gaps.bound_s,
+        "excess_s": merge_gaps.excess_s,
     }
     return {
-        "merge_availability": or_none(found.merge_availability),
-        "late_s": float(found.excess_s.sum()),
-        "gaps_found": len(found.start_ns),
+        "merge_availability": or_none(merge_gaps.merge_availability),
+        "late_s": float(merge_gaps.excess_s.sum()),
+        "gaps_found": len(merge_gaps.start_ns),
         "gaps": [{name: float(x[at]) for name, x in columns.items()} for at in _longest(columns["gap_s"])],
     }
 
 
 def _longest(times: Array) -> list[int]:
-    found: list[int] = np.argsort(-times, kind="stable")[:GAPS_SHOWN].tolist()
-    return found
+    indices: list[int] = np.argsort(-times, kind="stable")[:GAPS_SHOWN].tolist()
+    return indices
 
 
 WINDOW_NS = 20 * 10**9

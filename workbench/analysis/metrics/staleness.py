@@ -93,10 +93,10 @@ def behind_of(tables: Tables, at: Array | None = None) -> tuple[Array, Array]:
     previous = last_before([fragment], merged, [fragment], merged)
     gained = events["version"][merged] - np.where(previous >= 0, events["version"][merged][previous], 0)
     version = total_before(at + 1, merged, gained * weights[fragment])
-    found = np.empty((len(at), tables.learners))
-    for learner in range(found.shape[1]):
-        found[:, learner] = version - _base(tables, weights, learner, at)
-    return at, found
+    versions_behind = np.empty((len(at), tables.learners))
+    for learner in range(versions_behind.shape[1]):
+        versions_behind[:, learner] = version - _base(tables, weights, learner, at)
+    return at, versions_behind
 
 
 def _base(tables: Tables, weights: Array, learner: int, at: Array) -> Array:
@@ -141,12 +141,12 @@ def staleness(source: Source) -> xr.Dataset:
 def behind(source: Source, at: Array | None = None) -> xr.Dataset:
     """Return how many versions each learner is behind after the given events (all merges by default)."""
     tables = tables_of(source)
-    at, found = behind_of(tables, at)
+    at, versions_behind = behind_of(tables, at)
     return xr.Dataset(
-        {"behind": variable(("event", "learner"), found, "mean over fragments, by size, of version - base")},
+        {"behind": variable(("event", "learner"), versions_behind, "mean over fragments, by size, of version - base")},
         coords={
             "event": at,
-            "learner": np.arange(found.shape[1]),
+            "learner": np.arange(versions_behind.shape[1]),
             "time_s": ("event", tables["events"]["time_ns"][at] * NS),
         },
     )
@@ -192,14 +192,14 @@ def staleness_over_time(source: Source, bins: int = 20) -> xr.Dataset:
 
 def _spreads(tables: Tables, group: Array, sizes: Mapping[str, int], coords: Mapping[str, Any]) -> xr.Dataset:
     """Return the spread of each measure in groups of merged contributions, numbered over dimensions of these sizes."""
-    found, rows, shape = staleness_of(tables), tables.merged_rows, tuple(sizes.values())
-    told = {name: grouped_spread(found[name][rows], group, math.prod(shape)) for name in MEASURES}
+    columns, rows, shape = staleness_of(tables), tables.merged_rows, tuple(sizes.values())
+    by_measure = {name: grouped_spread(columns[name][rows], group, math.prod(shape)) for name in MEASURES}
     data = {}
-    for measure, spreads in told.items():
+    for measure, spreads in by_measure.items():
         meaning = "lag from capture to merge" if measure == "lag" else f"staleness in {measure}"
         values = np.stack([spreads[name].reshape(shape) for name in STATISTICS])
         data[measure] = variable(("statistic", *sizes), values, f"{meaning} [{UNITS[measure]}]")
-    counts = np.stack([spreads["count"].reshape(shape) for spreads in told.values()])
+    counts = np.stack([spreads["count"].reshape(shape) for spreads in by_measure.values()])
     data["count"] = variable(("measure", *sizes), counts, "merged contributions with a value")
     return xr.Dataset(data, coords={"measure": list(MEASURES), "statistic": list(STATISTICS), **coords})
 
@@ -213,18 +213,18 @@ def report(source: Source) -> dict[str, Any]:
     ``above`` `UNUSUAL` x H; it is ``unusual`` if the median is one of those.
     """
     tables = tables_of(source)
-    found, merged = staleness_of(tables), tables["contributions"]["fate"] == MERGED
+    columns, merged = staleness_of(tables), tables["contributions"]["fate"] == MERGED
     late = np.where(participation_of(tables).reachable, behind_of(tables)[1], np.nan)
 
     def spreads(where: Array) -> dict[str, Any]:
-        return {name: spread(found[name][where]) for name in MEASURES}
+        return {name: spread(columns[name][where]) for name in MEASURES}
 
     return {
         "contributions": int(merged.sum()),
-        "varies": tables.config.anchor != "current" or bool((found["versions"][merged] > 0).any()),
+        "varies": tables.config.anchor != "current" or bool((columns["versions"][merged] > 0).any()),
         "all": spreads(merged),
         **{
-            f"by_{name}": [{name: i, **spreads(merged & (found[name] == i))} for i in range(count)]
+            f"by_{name}": [{name: i, **spreads(merged & (columns[name] == i))} for i in range(count)]
             for name, count in (("learner", tables.learners), ("fragment", tables.fragments))
         },
         "behind": [{"learner": learner, **spread(late[:, learner])} for learner in range(late.shape[1])],
@@ -235,12 +235,12 @@ def report(source: Source) -> dict[str, Any]:
 
 
 def _periods(tables: Tables, period: int) -> list[dict[str, Any]]:
-    found, rows = periods_of(tables, period), []
+    periods, rows = periods_of(tables, period), []
     low, high = (part * period for part in UNUSUAL)
     for learner in range(tables.learners):
-        steps = found["steps"][found["learner"] == learner]
-        told = spread(steps)
-        unusual = bool(told["count"] and not low <= told["median"] <= high)
+        steps = periods["steps"][periods["learner"] == learner]
+        stats = spread(steps)
+        unusual = bool(stats["count"] and not low <= stats["median"] <= high)
         below, above = int((steps < low).sum()), int((steps > high).sum())
-        rows.append({"learner": learner, **told, "below": below, "above": above, "unusual": unusual})
+        rows.append({"learner": learner, **stats, "below": below, "above": above, "unusual": unusual})
     return rows

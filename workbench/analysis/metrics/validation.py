@@ -92,12 +92,12 @@ def measured(tables: Tables) -> dict[str, Array]:
     return {"loss": evals["loss"], "tokens_merged": evals["tokens"], "merges": evals["merges"], "behind": behind}
 
 
-def efficiency_of(tables: Tables, found: dict[str, Array] | None = None) -> dict[str, Array]:
+def efficiency_of(tables: Tables, evaluations: dict[str, Array] | None = None) -> dict[str, Array]:
     """Return the validation loss [nat] against each of `AXES`: the run's own evaluations, or others that hold for it.
 
     `MEANINGS` says up to when costs count.
     """
-    found = found or measured(tables)
+    evaluations = evaluations or measured(tables)
     opened, merges = tables.events_of(Kind.ROUND_OPENED), tables["merges"]["event"]
     _, first = np.unique(tables["events"]["round"][opened], return_index=True)
     costs = {
@@ -105,9 +105,9 @@ def efficiency_of(tables: Tables, found: dict[str, Array] | None = None) -> dict
         "rounds": total_before(merges, opened[first], np.ones(len(first), int)),
         "bytes_sent": bytes_at_merges(tables),
     }
-    found = found | {name: np.r_[0, cost][found["behind"]] for name, cost in costs.items()}
-    found["time_s"] = merged_s(tables, found["behind"])
-    return {name: found[name] for name in ("loss", *AXES)}
+    evaluations = evaluations | {name: np.r_[0, cost][evaluations["behind"]] for name, cost in costs.items()}
+    evaluations["time_s"] = merged_s(tables, evaluations["behind"])
+    return {name: evaluations[name] for name in ("loss", *AXES)}
 
 
 def efficiencies_of(tapes: Sequence[xr.DataTree]) -> list[dict[str, Array]]:
@@ -117,16 +117,16 @@ def efficiencies_of(tapes: Sequence[xr.DataTree]) -> list[dict[str, Array]]:
     """
     tables = [tables_of(tape) for tape in tapes]
     own = [measured(each) for each in tables]
-    found = list(own)
-    for one, other in combinations(range(len(tapes)), 2):
-        same = common_merges(tapes[one], tapes[other])
-        for to, theirs in ((one, own[other]), (other, own[one])):
-            more = (theirs["behind"] <= same) & ~np.isin(theirs["behind"], found[to]["behind"])
+    pooled = list(own)
+    for first, other in combinations(range(len(tapes)), 2):
+        same = common_merges(tapes[first], tapes[other])
+        for to, theirs in ((first, own[other]), (other, own[first])):
+            more = (theirs["behind"] <= same) & ~np.isin(theirs["behind"], pooled[to]["behind"])
             if more.any():
-                joined = {name: np.r_[values, theirs[name][more]] for name, values in found[to].items()}
+                joined = {name: np.r_[values, theirs[name][more]] for name, values in pooled[to].items()}
                 order = np.argsort(joined["merges"], kind="stable")
-                found[to] = {name: values[order] for name, values in joined.items()}
-    return [efficiency_of(each, evaluations) for each, evaluations in zip(tables, found, strict=True)]
+                pooled[to] = {name: values[order] for name, values in joined.items()}
+    return [efficiency_of(each, evaluations) for each, evaluations in zip(tables, pooled, strict=True)]
 
 
 def _tensors(tape: xr.DataTree) -> dict[str, Any]:
@@ -134,17 +134,17 @@ def _tensors(tape: xr.DataTree) -> dict[str, Any]:
     return {name: {**entry, "layer": None} for name, entry in tape.attrs.get("manifest", {}).items()}
 
 
-def common_merges(one: xr.DataTree, other: xr.DataTree) -> int:
+def common_merges(run: xr.DataTree, other: xr.DataTree) -> int:
     """Return the number of merges up to which two runs have equal weights; 0 for the initial weights only.
 
     -1 means that not even these are equal, or that the validation sets differ.
     """
-    start, measured_on = one.attrs.get("initial_digest"), yardstick(one)
-    if not start or start != other.attrs.get("initial_digest") or _tensors(one) != _tensors(other):
+    start, measured_on = run.attrs.get("initial_digest"), yardstick(run)
+    if not start or start != other.attrs.get("initial_digest") or _tensors(run) != _tensors(other):
         return -1
     if measured_on is None or measured_on != yardstick(other):
         return -1
-    mine, theirs = (tables_of(tape)["merges"] for tape in (one, other))
+    mine, theirs = (tables_of(tape)["merges"] for tape in (run, other))
     length = min(len(mine["digest"]), len(theirs["digest"]))
     same = mine["epoch"][:length] == 0
     for name in ("digest", "fragment", "epoch"):
@@ -157,14 +157,14 @@ def curve_of(tables: Tables) -> dict[str, Array]:
 
     ``tokens`` are merged ones; see `MEANINGS` for the others.
     """
-    found, right = efficiency_of(tables), accuracies(tables["evals"], tables)
+    columns, right = efficiency_of(tables), accuracies(tables["evals"], tables)
     return {
-        "loss": found["loss"],
-        "merges": found["merges"],
-        "tokens": found["tokens_merged"],
+        "loss": columns["loss"],
+        "merges": columns["merges"],
+        "tokens": columns["tokens_merged"],
         **({"accuracy": right} if np.isfinite(right).any() else {}),
-        "tokens_processed": found["tokens_processed"],
-        "time_s": found["time_s"],
+        "tokens_processed": columns["tokens_processed"],
+        "time_s": columns["time_s"],
     }
 
 
@@ -234,9 +234,9 @@ def reached(curve: Mapping[str, Array], losses: Sequence[float]) -> list[dict[st
     """
     rows = []
     for target in losses:
-        found = {name: first_reach(curve["loss"], curve[name], target) for name in REACHED}
-        told = {name: or_none(reach) for name, reach in found.items()}
-        rows.append({"loss": float(target), **told, "brackets": {name: bracket(r) for name, r in found.items()}})
+        reaches = {name: first_reach(curve["loss"], curve[name], target) for name in REACHED}
+        costs = {name: or_none(reach) for name, reach in reaches.items()}
+        rows.append({"loss": float(target), **costs, "brackets": {name: bracket(r) for name, r in reaches.items()}})
     return rows
 
 
@@ -289,8 +289,8 @@ def tokens_to(source: Source, loss: float, of: str = "tokens_processed") -> Reac
         For another ``of``.
     """
     check_axis(of)
-    found = efficiency_of(tables_of(source))
-    return first_reach(found["loss"], found[of], loss)
+    columns = efficiency_of(tables_of(source))
+    return first_reach(columns["loss"], columns[of], loss)
 
 
 def check_axis(of: str) -> None:
@@ -315,24 +315,24 @@ def report(source: Source, *, losses: Sequence[float] = ()) -> dict[str, Any]:
     """
     tables, measured_on = tables_of(source), yardstick(source)
     curve = curve_of(tables)
-    found = curve["loss"].tolist()
-    asked = list(losses) or _passed(LADDER, found) or _passed(TENTHS, found)
+    val_losses = curve["loss"].tolist()
+    asked = list(losses) or _passed(LADDER, val_losses) or _passed(TENTHS, val_losses)
     return {
-        "evaluations": len(found),
+        "evaluations": len(val_losses),
         "unit": unit_of(source),
         "accuracy": curve["accuracy"].tolist()[-1] if "accuracy" in curve else None,
-        "first": found[0] if found and curve["merges"][0] == 0 else None,
-        "last": found[-1] if found else None,
-        "best": min(found, default=None),
+        "first": val_losses[0] if val_losses and curve["merges"][0] == 0 else None,
+        "last": val_losses[-1] if val_losses else None,
+        "best": min(val_losses, default=None),
         "curve": {name: values.tolist() for name, values in curve.items()},
         "reached": reached(curve, asked),
         "yardstick": None if measured_on is None else measured_on._asdict(),
     }
 
 
-def _passed(ladder: Sequence[float], found: Sequence[float]) -> list[float]:
+def _passed(ladder: Sequence[float], losses: Sequence[float]) -> list[float]:
     """Return the lowest of the ladder's losses between the first of a run and its best."""
-    return [loss for loss in ladder if found and min(found) <= loss < found[0]][-ASKED_MAX:]
+    return [loss for loss in ladder if losses and min(losses) <= loss < losses[0]][-ASKED_MAX:]
 
 
 class EfficiencyRatio(NamedTuple):
@@ -422,15 +422,15 @@ def efficiency_ratio(
     if paired:
         sides = [sorted(side, key=lambda run: config_of(run[1]).seed) for side in sides]
     names, tapes = zip(*sides[0], *sides[1], strict=True)
-    reached = [first_reach(found["loss"], found[of], loss) for found in efficiencies_of(tapes)]
+    reached = [first_reach(columns["loss"], columns[of], loss) for columns in efficiencies_of(tapes)]
     a, b = tuple(reached[: len(sides[0])]), tuple(reached[len(sides[0]) :])
     if any(map(math.isnan, reached)) or min(reached) <= 0:
         never = tuple(name for name, took in zip(names, reached, strict=True) if math.isnan(took))
         return EfficiencyRatio(math.nan, math.nan, math.nan, loss, of, "none", level, a, b, never)
-    found = log_ratio(a, b, paired=paired, level=level)
+    ratio = log_ratio(a, b, paired=paired, level=level)
     least, back = _possible(a, b), _possible(b, a)
     most = 1 / back if back else math.inf
-    return EfficiencyRatio(found.middle, found.low, found.high, loss, of, found.method, level, a, b, (), least, most)
+    return EfficiencyRatio(ratio.middle, ratio.low, ratio.high, loss, of, ratio.method, level, a, b, (), least, most)
 
 
 def _possible(a: Sequence[Reach], b: Sequence[Reach]) -> float:

@@ -81,9 +81,9 @@ def make(session: Session) -> Any:
     asked = named(session)
     if len(asked) < 2:
         browser = Browser()
-        said = html("<h2>Compare runs</h2><p>Tick two or more; the others are compared with run A.</p>")
+        intro = html("<h2>Compare runs</h2><p>Tick two or more; the others are compared with run A.</p>")
         table = runs_card(session, browser, session.site.folders.names(), asked)
-        return style.page(session.header("compare"), style.card(said), table, browser)
+        return style.page(session.header("compare"), style.card(intro), table, browser)
     names, site, document = asked[:RUNS_MAX], session.site, pn.state.curdoc
     paths = [site.folders.path(name) for name in names]
     return opening(
@@ -155,31 +155,34 @@ class _Compare:
     def _part(self) -> float:
         return 1.0 if self.at.at < 0 else self.at.at / 1000
 
-    def _heard(self, said: dict[str, Any]) -> None:
-        if self.curves.heard(said):
+    def _heard(self, message: dict[str, Any]) -> None:
+        if self.curves.heard(message):
             return
-        if "search" in said:
-            found = address_in(str(said["search"]))
-            before, self.at = self.at, self.at._replace(axis=found.axis if found.axis in AXES else AXES[0], at=found.at)
+        if "search" in message:
+            address = address_in(str(message["search"]))
+            before, self.at = (
+                self.at,
+                self.at._replace(axis=address.axis if address.axis in AXES else AXES[0], at=address.at),
+            )
             self.browser.place = {}
             self._show(whole=before.axis != self.at.axis)
-        elif said.get("theme") in ("light", "dark"):
-            self._theme = said["theme"]
+        elif message.get("theme") in ("light", "dark"):
+            self._theme = message["theme"]
             self._document.add_next_tick_callback(self._draw)
-        elif said.get("do") == "axis" and said.get("axis") in AXES:
-            self.move(axis=str(said["axis"]))
-        elif said.get("do") == "table" and said.get("which") in self.words:
-            self.words[str(said["which"])].turn()
-        elif said.get("do") == "code":
+        elif message.get("do") == "axis" and message.get("axis") in AXES:
+            self.move(axis=str(message["axis"]))
+        elif message.get("do") == "table" and message.get("which") in self.words:
+            self.words[str(message["which"])].turn()
+        elif message.get("do") == "code":
             code = code_of_comparison(self.linked.recordings, OF_CURVES[self.at.axis])
             self.browser.offer_text("This comparison as code", code)
-        elif said.get("do") == "move":
-            self.move(at=min(max(round(1000 * self._part) + int(said.get("by", 0)), 0), 1000))
+        elif message.get("do") == "move":
+            self.move(at=min(max(round(1000 * self._part) + int(message.get("by", 0)), 0), 1000))
 
-    def _dragged(self, said: dict[str, Any]) -> None:
-        part = said.get("x")
+    def _dragged(self, message: dict[str, Any]) -> None:
+        part = message.get("x")
         if isinstance(part, int | float) and 0 <= part <= 1:
-            self.move(not said.get("end"), at=round(part * 1000))
+            self.move(not message.get("end"), at=round(part * 1000))
 
     def _show(self, *, whole: bool) -> None:
         linked, axis = self.linked, self.at.axis
@@ -189,8 +192,8 @@ class _Compare:
                 self.axis.value = axis
             self._document.add_next_tick_callback(self._draw)
         value = linked.value(axis, self._part)
-        said = linked.text(axis, value)
-        self.strip.param.update(at=self._part, now=round(self._part * 1000), most=1000, said=said)
+        label = linked.text(axis, value)
+        self.strip.param.update(at=self._part, now=round(self._part * 1000), most=1000, said=label)
         self.then.object = then_html(linked, self.session, axis, value)
         if self._drawn is not None:
             self._drawn.move(value)

@@ -40,7 +40,7 @@ class Linked:
     def __init__(self, names: Sequence[str], recordings: Sequence[Recording]) -> None:
         self.names, self.recordings = list(names), list(recordings)
         self.letters = [chr(ord("A") + number) for number in range(len(self.names))]
-        self.found: Comparison = compare(*(one.tape for one in recordings))
+        self.found: Comparison = compare(*(recording.tape for recording in recordings))
         self.titles = names_of(self.found, self.names)
 
     @property
@@ -53,12 +53,12 @@ class Linked:
         return self.titles[runs[0]] if len(self.found.groups) > 1 else "all seeds"
 
     def timelines(self, axis: str) -> list[Timeline]:
-        return [one.timeline(axis) for one in self.recordings]
+        return [recording.timeline(axis) for recording in self.recordings]
 
     def range(self, axis: str) -> tuple[float, float]:
         """Return the earliest start and the latest end of any run."""
         lines = self.timelines(axis)
-        return min(one.low for one in lines), max(one.high for one in lines)
+        return min(line.low for line in lines), max(line.high for line in lines)
 
     def value(self, axis: str, part: float) -> float:
         low, high = self.range(axis)
@@ -108,15 +108,15 @@ def _parts_at(linked: Linked, session: Session, number: int) -> str:
     """Return where a run parts from the first, with links to that place in both tapes."""
     if not number:
         return html('<span class="quiet">what the others are compared with</span>')
-    found = linked.found.divergences[number]
-    if found is None:
+    divergence = linked.found.divergences[number]
+    if divergence is None:
         return "nowhere: bit for bit the same"
     ways = Markup(" ").join(
         html('<a href="{}">in {}</a>', session.link(REPLAY, linked.names[run], event), linked.letters[run])
-        for run, event in ((0, found.event), (number, found.other_event))
+        for run, event in ((0, divergence.event), (number, divergence.other_event))
         if event is not None
     )
-    return html("{} {}", found.text(("A", linked.letters[number])), ways)
+    return html("{} {}", divergence.text(("A", linked.letters[number])), ways)
 
 
 def settings_html(linked: Linked) -> str:
@@ -134,7 +134,9 @@ def figures_html(linked: Linked) -> str:
     rows = []
     for name, (title, form) in FIGURES.items():
         values = ["–" if run.get(name) is None else figure_text(run[name], form) for run in linked.found.figures]
-        less = [difference_text(one, form) for one in linked.found.differences.get(name, [None] * len(values))]
+        less = [
+            difference_text(difference, form) for difference in linked.found.differences.get(name, [None] * len(values))
+        ]
         changes = ["", *(html("<br><span class='quiet'>{}</span>", text) if text else "" for text in less[1:])]
         rows.append((title, *map(join, zip(values, changes, strict=True))))
     table = style.table("numbers at the end", ("", *_heads(linked)), rows, "end")
@@ -143,8 +145,10 @@ def figures_html(linked: Linked) -> str:
 
 def _yardsticks(linked: Linked) -> str:
     """Return a line for runs whose losses were measured on another validation set than those of the first."""
-    first, *rest = ((told or {}).get("digest") for told in linked.found.yardsticks)
-    others = [letter for letter, one in zip(linked.letters[1:], rest, strict=True) if first is None or one != first]
+    first, *rest = ((validation_set or {}).get("digest") for validation_set in linked.found.yardsticks)
+    others = [
+        letter for letter, digest in zip(linked.letters[1:], rest, strict=True) if first is None or digest != first
+    ]
     if not others:
         return ""
     return html(
@@ -165,14 +169,14 @@ def _intervals(linked: Linked) -> str:
     """Return runs that differ only in their seed, as mean and interval."""
     rows = []
     for index, group in enumerate(linked.found.groups):
-        told = group["figures"].get("val_loss_last") or {}
-        if len(group["runs"]) > 1 and told.get("mean") is not None:
+        stats = group["figures"].get("val_loss_last") or {}
+        if len(group["runs"]) > 1 and stats.get("mean") is not None:
             letters = ", ".join(linked.letters[number] for number in group["runs"])
-            low, high = told.get("low"), told.get("high")
+            low, high = stats.get("low"), stats.get("high")
             interval = f" ({low:.4f} to {high:.4f})" if low is not None and high is not None else ""
             runs = f"{letters}, n = {group['n']}"
             template = "<p><b>{}</b> ({}): validation loss {:.4f}{}</p>"
-            rows.append(html(template, linked.group_title(index), runs, told["mean"], interval))
+            rows.append(html(template, linked.group_title(index), runs, stats["mean"], interval))
     if rows and linked.found.repeats:
         repeats = ", ".join(linked.letters[number] for number in linked.found.repeats)
         rows.append(html("<p class='quiet'>settings and seed of a run before, so no further seed: {}</p>", repeats))
@@ -185,10 +189,10 @@ def then_html(linked: Linked, session: Session, axis: str, value: float) -> str:
         line = recording.timeline(axis)
         event = line.event_at(line.part_of(value))
         moment = recording.tape.wb.at(event)
-        loss = [one.loss for one in moment.learners if one.connected and one.loss == one.loss]
+        loss = [learner.loss for learner in moment.learners if learner.connected and learner.loss == learner.loss]
         learners = Markup(" ").join(
-            html("<span class='mark'>{} {} {}</span>", one["label"], one["sign"], one["word"])
-            for one in then_cells(moment)
+            html("<span class='mark'>{} {} {}</span>", cell["label"], cell["sign"], cell["word"])
+            for cell in then_cells(moment)
         )
         rows.append(table_row(
             html('<b>{}</b>', letter), f"{event:,}{' (over)' if value > line.high else ''}",

@@ -47,14 +47,14 @@ class StormForm:
         stormer, rate = self._watcher.stormer, int(self._watcher.stormer.storm.rate)
         state = f"blows, {rate} a minute" if rate else "is calm"
         missed = f", {stormer.missed:,} found nobody" if stormer.missed else ""
-        said = f"The storm {state}; {stormer.struck:,} struck{missed}. Each stands on the tape like any other fault."
-        self._rate.param.update(text=str(rate), at=rate, hint=said)
+        hint = f"The storm {state}; {stormer.struck:,} struck{missed}. Each stands on the tape like any other fault."
+        self._rate.param.update(text=str(rate), at=rate, hint=hint)
 
-    def _dialled(self, said: dict[str, Any]) -> None:
-        text = str(said.get("text", ""))
+    def _dialled(self, message: dict[str, Any]) -> None:
+        text = str(message.get("text", ""))
         is_rate = text.isdecimal() and int(text[:9]) <= RATE_MAX
         self._rate.problem = "" if is_rate else f"allowed: 0 to {RATE_MAX}"
-        if is_rate and said.get("end"):
+        if is_rate and message.get("end"):
             self._turn(int(text))
 
     def _turn(self, rate: int) -> None:
@@ -125,8 +125,8 @@ class FaultForm:
         """Return the reason that faults cannot act on the selected learner, by field."""
         return {"of": self._off} if self._off and self._kind not in SYNCER_KINDS else {}
 
-    def heard(self, said: dict[str, Any]) -> None:
-        texts = {key: str(text) for key, text in dict(said.get("values", {})).items()}
+    def heard(self, message: dict[str, Any]) -> None:
+        texts = {key: str(text) for key, text in dict(message.get("values", {})).items()}
         kind, target = texts.pop("fault", self._kind), texts.pop("of", "")
         self.at_s, self._texts = texts.pop("at_s", self.at_s), texts
         learner = int(target[1:]) if target[1:].isdecimal() else self._target
@@ -143,7 +143,7 @@ class FaultForm:
             self.refuse(str(error))
             return
         self.fields.problems = self._why()
-        if said.get("go") and not self._why():
+        if message.get("go") and not self._why():
             self._send(asked)
 
     def asked(self) -> Command:
@@ -159,7 +159,9 @@ class FaultForm:
 
 def usual_numbers(kind: str) -> dict[str, str]:
     """Return the usual values of a kind's own keys as texts; "" for random ones."""
-    return {one.key: "" if one == SEED else text_of(one.usual) for one in FAULTS[kind].parameters}
+    return {
+        parameter.key: "" if parameter == SEED else text_of(parameter.usual) for parameter in FAULTS[kind].parameters
+    }
 
 
 def number_of(key: str, text: str) -> float | int | bool | str:

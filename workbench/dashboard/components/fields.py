@@ -58,12 +58,12 @@ class Fields(Component):
 
 def field_of(key: str, now: str = "", *, folded: bool = False) -> dict[str, Any]:
     """Return the field of a setting; ``now`` is its present value, which must be among the choices."""
-    one = SETTINGS.get(key)
-    choices = ("true", "false") if one and one.kind is bool else CHOICES.get(key)
-    about = f"{', '.join([key, *ALIASES.get(key, ())])}: {one.help}" if one else ""
+    setting = SETTINGS.get(key)
+    choices = ("true", "false") if setting and setting.kind is bool else CHOICES.get(key)
+    about = f"{', '.join([key, *ALIASES.get(key, ())])}: {setting.help}" if setting else ""
     group = next(name for name, beginnings in GROUPS.items() if key.startswith(beginnings))
-    found = {"key": key, "label": LABELS.get(key, key), "about": about, "folded": folded, "group": group}
-    return found | ({"choices": sorted({*choices, now} - {""})} if choices else {"hint": span(key)})
+    field = {"key": key, "label": LABELS.get(key, key), "about": about, "folded": folded, "group": group}
+    return field | ({"choices": sorted({*choices, now} - {""})} if choices else {"hint": span(key)})
 
 
 def text_of(value: Any) -> str:
@@ -110,6 +110,6 @@ def typed(texts: Texts) -> tuple[dict[str, Any], dict[str, str]]:
 
 def without_effect(keys: Iterable[str], values: Mapping[str, Any], clock: str = "real") -> dict[str, str]:
     """Return the settings that others make ineffective, with the reasons."""
-    found = {key: idle_beside(key, values, clock) for key in keys if key in SETTINGS}
+    reasons = {key: idle_beside(key, values, clock) for key in keys if key in SETTINGS}
     clocks = {"--clock real": "real processes", "--clock virtual": "a sweep"}
-    return {key: f"no effect with {clocks.get(why, why)}" for key, why in found.items() if why}
+    return {key: f"no effect with {clocks.get(why, why)}" for key, why in reasons.items() if why}

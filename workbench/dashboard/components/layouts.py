@@ -42,9 +42,9 @@ class LaneChoice(msgspec.Struct, frozen=True):
         ordered = dict.fromkeys([*self.pinned, *self.order, *sorted(learners)])
         return tuple(m for m in ordered if m in learners and m not in self.hidden)
 
-    def heard(self, said: Mapping[str, Any], learners: Sequence[int], behind: Mapping[int, float]) -> LaneChoice:
+    def heard(self, message: Mapping[str, Any], learners: Sequence[int], behind: Mapping[int, float]) -> LaneChoice:
         """Return the choice after one of its buttons was pressed; ``behind``: versions that each learner is late."""
-        what, learner = str(said.get("how", "")), str(said.get("learner", ""))
+        what, learner = str(message.get("how", "")), str(message.get("learner", ""))
         if what in ("pinned", "hidden") and learner.isdecimal() and int(learner) in learners:
             chosen, m = getattr(self, what), int(learner)
             turned = tuple(n for n in chosen if n != m) if m in chosen else (*chosen, m)
@@ -68,7 +68,7 @@ def choice_in(text: str) -> LaneChoice:
     """
     parts = text.split("_")
     lists = {
-        found[1]: tuple(dict.fromkeys(map(int, found[2].split(".")))) for found in map(_PART.match, parts) if found
+        match[1]: tuple(dict.fromkeys(map(int, match[2].split(".")))) for match in map(_PART.match, parts) if match
     }
     return LaneChoice(lists.get("o", ()), lists.get("p", ()), lists.get("h", ()), "c" in parts)
 
@@ -83,18 +83,18 @@ LATE_MAX = 12
 IDLE = ("idle", "collapse idle times", "collapse idle times: shorten times in which no shown process does anything")
 
 
-def lateness(said: Mapping[str, Any], before: str, behind: Mapping[int, float], when: str = "") -> str:
+def lateness(message: Mapping[str, Any], before: str, behind: Mapping[int, float], when: str = "") -> str:
     """Return how late each learner is, if lanes were sorted by that; ``before`` is the previous text.
 
     >>> lateness({"how": "late"}, "", {0: 0.0, 1: 2.25}, "at event 7")
     'Sorted by versions behind at event 7, mean over fragments: L1 2.25, L0 0.'
     """
-    if said.get("how") != "late":
-        return "" if said.get("how") == "number" else before
+    if message.get("how") != "late":
+        return "" if message.get("how") == "number" else before
     ordered = sorted(behind, key=lambda m: (-behind[m], m))
-    told = ", ".join(f"L{m} {behind[m]:.3g}" for m in ordered[:LATE_MAX])
+    listed = ", ".join(f"L{m} {behind[m]:.3g}" for m in ordered[:LATE_MAX])
     rest = f", {len(ordered) - LATE_MAX:,} more" if len(ordered) > LATE_MAX else ""
-    return f"Sorted by versions behind{' ' * bool(when)}{when}, mean over fragments: {told}{rest}." if told else ""
+    return f"Sorted by versions behind{' ' * bool(when)}{when}, mean over fragments: {listed}{rest}." if listed else ""
 
 
 def lanes_html(
@@ -111,7 +111,7 @@ def lanes_html(
     shown = choice.rows(learners)
     left_out = [m for m in learners if m not in shown]
     rows = join(_row(choice, m) for m in (*shown, *left_out))
-    said = html("<b>Lanes</b>: {} of {} learners", len(shown), len(learners))
+    summary = html("<b>Lanes</b>: {} of {} learners", len(shown), len(learners))
     pinned = ", ".join(f"L{m}" for m in choice.pinned if m in shown)
     sorted_by = html('<p class="quiet">{}</p>', late) if late and choice.order else ""
     note, state = html(", {} pinned", pinned) if pinned else "", " open" if unfolded else ""
@@ -120,7 +120,7 @@ def lanes_html(
         '<details class="lanes"{state}><summary>{summary}</summary><div class="dos">{buttons}</div>{order}'
         '<div class="chips">{chips}</div></details>',
         state=state,
-        summary=said + note,
+        summary=summary + note,
         buttons=ways,
         order=sorted_by,
         chips=rows,
@@ -136,10 +136,10 @@ def _row(choice: LaneChoice, learner: int) -> str:
 
 
 def lane_commands(learners: Sequence[int]) -> list[list[Any]]:
-    found = [[meaning, "", {"do": "lanes", "how": how}] for how, _, meaning in WAYS]
+    commands = [[meaning, "", {"do": "lanes", "how": how}] for how, _, meaning in WAYS]
     for how, verb in (("pinned", "pin"), ("hidden", "hide")):
-        found += [[f"{verb} the lane of L{m}", "", {"do": "lanes", "how": how, "learner": str(m)}] for m in learners]
-    return found
+        commands += [[f"{verb} the lane of L{m}", "", {"do": "lanes", "how": how, "learner": str(m)}] for m in learners]
+    return commands
 
 
 FORMAT = "workbench-layout-1"

@@ -75,7 +75,7 @@ def live_html(status: Status, now: Now, config: RunConfig | None = None) -> str:
     learners, shares, pace = status["learners"], now.shares, now.pace
     loss = losses(learners)
     alive = sum(map(_is_alive, learners))
-    reachable = sum(bool(one.get("connected")) for one in learners)
+    reachable = sum(bool(learner.get("connected")) for learner in learners)
     goodput, rate, without = shares.goodput, shares.tokens_per_s, unheard_words(shares.unheard)
     validation = status.get("val_loss")
     evaluated = "nothing evaluated yet" if validation is None else f"validation {validation:.3f}"
@@ -183,9 +183,9 @@ def _quorum(status: Status) -> str:
 
 def then_vitals(moment: Moment, tokens: dict[str, float] | None) -> str:
     """Return the vitals at a moment of a tape; ``tokens`` is None while they are being counted."""
-    learners = [one for one in moment.learners if one.expected]
-    loss = [one.loss for one in learners if one.connected and one.loss == one.loss]
-    alive, reachable = sum(one.alive for one in learners), sum(one.connected for one in learners)
+    learners = [learner for learner in moment.learners if learner.expected]
+    loss = [learner.loss for learner in learners if learner.connected and learner.loss == learner.loss]
+    alive, reachable = sum(learner.alive for learner in learners), sum(learner.connected for learner in learners)
     validation = moment.validation
     quorum = moment.settings.get("quorum")
     cards = [

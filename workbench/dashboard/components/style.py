@@ -158,13 +158,13 @@ def header(name: str, badges: str | Sequence[str], links: Iterable[tuple[str, st
 
 
 def header_html(name: str, badges: Sequence[str], links: Iterable[tuple[str, str]]) -> str:
-    said = join(html('<span class="badge">{}</span>', one) for one in badges if one)
+    badges_html = join(html('<span class="badge">{}</span>', badge) for badge in badges if badge)
     ways = join(html('<a href="{}">{}</a>', to, text) for text, to in links)
     return html(
         '<div class="head"><h1><span class="brand">workbench</span> <span class="name">{}</span></h1>{}<nav '
         'class="right" aria-label="pages">{}{}{}{}</nav></div>',
         name,
-        said,
+        badges_html,
         ways,
         do("commands", "⋯", "commands"),
         do("sheet", "?", "keys of this page"),

@@ -177,7 +177,7 @@ class Browser(Component):
     scripts = ("known", "palette", "cell", "browser")
     place = param.Dict(default={})
     to = param.String(default="")
-    sheet = param.List(default=[list(one) for one in SHEET])
+    sheet = param.List(default=[list(row) for row in SHEET])
     signs = param.List(default=SIGNS)
     commands = param.List(default=list(COMMON))
     places = param.String(default="")
@@ -215,7 +215,7 @@ class Browser(Component):
 
 def sheet_of(*more: tuple[str, str]) -> list[Any]:
     """Return the keys of a page, after those of every page."""
-    return [list(one) for one in (*more, *SHEET)]
+    return [list(row) for row in (*more, *SHEET)]
 
 
 class FigureWords:
@@ -242,10 +242,10 @@ class FigureWords:
         press = style.do("table", "table", name, pressed=self.tabled, which=self._which)
         if self.tabled and figure is not None:
             table = style.region(f"numbers of the {self._which}", figure_table_html(figure, lanes), "scrolled")
-        said = html('<span class="quiet grow">{}</span>', sentence) if sentence else ""
+        caption = html('<span class="quiet grow">{}</span>', sentence) if sentence else ""
         if self._width:
             self.pane.styles = {"flex": f"1 1 {'100%' if self.tabled else f'{self._width}px'}", "align-self": "end"}
-        self.pane.object = html('<p class="dos{}">{} {}</p>{}', " small" if self._width else "", said, press, table)
+        self.pane.object = html('<p class="dos{}">{} {}</p>{}', " small" if self._width else "", caption, press, table)
 
     def turn(self) -> None:
         self.tabled = not self.tabled

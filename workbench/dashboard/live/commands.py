@@ -263,8 +263,8 @@ class Command:
             self._unseen = f"nothing in {SEEN_LIMIT_S:.0f} s; what did not reach this page is on the tape"
 
     def _acts(self, status: Status) -> bool:
-        found = [one for one in status.get("learners", ()) if one["learner"] == self.struck["learner"]]
-        return not found or self.struck["kind"] in found[0].get("acting", ())
+        targets = [learner for learner in status.get("learners", ()) if learner["learner"] == self.struck["learner"]]
+        return not targets or self.struck["kind"] in targets[0].get("acting", ())
 
     def ended(self) -> None:
         if self.refused or self.done:
@@ -302,44 +302,46 @@ class Commands:
         command.number, self._count = self._count, self._count + 1
         command.syncers = self._syncers
         self.kept.append(command)
-        passing = [one for one in self.kept if not one.is_in_force]
+        passing = [kept for kept in self.kept if not kept.is_in_force]
         leave = set(map(id, passing[: max(0, len(self.kept) - KEPT)])) - {id(command)}
-        self.kept = [one for one in self.kept if id(one) not in leave][-IN_FORCE_MAX:]
+        self.kept = [kept for kept in self.kept if id(kept) not in leave][-IN_FORCE_MAX:]
 
     def why_not(self, command: Command) -> str:
         """Return the reason that a fault may not be requested twice, "" if it may."""
         struck = command.struck
         if not command.lasts or struck["kind"] in COUNTED_KINDS:  # a second one adds something, such as more messages
             return ""
-        for one in self.kept:
-            if one.struck == struck and not one.refused and not one.done:
+        for earlier in self.kept:
+            if earlier.struck == struck and not earlier.refused and not earlier.done:
                 return f"L{struck['learner']} has this fault already, the same twice would add up; heal it first"
         return ""
 
     def inverse(self, number: str) -> Command | None:
         """Return the click that undoes another one, which works once."""
-        found = next((one for one in self.kept if str(one.number) == number and one.can_be_undone), None)
-        if found is None or found.inverse is None:
+        original = next(
+            (command for command in self.kept if str(command.number) == number and command.can_be_undone), None
+        )
+        if original is None or original.inverse is None:
             return None
-        made, found.inverse = found.inverse(), None
+        made, original.inverse = original.inverse(), None
         return made
 
     def note(self, record: Record) -> None:
         if record.kind == Kind.ROUND_OPENED:
             self.round = record.round
         elif record.kind in SHOWING:
-            for one in self.kept:
-                one.note(record, self.began_s, self.round)
+            for command in self.kept:
+                command.note(record, self.began_s, self.round)
 
     def look(self, status: Status, asked_s: float) -> None:
         self.round = max(self.round, int(status.get("round", -1)))
         self._syncers = max(self._syncers, _syncers(status))
-        for one in self.kept:
-            one.look(status, asked_s)
+        for command in self.kept:
+            command.look(status, asked_s)
 
     def ended(self) -> None:
-        for one in self.kept:
-            one.ended()
+        for command in self.kept:
+            command.ended()
 
 
 def fault(kind: str, learner: int, **values: Any) -> Command:
@@ -364,7 +366,7 @@ def _numbers(struck: Fault) -> str:
         length = f"down {for_s:g} s" if for_s else "permanent"
     else:
         length = f"for {for_s:g} s" if for_s else "until healed"
-    said = {
+    texts = {
         "for_s": length,
         "down_s": length,
         "factor": f"factor {struck.factor:g}",
@@ -377,7 +379,7 @@ def _numbers(struck: Fault) -> str:
         "part": f"on its {struck.part}" if struck.part != CONTRIBUTION else "",
         "seed": f"seed {struck.seed}" if struck.seed >= 0 else "",
     }
-    return ", ".join(text for key, text in said.items() if key in keys and text)
+    return ", ".join(text for key, text in texts.items() if key in keys and text)
 
 
 def heal(learner: int) -> Command:

@@ -53,13 +53,13 @@ class SettingsForm:
         now = {**self._all, **self._in_force, **values}
         self.fields.notes = without_effect(self.fields.values, now) if "model.kind" in now else {}
 
-    def heard(self, said: dict[str, Any]) -> None:
-        texts = {key: str(text) for key, text in dict(said.get("values", {})).items() if key in self._in_force}
+    def heard(self, message: dict[str, Any]) -> None:
+        texts = {key: str(text) for key, text in dict(message.get("values", {})).items() if key in self._in_force}
         changed = {key: text for key, text in texts.items() if text != text_of(self._in_force[key])}
         values, problems = typed(changed)
         self.fields.problems = problems
         self._note(values)
-        if not said.get("go") or problems:
+        if not message.get("go") or problems:
             return
         if changed:
             self.fields.again += 1  # the fields show the old values until the run confirms the change
@@ -185,8 +185,8 @@ class Controls:
         self._settings.update(self._watcher.settings)
         self._storm.update()
         moved = self._watcher.spans.moved(self._watcher.began_s)
-        told = html('<p role="status"><b>Since {}:</b> {}</p>', moved[0], moved[1]) if moved else ""
-        self._moved.object = told
+        notice = html('<p role="status"><b>Since {}:</b> {}</p>', moved[0], moved[1]) if moved else ""
+        self._moved.object = notice
 
     def stop(self) -> None:
         """End the run at the second request."""
@@ -221,12 +221,18 @@ def clicks_html(kept: list[Command], *, may: bool = False) -> str:
     if not kept:
         return html('<p class="quiet">Your changes and their effect appear here.</p>')
     heads = ("click", "requested", "acknowledged", "seen", "")
-    return style.region("your changes", data_table(heads, [_row(one, may) for one in reversed(kept)], "clicks"), "few")
+    return style.region(
+        "your changes", data_table(heads, [_row(command, may) for command in reversed(kept)], "clicks"), "few"
+    )
 
 
-def _row(one: Command, may: bool) -> tuple[str, ...]:
-    if one.refused:
-        refused = html('<td colspan="3">✕ refused: {}</td>', page_words(one.refused))
-        return one.what, one.requested, refused
-    undo = style.do("undo", "undo", f"undo: {one.what}", number=one.number) if may and one.can_be_undone else ""
-    return one.what, one.requested, one.acknowledged or "…", one.seen or "…", undo
+def _row(command: Command, may: bool) -> tuple[str, ...]:
+    if command.refused:
+        refused = html('<td colspan="3">✕ refused: {}</td>', page_words(command.refused))
+        return command.what, command.requested, refused
+    undo = (
+        style.do("undo", "undo", f"undo: {command.what}", number=command.number)
+        if may and command.can_be_undone
+        else ""
+    )
+    return command.what, command.requested, command.acknowledged or "…", command.seen or "…", undo

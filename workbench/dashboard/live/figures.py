@@ -150,20 +150,22 @@ class LossFigure:
 
     def mark(self, spans: Sequence[Span], now_s: float) -> None:
         """Show faults as bands, and changes of settings as dashed lines; the newest have names."""
-        marked = [one for one in spans if one.name and one.colour in (VERMILLION, SETTING) and one.start_s <= now_s]
+        marked = [
+            span for span in spans if span.name and span.colour in (VERMILLION, SETTING) and span.start_s <= now_s
+        ]
         origin_s = self._shown[2] or 0.0
         if (origin_s, marked) == self._marked:
             return
         self._marked = origin_s, marked
         rows = []
-        for at, one in enumerate(marked[-MARKS_MAX:], max(0, len(marked) - MARKS_MAX)):
-            start, is_change = max(one.start_s, 0.0) - origin_s, one.colour == SETTING
-            name = one.name if is_change else f"{one.name} {label_of(one.process)}"
+        for at, span in enumerate(marked[-MARKS_MAX:], max(0, len(marked) - MARKS_MAX)):
+            start, is_change = max(span.start_s, 0.0) - origin_s, span.colour == SETTING
+            name = span.name if is_change else f"{span.name} {label_of(span.process)}"
             name = fitting(name)
             align = "right" if self._across.is_near_end(start, max(EDGE, LETTER * len(name))) else "left"
             line = LOSS_HEIGHT - AROUND - LINE * (1 + at % LINES)
             shown = name if at >= len(marked) - NAMES_MAX else ""
-            rows.append((start, one.end_s - origin_s, one.colour, float(is_change), shown, line, align))
+            rows.append((start, span.end_s - origin_s, span.colour, float(is_change), shown, line, align))
         self._marks.data = {column: [row[place] for row in rows] for place, column in enumerate(MARK)}
 
     def update(self, course: Course, began_s: float | None) -> None:
@@ -182,7 +184,7 @@ class LossFigure:
     def _fit(self) -> None:
         """Fit the axes to the part of the time that is chosen."""
         points, evals, began_s = self._shown
-        ends = [one[-1].time_s for one in (points, evals) if one]
+        ends = [series[-1].time_s for series in (points, evals) if series]
         since_s = max(ends) - self._last.value if ends and self._last.value else float("-inf")
         shown = [point for point in (*points, *evals) if point.time_s >= since_s]
         values = [value for point in shown for value in point[1:] if value == value]
@@ -259,21 +261,21 @@ class LaneFigure:
 
     def update(self, spans: Spans, now_s: float, unheard: dict[int, float]) -> None:
         """Show the last seconds; ``unheard`` holds silent learners and their silence [s]."""
-        over = [one for one in spans.marks if one.end_s > now_s - WINDOW_S]
+        over = [span for span in spans.marks if span.end_s > now_s - WINDOW_S]
         self._bands.data = self._columns([*over, *spans.lasting(now_s, unheard)])
         self._boxes.data = self._columns(spans.boxes(now_s))
         end_s = now_s - self._origin_s
         self._range.update(start=end_s - WINDOW_S, end=end_s)
 
     def _columns(self, spans: Sequence[Span]) -> dict[str, Any]:
-        shown = [(self._heights[one.process], one) for one in spans if one.process in self._heights]
+        shown = [(self._heights[span.process], span) for span in spans if span.process in self._heights]
         return {
-            "left": [one.start_s - self._origin_s for _, one in shown],
-            "right": [one.end_s - self._origin_s for _, one in shown],
-            "low": [row - one.height / 2 for row, one in shown], "high": [row + one.height / 2 for row, one in shown],
-            "middle": [row for row, _ in shown], "what": [one.what for _, one in shown],
-            "colour": [one.colour for _, one in shown], "alpha": [0.4 if one.is_band else 0.85 for _, one in shown],
-            "name": [one.name for _, one in shown],
+            "left": [span.start_s - self._origin_s for _, span in shown],
+            "right": [span.end_s - self._origin_s for _, span in shown],
+            "low": [row - span.height / 2 for row, span in shown], "high": [row + span.height / 2 for row, span in shown],
+            "middle": [row for row, _ in shown], "what": [span.what for _, span in shown],
+            "colour": [span.colour for _, span in shown], "alpha": [0.4 if span.is_band else 0.85 for _, span in shown],
+            "name": [span.name for _, span in shown],
         }  # fmt: skip
 
 
@@ -350,12 +352,12 @@ class SoFar:
         try:
             figure, took_s = await wrap_future(self._site.drawing.submit(_drawn, *asked))
         except (TapeError, ConfigError, OSError) as error:  # the tape has no data yet
-            said = "the run is over, and its tape cannot be read" if is_last else str(error)
+            note = "the run is over, and its tape cannot be read" if is_last else str(error)
         else:
             self.words.tell(caption(name), figure)
             wait_s = max(EVERY_S, took_s / SHARE)
-            said = f"drawn from the tape{': the run is over' if is_last else f', again every {wait_s:.0f} s'}"
-        self.said.object, self._busy = html('<p class="quiet">{}</p>', said), False
+            note = f"drawn from the tape{': the run is over' if is_last else f', again every {wait_s:.0f} s'}"
+        self.said.object, self._busy = html('<p class="quiet">{}</p>', note), False
         if self._due_s and not is_last:  # no other figure was chosen meanwhile
             self._due_s = time.monotonic() + wait_s
         elif self._over:  # no further tick will come
@@ -405,12 +407,12 @@ class LiveLanes:
         now = self.choice.rows(range(self._watcher.learners)), self._watcher.began_s
         return (self._figure.rows, self._figure.began_s) != now
 
-    def heard(self, said: dict[str, Any]) -> None:
+    def heard(self, message: dict[str, Any]) -> None:
         status, self._unfolded = self._watcher.status, True
         learners = status["learners"] if status is not None else []
-        behind = {one["learner"]: float(one.get("behind") or 0.0) for one in learners}
-        self._late = lateness(said, self._late, behind)
-        self.arrange(self.choice.heard(said, range(self._watcher.learners), behind))
+        behind = {learner["learner"]: float(learner.get("behind") or 0.0) for learner in learners}
+        self._late = lateness(message, self._late, behind)
+        self.arrange(self.choice.heard(message, range(self._watcher.learners), behind))
 
     def arrange(self, choice: LaneChoice) -> None:
         """Show lanes in another order, with added learners and the present origin of time."""

@@ -51,12 +51,12 @@ class Course:
     def points(self) -> list[Point]:
         """Training loss: of the tape, then of each status since its end."""
         until_s = self._recorded[-1].time_s if self._recorded else -math.inf
-        return self._recorded + [one for one in self._samples if one.time_s > until_s]
+        return self._recorded + [point for point in self._samples if point.time_s > until_s]
 
     def look(self, status: dict[str, Any]) -> None:
-        found = losses(status["learners"])
-        if found:
-            self._samples.append(Point(status["elapsed_s"], sum(found) / len(found), min(found), max(found)))
+        current = losses(status["learners"])
+        if current:
+            self._samples.append(Point(status["elapsed_s"], sum(current) / len(current), min(current), max(current)))
         elif self._samples:
             self._samples.append(_unknown(status["elapsed_s"], self._samples[-1]))
 
@@ -64,13 +64,13 @@ class Course:
         """Take what the tape holds by now, as `recorded` returns it."""
         until_s = evaluations[-1].time_s + 1e-3 if evaluations else -math.inf
         self._recorded = training
-        self.evaluations = evaluations + [one for one in self.evaluations if one.time_s > until_s]
+        self.evaluations = evaluations + [point for point in self.evaluations if point.time_s > until_s]
 
     def trend(self) -> Interval:
         """Return the slope of the training loss in the last `TREND_S` seconds [1/s]."""
         newest = self.points[-TREND_POINTS:]
-        recent = [one for one in newest if one.time_s >= newest[-1].time_s - TREND_S]
-        return trend([one.time_s for one in recent], [one.loss for one in recent])
+        recent = [point for point in newest if point.time_s >= newest[-1].time_s - TREND_S]
+        return trend([point.time_s for point in recent], [point.loss for point in recent])
 
 
 def recorded(tape: xr.DataTree) -> tuple[list[Point], list[Point]]:
@@ -84,17 +84,17 @@ def recorded(tape: xr.DataTree) -> tuple[list[Point], list[Point]]:
     middle = max(low, high - RECENT_S)
     at_s = merged_s(tables, merges_behind(tables)) + tables.span_ns[0] / 1e9
     evaluated = zip(at_s.tolist(), tables["evals"]["loss"].tolist(), strict=True)
-    return [*_within(tables, low, middle), *_within(tables, middle, high)], [Point(*one) for one in evaluated]
+    return [*_within(tables, low, middle), *_within(tables, middle, high)], [Point(*row) for row in evaluated]
 
 
 def _within(tables: Tables, low: float, high: float) -> list[Point]:
     """Return the course between two times [s]; if it has more than `POINTS_MAX` looks, a point spans several."""
     looks = min(math.ceil((high - low) / LOOKED_S), LOOKS_MAX) if high > low else 0
     times = np.linspace(high, low, looks, endpoint=False)[::-1]
-    found = np.array([_last_losses(tables, m, one, times) for m, one in enumerate(presences(tables))])
+    last_losses = np.array([_last_losses(tables, m, presence, times) for m, presence in enumerate(presences(tables))])
     each, points = -(-looks // POINTS_MAX), list[Point]()
     for begin in range(0, looks, each or 1):
-        part, time_s = found[:, begin : begin + each], float(times[begin])
+        part, time_s = last_losses[:, begin : begin + each], float(times[begin])
         if len(known := part[np.isfinite(part)]):
             points.append(Point(time_s, float(known.mean()), float(known.min()), float(known.max())))
         elif points:

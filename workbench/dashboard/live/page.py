@@ -141,19 +141,19 @@ class LiveView:
         self._offer()
         return [self.header, self.banner, self.warnings, vitals, columns, *folded]
 
-    def _heard(self, said: dict[str, Any]) -> None:
-        if self.curves.heard(said):
+    def _heard(self, message: dict[str, Any]) -> None:
+        if self.curves.heard(message):
             return
-        if "theme" in said:
-            self._theme = THEMES.get(str(said["theme"]), LIGHT)
-            for one in (self.loss, self.so_far, self.lanes):
-                one.wear(self._theme)
-        elif "notices" in said:
-            self.notices.object = notices_html(bool(said["notices"]))
-        elif "layout" in said:
-            self._load(str(said["layout"]))
-        elif "do" in said:
-            self._do(said)
+        if "theme" in message:
+            self._theme = THEMES.get(str(message["theme"]), LIGHT)
+            for figure in (self.loss, self.so_far, self.lanes):
+                figure.wear(self._theme)
+        elif "notices" in message:
+            self.notices.object = notices_html(bool(message["notices"]))
+        elif "layout" in message:
+            self._load(str(message["layout"]))
+        elif "do" in message:
+            self._do(message)
         self._refresh_ended()
 
     def _refresh_ended(self) -> None:
@@ -161,12 +161,12 @@ class LiveView:
         if self._ended:
             self.session.host.soon(self._tick)
 
-    def _do(self, said: dict[str, Any]) -> None:
-        what, learner, self._problem = said["do"], str(said.get("learner", "")), ""
+    def _do(self, message: dict[str, Any]) -> None:
+        what, learner, self._problem = message["do"], str(message.get("learner", "")), ""
         if what == "undo":
-            self.controls.undo(said.get("number"))
+            self.controls.undo(message.get("number"))
         elif what == "act":
-            self.controls.act(str(said.get("name")), self.controls.learner)
+            self.controls.act(str(message.get("name")), self.controls.learner)
         elif what == "press" and self.controls.learner < len(self.grid.cells):
             self.clicked({"act": self.grid.cells[self.controls.learner]["button"], "learner": self.controls.learner})
         elif what == "add":
@@ -178,33 +178,33 @@ class LiveView:
         elif what == "merges":
             self.with_merges.value = not self.with_merges.value
         elif what == "pane":
-            self.panes.turn(name := str(said.get("name")))
+            self.panes.turn(name := str(message.get("name")))
             if name not in self.panes.hidden:
                 self.browser.reveal(name)
         elif what == "lanes":
-            self.lanes.heard(said)
+            self.lanes.heard(message)
             self._place()
         elif what == "whole":
             self.lanes.turn()
         elif what == "table":
             words = {"lanes": self.lanes.words, "loss": self.loss.words}
-            words.get(str(said.get("which")), self.so_far.words).turn()
+            words.get(str(message.get("which")), self.so_far.words).turn()
         elif what == "layout":
             made = Layout("live", self.panes.hidden, self.lanes.choice, self._theme.name)
             self.browser.offer_file("layout.json", "application/json", made.to_json().encode())
 
     def _load(self, text: str) -> None:
         try:
-            found = layout_of(text)
+            layout = layout_of(text)
         except ConfigError as error:
             self._problem = str(error)
             return
         self._problem = ""
-        self.panes.hide(found.hidden)
-        self.lanes.arrange(found.lanes)
+        self.panes.hide(layout.hidden)
+        self.lanes.arrange(layout.lanes)
         self._place()
-        if found.theme:
-            self.browser.turn(found.theme)
+        if layout.theme:
+            self.browser.turn(layout.theme)
 
     def _place(self) -> None:
         at = self.session.address._replace(learner=self.grid.chosen, lanes=self.lanes.choice.text)
@@ -215,15 +215,15 @@ class LiveView:
         self.browser.commands = commands(range(self.watcher.learners), self.panes, may=may)
         self.lanes.arrange(self.lanes.choice)
 
-    def clicked(self, said: dict[str, Any]) -> None:
-        learner = said.get("choose", said.get("learner"))
+    def clicked(self, message: dict[str, Any]) -> None:
+        learner = message.get("choose", message.get("learner"))
         if not isinstance(learner, int) or not 0 <= learner < self.watcher.learners:
             return
         self.grid.chosen = learner
         self.controls.choose(learner)
         self._place()
-        if "act" in said:
-            self.controls.act(str(said["act"]), learner)
+        if "act" in message:
+            self.controls.act(str(message["act"]), learner)
 
     def _paced(self) -> None:
         """Tick: rarely without clicks, never for a closed tab."""
@@ -263,7 +263,7 @@ class LiveView:
             elif status is not None:
                 now_s = status["elapsed_s"] + min(time.monotonic() - heard_s, STALE_S)
                 may = self.session.may_control and watcher.going
-                self.grid.cells = [live_cell(one, may_control=may) for one in status["learners"]]
+                self.grid.cells = [live_cell(learner, may_control=may) for learner in status["learners"]]
                 if self.lanes.is_behind:
                     self._offer()
                 if draws:
@@ -282,7 +282,7 @@ class LiveView:
         if watcher.whole is not None and watcher.whole.report:
             self.vitals.object = sums_html(watcher.whole.report)
         if watcher.status is not None:
-            self.grid.cells = [ended_cell(one) for one in watcher.status["learners"]]
+            self.grid.cells = [ended_cell(learner) for learner in watcher.status["learners"]]
 
     def _numbers(self, status: dict[str, Any], now_s: float, draws: bool) -> None:
         spans, began_s = self.watcher.spans, self.watcher.began_s
@@ -296,31 +296,33 @@ class LiveView:
         """Update header and banner: the state of the run, and the next step if it is stuck."""
         name, config = self.session.address.run, self.watcher.config
         tape, runs = self.session.link(REPLAY, name), self.session.link(START)
-        told = telling(self.watcher, silent_s, tape, runs)
-        links = [("its tape" if self.watcher.over else "its tape so far", tape)] * told.has_tape + [("runs", runs)]
+        notice = telling(self.watcher, silent_s, tape, runs)
+        links = [("its tape" if self.watcher.over else "its tape so far", tape)] * notice.has_tape + [("runs", runs)]
         if self.session.embedded:
             links = []
             if self.watcher.over:
-                told = told._replace(way_on=EXPLORE if told.has_tape else "")
-        badges = [told.phase, preset_words(config), f"seed {config.seed}",
+                notice = notice._replace(way_on=EXPLORE if notice.has_tape else "")
+        badges = [notice.phase, preset_words(config), f"seed {config.seed}",
                   "" if self.session.may_control else "view only"]  # fmt: skip
         self.header.object = style.header_html(name, badges, links)
-        if self._problem and not told.said:
-            told = told._replace(said=self._problem, bad=True)
-        said = style.banner_html(told.said, told.way_on, bad=told.bad)
-        self.banner.param.update(object=said, visible=bool(told.said))
+        if self._problem and not notice.said:
+            notice = notice._replace(said=self._problem, bad=True)
+        banner = style.banner_html(notice.said, notice.way_on, bad=notice.bad)
+        self.banner.param.update(object=banner, visible=bool(notice.said))
         warnings = [style.banner_html(f"Warning: {warning}") for warning in self.watcher.warnings]
         self.warnings.param.update(object=join(warnings), visible=bool(warnings))
 
     def _list(self) -> None:
         watcher, merges = self.watcher, self.watcher.merges if self.with_merges.value else ()
-        newest = sorted([*watcher.events, *merges], key=lambda one: -one.time_ns)[:EVENTS_KEPT]
+        newest = sorted([*watcher.events, *merges], key=lambda record: -record.time_ns)[:EVENTS_KEPT]
         if (newest, watcher.began_s) != self._listed:
             self._listed = newest, watcher.began_s
-            self.events.rows = [row_of(-1, one.time_ns / 1e9 - (watcher.began_s or 0.0), one) for one in newest]
+            self.events.rows = [
+                row_of(-1, record.time_ns / 1e9 - (watcher.began_s or 0.0), record) for record in newest
+            ]
         lost = f", {watcher.missed:,} that did not reach this page" if watcher.missed else ""
-        said = f"{watcher.heard - len(newest):,} more in the recording{lost}"
-        self.not_shown.object = html('<p class="quiet">{}</p>', said)
+        note = f"{watcher.heard - len(newest):,} more in the recording{lost}"
+        self.not_shown.object = html('<p class="quiet">{}</p>', note)
 
 
 def notices_html(on: bool | None) -> str:

@@ -49,12 +49,12 @@ def telling(watcher: Watcher, silent_s: float, tape: str, runs: str) -> Telling:
     if status is None:
         return Telling("… starting", said="The run is starting: its supervisor loads JAX, then the learners come.")
     if silent_s > STALE_S:
-        said = f"The run has not answered for {silent_s:.0f} s; what you see is older than that."
+        message = f"The run has not answered for {silent_s:.0f} s; what you see is older than that."
         way = "It may be busy. If it was killed, this page says so within seconds."
-        return Telling("◌ silent", True, said, way)
+        return Telling("◌ silent", True, message, way)
     if (mirror := status.get("mirror")) and mirror["standby"]:
-        said = f"This host follows {mirror['url']}, and takes over if the syncer there falls silent."
-        return Telling("… standby", bool(mirror["error"]), mirror["error"] or said, has_tape=False)
+        message = f"This host follows {mirror['url']}, and takes over if the syncer there falls silent."
+        return Telling("… standby", bool(mirror["error"]), mirror["error"] or message, has_tape=False)
     if status["phase"] != "running":
         starts = "The learners are starting; rounds begin when they are there." * (status["phase"] == "starting")
         return Telling(f"… {word(status['phase'])}", said=str(status.get("storage_full") or starts))
@@ -66,8 +66,8 @@ def telling(watcher: Watcher, silent_s: float, tape: str, runs: str) -> Telling:
             "Its rounds are skipped; learners train on with the weights of the last merge. Correct the rule and set it."
         )
         return Telling("● live", True, f"Merges fail: {failed}", way)
-    said = "; ".join(alert.text for alert in watcher.alerts)
-    return Telling("● live", bool(said), f"{said[:1].upper()}{said[1:]}." if said else "")
+    message = "; ".join(alert.text for alert in watcher.alerts)
+    return Telling("● live", bool(message), f"{message[:1].upper()}{message[1:]}." if message else "")
 
 
 GONE, UNREAD = "gone", "unread"
@@ -116,8 +116,8 @@ def sentence(over: tuple[int, str], whole: Whole | None) -> str:
         return "The run is over: its folder is gone, and its tape and logs with it."
     done = f"{whole.merges:,} of {whole.wanted:,} merges" if whole is not None and whole.wanted else ""
     if code or line:
-        said = f"{line or 'it failed'} (exit code {code})"
-        return f"The run is over: {said}{f', after {done}' if done else ''}."
+        outcome = f"{line or 'it failed'} (exit code {code})"
+        return f"The run is over: {outcome}{f', after {done}' if done else ''}."
     if whole is None or whole.state == UNREAD:
         return "The run is over."
     if whole.state == FINISHED:

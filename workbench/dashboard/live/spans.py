@@ -88,14 +88,14 @@ class Work:
         allocated = useful = rate = 0.0
         lost = (0.0, -1)
         unheard: dict[int, float] = {}
-        for one in learners:
-            learner = one["learner"]
-            if not (one.get("stepped") or one.get("connected")):
+        for status in learners:
+            learner = status["learner"]
+            if not (status.get("stepped") or status.get("connected")):
                 continue
-            until = min(now_s, self._heard_s.get(learner, self.began_s)) if _only_reports_tell(one) else now_s
+            until = min(now_s, self._heard_s.get(learner, self.began_s)) if _only_reports_tell(status) else now_s
             low = max(since, self._joined_s.get(learner, 0.0))
             if now_s - until > UNHEARD_S:
-                if _runs(one):
+                if _runs(status):
                     unheard[learner] = now_s - until
             elif until > low:
                 done = tokens = 0.0  # those of a step are spread evenly over its time
@@ -131,14 +131,16 @@ def unheard_words(unheard: dict[int, float]) -> str:
     return f"without {who}: nothing heard for {max(unheard.values()):.0f} s"
 
 
-def _runs(one: Status) -> bool:
-    return one["state"] in ("running", "silent")
+def _runs(learner: Status) -> bool:
+    return learner["state"] in ("running", "silent")
 
 
-def _only_reports_tell(one: Status) -> bool:
+def _only_reports_tell(learner: Status) -> bool:
     """Return whether a learner's work is known from its own reports only: it is not gone, stopped or stalled."""
-    left = one["state"] in ("left", "ended", "removed")
-    return left or (_runs(one) and not (one.get("connected") and (one.get("stalled") or not one.get("healed"))))
+    left = learner["state"] in ("left", "ended", "removed")
+    return left or (
+        _runs(learner) and not (learner.get("connected") and (learner.get("stalled") or not learner.get("healed")))
+    )
 
 
 MARKS_KEPT = 400
@@ -197,15 +199,15 @@ class OpenSpans:
             known = self._faults.pop(record.detail.get("fault", -1), None)
             if known is None:  # a fault that counts messages, or one from before this page connected
                 known = _fault(process, record.reason, record.detail.get("began_ns", record.time_ns) / 1e9)
-                self._close(lambda one: one[:2] == (process, BEFORE) and one.kind == record.reason, at_s)
+                self._close(lambda span: span[:2] == (process, BEFORE) and span.kind == record.reason, at_s)
             self.marks.append(known._replace(end_s=max(at_s, known.start_s + LEAST_S)))
         elif record.kind == Kind.PROCESS_ENDED and record.reason != "exit 0":
-            self._close(lambda one: one.process == process and one.kind.startswith("stall"), at_s)
+            self._close(lambda span: span.process == process and span.kind.startswith("stall"), at_s)
             self._downs.setdefault(process, _fault(process, f"down, {record.reason}", at_s, name="down"))
         elif record.kind in (Kind.LEARNER_JOINED, Kind.SYNCER_STARTED):
             self._up(SYNCER if record.kind == Kind.SYNCER_STARTED else process, at_s)
         elif record.kind == Kind.LEARNER_LOST and record.reason in ("removed", "left", "ended"):
-            self._close(lambda one: one.process == process, at_s)
+            self._close(lambda span: span.process == process, at_s)
             self._up(process, at_s)
 
     def _struck(self, record: Record, at_s: float) -> None:
@@ -223,41 +225,41 @@ class OpenSpans:
         self._over(self._downs.pop(process, None), at_s)
 
     def _close(self, over: Callable[[Span], bool], at_s: float) -> None:
-        for number, one in list(self._faults.items()):
-            if over(one):
+        for number, span in list(self._faults.items()):
+            if over(span):
                 self._over(self._faults.pop(number), at_s)
 
-    def _over(self, one: Span | None, at_s: float) -> None:
+    def _over(self, span: Span | None, at_s: float) -> None:
         """Keep a span that is over, if its start is known."""
-        if one is not None and one.start_s > BEFORE:
-            self.marks.append(one._replace(end_s=max(at_s, one.start_s)))
+        if span is not None and span.start_s > BEFORE:
+            self.marks.append(span._replace(end_s=max(at_s, span.start_s)))
 
     def began(self, process: int, kind: str, start_s: float) -> bool:
         """Set the start of a span that was in progress at the first status; return whether one began then."""
         spans = self._downs if kind in ENDING_KINDS else self._faults
-        for key, one in spans.items():
-            is_same = one.process == process and (spans is self._downs or one.kind == kind)
-            if is_same and one.start_s in (BEFORE, start_s):
-                spans[key] = one._replace(start_s=start_s)
+        for key, span in spans.items():
+            is_same = span.process == process and (spans is self._downs or span.kind == kind)
+            if is_same and span.start_s in (BEFORE, start_s):
+                spans[key] = span._replace(start_s=start_s)
                 return True
         return False
 
     def look(self, learners: Sequence[Status], now_s: float) -> None:
         """Sync with a status message: open spans that began before we connected, close spans whose end we missed."""
-        acting = {process_of(one["learner"]): list(one.get("acting", ())) for one in learners}
-        for one in () if self._looked else learners:
-            process = process_of(one["learner"])
+        acting = {process_of(learner["learner"]): list(learner.get("acting", ())) for learner in learners}
+        for learner in () if self._looked else learners:
+            process = process_of(learner["learner"])
             known = {fault.kind for fault in self._faults.values() if fault.process == process}
             for place, kind in enumerate(kind for kind in acting[process] if kind not in known):
                 self._faults[-2 - 1000 * process - place] = _fault(process, kind, BEFORE, name=kind)
-            if one["state"] == "failed" or (one["state"] == "waiting" and one.get("number")):
+            if learner["state"] == "failed" or (learner["state"] == "waiting" and learner.get("number")):
                 self._downs.setdefault(process, _fault(process, "down", BEFORE, name="down"))
         self._looked = True
-        for one in learners:
-            down = self._downs.get(process_of(one["learner"]))
-            if down is not None and one["state"] == "running" and one.get("connected") and _is_old(down, now_s):
+        for learner in learners:
+            down = self._downs.get(process_of(learner["learner"]))
+            if down is not None and learner["state"] == "running" and learner.get("connected") and _is_old(down, now_s):
                 self._up(down.process, now_s)
-        self._close(lambda one: _should_be_over(one, acting, now_s), now_s)
+        self._close(lambda span: _should_be_over(span, acting, now_s), now_s)
 
     def lasting(self, now_s: float, unheard: dict[int, float], since_s: float | None = None) -> list[Span]:
         """Return the lasting spans, from ``since_s`` or the start of the window on; ``unheard`` holds silent learners
@@ -265,23 +267,23 @@ class OpenSpans:
         """
         low_s = now_s - WINDOW_S if since_s is None else since_s
         lasting = []
-        for one in (*self._faults.values(), *self._downs.values()):
-            start_s = max(one.start_s, low_s)
-            lasting.append(one._replace(start_s=start_s, end_s=max(now_s, start_s)))
-        named = {one.process for one in lasting}
+        for span in (*self._faults.values(), *self._downs.values()):
+            start_s = max(span.start_s, low_s)
+            lasting.append(span._replace(start_s=start_s, end_s=max(now_s, start_s)))
+        named = {span.process for span in lasting}
         for m, for_s in unheard.items():
             name, start_s = "" if process_of(m) in named else "not heard yet", max(low_s, now_s - for_s)
             lasting.append(Span(process_of(m), start_s, now_s, "nothing heard yet", UNHEARD, 0.6, name))
         return lasting
 
 
-def _is_old(one: Span, now_s: float) -> bool:
-    return now_s - one.start_s > LATE_S
+def _is_old(span: Span, now_s: float) -> bool:
+    return now_s - span.start_s > LATE_S
 
 
-def _should_be_over(one: Span, acting: dict[int, list[str]], now_s: float) -> bool:
-    forgotten = one.kind in LASTING_KINDS and one.process in acting and one.kind not in acting[one.process]
-    return _is_old(one, now_s) and (forgotten or now_s > one.end_s + LATE_S)
+def _should_be_over(span: Span, acting: dict[int, list[str]], now_s: float) -> bool:
+    forgotten = span.kind in LASTING_KINDS and span.process in acting and span.kind not in acting[span.process]
+    return _is_old(span, now_s) and (forgotten or now_s > span.end_s + LATE_S)
 
 
 KEPT, MERGES_KEPT = 3000, 400
@@ -298,13 +300,13 @@ def _box(process: int, steps: Sequence[Step]) -> list[Span]:
     if not steps:
         return []
     start_s, end_s, what = steps[0].start_s, steps[-1].end_s, "step" if len(steps) == 1 else f"{len(steps)} steps"
-    low = min(start_s + sum(one.waited_s for one in steps), end_s)
-    high = max(low, end_s - sum(one.injected_s for one in steps))
+    low = min(start_s + sum(step.waited_s for step in steps), end_s)
+    high = max(low, end_s - sum(step.injected_s for step in steps))
     parts = (
         (start_s, low, f"waited, before {what}", YELLOW), (low, high, what, BLUE),
         (high, end_s, f"injected into {what}", PURPLE),
     )  # fmt: skip
-    return [Span(process, a, b, said, colour, 0.6) for a, b, said, colour in parts if b > a]
+    return [Span(process, a, b, what, colour, 0.6) for a, b, what, colour in parts if b > a]
 
 
 class Spans(OpenSpans):
@@ -363,16 +365,16 @@ class Spans(OpenSpans):
     def boxes(self, now_s: float) -> list[Span]:
         """Return steps, merges, and contributions that were not merged, within the window."""
         since_s = now_s - WINDOW_S
-        found = [one for one in self._moments if one.end_s > since_s]
+        spans = [span for span in self._moments if span.end_s > since_s]
         for learner, steps in self._work.steps.items():
             box: list[Step] = []
-            for step in (one for one in steps if one.end_s > since_s):
+            for step in (step for step in steps if step.end_s > since_s):
                 if box and (step.start_s - box[-1].end_s > GAP_S or step.end_s - box[0].start_s > LONGEST_S):
-                    found += _box(process_of(learner), box)
+                    spans += _box(process_of(learner), box)
                     box = []
                 box.append(step)
-            found += _box(process_of(learner), box)
-        return found
+            spans += _box(process_of(learner), box)
+        return spans
 
     def shares(self, now_s: float, began_s: float | None, learners: Sequence[dict[str, Any]]) -> Shares:
         return self._work.shares(now_s, began_s, learners)
@@ -386,7 +388,7 @@ class Spans(OpenSpans):
         versions = record.detail.get("versions") or ()
         if not any(versions):
             return began_s or 0.0
-        merged = [one.time_ns for one in self._merged if one.version <= versions[one.fragment]]
+        merged = [merge.time_ns for merge in self._merged if merge.version <= versions[merge.fragment]]
         # Weights older than the first known merge stand there.
         first_ns = self._merged[0].time_ns if self._merged else record.time_ns
         return max(merged, default=first_ns) / 1e9

@@ -148,7 +148,7 @@ class Watcher:
         """Learners that commands may act on: all but those that have left for good."""
         if self.status is None:
             return tuple(range(self.config.learners))
-        return tuple(one["learner"] for one in self.status["learners"] if state_of(one) not in OVER)
+        return tuple(learner["learner"] for learner in self.status["learners"] if state_of(learner) not in OVER)
 
     @property
     def warnings(self) -> list[str]:
@@ -162,8 +162,8 @@ class Watcher:
         return self.over is None
 
     def start(self) -> None:
-        for one in self._threads:
-            one.start()
+        for thread in self._threads:
+            thread.start()
 
     def stop(self) -> None:
         """Detach from the run; it continues."""
@@ -264,9 +264,9 @@ class Watcher:
             self.commands.began_s = self.began_s
             self.commands.look(status, asked_s)
             self.stormer.aim(self.targets)
-            before = {one[:2] for one in self.alerts}
+            before = {alert[:2] for alert in self.alerts}
             self.alerts = self._alerts.look(status, why=self._why, free=self._free)
-            new = [one for one in self.alerts if one[:2] not in before]
+            new = [alert for alert in self.alerts if alert[:2] not in before]
         for alert in new:
             self._tell(self.run.path, alert)
         if time.monotonic() - self._freed_s > AGAIN_S:

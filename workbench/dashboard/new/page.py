@@ -124,8 +124,8 @@ class _New:
         self.form.param.update(values=values, fields=fields)
         self._check()
 
-    def _typed(self, said: dict[str, Any]) -> None:
-        texts = {key: str(text) for key, text in dict(said.get("values", {})).items() if key in self.texts}
+    def _typed(self, message: dict[str, Any]) -> None:
+        texts = {key: str(text) for key, text in dict(message.get("values", {})).items() if key in self.texts}
         chosen = texts.get("preset", "")
         if chosen != self.texts["preset"] and chosen in PRESETS:
             self.base, self.begun = preset(chosen), {}
@@ -133,7 +133,7 @@ class _New:
             return
         self.texts.update(texts)
         self._check()
-        if said.get("go") and self.experiment is not None and not self.form.problems and not self._busy:
+        if message.get("go") and self.experiment is not None and not self.form.problems and not self._busy:
             self._document.add_next_tick_callback(self._start)
 
     def _check(self) -> None:
@@ -164,17 +164,17 @@ class _New:
         if asked is self.experiment and (content := said_html(asked, self._like)) != self.said.object:
             self.said.object = content
 
-    def _heard(self, said: dict[str, Any]) -> None:
-        self.results.curves.heard(said)
-        if said.get("do") == "copy" and self.experiment is not None:
-            code = self.experiment.command() if said.get("which") == "command" else self.experiment.python()
+    def _heard(self, message: dict[str, Any]) -> None:
+        self.results.curves.heard(message)
+        if message.get("do") == "copy" and self.experiment is not None:
+            code = self.experiment.command() if message.get("which") == "command" else self.experiment.python()
             self.browser.offer_text("Code", code)
 
-    def _take(self, said: dict[str, Any]) -> None:
+    def _take(self, message: dict[str, Any]) -> None:
         """Receive a part of a file; after the last one, put its path into the form if it is text."""
-        name, at, size = str(said.get("name", "")), int(said.get("at", 0)), int(said.get("size", 0))
+        name, at, size = str(message.get("name", "")), int(message.get("at", 0)), int(message.get("size", 0))
         try:
-            data = base64.b64decode(str(said.get("data", "")), validate=True)
+            data = base64.b64decode(str(message.get("data", "")), validate=True)
             path = self.session.site.take_text(name, at, data)
             if at + len(data) < size:
                 self.upload.said = f"{name}: {(at + len(data)) / size:.0%}"
@@ -191,12 +191,12 @@ class _New:
         self.form.values = {**self.form.values, "data.path": str(path)}
         self._check()
 
-    def _pointed(self, said: dict[str, Any]) -> None:
-        if "add" in said:
-            self.struck.choose(int(said["add"]))
-            self._add(f"{float(said['at_s']):.1f}")
-        elif 0 <= int(said.get("remove", -1)) < len(self.faults):
-            del self.faults[int(said["remove"])]
+    def _pointed(self, message: dict[str, Any]) -> None:
+        if "add" in message:
+            self.struck.choose(int(message["add"]))
+            self._add(f"{float(message['at_s']):.1f}")
+        elif 0 <= int(message.get("remove", -1)) < len(self.faults):
+            del self.faults[int(message["remove"])]
             self._draw()
 
     def _add(self, at_s: str) -> None:

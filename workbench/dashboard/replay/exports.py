@@ -119,7 +119,7 @@ def made(what: str, recording: Recording, at: Address, theme: str, lanes: Lanes)
 
 
 def _at_cursor(recording: Recording, at: Address) -> str:
-    look, said = recording.look(at.event, at.held), recording.record(at.event)
+    look, record = recording.look(at.event, at.held), recording.record(at.event)
     why = look.why.sentence if look.why is not None else look.untold
     learners = join(html("<li>{}</li>", line) for line in repr(look.moment).splitlines()[1:])
     when = f"{recording.time_s[at.event]:.2f} s of training time"
@@ -128,8 +128,8 @@ def _at_cursor(recording: Recording, at: Address) -> str:
         at.event,
         recording.count - 1,
         when,
-        who(said),
-        sentence(said),
+        who(record),
+        sentence(record),
         why,
         learners,
     )
@@ -156,7 +156,7 @@ def code(recording: Recording, at: Address) -> str:
 
 
 def code_of_comparison(recordings: list[Recording], axis: str) -> str:
-    paths = ", ".join(repr(str(one.path)) for one in recordings)
+    paths = ", ".join(repr(str(recording.path)) for recording in recordings)
     return (
         f'import workbench as wb\n\nfound = wb.compare({paths}, axis="{axis}")\nprint(found.first_divergence)\nfound\n'
     )

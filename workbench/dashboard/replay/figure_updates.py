@@ -63,9 +63,9 @@ def cone_of(recording: Recording, look: Look, deep: int) -> Cone:
         return Cone()
     times, processes = recording.time_s, recording.column("process")
     ends = [
-        (float(times[one.cause]), int(processes[one.cause]), float(times[one.effect]), int(processes[one.effect]),
-         one.depth > 0)
-        for one in look.arrows
+        (float(times[arrow.cause]), int(processes[arrow.cause]), float(times[arrow.effect]), int(processes[arrow.effect]),
+         arrow.depth > 0)
+        for arrow in look.arrows
     ]  # fmt: skip
     more = f" The nearest {len(ends)}; there are more." if len(ends) >= ARROWS_MAX else ""
     far = "directly" if deep == 1 else f"in up to {deep} steps"
@@ -106,10 +106,10 @@ class Drawing:
     """
 
     def __init__(
-        self, site: Site, recording: Recording, host: Host, said: Any, theme: str,
+        self, site: Site, recording: Recording, host: Host, banner: Any, theme: str,
         chosen: Callable[[float, float], None], picked: Callable[[str, float, float], None],
     ) -> None:  # fmt: skip
-        self._site, self._recording, self._host, self._said = site, recording, host, said
+        self._site, self._recording, self._host, self._said = site, recording, host, banner
         self.theme, self._told = theme, (chosen, picked)
         self._at: tuple[float, Cone, LaneView, tuple[float, float] | None] = 0.0, Cone(), LaneView(), None
         self._asked = "", -1, ""

@@ -62,9 +62,9 @@ class OverTime:
         figure.on_event(SelectionGeometry, partial(self._selected, chosen))
 
     def _selected(self, chosen: Chosen, event: Any) -> None:
-        told = event.geometry
-        if event.final and told.get("type") == "rect":
-            chosen(*sorted((float(told["x0"]), float(told["x1"]))))
+        geometry = event.geometry
+        if event.final and geometry.get("type") == "rect":
+            chosen(*sorted((float(geometry["x0"]), float(geometry["x1"]))))
 
     def move(self, time_s: float, span_s: tuple[float, float] | None) -> None:
         self._cursor.location = time_s
@@ -208,8 +208,8 @@ class Overlay:
         self._cursors = [cursor(figure, theme) for figure in (self.losses, self.differences)]
 
     def move(self, value: float) -> None:
-        for one in self._cursors:
-            one.location = value
+        for cursor in self._cursors:
+            cursor.location = value
 
 
 def _losses(linked: Linked, x: str, theme: str) -> hv.Overlay:
@@ -246,18 +246,18 @@ def _group_differences(linked: Linked, x: str, theme: str) -> hv.Overlay:
 
 
 def _differences(linked: Linked, x: str, theme: str) -> hv.Overlay:
-    found = curves([one.tape for one in linked.recordings], linked.letters, x)
+    compared = curves([recording.tape for recording in linked.recordings], linked.letters, x)
     look = Look.of(None, HEIGHT, theme)
-    points, values = found[x].values.astype(float), found["difference"].where(found["told"]).values
+    points, values = compared[x].values.astype(float), compared["difference"].where(compared["told"]).values
     upward = axis("difference", "loss minus that of A [nats]", np.append(values[np.isfinite(values)], 0.0))
     axes, layers = (axis(x, X_LABELS[x], points, room=0.02), upward), []
     for number, letter in list(enumerate(linked.letters))[1:] if len(points) else ():
-        told = np.isfinite(values[number])
+        finite = np.isfinite(values[number])
         colour, dash = line_colour(look.theme, number), line_dash(look.theme, number)
         layers.append(
             line(
-                points[told],
-                values[number][told],
+                points[finite],
+                values[number][finite],
                 axes,
                 plain_name(f"{letter} {linked.titles[number]}"),
                 colour,

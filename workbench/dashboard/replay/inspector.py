@@ -27,7 +27,7 @@ NUMBER = Markup("<th scope='col' class='num'>{}</th>")
 def inspector_html(recording: Recording, look: Look, holding: bool) -> str:
     """Return the inspector's content; ``holding``: its event stays while the cursor moves."""
     event = look.held
-    said = recording.record(event)
+    record = recording.record(event)
     before, after, beside = look.counts
     head = f"Event {event:,}" + (" (held)" if holding else "")
     hold = do("hold", "follow the cursor" if holding else "hold its past and future", "", event=event)
@@ -36,8 +36,8 @@ def inspector_html(recording: Recording, look: Look, holding: bool) -> str:
         '<h2>{head}</h2><p><b>{process}</b>: {what}, at {time_s:.3f} s <span class="mark">{origin}</span></p>'
         '{why}<p class="quiet">{counts}</p>{links}<p class="dos">{hold}</p>',
         head=head,
-        process=who(said),
-        what=sentence(said),
+        process=who(record),
+        what=sentence(record),
         time_s=recording.time_s[event],
         origin=MARKS[look.mark],
         why=_why(look),
@@ -58,14 +58,16 @@ def _why(look: Look) -> str:
 def _clock(why: Why) -> str:
     """Return the clock entries of a merge: the last record of each learner that it knew."""
     rows = []
-    for one in why.taken:
-        lag = f"{one.steps:,} steps since version {one.base_version}, captured {one.lag_s * 1e3:,.0f} ms before"
-        rows.append((f"✓ L{one.learner}", table_cell(f"{one.heard:,}"), f"in it with {one.weight:.0%}: {lag}"))
+    for taken in why.taken:
+        lag = f"{taken.steps:,} steps since version {taken.base_version}, captured {taken.lag_s * 1e3:,.0f} ms before"
+        rows.append((f"✓ L{taken.learner}", table_cell(f"{taken.heard:,}"), f"in it with {taken.weight:.0%}: {lag}"))
     for other in why.missed:
-        said = word(other.reason)
-        said += f"; its record {other.came_seq:,} came too late" if other.came_seq > other.heard else ""
-        said += html(" {}", do("go", "event that decided", "", event=other.decided)) if other.decided >= 0 else ""
-        rows.append((f"✕ L{other.learner}", table_cell(html("<b>{:,}</b>", other.heard)), said))
+        explanation = word(other.reason)
+        explanation += f"; its record {other.came_seq:,} came too late" if other.came_seq > other.heard else ""
+        explanation += (
+            html(" {}", do("go", "event that decided", "", event=other.decided)) if other.decided >= 0 else ""
+        )
+        rows.append((f"✕ L{other.learner}", table_cell(html("<b>{:,}</b>", other.heard)), explanation))
     caption = "vector clock of the merge: each learner's last record that happened before it"
     return data_table(("learner", NUMBER.format("entry"), ""), rows, caption=caption)
 
@@ -73,14 +75,14 @@ def _clock(why: Why) -> str:
 def _links(recording: Recording, look: Look) -> str:
     parts = []
     for name, title in (("cause", "follows directly from"), ("effect", "leads directly to")):
-        found = [
-            do("go", f"{event:,} {who(said)}", f"{sentence(said)}; {how}", event=event)
+        buttons = [
+            do("go", f"{event:,} {who(record)}", f"{sentence(record)}; {how}", event=event)
             for kind, event, how in look.links
             if kind == name
-            for said in [recording.record(event)]
+            for record in [recording.record(event)]
         ]
-        if found:
-            parts.append(html('<p class="dos"><span class="quiet">{}</span> {}</p>', title, join(found)))
+        if buttons:
+            parts.append(html('<p class="dos"><span class="quiet">{}</span> {}</p>', title, join(buttons)))
     return join(parts)
 
 
@@ -93,12 +95,12 @@ NOTHING = html(
 
 def range_html(tape: Any, start_s: float, end_s: float) -> str:
     """Return the table; a long tape takes seconds."""
-    found = within(tape, start_s, end_s)
+    stats = within(tape, start_s, end_s)
     columns = ("quantity", "count", "mean", "mean_unit", "total", "total_unit")
     rows = [
         (name, table_cell(f"{count:,}"), *_amount(mean, mean_unit), *_amount(total, total_unit))
         for name, count, mean, mean_unit, total, total_unit in zip(
-            *(found[column].values.tolist() for column in columns), strict=True
+            *(stats[column].values.tolist() for column in columns), strict=True
         )
     ]
     heads = ("", *map(NUMBER.format, ("count", "mean")), "", NUMBER.format("total"), "")

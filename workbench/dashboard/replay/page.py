@@ -143,9 +143,9 @@ class ReplayView:
         self.vitals, self.inspector, self._chosen = style.pane(""), style.pane(""), style.pane(NOTHING)
         self._note, self._lane_box = style.pane("", visible=False), style.pane("")
         self.grid = LearnerGrid(chosen=at.learner)
-        self.grid.heard = lambda said: self.choose(said.get("choose", -1))
+        self.grid.heard = lambda message: self.choose(message.get("choose", -1))
         self.events = EventList(label="events around the cursor")
-        self.events.heard = lambda said: self.go(said.get("event"))
+        self.events.heard = lambda message: self.go(message.get("event"))
         self.selects = {
             key: style.select(label, options, option(key, at), width, partial(self._select, key))
             for key, (label, options, width) in CHOICES.items()
@@ -188,10 +188,10 @@ class ReplayView:
         shown = self._panes()
         self.browser.commands = commands(self.recording, self.panes)
         unread = self._unread()
-        said = [unread_banner(unread)] if unread else []
+        banners = [unread_banner(unread)] if unread else []
         if unread:  # the address line leaves it out too
             self.browser.place = {"address": self.at.query(self.session.token), "replace": True}
-        return [self.session.header(name, self._badges(), *links), *said, *self._captions(), *shown, self.browser]
+        return [self.session.header(name, self._badges(), *links), *banners, *self._captions(), *shown, self.browser]
 
     def cell_parts(self) -> list[Any]:
         """Return the layout for a notebook: one column, with the rarely used panes hidden."""
@@ -211,8 +211,8 @@ class ReplayView:
     def _badges(self) -> list[str]:
         attrs = self.recording.tape.attrs
         parent = attrs.get("parent")
-        told = parent if isinstance(parent, dict) else {}
-        fork = [f"fork of {told.get('run_id', '')[:8]}, {told.get('class', '')}"] if told else []
+        lineage = parent if isinstance(parent, dict) else {}
+        fork = [f"fork of {lineage.get('run_id', '')[:8]}, {lineage.get('class', '')}"] if lineage else []
         note = "◂ tape so far, the run goes on" if self.going else "◂ replay"
         return [note, *fork, *self.recording.badges(), f"source hash {attrs.get('code_version', '')[:16]}"]
 
@@ -220,11 +220,15 @@ class ReplayView:
         if self.recording.path != DEMO.resolve():
             return []
         shown = join(
-            html("<li>{} {}</li>", style.do("go", one.title, "", event=self.recording.at_time(one.time_s)), one.text)
-            for one in CAPTIONS
+            html(
+                "<li>{} {}</li>",
+                style.do("go", caption.title, "", event=self.recording.at_time(caption.time_s)),
+                caption.text,
+            )
+            for caption in CAPTIONS
         )
-        said = html("<details><summary>Tour of the demo tape</summary><ol>{}</ol></details>", shown)
-        return [style.card(said)]
+        tour = html("<details><summary>Tour of the demo tape</summary><ol>{}</ol></details>", shown)
+        return [style.card(tour)]
 
     def go(self, event: Any, quiet: bool = False) -> None:
         """Move the cursor; ``quiet`` leaves the step out of the browser's history."""
@@ -242,61 +246,61 @@ class ReplayView:
         self._host.soon(self._follow)
         self.moved()
 
-    def _heard(self, said: dict[str, Any]) -> None:
-        if self.curves.heard(said):
+    def _heard(self, message: dict[str, Any]) -> None:
+        if self.curves.heard(message):
             return
-        if "search" in said:
-            self.at = self._checked(address_in(str(said["search"])))
+        if "search" in message:
+            self.at = self._checked(address_in(str(message["search"])))
             self.browser.place = {}
             self._host.soon(self._follow)
-        elif "theme" in said:
-            self.drawing.wear(str(said["theme"]))
-        elif "layout" in said:
-            self._load(str(said["layout"]))
+        elif "theme" in message:
+            self.drawing.wear(str(message["theme"]))
+        elif "layout" in message:
+            self._load(str(message["layout"]))
         else:
-            self._do(str(said.get("do")), said)
+            self._do(str(message.get("do")), message)
 
-    def _do(self, what: str, said: dict[str, Any]) -> None:
+    def _do(self, what: str, message: dict[str, Any]) -> None:
         at = self.at
         if what == "find":
-            self._find(str(said.get("text", "")))
-        elif what == "match" and said.get("how") == "clear":
+            self._find(str(message.get("text", "")))
+        elif what == "match" and message.get("how") == "clear":
             self.move(find="")
         elif what == "match":
-            self.search.step(at.event, forward=said.get("how") == "next")
+            self.search.step(at.event, forward=message.get("how") == "next")
         elif what == "play":
             self.transport.toggle(at.event)
         elif what == "step":
-            self.go(self.recording.step(at.event, str(said.get("by")), bool(said.get("forward")), at.learner))
+            self.go(self.recording.step(at.event, str(message.get("by")), bool(message.get("forward")), at.learner))
         elif what == "hold":
             self.move(held=at.event if at.held < 0 else -1)
         elif what == "cone":
             self.move(depth=-1 if at.depth == 0 else 0)
         elif what == "zoom":
-            self._zoom(str(said.get("how")))
+            self._zoom(str(message.get("how")))
         elif what == "range":
-            self._range(str(said.get("how")))
+            self._range(str(message.get("how")))
         elif what == "layout":
             theme = self.drawing.theme
             made = Layout("replay", self.panes.hidden, self._lanes, theme, at.axis, at.show, at.figure)
             self.browser.offer_file("layout.json", "application/json", made.to_json().encode())
         elif what == "pane":
-            self.panes.turn(name := str(said.get("name")))
+            self.panes.turn(name := str(message.get("name")))
             if name not in self.panes.hidden:
                 self.browser.reveal(name)
-        elif what == "lanes" and "how" in said:
+        elif what == "lanes" and "how" in message:
             self._unfolded = True
             behind = behind_then(self._seen.moment) if self._seen is not None else {}
-            self._late = lateness(said, self._late, behind, f"at event {at.event:,}")
-            self._arrange(self._lanes.heard(said, self.recording.tape.wb.learners, behind))
-        elif what == "table" and said.get("which") in self.drawing.words:
-            self.drawing.words[said["which"]].turn()
+            self._late = lateness(message, self._late, behind, f"at event {at.event:,}")
+            self._arrange(self._lanes.heard(message, self.recording.tape.wb.learners, behind))
+        elif what == "table" and message.get("which") in self.drawing.words:
+            self.drawing.words[message["which"]].turn()
         elif what == "nobody":
             self.choose(-1)
         elif what in ("go", "learner", "choose"):
-            self._choose(said)
+            self._choose(message)
         elif what == "ask":
-            self.fork.fill(*(str(said.get(name, "")) for name in ("key", "to", "without")))
+            self.fork.fill(*(str(message.get(name, "")) for name in ("key", "to", "without")))
             self.browser.reveal("fork")
         else:
             self.share.take(what, at, self.drawing.theme, self._shown_lanes(at))
@@ -319,8 +323,8 @@ class ReplayView:
             self.go(self.recording.at_time(float(self.recording.time_s[self.at.event]) + by_s))
             return
         whole = usual_ms if wide_ms >= whole_ms else whole_ms
-        found = {"closer": wide_ms // 2, "further": min(wide_ms * 2, whole_ms), "whole": whole}.get(how, wide_ms)
-        self.move(wide=-1 if found == usual_ms else found)
+        new_ms = {"closer": wide_ms // 2, "further": min(wide_ms * 2, whole_ms), "whole": whole}.get(how, wide_ms)
+        self.move(wide=-1 if new_ms == usual_ms else new_ms)
 
     def _range(self, how: str) -> None:
         """Begin, end, drop or zoom to a part of the run."""
@@ -362,8 +366,8 @@ class ReplayView:
             self._show_vitals(look)
             self.grid.param.update(cells=then_cells(look.moment), chosen=at.learner)
             self.events.rows = [
-                row_of(one, float(recording.time_s[one]), recording.record(one), rel, at=one == at.event)
-                for one, rel in look.rows
+                row_of(event, float(recording.time_s[event]), recording.record(event), rel, at=event == at.event)
+                for event, rel in look.rows
             ]
             self.inspector.object = inspector_html(recording, look, at.held >= 0)
             self._set_selects()
@@ -452,24 +456,26 @@ class ReplayView:
         if event >= 0:
             self.go(event)
 
-    def _choose(self, said: dict[str, Any]) -> None:
+    def _choose(self, message: dict[str, Any]) -> None:
         for name, ask in (("event", self.go), ("learner", self.choose)):
-            if str(said.get(name, "")).isdecimal():
-                ask(int(said[name]))
-        self.move(**{key: said[key] for key in CHOICES if key in said and said[key] in CHOICES[key][1].values()})
+            if str(message.get(name, "")).isdecimal():
+                ask(int(message[name]))
+        self.move(
+            **{key: message[key] for key in CHOICES if key in message and message[key] in CHOICES[key][1].values()}
+        )
 
     def _load(self, text: str) -> None:
         try:
-            found = layout_of(text)
+            layout = layout_of(text)
         except ConfigError as error:
             self.say(str(error), bad=True)
             return
-        self.panes.hide(found.hidden)
-        self._arrange(found.lanes)
-        chosen = {name: getattr(found, name) for name in ("axis", "show", "figure")}
+        self.panes.hide(layout.hidden)
+        self._arrange(layout.lanes)
+        chosen = {name: getattr(layout, name) for name in ("axis", "show", "figure")}
         self.move(**{name: value for name, value in chosen.items() if value or name == "figure"})
-        if found.theme:
-            self.browser.turn(found.theme)
+        if layout.theme:
+            self.browser.turn(layout.theme)
 
     def _arrange(self, lanes: LaneChoice) -> None:
         self.move(lanes=lanes.text)

@@ -25,9 +25,9 @@ MARKS_MAX = 300
 
 def overview(recording: Recording, axis: str) -> dict[str, Any]:
     along = recording.timeline(axis)
-    found, events = marks(recording.tape), recording.places("exclusion")
-    marked = [_mark(recording, along, band) for band in found]
-    struck = sum(band.kind != SETTING for band in found)
+    bands, events = marks(recording.tape), recording.places("exclusion")
+    marked = [_mark(recording, along, band) for band in bands]
+    struck = sum(band.kind != SETTING for band in bands)
     shown = events[:: max(1, -(-len(events) // MARKS_MAX))].tolist()
     marked += [{"x": along.part(e), "to": along.part(e), "kind": "exclusion", "name": f"event {e:,}"} for e in shown]
     left_out = len(events) - len(shown)
@@ -134,10 +134,10 @@ class Transport:
         self.show_axis(axis)
 
     def panel(self) -> Any:
-        found = self._recording.numbers()
+        numbers = self._recording.numbers()
         buttons = []
         for by in STEPS:
-            none = by in found and not found[by]
+            none = by in numbers and not numbers[by]
             for forward in (False, True):
                 name, press = f"{by} ▸" if forward else f"◂ {by}", partial(self._step, by, forward)
                 buttons.append(style.button(name, press, margin=2, disabled=none))
@@ -158,10 +158,10 @@ class Transport:
         if self._playing is None:  # else it may be behind what plays
             self._event, self._part = event, along.part(event)
         last = self._recording.count - 1
-        said = f"event {event:,} (of 0 to {last:,}), {time_s:.2f} s of training time"
-        self.strip.param.update(at=along.part(event), now=event, most=last, said=said)
+        position = f"event {event:,} (of 0 to {last:,}), {time_s:.2f} s of training time"
+        self.strip.param.update(at=along.part(event), now=event, most=last, said=position)
         there = "" if self._axis == "wall" else f", at {along.text(float(along.values[event]))}"
-        self._where.object = html('<p class="where">{}{}</p>', said, there)
+        self._where.object = html('<p class="where">{}{}</p>', position, there)
 
     def _step(self, by: str, forward: bool, _: Any) -> None:
         self._go(self._recording.step(self._event, by, forward), False)
@@ -201,10 +201,10 @@ class Transport:
         """Return the event at which playing ends or repeats."""
         return self._recording.count - 1 if self.span_s is None else self._recording.at_time(self.span_s[1])
 
-    def _dragged(self, said: dict[str, Any]) -> None:
-        part = said.get("x")
+    def _dragged(self, message: dict[str, Any]) -> None:
+        part = message.get("x")
         if isinstance(part, int | float) and 0 <= part <= 1:
-            self.dragged = not said.get("end")
+            self.dragged = not message.get("end")
             self._go(self._recording.timeline(self._axis).event_at(float(part)), self.dragged)
             if not self.dragged:
                 self.released()

@@ -69,8 +69,8 @@ class Look(NamedTuple):
     @property
     def links(self) -> list[tuple[str, int, str]]:
         """Some direct causes and effects of the held event: ``cause`` or ``effect``, the event, the relation."""
-        causes = [("cause", one.cause, one.how) for one in self.arrows if one.depth == -1]
-        effects = [("effect", one.effect, one.how) for one in self.arrows if one.depth == 1]
+        causes = [("cause", arrow.cause, arrow.how) for arrow in self.arrows if arrow.depth == -1]
+        effects = [("effect", arrow.effect, arrow.how) for arrow in self.arrows if arrow.depth == 1]
         return causes[-LINKS_MAX:] + effects[:LINKS_MAX]
 
 
@@ -133,7 +133,7 @@ class Recording:
         if not text.strip():
             return []
         config = from_toml(text)
-        return [one for one in (preset_words(config), f"seed {config.seed}") if one]
+        return [badge for badge in (preset_words(config), f"seed {config.seed}") if badge]
 
     def timeline(self, name: str) -> Timeline:
         if name not in self._timelines:
@@ -202,7 +202,7 @@ class Recording:
         """
         held = event if held < 0 else min(held, self.count - 1)
         past, future = self._index.past(held), self._index.future(held)
-        rows = [(one, self._relation(one, held, past, future)) for one in self._around(event, show, learner)]
+        rows = [(other, self._relation(other, held, past, future)) for other in self._around(event, show, learner)]
         counts = int(past.sum()), int((self._index.lengths - future).sum())
         lanes = [self._reach(q, past[q], future[q]) for q in np.flatnonzero(self._index.lengths).tolist()]
         beside = max(0, self.count - sum(counts) - 1)
@@ -225,9 +225,11 @@ class Recording:
             self._of_learner[show, learner] = listed[mine | (columns["kind"][listed] == int(Kind.MERGED))]
         return self._of_learner[show, learner]
 
-    def _relation(self, one: int, event: int, past: Ints, future: Ints) -> str:
-        process, rank = self._index.process[one], self._index.rank[one]
-        return NOW if one == event else PAST if rank < past[process] else FUTURE if rank >= future[process] else BESIDE
+    def _relation(self, other: int, event: int, past: Ints, future: Ints) -> str:
+        process, rank = self._index.process[other], self._index.rank[other]
+        return (
+            NOW if other == event else PAST if rank < past[process] else FUTURE if rank >= future[process] else BESIDE
+        )
 
     def _reach(self, process: int, past: int, future: int) -> tuple[int, float, float]:
         reached, ahead = self._reached[process], self._ahead[process]

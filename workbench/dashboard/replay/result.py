@@ -71,11 +71,11 @@ class Result:
 
     async def fill(self) -> None:
         try:
-            found = await wrap_future(self._session.site.counting.submit(self._report))
+            rendered = await wrap_future(self._session.site.counting.submit(self._report))
         except (TapeError, ConfigError) as error:
             self.story.object = style.banner_html(str(error), bad=True)
             return
-        self.sums.object, self.story.object = found
+        self.sums.object, self.story.object = rendered
 
     def _report(self) -> tuple[str, str]:
         tape = self._recording.tape
@@ -117,9 +117,9 @@ def sums_html(report: Report) -> str:
 
 def story_html(report: Report, recording: Recording, *, asks: bool) -> str:
     """Return what each fault cost, what else happened, and what would help; ``asks``: with buttons for a what-if."""
-    faults, found = report["faults"], report["incidents"]
+    faults, incidents = report["faults"], report["incidents"]
     never = report["faults_unstruck"]
-    lines = list(incident_text.sentences({**found, "starved": []}, " (workbench inspect has all)"))
+    lines = list(incident_text.sentences({**incidents, "starved": []}, " (workbench inspect has all)"))
     lines += [("never struck", incident_text.unstruck(never))] if never else []
     if not report["ledger"]["balanced"]:
         lines.insert(0, ("token accounting", f"does not balance: {report['ledger']['fault']}"))
@@ -166,17 +166,17 @@ def _remedies(report: Report) -> Iterator[tuple[str, str, Report]]:
     if report["run"]["state_reason"] == DIVERGED:  # who was excluded on the way is then beside the point
         yield "The run diverged", "a lower inner.rate or outer_rate", {}
         return
-    said = set()
+    seen = set()
     for row in report["incidents"]["starved"]:
-        if row["remedy"] and row["remedy"] not in said:
-            said.add(row["remedy"])
+        if row["remedy"] and row["remedy"] not in seen:
+            seen.add(row["remedy"])
             who, rounds = formatting.label(row["learner"]), formatting.plural(row["rounds_missed"], "round")
             why = formatting.REASONS.get(row["cause"], formatting.word(row["cause"]))
             yield f"{who} in no merge for {rounds}: {why}", row["remedy"], row["settings"]
     part = report["participation"]
     for reason, remedy in part["remedies"].items():
-        if remedy not in said:
-            said.add(remedy)
+        if remedy not in seen:
+            seen.add(remedy)
             times = formatting.plural(part["left_out"][reason], "outer gradient")
             yield f"{times} excluded ({formatting.word(reason)})", remedy, part["remedy_settings"].get(reason, {})
 

@@ -30,12 +30,12 @@ def event_of(recording: Recording, text: str) -> int:
       (counted from 0)
     """
     words = " ".join(text.lower().replace(",", "").split())[:60]
-    if found := _TIME.match(words):
-        return recording.at_time(float(found[1]) * (1e-3 if found[2] == "ms" else 1.0))
-    found = _NUMBERED.match(words)
-    if found is None:
+    if match := _TIME.match(words):
+        return recording.at_time(float(match[1]) * (1e-3 if match[2] == "ms" else 1.0))
+    match = _NUMBERED.match(words)
+    if match is None:
         raise ConfigError(f"{text[:60]!r} is not a place; type event 120, 12.5 s, round 40, merge 7 or fault 2")
-    kind, number = found[1] or "event", int(found[2])
+    kind, number = match[1] or "event", int(match[2])
     places = np.arange(recording.count) if kind == "event" else recording.places(kind)
     if kind == "round":
         rounds = recording.column("round")[places]
@@ -92,12 +92,12 @@ class PatternSearch:
     async def look(self) -> None:
         pattern = self._pattern
         try:
-            found = await wrap_future(self._session.site.reading.submit(find, self._recording.tape, pattern))
+            matches = await wrap_future(self._session.site.reading.submit(find, self._recording.tape, pattern))
         except (ConfigError, TapeError) as error:
             style.say(self.pane, str(error), bad=True)
             return
         if pattern == self._pattern:
-            self._found = found
+            self._found = matches
             self._say()
             if self._wants_first:
                 self._first()
@@ -131,10 +131,10 @@ class PatternSearch:
 
     def _told(self) -> str:
         close = style.do("match", "close", "close: search for nothing", how="clear")
-        head, found = html("<b>{}</b>", self._pattern.replace(", ", " → ")), self._found
-        if found is None:
+        head, matches = html("<b>{}</b>", self._pattern.replace(", ", " → ")), self._found
+        if matches is None:
             return html("{} <span class='quiet'>searching …</span> {}", head, close)
-        count, events = int(found.sizes["match"]), found["event"].values
+        count, events = int(matches.sizes["match"]), matches["event"].values
         if not count:
             return html("{} <span>is nowhere on this tape</span> {}", head, close)
         ways = style.do("match", "◂ match", "previous match", how="previous")
@@ -143,12 +143,12 @@ class PatternSearch:
         rows, at = np.nonzero(events == self._event)
         if len(rows):  # the cursor stands in a match: its events have buttons
             row = int(rows[at.argmin()])
-            one = found.isel(match=row)
-            fragment = f", fragment {int(one['fragment'])}" if one["fragment"] >= 0 else ""
-            span = f"{float(one['start_s']):.2f} to {float(one['end_s']):.2f} s"
-            place = f"match {row + 1:,} of {count:,}: L{int(one['learner'])}{fragment}, {span}"
+            match = matches.isel(match=row)
+            fragment = f", fragment {int(match['fragment'])}" if match["fragment"] >= 0 else ""
+            span = f"{float(match['start_s']):.2f} to {float(match['end_s']):.2f} s"
+            place = f"match {row + 1:,} of {count:,}: L{int(match['learner'])}{fragment}, {span}"
             parts = join(
                 style.do("go", word, f"{word}: event {event:,}", pressed=event == self._event, event=event)
-                for word, event in zip(found["word"].values.tolist(), events[row].tolist(), strict=True)
+                for word, event in zip(matches["word"].values.tolist(), events[row].tolist(), strict=True)
             )
         return html("{} <span>{}</span> {} {} {}", head, place, parts, ways, close)

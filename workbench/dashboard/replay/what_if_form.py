@@ -89,21 +89,21 @@ class ForkForm:
         now = text_of(self._recording.tape.wb.at(self._event).settings.get(key, ""))
         others = [choice for choice in CHOICES.get(key, ()) if choice != now]
         hint = f"now {now}" + (f"; {', '.join(others)}" if others else "") if now else ""
-        fields = [{**one, "hint": hint} if one["key"] == "to" else one for one in self._made]
+        fields = [{**field, "hint": hint} if field["key"] == "to" else field for field in self._made]
         self.fields.param.update(values=dict(self.texts), fields=fields)
         self._check()
 
-    def heard(self, said: dict[str, Any]) -> None:
-        texts = {key: str(text) for key, text in dict(said.get("values", {})).items() if key in self.texts}
+    def heard(self, message: dict[str, Any]) -> None:
+        texts = {key: str(text) for key, text in dict(message.get("values", {})).items() if key in self.texts}
         changed = texts.get("change", self.texts["change"]) != self.texts["change"]
         self.texts |= texts | ({"to": ""} if changed else {})
         if changed:
             self._show()
         questions = self._check()
-        if said.get("go") and questions:
+        if message.get("go") and questions:
             site = self._session.site
             try:
-                self.asked += [site.fork(self._recording.path, one, self._answer) for one in questions]
+                self.asked += [site.fork(self._recording.path, question, self._answer) for question in questions]
             except ConfigError as error:
                 self._said.object = style.banner_html(str(error), bad=True)
                 return
@@ -115,13 +115,13 @@ class ForkForm:
         """Return the questions, and show errors at their fields."""
         self._where.object = html('<p class="quiet">{}</p>', self._acts())
         try:
-            found, problems = self.questions(), {}
+            questions, problems = self.questions(), {}
         except ConfigError as error:
             field = "with" if error.key == "with" else "to" if self.texts["to"] else "change"
-            found, problems = [], {field: page_words(str(error))}
+            questions, problems = [], {field: page_words(str(error))}
         incomplete = self.texts["change"] != NOTHING and not self.texts["to"].strip()
         self.fields.problems = {} if incomplete else problems
-        return found
+        return questions
 
     def _acts(self) -> str:
         """Return the text that says where a change begins to act, or that it has no effect."""
@@ -148,9 +148,9 @@ class ForkForm:
         return -1 if self._event <= opened[0] else int(self._recording.column("round")[following[0]])
 
     def _name(self, event: int) -> str:
-        said = self._recording.record(event)
-        label = label_of(said.peer)
-        return f"{said.reason}:{label[1:]}" if label.startswith("L") else said.reason
+        record = self._recording.record(event)
+        label = label_of(record.peer)
+        return f"{record.reason}:{label[1:]}" if label.startswith("L") else record.reason
 
     def questions(self) -> list[Question]:
         """Return the questions in the fields, one for each value. Raises ConfigError: the questions are not possible
@@ -186,23 +186,23 @@ class ForkForm:
     def _answer(self, fork: Fork) -> str:
         folders, parent = self._session.site.folders, self._session.address.run
         try:
-            found = compare(self._recording.tape, *fork.runs())
+            comparison = compare(self._recording.tape, *fork.runs())
         except (ConfigError, TapeError, OSError) as error:
             return f"✕ {error}"
-        headline = verdict(found, names_of(found, [parent, *map(folders.name, fork.runs())]))
-        return style.verdict_html(headline, found.unfairness, "")
+        headline = verdict(comparison, names_of(comparison, [parent, *map(folders.name, fork.runs())]))
+        return style.verdict_html(headline, comparison.unfairness, "")
 
     def _look(self) -> None:
         """Show all answers, until the last one is there."""
-        rows = [(one.question.name, table_cell(one.state, "long")) for one in self.asked]
+        rows = [(fork.question.name, table_cell(fork.state, "long")) for fork in self.asked]
         self._said.object = html('<div role="status">{}</div>{}', data_table((), rows), self._beside())
-        if self._callback is not None and all(one.said for one in self.asked):
+        if self._callback is not None and all(fork.said for fork in self.asked):
             self._callback.stop()
             self._callback = None
 
     def _beside(self) -> str:
         folders = self._session.site.folders
-        done = [path for one in self.asked if one.over and not one.trouble for path in one.runs()]
+        done = [path for fork in self.asked if fork.over and not fork.trouble for path in fork.runs()]
         names = [folders.name(path) for path in done][-RUNS_MAX + 1 :]
         if not names:
             return ""

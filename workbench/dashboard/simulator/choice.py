@@ -139,7 +139,7 @@ def _read(name: str, text: str, usual: Any, problems: dict[str, str]) -> Any:
 
 @cache
 def _limits() -> dict[str, tuple[float, float]]:
-    return {one.name: one.limits for one in Cluster().numbers()}
+    return {number.name: number.limits for number in Cluster().numbers()}
 
 
 def _octaves(low: int, high: int, parts: int) -> list[str]:
@@ -255,13 +255,13 @@ SHOWN_FROM = 0.0005
 def answer_html(plan: Plan, case: Case, *, exact: bool, wrong: bool) -> str:
     """Return the recommendation with its uncertainty; with a ``wrong`` field it is the previous one."""
     head, _, rest = plan.sentence.partition(":")
-    said = "A first estimate, with wider intervals; the exact answer follows."
+    note = "A first estimate, with wider intervals; the exact answer follows."
     if wrong:
-        said = "This is the answer to the last cluster that was possible; correct the marked field."
+        note = "This is the answer to the last cluster that was possible; correct the marked field."
     elif exact:
-        said = f"{SEEDS} runs of {case.days:g} days for each number of learners; ± is a 95 % interval."
+        note = f"{SEEDS} runs of {case.days:g} days for each number of learners; ± is a 95 % interval."
     return html(
-        '<p class="answer"{}><b>{}:</b>{}</p><p class="quiet">{}</p>', " role=status" if exact else "", head, rest, said
+        '<p class="answer"{}><b>{}:</b>{}</p><p class="quiet">{}</p>', " role=status" if exact else "", head, rest, note
     )
 
 
@@ -286,8 +286,8 @@ def lost_html(curve: Simulation, learners: int, knee: int) -> str:
     """Return the causes of lost time, and the difference to the recommended number of learners."""
     cell = curve.sel(learners=learners)
     goodput = float(cell.goodput)
-    lost = sorted(((float(cell[name]), said) for name, said in LOSSES.items() if name in cell), reverse=True)
-    parts = ", ".join(f"{share:.1%} {said}" for share, said in lost if share >= SHOWN_FROM)
+    lost = sorted(((float(cell[name]), label) for name, label in LOSSES.items() if name in cell), reverse=True)
+    parts = ", ".join(f"{share:.1%} {label}" for share, label in lost if share >= SHOWN_FROM)
     less = 100 * (goodput - float(curve.goodput.sel(learners=knee)))
     beside = f", {abs(less):.1f} points {'more' if less > 0 else 'less'} than with {knee}" if learners != knee else ""
     trains = f"With {plural(learners, 'learner')} goodput is {goodput:.1%}{beside}"
@@ -310,13 +310,13 @@ def hints(case: Case, learners: int) -> dict[str, str]:
 
 def numbers_html(case: Case) -> str:
     rows = []
-    for one in case.cluster.numbers():
-        value, unit = str(one.value), ""
-        if isinstance(one.value, int | float):
+    for number in case.cluster.numbers():
+        value, unit = str(number.value), ""
+        if isinstance(number.value, int | float):
             value, unit = (
-                f"{one.value:,g}" if one.value < 1e6 else f"{one.value:,.0f}",
-                "" if one.unit == "1" else one.unit,
+                f"{number.value:,g}" if number.value < 1e6 else f"{number.value:,.0f}",
+                "" if number.unit == "1" else number.unit,
             )
-        if one.name != "learners":
-            rows.append((one.about, table_cell(value), unit, one.source))
+        if number.name != "learners":
+            rows.append((number.about, table_cell(value), unit, number.source))
     return style.region("the numbers", data_table((), rows), "scrolled")

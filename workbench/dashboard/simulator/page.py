@@ -71,8 +71,8 @@ class Curve:
         self._bars = made.segment("x", "low", "x", "high", source=self._points, line_width=7, line_alpha=0.5)
         self._dots = made.scatter("x", "goodput", source=self._points, size=9)
         self._ring = made.scatter("x", "goodput", source=self._own, size=19, fill_alpha=0, line_width=3)
-        told = [("learners", "@learners"), ("goodput", "@trains"), ("link of each", "@link")]
-        made.add_tools(HoverTool(renderers=[self._dots], tooltips=told))
+        tooltips = [("learners", "@learners"), ("goodput", "@trains"), ("link of each", "@link")]
+        made.add_tools(HoverTool(renderers=[self._dots], tooltips=tooltips))
         made.add_layout(self._knee)
         made.add_layout(self._take)
         self.figure = made
@@ -128,11 +128,13 @@ class Trainer:
         """Show the cluster that the button would use."""
         self._asked = case, learners
         who = formatting.plural(learners, "learner")
-        said = f"A small model trains {UNDER_S} s with {who} while the outages of this cluster strike, in time lapse."
+        description = (
+            f"A small model trains {UNDER_S} s with {who} while the outages of this cluster strike, in time lapse."
+        )
         if learners > STARTED_MAX:
-            said += f" More than {STARTED_MAX} are for a terminal, where they share one process."
+            description += f" More than {STARTED_MAX} are for a terminal, where they share one process."
         rows = style.copied_html(codes, ("train_command", "in a terminal"), ("train_python", "in Python"))
-        self._said.object = html("<h2>Train under this</h2><p>{}</p>{}", said, rows)
+        self._said.object = html("<h2>Train under this</h2><p>{}</p>{}", description, rows)
         self._button.disabled = learners > STARTED_MAX
 
     async def _start(self, _: Any) -> None:
@@ -228,21 +230,21 @@ class _Simulator:
         right = style.column(style.card(figure, self.table, self.lost, share), style.card(self.code), share=7)
         return [style.card(self.answer), style.beside(left, right), self.browser]
 
-    def _heard(self, said: dict[str, Any]) -> None:
-        if said.get("theme") in ("light", "dark"):
-            self.curve.wear(said["theme"])
-        elif said.get("do") == "copy" and said.get("which") in self._codes:
-            self.browser.offer_text("Code", self._codes[str(said["which"])])
+    def _heard(self, message: dict[str, Any]) -> None:
+        if message.get("theme") in ("light", "dark"):
+            self.curve.wear(message["theme"])
+        elif message.get("do") == "copy" and message.get("which") in self._codes:
+            self.browser.offer_text("Code", self._codes[str(message["which"])])
 
     def _choose(self, choice: Choice) -> None:
         if choice != self.choice:
             self.choice = choice
             self.ask(rests=True)
 
-    def _turned(self, key: str, said: dict[str, Any]) -> None:
-        text = str(said.get("text", "")).replace(";", ",")[:TEXT_MAX]
+    def _turned(self, key: str, message: dict[str, Any]) -> None:
+        text = str(message.get("text", "")).replace(";", ",")[:TEXT_MAX]
         self.choice = self.choice._replace(**{key: text})
-        self.ask(rests=bool(said.get("end")))
+        self.ask(rests=bool(message.get("end")))
 
     def _next(self) -> int:
         """Cancel the exact simulation in progress; return the number of the new question."""
@@ -302,15 +304,15 @@ class _Simulator:
             progress=check,
         )  # fmt: skip
         try:
-            found = await wrap_future(site.simulating.submit(exactly))
+            exact_plan = await wrap_future(site.simulating.submit(exactly))
         except _Superseded:
             return
         except ConfigError as error:
-            said = style.banner_html(str(error), bad=True)
-            self._document.add_next_tick_callback(partial(setattr, self.answer, "object", said))
+            banner = style.banner_html(str(error), bad=True)
+            self._document.add_next_tick_callback(partial(setattr, self.answer, "object", banner))
             return
         if turn == self._turn:
-            self._document.add_next_tick_callback(partial(self._show, case, found, exact=True))
+            self._document.add_next_tick_callback(partial(self._show, case, exact_plan, exact=True))
 
     def _show(self, case: Case, curve: Simulation, *, exact: bool) -> None:
         plan = recommend(case.cluster, curve.sel(learners=learners_to_try(case.cluster.chips)))
@@ -344,5 +346,5 @@ class _Simulator:
 
     def _list(self) -> None:
         shows = bool(self.every.value and self.case)
-        said = numbers_html(self.case) if shows and self.case else ""
-        self.numbers.param.update(object=said, visible=shows)
+        table = numbers_html(self.case) if shows and self.case else ""
+        self.numbers.param.update(object=table, visible=shows)

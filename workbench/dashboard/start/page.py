@@ -32,9 +32,9 @@ def runs_card(session: Session, browser: Browser, names: list[str], ticked: Sequ
     """Return the table of runs, from which some can be chosen to be compared."""
     if not names:
         where = session.site.folders.said
-        said = f"No run lies below {where} yet. Start one on the first page, or type"
+        hint = f"No run lies below {where} yet. Start one on the first page, or type"
         code = html("<code>workbench train --preset tiny-4 --out runs/first</code>")
-        return style.card(html("<h2>Runs</h2><p>{}<br>{}</p>", said, code))
+        return style.card(html("<h2>Runs</h2><p>{}<br>{}</p>", hint, code))
     table = RunTable(session, names, ticked)
     actions = RunActions(session, table, browser)
     table.start()
@@ -47,17 +47,17 @@ def runs_card(session: Session, browser: Browser, names: list[str], ticked: Sequ
 def _starter(session: Session, browser: Browser, names: list[str]) -> Any:
     """Return a line with the button that starts a run, and the way to the demo tape."""
     tiny = session.site.tiny
-    said = f"{tiny.learners} learners, {tiny.rounds:,} merges, on this machine; it continues when you close this page."
+    hint = f"{tiny.learners} learners, {tiny.rounds:,} merges, on this machine; it continues when you close this page."
     if not session.may_control:
-        said = "Starting a run needs the address with the control token."
+        hint = "Starting a run needs the address with the control token."
     if DEMO.name in names and session.site.folders.path(DEMO.name) == DEMO.resolve():
         to = session.link(REPLAY, DEMO.name)
-        said += html(' New here? <a href="{}">Watch the demo tape</a>: 40 s, four learners, five faults.', to)
+        hint += html(' New here? <a href="{}">Watch the demo tape</a>: 40 s, four learners, five faults.', to)
     swept = join(
         html(' · <a href="{}">{}</a>', session.link(NEW, name), name) for name in session.site.all_swept()[:SWEEPS_MAX]
     )
-    said += html("<br>Sweeps{}", swept) if swept else ""
-    words = style.pane(html("<p>{}</p>", said), styles={"flex": "1 1 320px"})
+    hint += html("<br>Sweeps{}", swept) if swept else ""
+    words = style.pane(html("<p>{}</p>", hint), styles={"flex": "1 1 320px"})
     if not session.may_control:
         return style.card(words)
     answer = style.pane("", visible=False)

@@ -84,12 +84,12 @@ def write_note(path: Path, text: str) -> str:
 
 def summaries(paths: Iterable[Path], for_s: float = math.inf) -> dict[Path, RunSummary]:
     """Return results and settings of runs, as many as can be read in ``for_s`` seconds."""
-    found, until_s = dict[Path, RunSummary](), time.monotonic() + for_s
+    by_path, until_s = dict[Path, RunSummary](), time.monotonic() + for_s
     for path in paths:
         if time.monotonic() > until_s:
             break
-        found[path] = summary(path)._replace(note=read_note(path))
-    return found
+        by_path[path] = summary(path)._replace(note=read_note(path))
+    return by_path
 
 
 def summary(path: Path) -> RunSummary:
@@ -140,14 +140,14 @@ def known() -> Kept:
 def _once(name: str, path: Path, changed_s: float, read: Callable[[], Any]) -> Any:
     """Return a result of a run, which is read once after its last write; None if it cannot be read."""
     key = f"{name} {changed_s} {path}"
-    if (found := known().get(key)) is None:
+    if (cached := known().get(key)) is None:
         try:
-            found = read()
+            cached = read()
         except (TapeError, ConfigError, OSError):
             return None
-        if found is not None:
-            known().put(key, found)
-    return found
+        if cached is not None:
+            known().put(key, cached)
+    return cached
 
 
 def _glance(path: Path, changed_s: float) -> Glance | None:
@@ -171,12 +171,12 @@ def goodput_of(path: Path, changed_s: float) -> float | None:
 
     def read() -> float | None:
         tape = open_tape(path)
-        found = math.nan if "goodput" in tape.wb.untold else time_shares(tables_of(tape)).goodput
-        return found if math.isfinite(found) else None
+        share = math.nan if "goodput" in tape.wb.untold else time_shares(tables_of(tape)).goodput
+        return share if math.isfinite(share) else None
 
-    found: float | None = _once("goodput", path, changed_s, read)
+    goodput: float | None = _once("goodput", path, changed_s, read)
     known().write()
-    return found
+    return goodput
 
 
 PACED = ("learners", "period", "fragments", "model.", "inner.batch", "inner.accumulation", "inner.mesh", "machine.")
@@ -201,8 +201,8 @@ def _pace(path: Path) -> float:
     def read() -> float:
         tape = open_tape(path)
         tables = tables_of(tape)
-        found = pace(tables["merges"], *tables.span_ns) if tape.attrs.get("clock") == "real" else None
-        return float(found["merges_per_s"]) if found else 0.0
+        merge_pace = pace(tables["merges"], *tables.span_ns) if tape.attrs.get("clock") == "real" else None
+        return float(merge_pace["merges_per_s"]) if merge_pace else 0.0
 
     return _once("pace", path, changed_s(path), read) or 0.0
 
@@ -219,8 +219,8 @@ def differing(settings: Sequence[Mapping[str, Any]]) -> list[str]:
     varying = {key for run in settings for key, value in run.items() if first.get(key) != value} | {"without"}
     texts = [{key: _text(value) for key, value in run.items() if key in varying} for run in settings]
     values: dict[str, Counter[str]] = {}
-    for one in texts:
-        for key, text in one.items():
+    for run_texts in texts:
+        for key, text in run_texts.items():
             values.setdefault(key, Counter())[text] += 1
     usual: dict[str, str | None] = {}
     for key, count in values.items():

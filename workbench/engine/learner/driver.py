@@ -245,8 +245,8 @@ class LearnerDriver:
             self._out.untold = True
 
     def _capture(self, order: act.Capture) -> list[Any]:
-        found = self.poisons.on_capture(order.fragment, order.round)
-        poison, faults = (found[0], [found[1]]) if found is not None else (None, [])
+        poisoning = self.poisons.on_capture(order.fragment, order.round)
+        poison, faults = (poisoning[0], [poisoning[1]]) if poisoning is not None else (None, [])
         if self._snapshots is not None:
             find_text(order.codec, self._snapshots.parent)
         try:

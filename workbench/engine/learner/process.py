@@ -141,7 +141,7 @@ class LearnerProcess:
         self._await_the_others()
         for notice in child.NOTICES:
             signal.signal(notice, lambda number, frame: driver.signalled(number))
-        began = said = time.monotonic()
+        began = reported_at = time.monotonic()
         driver.begin()
         self._watch()
         while not driver.left:
@@ -151,8 +151,8 @@ class LearnerProcess:
             if state.incarnation:
                 continue
             why = f" ({driver.wire.refusal})" if driver.wire.refusal else ""
-            if now - said >= WAITS_EVERY_S:
-                said = now
+            if now - reported_at >= WAITS_EVERY_S:
+                reported_at = now
                 print(f"{self.label} waits for the syncer at {self.address}, {now - began:.0f} s{why}", flush=True)
             if now - began >= self.config.connect_limit_s:
                 return self._give_up(why)

@@ -115,13 +115,13 @@ class SnapshotTaker:
 
     def failed(self) -> list[SnapshotWritten]:
         """Return failed snapshots; raise the thread's error."""
-        found = []
+        failures = []
         while self._failed:
             failed = self._failed.popleft()
             if isinstance(failed, BaseException):
                 raise failed
-            found.append(failed)
-        return found
+            failures.append(failed)
+        return failures
 
     # the thread
 
@@ -134,11 +134,11 @@ class SnapshotTaker:
         self._wake()
 
     def _lay_own(self, taking: Taking, versions: list[int]) -> None:
-        found = self._arithmetic.kept(versions)
-        if found is None:
+        kept = self._arithmetic.kept(versions)
+        if kept is None:
             taking.fault = OVERTAKEN
             return
-        thetas, outers = found
+        thetas, outers = kept
         taking.rules = [outer.rule for outer in outers]
         rows = ((np.array([o.steps], np.int64), o.vectors, np.frombuffer(o.memory, np.uint8)) for o in outers)
         arrays = [array for row in rows for array in row]

@@ -133,7 +133,7 @@ def move_aside(beside: Sequence[int]) -> tuple[int, ...]:
     return left
 
 
-def told(link: Link) -> Iterator[dict[str, Any]]:
+def orders(link: Link) -> Iterator[dict[str, Any]]:
     """Yield the messages of the process that gives the orders, until it says ``close`` or is gone."""
     while not link.closed:
         message = link.receive(3600.0) or {}

@@ -59,13 +59,13 @@ class Evaluator:
         weights = self.weights(request["versions"])
         if weights is None:
             return {"missed": request["evaluate"]}
-        found = self._program.scores(weights)
+        scores = self._program.scores(weights)
         return {
             "evaluated": request["evaluate"],
             "versions": request["versions"],
             "tokens": request["tokens"],
-            "loss": found.loss,
-            **found.detail,
+            "loss": scores.loss,
+            **scores.detail,
             "seconds": time.monotonic() - began,
         }
 
@@ -73,10 +73,10 @@ class Evaluator:
         """Return copies (size,) of exactly these versions, None if one is gone."""
         if not any(versions):
             return load_initial(self.run, self.sizes)
-        found = []
+        fragments = []
         for slots, version in zip(self._slots, versions, strict=True):
             values = np.empty(slots.theta.shape[1], np.float32)
             if not slots.read(version, values):
                 return None
-            found.append(values)
-        return found
+            fragments.append(values)
+        return fragments

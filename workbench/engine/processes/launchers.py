@@ -170,14 +170,14 @@ class Local:
 
     def ended(self) -> list[tuple[Managed, str]]:
         """Return the processes that have ended since the last call, and how."""
-        found = []
+        exits = []
         for pid in list(self._children):
             gone, status = os.waitpid(pid, os.WNOHANG)
             if gone:
                 managed = self._children.pop(pid)
                 managed.pid = 0
-                found.append((managed, child.how_ended(os.waitstatus_to_exitcode(status))))
-        return found
+                exits.append((managed, child.how_ended(os.waitstatus_to_exitcode(status))))
+        return exits
 
     def stop(self) -> None:
         for pid in self._children:

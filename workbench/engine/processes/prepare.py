@@ -77,32 +77,32 @@ def _await_takeover(link: Link) -> bool:
 
 def go_on(folder: RunFolder, wish: Wish) -> dict[str, Any]:
     """Check a run that is resumed, and set its starting point."""
-    found, cut = find(folder.path, wish)
-    resumed = msgspec.structs.replace(put_in_place(found, cut, wish.faults), settings=wish.settings)
+    run, cut = find(folder.path, wish)
+    resumed = msgspec.structs.replace(put_in_place(run, cut, wish.faults), settings=wish.settings)
     return {
         "prepared": fingerprint(),
-        "run_id": found.header["run_id"],
+        "run_id": run.header["run_id"],
         "skipped_files": "",
         "resumed": msgspec.to_builtins(resumed),
     }
 
 
-def put_in_place(found: Resumable, cut: dict[str, Any] | None, faults: bool = True) -> Resumed:
+def put_in_place(run: Resumable, cut: dict[str, Any] | None, faults: bool = True) -> Resumed:
     """Replace the committed fragments by those of the snapshot, if there is one; return the starting point."""
-    sweep(found.folder.snapshots)
+    sweep(run.folder.snapshots)
     if cut is not None:
-        manifest = read_manifest(found.folder.snapshots, cut["snapshot"])
-        part = syncer_part(read_part(found.folder.snapshots, cut["snapshot"], SYNCER_PART), manifest["outer"])
-        if slots_of(found) is None:
-            found.folder.slots.unlink(missing_ok=True)
-        fragmentation = fragmentation_of_header(found.header, found.config.fragments)
-        arithmetic = mapped_arithmetic(found.folder, found.config, fragmentation)
+        manifest = read_manifest(run.folder.snapshots, cut["snapshot"])
+        part = syncer_part(read_part(run.folder.snapshots, cut["snapshot"], SYNCER_PART), manifest["outer"])
+        if slots_of(run) is None:
+            run.folder.slots.unlink(missing_ok=True)
+        fragmentation = fragmentation_of_header(run.header, run.config.fragments)
+        arithmetic = mapped_arithmetic(run.folder, run.config, fragmentation)
         for p, version in enumerate(manifest["versions"]):
             arithmetic.install(p, version, part.thetas[p], part.outers[p])
-    state = restart.restore(fixed_settings_of(found.config), settings_book_of(found.config), found.records, cut).state
-    known = {str(record.process): record.seq for record in found.records}
-    last_ns = max(record.time_ns for record in found.records)
-    numbers, rest = starts_of(found.records), rest_for(found, faults)
+    state = restart.restore(fixed_settings_of(run.config), settings_book_of(run.config), run.records, cut).state
+    known = {str(record.process): record.seq for record in run.records}
+    last_ns = max(record.time_ns for record in run.records)
+    numbers, rest = starts_of(run.records), rest_for(run, faults)
     return Resumed(cut, state.epoch, last_ns, list(state.clock), known, numbers, rest, state.merges, state.opened_t)
 
 

@@ -230,7 +230,7 @@ def client_keys(folder: Path, learner: int) -> ClientKeys:
 
 def _check_private(folder: Path) -> None:
     try:
-        found = folder.stat()
+        info = folder.stat()
     except OSError as error:
         raise ConfigError(
             f"no keys in {folder}: {error.strerror}; make them: workbench keys {folder} --learners N"
@@ -239,9 +239,9 @@ def _check_private(folder: Path) -> None:
         raise ConfigError(
             f"{folder} is not a folder; expected a folder of keys, as made by: workbench keys FOLDER --learners N"
         )
-    if found.st_mode & 0o077 or found.st_uid != os.getuid():
+    if info.st_mode & 0o077 or info.st_uid != os.getuid():
         raise ConfigError(
-            f"others may enter {folder} (mode {found.st_mode & 0o777:o}); keys need a folder of your own with mode "
+            f"others may enter {folder} (mode {info.st_mode & 0o777:o}); keys need a folder of your own with mode "
             f"700: chmod 700 {folder}"
         )
 

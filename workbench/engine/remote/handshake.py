@@ -168,7 +168,7 @@ class Finding:
         """Have the syncer compare the claims; `NoAnswer` if none comes in time, `ConfigError` if it refuses."""
         began = time.monotonic()
         until = began + self.limit.seconds
-        said, pause, handshakes = began - SAY_EVERY_S, BACKOFF_FIRST_S, 0
+        logged_at, pause, handshakes = began - SAY_EVERY_S, BACKOFF_FIRST_S, 0
         while True:
             wait_s = min(ANSWER_LIMIT_S, max(ANSWER_LEAST_S, until - time.monotonic()))
             answer = ask(self.address, self.keys, Ask(self.learner, dict(claims)), wait_s)
@@ -187,8 +187,8 @@ class Finding:
                     f"found no syncer at {self.address} within {self.limit} ({answer.trouble}): "
                     "its run may be over; start the syncer first, or give its address with --connect"
                 )
-            if now - said >= SAY_EVERY_S:
-                said = now
+            if now - logged_at >= SAY_EVERY_S:
+                logged_at = now
                 self._say(f"waits for the syncer at {self.address}, {now - began:.0f} s ({answer.trouble})")
             time.sleep(pause)
             pause = min(2 * pause, BACKOFF_MAX_S)

@@ -237,7 +237,7 @@ class FirstHost:
 
     def gather(self, limit: Limit) -> None:
         """Wait for the other hosts; `NoAnswer` if they did not all come in time."""
-        began = said = time.monotonic()
+        began = logged_at = time.monotonic()
         poller: Any = zmq.Poller()
         poller.register(self._socket, zmq.POLLIN)
         if self._gate is not None:
@@ -250,8 +250,8 @@ class FirstHost:
                     f"{waiting} of {self.count} did not come to {self.address} within {limit}; start the learner there "
                     f"with --host {min(missing)}/{self.count}"
                 )
-            if now - said >= SAY_EVERY_S:
-                said = now
+            if now - logged_at >= SAY_EVERY_S:
+                logged_at = now
                 _say(f"L{self._claims['--learner']} waits for {waiting} at {self.address}")
             poller.poll(POLL_MS)
             if self._gate is not None:
@@ -316,12 +316,12 @@ class FirstHost:
         return self._send(identity, Ping())
 
     def _heard(self) -> list[tuple[bytes, Any]]:
-        found = []
+        messages = []
         while self._socket.poll(0):
             identity, *parts = self._socket.recv_multipart()
             with suppress(msgspec.DecodeError):
-                found.append((identity, _to_first.decode(b"".join(parts))))
-        return found
+                messages.append((identity, _to_first.decode(b"".join(parts))))
+        return messages
 
     def _send(self, identity: bytes, message: Any) -> bool:
         """Send a message; return False if the host is gone."""
@@ -364,7 +364,7 @@ class OtherHost:
 
         `NoAnswer` if none comes in time; if it will not have this host, the `ConfigError` says why.
         """
-        began = said = time.monotonic()
+        began = logged_at = time.monotonic()
         connect(self._socket, self.address)
         greeting = _encode(Greeting(self.number, socket.gethostname(), dict(claims)))
         self._socket.send(greeting)
@@ -380,8 +380,8 @@ class OtherHost:
                     f"no host 0 answers at {self.address} within {limit}; start the learner there with --host "
                     f"0/{self.count}, and with keys on all hosts or on none"
                 )
-            if now - said >= SAY_EVERY_S:
-                said = now
+            if now - logged_at >= SAY_EVERY_S:
+                logged_at = now
                 _say(f"{self.label} waits for the others at {self.address}")
         if answer.refusal:
             raise ConfigError(f"refused by host 0 at {self.address}: {answer.refusal}")
@@ -391,11 +391,11 @@ class OtherHost:
         for number in (signal.SIGINT, *NOTICES):
             signal.signal(number, self._interrupt)
         threading.Thread(target=self._work, args=(config,), name="train", daemon=True).start()
-        told, failed_s = 0, 0.0
+        sent_signal, failed_s = 0, 0.0
         while True:
-            if self._signal and not told:
-                told = self._signal
-                self._socket.send(_encode(Notice(told)))
+            if self._signal and not sent_signal:
+                sent_signal = self._signal
+                self._socket.send(_encode(Notice(sent_signal)))
                 _say(f"{self.label} asks host 0 to leave; once more ends it at once")
             message = self._heard()
             if isinstance(message, End):

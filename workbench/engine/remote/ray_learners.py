@@ -157,13 +157,13 @@ class Place:
             write_private(self.run / name, content)
 
     def turn(
-        self, told: list[dict[str, Any]], signals: list[int], files: dict[str, bytes]
+        self, messages: list[dict[str, Any]], signals: list[int], files: dict[str, bytes]
     ) -> tuple[list[dict[str, Any]], bytes]:
         """Pass on messages, signals and new files; return what has become of the learner, what it says and has
         printed since.
         """
         self._write(files)
-        for message in told:
+        for message in messages:
             self.link.send(message)
         for number in signals:
             self.process.send_signal(number)
@@ -280,8 +280,8 @@ class Crew:
         life.placed = True
         with open(life.log, "ab") as log:
             log.write(text)
-        for one in news:
-            self.link.send({"learner": learner, **one})
+        for message in news:
+            self.link.send({"learner": learner, **message})
         if news and "ended" in news[-1]:
             self.ray.kill(life.actor)
             del self.lives[learner]

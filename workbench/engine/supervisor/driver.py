@@ -22,7 +22,7 @@ from workbench.engine.remote.auth import read_listening
 from workbench.engine.run_files import stored
 from workbench.engine.supervisor.coordinators import Evaluations, Resumed, Snapshots, StartLine
 from workbench.engine.transport.control_link import Link
-from workbench.engine.transport.link_faults import told
+from workbench.engine.transport.link_faults import fault_table
 from workbench.faults.kinds import SCENARIO, FaultPlan
 from workbench.protocol.records import EVALUATOR, SUPERVISOR, ForeignProcess, Kind
 from workbench.supervisor import events as ev
@@ -133,11 +133,11 @@ class SupervisorDriver:
                 (self._away_for(managed) or self.local).signal(managed, name)
             case ev.Strike(managed=managed, acting=acting):
                 ends = acting.fault.kind == "exit"
-                managed.send({"exit": acting.number} if ends else {"poison": told(managed.learner, [acting])})
+                managed.send({"exit": acting.number} if ends else {"poison": fault_table(managed.learner, [acting])})
             case ev.TellLink(learner=learner, acting=acting):
-                self.tell_syncer({"acting": told(learner, acting)})
+                self.tell_syncer({"acting": fault_table(learner, acting)})
                 if learner < len(self.learners):
-                    self.learners[learner].send({"acting": told(learner, acting)})
+                    self.learners[learner].send({"acting": fault_table(learner, acting)})
             case ev.ChangeRoster(fault=fault):
                 asked = {"add": True} if fault.kind == "add" else {"remove": fault.learner}
                 self.ask_syncer({**asked, "who": SCENARIO}, lambda answer: None)
@@ -209,7 +209,7 @@ class SupervisorDriver:
             "learner": managed.learner,
             "number": managed.number,
             "origin_ns": self.origin_ns,
-            "acting": [told(learner, acting.of(learner)) for learner in known if learner >= 0],
+            "acting": [fault_table(learner, acting.of(learner)) for learner in known if learner >= 0],
             "beside": list(beside_steps(self.config)) if managed.learner >= 0 else [],
             "resume": self.resumes,
             "standby": self.mirror is not None and self.mirror.standby,
@@ -362,10 +362,10 @@ class SupervisorDriver:
         elif "closed" in message:
             self.syncer.state = "done"
 
-    def _follow(self, said: dict[str, Any]) -> None:
+    def _follow(self, reply: dict[str, Any]) -> None:
         """Start and end learners as the syncer's answer or status says."""
-        if "added" in said:
-            self.tell(ev.Roster(tuple(said["added"]), tuple(said["removed"])))
+        if "added" in reply:
+            self.tell(ev.Roster(tuple(reply["added"]), tuple(reply["removed"])))
 
     def _syncer_is_up(self, address: str) -> None:
         first, self.address = not self.address, address

@@ -329,7 +329,7 @@ def status_of(driver: SupervisorDriver) -> dict[str, Any]:
     for managed in driver.learners:
         facts = seen.get(str(managed.learner), {})
         halted = managed.alive and (managed.stops or child.is_stopped(managed.pid))
-        acting = [one.fault.kind for one in driver.machine.strikes.acting.of(managed.learner)]
+        acting = [active.fault.kind for active in driver.machine.strikes.acting.of(managed.learner)]
         learners.append(
             {
                 **facts,

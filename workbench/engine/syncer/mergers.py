@@ -65,10 +65,10 @@ class Merger:
     def look(self, message: Fragment, payload: Any) -> Look:
         """Check a contribution, and keep it until it is released."""
         m = message
-        found = self.arithmetic.look(m.fragment, payload, m.codec, m.base_version, m.digest, m.learner)
-        if found.arrived is not None:
-            self._arrived[m.handle] = found.arrived
-        return found
+        look = self.arithmetic.look(m.fragment, payload, m.codec, m.base_version, m.digest, m.learner)
+        if look.arrived is not None:
+            self._arrived[m.handle] = look.arrived
+        return look
 
     def merging(self, order: Merge) -> Callable[[], MergeDone]:
         """Return the merge as a function; the contributions may be released before it ends."""
@@ -128,14 +128,14 @@ class MergeThread(Merger):
 
     def take(self) -> list[MergeDone | Looked]:
         """Return the finished results; raise the error of a failed merge."""
-        found: list[MergeDone | Looked] = []
+        results: list[MergeDone | Looked] = []
         while self._done:
             done = self._done.popleft()
             self._unfinished -= 1
             if isinstance(done, BaseException):
                 raise done
-            found.append(done)
-        return found
+            results.append(done)
+        return results
 
     def close(self) -> None:
         """Finish the order in progress, then stop."""
@@ -207,17 +207,17 @@ class MergeProcesses:
 
     def take(self) -> list[MergeDone | Looked]:
         """Return the finished results; `RuntimeError` if one of the processes has ended."""
-        found: list[MergeDone | Looked] = []
+        results: list[MergeDone | Looked] = []
         for number, link in enumerate(self._links):
             link.flush()
             for message in link.read():
                 if "looked" in message:
-                    found.append((message["looked"], Look(*message["found"])))
+                    results.append((message["looked"], Look(*message["found"])))
                 else:
-                    found.append(msgspec.convert(message["merged"], MergeDone))
+                    results.append(msgspec.convert(message["merged"], MergeDone))
             if link.closed:
                 raise RuntimeError(f"merge process {number} has ended")
-        return found
+        return results
 
     def close(self) -> None:
         for link in self._links:
@@ -232,20 +232,20 @@ def _serve(number: int, sock: socket.socket, merger: Merger, run: Path, runtime:
     """Carry out what the syncer orders, in its order, until it closes the connection."""
     child.name_process(f"wb-merge-{number}")
     link = Link(sock)
-    for told in child.told(link):
-        if "look" in told:
-            message = msgspec.convert(told["look"], Fragment)
+    for request in child.told(link):
+        if "look" in request:
+            message = msgspec.convert(request["look"], Fragment)
             _trust(run, message.codec)
-            look = _look(merger, message, runtime, msgspec.convert(told["place"], Descriptor), told["size"])
+            look = _look(merger, message, runtime, msgspec.convert(request["place"], Descriptor), request["size"])
             link.send({"looked": message.handle, "found": look._replace(arrived=None)})
-        elif "merge" in told:
-            order = msgspec.convert(told["merge"], Merge)
+        elif "merge" in request:
+            order = msgspec.convert(request["merge"], Merge)
             _trust(run, *map(str, order.settings.values()))
             link.send({"merged": merger.merging(order)()})
-        elif "commit" in told:
-            merger.commit(told["commit"], told["version"])
-        elif "release" in told:
-            merger.release(told["release"])
+        elif "commit" in request:
+            merger.commit(request["commit"], request["version"])
+        elif "release" in request:
+            merger.release(request["release"])
     return 0
 
 

@@ -199,8 +199,8 @@ class SyncerProcess:
         book = settings_book_of(self.config)
         if not records:
             return syncer.new_state(fixed, book), [], []
-        found = restart.restore(fixed, book, records, self.cut)
-        return found.state, found.uncommitted, found.aborted
+        recovered = restart.restore(fixed, book, records, self.cut)
+        return recovered.state, recovered.uncommitted, recovered.aborted
 
     def _arithmetic(self, fragmentation: Fragmentation, state: SyncerState) -> SyncerArithmetic:
         arithmetic = mapped_arithmetic(self.folder, self.config, fragmentation)
@@ -396,9 +396,9 @@ class SyncerProcess:
 
     def _status(self) -> dict[str, Any]:
         status = self.book.status(self.driver.machine.state, self.driver.now())
-        for learner, found in self.wire.measured().items():
+        for learner, link_stats in self.wire.measured().items():
             if str(learner) in status["learners"]:
-                status["learners"][str(learner)]["link"] |= found
+                status["learners"][str(learner)]["link"] |= link_stats
         return {**status, "refused": dict(self.wire.refused)}
 
     def _no_room(self, line: str) -> None:

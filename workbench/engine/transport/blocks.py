@@ -154,15 +154,15 @@ class BlockReader:
 
 
 def _checked_slots(fd: int, path: Path, size: int, slots_max: int) -> int:
-    found = os.fstat(fd)
-    if found.st_uid != os.getuid() or found.st_mode & 0o170077 != 0o100000:
+    info = os.fstat(fd)
+    if info.st_uid != os.getuid() or info.st_mode & 0o170077 != 0o100000:
         raise BlockError(f"{path} is not a private file of user {os.getuid()}")
     head = os.pread(fd, 24, 0)
     magic, slots, slot_size = np.frombuffer(head, np.int64).tolist() if len(head) == 24 else (0, 0, 0)
     if magic != MAGIC or not 1 <= slots <= min(slots_max, SLOTS_MAX):
         raise BlockError(f"{path} is not a block file of 1 to {slots_max} slots")
-    if slot_size != size or found.st_size != file_bytes(slots, size):
-        raise BlockError(f"{path} has {found.st_size} bytes in slots of {slot_size}; expected slots of {size}")
+    if slot_size != size or info.st_size != file_bytes(slots, size):
+        raise BlockError(f"{path} has {info.st_size} bytes in slots of {slot_size}; expected slots of {size}")
     return int(slots)
 
 

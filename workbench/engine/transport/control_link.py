@@ -91,7 +91,7 @@ class Link:
         return self._frames()
 
     def _frames(self) -> list[dict[str, Any]]:
-        found = []
+        messages = []
         while len(self._incoming) >= LENGTH.size:
             (length,) = LENGTH.unpack_from(self._incoming)
             if length > self._frame_bytes_max:
@@ -101,12 +101,12 @@ class Link:
             if len(self._incoming) < end:
                 break
             try:
-                found.append(_decode(memoryview(self._incoming)[LENGTH.size : end].tobytes()))
+                messages.append(_decode(memoryview(self._incoming)[LENGTH.size : end].tobytes()))
             except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
                 self._drop()
                 break
             del self._incoming[:end]
-        return found
+        return messages
 
     def _drop(self) -> None:
         self._incoming.clear()

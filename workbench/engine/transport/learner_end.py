@@ -270,8 +270,8 @@ class LearnerWire:
         if self._attempt is None:
             return messages
         self._attempt.look(readable)
-        for channel, one in enumerate(self._attempt.sockets):
-            if self._attempt.gone or one in readable:
+        for channel, sock in enumerate(self._attempt.sockets):
+            if self._attempt.gone or sock in readable:
                 self._read(channel, messages)
         if self._attempt.gone:
             self.refusal = self._attempt.refusal

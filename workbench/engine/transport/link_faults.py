@@ -37,10 +37,10 @@ class Told(msgspec.Struct, frozen=True):
     acting: list[tuple[int, Fault]]
 
 
-def told(learner: int, acting: Iterable[Acting]) -> dict[str, Any]:
+def fault_table(learner: int, acting: Iterable[Acting]) -> dict[str, Any]:
     """Return the table that is sent to a process."""
-    found: dict[str, Any] = msgspec.to_builtins(Told(learner, [(a.number, a.fault) for a in acting]))
-    return found
+    table: dict[str, Any] = msgspec.to_builtins(Told(learner, [(a.number, a.fault) for a in acting]))
+    return table
 
 
 def acting_of(table: dict[str, Any]) -> list[Acting]:

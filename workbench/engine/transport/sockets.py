@@ -176,11 +176,11 @@ class Monitor:
 
     def read(self) -> list[tuple[int, int]]:
         """Return the events since the last call, each with its value (usually the connection's file descriptor)."""
-        found = []
+        events = []
         while has_message(self.socket):
             message = recv_monitor_message(self.socket, zmq.NOBLOCK)
-            found.append((int(message["event"]), int(message["value"])))
-        return found
+            events.append((int(message["event"]), int(message["value"])))
+        return events
 
     def close(self) -> None:
         """Stop watching."""
@@ -271,13 +271,13 @@ class Waits:
         """Return the readable sockets, and ``writable`` if it takes more, after at most ``timeout_ms``."""
         if writable is not None:
             self._poller.modify(writable, zmq.POLLIN | zmq.POLLOUT)
-        found = {key for key, _ in self._poller.poll(max(0, math.ceil(timeout_ms)))}
+        ready = {key for key, _ in self._poller.poll(max(0, math.ceil(timeout_ms)))}
         if writable is not None:
             self._poller.modify(writable, zmq.POLLIN)
-        if self._fd in found:
+        if self._fd in ready:
             self._drain()
-        self._ready = sorted(fd for fd in self._watched if fd in found)
-        return found
+        self._ready = sorted(fd for fd in self._watched if fd in ready)
+        return ready
 
     def close(self) -> None:
         """Close the ends of `wake`."""

@@ -178,8 +178,8 @@ class DoorLog:
         self._next_at = now + SAY_EVERY_S
         self._said = Counter(refused)
         counts = ", ".join(f"{count} {MEANINGS.get(reason, reason)}" for reason, count in sorted(new.items()))
-        said = f"; the last: {last:.{LAST_CHARACTERS_MAX}}" if SAID & new.keys() and last else ""
-        return f"refused: {counts}{said}"
+        suffix = f"; the last: {last:.{LAST_CHARACTERS_MAX}}" if SAID & new.keys() and last else ""
+        return f"refused: {counts}{suffix}"
 
 
 class SyncerWire:
@@ -230,10 +230,10 @@ class SyncerWire:
         sockets = [make_socket(self._context, zmq.ROUTER, channel) for channel in (CONTROL, BULK)]
         self._monitors = [Monitor(socket, HANDSHAKE_EVENTS) for socket in sockets]
         self._handshakes = [Handshakes() for _ in sockets]
-        for one, monitor in zip(sockets, self._monitors, strict=True):
+        for sock, monitor in zip(sockets, self._monitors, strict=True):
             if keys is not None:
-                secure_server(one, keys)
-            self._waits.add(one)
+                secure_server(sock, keys)
+            self._waits.add(sock)
             self._waits.add(monitor.socket)
         self.address = bind_pair(sockets, place)
         return sockets
@@ -252,8 +252,8 @@ class SyncerWire:
             timeout_ms = 0
         readable = self._waits.wait(min(timeout_ms, self._probing.left_ms, connections.until_retry_ms))
         self._watch_the_door(readable)
-        for channel, one in enumerate(self._sockets):
-            if one in readable:
+        for channel, sock in enumerate(self._sockets):
+            if sock in readable:
                 connections.read(channel)
         if connections.suspect:
             self._probing.begin()

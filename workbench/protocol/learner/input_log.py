@@ -110,9 +110,9 @@ def taken_out(event: Any) -> list[Noted]:
     message = getattr(event, "message", None)
     if message is None or not message.inputs:
         return []
-    found: list[Noted] = message.inputs
+    inputs: list[Noted] = message.inputs
     message.inputs = []
-    return found
+    return inputs
 
 
 def rows_with(records: Sequence[Record], noted: Sequence[Noted]) -> list[Row]:
@@ -121,22 +121,22 @@ def rows_with(records: Sequence[Record], noted: Sequence[Noted]) -> list[Row]:
     return [(lives[n.seq].process, lives[n.seq].incarnation, n.time_ns, n.data) for n in noted if n.seq in lives]
 
 
-def read(found: Any, following: Record, message: Callable[[int], tuple[int, Any]]) -> Any:
+def read(entry: Any, following: Record, message: Callable[[int], tuple[int, Any]]) -> Any:
     """Return a learner's input from the journal, except `Begun`.
 
     ``following`` is the learner's next record on the tape. ``message`` returns connection and message for the number of
     a message.
     """
-    if isinstance(found, int):
-        return ev.Received(*message(found))
-    if found is None:
+    if isinstance(entry, int):
+        return ev.Received(*message(entry))
+    if entry is None:
         if following.kind != Kind.STEP_ENDED:  # its own record is missing, so the second run differs from here on
             return ev.StepEnded(math.nan, 0, 0, 0, 0)
         d = following.detail
         counted = (d["batch"], d["accumulation"], d["start_ns"], d["injected_ns"], d.get("measures", {}))
         assigned = (d.get("progress", 1.0), d.get("time_factor", 1.0))
         return ev.StepEnded(following.value, following.tokens, *counted, *assigned)
-    event = ev.Captured(found[0], found[1], 0, 0, -1) if isinstance(found, tuple) else found
+    event = ev.Captured(entry[0], entry[1], 0, 0, -1) if isinstance(entry, tuple) else entry
     fill = _VALUES.get(type(event))
     if fill is None or following.kind not in fill[0]:
         return event

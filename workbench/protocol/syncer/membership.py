@@ -364,7 +364,7 @@ def _share_out(core: SyncerCore, there: list[int], but: Member | None = None) ->
         Kind.SETTING_CHANGED,
         setting=state.book.revision,
         round=state.next_t,
-        detail={"values": {}, "who": SHARING, "shares": [list(one) for one in shares.items()]}
+        detail={"values": {}, "who": SHARING, "shares": [list(pair) for pair in shares.items()]}
         | ({"in_turn": True} if takes_turns(state) else {}),
     )
     for member in state.members.values():

@@ -73,8 +73,8 @@ def restore(
         member.connected = False
         member.connection = UNSET
     state.renew_closed_below()
-    found = restoring
-    return Recovered(state, list(found.uncommitted.values()), sorted(state.rounds), found.aborted)
+    restored = restoring
+    return Recovered(state, list(restored.uncommitted.values()), sorted(state.rounds), restored.aborted)
 
 
 def cut_of(records: Iterable[Record], snapshot: int = -1) -> dict[str, Any] | None:
@@ -83,16 +83,16 @@ def cut_of(records: Iterable[Record], snapshot: int = -1) -> dict[str, Any] | No
     It has ``snapshot``, ``versions``, ``steps`` (own step of every learner), ``parts`` and ``open`` (own step, and
     tokens of the open intervals by fragment, of learners with a state in it), and ``digest``.
     """
-    found: dict[int, dict[str, Any]] = {}
+    cuts: dict[int, dict[str, Any]] = {}
     for record in records:
         if record.kind == Kind.SNAPSHOT_COMPLETED:
             number = int(record.value)
             detail = {name: record.detail[name] for name in ("versions", "steps", "parts", "open")}
-            found[number] = {"snapshot": number, **detail, "digest": record.digest}
+            cuts[number] = {"snapshot": number, **detail, "digest": record.digest}
         elif record.kind == Kind.SYNCER_STARTED and record.detail.get("cut"):
             back = record.detail["cut"]["snapshot"]
-            found = {number: one for number, one in found.items() if number <= back}
-    return found.get(max(found, default=-1) if snapshot < 0 else snapshot)
+            cuts = {number: cut for number, cut in cuts.items() if number <= back}
+    return cuts.get(max(cuts, default=-1) if snapshot < 0 else snapshot)
 
 
 def _go_back(restoring: Restoring, cut: dict[str, Any], epoch: int) -> None:

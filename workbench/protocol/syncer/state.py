@@ -345,9 +345,9 @@ def shift(state: SyncerState, gap: int, heard_least: int = NEVER) -> None:
     def moved(at: int) -> int:
         return at if at in (UNSET, NEVER) else at + gap
 
-    def move(one: Any, *names: str) -> None:
+    def move(owner: Any, *names: str) -> None:
         for name in names:
-            setattr(one, name, moved(getattr(one, name)))
+            setattr(owner, name, moved(getattr(owner, name)))
 
     move(state, "start_until", "short_since", "ending_until", "next_beat", "snapshot_at")
     if state.snapshot is not None:

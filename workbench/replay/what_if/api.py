@@ -171,16 +171,16 @@ class _Question:
         check_frozen(self.program.frozen, self.parent.header)
         if self._is_new_from_start():
             return self._simulated(out)
-        told, branch = self._retold()
+        replay, branch = self._retold()
         if branch is None:
-            self._keep(out, told)
+            self._keep(out, replay)
             return self._outcome(self._asked(), None)
         try:
-            self.present = learners_at(self.parent, told, branch, self._times(0, told).measured.offsets)
+            self.present = learners_at(self.parent, replay, branch, self._times(0, replay).measured.offsets)
         except NotHeard:
             self.unheard = True
             return self._simulated(out)
-        self._make_children(out, partial(self._go_on, told, branch))
+        self._make_children(out, partial(self._go_on, replay, branch))
         return self._outcome(SCHEDULE, branch)
 
     def _simulated(self, out: Path) -> WhatIf:
@@ -192,12 +192,12 @@ class _Question:
         if self._asked() == ARITHMETIC and (self.faults.removed or self.turn is not None):
             put_in = None if self.turn is None else PutIn(self.parent.records, self.turn, self.wanted.values)
             renumbered = Renumbered(self.parent.records, self.faults.removed, put_in)
-            told = Retelling(self.parent, self.config, self._numbers(), renumbered=renumbered)
-            if told.run(self._say) is None:
-                return told, None
+            replay = Retelling(self.parent, self.config, self._numbers(), renumbered=renumbered)
+            if replay.run(self._say) is None:
+                return replay, None
         asked = (self.turn, self.wanted.values) if self.turn is not None else None
-        told = Retelling(self.parent, self.config, self._numbers(), self.faults.cut_ns, asked)
-        return told, told.run(self._say)
+        replay = Retelling(self.parent, self.config, self._numbers(), self.faults.cut_ns, asked)
+        return replay, replay.run(self._say)
 
     def _numbers(self) -> Numbers:
         return Numbers(self.config, self.program, InMemory(self.config.snapshots_kept))
@@ -235,23 +235,23 @@ class _Question:
             make(path, seed)
             self.whole.append(path)
 
-    def _keep(self, path: Path, told: Retelling) -> None:
+    def _keep(self, path: Path, replay: Retelling) -> None:
         """Write the answer that keeps the schedule of the tape."""
         clock = str(self.parent.header.get("clock", "virtual"))
-        writer = self._writer(path, clock, self._lineage(None, self._asked(), len(told.records), 0))
-        writer.take(told.log)
+        writer = self._writer(path, clock, self._lineage(None, self._asked(), len(replay.records), 0))
+        writer.take(replay.log)
         writer.close(bool(self.parent.header["closed"]))
         self.whole.append(path)
 
-    def _go_on(self, told: Retelling, branch: Branch, path: Path, seed: int) -> None:
+    def _go_on(self, replay: Retelling, branch: Branch, path: Path, seed: int) -> None:
         """Simulate what comes after a branch."""
         writer = self._writer(path, "virtual", self._lineage(branch, SCHEDULE, branch.event, seed))
-        writer.take(told.log)
-        times = self._times(seed, told)
+        writer.take(replay.log)
+        times = self._times(seed, replay)
         coming = plan_of(self.faults.kept, self.faults.added, branch.time_ns - 1, self.config.learners)
         struck = [s for s in self.faults.kept if s.time_ns < branch.time_ns]
         cut = Cut(branch, self.present, struck, self.faults.ends, coming)
-        world = assemble(self.parent, told, cut, times, writer.append, alone=seed == self.seeds - 1)
+        world = assemble(self.parent, replay, cut, times, writer.append, alone=seed == self.seeds - 1)
         self._finish(world, writer, times)
 
     def _start_again(self, path: Path, seed: int) -> None:
@@ -284,11 +284,11 @@ class _Question:
         self.used += times.asked
         self.drawn += times.drawn
 
-    def _times(self, seed: int, told: Retelling | None = None) -> KeyedTimes:
+    def _times(self, seed: int, replay: Retelling | None = None) -> KeyedTimes:
         if self.wanted.is_twin:
             size_ratio = self.parent.config.fragments / self.config.fragments
             return TwinTimes(self.measured, seed, self.wanted.bytes_ratio, size_ratio)
-        epoch = told.machine.state.epoch if told is not None else 0
+        epoch = replay.machine.state.epoch if replay is not None else 0
         return KeyedTimes(self.measured, seed, self.wanted.bytes_ratio, epoch)
 
     @cached_property

@@ -239,24 +239,24 @@ def fault_words(fault: Fault, began_ns: int) -> str:
 def faults_of(parent: Parent) -> list[Struck]:
     """All faults of a tape, in order."""
     scripted = _scripted(parent)
-    found: list[Struck] = []
+    injected: list[Struck] = []
     for event, r in enumerate(parent.records):
         if r.kind == Kind.FAULT_INJECTED:
-            own = int(r.detail.get("fault", len(found) + 1))
+            own = int(r.detail.get("fault", len(injected) + 1))
             # a resume of real processes restarts the numbers of faults
-            number = own if all(s.number != own for s in found) else max(s.number for s in found) + 1
+            number = own if all(s.number != own for s in injected) else max(s.number for s in injected) + 1
             fault = _fault(r, number, _end_of(parent.records, event, own), parent)
             effect = bool(r.detail.get("effect"))
             skipped = bool(r.detail.get("skipped"))
-            found.append(Struck(number, r.time_ns, event, effect, _tied(fault, scripted), parent.began_ns, skipped))
-    return sorted(found, key=lambda s: s.time_ns)
+            injected.append(Struck(number, r.time_ns, event, effect, _tied(fault, scripted), parent.began_ns, skipped))
+    return sorted(injected, key=lambda s: s.time_ns)
 
 
 def _end_of(records: Sequence[Record], event: int, number: int) -> Record | None:
     """Return the record that ends the fault of an event; None if another fault has its number before that."""
     mine = (r for r in islice(records, event + 1, None) if r.kind in (Kind.FAULT_INJECTED, Kind.FAULT_ENDED))
-    found = next((r for r in mine if r.detail.get("fault") == number), None)
-    return found if found is not None and found.kind == Kind.FAULT_ENDED else None
+    record = next((r for r in mine if r.detail.get("fault") == number), None)
+    return record if record is not None and record.kind == Kind.FAULT_ENDED else None
 
 
 def _fault(r: Record, number: int, ended: Record | None, parent: Parent) -> Fault:
@@ -305,7 +305,7 @@ def chosen(struck: Sequence[Struck], without: Sequence[int | str]) -> list[Struc
 
     ``end`` and ``end:2`` name processes that ended without a fault; see `ends_without`.
     """
-    found: dict[int, Struck] = {}
+    by_number: dict[int, Struck] = {}
     for name in without:
         if str(name).partition(":")[0] == END:
             continue
@@ -315,8 +315,8 @@ def chosen(struck: Sequence[Struck], without: Sequence[int | str]) -> list[Struc
                 f"without = {name!r}: the tape has no such fault; allowed: its number, a kind (kill), or a "
                 f"kind at a learner (kill:2); {_known(struck)}"
             )
-        found.update({s.number: s for s in mine})
-    return list(found.values())
+        by_number.update({s.number: s for s in mine})
+    return list(by_number.values())
 
 
 def _known(struck: Sequence[Struck]) -> str:

@@ -48,9 +48,9 @@ class _Posting(Rerun):
 
 def posted(parent: Parent) -> list[Posted]:
     """Return all messages of the syncer in order, with their numbers."""
-    found = _Posting(parent)
-    found.run(parent.inputs)
-    return found.posted
+    posting = _Posting(parent)
+    posting.run(parent.inputs)
+    return posting.posted
 
 
 class Arrived:
@@ -84,24 +84,24 @@ Spans = dict[int, list[tuple[int, int]]]
 
 def spans_of(records: list[Record], kinds: tuple[str, ...]) -> Spans:
     """Return the spans of these kinds of faults by learner, the syncer's under -1."""
-    found: Spans = defaultdict(list)
+    spans: Spans = defaultdict(list)
     ended = {r.detail["fault"]: r.time_ns for r in reversed(records) if r.kind == Kind.FAULT_ENDED}
     for r in records:
         if r.kind == Kind.FAULT_INJECTED and r.reason in kinds and r.detail.get("effect"):
             until = max(r.detail.get("until_ns", r.time_ns), r.time_ns + round(r.value * SECOND))
             learner = max(-1, learner_of(r.peer))
-            found[learner].append((r.time_ns, ended.get(r.detail.get("fault"), until)))
-    return found
+            spans[learner].append((r.time_ns, ended.get(r.detail.get("fault"), until)))
+    return spans
 
 
 def overlap(spans: list[tuple[int, int]], start: int, stop: int) -> int:
     """Return how much of the time from ``start`` to ``stop`` lies in spans, which may overlap."""
-    found = 0
+    total = 0
     for a, b in sorted(spans):
         a, b = max(a, start), min(b, stop)
         if b > a:
-            found, start = found + b - a, b
-    return found
+            total, start = total + b - a, b
+    return total
 
 
 DISTURBING = ("stall", "stall_syncer", "kill_syncer", "delay", "bandwidth", "cut", "cut_up", "cut_down")
@@ -428,9 +428,9 @@ class KeyedTimes(Durations):
     def _known(self, kind: str, learner: int, key: Hashable) -> int | None:
         """Return a duration of this epoch, or else the latest one with this key."""
         for measured in (self.measured, *reversed(self.by_epoch)):
-            found = measured.tables[kind].get((learner, key))
-            if found is not None:
-                return found
+            duration = measured.tables[kind].get((learner, key))
+            if duration is not None:
+                return duration
         return None
 
     def begin_ns(self, process: int) -> int:

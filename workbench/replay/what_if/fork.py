@@ -40,15 +40,15 @@ CUTS = ("cut", "cut_down")
 """Faults that keep messages from a learner."""
 
 
-def assemble(parent: Parent, told: Retelling, cut: Cut, times: KeyedTimes, journal: Journal, alone: bool) -> World:
+def assemble(parent: Parent, replay: Retelling, cut: Cut, times: KeyedTimes, journal: Journal, alone: bool) -> World:
     """Make the world of a branch, up to which ``told`` was run.
 
     If this is the ``alone`` continuation, it may change the retelling in place; else it works on copies.
     """
-    numbers, machine = told.numbers, told.machine
+    numbers, machine = replay.numbers, replay.machine
     if not alone:
         numbers, machine, cut = _copied(numbers, machine, cut)
-    return _Assembly(parent, told, cut, times, numbers, machine, journal).build()
+    return _Assembly(parent, replay, cut, times, numbers, machine, journal).build()
 
 
 class _Assembly:
@@ -57,14 +57,14 @@ class _Assembly:
     def __init__(
         self,
         parent: Parent,
-        told: Retelling,
+        replay: Retelling,
         cut: Cut,
         times: KeyedTimes,
         numbers: Numbers,
         machine: Any,
         journal: Journal,
     ) -> None:
-        self.parent, self.told, self.cut, self.times, self.numbers = parent, told, cut, times, numbers
+        self.parent, self.told, self.cut, self.times, self.numbers = parent, replay, cut, times, numbers
         self.branch, self.now, self.past = cut.branch, cut.branch.time_ns, cut.branch.past_ns
         self.down = next((s for s in cut.struck if _is_down(s, self.now)), None)  # kill of the syncer that still acts
         self._cuts = spans_of(parent.records, CUTS)
@@ -72,10 +72,10 @@ class _Assembly:
         self.world = world_of(numbers, times, journal, parent.header.get("fingerprint", {}))
         self.world.heap.clear()
         self.world.now = self.now
-        self.world.syncer = SyncerProcess(machine.state, told.lives)
-        self.world.tell(fleet.Started(self.world.fleet.syncer, told.lives, None))
+        self.world.syncer = SyncerProcess(machine.state, replay.lives)
+        self.world.tell(fleet.Started(self.world.fleet.syncer, replay.lives, None))
         self.world.syncer.machine, self.world.syncer.started = machine, True
-        self.world.syncer.sent = told.number - sum(isinstance(a, act.Send) for a in self.branch.actions)
+        self.world.syncer.sent = replay.number - sum(isinstance(a, act.Send) for a in self.branch.actions)
 
     def build(self) -> World:
         """Build all parts, in order of their dependencies."""
@@ -120,19 +120,19 @@ class _Assembly:
             network.opened = max(network.opened, connection)
             if item.incarnation == self.told.lives:
                 link = network.connections[connection] = Link(connection, asked.learner, asked.process_number)
-                member, found = members.get(asked.learner), self.cut.present.get(asked.learner)
-                known = (member and member.connection, found and found.machine.state.connection)
+                member, present = members.get(asked.learner), self.cut.present.get(asked.learner)
+                known = (member and member.connection, present and present.machine.state.connection)
                 link.open = connection in known and self.down is None
 
     # learners
 
     def _learner(self, learner: int) -> None:
         """Add a learner's present process, and the next if an event before the branch starts it."""
-        world, told = self.world, self.parent.lives.get(learner, [])
-        begun = [life for life in told if life.started_ns <= self.past]
+        world, incarnations = self.world, self.parent.lives.get(learner, [])
+        begun = [life for life in incarnations if life.started_ns <= self.past]
         gone = not begun or begun[-1].has_ended(self.past)
         lost_ns = min((loss.at_ns for loss in self.parent.losses if loss.again_ns > self.past), default=FOREVER)
-        coming = next((life for life in told if self.past < life.started_ns <= lost_ns), None)
+        coming = next((life for life in incarnations if self.past < life.started_ns <= lost_ns), None)
         if gone and coming is not None:
             world.at(coming.started_ns, lifecycle.start_learner, (world, learner, coming.number))
         if not begun:
@@ -143,8 +143,8 @@ class _Assembly:
         world.fleet.expect(learner)
         managed = world.fleet.learners[learner]
         world.tell(fleet.Started(managed, process.number, None))
-        found = self.cut.present.get(learner)
-        for send in found.sent if found is not None else ():
+        present = self.cut.present.get(learner)
+        for send in present.sent if present is not None else ():
             self._left[_name(send.connection, send.message)].append(send.message)
         if gone:
             process.alive = False
@@ -153,8 +153,8 @@ class _Assembly:
             managed.alive = begun[-1].seen_ns > self.past
             if managed.alive:
                 world.at(begun[-1].seen_ns, lifecycle.note_end, (world, learner, process.number, "SIGKILL"))
-        elif found is not None:
-            self._alive(process, found, begun[-1])
+        elif present is not None:
+            self._alive(process, present, begun[-1])
         else:  # it has not been given a state: it asks by itself
             self._starting(process, begun[-1])
 
@@ -165,23 +165,23 @@ class _Assembly:
         at = life.started_ns + self.times.start_ns(process.learner, life.number)
         self._later(at, lifecycle.wake_up_learner, self.world, process)
 
-    def _alive(self, process: LearnerProcess, found: Present, life: Life) -> None:
+    def _alive(self, process: LearnerProcess, present: Present, life: Life) -> None:
         """Take a learner's machine over, with the step, adoption and copies in progress and the messages to it."""
-        process.machine, process.started = found.machine, True
-        state, offset = found.machine.state, self.times.measured.offsets[process.learner]
+        process.machine, process.started = present.machine, True
+        state, offset = present.machine.state, self.times.measured.offsets[process.learner]
         if process.learner in self.numbers.learners and state.n:
             self.numbers.learners[process.learner].publish()
         self._held(state)
         if state.stepping:
-            since, order = found.orders[act.StartStep]
+            since, order = present.orders[act.StartStep]
             self._stepping(process, since + offset, order)
         if state.adopting is not None:
-            since, _ = found.orders[act.Adopt]
+            since, _ = present.orders[act.Adopt]
             if state.adopting.handle >= 0:
                 state.adopting.handle = self.numbers.share(state.adopting.handle)
             at = since + offset + self.times.adopt_ns(process.learner, life.number, state.adopting.source)
             self._later(at, virtual.adopted, self.world, process, state.adopting)
-        self._copies(process, found)
+        self._copies(process, present)
         self._mail(process)
         self._connecting(process, life, offset)
         self._later(state.wake_at, _wake, self.world, process)
@@ -241,7 +241,7 @@ class _Assembly:
     def _was_cut(self, learner: int, time_ns: int) -> bool:
         return any(start <= time_ns < end for start, end in self._cuts[learner])
 
-    def _copies(self, process: LearnerProcess, found: Present) -> None:
+    def _copies(self, process: LearnerProcess, present: Present) -> None:
         """Add copies of a learner's state: being made, or waiting to leave."""
         offset = self.times.measured.offsets[process.learner]
         for number, copied in process.machine.state.copies.items():
@@ -252,7 +252,7 @@ class _Assembly:
             if copied.handle != UNSET:
                 copied.handle = handle
                 continue
-            since, _ = found.orders[act.CopyState, number]
+            since, _ = present.orders[act.CopyState, number]
             took = self.times.copy_ns(process.learner, abs(number), number < 0)
             made = CaptureNumbers(state_digest(data), data.nbytes, handle)
             self._later(since + offset + took, virtual.copied, self.world, process, number, made)

@@ -51,9 +51,9 @@ class HandedOn:
 
     def arrived(self, process: int, seq: int) -> np.ndarray | None:
         """Return the bytes of a copy that reaches the syncer, and forget them."""
-        found = self.left(process, seq)
-        self._on_the_way = {key: one for key, one in self._on_the_way.items() if (key[0], one[0]) != (process, seq)}
-        return found
+        payload = self.left(process, seq)
+        self._on_the_way = {key: sent for key, sent in self._on_the_way.items() if (key[0], sent[0]) != (process, seq)}
+        return payload
 
     def digest(self, process: int, seq: int, recorded: int) -> int:
         """Return the digest of a copy; the recorded one if the copy was not made here."""
@@ -101,8 +101,8 @@ class Versions:
 
     def kept(self, p: int, version: int) -> np.ndarray:
         """Return a version that may be in flight to a learner; the current one if it is no longer kept."""
-        found = self._thetas.get((p, version))
-        return found if found is not None else self.numbers.current[p]
+        theta = self._thetas.get((p, version))
+        return theta if theta is not None else self.numbers.current[p]
 
     def merged(self, record: Record) -> None:
         """Note a merge, and whether the parent has the same bits."""
@@ -134,8 +134,8 @@ class Versions:
         self._evals.subtract((self.epoch, *name) for name in names)
         if all(self._alike.get(name, False) for name in names):
             return record
-        found = self.numbers.program.scores([self._thetas[name] for name in names])
-        record = msgspec.structs.replace(record, value=found.loss, detail={**record.detail, **found.detail})
+        scores = self.numbers.program.scores([self._thetas[name] for name in names])
+        record = msgspec.structs.replace(record, value=scores.loss, detail={**record.detail, **scores.detail})
         if all(self._tokens[name] == self._recorded_tokens[name] for name in names):
             return record
         sizes = self.numbers.fragmentation.sizes
@@ -224,9 +224,9 @@ class RetoldLearner:
             digest, _ = self._numbers.adopt_state(self.learner, Adopt(RENEWED))
             lost = list(range(len(none)))
         else:
-            found = self._handed_on.states.taken(r)
-            assert found is not None, "the record of a copy stands before that of whoever takes it"
-            digest, lost = found.digest, adopt_copied(self._numbers.learners[self.learner], r, found)
+            copied = self._handed_on.states.taken(r)
+            assert copied is not None, "the record of a copy stands before that of whoever takes it"
+            digest, lost = copied.digest, adopt_copied(self._numbers.learners[self.learner], r, copied)
         tokens = sum(self._c_tokens[p] for p in lost)
         for p in lost:
             self._c_steps[p] = self._c_tokens[p] = 0

@@ -78,13 +78,13 @@ class Parent:
     @cached_property
     def losses(self) -> list[Loss]:
         """Every resume of the run."""
-        found = []
+        resumes = []
         for event in self.starts:
             r = self.records[event]
             if r.reason == "resume" and event:
                 at_ns = max(before.time_ns for before in self.records[:event])
-                found.append(Loss(event, min(at_ns, r.time_ns), r.time_ns, r.detail.get("cut")))
-        return found
+                resumes.append(Loss(event, min(at_ns, r.time_ns), r.time_ns, r.detail.get("cut")))
+        return resumes
 
     @cached_property
     def ends(self) -> list[int]:
@@ -116,33 +116,33 @@ class Parent:
     @cached_property
     def of_learners(self) -> dict[int, list[Input]]:
         """Inputs of each learner's machine, by process; none on tapes from before they were recorded."""
-        found: dict[int, list[Input]] = defaultdict(list)
+        inputs: dict[int, list[Input]] = defaultdict(list)
         for item in chain.from_iterable(self.noted):
-            found[item.process].append(item)
-        return found
+            inputs[item.process].append(item)
+        return inputs
 
     @cached_property
     def records_of(self) -> dict[int, list[Record]]:
-        found: dict[int, list[Record]] = defaultdict(list)
+        by_process: dict[int, list[Record]] = defaultdict(list)
         for record in self.records:
-            found[record.process].append(record)
-        return found
+            by_process[record.process].append(record)
+        return by_process
 
     @cached_property
     def heard(self) -> dict[int, int]:
         """Times at which messages of the syncer came, by number, on the clocks of their learners."""
         every = ((stored(item.data), item.time_ns) for item in chain.from_iterable(self.noted))
-        return {found: time_ns for found, time_ns in every if isinstance(found, int)}
+        return {serial: time_ns for serial, time_ns in every if isinstance(serial, int)}
 
     def inputs_of(self, process: int, number: int) -> list[Input]:
-        found: list[Input] = []
+        inputs: list[Input] = []
         mine = False
         for item in self.of_learners[process]:
             first = stored(item.data)
             mine = first.number == number if isinstance(first, Begun) else mine
             if mine:
-                found.append(item)
-        return found
+                inputs.append(item)
+        return inputs
 
     @cached_property
     def event_of(self) -> dict[tuple[int, int], int]:
@@ -217,17 +217,17 @@ class ByHand(NamedTuple):
 def by_hand(records: Sequence[Record]) -> list[ByHand]:
     """Return all processes of a tape that joined without a supervisor's start, in order."""
     started = {(r.peer, int(r.value)) for r in records if r.kind == Kind.PROCESS_STARTED}
-    found: dict[tuple[int, int], ByHand] = {}
+    processes: dict[tuple[int, int], ByHand] = {}
     present: dict[int, tuple[int, int]] = {}
     for event, r in enumerate(records):
         if r.kind == Kind.LEARNER_JOINED and (r.peer, int(r.value)) not in started:
             key = present[r.peer] = r.peer, int(r.value)
-            first = found.get(key, ByHand(learner_of(r.peer), int(r.value), r.time_ns, -1, -1, ""))
-            found[key] = first._replace(lost_ns=-1, lost_event=-1, how="")
+            first = processes.get(key, ByHand(learner_of(r.peer), int(r.value), r.time_ns, -1, -1, ""))
+            processes[key] = first._replace(lost_ns=-1, lost_event=-1, how="")
         elif r.kind == Kind.LEARNER_LOST and r.peer in present and r.reason != "ended":
             key = present[r.peer]
-            found[key] = found[key]._replace(lost_ns=r.time_ns, lost_event=event, how=r.reason)
-    return list(found.values())
+            processes[key] = processes[key]._replace(lost_ns=r.time_ns, lost_event=event, how=r.reason)
+    return list(processes.values())
 
 
 class Life(NamedTuple):
@@ -249,38 +249,38 @@ def lives_of(parent: Parent) -> dict[int, list[Life]]:
 
     A resume ends all earlier processes. If it returns to a snapshot, each learner's next process starts from there.
     """
-    found: dict[int, list[Life]] = {}
+    by_learner: dict[int, list[Life]] = {}
     first, parts, snapshot = 0, set[int](), -1
     for loss in (*parent.losses, None):
         made = _lives_in(parent.records[first : loss.event if loss is not None else None])
         for learner, own in made.items():
             if learner in parts:
                 own[0] = own[0]._replace(snapshot=snapshot)
-            found.setdefault(learner, []).extend(own)
+            by_learner.setdefault(learner, []).extend(own)
         if loss is not None:
-            for own in found.values():
+            for own in by_learner.values():
                 own[:] = [_ended(life, loss.at_ns) if life.seen_ns < 0 else life for life in own]
             first, snapshot = loss.event, loss.snapshot
             parts = {int(m) for m in loss.cut["parts"]} if loss.cut is not None else set()
-    return found
+    return by_learner
 
 
 def _lives_in(records: Sequence[Record]) -> dict[int, list[Life]]:
     """Return the processes that were started between two resumes."""
-    found: dict[int, list[Life]] = {}
+    by_learner: dict[int, list[Life]] = {}
     for r in sorted(records, key=lambda r: r.time_ns):
         learner = learner_of(r.peer)
         if r.kind == Kind.PROCESS_STARTED and learner >= 0:
-            found.setdefault(learner, []).append(Life(learner, int(r.value), r.time_ns, -1, -1))
+            by_learner.setdefault(learner, []).append(Life(learner, int(r.value), r.time_ns, -1, -1))
             continue
-        own = found.get(learner, [])
+        own = by_learner.get(learner, [])
         if r.kind == Kind.PROCESS_ENDED:
             own[:] = [_ended(life, r.time_ns) if life.number == int(r.value) else life for life in own]
         elif own and own[-1].ended_ns < 0 and _kills(r):
             own[-1] = own[-1]._replace(ended_ns=r.time_ns)
     for p in by_hand(records):
-        found.setdefault(p.learner, []).append(Life(p.learner, p.number, p.began_ns, p.lost_ns, p.lost_ns))
-    return found
+        by_learner.setdefault(p.learner, []).append(Life(p.learner, p.number, p.began_ns, p.lost_ns, p.lost_ns))
+    return by_learner
 
 
 def _kills(r: Record) -> bool:
@@ -319,7 +319,7 @@ class Ended(NamedTuple):
 
 def ends_of(parent: Parent, killed: Collection[tuple[int, int]]) -> list[Ended]:
     """Return the learner processes that ended without a fault; ``killed`` are (learner, time) of the others."""
-    found = []
+    ends = []
     for event, r in enumerate(parent.records):
         learner = learner_of(r.peer)
         if r.kind != Kind.PROCESS_ENDED or learner < 0 or r.reason == "exit 0":
@@ -328,14 +328,14 @@ def ends_of(parent: Parent, killed: Collection[tuple[int, int]]) -> list[Ended]:
             continue
         later = (x for x in parent.records[event:] if x.kind == Kind.PROCESS_STARTED and x.peer == r.peer)
         again = next((x.time_ns for x in later), -1)
-        found.append(Ended(learner, r.time_ns, r.reason, again, *_told_first(parent, r), parent.began_ns))
+        ends.append(Ended(learner, r.time_ns, r.reason, again, *_told_first(parent, r), parent.began_ns))
     others = by_hand(parent.records)
     for p in others:
         after = (q.began_ns for q in others if q.learner == p.learner and q.number > p.number)
         if p.lost_ns >= 0:
             again = next(after, -1)
-            found.append(Ended(p.learner, p.lost_ns, p.how, again, p.lost_event, p.lost_ns, parent.began_ns))
-    return found
+            ends.append(Ended(p.learner, p.lost_ns, p.how, again, p.lost_event, p.lost_ns, parent.began_ns))
+    return ends
 
 
 def _told_first(parent: Parent, ended: Record) -> tuple[int, int]:
@@ -353,7 +353,7 @@ def _told_first(parent: Parent, ended: Record) -> tuple[int, int]:
 
 def ends_without(ends: Sequence[Ended], without: Sequence[int | str]) -> list[Ended]:
     """Return the ends to leave out: all (``end``), or those of a learner (``end:2``); `ConfigError` without any."""
-    found: list[Ended] = []
+    chosen: list[Ended] = []
     for name in without:
         kind, _, learner = str(name).partition(":")
         if kind != END:
@@ -364,5 +364,5 @@ def ends_without(ends: Sequence[Ended], without: Sequence[int | str]) -> list[En
             raise ConfigError(
                 f"without = {name!r}: there is no such end of a process without a fault; the tape has {known}"
             )
-        found += [e for e in mine if e not in found]
-    return found
+        chosen += [e for e in mine if e not in chosen]
+    return chosen

@@ -133,17 +133,17 @@ class Retelling(SyncerRerun):
         self.numbers.incomplete.clear()
         self.writing.clear()
         self.orders = {}
-        found = restart.restore(self.fixed, settings_book_of(self.config), self.records, cut)
+        recovered = restart.restore(self.fixed, settings_book_of(self.config), self.records, cut)
         if cut is None:
-            self.numbers.recover(found.state.versions)
+            self.numbers.recover(recovered.state.versions)
         else:
             self.numbers.go_back(cut["snapshot"])
-            self.versions.go_back(found.state.versions)
-            for revision in [r for r in self.settings if r > found.state.book.revision]:
+            self.versions.go_back(recovered.state.versions)
+            for revision in [r for r in self.settings if r > recovered.state.book.revision]:
                 del self.settings[revision]
-        for p, version in enumerate(found.state.versions):
+        for p, version in enumerate(recovered.state.versions):
             self.versions.keep(p, version)
-        return cut, found
+        return cut, recovered
 
     def _put_in(self, put_in: PutIn, now: int) -> None:
         """Request the change that keeps the schedule: it adds one record and changes no behaviour."""
@@ -187,11 +187,11 @@ class Retelling(SyncerRerun):
             self.numbers.commit(event.fragment, event.version)
             self.versions.keep(event.fragment, event.version)
         self._snapshots(item.time_ns, done)
-        found = _difference(start, recorded, made)
-        if found is None:
+        difference = _difference(start, recorded, made)
+        if difference is None:
             self._release(done)
             return None
-        return Branch(found[0], item.time_ns, number, False, found[1], done)
+        return Branch(difference[0], item.time_ns, number, False, difference[1], done)
 
     def _note(self, now: int, done: list[Any]) -> list[Record]:
         """Compare the machine's records, and remember its messages and merges."""
@@ -284,10 +284,10 @@ class Retelling(SyncerRerun):
         """Return a message with new counters, if a fold keeps other steps than before; not after the journal's end."""
         process = process_of(message.learner)
         seq = message.clock[process] if process < len(message.clock) else 0
-        found = self.learners[process].counters_at(seq) if (process, seq) in self.parent.event_of else None
-        if found is None:
+        counters = self.learners[process].counters_at(seq) if (process, seq) in self.parent.event_of else None
+        if counters is None:
             return message
-        return msgspec.structs.replace(message, c_steps=found[0], c_tokens=found[1])
+        return msgspec.structs.replace(message, c_steps=counters[0], c_tokens=counters[1])
 
     def _fragment(self, event: ev.Received, message: Fragment) -> ev.Received:
         """Store a contribution's payload under the tape's handle."""
@@ -372,27 +372,27 @@ class Cut(NamedTuple):
     plan: FaultPlan  # faults that are still to come
 
 
-def learners_at(parent: Parent, told: Retelling, branch: Branch, offsets: Mapping[int, int]) -> dict[int, Present]:
+def learners_at(parent: Parent, replay: Retelling, branch: Branch, offsets: Mapping[int, int]) -> dict[int, Present]:
     """Return each learner's last process before a branch: messages of a dead one may still be in flight.
 
     ``offsets`` lead from the learners' clocks to the syncer's. Raises `NotHeard`.
     """
     present = {}
-    for learner in (*range(told.config.learners), *told.machine.state.added):
+    for learner in (*range(replay.config.learners), *replay.machine.state.added):
         begun = [life for life in parent.lives.get(learner, ()) if life.started_ns <= branch.past_ns]
-        found = present_at(parent, told, begun[-1], branch.past_ns - offsets[learner]) if begun else None
-        if found is not None:
-            present[learner] = found
+        process = present_at(parent, replay, begun[-1], branch.past_ns - offsets[learner]) if begun else None
+        if process is not None:
+            present[learner] = process
     return present
 
 
-def present_at(parent: Parent, told: Retelling, life: Life, past_ns: int) -> Present | None:
+def present_at(parent: Parent, replay: Retelling, life: Life, past_ns: int) -> Present | None:
     """Return a learner's process at a time of its own clock; None if it had not yet been given a state.
 
     Its arrays in ``told`` advance to the same point. Raises `NotHeard` if the tape lacks the learner's inputs.
     """
     process = process_of(life.learner)
-    member = told.machine.state.members.get(life.learner)
+    member = replay.machine.state.members.get(life.learner)
     joined = member is not None and member.process_number == life.number
     own = parent.records_of[process]
     inputs = parent.inputs_of(process, life.number)
@@ -400,7 +400,7 @@ def present_at(parent: Parent, told: Retelling, life: Life, past_ns: int) -> Pre
         if joined and any(r.incarnation == member.incarnation for r in own):  # type: ignore[union-attr]
             raise NotHeard
         return None
-    sent = {s.send.message.serial: s.send for s in told.sent}  # type: ignore[union-attr]
+    sent = {s.send.message.serial: s.send for s in replay.sent}  # type: ignore[union-attr]
 
     def message(serial: int) -> tuple[int, Any]:
         if serial not in sent:
@@ -408,7 +408,7 @@ def present_at(parent: Parent, told: Retelling, life: Life, past_ns: int) -> Pre
         return sent[serial].connection, sent[serial].message
 
     rerun = LearnerRerun(
-        life.learner, told.config, own, message, lambda snapshot: told.numbers.facts(snapshot, life.learner)
+        life.learner, replay.config, own, message, lambda snapshot: replay.numbers.facts(snapshot, life.learner)
     )
     orders: dict[Any, tuple[int, Any]] = {}
     messages: list[Send] = []
@@ -426,10 +426,10 @@ def present_at(parent: Parent, told: Retelling, life: Life, past_ns: int) -> Pre
     if joined and state.has_state and state.seq < member.known_seq:  # type: ignore[union-attr]
         raise NotHeard
     made = list(rerun.made)
-    told.advance(process, made)
-    state.outbox.unacked = told.now(state.outbox.unacked)
+    replay.advance(process, made)
+    state.outbox.unacked = replay.now(state.outbox.unacked)
     for send in messages:
-        send.message.records = told.now(send.message.records)  # type: ignore[union-attr]
+        send.message.records = replay.now(send.message.records)  # type: ignore[union-attr]
     pairs = zip(rerun.recorded(), made, strict=False)
     differing = sum(bool(differs(there, here)) for there, here in pairs if there.incarnation <= here.incarnation)
     return Present(rerun.machine, orders, messages, len(made), differing)

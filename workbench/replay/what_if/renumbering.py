@@ -124,23 +124,23 @@ class Turn(NamedTuple):
 
 def openings(records: Sequence[Record]) -> list[tuple[int, int]]:
     """Return (event, round) of all opened rounds, without those that a resume took back."""
-    found: list[tuple[int, int]] = []
+    opened: list[tuple[int, int]] = []
     oldest: dict[float, int] = {}
     for event, r in enumerate(records):
         if r.kind == Kind.ROUND_OPENED:
-            found.append((event, r.round))
+            opened.append((event, r.round))
         elif r.kind == Kind.SNAPSHOT_RECORDED and r.process == SYNCER:
             oldest[r.value] = r.detail["round"]
         elif r.kind == Kind.SYNCER_STARTED and r.detail.get("cut"):
             first = oldest.get(float(r.detail["cut"]["snapshot"]), 0)
-            found = [(there, t) for there, t in found if t < first]
-    return found
+            opened = [(there, t) for there, t in opened if t < first]
+    return opened
 
 
 def in_force(parent: Parent, from_round: int | None) -> RunConfig:
     """Return the configuration that held when a round was opened: the first one with the changes since."""
-    found = openings(parent.records) if from_round is not None else []
-    event = next((event for event, t in found if from_round is not None and t >= from_round), None)
+    opened = openings(parent.records) if from_round is not None else []
+    event = next((event for event, t in opened if from_round is not None and t >= from_round), None)
     if event is None:
         return parent.config
     changes = (r for r in parent.records[:event] if r.kind == Kind.SETTING_CHANGED)

@@ -168,8 +168,8 @@ class WhatIf:
 
 def numbers_of(tape: xr.DataTree) -> dict[str, Any]:
     """Return loss, merged tokens, participation, goodput, merges, and the time from the start of rounds to the end."""
-    found: Mapping[str, Any] = tape.wb.summary()
-    return {name: found[name] for name in NUMBERS}
+    summary: Mapping[str, Any] = tape.wb.summary()
+    return {name: summary[name] for name in NUMBERS}
 
 
 def words_of(record: Record, event: int, began_ns: int) -> str:

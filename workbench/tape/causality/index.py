@@ -57,10 +57,10 @@ class EventSet:
 
     def mask(self) -> np.ndarray[Any, np.dtype[np.bool_]]:
         """Return for all events of the tape (event,) whether they are in the set."""
-        found = np.zeros(sum(map(len, self._rows)), bool)
+        mask = np.zeros(sum(map(len, self._rows)), bool)
         for own in self._parts:
-            found[own] = True
-        return found
+            mask[own] = True
+        return mask
 
     def __repr__(self) -> str:
         total = sum(map(len, self._rows))
@@ -231,14 +231,14 @@ class CausalIndex:
         """Return direct causes and effects of an event, then theirs, up to a depth, the nearest first."""
         past, future, seen = {event}, {event}, set[tuple[int, int]]()
         for far in range(1, depth + 1):
-            found = [Arrow(link.event, at, link.how, -far) for at in sorted(past) for link in self.direct_causes(at)]
-            yield from (one for one in found if (one.cause, one.effect) not in seen)
-            seen |= {(one.cause, one.effect) for one in found}
-            past = {one.cause for one in found}
-            found = [Arrow(at, link.event, link.how, far) for at in sorted(future) for link in self.direct_effects(at)]
-            yield from (one for one in found if (one.cause, one.effect) not in seen)
-            seen |= {(one.cause, one.effect) for one in found}
-            future = {one.effect for one in found}
+            arrows = [Arrow(link.event, at, link.how, -far) for at in sorted(past) for link in self.direct_causes(at)]
+            yield from (arrow for arrow in arrows if (arrow.cause, arrow.effect) not in seen)
+            seen |= {(arrow.cause, arrow.effect) for arrow in arrows}
+            past = {arrow.cause for arrow in arrows}
+            arrows = [Arrow(at, link.event, link.how, far) for at in sorted(future) for link in self.direct_effects(at)]
+            yield from (arrow for arrow in arrows if (arrow.cause, arrow.effect) not in seen)
+            seen |= {(arrow.cause, arrow.effect) for arrow in arrows}
+            future = {arrow.effect for arrow in arrows}
 
     def _known(self, events: list[int]) -> list[bool]:
         """Return for events of different processes whether each happened before another of them."""

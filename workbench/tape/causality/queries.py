@@ -204,23 +204,23 @@ def marks(tape: xr.DataTree) -> xr.DataArray:
         has one).
     """
     kinds = tape["events"].dataset["kind"].values
-    found = np.full(len(kinds), RECORDED, np.int8)
+    codes = np.full(len(kinds), RECORDED, np.int8)
     parent = tape.attrs.get("parent")
     if isinstance(parent, dict) and "shared_events" in parent:
         shared = int(parent["shared_events"])
         if parent.get("recomputed") and parent.get("class") == "arithmetic":
             first = int(parent.get("event") or 0)
-            found[first:][np.isin(kinds[first:], COMPUTED)] = RECOMPUTED
+            codes[first:][np.isin(kinds[first:], COMPUTED)] = RECOMPUTED
             if parent.get("from_round") is not None:
-                found[first] = RECOMPUTED  # the change itself
-            shared = len(found)
+                codes[first] = RECOMPUTED  # the change itself
+            shared = len(codes)
         elif parent.get("recomputed"):
-            found[:shared][np.isin(kinds[:shared], COMPUTED)] = RECOMPUTED
-        found[shared:] = RE_SIMULATED
+            codes[:shared][np.isin(kinds[:shared], COMPUTED)] = RECOMPUTED
+        codes[shared:] = RE_SIMULATED
     attrs = {
         "units": "1",
         "long_name": "where the event comes from",
         "flag_values": [RECORDED, RE_SIMULATED, RECOMPUTED],
         "flag_meanings": " ".join(MEANINGS),
     }
-    return xr.DataArray(found, dims="event", coords={"event": np.arange(len(kinds))}, attrs=attrs, name="mark")
+    return xr.DataArray(codes, dims="event", coords={"event": np.arange(len(kinds))}, attrs=attrs, name="mark")

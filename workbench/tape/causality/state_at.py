@@ -293,7 +293,7 @@ class Scrubber:
 
     def _faults(self, stop: int, now_ns: int) -> dict[int, tuple[str, ...]]:
         """Return the kinds of faults that act on each process: started with an effect, neither ended nor over."""
-        own, found = self.events, dict[int, tuple[str, ...]]()
+        own, active = self.events, dict[int, tuple[str, ...]]()
         begun, over = own.details(Kind.FAULT_INJECTED), own.details(Kind.FAULT_ENDED)
         places = own.places(SUPERVISOR, Kind.FAULT_INJECTED)
         ended = own.places(SUPERVISOR, Kind.FAULT_ENDED)
@@ -303,8 +303,8 @@ class Scrubber:
             until = int(detail.get("until_ns", 0))
             if detail.get("effect", 1) and detail.get("fault", -1) not in numbers and (until < 0 or until > now_ns):
                 process = int(own.value("peer", SUPERVISOR, place))
-                found[process] = (*found.get(process, ()), own.reason(SUPERVISOR, place))
-        return found
+                active[process] = (*active.get(process, ()), own.reason(SUPERVISOR, place))
+        return active
 
     def _settings(self, stop: int) -> tuple[SettingsBook | None, dict[str, Any]]:
         if self.config is None:
@@ -365,8 +365,8 @@ class RoundsThen:
         width = never + 1
         keys = np.sort(self._numbers[closes] * width + closes)
         at = np.searchsorted(keys, self._numbers[opened] * width + opened)
-        found = np.append(keys, -1)[np.minimum(at, len(keys))]
-        return np.where((found >= 0) & (found // width == self._numbers[opened]), found % width, never)
+        next_keys = np.append(keys, -1)[np.minimum(at, len(keys))]
+        return np.where((next_keys >= 0) & (next_keys // width == self._numbers[opened]), next_keys % width, never)
 
     def at(self, stop: int) -> tuple[RoundThen, ...]:
         """Return the open rounds when the syncer had made this many records."""

@@ -96,21 +96,21 @@ def _is_let_go(folder: RunFolder) -> bool:
     return not being_written(folder.path)
 
 
-def admit_parts(found: Resumable, trust: Any) -> None:
+def admit_parts(run: Resumable, trust: Any) -> None:
     """Let the run's own parts be executed, if ``trust`` allows it; see `workbench.config.registry.admit`."""
-    changes = [record.detail.get("values") for record in found.records if record.kind == Kind.SETTING_CHANGED]
+    changes = [record.detail.get("values") for record in run.records if record.kind == Kind.SETTING_CHANGED]
     values = [str(value) for change in changes if isinstance(change, dict) for value in change.values()]
-    registry.admit(trust, registry.stored(found.folder.path), [str(found.header["config"]), *values])
+    registry.admit(trust, registry.stored(run.folder.path), [str(run.header["config"]), *values])
 
 
-def replacements(found: Resumable, cut: dict[str, Any] | None, settings: Mapping[str, Any]) -> dict[str, Any]:
+def replacements(run: Resumable, cut: dict[str, Any] | None, settings: Mapping[str, Any]) -> dict[str, Any]:
     """Return live settings for a resume to change, as the syncer takes them; `ConfigError` if it would refuse one."""
     if not settings:
         return {}
     from workbench.algorithms.syncer_arithmetic import load_parts
 
-    state = restart.restore(fixed_settings_of(found.config), settings_book_of(found.config), found.records, cut).state
-    in_force = values_in_force(found.config, state.book)
+    state = restart.restore(fixed_settings_of(run.config), settings_book_of(run.config), run.records, cut).state
+    in_force = values_in_force(run.config, state.book)
     given = resolve_options(asked(settings), lambda slot: str(in_force[slot]))
     values = {key: live_value(key, value) for key, value in given.items()}
     state.book.apply(values, state.fixed, len(expected_learners(state)))
@@ -118,12 +118,12 @@ def replacements(found: Resumable, cut: dict[str, Any] | None, settings: Mapping
     return values
 
 
-def check_text(found: Resumable, text: Text) -> None:
+def check_text(run: Resumable, text: Text) -> None:
     """Refuse a text that is not the run's."""
-    changed, added = differences(found.header["data_manifest"], text)
+    changed, added = differences(run.header["data_manifest"], text)
     if changed or added:
         raise ConfigError(
-            f"the text is not that which {found.folder.path} was trained on ({', '.join([*changed, *added][:3])}); "
+            f"the text is not that which {run.folder.path} was trained on ({', '.join([*changed, *added][:3])}); "
             "expected the same bytes; if they are elsewhere now, name their place (--data PATH)"
         )
 
@@ -132,45 +132,45 @@ def move_text(run: str | Path, path: str | Path) -> None:
     """Change the place of a run's text in its ``config.toml``, for a resume; refuse other bytes."""
     from workbench.datasets import open_text
 
-    found = resumable(run)
-    config = text_at(found.config, path)
-    check_text(found, open_text(config.data, found.folder.path))
-    write_private(found.folder.config, to_toml(config).encode())
+    stored = resumable(run)
+    config = text_at(stored.config, path)
+    check_text(stored, open_text(config.data, stored.folder.path))
+    write_private(stored.folder.config, to_toml(config).encode())
 
 
-def set_tape_aside(found: Resumable) -> str:
+def set_tape_aside(run: Resumable) -> str:
     """Move a tape away that holds more than the journal, which was cut by hand or by a loss of power.
 
     The next tape is built from the journal. Return a line about it, empty if there was nothing to do.
     """
     from workbench.tape.store import repository  # heavy, and the syncer imports this module
 
-    tape = found.folder.tape
+    tape = run.folder.tape
     if not tape.exists():
         return ""
     reach = int(repository.root_attributes(repository.open_repository(tape), tape)["journal_offset"])
-    if reach <= found.offset:
+    if reach <= run.offset:
         return ""
     aside = next(path for n in count(1) if not (path := tape.with_name(f"tape.ahead-{n}")).exists())
     tape.rename(aside)
-    return f"the journal was cut: {tape} held {reach - found.offset} bytes of it more; it is {aside.name} now"
+    return f"the journal was cut: {tape} held {reach - run.offset} bytes of it more; it is {aside.name} now"
 
 
-def snapshot_numbers(found: Resumable) -> list[int]:
+def snapshot_numbers(run: Resumable) -> list[int]:
     """Return the snapshots that a resume can return to, in ascending order: complete, on disk, of the present epoch."""
-    there = snapshots(found.folder.snapshots)
-    return [number for number in there if restart.cut_of(found.records, number) is not None]
+    there = snapshots(run.folder.snapshots)
+    return [number for number in there if restart.cut_of(run.records, number) is not None]
 
 
-def passed_over(found: Resumable, cut: dict[str, Any] | None) -> str:
+def passed_over(run: Resumable, cut: dict[str, Any] | None) -> str:
     """Name the snapshots that are newer than the one that a resume begins with, and cannot be used; "" for none.
 
     Everything returns to the snapshot of ``cut``; without it, only moments come from the newest snapshot.
     """
-    usable = snapshot_numbers(found)
+    usable = snapshot_numbers(run)
     used = max(usable, default=0) if cut is None else cut["snapshot"]
     begun: set[int] = set()
-    for r in found.records:
+    for r in run.records:
         if r.kind == Kind.SNAPSHOT_RECORDED and r.process == SYNCER:
             begun.add(int(r.value))
         elif r.kind == Kind.SNAPSHOT_ABANDONED:
@@ -185,38 +185,38 @@ def passed_over(found: Resumable, cut: dict[str, Any] | None) -> str:
     return f"{which} {'were' if len(half) > 1 else 'was'} not written to the end; {instead}"
 
 
-def cut_for(found: Resumable, snapshot: int | None, intact: bool) -> dict[str, Any] | None:
+def cut_for(run: Resumable, snapshot: int | None, intact: bool) -> dict[str, Any] | None:
     """Return the cut that a resume returns to, None if it continues from the committed fragments.
 
     These are ``intact`` if the journal names them. ``snapshot`` is the requested one, if any. A `ConfigError` says that
     it does not exist, that there is nothing to continue from, or nothing left to do.
     """
-    numbers = snapshot_numbers(found)
+    numbers = snapshot_numbers(run)
     if snapshot is None and intact:
-        spent = [r.reason for r in found.records if r.kind == Kind.RUN_ENDED and r.reason in BUDGETS]
+        spent = [r.reason for r in run.records if r.kind == Kind.RUN_ENDED and r.reason in BUDGETS]
         if spent:
-            raise ConfigError(f"{found.folder.path} has reached its budget (until.{spent[-1]}): nothing is left to do")
-        if found.merges + found.declined >= found.config.rounds:
+            raise ConfigError(f"{run.folder.path} has reached its budget (until.{spent[-1]}): nothing is left to do")
+        if run.merges + run.declined >= run.config.rounds:
             raise ConfigError(
-                f"{found.folder.path} has done all of its {found.config.rounds} merges: nothing is left to do"
+                f"{run.folder.path} has done all of its {run.config.rounds} merges: nothing is left to do"
             )
         return None
     if snapshot is not None and snapshot not in numbers:
         listed = ", ".join(map(str, numbers)) or "none"
-        raise ConfigError(f"there is no checkpoint {snapshot} in {found.folder.path}; there are: {listed}")
+        raise ConfigError(f"there is no checkpoint {snapshot} in {run.folder.path}; there are: {listed}")
     if not numbers:
         raise ConfigError(
-            f"{found.folder.path} cannot be resumed: its weights on disk do not match its journal, and there is no "
+            f"{run.folder.path} cannot be resumed: its weights on disk do not match its journal, and there is no "
             "checkpoint; start a new run"
         )
-    return restart.cut_of(found.records, numbers[-1] if snapshot is None else snapshot)
+    return restart.cut_of(run.records, numbers[-1] if snapshot is None else snapshot)
 
 
-def rest_for(found: Resumable, faults: bool = True) -> Rest:
+def rest_for(run: Resumable, faults: bool = True) -> Rest:
     """Return the remaining plan of faults; without ``faults`` lasting ones are over, and none will come."""
-    clock = str(found.header.get("clock"))
-    plan = plan_of(found.header.get("faults") or {}, found.config, clock) if faults else NO_FAULTS
-    rest = rest_of(plan, found.records, found.config, plan_clock(found.header.get("faults") or {}, clock))
+    clock = str(run.header.get("clock"))
+    plan = plan_of(run.header.get("faults") or {}, run.config, clock) if faults else NO_FAULTS
+    rest = rest_of(plan, run.records, run.config, plan_clock(run.header.get("faults") or {}, clock))
     return rest if faults else without(rest)
 
 
@@ -237,53 +237,53 @@ def merged_tokens(records: Iterable[Record], fragments: int, cut: dict[str, Any]
             go_back(record.detail["cut"]["versions"])
     if cut is not None:
         go_back(cut["versions"])
-    return [sum(tokens for _, tokens in found) for found in merged]
+    return [sum(tokens for _, tokens in merges) for merges in merged]
 
 
-def look(found: Resumable, snapshot: int | None) -> dict[str, Any] | None:
+def look(run: Resumable, snapshot: int | None) -> dict[str, Any] | None:
     """Return the snapshot that a resume returns to, None if nothing is lost; the folder stays unchanged.
 
     A `ConfigError` says why the run cannot be resumed.
     """
-    folder = found.folder
+    folder = run.folder
     if held(folder.tape_lock):
         raise ConfigError(
             f"{folder.path} cannot be resumed yet: process {holder(folder.tape_lock)} still writes its tape"
         )
     if not (os.access(folder.path, os.W_OK) and os.access(folder.journal, os.W_OK)):
         raise ConfigError(f"{folder.path} cannot be written; a resume needs to")
-    cut = cut_for(found, snapshot, slots_are_whole(found))
-    check_unchanged(folder, found.header["config"])
+    cut = cut_for(run, snapshot, slots_are_whole(run))
+    check_unchanged(folder, run.header["config"])
     if cut is not None:
-        check_snapshot(found, cut)
+        check_snapshot(run, cut)
     return cut
 
 
-def slots_of(found: Resumable) -> list[FragmentSlots] | None:
+def slots_of(run: Resumable) -> list[FragmentSlots] | None:
     """Return the committed fragments, read-only; None without a file of this model."""
     try:
-        return read_slots(found.folder.slots, fragmentation_of_header(found.header, found.config.fragments).sizes)
+        return read_slots(run.folder.slots, fragmentation_of_header(run.header, run.config.fragments).sizes)
     except (ConfigError, OSError):
         return None
 
 
-def slots_are_whole(found: Resumable) -> bool:
+def slots_are_whole(run: Resumable) -> bool:
     """Return whether the file of the committed fragments equals the journal's digests."""
-    if not any(found.versions) and not found.folder.slots.exists():
+    if not any(run.versions) and not run.folder.slots.exists():
         return True
-    slots = slots_of(found)
-    return slots is not None and all(map(_holds, slots, found.versions, found.digests)) and _rows_are_whole(found)
+    slots = slots_of(run)
+    return slots is not None and all(map(_holds, slots, run.versions, run.digests)) and _rows_are_whole(run)
 
 
-def _rows_are_whole(found: Resumable) -> bool:
+def _rows_are_whole(run: Resumable) -> bool:
     """Return whether the learners' own params under gossip, which lie in other files, equal the journal's digests."""
-    if not has_rows(found.config.topology):
+    if not has_rows(run.config.topology):
         return True
-    memory = RuleMemory(found.folder.memory)
-    merges = {(r.fragment, r.version): r.detail for r in found.records if r.kind == Kind.MERGED}
+    memory = RuleMemory(run.folder.memory)
+    merges = {(r.fragment, r.version): r.detail for r in run.records if r.kind == Kind.MERGED}
     return all(
         digest(memory.get(p, version)) == merges[p, version].get("rows_digest")
-        for p, version in enumerate(found.versions)
+        for p, version in enumerate(run.versions)
         if version
     )
 
@@ -296,23 +296,23 @@ def _holds(slots: FragmentSlots, version: int, expected: int) -> bool:
     return not expected or digest(slots.theta[slot]) == expected
 
 
-def check_snapshot(found: Resumable, cut: dict[str, Any]) -> None:
+def check_snapshot(run: Resumable, cut: dict[str, Any]) -> None:
     """Refuse a snapshot that is damaged, or not the one that the journal names, and list the others."""
     try:
-        _check_parts(found, cut)
+        _check_parts(run, cut)
     except (ValueError, KeyError) as error:
-        others = ", ".join(str(n) for n in snapshot_numbers(found) if n != cut["snapshot"])
-        instead = f"; others: {others} (workbench resume {typed(found.folder.path)} --checkpoint N)" if others else ""
+        others = ", ".join(str(n) for n in snapshot_numbers(run) if n != cut["snapshot"])
+        instead = f"; others: {others} (workbench resume {typed(run.folder.path)} --checkpoint N)" if others else ""
         raise ConfigError(
-            f"{found.folder.path} cannot go back to checkpoint {cut['snapshot']}: {error}{instead}"
+            f"{run.folder.path} cannot go back to checkpoint {cut['snapshot']}: {error}{instead}"
         ) from error
 
 
-def _check_parts(found: Resumable, cut: dict[str, Any]) -> None:
+def _check_parts(run: Resumable, cut: dict[str, Any]) -> None:
     from workbench.training.states import learner_state, syncer_part  # loads model code
 
-    folder, number = found.folder.snapshots, cut["snapshot"]
-    sizes = list(fragmentation_of_header(found.header, found.config.fragments).sizes)
+    folder, number = run.folder.snapshots, cut["snapshot"]
+    sizes = list(fragmentation_of_header(run.header, run.config.fragments).sizes)
     manifest = read_manifest(folder, number)
     part = syncer_part(read_part(folder, number, SYNCER_PART), manifest["outer"])
     _compare("fragments of the syncer's part", [theta.size for theta in part.thetas], sizes)

@@ -131,22 +131,22 @@ def read_header(path: str | Path) -> dict[str, Any]:
 
 def _read_header(file: Any, path: Path, size: int) -> tuple[dict[str, Any], int]:
     file.seek(0)
-    found = None
+    parsed = None
     head = file.read(HEAD.size)
     if len(head) == HEAD.size:
         length = HEAD.unpack(head)[0]
         if length <= min(HEADER_BYTES_MAX, size - HEAD.size):
-            found = next_frame(memoryview(head + file.read(length)), 0)
-    if found is None or found[0] != HEADER:
+            parsed = next_frame(memoryview(head + file.read(length)), 0)
+    if parsed is None or parsed[0] != HEADER:
         raise TapeError(
             f"{path} is not a journal of this workbench: its first {min(size, HEAD.size)} bytes are not a header"
         )
-    header = _decode(_header, found[1], path)
+    header = _decode(_header, parsed[1], path)
     if header.get("magic") != MAGIC:
         raise TapeError(f"{path} is not a journal of this workbench: its header lacks {MAGIC!r}")
     if header.get("format", 0) > FORMAT:
         raise TapeError(f"{path} has journal format {header['format']}, newer than {FORMAT}, the newest known here")
-    return header, found[2]
+    return header, parsed[2]
 
 
 def _read_frames(
@@ -161,15 +161,15 @@ def _read_frames(
     buffer = memoryview(file.read(take))
     at = 0
     while True:
-        found = next_frame(buffer, at)
-        if found is None and at == 0 and take < (need := _needed(buffer)) <= available:
+        parsed = next_frame(buffer, at)
+        if parsed is None and at == 0 and take < (need := _needed(buffer)) <= available:
             # a first frame larger than the limit: it is inside the file, so reading it is bounded
             buffer = memoryview(bytes(buffer) + file.read(need - take))
             take = need
             continue
-        if found is None:
+        if parsed is None:
             break
-        kind, payload, at = found
+        kind, payload, at = parsed
         if kind == RECORDS:
             records.extend(_decode(_records, payload, path))
         elif kind == INPUTS:
@@ -204,9 +204,9 @@ def check_torn(file: Any, path: Path, at: int, size: int) -> None:
     behind = _sound_frame(buffer)
     if behind is None and (length > FRAME_BYTES_MAX or end >= size or not bytes(buffer).strip(b"\0")):
         return
-    found = f"a sound frame stands at byte {at + behind}" if behind is not None else f"its frame ends at byte {end}"
+    evidence = f"a sound frame stands at byte {at + behind}" if behind is not None else f"its frame ends at byte {end}"
     raise TapeError(
-        f"{path} is damaged at byte {at}: no sound frame there, but {found} and {size - at} bytes follow, so that this "
+        f"{path} is damaged at byte {at}: no sound frame there, but {evidence} and {size - at} bytes follow, so that this "
         f"is no write that a crash cut; put back a copy of the file, or keep what stands before the damage: "
         f"truncate -s {at} {path}"
     )
@@ -294,9 +294,9 @@ class JournalWriter:
     def _continue(self, header: Mapping[str, Any]) -> None:
         contents = read_journal(self.path)
         self.offset, self.dropped_bytes = contents.offset, contents.dropped_bytes
-        wanted, found = header.get("run_id"), contents.header.get("run_id")
-        if wanted is not None and wanted != found:
-            raise TapeError(f"{self.path} is the journal of run {found!r}, not of {wanted!r}; take a new run folder")
+        wanted, actual = header.get("run_id"), contents.header.get("run_id")
+        if wanted is not None and wanted != actual:
+            raise TapeError(f"{self.path} is the journal of run {actual!r}, not of {wanted!r}; take a new run folder")
         if self.dropped_bytes:
             self._set_aside()
             os.ftruncate(self._fd, self.offset)

@@ -191,11 +191,11 @@ class Ledger:
 
     def by_reason(self) -> dict[str, dict[str, float]]:
         """Return the run totals by fate and reason: not_merged and lost by word, blended by alpha."""
-        found: dict[str, dict[str, float]] = {fate: {} for fate in CLOSED_FATES if fate != MERGED}
+        totals: dict[str, dict[str, float]] = {fate: {} for fate in CLOSED_FATES if fate != MERGED}
         for (fate, key), weighted in sorted(self.run.keys.items(), key=str):
             if weighted and fate != MERGED:
-                found[fate][str(key)] = weighted / self._size
-        return found
+                totals[fate][str(key)] = weighted / self._size
+        return totals
 
     def check_last(self) -> None:
         """Verify the books that the last record moved; a `LedgerError` names learner, fragment and numbers."""
@@ -244,10 +244,10 @@ def fragment_captured(ledger: Ledger, record: Record) -> None:
 
     Encoding takes time, so the copy's interval may have been folded before the capture is recorded.
     """
-    found = ledger.find(record.process, record.fragment)
-    if found is None:
+    entry = ledger.find(record.process, record.fragment)
+    if entry is None:
         return
-    account, book = found
+    account, book = entry
     end = account.at(record.step)
     counted = None if end is None else end - book.start_of(end)
     if counted != record.tokens:
@@ -259,10 +259,10 @@ def fragment_captured(ledger: Ledger, record: Record) -> None:
 
 def update_folded(ledger: Ledger, record: Record) -> None:
     """End the interval according to the fold's rule."""
-    found = ledger.find(record.process, record.fragment)
-    if found is None:
+    entry = ledger.find(record.process, record.fragment)
+    if entry is None:
         return
-    account, book = found
+    account, book = entry
     total = account.total
     counted = total - book.start - book.redone
     if record.tokens != counted:
@@ -317,9 +317,9 @@ def not_taken(ledger: Ledger, record: Record) -> None:
     """Remember why a contribution was dropped or a PULL refused."""
     if record.reason == "duplicate":
         return
-    found = ledger.find(record.peer, record.fragment)
-    if found is not None:
-        account, book = found
+    entry = ledger.find(record.peer, record.fragment)
+    if entry is not None:
+        account, book = entry
         captured_at = account.at(record.step) if record.kind == Kind.FRAGMENT_DROPPED else None
         book.note(REASONS.get(record.reason, record.reason), record.round, DROPPED, captured_at)
 
@@ -327,16 +327,16 @@ def not_taken(ledger: Ledger, record: Record) -> None:
 def grace_ended(ledger: Ledger, record: Record) -> None:
     """Remember the learners that were left out, and why."""
     for learner, cause in pairs(record.detail.get("left_out")):
-        found = ledger.find(process_of(learner), record.fragment)
-        if found is not None:
-            found[1].note(REASONS.get(cause, cause), record.round, LEFT_OUT)
+        entry = ledger.find(process_of(learner), record.fragment)
+        if entry is not None:
+            entry[1].note(REASONS.get(cause, cause), record.round, LEFT_OUT)
 
 
 def pull_sent(ledger: Ledger, record: Record) -> None:
     """Remember that a contribution was requested: without further news the pull limit was exceeded."""
-    found = ledger.find(record.peer, record.fragment)
-    if found is not None:
-        found[1].note(PULL_LIMIT, record.round, LEFT_OUT)
+    entry = ledger.find(record.peer, record.fragment)
+    if entry is not None:
+        entry[1].note(PULL_LIMIT, record.round, LEFT_OUT)
 
 
 def round_skipped(ledger: Ledger, record: Record) -> None:
@@ -366,13 +366,13 @@ def merged(ledger: Ledger, record: Record) -> None:
 def _take(ledger: Ledger, record: Record, learner: int, step: int, tokens: int) -> int:
     """Move one contribution to merged; return the number of moved tokens."""
     process = process_of(learner)
-    found = ledger.find(process, record.fragment)
-    end = found[0].at(step) if found is not None else None
+    entry = ledger.find(process, record.fragment)
+    end = entry[0].at(step) if entry is not None else None
     text = f"round {record.round} merged {tokens} tokens after local step {step}"
-    if found is None or end is None or not 0 <= tokens <= end:
+    if entry is None or end is None or not 0 <= tokens <= end:
         ledger.fault(process, record.fragment, f"{text}, which no record holds")
         return 0
-    moved = found[1].merge(end - tokens - found[1].redone, end, record.version)
+    moved = entry[1].merge(end - tokens - entry[1].redone, end, record.version)
     if moved != tokens:
         ledger.fault(process, record.fragment, f"{text}, {tokens - moved} of them a second time")
     return moved

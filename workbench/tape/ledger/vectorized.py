@@ -73,17 +73,17 @@ class Course(NamedTuple):
         return self.ledger.totals_of((processed, *fates))
 
 
-def course_of(found: Moving, learners: int, sizes: Sequence[int]) -> Course:
+def course_of(movements: Moving, learners: int, sizes: Sequence[int]) -> Course:
     """Run the ledger over a whole tape."""
     ledger = Ledger(learners, sizes)
     events, fates = [], [ledger.counts()[1:]]
-    for event, record in moving_records(found, found.of(*FATED)):
+    for event, record in moving_records(movements, movements.of(*FATED)):
         ledger.apply(record)
         if record.kind != Kind.STEP_ENDED and (now := ledger.counts()[1:]) != fates[-1]:
             events.append(event)
             fates.append(now)
-    process, tokens = found.events["process"], found.events["tokens"]
-    steps, joins = found.of(Kind.STEP_ENDED), found.of(Kind.LEARNER_JOINED)
+    process, tokens = movements.events["process"], movements.events["tokens"]
+    steps, joins = movements.of(Kind.STEP_ENDED), movements.of(Kind.LEARNER_JOINED)
     steps = steps[(process[steps] >= FIRST_LEARNER) & (tokens[steps] >= 0)]
     reports = joins[tokens[joins] > 0]
     steps = np.insert(steps, np.searchsorted(steps, reports), reports)
@@ -99,7 +99,7 @@ def totals_at(tree: xr.DataTree, event: int) -> dict[str, float]:
 def _course_of_tape(tree: xr.DataTree) -> Course:
     own = own_events(tree)
     sizes = fragment_sizes(tree) or [1] * max(1, int(own["fragment"].max(initial=-1)) + 1)
-    found = Moving(
+    movements = Moving(
         {name: own[name] for name in _FIELDS} | {"reason": np.array(own.words, object)[own["reason"]]},
         lambda *kinds: np.flatnonzero(np.isin(own["kind"], kinds)),
         {event: detail for kind in _DETAILED for event, detail in own.details(kind).items()},
@@ -107,7 +107,7 @@ def _course_of_tape(tree: xr.DataTree) -> Course:
         tree["merges"].dataset["event"].values,
         {name: tree["folds"].dataset[name].values for name in ("event", "reference")},
     )
-    return course_of(found, len(tree.wb.learners), sizes)
+    return course_of(movements, len(tree.wb.learners), sizes)
 
 
 def fragment_sizes(tree: xr.DataTree) -> list[int] | None:
@@ -129,17 +129,17 @@ _FIELDS = (
 _LISTS = {"learners": "learner", "steps_captured": "step", "c_tokens": "c_tokens"}
 
 
-def moving_records(found: Moving, wanted: Array) -> Iterator[tuple[int, Record]]:
+def moving_records(movements: Moving, wanted: Array) -> Iterator[tuple[int, Record]]:
     """Yield the ``wanted`` events, ascending, with their records as the ledger needs them."""
-    folds = found.folds
+    folds = movements.folds
     mine = np.isin(folds["event"], wanted)
     folded = zip(folds["event"][mine].tolist(), folds["reference"][mine].tolist(), strict=True)
     known: dict[int, dict[str, Any]] = {
-        **found.details,
-        **_merge_details(found.contributions, found.merges, wanted),
+        **movements.details,
+        **_merge_details(movements.contributions, movements.merges, wanted),
         **{event: {"reference": reference} for event, reference in folded},
     }
-    columns = [found.events[name][wanted].tolist() for name in _FIELDS]
+    columns = [movements.events[name][wanted].tolist() for name in _FIELDS]
     nothing: dict[str, Any] = {}
     for event, kind, process, *rest in zip(wanted.tolist(), *columns, strict=True):
         peer, fragment, round_, version, base, step, tokens, value, reason = rest
@@ -173,15 +173,15 @@ OF_CYCLE = {
 class _Steps:
     """Steps of all learners, ordered by learner and time; ``total`` holds the learner's tokens up to and with each."""
 
-    def __init__(self, found: Moving) -> None:
-        process, rows = found.events["process"], found.of(Kind.STEP_ENDED)
+    def __init__(self, movements: Moving) -> None:
+        process, rows = movements.events["process"], movements.of(Kind.STEP_ENDED)
         self.event = rows[np.argsort(process[rows].astype(np.int16), kind="stable")]  # of short ones in linear time
-        columns = (found.events[name][self.event].astype(np.int64) for name in ("process", "step", "tokens"))
+        columns = (movements.events[name][self.event].astype(np.int64) for name in ("process", "step", "tokens"))
         process, self.number, self.tokens = columns
         self.learner = process - FIRST_LEARNER
         if not len(rows) or self.learner[0] < 0 or self.tokens.min() < 0:
             raise LedgerError("there are no steps, or one that is no learner's")
-        self.width = len(found.events["kind"]) + 1
+        self.width = len(movements.events["kind"]) + 1
         self.keys = self.learner * self.width + self.event
         so_far = np.r_[0, np.cumsum(self.tokens)]
         self.total = so_far[1:] - so_far[np.searchsorted(self.learner, self.learner)]
@@ -205,9 +205,9 @@ class _Cycles:
     the own weights. All but the first two have one more row, for events behind the last fold.
     """
 
-    def __init__(self, found: Moving, fragments: int) -> None:
-        self.found, self.fragments, self.steps = found, fragments, _Steps(found)
-        events, folds = found.events, found.of(Kind.UPDATE_FOLDED)
+    def __init__(self, movements: Moving, fragments: int) -> None:
+        self.found, self.fragments, self.steps = movements, fragments, _Steps(movements)
+        events, folds = movements.events, movements.of(Kind.UPDATE_FOLDED)
         learner, fragment = events["process"][folds].astype(np.int64) - FIRST_LEARNER, events["fragment"][folds]
         if not len(folds) or learner.min() < 0 or not 0 <= fragment.min() <= fragment.max() < fragments:
             raise LedgerError("there are no folds, or one of an unknown fragment")
@@ -216,7 +216,7 @@ class _Cycles:
         self.keys = self.book * self.steps.width + self.event
         base, value, tokens, step = (events[n][self.event] for n in ("base_version", "value", "tokens", "step"))
         corrected = events["reason"][self.event] == "delay_corrected"
-        reference = found.folds["reference"][np.searchsorted(found.folds["event"], self.event)]
+        reference = movements.folds["reference"][np.searchsorted(movements.folds["event"], self.event)]
         total = self.steps.total_after(learner, step, self.event)
         end = np.where(corrected, self.steps.total_after(learner, reference, self.event), total)
         start = np.where(np.diff(self.book, prepend=-1) == 0, np.r_[0, end[:-1]], 0)
@@ -236,9 +236,9 @@ class _Cycles:
         return np.where(np.r_[self.book, -1][cycle] == book, cycle, len(self.book))
 
     def _only_of_whole_processes(self) -> None:
-        found, events = self.found, self.found.events
+        movements, events = self.found, self.found.events
         for who, broken in (
-            ("peer", found.of(*OF_PEER)), ("process", found.of(Kind.STATE_ADOPTED)), ("process", self.steps.jumps),
+            ("peer", movements.of(*OF_PEER)), ("process", movements.of(Kind.STATE_ADOPTED)), ("process", self.steps.jumps),
         ):  # fmt: skip
             learner = events[who][broken].astype(np.int64) - FIRST_LEARNER
             for p in range(self.fragments):
@@ -274,14 +274,14 @@ class _Cycles:
 
     def outside(self, learners: int) -> Iterator[tuple[int, Record]]:
         """Yield what the ledger has to see one by one: all but steps and what lies in ordinary cycles."""
-        found, events, merges = self.found, self.found.events, self.found.merges
+        movements, events, merges = self.found, self.found.events, self.found.merges
         moving = np.zeros(len(events["kind"]), bool)
         apart = {Kind.STEP_ENDED, Kind.GRACE_ENDED, Kind.MERGED, *OF_CYCLE["peer"], *OF_CYCLE["process"]}
-        moving[found.of(*(MOVES.keys() - apart))] = True
+        moving[movements.of(*(MOVES.keys() - apart))] = True
         moving[self.steps.jumps] = True
-        moving[[event for event, detail in found.details.items() if detail.get("left_out")]] = True
+        moving[[event for event, detail in movements.details.items() if detail.get("left_out")]] = True
         for who, kinds in OF_CYCLE.items():
-            own = found.of(*kinds)
+            own = movements.of(*kinds)
             book = (events[who][own].astype(np.int64) - FIRST_LEARNER) * self.fragments + events["fragment"][own]
             moving[own] = ~self.ordinary[self.of(book, own)]
         for learner in range(learners):
@@ -289,23 +289,23 @@ class _Cycles:
             moving[merges[~self.ordinary[self.of(book, merges)]]] = True
         moving[list(self.lasts)] = True
         rows, cycle = self.taken
-        rest = {name: found.contributions[name][rows[~self.ordinary[cycle]]] for name in _OF_CONTRIBUTIONS}
-        for event, record in moving_records(found._replace(contributions=rest), np.flatnonzero(moving)):
+        rest = {name: movements.contributions[name][rows[~self.ordinary[cycle]]] for name in _OF_CONTRIBUTIONS}
+        for event, record in moving_records(movements._replace(contributions=rest), np.flatnonzero(moving)):
             if record.kind == Kind.MERGED:
                 record = replace(record, tokens=sum(record.detail["c_tokens"]))
             yield event, record
 
 
-def whole_ledger(found: Moving, learners: int, sizes: Sequence[int]) -> Ledger:
+def whole_ledger(movements: Moving, learners: int, sizes: Sequence[int]) -> Ledger:
     """Return the ledger at the end of a run."""
-    if not any(detail.get("cut") for detail in found.details.values()):
+    if not any(detail.get("cut") for detail in movements.details.values()):
         with suppress(LedgerError):  # then each record is looked at
             ledger = Ledger(learners, sizes)
-            _book(ledger, _Cycles(found, len(sizes)))
+            _book(ledger, _Cycles(movements, len(sizes)))
             ledger.check()
             return ledger
     ledger = Ledger(learners, sizes)
-    for _, record in moving_records(found, found.of(*MOVES)):
+    for _, record in moving_records(movements, movements.of(*MOVES)):
         ledger.apply(record)
     return ledger
 

@@ -68,9 +68,9 @@ class Steps(NamedTuple):
     def records(self) -> Iterator[Record]:
         names = list(self.columns)
         for clock, *values in zip(self.clock.tolist(), *(self.columns[name].tolist() for name in names), strict=True):
-            found = dict(zip(names, values, strict=True))
-            detail = {"start_ns": found.pop("start_ns"), "end_ns": found["time_ns"], "injected_ns": 0, "waited_ns": 0}
-            yield Record(int(Kind.STEP_ENDED), **found, clock=tuple(clock), steps=1, detail=detail)
+            fields = dict(zip(names, values, strict=True))
+            detail = {"start_ns": fields.pop("start_ns"), "end_ns": fields["time_ns"], "injected_ns": 0, "waited_ns": 0}
+            yield Record(int(Kind.STEP_ENDED), **fields, clock=tuple(clock), steps=1, detail=detail)
 
     def encoded(self) -> bytes:
         c, none, width = self.columns, b"\xff", self.clock.shape[1].to_bytes(2, "big")
@@ -123,8 +123,8 @@ class Bulk:
         part, at = self.parts[place], index - int(self._firsts[place])
         if isinstance(part, Record):
             return part
-        one = {name: column[at : at + 1] for name, column in part.columns.items()}
-        return next(Steps(one, part.clock[at : at + 1]).records())
+        row = {name: column[at : at + 1] for name, column in part.columns.items()}
+        return next(Steps(row, part.clock[at : at + 1]).records())
 
     def step_column(self, name: str) -> Array:
         return np.concatenate([np.zeros(0, np.int64), *(part.columns[name] for part in self._steps)])
@@ -134,11 +134,11 @@ class Bulk:
         widths = [width, *(part.clock.shape[1] for part in self._steps)]
         others = columns_of(self.others, max(widths), words) if self.others else None
         step, rest = self._is_step, ~self._is_step
-        found = {}
+        arrays = {}
         fixed = {"kind": int(Kind.STEP_ENDED), "steps": 1}
         for name in (*PLAIN, "reason"):
             variable = EVENTS.variable(name)
-            column = found[name] = np.full(len(self), fixed.get(name, variable.fill), variable.numpy)
+            column = arrays[name] = np.full(len(self), fixed.get(name, variable.fill), variable.numpy)
             if self._steps and name in self._steps[0].columns:
                 column[step] = np.concatenate([part.columns[name] for part in self._steps])
             if others:
@@ -150,7 +150,7 @@ class Bulk:
             clock[rest] = others.columns["clock"]
         none = np.zeros(0, np.int64)
         at = np.flatnonzero(rest)[others.caused] if others else none
-        return Columns({**found, "clock": clock}, at, others.causes if others else none.reshape(0, 2))
+        return Columns({**arrays, "clock": clock}, at, others.causes if others else none.reshape(0, 2))
 
     def payloads(self, encode: Callable[[Any], bytes]) -> Iterator[bytes]:
         parts, count, size = list[bytes](), 0, 0
@@ -177,9 +177,9 @@ class Words:
 
     def code(self, text: str) -> int:
         """Return the code of a text, adding it to the vocabulary if possible."""
-        found = self._codes.get(text)
-        if found is not None:
-            return found
+        code = self._codes.get(text)
+        if code is not None:
+            return code
         if len(self.words) >= WORDS_MAX or len(text) > WORD_LENGTH_MAX:
             return NO_WORD
         self._codes[text] = len(self.words)
@@ -188,7 +188,7 @@ class Words:
 
     def codes(self, texts: Iterable[str]) -> list[int]:
         get = self._codes.get
-        return [found if (found := get(text)) is not None else self.code(text) for text in texts]
+        return [code if (code := get(text)) is not None else self.code(text) for text in texts]
 
 
 class Batch(NamedTuple):
@@ -221,8 +221,8 @@ def event_columns(records: Sequence[Record] | Bulk, first: int, width: int, word
 
     The clock column is at least as wide as the ``width`` processes known so far. ``words`` and ``seqs`` are extended.
     """
-    found = records.columns(width, words) if isinstance(records, Bulk) else columns_of(records, width, words)
-    columns, caused, causes = found
+    converted = records.columns(width, words) if isinstance(records, Bulk) else columns_of(records, width, words)
+    columns, caused, causes = converted
     seqs.add(columns["process"].astype(np.int64), columns["seq"], first)
     columns["cause"] = np.full(len(records), -1, np.int64)
     if len(caused):
@@ -264,6 +264,6 @@ class SeqIndex:
                 mine = mine[result[mine] < 0]
                 at = np.minimum(np.searchsorted(np.frombuffer(known, np.int64), seqs[mine]), len(known) - 1)
                 event = np.frombuffer(events, np.int64)[at]
-                found = (np.frombuffer(known, np.int64)[at] == seqs[mine]) & (event < before[mine])
-                result[mine] = np.where(found, event, -1)
+                is_match = (np.frombuffer(known, np.int64)[at] == seqs[mine]) & (event < before[mine])
+                result[mine] = np.where(is_match, event, -1)
         return result

@@ -56,7 +56,7 @@ class StoredColumn:
         if len(self.shape) == 1:
             return [f"{self.path}/c/{number}" for number in numbers]
         wide = range(-(-self.shape[1] // self.chunks[1]))
-        return [f"{self.path}/c/{number}/{one}" for number in numbers for one in wide]
+        return [f"{self.path}/c/{number}/{suffix}" for number in numbers for suffix in wide]
 
     def joined(self, chunks: Sequence[bytes | None], rows: int) -> np.ndarray[Any, Any]:
         """Return the chunks of so many rows of chunks as one array, which each is put into at once."""
@@ -80,15 +80,15 @@ def read(columns: Sequence[StoredColumn], key: Key | tuple[Key, ...] = slice(Non
     wanted = [column.keys(numbers) for column, (numbers, _) in zip(columns, placed, strict=True)]
     stores = [column._store for column in columns]
     chunks = iter(sync(_fetch([(s, name) for s, names in zip(stores, wanted, strict=True) for name in names])))
-    found = []
+    arrays = []
     for column, names, (numbers, within) in zip(columns, wanted, placed, strict=True):
         whole = column.joined([next(chunks) for _ in names], len(numbers))
         part = whole[within]
         if len(column.shape) == 2:
             part = part[..., : column.shape[1]][..., across[0] if across else slice(None)]
         most = 2 * part.size > whole.size and part.flags.c_contiguous  # else a copy frees the rest of the chunks
-        found.append(part if most else np.array(part, column.dtype))
-    return found
+        arrays.append(part if most else np.array(part, column.dtype))
+    return arrays
 
 
 def _placed(rows: Key, count: int, chunk: int) -> tuple[Sequence[int], Key]:
@@ -114,17 +114,17 @@ async def _fetch(places: Iterable[tuple[Any, str]]) -> list[bytes | None]:
     """Return what lies in these places of stores, None for a chunk that was never written."""
     prototype = default_buffer_prototype()
 
-    async def one(store: Any, name: str) -> bytes | None:
-        found = await store.get(name, prototype)
-        return None if found is None else found.to_bytes()
+    async def fetch_key(store: Any, name: str) -> bytes | None:
+        buffer = await store.get(name, prototype)
+        return None if buffer is None else buffer.to_bytes()
 
-    return await asyncio.gather(*(one(store, name) for store, name in places))
+    return await asyncio.gather(*(fetch_key(store, name) for store, name in places))
 
 
 def attributes_of(store: Any, paths: Sequence[str]) -> list[dict[str, Any]]:
     """Return the attributes of groups; "" is the root. A group that is not there has none."""
-    found = sync(_fetch([(store, f"{path}/zarr.json".lstrip("/")) for path in paths]))
-    return [{} if text is None else dict(json.loads(text)["attributes"]) for text in found]
+    documents = sync(_fetch([(store, f"{path}/zarr.json".lstrip("/")) for path in paths]))
+    return [{} if text is None else dict(json.loads(text)["attributes"]) for text in documents]
 
 
 def open_columns(store: Any, rows: Any, path: Path, tables: Iterable[str] = tuple(GROUPS)) -> dict[str, StoredColumn]:
@@ -140,7 +140,7 @@ def open_columns(store: Any, rows: Any, path: Path, tables: Iterable[str] = tupl
             raise damaged(path, f"its root does not say how many rows /{group.where} has")
         wanted += [(f"{group.where}/{variable.name}", group, variable, claimed) for variable in group.variables]
     texts = sync(_fetch([(store, f"{name}/zarr.json") for name, *_ in wanted]))
-    found: dict[str, StoredColumn] = {}
+    columns: dict[str, StoredColumn] = {}
     for (name, group, variable, claimed), text in zip(wanted, texts, strict=True):
         if text is None and (variable.added or (group.added and not claimed)):  # an older tape
             dims = (group.dim, variable.axis) if variable.axis else (group.dim,)
@@ -149,9 +149,9 @@ def open_columns(store: Any, rows: Any, path: Path, tables: Iterable[str] = tupl
             raise damaged(path, f"/{name} is missing")
         metadata = json.loads(text)
         _check_kind(name, group, variable, metadata, path)
-        found[name] = StoredColumn(store, name, variable, metadata)
-        _check_size(found[name], claimed, path)
-    return found
+        columns[name] = StoredColumn(store, name, variable, metadata)
+        _check_size(columns[name], claimed, path)
+    return columns
 
 
 def _check_kind(name: str, group: Group, variable: Variable, metadata: Mapping[str, Any], path: Path) -> None:

@@ -62,8 +62,8 @@ class LifeRows:
             batch.columns["incarnation"].astype(np.int64) & 0xFFFFFFFF
         )
         firsts = set(np.unique(life, return_index=True)[1].tolist())
-        told = np.isin(batch.columns["kind"], np.array(KINDS, np.int16))
-        for index in sorted(firsts | set(np.flatnonzero(told).tolist())):
+        is_lifecycle = np.isin(batch.columns["kind"], np.array(KINDS, np.int16))
+        for index in sorted(firsts | set(np.flatnonzero(is_lifecycle).tolist())):
             record = batch.records[index]
             if record.kind in KINDS:
                 self._told(record, batch.first + index)
@@ -229,8 +229,8 @@ def _step_details(table: Table, details: list[dict[str, Any]]) -> tuple[dict[str
     columns = {name: np.full(len(details), -1, np.int64) for name in STEP_COLUMNS}
     rest: Leftover = {}
     for i, detail in enumerate(details):
-        found, left = split(table, detail, STEP_COLUMNS)
-        for name, value in found.items():
+        fields, left = split(table, detail, STEP_COLUMNS)
+        for name, value in fields.items():
             columns[name][i] = value
         if left:
             rest[i] = left
@@ -355,7 +355,7 @@ def _recorded(table: Table, record: Record, event: int, number: int) -> None:
 
 
 def _rows(table: Table, number: int, process: int | None) -> list[int]:
-    found = table.values("snapshot") == number
+    mask = table.values("snapshot") == number
     if process is not None:
-        found &= table.values("process") == process
-    return [int(row) for row in np.flatnonzero(found)]
+        mask &= table.values("process") == process
+    return [int(row) for row in np.flatnonzero(mask)]

@@ -262,8 +262,8 @@ class Tables:
         for index in np.flatnonzero(batch.columns["kind"] != Kind.STEP_ENDED).tolist():
             record = batch.records[index]
             add = self._adders.get(record.kind)
-            found = add(record, batch.first + index, int(reasons[index])) if add else None
-            rest, absent = found or (record.detail, [])
+            leftover = add(record, batch.first + index, int(reasons[index])) if add else None
+            rest, absent = leftover or (record.detail, [])
             if rest or absent:
                 left[index] = (rest, absent)
         return left

@@ -105,8 +105,8 @@ class Details:
             whole = _decoder.decode(ARRAY_32 + len(distinct).to_bytes(4, "big") + b"".join(distinct))
         except msgspec.DecodeError as error:
             raise TapeError(f"the details of events are damaged: {first_line(error)}") from error
-        found = dict(zip(distinct, whole, strict=True))
-        self._found[new] = np.fromiter(map(found.__getitem__, pieces), object, len(new))
+        decoded = dict(zip(distinct, whole, strict=True))
+        self._found[new] = np.fromiter(map(decoded.__getitem__, pieces), object, len(new))
         self._known[new] = True
         return list(self._found[rows])
 
@@ -224,9 +224,9 @@ class OwnEvents:
                 return np.zeros(0, np.int64)
             if equal:
                 (name, value), *rest = equal.items()
-                found = self.places(q, kind, **dict(rest))
-                keep = self[name][self.index.rows[q][found]] == value
-                self._places[key] = found[keep]
+                candidates = self.places(q, kind, **dict(rest))
+                keep = self[name][self.index.rows[q][candidates]] == value
+                self._places[key] = candidates[keep]
             else:
                 self._places[key] = np.flatnonzero(self["kind"][self.index.rows[q]] == kind)
         return self._places[key]
@@ -282,7 +282,7 @@ def origin_ns(kinds: np.ndarray[Any, Any], times: np.ndarray[Any, Any]) -> int:
     ``kinds`` and ``times`` are those of all events, in the order of the journal; 0 without any.
     """
     for kind in (Kind.ROUNDS_BEGAN, Kind.LEARNER_JOINED):
-        found = np.flatnonzero(kinds == kind)
-        if len(found):
-            return int(times[found[0]])
+        matches = np.flatnonzero(kinds == kind)
+        if len(matches):
+            return int(times[matches[0]])
     return int(times[0]) if len(times) else 0

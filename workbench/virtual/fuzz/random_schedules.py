@@ -115,12 +115,12 @@ def draw_staleness(
 def draw_crashes(seed: int, learners: int, horizon_s: float) -> tuple[Crash, ...]:
     """Draw ends of processes; the next process of the same learner may end while it starts."""
     rng = random.Random(f"crashes {seed}")
-    found = []
+    crashes = []
     for _ in range(rng.choice((0, 0, 1, 2))):
         learner, at_s = rng.randrange(learners), rng.uniform(0.2, max(horizon_s, 0.5))
         for after_s in (0.0, 0.52)[: rng.choice((1, 2))]:  # the first back-off takes half a second
-            found.append(Crash(int((at_s + after_s) * SECOND), learner))
-    return tuple(found)
+            crashes.append(Crash(int((at_s + after_s) * SECOND), learner))
+    return tuple(crashes)
 
 
 def draw_guards(seed: int, config: dict[str, Any], learners: int, horizon_s: float) -> list[Fault]:
@@ -146,7 +146,7 @@ def draw_guards(seed: int, config: dict[str, Any], learners: int, horizon_s: flo
 def draw_spoilt(seed: int, learners: int, horizon_s: float) -> list[Fault]:
     """Draw numbers that are not finite, and flipped bits, in learners' weights, moments and gradients."""
     rng = random.Random(f"spoilt {seed}")
-    found = []
+    faults = []
     for _ in range(rng.choice((0, 0, 1, 2, 3))):
         fault = Fault(
             kind=rng.choice(PART_KINDS),
@@ -155,8 +155,8 @@ def draw_spoilt(seed: int, learners: int, horizon_s: float) -> list[Fault]:
             count=rng.choice((1, 1, 3)),
             part=rng.choice(PARTS),
         )
-        found.append(triggered(rng, fault, again=False))
-    return found
+        faults.append(triggered(rng, fault, again=False))
+    return faults
 
 
 def draw_recovery(seed: int, config: dict[str, Any], horizon_s: float) -> tuple[tuple[Loss, ...], tuple[int, ...]]:
@@ -184,10 +184,10 @@ def draw_stops(seed: int, horizon_s: float) -> tuple[Loss, ...]:
 def draw_links(seed: int, learners: int, horizon_s: float) -> list[Fault]:
     """Draw learners whose link is slow for most of the run: far away, or of a low bandwidth (fragments have 4 kB)."""
     rng = random.Random(f"links {seed}")
-    found = []
+    faults = []
     for learner in rng.sample(range(learners), rng.choice((0, 0, 1, 1, min(2, learners - 1)))):
         far = rng.random() < 0.6
-        found.append(
+        faults.append(
             Fault(
                 kind="delay" if far else "bandwidth",
                 at_ns=int(rng.choice((0.0, 0.3)) * horizon_s * SECOND) + 1,
@@ -198,7 +198,7 @@ def draw_links(seed: int, learners: int, horizon_s: float) -> list[Fault]:
                 bytes_per_s=0.0 if far else rng.choice((4e3, 2e4)),
             )
         )
-    return found
+    return faults
 
 
 def draw_change(rng: random.Random, learners: int, horizon_s: float, waits_for_steps: bool) -> Change:
@@ -223,7 +223,7 @@ def draw_roster(seed: int, learners: int, horizon_s: float) -> list[Fault]:
     added = rng.choice((0, 0, 1, 1, 2))
     kinds = ["add"] * added + ["remove"] * rng.choice((0, 1, 1, 2))
     kinds += [rng.choice(("kill", "stall", "cut", "nan")) for _ in range(added and rng.choice((0, 1)))]
-    found = []
+    faults = []
     for kind in kinds:
         fault = Fault(
             kind=kind,
@@ -231,8 +231,8 @@ def draw_roster(seed: int, learners: int, horizon_s: float) -> list[Fault]:
             learner=-1 if kind == "add" else rng.randrange(learners + added),
             for_ns=0 if kind in ("add", "remove") else SECOND // 2,
         )
-        found.append(triggered(rng, fault, again=False))
-    return found
+        faults.append(triggered(rng, fault, again=False))
+    return faults
 
 
 ROUNDS = 40
@@ -277,7 +277,7 @@ _MORE_KINDS = (
 def draw_more(seed: int, learners: int, horizon_s: float) -> list[Fault]:
     """Draw faults of the other kinds, with other triggers and repetitions."""
     rng = random.Random(f"more {seed}")
-    found: dict[str, Fault] = {}
+    by_kind: dict[str, Fault] = {}
     for _ in range(rng.randint(1, 3)):
         kind, learner = rng.choice(_MORE_KINDS), rng.randrange(learners)
         at_ns = _time(rng, horizon_s)
@@ -292,8 +292,8 @@ def draw_more(seed: int, learners: int, horizon_s: float) -> list[Fault]:
             bytes_per_s=rng.choice((2e4, 2e5)),
             persistent=rng.random() < 0.3 and kind in ("scale", "flip", "random"),
         )
-        found[kind] = fault if kind == "late" else triggered(rng, fault)
-    return list(found.values())
+        by_kind[kind] = fault if kind == "late" else triggered(rng, fault)
+    return list(by_kind.values())
 
 
 def draw_others(seed: int, learners: int, horizon_s: float) -> list[Fault]:
@@ -301,12 +301,12 @@ def draw_others(seed: int, learners: int, horizon_s: float) -> list[Fault]:
     named = (*_FAULT_KINDS, *_MORE_KINDS, *PART_KINDS)
     kinds = [kind for kind, row in FAULTS.items() if row.drawn and kind not in named]
     rng = random.Random(f"others {seed}")
-    found = []
+    faults = []
     for kind in rng.sample(kinds, min(len(kinds), rng.choice((0, 1)))):
         usual = fault_of({"kind": kind, "learner": rng.randrange(learners)}, kind, learners, now=True)
         at_ns = _time(rng, horizon_s)
-        found.append(triggered(rng, replace(usual, at_ns=at_ns, for_ns=min(usual.for_ns, SECOND))))
-    return found
+        faults.append(triggered(rng, replace(usual, at_ns=at_ns, for_ns=min(usual.for_ns, SECOND))))
+    return faults
 
 
 def triggered(rng: random.Random, fault: Fault, again: bool = True) -> Fault:
