@@ -3,9 +3,9 @@
 With it a request without a token, or under a name that is not this server's, gets 403 before anything is made of it.
 """
 
-from workbench.dashboard.auth import Door
+from workbench.dashboard.auth import AuthProvider
 from workbench.dashboard.site import access_of_environment
 
-_door = Door(access_of_environment())
+_door = AuthProvider(access_of_environment())
 get_user = _door.get_user
 get_login_url = _door.get_login_url

@@ -24,7 +24,7 @@ PLOTTING = ("bokeh", "datashader", "holoviews", "hvplot", "matplotlib", "panel",
     ],
     ids=["the package", "what starts a run", "what watches it"],
 )
-def test_it_loads_no_library_that_it_does_not_need(modules: str, unwanted: tuple[str, ...]) -> None:
+def test_import_loads_no_unneeded_library(modules: str, unwanted: tuple[str, ...]) -> None:
     """A run's first process begins only when the command has loaded."""
     code = f"import sys, {modules}; print([m for m in {unwanted!r} if m in sys.modules])"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)

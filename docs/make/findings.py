@@ -34,7 +34,7 @@ from docs.make.science import (
 from workbench.analysis.statistics import mean_interval
 from workbench.sweeps.verdicts import verdict
 from workbench.views.palette import LIGHT, line_colour
-from workbench.views.svg_renderer import Box, Picture, Shape, Stroke, Text, to_svg
+from workbench.views.svg_renderer import Box, Canvas, CanvasShape, Stroke, TextShape, to_svg
 
 DOCS = Path(__file__).parents[1]
 WIDTH, LEFT, RIGHT, TOP, ROW, BOTTOM = 680, 190, 20, 34, 26, 44
@@ -274,40 +274,42 @@ def _short(values: Sequence[float]) -> str:
     return "" if mean != mean else f"{mean:,.0f}" if mean >= 100 else f"{mean:.3g}"
 
 
-def dots(rows: Mapping[str, Sequence[tuple[float, float, float]]], heads: Sequence[str], name: str) -> Picture:
+def dots(rows: Mapping[str, Sequence[tuple[float, float, float]]], heads: Sequence[str], name: str) -> Canvas:
     """Draw a row for each name, and in it a point with its interval for each head."""
     numbers = [value for intervals in rows.values() for interval in intervals for value in interval if value == value]
     scale = Scale.of(numbers, LEFT, WIDTH - RIGHT)
     height = TOP + ROW * len(rows) + BOTTOM
     shapes = [
         *_ticks(scale, TOP, height - BOTTOM),
-        Text((LEFT + WIDTH - RIGHT) / 2, height - 8, name, LIGHT.text, anchor="middle"),
+        TextShape((LEFT + WIDTH - RIGHT) / 2, height - 8, name, LIGHT.text, anchor="middle"),
     ]
     for i, (label, intervals) in enumerate(rows.items()):
         y = TOP + ROW * (i + 0.5)
-        shapes.append(Text(LEFT - 10, y + 4, label.replace("_", " "), LIGHT.text, anchor="end"))
+        shapes.append(TextShape(LEFT - 10, y + 4, label.replace("_", " "), LIGHT.text, anchor="end"))
         for k, (middle, low, high) in enumerate(intervals):
             at = y + 7 * (k - (len(intervals) - 1) / 2) / max(1, len(intervals) / 2)
             if low == low:
                 shapes.append(Stroke([(scale(low), at), (scale(high), at)], line_colour(LIGHT, k), width=2))
             if middle == middle:
                 shapes.append(Box(scale(middle) - 3, at - 3, 6, 6, line_colour(LIGHT, k), said=f"{middle:.3f}"))
-    return Picture(WIDTH, height, LIGHT.ground, [*shapes, *_legend(heads if len(heads) > 1 else [])], name)
+    return Canvas(WIDTH, height, LIGHT.ground, [*shapes, *_legend(heads if len(heads) > 1 else [])], name)
 
 
-def curves(lines: Mapping[str, Sequence[tuple[float, float]]], across: str, up: str) -> Picture:
+def curves(lines: Mapping[str, Sequence[tuple[float, float]]], across: str, up: str) -> Canvas:
     """Draw a line through points for each name."""
     height = 300
     xs = Scale.of([x for points in lines.values() for x, _ in points], 60, WIDTH - RIGHT)
     ys = Scale.of([y for points in lines.values() for _, y in points], height - BOTTOM, TOP)
     shapes = _ticks(xs, TOP, height - BOTTOM)
-    shapes += [Text(52, ys(y) + 4, f"{y:g}", LIGHT.text, anchor="end") for y in ys.ticks]
+    shapes += [TextShape(52, ys(y) + 4, f"{y:g}", LIGHT.text, anchor="end") for y in ys.ticks]
     for k, points in enumerate(lines.values()):
         colour, places = line_colour(LIGHT, k), [(xs(x), ys(y)) for x, y in points]
         shapes.append(Stroke(places, colour, width=1.5))
         shapes += [Box(x - 3, y - 3, 6, 6, colour) for x, y in places]
-    shapes.append(Text((60 + WIDTH - RIGHT) / 2, height - 8, f"{across}; upwards: {up}", LIGHT.text, anchor="middle"))
-    return Picture(WIDTH, height, LIGHT.ground, [*shapes, *_legend(list(lines))], f"{up} over {across}")
+    shapes.append(
+        TextShape((60 + WIDTH - RIGHT) / 2, height - 8, f"{across}; upwards: {up}", LIGHT.text, anchor="middle")
+    )
+    return Canvas(WIDTH, height, LIGHT.ground, [*shapes, *_legend(list(lines))], f"{up} over {across}")
 
 
 class Scale(NamedTuple):
@@ -335,14 +337,14 @@ class Scale(NamedTuple):
         return self.first + (value - self.low) / (self.high - self.low) * (self.last - self.first)
 
 
-def _ticks(scale: Scale, top: float, bottom: float) -> list[Shape]:
-    lines: list[Shape] = [Stroke([(scale(x), top), (scale(x), bottom)], LIGHT.grid) for x in scale.ticks]
-    return lines + [Text(scale(x), bottom + 16, f"{x:g}", LIGHT.text, anchor="middle") for x in scale.ticks]
+def _ticks(scale: Scale, top: float, bottom: float) -> list[CanvasShape]:
+    lines: list[CanvasShape] = [Stroke([(scale(x), top), (scale(x), bottom)], LIGHT.grid) for x in scale.ticks]
+    return lines + [TextShape(scale(x), bottom + 16, f"{x:g}", LIGHT.text, anchor="middle") for x in scale.ticks]
 
 
-def _legend(names: Sequence[str]) -> list[Shape]:
-    shapes: list[Shape] = []
+def _legend(names: Sequence[str]) -> list[CanvasShape]:
+    shapes: list[CanvasShape] = []
     for k, name in enumerate(names):
         x = LEFT + sum(max(110, 30 + 7 * len(before)) for before in names[:k])
-        shapes += [Box(x, 10, 10, 10, line_colour(LIGHT, k)), Text(x + 16, 19, name, LIGHT.text)]
+        shapes += [Box(x, 10, 10, 10, line_colour(LIGHT, k)), TextShape(x + 16, 19, name, LIGHT.text)]
     return shapes

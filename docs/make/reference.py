@@ -21,9 +21,9 @@ from workbench.cluster_sim.sweeps import simulate
 from workbench.config import RunConfig, flatten, keys
 from workbench.config.aliases import ALIASES
 from workbench.config.keys import SETTINGS, allowed
-from workbench.config.methods import COORDINATION, METHODS, Same
+from workbench.config.methods import COORDINATION, METHODS, SameAs
 from workbench.config.registry import PACKAGE, least_quorum, members
-from workbench.faults.kinds import FAULTS, PARTS, Parameter
+from workbench.faults.kinds import FAULTS, PARTS, FaultParameter
 from workbench.tape.schema import GROUPS
 
 DOCS = Path(__file__).parents[1]
@@ -79,7 +79,7 @@ A key lists its usual value and the allowed ones.
         yield f"| `{kind}` | {row.does} | {keys} | {'yes' if row.drawn else 'no'} |"
 
 
-def _values(parameter: Parameter) -> str:
+def _values(parameter: FaultParameter) -> str:
     """Return the usual value of a fault's parameter, and the others."""
     if isinstance(parameter.usual, bool):
         return str(parameter.usual).lower()
@@ -310,7 +310,7 @@ SLOTS = {
 
 
 def _cell(value: Any) -> str:
-    return f"= `{value}`" if isinstance(value, Same) else "none" if value is None else str(value)
+    return f"= `{value}`" if isinstance(value, SameAs) else "none" if value is None else str(value)
 
 
 PAGES = {

@@ -19,7 +19,7 @@ import xarray as xr
 from workbench.config import RunConfig, diff
 from workbench.config.load import asked, load
 from workbench.sweeps.sweep import labelled, train_all
-from workbench.sweeps.training import Axis, Cell, Order, axis_of, cells_of
+from workbench.sweeps.training import RunSpec, SweepAxis, SweepCell, axis_of, cells_of
 
 RESULTS = Path(__file__).parents[1] / "findings.json"
 README = Path(__file__).parents[2] / "README.md"
@@ -141,11 +141,11 @@ class Results:
             (row.pop("settings"), row.pop("chaos", ""), row.pop("seed")): row for row in rows
         }
 
-    def of(self, cell: Cell) -> dict[str, Any] | None:
+    def of(self, cell: SweepCell) -> dict[str, Any] | None:
         """Return the numbers of a run, None if it has not been made."""
         return self.runs.get(key_of(cell))
 
-    def keep(self, cell: Cell, metrics: dict[str, Any]) -> None:
+    def keep(self, cell: SweepCell, metrics: dict[str, Any]) -> None:
         """Add a run to the file."""
         self.runs[key_of(cell)] = {
             name: round(value, 5) if isinstance(value, float) else value for name, value in metrics.items()
@@ -174,31 +174,31 @@ def _word(value: Any) -> str:
     return ",".join(map(_word, value)) if isinstance(value, tuple) else "none" if value is None else f"{value}".lower()
 
 
-def key_of(cell: Cell) -> Key:
+def key_of(cell: SweepCell) -> Key:
     """Return the key of a run in the results file."""
     return words(load(**SMALL), cell.config), cell.chaos, cell.config.seed
 
 
-def cells_in(study: Study, rates: Rates, seeds: Sequence[int]) -> list[Cell]:
+def cells_in(study: Study, rates: Rates, seeds: Sequence[int]) -> list[SweepCell]:
     """Return the runs of a study, the first seed of all before the second; their first place is the variant's."""
     axes = [axis_of(key, values) for key, values in study.over.items()]
     cells = []
     for i, (label, variant) in enumerate(study.variants.items()):
         base = load(**SMALL).set(asked({**variant.settings, **rates.get(variant.rates, {})}))
         for cell in cells_of(base, {}, axes, seeds):
-            cells.append(Cell((i, *cell.place), f"{label}, {cell.name}", cell.config, variant.chaos))
+            cells.append(SweepCell((i, *cell.place), f"{label}, {cell.name}", cell.config, variant.chaos))
     return sorted(cells, key=lambda cell: cell.place[-1])
 
 
 def table_of(study: Study, rates: Rates, seeds: Sequence[int], results: Results) -> xr.Dataset:
     """Return what is on file of a study, by ``variant``, conditions and ``seed``; NaN for the rest."""
     names = tuple(study.variants)
-    axes = [Axis("variant", names, names), *(axis_of(key, values) for key, values in study.over.items())]
-    runs = {cell: (Order("", "", ()), results.of(cell)) for cell in cells_in(study, rates, seeds)}
+    axes = [SweepAxis("variant", names, names), *(axis_of(key, values) for key, values in study.over.items())]
+    runs = {cell: (RunSpec("", "", ()), results.of(cell)) for cell in cells_in(study, rates, seeds)}
     return labelled(axes, seeds, runs).drop_vars("run")
 
 
-def train(cells: Sequence[Cell], results: Results) -> None:
+def train(cells: Sequence[SweepCell], results: Results) -> None:
     """Train the runs that the file lacks, in their order.
 
     Raises

@@ -127,7 +127,7 @@ def train(run: Run) -> dict[str, float | None]:
     """Train a run in virtual time, without a tape; return its numbers."""
     from workbench.training.environment import use_threads
     from workbench.training.program import TrainingProgram
-    from workbench.virtual.jax_backend import Numbers
+    from workbench.virtual.jax_backend import JaxBackend
     from workbench.virtual.world import World
 
     config = load(**{**COMMON, **run.settings, "seed": run.seed})
@@ -135,7 +135,7 @@ def train(run: Run) -> dict[str, float | None]:
     delay_ns = int(run.latency * config.virtual.step_s * SECOND)
     delays = (Fault("delay", at_ns=0, at_merge=1, learner=m, for_ns=10**15, delay_ns=delay_ns) for m in FAR_LEARNERS)
     program = TrainingProgram(config, _text(config.data))
-    numbers = Numbers(config, program)
+    numbers = JaxBackend(config, program)
     world = World(config, numbers, FaultPlan(tuple(delays) if delay_ns else ()))
     world.run()
     ledger = Ledger(config.learners, program.fragmentation.sizes)

@@ -11,17 +11,17 @@ from numpy.typing import ArrayLike
 from workbench.algorithms.aggregators import AGGREGATORS
 from workbench.algorithms.fragment_slots import RuleMemory
 from workbench.algorithms.fragments import TensorSpec, fragment
-from workbench.algorithms.interfaces import AggregatorInputs, Geometry
+from workbench.algorithms.interfaces import AggregatorInputs, GeometrySums
 from workbench.algorithms.jit import addresses, flush_to_zero
 from workbench.algorithms.merging import MergeRow, shares_of
 from workbench.algorithms.syncer_arithmetic import MergeInfo, MergeSettings, SyncerArithmetic
-from workbench.config.registry import Part, function_of
+from workbench.config.registry import PartSpec, function_of
 
 PLAIN = MergeSettings("mean", "sgd", 1.0, 0.0)
 NESTEROV = MergeSettings("rda", "nesterov", 0.5, 0.9)
 
 
-def combine(rule: str, v: ArrayLike, w: ArrayLike) -> tuple[np.ndarray, Geometry]:
+def combine(rule: str, v: ArrayLike, w: ArrayLike) -> tuple[np.ndarray, GeometrySums]:
     """Delta (n,) and sums for differences v (learner, n), weights w."""
     v = np.asarray(v, np.float32)
     anchor, values = np.zeros(v.shape[1], np.float32), [np.ascontiguousarray(-row) for row in v]
@@ -46,7 +46,7 @@ def delta_of(rule: str, v: ArrayLike, w: ArrayLike) -> np.ndarray:
         return combine(rule, v, w)[0]
     shares = shares_of(np.asarray(w, np.float64)).astype(np.float32)
     with flush_to_zero(), np.errstate(all="ignore"):
-        delta: np.ndarray = function_of("aggregators", Part(rule, {}))(np.array(v, np.float32), shares, None)
+        delta: np.ndarray = function_of("aggregators", PartSpec(rule, {}))(np.array(v, np.float32), shares, None)
     return delta
 
 

@@ -150,7 +150,7 @@ def test_order_of_learners_matters_in_rounding_only(rule: str) -> None:
 @pytest.mark.parametrize("rule", RULES)
 @given(power=st.integers(-30, 30), factor=st.floats(0.01, 100))
 @settings(max_examples=30)
-def test_common_scale(rule: str, power: int, factor: float) -> None:
+def test_merge_ignores_weight_scale_and_follows_input_scale(rule: str, power: int, factor: float) -> None:
     v, w = random_differences(6, 4, 600), np.array([1.0, 2.0, 3.0, 4.5])
     plain = delta_of(rule, v, w)
     assert np.array_equal(delta_of(rule, v, w * 2.0**power), plain)
@@ -162,7 +162,7 @@ def test_common_scale(rule: str, power: int, factor: float) -> None:
 
 
 @pytest.mark.parametrize("rule", RULES)
-def test_translation(rule: str) -> None:
+def test_translation_equivariance_is_as_declared(rule: str) -> None:
     v, w = random_differences(7, 5, 600), np.arange(1.0, 6.0)
     shift = random_differences(8, 1, 600)[0]
     moved, plain = delta_of(rule, v + shift, w), delta_of(rule, v, w)
@@ -171,7 +171,7 @@ def test_translation(rule: str) -> None:
 
 
 @pytest.mark.parametrize("rule", RULES)
-def test_rotation(rule: str) -> None:
+def test_rotation_equivariance_is_as_declared(rule: str) -> None:
     v, w = random_differences(9, 5, 40), np.arange(1.0, 6.0)
     rotation = np.linalg.qr(np.random.default_rng(10).standard_normal((40, 40)))[0]
     turned, plain = delta_of(rule, v @ rotation, w), delta_of(rule, v, w)
@@ -259,7 +259,7 @@ def test_norms_and_cosines_of_any_range_of_lengths(rule: str, power: int) -> Non
         ([[1, 2], [-1, -2]], [1, 1], [0, 0], [0, 0]),
     ],
 )
-def test_published_vectors(v: np.ndarray, w: Any, rda: list[float], mean: list[float]) -> None:
+def test_mean_and_rda_match_published_vectors(v: np.ndarray, w: Any, rda: list[float], mean: list[float]) -> None:
     assert combine("mean", v, w)[0] == pytest.approx(mean, abs=1e-5)
     assert combine("rda", v, w)[0] == pytest.approx(rda, abs=1e-5)
 

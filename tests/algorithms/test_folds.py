@@ -22,7 +22,7 @@ def test_overwrite_takes_the_update_bit_for_bit(vectors: np.ndarray) -> None:
 
 
 @given(VECTORS, st.floats(0, 1))
-def test_blend(vectors: np.ndarray, alpha: float) -> None:
+def test_blend_fold_matches_its_formula(vectors: np.ndarray, alpha: float) -> None:
     local, update, _ = vectors
     expected = alpha * local.astype(np.float64) + (1 - alpha) * update.astype(np.float64)
     assert oracle.ulps(FOLDS["blend"](local, update, alpha=alpha), expected, np.abs(local) + np.abs(update)) <= 4
@@ -35,7 +35,7 @@ def test_ends_of_the_blend() -> None:
 
 
 @given(VECTORS)
-def test_delay_corrected(vectors: np.ndarray) -> None:
+def test_delay_corrected_fold_matches_its_formula(vectors: np.ndarray) -> None:
     local, update, reference = vectors
     expected = update.astype(np.float64) + (local.astype(np.float64) - reference)
     scale = np.abs(local) + np.abs(update) + np.abs(reference)

@@ -51,7 +51,7 @@ def best(sizes: list[int], bins: int) -> int:
 
 
 @given(st.lists(st.integers(1, 30), min_size=3, max_size=6), st.integers(2, 3))
-def test_greedy_bound(sizes: list[int], bins: int) -> None:
+def test_balanced_fragments_meet_the_greedy_bound(sizes: list[int], bins: int) -> None:
     largest = max(fragment(specs(sizes), bins, "balanced").sizes)
     assert largest <= (4 / 3 - 1 / (3 * bins)) * best(sizes, bins) + 1e-9
 

@@ -94,7 +94,7 @@ def test_merge_gives_the_same_bits_whatever_the_caller_set(outer: str) -> None:
     assert infos[0] == infos[1]
 
 
-def test_folds_flush() -> None:
+def test_folds_flush_subnormals_to_zero() -> None:
     local, update, reference = (np.full(9, x, np.float32) for x in (TINY, 0.0, 0.0))
     assert not FOLDS["delay_corrected"](local, update, reference).any()
     assert not FOLDS["blend"](local, update, alpha=0.5).any()

@@ -13,7 +13,7 @@ from workbench.algorithms.context import TensorContext
 from workbench.algorithms.custom_parts import merge_rule
 from workbench.algorithms.syncer_arithmetic import MergeSettings
 from workbench.config.keys import CHOICES
-from workbench.config.registry import Part, function_of, members
+from workbench.config.registry import PartSpec, function_of, members
 
 RULES = members("aggregators")
 V = random_differences(3, 4, 700)
@@ -33,8 +33,8 @@ def test_each_file_is_a_choice() -> None:
 
 
 @pytest.mark.parametrize("name", RULES)
-def test_the_contract(name: str) -> None:
-    part = Part(name, RULES[name])
+def test_merge_rule_meets_the_contract(name: str) -> None:
+    part = PartSpec(name, RULES[name])
     merge_rule(function_of("aggregators", part))
     before = V.copy()
     delta, memory = apply_rule(part, V, W, b"")
@@ -49,8 +49,8 @@ def test_the_contract(name: str) -> None:
 
 @pytest.mark.parametrize("name", RULES)
 def test_the_function_gives_what_the_engine_merges(name: str) -> None:
-    settings = MergeSettings(str(Part(name, RULES[name])), "sgd", 1.0, 0.0)
+    settings = MergeSettings(str(PartSpec(name, RULES[name])), "sgd", 1.0, 0.0)
     arithmetic = syncer([np.zeros(700, np.float32)])
     advance(arithmetic, 0, list(-V), W.tolist(), settings)
-    delta, _ = apply_rule(Part(name, RULES[name]), V, W, b"")
+    delta, _ = apply_rule(PartSpec(name, RULES[name]), V, W, b"")
     assert np.array_equal(arithmetic.theta(0), -delta)

@@ -9,7 +9,7 @@ from workbench.config import RunConfig, VirtualConfig
 from workbench.faults.kinds import Fault, FaultPlan
 from workbench.protocol.records import EVALUATOR, SUPERVISOR, SYNCER, Kind, Record, process_of
 from workbench.protocol.rules import FAR_PACE
-from workbench.virtual.backend import Ledgered
+from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.world import World
 
 SECOND = 10**9
@@ -33,7 +33,7 @@ EVERY_FAULT = (
 @cache
 def simulated(faults: tuple[Fault, ...] = FAULTS, config: RunConfig = CONFIG, rules: int = FAR_PACE) -> list[Record]:
     """Records of a run in virtual time, to its end; by default late work is dropped, for reports to explain."""
-    world = World(config, Ledgered(config.fragments), FaultPlan(faults))
+    world = World(config, SymbolicBackend(config.fragments), FaultPlan(faults))
     world.syncer.machine.state.rules = rules
     world.run(until_ns=300 * SECOND)
     assert world.finished, world.failed

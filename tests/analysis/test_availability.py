@@ -28,7 +28,7 @@ from workbench.protocol.records import SYNCER, Kind, Record, process_of
 PLAIN = RunConfig(learners=2, quorum=2, period=4, fragments=2, overlap=1, grace="none")
 
 
-def test_bound_by_hand() -> None:
+def test_merge_gap_bound_matches_worked_example() -> None:
     config = RunConfig(quorum=2, period=24, fragments=7, overlap=2)
     assert bound_s(config, [1.0, 0.5, 7.0], 0.3, 0.25) == pytest.approx((4 + 2 + 2) * 1.0 + 0.3 + 0.25 + 0.5)
     assert bound_s(config, [1.0], 0.3, 0.25) == math.inf
@@ -60,7 +60,7 @@ def test_a_gap_begins_when_enough_learners_have_reached_the_round() -> None:
     assert waits.merge_availability == pytest.approx(1 - 6.25 / 20)
 
 
-def test_it_is_interrupted_while_too_few_are_connected_and_there_is_no_bound_for_all() -> None:
+def test_a_gap_is_interrupted_while_too_few_are_connected_and_grace_all_has_no_bound() -> None:
     gone = rec(Kind.LEARNER_LOST, 5, peer=process_of(1), reason="heartbeat")
     waits = gaps(tables_of_records(start(gone, joined(1, 8, reason="rejoin")), PLAIN))
     assert waits.start_ns.tolist() == [3 * SECOND, 8 * SECOND, 15 * SECOND]

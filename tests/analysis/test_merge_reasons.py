@@ -166,7 +166,7 @@ def test_the_sentence_says_who_what_why_and_by_how_much(tmp_path: Path) -> None:
     assert why.to_dict()["taken"][0]["weight"] == 1.0
 
 
-def test_the_critical_path_of_the_same(tmp_path: Path) -> None:
+def test_critical_path_of_a_merge_lists_its_stages(tmp_path: Path) -> None:
     tape = tape_of(by_hand(), tmp_path / "run")
     path = tape.wb.critical_path(-1)
     stages = [(stage.name, round(stage.seconds, 3), stage.waited_for) for stage in path.stages]

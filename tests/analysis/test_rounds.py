@@ -11,7 +11,7 @@ from workbench.analysis.tables import tables_of_records
 from workbench.protocol.records import Kind, Record
 
 
-def test_durations_by_hand() -> None:
+def test_round_durations_match_worked_example() -> None:
     def at(kind: Kind, time_s: float, round_: int = 1, **columns: Any) -> Record:
         return rec(kind, time_s, round=round_, fragment=0, **columns)
 
@@ -29,7 +29,7 @@ def test_durations_by_hand() -> None:
     assert rounds["open_s"][1] == 1 and np.isnan(rounds["grace_s"][1:]).all()
 
 
-def test_a_run_in_virtual_time() -> None:
+def test_rounds_of_a_virtual_run_match_its_records() -> None:
     records = simulated()
     rounds = rounds_of(tables_of_records(records))
     opened = [r.round for r in records if r.kind == Kind.ROUND_OPENED]

@@ -23,7 +23,7 @@ from tests.benchmarks.rows import Row, print_rows
 from tests.benchmarks.windows import spread_of, stepping_s, steps_s, stopped, watched
 from workbench.config import RunConfig, preset
 from workbench.engine.launch import launch
-from workbench.engine.microbenchmarks import Reference, peak_bytes
+from workbench.engine.microbenchmarks import ReferenceWorkers, peak_bytes
 from workbench.protocol.records import Kind
 from workbench.tape.journal.file import read_journal
 
@@ -117,7 +117,7 @@ def _rows(measured: Measured, config: RunConfig, place: Place) -> list[Row]:
 
 def _by_turns(config: RunConfig, folder: Path, pairs: int, window_s: float) -> Measured:
     windows, alone, engine_cpu_s, alone_cpu_s = [], [], 0.0, 0.0
-    with Reference(config) as reference, launch(config, folder) as run:
+    with ReferenceWorkers(config) as reference, launch(config, folder) as run:
         run.wait(rounds=2 * config.fragments, timeout_s=START_S)
         pids, learner = run.status()["processes"], run.status()["learners"][0]["pid"]
         other = reference.measure(SETTLE_S)[0].pid

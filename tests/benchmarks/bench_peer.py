@@ -24,7 +24,7 @@ from tests.benchmarks.rows import Row, print_rows
 from tests.benchmarks.windows import spread_of, steps_s, stopped, watched
 from workbench.config import preset
 from workbench.engine.launch import launch
-from workbench.engine.microbenchmarks import Reference
+from workbench.engine.microbenchmarks import ReferenceWorkers
 from workbench.tape.journal.file import read_journal
 
 LEARNERS, PERIOD = 2, 12
@@ -37,7 +37,7 @@ def run(pairs: int = PAIRS, window_s: float = WINDOW_S, model=None, settle_s=SET
         learners=LEARNERS, quorum=LEARNERS, rounds=10**6, eval_every=0, period=PERIOD
     )
     alone, windows, theirs = [], [], []
-    with tempfile.TemporaryDirectory() as name, Reference(config) as reference, _torchft(model is None) as peer:
+    with tempfile.TemporaryDirectory() as name, ReferenceWorkers(config) as reference, _torchft(model is None) as peer:
         folder = Path(name) / "run"
         with launch(config, folder) as engine:
             engine.wait(rounds=2 * config.fragments, timeout_s=START_S)

@@ -21,7 +21,7 @@ from tests.benchmarks import bench_peer
 from tests.benchmarks.rows import Row, print_rows
 from tests.benchmarks.windows import spread_of
 from workbench.engine.learner.process import compiled_arithmetic
-from workbench.engine.microbenchmarks import Reference, peak_bytes
+from workbench.engine.microbenchmarks import ReferenceWorkers, peak_bytes
 from workbench.engine.processes import child
 from workbench.training.initial_weights import fragmentation_of, initial_weights
 from workbench.training.step import train_step
@@ -77,7 +77,7 @@ def parameters(config):
 def peaks(config):
     """Return the peak resident memory of the larger of two learners after two periods, and of a bare loop [bytes]."""
     config = config.set(learners=2, rounds=10**6, eval_every=0)
-    with Reference(config) as reference:
+    with ReferenceWorkers(config) as reference:
         bare = max(loop.peak_bytes for loop in reference.measure(3.0))
     with tempfile.TemporaryDirectory() as folder, wb.launch(config, Path(folder) / "run") as run:
         run.wait(rounds=2 * config.fragments)

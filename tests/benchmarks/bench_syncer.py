@@ -31,11 +31,11 @@ from tests.benchmarks.rows import Row, print_rows
 from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import mapped_slots
 from workbench.algorithms.fragments import Fragmentation, TensorSpec
-from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, Look, SyncerArithmetic, warm_up
+from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, PayloadCheck, SyncerArithmetic, warm_up
 from workbench.engine.runtime_folder import RuntimeFolder
 from workbench.engine.syncer.mergers import MergeProcesses, Merger, MergeThread
-from workbench.engine.transport.blocks import BlockReader, BlockWriter, Descriptor
-from workbench.engine.transport.sockets import Waits
+from workbench.engine.transport.blocks import BlockDescriptor, BlockReader, BlockWriter
+from workbench.engine.transport.sockets import WaitSet
 from workbench.protocol.actions import Merge
 from workbench.protocol.events import MergeDone
 from workbench.protocol.messages import Fragment
@@ -59,14 +59,14 @@ class Measured(NamedTuple):
     copy_s: float
 
 
-class _Wire(Waits):
+class _Wire(WaitSet):
     """Payloads that lie in the learners' blocks."""
 
-    def __init__(self, places: list[Descriptor]) -> None:
+    def __init__(self, places: list[BlockDescriptor]) -> None:
         super().__init__()
         self._places = places
 
-    def place(self, handle: int) -> Descriptor | None:
+    def place(self, handle: int) -> BlockDescriptor | None:
         return self._places[handle % LEARNERS]
 
 
@@ -135,7 +135,7 @@ class _Syncer:
             if look is not None:
                 self._looked(handle, look)
 
-    def _looked(self, handle: int, look: Look) -> None:
+    def _looked(self, handle: int, look: PayloadCheck) -> None:
         assert look.fits and look.finite
         p, learners = handle // LEARNERS, list(range(LEARNERS))
         self.missing[p] -= 1

@@ -9,12 +9,12 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from workbench.config import PRESETS, RunConfig
-from workbench.datasets import Text, heldout, open_text
+from workbench.datasets import Corpus, heldout, open_text
 from workbench.protocol.records import Kind
 from workbench.training.initial_weights import all_tensors, initial_weights
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.program import TrainingProgram, scores
-from workbench.virtual.jax_backend import Numbers
+from workbench.virtual.jax_backend import JaxBackend
 from workbench.virtual.world import World
 
 STEPS = 450
@@ -106,7 +106,7 @@ def run(case: Case, steps: int, seed: int) -> dict[str, Any]:
     return whole | losses(text, config, program, whole.pop("weights"))
 
 
-def losses(text: Text, config: RunConfig, program: TrainingProgram, weights: list[Any]) -> dict[str, float]:
+def losses(text: Corpus, config: RunConfig, program: TrainingProgram, weights: list[Any]) -> dict[str, float]:
     """Validation loss on the default set and on a wide one, both in batches of the preset's size."""
     parameters = all_tensors(weights, program.fragmentation)
     result = {}
@@ -127,7 +127,7 @@ def _alone(config: RunConfig, program: TrainingProgram, steps: int) -> dict[str,
 
 def _together(config: RunConfig, program: TrainingProgram) -> dict[str, Any]:
     """All learners and the syncer, by the machines."""
-    numbers = Numbers(config, program)
+    numbers = JaxBackend(config, program)
     sizes = program.fragmentation.sizes
     world = World(config, numbers, sizes=sizes)
     world.run()

@@ -64,7 +64,7 @@ def test_keys_that_cannot_work(keys: list[str], parts: list[str], refused: Refus
 
 
 @pytest.mark.parametrize("seed", [["--seed", "-1"], ["--seed=-1"], ["--seed", "1.5"], ["--seed", str(2**70)]])
-def test_seeds_that_cannot_be(seed: list[str], refused: Refused, tmp_path: Path) -> None:
+def test_invalid_seeds_are_refused(seed: list[str], refused: Refused, tmp_path: Path) -> None:
     assert "seed = " in refused("train", *seed, "--out", tmp_path / "run")
 
 
@@ -118,7 +118,7 @@ def test_a_data_path_without_a_path(refused: Refused, tmp_path: Path) -> None:
         (KILL + KILL.replace("1.0", "nan"), "fault 2: at_s = nan"),
     ],
 )
-def test_scenarios_that_cannot_be(text: str | None, part: str, refused: Refused, tmp_path: Path) -> None:
+def test_invalid_scenarios_are_refused(text: str | None, part: str, refused: Refused, tmp_path: Path) -> None:
     if text is not None:
         (tmp_path / "faults.toml").write_text(text, encoding="utf-8")
     line = refused("train", "--faults", tmp_path / "faults.toml", "--out", tmp_path / "run")
@@ -144,7 +144,7 @@ def test_a_scenario_that_is_no_text(refused: Refused, tmp_path: Path) -> None:
         ("down=-1", "down = -1"),
     ],
 )
-def test_storms_that_cannot_be(spec: str, part: str, refused: Refused, tmp_path: Path) -> None:
+def test_invalid_storms_are_refused(spec: str, part: str, refused: Refused, tmp_path: Path) -> None:
     assert part in refused("train", "--chaos", spec, "--out", tmp_path / "run")
 
 

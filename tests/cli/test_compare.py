@@ -68,7 +68,7 @@ def test_an_import_says_what_is_unknown(
     assert run_json("compare", runs[0], theirs)["first_divergence"] is None
 
 
-def test_wrong_requests(runs: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+def test_compare_refuses_invalid_arguments(runs: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     for words, expected in (
         ([runs[0]], "one run has nothing to be compared with"),
         (9 * runs, "27 runs to compare; allowed: 2 to 26"),

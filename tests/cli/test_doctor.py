@@ -15,7 +15,7 @@ from packaging.requirements import Requirement
 
 from tests.distribution import JAX_FAMILY, ROOT, requirements
 from workbench.cli import dependencies, doctor, trial_step
-from workbench.cli.doctor import CHECKS, Finding
+from workbench.cli.doctor import CHECKS, Diagnostic
 from workbench.cli.main import explain, main
 from workbench.config import load
 
@@ -23,15 +23,15 @@ from workbench.config import load
 @pytest.fixture
 def few_checks(monkeypatch: pytest.MonkeyPatch) -> None:
     """Leave out the checks that start JAX's devices."""
-    monkeypatch.setattr(doctor, "training_step", lambda: Finding("training step", "left out"))
+    monkeypatch.setattr(doctor, "training_step", lambda: Diagnostic("training step", "left out"))
     monkeypatch.delitem(CHECKS, "devices")
 
 
-def broken(folder: Path) -> Iterator[Finding]:
+def broken(folder: Path) -> Iterator[Diagnostic]:
     raise RuntimeError("driver is gone\nand a stack of calls")
 
 
-def test_it_shows_this_machine(few_checks: None, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_doctor_shows_this_machine(few_checks: None, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["doctor", "--out", str(tmp_path / "not" / "yet")]) == 0
     out = capsys.readouterr().out
     names = ["python", "jaxlib", "icechunk", "cores", "memory", "disk", "write speed", "xla_flags", "cpu_features"]

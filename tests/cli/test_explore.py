@@ -20,7 +20,7 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, Any]]:
         seen.append({"seeds": seeds, "first_seed": first_seed, "processes": processes})
         progress(seeds, seeds)
         bad = [seed for seed in range(first_seed, first_seed + seeds) if seed % 2]
-        failures = [fuzzer.Failure(s, "rule 4", f"workbench explore --seed {s}") for s in bad]
+        failures = [fuzzer.ScheduleFailure(s, "rule 4", f"workbench explore --seed {s}") for s in bad]
         return fuzzer.ExploreReport(seeds, 100 * seeds, 10 * seeds, 40, 3, failures, {}, 0.5)
 
     monkeypatch.setattr(fuzzer, "explore", explore)

@@ -35,7 +35,7 @@ def test_each_format_from_the_command_line(tmp_path: Path, run_json: Tell, capsy
     assert main(["export", made, "--format", "csv", "--out", str(tmp_path / "csv"), "--force"]) == 0
 
 
-def test_wrong_requests(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_export_refuses_invalid_arguments(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert tuple(WRITERS) == TABLES
     for words, message in (
         (["no/run", "--format", "csv", "--out", str(tmp_path / "a")], "no/run holds no tape"),

@@ -78,7 +78,7 @@ def test_the_second_dialect_tells_what_it_can(
     assert "duration = FIELD" in capsys.readouterr().err
 
 
-def test_wrong_requests(tmp_path: Path, words: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+def test_import_refuses_invalid_arguments(tmp_path: Path, words: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     log = tmp_path / "log.jsonl"
     log.write_text(log.read_text() + '{"t": 9, "who": "a", "event": "step", "n": "x"}\n')
     assert main(words) == 2

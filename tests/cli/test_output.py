@@ -74,7 +74,7 @@ def test_no_line_of_a_table_ends_in_blanks(capsys: pytest.CaptureFixture[str]) -
 
 def test_styles_behind_trailing_blanks_stay() -> None:
     stream = io.StringIO()
-    assert output._Lean(stream).write("\x1b[2mhead   \x1b[0m  \x1b[1m\x1b[0m\nnext \n")
+    assert output._TrimmingStream(stream).write("\x1b[2mhead   \x1b[0m  \x1b[1m\x1b[0m\nnext \n")
     assert stream.getvalue() == "\x1b[2mhead   \x1b[0m\x1b[1m\x1b[0m\nnext\n"
 
 
@@ -82,7 +82,7 @@ def test_styles_behind_trailing_blanks_stay() -> None:
     ("share", "drawn"),
     [(0.0, ""), (None, ""), (float("nan"), ""), (1e-9, "▏"), (0.5, "██"), (0.53, "██▏"), (1.0, "████"), (1.5, "████")],
 )
-def test_bars(share: float | None, drawn: str) -> None:
+def test_bar_draws_its_share(share: float | None, drawn: str) -> None:
     assert output.bar(share, 4) == drawn
 
 

@@ -25,7 +25,7 @@ def report(monkeypatch, tmp_path, capsys):
 
 
 @pytest.mark.slow
-def test_it_trains_kills_replays_and_measures(report, tmp_path):
+def test_selftest_trains_kills_replays_and_measures(report, tmp_path):
     code, checks = report(tiny(2, eval_every=10))
     assert code == 0 and checks["replay"]["value"] == "bit for bit"
     assert {"step alone", "step overhead", "kill", "training", "jaxlib"} <= checks.keys()

@@ -137,7 +137,7 @@ def test_a_question_without_a_change_says_so_and_compares(
     assert report["calibration"]["same_set"] >= 0.9
 
 
-def test_moved() -> None:
+def test_move_flag_is_parsed_or_refused() -> None:
     assert all_moved(["3=2.5"]) == {3: 2.5}
     with pytest.raises(ConfigError, match="as in --move 1=2"):
         all_moved(["x=2"])

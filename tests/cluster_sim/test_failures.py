@@ -97,7 +97,7 @@ def test_columns_of_fixed_width_are_read_and_a_list_that_was_cut_off_is_named(tm
         wb.read_failures(tmp_path / "jobs.txt")
 
 
-def test_lists_of_nodes() -> None:
+def test_node_ranges_are_expanded() -> None:
     assert nodes_of("r[1-2]n[08-10]") == ("r1n08", "r1n09", "r1n10", "r2n08", "r2n09", "r2n10")
 
 

@@ -76,7 +76,7 @@ def test_batches_shrink_in_proportion_to_the_slices_lost(simulated: Path, traine
     assert (slices == batches).all()  # two slices, two sequences
 
 
-def test_it_replays_bit_for_bit(trained: xr.DataTree) -> None:
+def test_training_under_outages_replays_bit_for_bit(trained: xr.DataTree) -> None:
     assert wb.replay(trained).report.bit_exact and rerun_machines(trained).equal
 
 

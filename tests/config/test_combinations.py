@@ -46,7 +46,7 @@ def test_a_conflict_is_refused_by_its_key(method, settings, key):
 
 
 @pytest.mark.parametrize(("method", "settings", "key"), CONFLICTS)
-def test_and_so_is_a_live_change(method, settings, key):
+def test_live_change_to_an_invalid_combination_is_refused(method, settings, key):
     config = RunConfig().set(method=method)
     book = settings_book_of(config)
     with pytest.raises(ConfigError) as refusal:

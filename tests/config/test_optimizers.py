@@ -20,7 +20,7 @@ MADE = {
 
 
 @pytest.mark.parametrize("name", MADE)
-def test_it_makes_the_steps_of_the_object(name: str) -> None:
+def test_stored_optimizer_makes_the_steps_of_the_object(name: str) -> None:
     optimizer: Any = MADE[name]()
     outer = RunConfig(outer=optimizer).outer
     assert outer == RunConfig(outer=MADE[name]()).outer  # its text alone counts

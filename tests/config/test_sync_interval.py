@@ -10,7 +10,7 @@ from workbench.config import ConfigError, RunConfig, flatten
 from workbench.config.methods import horizon_of, method_of, step_tokens
 from workbench.config.sync_interval import with_rare_hand_overs
 from workbench.protocol.records import Kind
-from workbench.virtual.backend import Ledgered
+from workbench.virtual.backend import SymbolicBackend
 
 JOINT = RunConfig().set(method="data_parallel")
 TOKENS = step_tokens(JOINT)
@@ -18,7 +18,7 @@ TOKENS = step_tokens(JOINT)
 
 def last_steps(config):
     """Return the last step that was made, and the last that was merged."""
-    world = world_of(config, arithmetic=Ledgered(1, TOKENS))
+    world = world_of(config, arithmetic=SymbolicBackend(1, TOKENS))
     world.run(until_ns=100 * SECOND)
     assert world.finished in ("rounds", "tokens")
     return of_kind(world, Kind.STEP_ENDED)[-1].step, of_kind(world, Kind.MERGED)[-1].round

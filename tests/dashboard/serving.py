@@ -13,9 +13,9 @@ from typing import Any, NamedTuple
 
 from tests.engine.real_runs import tiny, until
 from workbench.dashboard.auth import new_access
-from workbench.dashboard.folders import Folders, demo_folder
+from workbench.dashboard.folders import RunDirectories, demo_folder
 from workbench.dashboard.site import Site
-from workbench.dashboard.urls import Address
+from workbench.dashboard.urls import PageAddress
 
 LEARNERS = 2
 STOP_LIMIT_S = 30.0
@@ -35,7 +35,7 @@ class Served(NamedTuple):
 
     def url(self, token: str, page: str = "start", run: str = "", event: int = -1, **more: Any) -> str:
         """Address of a page."""
-        return f"http://localhost:{self.port}/{Address(page, run, event, **more).query(token)}"
+        return f"http://localhost:{self.port}/{PageAddress(page, run, event, **more).query(token)}"
 
 
 @contextmanager
@@ -77,7 +77,7 @@ def main(root: str, port: str = "0", control: str = "", view: str = "") -> None:
     """Serve, and print port and tokens on a line."""
     from workbench.dashboard.server import Pages
 
-    site = Site(Folders([Path(root), *demo_folder()]), new_access(view, control), tiny(LEARNERS, period=12))
+    site = Site(RunDirectories([Path(root), *demo_folder()]), new_access(view, control), tiny(LEARNERS, period=12))
     pages = Pages(site, port=int(port))
     print(pages.port, site.access.control, site.access.view, flush=True)
     pages.run()

@@ -22,13 +22,13 @@ import psutil
 from tests.dashboard.serving import STOP_LIMIT_S, Served
 from workbench.config import RunConfig, to_toml
 from workbench.dashboard.auth import new_access
-from workbench.dashboard.folders import Folders, demo_folder
+from workbench.dashboard.folders import RunDirectories, demo_folder
 from workbench.dashboard.live import page as live_page
-from workbench.dashboard.live.watcher import Watcher
+from workbench.dashboard.live.watcher import RunWatcher
 from workbench.dashboard.replay import page as replay_page
 from workbench.dashboard.site import Site
 from workbench.engine.launch import Run
-from workbench.engine.telemetry import Batch
+from workbench.engine.telemetry import TelemetryBatch
 from workbench.protocol.records import SYNCER, Kind, Record, process_of
 from workbench.tape.run_folder import RunFolder
 
@@ -76,13 +76,13 @@ class Seeming(Run):
     def __exit__(self, *_: object) -> None:
         """Nothing is open."""
 
-    def take(self, timeout_s: float) -> list[Batch]:
+    def take(self, timeout_s: float) -> list[TelemetryBatch]:
         """Return the records since the last call, after a short wait as on a socket."""
         time.sleep(min(timeout_s, BATCH_S))
         since, self.told = self.told, self.now_s()
         records = sorted((*_steps(since, self.told), *_merges(since, self.told)), key=lambda record: record.time_ns)
         self.made += len(records)
-        return [Batch(1, 0, records, None, 0)]
+        return [TelemetryBatch(1, 0, records, None, 0)]
 
 
 def _times(since_s: float, until_s: float, hz: float) -> range:
@@ -164,7 +164,7 @@ class _Site(Site):
 
     seeming: Seeming | None = None
 
-    def watcher(self, path: Path) -> Watcher:
+    def watcher(self, path: Path) -> RunWatcher:
         if path.name != NAME:
             return super().watcher(path)
         if self.seeming is None:
@@ -177,7 +177,7 @@ def main(root: str) -> None:
     from workbench.dashboard.replay.recording import Recording
     from workbench.dashboard.server import Pages
 
-    site = _Site(Folders([Path(root), *demo_folder()]), new_access())
+    site = _Site(RunDirectories([Path(root), *demo_folder()]), new_access())
     pages = Pages(site)
     site.get_ready()
     ticks = _timed(live_page.LiveView, "_tick")
@@ -211,7 +211,7 @@ def _answer(site: _Site, pages: Any, ticks: list[float], looks: list[float], sho
         metrics = {
             "cpu_s": used.user + used.system - time.thread_time(), "rss": me.memory_info().rss,
             "blocks": sys.getallocatedblocks(),
-            "pages": sum(name in ("LiveView", "ReplayView", "_Compare") for name in names),
+            "pages": sum(name in ("LiveView", "ReplayView", "_CompareView") for name in names),
             "documents": names.count("Document"), "figures": names.count("figure"),
             "sessions": len(pages._server.get_sessions("/")),
             "events": 0 if site.seeming is None else site.seeming.made, "ticks": ticks[0], "tick_s": ticks[1],

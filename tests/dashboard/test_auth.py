@@ -20,10 +20,10 @@ from tornado.websocket import WebSocketClosedError
 from tests.dashboard.serving import Served, served
 from tests.engine.real_runs import until
 from workbench.config import ConfigError
-from workbench.dashboard.auth import Access, LastServed, host_name, is_loopback, new_access
-from workbench.dashboard.folders import Folders
+from workbench.dashboard.auth import Access, LastServerState, host_name, is_loopback, new_access
+from workbench.dashboard.folders import RunDirectories
 from workbench.dashboard.server import without_leavers
-from workbench.dashboard.urls import Address, address_in, address_of, token_of, unread
+from workbench.dashboard.urls import PageAddress, address_in, address_of, token_of, unread
 
 VIEW, CONTROL = "v" * 20, "c" * 20
 ROOT = Path(__file__).parents[2]
@@ -63,14 +63,14 @@ def test_a_server_of_the_same_folders_has_the_same_address_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
-    LastServed([tmp_path]).keep(ACCESS, 5006)
-    assert LastServed([tmp_path / "other"]).port == 0
-    again = LastServed([tmp_path])
+    LastServerState([tmp_path]).keep(ACCESS, 5006)
+    assert LastServerState([tmp_path / "other"]).port == 0
+    again = LastServerState([tmp_path])
     assert (again.view, again.control, again.port) == (ACCESS.view, ACCESS.control, 5006)
     assert (tmp_path / "workbench" / "served.json").stat().st_mode & 0o077 == 0
 
 
-def test_names_of_hosts() -> None:
+def test_host_names_are_normalized_and_loopback_is_recognized() -> None:
     assert [host_name(h) for h in ("A.b:80", "[::1]:80", "::1", "a")] == ["a.b", "::1", "::1", "a"]
     assert [is_loopback(a) for a in ("localhost", "127.0.0.9", "::1", "0.0.0.0", "10.0.0.1", "x")] == [
         True, True, True, False, False, False,
@@ -78,15 +78,15 @@ def test_names_of_hosts() -> None:
 
 
 def test_an_address_says_where_and_never_what_to_do() -> None:
-    asked = Address("replay", "runs/a b&c", 41)
+    asked = PageAddress("replay", "runs/a b&c", 41)
     assert address_in(asked.query("t&k")) == asked
     assert token_of({"token": [b"one", b"two"]}) == "two"
-    assert address_in("?page=admin&event=-5&run=x") == Address("start", "x", -1)
-    assert address_in("?page=live&event=99999999999999&kill=2") == Address("live", "", -1)
+    assert address_in("?page=admin&event=-5&run=x") == PageAddress("start", "x", -1)
+    assert address_in("?page=live&event=99999999999999&kill=2") == PageAddress("live", "", -1)
 
 
 def test_an_address_of_a_comparison_names_all_its_runs_in_order() -> None:
-    many = Address("compare", "g", others=tuple("abcdef"))
+    many = PageAddress("compare", "g", others=tuple("abcdef"))
     assert address_in(many.query("t")) == many
     address = address_in("?page=compare&run=b&run=&run=a&others=c")
     assert (address.run, address.others) == ("b", ("a", "c"))
@@ -105,7 +105,7 @@ def run_in(folder: Path) -> Path:
 def test_only_runs_below_the_given_folders_are_found_and_opened(tmp_path: Path) -> None:
     inside, outside = run_in(tmp_path / "runs" / "sub" / "a"), run_in(tmp_path / "secret")
     (tmp_path / "runs" / "link").symlink_to(outside)
-    folders = Folders([tmp_path / "runs"])
+    folders = RunDirectories([tmp_path / "runs"])
     assert folders.names() == ["runs/sub/a"]
     assert folders.path("runs/sub/a") == inside.resolve()
     assert folders.name(inside) == "runs/sub/a"
@@ -119,9 +119,9 @@ def test_only_runs_below_the_given_folders_are_found_and_opened(tmp_path: Path) 
 def test_a_single_run_may_be_given_and_new_ones_go_elsewhere(tmp_path: Path) -> None:
     run = run_in(tmp_path / "one")
     (tmp_path / "more").mkdir()
-    assert Folders([run]).names() == ["one"]
-    assert Folders([run]).new_runs is None
-    assert Folders([run, tmp_path / "more"]).new_runs == (tmp_path / "more").resolve()
+    assert RunDirectories([run]).names() == ["one"]
+    assert RunDirectories([run]).new_runs is None
+    assert RunDirectories([run, tmp_path / "more"]).new_runs == (tmp_path / "more").resolve()
 
 
 @pytest.fixture(scope="module")

@@ -6,7 +6,7 @@ from typing import Any
 
 from tests.analysis.runs import rec
 from workbench.dashboard.live import commands
-from workbench.dashboard.live.commands import KEPT, Command, Commands
+from workbench.dashboard.live.commands import KEPT, CommandHistory, ControlCommand
 from workbench.dashboard.live.controls import clicks_html
 from workbench.protocol.records import SUPERVISOR, SYNCER, Kind, Record, process_of
 
@@ -21,15 +21,15 @@ def merged(round_: int, at_s: float, *learners: int) -> Record:
     return rec(Kind.MERGED, at_s, SYNCER, round=round_, detail={"learners": list(learners)})
 
 
-def shown(*clicked: Command) -> Commands:
-    kept = Commands()
+def shown(*clicked: ControlCommand) -> CommandHistory:
+    kept = CommandHistory()
     kept.began_s = 0.0
     for command in clicked:
         kept.add(command)
     return kept
 
 
-def struck(kind: str, **values: Any) -> tuple[Commands, Command]:
+def struck(kind: str, **values: Any) -> tuple[CommandHistory, ControlCommand]:
     click = commands.fault(kind, 1, **values)
     kept = shown(click)
     click.answered({"done": kind, "target": "L1", "fault": 7})
@@ -106,7 +106,7 @@ def test_a_killed_syncer_is_seen_to_start_again_though_it_took_its_telemetry_alo
     def status(state: str, number: int) -> dict[str, Any]:
         return {"phase": "running", "syncer": {"state": state, "number": number}}
 
-    kept = Commands()
+    kept = CommandHistory()
     kept.look(status("running", 1), 0.0)
     click = commands.fault("kill_syncer", -1)
     kept.add(click)

@@ -11,9 +11,9 @@ from tests.analysis.runs import rec
 from workbench.config import RunConfig
 from workbench.dashboard.components.event_text import sentence, who
 from workbench.dashboard.live import commands, watcher
-from workbench.dashboard.live.commands import Commands
+from workbench.dashboard.live.commands import CommandHistory
 from workbench.dashboard.live.controls import ACTIONS, Controls, clicks_html
-from workbench.dashboard.live.spans import Spans
+from workbench.dashboard.live.spans import ActivitySpans
 from workbench.faults.scenario import Storm
 from workbench.protocol.records import SUPERVISOR, SYNCER, Kind, process_of
 
@@ -50,7 +50,7 @@ def test_a_click_that_goes_wrong_on_its_way_is_refused_and_waits_for_nothing(
 
     monkeypatch.setattr(watcher.control, "ask", broken)
     click, here = commands.stop(), SimpleNamespace(run=SimpleNamespace(path="run"), lock=threading.Lock())
-    watcher.Watcher.send(here, click)  # type: ignore[arg-type]
+    watcher.RunWatcher.send(here, click)  # type: ignore[arg-type]
     assert "the request failed (OverflowError)" in click.refused and "OverflowError" in caplog.text
     assert "✕ refused: the request failed" in clicks_html([click])
 
@@ -67,7 +67,7 @@ def test_what_was_clicked_is_told_newest_first_and_escaped() -> None:
 def test_who_may_only_look_sends_nothing() -> None:
     sent: list[Any] = []
     site = SimpleNamespace(asking=SimpleNamespace(submit=lambda *call: sent.append(call)))
-    clicks = Commands()
+    clicks = CommandHistory()
     watched: Any = SimpleNamespace(
         settings={}, lock=threading.Lock(), commands=clicks, config=RunConfig(learners=2), send=None,
         stormer=SimpleNamespace(storm=Storm(2), missed=0, struck=0), targets=(0, 1), status=None, going=True,
@@ -82,8 +82,8 @@ def test_who_may_only_look_sends_nothing() -> None:
 def test_buttons_and_form_have_one_target_and_what_makes_no_sense_for_it_is_off() -> None:
     learners = [{"learner": m, "state": state, "connected": True, "healed": True} for m, state in enumerate(STATES)]
     watched: Any = SimpleNamespace(
-        settings={}, lock=threading.Lock(), commands=Commands(), send=None, going=True, config=RunConfig(learners=3),
-        spans=Spans(), began_s=None,
+        settings={}, lock=threading.Lock(), commands=CommandHistory(), send=None, going=True, config=RunConfig(learners=3),
+        spans=ActivitySpans(), began_s=None,
         stormer=SimpleNamespace(storm=Storm(3), missed=0, struck=0), targets=(0,), status={"learners": learners},
     )  # fmt: skip
     session: Any = SimpleNamespace(may_control=True, site=None)

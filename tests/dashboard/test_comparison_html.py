@@ -11,7 +11,7 @@ import pytest
 from tests.analysis.compare.test_comparison import records, run
 from tests.analysis.runs import CONFIG, rec
 from tests.analysis.tapes import taped
-from workbench.dashboard.compare.tables import Linked, figures_html, settings_html
+from workbench.dashboard.compare.tables import LinkedRuns, figures_html, settings_html
 from workbench.dashboard.replay.figures import _group_differences
 from workbench.protocol.records import Kind
 from workbench.tape import open_tape
@@ -20,7 +20,7 @@ from workbench.views.cards import FIGURES, difference_text, verdict
 
 def linked(*paths: Path) -> Any:
     recordings: Any = [SimpleNamespace(tape=open_tape(path)) for path in paths]
-    return Linked([path.name for path in paths], recordings)
+    return LinkedRuns([path.name for path in paths], recordings)
 
 
 @pytest.mark.parametrize(

@@ -20,10 +20,10 @@ from workbench.config import RunConfig
 from workbench.dashboard.components import event_text
 from workbench.dashboard.components.event_text import preset_words
 from workbench.dashboard.live import figures as live_figures
-from workbench.dashboard.live.commands import Commands
+from workbench.dashboard.live.commands import CommandHistory
 from workbench.dashboard.live.controls import Controls
-from workbench.dashboard.live.figures import SoFar
-from workbench.dashboard.live.run_state import GONE, Whole, resume_html, sentence, was_lost, way_on, whole_run
+from workbench.dashboard.live.figures import FigureSelector
+from workbench.dashboard.live.run_state import GONE, FinalResults, resume_html, sentence, was_lost, way_on, whole_run
 from workbench.dashboard.replay.result import sums_html
 from workbench.engine.run_files import PLAN_FILE
 from workbench.faults.scenario import Storm
@@ -54,7 +54,7 @@ def test_the_numbers_are_of_the_whole_run_and_what_is_gone_is_said(tmp_path: Pat
 
 
 def test_who_stopped_a_run_and_how_to_go_on_are_said() -> None:
-    cut = Whole("cut_off", "", 7, 20)
+    cut = FinalResults("cut_off", "", 7, 20)
     assert sentence((3, "the supervisor is gone"), cut) == (
         "The run is over: the supervisor is gone (exit code 3), after 7 of 20 merges."
     )
@@ -86,7 +86,7 @@ def test_the_figure_is_drawn_once_more_when_the_run_is_over(monkeypatch: pytest.
 
     site: Any = SimpleNamespace(drawing=SimpleNamespace(submit=submit))
     host: Any = SimpleNamespace(soon=asked.append)
-    figure = SoFar(site, host, Path("run"))
+    figure = FigureSelector(site, host, Path("run"))
     monkeypatch.setattr(live_figures, "EVERY_S", 1e9)
     for over, count, message in ((False, 1, "again every"), (True, 2, "the run is over")):
         figure.tick(shown=True, over=over)
@@ -102,7 +102,7 @@ def test_nothing_can_be_pressed_or_sent_when_the_run_is_over() -> None:
         may_control=True, site=SimpleNamespace(asking=SimpleNamespace(submit=lambda *call: sent.append(call)))
     )
     watcher: Any = SimpleNamespace(
-        settings={}, lock=threading.Lock(), commands=Commands(), config=RunConfig(learners=2), send=None,
+        settings={}, lock=threading.Lock(), commands=CommandHistory(), config=RunConfig(learners=2), send=None,
         stormer=SimpleNamespace(storm=Storm(2), struck=0, missed=0), targets=(0, 1), going=False, status=None,
     )  # fmt: skip
     controls = Controls(session, watcher)

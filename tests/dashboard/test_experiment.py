@@ -9,13 +9,13 @@ import pytest
 from workbench.config import ConfigError, RunConfig, load, preset
 from workbench.config.methods import METHODS
 from workbench.dashboard.auth import new_access
-from workbench.dashboard.folders import Folders
+from workbench.dashboard.folders import RunDirectories
 from workbench.dashboard.new.experiment import Experiment, form_of, read
-from workbench.dashboard.new.page import _New
+from workbench.dashboard.new.page import _NewExperimentView
 from workbench.dashboard.new.sweep_results import result_html
 from workbench.dashboard.session import Session
 from workbench.dashboard.site import Site
-from workbench.dashboard.urls import Address
+from workbench.dashboard.urls import PageAddress
 from workbench.faults.scenario import load_faults
 from workbench.sweeps.sweep import planned
 from workbench.sweeps.verdicts import verdicts
@@ -78,7 +78,7 @@ def test_several_values_or_seeds_become_a_sweep_whose_results_fill(tmp_path: Pat
 
 
 def test_an_uploaded_text_stays_in_its_folder(tmp_path: Path) -> None:
-    site = Site(Folders([tmp_path]), new_access(), RunConfig())
+    site = Site(RunDirectories([tmp_path]), new_access(), RunConfig())
     for name in ("../../a b.txt", ".hidden", "a" * 300):
         path = site.take_text(name, 0, b"one ")
         assert site.take_text(name, 4, b"two") == path and path.read_bytes() == b"one two"
@@ -123,8 +123,10 @@ def test_a_diverged_run_counts_as_done_and_is_named(tmp_path: Path) -> None:
 
 @pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")
 def test_a_compressed_upload_is_accepted_and_a_binary_is_not(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_New, "_check", lambda self: None)
-    page = _New(Session(Site(Folders([tmp_path]), new_access()), "control", "", Address("new")))
+    monkeypatch.setattr(_NewExperimentView, "_check", lambda self: None)
+    page = _NewExperimentView(
+        Session(Site(RunDirectories([tmp_path]), new_access()), "control", "", PageAddress("new"))
+    )
     text = " ".join(map(str, range(50_000))).encode()
     for name, data, accepted in (("noise.bin", bytes(range(256)) * 99, False), ("a.txt.gz", gzip.compress(text), True)):
         page._take({"name": name, "size": len(data), "data": base64.b64encode(data).decode()})

@@ -26,7 +26,7 @@ from tests.engine.real_runs import until
 from workbench.dashboard.components.layouts import layout_of
 from workbench.dashboard.folders import DEMO
 from workbench.dashboard.replay.exports import REPORTED
-from workbench.dashboard.urls import Address, address_in
+from workbench.dashboard.urls import PageAddress, address_in
 from workbench.tape import open_tape
 
 pytestmark = pytest.mark.browser
@@ -161,14 +161,14 @@ def test_the_layout_is_read_back(save: Any) -> None:
 @pytest.mark.parametrize(
     "address",
     [
-        Address("replay", DEMO.name, AT, learner=1),
-        Address("compare", DEMO.name, others=(COPY,), at=500),
-        Address("simulator"),
+        PageAddress("replay", DEMO.name, AT, learner=1),
+        PageAddress("compare", DEMO.name, others=(COPY,), at=500),
+        PageAddress("simulator"),
     ],
     ids=lambda address: address.page,
 )
 def test_a_copied_link_is_read_only_and_keeps_the_view(
-    pages: Served, browser: Any, root: Path, address: Address, request: pytest.FixtureRequest
+    pages: Served, browser: Any, root: Path, address: PageAddress, request: pytest.FixtureRequest
 ) -> None:
     if address.others:
         request.addfinalizer(partial(shutil.rmtree, shutil.copytree(DEMO, root / COPY)))

@@ -8,15 +8,15 @@ from tests.analysis.runs import FAULTS, simulated
 from tests.analysis.tapes import taped
 from workbench.config import RunConfig
 from workbench.dashboard.auth import new_access
-from workbench.dashboard.folders import Folders
+from workbench.dashboard.folders import RunDirectories
 from workbench.dashboard.jobs import page_words
-from workbench.dashboard.live.commands import Command
+from workbench.dashboard.live.commands import ControlCommand
 from workbench.dashboard.live.controls import clicks_html
 from workbench.dashboard.replay.recording import Recording
 from workbench.dashboard.replay.what_if_form import ForkForm
 from workbench.dashboard.session import Session
 from workbench.dashboard.site import Site
-from workbench.dashboard.urls import Address
+from workbench.dashboard.urls import PageAddress
 
 
 @pytest.fixture(scope="module")
@@ -28,8 +28,8 @@ def recording(tmp_path_factory: pytest.TempPathFactory) -> Recording:
 
 @pytest.fixture
 def form(recording: Recording) -> Any:
-    site = Site(Folders([recording.path]), new_access(), RunConfig())
-    return ForkForm(Session(site, "control", "t", Address("replay", "faulty")), recording)
+    site = Site(RunDirectories([recording.path]), new_access(), RunConfig())
+    return ForkForm(Session(site, "control", "t", PageAddress("replay", "faulty")), recording)
 
 
 def typed(form: ForkForm, **texts: str) -> dict[str, str]:
@@ -79,7 +79,7 @@ def test_pages_do_not_speak_of_the_command_line() -> None:
     message = "quorum = 9, but there are 4 learners; no merge can wait for more (try --set quorum=4)"
     assert page_words(message).endswith("(try quorum = 4)")
     assert page_words("--set a.b=1; or --set c=2, d") == "a.b = 1; or c = 2, d"
-    command = Command.__new__(Command)
+    command = ControlCommand.__new__(ControlCommand)
     command.what, command.requested, command.refused = "set quorum", "now", message
     assert "--set" not in clicks_html([command])
 

@@ -8,9 +8,9 @@ from workbench.config import ConfigError, RunConfig
 from workbench.config.keys import flatten
 from workbench.dashboard.components.fault_form import KINDS, FaultForm, number_of, usual_numbers
 from workbench.dashboard.components.fields import text_of
-from workbench.dashboard.jobs import Question, sentence_of
+from workbench.dashboard.jobs import WhatIfRequest, sentence_of
 from workbench.dashboard.live import commands
-from workbench.dashboard.live.commands import Commands
+from workbench.dashboard.live.commands import CommandHistory
 from workbench.dashboard.live.controls import SettingsForm
 from workbench.faults.kinds import FAULT_KINDS, SYNCER_KINDS
 from workbench.faults.scenario import fault_of, keys_of
@@ -50,7 +50,7 @@ def test_a_fault_says_the_numbers_that_it_acts_with_also_those_that_nobody_gave(
 
 
 def test_a_change_is_undone_once_by_what_held_before() -> None:
-    clicks = Commands()
+    clicks = CommandHistory()
     change = commands.change({"merge": "mean", "lead": 3}, {"merge": "rda", "lead": None})
     slow, kill = commands.fault("slow", 1, factor=2.0), commands.fault("kill", 0)
     for click in (change, slow, kill):
@@ -101,11 +101,11 @@ def test_settings_read_as_they_are_typed() -> None:
 
 
 def test_a_question_is_asked_as_on_the_command_line() -> None:
-    asked = Question((("quorum", "3"), ("grace", "none")), 216, ("kill:2",), 4)
+    asked = WhatIfRequest((("quorum", "3"), ("grace", "none")), 216, ("kill:2",), 4)
     assert asked.arguments() == [
         "--set=quorum=3", "--set=grace=none", "--without=kill:2", "--from-round=216", "--seeds=4",
     ]  # fmt: skip
-    assert Question(without=("nan",), from_round=7).arguments() == ["--without=nan", "--seeds=1"]
+    assert WhatIfRequest(without=("nan",), from_round=7).arguments() == ["--without=nan", "--seeds=1"]
 
 
 def test_the_line_that_says_what_is_wrong_is_found() -> None:

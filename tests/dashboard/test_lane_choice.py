@@ -10,14 +10,14 @@ from workbench.config import ConfigError
 from workbench.dashboard.components.layouts import (
     FORMAT,
     LaneChoice,
-    Layout,
+    PageLayout,
     choice_in,
     lane_commands,
     lanes_html,
     lateness,
     layout_of,
 )
-from workbench.dashboard.urls import Address, address_in
+from workbench.dashboard.urls import PageAddress, address_in
 
 BEHIND = {0: 0.0, 1: 3.5, 2: 1.0, 3: 3.5}
 
@@ -66,9 +66,9 @@ def test_every_button_of_the_lanes_is_a_command() -> None:
 
 
 def test_a_layout_comes_back_from_its_file() -> None:
-    layout = Layout("replay", ("why",), LaneChoice((2, 0), (2,), (1,), True), "dark", "rank", "faults", "norms")
+    layout = PageLayout("replay", ("why",), LaneChoice((2, 0), (2,), (1,), True), "dark", "rank", "faults", "norms")
     assert layout_of(layout.to_json()) == layout
-    assert layout_of(Layout("live").to_json()) == Layout("live")
+    assert layout_of(PageLayout("live").to_json()) == PageLayout("live")
 
 
 @pytest.mark.parametrize(
@@ -96,7 +96,7 @@ NUMBERS = st.lists(st.integers(0, 999_999), unique=True, max_size=6).map(tuple)
 def test_a_choice_comes_back_from_an_address(order: Any, pinned: Any, hidden: Any, collapsed: bool) -> None:
     choice = LaneChoice(order, pinned, hidden, collapsed)
     assert choice_in(choice.text) == choice
-    asked = Address("replay", "a", 3, lanes=choice.text, smooth=90, depth=0, find="sent, excluded")
+    asked = PageAddress("replay", "a", 3, lanes=choice.text, smooth=90, depth=0, find="sent, excluded")
     assert address_in(asked.query("token")) == asked
 
 

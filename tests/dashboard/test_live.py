@@ -14,9 +14,9 @@ from workbench.analysis.metrics.goodput import shares_within
 from workbench.analysis.metrics.rounds import PARTS
 from workbench.analysis.tables import tables_of, tables_of_records
 from workbench.dashboard.components.event_text import sentence
-from workbench.dashboard.components.metrics import Now, Tokens, live_html
-from workbench.dashboard.live.figures import Following
-from workbench.dashboard.live.spans import WINDOW_S, Shares, Spans
+from workbench.dashboard.components.metrics import RecentMetrics, TokenCounts, live_html
+from workbench.dashboard.live.figures import AutoRange
+from workbench.dashboard.live.spans import WINDOW_S, ActivitySpans, WindowGoodput
 from workbench.dashboard.replay.recording import Recording
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import SUPERVISOR, Kind, Record, process_of
@@ -24,7 +24,7 @@ from workbench.views.sources import bands
 
 
 def test_a_fault_that_found_nobody_is_listed_as_that_and_drawn_nowhere(tmp_path: Path) -> None:
-    spans = Spans()
+    spans = ActivitySpans()
     for effect in (1, 0):
         spans.note(fault(1, 2.0 + effect, "stall", 6.0, effect=effect))
     assert [(span.start_s, span.name) for span in spans.lasting(4.0, {})] == [(3.0, "stall")]
@@ -40,7 +40,7 @@ def test_a_fault_that_found_nobody_is_listed_as_that_and_drawn_nowhere(tmp_path:
     assert lines[:2] == ["fault: kill L1 for 1 s", "fault: stall L1: found no process"]
     fault_bands = bands(recording.tape)
     assert [band.name for band in fault_bands] == ["kill L1", "stall L2", "slow L0"]
-    late = Spans()  # of a page that comes while L0 is still slow
+    late = ActivitySpans()  # of a page that comes while L0 is still slow
     late.look([{"learner": 0, "state": "running", "acting": ["slow"]}], 99.0)
     for _ in range(2):
         late.before(recording.tape)
@@ -52,9 +52,12 @@ def test_a_fault_that_found_nobody_is_listed_as_that_and_drawn_nowhere(tmp_path:
 CUT = (Fault("cut", 6 * SECOND, learner=1, for_ns=6 * SECOND), Fault("slow", 3 * SECOND, 0, 2 * SECOND, factor=3.0))
 
 
-def watched(records: list[Record]) -> Iterator[tuple[Spans, float, list[dict[str, Any]]]]:
+def watched(records: list[Record]) -> Iterator[tuple[ActivitySpans, float, list[dict[str, Any]]]]:
     """Yield the page's spans, the time [s] and the status of the learners at each merge."""
-    spans, learners = Spans(), [{"learner": m, "state": "running", "healed": True, "acting": []} for m in range(3)]
+    spans, learners = (
+        ActivitySpans(),
+        [{"learner": m, "state": "running", "healed": True, "acting": []} for m in range(3)],
+    )
     for record in records:
         spans.note(record)
         if record.kind in (Kind.LEARNER_JOINED, Kind.LEARNER_LOST):
@@ -89,14 +92,14 @@ def test_work_counts_when_it_was_done_and_what_is_not_reported_yet_is_said() -> 
 
 def test_who_is_left_out_of_a_number_stands_below_it() -> None:
     status: dict[str, Any] = {"learners": [], "merges": 3, "rounds": 9}
-    html = live_html(status, Now(Shares(0.5, 123.0, {1: 6.2})))
+    html = live_html(status, RecentMetrics(WindowGoodput(0.5, 123.0, {1: 6.2})))
     assert html.count("without L1: nothing heard for 6 s") == 2
 
 
 @pytest.mark.parametrize(("lag_s", "error", "is_bad"), [(3.2, "", False), (3.2, "down", True), (61.0, "", True)])
 def test_a_mirrored_run_shows_the_lag_and_the_newest_checkpoint(lag_s: float, error: str, is_bad: bool) -> None:
     status: dict[str, Any] = {"learners": [], "merges": 3, "rounds": 9, "mirror": None}
-    now = Now(Shares(None, None, {}))
+    now = RecentMetrics(WindowGoodput(None, None, {}))
     assert "mirror" not in live_html(status, now)
     mirror = {"url": "s3://runs/a", "standby": False, "lag_s": lag_s, "error": error, "checkpoint": 12}
     html = live_html(status | {"mirror": mirror}, now)
@@ -105,7 +108,9 @@ def test_a_mirrored_run_shows_the_lag_and_the_newest_checkpoint(lag_s: float, er
 
 def test_a_learner_that_was_started_by_hand_is_alive_while_it_is_connected() -> None:
     learners = [{"learner": 0, "state": "connected", "connected": True, "pid": 0}, {"learner": 1, "state": "lost"}]
-    assert ">1 / 1 / 0<" in live_html({"learners": learners, "merges": 3, "rounds": 9}, Now(Shares(None, None, {})))
+    assert ">1 / 1 / 0<" in live_html(
+        {"learners": learners, "merges": 3, "rounds": 9}, RecentMetrics(WindowGoodput(None, None, {}))
+    )
 
 
 def test_the_vitals_tell_what_waiting_costs_and_where_time_is_lost() -> None:
@@ -113,7 +118,7 @@ def test_the_vitals_tell_what_waiting_costs_and_where_time_is_lost() -> None:
     pace = spans.pace(now_s, 0.0)
     assert pace is not None and pace["merges_per_s"] > 1 and 1 <= pace["learners"] <= 3
     status = {"learners": learners, "merges": 30, "rounds": 60, "quorum": 1}
-    html = live_html(status, Now(Shares(0.8, 9.0, {}, (1, 0.2)), {0, 1}, pace, (-0.01, -0.02, -0.005)))
+    html = live_html(status, RecentMetrics(WindowGoodput(0.8, 9.0, {}, (1, 0.2)), {0, 1}, pace, (-0.01, -0.02, -0.005)))
     for expected in ("falling 0.6 a minute", "a second", "left", "grace window", "most is lost by L1", "/ 2<"):
         assert expected in html, expected
 
@@ -121,13 +126,13 @@ def test_the_vitals_tell_what_waiting_costs_and_where_time_is_lost() -> None:
 def test_discarded_work_shows_beside_goodput_also_while_a_learner_is_unheard() -> None:
     learners = [{"learner": m, "state": "running", "connected": True, "healed": True} for m in range(4)]
     pace = {"learners": 2.0, "merges_per_s": 1.0, "grace_s": 0.0, "total_s": 0.1}
-    now = Now(Shares(0.99, 9.0, {1: 6.2}), {0, 1}, pace, tokens=Tokens(100, 44, 1.0))
+    now = RecentMetrics(WindowGoodput(0.99, 9.0, {1: 6.2}), {0, 1}, pace, tokens=TokenCounts(100, 44, 1.0))
     html = live_html({"learners": learners, "merges": 3, "rounds": 9}, now)
     assert ">44% / 99%<" in html and "participation 50%" in html
 
 
 def test_a_change_is_judged_by_the_time_since_it_and_a_loss_stands_at_its_merge() -> None:
-    spans, began_s = Spans(), 5.0
+    spans, began_s = ActivitySpans(), 5.0
     changed = rec(Kind.SETTING_CHANGED, 10.0, setting=1, detail={"values": {"grace_s": 1.0}})
     for number in range(70):  # ten merges a second, before the change and in the two seconds since
         if number == 50:
@@ -145,11 +150,11 @@ def test_learners_that_were_removed_are_not_expected_for_a_quorum() -> None:
     healthy = {"state": "running", "connected": True, "healed": True, "counts": True}
     learners = [{**healthy, "learner": m} for m in range(3)] + [{"learner": 3, "state": "removed"}]
     status = {"learners": learners, "merges": 3, "rounds": 9, "quorum": 3}
-    assert "3 of 3" in live_html(status, Now(Shares(None, None, {})))
+    assert "3 of 3" in live_html(status, RecentMetrics(WindowGoodput(None, None, {})))
 
 
 def test_what_lasts_reaches_from_its_start_or_the_windows_to_now() -> None:
-    spans, fault_numbers = Spans(), {"slow": 1, "cut": 2}
+    spans, fault_numbers = ActivitySpans(), {"slow": 1, "cut": 2}
     spans.note(joined(0, 0.0))
     for kind, number in fault_numbers.items():
         spans.note(fault(0, 1.0 + number, kind, 2.0**62 / SECOND, fault=number, effect=1))
@@ -172,7 +177,7 @@ def test_what_lasts_reaches_from_its_start_or_the_windows_to_now() -> None:
 
 
 def test_what_lasted_before_the_page_came_is_drawn_from_its_left_edge() -> None:
-    spans = Spans()
+    spans = ActivitySpans()
     learners = [
         {"learner": 0, "state": "running", "acting": ["slow"]}, {"learner": 1, "state": "failed", "acting": []}
     ]  # fmt: skip
@@ -183,7 +188,7 @@ def test_what_lasted_before_the_page_came_is_drawn_from_its_left_edge() -> None:
 
 
 def test_a_range_follows_its_data_until_somebody_zooms_and_after_a_reset() -> None:
-    following = Following()
+    following = AutoRange()
     for high in (10.0, 20.0):
         following.follow(0.0, high)
         assert (following.range.start, following.range.end) == (-0.05 * high, 1.05 * high)
@@ -198,7 +203,7 @@ def test_a_range_follows_its_data_until_somebody_zooms_and_after_a_reset() -> No
 
 
 def test_injected_sleep_is_drawn_apart_from_the_step() -> None:
-    spans = Spans()
+    spans = ActivitySpans()
     times = {"start_ns": 0, "end_ns": 3 * SECOND, "injected_ns": 2 * SECOND, "waited_ns": 0}
     spans.note(rec(Kind.STEP_ENDED, 3.0, process_of(0), step=1, detail=times))
     boxes = [(box.start_s, box.end_s, box.what) for box in spans.boxes(9.0)]

@@ -56,7 +56,7 @@ def all_train(tab: Tab) -> None:
         tab.cell(learner, "training")
 
 
-def test_u1_a_run_goes_on_without_a_tab_and_its_curve_has_no_gap(tab: Tab, run: Run) -> None:
+def test_a_run_goes_on_without_a_tab_and_its_curve_has_no_gap(tab: Tab, run: Run) -> None:
     address = tab.page.url
     tab.page.goto("about:blank")
     closed = run.status()
@@ -75,7 +75,7 @@ def test_u1_a_run_goes_on_without_a_tab_and_its_curve_has_no_gap(tab: Tab, run: 
         assert any(low <= time_s <= low + part_s for time_s in curve), f"nothing between {low:.1f} and {low + part_s}"
 
 
-def test_u10_a_page_that_is_loaded_again_shows_the_settings_of_the_run(tab: Tab, run: Run) -> None:
+def test_a_page_that_is_loaded_again_shows_the_settings_of_the_run(tab: Tab, run: Run) -> None:
     tab.field("merge", "rda")
     run.set(merge="mean", grace="fixed", grace_s=0.125)
     tab.page.reload()
@@ -83,7 +83,7 @@ def test_u10_a_page_that_is_loaded_again_shows_the_settings_of_the_run(tab: Tab,
         tab.field(label, value)
 
 
-def test_q9_alive_reachable_and_contributed_are_three_counts_that_the_tape_confirms(tab: Tab, run: Run) -> None:
+def test_alive_reachable_and_contributed_are_three_counts_that_the_tape_confirms(tab: Tab, run: Run) -> None:
     shown = tab.page.locator(".vital", has_text="alive / connected / merged")
     shown.get_by_text("3 / 3 / 3").wait_for()
     run.kill("L1", down_s=600.0)
@@ -104,7 +104,7 @@ def test_q9_alive_reachable_and_contributed_are_three_counts_that_the_tape_confi
     shown.get_by_text("3 / 3 / 3").wait_for()
 
 
-def test_u7_a_server_that_is_started_again_is_noticed_and_no_click_counts_twice(
+def test_a_server_that_is_started_again_is_noticed_and_no_click_counts_twice(
     tab: Tab, server: tuple[Served, ExitStack], root: Path, run: Run, pictures: Path | None
 ) -> None:
     first, stack = server

@@ -10,8 +10,8 @@ from tests.analysis.runs import CONFIG, simulated
 from tests.analysis.tapes import taped
 from workbench.analysis.metrics.confounders import Incident, confounders, during
 from workbench.analysis.tables import tables_of
-from workbench.dashboard.components.metrics import Now, Tokens, seconds_left
-from workbench.dashboard.live.spans import Shares, Spans
+from workbench.dashboard.components.metrics import RecentMetrics, TokenCounts, seconds_left
+from workbench.dashboard.live.spans import ActivitySpans, WindowGoodput
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind, process_of
 from workbench.tape import open_tape
@@ -26,7 +26,7 @@ KILL = Fault("kill", 3 * SECOND, learner=1, for_ns=4 * SECOND)
 )
 def test_the_first_budget_decides_the_time_left(settings: dict[str, float], left_s: float) -> None:
     status = {"merges": 100, "rounds": 900, "elapsed_s": 60.0, "began_s": 3.0}
-    now = Now(Shares(1.0, 100.0, {}), pace={"merges_per_s": 2.0}, tokens=Tokens(5000, 4000, 55.0))
+    now = RecentMetrics(WindowGoodput(1.0, 100.0, {}), pace={"merges_per_s": 2.0}, tokens=TokenCounts(5000, 4000, 55.0))
     assert seconds_left(status, now, CONFIG.set({"rounds": 900, **settings})) == pytest.approx(left_s)
 
 
@@ -38,7 +38,7 @@ def test_only_incidents_in_the_compared_windows_are_named() -> None:
 
 @pytest.mark.parametrize(("faults", "named"), [((), []), ((KILL,), ["kill L1"])])
 def test_live_page_and_tape_name_a_kill_beside_a_change(faults: tuple, named: list[str], tmp_path: Path) -> None:
-    records, spans = simulated(faults), Spans()
+    records, spans = simulated(faults), ActivitySpans()
     for record in records:
         if record.kind == Kind.RUN_ENDED:
             break
@@ -54,7 +54,7 @@ def test_live_page_and_tape_name_a_kill_beside_a_change(faults: tuple, named: li
 
 
 def test_an_outage_keeps_its_length_for_a_server_that_attaches_during_it(tmp_path: Path) -> None:
-    records, spans = simulated((KILL,)), Spans()
+    records, spans = simulated((KILL,)), ActivitySpans()
     struck = next(index for index, record in enumerate(records) if record.kind == Kind.FAULT_INJECTED)
     for name, known in (("early", records[: struck + 20]), ("whole", records)):
         taped(tmp_path / name, known)

@@ -10,11 +10,11 @@ from tests.analysis.runs import FAULTS, rec, simulated
 from tests.analysis.tapes import taped
 from workbench.dashboard.components.metrics import then_vitals
 from workbench.dashboard.live import loss_curve
-from workbench.dashboard.live.loss_curve import Course, Point, recorded
-from workbench.dashboard.live.spans import Shares, Spans
+from workbench.dashboard.live.loss_curve import LossHistory, LossPoint, recorded
+from workbench.dashboard.live.spans import ActivitySpans, WindowGoodput
 from workbench.dashboard.replay import exports
 from workbench.dashboard.replay.recording import Recording
-from workbench.dashboard.urls import Address
+from workbench.dashboard.urls import PageAddress
 from workbench.protocol.records import SYNCER, Kind, process_of
 from workbench.tape import TapeError
 from workbench.views.cards import tape_card
@@ -79,18 +79,18 @@ def test_a_damaged_tape_is_one_sentence(tmp_path: Path) -> None:
     assert "\n" not in str(caught.value) and "journal" in str(caught.value)
 
 
-def look(course: Course, time_s: float, *losses: float | None) -> None:
+def look(course: LossHistory, time_s: float, *losses: float | None) -> None:
     learners = [{"loss": loss, "connected": loss is not None} for loss in losses]
     course.look({"elapsed_s": time_s, "learners": learners})
 
 
 def test_a_course_is_that_of_the_tape_and_of_each_status_since(recording: Recording) -> None:
-    course, (training, evaluations) = Course(), recorded(recording.tape)
+    course, (training, evaluations) = LossHistory(), recorded(recording.tape)
     end_s = training[-1].time_s
     for time_s in (end_s - 0.5, end_s + 1.0, end_s + 2.0):
         look(course, time_s, 2.0, 4.0)
     assert [point.time_s for point in course.points] == [end_s - 0.5, end_s + 1.0, end_s + 2.0]
-    late = Point(end_s + 1.5, 3.0)
+    late = LossPoint(end_s + 1.5, 3.0)
     course.evaluations += [late]
     for _ in range(2):
         course.read(training, evaluations)
@@ -99,7 +99,7 @@ def test_a_course_is_that_of_the_tape_and_of_each_status_since(recording: Record
 
 
 def test_the_mean_loss_does_not_jump_when_learners_leave_and_is_unknown_without_any() -> None:
-    course = Course()
+    course = LossHistory()
     for there in (4, 4, 2, 0, 0, 2):
         look(course, 1.0, *(2.0 if m < there else None for m in range(4)))
     assert [point.loss for point in course.points] == pytest.approx([2.0, 2.0, 2.0, np.nan, np.nan, 2.0], nan_ok=True)
@@ -134,7 +134,7 @@ def step_record(start_ms: int, end_ms: int, injected_ms: int = 0) -> object:
 
 
 def test_adjacent_steps_are_one_box_and_gaps_stay_white() -> None:
-    spans = Spans()
+    spans = ActivitySpans()
     for start, end in ((0, 50), (50, 100), (101, 150), (400, 450), (450, 500)):
         spans.note(step_record(start, end))  # type: ignore[arg-type]
     boxes = spans.boxes(9.0)
@@ -142,14 +142,14 @@ def test_adjacent_steps_are_one_box_and_gaps_stay_white() -> None:
 
 
 def test_goodput_is_useful_over_allocated_time() -> None:
-    spans = Spans()
+    spans = ActivitySpans()
     spans.note(rec(Kind.LEARNER_JOINED, 0.0, SYNCER, peer=process_of(0), value=1.0))
     spans.note(step_record(0, 1000, 250))  # type: ignore[arg-type]
     learner = {"learner": 0, "state": "running", "connected": True, "healed": True, "stepped": 1}
     assert spans.shares(2.0, 0.0, [learner]).goodput == pytest.approx(0.75 / 1.0)
     for known_idle in ({"stalled": True}, {"state": "stopped"}, {"state": "waiting", "connected": False}):
         assert spans.shares(2.0, 0.0, [{**learner, **known_idle}]).goodput == pytest.approx(0.75 / 2.0)
-    assert spans.shares(2.0, 0.0, []) == spans.shares(2.0, None, [learner]) == Shares(None, None, {})
+    assert spans.shares(2.0, 0.0, []) == spans.shares(2.0, None, [learner]) == WindowGoodput(None, None, {})
 
 
 def test_tokens_are_told_when_they_have_been_counted(recording: Recording) -> None:
@@ -184,7 +184,7 @@ def test_past_and_future_of_a_look_are_those_of_the_tape(recording: Recording, p
 def test_a_report_says_in_words_what_everybody_was_and_counts_events_as_the_page_does(recording: Recording) -> None:
     states = set()
     for event in range(0, recording.count, 7):
-        html = exports._at_cursor(recording, Address("replay", event=event))
+        html = exports._at_cursor(recording, PageAddress("replay", event=event))
         assert f"At event {event:,} (of events 0 to {recording.count - 1:,}), " in html
         assert not re.search(r"\b[A-Z]{4,}\b|, g \d|\bn \d|versions? \d+ \d", html.split("<ul>")[1]), html
         states |= set(re.findall(r"round \d+ of fragment \d+ ([a-z :]+)", html))

@@ -10,7 +10,7 @@ import pytest
 
 from workbench.config import ConfigError
 from workbench.dashboard.auth import new_access
-from workbench.dashboard.folders import DEMO, Folders
+from workbench.dashboard.folders import DEMO, RunDirectories
 from workbench.dashboard.site import Site
 from workbench.dashboard.start.housekeeping import check_removable, delete, rename
 from workbench.tape.run_folder import FileLock, RunFolder
@@ -19,7 +19,7 @@ from workbench.tape.run_folder import FileLock, RunFolder
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[Site]:
     shutil.copytree(DEMO, tmp_path / "run")
-    site = Site(Folders([tmp_path]), new_access())
+    site = Site(RunDirectories([tmp_path]), new_access())
     yield site
     site.close()
 

@@ -84,7 +84,7 @@ def expected_after(tape: xr.DataTree, key: str, event: int) -> int:
     return following(events, event, forward)
 
 
-def test_it_stays_narrow(tab: Tab, pictures: Path | None) -> None:
+def test_replay_page_fits_a_narrow_window(tab: Tab, pictures: Path | None) -> None:
     tab.page.locator("canvas").nth(1).wait_for()
     tab.picture(pictures, "replay")
 

@@ -11,7 +11,7 @@ from workbench.dashboard.components.layouts import Panes
 from workbench.dashboard.folders import DEMO
 from workbench.dashboard.replay.inspector import range_html
 from workbench.dashboard.replay.page import commands
-from workbench.dashboard.replay.playback import Transport
+from workbench.dashboard.replay.playback import PlaybackControls
 from workbench.dashboard.replay.recording import Recording
 from workbench.dashboard.replay.search import event_of
 from workbench.protocol.records import Kind, process_of
@@ -104,7 +104,7 @@ def test_playing_stops_where_it_is_even_if_an_older_place_is_drawn_last(recordin
     host = SimpleNamespace(every=lambda *_: playing)
     went: list[int] = []
     timeline = style.select("timeline", ["wall"], "wall", 100)
-    transport = Transport(recording, lambda event, quiet: went.append(event), timeline, 0, "wall", host)
+    transport = PlaybackControls(recording, lambda event, quiet: went.append(event), timeline, 0, "wall", host)
     transport.toggle(0)
     for _ in range(8):
         transport._advance()

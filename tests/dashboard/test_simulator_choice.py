@@ -14,31 +14,31 @@ from workbench.cli.options import Parser
 from workbench.cluster_sim.hardware import PRESETS, Cluster, cluster_of
 from workbench.config import RunConfig
 from workbench.dashboard.auth import new_access
-from workbench.dashboard.folders import Folders
-from workbench.dashboard.simulator.choice import Choice, case_of, choice_in, codes, shown
+from workbench.dashboard.folders import RunDirectories
+from workbench.dashboard.simulator.choice import SimulatorInputs, case_of, choice_in, codes, shown
 from workbench.dashboard.site import Site
-from workbench.dashboard.urls import Address, address_in
+from workbench.dashboard.urls import PageAddress, address_in
 from workbench.tape.outages import outages, read_simulated
 
 CHOICES = {
-    "published": Choice(),
-    "typed": Choice(chips="1.5M", mtbi_years="0.5", slice_chips="1,024", repair="2 min", learners="3"),
-    "preset": Choice("llama3", chips="32,768", repair="exponential 4 h", method="synchronous_diloco"),
+    "published": SimulatorInputs(),
+    "typed": SimulatorInputs(chips="1.5M", mtbi_years="0.5", slice_chips="1,024", repair="2 min", learners="3"),
+    "preset": SimulatorInputs("llama3", chips="32,768", repair="exponential 4 h", method="synchronous_diloco"),
 }
 
 
 @pytest.mark.parametrize("choice", CHOICES.values(), ids=CHOICES)
-def test_an_address_keeps_a_choice(choice: Choice) -> None:
-    address = Address("simulator", sim=choice.text)
+def test_an_address_keeps_a_choice(choice: SimulatorInputs) -> None:
+    address = PageAddress("simulator", sim=choice.text)
     assert choice_in(address_in(address.query("t")).sim) == (choice, [])
 
 
 def test_what_an_address_says_beyond_is_told() -> None:
-    assert choice_in("preset=gone;chips=8;x") == (Choice(chips="8"), ["preset=gone", "x"])
+    assert choice_in("preset=gone;chips=8;x") == (SimulatorInputs(chips="8"), ["preset=gone", "x"])
 
 
 @pytest.mark.parametrize("choice", CHOICES.values(), ids=CHOICES)
-def test_python_and_command_ask_for_the_same_cluster(choice: Choice) -> None:
+def test_python_and_command_ask_for_the_same_cluster(choice: SimulatorInputs) -> None:
     case, problems = case_of(choice)
     assert case is not None and problems == {}
     made = codes(choice, case, 4)
@@ -57,7 +57,7 @@ def test_python_and_command_ask_for_the_same_cluster(choice: Choice) -> None:
 
 
 @pytest.mark.parametrize("choice", CHOICES.values(), ids=CHOICES)
-def test_a_training_is_under_the_same_cluster_with_its_learners(choice: Choice) -> None:
+def test_a_training_is_under_the_same_cluster_with_its_learners(choice: SimulatorInputs) -> None:
     case, _ = case_of(choice)
     assert case is not None
     made, asked = codes(choice, case, 4), []
@@ -86,20 +86,20 @@ def test_a_training_is_under_the_same_cluster_with_its_learners(choice: Choice) 
     ],
 )  # fmt: skip
 def test_what_cannot_be_is_told_at_its_field(field: str, text: str) -> None:
-    case, problems = case_of(Choice()._replace(**{field: text}))
+    case, problems = case_of(SimulatorInputs()._replace(**{field: text}))
     assert case is None and list(problems) == [field]
     assert 0 < len(problems[field]) < 90
 
 
 def test_more_failures_make_runs_shorter_until_nothing_helps() -> None:
-    days = [case.days for chips in ("1.2M", "12M", "120M") if (case := case_of(Choice(chips=chips))[0])]
+    days = [case.days for chips in ("1.2M", "12M", "120M") if (case := case_of(SimulatorInputs(chips=chips))[0])]
     assert days[0] == 10.0 > days[1] > days[2] > 0
-    assert list(case_of(Choice(chips="1G", repair="20 h"))[1]) == ["mtbi_years"]
+    assert list(case_of(SimulatorInputs(chips="1G", repair="20 h"))[1]) == ["mtbi_years"]
 
 
 @pytest.mark.parametrize("preset", PRESETS)
 def test_sliders_stand_near_their_values_and_reach_nothing_impossible(preset: str) -> None:
-    choice = Choice(preset)
+    choice = SimulatorInputs(preset)
     case, _ = case_of(choice)
     assert case is not None
     for key, field in shown(case, choice, 1).items():
@@ -118,7 +118,7 @@ def test_a_page_starts_a_run_under_the_outages_of_its_cluster(tmp_path: Path, mo
     monkeypatch.setattr("workbench.engine.launch.launch", launch)
     monkeypatch.setattr(Site, "watch", lambda self, run: None)
     monkeypatch.setattr("workbench.dashboard.site.UNDER_MERGES", 20)
-    site = Site(Folders([tmp_path]), new_access())
+    site = Site(RunDirectories([tmp_path]), new_access())
     path = site.launch_under(Cluster(chips=1_200_000, learners=4), "decoupled")
     config, plan = asked
     assert path == tmp_path.resolve() / "under-cluster-4-1-1"

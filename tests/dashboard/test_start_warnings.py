@@ -8,7 +8,7 @@ import pytest
 
 from workbench.config import preset
 from workbench.dashboard.live.page import LiveView
-from workbench.dashboard.live.watcher import Watcher
+from workbench.dashboard.live.watcher import RunWatcher
 from workbench.engine import launch as launching
 
 MODEL_NOTE = "not stored: <table>"
@@ -42,13 +42,13 @@ def warnings_pane(watcher):
 @pytest.mark.parametrize("leak", [True, False])
 def test_live_page_shows_a_leak(start, leak):
     attached = launching.Run(start(leak).folder, None)
-    pane = warnings_pane(Watcher(attached))
+    pane = warnings_pane(RunWatcher(attached))
     assert pane["visible"] == leak
     assert ("100%" in pane["object"] and "valid.jsonl" in pane["object"]) == leak
 
 
 def test_model_note_is_among_the_warnings_of_the_page(start):
-    watcher = Watcher(start(leak=False))
+    watcher = RunWatcher(start(leak=False))
     watcher.status = {"model_note": MODEL_NOTE}
     assert watcher.warnings == [MODEL_NOTE]
 

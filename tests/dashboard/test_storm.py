@@ -4,8 +4,8 @@ import threading
 
 from tests.engine.real_runs import until
 from workbench.dashboard.components.fault_form import KINDS as FORM_KINDS
-from workbench.dashboard.live.watcher import Stormer
-from workbench.faults.scenario import RATE_MAX, STORM_KINDS, Storm, Strike
+from workbench.dashboard.live.watcher import StormThread
+from workbench.faults.scenario import RATE_MAX, STORM_KINDS, Storm, StormFault
 
 
 def test_every_kind_of_a_storm_can_be_asked_for_by_hand() -> None:
@@ -13,15 +13,15 @@ def test_every_kind_of_a_storm_can_be_asked_for_by_hand() -> None:
 
 
 def test_a_storm_ends_with_its_rate_and_with_its_run() -> None:
-    struck: list[Strike] = []
+    struck: list[StormFault] = []
     going = threading.Event()
     going.set()
 
-    def strike(strike: Strike) -> bool:
+    def strike(strike: StormFault) -> bool:
         struck.append(strike)
         return len(struck) > 1
 
-    stormer = Stormer(Storm(2), strike, going.is_set)
+    stormer = StormThread(Storm(2), strike, going.is_set)
     stormer.storm.advance(0.0)
     stormer.turn(1e9, ("kill", "no such kind"))
     assert stormer.storm.rate == RATE_MAX and stormer.storm.kinds == ("kill",)

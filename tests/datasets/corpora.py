@@ -13,8 +13,8 @@ import pyarrow.parquet as pq
 from tokenizers import Tokenizer, models, pre_tokenizers, trainers
 
 from workbench.config import RunConfig, load
-from workbench.datasets import Text, open_text
-from workbench.datasets.streams import Stream
+from workbench.datasets import Corpus, open_text
+from workbench.datasets.streams import TokenStream
 
 EOS = "<|endoftext|>"
 VOCAB = 400
@@ -70,9 +70,9 @@ def config_of(path: Any, **data: Any) -> RunConfig:
     return load(data={"path": path, **data})
 
 
-def opened(path: Any, **data: Any) -> Text:
+def opened(path: Any, **data: Any) -> Corpus:
     return open_text(config_of(path, **data).data)
 
 
-def tokens_in(*streams: Stream) -> list[int]:
+def tokens_in(*streams: TokenStream) -> list[int]:
     return [token for stream in streams for token in stream.windows(np.array([0]), stream.size)[0].tolist()]

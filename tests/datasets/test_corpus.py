@@ -15,9 +15,9 @@ import xxhash
 
 from workbench.config import ConfigError, DataConfig, RunConfig
 from workbench.config.load import from_toml, to_toml
-from workbench.datasets import Text, open_text
+from workbench.datasets import Corpus, open_text
 from workbench.datasets.stdlib import LEFT_OUT
-from workbench.datasets.streams import MAPPED_MAX, Files, Stream, TextFile
+from workbench.datasets.streams import MAPPED_MAX, FileSet, TextFile, TokenStream
 
 
 def write_folder(folder: Path, files: int = 10, size: int = 200) -> Path:
@@ -26,11 +26,11 @@ def write_folder(folder: Path, files: int = 10, size: int = 200) -> Path:
     return folder
 
 
-def open_path(path: Path, **keys: Any) -> Text:
+def open_path(path: Path, **keys: Any) -> Corpus:
     return open_text(DataConfig(source="path", path=str(path), **{"holdout": "files", **keys}))
 
 
-def read_all(stream: Stream) -> bytes:
+def read_all(stream: TokenStream) -> bytes:
     return stream.windows(np.array([0]), stream.size)[0].tobytes()
 
 
@@ -129,12 +129,12 @@ def test_file_that_shrinks_after_opening_is_named(tmp_path: Path) -> None:
     path = tmp_path / "short.bin"
     path.write_bytes(b"12345")
     file = TextFile("short.bin", str(path), 0, 9)
-    stream = Stream(Files.of([file]))
+    stream = TokenStream(FileSet.of([file]))
     with pytest.raises(ConfigError, match="expected 9 bytes as when the text was opened"):
         stream.windows(np.array([0]), 9)
     path.unlink()
     with pytest.raises(ConfigError, match="cannot be mapped"):
-        Stream(Files.of([file])).windows(np.array([0]), 9)
+        TokenStream(FileSet.of([file])).windows(np.array([0]), 9)
 
 
 def test_shards_are_disjoint_complete_and_balanced(tmp_path: Path) -> None:

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from workbench.config import ConfigError, DataConfig, ModelConfig, RunConfig
-from workbench.datasets import Text, check_text, open_text
-from workbench.datasets.streams import Files, TextFile
+from workbench.datasets import Corpus, check_text, open_text
+from workbench.datasets.streams import FileSet, TextFile
 
 CONTEXT = 16
 
@@ -55,8 +55,8 @@ def test_too_few_files_for_file_shards(tmp_path: Path) -> None:
 
 def test_file_shard_below_one_sequence(tmp_path: Path) -> None:
     sizes = {"a": 400, "b": 300, "c": 16, "held": 100}
-    files = Files.of(TextFile(name, name, 0, size) for name, size in sizes.items())
-    text = Text(files.chosen([0, 1, 2]), files.chosen([3]))
+    files = FileSet.of(TextFile(name, name, 0, size) for name, size in sizes.items())
+    text = Corpus(files.chosen([0, 1, 2]), files.chosen([3]))
     check_text(text, run_config(tmp_path, learners=2, shards="file"))
     with pytest.raises(ConfigError, match="leaves learner 2 with 16 bytes; expected at least 17"):
         check_text(text, run_config(tmp_path, learners=3, shards="file"))

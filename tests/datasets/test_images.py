@@ -10,7 +10,7 @@ import pytest
 from workbench.config import ConfigError, DataConfig, RunConfig
 from workbench.config.load import asked, build
 from workbench.datasets import batch, check_text, heldout, open_text
-from workbench.datasets.images import Pictures
+from workbench.datasets.images import Images
 
 Image = pytest.importorskip("PIL.Image", reason="pictures of a folder need Pillow")
 
@@ -31,9 +31,9 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return root
 
 
-def opened(config: RunConfig) -> Pictures:
+def opened(config: RunConfig) -> Images:
     text = open_text(config.data)
-    assert isinstance(text, Pictures)
+    assert isinstance(text, Images)
     return text
 
 

@@ -72,7 +72,7 @@ def test_a_second_start_neither_tokenizes_nor_hashes(
     monkeypatch.delattr(TokenEncoder, "encode")
     moved = corpus.rename(tmp_path / "moved")
     assert opened(moved, tokenizer=tokenizer).manifest == manifest
-    monkeypatch.delattr(streams.Reader, "chunks")
+    monkeypatch.delattr(streams.FileReader, "chunks")
     assert opened(moved, tokenizer=tokenizer).manifest == manifest
 
 

@@ -22,7 +22,7 @@ def test_the_search_ends_at_the_best_point_of_each_scenario(tmp_path):
 
 
 @pytest.mark.parametrize("method", ["noloco", "fda"])
-def test_its_bytes_are_those_of_the_tape(method, tmp_path):
+def test_study_counts_the_same_bytes_as_the_tape(method, tmp_path):
     config = tiny(rounds=12).set(method=method).set({"virtual.step_model": "fixed"})
     tape = wb.train_virtual(config, tmp_path / "run").tape
     assert bytes_sent(tape.wb.records(), config.topology == "star") == pytest.approx(report(tape)["bytes_sent"], abs=24)

@@ -21,7 +21,7 @@ from tests.engine.transport.transport_helpers import (
     until,
     values,
 )
-from workbench.engine.transport.frames import Frame, Hello, frame, sizes_digest
+from workbench.engine.transport.frames import FrameKind, Hello, frame, sizes_digest
 from workbench.engine.transport.sockets import endpoints
 from workbench.protocol.messages import BULK, CONTROL
 
@@ -46,7 +46,7 @@ class Stranger:
         """Become a connection like any other."""
         hello = Hello(RUN, LEARNER, PROCESS, sizes_digest(SIZES), both.syncer.address.startswith("/"))
         for channel in (CONTROL, BULK):
-            self.send(channel, frame(Frame.HELLO, msgspec.structs.replace(hello, **changes)))
+            self.send(channel, frame(FrameKind.HELLO, msgspec.structs.replace(hello, **changes)))
         until(lambda: both.turn().syncer._connections.numbers or changes)
 
     def close(self) -> None:

@@ -46,7 +46,7 @@ def test_what_strikes_one_run_leaves_the_other_alone(pair: tuple[Path, Path]) ->
     assert sorted(joins) == [0, 1]
 
 
-def test_both_replay_bit_for_bit(pair: tuple[Path, Path]) -> None:
+def test_concurrent_runs_replay_bit_for_bit(pair: tuple[Path, Path]) -> None:
     for path in pair:
         report = replay(path)
         assert report.bit_exact, report.first_difference

@@ -68,7 +68,7 @@ def test_what_no_message_can_carry_is_refused_in_a_line(run: Run, act: Callable[
         ["release", str(HUGE)], ["remove", "1", "--who", "x" * 2000],
     ],
 )  # fmt: skip
-def test_the_command_line_refuses_it_with_code_2(
+def test_control_refuses_invalid_requests_with_exit_code_2(
     run: Run, words: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["control", str(run.path), *words]) == 2

@@ -39,7 +39,7 @@ def test_a_supervisor_that_is_about_to_tell_how_it_ended_is_waited_for(folder: R
     telling.join()
 
 
-def test_one_that_is_gone_is_not(folder: RunFolder) -> None:
+def test_a_supervisor_that_is_gone_is_not_waited_for(folder: RunFolder) -> None:
     code, line = Run(folder, None).outcome()
     assert code == 3 and "ended without a message" in line
 

@@ -79,7 +79,7 @@ def test_the_books_balance_and_the_removed_are_allocated_no_further(changed: Pat
     assert np.sum(there[3].alive[:, 1] - there[3].alive[:, 0]) > 0
 
 
-def test_it_replays_bit_for_bit_and_its_machine_decides_again(changed: Path) -> None:
+def test_roster_change_replays_bit_for_bit_and_its_machine_decides_again(changed: Path) -> None:
     report = replay(changed)
     assert report.bit_exact, report.first_difference
     again = rerun_machines(changed)

@@ -27,8 +27,8 @@ from workbench.engine.telemetry import (
     SENDING_MAX,
     SOCKET_NAME,
     STATUS_EVERY_S,
-    Batch,
     Telemetry,
+    TelemetryBatch,
     TelemetrySender,
 )
 from workbench.protocol.records import Kind, Record
@@ -83,9 +83,9 @@ def turn(sender: TelemetrySender, clock: Clock, records: list[Record]) -> bool:
     return sender.subscribed
 
 
-def joined(sender: TelemetrySender, clock: Clock, telemetry: Telemetry) -> list[Batch]:
+def joined(sender: TelemetrySender, clock: Clock, telemetry: Telemetry) -> list[TelemetryBatch]:
     """Turn until the subscription has been seen; the batches that it brought."""
-    batches: list[Batch] = []
+    batches: list[TelemetryBatch] = []
 
     def seen() -> bool:
         clock.now += PAUSE_S
@@ -97,9 +97,9 @@ def joined(sender: TelemetrySender, clock: Clock, telemetry: Telemetry) -> list[
     return batches
 
 
-def taken(telemetry: Telemetry, enough: Callable[[list[Batch]], bool]) -> list[Batch]:
+def taken(telemetry: Telemetry, enough: Callable[[list[TelemetryBatch]], bool]) -> list[TelemetryBatch]:
     """Batches until there are enough of them."""
-    batches: list[Batch] = []
+    batches: list[TelemetryBatch] = []
 
     def take() -> bool:
         batches.extend(telemetry.take(0.05))

@@ -137,7 +137,7 @@ def test_what_exists_is_replaced_only_when_asked(tape: xr.DataTree, tmp_path: Pa
         ("parquet", "t", "format 'parquet' is unknown; allowed: perfetto, netcdf, csv"),
     ],
 )
-def test_names_that_cannot_be(
+def test_invalid_export_paths_are_refused(
     tape: xr.DataTree, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, format: str, out: str, message: str
 ) -> None:
     monkeypatch.chdir(tmp_path)

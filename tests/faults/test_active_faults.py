@@ -7,16 +7,16 @@ from typing import Any
 import numpy as np
 import pytest
 
-from workbench.faults.active import TO_LEARNER, TO_SYNCER, Acting, ActingFaults, seeded
+from workbench.faults.active import TO_LEARNER, TO_SYNCER, ActiveFault, ActiveFaults, seeded
 from workbench.faults.kinds import Fault
 
 MS = 1_000_000
 
 
-def acting(*faults: Fault) -> ActingFaults:
-    active = ActingFaults()
+def acting(*faults: Fault) -> ActiveFaults:
+    active = ActiveFaults()
     for number, fault in enumerate(faults, 1):
-        active.begin(Acting(number, fault))
+        active.begin(ActiveFault(number, fault))
     return active
 
 
@@ -34,7 +34,7 @@ def test_a_cut_loses_its_directions_of_its_learner_alone(kind: str, up: bool, do
 
 def test_cuts_overlap() -> None:
     active = acting(of("cut"), of("cut_up"))
-    assert active.end(0, 1) == Acting(1, of("cut"))
+    assert active.end(0, 1) == ActiveFault(1, of("cut"))
     assert active.is_cut(0, TO_SYNCER) and not active.is_cut(0, TO_LEARNER)
     assert active.end(0, 1) is None
     assert active.end(0, 2) is not None and not active.any
@@ -80,7 +80,7 @@ def test_a_delay_is_never_negative() -> None:
 def test_the_narrowest_link_counts_and_slow_downs_multiply() -> None:
     active = acting(of("bandwidth", bytes_per_s=1e6), of("bandwidth", bytes_per_s=1e4), of("slow", factor=2.0))
     assert (active.bytes_per_s(0), active.bytes_per_s(1)) == (1e4, 0.0)
-    active.begin(Acting(9, of("slow", factor=3.0)))
+    active.begin(ActiveFault(9, of("slow", factor=3.0)))
     assert (active.slow_factor(0), active.slow_factor(1)) == (6.0, 1.0)
     active.end(0, 9)
     assert active.slow_factor(0) == 2.0

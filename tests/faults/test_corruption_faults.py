@@ -1,14 +1,14 @@
 from __future__ import annotations
 
-from workbench.faults.active import WEIGHTS, Acting, Poisons
+from workbench.faults.active import WEIGHTS, ActiveFault, Corruptions
 from workbench.faults.kinds import Fault
 
 
 def test_faults_act_on_the_next_contributions_one_after_the_other() -> None:
-    poisons = Poisons()
+    poisons = Corruptions()
     assert poisons.on_capture(0, 1) is None
-    poisons.add(Acting(4, Fault("scale", 0, 1, factor=2.0, count=2, seed=7)))
-    poisons.add(Acting(5, Fault("nan", 0, 1, seed=8)))
+    poisons.add(ActiveFault(4, Fault("scale", 0, 1, factor=2.0, count=2, seed=7)))
+    poisons.add(ActiveFault(5, Fault("nan", 0, 1, seed=8)))
     captures = [poisons.on_capture(p, 10 + p) for p in range(4)]
     kinds = [item[0].kind if item is not None else None for item in captures]
     assert kinds == ["scale", "scale", "nan", None]
@@ -17,16 +17,16 @@ def test_faults_act_on_the_next_contributions_one_after_the_other() -> None:
 
 
 def test_a_fault_on_a_billion_contributions_begins_at_once_and_goes_on_where_it_was() -> None:
-    poisons = Poisons()
-    poisons.add(Acting(4, Fault("flip", 0, 1, count=10**9, seed=7)), used=10**9 - 1)
-    poisons.add(Acting(5, Fault("nan", 0, 1, count=10**9, seed=8)))
+    poisons = Corruptions()
+    poisons.add(ActiveFault(4, Fault("flip", 0, 1, count=10**9, seed=7)), used=10**9 - 1)
+    poisons.add(ActiveFault(5, Fault("nan", 0, 1, count=10**9, seed=8)))
     assert [captured[0].kind for p in range(3) if (captured := poisons.on_capture(p, 10))] == ["flip", "nan", "nan"]
     assert poisons.used_up == [4]
 
 
 def test_the_event_says_all_that_a_replay_needs() -> None:
-    poisons = Poisons()
-    poisons.add(Acting(1, Fault("random", 0, 1, count=2, seed=7)))
+    poisons = Corruptions()
+    poisons.add(ActiveFault(1, Fault("random", 0, 1, count=2, seed=7)))
     first, second = (poisons.on_capture(3, t) for t in (20, 21))
     assert first is not None and second is not None
     (poison, event), (other, _) = first, second
@@ -36,8 +36,8 @@ def test_the_event_says_all_that_a_replay_needs() -> None:
 
 
 def test_a_persistent_fault_acts_on_the_weights_too_once() -> None:
-    poisons = Poisons()
-    poisons.add(Acting(1, Fault("flip", 0, 1, persistent=True, seed=1)))
+    poisons = Corruptions()
+    poisons.add(ActiveFault(1, Fault("flip", 0, 1, persistent=True, seed=1)))
     assert poisons.on_weights() is None, "not before its contribution"
     captured = poisons.on_capture(2, 9)
     assert captured is not None
@@ -49,7 +49,7 @@ def test_a_persistent_fault_acts_on_the_weights_too_once() -> None:
 
 
 def test_what_acts_after_the_codec_leaves_the_weights_alone() -> None:
-    poisons = Poisons()
-    poisons.add(Acting(1, Fault("corrupt", 0, 1, persistent=True, seed=1)))
+    poisons = Corruptions()
+    poisons.add(ActiveFault(1, Fault("corrupt", 0, 1, persistent=True, seed=1)))
     assert poisons.on_capture(2, 9) is not None
     assert poisons.on_weights() is None

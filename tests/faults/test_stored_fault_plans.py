@@ -11,7 +11,7 @@ from tests.virtual.worlds import SECOND, config_of
 from workbench.config import ConfigError
 from workbench.faults.kinds import Fault, FaultPlan, ended, injected
 from workbench.faults.plan import (
-    InHand,
+    InterruptedFault,
     facts_of,
     has_passed,
     horizon_s,
@@ -106,7 +106,7 @@ def test_what_lasts_and_was_not_over_acts_on_with_what_it_drew() -> None:
     records = [struck(plan.faults[0], 1, 1.0), struck(asked, 2, 2.0), struck(over, 3, 2.0), done]
     rest = rest_of(plan, [*records, struck(gone, 4, 2.5, effect=False)], CONFIG, "virtual")
     first, second = rest.acting
-    assert first == InHand(1, plan.faults[0], SECOND)
+    assert first == InterruptedFault(1, plan.faults[0], SECOND)
     assert (second.number, second.fault.kind, second.fault.for_ns) == (2, "cut", 5 * SECOND)
     assert second.fault.seed >= 0 and not rest.to_come
 

@@ -14,10 +14,10 @@ import pytest
 from workbench.importers import records as telling
 from workbench.importers import validate
 from workbench.importers.detect_fields import recognise
-from workbench.importers.ordering import Lines, history_of
+from workbench.importers.ordering import LogLines, history_of
 from workbench.importers.parsers import open_log
 from workbench.protocol.records import Record
-from workbench.tape.store.batches import Bulk, Words, columns_of
+from workbench.tape.store.batches import ColumnarRecords, StringTable, columns_of
 
 
 def log(path: Path, seed: int) -> Path:
@@ -39,11 +39,11 @@ def log(path: Path, seed: int) -> Path:
     return path
 
 
-def records(path: Path) -> tuple[validate.Counts, Bulk]:
-    opened, lines = open_log(path), Lines()
+def records(path: Path) -> tuple[validate.LineCounts, ColumnarRecords]:
+    opened, lines = open_log(path), LogLines()
     counts = validate.read_log(opened, 0, recognise(opened).log_map, "a", lines)
     lines.close()
-    return counts, Bulk(list(telling.records_of(history_of(lines, [path]))))
+    return counts, ColumnarRecords(list(telling.records_of(history_of(lines, [path]))))
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -59,7 +59,7 @@ def test_many_lines_at_once_give_the_same_records(tmp_path: Path, seed: int, mon
 
 def test_columns_say_the_same_as_records(tmp_path: Path) -> None:
     bulk = records(log(tmp_path / "log.jsonl", 1))[1]
-    listed, words = list(bulk), Words()
+    listed, words = list(bulk), StringTable()
     assert [str(bulk[at]) for at in range(len(bulk))] == list(map(str, listed))
     actual, wanted = bulk.columns(3, words), columns_of(listed, 3, words)
     for name, column in wanted.columns.items():

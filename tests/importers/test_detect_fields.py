@@ -15,7 +15,7 @@ import workbench as wb
 from workbench.importers.api import import_logs
 from workbench.importers.detect_fields import recognise
 from workbench.importers.field_map import map_of, toml_of
-from workbench.importers.ordering import Lines
+from workbench.importers.ordering import LogLines
 from workbench.importers.parsers import open_log
 from workbench.importers.validate import read_log
 from workbench.tape import TapeError
@@ -106,7 +106,7 @@ def test_steps_losses_and_evaluations_of_a_log_without_a_map(name: str, tmp_path
         ),
     ],
 )
-def test_consoles(name: str, line: str, duration_s: float, tmp_path: Path) -> None:
+def test_console_logs_are_imported_without_a_map(name: str, line: str, duration_s: float, tmp_path: Path) -> None:
     text = "starting up\n" + "".join(line.format(n=n, loss=loss) + "\n" for n, loss in enumerate(LOSSES))
     (tmp_path / name).write_text("\x1b[32m" + text)
     report = import_logs([tmp_path / name], None, tmp_path / "run")
@@ -226,7 +226,7 @@ TABLE = "step,loss,tokens\n" + "".join(f"{n},{loss},100\n" for n, loss in enumer
 
 
 def lines_of(path: Path) -> dict[str, list[Any]]:
-    lines = Lines()
+    lines = LogLines()
     read_log(open_log(path), 0, recognise(open_log(path)).log_map, "a", lines)
     lines.close()
     return {name: lines.columns[name].tolist() for name in ("step", "loss", "tokens")}

@@ -14,7 +14,7 @@ import pytest
 import workbench as wb
 from workbench.importers.detect_fields import recognise, suggested_map
 from workbench.importers.field_map import logs_in
-from workbench.importers.ordering import Lines, Program, history_of
+from workbench.importers.ordering import LogLines, ReplicaSteps, history_of
 from workbench.importers.parsers import open_log
 from workbench.importers.validate import names_of, read_log
 from workbench.tape import TapeError
@@ -30,8 +30,8 @@ def write(rows: Iterable[Any], name: str = "log") -> Path:
     return Path(name)
 
 
-def program_of(rows: Iterable[Any], tokens_are: str = "") -> Program:
-    log, lines = open_log(write(rows)), Lines()
+def program_of(rows: Iterable[Any], tokens_are: str = "") -> ReplicaSteps:
+    log, lines = open_log(write(rows)), LogLines()
     read_log(log, 0, recognise(log).log_map, "a", lines)
     lines.close()
     return history_of(lines, [log.path], tokens_are).programs[0]

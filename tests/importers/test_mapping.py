@@ -19,7 +19,7 @@ from workbench.importers.field_map import KEYS, map_of
         (EVENTS_MAP.replace('event = "step"', "event = [1]"), r"step_when = {'event': \[1\]}; expected a table"),
     ],
 )
-def test_maps_that_cannot_be(text: str, message: str) -> None:
+def test_invalid_log_maps_are_refused(text: str, message: str) -> None:
     with pytest.raises(ConfigError, match=message):
         map_of(text)
 

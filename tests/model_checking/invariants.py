@@ -1,6 +1,6 @@
 """Invariants of docs/protocol.md for the breadth-first search: each checks one step, or one world.
 
-They trust no counter of a machine. `Ledgered` says what a learner's parameters hold, merge orders say which steps are
+They trust no counter of a machine. `SymbolicBackend` says what a learner's parameters hold, merge orders say which steps are
 merged, and records say what is journalled.
 """
 
@@ -14,7 +14,7 @@ from workbench.protocol.learner.state import LearnerState
 from workbench.protocol.messages import Fragment, Join, Metadata, Pull
 from workbench.protocol.records import FIRST_LEARNER, SUPERVISOR, SYNCER, Kind, Record, learner_of, process_of
 from workbench.protocol.syncer.state import RoundState, SyncerState
-from workbench.virtual.backend import Ledgered, Work
+from workbench.virtual.backend import SymbolicBackend, SymbolicContribution
 
 
 class Broken(AssertionError):
@@ -30,7 +30,9 @@ def need(holds: bool, what: str, *values: Any) -> None:
 # a learner
 
 
-def learner_acts(state: LearnerState, ledger: Ledgered, action: act.Action, works: list[Work]) -> None:
+def learner_acts(
+    state: LearnerState, ledger: SymbolicBackend, action: act.Action, works: list[SymbolicContribution]
+) -> None:
     """Check before a learner's action that it sends and captures what its parameters hold."""
     learner = state.learner
     if isinstance(action, act.Capture):
@@ -46,7 +48,9 @@ def learner_acts(state: LearnerState, ledger: Ledgered, action: act.Action, work
         _learner_sends(state, ledger, action.message, works)
 
 
-def _learner_sends(state: LearnerState, ledger: Ledgered, message: Any, works: list[Work]) -> None:
+def _learner_sends(
+    state: LearnerState, ledger: SymbolicBackend, message: Any, works: list[SymbolicContribution]
+) -> None:
     learner = state.learner
     if isinstance(message, Metadata) or (isinstance(message, Join) and message.has_state):
         held = [len(steps) for steps in ledger.work[learner]]
@@ -67,7 +71,7 @@ def _learner_sends(state: LearnerState, ledger: Ledgered, message: Any, works: l
         need(seqs == sorted(set(seqs)), "6: records out of order", seqs)
 
 
-def learner_rests(state: LearnerState, ledger: Ledgered) -> None:
+def learner_rests(state: LearnerState, ledger: SymbolicBackend) -> None:
     """Check after a learner's actions that it trains or says why not, and that its bases are those of its
     parameters.
     """
@@ -224,7 +228,9 @@ def journal_agrees(live: dict[str, Any], restored: dict[str, Any]) -> None:
 # merges
 
 
-def merge_ordered(state_quorum: int, versions: tuple[int, ...], order: act.Merge, works: list[Work]) -> None:
+def merge_ordered(
+    state_quorum: int, versions: tuple[int, ...], order: act.Merge, works: list[SymbolicContribution]
+) -> None:
     """Check that a merge holds each learner at most once, with its own work on the current version, and K of them."""
     need(order.learners == sorted(set(order.learners)), "2: a learner twice in a merge", order.learners)
     need(len(order.learners) >= state_quorum, "a merge of fewer than K", order.learners, state_quorum)

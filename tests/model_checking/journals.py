@@ -14,11 +14,11 @@ from workbench.protocol.messages import LearnerMessage, SyncerMessage
 from workbench.protocol.records import SYNCER, Kind, Record
 from workbench.protocol.settings import (
     FixedSettings,
-    SettingsBook,
+    VersionedSettings,
 )
 from workbench.protocol.syncer import restart
 from workbench.protocol.syncer.state import SyncerState
-from workbench.virtual.backend import Work
+from workbench.virtual.backend import SymbolicContribution
 
 _PASSED_OVER = (
     Kind.ROUND_READY, Kind.QUORUM_REACHED, Kind.GRACE_ENDED, Kind.PULL_SENT, Kind.UPDATE_SENT, Kind.FRAGMENT_ARRIVED,
@@ -42,7 +42,7 @@ class Journals:
         Gives the settings that the run began with.
     """
 
-    def __init__(self, tables: Tables, fixed: FixedSettings, book: Callable[[], SettingsBook]) -> None:
+    def __init__(self, tables: Tables, fixed: FixedSettings, book: Callable[[], VersionedSettings]) -> None:
         self.tables = tables
         self.fixed = fixed
         self.book = book
@@ -151,10 +151,10 @@ class Tables:
         self.down = Table(SyncerMessage)
         self.batches = Table(list[Record])
         self.orders = Table(act.Merge)
-        self.works: list[Work] = []
-        self._work_numbers: dict[Work, int] = {}
+        self.works: list[SymbolicContribution] = []
+        self._work_numbers: dict[SymbolicContribution, int] = {}
 
-    def put_work(self, work: Work) -> int:
+    def put_work(self, work: SymbolicContribution) -> int:
         """Return the number under which a contribution is sent."""
         number = self._work_numbers.setdefault(work, len(self.works))
         if number == len(self.works):

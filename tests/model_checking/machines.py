@@ -25,7 +25,7 @@ from workbench.protocol.settings import FixedSettings, LearnerSettings, fixed_se
 from workbench.protocol.syncer import machine as syncer
 from workbench.protocol.syncer.machine import SyncerMachine
 from workbench.protocol.syncer.state import SyncerState
-from workbench.virtual.backend import Ledgered, Work
+from workbench.virtual.backend import SymbolicBackend, SymbolicContribution
 from workbench.virtual.world import settings_book_of
 
 
@@ -113,7 +113,7 @@ class LearnerRun:
         self.learner = life.state.learner
         self.machine = LearnerMachine(life.state)
         self.effects: list[Event] = []
-        self.ledger = Ledgered(len(life.base), TOKENS)
+        self.ledger = SymbolicBackend(len(life.base), TOKENS)
         self.ledger.work[self.learner] = life.work
         self.ledger.base[self.learner] = life.base
         self.ledger.host[self.learner] = [tuple(steps) for steps in life.host]
@@ -171,7 +171,7 @@ class LearnerRun:
     def _capture(self, action: act.Capture) -> None:
         made = self.ledger.capture(self.learner, action.fragment, action.step, action.codec, None)
         work = self.ledger.payloads[made.handle]
-        assert isinstance(work, Work)
+        assert isinstance(work, SymbolicContribution)
         handle = self.tables.put_work(work)
         self._do(self.machine.handle(NOW, ev.Captured(action.round, action.fragment, 0, 1, handle)))
 
@@ -216,7 +216,7 @@ def _act(
         todo = []
         for action in sent:
             if type(action.message) is Update:
-                handed = ev.Handed(action.connection, action.message.fragment, action.message.version)
+                handed = ev.UpdateHandedOff(action.connection, action.message.fragment, action.message.version)
                 todo += machine.handle(NOW, handed)
     invariants.syncer_acted(before, given, machine.state, done)
     effects = tuple(_effect(tables, action) for action in done if type(action) is not act.Release)
@@ -233,10 +233,10 @@ def _input(tables: Tables, event: Event) -> ev.SyncerInput:
     if kind == "exited":
         _, seq, learner, number = event
         ended = Record(Kind.PROCESS_ENDED, SUPERVISOR, 1, seq, 0, peer=process_of(learner), value=float(number))
-        return ev.RecordsCame(SUPERVISOR, [ended])
+        return ev.RecordsReceived(SUPERVISOR, [ended])
     if kind == "merged":
         order = tables.orders.get(event[1])
-        ledger = Ledgered(order.fragment + 1, TOKENS)
+        ledger = SymbolicBackend(order.fragment + 1, TOKENS)
         ledger.payloads = {handle: tables.works[handle] for handle in order.handles}
         return ledger.merge(order)
     return ev.CommitDone(*event[1:]) if kind == "committed" else ev.Woken()

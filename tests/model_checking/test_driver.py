@@ -8,14 +8,14 @@ from typing import Any
 from tests.model_checking.node import LEARNERS, Move, Small, move_text
 from tests.model_checking.world import SmallWorld
 from workbench.config import VirtualConfig
-from workbench.faults.active import TO_LEARNER, TO_SYNCER, Acting
+from workbench.faults.active import TO_LEARNER, TO_SYNCER, ActiveFault
 from workbench.faults.kinds import Fault
 from workbench.protocol import actions as act
 from workbench.protocol import events as ev
 from workbench.protocol.messages import BULK, CONTROL, Fragment, Refused, Update
 from workbench.protocol.records import SUPERVISOR, SYNCER, Kind, Record, learner_of
 from workbench.virtual import lifecycle
-from workbench.virtual.backend import Ledgered
+from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.network import SECOND
 from workbench.virtual.world import World
 
@@ -55,7 +55,7 @@ class Listener:
                 return "connected", small_number(world, number)
             case ev.Disconnected(connection=number):
                 return "closed_up", small_number(world, number)
-            case ev.RecordsCame(records=records):
+            case ev.RecordsReceived(records=records):
                 return ("exited", 1) if any(r.kind == Kind.PROCESS_ENDED for r in records) else None
             case ev.StepEnded():
                 return "step", learner_of(process)
@@ -63,7 +63,7 @@ class Listener:
                 return "merge", 0
             case ev.CommitDone():
                 return "commit", 0
-        assert isinstance(event, ev.Handed | ev.Captured | ev.Adopted), event
+        assert isinstance(event, ev.UpdateHandedOff | ev.Captured | ev.Adopted), event
         return None
 
 
@@ -89,9 +89,9 @@ def kill(world: World, listener: Listener) -> None:
 def in_virtual_time(listener: Listener, seed: int) -> list[Record]:
     virtual = VirtualConfig(step_s=0.06, jitter=0.3, delay_s=0.003, start_s=0.02)
     config = dataclasses.replace(SMALL.config(), virtual=virtual, seed=seed)
-    world = World(config, Ledgered(2), observer=listener)
+    world = World(config, SymbolicBackend(2), observer=listener)
     # no two inputs at one instant: there the order of the event heap would decide
-    world.network.acting.begin(Acting(1, Fault("delay", 0, 1, delay_ns=900_000)))
+    world.network.acting.begin(ActiveFault(1, Fault("delay", 0, 1, delay_ns=900_000)))
     world.at(int(KILLED_AT * SECOND), kill, (world, listener))
     world.run(until_ns=int(END * SECOND))
     return world.records

@@ -42,7 +42,7 @@ def test_every_state_of_the_default_worlds_holds_the_invariants() -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(3000)
-def test_a_million_states() -> None:
+def test_invariants_hold_in_a_million_states() -> None:
     report = search.search(LARGE, limit=500_000)
     print(report)
     assert report.states >= 1_000_000

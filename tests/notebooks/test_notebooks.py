@@ -59,7 +59,7 @@ def test_there_is_an_answer_to_look_for_in_each() -> None:
     assert [path.stem for path in NOTEBOOKS] == sorted(ANSWERS)
 
 
-def test_it_is_stored_as_a_short_paper(notebook: Path) -> None:
+def test_notebook_is_stored_as_a_short_paper(notebook: Path) -> None:
     text = notebook.read_text(encoding="utf-8")
     stored = nbformat.reads(text, as_version=4)
     assert len(text) < 250_000 and "<script" not in text
@@ -70,7 +70,7 @@ def test_it_is_stored_as_a_short_paper(notebook: Path) -> None:
     assert [words for words in ANSWERS[notebook.stem] if words not in "\n".join(_texts(stored))] == []
 
 
-def test_it_uses_the_public_api_alone(notebook: Path) -> None:
+def test_notebook_uses_only_the_public_api(notebook: Path) -> None:
     code = [cell.source for cell in nbformat.read(notebook, as_version=4).cells if cell.cell_type == "code"]
     tree = ast.parse("\n".join(code))
     imported = {alias.name for node in ast.walk(tree) if isinstance(node, ast.Import) for alias in node.names}
@@ -91,7 +91,7 @@ def test_it_uses_the_public_api_alone(notebook: Path) -> None:
 
 
 @pytest.mark.timeout(12 * LIMIT_S)
-def test_it_runs_to_its_end_and_answers_its_question(notebook: Path, kernel: tuple[NotebookClient, Path]) -> None:
+def test_notebook_runs_to_its_end_and_answers_its_question(notebook: Path, kernel: tuple[NotebookClient, Path]) -> None:
     client, folder = kernel
     made = client.nb = nbformat.read(notebook, as_version=4)
     made.cells.insert(0, nbformat.v4.new_code_cell("%reset -f"))

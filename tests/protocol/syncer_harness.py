@@ -97,7 +97,9 @@ class Talk:
             elif isinstance(action, act.Send):
                 self.sent.append((action.connection, action.message))
                 if self.hand and isinstance(action.message, msg.Update):
-                    handed.append(ev.Handed(action.connection, action.message.fragment, action.message.version))
+                    handed.append(
+                        ev.UpdateHandedOff(action.connection, action.message.fragment, action.message.version)
+                    )
             else:
                 self.orders.append(action)
         for event in handed:
@@ -198,7 +200,7 @@ class Talk:
         self.supervisor_seq += 1
         columns: dict[str, Any] = {"peer": process_of(learner), "value": float(number), "reason": "SIGKILL"}
         seen = record(Kind.PROCESS_ENDED, SUPERVISOR, self.supervisor_seq, time_ns=self.now, **columns)
-        self.give(ev.RecordsCame(SUPERVISOR, [seen]))
+        self.give(ev.RecordsReceived(SUPERVISOR, [seen]))
 
     def restarted(self) -> Talk:
         """Another syncer process, from the journal of this one; the puppets' connections are gone."""

@@ -108,8 +108,8 @@ def test_a_lead_of_none_is_a_lead() -> None:
 
 def test_who_asked_when_and_as_which_revision_is_recorded() -> None:
     talk = begun()
-    talk.give(ev.SettingsAsked({"quorum": 2}, "page"), 5 * MS)
-    talk.give(ev.SettingsAsked({"grace": "all"}, "notebook"))
+    talk.give(ev.SettingsRequested({"quorum": 2}, "page"), 5 * MS)
+    talk.give(ev.SettingsRequested({"grace": "all"}, "notebook"))
     first, second = talk.of(Kind.SETTING_CHANGED)
     assert (first.setting, first.round, first.detail) == (
         1,
@@ -122,7 +122,7 @@ def test_who_asked_when_and_as_which_revision_is_recorded() -> None:
 
 def test_a_refused_change_is_recorded_with_the_reason_and_changes_nothing() -> None:
     talk = begun()
-    talk.give(ev.SettingsAsked({"period": 5}, "page"))
+    talk.give(ev.SettingsRequested({"period": 5}, "page"))
     (refused,) = talk.of(Kind.SETTING_REFUSED)
     assert refused.reason.startswith("period cannot change") and refused.detail["who"] == "page"
     assert talk.state.book.revision == 0 and not talk.to(0, msg.Change)
@@ -132,25 +132,25 @@ def test_policy_acts_at_once_on_waiting_rounds_too() -> None:
     talk = begun(learners=3, grace="all")
     talk.step(0, MS, g=2)
     assert talk.state_of(T) == "GRACE"
-    talk.give(ev.SettingsAsked({"quorum": 2}, "page"))
+    talk.give(ev.SettingsRequested({"quorum": 2}, "page"))
     assert talk.state_of(T) == "READY", "the quorum of a round in flight"
-    talk.give(ev.SettingsAsked({"quorum": 1}, "page"))
+    talk.give(ev.SettingsRequested({"quorum": 1}, "page"))
     assert talk.state_of(T) == "GRACE"
-    talk.give(ev.SettingsAsked({"grace": "fixed", "grace_s": 0.5}, "page"))
+    talk.give(ev.SettingsRequested({"grace": "fixed", "grace_s": 0.5}, "page"))
     assert talk.round(T).window_ns == SECOND // 2, "its grace window"
-    talk.give(ev.SettingsAsked({"eligibility": "paced"}, "page"))
+    talk.give(ev.SettingsRequested({"eligibility": "paced"}, "page"))
     assert talk.state_of(T) == "PULLING", "its rule of admission: all are admitted now"
     until = talk.round(T).pull_until
-    talk.give(ev.SettingsAsked({"pull_limit_min_s": 1.25}, "page"))
+    talk.give(ev.SettingsRequested({"pull_limit_min_s": 1.25}, "page"))
     assert talk.round(T).pull_until == until + SECOND, "its pull limit"
-    talk.give(ev.SettingsAsked({"guard_nonfinite": False}, "page"))
+    talk.give(ev.SettingsRequested({"guard_nonfinite": False}, "page"))
     talk.answer(0, T, finite=False)
     assert list(talk.round(T).here) == [0], "its guards"
 
 
 def test_arithmetic_acts_on_rounds_opened_later() -> None:
     talk = begun()
-    talk.give(ev.SettingsAsked({"codec": "bf16", "weights": "uniform"}, "page"))
+    talk.give(ev.SettingsRequested({"codec": "bf16", "weights": "uniform"}, "page"))
     talk.step(0, MS, g=2)
     assert [p.codec for p in talk.to(0, msg.Pull)] == ["f32"]
     talk.answer(0, T)
@@ -176,7 +176,7 @@ def test_a_changed_outer_optimiser_starts_with_fresh_state_once_and_recorded() -
         (6, 0, None),
     ):
         if change:
-            talk.give(ev.SettingsAsked(change, "page"))
+            talk.give(ev.SettingsRequested(change, "page"))
         talk.step(0, MS, g=t)
         talk.answer(0, t, p)
         fresh.append((p, talk.merged().fresh_outer))
@@ -188,7 +188,7 @@ def test_a_changed_outer_optimiser_starts_with_fresh_state_once_and_recorded() -
 
 def test_learners_hear_of_their_settings() -> None:
     talk = begun()
-    talk.give(ev.SettingsAsked({"fold": "blend", "inner.rate": 1.5e-3}, "page"))
+    talk.give(ev.SettingsRequested({"fold": "blend", "inner.rate": 1.5e-3}, "page"))
     for m in (0, 1):
         (change,) = talk.to(m, msg.Change)
         assert (change.revision, change.settings["fold"], change.settings["rate_scale"]) == (1, "blend", 0.5)
@@ -197,7 +197,7 @@ def test_learners_hear_of_their_settings() -> None:
 
 def test_a_change_that_was_lost_is_sent_again_with_the_metadata_that_lacks_it() -> None:
     talk = begun()
-    talk.give(ev.SettingsAsked({"fold": "blend"}, "page"))
+    talk.give(ev.SettingsRequested({"fold": "blend"}, "page"))
     talk.step(0)
     assert [c.revision for c in talk.to(0, msg.Change)] == [1, 1]
     talk.puppets[0].revision = 1
@@ -207,7 +207,7 @@ def test_a_change_that_was_lost_is_sent_again_with_the_metadata_that_lacks_it() 
 
 def test_who_joins_later_is_welcomed_with_the_settings_of_now() -> None:
     talk = begun()
-    talk.give(ev.SettingsAsked({"fold_alpha": 0.75}, "page"))
+    talk.give(ev.SettingsRequested({"fold_alpha": 0.75}, "page"))
     talk.join(0)
     welcome = talk.to(0, msg.Welcome)[-1]
     assert (welcome.revision, welcome.settings["fold_alpha"]) == (1, 0.75)
@@ -215,5 +215,5 @@ def test_who_joins_later_is_welcomed_with_the_settings_of_now() -> None:
 
 def test_a_quarantine_of_a_learner_that_never_joined_is_refused() -> None:
     talk = begun()
-    talk.give(ev.QuarantineAsked(7, True, "page"))
+    talk.give(ev.QuarantineRequested(7, True, "page"))
     assert [r.reason for r in talk.of(Kind.SETTING_REFUSED)] == ["L7 has not joined; nothing to quarantine"]

@@ -8,7 +8,7 @@ from tests.protocol.fake_learners import Puppet
 from tests.protocol.syncer_harness import SECOND, Talk, begun
 from workbench.protocol import events as ev
 from workbench.protocol import messages as msg
-from workbench.protocol.actions import DropSnapshot, KeepPart, WriteSnapshot
+from workbench.protocol.actions import DropCheckpoint, KeepCheckpointPart, WriteCheckpoint
 from workbench.protocol.records import Kind
 
 
@@ -66,18 +66,18 @@ def test_a_state_that_does_not_come_whole_is_asked_of_the_next_peer() -> None:
 
 def test_a_part_that_does_not_come_whole_gives_the_snapshot_up() -> None:
     talk = begun()
-    talk.give(ev.SnapshotAsked("test"))
+    talk.give(ev.CheckpointRequested("test"))
     marks(talk, 0, 1)
     talk.says(0, state_of(talk.puppets[0], 1, snapshot=True, handle=-1))
     (record,) = talk.of(Kind.SNAPSHOT_ABANDONED)
     assert (record.reason, record.detail) == ("damaged", {"damaged": "L0"})
-    assert [o for o in talk.orders if isinstance(o, DropSnapshot)] and not talk.of(Kind.SNAPSHOT_COMPLETED)
-    assert not [o for o in talk.orders if isinstance(o, KeepPart)]
+    assert [o for o in talk.orders if isinstance(o, DropCheckpoint)] and not talk.of(Kind.SNAPSHOT_COMPLETED)
+    assert not [o for o in talk.orders if isinstance(o, KeepCheckpointPart)]
 
 
 def test_a_snapshot_of_which_every_learner_is_gone_is_given_up() -> None:
     talk = begun()
-    talk.give(ev.SnapshotAsked("test"))
+    talk.give(ev.CheckpointRequested("test"))
     for learner in range(2):
         assert not talk.of(Kind.SNAPSHOT_ABANDONED)
         talk.give(ev.Disconnected(talk.puppets[learner].connection))
@@ -88,13 +88,13 @@ def test_a_snapshot_of_which_every_learner_is_gone_is_given_up() -> None:
 def test_a_joiner_waits_for_the_cut_of_a_snapshot_and_not_for_the_disk() -> None:
     talk = begun(learners=3, recovery="peer")
     talk.state.merges = 1
-    talk.give(ev.SnapshotAsked("test"), SECOND // 10)
+    talk.give(ev.CheckpointRequested("test"), SECOND // 10)
     talk.join(2, number=2)
     assert not asked(talk), "a state that leaves now would be behind the cut"
     for learner in range(2):
         marks(talk, learner, 1)
         talk.says(learner, state_of(talk.puppets[learner], 1, snapshot=True, handle=learner + 50))
-    assert [o for o in talk.orders if isinstance(o, WriteSnapshot)]
+    assert [o for o in talk.orders if isinstance(o, WriteCheckpoint)]
     assert len(asked(talk)) == 1 and not talk.of(Kind.SNAPSHOT_COMPLETED)
-    talk.give(ev.SnapshotWritten(1, 9))
+    talk.give(ev.CheckpointWritten(1, 9))
     assert len(talk.of(Kind.SNAPSHOT_COMPLETED)) == 1 and len(asked(talk)) == 1

@@ -41,7 +41,7 @@ def test_a_comparison_finds_what_is_gone_and_what_has_changed() -> None:
     assert missing(new, {**new, "more": 1}) == []
 
 
-def test_names_and_arguments(among_runs: Path) -> None:
+def test_released_names_and_arguments_stay(among_runs: Path) -> None:
     current = surface.names(wb.open_tape("kills"))
     assert missing(OLD["names"], current) == []
     assert list(_asked_for(OLD["names"], current)) == []
@@ -61,7 +61,7 @@ def _asked_for(old: Mapping[str, Any], new: Mapping[str, Any]) -> Any:
 
 
 @pytest.mark.parametrize("verb", OLD["verbs"])
-def test_flags(verb: str) -> None:
+def test_released_flags_stay(verb: str) -> None:
     current = surface.flags(verb)
     assert missing(OLD["verbs"][verb], current) == []
     added = {flag: entry for flag, entry in current.items() if flag.startswith("-") and flag not in OLD["verbs"][verb]}
@@ -80,7 +80,7 @@ def test_settings_may_have_the_values_they_could_have() -> None:
     assert [entry for entry in OLD["allowed"] if not surface.takes(*entry)] == []
 
 
-def test_presets() -> None:
+def test_released_presets_stay() -> None:
     current = {name: surface.settings_of(config) for name, config in wb.presets().items()}
     assert missing({name: {**values, **CORRECTED} for name, values in OLD["presets"].items()}, current) == []
 
@@ -94,7 +94,7 @@ def test_a_tape_holds_its_tables(struck: dict[str, Any]) -> None:
     assert missing(OLD["run"]["tape"], struck["tape"]) == []
 
 
-def test_json_of_verbs(struck: dict[str, Any], among_runs: Path, tmp_path: Path) -> None:
+def test_released_json_keys_stay(struck: dict[str, Any], among_runs: Path, tmp_path: Path) -> None:
     assert missing(OLD["run"]["train"], struck["train"]) == []
     assert missing(OLD["answers"], surface.answers_of_verbs(tmp_path)) == []
 

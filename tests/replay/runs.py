@@ -12,7 +12,7 @@ import xarray as xr
 from workbench.config import DataConfig, InnerConfig, ModelConfig, RunConfig, to_toml
 from workbench.datasets import open_text
 from workbench.faults.kinds import Fault, FaultPlan
-from workbench.protocol.events import SettingsAsked, SnapshotAsked
+from workbench.protocol.events import CheckpointRequested, SettingsRequested
 from workbench.protocol.records import Record
 from workbench.protocol.syncer.budget import REACHED
 from workbench.replay.exact import Replay
@@ -21,7 +21,7 @@ from workbench.replay.report import ReplayReport, report_of
 from workbench.tape import Input, JournalWriter, Recorder, open_tape
 from workbench.training.program import TrainingProgram, run_header
 from workbench.virtual.fuzz.fuzzer import release_again
-from workbench.virtual.jax_backend import Numbers
+from workbench.virtual.jax_backend import JaxBackend
 from workbench.virtual.lifecycle import lose_everything, resume_run
 from workbench.virtual.world import World
 
@@ -104,7 +104,7 @@ def live(
     time [s] the run is resumed, back at its newest snapshot or as it was.  Who is quarantined is released so often.
     """
     program = TrainingProgram(config, open_text(config.data))
-    numbers, plan = Numbers(config, program, snapshots), FaultPlan(tuple(faults))
+    numbers, plan = JaxBackend(config, program, snapshots), FaultPlan(tuple(faults))
     log: list[tuple[list[Input], list[Record]]] = []
 
     def journal(inputs: list[tuple[int, int, int, bytes]], records: list[Record]) -> None:
@@ -112,9 +112,9 @@ def live(
 
     world = World(config, numbers, plan, journal=journal, sizes=program.fragmentation.sizes)
     for at_s, values in changes:
-        world.at(int(at_s * SECOND), world.ask, (SettingsAsked(dict(values), "test"),))
+        world.at(int(at_s * SECOND), world.ask, (SettingsRequested(dict(values), "test"),))
     for at_s in wanted:
-        world.at(int(at_s * SECOND), world.give, (world.syncer, SnapshotAsked("test")))
+        world.at(int(at_s * SECOND), world.give, (world.syncer, CheckpointRequested("test")))
     for at_s, down_s, back in losses:
         world.run(until_ns=int(at_s * SECOND))
         lose_everything(world)

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.replay.runs import SECOND, config_of, live, replayed, tape_of
-from workbench.algorithms.corruption import Poison
+from workbench.algorithms.corruption import Corruption
 from workbench.faults.kinds import RESULT, Fault
 from workbench.protocol.records import Kind, Record
 from workbench.replay.audit import audit
@@ -47,7 +47,7 @@ def test_an_error_that_nobody_injected_is_found_too(
 
     def broken(self: LearnerArithmetic, n: int, *rest: object) -> StepResult:
         if (self.learner, n) == (2, 9):
-            self._on_result.append((1, Poison("miscompute", seed=3)))
+            self._on_result.append((1, Corruption("miscompute", seed=3)))
         return step(self, n, *rest)  # type: ignore[arg-type]
 
     with monkeypatch.context() as patch:

@@ -126,7 +126,7 @@ def test_a_failing_codec_is_named_and_the_run_goes_on(run: Live) -> None:
     assert max(r.detail["bytes"] for r in sent) < 0.3 * 4 * max(run.program.fragmentation.sizes)
 
 
-def test_it_replays_bit_for_bit_with_its_memory(run: Live, folder: Path) -> None:
+def test_custom_rule_replays_bit_for_bit_with_its_memory(run: Live, folder: Path) -> None:
     for order in ("journal", 3):
         report = replay(folder, order=order).report
         assert report.bit_exact and report.final_digest == run.digest, report.first_difference

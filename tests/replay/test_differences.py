@@ -5,15 +5,15 @@ import math
 import pytest
 
 from workbench.protocol.records import Kind, Record, process_of
-from workbench.replay.program import Step
-from workbench.replay.report import Findings, relative
+from workbench.replay.program import ProgramStep
+from workbench.replay.report import DifferenceLog, relative
 
-EARLY = Step(4, Record(Kind.STEP_ENDED, process_of(0), 1, 3, 0))
-LATE = Step(9, Record(Kind.UPDATE_FOLDED, process_of(2), 1, 2, 0, fragment=3, version=7))
+EARLY = ProgramStep(4, Record(Kind.STEP_ENDED, process_of(0), 1, 3, 0))
+LATE = ProgramStep(9, Record(Kind.UPDATE_FOLDED, process_of(2), 1, 2, 0, fragment=3, version=7))
 
 
 def test_the_first_difference_is_the_journals_first_whatever_the_order() -> None:
-    findings = Findings()
+    findings = DifferenceLog()
     findings.digests(LATE, "learner", "digest", 255, 256)
     findings.values(EARLY, "tape", "tokens", 32, 64)
     findings.values(LATE, "tape", "version", 7, 8)
@@ -23,7 +23,7 @@ def test_the_first_difference_is_the_journals_first_whatever_the_order() -> None
 
 
 def test_equal_values_are_no_difference() -> None:
-    findings = Findings()
+    findings = DifferenceLog()
     assert findings.digests(EARLY, "merge", "digest", 5, 5)
     assert findings.values(EARLY, "merge", "word", "a", "a")
     assert findings.numbers(EARLY, "merge", "loss", math.nan, math.nan)
@@ -32,21 +32,21 @@ def test_equal_values_are_no_difference() -> None:
 
 @pytest.mark.parametrize(("computed", "match"), [(5.0 + 4e-6, "1e-6"), (5.00001, "diverged"), (math.nan, "diverged")])
 def test_numbers_fall_into_classes(computed: float, match: str) -> None:
-    findings = Findings()
+    findings = DifferenceLog()
     assert not findings.numbers(EARLY, "learner", "loss", 5.0, computed)
     assert findings.match == match
 
 
 def test_zero_has_a_sign() -> None:
-    findings = Findings()
+    findings = DifferenceLog()
     assert not findings.numbers(EARLY, "learner", "loss", 0.0, -0.0)
     assert (findings.match, findings.largest) == ("1e-6", 0.0)
 
 
 def test_what_cannot_be_executed_is_a_sentence_and_diverges() -> None:
-    findings = Findings()
+    findings = DifferenceLog()
     error = findings.impossible(
-        Step(3, Record(Kind.SETTING_APPLIED, process_of(1), 1, 1, 0)), "learner", KeyError("nothing")
+        ProgramStep(3, Record(Kind.SETTING_APPLIED, process_of(1), 1, 1, 0)), "learner", KeyError("nothing")
     )
     assert "KeyError" in str(error)
     assert findings.first is not None

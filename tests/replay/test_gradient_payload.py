@@ -19,7 +19,7 @@ from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind
 from workbench.training.gradients import PendingGradient, SyncerOptimizer
 from workbench.training.program import TrainingProgram
-from workbench.virtual.jax_backend import Numbers
+from workbench.virtual.jax_backend import JaxBackend
 
 ELASTIC = "elastic_data_parallel"
 
@@ -32,7 +32,7 @@ def elastic(text_path: Path) -> RunConfig:
 def trained(config, faults=()):
     """Return the final params, the validation loss and the world of a run."""
     program = TrainingProgram(config, open_text(config.data))
-    numbers = Numbers(config, program)
+    numbers = JaxBackend(config, program)
     world = finished(world_of(config, faults, numbers))
     return numbers.current[0], program.scores(numbers.current).loss, world
 

@@ -8,18 +8,20 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from workbench.protocol.records import Kind, Record
-from workbench.replay.execution import Walk
-from workbench.replay.program import Step
+from workbench.replay.execution import ProgramCursor
+from workbench.replay.program import ProgramStep
 
 Needs = dict[int, list[list[int]]]
 """By process: for each of its steps the processes of which one step more must have been made before."""
 
 
-def programs_of(journal: list[int]) -> dict[int, list[Step]]:
+def programs_of(journal: list[int]) -> dict[int, list[ProgramStep]]:
     """Programs whose steps stand in the journal in this order of processes."""
-    programs: dict[int, list[Step]] = {}
+    programs: dict[int, list[ProgramStep]] = {}
     for event, process in enumerate(journal):
-        programs.setdefault(process, []).append(Step(event, Record(Kind.SETTING_APPLIED, process, 1, event + 1, 0)))
+        programs.setdefault(process, []).append(
+            ProgramStep(event, Record(Kind.SETTING_APPLIED, process, 1, event + 1, 0))
+        )
     return programs
 
 
@@ -27,12 +29,12 @@ def executed(journal: list[int], order: str | int, needs: Callable[[int], int]) 
     """Executed events in order, and those that wait; event e needs event ``needs(e)``, -1 for none."""
     done: list[int] = []
 
-    def ready(step: Step) -> bool:
+    def ready(step: ProgramStep) -> bool:
         return needs(step.event) in (-1, *done)
 
     programs = programs_of(journal)
     limits = {process: len(steps) for process, steps in programs.items()}
-    walk = Walk(programs, ready)
+    walk = ProgramCursor(programs, ready)
     for step in walk.go(programs, limits, order):
         assert ready(step)
         done.append(step.event)

@@ -17,7 +17,7 @@ from workbench.protocol.records import SYNCER, Kind, Record
 from workbench.protocol.rules import FIRST, NEWEST
 from workbench.replay.machines import Rerun
 from workbench.tape import Input, JournalContents, read_journal
-from workbench.virtual.backend import Ledgered
+from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.lifecycle import resume_run
 from workbench.virtual.world import World
 
@@ -60,7 +60,7 @@ def test_a_resumed_run_keeps_the_rules_that_it_began_with(released: JournalConte
     def keep(given: list[tuple[int, int, int, bytes]], made: list[Record]) -> None:
         log.extend(Input(*item) for item in given)
 
-    world = World(config, Ledgered(config.fragments), journal=keep, history=records)
+    world = World(config, SymbolicBackend(config.fragments), journal=keep, history=records)
     resume_run(world)
     world.run(until_ns=60 * SECOND)
     assert world.finished == "rounds"

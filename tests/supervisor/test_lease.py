@@ -5,22 +5,24 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from workbench.supervisor.lease import Contents, Create, Entry, Lease, Read
+from workbench.supervisor.lease import CreateEntry, Lease, LeaseEntry, MirrorContents, ReadEntry
 
-CONTENTS = Contents(100, {"setup": "s", "checkpoint-1": "c"}, "tcp://first:1", "instance")
+CONTENTS = MirrorContents(100, {"setup": "s", "checkpoint-1": "c"}, "tcp://first:1", "instance")
 
 
 def standby(**changes):
-    return Lease("second", 8.0, 4, Entry(1, "first", 8.0, msgspec.structs.replace(CONTENTS, **changes)), standby=True)
+    return Lease(
+        "second", 8.0, 4, LeaseEntry(1, "first", 8.0, msgspec.structs.replace(CONTENTS, **changes)), standby=True
+    )
 
 
 def first_claim(lease, times, down=()):
     """Return when a standby claims a log that never grows; the store fails at the times ``down``."""
     for now in times:
-        if isinstance(lease.request(now, CONTENTS, True), Read):
+        if isinstance(lease.request(now, CONTENTS, True), ReadEntry):
             lease.failed(now) if now in down else lease.absent(now)
-        if isinstance(request := lease.request(now, CONTENTS, True), Create):
-            assert request == Create(5, Entry(2, "second", 8.0, Contents(100, CONTENTS.bundles)))
+        if isinstance(request := lease.request(now, CONTENTS, True), CreateEntry):
+            assert request == CreateEntry(5, LeaseEntry(2, "second", 8.0, MirrorContents(100, CONTENTS.bundles)))
             return now
     return None
 
@@ -42,8 +44,8 @@ def test_when_a_standby_claims(changes, times, down, claimed_at):
 
 def test_a_holder_renews_only_while_its_syncer_lives():
     lease = Lease("first", 8.0, 3, None)
-    lease.found(0.0, Entry(1, "first", 8.0, CONTENTS))
+    lease.found(0.0, LeaseEntry(1, "first", 8.0, CONTENTS))
     lease.absent(0.0)
     assert lease.request(1.9, CONTENTS, alive=True) is None
     assert lease.request(50.0, CONTENTS, alive=False) is None
-    assert lease.request(2.0, CONTENTS, alive=True) == Create(5, Entry(1, "first", 8.0, CONTENTS))
+    assert lease.request(2.0, CONTENTS, alive=True) == CreateEntry(5, LeaseEntry(1, "first", 8.0, CONTENTS))

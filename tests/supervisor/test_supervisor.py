@@ -11,7 +11,7 @@ import pytest
 from tests.virtual.worlds import SECOND, config_of, of_kind, world_of
 from workbench.protocol.records import Kind, Record, process_of
 from workbench.supervisor import events as ev
-from workbench.supervisor.events import Managed
+from workbench.supervisor.events import ManagedProcess
 from workbench.supervisor.machine import AGAINST, DONE, LOST, Supervisor
 from workbench.virtual import lifecycle
 from workbench.virtual.world import World
@@ -44,7 +44,7 @@ def test_a_learner_that_never_steps_is_started_ever_later_and_fails_after_five_s
     assert world.fleet.ending.outcome()[0] == AGAINST
 
 
-def test_it_can_be_started_again_and_a_step_resets_the_back_off() -> None:
+def test_a_learner_can_be_started_again_and_a_step_resets_the_back_off() -> None:
     world = world_of(CONFIG)
     for _ in range(5):
         crash(world, 1)
@@ -62,7 +62,7 @@ def test_it_can_be_started_again_and_a_step_resets_the_back_off() -> None:
 def test_an_added_learner_goes_on_counting_its_starts_after_a_resume() -> None:
     machine = Supervisor(2, 0)
     machine.numbers = {process_of(2): 4}  # the syncer takes a number that is no later for that of a dead process
-    actions = machine.handle(0, ev.Roster(added=(2,), removed=()))
+    actions = machine.handle(0, ev.RosterChanged(added=(2,), removed=()))
     assert [(start.managed.learner, start.managed.number) for start in actions] == [(2, 5)]
 
 
@@ -71,7 +71,7 @@ def test_the_record_of_an_end_has_no_line_of_an_earlier_process() -> None:
     learner = machine.learners[0]
     learner.line, learner.line_of = "no room", 1
     for number, detail in ((1, {"line": "no room"}), (2, {})):
-        record = machine.handle(0, ev.Ended(learner, number, "exit 1"))[0]
+        record = machine.handle(0, ev.ProcessEnded(learner, number, "exit 1"))[0]
         assert (record.columns["value"], record.columns["detail"]) == (number, detail)
 
 
@@ -85,11 +85,11 @@ def test_a_learner_that_never_managed_to_start_counts_against_the_run(trouble: s
     if trouble == "hangs":
         learner.overdue = True
     else:
-        machine.handle(0, ev.Ended(learner, 1, "exit 3"))
+        machine.handle(0, ev.ProcessEnded(learner, 1, "exit 3"))
     if trouble == "recovers":
-        machine.handle(0, ev.Healthy(learner))
+        machine.handle(0, ev.ProcessHealthy(learner))
     if trouble == "removed":
-        machine.handle(0, ev.Roster(added=(), removed=(1,)))
+        machine.handle(0, ev.RosterChanged(added=(), removed=(1,)))
     assert machine.ending.outcome()[0] == code
 
 
@@ -109,21 +109,21 @@ class Office:
             match action:
                 case ev.WakeAt(at_ns=at_ns, event=later):
                     heappush(self.heap, (at_ns, next(self.order), later))
-                case ev.Start(managed=managed):
-                    self.tell(ev.Started(managed, managed.number, {}))
+                case ev.StartProcess(managed=managed):
+                    self.tell(ev.ProcessStarted(managed, managed.number, {}))
                     if managed.learner >= 0:
-                        self.tell(ev.Healthy(managed))
-                case ev.Signal(managed=managed, name="SIGKILL"):
+                        self.tell(ev.ProcessHealthy(managed))
+                case ev.SignalProcess(managed=managed, name="SIGKILL"):
                     self.end(managed, "SIGKILL")
-                case ev.Close():
+                case ev.CloseJournal():
                     for managed in (self.machine.syncer, self.machine.evaluator, self.machine.recorder):
                         if managed.label not in self.hangs:
                             managed.state = "done"
                             self.end(managed, "exit 0")
 
-    def end(self, managed: Managed, how: str) -> None:
+    def end(self, managed: ManagedProcess, how: str) -> None:
         if managed.alive:
-            self.tell(ev.Ended(managed, managed.number, how))
+            self.tell(ev.ProcessEnded(managed, managed.number, how))
 
     def until_over(self) -> float:
         """Return the time of the end [s]."""
@@ -135,22 +135,22 @@ class Office:
 
 def test_a_run_ends_when_all_have_left_and_the_last_evaluation_is_done() -> None:
     office = Office()
-    office.tell(ev.Evaluating(True))
-    office.tell(ev.Finished("rounds"))
+    office.tell(ev.EvaluationStatus(True))
+    office.tell(ev.SyncerFinished("rounds"))
     for learner in office.machine.learners:
         office.end(learner, "exit 0")
     assert not office.machine.ending.closing
-    office.tell(ev.Evaluating(False, 2.0))
+    office.tell(ev.EvaluationStatus(False, 2.0))
     assert office.machine.ending.over and office.machine.ending.outcome() == (DONE, "")
 
 
 @pytest.mark.parametrize(
     ("hangs", "event", "seconds", "code"),
     [
-        ((), ev.Finished("rounds"), 3.0, DONE),
-        (("recorder",), ev.StopAsked("owner_gone", hurry=True), 4.0, DONE),
-        (("recorder",), ev.Lost(LOST, "no room"), 30.0, LOST),
-        (("recorder",), ev.Finished("rounds"), 60.0, LOST),
+        ((), ev.SyncerFinished("rounds"), 3.0, DONE),
+        (("recorder",), ev.ShutdownRequested("owner_gone", hurry=True), 4.0, DONE),
+        (("recorder",), ev.RunAborted(LOST, "no room"), 30.0, LOST),
+        (("recorder",), ev.SyncerFinished("rounds"), 60.0, LOST),
     ],
 )
 def test_nobody_holds_up_the_end_of_a_run(hangs: tuple[str, ...], event: Any, seconds: float, code: int) -> None:
@@ -161,9 +161,9 @@ def test_nobody_holds_up_the_end_of_a_run(hangs: tuple[str, ...], event: Any, se
 
 def test_an_evaluator_that_is_down_is_not_waited_for() -> None:
     office = Office()
-    office.tell(ev.Evaluating(True))
+    office.tell(ev.EvaluationStatus(True))
     office.end(office.machine.evaluator, "exit 1")
-    office.tell(ev.Finished("rounds"))
+    office.tell(ev.SyncerFinished("rounds"))
     assert office.until_over() == 3.0
 
 

@@ -12,11 +12,11 @@ import xarray as xr
 
 import workbench as wb
 from workbench.cli.main import main
-from workbench.cluster_sim.worker_pool import Workers
+from workbench.cluster_sim.worker_pool import WorkerPool
 from workbench.config import ConfigError, RunConfig, from_toml, load
 from workbench.config.methods import METHODS, NO_LIMIT, horizon_of, planned_merges, step_tokens
 from workbench.sweeps.sweep import orders_of, planned
-from workbench.sweeps.training import RESULT, Order, train
+from workbench.sweeps.training import RESULT, RunSpec, train
 
 OPTIMA = {"rda": (0.003, 0.5), "mean": (0.024, 1.0)}
 """Best inner and outer learning rate by merge rule; at its best, mean is better by 0.05."""
@@ -36,7 +36,7 @@ def trained(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> list[RunConfig]:
     """Configurations that reached a worker."""
     configs = []
 
-    def run(workers: Workers, function: Any, order: Order) -> dict[str, Any] | None:
+    def run(workers: WorkerPool, function: Any, order: RunSpec) -> dict[str, Any] | None:
         if function is not train:
             return None
         config = from_toml(order.toml)
@@ -45,7 +45,7 @@ def trained(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> list[RunConfig]:
         Path(order.folder, RESULT).write_text(json.dumps(surface(config)), encoding="utf-8")
         return surface(config)
 
-    monkeypatch.setattr(Workers, "run", run)
+    monkeypatch.setattr(WorkerPool, "run", run)
     monkeypatch.chdir(tmp_path)
     return configs
 

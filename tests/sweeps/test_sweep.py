@@ -13,9 +13,9 @@ import xarray as xr
 
 import workbench as wb
 from workbench.cli.main import main
-from workbench.cluster_sim.worker_pool import Workers, on_all_cores
+from workbench.cluster_sim.worker_pool import WorkerPool, on_all_cores
 from workbench.config import ConfigError, RunConfig
-from workbench.sweeps.training import Cell, Order, axis_of, cells_of, order_of, train
+from workbench.sweeps.training import RunSpec, SweepCell, axis_of, cells_of, order_of, train
 
 FILE = """
 learners = 2
@@ -39,7 +39,7 @@ def trained(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, xr.Dataset]
     text = f'data = {{ source = "path", path = "{folder / "text.bin"}" }}\n{FILE}'
     (folder / "sweep.toml").write_text(text, encoding="utf-8")
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Workers, "run", lambda self, function, *arguments: function(*arguments))
+        patch.setattr(WorkerPool, "run", lambda self, function, *arguments: function(*arguments))
         return folder, wb.sweep(folder / "sweep.toml", out=folder / "runs")
 
 
@@ -58,12 +58,12 @@ def test_what_is_done_is_not_trained_again(
     folder, results = trained
     asked: list[str] = []
 
-    def run(workers: Workers, function: Any, order: Order) -> dict[str, Any]:
+    def run(workers: WorkerPool, function: Any, order: RunSpec) -> dict[str, Any]:
         if function is train:
             asked.append(Path(order.folder).name)
         return {}
 
-    monkeypatch.setattr(Workers, "run", run)
+    monkeypatch.setattr(WorkerPool, "run", run)
     words = ["sweep", str(folder / "sweep.toml"), "--out", str(folder / "runs")]
     assert main([*words, "--json"]) == 0
     report = json.loads(capsys.readouterr().out)
@@ -75,7 +75,7 @@ def test_what_is_done_is_not_trained_again(
 
 
 def test_ctrl_c_keeps_what_is_done() -> None:
-    def do(task: int, workers: Workers) -> int:
+    def do(task: int, workers: WorkerPool) -> int:
         return task * task
 
     done, interrupted = on_all_cores(range(100), do, lambda count: signal.raise_signal(signal.SIGINT))
@@ -83,7 +83,7 @@ def test_ctrl_c_keeps_what_is_done() -> None:
     assert all(result == task * task for task, result in done.items())
 
 
-def configs(settings: dict[str, Any], **fixed: Any) -> list[Cell]:
+def configs(settings: dict[str, Any], **fixed: Any) -> list[SweepCell]:
     """Return the runs of one seed."""
     return cells_of(RunConfig().set(fixed), fixed, [axis_of(key, values) for key, values in settings.items()], [0])
 

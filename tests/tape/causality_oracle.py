@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 from workbench.protocol.learner.state import LearnerCore
-from workbench.protocol.records import SYNCER, ForeignProcess, Kind, Record
+from workbench.protocol.records import SYNCER, AuxiliaryProcess, Kind, Record
 from workbench.protocol.syncer.state import SyncerCore
 from workbench.tape.causality.index import CausalIndex
 
@@ -53,14 +53,14 @@ def listening() -> Iterator[Heard]:
     with pytest.MonkeyPatch.context() as patch:
         for kind in (SyncerCore, LearnerCore):
             _listen(patch, heard, kind)
-        record = ForeignProcess.record
+        record = AuxiliaryProcess.record
 
         def foreign(process: Any, now: int, *arguments: Any, **columns: Any) -> None:
             record(process, now, *arguments, **columns)
             heard.record(process, process.process, now)
             heard.clock(process)
 
-        patch.setattr(ForeignProcess, "record", foreign)
+        patch.setattr(AuxiliaryProcess, "record", foreign)
         yield heard
 
 

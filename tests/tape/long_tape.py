@@ -14,7 +14,7 @@ from workbench.config import RunConfig, to_toml
 from workbench.faults.kinds import Fault, FaultPlan
 from workbench.protocol.records import FIRST_LEARNER, Kind, Record
 from workbench.tape import JournalWriter, Recorder
-from workbench.virtual.backend import Ledgered
+from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.world import World
 
 KINDS = ("kill", "stall", "slow", "nan", "cut")
@@ -53,7 +53,7 @@ def struck_run(events: int, config: RunConfig = CONFIG) -> list[Record]:
         Fault(KINDS[n % len(KINDS)], at * SECOND, learner=n % config.learners, for_ns=2 * SECOND, factor=2.0)
         for n, at in enumerate(range(5, LAP_S, STRUCK_EVERY_S))
     ]
-    arithmetic = Ledgered(config.fragments)
+    arithmetic = SymbolicBackend(config.fragments)
     world = World(config, arithmetic, FaultPlan(tuple(strikes)))
     until_s = 0
     while len(world.records) < events and until_s < LAP_S:

@@ -69,7 +69,7 @@ def test_altered_metadata_is_put_into_words() -> None:
         raise KeyError("shape")
 
 
-def test_foreign_stores(tmp_path: Path) -> None:
+def test_stores_that_are_not_tapes_are_refused(tmp_path: Path) -> None:
     xr.Dataset({"x": ("y", [1, 2])}).to_zarr(tmp_path / "zarr", consolidated=False)
     one_line(tmp_path / "zarr", "a Zarr store of something else")
     repository = store.create(tmp_path / "ice")
@@ -116,7 +116,7 @@ def test_an_axis_wider_than_any_run_is_refused(tape: Path) -> None:
 
 
 @pytest.mark.parametrize("key", ["rows", "words", "journal_offset"])
-def test_missing_root_attributes(tape: Path, key: str) -> None:
+def test_a_tape_without_a_root_attribute_is_refused(tape: Path, key: str) -> None:
     repository = store.open_repository(tape)
     attrs = store.root_attributes(repository, tape)
     del attrs[key]

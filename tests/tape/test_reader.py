@@ -58,7 +58,7 @@ def test_every_variable_has_cf_attributes(closed: Path) -> None:
     assert dict(zip(kinds["flag_values"], kinds["flag_meanings"].split(), strict=True))[int(Kind.MERGED)] == "merged"
 
 
-def test_navigation(closed: Path) -> None:
+def test_accessor_selects_events_by_kind(closed: Path) -> None:
     tree = open_tape(closed)
     merged = tree.wb.events("merged")
     assert merged["event"].values.tolist() == [i for i, r in enumerate(RECORDS) if r.kind == Kind.MERGED]

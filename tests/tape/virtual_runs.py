@@ -10,12 +10,12 @@ import xarray as xr
 
 from workbench.config import RunConfig, to_toml
 from workbench.faults.kinds import FaultPlan
-from workbench.protocol.events import SettingsAsked
+from workbench.protocol.events import SettingsRequested
 from workbench.protocol.learner.state import LearnerState
 from workbench.protocol.records import Record
 from workbench.protocol.syncer.state import SyncerState
 from workbench.tape import JournalWriter, Recorder, open_tape
-from workbench.virtual.backend import Ledgered
+from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.fuzz import fuzzer
 from workbench.virtual.fuzz.random_schedules import draw
 from workbench.virtual.world import World
@@ -93,12 +93,12 @@ def taped(seed: int, folder: Path, every: int = 25) -> Taped:
     looks = Looks(every)
     world = World(
         config,
-        Ledgered(config.fragments),
+        SymbolicBackend(config.fragments),
         FaultPlan(schedule.faults),
         observer=looks,
     )
     for change in schedule.changes:
-        world.at(change.at_ns, world.ask, (SettingsAsked(dict(change.values), "test"),))
+        world.at(change.at_ns, world.ask, (SettingsRequested(dict(change.values), "test"),))
     if schedule.release_every_ns:
         world.at(schedule.release_every_ns, fuzzer.release_again, (world, schedule.release_every_ns))
     world.run(until_ns=LIMIT_NS)

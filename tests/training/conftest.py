@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from workbench.config import DataConfig, InnerConfig, ModelConfig, RunConfig
-from workbench.datasets import Text, open_text
+from workbench.datasets import Corpus, open_text
 from workbench.training.initial_weights import initial_weights
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.program import TrainingProgram
@@ -39,12 +39,12 @@ def config(text_path: Path) -> RunConfig:
 
 
 @pytest.fixture(scope="session")
-def text(config: RunConfig) -> Text:
+def text(config: RunConfig) -> Corpus:
     return open_text(config.data)
 
 
 @pytest.fixture(scope="session")
-def program(config: RunConfig, text: Text) -> TrainingProgram:
+def program(config: RunConfig, text: Corpus) -> TrainingProgram:
     return TrainingProgram(config, text)
 
 

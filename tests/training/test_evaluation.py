@@ -9,7 +9,7 @@ import pytest
 
 from tests.models.reference_modules import build, cross_entropy
 from workbench.config import RunConfig
-from workbench.datasets import Text, yardstick_of
+from workbench.datasets import Corpus, yardstick_of
 from workbench.training.initial_weights import initial_weights
 from workbench.training.program import TrainingProgram, compiled_loss, run_header
 
@@ -23,7 +23,7 @@ def test_validation_loss_is_the_mean_over_the_heldout_batches(config: RunConfig,
     assert program.heldout.shape == (2, 8, 17)
 
 
-def test_the_validation_set_is_the_same_at_every_batch_size(config: RunConfig, text: Text) -> None:
+def test_the_validation_set_is_the_same_at_every_batch_size(config: RunConfig, text: Corpus) -> None:
     wide = config.set({"inner.batch": 32, "learners": 1, "merge": "mean"})
     program, other = (TrainingProgram(each, text) for each in (config, wide))
     assert np.array_equal(program.heldout, other.heldout)
@@ -38,7 +38,7 @@ def test_the_validation_set_is_the_same_at_every_batch_size(config: RunConfig, t
     assert yardstick_of(config.set(eval_batches=3), text_rows(text)).digest != stored[0]["digest"]
 
 
-def text_rows(text: Text) -> list[dict[str, Any]]:
+def text_rows(text: Corpus) -> list[dict[str, Any]]:
     return text.manifest
 
 

@@ -7,10 +7,10 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from workbench.algorithms.corruption import Poison
+from workbench.algorithms.corruption import Corruption
 from workbench.algorithms.digest import digest
 from workbench.config import RunConfig
-from workbench.datasets import Text
+from workbench.datasets import Corpus
 from workbench.faults.active import GRADIENT, MOMENTS, WEIGHTS
 from workbench.training.initial_weights import initial_weights
 from workbench.training.learner_arithmetic import HostCopy, LearnerArithmetic
@@ -71,7 +71,7 @@ def test_learners_draw_different_batches(config: RunConfig, program: TrainingPro
     assert len(digests) == 2
 
 
-def test_rate_scale_and_inner_rate_scale_the_step(config: RunConfig, text: Text) -> None:
+def test_rate_scale_and_inner_rate_scale_the_step(config: RunConfig, text: Corpus) -> None:
     plain = replace(config, inner=replace(config.inner, optimizer="sgd", clip=0.0, schedule="constant"))
     program = TrainingProgram(plain, text)
 
@@ -189,7 +189,7 @@ def test_fault_acts_on_what_is_sent_and_not_on_the_learner(arithmetic: LearnerAr
     arithmetic.step(1, 1)
     arithmetic.publish()
     before = arithmetic.weights()[0]
-    captured = arithmetic.capture(0, 1, "f32", poison=Poison("nan"))
+    captured = arithmetic.capture(0, 1, "f32", poison=Corruption("nan"))
     assert captured.sound and not np.isfinite(captured.payload).all()
     assert np.array_equal(arithmetic.weights()[0], before)
     assert arithmetic.capture(0, 1, "f32").digest == digest(before)
@@ -266,7 +266,7 @@ def test_a_renewed_learner_has_what_it_last_folded_and_fresh_moments(
     fresh = arithmetic.moments()
     arithmetic.step(1, 1)
     arithmetic.fold(0, theta, 1, "overwrite", 0.0, None)
-    arithmetic.poison(1, Poison("nan"))
+    arithmetic.poison(1, Corruption("nan"))
     assert not np.isfinite(arithmetic.step(2, 2).loss)
     assert not any(np.isfinite(flat).all() for flat in arithmetic.weights()), "one fragment spoils them all"
     arithmetic.renew()
@@ -283,7 +283,7 @@ def test_a_state_with_a_spoilt_part_is_no_state(arithmetic: LearnerArithmetic, p
 
     arithmetic.step(1, 1)
     assert is_sound()
-    arithmetic.poison(0, Poison("inf"), part)
+    arithmetic.poison(0, Corruption("inf"), part)
     arithmetic.step(2, 2)
     assert not is_sound()
 

@@ -10,9 +10,9 @@ from tests import fake_accelerators
 from tests.engine.real_runs import tiny
 from workbench.config import ConfigError
 from workbench.engine.launch import launch
-from workbench.engine.processes.device_slots import Seats
+from workbench.engine.processes.device_slots import DeviceSlots
 from workbench.host import accelerators
-from workbench.supervisor.events import REMOVED, Managed
+from workbench.supervisor.events import REMOVED, ManagedProcess
 from workbench.training import placement
 from workbench.training.environment import DETERMINISTIC, is_deterministic, package_version
 from workbench.training.placement import placement_line
@@ -114,8 +114,8 @@ def test_tpu_chips_form_a_slice_for_each_learner(host):
 
 def test_an_added_learner_takes_the_chip_of_a_removed_one(host):
     host("tpu", 2)
-    learners = [Managed("learner", f"L{m}", learner=m) for m in range(3)]
-    seats = Seats(tiny(2), learners)
+    learners = [ManagedProcess("learner", f"L{m}", learner=m) for m in range(3)]
+    seats = DeviceSlots(tiny(2), learners)
     assert not seats.has_room()
     learners[1].state = REMOVED
     assert seats.has_room() and seats.of(2) == 1 and not seats.has_room()

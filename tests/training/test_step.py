@@ -14,7 +14,7 @@ import numpy as np
 import pytest
 
 from workbench.config import InnerConfig, RunConfig, to_toml
-from workbench.datasets import Text
+from workbench.datasets import Corpus
 from workbench.engine.learner import process as learner_process
 from workbench.faults.kinds import Fault
 from workbench.models.building import measured_loss
@@ -96,7 +96,7 @@ def test_a_fresh_process_gives_the_same_bits(arithmetic: LearnerArithmetic, conf
     assert int(output.stdout) == arithmetic.digest()
 
 
-def test_loss_falls_on_text_whose_next_byte_follows(config: RunConfig, text: Text) -> None:
+def test_loss_falls_on_text_whose_next_byte_follows(config: RunConfig, text: Corpus) -> None:
     quick = replace(config, inner=replace(config.inner, rate=2e-2, schedule="constant"))
     program = TrainingProgram(quick, text)
     learner = LearnerArithmetic(quick, 0, program, program.fragmentation)
@@ -115,7 +115,7 @@ def test_warm_up_changes_nothing(arithmetic: LearnerArithmetic, program: Trainin
 
 
 def test_a_learner_has_compiled_the_batches_of_planned_outages(
-    config: RunConfig, text: Text, program: TrainingProgram, monkeypatch: pytest.MonkeyPatch
+    config: RunConfig, text: Corpus, program: TrainingProgram, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(learner_process, "compiling", lambda *_: nullcontext())
     monkeypatch.setattr(learner_process, "_rehearse", lambda *_: None)

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from workbench.dashboard.site import notify
-from workbench.views.status import DEAD_S, FREE_LEAST, STALLED_S, Alert, Alerts
+from workbench.views.status import DEAD_S, FREE_LEAST, STALLED_S, Alert, AlertTracker
 
 FINE = {"state": "running", "connected": True, "healed": True, "loss": 2.0, "number": 1}
 
@@ -18,7 +18,7 @@ def status(time_s: float, merges: int, *learners: dict[str, Any], **more: Any) -
 
 
 def test_alerts_name_what_lasts_and_nothing_else() -> None:
-    alerts = Alerts()
+    alerts = AlertTracker()
     assert not alerts.look(status(5.0, 1, {}, {"state": "failed"}, val_loss=2.0))
     late = status(5.0 + DEAD_S, 2, {}, {"state": "failed"}, val_loss=2.1)
     assert alerts.look(late) == [Alert("dead", 1, "L1 is failed")]
@@ -33,7 +33,7 @@ def test_alerts_name_what_lasts_and_nothing_else() -> None:
 
 def test_a_mirror_that_is_far_behind_is_an_alert_and_one_failed_request_is_not() -> None:
     kinds = [
-        [alert.kind for alert in Alerts().look(status(5.0, 1, {}, mirror={"lag_s": lag_s, "error": error}))]
+        [alert.kind for alert in AlertTracker().look(status(5.0, 1, {}, mirror={"lag_s": lag_s, "error": error}))]
         for lag_s, error in ((4.0, ""), (4.0, "down"), (40.0, ""), (40.0, "down"))
     ]
     assert kinds == [[], [], ["mirror"], ["mirror"]]

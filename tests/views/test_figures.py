@@ -25,9 +25,9 @@ from workbench.config import ConfigError
 from workbench.dashboard.folders import DEMO
 from workbench.protocol.records import Kind
 from workbench.tape import open_tape
-from workbench.views.figure_style import Axis, Look, _places
+from workbench.views.figure_style import AxisSpec, FigureStyle, _places
 from workbench.views.palette import THEMES
-from workbench.views.sources import Band, bands, span_s
+from workbench.views.sources import EventBand, bands, span_s
 
 FIGURES = sorted(views.FIGURES)
 FROM_DATASETS = {
@@ -250,11 +250,11 @@ def test_a_figure_that_nobody_holds_is_gone() -> None:
 def test_ticks_of_small_numbers_keep_their_zeros_and_those_of_large_ones_their_thousands(
     high: float, kind: Any
 ) -> None:
-    options = Axis("loss", "loss less that of A [nat]", -high / 10, high).formatter()
+    options = AxisSpec("loss", "loss less that of A [nat]", -high / 10, high).formatter()
     assert [type(option) for option in options.values()] == ([] if kind is None else [kind])
     if kind is BasicTickFormatter:
         assert options[""].power_limit_low <= -6
-    assert Axis("loss", "loss", 1e-3, high, log=True).formatter() == {}
+    assert AxisSpec("loss", "loss", 1e-3, high, log=True).formatter() == {}
 
 
 @pytest.mark.parametrize("name", ["staleness", "contributions"])
@@ -269,10 +269,10 @@ def test_a_fault_tints_its_learners_row_alone_and_one_of_the_syncer_all_rows(nam
 
 
 def test_names_of_faults_never_lie_over_each_other_or_beyond_the_edge() -> None:
-    struck = [Band(3, "slow", "slow L0", 1.0 + n / 100, 2.0) for n in range(8)]
-    across = Axis("time_s", "time [s]", 0.0, 10.0)
-    look = Look.of(640, 260, "light")
+    struck = [EventBand(3, "slow", "slow L0", 1.0 + n / 100, 2.0) for n in range(8)]
+    across = AxisSpec("time_s", "time [s]", 0.0, 10.0)
+    look = FigureStyle.of(640, 260, "light")
     lines = [line for line, _ in _places(struck, across, look)]
     assert sorted(lines) == [-1] * 5 + [0, 1, 2] and lines[:3] == [0, 1, 2]
-    [(_, at)] = _places([Band(3, "slow", "slow L0", 9.9, 10.0)], across, look)
+    [(_, at)] = _places([EventBand(3, "slow", "slow L0", 9.9, 10.0)], across, look)
     assert 8.0 < at < 9.5

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from tests.analysis.runs import began, ended, joined, merged, step
 from workbench import views
 from workbench.analysis.tables import Tables, tables_of_records
-from workbench.views.lanes import KEPT, NONE, Gaps, Window, idle_gaps, squeezed, ticks
+from workbench.views.lanes import KEPT, NONE, IdleGaps, LaneWindow, idle_gaps, squeezed, ticks
 from workbench.views.palette import LIGHT
 
 
@@ -26,8 +26,8 @@ def idle() -> Tables:
     ])  # fmt: skip
 
 
-def window(low: float, high: float, *learners: int) -> Window:
-    return Window(low, high, learners, LIGHT)
+def window(low: float, high: float, *learners: int) -> LaneWindow:
+    return LaneWindow(low, high, learners, LIGHT)
 
 
 def test_a_gap_is_where_nobody_with_a_lane_does_anything(idle: Tables) -> None:
@@ -55,7 +55,7 @@ def test_places_and_times_belong_together(edges: list[float], times: list[float]
     ends = np.unique(np.round(edges, 3))
     ends = ends[: len(ends) // 2 * 2].reshape(-1, 2)
     ends = ends[ends[:, 1] - ends[:, 0] > 0.2]
-    gaps = Gaps(ends[:, 0], ends[:, 1], 0.1)
+    gaps = IdleGaps(ends[:, 0], ends[:, 1], 0.1)
     ordered = np.sort(np.array(times))
     places = gaps.shown(ordered)
     assert (np.diff(places) >= -1e-9).all()

@@ -14,11 +14,22 @@ from tests.analysis.runs import FAULTS, simulated
 from tests.analysis.tapes import taped
 from workbench import views
 from workbench.config import ConfigError
-from workbench.views.animation import PICTURES_MAX, Film, svg_text
+from workbench.views.animation import PICTURES_MAX, GridAnimation, svg_text
 from workbench.views.palette import DARK, LIGHT
 from workbench.views.sources import bands, span_s
 from workbench.views.status import STATES, then_cells
-from workbench.views.svg_renderer import DRAWN, FILLED, Box, Picture, Shape, Stroke, Text, sign, to_image, to_svg
+from workbench.views.svg_renderer import (
+    DRAWN,
+    FILLED,
+    Box,
+    Canvas,
+    CanvasShape,
+    Stroke,
+    TextShape,
+    sign,
+    to_image,
+    to_svg,
+)
 
 NAMES = {"s": "http://www.w3.org/2000/svg"}
 
@@ -34,11 +45,11 @@ def texts(svg: str) -> list[str]:
 
 def test_shapes_are_the_same_as_svg_and_as_pixels() -> None:
     evil = "<script>&"
-    shapes: list[Shape] = [
+    shapes: list[CanvasShape] = [
         Box(10, 10, 20, 10, "#0072B2", said=evil), Box(40, 10, 20, 20, "#ffffff", hatched=True),
-        Stroke(((0, 45), (100, 45)), "#D55E00", width=4), Text(10, 40, evil, "#000000"),
+        Stroke(((0, 45), (100, 45)), "#D55E00", width=4), TextShape(10, 40, evil, "#000000"),
     ]  # fmt: skip
-    picture = Picture(100, 50, "#e7eaee", shapes, evil)
+    picture = Canvas(100, 50, "#e7eaee", shapes, evil)
     svg = to_svg(picture)
     assert "<script" not in svg and texts(svg) == [evil]
     pixels = np.asarray(to_image(picture))
@@ -50,14 +61,14 @@ def test_shapes_are_the_same_as_svg_and_as_pixels() -> None:
 def test_every_sign_of_a_state_can_be_drawn() -> None:
     assert set(STATES.values()) <= FILLED.keys() | DRAWN.keys()
     for symbol in set(STATES.values()):
-        drawn = to_image(Picture(20, 20, "#ffffff", sign(symbol, 10, 10, 5, "#000000")))
+        drawn = to_image(Canvas(20, 20, "#ffffff", sign(symbol, 10, 10, 5, "#000000")))
         assert np.asarray(drawn).min() < 128, symbol
 
 
 @pytest.mark.parametrize("theme", ["light", "dark"])
 def test_the_grid_says_what_the_cells_of_the_pages_say(tape: xr.DataTree, theme: str) -> None:
     shown = texts(svg_text(tape, "grid", end_s=4.0, theme=theme))
-    film = Film(tape, end_s=4.0, theme=theme)
+    film = GridAnimation(tape, end_s=4.0, theme=theme)
     event = int(np.searchsorted(film._until_s, 4.0, "right")) - 1
     cells = then_cells(tape.wb.at(event))
     assert len(cells) == len(tape.wb.learners)
@@ -75,8 +86,8 @@ def test_a_film_has_its_length_and_its_words_change(tape: xr.DataTree, tmp_path:
             film.seek(number)
             lengths.append(film.info["duration"])
     assert len(lengths) > 5 and sum(lengths) == pytest.approx(2100, abs=110)
-    made = Film(tape, 0.0, whole_s, speed=whole_s / 2, per_second=10)
-    words = {shape.text for frame in made.pictures() for shape in frame.shapes if isinstance(shape, Text)}
+    made = GridAnimation(tape, 0.0, whole_s, speed=whole_s / 2, per_second=10)
+    words = {shape.text for frame in made.pictures() for shape in frame.shapes if isinstance(shape, TextShape)}
     assert words >= {"training", "down"}
     assert len({frame.height for frame in made.whole()}) == 1
 

@@ -10,7 +10,7 @@ from workbench.config import RunConfig, preset
 from workbench.faults.kinds import Fault, FaultPlan
 from workbench.protocol.records import Kind, Record
 from workbench.protocol.rules import NEWEST
-from workbench.virtual.backend import Ledgered
+from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.world import World
 
 FAR = 2
@@ -53,7 +53,7 @@ def config_of(step_s: float = 0.035, jitter: float = 0.3, **keys: Any) -> RunCon
 def run(config: RunConfig, link: str = "", rules: int = NEWEST, from_s: float = 0.0) -> Course:
     """Run to the end with learner 2 behind a link of `LINKS`; without a name its link is like the others'."""
     faults = [Fault(at_ns=1 + int(from_s * SECOND), learner=FAR, for_ns=FOREVER, **LAGS[link])] if link else []
-    world = World(config, Ledgered(config.fragments, fragment_bytes=FRAGMENT_BYTES), FaultPlan(tuple(faults)))
+    world = World(config, SymbolicBackend(config.fragments, fragment_bytes=FRAGMENT_BYTES), FaultPlan(tuple(faults)))
     world.syncer.machine.state.rules = rules
     return course_of(finished(world).records, config.learners)
 

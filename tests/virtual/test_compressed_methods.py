@@ -47,7 +47,7 @@ def is_top_k(block):
     return np.abs(block) >= np.sort(np.abs(block), axis=None)[-K]
 
 
-def test_demo(tmp_path):
+def test_demo_matches_its_published_formula(tmp_path):
     n = np.arange(SIDE)
     dct = np.sqrt((2 - (n[:, None] == 0)) / SIDE) * np.cos(np.pi * n[:, None] * (2 * n + 1) / (2 * SIDE))
     w, momenta = W0.astype(float), np.zeros((LEARNERS, 8, 12))
@@ -67,7 +67,7 @@ def test_demo(tmp_path):
     assert np.abs(over_all - w).max() > LEARNING_RATE
 
 
-def test_sparseloco(tmp_path):
+def test_sparseloco_matches_its_published_formula(tmp_path):
     w, residuals = W0.astype(float), np.zeros((LEARNERS, 8, 12))
     for first_step in range(1, PERIOD * ROUNDS, PERIOD):
         messages = np.zeros_like(residuals)
@@ -96,7 +96,7 @@ def orthogonalized(matrix):
     return x
 
 
-def test_muloco(tmp_path):
+def test_muloco_matches_its_published_formula(tmp_path):
     w, outer_momentum = W0.astype(float), 0.0
     momenta, residuals = np.zeros((2, LEARNERS, 8, 12))
     for first_step in range(1, PERIOD * ROUNDS, PERIOD):

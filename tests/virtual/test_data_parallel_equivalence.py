@@ -20,7 +20,7 @@ from workbench.protocol.rules import FIRST
 from workbench.training.initial_weights import all_tensors, flatten, fragmentation_of, initial_weights
 from workbench.training.program import TrainingProgram
 from workbench.training.step import compiled_step, fresh_state
-from workbench.virtual.jax_backend import Numbers
+from workbench.virtual.jax_backend import JaxBackend
 from workbench.virtual.world import World
 
 ROUNDS = 10
@@ -64,7 +64,7 @@ def joint_batches(config: RunConfig, learners: list[int], rounds: int) -> np.nda
 
 def trained(config: RunConfig) -> tuple[World, np.ndarray]:
     """A run with real arithmetic, and its committed weights."""
-    numbers = Numbers(config, TrainingProgram(config, open_text(config.data)))
+    numbers = JaxBackend(config, TrainingProgram(config, open_text(config.data)))
     return finished(world_of(config, arithmetic=numbers)), numbers.current[0]
 
 

@@ -8,14 +8,14 @@ import pytest
 
 from tests.virtual.worlds import MS, SECOND
 from workbench.config import ConfigError, VirtualConfig
-from workbench.virtual.network import StepTimes, read_trace
+from workbench.virtual.network import ConfiguredDurations, read_trace
 
 SEED = 7
 
 
 def steps(learner: int = 0, count: int = 4000, seed: int = SEED, **virtual: Any) -> np.ndarray:
     """Durations of the first steps of a learner [s]."""
-    times = StepTimes(VirtualConfig(**virtual), seed)
+    times = ConfiguredDurations(VirtualConfig(**virtual), seed)
     return np.array([times.step_ns(learner, n) for n in range(1, count + 1)]) / SECOND
 
 
@@ -53,18 +53,18 @@ def test_a_slow_learner_takes_longer_by_its_factor(model: str) -> None:
 
 
 def test_a_duration_is_a_function_of_seed_learner_and_step_alone() -> None:
-    times = StepTimes(VirtualConfig(), SEED)
+    times = ConfiguredDurations(VirtualConfig(), SEED)
     backwards = [times.step_ns(0, n) for n in range(50, 0, -1)]
-    assert backwards[::-1] == [StepTimes(VirtualConfig(), SEED).step_ns(0, n) for n in range(1, 51)]
+    assert backwards[::-1] == [ConfiguredDurations(VirtualConfig(), SEED).step_ns(0, n) for n in range(1, 51)]
     first, other_learner, other_seed = steps(0, 2000), steps(1, 2000), steps(0, 2000, seed=8)
     assert abs(np.corrcoef(first, other_learner)[0, 1]) < 0.07
     assert abs(np.corrcoef(first, other_seed)[0, 1]) < 0.07
     assert abs(np.corrcoef(first[:-1], first[1:])[0, 1]) < 0.07
 
 
-def test_delays() -> None:
-    assert {StepTimes(VirtualConfig(delay_s=0.02), SEED).delay_ns(i) for i in range(5)} == {20 * MS}
-    times = StepTimes(VirtualConfig(delay_s=0.02, delay_jitter=0.5), SEED)
+def test_link_delays_have_the_configured_mean_and_a_floor() -> None:
+    assert {ConfiguredDurations(VirtualConfig(delay_s=0.02), SEED).delay_ns(i) for i in range(5)} == {20 * MS}
+    times = ConfiguredDurations(VirtualConfig(delay_s=0.02, delay_jitter=0.5), SEED)
     delays_ms = np.array([times.delay_ns(i) for i in range(4000)]) / MS
     assert delays_ms.mean() == pytest.approx(20, rel=0.05) and delays_ms.min() == pytest.approx(2.0)
 
@@ -119,4 +119,4 @@ def test_a_trace_that_cannot_be_read_is_refused(trace: Path, tmp_path: Path) -> 
             read_trace(str(path))
     trace.write_bytes(b"\xff\xfe0.1")
     with pytest.raises(ConfigError, match="cannot be read"):
-        StepTimes(VirtualConfig(step_model="trace", trace=str(trace)), SEED)
+        ConfiguredDurations(VirtualConfig(step_model="trace", trace=str(trace)), SEED)

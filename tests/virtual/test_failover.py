@@ -19,13 +19,13 @@ def check(seeds):
     assert min(covered.values()) >= len(outcomes) // 20
 
 
-def test_some_schedules():
+def test_failover_keeps_invariants_in_40_schedules():
     check(range(40))
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(3600)
-def test_5000_schedules():
+def test_failover_keeps_invariants_in_5000_schedules():
     check(range(5000))
 
 

@@ -7,7 +7,7 @@ from typing import Any
 from tests.virtual.worlds import MS, SECOND, config_of, finished, of_kind, world_of
 from workbench.faults.kinds import FOREVER_NS, Fault
 from workbench.protocol.records import Kind, Record, process_of
-from workbench.supervisor.events import Due, Healed
+from workbench.supervisor.events import FaultDue, HealRequested
 from workbench.virtual.world import World
 
 PLAIN: dict[str, Any] = {"learners": 3, "rounds": 60, "period": 4, "fragments": 2}
@@ -61,10 +61,10 @@ def test_healing_ends_what_lasts_and_nothing_of_others() -> None:
     world = world_of(CONFIG)
     world.run(until_ns=SECOND)
     for kind, learner in (("cut", 1), ("slow", 1), ("cut", 2)):
-        world.tell(Due(Fault(kind, 0, learner, factor=2.0)))
+        world.tell(FaultDue(Fault(kind, 0, learner, factor=2.0)))
     world.run(until_ns=2 * SECOND)
     for _ in range(2):
-        world.tell(Healed(1))
+        world.tell(HealRequested(1))
     finished(world)
     assert ends(world) == [("cut", "healed"), ("slow", "healed")]
     assert all(r.detail["until_ns"] == FOREVER_NS for r in struck(world))

@@ -10,12 +10,12 @@ from tests.virtual.slow_links import FOREVER, course_of
 from tests.virtual.worlds import MS, SECOND, config_of, contributors, finished, of_kind
 from workbench.config.methods import horizon_of
 from workbench.faults.kinds import Fault, FaultPlan
-from workbench.protocol.events import SettingsAsked
+from workbench.protocol.events import SettingsRequested
 from workbench.protocol.records import Kind, process_of
 from workbench.protocol.rules import FAR_PACE
 from workbench.tape.ledger.incremental import Ledger
-from workbench.virtual.backend import Ledgered
-from workbench.virtual.fuzz.invariants import Watch
+from workbench.virtual.backend import SymbolicBackend
+from workbench.virtual.fuzz.invariants import InvariantChecker
 from workbench.virtual.fuzz.journal_checks import InvariantBroken
 from workbench.virtual.world import World
 
@@ -33,8 +33,8 @@ def latency(steps: float) -> Fault:
 def watched(*faults: Fault, **settings: Any) -> World:
     """Return a world of three learners with H = 12, before its first event."""
     config = config_of(learners=3, fragments=4, rounds=80, heartbeat_limit_s=20.0).set(settings)
-    arithmetic = Ledgered(config.fragments)
-    return World(config, arithmetic, FaultPlan(faults), observer=Watch(config.learners, arithmetic))
+    arithmetic = SymbolicBackend(config.fragments)
+    return World(config, arithmetic, FaultPlan(faults), observer=InvariantChecker(config.learners, arithmetic))
 
 
 def merged_share(world: World) -> float:
@@ -86,7 +86,7 @@ def test_early_pulls_alone_merge_only_fresh_work() -> None:
 
 def test_work_past_the_bound_is_dropped_with_its_age_until_the_bound_is_raised() -> None:
     world = watched(latency(20), max_staleness=2, rounds=120)
-    world.at(18 * SECOND, world.ask, (SettingsAsked({"max_staleness": 4}, "test"),))
+    world.at(18 * SECOND, world.ask, (SettingsRequested({"max_staleness": 4}, "test"),))
     world.run(until_ns=18 * SECOND)
     dropped = [r.detail["age"] for r in of_kind(world, Kind.FRAGMENT_DROPPED) if r.reason == "stale"]
     assert dropped and min(dropped) == 3 and max(ages(world)) == 0
@@ -113,7 +113,7 @@ def test_a_restart_drops_the_buffer_on_record() -> None:
 def test_older_rules_buffer_nothing_and_refuse_a_bound() -> None:
     world = watched(latency(1))
     world.syncer.machine.state.rules = FAR_PACE
-    world.at(2 * SECOND, world.ask, (SettingsAsked({"max_staleness": 4}, "test"),))
+    world.at(2 * SECOND, world.ask, (SettingsRequested({"max_staleness": 4}, "test"),))
     assert not of_kind(finished(world), Kind.FRAGMENT_BUFFERED)
     assert len(of_kind(world, Kind.SETTING_REFUSED)) == 1
 

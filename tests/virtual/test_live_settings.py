@@ -9,7 +9,7 @@ import pytest
 from tests.virtual.worlds import MS, SECOND, config_of, finished, of_kind, world_of
 from workbench.faults.kinds import Fault
 from workbench.protocol import actions as act
-from workbench.protocol.events import SettingsAsked
+from workbench.protocol.events import SettingsRequested
 from workbench.protocol.records import Kind, Record, learner_of
 from workbench.virtual.world import World
 
@@ -22,7 +22,7 @@ def changed(
 ) -> World:
     """A world in which somebody will ask for other settings, before its first event."""
     world = world_of(config_of({"step_model": "fixed", "slow": slow}, **{**PLAIN, **keys}), faults)
-    world.at(at_ns, world.ask, (SettingsAsked(values, "somebody"),))
+    world.at(at_ns, world.ask, (SettingsRequested(values, "somebody"),))
     return world
 
 
@@ -179,7 +179,7 @@ def test_what_cannot_change_is_refused_whole_and_recorded(values: dict[str, Any]
 
 def test_of_two_controllers_the_syncers_order_counts() -> None:
     world = changed({"merge": "mean"})
-    world.at(AT_NS, world.ask, (SettingsAsked({"merge": "rda", "weights": "uniform"}, "another"),))
+    world.at(AT_NS, world.ask, (SettingsRequested({"merge": "rda", "weights": "uniform"}, "another"),))
     finished(world)
     first, second = of_kind(world, Kind.SETTING_CHANGED)
     assert [(r.setting, r.detail["who"]) for r in (first, second)] == [(1, "somebody"), (2, "another")]

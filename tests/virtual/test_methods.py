@@ -16,7 +16,7 @@ from workbench.datasets import open_text
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind
 from workbench.training.program import TrainingProgram
-from workbench.virtual.jax_backend import Numbers
+from workbench.virtual.jax_backend import JaxBackend
 
 TOLERANCE = 2e-6
 SMALL: dict[str, Any] = {
@@ -44,7 +44,7 @@ def base(tmp_path_factory: pytest.TempPathFactory) -> RunConfig:
 @cache
 def weights(config: RunConfig) -> np.ndarray:
     """Committed weights at the end of a run, all of them in one row."""
-    numbers = Numbers(config, TrainingProgram(config, open_text(config.data)))
+    numbers = JaxBackend(config, TrainingProgram(config, open_text(config.data)))
     finished(world_of(config, arithmetic=numbers))
     return np.sort(np.concatenate(numbers.current))  # other fragments hold them in another order
 

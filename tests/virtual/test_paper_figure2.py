@@ -137,7 +137,7 @@ def trace(world: World) -> str:
     return "\n".join(textwrap.fill(line, 116, subsequent_indent=" " * 18) for line in lines)
 
 
-def test_the_whole_trace() -> None:
+def test_trace_matches_figure_2_of_the_paper() -> None:
     assert trace(figure_2()).splitlines() == TRACE.strip("\n").splitlines()
 
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.virtual.worlds import SECOND, config_of, finished, of_kind, world_of
-from workbench.protocol.events import LeaveAsked
+from workbench.protocol.events import LeaveRequested
 from workbench.protocol.records import Kind, process_of
 from workbench.virtual.world import World
 
@@ -21,12 +21,12 @@ def told_to_go(notice_s: float, **changes: Any) -> tuple[World, dict[int, int]]:
     world.run(until_ns=2 * SECOND)
     state = world.learners[1].machine.state
     step = {p: state.n for p, steps in enumerate(state.c_steps) if steps}
-    world.give(world.learners[1], LeaveAsked("SIGTERM", int(notice_s * SECOND)))
+    world.give(world.learners[1], LeaveRequested("SIGTERM", int(notice_s * SECOND)))
     return finished(world), step
 
 
 @pytest.mark.parametrize("changes", [{"fold_at": "due"}, {"lead": 0, "quorum": 3}])
-def test_it_leaves_when_all_that_it_had_trained_is_merged(changes: dict[str, Any]) -> None:
+def test_a_preempted_learner_leaves_once_its_work_is_merged(changes: dict[str, Any]) -> None:
     world, had = told_to_go(30.0, **changes)
     (left,) = [r for r in of_kind(world, Kind.LEARNER_LOST) if r.reason == "left"]
     assert (left.peer, left.detail) == (process_of(1), {"who": "SIGTERM"})
@@ -37,15 +37,15 @@ def test_it_leaves_when_all_that_it_had_trained_is_merged(changes: dict[str, Any
     assert any(1 in r.detail["learners"] and r.time_ns > left.time_ns for r in of_kind(world, Kind.MERGED)), "replaced"
 
 
-def test_without_time_for_that_it_leaves_before_its_time_is_up() -> None:
+def test_a_preempted_learner_on_short_notice_leaves_before_the_deadline() -> None:
     world, _ = told_to_go(0.25)
     (left,) = [r for r in of_kind(world, Kind.LEARNER_LOST) if r.reason == "left"]
     assert 2.15 * SECOND < left.time_ns < 2.25 * SECOND
 
 
-def test_with_nothing_to_hand_in_it_leaves_at_once() -> None:
+def test_a_preempted_learner_without_unmerged_work_leaves_at_once() -> None:
     world = world_of(CONFIG)
     world.run(until_ns=SECOND // 4)
-    world.give(world.learners[1], LeaveAsked("SIGUSR1", 30 * SECOND))
+    world.give(world.learners[1], LeaveRequested("SIGUSR1", 30 * SECOND))
     (left,) = [r for r in of_kind(finished(world), Kind.LEARNER_LOST) if r.reason == "left"]
     assert left.step <= 1 and world.learners[1].number == 2

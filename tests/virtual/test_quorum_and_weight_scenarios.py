@@ -12,14 +12,14 @@ from tests.algorithms.merge_helpers import rows_of, syncer
 from tests.virtual.worlds import MS, SECOND, config_of, contributors, finished, of_kind, world_of
 from workbench.algorithms.syncer_arithmetic import MergeSettings
 from workbench.config import ConfigError
-from workbench.engine.syncer.status import StatusBook
+from workbench.engine.syncer.status import StatusTracker
 from workbench.faults.kinds import Fault
 from workbench.protocol.actions import Merge, StartStep
 from workbench.protocol.events import MergeDone
 from workbench.protocol.records import Kind, Record, label_of, learner_of
 from workbench.protocol.syncer.state import RoundState
-from workbench.supervisor.events import Due
-from workbench.virtual.backend import Ledgered, StepNumbers
+from workbench.supervisor.events import FaultDue
+from workbench.virtual.backend import StepOutput, SymbolicBackend
 from workbench.virtual.world import World
 
 FOREVER_NS = 3600 * SECOND
@@ -35,7 +35,7 @@ def losses(world: World) -> list[tuple[int, str]]:
 
 
 @pytest.mark.parametrize("kind", ["kill", "cut"])
-def test_q1_a_joiner_that_dies_is_not_counted_for_ever(kind: str) -> None:
+def test_a_joiner_that_dies_is_not_counted_for_ever(kind: str) -> None:
     """Learner 0 joins and dies (or falls silent) before 1 and 2 start: the quorum is {1, 2}."""
     late = [Fault("kill", 1, learner=m, for_ns=4 * SECOND) for m in (1, 2)]
     dead = Fault(kind, SECOND, learner=0, for_ns=0 if kind == "kill" else FOREVER_NS)
@@ -48,7 +48,7 @@ def test_q1_a_joiner_that_dies_is_not_counted_for_ever(kind: str) -> None:
     assert all(learners == [1, 2] for learners in contributors(world))
 
 
-def test_q3_quorum_of_what_is_said_at_once_with_who_is_missing() -> None:
+def test_a_lost_quorum_is_reported_at_once_with_the_missing_learners() -> None:
     faults = [Fault("kill", 2 * SECOND, learner=m) for m in (1, 3)]
     world = world_of(config_of(learners=4, quorum=3, **SMALL), faults)
     world.run(until_ns=10 * SECOND)
@@ -59,7 +59,7 @@ def test_q3_quorum_of_what_is_said_at_once_with_who_is_missing() -> None:
 
 
 @pytest.mark.parametrize("kind", ["kill", "cut"])
-def test_q4_survivors_do_not_sit_out_a_time_out(kind: str) -> None:
+def test_survivors_do_not_sit_out_a_time_out(kind: str) -> None:
     """One of three is killed, or cut off, after it was pulled and before it has sent."""
     fault = Fault(
         kind, 3 * SECOND, learner=0, for_ns=0 if kind == "kill" else FOREVER_NS, round_state=RoundState.PULLING
@@ -72,7 +72,7 @@ def test_q4_survivors_do_not_sit_out_a_time_out(kind: str) -> None:
     assert 0 not in contributors(world)[-1]
 
 
-def test_q6_time_outs_that_cannot_work_together_are_refused_by_name() -> None:
+def test_time_outs_that_cannot_work_together_are_refused_by_name() -> None:
     with pytest.raises(ConfigError, match=r"pull_limit_min_s = 3.0 is above heartbeat_limit_s = 2.0"):
         config_of(pull_limit_min_s=3.0, heartbeat_limit_s=2.0)
     with pytest.raises(ConfigError, match=r"heartbeat_limit_s = 0.6 is less than two heartbeats \(heartbeat_s = 0.5\)"):
@@ -80,12 +80,12 @@ def test_q6_time_outs_that_cannot_work_together_are_refused_by_name() -> None:
     assert config_of(pull_limit_min_s=1.0, heartbeat_limit_s=2.0, heartbeat_s=0.4).pull_limit_min_s == 1.0
 
 
-def test_q15_alone_with_a_quorum_of_one_trains() -> None:
+def test_a_lone_learner_with_a_quorum_of_one_trains() -> None:
     world = finished(world_of(config_of(learners=1, quorum=1, **SMALL)))
     assert contributors(world) == [[0]] * 60
 
 
-def test_q15_alone_with_a_quorum_of_two_steps_on_and_says_so() -> None:
+def test_a_lone_learner_with_a_quorum_of_two_steps_on_and_says_so() -> None:
     absent = Fault("kill", 1, learner=1)
     world = world_of(config_of({"start_s": 0.1}, learners=2, quorum=2, start_limit_s=1.0, **SMALL), [absent])
     world.run(until_ns=20 * SECOND)
@@ -97,7 +97,7 @@ def test_q15_alone_with_a_quorum_of_two_steps_on_and_says_so() -> None:
 
 
 @pytest.mark.parametrize("kind", ["kill", "cut"])
-def test_q22_a_learner_that_drops_out_is_in_the_log_once_within_the_limit(kind: str) -> None:
+def test_a_learner_that_drops_out_is_in_the_log_once_within_the_limit(kind: str) -> None:
     fault = Fault(kind, 2 * SECOND, learner=1, for_ns=0 if kind == "kill" else FOREVER_NS)
     world = finished(world_of(config_of(learners=3, **{**SMALL, "rounds": 100}), [fault]))
     assert losses(world) == [(1, "socket" if kind == "kill" else "heartbeat")]
@@ -105,10 +105,10 @@ def test_q22_a_learner_that_drops_out_is_in_the_log_once_within_the_limit(kind: 
     assert 0 <= at_s(lost) - 2.0 <= world.config.heartbeat_limit_s + 0.01
 
 
-def test_q25_a_frozen_train_loop_behind_a_beating_heart_is_stalled_and_left_out() -> None:
+def test_a_frozen_train_loop_behind_a_beating_heart_is_stalled_and_left_out() -> None:
     world = world_of(config_of({"step_s": 0.5, "jitter": 0.05}, learners=3, quorum=2, **SMALL))
     world.run(until_ns=5 * SECOND)
-    world.tell(Due(Fault("slow", 0, learner=1, factor=1e9)))
+    world.tell(FaultDue(Fault("slow", 0, learner=1, factor=1e9)))
     finished(world)
     stalled = of_kind(world, Kind.LEARNER_STALLED)
     assert [label_of(r.peer) for r in stalled] == ["L1"]
@@ -119,30 +119,30 @@ def test_q25_a_frozen_train_loop_behind_a_beating_heart_is_stalled_and_left_out(
     assert len(merged) > 20 and all(r.detail["learners"] == [0, 2] for r in merged)
 
 
-def test_q25_the_stalled_learner_is_left_out_of_k() -> None:
+def test_a_stalled_learner_does_not_count_towards_the_quorum() -> None:
     world = world_of(config_of({"step_s": 0.5, "jitter": 0.0}, learners=2, quorum=2, **SMALL))
     world.run(until_ns=5 * SECOND)
-    world.tell(Due(Fault("slow", 0, learner=1, factor=1e9)))
+    world.tell(FaultDue(Fault("slow", 0, learner=1, factor=1e9)))
     world.run(until_ns=30 * SECOND)
     (stalled,) = of_kind(world, Kind.LEARNER_STALLED)
     late = [r for r in of_kind(world, Kind.QUORUM_REACHED, Kind.MERGED) if r.time_ns > stalled.time_ns]
     assert late == [] and not of_kind(world, Kind.QUORUM_LOST), "it may come back: K is possible, and not reached"
 
 
-class SomeTokens(Ledgered):
+class SomeTokens(SymbolicBackend):
     """Steps of some learners count no tokens."""
 
     def __init__(self, fragments: int, silent: tuple[int, ...]) -> None:
         super().__init__(fragments)
         self.silent = silent
 
-    def step(self, learner: int, order: StartStep) -> StepNumbers:
+    def step(self, learner: int, order: StartStep) -> StepOutput:
         """A step of the learner, with its tokens."""
         made = super().step(learner, order)
         return made._replace(tokens=0) if learner in self.silent else made
 
 
-def test_a1_all_weights_zero_skip_the_round_and_change_nothing() -> None:
+def test_all_weights_zero_skip_the_round_and_change_nothing() -> None:
     world = world_of(config_of(learners=3, quorum=2, **SMALL), arithmetic=SomeTokens(4, (0, 1, 2)))
     world.run(until_ns=15 * SECOND)
     skipped = of_kind(world, Kind.ROUND_SKIPPED)
@@ -151,25 +151,25 @@ def test_a1_all_weights_zero_skip_the_round_and_change_nothing() -> None:
     assert {r.version for r in of_kind(world, Kind.UPDATE_SENT)} == {0} and not world.failed
 
 
-def test_a1_one_zero_among_three_has_no_weight() -> None:
+def test_one_zero_among_three_has_no_weight() -> None:
     world = finished(world_of(config_of(learners=3, quorum=3, **SMALL), arithmetic=SomeTokens(4, (1,))))
     weights = [r.detail["weights"] for r in of_kind(world, Kind.MERGED)]
     assert len(weights) == 60 and all(w[1] == 0.0 and w[0] > 0 and w[2] > 0 for w in weights)
 
 
-class ConstantLoss(Ledgered):
+class ConstantLoss(SymbolicBackend):
     """Every step has the loss 2."""
 
-    def step(self, learner: int, order: StartStep) -> StepNumbers:
+    def step(self, learner: int, order: StartStep) -> StepOutput:
         """A step of the learner."""
         return super().step(learner, order)._replace(loss=2.0)
 
 
-def test_a3_a_constant_loss_is_shown_whoever_leaves() -> None:
+def test_a_constant_loss_is_shown_whoever_leaves() -> None:
     """Four learners drop to two: nothing that is shown of the loss is divided by who is gone."""
     gone = [Fault("kill", 3 * SECOND, learner=m, for_ns=0) for m in (1, 3)]
     world = finished(world_of(config_of(learners=4, quorum=2, **SMALL), gone, arithmetic=ConstantLoss(4)))
-    book = StatusBook([1] * 4)
+    book = StatusTracker([1] * 4)
     for record in world.records:
         book.note([record])
         shown = [learner["loss"] for learner in book.status(world.syncer.machine.state, world.now)["learners"].values()]
@@ -180,7 +180,7 @@ def test_a3_a_constant_loss_is_shown_whoever_leaves() -> None:
     assert after and set(after) == {2.0}
 
 
-class PushesOne(Ledgered):
+class PushesOne(SymbolicBackend):
     """Every contribution is one above Theta; merged by the syncer's own arithmetic."""
 
     def __init__(self, fragments: int, size: int = 8) -> None:
@@ -202,7 +202,7 @@ class PushesOne(Ledgered):
 
 
 @pytest.mark.parametrize("merge", ["mean", "rda"])
-def test_a5_the_divisor_is_the_contributors_not_the_world(merge: str) -> None:
+def test_the_divisor_is_the_contributors_not_the_world(merge: str) -> None:
     arithmetic = PushesOne(4)
     keys = {"learners": 4, "quorum": 2, "eligibility": "step", "grace": "none", "merge": merge}
     outer = {"outer": "sgd", "outer_rate": 1.0, "weights": "tokens"}
@@ -215,7 +215,7 @@ def test_a5_the_divisor_is_the_contributors_not_the_world(merge: str) -> None:
 
 
 @pytest.mark.parametrize("eligibility", ["fresh", "paced"])
-def test_a4_steps_of_5_ms_keep_their_period(eligibility: str) -> None:
+def test_steps_of_5_ms_keep_their_period(eligibility: str) -> None:
     """Target H = 24: the measured median of steps between two folds is at least 20."""
     virtual = {"step_s": 0.005, "delay_s": 0.0002, "merge_s": 0.0005}
     config = config_of(virtual, learners=4, period=24, fragments=24, overlap=2, rounds=240, eligibility=eligibility)

@@ -30,7 +30,7 @@ def of_learner(records: list[Record], learner: int, *kinds: Kind) -> list[Record
     return [r for r in records if r.process == process_of(learner) and r.kind in kinds]
 
 
-def test_q8_who_takes_longer_to_load_than_a_round_lasts_is_merged_all_the_same() -> None:
+def test_a_learner_that_loads_for_longer_than_a_round_is_still_merged() -> None:
     """A process that needs 2 s to come up, rounds every .2 s."""
     config = config_of({"step_s": 0.2, "start_s": 2.0}, learners=3, quorum=2, rounds=120, **SMALL)
     world = finished(world_of(config, [Fault("kill", 6 * SECOND, learner=1, for_ns=100 * MS)]))
@@ -47,7 +47,7 @@ def waits(world: World) -> list[tuple[Record, float]]:
     return [(r, (r.detail["grace_ns"] - r.detail["quorum_ns"]) / SECOND) for r in merges]
 
 
-def test_q13_the_window_fits_the_arrivals_and_forgets_a_straggler_at_once() -> None:
+def test_the_grace_window_fits_the_arrivals_and_forgets_a_straggler_at_once() -> None:
     """Arrivals at 0, .10 and .12 s after each other, then one 2 s late."""
     late = [Fault("delay", 1, learner=1, delay_ns=100 * MS), Fault("delay", 1, learner=2, delay_ns=120 * MS)]
     straggler = Fault("stall", 10 * SECOND, learner=2, for_ns=2 * SECOND)
@@ -73,7 +73,7 @@ HALFWAY = [
 
 
 @pytest.mark.parametrize("broken", HALFWAY, ids=lambda fault: fault.kind)
-def test_r1_a_transfer_that_breaks_off_is_asked_for_again_and_ends_with_one_whole_state(broken: Fault) -> None:
+def test_a_transfer_that_breaks_off_is_asked_for_again_and_ends_with_one_whole_state(broken: Fault) -> None:
     """The syncer dies, the joiner is cut off, or the donor dies before the state is there."""
     slow = Fault("bandwidth", SECOND, learner=1, for_ns=3 * SECOND, bytes_per_s=40_000.0)
     killed = Fault("kill", 3 * SECOND, learner=1, for_ns=100 * MS)
@@ -91,7 +91,7 @@ def test_r1_a_transfer_that_breaks_off_is_asked_for_again_and_ends_with_one_whol
     assert any(1 in learners for learners in contributors(world)[-20:])
 
 
-def test_r2_a_joiner_counts_for_nothing_before_it_has_sent_work_of_its_own() -> None:
+def test_a_joiner_counts_for_nothing_before_it_has_sent_work_of_its_own() -> None:
     killed = Fault("kill", 3 * SECOND, learner=1, for_ns=SECOND)
     world = finished(world_of(config_of({"start_s": 0.1}, learners=3, quorum=2, rounds=120, **SMALL), [killed]))
     adopted = of_learner(world.records, 1, Kind.STATE_ADOPTED)[-1]
@@ -109,7 +109,7 @@ def test_r2_a_joiner_counts_for_nothing_before_it_has_sent_work_of_its_own() -> 
     assert ledger.processed(1) == sum(r.tokens for r in of_learner(world.records, 1, Kind.STEP_ENDED))
 
 
-def test_r7_two_that_come_back_together_get_states_that_are_not_behind_the_syncer() -> None:
+def test_two_that_come_back_together_get_states_that_are_not_behind_the_syncer() -> None:
     killed = [Fault("kill", 3 * SECOND, learner=m, for_ns=SECOND) for m in (1, 2)]
     world = finished(world_of(config_of({"start_s": 0.1}, learners=4, quorum=2, rounds=120, **SMALL), killed))
     adopted = [r for m in (1, 2) for r in of_learner(world.records, m, Kind.STATE_ADOPTED) if r.reason == "peer"]
@@ -132,7 +132,7 @@ def newest_at(world: World, asked: Record) -> list[int]:
     return versions
 
 
-def test_r12_all_killed_and_one_blank_one_back_wipes_nothing(text: Path) -> None:
+def test_all_killed_and_one_blank_one_back_wipes_nothing(text: Path) -> None:
     """The syncer keeps the trained weights until a contribution based on them is merged; the loss does not jump."""
     killed = [Fault("kill", 4 * SECOND, learner=m, for_ns=SECOND if m == 0 else 600 * SECOND) for m in range(3)]
     run = live(trained(text, rounds=100, quorum=1, recovery="peer", eval_every=4), killed)
@@ -154,7 +154,7 @@ def newest_and_after(run: Live, time_ns: int) -> tuple[dict[int, int], list[Reco
     return newest, [r for r in merges if r.time_ns > time_ns]
 
 
-def test_r14_a_batch_is_trained_once_or_is_listed_as_lost() -> None:
+def test_a_batch_is_trained_once_or_is_listed_as_lost() -> None:
     config = config_of({"start_s": 0.1}, learners=2, quorum=1, rounds=160, **SMALL)
     world = finished(world_of(config, [Fault("kill", 5 * SECOND, learner=1, for_ns=SECOND)]))
     steps = [r.step for r in of_learner(world.records, 1, Kind.STEP_ENDED)]
@@ -169,7 +169,7 @@ def test_r14_a_batch_is_trained_once_or_is_listed_as_lost() -> None:
     assert 0 < lost <= 2 * config.period * tokens, "what a killed process had made and not sent: an interval or two"
 
 
-def test_r16_a_syncer_that_dies_goes_on_where_it_was_and_nobody_stops_stepping(text: Path) -> None:
+def test_a_syncer_that_dies_goes_on_where_it_was_and_nobody_stops_stepping(text: Path) -> None:
     config = trained(text, rounds=40, recovery="peer")
     run = live(config, [Fault("kill_syncer", 0, at_merge=7, for_ns=SECOND)])
     merges = [r for r in run.records if r.kind == Kind.MERGED]

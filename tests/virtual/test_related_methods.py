@@ -106,7 +106,7 @@ def test_without_stragglers_layerwise_is_fedavg(method):
     assert Trained(method).params == close(Trained("local_sgd", period=1).params)
 
 
-def test_factored_gossip():
+def test_factored_gossip_matches_its_formula():
     run, x, momentum = Trained("factored_gossip"), rows_of(W0), 0.0
     for phase in range(ROUNDS):
         gradient = run.pairs(phase) @ (x - run.after_phase(x, phase))
@@ -117,7 +117,7 @@ def test_factored_gossip():
     assert len({run.pairs(phase).tobytes() for phase in range(ROUNDS)}) == 3
 
 
-def test_noloco():
+def test_noloco_matches_its_formula():
     run, slow, momentum = Trained("noloco", **{"topology.pull": 0.5}), rows_of(W0), 0.0
     for phase in range(ROUNDS):
         group = run.pairs(phase)
@@ -142,7 +142,7 @@ def test_ungrouped_learners_are_independent():
 
 
 @pytest.mark.parametrize("estimator", ["naive", "linear"])
-def test_fda(estimator):
+def test_fda_matches_its_formula(estimator):
     steps, threshold = 130, 1e-5
     run = Trained("fda", rounds=steps, trigger=f"variance(threshold={threshold}, estimator='{estimator}')")
     synced, direction, rows, syncs = W0, np.zeros_like(W0), rows_of(W0), []
@@ -160,7 +160,7 @@ def test_fda(estimator):
     assert run.params == close(synced)
 
 
-def test_adloco():
+def test_adloco_matches_its_formula():
     eta, batch_max, merge_every = 0.15, 8, 6
     run = Trained("adloco", work=f"norm_test(eta={eta}, batch_max={batch_max}, merge_every={merge_every})")
     instances, x, momenta, sizes = [[0, 2], [1, 3]], rows_of(W0), rows_of(0 * W0), [(BATCH, 1)] * LEARNERS
@@ -208,7 +208,7 @@ def layerwise(grads, progress, history, correction):
 
 
 @pytest.mark.parametrize("correction", ["salf", "inverse", "none"])
-def test_salf(correction, tmp_path):
+def test_salf_matches_its_formula(correction, tmp_path):
     durations = np.random.default_rng(1).choice([0.08, 0.13, 0.3], (LEARNERS, ROUNDS), p=[0.3, 0.3, 0.4])
     (tmp_path / "trace").write_text("".join(f"{m},{s}\n" for m, own in enumerate(durations) for s in own))
     times = {"virtual.step_model": "trace", "virtual.trace": str(tmp_path / "trace"), "work.seconds": 0.1}
@@ -221,7 +221,7 @@ def test_salf(correction, tmp_path):
     assert max(step.detail["end_ns"] - step.detail["start_ns"] for step in run.steps) == pytest.approx(1e8, abs=2)
 
 
-def test_adel_fl():
+def test_adel_fl_matches_its_formula():
     slow = np.array([0.5, 1, 1, 2])
     run = Trained("adel_fl", **{"virtual.slow": list(slow), "work.first": 1.3, "work.last": 0.62})
     w, history = W0, {"reached": np.ones((LEARNERS, 2)), "steps": 1}
@@ -241,7 +241,7 @@ def test_adel_fl():
     ("method", "delay", "step_s", "sent"),
     [("ravnest", 1, [0.1, 0.125], [[384, 0]] * LEARNERS), ("collapipe", 0, [0.125, 0.15625], None)],
 )
-def test_pipelines(method, delay, step_s, sent):
+def test_pipelined_methods_match_their_formulas(method, delay, step_s, sent):
     run, w, in_flight = Trained(method), W0, [[0 * W0] * delay for _ in range(LEARNERS)]
     for phase in range(ROUNDS):
         rows = rows_of(w)

@@ -23,7 +23,7 @@ from workbench.tape import open_tape
 from workbench.tape.checkpoints.resume_point import passed_over, resumable, snapshot_numbers
 from workbench.tape.ledger.incremental import Ledger
 from workbench.tape.run_folder import RunFolder
-from workbench.virtual.train import Progress, RunLost, resume_virtual, train_virtual
+from workbench.virtual.train import RunLost, TrainingProgress, resume_virtual, train_virtual
 
 MS = 1_000_000
 ROUNDS = 48
@@ -44,7 +44,7 @@ def losses_by_step(run: Live, epoch: int) -> dict[tuple[int, int], float]:
     return {(r.process, r.step): r.value for r in run.records if r.kind == Kind.STEP_ENDED and r.epoch == epoch}
 
 
-def test_r22_in_lock_step_a_resumed_run_is_the_unbroken_one_bit_for_bit(text: Path, tmp_path: Path) -> None:
+def test_in_lock_step_a_resumed_run_is_the_unbroken_one_bit_for_bit(text: Path, tmp_path: Path) -> None:
     keys: dict[str, Any] = {"rounds": 24, "lead": 0, "quorum": 3, "overlap": 1, "codec": "bf16", "recovery": "peer"}
     whole = live(config_of(text, **keys))
     broken = live(config_of(text, **keys), snapshots=tmp_path / "s", wanted=[1.05], losses=[(1.6, 0.2, True)])
@@ -59,7 +59,7 @@ def test_r22_in_lock_step_a_resumed_run_is_the_unbroken_one_bit_for_bit(text: Pa
     assert facts(tables_of_records(whole.records))["merges_rolled_back"] == 0
 
 
-def test_r22_the_first_step_after_a_resume_has_the_loss_of_the_unbroken_run(text: Path, tmp_path: Path) -> None:
+def test_the_first_step_after_a_resume_has_the_loss_of_the_unbroken_run(text: Path, tmp_path: Path) -> None:
     keys: dict[str, Any] = {"rounds": 40, "recovery": "peer"}
     whole = live(config_of(text, **keys))
     broken = live(config_of(text, **keys), snapshots=tmp_path / "s", wanted=[1.05], losses=[(1.6, 0.2, True)])
@@ -70,7 +70,7 @@ def test_r22_the_first_step_after_a_resume_has_the_loss_of_the_unbroken_run(text
 
 
 def lose_after(merges: int) -> Any:
-    def look(progress: Progress) -> None:
+    def look(progress: TrainingProgress) -> None:
         if progress.merges >= merges:
             raise Lost
 
@@ -144,7 +144,7 @@ def test_intact_slots_lose_no_merge(lost: Path) -> None:
 def test_a_run_that_was_ended_in_order_goes_on(text: Path, tmp_path: Path) -> None:
     pressed: list[int] = []
 
-    def press_once(progress: Progress) -> None:
+    def press_once(progress: TrainingProgress) -> None:
         if progress.merges >= 30 and not pressed:
             pressed.append(progress.merges)
             signal.raise_signal(signal.SIGINT)
@@ -187,7 +187,7 @@ def test_without_slots_and_without_a_snapshot_nothing_can_go_on(text: Path, tmp_
         resume_virtual(run)
 
 
-def test_r19_what_a_crash_left_of_a_snapshot_is_in_nobodys_way(lost: Path) -> None:
+def test_a_partial_checkpoint_left_by_a_crash_does_no_harm(lost: Path) -> None:
     run = lost
     number = snapshot_numbers(resumable(run))[-1]
     debris = run / "snapshots" / f".draft-{number + 1}-999999999"

@@ -53,7 +53,9 @@ def test_by_the_first_rules_it_held_them_up(near: Course) -> None:
 @pytest.mark.parametrize(("link", "step_s", "keys"), [
     ("50 ms", 0.1, {"overlap": 4}), ("200 ms", 0.1, {"overlap": 9}), ("1 MB/s", 0.1, {"period": 24, "overlap": 9}),
 ])  # fmt: skip
-def test_it_is_merged_where_the_overlap_has_room(link: str, step_s: float, keys: dict[str, int]) -> None:
+def test_a_learner_on_a_slow_link_is_merged_where_the_overlap_has_room(
+    link: str, step_s: float, keys: dict[str, int]
+) -> None:
     near = run(config_of(step_s, 0.1, **keys))
     far = run(config_of(step_s, 0.1, **keys), link)
     assert far.shares[FAR] > 0.9 and not far.starved

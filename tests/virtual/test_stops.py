@@ -13,7 +13,7 @@ from workbench.replay.machines import Rerun
 from workbench.tape import Input
 from workbench.virtual.fuzz import fuzzer
 from workbench.virtual.fuzz.fuzzer import STOPPED
-from workbench.virtual.fuzz.random_schedules import Loss, Schedule, draw
+from workbench.virtual.fuzz.random_schedules import Schedule, ScheduledOutage, draw
 from workbench.virtual.network import SECOND
 
 SEEDS = 80
@@ -30,7 +30,9 @@ def short(seed: int) -> Schedule:
     rng = random.Random(f"short {seed}")
     length = ROUNDS / drawn.config["fragments"] * drawn.config["period"] * 0.1
     at = sorted(rng.uniform(0.05, max(length, 0.5)) for _ in range(rng.choice((1, 1, 2, 3))))
-    losses = [Loss(int(s * SECOND), int(rng.choice((0.0, 0.2)) * SECOND), rng.random() < 0.4, True) for s in at]
+    losses = [
+        ScheduledOutage(int(s * SECOND), int(rng.choice((0.0, 0.2)) * SECOND), rng.random() < 0.4, True) for s in at
+    ]
     losses += [msgspec.structs.replace(loss, at_ns=int(loss.at_ns * rng.random())) for loss in drawn.losses[:1]]
     config = {**drawn.config, "rounds": ROUNDS}
     return msgspec.structs.replace(drawn, config=config, faults=drawn.faults[:FAULTS], losses=tuple(losses))
@@ -82,7 +84,7 @@ def test_a_syncer_that_is_down_hears_of_the_stop_when_it_is_back() -> None:
         short(0),
         config={**short(0).config, "recovery": "peer", "snapshot_every": 0, "snapshot_every_s": 0.0},
         faults=tuple(Fault("kill_syncer", int(at_s * SECOND), for_ns=SECOND // 2) for at_s in (0.5, 1.06)),
-        changes=(), losses=(Loss(SECOND * 6 // 10, SECOND, False, True),), wanted_ns=(),
+        changes=(), losses=(ScheduledOutage(SECOND * 6 // 10, SECOND, False, True),), wanted_ns=(),
     )  # fmt: skip
     world, _ = fuzzer.build(plain)
     world.run(until_ns=60 * SECOND)

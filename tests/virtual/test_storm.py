@@ -9,10 +9,10 @@ from tests import storm_checks
 from workbench.analysis.tables import tables_of_records as tables_of
 from workbench.faults.kinds import NO_FAULTS, FaultPlan
 from workbench.faults.scenario import load_faults
-from workbench.protocol.events import StopAsked
+from workbench.protocol.events import StopRequested
 from workbench.protocol.records import Kind, Record
-from workbench.virtual.backend import Ledgered
-from workbench.virtual.fuzz.invariants import Watch
+from workbench.virtual.backend import SymbolicBackend
+from workbench.virtual.fuzz.invariants import InvariantChecker
 from workbench.virtual.world import World
 
 CONFIG = wb.preset("storm").set({"eval_every": 0, "virtual.step_s": 0.2, "virtual.start_s": 0.5})
@@ -23,11 +23,11 @@ DOWN_S = 5.0
 
 def course(plan: FaultPlan, length_ns: int = LENGTH_NS) -> list[Record]:
     """A run of five minutes under all invariants, or as long as said; nobody helps it."""
-    ledger = Ledgered(CONFIG.fragments)
-    world = World(CONFIG, ledger, plan, observer=Watch(CONFIG.learners, ledger))
+    ledger = SymbolicBackend(CONFIG.fragments)
+    world = World(CONFIG, ledger, plan, observer=InvariantChecker(CONFIG.learners, ledger))
     world.run(until_ns=length_ns)
     assert not world.failed
-    world.give(world.syncer, StopAsked("stopped"))
+    world.give(world.syncer, StopRequested("stopped"))
     world.run(until_ns=length_ns + 20 * storm_checks.SECOND)
     assert world.finished == "stopped"
     return world.records
@@ -38,7 +38,7 @@ def storm() -> list[Record]:
     return course(load_faults(storm_checks.STORM, CONFIG))
 
 
-def test_it_is_as_hard_as_promised(storm: list[Record]) -> None:
+def test_storm_injects_the_promised_faults(storm: list[Record]) -> None:
     found = storm_checks.struck(storm, long_s=3.0)
     assert found.total() >= 60 and min(found[kind] for kind in ("kill", "stall", "cut")) >= 12
     assert found["kill_syncer"] == 1 and storm_checks.two_down(storm) >= 4

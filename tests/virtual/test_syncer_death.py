@@ -18,14 +18,14 @@ from workbench.protocol.records import Kind
 from workbench.protocol.syncer.state import RoundState
 from workbench.training.initial_weights import initial_weights
 from workbench.training.program import TrainingProgram
-from workbench.virtual.jax_backend import Numbers
+from workbench.virtual.jax_backend import JaxBackend
 
 MODEL = ModelConfig(layers=1, width=16, heads=2, kv_heads=1, mlp=32, context=16)
 INNER = InnerConfig(optimizer="sgd", rate=0.5, schedule="constant", warmup=0, decay=0.0, clip=0.0, batch=2)
 SIZES: dict[str, Any] = {"learners": 2, "rounds": 16, "period": 4, "fragments": 4, "overlap": 2}
 
 
-def outer_digest_of(numbers: Numbers, p: int) -> int:
+def outer_digest_of(numbers: JaxBackend, p: int) -> int:
     """Digest of the outer state in the current slot of a fragment."""
     state = numbers.syncer.outer_state(p)
     return outer_digest(state.rule, state.steps, [digest(vector) for vector in state.vectors])
@@ -36,7 +36,7 @@ def test_the_slots_hold_after_a_kill_what_the_journal_says(state: RoundState, tm
     path = tmp_path / "bytes.bin"
     path.write_bytes(np.random.default_rng(0).choice([32, 97, 101, 116], 20_000).astype(np.uint8).tobytes())
     config = config_of(model=MODEL, inner=INNER, data=DataConfig(source="path", path=str(path)), **SIZES)
-    numbers = Numbers(config, TrainingProgram(config, open_text(config.data)))
+    numbers = JaxBackend(config, TrainingProgram(config, open_text(config.data)))
     kill = Fault("kill_syncer", SECOND, for_ns=200 * MS, round_state=state)
     world = world_of(config, [kill], arithmetic=numbers)
     world.run(until=lambda w: w.syncer.life == 2)

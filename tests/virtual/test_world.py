@@ -13,8 +13,8 @@ from workbench.protocol.events import Received
 from workbench.protocol.messages import Metadata
 from workbench.protocol.records import SYNCER, Kind, Record, learner_of, process_of
 from workbench.protocol.syncer.state import RoundState
-from workbench.virtual.backend import Ledgered
-from workbench.virtual.fuzz.invariants import Watch
+from workbench.virtual.backend import SymbolicBackend
+from workbench.virtual.fuzz.invariants import InvariantChecker
 from workbench.virtual.world import World
 
 PLAIN: dict[str, Any] = {"learners": 3, "rounds": 40, "period": 6, "fragments": 6, "overlap": 2}
@@ -162,8 +162,8 @@ def test_bad_numbers_are_dropped_and_the_fault_is_the_learners_own_record() -> N
 def struck_in(state: RoundState, config: RunConfig = CONFIG, at_ns: int = 1500 * MS) -> tuple[World, dict[str, Any]]:
     """A run whose syncer is killed when a round is in a state, and what was known at that moment."""
     kill = Fault("kill_syncer", at_ns, for_ns=400 * MS, round_state=state)
-    ledger = Ledgered(config.fragments)
-    watch = Watch(config.learners, ledger)
+    ledger = SymbolicBackend(config.fragments)
+    watch = InvariantChecker(config.learners, ledger)
     world = world_of(config, [kill], ledger)
     world.observer = watch
     world.run(until=lambda w: bool(w.struck))

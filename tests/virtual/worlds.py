@@ -8,7 +8,7 @@ from typing import Any
 from workbench.config import RunConfig, VirtualConfig
 from workbench.faults.kinds import Fault, FaultPlan
 from workbench.protocol.records import Kind, Record
-from workbench.virtual.backend import Arithmetic, Ledgered
+from workbench.virtual.backend import Backend, SymbolicBackend
 from workbench.virtual.world import World
 
 SECOND = 10**9
@@ -20,9 +20,9 @@ def config_of(virtual: dict[str, Any] | None = None, **keys: Any) -> RunConfig:
     return RunConfig(eval_every=0, virtual=VirtualConfig(**(virtual or {})), **keys)
 
 
-def world_of(config: RunConfig, faults: Sequence[Fault] = (), arithmetic: Arithmetic | None = None) -> World:
+def world_of(config: RunConfig, faults: Sequence[Fault] = (), arithmetic: Backend | None = None) -> World:
     """A world before its first event."""
-    return World(config, arithmetic or Ledgered(config.fragments), FaultPlan(tuple(faults)))
+    return World(config, arithmetic or SymbolicBackend(config.fragments), FaultPlan(tuple(faults)))
 
 
 def finished(world: World, limit_s: float = 2000.0) -> World:

@@ -73,7 +73,7 @@ def chunked_topk(k: int, side: int, decay: float, bits: int, basis: Basis) -> An
         return data, wanted - decode(np.frombuffer(data, np.uint8), v.size, ctx)
 
     def decode(data: np.ndarray, size: int, ctx: TensorContext) -> np.ndarray:
-        reader, tensors = _Reader(data), []
+        reader, tensors = _PayloadReader(data), []
         for shape in ctx.shapes:
             chunking = Chunking.of(shape, side)
             coefficients = np.zeros((math.prod(chunking.grid), math.prod(chunking.chunk)), np.float32)
@@ -105,7 +105,7 @@ def _quantize(values: np.ndarray) -> bytes:
     return means.astype(np.float32).tobytes() + _pack(bins, 2)
 
 
-class _Reader:
+class _PayloadReader:
     """Takes consecutive fields from a payload (bytes,)."""
 
     def __init__(self, data: np.ndarray) -> None:

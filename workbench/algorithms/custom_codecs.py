@@ -93,7 +93,7 @@ FINITE, NOT_FINITE = 0, 1
 """Last byte of a payload. Without it a codec could turn NaN into a number, and no guard would see it."""
 
 
-class Coded(NamedTuple):
+class EncodedContribution(NamedTuple):
     """A contribution's payload, and the codec's packed state for use if the payload is merged.
 
     The error is ||v - v'|| / ||v||, with the decoded v'; 0 if it is not measured.
@@ -104,7 +104,7 @@ class Coded(NamedTuple):
     error: float = 0.0
 
 
-class _Functions(NamedTuple):
+class _CodecFunctions(NamedTuple):
     encode: Callable[[np.ndarray, Any, EncodeContext], Any]
     decode: Callable[[np.ndarray, int, TensorContext], Any]
     max_bytes: Callable[[int], int]
@@ -116,14 +116,14 @@ def bytes_max(size: int) -> int:
 
 
 @functools.lru_cache(maxsize=64)
-def _functions_of(value: str) -> _Functions:
+def _functions_of(value: str) -> _CodecFunctions:
     part = read_part(value)
     functions = function_of(FOLDER, part)(**part.options)
     if type(functions) is not tuple or len(functions) not in (2, 3) or not all(map(callable, functions)):
         raise TypeError("it returned something else than the functions encode, decode and, if wanted, max_bytes")
     encode, decode, *bound = functions
     max_bytes = bound[0] if bound else lambda size: 4 * size + 64
-    return _Functions(_with_context(encode), _with_context(decode), max_bytes)
+    return _CodecFunctions(_with_context(encode), _with_context(decode), max_bytes)
 
 
 def _with_context(function: Callable[..., Any]) -> Callable[[np.ndarray, Any, TensorContext], Any]:
@@ -171,7 +171,9 @@ def names_codec(value: str) -> bool:
     return bool(part.digest) or part.name in members(FOLDER)
 
 
-def encode_own(value: str, values: np.ndarray, base: np.ndarray, memory: bytes, ctx: EncodeContext) -> Coded:
+def encode_own(
+    value: str, values: np.ndarray, base: np.ndarray, memory: bytes, ctx: EncodeContext
+) -> EncodedContribution:
     """Encode the difference between ``base`` (size,) and ``values`` (size,).
 
     It raises `RuleFailed` if the codec does, or returns something other than bytes of an allowed length.
@@ -180,7 +182,7 @@ def encode_own(value: str, values: np.ndarray, base: np.ndarray, memory: bytes, 
     with flush_to_zero(), np.errstate(all="ignore"):
         v = base - values
         if not np.isfinite(v).all():
-            return Coded(np.array([NOT_FINITE], np.uint8), memory)
+            return EncodedContribution(np.array([NOT_FINITE], np.uint8), memory)
         with running(FOLDER, part):
             codec = _functions_of(value)
             encoded = codec.encode(v.copy(), memory_of(part, memory), ctx)
@@ -192,7 +194,9 @@ def encode_own(value: str, values: np.ndarray, base: np.ndarray, memory: bytes, 
         # the syncer's decode knows only the tensors
         decoded = _decoded(value, payload, v.size, TensorContext(ctx.names, ctx.shapes, ctx.kinds))
         lost, whole = norm(v - decoded), norm(v)
-    return Coded(payload, b"" if state is None else packed(FOLDER, part, state), lost / whole if whole else 0.0)
+    return EncodedContribution(
+        payload, b"" if state is None else packed(FOLDER, part, state), lost / whole if whole else 0.0
+    )
 
 
 def decode_own(value: str, payload: Any, base: np.ndarray, ctx: TensorContext) -> np.ndarray:

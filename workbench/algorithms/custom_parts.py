@@ -29,11 +29,11 @@ import numpy as np
 from threadpoolctl import ThreadpoolController
 
 from workbench.algorithms.context import MergeContext
-from workbench.algorithms.time_limit import TookTooLong, limited
+from workbench.algorithms.time_limit import TimeLimitExceeded, limited
 from workbench.algorithms.weights import WEIGHTS, WeightRule
 from workbench.config.capture import plain, signature_of
 from workbench.config.registry import (
-    Part,
+    PartSpec,
     function_of,
     line_about,
     read_part,
@@ -105,13 +105,13 @@ class RuleFailed(ValueError):
     """Error in a user's function, or in its result; the message names function, line and reason."""
 
 
-def memory_of(part: Part, memory: bytes) -> Any:
+def memory_of(part: PartSpec, memory: bytes) -> Any:
     """Return the state that a function returned before; None if it is from another function."""
     owner, state = unpack(memory) if memory else ("", None)
     return state if owner == without_options(str(part)) else None
 
 
-def packed(folder: str, part: Part, state: Any) -> bytes:
+def packed(folder: str, part: PartSpec, state: Any) -> bytes:
     """Return a part's state as bytes that `memory_of` reads."""
     try:
         return pack((without_options(str(part)), state))
@@ -119,7 +119,7 @@ def packed(folder: str, part: Part, state: Any) -> bytes:
         raise RuleFailed(f"{where(folder, part)}: {error}") from error
 
 
-def vector_of(folder: str, part: Part, returned: Any, size: int, finite: bool = True) -> np.ndarray:
+def vector_of(folder: str, part: PartSpec, returned: Any, size: int, finite: bool = True) -> np.ndarray:
     """Return a function's result as float32 (size,); raise `RuleFailed` for another shape or, if asked, NaN."""
     try:
         if returned is None or np.iscomplexobj(returned):
@@ -145,7 +145,7 @@ def vector_of(folder: str, part: Part, returned: Any, size: int, finite: bool = 
 
 
 @contextlib.contextmanager
-def running(folder: str, part: Part) -> Iterator[Callable[..., Any]]:
+def running(folder: str, part: PartSpec) -> Iterator[Callable[..., Any]]:
     """Yield the function of a part; calls in this context run on the host.
 
     They use one BLAS thread, because sums by several threads differ from run to run.
@@ -156,7 +156,7 @@ def running(folder: str, part: Part) -> Iterator[Callable[..., Any]]:
         host = jax.default_device("cpu") if jax else contextlib.nullcontext()
         with _blas().limit(limits=1), host, limited():
             yield function
-    except TookTooLong as error:
+    except TimeLimitExceeded as error:
         raise RuleFailed(f"{where(folder, part, error)}: it ran for longer than machine.call_limit_s allows") from error
     except (Exception, SystemExit) as error:
         raise RuleFailed(f"{where(folder, part, error)}: {line_about(error)}") from error
@@ -207,13 +207,13 @@ def merge_rule(function: F) -> F:
     return function
 
 
-def _keywords(function: Callable[..., Any], part: Part, ctx: MergeContext | None) -> dict[str, Any]:
+def _keywords(function: Callable[..., Any], part: PartSpec, ctx: MergeContext | None) -> dict[str, Any]:
     """Return a part's options, and the context if its function declares it."""
     return part.options | ({"ctx": ctx} if takes_context(function) else {})
 
 
 def apply_correction(
-    part: Part, v: Sequence[np.ndarray], contexts: Sequence[MergeContext], memory: bytes
+    part: PartSpec, v: Sequence[np.ndarray], contexts: Sequence[MergeContext], memory: bytes
 ) -> tuple[list[np.ndarray], bytes]:
     """Correct the differences (n,) of a merge; return them, and the packed states, one for each learner."""
     states, corrected = memory_of(part, memory) or {}, []
@@ -228,7 +228,7 @@ def apply_correction(
 
 
 def apply_rule(
-    part: Part, v: np.ndarray, w: np.ndarray, memory: bytes, ctx: MergeContext | None = None
+    part: PartSpec, v: np.ndarray, w: np.ndarray, memory: bytes, ctx: MergeContext | None = None
 ) -> tuple[np.ndarray, bytes]:
     """Call a user's rule on v (learner, n) and w (learner,), both float32; return delta (n,) and the rule's packed
     state.
@@ -245,7 +245,7 @@ def apply_rule(
 
 
 def apply_outer(
-    part: Part,
+    part: PartSpec,
     theta: np.ndarray,
     delta: np.ndarray,
     memory: bytes,
@@ -301,7 +301,7 @@ def discount_of(value: str, weights: Sequence[float], counts: Sequence[tuple[int
     return discounted / fresh if discounted < fresh else 1.0
 
 
-def _weight(part: Part, steps: int, tokens: int, age: int) -> float:
+def _weight(part: PartSpec, steps: int, tokens: int, age: int) -> float:
     with running(WEIGHT, part) as function:
         weight = float(function(steps, tokens, age, **part.options))
     if not 0 <= weight <= WEIGHT_MAX:

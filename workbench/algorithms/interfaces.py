@@ -38,7 +38,7 @@ class OuterGradient(NamedTuple):
     factor: float
 
 
-class Geometry(NamedTuple):
+class GeometrySums(NamedTuple):
     """Sums over the elements of one tensor, for norms and cosines; s is the direct average of all v_m."""
 
     squares: np.ndarray  # float64 (learner,): ||v_m||^2
@@ -52,7 +52,7 @@ class Geometry(NamedTuple):
 class Aggregator(NamedTuple):
     """Merge rule: ``apply`` returns the outer gradient of a tensor, and the sums over its elements."""
 
-    apply: Callable[[AggregatorInputs], tuple[OuterGradient, Geometry]]
+    apply: Callable[[AggregatorInputs], tuple[OuterGradient, GeometrySums]]
     elementwise: bool  # Delta of an element depends on that element alone, so a tensor may be merged piece by piece
     others: Mapping[str, str] = MappingProxyType({})  # kinds of tensor that another rule merges, with its name
 

@@ -28,7 +28,7 @@ from workbench.algorithms.custom_parts import (
 from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import outer_digest
 from workbench.algorithms.fragments import STATISTIC, FragmentLayout
-from workbench.algorithms.interfaces import Aggregator, AggregatorInputs, Geometry, OuterGradient, OuterStep
+from workbench.algorithms.interfaces import Aggregator, AggregatorInputs, GeometrySums, OuterGradient, OuterStep
 from workbench.algorithms.jit import addresses, flush_to_zero
 from workbench.algorithms.kernels import BLOCK, average_geometry
 from workbench.algorithms.outer import OUTER_OPTIMIZERS
@@ -172,7 +172,7 @@ def merge_fragment(job: MergeJob, scratch: np.ndarray, digests: bool = True) -> 
     """
     anchors, values = addresses(job.anchors), addresses(job.values)
     shares = shares_of(job.weights)
-    total = _Totals(job, shares, digests)
+    total = _MergeTotals(job, shares, digests)
     with flush_to_zero(), np.errstate(all="ignore"):
         compiled = job.settings.merge in AGGREGATORS and job.settings.outer in OUTER_OPTIMIZERS
         if not compiled or job.settings.correct != "none" or job.settings.scale != 1.0:
@@ -196,7 +196,7 @@ def _corrected(job: MergeJob, memory: bytes) -> tuple[Sequence[np.ndarray], Sequ
     return corrected, [np.zeros_like(job.theta)] * len(v), memory
 
 
-def _merge_whole(job: MergeJob, shares: np.ndarray, total: _Totals) -> MergeInfo:
+def _merge_whole(job: MergeJob, shares: np.ndarray, total: _MergeTotals) -> MergeInfo:
     """Merge and step with plain functions, which need the whole fragment at once."""
     size = job.theta.size
     delta, seen = np.empty(size, np.float32), []
@@ -218,7 +218,7 @@ def _merge_whole(job: MergeJob, shares: np.ndarray, total: _Totals) -> MergeInfo
         squares, dots, average = average_geometry(
             anchors, values, shares, 0, size, np.empty(min(BLOCK, size), np.float32)
         )
-        seen.append((0, size, Geometry(squares, dots, average, float(np.square(delta, dtype=np.float64).sum()))))
+        seen.append((0, size, GeometrySums(squares, dots, average, float(np.square(delta, dtype=np.float64).sum()))))
     if job.settings.scale != 1.0:
         delta = np.float32(job.settings.scale) * delta
     if job.inner_step is not None:
@@ -285,7 +285,7 @@ def _average_statistics(job: MergeJob, shares: np.ndarray, low: int, high: int) 
             job.theta_out[span] = sum(share * row[span] for share, row in zip(shares, job.values, strict=True))
 
 
-class _Totals:
+class _MergeTotals:
     """Sums and digests over the pieces of a fragment, in order."""
 
     def __init__(self, job: MergeJob, shares: np.ndarray, digests: bool) -> None:
@@ -300,7 +300,7 @@ class _Totals:
         self._shares = shares
         self._directions: list[tuple[float, float]] = []
 
-    def add(self, low: int, high: int, geometry: Geometry) -> None:
+    def add(self, low: int, high: int, geometry: GeometrySums) -> None:
         if self._digests:
             self._theta.update(self._job.theta_out[low:high])
             for hasher, row in zip(self._state, self._job.state_out, strict=True):

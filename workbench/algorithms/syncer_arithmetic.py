@@ -59,7 +59,7 @@ from workbench.algorithms.merging import (
 )
 from workbench.algorithms.outer import OUTER_OPTIMIZERS, vectors_of
 from workbench.algorithms.topology import Mixing
-from workbench.config.registry import Part, complete, function_of, read_part, takes_context, without_options
+from workbench.config.registry import PartSpec, complete, function_of, read_part, takes_context, without_options
 from workbench.errors import ConfigError
 
 BLOCK = 512
@@ -73,14 +73,14 @@ class ContributionCheck(NamedTuple):
     norm: float  # ||Theta_p - theta|| with the current version, or the base of a stale contribution
 
 
-class Arrived(NamedTuple):
+class DecodedContribution(NamedTuple):
     """A decoded contribution: parameters (size,) and their xxh3-64."""
 
     values: np.ndarray
     digest: int
 
 
-class Look(NamedTuple):
+class PayloadCheck(NamedTuple):
     """Result of a payload's check; ``arrived`` is None if it cannot be decoded.
 
     A difference to the current version with a norm of at least `LARGEST` counts as not ``finite``.
@@ -89,7 +89,7 @@ class Look(NamedTuple):
     finite: bool
     fits: bool
     norm: float
-    arrived: Arrived | None
+    arrived: DecodedContribution | None
     trouble: str = ""  # error of a user's codec
 
 
@@ -325,9 +325,9 @@ class SyncerArithmetic:
         norm = math.sqrt(square) if square >= 0 else square
         return ContributionCheck(math.isfinite(square), digest(values) if known is None else known, norm)
 
-    def look(self, p: int, payload: Any, codec: str, base_version: int, sent: int, learner: int = -1) -> Look:
+    def look(self, p: int, payload: Any, codec: str, base_version: int, sent: int, learner: int = -1) -> PayloadCheck:
         """Decode and check a payload before the machine gets its header; ``sent`` is the digest in that."""
-        unfit = Look(True, False, 0.0, None)
+        unfit = PayloadCheck(True, False, 0.0, None)
         if digest(payload) != sent:
             return unfit
         try:
@@ -337,12 +337,14 @@ class SyncerArithmetic:
         except RuleFailed as error:
             return unfit._replace(trouble=str(error))
         except LookupError:
-            return Look(True, True, 0.0, None)  # the base is gone, so the machine refuses it as stale
+            return PayloadCheck(True, True, 0.0, None)  # the base is gone, so the machine refuses it as stale
         except ValueError:
             return unfit
-        return Look(seen.finite and seen.norm < LARGEST, True, seen.norm, Arrived(values, seen.digest))
+        return PayloadCheck(
+            seen.finite and seen.norm < LARGEST, True, seen.norm, DecodedContribution(values, seen.digest)
+        )
 
-    def carry_out(self, order: MergeOrder, arrived: Sequence[Arrived]) -> MergeOutcome:
+    def carry_out(self, order: MergeOrder, arrived: Sequence[DecodedContribution]) -> MergeOutcome:
         """Merge contributions, in the order's sequence of learners, as the syncer's machine has ordered."""
         p, learners = order.fragment, order.learners
         steps = order.steps or [0] * len(learners)
@@ -479,7 +481,7 @@ def _try_merge(settings: MergeSettings) -> None:
     SyncerArithmetic(fragmentation, [_FEW[0]]).merge(0, 1, rows, settings)
 
 
-def _try_rule(part: Part) -> None:
+def _try_rule(part: PartSpec) -> None:
     if takes_context(function_of(FOLDER, part)):
         _try_merge(MergeSettings(merge=str(part)))
     else:
@@ -487,7 +489,7 @@ def _try_rule(part: Part) -> None:
 
 
 _FEW = np.zeros((3, 2), np.float32)
-_TRIALS: dict[str, tuple[str, Callable[[Part], Any]]] = {
+_TRIALS: dict[str, tuple[str, Callable[[PartSpec], Any]]] = {
     "merge": (FOLDER, _try_rule),
     "outer": (OUTER, lambda part: part.name in OUTER_OPTIMIZERS or apply_outer(part, _FEW[0], _FEW[1], b"")),
     "correct": (CORRECTIONS, lambda part: _try_merge(MergeSettings(merge="mean", correct=str(part)))),

@@ -12,11 +12,11 @@ LOOK_EVERY_S = 1.0
 """Interval between looks for calls beyond the limit, which end so much later at most [s]."""
 
 
-class TookTooLong(BaseException):
+class TimeLimitExceeded(BaseException):
     """Raised within a call at the time limit; no Exception, so that the function's own handlers let it pass."""
 
 
-class _Watch:
+class _Watchdog:
     """Calls of this process, and the thread that ends those beyond the limit."""
 
     def __init__(self) -> None:
@@ -44,10 +44,12 @@ class _Watch:
                 now = time.monotonic()
                 for caller in [caller for caller, until in self._until.items() if now > until]:
                     del self._until[caller]
-                    ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(caller), ctypes.py_object(TookTooLong))
+                    ctypes.pythonapi.PyThreadState_SetAsyncExc(
+                        ctypes.c_ulong(caller), ctypes.py_object(TimeLimitExceeded)
+                    )
 
 
-_watch = _Watch()
+_watch = _Watchdog()
 
 
 def limit_calls(limit_s: float) -> None:
@@ -57,7 +59,7 @@ def limit_calls(limit_s: float) -> None:
 
 @contextlib.contextmanager
 def limited() -> Iterator[None]:
-    """Raise `TookTooLong` in this context at the time limit, at the next Python instruction."""
+    """Raise `TimeLimitExceeded` in this context at the time limit, at the next Python instruction."""
     if not _watch.limit_s:
         yield
         return

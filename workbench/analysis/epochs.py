@@ -5,11 +5,11 @@ from __future__ import annotations
 import xarray as xr
 
 from workbench.analysis.metrics.ledger import ledger_of
-from workbench.analysis.tables import Source, tables_of
+from workbench.analysis.tables import TableSource, tables_of
 from workbench.datasets.prepare import epoch_tokens
 
 
-def epochs(source: Source) -> float | None:
+def epochs(source: TableSource) -> float | None:
     """Return the tokens processed, without those rolled back, over those of the training set; None if it is unknown."""
     if not isinstance(source, xr.DataTree) or source.attrs.get("imported"):
         return None

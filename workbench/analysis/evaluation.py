@@ -19,7 +19,7 @@ from workbench.analysis.metrics.geometry import geometry_of as recorded_geometry
 from workbench.analysis.metrics.validation import efficiency, first_reach, merges_done
 from workbench.analysis.tables import Array, RunLike, config_of, on_yardstick, opened, tables_of, variable, yardstick
 from workbench.config import RunConfig
-from workbench.datasets import Yardstick, open_text, yardstick_of
+from workbench.datasets import ValidationSet, open_text, yardstick_of
 from workbench.errors import ConfigError
 from workbench.replay.environment import check_training
 from workbench.replay.exact import Replay, Replayed, replay
@@ -27,7 +27,7 @@ from workbench.replay.exact import opened as to_replay
 from workbench.replay.execution import Progress
 from workbench.replay.report import ReplayDiffers
 from workbench.tape import TapeError, open_tape
-from workbench.tape.run_files import Evaluated, add_evaluations
+from workbench.tape.run_files import EvaluationRow, add_evaluations
 from workbench.training.initial_weights import initial_weights
 from workbench.training.program import TrainingProgram
 from workbench.utils.paths import local_path
@@ -86,7 +86,7 @@ def evaluate(
     if not wanted and not reach:
         wanted = sorted(set(tape["evals"].dataset["merges"].values.tolist()))
     config, measured_on = _measured_on(tape, None if like is None else open_tape(Path(like)))
-    measure = _Measure(folder, tape, config, measured_on, done, progress)
+    measure = _MergeEvaluator(folder, tape, config, measured_on, done, progress)
     for merges in wanted:
         measure(merges)
     for loss in reach:
@@ -100,7 +100,7 @@ def _numbered(merges: int, total: int) -> int:
     return int(merges) % (total + 1)
 
 
-def _measured_on(tape: xr.DataTree, like: xr.DataTree | None) -> tuple[RunConfig, Yardstick]:
+def _measured_on(tape: xr.DataTree, like: xr.DataTree | None) -> tuple[RunConfig, ValidationSet]:
     """Return configuration and identity of the validation set."""
     config = config_of(tape)
     if like is not None:
@@ -115,13 +115,13 @@ def _measured_on(tape: xr.DataTree, like: xr.DataTree | None) -> tuple[RunConfig
 
 
 @dataclass
-class _Measure:
+class _MergeEvaluator:
     """Evaluator of a recorded run at any merge; it saves each result at once."""
 
     folder: Path
     run: xr.DataTree
     config: RunConfig
-    measured_on: Yardstick
+    measured_on: ValidationSet
     done: Array
     progress: Progress | None
 
@@ -149,7 +149,7 @@ class _Measure:
         behind = int(np.flatnonzero(self.done == merges)[-1]) + 1 if merges else 0
         weights = self._session.flat_weights(behind - 1) if merges else initial_weights(self.config)
         scores = self._program.scores(weights)
-        row = Evaluated(behind, merges, self._tokens(behind), scores.loss, self.measured_on.digest, scores.accuracy)
+        row = EvaluationRow(behind, merges, self._tokens(behind), scores.loss, self.measured_on.digest, scores.accuracy)
         add_evaluations(self.folder, str(self.run.attrs["run_id"]), [row], self.measured_on._asdict())
         self.losses[merges] = scores.loss
 
@@ -165,7 +165,7 @@ class _Measure:
         return total // sum(sizes)
 
 
-def _close_in(measure: _Measure, loss: float, total: int) -> None:
+def _close_in(measure: _MergeEvaluator, loss: float, total: int) -> None:
     """Halve the bracket of a loss until it is one merge wide."""
     measure(0)
     measure(total)
@@ -187,7 +187,7 @@ CELLS_MAX = 1 << 28
 """Most numbers of the table of pairs, (merge, learner, learner)."""
 
 
-class Seen(NamedTuple):
+class MergeGradients(NamedTuple):
     """Outer gradients of one merge: learners, their weights, and all inner products <v_i, v_j>."""
 
     learners: tuple[int, ...]
@@ -242,8 +242,8 @@ def geometry(run: RunLike, progress: Progress | None = None) -> xr.Dataset:
     return against_m(xr.Dataset(data, coords, {"source": RECOMPUTED}), ("mean_cosine", "mean_norm_ratio"))
 
 
-def _watched(execution: Replay, progress: Progress | None) -> list[Seen]:
-    watched: Any = Watched(execution.syncer.arithmetic)
+def _watched(execution: Replay, progress: Progress | None) -> list[MergeGradients]:
+    watched: Any = InstrumentedArithmetic(execution.syncer.arithmetic)
     execution.syncer.arithmetic = watched
     execution.run(progress=progress)
     if execution.findings.match == "diverged":
@@ -252,11 +252,11 @@ def _watched(execution: Replay, progress: Progress | None) -> list[Seen]:
     return watched.seen
 
 
-class Watched:
+class InstrumentedArithmetic:
     """Syncer's arithmetic that measures every merge."""
 
     def __init__(self, arithmetic: SyncerArithmetic) -> None:
-        self._arithmetic, self.seen = arithmetic, list[Seen]()
+        self._arithmetic, self.seen = arithmetic, list[MergeGradients]()
 
     def merge(self, p: int, new_version: int, rows: Sequence[MergeRow], settings: MergeSettings) -> MergeInfo:
         learners, values, weights, bases, _ = zip(*rows, strict=True)
@@ -271,7 +271,7 @@ class Watched:
         with np.errstate(invalid="ignore", divide="ignore"):
             cosines = np.clip(inner[-1, :-1] / np.sqrt(np.diag(inner)[:-1] * inner[-1, -1]), -1, 1)
         ages = new_version - 1 - np.array(bases)
-        self.seen.append(Seen(learners, np.array(weights, float), inner[:-1, :-1], ages, cosines))
+        self.seen.append(MergeGradients(learners, np.array(weights, float), inner[:-1, :-1], ages, cosines))
         return info
 
     def __getattr__(self, name: str) -> Any:
@@ -290,7 +290,7 @@ def gram(anchors: Sequence[np.ndarray] | Array, values: Sequence[np.ndarray] | A
     return products
 
 
-def _measured(seen: Sequence[Seen], shape: tuple[int, int]) -> tuple[Array, dict[str, Array]]:
+def _measured(seen: Sequence[MergeGradients], shape: tuple[int, int]) -> tuple[Array, dict[str, Array]]:
     merges, learners = shape
     pairs = np.full((merges, learners, learners), np.nan)
     columns = {name: np.full(merges if name.startswith("mean_") else shape, np.nan) for name in _NAMES}

@@ -12,7 +12,7 @@ from workbench.analysis.tables import NS, Array
 from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind, label_of, process_of
 from workbench.tape import TapeError
 from workbench.tape.causality.index import whole
-from workbench.tape.store.to_records import OwnEvents, own_events
+from workbench.tape.store.to_records import ProcessEventIndex, own_events
 
 
 class MergeRound(NamedTuple):
@@ -31,7 +31,7 @@ class MergeRound(NamedTuple):
     quorum_ns: int
     grace_ns: int
     closed_ns: int
-    own: OwnEvents
+    own: ProcessEventIndex
 
     def last(self, *kinds: Kind, peer: int = -1) -> int:
         """Return the last of `of` up to the merge; -1 for none."""

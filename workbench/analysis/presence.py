@@ -23,7 +23,7 @@ _KINDS = (
 
 
 @dataclass
-class Life:
+class IncarnationSpan:
     """One process of a learner; times and the event of its first WELCOME are -1 where there was none.
 
     It ``died`` if it ended in any other way than by leaving at the end of the run.
@@ -52,7 +52,7 @@ class Presence:
     """
 
     close_ns: int
-    lives: list[Life] = field(default_factory=list)
+    lives: list[IncarnationSpan] = field(default_factory=list)
     connected: Array = field(default_factory=lambda: EMPTY)
     removed_ns: int = -1
 
@@ -75,11 +75,11 @@ class Presence:
         """Spans in which it is healed and connected."""
         return intersect(self.healed, self.connected)
 
-    def _end(self, life: Life) -> int:
+    def _end(self, life: IncarnationSpan) -> int:
         return life.ended_ns if life.ended_ns >= 0 else self.close_ns
 
 
-class _Reader:
+class _MembershipReader:
     """Reader of one learner's membership events."""
 
     def __init__(self, close_ns: int) -> None:
@@ -114,14 +114,14 @@ class _Reader:
         elif joined and joined[-1].healed_ns < 0:
             joined[-1].healed_ns = time_ns
 
-    def life(self, number: float, time_ns: int) -> Life:
+    def life(self, number: float, time_ns: int) -> IncarnationSpan:
         """Return the process with a number, started now if its start is not recorded."""
         for life in self.lives:
             if life.number == number:
                 return life
         for life in self.lives:
             life.end(self._last_sign(time_ns), died=True)
-        self.lives.append(Life(int(number), time_ns))
+        self.lives.append(IncarnationSpan(int(number), time_ns))
         return self.lives[-1]
 
     def _last_sign(self, time_ns: int) -> int:
@@ -147,7 +147,7 @@ class _Reader:
 def presences(tables: Tables) -> list[Presence]:
     """Return the presence of each learner, by learner id."""
     events, (_, close_ns) = tables["events"], tables.span_ns
-    readers = [_Reader(close_ns) for _ in range(tables.learners)]
+    readers = [_MembershipReader(close_ns) for _ in range(tables.learners)]
     wanted = tables.events_of(*_KINDS)
     names = ("kind", "peer", "time_ns", "value", "reason")
     rows = zip(wanted.tolist(), *(events[name][wanted].tolist() for name in names), strict=True)
@@ -161,7 +161,7 @@ def presences(tables: Tables) -> list[Presence]:
 
 
 @dataclass(frozen=True)
-class Faults:
+class FaultIntervals:
     """Injected faults in journal order, (fault,): target, kind, and the times between which each acts, equal if it acts
     once.
     """
@@ -183,7 +183,7 @@ class Faults:
 
 
 @once
-def faults(tables: Tables) -> Faults:
+def faults(tables: Tables) -> FaultIntervals:
     """Return the faults with an effect, until they ended; a suspension of unknown length until the process
     continues.
     """
@@ -200,7 +200,7 @@ def faults(tables: Tables) -> Faults:
         elif kind[i] in STOPS:
             later = np.flatnonzero((process == process[i]) & (kind == CONTINUE) & (start >= start[i]))
             end[i] = start[later[0]] if len(later) else FOREVER
-    return Faults(process, start, end, kind)
+    return FaultIntervals(process, start, end, kind)
 
 
 @once

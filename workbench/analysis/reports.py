@@ -32,7 +32,7 @@ from workbench.analysis.metrics.staleness import staleness_of
 from workbench.analysis.presence import presences
 from workbench.analysis.run_summary import RUNNING, facts, processes_started, step_times
 from workbench.analysis.statistics import spread
-from workbench.analysis.tables import NS, Source, Tables, or_none, tables_of
+from workbench.analysis.tables import NS, Tables, TableSource, or_none, tables_of
 from workbench.faults.plan import plan_clock
 from workbench.protocol.syncer.admission import EARLIER_REMEDIES, cause_of, remedy_of
 
@@ -58,7 +58,7 @@ _COLUMNS = (
 """Columns of the largest tables that an overview reads."""
 
 
-def overview(source: Source, *, written: bool = False) -> dict[str, Any]:
+def overview(source: TableSource, *, written: bool = False) -> dict[str, Any]:
     """Report a run as a whole; ``written``: a process writes it at present.
 
     ``run`` is from `workbench.analysis.run_summary.facts`. The parts with the name of a report hold its summary.

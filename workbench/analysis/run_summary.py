@@ -16,12 +16,12 @@ from workbench.analysis.metrics.ledger import ledger_of, merged_share
 from workbench.analysis.metrics.participation import participation_of
 from workbench.analysis.metrics.staleness import staleness_of
 from workbench.analysis.presence import faults, presences
-from workbench.analysis.statistics import Spread, spread
+from workbench.analysis.statistics import SummaryStatistics, spread
 from workbench.analysis.tables import (
     NS,
     Array,
-    Source,
     Tables,
+    TableSource,
     accuracies,
     or_none,
     tables_of,
@@ -45,7 +45,7 @@ SHOWN = (
 """Most important keys of the configuration."""
 
 
-def facts(source: Source, *, written: bool = False) -> dict[str, Any]:
+def facts(source: TableSource, *, written: bool = False) -> dict[str, Any]:
     """Describe a run: its configuration, how far it came, and whether it ended.
 
     ``written``: a process writes it at present. ``config`` has the keys of `SHOWN`, ``changed`` those that differ from
@@ -91,7 +91,7 @@ def _merges_rolled_back(tables: Tables) -> int:
     return int(np.count_nonzero(tables["merges"]["event"] < resumed) - sum(cuts[resumed]["versions"]))
 
 
-def summary(source: Source, config: RunConfig | None = None, sizes: Sequence[int] | None = None) -> dict[str, Any]:
+def summary(source: TableSource, config: RunConfig | None = None, sizes: Sequence[int] | None = None) -> dict[str, Any]:
     """Summarise a run.
 
     Parameters
@@ -143,7 +143,7 @@ def summary(source: Source, config: RunConfig | None = None, sizes: Sequence[int
     return {name: None if name in unknown else value for name, value in figures.items()}
 
 
-def step_times(tables: Tables) -> list[Spread]:
+def step_times(tables: Tables) -> list[SummaryStatistics]:
     """Return the mean duration of a learner's step [s], with waiting and injected slow-downs inside it."""
     steps = tables["steps"]
     took = (steps["end_ns"] - steps["start_ns"]) * NS
@@ -158,7 +158,7 @@ FROM = "s from the start of rounds"
 """Origin and unit of the times of a part."""
 
 
-class _Row(NamedTuple):
+class _QuantityRow(NamedTuple):
     """One quantity: its count, mean and total, with their units."""
 
     quantity: str
@@ -169,14 +169,14 @@ class _Row(NamedTuple):
     total_unit: str = ""
 
 
-def _mean(quantity: str, values: Array, unit: str, total_unit: str = "") -> _Row:
+def _mean(quantity: str, values: Array, unit: str, total_unit: str = "") -> _QuantityRow:
     """Return the mean of the finite values, and their total if that has a unit."""
     known = values[np.isfinite(values)].astype(float)
     mean, total = (known.mean() if len(known) else np.nan), (known.sum() if total_unit else np.nan)
-    return _Row(quantity, len(known), float(mean), unit, float(total), total_unit)
+    return _QuantityRow(quantity, len(known), float(mean), unit, float(total), total_unit)
 
 
-def within(source: Source, start_s: float, end_s: float) -> xr.Dataset:
+def within(source: TableSource, start_s: float, end_s: float) -> xr.Dataset:
     """Return counts, means and totals of a part of a run.
 
     Parameters
@@ -214,7 +214,7 @@ def within(source: Source, start_s: float, end_s: float) -> xr.Dataset:
     )
 
 
-def _quantities(tables: Tables, start_s: float, end_s: float, *, shares: bool) -> Iterator[_Row]:
+def _quantities(tables: Tables, start_s: float, end_s: float, *, shares: bool) -> Iterator[_QuantityRow]:
     events, steps, sent = tables["events"], tables["steps"], tables["contributions"]
     length = end_s - start_s
 
@@ -229,26 +229,28 @@ def _quantities(tables: Tables, start_s: float, end_s: float, *, shares: bool) -
     ended = inside(steps["end_ns"])
     yield _mean("inner steps", (steps["end_ns"] - steps["start_ns"])[ended] * NS, "s a step", "learner s")
     tokens = float(steps["tokens"][ended].sum())
-    yield _Row("tokens processed", int(ended.sum()), tokens / length, "tokens/s", tokens, "tokens")
+    yield _QuantityRow("tokens processed", int(ended.sum()), tokens / length, "tokens/s", tokens, "tokens")
     yield _mean("training loss", steps["loss"][ended], "nat")
     yield _mean("validation loss", events["value"][happened(Kind.EVALUATED)], "nat")
     rounds, made = len(happened(Kind.ROUND_OPENED)), inside(tables.merged_ns)
-    yield _Row("rounds opened", rounds, rounds / length, "1/s")
+    yield _QuantityRow("rounds opened", rounds, rounds / length, "1/s")
     merges = int(made.sum())
-    yield _Row("merges", merges, merges / length, "1/s")
+    yield _QuantityRow("merges", merges, merges / length, "1/s")
     yield _mean("norm of the outer gradient", tables["merges"]["norm"][made], "1")
     came = (sent["arrival_ns"] >= 0) & inside(sent["arrival_ns"])
     size = float(np.maximum(sent["bytes"][came], 0).sum())
-    yield _Row("contributions received", int(came.sum()), size / length, "B/s", size, "B")
+    yield _QuantityRow("contributions received", int(came.sum()), size / length, "B/s", size, "B")
     taken = tables.merged_rows
     taken = taken[made[sent["merge"][taken]]]
-    yield _Row("contributions merged", len(taken), len(taken) / merges if merges else np.nan, "learners a merge")
+    yield _QuantityRow(
+        "contributions merged", len(taken), len(taken) / merges if merges else np.nan, "learners a merge"
+    )
     dropped = int((came & (sent["fate"] == DROPPED)).sum())
-    yield _Row("contributions not merged", dropped, dropped / length, "1/s")
+    yield _QuantityRow("contributions not merged", dropped, dropped / length, "1/s")
     yield _mean("lag from capture to merge", staleness_of(tables)["lag"][taken], "s", "s")
     if shares:
         began_ns = tables.span_ns[0]
         [used] = shares_within(tables, [(began_ns + round(start_s / NS), began_ns + round(end_s / NS))])
         there, useful_s = int((used.allocated_ns > 0).sum()), float(used.useful_ns.sum() * NS)
-        yield _Row("goodput (of so many learners)", there, used.goodput, "1", useful_s, "learner s")
-    yield _Row("faults injected", int(inside(faults(tables).start_ns).sum()))
+        yield _QuantityRow("goodput (of so many learners)", there, used.goodput, "1", useful_s, "learner s")
+    yield _QuantityRow("faults injected", int(inside(faults(tables).start_ns).sum()))

@@ -10,11 +10,11 @@ import numpy as np
 
 from workbench.analysis.tables import Array
 
-Spread = dict[str, Any]
+SummaryStatistics = dict[str, Any]
 """``count``, ``median``, ``p95``, ``max``; None instead of numbers if there is no value."""
 
 
-def spread(values: Array) -> Spread:
+def spread(values: Array) -> SummaryStatistics:
     """Describe a column; NaN entries have no value and do not count.
 
     The 95th percentile is the smallest value that at least 95 % do not exceed, so it is one that occurred.
@@ -62,7 +62,7 @@ def grouped_spread(values: Array, group: Array, groups: int) -> dict[str, Array]
     }
 
 
-class Interval(NamedTuple):
+class ConfidenceInterval(NamedTuple):
     """A difference of means, or a ratio of geometric means, with its interval.
 
     Unknown numbers are NaN: without runs, or for the interval with fewer than two on either side. ``method`` is
@@ -75,11 +75,11 @@ class Interval(NamedTuple):
     method: str
 
 
-UNKNOWN = Interval(math.nan, math.nan, math.nan, "none")
+UNKNOWN = ConfidenceInterval(math.nan, math.nan, math.nan, "none")
 
 
 PAIRED = "paired t"
-"""`Interval.method` of a difference between runs with the same seeds."""
+"""`ConfidenceInterval.method` of a difference between runs with the same seeds."""
 
 
 def in_pairs(seeds: Sequence[Any], others: Sequence[Any]) -> bool:
@@ -89,7 +89,7 @@ def in_pairs(seeds: Sequence[Any], others: Sequence[Any]) -> bool:
 
 def mean_difference(
     a: Sequence[float] | Array, b: Sequence[float] | Array, *, paired: bool, level: float = 0.95
-) -> Interval:
+) -> ConfidenceInterval:
     """Return the difference mean(a) - mean(b) over seeds, with a t-interval of this coverage.
 
     Paired (the same seeds on both sides, in the same order): d_i = a_i - b_i, mean(d) ± t_{n-1} s_d / sqrt(n). Else
@@ -109,16 +109,20 @@ def mean_difference(
     else:
         return UNKNOWN._replace(middle=middle)
     half = t_quantile(degrees, level) * error if error else 0.0
-    return Interval(middle, middle - half, middle + half, method)
+    return ConfidenceInterval(middle, middle - half, middle + half, method)
 
 
-def log_ratio(a: Sequence[float] | Array, b: Sequence[float] | Array, *, paired: bool, level: float = 0.95) -> Interval:
+def log_ratio(
+    a: Sequence[float] | Array, b: Sequence[float] | Array, *, paired: bool, level: float = 0.95
+) -> ConfidenceInterval:
     """Return the ratio of the geometric means of positive numbers over seeds: `mean_difference` of their logarithms.
 
     The logarithm makes the interval of b / a the reciprocal one.
     """
     difference = mean_difference(np.log(np.asarray(a, float)), np.log(np.asarray(b, float)), paired=paired, level=level)
-    return Interval(math.exp(difference.middle), math.exp(difference.low), math.exp(difference.high), difference.method)
+    return ConfidenceInterval(
+        math.exp(difference.middle), math.exp(difference.low), math.exp(difference.high), difference.method
+    )
 
 
 def mean_interval(values: Sequence[float], level: float = 0.95) -> tuple[float, float, float]:
@@ -133,7 +137,7 @@ def mean_interval(values: Sequence[float], level: float = 0.95) -> tuple[float, 
     return middle, middle - half, middle + half
 
 
-def trend(at: Sequence[float] | Array, values: Sequence[float] | Array, level: float = 0.95) -> Interval:
+def trend(at: Sequence[float] | Array, values: Sequence[float] | Array, level: float = 0.95) -> ConfidenceInterval:
     """Return the slope of a straight line through points, with its t-interval; NaN for fewer than three places.
 
     Neighbouring points are averaged in up to `TREND_PARTS` parts first, since noise lasts longer than a point.
@@ -148,7 +152,7 @@ def trend(at: Sequence[float] | Array, values: Sequence[float] | Array, level: f
     slope = float(away @ y / (away @ away))
     left = y - y.mean() - slope * away
     half = t_quantile(degrees, level) * math.sqrt(float(left @ left) / degrees / float(away @ away))
-    return Interval(slope, slope - half, slope + half, "least squares")
+    return ConfidenceInterval(slope, slope - half, slope + half, "least squares")
 
 
 TREND_PARTS = 10

@@ -18,14 +18,14 @@ import xarray as xr
 from workbench.config import RunConfig
 from workbench.config.derived import loss_unit
 from workbench.config.load import from_toml
-from workbench.datasets import Yardstick, yardstick_of
+from workbench.datasets import ValidationSet, yardstick_of
 from workbench.protocol.records import FIRST_LEARNER, Kind, Record
 from workbench.tape import open_tape
 from workbench.tape.journal.file import JournalContents
 from workbench.tape.ledger.vectorized import fragment_sizes
 from workbench.tape.schema import MERGED
-from workbench.tape.store.tables import Tables as Laid
-from workbench.tape.store.to_records import Details, origin_ns
+from workbench.tape.store.tables import TapeTables as Laid
+from workbench.tape.store.to_records import LazyDetails, origin_ns
 
 Array = np.ndarray[Any, Any]
 Columns = Mapping[str, Array]
@@ -204,7 +204,7 @@ def total_before(moments: Array, events: Array, values: Array) -> Array:
     return np.r_[0, np.cumsum(values[order])][np.searchsorted(events[order], moments)]
 
 
-Source = Tables | xr.DataTree
+TableSource = Tables | xr.DataTree
 """Source of an analysis: a tape, or the tables of one."""
 RunLike = str | PathLike[str] | xr.DataTree
 """A run folder, a tape's folder, or an open tape."""
@@ -234,7 +234,7 @@ EVALUATION = ("event", "time_ns", "merges", "tokens", "loss", "seconds")
 GROUPS = ("events", "steps", "folds", "contributions", "merges", "evals", "details")
 
 
-class _Columns(Mapping[str, Array]):
+class _LazyColumns(Mapping[str, Array]):
     """Columns of one group, read on use, with ``reason`` as words and decoded details."""
 
     def __init__(self, tree: xr.DataTree, name: str) -> None:
@@ -244,7 +244,7 @@ class _Columns(Mapping[str, Array]):
 
     def __getitem__(self, name: str) -> Array:
         if name not in self._read:
-            values: Any = Details(self, self["data"].tobytes()) if name == "detail" else self._dataset[name].values
+            values: Any = LazyDetails(self, self["data"].tobytes()) if name == "detail" else self._dataset[name].values
             self._read[name] = self._words[values] if name == "reason" else values
         column: Array = self._read[name]
         return column
@@ -256,7 +256,7 @@ class _Columns(Mapping[str, Array]):
         return len(self._names)
 
 
-def tables_of(source: Source, config: RunConfig | None = None, sizes: Sequence[int] | None = None) -> Tables:
+def tables_of(source: TableSource, config: RunConfig | None = None, sizes: Sequence[int] | None = None) -> Tables:
     """Return the tables of a tape, read once; return tables unchanged, unless they are to have other attributes."""
     tables: Tables = source.wb.kept(_tables) if isinstance(source, xr.DataTree) else source
     return (
@@ -265,7 +265,7 @@ def tables_of(source: Source, config: RunConfig | None = None, sizes: Sequence[i
 
 
 def _tables(tree: xr.DataTree) -> Tables:
-    tables = Tables({name: _Columns(tree, name) for name in GROUPS}, fragment_sizes(tree), config_of(tree))
+    tables = Tables({name: _LazyColumns(tree, name) for name in GROUPS}, fragment_sizes(tree), config_of(tree))
     if tree.attrs.get("evaluations") or tree.attrs.get("other_yardstick"):
         tables["evals"] = _evaluations(tree, tables)
     return tables
@@ -306,14 +306,14 @@ def config_of(tape: xr.DataTree) -> RunConfig:
     return from_toml(text) if text else RunConfig()
 
 
-def unit_of(source: Source) -> str:
+def unit_of(source: TableSource) -> str:
     if isinstance(source, xr.DataTree) and source.attrs.get("imported"):
         return "nats"  # a log does not say per what
     config = tables_of(source).config
     return loss_unit(config.model, config.data)
 
 
-def yardstick(source: Source) -> Yardstick | None:
+def yardstick(source: TableSource) -> ValidationSet | None:
     """Return the identity of a run's validation set; None if it is unknown, as for an import.
 
     Tapes of runs that did not store it yet hold all that it is made from.
@@ -322,14 +322,14 @@ def yardstick(source: Source) -> Yardstick | None:
         return None
     stored = source.attrs.get("yardstick")
     if isinstance(stored, dict):
-        return Yardstick(**{name: stored[name] for name in Yardstick._fields})
+        return ValidationSet(**{name: stored[name] for name in ValidationSet._fields})
     manifest = source.attrs.get("data_manifest")
     if source.attrs.get("imported") or not source.attrs.get("config") or not manifest:
         return None
     return yardstick_of(config_of(source), manifest)
 
 
-def on_yardstick(tape: xr.DataTree, measured_on: Yardstick) -> xr.DataTree:
+def on_yardstick(tape: xr.DataTree, measured_on: ValidationSet) -> xr.DataTree:
     """Return a run with its evaluations on one validation set: its own, or one that `workbench.evaluate` used."""
     if yardstick(tape) == measured_on:
         return tape
@@ -368,7 +368,7 @@ def tables_of_records(records: Sequence[Record], config: RunConfig | None = None
         columns = {variable: table.values(variable) for variable in table.columns}
         groups[name] = columns | ({"reason": words[columns["reason"]]} if "reason" in columns else {})
     details, data = groups["details"], laid.tables["detail_bytes"].values("data").tobytes()
-    groups["details"] = {"event": details["event"], "detail": Details(details, data)}  # type: ignore[dict-item]
+    groups["details"] = {"event": details["event"], "detail": LazyDetails(details, data)}  # type: ignore[dict-item]
     return Tables(groups, config=config)
 
 

@@ -16,7 +16,7 @@ NAMES = {"wall": "wall time", "tokens": "tokens processed", "rounds": "rounds op
 UNITS = {"wall": "s", "tokens": "tokens", "rounds": "global step", "rank": "events before it"}
 
 
-class Timeline(NamedTuple):
+class TimeAxis(NamedTuple):
     """One axis, with the position of each event: a cause is never after its effect.
 
     ``until`` is the largest position so far; it never falls.
@@ -44,7 +44,7 @@ class Timeline(NamedTuple):
         return f"{value:.2f} s" if self.name == "wall" else f"{value:,.0f} {UNITS[self.name]}"
 
 
-def timeline(tape: xr.DataTree, name: str, time_s: Floats) -> Timeline:
+def timeline(tape: xr.DataTree, name: str, time_s: Floats) -> TimeAxis:
     """Return the events of a tape along an axis of `NAMES`; ``time_s`` counts from the start of rounds."""
     events = tape["events"].dataset
 
@@ -59,7 +59,7 @@ def timeline(tape: xr.DataTree, name: str, time_s: Floats) -> Timeline:
     }[name]()
     until = np.maximum.accumulate(values)
     low = float(until[0])
-    return Timeline(name, values, until, low, max(float(until[-1]), low + 1e-9))
+    return TimeAxis(name, values, until, low, max(float(until[-1]), low + 1e-9))
 
 
 def _ranks(tape: xr.DataTree) -> Floats:

@@ -17,17 +17,17 @@ POINTS_MAX = 500
 THROUGHPUT_BINS = 60
 
 
-class Curve(NamedTuple):
+class MetricCurve(NamedTuple):
     """Values (point,) at increasing positions (point,)."""
 
     x: Array
     y: Array
 
 
-EMPTY = Curve(np.zeros(0), np.zeros(0))
+EMPTY = MetricCurve(np.zeros(0), np.zeros(0))
 
 
-def curve_of(tables: Tables, metric: str, x: str) -> Curve:
+def curve_of(tables: Tables, metric: str, x: str) -> MetricCurve:
     """Return ``val_loss``, ``throughput`` or one of `STEP_COLUMNS` over one of `X_AXES`; empty if not recorded."""
     if metric == "val_loss":
         evals = efficiency_of(tables)
@@ -37,7 +37,7 @@ def curve_of(tables: Tables, metric: str, x: str) -> Curve:
     return _step_curve(tables, STEP_COLUMNS[metric], x)
 
 
-def _step_curve(tables: Tables, column: str, x: str) -> Curve:
+def _step_curve(tables: Tables, column: str, x: str) -> MetricCurve:
     """Average a column of /steps over consecutive steps of all learners, skipping steps without a finite value."""
     steps = tables["steps"]
     if column not in steps or not np.isfinite(steps[column]).any():
@@ -54,7 +54,7 @@ def _step_curve(tables: Tables, column: str, x: str) -> Curve:
     return _mean_at_equal_x(positions, means)
 
 
-def _throughput(tables: Tables, x: str) -> Curve:
+def _throughput(tables: Tables, x: str) -> MetricCurve:
     """Return the tokens per second of all learners; a step's tokens are spread evenly over its duration."""
     steps = tables["steps"]
     counted = (steps["tokens"] > 0) & (steps["start_ns"] >= 0)
@@ -88,12 +88,12 @@ def _position(tables: Tables, time_ns: Array, x: str) -> Array:
     return totals[np.searchsorted(steps["end_ns"][order], time_ns, "right")]
 
 
-def _mean_at_equal_x(x: Array, y: Array) -> Curve:
+def _mean_at_equal_x(x: Array, y: Array) -> MetricCurve:
     positions, bins = np.unique(np.asarray(x, float), return_inverse=True)
-    return Curve(positions, np.bincount(bins, y) / np.bincount(bins))
+    return MetricCurve(positions, np.bincount(bins, y) / np.bincount(bins))
 
 
-def over_seeds(curves: Sequence[Curve]) -> tuple[Array, Array, Array, Array]:
+def over_seeds(curves: Sequence[MetricCurve]) -> tuple[Array, Array, Array, Array]:
     """Return x, mean, minimum and maximum (point,) of non-empty curves, over the range that all of them cover.
 
     Beyond that range the mean would jump wherever a run ends.

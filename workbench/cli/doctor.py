@@ -21,7 +21,7 @@ from rich.text import Text
 
 import workbench
 from workbench.cli import dependencies, options, output
-from workbench.cli.doctor_report import Finding
+from workbench.cli.doctor_report import Diagnostic
 from workbench.cli.trial_step import NAME as TRAINING_STEP
 from workbench.cli.trial_step import training_step
 from workbench.cli.units import plural
@@ -32,7 +32,7 @@ from workbench.host.cores import free_memory, total_memory, usable_cores
 from workbench.tape.errors import first_line
 
 if TYPE_CHECKING:
-    from workbench.engine.microbenchmarks import Rates
+    from workbench.engine.microbenchmarks import StepThroughput
 
 PACKAGES = ("jax", "jaxlib", "flax", "optax", "numpy", "numba", "xarray", "zarr", "icechunk", "msgspec")
 GIB = 2**30
@@ -47,45 +47,45 @@ def _install() -> str:
     return "make setup" if (Path(__file__).parents[2] / "Makefile").exists() else "pip install WHEEL_OR_GIT_URL"
 
 
-def python(folder: Path) -> Iterator[Finding]:
+def python(folder: Path) -> Iterator[Diagnostic]:
     fits = (3, 11) <= sys.version_info[:2] <= (3, 14)
     note = "" if fits else f"Python {platform.python_version()} is not one of 3.11, 3.12, 3.13, 3.14"
-    yield Finding("system", f"{platform.platform()}; workbench {workbench.__version__}")
-    yield Finding("python", f"{platform.python_version()} ({sys.executable})", note, "" if fits else _install())
+    yield Diagnostic("system", f"{platform.platform()}; workbench {workbench.__version__}")
+    yield Diagnostic("python", f"{platform.python_version()} ({sys.executable})", note, "" if fits else _install())
 
 
-def packages(folder: Path) -> Iterator[Finding]:
+def packages(folder: Path) -> Iterator[Diagnostic]:
     """Yield the versions of the packages that a run's bits and its tape depend on, and of any with a problem."""
     problems = dependencies.unmet()
     command = dependencies.mend_command()
     for name in dict.fromkeys([*PACKAGES, *problems]):
         version, note = dependencies.installed_version(name), problems.get(name, "")
-        yield Finding(name, version or "missing", note, command if note else "", version is None, "packages")
+        yield Diagnostic(name, version or "missing", note, command if note else "", version is None, "packages")
 
 
-def bytecode(folder: Path) -> Iterator[Finding]:
+def bytecode(folder: Path) -> Iterator[Diagnostic]:
     """Yield whether jax is compiled to bytecode; without it each start takes seconds longer."""
     spec = importlib.util.find_spec("jax")
     if spec is None or spec.origin is None:
         return
     if Path(importlib.util.cache_from_source(spec.origin)).exists():
-        yield Finding("bytecode", "compiled")
+        yield Diagnostic("bytecode", "compiled")
     else:
         site = Path(spec.origin).parent.parent
         note = "the packages are not compiled, every start pays for it"
-        yield Finding("bytecode", "missing", note, f"{sys.executable} -m compileall -qq -j 0 {site}")
+        yield Diagnostic("bytecode", "missing", note, f"{sys.executable} -m compileall -qq -j 0 {site}")
 
 
-def hardware(folder: Path) -> Iterator[Finding]:
+def hardware(folder: Path) -> Iterator[Diagnostic]:
     """Yield the accelerators of this host and JAX's plugins, without loading them."""
     for device in visible():
         driver = f", driver {device.driver}" if device.driver else ""
-        yield Finding(f"{device.kind} {device.number}", device.description + driver)
+        yield Diagnostic(f"{device.kind} {device.number}", device.description + driver)
     if versions := plugin_versions():
-        yield Finding("plugin", versions)
+        yield Diagnostic("plugin", versions)
 
 
-def devices(folder: Path) -> Iterator[Finding]:
+def devices(folder: Path) -> Iterator[Diagnostic]:
     """Yield the devices that JAX sees."""
     import jax
 
@@ -97,27 +97,27 @@ def devices(folder: Path) -> Iterator[Finding]:
     value = f"{jax.device_count()} x {', '.join(kinds)} (platform {jax.default_backend()})"
     note = f"the {accelerators[0].name} is idle: {why_unused().partition('; type ')[0]}" if why_unused() else ""
     remedy = INSTALL[accelerators[0].platform] if note and not has_plugin(accelerators[0].platform) else ""
-    yield Finding("devices", value, note, remedy)
+    yield Diagnostic("devices", value, note, remedy)
 
 
-def cores(folder: Path) -> Iterator[Finding]:
+def cores(folder: Path) -> Iterator[Diagnostic]:
     usable = usable_cores()
     note = "one core: learners take turns" if usable == 1 else ""
-    yield Finding("cores", f"{usable} usable of {os.cpu_count()} ({platform.machine()})", note)
+    yield Diagnostic("cores", f"{usable} usable of {os.cpu_count()} ({platform.machine()})", note)
 
 
-def memory(folder: Path) -> Iterator[Finding]:
+def memory(folder: Path) -> Iterator[Diagnostic]:
     free = free_memory()
     note = "little memory is free" if free < MEMORY_MIN else ""
     remedy = "workbench train --set learners=2" if note else ""
-    yield Finding("memory", f"{free / GIB:.1f} GiB free of {total_memory() / GIB:.1f} GiB", note, remedy)
+    yield Diagnostic("memory", f"{free / GIB:.1f} GiB free of {total_memory() / GIB:.1f} GiB", note, remedy)
 
 
-def disk(folder: Path) -> Iterator[Finding]:
+def disk(folder: Path) -> Iterator[Diagnostic]:
     free = shutil.disk_usage(existing(folder)).free
     note = "little space is left for tapes" if free < DISK_MIN else ""
     remedy = "workbench train --out FOLDER (on another disk)" if note else ""
-    yield Finding("disk", f"{free / GIB:.1f} GiB free at {existing(folder)}", note, remedy)
+    yield Diagnostic("disk", f"{free / GIB:.1f} GiB free at {existing(folder)}", note, remedy)
 
 
 def existing(folder: Path) -> Path:
@@ -125,18 +125,18 @@ def existing(folder: Path) -> Path:
     return next(path for path in (folder.resolve(), *folder.resolve().parents) if path.is_dir())
 
 
-def tmpfs(folder: Path) -> Iterator[Finding]:
+def tmpfs(folder: Path) -> Iterator[Diagnostic]:
     """Yield the memory file system, which holds blocks that processes share."""
     place = Path("/dev/shm")
     if not place.is_dir():
-        yield Finding("tmpfs", "none", "no /dev/shm here; files shared by processes would lie on disk")
+        yield Diagnostic("tmpfs", "none", "no /dev/shm here; files shared by processes would lie on disk")
         return
     usage = shutil.disk_usage(place)
     note = "little space is left on it" if usage.free < GIB else ""
-    yield Finding("tmpfs", f"{usage.free / GIB:.1f} GiB free at {place}", note, f"ls -l {place}" if note else "")
+    yield Diagnostic("tmpfs", f"{usage.free / GIB:.1f} GiB free at {place}", note, f"ls -l {place}" if note else "")
 
 
-def write_speed(folder: Path) -> Iterator[Finding]:
+def write_speed(folder: Path) -> Iterator[Diagnostic]:
     """Yield the speed of writing 32 MiB and syncing it, where runs are written."""
     block = os.urandom(WRITE_BYTES)
     with tempfile.TemporaryFile(dir=existing(folder)) as file:
@@ -147,19 +147,19 @@ def write_speed(folder: Path) -> Iterator[Finding]:
         speed = WRITE_BYTES / 1e6 / (time.perf_counter() - began)
     note = "a slow disk delays journal and tape" if speed < WRITE_MIN_MB_S else ""
     remedy = "workbench train --out FOLDER (on a faster disk)" if note else ""
-    yield Finding("write speed", f"{speed:.0f} MB/s at {existing(folder)}", note, remedy)
+    yield Diagnostic("write speed", f"{speed:.0f} MB/s at {existing(folder)}", note, remedy)
 
 
-def fingerprint(folder: Path) -> Iterator[Finding]:
+def fingerprint(folder: Path) -> Iterator[Diagnostic]:
     """Yield the entries of the fingerprint, on which a run's bits depend, without the versions above."""
     from workbench.training.environment import fingerprint as entries
 
     for name, value in entries(device=False).items():
         if name not in (*PACKAGES, "device_kind", "plugin", "matmul_precision"):
-            yield Finding(name, value or "not set", group="bits depend on")
+            yield Diagnostic(name, value or "not set", group="bits depend on")
 
 
-CHECKS: dict[str, Callable[[Path], Iterator[Finding]]] = {
+CHECKS: dict[str, Callable[[Path], Iterator[Diagnostic]]] = {
     "python": python,
     "packages": packages,
     "bytecode": bytecode,
@@ -191,7 +191,7 @@ def run_doctor(arguments: argparse.Namespace) -> int:
     step = _guarded(TRAINING_STEP, lambda: [training_step()])
     trains = not step[0].broken
     tested = _selftest(arguments) if arguments.selftest and trains else []
-    findings: list[Finding] = []
+    findings: list[Diagnostic] = []
     for name, check in CHECKS.items():
         if trains or check is not devices:  # what ended the step may abort this process too
             findings += _guarded(name, partial(check, arguments.out))
@@ -205,22 +205,22 @@ def run_doctor(arguments: argparse.Namespace) -> int:
     return 1 if broken else 0
 
 
-def _guarded(name: str, check: Callable[[], Iterable[Finding]]) -> list[Finding]:
+def _guarded(name: str, check: Callable[[], Iterable[Diagnostic]]) -> list[Diagnostic]:
     """Return the findings of a check, or its error as one: this verb has to work on a broken machine."""
     try:
         return list(check())
     except Exception as error:
         command = dependencies.mend_command() if isinstance(error, ImportError) else ""
-        return [Finding(name, "failed", f"{type(error).__name__}: {first_line(error)}", command, broken=True)]
+        return [Diagnostic(name, "failed", f"{type(error).__name__}: {first_line(error)}", command, broken=True)]
 
 
-def _selftest(arguments: argparse.Namespace) -> list[Finding]:
+def _selftest(arguments: argparse.Namespace) -> list[Diagnostic]:
     from workbench.cli.selftest import selftest, selftest_config
 
     return selftest(selftest_config(arguments.preset), existing(arguments.out))
 
 
-def need(config: RunConfig) -> Finding:
+def need(config: RunConfig) -> Diagnostic:
     """Return the memory that a learner's step takes on its device, from the compiler."""
     import numpy as np
 
@@ -228,10 +228,10 @@ def need(config: RunConfig) -> Finding:
 
     batch = np.zeros((config.inner.batch, config.model.context + 1), np.uint8)
     taken = train_step(config.model, config.set({"inner.mesh": ""}).inner).memory(batch)
-    return Finding("a learner needs", f"{taken / 1e9:.3g} GB on its device for a step of {config.preset}")
+    return Diagnostic("a learner needs", f"{taken / 1e9:.3g} GB on its device for a step of {config.preset}")
 
 
-def _drawn(findings: list[Finding]) -> Iterator[Any]:
+def _drawn(findings: list[Diagnostic]) -> Iterator[Any]:
     """Yield the findings as a table, those of one group in a row, then the remedies."""
     table: dict[str, list[str]] = {}
     for finding in findings:
@@ -315,11 +315,11 @@ def measure(config: RunConfig, seconds: float) -> dict[str, Any]:
     }
 
 
-def _rates(config: RunConfig, learners: int, seconds: float) -> Rates:
-    from workbench.engine.microbenchmarks import Reference, ReferenceFailed, rates_of
+def _rates(config: RunConfig, learners: int, seconds: float) -> StepThroughput:
+    from workbench.engine.microbenchmarks import ReferenceFailed, ReferenceWorkers, rates_of
 
     try:
-        with Reference(config, learners) as reference:
+        with ReferenceWorkers(config, learners) as reference:
             reference.measure(min(WARM_S, seconds))
             return rates_of(reference.measure(seconds))
     except ReferenceFailed as error:

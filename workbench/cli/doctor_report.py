@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 
-class Finding(NamedTuple):
+class Diagnostic(NamedTuple):
     """One line of the doctor's table, under the heading ``group`` if it has one.
 
     ``note`` is the problem, ``type_this`` the command that solves it, both empty without one. The workbench cannot work

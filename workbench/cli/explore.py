@@ -11,7 +11,7 @@ from workbench.host.cores import usable_cores
 from workbench.utils.progress import reporting
 
 if TYPE_CHECKING:
-    from workbench.virtual.fuzz.fuzzer import Story
+    from workbench.virtual.fuzz.fuzzer import ScheduleTrace
 
 ORDER = (
     "\nin the order of the journal: a learner's record stands where the syncer took it, so times of different "
@@ -75,7 +75,7 @@ def run_explore(arguments: argparse.Namespace) -> int:
     return 1 if result.failures else 0
 
 
-def _tell(story: Story, as_json: bool) -> int:
+def _tell(story: ScheduleTrace, as_json: bool) -> int:
     """Print the story of one schedule; return 1 if it ends with a broken rule."""
     output.tell(as_json, {"failure": story.failure, "story": story.text}, [f"{story.text}\n{ORDER}"])
     return 1 if story.failure else 0

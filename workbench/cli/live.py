@@ -58,7 +58,7 @@ COLOURS = {
 Status = dict[str, Any]
 
 
-class Line(NamedTuple):
+class HeadingLine(NamedTuple):
     """A line of the heading."""
 
     label: str
@@ -75,7 +75,7 @@ def picture(status: Status, width: int, height: int) -> Group:
     return Group(*heads, Text(), *rows, *legend)
 
 
-def heading(status: Status) -> list[Line]:
+def heading(status: Status) -> list[HeadingLine]:
     loss = status.get("val_loss")
     total = f"{status['rounds']:,}"
     first = (
@@ -83,31 +83,33 @@ def heading(status: Status) -> list[Line]:
         f", round {max(status.get('round', 0), 0):,}"
     )
     lines = [
-        Line(status["phase"].replace("_", " "), first, "bold"),
-        Line(
+        HeadingLine(status["phase"].replace("_", " "), first, "bold"),
+        HeadingLine(
             "loss",
             "no evaluation yet" if loss is None else f"{loss:.3f} {status.get('loss_unit', 'nats')} (validation)",
         ),
-        Line("last merge", last_merge(status)),
+        HeadingLine("last merge", last_merge(status)),
         _quorum(status),
-        Line("grace", _grace(status)),
+        HeadingLine("grace", _grace(status)),
     ]
     if what := remedy(status, LINE_MAX):
-        lines.append(Line("to go on", what, BAD))
-    return lines + [Line(name, text, BAD) for name, text in troubles(status)]
+        lines.append(HeadingLine("to go on", what, BAD))
+    return lines + [HeadingLine(name, text, BAD) for name, text in troubles(status)]
 
 
-def _quorum(status: Status) -> Line:
+def _quorum(status: Status) -> HeadingLine:
     if "quorum" not in status:
-        return Line("quorum", "the syncer is starting")
+        return HeadingLine("quorum", "the syncer is starting")
     there, missing = quorum_of(status)
     if status.get("quorum_lost"):
         since_s = status["elapsed_s"] - status["quorum_lost_since_s"]
         lost = f"LOST: {there} of {status['quorum']} there{missing} since {since_s:.1f} s"
-        return Line("quorum", lost, f"bold {BAD}")
+        return HeadingLine("quorum", lost, f"bold {BAD}")
     if status.get("gathers"):
-        return Line("quorum", f"waits for learners: {there} of {status['quorum']} there{missing}")
-    return Line("quorum", f"{status['quorum']} needed, {there} of {remaining(status['learners'])} there{missing}")
+        return HeadingLine("quorum", f"waits for learners: {there} of {status['quorum']} there{missing}")
+    return HeadingLine(
+        "quorum", f"{status['quorum']} needed, {there} of {remaining(status['learners'])} there{missing}"
+    )
 
 
 def remedy(status: Status, most: int = 10**6) -> str:
@@ -229,7 +231,7 @@ def changes(status: Status) -> tuple[Any, ...]:
     return status["phase"], status.get("quorum_lost"), bool(mirror_lag(status)), states
 
 
-def _heading(entry: Line, width: int) -> Text:
+def _heading(entry: HeadingLine, width: int) -> Text:
     text = Text(f"{entry.label:<{LABEL_WIDTH}} ", style="" if entry.style else DIM)
     text.append(entry.text, style=entry.style or "none")
     return _fitted(text, width)

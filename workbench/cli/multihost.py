@@ -161,12 +161,12 @@ def run_learner(arguments: argparse.Namespace) -> int:
     again. If two learners use one number, the later one stays. A learner that
     connects through a mirror's URL follows a standby that takes over.
     """
-    from workbench.engine.remote.standalone_learner import Joining, become
+    from workbench.engine.remote.standalone_learner import JoinSettings, become
 
     config = options.config_of(arguments)
     check_learner(arguments, config)
     become(  # the process turns into the learner, whose exit code is that of this command
-        Joining(
+        JoinSettings(
             to_toml(config),
             arguments.learner,
             _mirror_in(arguments.connect) or arguments.connect,

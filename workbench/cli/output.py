@@ -39,10 +39,10 @@ PLAIN = {
 def console() -> Console:
     """Return a console on the present stdout; characters that its encoding lacks are replaced."""
     _show_plainly(sys.stdout)
-    return _Screen(file=cast(TextIO, _Lean(sys.stdout)), highlight=False, markup=False, emoji=False)
+    return _PipeAwareConsole(file=cast(TextIO, _TrimmingStream(sys.stdout)), highlight=False, markup=False, emoji=False)
 
 
-class _Screen(Console):
+class _PipeAwareConsole(Console):
     """Console that leaves a broken pipe to the dispatcher: by itself it would exit with code 1."""
 
     def on_broken_pipe(self) -> None:
@@ -62,7 +62,7 @@ def _show_plainly(stream: TextIO) -> None:
         stream.reconfigure(errors="plain")
 
 
-class _Lean:
+class _TrimmingStream:
     """Text stream that drops the blanks at the ends of lines."""
 
     TRAILING = re.compile(r" +((?:\x1b\[[0-9;]*m)*)(?=\n)")
@@ -153,11 +153,11 @@ def _titled(title: str, drawn: Table) -> RenderableType:
     return Group(Text(title, style="bold"), drawn) if title else drawn
 
 
-Columns = Sequence[tuple[str, str, Callable[[Any], str]]]
+ColumnSpecs = Sequence[tuple[str, str, Callable[[Any], str]]]
 """Columns of a table: the head as of `aligned`, the key in a row (``a.b`` for one within another), and its writer."""
 
 
-def table(title: str, rows: Sequence[Any], columns: Columns, most: int = 10**9) -> Iterator[RenderableType]:
+def table(title: str, rows: Sequence[Any], columns: ColumnSpecs, most: int = 10**9) -> Iterator[RenderableType]:
     """Yield a table with a line for each row, and a line with the number of hidden ones if there are any."""
     shown, hidden = some(rows, most)
     cells = [[write(reduce(getitem, key.split("."), row)) for _, key, write in columns] for row in shown]

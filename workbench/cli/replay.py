@@ -53,12 +53,12 @@ def run_replay(arguments: argparse.Namespace) -> int:
     if arguments.out is None:
         return _replay(arguments, None)
 
-    from workbench.exporters.api import Target
+    from workbench.exporters.api import AtomicOutput
 
     out = arguments.out
     if out.suffix not in ("", ".npz"):
         raise ConfigError(f"--out {out}: an .npz archive is written; type --out {typed(out.with_suffix('.npz'))}")
-    with Target(out, folder=False, force=arguments.force) as file:  # refuses a wrong name before the work
+    with AtomicOutput(out, folder=False, force=arguments.force) as file:  # refuses a wrong name before the work
         return _replay(arguments, file)
 
 

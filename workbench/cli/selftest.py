@@ -12,11 +12,11 @@ from statistics import median
 
 from workbench.analysis.run_summary import summary
 from workbench.analysis.utilisation import datasheet_peak, flops_per_token, matmul_rate
-from workbench.cli.doctor_report import Finding
+from workbench.cli.doctor_report import Diagnostic
 from workbench.cli.train import is_balanced
 from workbench.config import RunConfig, load
 from workbench.engine.launch import Run, launch
-from workbench.engine.microbenchmarks import Rates, Reference, rates_of
+from workbench.engine.microbenchmarks import ReferenceWorkers, StepThroughput, rates_of
 from workbench.errors import ConfigError
 from workbench.host.accelerators import TPU, usable
 from workbench.protocol.records import Kind, Record, process_of
@@ -47,36 +47,36 @@ def selftest_config(preset: str | None) -> RunConfig:
     return config.set(learners=learners, quorum=1, rounds=10**6)
 
 
-def selftest(config: RunConfig, parent: Path) -> list[Finding]:
+def selftest(config: RunConfig, parent: Path) -> list[Diagnostic]:
     """Run all stages in a new folder under ``parent``; it stays only if one of them fails."""
     folder = Path(tempfile.mkdtemp(prefix="selftest-", dir=parent))
-    findings: list[Finding] = []
+    findings: list[Diagnostic] = []
     began = time.monotonic()
     try:
         for finding in _stages(config, folder / "run"):
             findings.append(finding)
     except Exception as error:  # the report is what a broken host needs most
         findings.append(
-            Finding("selftest", "did not finish", f"{type(error).__name__}: {first_line(error)}", broken=True)
+            Diagnostic("selftest", "did not finish", f"{type(error).__name__}: {first_line(error)}", broken=True)
         )
     if any(finding.broken for finding in findings) and any(folder.iterdir()):
-        findings.append(Finding("logs", str(folder / "run" / "logs")))
+        findings.append(Diagnostic("logs", str(folder / "run" / "logs")))
     else:
         shutil.rmtree(folder)
-    return [*findings, Finding("selftest took", f"{time.monotonic() - began:.0f} s")]
+    return [*findings, Diagnostic("selftest took", f"{time.monotonic() - began:.0f} s")]
 
 
-def _stages(config: RunConfig, out: Path) -> Iterator[Finding]:
+def _stages(config: RunConfig, out: Path) -> Iterator[Diagnostic]:
     """Yield the results; this process uses a device only after all others have ended, as a TPU demands."""
     model = config.model
     shape = f"{model.layers} x {model.width}, context {model.context}, batch {config.inner.batch}, {model.dtype}"
-    yield Finding("test run", f"learners = {config.learners}; {shape}")
-    yield Finding("placement", placement_line(config) or "CPU")
+    yield Diagnostic("test run", f"learners = {config.learners}; {shape}")
+    yield Diagnostic("placement", placement_line(config) or "CPU")
     _say("the step alone")
-    with Reference(config) as reference:
+    with ReferenceWorkers(config) as reference:
         reference.measure(MEASURE_S / 8)
         alone = rates_of(reference.measure(MEASURE_S))
-    yield Finding("step alone", f"{alone.step_s * 1e3:.1f} ms, {alone.tokens_per_s:,.0f} tokens/s a learner")
+    yield Diagnostic("step alone", f"{alone.step_s * 1e3:.1f} ms, {alone.tokens_per_s:,.0f} tokens/s a learner")
     _say("training, and a kill")
     with launch(config, out) as run:
         yield from _train_and_kill(run, config, alone)
@@ -84,11 +84,11 @@ def _stages(config: RunConfig, out: Path) -> Iterator[Finding]:
     _say("replay")
     report = replay(out).report
     trouble = "" if report.bit_exact else report.verdict
-    yield Finding("replay", "bit for bit" if report.bit_exact else "differs", trouble, broken=not report.bit_exact)
+    yield Diagnostic("replay", "bit for bit" if report.bit_exact else "differs", trouble, broken=not report.bit_exact)
     yield _utilisation(config, alone)
 
 
-def _train_and_kill(run: Run, config: RunConfig, alone: Rates) -> Iterator[Finding]:
+def _train_and_kill(run: Run, config: RunConfig, alone: StepThroughput) -> Iterator[Diagnostic]:
     victim = config.learners - 1
     _wait(run, lambda: all(_merged_since(run, learner, 0) for learner in range(config.learners)), "first merges")
     first = len(_records(run))
@@ -97,11 +97,11 @@ def _train_and_kill(run: Run, config: RunConfig, alone: Rates) -> Iterator[Findi
     step_s = mean_step_s(calm[first:], config.learners)
     tokens = config.inner.batch * config.inner.accumulation * config.model.context
     overhead = step_s * alone.tokens_per_s / tokens - 1
-    yield Finding("step overhead", f"{overhead:+.1%} over the step alone: {step_s * 1e3:.1f} ms a step in the run")
+    yield Diagnostic("step overhead", f"{overhead:+.1%} over the step alone: {step_s * 1e3:.1f} ms a step in the run")
     killed = time.monotonic()
     run.kill(victim)
     _wait(run, lambda: _merged_since(run, victim, len(calm), rejoined=True), f"L{victim} to be merged after its kill")
-    yield Finding("kill", f"L{victim} was merged again after {time.monotonic() - killed:.1f} s")
+    yield Diagnostic("kill", f"L{victim} was merged again after {time.monotonic() - killed:.1f} s")
 
 
 def mean_step_s(records: list[Record], learners: int) -> float:
@@ -141,18 +141,18 @@ def _wait(run: Run, condition: Callable[[], bool], what: str) -> None:
         time.sleep(LOOK_EVERY_S)
 
 
-def _outcome(run: Run) -> Finding:
+def _outcome(run: Run) -> Diagnostic:
     facts, (code, line) = summary(open_tape(run.path)), run.outcome()
     first, last = facts["val_loss_first"], facts["val_loss_last"]
     value = f"{facts['merges']:,} merges"
     if first is None or last is None:
-        return Finding("training", value, line or "the evaluator gave no validation loss", broken=True)
+        return Diagnostic("training", value, line or "the evaluator gave no validation loss", broken=True)
     trouble = line if code else "" if last < first else "the validation loss did not fall"
     trouble = trouble or ("" if is_balanced(facts) else "the token ledger does not balance")
-    return Finding("training", f"{value}, validation loss {first:.3f} to {last:.3f}", trouble, broken=bool(trouble))
+    return Diagnostic("training", f"{value}, validation loss {first:.3f} to {last:.3f}", trouble, broken=bool(trouble))
 
 
-def _utilisation(config: RunConfig, alone: Rates) -> Finding:
+def _utilisation(config: RunConfig, alone: StepThroughput) -> Diagnostic:
     """Return the MFU of the step alone; on a CPU against a product with one learner's threads."""
     groups = {group_of(config, seat) for seat in range(config.learners)} - {()}
     tokens_per_s = alone.tokens_per_s_all / (len(groups) or config.learners)
@@ -160,7 +160,7 @@ def _utilisation(config: RunConfig, alone: Rates) -> Finding:
     whole_card = all(group[0].kind != "MIG instance" for group in groups)
     datasheet = datasheet_peak(fingerprint()["device_kind"], dtype) if whole_card else None
     peak, source = (datasheet, "the data sheet") if datasheet else (matmul_rate(dtype), f"a large {dtype} product here")
-    return Finding("MFU", f"{achieved / peak:.1%}: {achieved / 1e12:.3g} of {peak / 1e12:.3g} TFLOP/s ({source})")
+    return Diagnostic("MFU", f"{achieved / peak:.1%}: {achieved / 1e12:.3g} of {peak / 1e12:.3g} TFLOP/s ({source})")
 
 
 def _say(stage: str) -> None:

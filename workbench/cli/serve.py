@@ -49,8 +49,8 @@ def run_serve(arguments: argparse.Namespace) -> int:
 
 def _pages(arguments: argparse.Namespace) -> Pages:
     """Return the server for the flags."""
-    from workbench.dashboard.auth import LOOPBACK, LastServed, is_loopback, new_access
-    from workbench.dashboard.folders import Folders, demo_folder
+    from workbench.dashboard.auth import LOOPBACK, LastServerState, is_loopback, new_access
+    from workbench.dashboard.folders import RunDirectories, demo_folder
     from workbench.dashboard.site import Site
     from workbench.tape.run_folder import RUNS
 
@@ -70,8 +70,8 @@ def _pages(arguments: argparse.Namespace) -> Pages:
     hub = urlsplit(hub_url()).hostname
     hosts = (*LOOPBACK, *([hub] if hub else []), *arguments.host)
     folders = arguments.runs or [RUNS]
-    last = LastServed(folders)
-    site = Site(Folders([*folders, *demo_folder()]), new_access(last.view, last.control, hosts))
+    last = LastServerState(folders)
+    site = Site(RunDirectories([*folders, *demo_folder()]), new_access(last.view, last.control, hosts))
     site.be_nice()
     site.get_ready()
     site.guard(arguments.alert)

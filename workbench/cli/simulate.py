@@ -236,7 +236,7 @@ def _drawn(simulation: Simulation, rows: list[dict[str, Any]]) -> Iterator[Any]:
         "time_to_budget": ("days", tenths),
         "cost": ("cost", count),
     }
-    columns: output.Columns = [
+    columns: output.ColumnSpecs = [
         *((name if name == "method" else f">{word(name)}", name, _value) for name in map(str, simulation.seeds.dims)),
         (">goodput", "goodput", known(percent)),
         ("", "goodput", lambda share: output.bar(share, BAR)),

@@ -14,8 +14,8 @@ from workbench.errors import ConfigError
 if TYPE_CHECKING:
     import xarray as xr
 
-    from workbench.sweeps.sweep import Plan
-    from workbench.sweeps.training import Axis
+    from workbench.sweeps.sweep import SweepPlan
+    from workbench.sweeps.training import SweepAxis
 
 
 def add_sweep(parser: options.Parser) -> None:
@@ -63,7 +63,7 @@ def run_sweep(arguments: argparse.Namespace) -> int:
     return 0 if results["outcome"].isin(["finished", "diverged"]).all() else 1
 
 
-def _check_variable(arguments: argparse.Namespace, plan: Plan) -> None:
+def _check_variable(arguments: argparse.Namespace, plan: SweepPlan) -> None:
     from workbench.sweeps.training import VARIABLES
 
     allowed = [name for name, variable in VARIABLES.items() if variable.better]
@@ -73,7 +73,7 @@ def _check_variable(arguments: argparse.Namespace, plan: Plan) -> None:
         raise ConfigError("eval_every = 0 measures no validation loss; change it, or decide by another number (--by)")
 
 
-def _pair(text: str, axes: list[Axis]) -> tuple[str, tuple[Any, Any]]:
+def _pair(text: str, axes: list[SweepAxis]) -> tuple[str, tuple[Any, Any]]:
     """Return the setting and its two values that ``A,B`` or ``KEY=A,B`` names."""
     matches = []
     for axis in axes:
@@ -88,7 +88,7 @@ def _pair(text: str, axes: list[Axis]) -> tuple[str, tuple[Any, Any]]:
     return matches[0]
 
 
-def _label(word: str, axis: Axis) -> Any:
+def _label(word: str, axis: SweepAxis) -> Any:
     """Return the label of a value as it is shown, or as it is spelt in a file; None if the axis has no such value."""
     for label in axis.labels:
         if str(label) in (word, word.rpartition(".py:")[2]):
@@ -98,7 +98,7 @@ def _label(word: str, axis: Axis) -> Any:
     return None
 
 
-def _only_pair(axes: list[Axis]) -> list[tuple[str, tuple[Any, Any]]]:
+def _only_pair(axes: list[SweepAxis]) -> list[tuple[str, tuple[Any, Any]]]:
     """Return the two values of the one setting that varies, if there is no more."""
     varied = [axis for axis in axes if len(axis.labels) > 1]
     if len(varied) != 1 or len(varied[0].labels) != 2:

@@ -9,7 +9,7 @@ from typing import Any
 from rich.text import Text
 
 from workbench.cli import units
-from workbench.cli.output import Columns, aligned, bar, curve, some, sparkline, spread_out, table
+from workbench.cli.output import ColumnSpecs, aligned, bar, curve, some, sparkline, spread_out, table
 from workbench.cli.units import count, label, milliseconds, moment, percent, plain, plural, seconds, tenths, three, word
 from workbench.views.formatting import REASONS
 
@@ -55,7 +55,7 @@ def ledger(report: Report, width: int) -> Iterator[Any]:
     yield fates(report, width)
     if report["reasons"]:
         yield ""
-        columns: Columns = [
+        columns: ColumnSpecs = [
             ("fate", "fate", word),
             ("reason", "reason", word),
             (">tokens", "tokens", count),
@@ -206,7 +206,7 @@ def staleness(report: Report, width: int) -> Iterator[Any]:
 def _periods(report: Report) -> Iterator[Any]:
     """Yield the effective period of each learner, with a warning if it is far from H."""
     period = report["period"]
-    columns: Columns = (
+    columns: ColumnSpecs = (
         ("", "learner", label),
         (">folds", "count", count),
         *((f">{which}", which, plain) for which in SPREAD),
@@ -254,7 +254,7 @@ def goodput(report: Report, width: int) -> Iterator[Any]:
     yield aligned("", ("", ">share", ">learner time", "of allocated", ""), rows)
     yield ""
     learners, hidden = some(report["by_learner"], LEARNERS_MAX)
-    columns: Columns = (
+    columns: ColumnSpecs = (
         ("", "learner", lambda learner: "all" if learner == "all" else label(learner)),
         (">allocated", "allocated_s", seconds),
         (">goodput", "goodput", percent),
@@ -304,7 +304,7 @@ def rounds(report: Report, width: int) -> Iterator[Any]:
     ]
     yield aligned("time of a merged round", ("", ">median", ">p95", ">max"), rows)
     yield ""
-    columns: Columns = (
+    columns: ColumnSpecs = (
         (">learners", "learners", str),
         (">merges", "merges", count),
         (">share", "share", percent),
@@ -345,7 +345,7 @@ def waits(report: Report) -> Iterator[Any]:
     if not report["gaps"]:
         yield Text(f"merge availability {available}: never longer due than the shortest bound B possible")
         return
-    columns: Columns = (
+    columns: ColumnSpecs = (
         (">from", "start_s", moment),
         (">lasted", "gap_s", seconds),
         (">bound B", "bound_s", _bound),

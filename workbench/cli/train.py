@@ -18,7 +18,7 @@ from workbench.config.validate import idle_in
 from workbench.datasets.discovery import check_exists
 from workbench.errors import ConfigError
 from workbench.protocol.settings import require_live
-from workbench.tape.outages import Simulated, as_long, outages, read_simulated, settings_under
+from workbench.tape.outages import SimulatedCluster, as_long, outages, read_simulated, settings_under
 from workbench.utils.files import typed
 from workbench.utils.progress import reporting
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     import xarray as xr
 
     from workbench.faults.kinds import FaultPlan
-    from workbench.virtual.train import Progress, TrainedRun
+    from workbench.virtual.train import TrainedRun, TrainingProgress
 
 
 KEY_WIDTH = 34
@@ -130,7 +130,7 @@ def _tell_keys(arguments: argparse.Namespace, config: RunConfig) -> int:
     return 0
 
 
-def _cluster_of(arguments: argparse.Namespace) -> Simulated | None:
+def _cluster_of(arguments: argparse.Namespace) -> SimulatedCluster | None:
     """Return the simulated cluster that the run is to train under."""
     if arguments.under is not None:
         return read_simulated(arguments.under)
@@ -139,7 +139,7 @@ def _cluster_of(arguments: argparse.Namespace) -> Simulated | None:
     return None
 
 
-def _config_of(arguments: argparse.Namespace, under: Simulated | None) -> tuple[RunConfig, RunConfig | None]:
+def _config_of(arguments: argparse.Namespace, under: SimulatedCluster | None) -> tuple[RunConfig, RunConfig | None]:
     """Return the configuration to train, and the run of a baseline; also determine the clock."""
     if arguments.baseline is None:
         arguments.clock = arguments.clock or ("real" if under is None else "virtual")
@@ -156,7 +156,7 @@ def _config_of(arguments: argparse.Namespace, under: Simulated | None) -> tuple[
     return baseline(tape).set(parse_sets(arguments.sets)), config_of(tape)
 
 
-def _config_under(arguments: argparse.Namespace, under: Simulated) -> RunConfig:
+def _config_under(arguments: argparse.Namespace, under: SimulatedCluster) -> RunConfig:
     """Return the configuration with the learners and the length of a cluster, unless others were asked for."""
     given = given_keys(arguments.config, options.sets_of(arguments))
     arguments.sets = [*settings_under(under, arguments.clock, given), *arguments.sets]
@@ -211,7 +211,7 @@ def _virtual(config: RunConfig, out: Path, faults: FaultPlan) -> tuple[int, dict
 
 
 def virtual_outcome(
-    out: Path, rounds: int, go: Callable[[Callable[[Progress], None]], TrainedRun]
+    out: Path, rounds: int, go: Callable[[Callable[[TrainingProgress], None]], TrainedRun]
 ) -> tuple[int, dict[str, Any]]:
     """Watch a run in virtual time to its end; return its exit code, and results that its tape lacks."""
     from workbench.virtual.train import RunFailed
@@ -237,7 +237,7 @@ def is_balanced(summary: dict[str, Any]) -> bool:
     return math.isclose(total, summary["tokens_processed"], rel_tol=1e-9, abs_tol=1e-6)
 
 
-def remark(now: Progress) -> str:
+def remark(now: TrainingProgress) -> str:
     """Return the remark beside the bar: virtual time, loss, and the reason if nothing merges."""
     parts = [f"{now.time_s:.1f} s virtual"]
     if now.loss is not None:

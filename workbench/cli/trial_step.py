@@ -8,7 +8,7 @@ import sys
 from collections.abc import Iterator
 
 from workbench.cli import dependencies
-from workbench.cli.doctor_report import Finding
+from workbench.cli.doctor_report import Diagnostic
 from workbench.config import RunConfig
 from workbench.host.accelerators import usable
 
@@ -22,16 +22,16 @@ ERROR_LINE = re.compile(r"^(?:[\w.]+(?:Error|Exception)\b|F\d{4} ).*", re.MULTIL
 """Line that names a Python exception, or a fatal error of XLA."""
 
 
-def training_step() -> Finding:
+def training_step() -> Diagnostic:
     """Return the losses before and after one step, or why it failed and the command that mends it."""
     from workbench.engine.processes import child
 
     environment = child.environment()
     process = _run(environment)
     if process.returncode == 0:
-        return Finding(NAME, process.stdout.splitlines()[-1])
+        return Diagnostic(NAME, process.stdout.splitlines()[-1])
     errors = ERROR_LINE.findall(process.stderr) or [f"the process ended with {child.how_ended(process.returncode)}"]
-    return Finding(NAME, "failed", errors[-1][: child.LINE_MAX], _remedy(environment), broken=True)
+    return Diagnostic(NAME, "failed", errors[-1][: child.LINE_MAX], _remedy(environment), broken=True)
 
 
 def _run(environment: dict[str, str]) -> subprocess.CompletedProcess[str]:

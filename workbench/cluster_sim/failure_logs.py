@@ -103,7 +103,7 @@ def read_failures(
     return _log(file.name, _outages(failures), nodes, days)
 
 
-class Failures(NamedTuple):
+class RawFailures(NamedTuple):
     """Failures in the log's own times [s]; an end is NaN if unknown, infinite if the node stayed away.
 
     ``seen`` is the number of nodes in the log, ``counts`` as in `FailureLog`. The log ``covers`` the time from its
@@ -118,7 +118,7 @@ class Failures(NamedTuple):
     covers: tuple[float, float]
 
 
-def _outages(failures: Failures) -> Failures:
+def _outages(failures: RawFailures) -> RawFailures:
     """Join the failures of a node that overlap or touch, such as SLURM's DRAIN and then DOWN."""
     node, start, end = failures.node, failures.start_s, failures.end_s.copy()
     kept: list[int] = []
@@ -133,7 +133,7 @@ def _outages(failures: Failures) -> Failures:
     return failures._replace(node=node[kept], start_s=start[kept], end_s=end_s, counts=counts)
 
 
-def _log(name: str, failures: Failures, nodes: int | None, days: float | None) -> FailureLog:
+def _log(name: str, failures: RawFailures, nodes: int | None, days: float | None) -> FailureLog:
     """Check the caller's numbers against the log, and let its times start at 0."""
     start, end, seen = failures.start_s, failures.end_s, failures.seen
     first, last = failures.covers
@@ -198,7 +198,7 @@ def _state(text: Any) -> str:
     return next((part for part in parts if part in DOWN), parts[0])
 
 
-def _of_table(file: Path, text: str, unit: str | None) -> Failures:
+def _of_table(file: Path, text: str, unit: str | None) -> RawFailures:
     """Return the failures of a log that has a row for each, or rows for their starts and ends."""
     import pandas as pd
 
@@ -247,7 +247,7 @@ def _of_table(file: Path, text: str, unit: str | None) -> Failures:
         raise ConfigError(f"{file.name}: names of nodes are cut off ({cut_off[0]!r:.40}); write it with --parsable2")
     counts["unsorted"] = int((np.diff(times[np.isfinite(times)]) < 0).sum())
     covers = float(np.nanmin(times)), float(np.nanmax([times, end]))
-    return Failures(nodes[kept], start[kept], end[kept], len(set(nodes)), counts, covers)
+    return RawFailures(nodes[kept], start[kept], end[kept], len(set(nodes)), counts, covers)
 
 
 def _lists_jobs(columns: Collection[str], states: set[str]) -> bool:
@@ -350,7 +350,7 @@ def _rows(text: str) -> list[dict[str, str]]:
     return [dict(zip(map(plain, header), cells, strict=False)) for cells in rows]
 
 
-def _of_jobs(name: str, rows: list[dict[str, str]], unit: str | None = None) -> Failures:
+def _of_jobs(name: str, rows: list[dict[str, str]], unit: str | None = None) -> RawFailures:
     """Return the failures that ended jobs, each up to the start of the next job that uses the node.
 
     A list without the column FailedNode does not name the node. It is then the one of the job's nodes that other jobs
@@ -384,7 +384,7 @@ def _of_jobs(name: str, rows: list[dict[str, str]], unit: str | None = None) -> 
     node_of, start_s, until_s, guesses = map(np.array, zip(*outages, strict=True))
     counts = {"ignored": len(jobs) - len(outages), "guessed": int(guesses.sum()), "rows": len(jobs)}
     covers = float(start.min()), float(np.nanmax([start, end]))
-    return Failures(node_of, start_s, until_s, len(starts), NONE | counts, covers)
+    return RawFailures(node_of, start_s, until_s, len(starts), NONE | counts, covers)
 
 
 def nodes_of(text: str, where: str = "the list") -> tuple[str, ...]:

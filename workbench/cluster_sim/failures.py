@@ -11,7 +11,7 @@ import numpy as np
 from workbench.algorithms import rng
 from workbench.algorithms.rng import sub_seed
 from workbench.cluster_sim.hardware import Cluster, cluster_of
-from workbench.cluster_sim.repairs import Fit, MeasuredRepair, fit_repair
+from workbench.cluster_sim.repairs import MeasuredRepair, RepairFit, fit_repair
 from workbench.config import RunConfig
 from workbench.errors import ConfigError
 from workbench.faults.kinds import FaultPlan
@@ -68,7 +68,7 @@ class FailureLog:
         took = np.minimum(self.end_s, self.days * DAY_S) - self.start_s
         return float(took.sum() / (self.nodes * self.days * DAY_S))
 
-    def fit(self, law: str = "weibull") -> Fit:
+    def fit(self, law: str = "weibull") -> RepairFit:
         """Fit a law of repair times, ``exponential`` or ``weibull`` (exponentiated); open failures are censored."""
         open_s = self.days * DAY_S - self.start_s[np.isinf(self.end_s)]
         return fit_repair(self.repairs_s, open_s, law)

@@ -12,7 +12,7 @@ import re
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from workbench.cluster_sim.repairs import ExponentialRepair, FixedRepair, Repair, parse_repair
+from workbench.cluster_sim.repairs import ExponentialRepair, FixedRepair, RepairDistribution, parse_repair
 from workbench.config.aliases import nearest
 from workbench.errors import ConfigError
 
@@ -44,7 +44,7 @@ class Cluster:
     learners: int = quantity(8, "learners", 1, 4096, "M, groups that train on their own", PAPER)
     slice_chips: int = quantity(6144, "chips", 1, 10**9, "chips that one failure takes away", FITTED)
     mtbi_years: float = quantity(1.0, "years", 1e-5, 1e6, "mean time between interruptions of a chip", PAPER)
-    repair: Repair = field(default=FixedRepair(65.0), metadata={"unit": "s", "source": FITTED,
+    repair: RepairDistribution = field(default=FixedRepair(65.0), metadata={"unit": "s", "source": FITTED,
                            "about": "time until a failed slice is back"})  # fmt: skip
     rack_chips: int = quantity(0, "chips", 0, 10**9, "chips of a rack (0: racks do not fail as a whole)", "none")
     rack_mtbi_years: float = quantity(0.0, "years", 0, 1e6, "mean time between failures of a rack (0: never)", "none")
@@ -135,7 +135,7 @@ class Cluster:
         """Slices of one learner: the nearest whole number, at least one."""
         return max(1, round(self.learner_chips / self.slice_chips))
 
-    def numbers(self) -> list[Number]:
+    def numbers(self) -> list[ClusterParameter]:
         """Return every number with its unit, range, meaning and source."""
         sources = SOURCES.get(self.preset, {})
         numbers = []
@@ -143,11 +143,11 @@ class Cluster:
             value, about = getattr(self, spec.name), spec.metadata
             source = sources.get(spec.name, about["source"] if value == spec.default else "given")
             limits = (about.get("low", 0.0), about.get("high", math.inf))
-            numbers.append(Number(spec.name, value, about["unit"], limits, about["about"], source))
+            numbers.append(ClusterParameter(spec.name, value, about["unit"], limits, about["about"], source))
         return numbers
 
 
-class Number(NamedTuple):
+class ClusterParameter(NamedTuple):
     """One number of a cluster: name, value, unit, lowest and highest value allowed, meaning and source."""
 
     name: str

@@ -15,10 +15,10 @@ import numpy as np
 from workbench import display
 from workbench.cluster_sim.hardware import Cluster, cluster_of
 from workbench.cluster_sim.protocol_rounds import RoundRules
-from workbench.cluster_sim.runs import DAY_S, Array, Life, Run, failures_expected, mean_shares
-from workbench.cluster_sim.sweeps import Simulation, Task, labelled, simulate
+from workbench.cluster_sim.runs import DAY_S, Array, ClusterRun, LearnerLifecycle, failures_expected, mean_shares
+from workbench.cluster_sim.sweeps import Simulation, SimulationTask, labelled, simulate
 from workbench.errors import ConfigError
-from workbench.utils.progress import Progress
+from workbench.utils.progress import ProgressCallback
 
 WORTH = 0.05
 """Goodput that a doubling of the learners has to add to be recommended, as a share."""
@@ -82,7 +82,7 @@ def plan(
     days: float = DAYS,
     seeds: int = SEEDS,
     worth: float = WORTH,
-    progress: Progress | None = None,
+    progress: ProgressCallback | None = None,
     **numbers: Any,
 ) -> Plan:
     """Recommend a number of learners.
@@ -156,15 +156,15 @@ def sketch(cluster: Cluster, learners: Sequence[int], method: str = "decoupled")
         chips = whole.learner_chips
         single = whole.set(learners=1, chips=chips, slice_chips=min(whole.slice_chips, chips))
         days = _days(single, DAYS_MAX * number)
-        row = [Task(whole, method, days, seed, 0, RoundRules()) for seed in range(SKETCHED)]
+        row = [SimulationTask(whole, method, days, seed, 0, RoundRules()) for seed in range(SKETCHED)]
         for task in row:
-            life = Life(single, True, task.seed, 0, np.empty((0, 4)))
+            life = LearnerLifecycle(single, True, task.seed, 0, np.empty((0, 4)))
             stops = life.go_on(days * DAY_S, False)
             shares = mean_shares([life])
             if method != "decoupled":
                 own = _own_share(stops, days, single.period * single.step_s, number)
                 shares = {name: share * own for name, share in shares.items()} | {"sync_wait": 1.0 - own}
-            done[task] = Run(whole, method, days, task.seed, shares, math.nan, 0, len(stops)), None
+            done[task] = ClusterRun(whole, method, days, task.seed, shares, math.nan, 0, len(stops)), None
         tasks.append(row)
     simulation = labelled({"learners": list(learners)}, tasks, done, 0.0)
     return simulation.drop_vars([f"{name}{end}" for name in ("uptime", "failures") for end in ("", "_interval")])

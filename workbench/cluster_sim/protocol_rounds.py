@@ -21,7 +21,7 @@ from workbench.algorithms.digest import digest
 from workbench.algorithms.rng import sub_seed
 from workbench.analysis.tables import tables_of_records
 from workbench.cluster_sim.hardware import Cluster, cluster_of
-from workbench.cluster_sim.runs import DAY_S, Run, is_diloco, learner_cluster, simulate_run
+from workbench.cluster_sim.runs import DAY_S, ClusterRun, is_diloco, learner_cluster, simulate_run
 from workbench.config import RunConfig, VirtualConfig, to_toml
 from workbench.errors import ConfigError
 from workbench.faults.kinds import Fault, FaultPlan
@@ -30,8 +30,8 @@ from workbench.protocol.actions import StartStep
 from workbench.tape.outages import SIMULATED
 from workbench.tape.run_folder import create_run_folder
 from workbench.training.environment import code_version
-from workbench.virtual.backend import Ledgered, StepNumbers
-from workbench.virtual.train import Progress, Writer, finish
+from workbench.virtual.backend import StepOutput, SymbolicBackend
+from workbench.virtual.train import TapeWriter, TrainingProgress, finish
 from workbench.virtual.world import World
 
 SECOND = 1_000_000_000
@@ -76,7 +76,7 @@ def simulate_rounds(
     run = simulate_run(cluster, method, days=days, seed=seed, events=True)
     rules, cluster = rules_of(method, cluster, rules)
     config = config_of(cluster, rules, seed)
-    world = World(config, Ledgered(config.fragments), FaultPlan(stalls_of(run)))
+    world = World(config, SymbolicBackend(config.fragments), FaultPlan(stalls_of(run)))
     world.run(until_ns=int(days * DAY_S * SECOND))
     return _measured(run, config, world)
 
@@ -118,7 +118,7 @@ def config_of(cluster: Cluster, rules: RoundRules, seed: int) -> RunConfig:
     )
 
 
-def stalls_of(run: Run) -> tuple[Fault, ...]:
+def stalls_of(run: ClusterRun) -> tuple[Fault, ...]:
     """Return the pauses of a run's learners as stalls of their processes, by time."""
     faults = [
         Fault("stall", round(start * SECOND), learner, round((end - start) * SECOND))
@@ -128,7 +128,7 @@ def stalls_of(run: Run) -> tuple[Fault, ...]:
     return tuple(sorted(faults, key=lambda fault: (fault.at_ns, fault.learner)))
 
 
-def _measured(run: Run, config: RunConfig, world: World) -> Rounds:
+def _measured(run: ClusterRun, config: RunConfig, world: World) -> Rounds:
     tables = tables_of_records(world.records, config)
     summary = analysis.summary(tables)
     stale = analysis.staleness(tables)
@@ -160,14 +160,14 @@ _NO_WEIGHTS = "a simulated cluster has no weights"
 _UNTOLD = dict.fromkeys(("geometry", "validation_curve", "efficiency", "tokens_to"), _NO_WEIGHTS)
 
 
-class Slices(Ledgered):
+class SliceBackend(SymbolicBackend):
     """Arithmetic without numbers, whose batches are the slices that a learner has."""
 
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster.fragments)
         self.slice_tokens = cluster.tokens_per_chip_s * cluster.step_s * cluster.learner_chips / cluster.slices
 
-    def step(self, learner: int, order: StartStep) -> StepNumbers:
+    def step(self, learner: int, order: StartStep) -> StepOutput:
         return super().step(learner, order)._replace(tokens=round(self.slice_tokens * order.batch))
 
     def digest(self) -> int:
@@ -182,7 +182,7 @@ def simulate_tape(
     rounds: int = ROUNDS,
     seed: int = 0,
     rules: RoundRules | None = None,
-    progress: Callable[[Progress], None] | None = None,
+    progress: Callable[[TrainingProgress], None] | None = None,
 ) -> Path:
     """Write the tape of a simulated cluster, a run folder like any other.
 
@@ -225,7 +225,7 @@ def simulate_tape(
     plan = FaultPlan(outages_of(run))
     header = _header(config, plan, run, steps, FaultPlan(outages_of(alone)))
     folder = create_run_folder(out, header["config"])
-    numbers, writer = Slices(cluster), Writer(folder, header)
+    numbers, writer = SliceBackend(cluster), TapeWriter(folder, header)
 
     def make() -> World:
         return World(config, numbers, numbered(plan), journal=writer.append)
@@ -233,7 +233,7 @@ def simulate_tape(
     return finish(make, numbers.digest, writer, progress, began).path
 
 
-def _long_enough(cluster: Cluster, method: str, steps: int, seed: int) -> tuple[Run, Run]:
+def _long_enough(cluster: Cluster, method: str, steps: int, seed: int) -> tuple[ClusterRun, ClusterRun]:
     """Return the outages of a cluster, and of one elastic learner of all its chips, long enough for ``steps`` steps."""
     longer, single = LONGER, cluster.set(learners=1)
     while longer <= LONGEST:
@@ -248,7 +248,7 @@ def _long_enough(cluster: Cluster, method: str, steps: int, seed: int) -> tuple[
     raise ConfigError(f"this cluster trains less than {1 / LONGEST:.1%} of the time; allowed: fewer failures")
 
 
-def outages_of(run: Run) -> tuple[Fault, ...]:
+def outages_of(run: ClusterRun) -> tuple[Fault, ...]:
     """Return the outages of a run's learners as faults, by time: stalls, and smaller batches until the next stall."""
     whole, until = run.cluster.slices, run.days * DAY_S
     faults = list(stalls_of(run))
@@ -261,7 +261,7 @@ def outages_of(run: Run) -> tuple[Fault, ...]:
     return tuple(sorted(faults, key=lambda fault: (fault.at_ns, fault.learner)))
 
 
-def _header(config: RunConfig, plan: FaultPlan, run: Run, steps: int, alone: FaultPlan) -> dict[str, Any]:
+def _header(config: RunConfig, plan: FaultPlan, run: ClusterRun, steps: int, alone: FaultPlan) -> dict[str, Any]:
     """Return the tape's header, as far as a cluster without a model has it."""
     numbers = {number.name: str(number.value) for number in run.cluster.numbers()}
     toml, facts = to_toml(config), facts_of(plan, config, "virtual")

@@ -32,7 +32,7 @@ WORST_POINTS, RMS_POINTS = 4.0, 1.5
 """Largest deviation of a cell, and of all cells in root mean square, that counts as reproduced [points]."""
 
 
-class Row(NamedTuple):
+class PublishedResult(NamedTuple):
     """One system at one size, in percent; ``low`` and ``high`` are the 95 % interval of the goodput over seeds."""
 
     system: str
@@ -46,7 +46,7 @@ class Row(NamedTuple):
     high: float
 
 
-def reproduce(cluster: Cluster | None = None, *, seeds: int = 3) -> list[Row]:
+def reproduce(cluster: Cluster | None = None, *, seeds: int = 3) -> list[PublishedResult]:
     """Simulate every published cell, each for 30 days, with the numbers of one cluster (the preset ``paper`` by
     default).
 
@@ -62,10 +62,12 @@ def reproduce(cluster: Cluster | None = None, *, seeds: int = 3) -> list[Row]:
         )
         for column, (chips, (goodput, uptime, low, high)) in enumerate(zip(CHIPS, numbers.tolist(), strict=True)):
             published = GOODPUT[system, learners][column], UPTIME[system, learners][column]
-            rows.append(Row(system, learners, chips, goodput, published[0], uptime, published[1], low, high))
+            rows.append(
+                PublishedResult(system, learners, chips, goodput, published[0], uptime, published[1], low, high)
+            )
     return rows
 
 
-def misses(rows: list[Row]) -> np.ndarray:
+def misses(rows: list[PublishedResult]) -> np.ndarray:
     """Return the deviation of each goodput and uptime from the published one [points]."""
     return np.array([(row.goodput - row.goodput_published, row.uptime - row.uptime_published) for row in rows])

@@ -16,7 +16,7 @@ LONGEST_S = 3.2e9
 """A hundred years [s]."""
 
 
-class Repair(Protocol):
+class RepairDistribution(Protocol):
     """Distribution of repair times."""
 
     @property
@@ -119,7 +119,7 @@ class MeasuredRepair:
         return random.choice(np.array(self.times_s), count)
 
 
-def parse_repair(text: str) -> Repair:
+def parse_repair(text: str) -> RepairDistribution:
     """Return the law in a text.
 
     Examples
@@ -154,14 +154,14 @@ SHORTEST_S = 1.0
 """Shorter repairs count as this long, as logs are no finer [s]."""
 
 
-class Fit(NamedTuple):
+class RepairFit(NamedTuple):
     """Fitted distribution of repair times.
 
     ``misfit`` is the largest distance between the law's distribution and the measured one (Kolmogorov-Smirnov), 0 to 1;
     a true law exceeds ``bound`` in 5 % of such logs, and a fitted law stays well below it.
     """
 
-    law: Repair
+    law: RepairDistribution
     misfit: float
     bound: float
 
@@ -171,7 +171,7 @@ class Fit(NamedTuple):
         return self.misfit <= self.bound
 
 
-def fit_repair(times_s: Array, open_s: Array, law: str) -> Fit:
+def fit_repair(times_s: Array, open_s: Array, law: str) -> RepairFit:
     """Fit a law (`LAWS`) by maximum likelihood to at least five repairs, and the ages of those that are open [s]."""
     if law not in LAWS:
         raise ConfigError(f"law = {law!r} is unknown; allowed: {', '.join(LAWS)}")
@@ -179,14 +179,14 @@ def fit_repair(times_s: Array, open_s: Array, law: str) -> Fit:
         raise ConfigError(f"{len(times_s)} repair times are too few to fit a law; allowed: 5 or more")
     times, ages = np.maximum(times_s, SHORTEST_S), np.maximum(open_s, SHORTEST_S)
     if law == "exponential":
-        fitted: Repair = ExponentialRepair(float((times.sum() + ages.sum()) / len(times)))
+        fitted: RepairDistribution = ExponentialRepair(float((times.sum() + ages.sum()) / len(times)))
         below = -np.expm1(-np.sort(times) / fitted.mean_s)
     else:
         fitted = _weibull(times, ages)
         below = np.exp(_log_below(np.sort(times), fitted))
     ranks = np.arange(len(times) + 1) / len(times)
     misfit = float(max(np.abs(below - ranks[1:]).max(), np.abs(below - ranks[:-1]).max()))
-    return Fit(fitted, misfit, 1.358 / len(times) ** 0.5)
+    return RepairFit(fitted, misfit, 1.358 / len(times) ** 0.5)
 
 
 def _weibull(times: Array, ages: Array) -> WeibullRepair:

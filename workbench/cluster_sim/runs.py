@@ -37,7 +37,7 @@ SPENT = {
 
 
 @dataclass(frozen=True)
-class Run:
+class ClusterRun:
     """Result of one run; its ``cluster`` has one learner if the method has only one.
 
     ``shares`` are those of the chips' time by `SHARES`, ``uptime`` is the share of the time in which some learner
@@ -116,16 +116,19 @@ def simulate_run(
     seed: int = 0,
     events: bool = False,
     as_of: int = 1,
-) -> Run:
+) -> ClusterRun:
     """Simulate one run of a cluster for some days.
 
-    ``events`` keeps all failures, returns and stops for `Run.events`. With ``as_of`` a single learner has the failures
+    ``events`` keeps all failures, returns and stops for `ClusterRun.events`. With ``as_of`` a single learner has the failures
     of a run of so many: given the same length and seed, the same chips fail after the same time of work.
     """
     cluster = learner_cluster(cluster, method)
     synchronous = is_diloco(method)
     absences = planned_absences(cluster, days, seed)
-    lives = [Life(cluster, method != "data_parallel", seed, m, absences[m], as_of) for m in range(cluster.learners)]
+    lives = [
+        LearnerLifecycle(cluster, method != "data_parallel", seed, m, absences[m], as_of)
+        for m in range(cluster.learners)
+    ]
     until, down = days * DAY_S, 0.0
     keep = events or synchronous
     windows = 1 if keep else max(1, math.ceil(failures_expected(cluster, days) / WINDOW_FAILURES))
@@ -143,7 +146,9 @@ def simulate_run(
     loss_table = [np.concatenate(life.losses) for life in lives] if events else []
     failures = sum(int(life.state[renewal.FAILURES]) for life in lives)
     stopped = sum(int(life.state[renewal.STOPS]) for life in lives)
-    return Run(cluster, method, days, seed, shares, 1.0 - down / until, failures, stopped, 1.0, stop_table, loss_table)
+    return ClusterRun(
+        cluster, method, days, seed, shares, 1.0 - down / until, failures, stopped, 1.0, stop_table, loss_table
+    )
 
 
 def failures_expected(cluster: Cluster, days: float) -> float:
@@ -154,7 +159,7 @@ def failures_expected(cluster: Cluster, days: float) -> float:
     return rate * days * DAY_S / YEAR_S
 
 
-class Life:
+class LearnerLifecycle:
     """State of one learner in the run."""
 
     def __init__(
@@ -245,7 +250,7 @@ def _learners_at(site: int, cluster: Cluster) -> range:
     return range(first, max(first + 1, -(-(site + 1) * cluster.learners // cluster.sites)))
 
 
-def mean_shares(lives: list[Life]) -> dict[str, float]:
+def mean_shares(lives: list[LearnerLifecycle]) -> dict[str, float]:
     states = np.array([life.state for life in lives])
     shares = {name: float((states[:, entry] / states[:, renewal.NOW]).mean()) for name, entry in SPENT.items()}
     return {**shares, "sync_wait": 0.0}
@@ -263,7 +268,7 @@ def _all_stopped(stops: list[Array], start: float, end: float) -> float:
 
 
 def _in_step(
-    cluster: Cluster, lives: list[Life], shares: dict[str, float], until: float
+    cluster: Cluster, lives: list[LearnerLifecycle], shares: dict[str, float], until: float
 ) -> tuple[dict[str, float], float]:
     """Let learners wait for each other every H steps; return the shares of the time, and the time [s] without any step.
 

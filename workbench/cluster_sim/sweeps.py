@@ -16,11 +16,11 @@ from workbench import display
 from workbench.analysis.statistics import mean_interval
 from workbench.cluster_sim.hardware import Cluster, bandwidth_gbit_s, cluster_of
 from workbench.cluster_sim.protocol_rounds import RoundRules, Rounds, simulate_rounds
-from workbench.cluster_sim.runs import DAY_S, Run, failures_expected, learner_cluster, simulate_run
-from workbench.cluster_sim.worker_pool import Workers, on_all_cores
+from workbench.cluster_sim.runs import DAY_S, ClusterRun, failures_expected, learner_cluster, simulate_run
+from workbench.cluster_sim.worker_pool import WorkerPool, on_all_cores
 from workbench.errors import ConfigError
 from workbench.host.cores import usable_cores
-from workbench.utils.progress import QUIET_S, Progress, reporting
+from workbench.utils.progress import QUIET_S, ProgressCallback, reporting
 
 FAILURE_S = 1e-6
 """Approximate time to simulate a failure [s]."""
@@ -63,7 +63,7 @@ class Simulation(xr.Dataset):
         return display.html(self)
 
 
-class Task(NamedTuple):
+class SimulationTask(NamedTuple):
     """One run to simulate."""
 
     cluster: Cluster
@@ -85,7 +85,7 @@ def simulate(
     grace: str = "adaptive",
     lead: int | None = None,
     tokens: float = 0.0,
-    progress: Progress | None = None,
+    progress: ProgressCallback | None = None,
     **numbers: Any,
 ) -> Simulation:
     """Simulate a cluster; a list in place of a number makes it a dimension.
@@ -142,7 +142,7 @@ def simulate(
     cells = _cells(base, axes, varied)
     effort = check_effort(cells, days, seeds)
     tasks = [
-        [Task(variant, way, days, seed, rounds if way == "decoupled" else 0, rules) for seed in range(seeds)]
+        [SimulationTask(variant, way, days, seed, rounds if way == "decoupled" else 0, rules) for seed in range(seeds)]
         for variant, way in cells
     ]
     in_turn = [task for row in zip(*tasks, strict=True) for task in row]  # an early end leaves some seeds of each
@@ -194,7 +194,7 @@ def _cells(base: Cluster, axes: Mapping[str, Any], varied: Mapping[str, list[Any
     return cells
 
 
-def _run_task(task: Task, workers: Workers) -> tuple[Run, Rounds | None]:
+def _run_task(task: SimulationTask, workers: WorkerPool) -> tuple[ClusterRun, Rounds | None]:
     """Simulate one run, and its rounds if asked: these hold the interpreter lock, so a worker runs them."""
     run = simulate_run(task.cluster, task.method, days=task.days, seed=task.seed)
     if task.cluster.scavenged:
@@ -208,7 +208,7 @@ def _run_task(task: Task, workers: Workers) -> tuple[Run, Rounds | None]:
     return run, workers.run(simulate_rounds, task.cluster, task.method, task.rounds, task.rules, task.seed)
 
 
-def _values(task: Task, result: tuple[Run, Rounds | None], tokens: float) -> dict[str, float]:
+def _values(task: SimulationTask, result: tuple[ClusterRun, Rounds | None], tokens: float) -> dict[str, float]:
     """Return the variables of one run; if learners wait for rounds, the goodput is that of the state machines."""
     run, rounds = result
     metrics = {**run.shares, "uptime": run.uptime, "failures": run.failures / run.days}
@@ -229,8 +229,8 @@ def _values(task: Task, result: tuple[Run, Rounds | None], tokens: float) -> dic
 
 def labelled(
     varied: Mapping[str, list[Any]],
-    tasks: Sequence[Sequence[Task]],
-    done: Mapping[Task, tuple[Run, Rounds | None]],
+    tasks: Sequence[Sequence[SimulationTask]],
+    done: Mapping[SimulationTask, tuple[ClusterRun, Rounds | None]],
     tokens: float,
 ) -> Simulation:
     """Return means and intervals along the varied numbers; ``tasks`` holds the seeds of each combination."""

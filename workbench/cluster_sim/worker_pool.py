@@ -25,19 +25,19 @@ class WorkerDied(RuntimeError):
     """A worker process ended during a call, for example for lack of memory."""
 
 
-class Workers:
+class WorkerPool:
     """Worker processes for threads that need one; `close` ends them. ``variables`` are added to their environment."""
 
     def __init__(self, variables: Mapping[str, str] | None = None) -> None:
         self.variables = dict(variables or {})
         self.idle: queue.SimpleQueue[subprocess.Popen[bytes]] = queue.SimpleQueue()
         self.all: list[subprocess.Popen[bytes]] = []
-        self.pools: dict[Hashable, Workers] = {}
+        self.pools: dict[Hashable, WorkerPool] = {}
         self.closed = False
 
-    def pool(self, key: Hashable) -> Workers:
+    def pool(self, key: Hashable) -> WorkerPool:
         """Return separate workers for calls that set up their process in the same way, which ``key`` names."""
-        return self if self.closed else self.pools.setdefault(key, Workers())
+        return self if self.closed else self.pools.setdefault(key, WorkerPool())
 
     def run(self, function: Callable[..., Any], *arguments: Any) -> Any:
         """Call a function of a module in another process; return its result, or raise its exception."""
@@ -104,10 +104,10 @@ Result = TypeVar("Result")
 
 def on_all_cores(
     tasks: Sequence[Task],
-    do: Callable[[Task, Workers], Result],
+    do: Callable[[Task, WorkerPool], Result],
     done_so_far: Callable[[int], None],
     look: Callable[[], None] = lambda: None,
-    workers: Workers | None = None,
+    workers: WorkerPool | None = None,
 ) -> tuple[dict[Task, Result], bool]:
     """Do each distinct task once, in their order; return the results, and whether Ctrl-C came.
 
@@ -117,7 +117,7 @@ def on_all_cores(
     """
     different = list(dict.fromkeys(tasks))
     done: dict[Task, Result] = {}
-    workers = workers or Workers()
+    workers = workers or WorkerPool()
     left = iter(different)
     with first_interrupt() as interrupted, ThreadPoolExecutor(usable_cores()) as pool:
         waiting: dict[Future[Result], Task] = {}

@@ -33,7 +33,7 @@ CELL = "a notebook cell"
 
 def source_of(*functions: Any) -> str:
     """Return the text of a module that defines the functions and all that they use; name what cannot be stored."""
-    return _Capture(functions).text()
+    return _SourceCapture(functions).text()
 
 
 def source_of_optimizer(value: Any, name: str) -> str:
@@ -42,13 +42,13 @@ def source_of_optimizer(value: Any, name: str) -> str:
     An optimiser is a tuple of closures over numbers and further functions. For each, the text has a function that makes
     it.
     """
-    made = _Remade()
+    made = _ExpressionBuilder()
     whole = made.expression(value, name)
     parts = ["from __future__ import annotations", "\n".join(sorted(made.imports)), *made.makers.values()]
     return "\n\n".join([*parts, f"def {name}():\n    return {whole}"]) + "\n"
 
 
-class _Remade:
+class _ExpressionBuilder:
     """Python expressions that rebuild values, with the imports and functions that they need."""
 
     def __init__(self) -> None:
@@ -98,7 +98,7 @@ class _Remade:
         return f"def {name}():\n{textwrap.indent(chr(10).join(body), '    ')}"
 
 
-class _Capture:
+class _SourceCapture:
     """Functions, constants and imports that some functions need, by name."""
 
     def __init__(self, functions: tuple[Any, ...]) -> None:
@@ -107,7 +107,7 @@ class _Capture:
         self._constants: dict[str, str] = {}
         self._functions: dict[str, str] = {}
         self._taken: dict[str, Any] = {}
-        self._remade = _Remade()
+        self._remade = _ExpressionBuilder()
         for function in functions:
             if (name := plain(function).__name__) not in self._taken:
                 self._add_function(name, function, name)

@@ -14,33 +14,33 @@ STAR, ALWAYS, FIXED = "star", "always", "fixed"
 ONE_MODEL = (STAR, "ring", "all_gather")
 """Topologies under which all learners get the same version."""
 
-Needs = Mapping[str, tuple[tuple[Any, ...], str]]
+Requirements = Mapping[str, tuple[tuple[Any, ...], str]]
 """Allowed values by key, and the reason."""
 
-_PEERS: Needs = {
+_PEERS: Requirements = {
     "pace": (("steps",), "peers exchange at the same step"),
     "anchor": (("current",), "no peer keeps old versions"),
 }
-_SUMS: Needs = {
+_SUMS: Requirements = {
     "merge": (("mean",), "no learner sees all contributions"),
     "correct": (("none",), "no learner sees all contributions"),
     "codec": (("f32",), "sums that are passed on are not compressed again"),
 }
-_ROWS: Needs = {
+_ROWS: Requirements = {
     "weights": (("uniform", "tokens"), "the mixing matrices weigh the contributions"),
     "inner.payload": (("params",), "each learner has params of its own"),
 }
-_TRIGGERED: Needs = {
+_TRIGGERED: Requirements = {
     "pace": (("steps",), "it decides about rounds at fixed steps"),
     "inner.payload": (("params",), "learners without an optimiser do not drift"),
 }
-_ASSIGNED: Needs = {"global_batch": ((0,), "both set the learners' batches")}
-_DEADLINES: Needs = {
+_ASSIGNED: Requirements = {"global_batch": ((0,), "both set the learners' batches")}
+_DEADLINES: Requirements = {
     "period": ((1,), "a deadline cuts off the backward pass of one step"),
     "lead": ((0,), "a contribution must be of that one step"),
 }
-_RESIZED: Needs = {"data.own": (("",), "a custom batch has the size that its function gives it")}
-_NEEDS_OF_WORK: Mapping[str, Needs] = {
+_RESIZED: Requirements = {"data.own": (("",), "a custom batch has the size that its function gives it")}
+_NEEDS_OF_WORK: Mapping[str, Requirements] = {
     "deadline": _DEADLINES,
     "equal_depth": {**_DEADLINES, **_RESIZED},
     "norm_test": {"merge": (("mean",), "the test needs the norm of the mean")},
@@ -79,7 +79,7 @@ def _refuse(values: Mapping[str, Any], slot: str, key: str, needed: str, why: st
     return ConfigError(line, code="conflict", key=key)
 
 
-def _require(values: Mapping[str, Any], slot: str, needs: Needs) -> None:
+def _require(values: Mapping[str, Any], slot: str, needs: Requirements) -> None:
     for key, (allowed, why) in needs.items():
         if values[key] not in allowed:
             raise _refuse(values, slot, key, f"{key}={allowed[0]}" if allowed[0] != "" else "built-in data", why)

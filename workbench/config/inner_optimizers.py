@@ -50,7 +50,7 @@ def _from_text(key: str, built_in: tuple[str, ...], text: str) -> str:
     try:
         part = registry.read_part(text)
     except ValueError:
-        part = registry.Part("", {})
+        part = registry.PartSpec("", {})
     if part.digest:
         return str(part)
     factories = optax_optimizers() if key == OPTIMIZER else {}

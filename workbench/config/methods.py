@@ -87,7 +87,7 @@ def changes_for(config: RunConfig, budget: dict[str, float]) -> dict[str, Any]:
     return changes
 
 
-class Same(str):
+class SameAs(str):
     """Reference to another key: the setting has that key's value, also after a change."""
 
 
@@ -104,7 +104,7 @@ class Method(NamedTuple):
     usual: tuple[str, ...] = ()
 
 
-_ALL: dict[str, Any] = {"quorum": Same("learners"), "grace": "none"}
+_ALL: dict[str, Any] = {"quorum": SameAs("learners"), "grace": "none"}
 _MEAN: dict[str, Any] = {"inner.payload": "params", "merge": "mean", "weights": "uniform"}
 _SURVIVORS: dict[str, Any] = {"quorum": 1, "grace": "all", "eligibility": "step"}
 _AVERAGE: dict[str, Any] = {**_MEAN, "outer": "sgd", "outer_rate": 1.0}
@@ -170,7 +170,7 @@ _ROWS: dict[str, Method] = {
             **_ALL,
             **_MEAN,
             "outer": "nesterov",
-            "lead": Same("overlap"),
+            "lead": SameAs("overlap"),
             "fold": "blend",
             "fold_at": "due",
             "pace": "steps",
@@ -371,7 +371,7 @@ def _defining(name: str, values: Mapping[str, Any]) -> dict[str, Any]:
 
 def resolved(row: Mapping[str, Any], values: Mapping[str, Any]) -> dict[str, Any]:
     """Return the settings of a method, with the values of other keys in place of references to them."""
-    settings = {key: values[value] if isinstance(value, Same) else value for key, value in row.items()}
+    settings = {key: values[value] if isinstance(value, SameAs) else value for key, value in row.items()}
     if settings.get("fold") == "blend" and not values["overlap"]:
         settings["fold"] = "overwrite"  # without overlap there are no steps that a blend could keep
     return settings
@@ -381,7 +381,7 @@ def changed(before: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, 
     """Return all settings after some changes, which may include ``method``; ``before`` is complete.
 
     Settings in ``changes`` override those of the method. Each learner makes as many steps as before, so the number of
-    merges may change. A reference to another key (`Same`) is resolved after the changes.
+    merges may change. A reference to another key (`SameAs`) is resolved after the changes.
     """
     given = {key: value for key, value in changes.items() if key != METHOD}
     old = method_of(before)
@@ -436,7 +436,7 @@ def _follows(old: str, given: Mapping[str, Any]) -> bool:
     """Return whether the current method must be applied again after a change of other settings."""
     if old == _JOINT:
         return "learners" in given and not {"data.streams", "inner.batch"} & given.keys()
-    return bool(old) and any(isinstance(value, Same) and value in given for value in METHODS[old].values.values())
+    return bool(old) and any(isinstance(value, SameAs) and value in given for value in METHODS[old].values.values())
 
 
 def joint_settings(values: Mapping[str, Any]) -> dict[str, Any]:

@@ -55,7 +55,7 @@ def _literal(value: Any) -> str:
     return repr(value).replace("inf", "1e999") if type(value) is float else repr(value)
 
 
-class Part(NamedTuple):
+class PartSpec(NamedTuple):
     """Function chosen by a setting, with its options (numbers, text or truth values).
 
     ``digest`` is that of an own part's source, 16 hexadecimal digits; empty for a built-in part.
@@ -69,7 +69,7 @@ class Part(NamedTuple):
         options = ", ".join(f"{name}={_literal(value)}" for name, value in self.options.items())
         return self.name + (f"({options})" if options else "") + (f"@{self.digest}" if self.digest else "")
 
-    def changed(self, options: Mapping[str, Any]) -> Part:
+    def changed(self, options: Mapping[str, Any]) -> PartSpec:
         """Return the part with other options, each of the type of its present value."""
         updated = dict(self.options)
         for name, value in options.items():
@@ -86,7 +86,7 @@ class Part(NamedTuple):
 
 
 @functools.lru_cache(maxsize=256)
-def read_part(text: str) -> Part:
+def read_part(text: str) -> PartSpec:
     """Return the part in the value of a setting, without importing it; raise `ValueError` for another text.
 
     >>> read_part("trimmed(trim=0.25)@3f2a90bc12345678")
@@ -98,11 +98,11 @@ def read_part(text: str) -> Part:
     try:
         tree: Any = ast.parse(text, mode="eval").body
         if isinstance(tree, ast.Name):
-            return Part(tree.id, {}, digest)
+            return PartSpec(tree.id, {}, digest)
         if isinstance(tree, ast.Call) and isinstance(tree.func, ast.Name) and not tree.args:
             options = {str(word.arg): ast.literal_eval(word.value) for word in tree.keywords if word.arg}
             if len(options) == len(tree.keywords) and all(type(v) in (bool, int, float, str) for v in options.values()):
-                return Part(tree.func.id, options, digest)
+                return PartSpec(tree.func.id, options, digest)
     except (SyntaxError, ValueError, RecursionError, MemoryError):
         pass
     raise ValueError(text)
@@ -169,7 +169,7 @@ def complete(folder: str, key: str, value: Any) -> str:
     name = word_of(part.name, tuple(members(folder)))
     if name not in members(folder):
         raise ConfigError(f"{key} = {value!r:.100} is unknown; {allowed}", code="unknown_word", key=key)
-    return str(Part(name, members(folder)[name]).changed(part.options))
+    return str(PartSpec(name, members(folder)[name]).changed(part.options))
 
 
 def refuse_file_name(key: str, value: Any) -> None:
@@ -208,7 +208,7 @@ def returns_another(function: Any) -> bool:
     return all(p.kind is p.KEYWORD_ONLY for p in capture.signature_of(function).parameters.values())
 
 
-def own_part(function: Any) -> Part:
+def own_part(function: Any) -> PartSpec:
     """Keep the source of a function in this process; return its part for a setting.
 
     For several functions, such as ``(init, loss)``, and for an optax optimiser, it is a function that returns them.
@@ -218,7 +218,7 @@ def own_part(function: Any) -> Part:
         return rebuilt_part(function, "optimizer")
     if isinstance(function, tuple):
         names = ", ".join(getattr(member, "__name__", "?") for member in function)
-        return Part("own", {}, _keep(f"{capture.source_of(*function)}\n\ndef own():\n    return {names}\n"))
+        return PartSpec("own", {}, _keep(f"{capture.source_of(*function)}\n\ndef own():\n    return {names}\n"))
     source = capture.source_of(function)
     plain = inspect.unwrap(function)
     options = {}
@@ -229,12 +229,12 @@ def own_part(function: Any) -> Part:
                     f"{plain.__name__}: the option {name} needs a default that is a number, text, True or False"
                 )
             options[name] = parameter.default
-    return Part(plain.__name__, options, _keep(source))
+    return PartSpec(plain.__name__, options, _keep(source))
 
 
-def rebuilt_part(value: Any, name: str) -> Part:
+def rebuilt_part(value: Any, name: str) -> PartSpec:
     """Return the part of a function ``name`` that rebuilds an optimiser or a schedule of optax."""
-    return Part(name, {}, _keep(capture.source_of_optimizer(value, name)))
+    return PartSpec(name, {}, _keep(capture.source_of_optimizer(value, name)))
 
 
 def _keep(source: str) -> str:
@@ -356,7 +356,7 @@ def admit(trusted: Any, sources: Mapping[str, str], texts: Iterable[str]) -> Non
             )
 
 
-def function_of(folder: str, part: Part) -> Callable[..., Any]:
+def function_of(folder: str, part: PartSpec) -> Callable[..., Any]:
     """Return the function of a part; the source of an own part is executed once in a process, if that has it."""
     if not part.digest:
         own = f".{part.name}" if _place(folder).is_dir() else ""
@@ -404,7 +404,7 @@ def place_of(name: str, digest: str) -> str:
     return f"<{name}@{digest}>"
 
 
-def where(folder: str, part: Part, error: BaseException | None = None) -> str:
+def where(folder: str, part: PartSpec, error: BaseException | None = None) -> str:
     """Return a part's name, and the line of its error or of its start, in the original file or notebook cell."""
     if not part.digest:
         return part.name

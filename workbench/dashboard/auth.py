@@ -14,7 +14,7 @@ from urllib.parse import parse_qsl
 from bokeh.server.auth_provider import NullAuth
 from tornado.web import Finish
 
-from workbench.dashboard.folders import Kept
+from workbench.dashboard.folders import BoundedCache
 from workbench.dashboard.urls import address_of, token_of
 from workbench.errors import ConfigError
 from workbench.views.markup import html, join
@@ -68,7 +68,7 @@ def new_access(view: str = "", control: str = "", hosts: tuple[str, ...] = LOOPB
     return access
 
 
-class LastServed:
+class LastServerState:
     """Tokens and port of the last server of some folders. The next server takes them over, so that open pages find it.
 
     Only the user can read the file that keeps them.
@@ -76,7 +76,7 @@ class LastServed:
 
     def __init__(self, folders: Sequence[Path]) -> None:
         self._kept, self._key = (
-            Kept("served.json", SERVED_MAX),
+            BoundedCache("served.json", SERVED_MAX),
             os.pathsep.join(str(folder.resolve()) for folder in folders),
         )
         last = dict(self._kept.get(self._key) or {})
@@ -108,7 +108,7 @@ ASKS_FOR_TOKEN = "needs the token that the server printed"
 """Reason of a refusal; it does not say whether the token or the name was wrong."""
 
 
-class Door(NullAuth):
+class AuthProvider(NullAuth):
     """Checks the token of every request for a page, and of every connection."""
 
     def __init__(self, access: Access) -> None:

@@ -21,7 +21,7 @@ LOOKED_MAX = 5000
 NAME_MAX = 500
 
 
-class Folders:
+class RunDirectories:
     """Folders of runs, or single runs.
 
     left_out: runs that the last `names` did not list
@@ -127,7 +127,7 @@ def changed_s(path: Path) -> float:
     return 0.0
 
 
-class Kept:
+class BoundedCache:
     """Table of values by text; the oldest are dropped.
 
     name: of the file

@@ -33,7 +33,7 @@ def page_words(sentence: str) -> str:
     return FLAG.sub("", FLAGGED.sub(r"\1 = \2", sentence))
 
 
-class Question(NamedTuple):
+class WhatIfRequest(NamedTuple):
     """A question to a tape.
 
     changes: keys with their new values, as texts
@@ -100,14 +100,14 @@ class Job:
             self._process.send_signal(signal.SIGINT)
 
 
-class Fork(Job):
+class WhatIfJob(Job):
     """One counterfactual.
 
     out: folder of the answer
     tell: returns the answer in a sentence, which is ``said`` from then on
     """
 
-    def __init__(self, parent: Path, out: Path, question: Question, tell: Callable[[Fork], str]) -> None:
+    def __init__(self, parent: Path, out: Path, question: WhatIfRequest, tell: Callable[[WhatIfJob], str]) -> None:
         self.parent = parent
         self.out, self.question, self.said, self._tell = out, question, "", tell
         super().__init__(["what-if", str(parent), *question.arguments(), f"--out={out}"])

@@ -13,13 +13,13 @@ from workbench.dashboard.auth import new_access
 from workbench.dashboard.components import style
 from workbench.dashboard.components.callbacks import KernelHost, ServerHost
 from workbench.dashboard.components.widgets import Browser, Component
-from workbench.dashboard.folders import Folders
+from workbench.dashboard.folders import RunDirectories
 from workbench.dashboard.live.page import LiveView
 from workbench.dashboard.replay.page import ReplayView
 from workbench.dashboard.replay.recording import Recording
 from workbench.dashboard.session import Session
 from workbench.dashboard.site import Site
-from workbench.dashboard.urls import LIVE, REPLAY, Address
+from workbench.dashboard.urls import LIVE, REPLAY, PageAddress
 from workbench.engine.launch import Run
 from workbench.tape import being_written
 from workbench.tape.run_folder import RUNS
@@ -31,11 +31,11 @@ DELETED = "The folder of this run was deleted or moved."
 def _session(page: str, path: Path, out: Path) -> Session:
     document = pn.state.curdoc
     host = ServerHost(document) if document is not None and document.session_context else KernelHost()
-    site = Site(Folders([out, path]), new_access())
-    return Session(site, "control", "", Address(page, path.name), host=host, embedded=True)
+    site = Site(RunDirectories([out, path]), new_access())
+    return Session(site, "control", "", PageAddress(page, path.name), host=host, embedded=True)
 
 
-class _Frame:
+class _EmbedFrame:
     """The box around an embedded view. It answers the browser's pings until the run's folder is gone."""
 
     def __init__(self, session: Session, browser: Browser, parts: list[Any], path: Path | None) -> None:
@@ -79,7 +79,7 @@ class Explorer(pn.viewable.Viewer):
         path = Path(source or tape.name or "tape")
         session = _session(REPLAY, path, Path(out or RUNS))._replace(role="control" if source else "view")
         self._view = ReplayView(session, Recording(path, tape), being_written(path), "light")
-        self._frame = _Frame(session, self._view.browser, self._view.cell_parts(), path if source else None)
+        self._frame = _EmbedFrame(session, self._view.browser, self._view.cell_parts(), path if source else None)
         self.param.cursor.bounds = 0, self._view.recording.count - 1
         self.param.learner.objects = [None, *tape.wb.learners]
         self._view.moved = self._follow_view
@@ -137,7 +137,7 @@ class Dashboard(pn.viewable.Viewer):
         view.ticked = lambda: self.param.update(status=view.watcher.status or {})
         view.grid.param.watch(lambda event: self.param.update(learner=event.new), "chosen")
         self.param.watch(lambda _: session.host.soon(lambda: view.clicked({"choose": self.learner})), "learner")
-        self._layout = _Frame(session, view.browser, view.parts(), run.path).layout
+        self._layout = _EmbedFrame(session, view.browser, view.parts(), run.path).layout
 
     def __panel__(self) -> Any:
         jupyter.ensure_scripts()

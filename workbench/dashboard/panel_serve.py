@@ -13,8 +13,8 @@ from pathlib import Path
 import panel as pn
 from bokeh.settings import settings
 
-from workbench.dashboard.auth import LOOPBACK, Access, LastServed, host_name, is_loopback, new_access
-from workbench.dashboard.urls import Address
+from workbench.dashboard.auth import LOOPBACK, Access, LastServerState, host_name, is_loopback, new_access
+from workbench.dashboard.urls import PageAddress
 
 SWITCH_S = 0.0005
 """Time after which a thread that reads a tape must let the pages respond [s]."""
@@ -46,13 +46,13 @@ def access() -> Access:
     if view or control:
         tokens = new_access(view, control, hosts)
     else:
-        last = LastServed(run_folders())
+        last = LastServerState(run_folders())
         tokens = new_access(last.view, last.control, hosts)
         last.keep(tokens, last.port)
     configure_process(hosts)
     url = app_url(flags, hosts[-1])
     for label, token in (("with controls:", tokens.control), ("read-only:", tokens.view)):
-        print(f"{label:<16}{url}{Address().query(token)}", file=sys.stderr, flush=True)
+        print(f"{label:<16}{url}{PageAddress().query(token)}", file=sys.stderr, flush=True)
     return tokens
 
 

@@ -13,11 +13,11 @@ from panel.io.server import get_server
 from tornado.iostream import StreamClosedError
 from tornado.websocket import WebSocketClosedError
 
-from workbench.dashboard.auth import Door, is_loopback
+from workbench.dashboard.auth import AuthProvider, is_loopback
 from workbench.dashboard.panel_serve import configure_process
 from workbench.dashboard.session import show
 from workbench.dashboard.site import Site
-from workbench.dashboard.urls import Address
+from workbench.dashboard.urls import PageAddress
 from workbench.errors import ConfigError
 
 MESSAGE_BYTES_MAX = 1 << 20
@@ -41,7 +41,7 @@ class Pages:
                 port=self.port,
                 address=address,
                 websocket_max_message_size=MESSAGE_BYTES_MAX,
-                auth_provider=Door(site.access),
+                auth_provider=AuthProvider(site.access),
                 title="workbench",
             )
         except OSError as error:
@@ -49,13 +49,13 @@ class Pages:
                 f"cannot listen at {address}:{self.port}: {error.strerror}; give another --port"
             ) from error
 
-    def url(self, token: str, address: Address | None = None) -> str:
+    def url(self, token: str, address: PageAddress | None = None) -> str:
         host = "localhost" if is_loopback(self.address) else self.site.access.hosts[-1]
-        return f"http://{host}:{self.port}/{(address or Address()).query(token)}"
+        return f"http://{host}:{self.port}/{(address or PageAddress()).query(token)}"
 
     def elsewhere(self, token: str) -> list[str]:
         """Return instructions for a browser on another machine: over SSH and through JupyterHub."""
-        lines, here = [], Address().query(token)
+        lines, here = [], PageAddress().query(token)
         if (place := os.environ.get("SSH_CONNECTION", "").split()) and is_loopback(self.address):
             tunnel = f"ssh -N -L {self.port}:localhost:{self.port} {getuser()}@{place[2]}"
             lines.append(f"on your own machine, first type: {tunnel}")

@@ -13,11 +13,11 @@ import panel as pn
 
 from workbench.dashboard.auth import Role, token_form
 from workbench.dashboard.components import style
-from workbench.dashboard.components.callbacks import Host, ServerHost
+from workbench.dashboard.components.callbacks import CallbackHost, ServerHost
 from workbench.dashboard.components.widgets import Browser
 from workbench.dashboard.failures import cause_of, failure_html
 from workbench.dashboard.site import Site
-from workbench.dashboard.urls import AXES, COMPARE, LIVE, REPLAY, START, Address, address_of, token_of, unread
+from workbench.dashboard.urls import AXES, COMPARE, LIVE, REPLAY, START, PageAddress, address_of, token_of, unread
 from workbench.errors import ConfigError
 from workbench.tape import TapeError
 from workbench.views.markup import html
@@ -35,9 +35,9 @@ class Session(NamedTuple):
     site: Site
     role: Role
     token: str
-    address: Address
+    address: PageAddress
     unread: tuple[str, ...] = ()
-    host: Host = ServerHost(None)
+    host: CallbackHost = ServerHost(None)
     embedded: bool = False
 
     @property
@@ -52,7 +52,7 @@ class Session(NamedTuple):
 
     def link(self, page: str, run: str = "", event: int = -1, others: tuple[str, ...] = ()) -> str:
         axis = "tokens" if page == COMPARE else AXES[0]
-        return Address(page, run, event, others=others, axis=axis).query(self.token)
+        return PageAddress(page, run, event, others=others, axis=axis).query(self.token)
 
     def header(self, name: str, badges: str | Sequence[str] = "", *links: tuple[str, str]) -> Any:
         """Return the header of a page, whose last link goes to the start page."""

@@ -22,15 +22,15 @@ from weakref import WeakSet
 from workbench.config import RunConfig, preset
 from workbench.dashboard import panel_serve
 from workbench.dashboard.auth import Access
-from workbench.dashboard.folders import Folders, changed_s, check_name, demo_folder
-from workbench.dashboard.jobs import Fork, Job, Question
+from workbench.dashboard.folders import RunDirectories, changed_s, check_name, demo_folder
+from workbench.dashboard.jobs import Job, WhatIfJob, WhatIfRequest
 from workbench.errors import ConfigError
 from workbench.faults.kinds import NO_FAULTS, FaultPlan
 from workbench.tape import being_written
 
 if TYPE_CHECKING:
     from workbench.cluster_sim.hardware import Cluster
-    from workbench.dashboard.live.watcher import Watcher
+    from workbench.dashboard.live.watcher import RunWatcher
     from workbench.dashboard.replay.recording import Recording
     from workbench.engine.launch import Run
     from workbench.views.status import Alert
@@ -82,7 +82,7 @@ class Site:
     sweeps, resumes: sweeps, and resumed runs in virtual time, that this server started, by folder
     """
 
-    def __init__(self, folders: Folders, access: Access, tiny: RunConfig | None = None) -> None:
+    def __init__(self, folders: RunDirectories, access: Access, tiny: RunConfig | None = None) -> None:
         self.folders, self.access = folders, access
         self.tiny = preset("tiny-4").set(**TINY_RUN) if tiny is None else tiny
         self.asking = ThreadPoolExecutor(2, "asking")
@@ -91,13 +91,13 @@ class Site:
         self.sketching, self.simulating = ThreadPoolExecutor(1, "sketching"), ThreadPoolExecutor(1, "simulating")
         self.live_pages: WeakSet[object] = WeakSet()
         self._recordings: dict[tuple[Path, float], Recording] = {}
-        self._watchers: dict[Path, Watcher] = {}
-        self._forks: list[Fork] = []
+        self._watchers: dict[Path, RunWatcher] = {}
+        self._forks: list[WhatIfJob] = []
         self.sweeps: dict[Path, Job] = {}
         self.resumes: dict[Path, Job] = {}
         self._lock, self._closed, self._target = threading.Lock(), threading.Event(), ""
 
-    def watcher(self, path: Path) -> Watcher:
+    def watcher(self, path: Path) -> RunWatcher:
         """Return the watcher of a run; attach to the run if there is none yet. Raises ConfigError: the run is not
         running.
         """
@@ -202,7 +202,7 @@ class Site:
         parent.mkdir(parents=True, exist_ok=True)
         return parent
 
-    def fork(self, parent: Path, question: Question, tell: Callable[[Fork], str]) -> Fork:
+    def fork(self, parent: Path, question: WhatIfRequest, tell: Callable[[WhatIfJob], str]) -> WhatIfJob:
         """Have a counterfactual computed in a process of its own, `FORKS_MAX` at once; ``tell`` then puts the answer
         into words. Raises ConfigError: there is no folder for it.
         """
@@ -211,19 +211,19 @@ class Site:
             taken = {fork.out for fork in self._forks}
             names = (target / f"{parent.name}-fork-{n}" for n in range(1, 10**9))
             out = next(path for path in names if not path.exists() and path not in taken)
-            self._forks.append(fork := Fork(parent, out, question, tell))
+            self._forks.append(fork := WhatIfJob(parent, out, question, tell))
         self.forking.submit(fork.run)
         return fork
 
-    def watch(self, run: Run) -> Watcher:
+    def watch(self, run: Run) -> RunWatcher:
         """Return the watcher of a run, and start it if it is new."""
-        from workbench.dashboard.live.watcher import Watcher
+        from workbench.dashboard.live.watcher import RunWatcher
 
         path = run.path.resolve()
         with self._lock:
             known = self._watchers.get(path)
             if known is None or not known.going:
-                known = self._watchers[path] = Watcher(run, self._tell)
+                known = self._watchers[path] = RunWatcher(run, self._tell)
                 known.start()
             return known
 
@@ -305,7 +305,7 @@ _FIRST_SESSION = threading.Lock()
 @cache
 def _site_of(process: int) -> Site:
     """Return the site of one server process: a site has threads, which do not survive a fork."""
-    site = Site(Folders([*panel_serve.run_folders(), *demo_folder()]), access_of_environment())
+    site = Site(RunDirectories([*panel_serve.run_folders(), *demo_folder()]), access_of_environment())
     site.be_nice()
     site.get_ready()
     site.guard(os.environ.get("WORKBENCH_ALERT", ""))

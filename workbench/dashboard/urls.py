@@ -26,7 +26,7 @@ UNREAD_MAX = 30
 """Longest part of an unreadable value that is repeated [characters]."""
 
 
-class Address(NamedTuple):
+class PageAddress(NamedTuple):
     """State of a page that its address holds.
 
     page: one of `PAGES`
@@ -79,7 +79,7 @@ class Address(NamedTuple):
 
     def query(self, token: str) -> str:
         """Return the address from its question mark on."""
-        usual = Address()
+        usual = PageAddress()
         asked: dict[str, str | int | tuple[str, ...]] = {TOKEN: token}
         asked |= {key: value for key, value in self._asdict().items() if value != getattr(usual, key)}
         if self.page == COMPARE:
@@ -87,18 +87,18 @@ class Address(NamedTuple):
         return "?" + urlencode(asked, doseq=True)
 
 
-def address_of(arguments: Mapping[str, Sequence[bytes | str]]) -> Address:
+def address_of(arguments: Mapping[str, Sequence[bytes | str]]) -> PageAddress:
     """Read an address; invalid values are ignored.
 
     A comparison has all the runs that it names, in order.
     """
-    fields = {key: _field(key, usual, _one(arguments, key)) for key, usual in Address._field_defaults.items()}
+    fields = {key: _field(key, usual, _one(arguments, key)) for key, usual in PageAddress._field_defaults.items()}
     runs, others = ([_text(value) for value in arguments.get(key, ())] for key in ("run", "others"))
     if fields["page"] == COMPARE:
         fields["run"], *others = [*filter(None, runs), *others] or [""]
         if fields["at"] < 0 and _one(arguments, "axis") not in AXES:
             fields["axis"] = "tokens"
-    return Address(**fields | {"others": tuple(others)[: RUNS_READ_MAX - 1], "at": min(fields["at"], 1000)})
+    return PageAddress(**fields | {"others": tuple(others)[: RUNS_READ_MAX - 1], "at": min(fields["at"], 1000)})
 
 
 def _field(key: str, usual: Any, text: str) -> Any:
@@ -109,18 +109,20 @@ def _field(key: str, usual: Any, text: str) -> Any:
     return text[: LONGEST.get(key)]
 
 
-def address_in(search: str) -> Address:
+def address_in(search: str) -> PageAddress:
     """Read an address from its question mark on."""
     return address_of(parse_qs(search.removeprefix("?"), max_num_fields=FIELDS_MAX))
 
 
-def unread(arguments: Mapping[str, Sequence[bytes | str]], read: Address) -> tuple[str, ...]:
+def unread(arguments: Mapping[str, Sequence[bytes | str]], read: PageAddress) -> tuple[str, ...]:
     """Return the invalid values of an address, as ``event = abc``.
 
     >>> unread({"event": ["abc"], "axis": ["rank"]}, address_of({"event": ["abc"], "axis": ["rank"]}))
     ('event = abc',)
     """
-    given = {key: _one(arguments, key) for key in Address._fields if key in arguments and key not in ("run", "others")}
+    given = {
+        key: _one(arguments, key) for key in PageAddress._fields if key in arguments and key not in ("run", "others")
+    }
     return tuple(f"{key} = {text[:UNREAD_MAX]}" for key, text in given.items() if text != str(getattr(read, key)))
 
 

@@ -13,8 +13,8 @@ import xxhash
 from workbench.algorithms.rng import sub_seed
 from workbench.config import ModelConfig, RunConfig
 from workbench.config.derived import NO_PACKAGES, file_of
-from workbench.datasets.corpus import Text
-from workbench.datasets.images import Pictures
+from workbench.datasets.corpus import Corpus
+from workbench.datasets.images import Images
 from workbench.errors import ConfigError
 
 BYTES_PER_TOKEN = 8
@@ -63,7 +63,7 @@ def tokenizer(name: str) -> Any:
 
 
 def batch(
-    text: Text,
+    text: Corpus,
     seed: int,
     learner: int,
     n: int,
@@ -91,7 +91,7 @@ def batch(
     return windows if accumulation == 1 else windows.reshape(accumulation, batch, -1)
 
 
-def heldout(text: Text, batches: int, batch: int, context: int) -> np.ndarray:
+def heldout(text: Corpus, batches: int, batch: int, context: int) -> np.ndarray:
     """Return held-out sequences (batches, batch, context + 1), spread evenly over the held-out text.
 
     They overlap only if that text is shorter than all of them together.
@@ -102,7 +102,7 @@ def heldout(text: Text, batches: int, batch: int, context: int) -> np.ndarray:
     return text.heldout.windows(positions, context + 1).reshape(batches, batch, -1)
 
 
-class Yardstick(NamedTuple):
+class ValidationSet(NamedTuple):
     """A validation set: its digest (hexadecimal), number of sequences, bytes that each predicts, and size of the
     held-out text.
 
@@ -115,23 +115,23 @@ class Yardstick(NamedTuple):
     text_bytes: int
 
 
-def yardstick_of(config: RunConfig, manifest: Iterable[Mapping[str, Any]]) -> Yardstick:
+def yardstick_of(config: RunConfig, manifest: Iterable[Mapping[str, Any]]) -> ValidationSet:
     """Return the validation set of a run without reading its text, from the data manifest in the run's header."""
     held = [(int(row["bytes"]), str(row["digest"])) for row in manifest if row["split"] == "heldout"]
     sequences, context = config.eval_batches * config.eval_batch, config.model.context
     tokenizer = config.model.pretrained if tokenizes_in_step(config) else ""
     own = [named for named in (config.data.own, tokenizer) if named]
     named = msgspec.msgpack.encode([held, sequences, context, *own])
-    return Yardstick(f"{xxhash.xxh3_64_intdigest(named):016x}", sequences, context, sum(size for size, _ in held))
+    return ValidationSet(f"{xxhash.xxh3_64_intdigest(named):016x}", sequences, context, sum(size for size, _ in held))
 
 
-def check_text(text: Text, config: RunConfig) -> None:
+def check_text(text: Corpus, config: RunConfig) -> None:
     """Refuse a text that is too small for the run.
 
     Each learner needs a sequence of training text, with ``data.shards = "file"`` in files of its own, and validation
     needs one of held-out text.
     """
-    if isinstance(text, Pictures):
+    if isinstance(text, Images):
         _check_pictures(text, config)
         return
     _check_vocab(text, config)
@@ -152,7 +152,7 @@ def check_text(text: Text, config: RunConfig) -> None:
         _check_shards(text, config.learners * config.data.streams, length)
 
 
-def largest_id(text: Text) -> tuple[int, str]:
+def largest_id(text: Corpus) -> tuple[int, str]:
     """Return the largest token id of a tokenized corpus, and the name of a file that holds it."""
     return max(
         pair
@@ -161,7 +161,7 @@ def largest_id(text: Text) -> tuple[int, str]:
     )
 
 
-def _check_vocab(text: Text, config: RunConfig) -> None:
+def _check_vocab(text: Corpus, config: RunConfig) -> None:
     """Refuse ids that the embedding has no row for: JAX would look them up without an error."""
     vocab = config.model.vocab
     if tokenizes_in_step(config) or (config.model.own and vocab == ModelConfig.vocab):  # the size is unknown
@@ -181,7 +181,7 @@ def _check_vocab(text: Text, config: RunConfig) -> None:
         )
 
 
-def _check_pictures(pictures: Pictures, config: RunConfig) -> None:
+def _check_pictures(pictures: Images, config: RunConfig) -> None:
     if len(pictures.classes) != config.model.classes and not config.model.own:
         raise ConfigError(
             f"the images have {len(pictures.classes)} classes, and model.classes = {config.model.classes}; type "
@@ -196,7 +196,7 @@ def _check_pictures(pictures: Pictures, config: RunConfig) -> None:
         _check_shards(pictures, config.learners, 1)
 
 
-def _check_shards(text: Text, learners: int, length: int) -> None:
+def _check_shards(text: Corpus, learners: int, length: int) -> None:
     files = len(text.train.files)
     if files < learners:
         raise ConfigError(

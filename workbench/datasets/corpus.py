@@ -14,23 +14,23 @@ import numpy as np
 import xxhash
 
 from workbench.config import DataConfig
-from workbench.datasets.discovery import Corpus, find_corpus
+from workbench.datasets.discovery import CorpusFiles, find_corpus
 from workbench.datasets.documents import holds_token_ids
 from workbench.datasets.encoding import ByteEncoder, IdEncoder, TokenEncoder
 from workbench.datasets.shards import check_width, open_shard
 from workbench.datasets.sources import SourceFile, as_bytes, path_files
 from workbench.datasets.stdlib import stdlib_files
-from workbench.datasets.streams import Files, Stream
+from workbench.datasets.streams import FileSet, TokenStream
 from workbench.datasets.token_cache import tokenize
 from workbench.errors import ConfigError
 
 MANUAL = Path(__file__).with_name("workbench_manual.txt.xz")
 """The manual of release 1d7b9eb. Stored runs depend on every byte of it, so it is never updated."""
 _ENTRY = ("path", "start", "bytes", "digest", "split")
-_kept: dict[DataConfig, Text] = {}
+_kept: dict[DataConfig, Corpus] = {}
 
 
-class Text:
+class Corpus:
     """Files of a source, split into training and held-out text; ``warnings`` are the skipped ones, with reasons.
 
     ``tokenized``: its tokens are ids of a vocabulary, not bytes. ``notes``: lines for the user about doubtful files.
@@ -38,8 +38,8 @@ class Text:
 
     def __init__(
         self,
-        train: Files,
-        heldout: Files,
+        train: FileSet,
+        heldout: FileSet,
         warnings: Sequence[str] = (),
         tokenized: bool = False,
         notes: Sequence[str] = (),
@@ -48,12 +48,12 @@ class Text:
         self.tokenized = tokenized
         self.train, self.heldout = self.stream(train), self.stream(heldout)
         self.warnings = warnings
-        self._shards: dict[int, tuple[Stream, ...]] = {}
+        self._shards: dict[int, tuple[TokenStream, ...]] = {}
 
-    def stream(self, files: Files) -> Stream:
-        return Stream(files, self.tokenized)
+    def stream(self, files: FileSet) -> TokenStream:
+        return TokenStream(files, self.tokenized)
 
-    def shard(self, learner: int, learners: int) -> Stream:
+    def shard(self, learner: int, learners: int) -> TokenStream:
         """Return the training files of one learner with ``shards = "file"``.
 
         Files are assigned by descending size (equal ones by the hash of the name), each to the learner with the fewest
@@ -115,7 +115,7 @@ class Text:
         return f"{len(self.warnings):,} of {files:,} files in {path:.200} are left out: {reasons}{more}"
 
 
-def differences(recorded: Sequence[Mapping[str, Any]], text: Text) -> tuple[list[str], list[str]]:
+def differences(recorded: Sequence[Mapping[str, Any]], text: Corpus) -> tuple[list[str], list[str]]:
     """Compare a text with a recorded manifest by its bytes; return recorded files that are missing or differ, and new
     files.
 
@@ -135,13 +135,13 @@ def _by_hash(name: str) -> tuple[int, str]:
     return xxhash.xxh3_64_intdigest(name.encode("utf-8", "surrogateescape")), name
 
 
-def keep_text(config: DataConfig, text: Text) -> None:
+def keep_text(config: DataConfig, text: Corpus) -> None:
     """Keep an open text for this process and its forks, so that they need not search many files again."""
     _kept[config] = text
 
 
 @contextmanager
-def kept_text(config: DataConfig) -> Iterator[Text]:
+def kept_text(config: DataConfig) -> Iterator[Corpus]:
     """Open a text, which this process keeps until the end of the context."""
     _kept[config] = open_text(config)
     try:
@@ -150,7 +150,7 @@ def kept_text(config: DataConfig) -> Iterator[Text]:
         del _kept[config]
 
 
-def open_text(config: DataConfig, run: Path | None = None) -> Text:
+def open_text(config: DataConfig, run: Path | None = None) -> Corpus:
     """Open the corpus or the images of a configuration; documents are tokenized unless the cache has their tokens.
 
     Without validation files, the last ``1 / holdout_every`` of each file is held out. With ``holdout = "files"``, and
@@ -166,26 +166,26 @@ def open_text(config: DataConfig, run: Path | None = None) -> Text:
         return open_pictures(config)
     if config.source == "stdlib":
         files = _encoded(stdlib_files(run), config, run)
-        return Text(*split_files(files, config.holdout_every), tokenized=bool(config.tokenizer))
+        return Corpus(*split_files(files, config.holdout_every), tokenized=bool(config.tokenizer))
     if config.source == "workbench_manual":
         content = lzma.decompress(MANUAL.read_bytes())
         files = _encoded([SourceFile(MANUAL.stem, str(MANUAL), len(content), content)], config, run)
-        return Text(*split_tails(files, config.holdout_every), tokenized=bool(config.tokenizer))
+        return Corpus(*split_tails(files, config.holdout_every), tokenized=bool(config.tokenizer))
     if config.format == "raw":
         files, warnings = path_files(config.path, only_text=config.files == "text")
-        return Text(*_split(files, config), warnings)
+        return Corpus(*_split(files, config), warnings)
     return _open_corpus(find_corpus(config), config, run)
 
 
-def _open_corpus(corpus: Corpus, config: DataConfig, run: Path | None) -> Text:
+def _open_corpus(corpus: CorpusFiles, config: DataConfig, run: Path | None) -> Corpus:
     tokenized = True
     if corpus.is_shards:
         if config.revision > 1:
             for file in corpus.files:
                 check_width(file)
-        files = Files.of(open_shard(file, file.format) for file in corpus.files)
+        files = FileSet.of(open_shard(file, file.format) for file in corpus.files)
     elif not config.tokenizer and holds_token_ids(corpus.files[0], config.text_field):
-        files = Files.of(tokenize(corpus.files, IdEncoder(), config.text_field))
+        files = FileSet.of(tokenize(corpus.files, IdEncoder(), config.text_field))
     elif config.tokenized and not config.tokenizer:
         line = f"data.format = {config.format!r}, but {corpus.files[0].location} is not a token shard; try auto"
         raise ConfigError(line, code="conflict", key="data.format")
@@ -200,24 +200,24 @@ def _open_corpus(corpus: Corpus, config: DataConfig, run: Path | None) -> Text:
         validation = files.chosen([index for index in filled if files.names[index] in corpus.validation])
     else:
         train, validation = _split(train, config)
-    return Text(train, validation, [*corpus.warnings, *empty], tokenized, corpus.notes)
+    return Corpus(train, validation, [*corpus.warnings, *empty], tokenized, corpus.notes)
 
 
-def _encoded(sources: Sequence[SourceFile], config: DataConfig, run: Path | None) -> Files:
+def _encoded(sources: Sequence[SourceFile], config: DataConfig, run: Path | None) -> FileSet:
     """Return the tokens of files of documents. Without a tokenizer, plain text is read where it is."""
     if config.tokenizer:
-        return Files.of(tokenize(sources, TokenEncoder(config, run), config.text_field))
+        return FileSet.of(tokenize(sources, TokenEncoder(config, run), config.text_field))
     if all(source.format == "text" for source in sources):
         return as_bytes(sources)
-    return Files.of(tokenize(sources, ByteEncoder(), config.text_field))
+    return FileSet.of(tokenize(sources, ByteEncoder(), config.text_field))
 
 
-def _split(files: Files, config: DataConfig) -> tuple[Files, Files]:
+def _split(files: FileSet, config: DataConfig) -> tuple[FileSet, FileSet]:
     split = split_tails if config.holdout == "tails" else split_files
     return split(files, config.holdout_every)
 
 
-def split_tails(files: Files, holdout_every: int) -> tuple[Files, Files]:
+def split_tails(files: FileSet, holdout_every: int) -> tuple[FileSet, FileSet]:
     """Hold out the last ``1 / holdout_every`` of each file, except of files that are too short.
 
     If all files are too short, whole ones are held out.
@@ -230,7 +230,7 @@ def split_tails(files: Files, holdout_every: int) -> tuple[Files, Files]:
     return replace(files, sizes=starts), heldout.chosen(np.flatnonzero(tails).tolist())
 
 
-def split_files(files: Files, holdout_every: int) -> tuple[Files, Files]:
+def split_files(files: FileSet, holdout_every: int) -> tuple[FileSet, FileSet]:
     """Return the files, or the parts of a single file, to train on and to hold out (see `open_text`)."""
     if len(files) == 1:
         if files[0].size < holdout_every:

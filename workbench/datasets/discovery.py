@@ -44,7 +44,7 @@ NOT_TEXT, HAS_NUL = "is not text", "has a NUL byte"
 NUL_ADVICE = "remove it with tr -d '\\000', or type --set data.files=all to train on the bytes as they are"
 
 
-class Corpus(NamedTuple):
+class CorpusFiles(NamedTuple):
     """The files to read, by name; the names of validation files among them; a line for each file that is left out.
 
     ``notes`` are lines for the user about files that are read, but perhaps not as intended.
@@ -66,7 +66,7 @@ class Corpus(NamedTuple):
         return {file.name: file.location for file in self.files} | indexes
 
 
-def find_corpus(config: DataConfig) -> Corpus:
+def find_corpus(config: DataConfig) -> CorpusFiles:
     """Return the corpus at ``data.path``; only the first bytes of each file are read."""
     warnings = list[str]()
     locations = list_files(config.path, warnings)
@@ -93,7 +93,7 @@ def find_corpus(config: DataConfig) -> Corpus:
             "--set data.validation=none to train on these"
         )
     read = [file for file in selected if file.name not in test]
-    return Corpus(read, frozenset(validation), warnings, (*notes, *mixed_shard_notes(file.name for file in read)))
+    return CorpusFiles(read, frozenset(validation), warnings, (*notes, *mixed_shard_notes(file.name for file in read)))
 
 
 def check_exists(path: str) -> None:

@@ -63,7 +63,7 @@ def _id_bytes(ids: np.ndarray, dtype: str) -> bytes:
     return stored.tobytes()
 
 
-class Piece(NamedTuple):
+class DocumentPiece(NamedTuple):
     """Part of a document, after the end of the part before it."""
 
     prefix: str
@@ -100,7 +100,7 @@ class TokenEncoder:
         return [] if token_id is None else [token_id]
 
     def encode(self, documents: Iterable[Document]) -> Iterator[bytes]:
-        batch, chars = list[Piece](), 0
+        batch, chars = list[DocumentPiece](), 0
         for document in documents:
             if isinstance(document, np.ndarray):
                 if batch:
@@ -116,7 +116,7 @@ class TokenEncoder:
                     batch, chars = [], 0
         yield self._encode_batch(batch)
 
-    def _encode_batch(self, pieces: list[Piece]) -> bytes:
+    def _encode_batch(self, pieces: list[DocumentPiece]) -> bytes:
         tokens = list[int]()
         for piece, ids in zip(pieces, self._ids([piece.prefix + piece.text for piece in pieces]), strict=True):
             if piece.prefix:
@@ -138,7 +138,7 @@ class TokenEncoder:
             raise ConfigError(f"{self._config.tokenizer} cannot tokenize it: {error}") from error
 
 
-def _pieces(document: Iterable[bytes]) -> Iterator[Piece]:
+def _pieces(document: Iterable[bytes]) -> Iterator[DocumentPiece]:
     """Cut a document at the ends of words, where tokenizers split it anyway."""
     prefix = text = ""
     for block in codecs.iterdecode(document, "utf-8"):
@@ -149,6 +149,6 @@ def _pieces(document: Iterable[bytes]) -> Iterator[Piece]:
         word_end = LAST_WORD_END.match(text, searched)
         if word_end or len(text) >= PIECE_CHARS_MAX:
             cut = word_end.end() if word_end else len(text)
-            yield Piece(prefix, text[:cut], is_last=False)
+            yield DocumentPiece(prefix, text[:cut], is_last=False)
             prefix, text = text[:cut][-PREFIX_CHARS:], text[cut:]
-    yield Piece(prefix, text, is_last=True)
+    yield DocumentPiece(prefix, text, is_last=True)

@@ -11,10 +11,10 @@ import numpy as np
 from workbench.config import DataConfig
 from workbench.config.derived import DIGITS_SIDE
 from workbench.config.splits import are_splits, split_of_folder
-from workbench.datasets.corpus import Text, split_files
+from workbench.datasets.corpus import Corpus, split_files
 from workbench.datasets.discovery import list_files
 from workbench.datasets.sources import path_files, probe
-from workbench.datasets.streams import Files, Stream, TextFile
+from workbench.datasets.streams import FileSet, TextFile, TokenStream
 from workbench.errors import ConfigError
 
 DIGITS = Path(__file__).with_name("digits.bin")
@@ -23,7 +23,7 @@ RECORD = DIGITS_SIDE**2 + 1
 CLASSES_SHOWN = 10
 
 
-class Pictures(Text):
+class Images(Corpus):
     """Pictures instead of text: each is a row of bytes with its pixels (y, x, colour) and its class (2 bytes).
 
     ``rows`` are the pictures of each file, uint8 (picture, side * side * 3 + 2), by its name and first byte.
@@ -32,8 +32,8 @@ class Pictures(Text):
 
     def __init__(
         self,
-        train: Files,
-        heldout: Files,
+        train: FileSet,
+        heldout: FileSet,
         rows: Mapping[tuple[str, int], np.ndarray],
         classes: tuple[str, ...],
         warnings: Sequence[str] = (),
@@ -52,15 +52,15 @@ class Pictures(Text):
             f"validation set: {self.heldout.choices(0):,} images"
         )
 
-    def stream(self, files: Files) -> Stream:
+    def stream(self, files: FileSet) -> TokenStream:
         rows = [self._rows[file.name, file.start] for file in files]
-        return PictureStream(files, np.concatenate(rows) if rows else np.empty((0, 0), np.uint8))
+        return ImageStream(files, np.concatenate(rows) if rows else np.empty((0, 0), np.uint8))
 
 
-class PictureStream(Stream):
+class ImageStream(TokenStream):
     """Pictures by number."""
 
-    def __init__(self, files: Files, rows: np.ndarray) -> None:
+    def __init__(self, files: FileSet, rows: np.ndarray) -> None:
         super().__init__(files)
         self._pictures = rows
 
@@ -74,7 +74,7 @@ class PictureStream(Stream):
         return self._pictures[positions]
 
 
-def open_pictures(config: DataConfig) -> Pictures:
+def open_pictures(config: DataConfig) -> Images:
     """Open the pictures of a configuration, scaled to ``pixels`` x ``pixels``; they must be of two classes or more.
 
     Without a validation folder one in ``holdout_every`` is held out: the last digits, or files by their names' hashes.
@@ -82,27 +82,27 @@ def open_pictures(config: DataConfig) -> Pictures:
     return _digits(config.holdout_every) if config.source == "digits" else _folder(config)
 
 
-def _digits(holdout_every: int) -> Pictures:
+def _digits(holdout_every: int) -> Images:
     records = np.fromfile(DIGITS, np.uint8).reshape(-1, RECORD)
     grey, labels = np.repeat(records[:, :-1], 3, axis=1), records[:, -1:]
     rows = np.concatenate([grey, labels, np.zeros_like(labels)], axis=1)
     first = len(rows) - len(rows) // holdout_every
     train, heldout = (
-        Files.of([TextFile(DIGITS.name, str(DIGITS), begin * RECORD, (end - begin) * RECORD)])
+        FileSet.of([TextFile(DIGITS.name, str(DIGITS), begin * RECORD, (end - begin) * RECORD)])
         for begin, end in ((0, first), (first, len(rows)))
     )
     known = {(DIGITS.name, 0): rows[:first], (DIGITS.name, first * RECORD): rows[first:]}
-    return Pictures(train, heldout, known, tuple("0123456789"))
+    return Images(train, heldout, known, tuple("0123456789"))
 
 
-class Placement(NamedTuple):
+class ImageLabel(NamedTuple):
     """Split and class of an image; the class is empty if no folder names one."""
 
     split: str
     label: str
 
 
-def _folder(config: DataConfig) -> Pictures:
+def _folder(config: DataConfig) -> Images:
     from workbench.datasets.image_files import DECODE_ERRORS, decode, to_uint8
 
     raw = config.format == "raw"
@@ -134,10 +134,10 @@ def _folder(config: DataConfig) -> Pictures:
         (name, 0): np.concatenate([pixels.reshape(-1), labels[placements[name].label]])[None]
         for name, pixels in to_uint8(images).items()
     }
-    return Pictures(train, validation, rows, classes, warnings)
+    return Images(train, validation, rows, classes, warnings)
 
 
-def _readable_files(path: str) -> tuple[Files, list[str]]:
+def _readable_files(path: str) -> tuple[FileSet, list[str]]:
     files, warnings = [], list[str]()
     for name, location in list_files(path, warnings).items():
         problem, size, _ = probe(location, "/")
@@ -147,19 +147,19 @@ def _readable_files(path: str) -> tuple[Files, list[str]]:
             files.append(TextFile(name, location, 0, size))
     if not files:
         raise _too_few_classes(path, "no images", warnings)
-    return Files.of(files), warnings
+    return FileSet.of(files), warnings
 
 
-def _placements(names: Sequence[str], by_split: bool) -> dict[str, Placement]:
+def _placements(names: Sequence[str], by_split: bool) -> dict[str, ImageLabel]:
     """Place files that are named ``CLASS/…``, ``SPLIT/CLASS/…`` or ``CLASS/SPLIT/…``."""
     folders = {name: [*name.split("/")[:-1], "", ""][:2] for name in names}
     for level in (0, 1) if by_split else ():
         if are_splits({pair[level] for pair in folders.values()} - {""}):
-            return {name: Placement(split_of_folder(pair[level]), pair[1 - level]) for name, pair in folders.items()}
-    return {name: Placement("train", pair[0]) for name, pair in folders.items()}
+            return {name: ImageLabel(split_of_folder(pair[level]), pair[1 - level]) for name, pair in folders.items()}
+    return {name: ImageLabel("train", pair[0]) for name, pair in folders.items()}
 
 
-def _classes(placements: Mapping[str, Placement], path: str, warnings: Sequence[str]) -> tuple[str, ...]:
+def _classes(placements: Mapping[str, ImageLabel], path: str, warnings: Sequence[str]) -> tuple[str, ...]:
     """Return the classes of the training images; refuse fewer than two, and validation images of another."""
     classes = {label for split, label in placements.values() if split == "train"}
     if len(classes) < 2:

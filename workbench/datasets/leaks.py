@@ -21,8 +21,8 @@ import numpy as np
 from workbench.config import DataConfig
 from workbench.config.hf.tokenizer import eos_id, load_tokenizer, tokenizer_file
 from workbench.datasets.cache import cache_path, read_json, write_entry
-from workbench.datasets.corpus import Text
-from workbench.datasets.streams import Stream
+from workbench.datasets.corpus import Corpus
+from workbench.datasets.streams import TokenStream
 
 REVISION = 1
 """Part of the key of a cached result; it goes up with every change to the search."""
@@ -49,7 +49,7 @@ class Leak(NamedTuple):
     training_files: list[str]
 
 
-def leak_note(text: Text, config: DataConfig) -> str:
+def leak_note(text: Corpus, config: DataConfig) -> str:
     """Return a warning about validation text that is also trained on; "" if there is little or none."""
     leak = find_leak(text, config)
     if leak.share < SHARE_MIN:
@@ -67,7 +67,7 @@ def _listed(names: Sequence[str]) -> str:
     return ", ".join(names[:3]) + more
 
 
-def find_leak(text: Text, config: DataConfig) -> Leak:
+def find_leak(text: Corpus, config: DataConfig) -> Leak:
     """Search the training set for a sample of the validation set, unless the cache has the result for these tokens."""
     contents = [(stream.files.names, stream.digests.tolist()) for stream in (text.train, text.heldout)]
     path = cache_path(["leak", REVISION, contents, config.tokenizer, config.eos_token], ".json")
@@ -79,7 +79,7 @@ def find_leak(text: Text, config: DataConfig) -> Leak:
     return leak
 
 
-def _separators(text: Text, config: DataConfig) -> list[int]:
+def _separators(text: Corpus, config: DataConfig) -> list[int]:
     """Return the tokens that end a document or a line, as far as they are known."""
     if not text.tokenized:
         return [ord("\n")]
@@ -133,7 +133,7 @@ class Sample(NamedTuple):
     files: np.ndarray
 
 
-def _search(train: Stream, validation: Stream, separators: Sequence[int]) -> Leak:
+def _search(train: TokenStream, validation: TokenStream, separators: Sequence[int]) -> Leak:
     if not validation.size:
         return Leak(0.0, [], [])
     window = _window_length(validation)
@@ -147,11 +147,11 @@ def _search(train: Stream, validation: Stream, separators: Sequence[int]) -> Lea
     return Leak(float(leaked.mean()), validation_files, _by_count(train, source_of_place[leaked]))
 
 
-def _by_count(stream: Stream, file_indices: np.ndarray) -> list[str]:
+def _by_count(stream: TokenStream, file_indices: np.ndarray) -> list[str]:
     return [stream.files.names[index] for index, _ in Counter(file_indices.tolist()).most_common()]
 
 
-def _window_length(validation: Stream) -> int:
+def _window_length(validation: TokenStream) -> int:
     """Return a length that clean text rarely repeats, shortened where the validation files are too short for it."""
     length = min(64, validation.size)
     positions = np.linspace(0, validation.size - length, 128).astype(np.int64)
@@ -165,7 +165,7 @@ def _window_length(validation: Stream) -> int:
     return window
 
 
-def _sample(validation: Stream, window: int, separators: Sequence[int]) -> Sample:
+def _sample(validation: TokenStream, window: int, separators: Sequence[int]) -> Sample:
     """Hash the windows and the document at one random place in each of equal parts of the validation set."""
     count = min(PLACES, -(-validation.size // WINDOW_MIN))
     positions = ((np.arange(count) + np.random.default_rng(0).random(count)) * validation.size / count).astype(np.int64)
@@ -188,7 +188,9 @@ def _sample(validation: Stream, window: int, separators: Sequence[int]) -> Sampl
     return Sample(np.concatenate(hashes), np.concatenate(places), files)
 
 
-def _surroundings(stream: Stream, files: np.ndarray, offsets: np.ndarray, reach: int) -> tuple[TokenBatch, np.ndarray]:
+def _surroundings(
+    stream: TokenStream, files: np.ndarray, offsets: np.ndarray, reach: int
+) -> tuple[TokenBatch, np.ndarray]:
     """Return the tokens of their files within ``reach`` of some places, and the index of each place among them."""
     begins = np.maximum(offsets - reach, 0)
     counts = np.minimum(offsets + reach + 1, stream.files.sizes[files]) - begins
@@ -227,7 +229,7 @@ def _is_varied(batch: TokenBatch, begins: np.ndarray, ends: np.ndarray) -> np.nd
     return np.asarray(2 * (changes[ends - 1] - changes[begins]) >= ends - begins)
 
 
-def _training_files_with(hashes: np.ndarray, train: Stream, window: int, separators: Sequence[int]) -> np.ndarray:
+def _training_files_with(hashes: np.ndarray, train: TokenStream, window: int, separators: Sequence[int]) -> np.ndarray:
     """Return for each of some sorted hashes the index of a training file that has it, or -1; (hash,)."""
     from workbench.utils.progress import QUIET_S, reporting
 
@@ -252,7 +254,7 @@ def _training_files_with(hashes: np.ndarray, train: Stream, window: int, separat
     return sources
 
 
-def _batches(stream: Stream) -> Iterator[tuple[TokenBatch, np.ndarray]]:
+def _batches(stream: TokenStream) -> Iterator[tuple[TokenBatch, np.ndarray]]:
     """Yield all tokens in batches of about `BATCH_TOKENS`, with the index of the file of each piece."""
     pieces, files, size = list[np.ndarray](), list[int](), 0
     for index, file in enumerate(stream.files):

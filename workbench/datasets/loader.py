@@ -6,14 +6,14 @@ import numpy as np
 
 from workbench.config import RunConfig
 from workbench.datasets.batches import batch, check_text, heldout, tokenizes_in_step, tokens_of, window_context
-from workbench.datasets.corpus import Text
+from workbench.datasets.corpus import Corpus
 from workbench.datasets.sampling import EpochSampler, split_evenly
 
 
 class DataLoader:
     """Batches by index, int32 ids or uint8 bytes; raises `ConfigError` if the dataset does not suit the run."""
 
-    def __init__(self, config: RunConfig, text: Text) -> None:
+    def __init__(self, config: RunConfig, text: Corpus) -> None:
         check_text(text, config)
         self._config = config
         self._text = text

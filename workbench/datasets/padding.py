@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from workbench.datasets.streams import Stream
+from workbench.datasets.streams import TokenStream
 
 WINDOW_TOKENS = 8
 WINDOWS = 512
@@ -12,7 +12,7 @@ PADDING_SHARE_MIN = 0.15
 """Share of windows that hold nothing but one id, from which the user is told. Indented code stays below it."""
 
 
-def padding_note(train: Stream) -> str:
+def padding_note(train: TokenStream) -> str:
     """Return a line for the user if much of a tokenized training set consists of runs of one id, else ""."""
     if not train.tokenized or train.size < WINDOW_TOKENS:
         return ""

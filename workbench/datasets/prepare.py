@@ -13,7 +13,7 @@ from workbench.config.data_paths import missing_paths
 from workbench.config.hf.tokenizer import TOKENIZER_FILE, bos_id, eos_token, pinned_tokenizer, tokenizer_file
 from workbench.config.methods import horizon_of, step_tokens
 from workbench.datasets.batches import check_text, tokenizes_in_step
-from workbench.datasets.corpus import Text, open_text
+from workbench.datasets.corpus import Corpus, open_text
 from workbench.datasets.discovery import find_corpus, list_files
 from workbench.datasets.images import RECORD
 from workbench.datasets.leaks import leak_note
@@ -46,7 +46,7 @@ def prepare_data(config: RunConfig) -> tuple[RunConfig, str]:
     return config, "\n".join([text.describe(), *data_warnings(config.data, text)])
 
 
-def data_warnings(config: DataConfig, text: Text | None = None) -> list[str]:
+def data_warnings(config: DataConfig, text: Corpus | None = None) -> list[str]:
     """Return what the user must know about their corpus before training: doubtful files, padding, and leaks.
 
     Without ``text`` the corpus is opened. One that cannot be read has no warnings, since the run's start refuses it.
@@ -60,7 +60,7 @@ def data_warnings(config: DataConfig, text: Text | None = None) -> list[str]:
         return []
 
 
-def resolve(config: RunConfig, text: Text) -> RunConfig:
+def resolve(config: RunConfig, text: Corpus) -> RunConfig:
     """Return the configuration with what only the data can tell: epochs as tokens, and whether it is tokenized."""
     data = config.data
     if data.tokenizer:

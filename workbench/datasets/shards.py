@@ -27,7 +27,7 @@ ASSUMED_WIDTHS = {"nanoGPT": "uint16", "uint16": "uint16", "uint32": "uint32"}
 """Type of the ids, by the formats in which nothing states it."""
 
 
-class Layout(NamedTuple):
+class ShardLayout(NamedTuple):
     """Offset of the tokens in a shard [bytes], their number and their type."""
 
     offset: int
@@ -68,19 +68,19 @@ def index_of(path: str) -> str:
     return path.removesuffix(".bin") + ".idx"
 
 
-def _bare(file: SourceFile, dtype: str) -> Layout:
-    return Layout(0, -(-file.size // np.dtype(dtype).itemsize), dtype)
+def _bare(file: SourceFile, dtype: str) -> ShardLayout:
+    return ShardLayout(0, -(-file.size // np.dtype(dtype).itemsize), dtype)
 
 
-def _llmc(file: SourceFile) -> Layout:
+def _llmc(file: SourceFile) -> ShardLayout:
     with open(file.location, "rb") as opened:
         magic, version, tokens = struct.unpack("<3I", opened.read(12))
     if (magic, version) not in LLMC_DTYPES:
         raise ValueError(f"version {version} of its header is unknown")
-    return Layout(LLMC_HEADER_BYTES, tokens, LLMC_DTYPES[magic, version])
+    return ShardLayout(LLMC_HEADER_BYTES, tokens, LLMC_DTYPES[magic, version])
 
 
-def _npy(file: SourceFile) -> Layout:
+def _npy(file: SourceFile) -> ShardLayout:
     npy = np.lib.format
     with open(file.location, "rb") as opened:
         if not opened.peek().startswith(npy.MAGIC_PREFIX):  # Dolma and OLMo call their bare memory maps .npy
@@ -90,10 +90,10 @@ def _npy(file: SourceFile) -> Layout:
         offset = opened.tell()
     if dtype.kind not in "iu" or len(shape) not in (1, 2) or fortran_order:
         raise ValueError(f"it holds {dtype} {shape}; expected integers, flat or as rows in C order")
-    return Layout(offset, math.prod(shape), dtype.str)
+    return ShardLayout(offset, math.prod(shape), dtype.str)
 
 
-def _megatron(file: SourceFile) -> Layout:
+def _megatron(file: SourceFile) -> ShardLayout:
     index = index_of(file.location)
     with open(index, "rb") as opened:
         magic, version, code, sequences, documents = MEGATRON_HEADER.unpack(opened.read(MEGATRON_HEADER.size))
@@ -105,14 +105,14 @@ def _megatron(file: SourceFile) -> Layout:
         raise ValueError(f"{index} is truncated")
     dtype = MEGATRON_DTYPES[code]
     if not sequences:
-        return Layout(0, 0, dtype)
+        return ShardLayout(0, 0, dtype)
     # Sequences are stored back to back, so the last one gives the total.
     last_length = int(np.fromfile(index, "<i4", 1, offset=lengths_end - 4)[0])
     last_pointer = int(np.fromfile(index, "<i8", 1, offset=pointers_end - 8)[0])
-    return Layout(0, last_pointer // np.dtype(dtype).itemsize + last_length, dtype)
+    return ShardLayout(0, last_pointer // np.dtype(dtype).itemsize + last_length, dtype)
 
 
-LAYOUTS: dict[str, Callable[[SourceFile], Layout]] = {
+LAYOUTS: dict[str, Callable[[SourceFile], ShardLayout]] = {
     "nanoGPT": lambda file: _bare(file, "<u2"),
     "llm.c": _llmc,
     "npy": _npy,

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from workbench.datasets.streams import Files, TextFile
+from workbench.datasets.streams import FileSet, TextFile
 from workbench.errors import ConfigError
 from workbench.utils.files import encoding_of
 
@@ -46,16 +46,16 @@ class SourceFile(NamedTuple):
     format: str = "text"
 
 
-def as_bytes(sources: Sequence[SourceFile]) -> Files:
+def as_bytes(sources: Sequence[SourceFile]) -> FileSet:
     """Return files whose tokens are their bytes."""
     files, place = [], 0
     for source in sources:
         files.append(TextFile(source.name, source.location, 0, source.size, place if source.content else -1))
         place += len(source.content)
-    return Files.of(files, b"".join(source.content for source in sources))
+    return FileSet.of(files, b"".join(source.content for source in sources))
 
 
-def path_files(path: str, only_text: bool = False) -> tuple[Files, list[str]]:
+def path_files(path: str, only_text: bool = False) -> tuple[FileSet, list[str]]:
     """Return the files for ``data.format = raw``: one file, or those of a folder and its subfolders.
 
     Hidden files and folders are skipped, also unreadable, irregular and empty files, and links to places outside the
@@ -84,7 +84,7 @@ def path_files(path: str, only_text: bool = False) -> tuple[Files, list[str]]:
     return as_bytes(sorted(files)), warnings
 
 
-def _single_file(path: str, root: Path) -> Files:
+def _single_file(path: str, root: Path) -> FileSet:
     problem, size, _ = probe(str(root), str(root.resolve().parent))
     if problem:
         raise ConfigError(

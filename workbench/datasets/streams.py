@@ -37,7 +37,7 @@ class TextFile(NamedTuple):
     dtype: str = "u1"
 
 
-class Reader:
+class FileReader:
     """Thread-safe reader of files. ``content``, uint8 (bytes,), holds those in memory; others are mapped on use."""
 
     def __init__(self, content: np.ndarray) -> None:
@@ -45,7 +45,7 @@ class Reader:
         self._mapped = lru_cache(MAPPED_MAX)(_map)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return Reader, (self._content,)  # another process maps files for itself
+        return FileReader, (self._content,)  # another process maps files for itself
 
     def read(self, file: TextFile, offset: int, count: int) -> np.ndarray:
         """Return tokens (count,) from ``offset`` on, relative to ``file.start``; refuse a file that has shrunk."""
@@ -97,7 +97,7 @@ def _changed(file: TextFile, what: str) -> ConfigError:
 
 
 @dataclass(frozen=True, eq=False)
-class Files:
+class FileSet:
     """Many files (`TextFile`) and their reader.
 
     They are in columns: 20,000 objects would slow down every process that has them.
@@ -110,14 +110,14 @@ class Files:
     places: np.ndarray
     offsets: np.ndarray
     dtypes: list[str]
-    reader: Reader
+    reader: FileReader
 
     @classmethod
-    def of(cls, files: Iterable[TextFile], content: bytes = b"") -> Files:
+    def of(cls, files: Iterable[TextFile], content: bytes = b"") -> FileSet:
         """Return one file or more; their ``place`` refers to ``content``."""
         names, locations, *numbers, dtypes = zip(*files, strict=True)
         starts, sizes, places, offsets = (np.array(column, np.int64) for column in numbers)
-        reader = Reader(np.frombuffer(content, np.uint8))
+        reader = FileReader(np.frombuffer(content, np.uint8))
         return cls(list(names), list(locations), starts, sizes, places, offsets, list(dtypes), reader)
 
     @property
@@ -134,17 +134,17 @@ class Files:
         start, size, place, offset = (int(column[index]) for column in self._numbers)
         return TextFile(self.names[index], self.locations[index], start, size, place, offset, self.dtypes[index])
 
-    def chosen(self, indices: Sequence[int]) -> Files:
+    def chosen(self, indices: Sequence[int]) -> FileSet:
         texts = (self.names, self.locations, self.dtypes)
         names, locations, dtypes = ([column[i] for i in indices] for column in texts)
         starts, sizes, places, offsets = (column[np.array(indices, np.int64)] for column in self._numbers)
-        return Files(names, locations, starts, sizes, places, offsets, dtypes, self.reader)
+        return FileSet(names, locations, starts, sizes, places, offsets, dtypes, self.reader)
 
 
-class Stream:
+class TokenStream:
     """Sequence of files, read as one, with its total size [tokens]; ``tokenized`` if those are ids, not bytes."""
 
-    def __init__(self, files: Files, tokenized: bool = False) -> None:
+    def __init__(self, files: FileSet, tokenized: bool = False) -> None:
         self.files = files
         self.tokenized = tokenized
         ends = np.cumsum(files.sizes)

@@ -20,7 +20,7 @@ from workbench.datasets.cache import cache_path, read_json, write_entry
 from workbench.datasets.documents import READERS, decompressed
 from workbench.datasets.encoding import ByteEncoder, IdEncoder, TokenEncoder
 from workbench.datasets.sources import SourceFile, as_bytes
-from workbench.datasets.streams import Stream, TextFile
+from workbench.datasets.streams import TextFile, TokenStream
 from workbench.errors import ConfigError
 
 ENTRY_BYTES = 16 << 20
@@ -29,7 +29,7 @@ ENTRY_BYTES = 16 << 20
 Encoder = ByteEncoder | IdEncoder | TokenEncoder
 
 
-class Entry(NamedTuple):
+class CacheEntry(NamedTuple):
     """Source files, and the file of their tokens."""
 
     sources: list[SourceFile]
@@ -61,19 +61,19 @@ def tokenize(sources: Sequence[SourceFile], encoder: Encoder, text_field: str) -
     return [file for entry in entries for file in entry.read()]
 
 
-def _entries(sources: Sequence[SourceFile], encoder: Encoder, text_field: str) -> Iterator[Entry]:
-    digests = Stream(as_bytes(sources)).digests.tolist()
+def _entries(sources: Sequence[SourceFile], encoder: Encoder, text_field: str) -> Iterator[CacheEntry]:
+    digests = TokenStream(as_bytes(sources)).digests.tolist()
     group, contents, size = [], [], 0
     for source, digest in zip(sources, digests, strict=True):
         group.append(source)
         contents.append([source.format, source.size, digest])
         size += source.size
         if size >= ENTRY_BYTES or source is sources[-1]:
-            yield Entry(group, cache_path([encoder.key, text_field, contents], ".bin"))
+            yield CacheEntry(group, cache_path([encoder.key, text_field, contents], ".bin"))
             group, contents, size = [], [], 0
 
 
-def _write_all(entries: list[Entry], encoder: Encoder, text_field: str) -> None:
+def _write_all(entries: list[CacheEntry], encoder: Encoder, text_field: str) -> None:
     from workbench.utils.progress import QUIET_S, reporting
 
     total_mb = -(-sum(source.size for entry in entries for source in entry.sources) // 10**6)
@@ -98,7 +98,7 @@ def _write_all(entries: list[Entry], encoder: Encoder, text_field: str) -> None:
         report(total_mb, total_mb, "MB")
 
 
-def _write(entry: Entry, encode: Callable[[SourceFile], Iterator[bytes]], dtype: str) -> None:
+def _write(entry: CacheEntry, encode: Callable[[SourceFile], Iterator[bytes]], dtype: str) -> None:
     draft = entry.path.with_suffix(".partial")  # a fixed name: the next attempt replaces what a killed one left
     try:
         with draft.open("wb") as file:

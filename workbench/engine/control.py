@@ -14,7 +14,7 @@ from typing import Any
 
 from workbench.config.keys import INT_MAX, shown
 from workbench.engine.run_files import CONTROL_FILE, ControlAddress, save, stored
-from workbench.engine.transport.control_link import Link
+from workbench.engine.transport.control_link import ProcessLink
 from workbench.errors import ConfigError
 from workbench.tape.run_folder import RunFolder, held
 
@@ -37,10 +37,10 @@ class ControlServer:
         os.chmod(path, 0o600)
         self.listener.listen(8)
         self.listener.setblocking(False)
-        self.clients: list[Link] = []
+        self.clients: list[ProcessLink] = []
         save(run / CONTROL_FILE, ControlAddress(str(path), self.token, os.getpid(), str(runtime), socket.gethostname()))
 
-    def accept(self) -> Link | None:
+    def accept(self) -> ProcessLink | None:
         try:
             sock, _ = self.listener.accept()
         except OSError:
@@ -48,11 +48,11 @@ class ControlServer:
         if len(self.clients) >= CLIENTS_MAX:
             sock.close()
             return None
-        client = Link(sock, REQUEST_BYTES_MAX)
+        client = ProcessLink(sock, REQUEST_BYTES_MAX)
         self.clients.append(client)
         return client
 
-    def requests(self, client: Link) -> list[dict[str, Any]]:
+    def requests(self, client: ProcessLink) -> list[dict[str, Any]]:
         """Return the requests of a client with the right token; others are disconnected."""
         accepted = []
         for request in client.read():
@@ -129,7 +129,7 @@ def ask(run: Path, request: dict[str, Any], timeout_s: float = ANSWER_LIMIT_S) -
     except OSError as error:
         sock.close()
         raise ConfigError(f"{run} does not answer at {address.socket}: {error.strerror}") from error
-    with closing(Link(sock)) as link:
+    with closing(ProcessLink(sock)) as link:
         link.send({**request, "token": address.token})
         answer = link.receive(timeout_s)
     if answer is None:

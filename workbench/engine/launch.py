@@ -25,7 +25,7 @@ from workbench.engine.run_files import CONTROL_FILE, PLAN_FILE, save
 from workbench.errors import ConfigError
 from workbench.faults.kinds import CONTRIBUTION, NO_FAULTS, NUMBER_KINDS
 from workbench.faults.plan import REAL, numbered
-from workbench.faults.scenario import AskedFaults, plan_of
+from workbench.faults.scenario import FaultPlanLike, plan_of
 from workbench.protocol.settings import live_value
 from workbench.tape.checkpoints.warm_start import resolve_pretrained
 from workbench.tape.outages import config_under, outages, read_simulated
@@ -49,11 +49,11 @@ WARNINGS_LOG = "data_warnings.log"
 CUTS = {"both": "cut", "up": "cut_up", "down": "cut_down"}
 """Kind of a cut by its direction: both, to the syncer, to the learner."""
 
-Target = int | str
+ProcessTarget = int | str
 """A learner, 2 or ``"L2"``; for some actions also ``"syncer"``."""
 
 
-def number_of(target: Target) -> Target:
+def number_of(target: ProcessTarget) -> ProcessTarget:
     """Return the number of a learner's label; other values unchanged.
 
     Examples
@@ -77,7 +77,7 @@ def launch(
     config: RunConfig | None = None,
     out: str | Path | None = None,
     detach: bool = False,
-    faults: AskedFaults = NO_FAULTS,
+    faults: FaultPlanLike = NO_FAULTS,
     listening: Listening | None = None,
     under: str | Path | None = None,
     keep_batch: bool = False,
@@ -224,7 +224,7 @@ def attach(run: str | Path) -> Run:
 class Run:
     """A run of real processes.
 
-    Times of its actions are in seconds, learners as in `Target`. The supervisor records every fault and its end. All
+    Times of its actions are in seconds, learners as in `ProcessTarget`. The supervisor records every fault and its end. All
     actions raise `ConfigError` if the request cannot work, or if the target is gone (which is recorded too).
 
     Attributes
@@ -320,7 +320,7 @@ class Run:
         settings = self.status().get("settings") or flatten(from_toml(self.folder.config.read_text(encoding="utf-8")))
         return str(settings[slot])
 
-    def inject(self, kind: str, learner: Target = -1, **values: Any) -> int:
+    def inject(self, kind: str, learner: ProcessTarget = -1, **values: Any) -> int:
         """Inject a fault now; return its number in the run.
 
         Parameters
@@ -336,31 +336,31 @@ class Run:
         table = {"kind": kind, "learner": number_of(learner), **values}
         return int(self._ask({"verb": "fault", "fault": table})["fault"])
 
-    def kill(self, target: Target, down_s: float | None = None) -> None:
+    def kill(self, target: ProcessTarget, down_s: float | None = None) -> None:
         """Kill a learner (or ``"syncer"``) with SIGKILL; another process starts after ``down_s`` (0.5 s;
         never, if 0).
         """
         self._strike("kill", target, down_s=0.5 if down_s is None else down_s)
 
-    def stall(self, target: Target, for_s: float = 3.0) -> None:
+    def stall(self, target: ProcessTarget, for_s: float = 3.0) -> None:
         """Suspend a learner (or ``"syncer"``) with SIGSTOP for some seconds."""
         self._strike("stall", target, for_s=for_s)
 
-    def _strike(self, kind: str, target: Target, **values: Any) -> None:
+    def _strike(self, kind: str, target: ProcessTarget, **values: Any) -> None:
         if target == "syncer":
             self.inject(f"{kind}_syncer", **values)
         else:
             self.inject(kind, target, **values)
 
-    def exit(self, target: Target, down_s: float = 0.5) -> None:
+    def exit(self, target: ProcessTarget, down_s: float = 0.5) -> None:
         """End a learner from inside with exit code 1; another process starts after ``down_s`` seconds (never, if 0)."""
         self.inject("exit", target, down_s=down_s)
 
-    def slow(self, target: Target, factor: float = 3.0, for_s: float = 0.0) -> None:
+    def slow(self, target: ProcessTarget, factor: float = 3.0, for_s: float = 0.0) -> None:
         """Make a learner's steps take ``factor`` times as long for ``for_s`` seconds (until `heal`, if 0)."""
         self.inject("slow", target, factor=factor, for_s=for_s)
 
-    def cut(self, target: Target, for_s: float = 0.0, direction: str = "both") -> None:
+    def cut(self, target: ProcessTarget, for_s: float = 0.0, direction: str = "both") -> None:
         """Cut a learner's link for ``for_s`` seconds (until `heal`, if 0): it loses all messages.
 
         Parameters
@@ -374,31 +374,31 @@ class Run:
             raise ConfigError(f"direction = {direction!r}; allowed: {', '.join(CUTS)}")
         self.inject(CUTS[direction], target, for_s=for_s)
 
-    def lose(self, target: Target, count: int = 1, direction: str = "up") -> None:
+    def lose(self, target: ProcessTarget, count: int = 1, direction: str = "up") -> None:
         """Lose the next ``count`` messages of a learner, ``up`` (to the syncer) or ``down``."""
         if direction not in ("up", "down"):
             raise ConfigError(f"direction = {direction!r}; allowed: up, down")
         self.inject(f"lose_{direction}", target, count=count)
 
-    def delay(self, target: Target, delay_s: float = 0.2, jitter_s: float = 0.0, for_s: float = 0.0) -> None:
+    def delay(self, target: ProcessTarget, delay_s: float = 0.2, jitter_s: float = 0.0, for_s: float = 0.0) -> None:
         """Delay a learner's messages by ``delay_s``, give or take ``jitter_s``, each way (until `heal`, if 0)."""
         self.inject("delay", target, delay_s=delay_s, jitter_s=jitter_s, for_s=for_s)
 
-    def packet_loss(self, target: Target, share: float = 0.3, for_s: float = 0.0) -> None:
+    def packet_loss(self, target: ProcessTarget, share: float = 0.3, for_s: float = 0.0) -> None:
         """Lose each message of a learner with probability ``share`` for ``for_s`` seconds (until `heal`, if 0)."""
         self.inject("loss", target, share=share, for_s=for_s)
 
-    def loss(self, target: Target, share: float = 0.3, for_s: float = 0.0) -> None:
+    def loss(self, target: ProcessTarget, share: float = 0.3, for_s: float = 0.0) -> None:
         """Inject packet loss: another name for `packet_loss`. The validation loss is in `status`."""
         self.packet_loss(target, share, for_s)
 
-    def bandwidth(self, target: Target, bytes_per_s: float = 1e6, for_s: float = 0.0) -> None:
+    def bandwidth(self, target: ProcessTarget, bytes_per_s: float = 1e6, for_s: float = 0.0) -> None:
         """Limit a learner's fragments to ``bytes_per_s`` each way for ``for_s`` seconds (until `heal`, if 0)."""
         self.inject("bandwidth", target, bytes_per_s=bytes_per_s, for_s=for_s)
 
     def poison(
         self,
-        target: Target,
+        target: ProcessTarget,
         kind: str = "nan",
         count: int = 1,
         factor: float = 10.0,
@@ -434,7 +434,7 @@ class Run:
             values["part"] = part
         self.inject(kind, target, **values)
 
-    def heal(self, target: Target) -> int:
+    def heal(self, target: ProcessTarget) -> int:
         """End all faults of a learner's link, and its slow-downs; return their number."""
         return int(self._ask({"verb": "heal", "target": number_of(target)})["healed"])
 
@@ -444,15 +444,15 @@ class Run:
             raise ConfigError(f"count = {count!r}; allowed: 1 to {ADDED_MAX} learners at a time")
         return [int(self._ask({"verb": "add", "who": who})["learner"]) for _ in range(count)]
 
-    def remove(self, target: Target, who: str = "python") -> None:
+    def remove(self, target: ProcessTarget, who: str = "python") -> None:
         """Remove a learner permanently: its unmerged tokens are lost, and its number is not used again."""
         self._ask({"verb": "remove", "target": number_of(target), "who": who})
 
-    def release(self, target: Target, who: str = "python") -> None:
+    def release(self, target: ProcessTarget, who: str = "python") -> None:
         """Release a quarantined learner; the tape names ``who`` asked."""
         self._ask({"verb": "release", "target": number_of(target), "who": who})
 
-    def revive(self, target: Target) -> None:
+    def revive(self, target: ProcessTarget) -> None:
         """Start a learner now that has failed or was killed permanently, or is down for a time."""
         self._ask({"verb": "revive", "target": number_of(target)})
 

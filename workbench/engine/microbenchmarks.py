@@ -26,9 +26,9 @@ from workbench.algorithms.merging import MergeRow, MergeSettings
 from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.config import RunConfig, from_toml, to_toml
 from workbench.engine.processes.affinity import check_cores, place_of
-from workbench.engine.processes.launchers import Order, begin
+from workbench.engine.processes.launchers import ProcessSpec, begin
 from workbench.engine.runtime_folder import RuntimeFolder
-from workbench.engine.transport.control_link import Link
+from workbench.engine.transport.control_link import ProcessLink
 from workbench.engine.transport.learner_end import LearnerWire
 from workbench.engine.transport.syncer_end import SyncerWire
 from workbench.errors import ConfigError
@@ -47,7 +47,7 @@ GRACE_S = 120.0
 PATIENCE_S = 3600.0
 
 
-class Yardstick(NamedTuple):
+class Microbenchmark(NamedTuple):
     """Speed [bytes/s] of the fastest turn of a thing, that of ``numpy.copyto`` by turns with it, and its duration
     [s].
     """
@@ -61,7 +61,7 @@ class Yardstick(NamedTuple):
         return self.bytes_per_s / self.copy_bytes_per_s
 
 
-def merging(config: RunConfig) -> Yardstick:
+def merging(config: RunConfig) -> Microbenchmark:
     """Measure a merge with its outer step: it reads contributions, Theta and outer state, and writes Theta and state.
 
     There is one contribution for each learner, to one fragment of `PARAMETERS` parameters, by the configured merge rule
@@ -84,7 +84,7 @@ def merging(config: RunConfig) -> Yardstick:
     return _by_turns(merge, (count + 4) * theta.nbytes)
 
 
-def wire() -> Yardstick:
+def wire() -> Microbenchmark:
     """Measure a fragment of `PARAMETERS` parameters from a learner's array to where the syncer reads it, on this
     machine.
     """
@@ -122,17 +122,17 @@ def _until(ask: Callable[[], list[Any]]) -> list[Any]:
     return messages
 
 
-def _by_turns(what: Callable[[], None], moved_bytes: int) -> Yardstick:
+def _by_turns(what: Callable[[], None], moved_bytes: int) -> Microbenchmark:
     """Return the fastest of some turns of ``what``, which moves this many bytes, and of a plain copy."""
     source, target = aligned((PARAMETERS,)), aligned((PARAMETERS,))
     source[:] = target[:] = 1.0
     what()
     turns = [(timeit(what, number=1), timeit(lambda: np.copyto(target, source), number=1)) for _ in range(TURNS)]
     fastest_s, copy_s = map(min, zip(*turns, strict=True))
-    return Yardstick(moved_bytes / fastest_s, 2 * source.nbytes / copy_s, fastest_s)
+    return Microbenchmark(moved_bytes / fastest_s, 2 * source.nbytes / copy_s, fastest_s)
 
 
-class Measured(NamedTuple):
+class StepMeasurements(NamedTuple):
     """Result of one process: monotonic time of the begin and of the end of each step [ns], tokens of one step.
 
     ``peak_bytes`` is the most memory that the process ever had resident.
@@ -157,7 +157,7 @@ class ReferenceFailed(RuntimeError):
     """A process of the reference ended early."""
 
 
-class Reference(AbstractContextManager["Reference"]):
+class ReferenceWorkers(AbstractContextManager["ReferenceWorkers"]):
     """Processes that make steps on request, by default as many as the configuration has learners.
 
     `ReferenceFailed` has the last line of a process that ended.
@@ -168,7 +168,7 @@ class Reference(AbstractContextManager["Reference"]):
         toml, self._folder = to_toml(config), tempfile.TemporaryDirectory(prefix="workbench-reference-")
         self._log = Path(self._folder.name) / "interpreter.log"
         self._orders = [
-            Order(
+            ProcessSpec(
                 "reference",
                 label_of(process_of(learner)),
                 f"{self._folder.name}/{learner}.log",
@@ -185,10 +185,10 @@ class Reference(AbstractContextManager["Reference"]):
             self.close()
             raise
 
-    def measure(self, seconds: float) -> list[Measured]:
+    def measure(self, seconds: float) -> list[StepMeasurements]:
         for link in self._links:
             link.send({"seconds": seconds})
-        return [Measured(**answer) for answer in self._answers(seconds + GRACE_S)]
+        return [StepMeasurements(**answer) for answer in self._answers(seconds + GRACE_S)]
 
     def _answers(self, limit_s: float) -> list[dict[str, Any]]:
         answers = []
@@ -203,7 +203,7 @@ class Reference(AbstractContextManager["Reference"]):
             answers.append(answer)
         return answers
 
-    def _last_line(self, order: Order) -> str:
+    def _last_line(self, order: ProcessSpec) -> str:
         for path in (Path(order.log), self._log):
             if path.exists() and (text := path.read_text(errors="replace").strip()):
                 return text.rpartition("\n")[2]
@@ -220,7 +220,7 @@ class Reference(AbstractContextManager["Reference"]):
         self.close()
 
 
-class Rates(NamedTuple):
+class StepThroughput(NamedTuple):
     """Speed of the step alone with a number of learners.
 
     ``tokens_per_s`` is the median over the learners, ``tokens_per_s_all`` their sum. ``step_s`` and ``step_p95_s`` are
@@ -235,10 +235,10 @@ class Rates(NamedTuple):
     peak_bytes: int
 
 
-def rates_of(measured: list[Measured]) -> Rates:
+def rates_of(measured: list[StepMeasurements]) -> StepThroughput:
     rates = [sample.tokens_per_s for sample in measured]
     steps = sorted(step for sample in measured for step in sample.steps_s)
-    return Rates(
+    return StepThroughput(
         len(measured),
         median(rates),
         sum(rates),
@@ -248,7 +248,7 @@ def rates_of(measured: list[Measured]) -> Rates:
     )
 
 
-def main(link: Link, arguments: dict[str, Any]) -> int:
+def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
     """Step as ``arguments["learner"]`` of ``arguments["config"]`` (TOML) for the time in each request."""
     try:
         arithmetic = _make(arguments["config"], arguments["learner"])

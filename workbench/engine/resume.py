@@ -19,7 +19,7 @@ from workbench.engine.run_files import CONTROL_FILE, PLAN_FILE, save
 from workbench.errors import ConfigError
 from workbench.faults.kinds import NO_FAULTS
 from workbench.tape.checkpoints.resume_point import (
-    Resumable,
+    ResumableRun,
     admit_parts,
     check_text,
     look,
@@ -41,7 +41,7 @@ from workbench.utils.files import typed
 RESUME_FILE = "resume.json"
 
 
-class Wish(msgspec.Struct, frozen=True):
+class ResumeRequest(msgspec.Struct, frozen=True):
     """Request of a resume: the snapshot to return to, or None to lose nothing.
 
     ``faults`` says whether planned faults that have not struck continue. Live ``settings`` change before the
@@ -53,7 +53,7 @@ class Wish(msgspec.Struct, frozen=True):
     settings: dict[str, Any] = {}
 
 
-def find(run: Path, wish: Wish) -> tuple[Resumable, dict[str, Any] | None]:
+def find(run: Path, wish: ResumeRequest) -> tuple[ResumableRun, dict[str, Any] | None]:
     """Return the run, and the snapshot that it must return to (None: nothing is lost).
 
     This checks everything that can be known, and changes nothing in the folder. `ConfigError` says why a run cannot be
@@ -116,7 +116,7 @@ def resume(
     TapeError
         There is no such run, or its journal cannot be read.
     """
-    wish = Wish(snapshot, faults)
+    wish = ResumeRequest(snapshot, faults)
     if not is_mirror(run):
         if out is not None or listening is not None:
             raise ConfigError(f"--out and --listen go with the URL of a mirror; {run} is resumed in its own folder")
@@ -129,7 +129,7 @@ def resume(
 
 def _resume(
     run: str | Path,
-    wish: Wish,
+    wish: ResumeRequest,
     detach: bool,
     trust: Any,
     data: str | Path | None,
@@ -182,7 +182,7 @@ def standby(
         recorded_frozen(folder.path, stored.header)
         check_text(stored, open_text(stored.config.data, folder.path))
         save(folder.path / LISTENING_FILE, listening)
-        return _begin(stored, Wish(), True, mirrored)
+        return _begin(stored, ResumeRequest(), True, mirrored)
 
 
 def _state_of(folder: RunFolder) -> tuple[int, int]:
@@ -193,7 +193,7 @@ def _state_of(folder: RunFolder) -> tuple[int, int]:
     return there.st_size, there.st_mtime_ns
 
 
-def _begin(stored: Resumable, wish: Wish, detach: bool, mirrored: MirrorSettings | None) -> Run:
+def _begin(stored: ResumableRun, wish: ResumeRequest, detach: bool, mirrored: MirrorSettings | None) -> Run:
     """Write the instructions for the supervisor of a resumed run, start it, and wait until it listens."""
     folder = RunFolder(stored.folder.path.resolve())
     tell([set_tape_aside(stored), put_back(folder, stored.header["config"])])

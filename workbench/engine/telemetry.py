@@ -40,7 +40,7 @@ CLOSE_MS = 200
 END_LOOK_S = 0.5
 
 
-class Batch(NamedTuple):
+class TelemetryBatch(NamedTuple):
     """Records between two moments.
 
     Attributes
@@ -64,7 +64,7 @@ class Batch(NamedTuple):
     missed: int
 
 
-class _Frame(msgspec.Struct, array_like=True, frozen=True):
+class _TelemetryFrame(msgspec.Struct, array_like=True, frozen=True):
     sequence: int
     first: int
     records: list[Record]
@@ -142,7 +142,7 @@ class TelemetrySender:
         for start in range(0, max(len(records), status is not None), RECORDS_A_BATCH):
             part = records[start : start + RECORDS_A_BATCH]
             self._sequence += 1
-            data = self._encode(_Frame(self._sequence, first + start, part, status))
+            data = self._encode(_TelemetryFrame(self._sequence, first + start, part, status))
             if len(data) <= BATCH_BYTES_MAX:
                 self._socket.send(data, zmq.NOBLOCK)  # a full queue drops it: that is what XPUB does
             status = None
@@ -165,7 +165,7 @@ class Telemetry:
 
     def __init__(self, folder: Path, running: Callable[[], bool] = lambda: True) -> None:
         self._running = running
-        self._decode = msgspec.msgpack.Decoder(_Frame).decode
+        self._decode = msgspec.msgpack.Decoder(_TelemetryFrame).decode
         self._expected = -1
         self.missed = self.refused = 0
         self._context: zmq.Context[Any] = zmq.Context(io_threads=1)
@@ -177,9 +177,9 @@ class Telemetry:
         self._socket.subscribe(b"")
         self._socket.connect(f"ipc://{folder / SOCKET_NAME}")
 
-    def take(self, timeout_s: float = 0.0) -> list[Batch]:
+    def take(self, timeout_s: float = 0.0) -> list[TelemetryBatch]:
         """Return the received batches, at most `TAKEN_MAX`, after waiting up to ``timeout_s`` seconds for the first."""
-        batches: list[Batch] = []
+        batches: list[TelemetryBatch] = []
         wait_ms = max(0, math.ceil(timeout_s * 1e3))
         while len(batches) < TAKEN_MAX and self._socket.poll(0 if batches else wait_ms):
             batch = self._batch(self._socket.recv(zmq.NOBLOCK))
@@ -187,7 +187,7 @@ class Telemetry:
                 batches.append(batch)
         return batches
 
-    def _batch(self, data: bytes) -> Batch | None:
+    def _batch(self, data: bytes) -> TelemetryBatch | None:
         try:
             frame = self._decode(data)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
@@ -196,13 +196,13 @@ class Telemetry:
         missed = max(0, frame.first - self._expected) if self._expected >= 0 else 0
         self._expected = frame.first + len(frame.records)
         self.missed += missed
-        return Batch(frame.sequence, frame.first, frame.records, frame.status, missed)
+        return TelemetryBatch(frame.sequence, frame.first, frame.records, frame.status, missed)
 
     def close(self) -> None:
         """Unsubscribe; a second call does nothing."""
         self._context.destroy(0)
 
-    def __iter__(self) -> Iterator[Batch]:
+    def __iter__(self) -> Iterator[TelemetryBatch]:
         """Yield batches until the run is over."""
         while True:
             going = self._running()

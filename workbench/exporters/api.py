@@ -28,14 +28,14 @@ from workbench.exporters.perfetto import write_trace
 from workbench.inference.loading import folder_of, load_weights
 from workbench.tape.checkpoints.weights import write_safetensors
 from workbench.tape.errors import FULL, is_full, no_room
-from workbench.tape.schema import DETAILS, GROUPS, INPUTS, Group, Variable
+from workbench.tape.schema import DETAILS, GROUPS, INPUTS, GroupSpec, VariableSpec
 from workbench.trackers.tensorboard import EVENT_FILES, ScalarWriter, start_time_s
 from workbench.utils.files import typed
 from workbench.utils.paths import local_path
 
 FORMULA = ("=", "+", "-", "@", "\t", "\r")
 """First letters of a text that a spreadsheet may execute."""
-Cell = Callable[[Any], Any]
+CellConverter = Callable[[Any], Any]
 
 
 def write_csv(tape: xr.DataTree, folder: Path) -> None:
@@ -57,7 +57,7 @@ def guarded(text: str) -> str:
     return f"'{text}" if text.startswith(FORMULA) else text
 
 
-def _rows(tape: xr.DataTree, group: Group) -> Iterator[list[Any]]:
+def _rows(tape: xr.DataTree, group: GroupSpec) -> Iterator[list[Any]]:
     """Return head and rows of a table."""
     table = tape[group.where].dataset
     variables = [v for v in group.variables if v.name in table]
@@ -72,7 +72,7 @@ def _rows(tape: xr.DataTree, group: Group) -> Iterator[list[Any]]:
             yield [cell(value) for cell, values in zip(cells, row, strict=True) for value in values]
 
 
-def _heads(tape: xr.DataTree, variable: Variable, table: xr.Dataset) -> list[str]:
+def _heads(tape: xr.DataTree, variable: VariableSpec, table: xr.Dataset) -> list[str]:
     if not variable.axis:
         return [variable.name]
     places = range(table.sizes.get(variable.axis, 0))
@@ -81,7 +81,7 @@ def _heads(tape: xr.DataTree, variable: Variable, table: xr.Dataset) -> list[str
     return [f"{variable.name}_{labels[at] if at < len(labels) else at}" for at in places]
 
 
-def cell_of(variable: Variable, words: list[str]) -> Cell:
+def cell_of(variable: VariableSpec, words: list[str]) -> CellConverter:
     """Return the function that turns a variable's value into a cell."""
     if variable.words:
         return lambda code: guarded(words[code]) if 0 <= code < len(words) else ""
@@ -96,7 +96,7 @@ def cell_of(variable: Variable, words: list[str]) -> Cell:
     return lambda number: "" if number == empty else number
 
 
-def _with_slices(tape: xr.DataTree, group: Group, variables: list[Variable]) -> Iterator[list[Any]]:
+def _with_slices(tape: xr.DataTree, group: GroupSpec, variables: list[VariableSpec]) -> Iterator[list[Any]]:
     """Return the rows of a table with slices of bytes: details as JSON, inputs as hex."""
     table, data = tape[group.where].dataset, tape[group.where].dataset["data"]
     plain = [v for v in variables if v.name not in ("offset", "bytes")]
@@ -112,7 +112,7 @@ def _with_slices(tape: xr.DataTree, group: Group, variables: list[Variable]) -> 
             yield [*(cell(value) for cell, value in zip(cells, values, strict=True)), _text(group, piece)]
 
 
-def _text(group: Group, piece: bytes) -> str:
+def _text(group: GroupSpec, piece: bytes) -> str:
     if group is INPUTS:
         return piece.hex()
     return guarded(json.dumps(msgspec.msgpack.decode(piece)[0], sort_keys=True, default=str))
@@ -163,7 +163,7 @@ def write_tensorboard(tape: xr.DataTree, folder: Path) -> None:
         writer.write(tape.wb.records())
 
 
-class Target:
+class AtomicOutput:
     """File or folder to be written: a context manager that gives a temporary path, and renames the result at the end.
 
     After an error nothing is left. With ``force`` something of that name may be replaced, but a folder only if it holds
@@ -315,7 +315,7 @@ def export(
         raise ConfigError(f"format {format!r} is unknown; allowed: {', '.join(formats)}; pictures: wb.views")
     if (tokenizer and format != "hf") or (format in WRITERS and (recompute or snapshot is not None)):
         raise ConfigError(f"snapshot and recompute are for models, and tokenizer is for hf; the format is {format}")
-    target = Target(Path(out), folder=format in FOLDERS, force=force, contents=FOLDERS.get(format, ()))
+    target = AtomicOutput(Path(out), folder=format in FOLDERS, force=force, contents=FOLDERS.get(format, ()))
     if format in WRITERS:
         tape = opened(run)
         with target as partial:

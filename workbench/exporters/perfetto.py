@@ -45,7 +45,7 @@ def _opened(path: Path) -> TextIO:
     return path.open("w", encoding="utf-8")
 
 
-def events(tape: xr.DataTree) -> Iterator[Event]:
+def events(tape: xr.DataTree) -> Iterator[TraceEvent]:
     """Yield all events of the trace; those of a track are in order of time."""
     merges = merge_spans(tape)
     yield from process_names(tape)
@@ -60,7 +60,7 @@ def events(tape: xr.DataTree) -> Iterator[Event]:
     yield from incidents(tape)
 
 
-Event = dict[str, Any]
+TraceEvent = dict[str, Any]
 
 STEPS, CONTRIBUTIONS, FOLDS = 1, 2, 3
 """Tracks of a learner."""
@@ -76,25 +76,25 @@ def pid(process: int) -> int:
     return process + 1
 
 
-def _event(phase: str, process: int, track: int, name: str, time_ns: float, **more: Any) -> Event:
+def _event(phase: str, process: int, track: int, name: str, time_ns: float, **more: Any) -> TraceEvent:
     return {"ph": phase, "pid": pid(process), "tid": track, "name": name, "ts": time_ns / 1000, **more}
 
 
-def slice_of(process: int, track: int, name: str, start_ns: int, end_ns: int, /, **args: Any) -> Event:
+def slice_of(process: int, track: int, name: str, start_ns: int, end_ns: int, /, **args: Any) -> TraceEvent:
     """Return a slice of a track; slices of one track are disjoint or nested."""
     return _event("X", process, track, name, start_ns, dur=max(0, end_ns - start_ns) / 1000, args=known(args))
 
 
 def free_slice(
     process: int, kind: str, number: int, name: str, start_ns: int, end_ns: int, /, **args: Any
-) -> list[Event]:
+) -> list[TraceEvent]:
     """Return start and end of a slice that may overlap others."""
     same = {"cat": kind, "id": number}
     begin = _event("b", process, 0, name, start_ns, **same, args=known(args))
     return [begin, _event("e", process, 0, name, max(start_ns, end_ns), **same)]
 
 
-def arrow(kind: str, number: int, source: tuple[int, int, int], target: tuple[int, int, int]) -> list[Event]:
+def arrow(kind: str, number: int, source: tuple[int, int, int], target: tuple[int, int, int]) -> list[TraceEvent]:
     """Return an arrow between slices, each named by (process, track, a time inside the slice [ns])."""
     same: dict[str, Any] = {"cat": kind, "id": number}
     begin = _event("s", *source[:2], kind, source[2], **same)
@@ -110,7 +110,7 @@ def known(args: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-class _Track:
+class _TrackAllocator:
     """Places on a track of each process, one after the other, so that slices never overlap."""
 
     def __init__(self) -> None:
@@ -123,7 +123,7 @@ class _Track:
         return start, self._reached[process]
 
 
-def process_names(tape: xr.DataTree) -> Iterator[Event]:
+def process_names(tape: xr.DataTree) -> Iterator[TraceEvent]:
     """Return the names of processes and tracks, the syncer first."""
     fragments = int(tape["events"].dataset["fragment"].values.max(initial=-1)) + 1
     of_syncer = {MERGES: "merges", INCIDENTS: "incidents", **{ROUNDS + p: f"rounds of p{p}" for p in range(fragments)}}
@@ -139,14 +139,14 @@ def process_names(tape: xr.DataTree) -> Iterator[Event]:
 
 def merge_spans(tape: xr.DataTree) -> list[tuple[int, int]]:
     """Return start and end of each merge [ns]: from the end of pulling to the end of the arithmetic."""
-    table, track = tape["merges"].dataset, _Track()
+    table, track = tape["merges"].dataset, _TrackAllocator()
     made = np.where(table["merge_ns"] >= 0, table["merge_ns"], tables_of(tape).merged_ns)
     pulled = np.where(table["pull_ns"] >= 0, table["pull_ns"], made)
     return [track.place(SYNCER, *span, least_ns=1) for span in zip(pulled.tolist(), made.tolist(), strict=True)]
 
 
-def steps(tape: xr.DataTree) -> Iterator[Event]:
-    names, track = ("n", "g", "tokens", "loss", "batch", "injected_ns", "waited_ns"), _Track()
+def steps(tape: xr.DataTree) -> Iterator[TraceEvent]:
+    names, track = ("n", "g", "tokens", "loss", "batch", "injected_ns", "waited_ns"), _TrackAllocator()
     for process, start, end, *values in rows_of(
         tape["steps"].dataset, "step", ("process", "start_ns", "end_ns", *names)
     ):
@@ -154,13 +154,13 @@ def steps(tape: xr.DataTree) -> Iterator[Event]:
         yield slice_of(process, STEPS, f"step {values[0]}", *span, **dict(zip(names, values, strict=True)))
 
 
-def contributions(tape: xr.DataTree, merges: list[tuple[int, int]]) -> Iterator[Event]:
+def contributions(tape: xr.DataTree, merges: list[tuple[int, int]]) -> Iterator[TraceEvent]:
     """Yield a thin slice at each contribution's capture, and an arrow to its merge."""
     names = (
         "fragment", "round", "step", "c_steps", "c_tokens", "bytes", "base_version", "norm", "cosine", "arrival_ns",
         "fate", "reason",
     )  # fmt: skip
-    words, track = [*tape.attrs["words"], ""], _Track()
+    words, track = [*tape.attrs["words"], ""], _TrackAllocator()
     rows = rows_of(tape["contributions"].dataset, "contribution", ("learner", "captured_ns", "merge", *names))
     for row, (learner, captured, merge, *values) in enumerate(rows):
         fields = dict(zip(names, values, strict=True))
@@ -175,12 +175,12 @@ def contributions(tape: xr.DataTree, merges: list[tuple[int, int]]) -> Iterator[
             yield from arrow("contribution", 2 * row, (process, CONTRIBUTIONS, start), into)
 
 
-def folds(tape: xr.DataTree, merges: list[tuple[int, int]]) -> Iterator[Event]:
+def folds(tape: xr.DataTree, merges: list[tuple[int, int]]) -> Iterator[TraceEvent]:
     """Yield a thin slice for each fold, and an arrow from the merge of its version."""
     versions = rows_of(tape["merges"].dataset, "merge", ("epoch", "fragment", "version"))
     end_of = {version: end for version, (_, end) in zip(versions, merges, strict=True)}
     names = ("kind", "process", "time_ns", "fragment", "version", "base_version", "step", "value", "reason", "epoch")
-    words, track, number = [*tape.attrs["words"], ""], _Track(), 0
+    words, track, number = [*tape.attrs["words"], ""], _TrackAllocator(), 0
     for columns in blocks(tape["events"].dataset, "event", names):
         kept = columns[0] == Kind.UPDATE_FOLDED
         for _, process, time, p, version, base, step, alpha, rule, epoch in zip(
@@ -197,7 +197,7 @@ def folds(tape: xr.DataTree, merges: list[tuple[int, int]]) -> Iterator[Event]:
                 yield from arrow("update", 2 * number + 1, source, (process, FOLDS, start))
 
 
-def merge_slices(tape: xr.DataTree, merges: list[tuple[int, int]]) -> Iterator[Event]:
+def merge_slices(tape: xr.DataTree, merges: list[tuple[int, int]]) -> Iterator[TraceEvent]:
     table, names = tape["merges"].dataset, ("round", "fragment", "version", "tokens", "norm", "setting")
     contributors = table["included"].values.sum(1, dtype=np.int64).tolist()
     for values, span, count in zip(rows_of(table, "merge", names), merges, contributors, strict=True):
@@ -206,7 +206,7 @@ def merge_slices(tape: xr.DataTree, merges: list[tuple[int, int]]) -> Iterator[E
         yield slice_of(SYNCER, MERGES, name, *span, contributions=count, **fields)
 
 
-def round_slices(tape: xr.DataTree) -> Iterator[Event]:
+def round_slices(tape: xr.DataTree) -> Iterator[TraceEvent]:
     """Yield a slice for each round on the track of its fragment, with its states inside."""
     tables = tables_of(tape)
     columns = rounds_of(tables)
@@ -232,7 +232,7 @@ def round_slices(tape: xr.DataTree) -> Iterator[Event]:
             start += wait
 
 
-def faults(tape: xr.DataTree) -> Iterator[Event]:
+def faults(tape: xr.DataTree) -> Iterator[TraceEvent]:
     """Yield a slice for each fault that acted, on its target."""
     rows, close = fault_rows(tables_of(tape)), tables_of(tape).span_ns[1]
     columns: list[Array] = [rows.process, rows.start_ns, rows.end_ns, rows.kind]
@@ -241,7 +241,7 @@ def faults(tape: xr.DataTree) -> Iterator[Event]:
         yield from free_slice(max(process, 0), "fault", number, f"fault: {kind}", start, until)
 
 
-def lives(tape: xr.DataTree) -> Iterator[Event]:
+def lives(tape: xr.DataTree) -> Iterator[TraceEvent]:
     names, close = ("number", "why_ended", "host", "pid", "state_from"), tables_of(tape).span_ns[1]
     rows = rows_of(tape["incarnations"].dataset, "incarnation", ("process", "start_ns", "end_ns", *names))
     for number, (process, start, end, *values) in enumerate(rows):
@@ -252,8 +252,8 @@ def lives(tape: xr.DataTree) -> Iterator[Event]:
             )
 
 
-def evaluations(tape: xr.DataTree) -> Iterator[Event]:
-    track = _Track()
+def evaluations(tape: xr.DataTree) -> Iterator[TraceEvent]:
+    track = _TrackAllocator()
     for end, seconds, merges, loss in rows_of(tape["evals"].dataset, "eval", ("time_ns", "seconds", "merges", "loss")):
         took = round(seconds * SECOND) if seconds == seconds else 0
         span = track.place(EVALUATOR, end - took, end, least_ns=0)
@@ -268,7 +268,7 @@ TOLD = (
 """Kinds of event on the syncer's track of incidents."""
 
 
-def incidents(tape: xr.DataTree) -> Iterator[Event]:
+def incidents(tape: xr.DataTree) -> Iterator[TraceEvent]:
     tables, labels = tables_of(tape), tape.wb.labels
     at = tables.events_of(*TOLD)
     columns = (tables["events"][name][at].tolist() for name in ("kind", "time_ns", "peer", "round", "reason", "value"))

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from workbench.algorithms import rng
-from workbench.algorithms.corruption import AFTER_CODEC, Poison
+from workbench.algorithms.corruption import AFTER_CODEC, Corruption
 from workbench.algorithms.rng import sub_seed
 from workbench.faults.kinds import (
     BOTH,
@@ -23,40 +23,40 @@ from workbench.faults.kinds import (
     TO_LEARNER,
     TO_SYNCER,
     Fault,
-    Parameter,
+    FaultParameter,
 )
 from workbench.protocol.events import FaultActed
 
-__all__ = ["TO_LEARNER", "TO_SYNCER", "Acting", "ActingFaults", "Poisons", "batches_under", "seeded"]
+__all__ = ["TO_LEARNER", "TO_SYNCER", "ActiveFault", "ActiveFaults", "Corruptions", "batches_under", "seeded"]
 
 WEIGHTS, MOMENTS, GRADIENT, RESULT = -1, -2, -3, -4
 """Values of the column ``round`` for faults on a learner's own state, which belong to no round."""
 OWN_PARTS = {"weights": WEIGHTS, "moments": MOMENTS, "gradient": GRADIENT, "result": RESULT}
 
 
-class OnState(NamedTuple):
+class StateCorruption(NamedTuple):
     """A fault on a learner's own state; ``part`` is one of `OWN_PARTS`, ``event`` the input for its machine."""
 
     part: int
     fragment: int
-    poison: Poison
+    poison: Corruption
     event: FaultActed
 
 
-class _Armed:
+class _ArmedCorruption:
     """A numeric fault after ``used`` of its effects, which have a seed each."""
 
-    def __init__(self, acting: Acting, used: int) -> None:
+    def __init__(self, acting: ActiveFault, used: int) -> None:
         self.number, self.fault, self.used = acting.number, acting.fault, used
         self.share = acting.fault.share if acting.has(SHARE) else 1.0
 
     @property
-    def next(self) -> Poison:
+    def next(self) -> Corruption:
         seed = sub_seed(self.fault.seed, self.used) & 0x7FFFFFFFFFFFFFFF
-        return Poison(self.fault.kind, self.fault.factor, seed)
+        return Corruption(self.fault.kind, self.fault.factor, seed)
 
 
-class Poisons:
+class Corruptions:
     """Numeric faults on the contributions and the weights of one learner process.
 
     A driver asks `on_capture` before it encodes a host copy and `before_step` before a step. It passes the returned
@@ -65,25 +65,25 @@ class Poisons:
     """
 
     def __init__(self) -> None:
-        self._contributions: deque[_Armed] = deque()
-        self._weights: deque[tuple[int, Poison]] = deque()
-        self._own: deque[_Armed] = deque()
+        self._contributions: deque[_ArmedCorruption] = deque()
+        self._weights: deque[tuple[int, Corruption]] = deque()
+        self._own: deque[_ArmedCorruption] = deque()
         self.used_up: list[int] = []
 
-    def add(self, acting: Acting, used: int = 0) -> None:
+    def add(self, acting: ActiveFault, used: int = 0) -> None:
         """Add a fault after ``used`` of its effects; contributions are for one fault after the other."""
         if used < acting.fault.count:
             faults = self._contributions if acting.fault.part == CONTRIBUTION else self._own
-            faults.append(_Armed(acting, used))
+            faults.append(_ArmedCorruption(acting, used))
 
-    def _goes_on(self, armed: _Armed) -> bool:
+    def _goes_on(self, armed: _ArmedCorruption) -> bool:
         """Count an effect; return whether there are more."""
         armed.used += 1
         if armed.used == armed.fault.count:
             self.used_up.append(armed.number)
         return armed.used < armed.fault.count
 
-    def on_capture(self, fragment: int, round_: int) -> tuple[Poison, FaultActed] | None:
+    def on_capture(self, fragment: int, round_: int) -> tuple[Corruption, FaultActed] | None:
         if not self._contributions:
             return None
         armed = self._contributions[0]
@@ -94,23 +94,23 @@ class Poisons:
             self._contributions.popleft()
         return poison, _event(poison, fragment, round_)
 
-    def before_step(self, fragments: int, n: int) -> list[OnState]:
+    def before_step(self, fragments: int, n: int) -> list[StateCorruption]:
         """Return the faults on the learner's own state at its own step ``n``; their seeds choose the fragment."""
         corruptions = []
         while (on_weights := self.on_weights()) is not None:
-            corruptions.append(OnState(WEIGHTS, *on_weights))
+            corruptions.append(StateCorruption(WEIGHTS, *on_weights))
         for _ in range(len(self._own)):  # another thread may add one meanwhile
             armed = self._own.popleft()
             poison, part = armed.next, OWN_PARTS[armed.fault.part]
             strikes = rng.uniform(poison.seed, n) < armed.share
             if strikes:
                 fragment = poison.seed % fragments
-                corruptions.append(OnState(part, fragment, poison, _event(poison, fragment, part)))
+                corruptions.append(StateCorruption(part, fragment, poison, _event(poison, fragment, part)))
             if not strikes or self._goes_on(armed):
                 self._own.append(armed)
         return corruptions
 
-    def on_weights(self) -> tuple[int, Poison, FaultActed] | None:
+    def on_weights(self) -> tuple[int, Corruption, FaultActed] | None:
         """Return the next fault on the learner's own fragment, None if there is none."""
         if not self._weights:
             return None
@@ -118,7 +118,7 @@ class Poisons:
         return fragment, poison, _event(poison, fragment, WEIGHTS)
 
 
-def _event(poison: Poison, fragment: int, round_: int) -> FaultActed:
+def _event(poison: Corruption, fragment: int, round_: int) -> FaultActed:
     detail: dict[str, Any] = {"round": round_, "factor": poison.factor, "seed": poison.seed}
     return FaultActed(poison.kind, fragment, detail)
 
@@ -126,13 +126,13 @@ def _event(poison: Poison, fragment: int, round_: int) -> FaultActed:
 _LOSS, _JITTER = 0, 1
 
 
-class Acting(NamedTuple):
+class ActiveFault(NamedTuple):
     """A fault in progress; ``number`` is its number in the run."""
 
     number: int
     fault: Fault
 
-    def has(self, parameter: Parameter) -> bool:
+    def has(self, parameter: FaultParameter) -> bool:
         """Return whether its kind has a parameter, and therefore its effect."""
         return parameter in FAULTS[self.fault.kind].parameters
 
@@ -144,11 +144,11 @@ class Acting(NamedTuple):
         return self.loses(direction) and not (self.has(COUNT) or self.has(SHARE))
 
 
-class ActingFaults:
+class ActiveFaults:
     """Faults in progress of all learners; the owner empties ``used_up``, those that have lost their last message."""
 
     def __init__(self) -> None:
-        self._acting: dict[int, list[Acting]] = {}
+        self._acting: dict[int, list[ActiveFault]] = {}
         self._left: dict[int, int] = {}
         self._seen: dict[tuple[int, int], int] = {}
         self.used_up: list[int] = []
@@ -161,20 +161,20 @@ class ActingFaults:
     def learners(self) -> list[int]:
         return sorted(self._acting)
 
-    def of(self, learner: int) -> list[Acting]:
+    def of(self, learner: int) -> list[ActiveFault]:
         return list(self._acting.get(learner, ()))
 
-    def begin(self, acting: Acting) -> None:
+    def begin(self, acting: ActiveFault) -> None:
         self.set(acting.fault.learner, [*self.of(acting.fault.learner), acting])
 
-    def end(self, learner: int, number: int) -> Acting | None:
+    def end(self, learner: int, number: int) -> ActiveFault | None:
         """End a fault's effect and return it; None if it did not act."""
         ended = next((a for a in self.of(learner) if a.number == number), None)
         if ended is not None:
             self.set(learner, [a for a in self.of(learner) if a.number != number])
         return ended
 
-    def set(self, learner: int, acting: list[Acting]) -> None:
+    def set(self, learner: int, acting: list[ActiveFault]) -> None:
         """Replace the faults of a learner; remaining counts are kept."""
         for a in self._acting.get(learner, ()):
             if all(a.number != other.number for other in acting):
@@ -251,7 +251,7 @@ class ActingFaults:
         return min(limits, default=0.0)
 
     @staticmethod
-    def _drawn(acting: Acting, what: int, direction: int, nth: int) -> float:
+    def _drawn(acting: ActiveFault, what: int, direction: int, nth: int) -> float:
         return rng.uniform(acting.fault.seed, what, direction, nth)
 
 

@@ -6,23 +6,23 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from workbench.faults.active import Acting, ActingFaults, seeded
+from workbench.faults.active import ActiveFault, ActiveFaults, seeded
 from workbench.faults.kinds import DOWN, FAULTS, FOR, LATER, Fault, ended, injected
-from workbench.faults.plan import Rest, has_passed, planned_words
+from workbench.faults.plan import RemainingPlan, has_passed, planned_words
 from workbench.protocol.records import Kind
 from workbench.supervisor import events as ev
-from workbench.supervisor.events import NEVER, Managed
+from workbench.supervisor.events import NEVER, ManagedProcess
 
 if TYPE_CHECKING:
     from workbench.supervisor.machine import Supervisor
 
 
-class Strikes:
+class FaultInjector:
     """Planned and requested faults."""
 
     def __init__(self, core: Supervisor) -> None:
         self._core = core
-        self.acting = ActingFaults()  # on learners' links and steps, now
+        self.acting = ActiveFaults()  # on learners' links and steps, now
         self.waiting: list[Fault] = []  # for a round, a state of one, or a merge
         self.late: dict[int, Fault] = {}  # learners that start later than the others
         self.held: dict[int, int] = {}  # the same in a resumed run: when [ns]
@@ -32,7 +32,7 @@ class Strikes:
         self._timed: list[Fault] = []
         self._began = False
         self._zero_ns: int | None = None
-        self._open: dict[int, tuple[Acting, int, int]] = {}
+        self._open: dict[int, tuple[ActiveFault, int, int]] = {}
 
     # the plan
 
@@ -62,9 +62,9 @@ class Strikes:
                 self._schedule(fault)
 
     def _schedule(self, fault: Fault) -> None:
-        self._core.wake_at((self._zero_ns or 0) + fault.at_ns, ev.Due(fault))
+        self._core.wake_at((self._zero_ns or 0) + fault.at_ns, ev.FaultDue(fault))
 
-    def go_on(self, rest: Rest, merges: int, round_: int) -> None:
+    def go_on(self, rest: RemainingPlan, merges: int, round_: int) -> None:
         """Resume the rest of a plan: faults that have not struck are still to come, lasting ones act on."""
         now = self._core.now
         self.struck = rest.struck
@@ -81,7 +81,7 @@ class Strikes:
             if fault.kind == "late":
                 self.held[fault.learner] = began_ns + fault.for_ns
             else:
-                self._last(Acting(number, fault), began_ns)
+                self._last(ActiveFault(number, fault), began_ns)
 
     def progress(self, merges: int, round_: int, states: frozenset[int]) -> None:
         """Inject the first fault whose round, state or merge has come, then look for the next."""
@@ -93,10 +93,10 @@ class Strikes:
             if come:
                 self.waiting.remove(fault)
                 self.strike(fault)
-                self._core.wake_at(None, ev.Progress(merges, round_, states))
+                self._core.wake_at(None, ev.SyncerProgressed(merges, round_, states))
                 return
 
-    def first_start(self, managed: Managed) -> None:
+    def first_start(self, managed: ManagedProcess) -> None:
         """Start a learner with the run, or later if a fault says so."""
         core, late = self._core, self.late.get(managed.learner)
         if managed.learner in self.held:
@@ -117,7 +117,7 @@ class Strikes:
         """Inject a fault now; on a target that is gone it is recorded as without effect."""
         core = self._core
         self.struck += 1
-        acting = Acting(self.struck, replace(fault, seed=seeded(fault, self.struck, core.seed)))
+        acting = ActiveFault(self.struck, replace(fault, seed=seeded(fault, self.struck, core.seed)))
         self.effect = not core.ending.finished and self._act(acting, core.now)
         core.record(Kind.FAULT_INJECTED, **injected(fault, acting.number, core.now, self.effect))
         self._again(fault)
@@ -134,9 +134,9 @@ class Strikes:
     def _again(self, fault: Fault) -> None:
         if fault.every_ns and fault.times != 1 and not self._core.ending.finished:
             later = replace(fault, at_round=-1, at_merge=-1, times=max(0, fault.times - 1))
-            self._core.wake_at(self._core.now + fault.every_ns, ev.Due(later))
+            self._core.wake_at(self._core.now + fault.every_ns, ev.FaultDue(later))
 
-    def _act(self, acting: Acting, began_ns: int, used: int = 0) -> bool:
+    def _act(self, acting: ActiveFault, began_ns: int, used: int = 0) -> bool:
         """Start a fault's effect; return whether its target was there."""
         core, fault, row = self._core, acting.fault, FAULTS[acting.fault.kind]
         if row.acts_on == "roster":
@@ -158,26 +158,26 @@ class Strikes:
             self._last(acting, began_ns)
         elif row.acts_on == "numbers":
             self._open[acting.number] = acting, began_ns, target.number
-            core.do(ev.Strike(target, acting, used))
+            core.do(ev.InjectFault(target, acting, used))
         elif DOWN in row.parameters:
             core.starts.expect_end(target, core.now + fault.for_ns if fault.for_ns else NEVER)
-            core.do(ev.Strike(target, acting) if fault.kind == "exit" else ev.Signal(target, "SIGKILL"))
+            core.do(ev.InjectFault(target, acting) if fault.kind == "exit" else ev.SignalProcess(target, "SIGKILL"))
         else:
             self._open[acting.number] = acting, began_ns, target.number
             target.stops += 1
             if target.stops == 1:
-                core.do(ev.Signal(target, "SIGSTOP"))
-            core.wake_at(began_ns + fault.for_ns, ev.Over(acting.number))
+                core.do(ev.SignalProcess(target, "SIGSTOP"))
+            core.wake_at(began_ns + fault.for_ns, ev.FaultEnded(acting.number))
         return True
 
-    def _last(self, acting: Acting, began_ns: int) -> None:
+    def _last(self, acting: ActiveFault, began_ns: int) -> None:
         """Have a fault act until its time is over, it is used up, or its learner is healed."""
         core, fault = self._core, acting.fault
         self._open[acting.number] = acting, began_ns, 0
         self.acting.begin(acting)
         self._tell(fault.learner)
         if fault.for_ns:
-            core.wake_at(max(core.now, began_ns + fault.for_ns), ev.Over(acting.number))
+            core.wake_at(max(core.now, began_ns + fault.for_ns), ev.FaultEnded(acting.number))
 
     def take_up(self, fault: Fault, began_ns: int, effect: bool, used: int) -> None:
         """Continue a fault that struck before this machine's time, with what is left of it."""
@@ -186,7 +186,7 @@ class Strikes:
         is_over = fault.for_ns and began_ns + fault.for_ns <= self._core.now
         at_once = row.acts_on == "roster" or row.parameters in ((DOWN,), (LATER,))
         if effect and not (is_over or at_once) and used < fault.count:
-            self._act(Acting(self.struck, fault), began_ns, used)
+            self._act(ActiveFault(self.struck, fault), began_ns, used)
 
     # ends
 
@@ -206,11 +206,11 @@ class Strikes:
             self._tell(fault.learner)
         core.record(Kind.FAULT_ENDED, **ended(fault, number, began_ns, core.now, why))
         if suspended is not None and not suspended.stops:
-            core.do(ev.Signal(suspended, "SIGCONT"))
+            core.do(ev.SignalProcess(suspended, "SIGCONT"))
 
     def heal(self, learner: int) -> None:
         for acting in self.acting.of(learner):
             self.over(acting.number, "healed")
 
     def _tell(self, learner: int) -> None:
-        self._core.do(ev.TellLink(learner, self.acting.of(learner)))
+        self._core.do(ev.SetLinkFaults(learner, self.acting.of(learner)))

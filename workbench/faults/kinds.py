@@ -25,7 +25,7 @@ PARTS = (CONTRIBUTION, "weights", "moments", "gradient", RESULT)
 after it."""
 
 
-class Parameter(NamedTuple):
+class FaultParameter(NamedTuple):
     """One value of a fault; the type of the default is that of all values."""
 
     key: str  # name in scenarios and forms; those in seconds end with ``_s``
@@ -35,18 +35,18 @@ class Parameter(NamedTuple):
     high: float = 1e9
 
 
-FOR = Parameter("for_s", "for_ns", 3.0)
-DOWN = Parameter("down_s", "for_ns", 3.0)
-LATER = Parameter("start_s", "for_ns", 3.0)
-FACTOR = Parameter("factor", "factor", 3.0, 1.0)
-DELAY, JITTER = Parameter("delay_s", "delay_ns", 0.2), Parameter("jitter_s", "jitter_ns", 0.0)
-SHARE = Parameter("share", "share", 0.3, 0.0, 1.0)
-KEPT = Parameter("share", "share", 0.5, 0.0, 1.0)
-SPEED = Parameter("bytes_per_s", "bytes_per_s", 1e6, 1.0, 1e15)
-COUNT = Parameter("count", "count", 1, 1)
-PERSISTENT = Parameter("persistent", "persistent", False)
-PART = Parameter("part", "part", CONTRIBUTION)
-SEED = Parameter("seed", "seed", -1, 0, 2**62)
+FOR = FaultParameter("for_s", "for_ns", 3.0)
+DOWN = FaultParameter("down_s", "for_ns", 3.0)
+LATER = FaultParameter("start_s", "for_ns", 3.0)
+FACTOR = FaultParameter("factor", "factor", 3.0, 1.0)
+DELAY, JITTER = FaultParameter("delay_s", "delay_ns", 0.2), FaultParameter("jitter_s", "jitter_ns", 0.0)
+SHARE = FaultParameter("share", "share", 0.3, 0.0, 1.0)
+KEPT = FaultParameter("share", "share", 0.5, 0.0, 1.0)
+SPEED = FaultParameter("bytes_per_s", "bytes_per_s", 1e6, 1.0, 1e15)
+COUNT = FaultParameter("count", "count", 1, 1)
+PERSISTENT = FaultParameter("persistent", "persistent", False)
+PART = FaultParameter("part", "part", CONTRIBUTION)
+SEED = FaultParameter("seed", "seed", -1, 0, 2**62)
 
 
 class FaultKind(NamedTuple):
@@ -59,7 +59,7 @@ class FaultKind(NamedTuple):
 
     does: str  # description in one line
     acts_on: Literal["process", "steps", "link", "numbers", "roster"]  # numbers: `workbench.algorithms.corruption`
-    parameters: tuple[Parameter, ...] = ()
+    parameters: tuple[FaultParameter, ...] = ()
     strikes: Literal["learner", "syncer", ""] = "learner"
     loses: tuple[int, ...] = ()  # directions of a link that lose messages: the next `COUNT`, a `SHARE`, or else all
     drawn: bool = True  # available for ``--chaos``

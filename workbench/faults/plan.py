@@ -28,7 +28,7 @@ SAID = 4
 _DEFAULTS = {each.name: each.default for each in fields(Fault) if each.default is not MISSING}
 
 
-class InHand(NamedTuple):
+class InterruptedFault(NamedTuple):
     """A fault in progress when the run was lost; ``number`` is its number in the run."""
 
     number: int
@@ -36,12 +36,12 @@ class InHand(NamedTuple):
     began_ns: int
 
 
-class Rest(NamedTuple):
+class RemainingPlan(NamedTuple):
     """Remaining plan."""
 
     struck: int  # number of the last fault of the run
     to_come: list[Fault]  # faults that have not struck yet, or will strike again
-    acting: list[InHand]  # faults in progress, and late starts that are still to come
+    acting: list[InterruptedFault]  # faults in progress, and late starts that are still to come
     began_ns: int  # start of rounds, the zero of a plan with real processes; -1 before it
 
 
@@ -105,7 +105,7 @@ def _from_texts(facts: Mapping[str, Any], config: RunConfig, clock: str) -> Faul
     return plan
 
 
-def rest_of(plan: FaultPlan, records: Iterable[Record], config: RunConfig, clock: str) -> Rest:
+def rest_of(plan: FaultPlan, records: Iterable[Record], config: RunConfig, clock: str) -> RemainingPlan:
     """Return the rest of a plan after the faults in a journal."""
     injected: list[Record] = []
     over: set[int] = set()
@@ -129,7 +129,7 @@ def rest_of(plan: FaultPlan, records: Iterable[Record], config: RunConfig, clock
     last += [r for r in injected if r.reason == "late" and r.peer not in started]
     acting = [_in_hand(r, plan, config) for r in last if r.detail.get("effect")]
     to_come = [fault for fault in left if fault is not None]
-    return Rest(max((r.detail["fault"] for r in injected), default=0), to_come, acting, began_ns)
+    return RemainingPlan(max((r.detail["fault"] for r in injected), default=0), to_come, acting, began_ns)
 
 
 def _left(fault: Fault, struck_ns: list[int]) -> Fault | None:
@@ -142,13 +142,13 @@ def _left(fault: Fault, struck_ns: list[int]) -> Fault | None:
     return replace(fault, at_ns=struck_ns[-1] + fault.every_ns, at_round=-1, at_merge=-1, times=times)
 
 
-def _in_hand(record: Record, plan: FaultPlan, config: RunConfig) -> InHand:
+def _in_hand(record: Record, plan: FaultPlan, config: RunConfig) -> InterruptedFault:
     number, planned = record.detail["fault"], record.detail.get("planned", 0)
     fault = plan.faults[planned - 1] if 0 < planned <= len(plan.faults) else struck_fault(record)
-    return InHand(number, replace(fault, seed=seeded(fault, number, config.seed)), record.time_ns)
+    return InterruptedFault(number, replace(fault, seed=seeded(fault, number, config.seed)), record.time_ns)
 
 
-def without(rest: Rest) -> Rest:
+def without(rest: RemainingPlan) -> RemainingPlan:
     """Return a remaining plan without faults to come, in which faults in progress end at once."""
     return rest._replace(
         to_come=[], acting=[hand._replace(fault=replace(hand.fault, for_ns=1)) for hand in rest.acting]
@@ -171,7 +171,7 @@ def planned_words(fault: Fault) -> str:
     return f"{kind_and_target(fault)} at {when}"
 
 
-def rest_line(rest: Rest) -> str:
+def rest_line(rest: RemainingPlan) -> str:
     """Return a line about the faults that are still to come after a resume, "" if there are none."""
     if not rest.to_come and not rest.acting:
         return ""

@@ -14,13 +14,17 @@ from workbench.config import RunConfig
 from workbench.config.aliases import seconds_of, word_of
 from workbench.config.keys import shown
 from workbench.errors import ConfigError
-from workbench.faults.kinds import CONTRIBUTION, DOWN, FACTOR, FAULTS, FOR, PARTS, Fault, FaultPlan, Parameter
+from workbench.faults.kinds import CONTRIBUTION, DOWN, FACTOR, FAULTS, FOR, PARTS, Fault, FaultParameter, FaultPlan
 from workbench.protocol.settings import SECOND
 from workbench.utils.files import encoding_of, open_bytes, parse_toml, read_text, value_text
 
-AT = (Parameter("at_s", "at_ns", 0.0), Parameter("at_round", "at_round", 0), Parameter("at_merge", "at_merge", 0))
+AT = (
+    FaultParameter("at_s", "at_ns", 0.0),
+    FaultParameter("at_round", "at_round", 0),
+    FaultParameter("at_merge", "at_merge", 0),
+)
 """Keys for the time of a fault."""
-EVERY, TIMES = Parameter("every_s", "every_ns", 0.0, 0.001), Parameter("times", "times", 1, 1)
+EVERY, TIMES = FaultParameter("every_s", "every_ns", 0.0, 0.001), FaultParameter("times", "times", 1, 1)
 LINK = {"delay": ("delay_s", "jitter_s"), "bandwidth": ("bytes_per_s",), "loss": ("share",)}
 """Kinds of fault for the properties of a link, with their keys in a ``[[link]]`` table."""
 _TOML = re.compile(r"\[\[?[\w. ]+\]\]?\s*(#|$)|[\w.\"']+\s*=|```")
@@ -49,11 +53,11 @@ def is_scenario(path: str | Path) -> bool:
     return not (table or raw.startswith(b"PAR1") or any(line[0] in "[{" for line in lines[:1]))
 
 
-AskedFaults = FaultPlan | str | Path | Sequence[Mapping[str, Any]]
+FaultPlanLike = FaultPlan | str | Path | Sequence[Mapping[str, Any]]
 """Faults as a caller gives them: a plan, a scenario file, or the tables of one as dictionaries."""
 
 
-def plan_of(asked: AskedFaults, config: RunConfig) -> FaultPlan:
+def plan_of(asked: FaultPlanLike, config: RunConfig) -> FaultPlan:
     """Return the plan that somebody asked for; `ConfigError` for an unreadable file or an impossible fault.
 
     Examples
@@ -196,7 +200,7 @@ def _when(table: dict[str, Any], where: str) -> dict[str, Any]:
     return timing
 
 
-def _value(table: dict[str, Any], parameter: Parameter, where: str) -> Any:
+def _value(table: dict[str, Any], parameter: FaultParameter, where: str) -> Any:
     """Return the value of a parameter for `Fault`, by default the usual one."""
     value = table.get(parameter.key, parameter.usual)
     if parameter.key not in table:
@@ -336,7 +340,7 @@ RATE_MAX = 60
 """Highest rate [faults per minute]."""
 
 
-class Strike(NamedTuple):
+class StormFault(NamedTuple):
     """One fault of a storm."""
 
     kind: str
@@ -357,16 +361,16 @@ class Storm:
         self._seed = sub_seed(seed, "live storm")
         self._left = self._interval()
 
-    def advance(self, passed_s: float) -> list[Strike]:
+    def advance(self, passed_s: float) -> list[StormFault]:
         """Return the faults of the next seconds, at the current rate."""
-        due: list[Strike] = []
+        due: list[StormFault] = []
         if not self.learners:
             return due
         self._left -= self.rate / 60.0 * passed_s
         while self._left <= 0.0:
             kind, learner = rng.uniform_pair(self._seed, self.count, 1)
             struck = self.learners[int(learner * len(self.learners))]
-            due.append(Strike(self.kinds[int(kind * len(self.kinds))], struck))
+            due.append(StormFault(self.kinds[int(kind * len(self.kinds))], struck))
             self.count += 1
             self._left += self._interval()
         return due

@@ -12,25 +12,25 @@ import numpy as np
 import xxhash
 
 from workbench.algorithms.digest import digest
-from workbench.importers.detect_fields import Recognised, recognise
+from workbench.importers.detect_fields import DetectedFields, recognise
 from workbench.importers.field_map import ISO, LogMap, load_map, logs_in
-from workbench.importers.ordering import History, Lines, Program, history_of
-from workbench.importers.parsers import Log, open_log
+from workbench.importers.ordering import LogHistory, LogLines, ReplicaSteps, history_of
+from workbench.importers.parsers import LogFile, open_log
 from workbench.importers.records import records_of
-from workbench.importers.validate import Counts, check_files, names_of, read_log
+from workbench.importers.validate import LineCounts, check_files, names_of, read_log
 from workbench.protocol.records import Record
 from workbench.tape.errors import TapeError
 from workbench.tape.journal.file import JournalWriter
 from workbench.tape.recorder import Recorder
 from workbench.tape.run_folder import create_run_folder
-from workbench.tape.store.batches import Bulk, Steps
+from workbench.tape.store.batches import ColumnarRecords, StepColumns
 from workbench.utils.paths import local_path
 
 BATCH, CELLS = 1 << 16, 1 << 22
 """Records of one commit of the tape, fewer where there are many replicas: entries of all their clocks."""
 READING = 0.4
 """Share of the work that is done when all is read."""
-Progress = Callable[[float, str], None]
+ImportProgress = Callable[[float, str], None]
 DERIVED = "derived"
 """Value of the attribute ``clocks`` on tapes whose clocks were derived from a log."""
 NOTES = (
@@ -100,7 +100,7 @@ def import_logs(
     files: Sequence[str | Path],
     log_map: LogMap | str | Path | None,
     out: str | Path,
-    progress: Progress | None = None,
+    progress: ImportProgress | None = None,
 ) -> Imported:
     """Make a tape of another trainer's event logs.
 
@@ -137,14 +137,16 @@ def import_logs(
             raise TapeError(f"{path} holds the same as {first}; leave one of them out")
     wanted = load_map(log_map) if isinstance(log_map, str | Path) else log_map
     report = progress or (lambda share, what: None)
-    sources, lines = list[_Source](), Lines()
+    sources, lines = list[_LogSource](), LogLines()
     total, before = sum(path.stat().st_size for path in paths) or 1, 0
     for number, (path, replica) in enumerate(zip(paths, names_of(paths), strict=True)):
         log = open_log(path)
-        detected = Recognised(wanted, ()) if wanted else recognise(log)
+        detected = DetectedFields(wanted, ()) if wanted else recognise(log)
         log.tick = _ticker(report, before, total, path.name)
         before += path.stat().st_size
-        sources.append(_Source(log, detected, digests[path], read_log(log, number, detected.log_map, replica, lines)))
+        sources.append(
+            _LogSource(log, detected, digests[path], read_log(log, number, detected.log_map, replica, lines))
+        )
     lines.close()
     history = history_of(lines, paths, max(source.found.log_map.tokens_are for source in sources))
     del lines  # they may be large
@@ -159,19 +161,19 @@ def import_logs(
     )  # fmt: skip
 
 
-def _ticker(progress: Progress, before: int, total: int, name: str) -> Callable[[int], None]:
+def _ticker(progress: ImportProgress, before: int, total: int, name: str) -> Callable[[int], None]:
     """Return a function that turns the bytes read of a log into progress of the whole import."""
     return lambda at: progress(READING * min(1.0, (before + at) / total), f"reading {name}")
 
 
-class _Source(NamedTuple):
-    log: Log
-    found: Recognised
+class _LogSource(NamedTuple):
+    log: LogFile
+    found: DetectedFields
     digest: str
-    counts: Counts
+    counts: LineCounts
 
 
-def _header(sources: list[_Source], history: History) -> dict[str, Any]:
+def _header(sources: list[_LogSource], history: LogHistory) -> dict[str, Any]:
     files = [
         {"path": str(s.log.path), "bytes": s.log.path.stat().st_size, "digest": s.digest, "lines": s.counts.lines}
         for s in sources
@@ -215,7 +217,7 @@ def _mapped(log_map: LogMap) -> dict[str, Any]:
     }
 
 
-def _recognised(sources: list[_Source]) -> list[str]:
+def _recognised(sources: list[_LogSource]) -> list[str]:
     lines = []
     for source in sources:
         log_map = source.found.log_map
@@ -226,7 +228,7 @@ def _recognised(sources: list[_Source]) -> list[str]:
     return list(dict.fromkeys(lines))
 
 
-def _remarks(sources: list[_Source], history: History) -> list[str]:
+def _remarks(sources: list[_LogSource], history: LogHistory) -> list[str]:
     """Return notes on these logs for readers of the tape."""
     remarks = [note for source in sources for note in (*source.counts.notes, *source.found.notes)]
     remarks += [note for program in history.programs for note in program.notes]
@@ -249,7 +251,7 @@ def _remarks(sources: list[_Source], history: History) -> list[str]:
     return list(dict.fromkeys(remarks))
 
 
-def _nonfinite_since(program: Program) -> int | None:
+def _nonfinite_since(program: ReplicaSteps) -> int | None:
     """Return the step from which all training losses, or else all validation losses, are NaN or infinite."""
     logged = program.columns["has_loss"]
     training = program.columns["step"][logged], program.columns["loss"][logged]
@@ -261,7 +263,7 @@ def _nonfinite_since(program: Program) -> int | None:
     return None
 
 
-def _counts_anew(history: History) -> bool:
+def _counts_anew(history: LogHistory) -> bool:
     """Return whether a replica's step numbers return to their first after it has taken part in a sync."""
     for place, program in enumerate(history.programs):
         synced = next((sync.positions[place] for sync in history.syncs if sync.positions.get(place)), len(program))
@@ -280,11 +282,11 @@ def _digest(path: Path) -> str:
     return hasher.hexdigest()
 
 
-def _steps(history: History) -> int:
+def _steps(history: LogHistory) -> int:
     return sum(program.steps for program in history.programs)
 
 
-def _untold(sources: list[_Source], history: History) -> dict[str, str]:
+def _untold(sources: list[_LogSource], history: LogHistory) -> dict[str, str]:
     columns = [program.columns for program in history.programs]
     reasons = dict(_UNTOLD)
     if any(program.evals for program in history.programs):
@@ -307,20 +309,20 @@ def _untold(sources: list[_Source], history: History) -> dict[str, str]:
     return reasons
 
 
-def _in_bulks(records: Iterable[Record | Steps], most: int) -> Iterator[Bulk]:
+def _in_bulks(records: Iterable[Record | StepColumns], most: int) -> Iterator[ColumnarRecords]:
     """Gather records until there are about ``most``."""
-    parts, count = list[Record | Steps](), 0
+    parts, count = list[Record | StepColumns](), 0
     for part in records:
         parts.append(part)
-        count += len(part) if isinstance(part, Steps) else 1
+        count += len(part) if isinstance(part, StepColumns) else 1
         if count >= most:
-            yield Bulk(parts)
+            yield ColumnarRecords(parts)
             parts, count = [], 0
     if parts:
-        yield Bulk(parts)
+        yield ColumnarRecords(parts)
 
 
-def _write(out: Path, header: dict[str, Any], history: History, progress: Progress) -> int:
+def _write(out: Path, header: dict[str, Any], history: LogHistory, progress: ImportProgress) -> int:
     """Write journal and tape; half an import never stays, since nothing could continue it."""
     there = out.exists()
     folder = create_run_folder(out, "# imported from the logs of another trainer: there is no configuration\n")

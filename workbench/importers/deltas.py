@@ -21,7 +21,7 @@ TOLERANCE = 0.1
 """Relative difference up to which durations agree with time stamps."""
 
 
-class Amounts(NamedTuple):
+class LineDeltas(NamedTuple):
     """Values of each line, and what was assumed for them."""
 
     values: Array
@@ -38,11 +38,11 @@ def logging_interval(step: Array, life: Array, has_loss: Array) -> tuple[int, bo
     return 1, True
 
 
-def steps_per_line(step: Array, first: Array, interval: int, *, may_catch_up: bool) -> Amounts:
+def steps_per_line(step: Array, first: Array, interval: int, *, may_catch_up: bool) -> LineDeltas:
     """Return the steps that a replica made up to each line since the one before."""
     counts = np.diff(step, prepend=step[:1])
     if (counts[~first] == 1).all() and not first.all():
-        return Amounts(np.ones_like(counts))
+        return LineDeltas(np.ones_like(counts))
     notes = [f"a line stands for about {interval:,} steps: steps are counted by their numbers"] if interval > 1 else []
     for line in np.flatnonzero(first).tolist():
         counts[line] = _steps_before_first_line(int(step[line]), interval, int(step[-1]))
@@ -54,7 +54,7 @@ def steps_per_line(step: Array, first: Array, interval: int, *, may_catch_up: bo
         )
     elif jumps.any():
         notes.append("some step numbers have no line: they are counted as made")
-    return Amounts(counts, tuple(notes))
+    return LineDeltas(counts, tuple(notes))
 
 
 def _steps_before_first_line(step: int, interval: int, last_step: int) -> int:
@@ -69,11 +69,11 @@ def _steps_before_first_line(step: int, interval: int, last_step: int) -> int:
     return interval if counts_from_0 else step % interval or interval
 
 
-def tokens_per_line(tokens: Array, step: Array, counts: Array, life: Array, kind: str) -> Amounts:
+def tokens_per_line(tokens: Array, step: Array, counts: Array, life: Array, kind: str) -> LineDeltas:
     """Return the tokens of the ``counts`` steps of each line; ``kind`` is one of `TOKEN_KINDS`."""
     known = np.flatnonzero(tokens)
     if not len(known) or kind == PER_LINE:
-        return Amounts(tokens)
+        return LineDeltas(tokens)
     values, steps = tokens[known], step[known]
     rates = _rates(values, steps, life[known])
     rises = rates > 0
@@ -87,14 +87,14 @@ def tokens_per_line(tokens: Array, step: Array, counts: Array, life: Array, kind
         began_anew = (steps <= of_life[known]) | (from_zero < 1.5 * usual)
         rates = np.where(rises, rates, np.where(began_anew, from_zero, usual))
     elif (counts == 1).all():
-        return Amounts(tokens)
+        return LineDeltas(tokens)
     else:
         note = "tokens are those of one step, and steps without a line had as many (tokens_are in a map changes that)"
         rates = values
     per_step = np.zeros(len(tokens))
     per_step[known] = rates
     totals = np.rint(np.cumsum(_next_known(per_step, tokens > 0) * counts))
-    return Amounts(np.diff(totals, prepend=0), (note,))
+    return LineDeltas(np.diff(totals, prepend=0), (note,))
 
 
 def _rates(totals: Array, steps: Array, life: Array) -> Array:
@@ -123,19 +123,19 @@ def _next_known(values: Array, known: Array) -> Array:
     return np.asarray(values[places[np.minimum(np.searchsorted(places, np.arange(len(values))), len(places) - 1)]])
 
 
-def durations_per_line(duration_ns: Array, time_ns: Array, counts: Array, first: Array) -> Amounts:
+def durations_per_line(duration_ns: Array, time_ns: Array, counts: Array, first: Array) -> LineDeltas:
     """Return the time of the steps of each line [ns]; -1 where the log has none, or its time stamps disagree."""
     elapsed_ns = np.diff(time_ns, prepend=time_ns[:1])
     known = duration_ns >= 0
     checked = known & ~first
     if not checked.any():
-        return Amounts(np.where(counts == 1, duration_ns, -1))
+        return LineDeltas(np.where(counts == 1, duration_ns, -1))
     unknown = np.full(len(counts), -1)
     # stamps may be whole seconds
     if duration_ns[checked].sum(dtype=float) > 1.5 * elapsed_ns[~first].sum() + 2e9:
-        return Amounts(unknown, ("durations add up to more than the time stamps allow, so they are left out",))
+        return LineDeltas(unknown, ("durations add up to more than the time stamps allow, so they are left out",))
     if (counts == 1).all():
-        return Amounts(duration_ns)
+        return LineDeltas(duration_ns)
 
     def agree(candidate_ns: Array) -> bool:
         return bool(abs(np.median(candidate_ns[checked] / np.maximum(1, elapsed_ns[checked])) - 1) <= TOLERANCE)
@@ -143,7 +143,7 @@ def durations_per_line(duration_ns: Array, time_ns: Array, counts: Array, first:
     scaled_ns = _next_known(duration_ns, known) * counts.astype(float)
     if (counts == 1).mean() >= REGULAR or agree(scaled_ns):
         note = "durations are those of one step, and steps without a line took as long"
-        return Amounts(np.where(first, scaled_ns, np.minimum(scaled_ns, elapsed_ns)), (note,))
+        return LineDeltas(np.where(first, scaled_ns, np.minimum(scaled_ns, elapsed_ns)), (note,))
     if agree(duration_ns):
-        return Amounts(duration_ns, ("durations are those since the line before, as the time stamps show",))
-    return Amounts(unknown, ("durations of the logged steps do not explain the time between lines: left out",))
+        return LineDeltas(duration_ns, ("durations are those since the line before, as the time stamps show",))
+    return LineDeltas(unknown, ("durations of the logged steps do not explain the time between lines: left out",))

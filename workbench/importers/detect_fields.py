@@ -15,7 +15,7 @@ from workbench.importers.console import AFTER_LAST_STEP
 from workbench.importers.dates import elapsed_as_seconds
 from workbench.importers.deltas import RISES_MIN, TOTAL, Array
 from workbench.importers.field_map import FILE, ISO, LogMap, toml_of
-from workbench.importers.parsers import CONSOLE, Log
+from workbench.importers.parsers import CONSOLE, LogFile
 from workbench.tape.errors import TapeError
 
 SAMPLE = 2000
@@ -77,7 +77,7 @@ _FAILURES = tuple(re.compile(sign, re.IGNORECASE) for sign in ("node|host|machin
 """Fields of a log of failures."""
 
 
-class Recognised(NamedTuple):
+class DetectedFields(NamedTuple):
     """Fields of a log as they were recognised; those ``left_out`` hold numbers that mean nothing to a tape."""
 
     log_map: LogMap
@@ -85,7 +85,7 @@ class Recognised(NamedTuple):
     notes: tuple[str, ...] = ()
 
 
-def recognise(log: Log) -> Recognised:
+def recognise(log: LogFile) -> DetectedFields:
     """Find the fields of a log; refuse one without the number of a step."""
     values = _first_values(log)
     fields = _by_name(log, values)
@@ -99,7 +99,7 @@ def recognise(log: Log) -> Recognised:
     return _checked(log, values, fields)
 
 
-def suggested_map(log: Log) -> str:
+def suggested_map(log: LogFile) -> str:
     """Return the text of a map with the fields that were recognised, and the others as comments."""
     values = _first_values(log)
     fields = _by_name(log, values)
@@ -109,7 +109,7 @@ def suggested_map(log: Log) -> str:
     return "\n".join([*missing, toml_of(recognised.log_map), *(f"# {' '.join(c.splitlines())}" for c in comments)])
 
 
-def _first_values(log: Log) -> dict[str, Any]:
+def _first_values(log: LogFile) -> dict[str, Any]:
     """Return the first value of each field in the whole log: its first evaluation may come late."""
     values: dict[str, Any] = {}
     of_steps: dict[str, Any] = {}
@@ -131,7 +131,7 @@ def _first_values(log: Log) -> dict[str, Any]:
     return of_steps or values
 
 
-def _by_name(log: Log, values: dict[str, Any]) -> dict[str, str]:
+def _by_name(log: LogFile, values: dict[str, Any]) -> dict[str, str]:
     """Return the field of each meaning, empty if the log has none."""
     fields = {meaning: _first(values, names) for meaning, names in _USUAL.items()}
     if not fields["step"] and {"s", "trl"} <= values.keys():
@@ -163,7 +163,7 @@ def _several_runs(values: dict[str, Any], fields: dict[str, str]) -> list[str]:
     return columns if len(columns) > 1 else []
 
 
-def _without_steps(log: Log, values: dict[str, Any]) -> TapeError:
+def _without_steps(log: LogFile, values: dict[str, Any]) -> TapeError:
     if all(any(map(sign.search, values)) for sign in _FAILURES):
         return TapeError(
             f"{log.path} looks like a log of failures, with no steps; train under them: "
@@ -180,7 +180,7 @@ def _without_steps(log: Log, values: dict[str, Any]) -> TapeError:
     )
 
 
-def _checked(log: Log, values: dict[str, Any], fields: dict[str, str]) -> Recognised:
+def _checked(log: LogFile, values: dict[str, Any], fields: dict[str, str]) -> DetectedFields:
     """Return the map without a time or a duration whose values contradict its name."""
     fields, notes = dict(fields), []
     if fields["val_loss"] == AFTER_LAST_STEP:
@@ -210,10 +210,10 @@ def _checked(log: Log, values: dict[str, Any], fields: dict[str, str]) -> Recogn
         "tokens_are": TOTAL if _plain(fields["tokens"]) in _TOTALS else "",
     }
     left_out = [path for path in numbers if path not in fields.values() and f"{path} (ms)" not in values]
-    return Recognised(LogMap(**log_map), tuple(sorted(left_out)), tuple(notes))
+    return DetectedFields(LogMap(**log_map), tuple(sorted(left_out)), tuple(notes))
 
 
-def _series(log: Log, fields: dict[str, str], path: str, most: int | None) -> tuple[Array, Array]:
+def _series(log: LogFile, fields: dict[str, str], path: str, most: int | None) -> tuple[Array, Array]:
     """Return the steps of the log's first replica that have a field, and its values."""
     with closing(log.rows()) as rows:
         flat = (dict(_leaves(unfolded(row))) for _, row in rows)

@@ -33,7 +33,7 @@ _DTYPES = {
 }  # fmt: skip
 
 
-class Line(NamedTuple):
+class LogLine(NamedTuple):
     """Content of a line of a log.
 
     ``time_ns`` is on the writer's clock. Where the log has none, ``step``, ``sync`` and ``participants`` are None,
@@ -56,10 +56,10 @@ class Line(NamedTuple):
     evaluated: bool = False
 
 
-class Lines:
+class LogLines:
     """Lines of all logs, in the order in which they were added, as columns: there may be millions.
 
-    After `close` ``columns`` holds the fields of `Line`, with -1 for no step and no sync. A replica is its place in
+    After `close` ``columns`` holds the fields of `LogLine`, with -1 for no step and no sync. A replica is its place in
     ``names``. ``listed`` holds the participants of syncs by file and line.
     """
 
@@ -90,14 +90,14 @@ class Lines:
         for name, dtype in _DTYPES.items():
             self.columns[name] = np.concatenate([np.zeros(0, dtype), *self._parts.pop(name)])
 
-    def line(self, row: int) -> Line:
+    def line(self, row: int) -> LogLine:
         values: dict[str, Any] = {name: column[row].item() for name, column in self.columns.items()}
         for name in ("step", "sync"):
             values[name] = values[name] if values[name] >= 0 else None
         listed = self.listed.get((values["file"], values["number"]))
-        return Line(**{**values, "replica": self.names[values["replica"]]}, participants=listed)
+        return LogLine(**{**values, "replica": self.names[values["replica"]]}, participants=listed)
 
-    def put(self, row: int, line: Line) -> None:
+    def put(self, row: int, line: LogLine) -> None:
         """Change the values of a line's step."""
         for name in ("tokens", "loss", "has_loss", "duration_ns", "time_ns"):
             self.columns[name][row] = getattr(line, name)
@@ -108,10 +108,10 @@ CELLS_MAX = 1 << 28
 
 
 @dataclass
-class Program:
+class ReplicaSteps:
     """Steps of one replica in its own order.
 
-    ``rows`` are the places of the logged steps in `Lines`. ``columns`` has their time_ns, step and loss, and the count,
+    ``rows`` are the places of the logged steps in `LogLines`. ``columns`` has their time_ns, step and loss, and the count,
     tokens and duration_ns of the steps that each stands for; ``notes`` say what was assumed for these. ``lives`` holds
     the life of each, from 0: a smaller step number than before begins another. Each of ``evals``, on held-out data, has
     the number of rows before it.
@@ -121,7 +121,7 @@ class Program:
     rows: array[int] = field(default_factory=lambda: array("q"))
     lives: array[int] = field(default_factory=lambda: array("q"))
     columns: dict[str, np.ndarray[Any, Any]] = field(default_factory=dict)
-    evals: list[tuple[int, Line]] = field(default_factory=list)
+    evals: list[tuple[int, LogLine]] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
 
     def __len__(self) -> int:
@@ -132,7 +132,7 @@ class Program:
         """Steps made, logged or not."""
         return int(self.columns["count"].sum())
 
-    def measure(self, lines: Lines, interval: int, tokens_are: str, may_catch_up: bool) -> None:
+    def measure(self, lines: LogLines, interval: int, tokens_are: str, may_catch_up: bool) -> None:
         """Fill the columns once all rows are known."""
         rows, life = np.array(self.rows, np.int64), np.array(self.lives, np.int64)
         self.columns = columns = {name: lines.columns[name][rows] for name in ("time_ns", "step", "loss", "has_loss")}
@@ -157,13 +157,13 @@ class Program:
 class Sync:
     """One committed sync with the time of its first report.
 
-    ``participants`` are places in `History.programs`, ascending; ``positions`` holds how many steps of each come
+    ``participants`` are places in `LogHistory.programs`, ascending; ``positions`` holds how many steps of each come
     before. ``placed`` counts those that do not report it themselves: they were placed by their time stamps.
     """
 
     number: int
     time_ns: int
-    first: Line
+    first: LogLine
     listed: tuple[str, ...] | None
     reported: dict[str, int] = field(default_factory=dict)
     participants: list[int] = field(default_factory=list)
@@ -172,14 +172,14 @@ class Sync:
 
 
 @dataclass(frozen=True)
-class History:
+class LogHistory:
     """Programs of all replicas in the order of their names, and syncs in the order of their numbers."""
 
-    programs: list[Program]
+    programs: list[ReplicaSteps]
     syncs: list[Sync]
 
 
-def history_of(lines: Lines, files: Sequence[Path], tokens_are: str = "") -> History:
+def history_of(lines: LogLines, files: Sequence[Path], tokens_are: str = "") -> LogHistory:
     """Sort lines into a history; refuse lines that contradict each other.
 
     A replica's lines are ordered by their time stamps, and by position where these are equal. A sync comes after every
@@ -190,7 +190,7 @@ def history_of(lines: Lines, files: Sequence[Path], tokens_are: str = "") -> His
     _keep_rises(lines.columns, order)
     strays = _drop_stray_syncs(lines.columns, order)
     _drop_fillers(lines.columns)
-    reader = _Reader(files, lines)
+    reader = _HistoryBuilder(files, lines)
     reader.take_all(order)
     programs, syncs = reader.programs, reader.syncs
     for replica, count in strays.items():
@@ -209,10 +209,10 @@ def history_of(lines: Lines, files: Sequence[Path], tokens_are: str = "") -> His
     chain = [syncs[number] for number in sorted(syncs)]
     _measure(ordered, lines, tokens_are, has_peers=len(ordered) > 1 and bool(chain))
     _place(chain, ordered, files)
-    return History(ordered, chain)
+    return LogHistory(ordered, chain)
 
 
-def _measure(programs: list[Program], lines: Lines, tokens_are: str, has_peers: bool) -> None:
+def _measure(programs: list[ReplicaSteps], lines: LogLines, tokens_are: str, has_peers: bool) -> None:
     """Fill the columns of the programs. The style of logging is judged from all: one may have only a line or two."""
     rows = np.concatenate([np.array(program.rows, np.int64) for program in programs])
     life = np.cumsum(np.concatenate([np.diff(np.array(program.lives), prepend=-1) > 0 for program in programs]))
@@ -296,17 +296,17 @@ def _drop_stray_syncs(columns: dict[str, Array], order: Array) -> Counter[int]:
     return strays
 
 
-class _Reader:
+class _HistoryBuilder:
     """Sorter of lines into programs and syncs."""
 
-    def __init__(self, files: Sequence[Path], lines: Lines) -> None:
+    def __init__(self, files: Sequence[Path], lines: LogLines) -> None:
         self.files, self.lines = files, lines
-        self.programs: dict[str, Program] = {}
+        self.programs: dict[str, ReplicaSteps] = {}
         self.syncs: dict[int, Sync] = {}
         self.reports_step = np.zeros(len(lines), bool)
-        self.newest: dict[str, tuple[int, Line]] = {}
+        self.newest: dict[str, tuple[int, LogLine]] = {}
 
-    def place(self, line: Line) -> str:
+    def place(self, line: LogLine) -> str:
         return f"{self.files[line.file]}, line {line.number}"
 
     def take_all(self, order: np.ndarray[Any, Any]) -> None:
@@ -356,13 +356,13 @@ class _Reader:
     def take(self, row: int) -> None:
         """Add a line: its step, then its sync."""
         line = self.lines.line(row)
-        program = self.programs.setdefault(line.replica, Program(line.replica))
+        program = self.programs.setdefault(line.replica, ReplicaSteps(line.replica))
         if line.step is not None:
             self._step(program, row, line, line.step)
         if line.sync is not None:
             self._sync(program, line, line.sync)
 
-    def _step(self, program: Program, row: int, line: Line, step: int) -> None:
+    def _step(self, program: ReplicaSteps, row: int, line: LogLine, step: int) -> None:
         """Enter a step.
 
         Trainers log some values of a step on lines of their own, so a line with the last step's number adds to that
@@ -382,14 +382,14 @@ class _Reader:
         if line.evaluated and not repeated:
             program.evals.append((len(program), line))
 
-    def _fresh_starts(self, program: Program, step: int) -> int:
+    def _fresh_starts(self, program: ReplicaSteps, step: int) -> int:
         """Return how often a replica that is back at its first step has begun since its last, by evaluating step 0."""
         if not program.rows or not 0 < step <= self.lines.columns["step"][program.rows[0]]:
             return 0
         places = [rows for rows, line in program.evals if line.step == 0]
         return places.count(len(program)) // places.count(0) if 0 in places else 0
 
-    def _sync(self, program: Program, line: Line, number: int) -> None:
+    def _sync(self, program: ReplicaSteps, line: LogLine, number: int) -> None:
         before, where = self.newest.get(program.name, (-1, line))
         if number <= before:
             raise TapeError(
@@ -406,13 +406,13 @@ class _Reader:
         sync.reported[program.name] = len(program)
 
 
-def _made_again(step: Line, more: Line) -> bool:
+def _made_again(step: LogLine, more: LogLine) -> bool:
     """Return whether a line of the same step has a duration of its own, which began after a pause of several steps."""
     timed = step.duration_ns > 0 and more.duration_ns > 0 and more.sync is None and not more.evaluated
     return timed and more.time_ns - step.time_ns > 3 * more.duration_ns + 10**9  # stamps may be whole seconds
 
 
-def _joined(step: Line, more: Line) -> Line:
+def _joined(step: LogLine, more: LogLine) -> LogLine:
     """Return a step with the values that another line adds; a duration ends at the time of its own line."""
     timed = more if step.duration_ns < 0 <= more.duration_ns else step
     return step._replace(
@@ -424,7 +424,7 @@ def _joined(step: Line, more: Line) -> Line:
     )
 
 
-def _place(chain: list[Sync], programs: list[Program], files: Sequence[Path]) -> None:
+def _place(chain: list[Sync], programs: list[ReplicaSteps], files: Sequence[Path]) -> None:
     """Find the participants of every sync, and its place between their steps."""
     numbers = {program.name: place for place, program in enumerate(programs)}
     own: list[list[Sync]] = [[] for _ in programs]
@@ -443,7 +443,7 @@ def _place(chain: list[Sync], programs: list[Program], files: Sequence[Path]) ->
         _place_own(own[place], place, program)
 
 
-def _place_own(mine: list[Sync], place: int, program: Program) -> None:
+def _place_own(mine: list[Sync], place: int, program: ReplicaSteps) -> None:
     """Return the places of one replica's syncs: its own reports first, the others by time between them."""
     times = program.columns["time_ns"]
     limit, upper = len(times), []

@@ -136,7 +136,7 @@ _BETWEEN = re.compile(r"[\s,]*")
 
 
 @dataclass
-class Log:
+class LogFile:
     """A log file with its recognised shape.
 
     ``lines`` counts those read so far that were not empty, ``damaged`` those that are no JSON; ``torn`` is 1 if a crash
@@ -170,10 +170,10 @@ class Log:
         self.first_damaged = self.first_damaged or f"{self.path}, line {number}: {what}"
 
 
-def open_log(path: Path) -> Log:
+def open_log(path: Path) -> LogFile:
     """Recognise the shape of a log by its first bytes; refuse an archive, or bytes that are no text."""
     if is_event_file(path):
-        return Log(path, EVENT_FILE)
+        return LogFile(path, EVENT_FILE)
     try:
         with open_bytes(path) as stream:
             head = stream.read(HEAD)
@@ -184,7 +184,7 @@ def open_log(path: Path) -> Log:
     text = head.decode(encoding_of(head), errors="replace").lstrip("\ufeff \t\r\n")
     if text.startswith("```"):
         raise TapeError(f"{path} begins with ``` of the page that it was copied from; delete this line and the last")
-    return Log(path, _shape(text))
+    return LogFile(path, _shape(text))
 
 
 def _shape(text: str) -> str:
@@ -234,7 +234,7 @@ def _is_number(cell: str) -> bool:
     return True
 
 
-def _lines(log: Log, stream: BinaryIO) -> Iterator[tuple[int, bytes]]:
+def _lines(log: LogFile, stream: BinaryIO) -> Iterator[tuple[int, bytes]]:
     """Yield lines of bounded length that are not empty."""
     number = 0
     while raw := stream.readline(LINE_BYTES_MAX + 1):
@@ -248,7 +248,7 @@ def _lines(log: Log, stream: BinaryIO) -> Iterator[tuple[int, bytes]]:
             yield number, raw
 
 
-def _json_lines(log: Log, stream: BinaryIO) -> Iterator[tuple[int, dict[str, Any]]]:
+def _json_lines(log: LogFile, stream: BinaryIO) -> Iterator[tuple[int, dict[str, Any]]]:
     decode = msgspec.json.Decoder().decode
     encoding = encoding_of(stream.read(HEAD))
     stream.seek(len(codecs.BOM_UTF8) if encoding == "utf-8-sig" else 0)
@@ -285,7 +285,7 @@ def _text(stream: BinaryIO) -> TextIO:
     return io.TextIOWrapper(stream, encoding=encoding, errors="replace", newline=None)
 
 
-def _documents(log: Log, stream: BinaryIO) -> Iterator[tuple[int, dict[str, Any]]]:
+def _documents(log: LogFile, stream: BinaryIO) -> Iterator[tuple[int, dict[str, Any]]]:
     """Yield the objects of one array, of a document's longest list, or of several documents in a row."""
     with _text(stream) as opened:
         text = opened.read(DOCUMENT_BYTES_MAX + 1)
@@ -318,7 +318,7 @@ def _documents(log: Log, stream: BinaryIO) -> Iterator[tuple[int, dict[str, Any]
             log.damage(number, f"a JSON {type(row).__name__}; expected an object")
 
 
-def _csv(log: Log, stream: BinaryIO) -> Iterator[tuple[int, dict[str, Any]]]:
+def _csv(log: LogFile, stream: BinaryIO) -> Iterator[tuple[int, dict[str, Any]]]:
     with _text(stream) as text:
         first = [line for line in (text.readline() for _ in range(20)) if line.strip()]
         delimiter = _delimiter(first)
@@ -346,7 +346,7 @@ def _cell(cell: str) -> Any:
         return cell.strip()
 
 
-def _console(log: Log, stream: BinaryIO) -> Iterator[tuple[int, dict[str, Any]]]:
+def _console(log: LogFile, stream: BinaryIO) -> Iterator[tuple[int, dict[str, Any]]]:
     """Yield the pairs of name and number in each line, with ``time`` and ``rank`` where its beginning has them."""
     last_step = {"step": 0}
     with _text(stream) as text:

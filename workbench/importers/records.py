@@ -13,9 +13,9 @@ from typing import Any
 
 import numpy as np
 
-from workbench.importers.ordering import History, Program, Sync
+from workbench.importers.ordering import LogHistory, ReplicaSteps, Sync
 from workbench.protocol.records import EVALUATOR, FIRST_LEARNER, SUPERVISOR, SYNCER, Kind, Record, process_of
-from workbench.tape.store.batches import Steps
+from workbench.tape.store.batches import StepColumns
 
 LEFT = "left"
 """Reason for the loss of a replica: its log ends."""
@@ -25,18 +25,18 @@ _STEP_COLUMNS = ("process", "incarnation", "seq", "time_ns", "step", "tokens", "
 Array = np.ndarray[Any, Any]
 
 
-def records_of(history: History) -> Iterator[Record | Steps]:
+def records_of(history: LogHistory) -> Iterator[Record | StepColumns]:
     """Return records in an order that agrees with everything proved, and otherwise with the time stamps.
 
     Steps come as columns, as many at once as nothing else happens between.
     """
-    return _Teller(history).told()
+    return _RecordBuilder(history).told()
 
 
-class _Teller:
+class _RecordBuilder:
     """Writer of a history's records, one sync after the other."""
 
-    def __init__(self, history: History) -> None:
+    def __init__(self, history: LogHistory) -> None:
         self.programs, self.syncs = history.programs, history.syncs
         count = len(self.programs)
         self.clocks = [[0] * (FIRST_LEARNER + count) for _ in range(FIRST_LEARNER + count)]
@@ -66,7 +66,7 @@ class _Teller:
         mine = [sync.positions[place] for sync in self.syncs if place in sync.positions]
         return [*mine, len(self.programs[place])][::-1]
 
-    def told(self) -> Iterator[Record | Steps]:
+    def told(self) -> Iterator[Record | StepColumns]:
         yield self._record(Kind.ROUNDS_BEGAN, SYNCER, 0, value=float(len(self.programs)), reason="log")
         for version, sync in enumerate(self.syncs, 1):
             for place in sync.participants:
@@ -76,7 +76,7 @@ class _Teller:
         yield from self._steps(None)
         yield from self._ends()
 
-    def _steps(self, sync: Sync | None) -> Iterator[Record | Steps]:
+    def _steps(self, sync: Sync | None) -> Iterator[Record | StepColumns]:
         """Write the steps before a sync: those of its participants, and older free ones of others."""
         parts: list[tuple[Array, ...]] = []
         for place, program in enumerate(self.programs):
@@ -100,7 +100,7 @@ class _Teller:
         times, most, at = self.programs[place].columns["time_ns"], self.bounds[place][-1], self.done[place]
         return at + int(np.searchsorted(times[at:most], time_ns, "right")) if most > at else at
 
-    def _in_turn(self, places: Array, numbers: Array, times: Array, eventful: Array) -> Iterator[Record | Steps]:
+    def _in_turn(self, places: Array, numbers: Array, times: Array, eventful: Array) -> Iterator[Record | StepColumns]:
         """Write steps in the order of their times: one by one where something else comes between."""
         order = np.argsort(times, kind="stable")
         places, numbers = places[order], numbers[order]
@@ -113,13 +113,13 @@ class _Teller:
                 yield from self._step(int(places[at]), int(numbers[at]))
             begin = at + 1
 
-    def _eventful(self, program: Program) -> Array:
+    def _eventful(self, program: ReplicaSteps) -> Array:
         """Return whether each step begins a life, or an evaluation follows it."""
         eventful = np.diff(np.array(program.lives), prepend=-1) > 0
         eventful[[steps - 1 for steps, _ in program.evals if steps]] = True
         return eventful
 
-    def _block(self, places: Array, numbers: Array) -> Steps:
+    def _block(self, places: Array, numbers: Array) -> StepColumns:
         """Return steps between which nothing else happens."""
         columns: dict[str, Array] = {name: np.empty(len(places), np.int64) for name in _STEP_COLUMNS}
         columns["value"] = np.empty(len(places))
@@ -133,7 +133,7 @@ class _Teller:
             clock[at] = self.clocks[process]
             clock[at, process] = mine["seq"]
             self.clocks[process][process] += len(at)
-        return Steps(columns, clock)
+        return StepColumns(columns, clock)
 
     def _of_replica(self, place: int, part: slice) -> dict[str, Any]:
         """Return the columns of successive steps of one replica, and count them."""
@@ -154,7 +154,7 @@ class _Teller:
             "start_ns": starts,
         }  # fmt: skip
 
-    def _step(self, place: int, at: int) -> Iterator[Record | Steps]:
+    def _step(self, place: int, at: int) -> Iterator[Record | StepColumns]:
         """Write one step, with what comes before and after it."""
         program = self.programs[place]
         line = {name: column[at].item() for name, column in program.columns.items()}

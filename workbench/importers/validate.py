@@ -20,8 +20,8 @@ from workbench.config.keys import shown
 from workbench.importers.dates import elapsed_as_seconds, parse_dates
 from workbench.importers.detect_fields import OF_VALIDATION, marked, unfolded
 from workbench.importers.field_map import FILE, ISO, UNITS_NS, LogMap
-from workbench.importers.ordering import NUMBER_MAX, TIME_NS_MAX, Lines
-from workbench.importers.parsers import Log
+from workbench.importers.ordering import NUMBER_MAX, TIME_NS_MAX, LogLines
+from workbench.importers.parsers import LogFile
 from workbench.tape.errors import TapeError
 from workbench.tape.journal.file import PROCESSES_MAX
 
@@ -38,7 +38,7 @@ _HAS_DAY = re.compile(r"\d[-/.]\d+[-/.]\d|[A-Za-z]{3}.*\d")
 _EPOCH, _MICROSECOND = datetime(1970, 1, 1, tzinfo=UTC), timedelta(microseconds=1)
 
 
-class Counts(NamedTuple):
+class LineCounts(NamedTuple):
     """Lines of a file.
 
     Those ``skipped`` report nothing that the map names, one ``torn`` was cut off by a crash, those ``damaged`` are no
@@ -88,17 +88,17 @@ ROWS = 1 << 14
 """Lines that are read together."""
 
 
-def read_log(log: Log, file: int, log_map: LogMap, replica: str, lines: Lines) -> Counts:
+def read_log(log: LogFile, file: int, log_map: LogMap, replica: str, lines: LogLines) -> LineCounts:
     """Add the lines of one log that report a step, a sync or an evaluation to ``lines``.
 
     ``file`` is its place among the files, ``replica`` that of lines without a name. An invalid value is refused with
     file, line, value and what is expected.
     """
-    reader, rows, taken = _Reader(log.path, file, log_map, replica, lines), log.rows(), 0
+    reader, rows, taken = _RowReader(log.path, file, log_map, replica, lines), log.rows(), 0
     while block := list(islice(rows, ROWS)):
         taken += reader.take(*zip(*block, strict=True))
     skipped = log.lines - log.torn - log.damaged - taken
-    return Counts(log.lines, skipped, log.torn, log.damaged, log.first_damaged, reader.notes())
+    return LineCounts(log.lines, skipped, log.torn, log.damaged, log.first_damaged, reader.notes())
 
 
 Rows = Sequence[dict[str, Any]]
@@ -124,10 +124,10 @@ def _getter(path: str) -> Callable[[Rows], list[Any]]:
     return lambda rows: list(map(inside, rows))
 
 
-class _Reader:
+class _RowReader:
     """Reader of one file's rows, many at a time; ``numbers`` are the lines that are being read."""
 
-    def __init__(self, path: Path, file: int, log_map: LogMap, replica: str, lines: Lines) -> None:
+    def __init__(self, path: Path, file: int, log_map: LogMap, replica: str, lines: LogLines) -> None:
         self.path, self.file, self.map, self.replica, self.lines = path, file, log_map, replica, lines
         self.numbers: Sequence[int] = ()
         self.clock_ns, self.clock_step = 0, NUMBER_MAX

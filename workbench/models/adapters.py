@@ -17,7 +17,7 @@ from workbench.errors import ConfigError
 from workbench.models.losses import mean_loss
 
 Tensors = dict[str, Any]
-Loss = Callable[[Any, Any, jax.Array, bool], Any]
+LossFn = Callable[[Any, Any, jax.Array, bool], Any]
 """A user's loss as a function of (params or module, batch, key, train)."""
 
 KEY_NAMES = ("key", "rng", "dropout_key", "dropout_rng")
@@ -28,7 +28,7 @@ BATCH_AXIS = "batch"
 _ATTENTIONS = (linen.MultiHeadDotProductAttention, linen.MultiHeadAttention)
 
 
-class Adapter(NamedTuple):
+class ModelAdapter(NamedTuple):
     """A model as functions of its tensors by name.
 
     ``init`` takes a key. ``apply`` takes (tensors, batch, key, train) to the result of the user's loss and the new
@@ -59,7 +59,7 @@ def mode_arguments(function: Any, given: int, key: jax.Array, train: bool, **mor
     return arguments
 
 
-def with_mode(loss: Callable[..., Any] | None) -> Loss:
+def with_mode(loss: Callable[..., Any] | None) -> LossFn:
     """Return a user's loss with all four arguments; without one, the cross entropy of the next token."""
     if loss is None:
         return _next_token_loss
@@ -81,7 +81,7 @@ def _next_token_loss(model: Any, batch: Any, key: jax.Array, train: bool) -> jax
     return mean_loss(logits, tokens[:, 1:])
 
 
-def from_functions(init: Callable[[jax.Array], Any], loss: Loss) -> Adapter:
+def from_functions(init: Callable[[jax.Array], Any], loss: LossFn) -> ModelAdapter:
     """Adapt ``init(key)``, which returns any pytree, and a loss of that pytree."""
     leaves, structure = jax.tree_util.tree_flatten_with_path(jax.eval_shape(init, jax.random.key(0)))
     names = [jax.tree_util.keystr(path, simple=True, separator=".") for path, _ in leaves]
@@ -91,10 +91,10 @@ def from_functions(init: Callable[[jax.Array], Any], loss: Loss) -> Adapter:
     def apply(tensors: Tensors, batch: Any, key: jax.Array, train: bool) -> tuple[Any, Tensors]:
         return loss(jax.tree.unflatten(structure, [tensors[name] for name in names]), batch, key, train), {}
 
-    return Adapter(lambda key: dict(zip(names, jax.tree.leaves(init(key)), strict=True)), apply, {})
+    return ModelAdapter(lambda key: dict(zip(names, jax.tree.leaves(init(key)), strict=True)), apply, {})
 
 
-def from_nnx(build: Callable[[jax.Array], tuple[nnx.Module, Loss]]) -> Adapter:
+def from_nnx(build: Callable[[jax.Array], tuple[nnx.Module, LossFn]]) -> ModelAdapter:
     """Adapt a function from a key to a new NNX module and its loss."""
 
     def init(key: jax.Array) -> Tensors:
@@ -128,7 +128,7 @@ def from_nnx(build: Callable[[jax.Array], tuple[nnx.Module, Loss]]) -> Adapter:
     abstract = nnx.eval_shape(lambda: build(jax.random.key(0))[0])
     metadata = {name: variable.get_metadata() for name, variable in _variables(abstract, nnx.Param).items()}
     metadata |= {name: {"kind": STATISTIC} for name in _variables(abstract, nnx.BatchStat)}
-    return Adapter(init, apply, metadata, changes, tuple(_constants(abstract)))
+    return ModelAdapter(init, apply, metadata, changes, tuple(_constants(abstract)))
 
 
 def _differ(before: Any, after: Any) -> Any:
@@ -162,7 +162,7 @@ def _refuse_dropout(method: Callable[..., Any], args: Any, kwargs: Any, context:
     return output
 
 
-def from_linen(module: linen.Module, loss: Loss, example: Any) -> Adapter:
+def from_linen(module: linen.Module, loss: LossFn, example: Any) -> ModelAdapter:
     """Adapt a Linen module, whose shapes follow from an ``example`` batch; the loss gets it bound to its variables."""
 
     def init_variables(key: jax.Array) -> dict[tuple[str, ...], Any]:
@@ -187,4 +187,6 @@ def from_linen(module: linen.Module, loss: Loss, example: Any) -> Adapter:
         return result, {names[path]: value for path, value in traverse_util.flatten_dict(updated).items()}
 
     metadata = {name: {"kind": STATISTIC} for path, name in names.items() if path[0] == BATCH_STATS}
-    return Adapter(lambda key: {names[path]: value for path, value in init_variables(key).items()}, apply, metadata)
+    return ModelAdapter(
+        lambda key: {names[path]: value for path, value in init_variables(key).items()}, apply, metadata
+    )

@@ -9,13 +9,13 @@ import jax
 import jax.numpy as jnp
 
 from workbench.config import ModelConfig
-from workbench.models.layers import Measures
+from workbench.models.layers import Metrics
 
 UNROLLED_MAX = 12
 """Layers up to which ``model.scan = auto`` unrolls: a scan compiles one layer, but stacks a copy of all params."""
 
 
-def apply_blocks(blocks: Sequence[Any], x: jax.Array, config: ModelConfig) -> tuple[jax.Array, Measures]:
+def apply_blocks(blocks: Sequence[Any], x: jax.Array, config: ModelConfig) -> tuple[jax.Array, Metrics]:
     """Pass activations (batch, position, width) through the blocks; also return their measures, each (layer, …)."""
     deep = len(blocks) > UNROLLED_MAX and config.numerics > 1
     scanned = config.scan == "always" or (config.scan == "auto" and deep)
@@ -29,7 +29,7 @@ def apply_blocks(blocks: Sequence[Any], x: jax.Array, config: ModelConfig) -> tu
     return x, _stacked(layers)
 
 
-def _apply(x: jax.Array, block: Any) -> tuple[jax.Array, Measures]:
+def _apply(x: jax.Array, block: Any) -> tuple[jax.Array, Metrics]:
     return block(x)
 
 

@@ -14,13 +14,13 @@ from workbench.algorithms.fragments import TensorSpec
 from workbench.config import ModelConfig
 from workbench.models.custom import custom_loss, custom_model, custom_values
 from workbench.models.gpt2 import GPT2, token_loss
-from workbench.models.layers import Measures, declared_values
+from workbench.models.layers import Metrics, declared_values
 from workbench.models.pretrained import pretrained_values
 from workbench.models.recognition import layer_of
 from workbench.models.transformer import Decoder, VisionTransformer, decoder_loss, picture_loss
 
 
-class Batch(NamedTuple):
+class CustomBatch(NamedTuple):
     """A batch of any structure, for a custom model or from custom data.
 
     ``key_data``, uint32, is that of the dropout key (2,), or of one for each micro-batch (accumulation, 2); then all
@@ -35,18 +35,18 @@ class Batch(NamedTuple):
         return self.key_data is not None and self.key_data.ndim > 1
 
 
-class Kind(NamedTuple):
+class ModelKind(NamedTuple):
     """A kind of model: its module, and a function for the loss [nat] and the measures of one batch."""
 
     module: Callable[[ModelConfig], Any]
-    loss: Callable[[Any, Any], tuple[jax.Array, Measures]]
+    loss: Callable[[Any, Any], tuple[jax.Array, Metrics]]
 
 
-KINDS: dict[str, Kind] = {
-    "decoder": Kind(Decoder, decoder_loss),
-    "moe": Kind(Decoder, decoder_loss),
-    "vit": Kind(VisionTransformer, picture_loss),
-    "gpt2": Kind(GPT2, token_loss),
+KINDS: dict[str, ModelKind] = {
+    "decoder": ModelKind(Decoder, decoder_loss),
+    "moe": ModelKind(Decoder, decoder_loss),
+    "vit": ModelKind(VisionTransformer, picture_loss),
+    "gpt2": ModelKind(GPT2, token_loss),
 }
 """Kinds by name."""
 
@@ -95,14 +95,14 @@ Parameters = dict[str, jax.Array]
 """Tensors by name, sorted by name: input and output of the compiled step."""
 
 
-def measured_loss(config: ModelConfig) -> Callable[..., tuple[jax.Array, Measures]]:
+def measured_loss(config: ModelConfig) -> Callable[..., tuple[jax.Array, Metrics]]:
     """Return a pure function of params, one batch and, in training, a dropout key for the loss [nat] and measures."""
     if config.own:
         return custom_loss(config)
     kind = KINDS[config.kind]
     graph, state = nnx.split(nnx.eval_shape(lambda: kind.module(config)))
 
-    def loss(parameters: Parameters, batch: Any, key: jax.Array | None = None) -> tuple[jax.Array, Measures]:
+    def loss(parameters: Parameters, batch: Any, key: jax.Array | None = None) -> tuple[jax.Array, Metrics]:
         filled = jax.tree.map(lambda leaf: leaf, state)
         for name, parameter in named(filled).items():
             parameter.set_value(parameters[name])

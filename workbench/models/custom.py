@@ -18,7 +18,7 @@ from workbench.algorithms.fragments import STATISTIC, TensorSpec
 from workbench.config import ModelConfig
 from workbench.config.registry import function_of, line_about, read_part
 from workbench.errors import ConfigError
-from workbench.models.adapters import Adapter, Loss, Tensors, from_functions, from_linen, from_nnx, with_mode
+from workbench.models.adapters import LossFn, ModelAdapter, Tensors, from_functions, from_linen, from_nnx, with_mode
 from workbench.models.freezing import split_patterns, summarise_names
 from workbench.models.layers import DTYPES, declared_values
 from workbench.models.recognition import KINDS, LAYER, kind_of, layer_of
@@ -63,7 +63,7 @@ class Model:
 class CustomModel(NamedTuple):
     """A loaded custom model, with its tensors sorted by name, and the globs of those that it declares frozen."""
 
-    adapter: Adapter
+    adapter: ModelAdapter
     tensors: tuple[TensorSpec, ...]
     frozen: tuple[str, ...] = ()
 
@@ -97,7 +97,7 @@ def _built(factory: Callable[..., Any], **arguments: Any) -> Model:
     return Model(module, loss)
 
 
-def _adapted(factory: Callable[..., Any], config: ModelConfig) -> tuple[Model, Adapter]:
+def _adapted(factory: Callable[..., Any], config: ModelConfig) -> tuple[Model, ModelAdapter]:
     if "rngs" in inspect.signature(factory).parameters:
         return _seeded_nnx(factory)
     model = _built(factory)
@@ -112,11 +112,11 @@ def _adapted(factory: Callable[..., Any], config: ModelConfig) -> tuple[Model, A
     return model, from_functions(model.module, loss)
 
 
-def _seeded_nnx(factory: Callable[..., Any]) -> tuple[Model, Adapter]:
+def _seeded_nnx(factory: Callable[..., Any]) -> tuple[Model, ModelAdapter]:
     """Adapt a function of ``rngs``, which is only traced: no weights are allocated for the manifest."""
     declarations: dict[str, Any] = {}
 
-    def build(key: jax.Array) -> tuple[nnx.Module, Loss]:
+    def build(key: jax.Array) -> tuple[nnx.Module, LossFn]:
         model = _built(factory, rngs=nnx.Rngs(key))
         if not isinstance(model.module, nnx.Module):
             raise ConfigError("a function of rngs must return an nnx.Module")
@@ -127,7 +127,7 @@ def _seeded_nnx(factory: Callable[..., Any]) -> tuple[Model, Adapter]:
     return Model(None, **declarations), adapter
 
 
-def _linen(model: Model, loss: Loss, context: int) -> Adapter:
+def _linen(model: Model, loss: LossFn, context: int) -> ModelAdapter:
     if model.example is not None:
         return from_linen(model.module, loss, model.example)
     try:
@@ -141,7 +141,7 @@ def _linen(model: Model, loss: Loss, context: int) -> Adapter:
         ) from error
 
 
-def _manifest(model: Model, adapter: Adapter, recognise: bool) -> tuple[TensorSpec, ...]:
+def _manifest(model: Model, adapter: ModelAdapter, recognise: bool) -> tuple[TensorSpec, ...]:
     shapes = dict(sorted(jax.eval_shape(adapter.init, jax.random.key(0)).items()))
     kinds = {name: about["kind"] for name, about in adapter.metadata.items() if "kind" in about}
     for pattern, kind in model.kinds.items():

@@ -10,7 +10,7 @@ from workbench.config import ModelConfig
 from workbench.config.derived import facts_of
 from workbench.models.blocks import apply_blocks
 from workbench.models.gathers import embed
-from workbench.models.layers import DTYPES, Measures, attend, bias, matrix, scale, table
+from workbench.models.layers import DTYPES, Metrics, attend, bias, matrix, scale, table
 from workbench.models.losses import mean_loss
 
 INIT_STD = 0.02
@@ -70,7 +70,7 @@ class Block(nnx.Module):
         self.ln_1, self.attn = LayerNorm(width, epsilon), Attention(width, heads, config)
         self.ln_2, self.mlp = LayerNorm(width, epsilon), MLP(width)
 
-    def __call__(self, x: jax.Array) -> tuple[jax.Array, Measures]:
+    def __call__(self, x: jax.Array) -> tuple[jax.Array, Metrics]:
         x = x + self.attn(self.ln_1(x))
         return x + self.mlp(self.ln_2(x)), {}
 
@@ -104,6 +104,6 @@ class GPT2(nnx.Module):
         return (self.ln_f(x) @ self.wte.weight[...].T.astype(x.dtype)).astype(jnp.float32)
 
 
-def token_loss(model: GPT2, batch: jax.Array) -> tuple[jax.Array, Measures]:
+def token_loss(model: GPT2, batch: jax.Array) -> tuple[jax.Array, Metrics]:
     """Return the mean negative log-likelihood of the next token [nats per token] of a batch (batch, context + 1)."""
     return mean_loss(model(batch[:, :-1]), batch[:, 1:]), {}

@@ -95,11 +95,11 @@ def linear(x: jax.Array, weight: Any, config: ModelConfig) -> jax.Array:
     return x @ weight[...].astype(x.dtype) if config.numerics == 1 else flat_matmul(x, weight[...])
 
 
-Measures = dict[str, jax.Array]
+Metrics = dict[str, jax.Array]
 """Measures of a model in addition to its loss: arrays by name, such as the load of each expert; usually empty."""
 
 
-def as_numbers(measures: Measures) -> dict[str, Any]:
+def as_numbers(measures: Metrics) -> dict[str, Any]:
     """Return measures as numbers and lists of numbers, for records."""
     return {name: np.asarray(value).tolist() for name, value in measures.items()}
 
@@ -242,7 +242,7 @@ class Experts(nnx.Module):
         self.up = stack(config.experts, config.width, config.mlp)
         self.down = stack(config.experts, config.mlp, config.width)
 
-    def __call__(self, x: jax.Array) -> tuple[jax.Array, Measures]:
+    def __call__(self, x: jax.Array) -> tuple[jax.Array, Metrics]:
         """Map activations (batch, position, width) to the same shape; also return the distribution of the tokens.
 
         ``load`` (expert,) is the share of each expert in all choices, ``dropped`` that of the choices that were

@@ -38,7 +38,7 @@ def shard_files(name: str) -> list[Path]:
     return [file_of(name, shard) for shard in shards]
 
 
-class Checkpoint:
+class PretrainedCheckpoint:
     """Tensors of ``model.pretrained``, read one at a time."""
 
     def __init__(self, config: ModelConfig) -> None:
@@ -83,7 +83,7 @@ class Checkpoint:
 
 def pretrained_values(config: ModelConfig, shapes: Mapping[str, tuple[int, ...]]) -> dict[str, np.ndarray]:
     """Return the checkpoint's weights by name, float32; `ConfigError` if it is damaged or has other shapes."""
-    checkpoint = Checkpoint(config)
+    checkpoint = PretrainedCheckpoint(config)
     if not checkpoint.published:
         _check_all_used(checkpoint, shapes)
     return {name: checkpoint.param(name, shape) for name, shape in shapes.items()}
@@ -115,7 +115,7 @@ def check_pretrained(run: RunConfig, names: Iterable[str]) -> None:
         raise ConfigError(f"{config.pretrained} is not a custom model; load its weights in the init of model.own")
     _check_tokenizer(run.data.tokenizer, settings.get("data.tokenizer", ""))
     if not config.own:
-        _check_all_used(Checkpoint(config), names)
+        _check_all_used(PretrainedCheckpoint(config), names)
     with suppress(ConfigError):  # into the hub's cache, so that an export has them without a network
         for file in SETTINGS_FILES:
             optional_file(config.pretrained, file)
@@ -133,7 +133,7 @@ def _check_tokenizer(name: str, original: str) -> None:
         raise ConfigError(line, code="conflict", key="data.tokenizer")
 
 
-def _check_all_used(checkpoint: Checkpoint, names: Iterable[str]) -> None:
+def _check_all_used(checkpoint: PretrainedCheckpoint, names: Iterable[str]) -> None:
     unused = checkpoint.files.keys() - {checkpoint.key_of(name) for name in names}
     if checkpoint.published:
         unused = {key for key in unused if not key.endswith(BUFFERS)}

@@ -15,7 +15,7 @@ from workbench.models.layers import (
     DTYPES,
     Attention,
     Experts,
-    Measures,
+    Metrics,
     RMSNorm,
     linear,
     matrix,
@@ -40,7 +40,7 @@ class GatedMLP(nnx.Module):
         self.up = matrix(config.width, config.mlp)
         self.down = matrix(config.mlp, config.width)
 
-    def __call__(self, x: jax.Array) -> tuple[jax.Array, Measures]:
+    def __call__(self, x: jax.Array) -> tuple[jax.Array, Metrics]:
         gated = jax.nn.silu(linear(x, self.gate, self.config)) * linear(x, self.up, self.config)
         return linear(gated, self.down, self.config), {}
 
@@ -54,7 +54,7 @@ class Block(nnx.Module):
         self.mlp_norm = RMSNorm(config.width, config.norm_eps)
         self.mlp = Experts(config) if config.kind == "moe" else GatedMLP(config)
 
-    def __call__(self, x: jax.Array) -> tuple[jax.Array, Measures]:
+    def __call__(self, x: jax.Array) -> tuple[jax.Array, Metrics]:
         """Map activations (batch, position, width) to the same shape; also return the measures of the MLP."""
         x = x + self.attention(self.attention_norm(x))
         mixed, measured = self.mlp(self.mlp_norm(x))
@@ -78,12 +78,12 @@ class Decoder(nnx.Module):
         """Return the logits (batch, position, vocab), float32, of the token after each of ``tokens``."""
         return self.measured(tokens)[0]
 
-    def measured(self, tokens: jax.Array) -> tuple[jax.Array, Measures]:
+    def measured(self, tokens: jax.Array) -> tuple[jax.Array, Metrics]:
         """Return the logits, and the measures of all layers: arrays (layer, …) by name."""
         hidden, measures = self.hidden_states(tokens)
         return linear(hidden, self.head_matrix(), self.config).astype(jnp.float32), measures
 
-    def hidden_states(self, tokens: jax.Array) -> tuple[jax.Array, Measures]:
+    def hidden_states(self, tokens: jax.Array) -> tuple[jax.Array, Metrics]:
         """Return the input of the head (batch, position, width), and the measures of all layers."""
         x = embed(self.embedding[...], tokens).astype(DTYPES[self.config.dtype])
         x, measures = apply_blocks(self.layers, x, self.config)
@@ -94,7 +94,7 @@ class Decoder(nnx.Module):
         return self.embedding[...].T if self.tied else self.head[...]
 
 
-def decoder_loss(model: Decoder, batch: jax.Array) -> tuple[jax.Array, Measures]:
+def decoder_loss(model: Decoder, batch: jax.Array) -> tuple[jax.Array, Metrics]:
     """Return the mean negative log-likelihood of the next token [nat], and the measures of the layers.
 
     In a batch (batch, context + 1) position i predicts position i + 1.
@@ -137,7 +137,7 @@ class VisionTransformer(nnx.Module):
         return jnp.mean(self.norm(x), axis=1) @ self.head[...]
 
 
-def picture_loss(model: VisionTransformer, batch: jax.Array) -> tuple[jax.Array, Measures]:
+def picture_loss(model: VisionTransformer, batch: jax.Array) -> tuple[jax.Array, Metrics]:
     """Return the mean cross entropy of the classes [nats per image], and the ``accuracy`` [%].
 
     A batch (batch, side * side * 3 + 2), uint8, has pictures with their classes.

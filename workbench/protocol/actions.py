@@ -145,14 +145,14 @@ class Leave(msgspec.Struct, tag="leave", gc=False):
     reason: str
 
 
-class TakeSnapshot(msgspec.Struct, tag="take_snapshot", gc=False):
+class TakeCheckpoint(msgspec.Struct, tag="take_snapshot", gc=False):
     """Syncer: keep Theta and the outer state of these versions for a snapshot."""
 
     snapshot: int
     versions: list[int]
 
 
-class KeepPart(msgspec.Struct, tag="keep_part", gc=False):
+class KeepCheckpointPart(msgspec.Struct, tag="keep_part", gc=False):
     """Syncer: keep the payload under ``handle`` as a learner's part of the snapshot."""
 
     snapshot: int
@@ -160,14 +160,14 @@ class KeepPart(msgspec.Struct, tag="keep_part", gc=False):
     handle: int
 
 
-class WriteSnapshot(msgspec.Struct, tag="write_snapshot", gc=False):
+class WriteCheckpoint(msgspec.Struct, tag="write_snapshot", gc=False):
     """Syncer: write the snapshot, whole or not at all; answer with `SnapshotWritten`."""
 
     snapshot: int
     manifest: dict[str, Any]
 
 
-class DropSnapshot(msgspec.Struct, tag="drop_snapshot", gc=False):
+class DropCheckpoint(msgspec.Struct, tag="drop_snapshot", gc=False):
     """Syncer: drop everything that was kept for an abandoned snapshot."""
 
     snapshot: int
@@ -187,5 +187,5 @@ class Fail(msgspec.Struct, tag="fail", gc=False):
 
 Action = (
     Append | Send | Merge | Commit | Release | Connect | StartStep | Adopt | Publish | Capture | Fold | ForgetCapture
-    | CopyState | TakeSnapshot | KeepPart | WriteSnapshot | DropSnapshot | Leave | Finish | Fail
+    | CopyState | TakeCheckpoint | KeepCheckpointPart | WriteCheckpoint | DropCheckpoint | Leave | Finish | Fail
 )  # fmt: skip

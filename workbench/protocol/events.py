@@ -93,7 +93,7 @@ class FaultActed(msgspec.Struct, tag="fault_acted", gc=False):
     detail: dict[str, Any]
 
 
-class LeaveAsked(msgspec.Struct, tag="leave_asked", gc=False):
+class LeaveRequested(msgspec.Struct, tag="leave_asked", gc=False):
     """Request to a learner to leave; the run continues without it.
 
     Within ``for_ns``, its finished work is merged first. If that is 0, it leaves after its current step.
@@ -103,7 +103,7 @@ class LeaveAsked(msgspec.Struct, tag="leave_asked", gc=False):
     for_ns: int = 0
 
 
-class RecordsCame(msgspec.Struct, tag="records_came", gc=False):
+class RecordsReceived(msgspec.Struct, tag="records_came", gc=False):
     """Records of the supervisor or the evaluator."""
 
     process: int
@@ -135,7 +135,7 @@ class CommitDone(msgspec.Struct, tag="commit_done", gc=False):
     version: int
 
 
-class Handed(msgspec.Struct, tag="handed", gc=False):
+class UpdateHandedOff(msgspec.Struct, tag="handed", gc=False):
     """The transport took an UPDATE; the next may follow."""
 
     connection: int
@@ -143,7 +143,7 @@ class Handed(msgspec.Struct, tag="handed", gc=False):
     version: int
 
 
-class SettingsAsked(msgspec.Struct, tag="settings_asked", gc=False):
+class SettingsRequested(msgspec.Struct, tag="settings_asked", gc=False):
     """A change of settings is requested.
 
     Open rounds keep the arithmetic of their opening. With ``abort_rounds`` they are aborted if that changes, so that a
@@ -155,7 +155,7 @@ class SettingsAsked(msgspec.Struct, tag="settings_asked", gc=False):
     abort_rounds: bool = False
 
 
-class QuarantineAsked(msgspec.Struct, tag="quarantine_asked", gc=False):
+class QuarantineRequested(msgspec.Struct, tag="quarantine_asked", gc=False):
     """A learner's quarantine, or its release, is requested."""
 
     learner: int
@@ -163,26 +163,26 @@ class QuarantineAsked(msgspec.Struct, tag="quarantine_asked", gc=False):
     who: str
 
 
-class AddAsked(msgspec.Struct, tag="add_asked", gc=False):
+class AddRequested(msgspec.Struct, tag="add_asked", gc=False):
     """Another learner is requested."""
 
     who: str
 
 
-class RemoveAsked(msgspec.Struct, tag="remove_asked", gc=False):
+class RemoveRequested(msgspec.Struct, tag="remove_asked", gc=False):
     """The removal of a learner is requested."""
 
     learner: int
     who: str
 
 
-class SnapshotAsked(msgspec.Struct, tag="snapshot_asked", gc=False):
+class CheckpointRequested(msgspec.Struct, tag="snapshot_asked", gc=False):
     """A snapshot is requested."""
 
     who: str
 
 
-class SnapshotWritten(msgspec.Struct, tag="snapshot_written", gc=False):
+class CheckpointWritten(msgspec.Struct, tag="snapshot_written", gc=False):
     """A snapshot was written completely; with a ``reason``, writing it failed."""
 
     snapshot: int
@@ -190,16 +190,25 @@ class SnapshotWritten(msgspec.Struct, tag="snapshot_written", gc=False):
     reason: str = ""
 
 
-class StopAsked(msgspec.Struct, tag="stop_asked", gc=False):
+class StopRequested(msgspec.Struct, tag="stop_asked", gc=False):
     """The end of the run is requested."""
 
     reason: str
 
 
 SyncerInput = (
-    Received | Disconnected | Woken | RecordsCame | MergeDone | CommitDone | Handed | SettingsAsked | QuarantineAsked
-    | AddAsked | RemoveAsked | SnapshotAsked | SnapshotWritten | StopAsked
+    Received | Disconnected | Woken | RecordsReceived | MergeDone | CommitDone | UpdateHandedOff | SettingsRequested | QuarantineRequested
+    | AddRequested | RemoveRequested | CheckpointRequested | CheckpointWritten | StopRequested
 )  # fmt: skip
 LearnerInput = (
-    Connected | Disconnected | Received | Woken | Adopted | StepEnded | Captured | StateCopied | FaultActed | LeaveAsked
+    Connected
+    | Disconnected
+    | Received
+    | Woken
+    | Adopted
+    | StepEnded
+    | Captured
+    | StateCopied
+    | FaultActed
+    | LeaveRequested
 )

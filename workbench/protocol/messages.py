@@ -17,7 +17,7 @@ BULK = 1
 """Channels of a pair: heartbeats never queue behind fragments."""
 
 
-class Noted(msgspec.Struct, array_like=True, gc=False):
+class LoggedInput(msgspec.Struct, array_like=True, gc=False):
     """One input of a learner's machine for the journal; ``seq`` is the next record that was made.
 
     `workbench.protocol.learner.input_log` writes and reads the ``data``.
@@ -34,7 +34,7 @@ class FromLearner(msgspec.Struct, kw_only=True, omit_defaults=True, gc=False):
     learner: int
     clock: tuple[int, ...] = ()
     records: list[Record] = []  # those that its channel has not carried yet
-    inputs: list[Noted] = []  # of the machine, which go with these records
+    inputs: list[LoggedInput] = []  # of the machine, which go with these records
 
 
 class FromMember(FromLearner, kw_only=True, gc=False):

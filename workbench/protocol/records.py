@@ -350,7 +350,7 @@ UNSET = -1
 """An unset time or number (a machine's clock starts at 0)."""
 
 
-class ForeignProcess:
+class AuxiliaryProcess:
     """Supervisor or evaluator, with its records until the syncer has them."""
 
     __slots__ = ("clock", "epoch", "life", "process", "seq", "unsent")

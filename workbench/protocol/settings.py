@@ -163,7 +163,7 @@ def fixed_settings_of(config: RunConfig) -> FixedSettings:
     )
 
 
-class SettingsBook(msgspec.Struct):
+class VersionedSettings(msgspec.Struct):
     """Current settings of the syncer, with their revision; rounds in flight have their own arithmetic settings."""
 
     revision: int
@@ -221,9 +221,9 @@ class SettingsBook(msgspec.Struct):
         }
 
 
-def settings_book_of(config: RunConfig) -> SettingsBook:
+def settings_book_of(config: RunConfig) -> VersionedSettings:
     policy, merge = Policy(**_values(config, POLICY_KEYS)), MergeSettings(**_values(config, MERGE_KEYS))
-    return SettingsBook(0, policy, merge, learner_settings_of(config), config.inner.rate)
+    return VersionedSettings(0, policy, merge, learner_settings_of(config), config.inner.rate)
 
 
 def require_live(key: str) -> None:
@@ -251,7 +251,7 @@ def check_live(key: str, value: Any, fixed: FixedSettings, learners: int | None 
     return value
 
 
-def values_in_force(config: RunConfig, book: SettingsBook) -> dict[str, Any]:
+def values_in_force(config: RunConfig, book: VersionedSettings) -> dict[str, Any]:
     """Return the current values of all settings by dotted key."""
     learner = {"fold": book.learner.fold, "fold_alpha": book.learner.fold_alpha, "lead": book.learner.lead}
     return {**flatten(config), **_values(book.policy, POLICY_KEYS), **_values(book.merge, MERGE_KEYS), **learner}

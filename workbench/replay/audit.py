@@ -13,13 +13,13 @@ from workbench.replay.environment import environment_differences
 from workbench.replay.exact import Replay, opened
 from workbench.replay.execution import Progress
 from workbench.replay.learners import ReplayedLearner
-from workbench.replay.program import Step
-from workbench.replay.report import Impossible
+from workbench.replay.program import ProgramStep
+from workbench.replay.report import UnreplayableStep
 from workbench.training.learner_arithmetic import TENSORS, StepResult
 from workbench.training.program import TrainingProgram
 
 
-class Wrong(NamedTuple):
+class AuditMismatch(NamedTuple):
     """A result that differs when it is recomputed here."""
 
     process: str  # ``L0``, ``L1``, … or ``syncer``
@@ -52,7 +52,7 @@ class AuditReport(NamedTuple):
         Differences from the run's machines, which may be the reason instead.
     """
 
-    wrong: tuple[Wrong, ...]
+    wrong: tuple[AuditMismatch, ...]
     steps: int
     noted: int
     environment: tuple[str, ...]
@@ -78,27 +78,27 @@ class AuditReport(NamedTuple):
         }
 
 
-class _Audited(ReplayedLearner):
+class _AuditedLearner(ReplayedLearner):
     """Learner whose steps are made without the faults on their results, and with them only after the comparison."""
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
-        self.wrong: list[tuple[int, Wrong]] = []
+        self.wrong: list[tuple[int, AuditMismatch]] = []
         self.noted = self.right = 0
-        self._struck: list[Step] = []
+        self._struck: list[ProgramStep] = []
 
-    def execute(self, step: Step) -> None:
+    def execute(self, step: ProgramStep) -> None:
         """Execute one step of the program; nothing follows a difference that no fault explains."""
         if step.record.kind == Kind.FAULT_APPLIED and step.record.detail["round"] == RESULT:
             self._struck.append(step)
             return
         if self.findings.match != "bit":
-            raise Impossible("the run went on with other numbers")
+            raise UnreplayableStep("the run went on with other numbers")
         super().execute(step)
         if self.findings.match != "bit" and not (self.wrong and self.wrong[-1][0] == step.event):
             self._blame(step)
 
-    def make_step(self, step: Step) -> StepResult:
+    def make_step(self, step: ProgramStep) -> StepResult:
         """Make an inner step, and compare its tensors with those that the run has noted."""
         done, n = super().make_step(step), step.record.step
         there, here = step.record.detail.get("measures", {}).get(TENSORS), done.measures.get(TENSORS)
@@ -117,15 +117,17 @@ class _Audited(ReplayedLearner):
         self._struck.clear()
         return done
 
-    def _blame(self, step: Step) -> None:
+    def _blame(self, step: ProgramStep) -> None:
         """Note a difference that the loss of a step or the digest of a contribution shows."""
         r = step.record
         captured = r.kind == Kind.FRAGMENT_CAPTURED
         tensors = self.program.fragmentation.layout(r.fragment).names if captured else ()
         self._note(step, self.n - (r.kind == Kind.STEP_ENDED), tuple(tensors), False)
 
-    def _note(self, step: Step, n: int, tensors: tuple[str, ...], injected: bool) -> None:
-        self.wrong.append((step.event, Wrong(label_of(self.process), n, min(self.right, n - 1), tensors, injected)))
+    def _note(self, step: ProgramStep, n: int, tensors: tuple[str, ...], injected: bool) -> None:
+        self.wrong.append(
+            (step.event, AuditMismatch(label_of(self.process), n, min(self.right, n - 1), tensors, injected))
+        )
 
 
 def audit(
@@ -153,14 +155,14 @@ def audit(
         The data is not that of the run, or a part of its own is not trusted.
     """
     tape, config, text, programs = opened(run, trust, data)
-    made = Replay(config, TrainingProgram(config, text), programs, learner=_Audited)
+    made = Replay(config, TrainingProgram(config, text), programs, learner=_AuditedLearner)
     made.run(progress=progress)
-    learners = [learner for learner in made.learners.values() if isinstance(learner, _Audited)]
+    learners = [learner for learner in made.learners.values() if isinstance(learner, _AuditedLearner)]
     entries = [entry for learner in learners for entry in learner.wrong]
     first = made.findings.first
     if first is not None and not any(not wrong.injected for _, wrong in entries):
         tensors = made.fragmentation.layout(first.fragment).names if first.fragment >= 0 else ()
-        entries.append((first.event, Wrong(first.process, made.syncer.merges - 1, -1, tuple(tensors), False)))
+        entries.append((first.event, AuditMismatch(first.process, made.syncer.merges - 1, -1, tuple(tensors), False)))
     return AuditReport(
         tuple(wrong for _, wrong in sorted(entries, key=lambda entry: entry[0])),
         sum(learner.steps for learner in learners),

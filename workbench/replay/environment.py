@@ -11,7 +11,7 @@ from typing import Any
 import xarray as xr
 
 from workbench.config import from_toml, registry
-from workbench.datasets import Text
+from workbench.datasets import Corpus
 from workbench.datasets.corpus import differences
 from workbench.errors import ConfigError
 from workbench.protocol.records import SYNCER
@@ -110,7 +110,7 @@ def _fingerprints(tape: xr.DataTree) -> tuple[list[Mapping[str, str]], list[Mapp
     return hosts, learners or hosts
 
 
-def check_data(tape: xr.DataTree, text: Text) -> None:
+def check_data(tape: xr.DataTree, text: Corpus) -> None:
     """Refuse a text that differs from the run's, with the files that differ (`ConfigError`); this reads it once."""
     recorded = tape.attrs.get("data_manifest", ())
     changed, added = differences(recorded, text)

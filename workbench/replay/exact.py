@@ -15,7 +15,7 @@ import xarray as xr
 from workbench import display
 from workbench.algorithms.flat_tensors import with_frozen
 from workbench.config import RunConfig, from_toml
-from workbench.datasets import Text, open_text
+from workbench.datasets import Corpus, open_text
 from workbench.protocol.records import SYNCER, Kind, label_of
 from workbench.replay.environment import (
     admit_parts,
@@ -26,7 +26,7 @@ from workbench.replay.environment import (
 )
 from workbench.replay.execution import Execution, Progress, Replay
 from workbench.replay.parallel import ParallelReplay
-from workbench.replay.program import Programs, Step, read_programs
+from workbench.replay.program import Programs, ProgramStep, read_programs
 from workbench.replay.report import Difference, ReplayDiffers, ReplayReport, report_of, tensors_by_name
 from workbench.tape import TapeError, open_tape
 from workbench.tape.causality.index import Cut, whole
@@ -41,7 +41,7 @@ KEPT_BYTES = 1 << 30
 """Most bytes of merged fragments that are kept; beyond that the oldest go."""
 
 
-class KeptVersions:
+class VersionCache:
     """Merged fragments by merge: the last of each fragment, the first weights, and others up to a number of bytes."""
 
     def __init__(self, initial: list[np.ndarray], programs: Programs, limit_bytes: int = KEPT_BYTES) -> None:
@@ -51,7 +51,7 @@ class KeptVersions:
         self._last: dict[int, int] = {}
         self._bytes = 0
 
-    def keep(self, merged: Step, flat: np.ndarray) -> None:
+    def keep(self, merged: ProgramStep, flat: np.ndarray) -> None:
         """Keep a copy; drop the oldest ones beyond the limit, but never the last one of a fragment."""
         known = self._kept.pop(merged.event, None)
         self._bytes -= 0 if known is None else known.nbytes
@@ -133,7 +133,7 @@ class Replayed:
     ) -> None:
         self._tape, self._make, self._order, self._progress = tape, make, order, progress
         self._execution = make()
-        self._kept = KeptVersions(self._execution.initial, self._execution.programs, kept_bytes)
+        self._kept = VersionCache(self._execution.initial, self._execution.programs, kept_bytes)
         self._report: ReplayReport | None = None
 
     @property
@@ -346,7 +346,7 @@ def replay(
 
 def opened(
     run: str | Path | xr.DataTree, trust: Any, data: str | Path | None
-) -> tuple[xr.DataTree, RunConfig, Text, Programs]:
+) -> tuple[xr.DataTree, RunConfig, Corpus, Programs]:
     """Return tape, configuration, text and programs of a run that this process may recompute; raises as `replay`."""
     tape = run if isinstance(run, xr.DataTree) else open_tape(run)
     check_training(tape, "" if isinstance(run, xr.DataTree) else str(run))
@@ -359,7 +359,7 @@ def opened(
     return tape, config, text, read_programs(tape.wb.records())
 
 
-def merge_table_differences(tape: xr.DataTree, merges: Sequence[Step]) -> list[Difference]:
+def merge_table_differences(tape: xr.DataTree, merges: Sequence[ProgramStep]) -> list[Difference]:
     """Return for each column of /merges the first row that differs from its event among all merges of the tape."""
     table = tape["merges"].dataset
     rows = min(table.sizes.get("merge", 0), len(merges))

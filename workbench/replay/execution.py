@@ -14,8 +14,8 @@ import numpy as np
 from workbench.config import RunConfig
 from workbench.protocol.records import SYNCER, Kind
 from workbench.replay.learners import ReplayedLearner
-from workbench.replay.program import Programs, Step
-from workbench.replay.report import Findings, Impossible
+from workbench.replay.program import Programs, ProgramStep
+from workbench.replay.report import DifferenceLog, UnreplayableStep
 from workbench.replay.syncer import ReplayedSyncer
 from workbench.training.initial_weights import fragmentation_of, frozen_values, initial_weights
 from workbench.training.program import TrainingProgram
@@ -30,19 +30,19 @@ BURSTS = (1, 1, 3, 20, 100)
 """Steps of one process that a random order takes at once: near lock-step, and far apart."""
 
 
-class Walk:
+class ProgramCursor:
     """Way through the programs of a run: so many steps of each process are ``done``."""
 
-    def __init__(self, steps: Mapping[int, list[Step]], ready: Callable[[Step], bool]) -> None:
+    def __init__(self, steps: Mapping[int, list[ProgramStep]], ready: Callable[[ProgramStep], bool]) -> None:
         self.steps, self.ready = steps, ready
         self.done = dict.fromkeys(steps, 0)
 
-    def heads(self, processes: Iterable[int], limits: Limits) -> list[Step]:
+    def heads(self, processes: Iterable[int], limits: Limits) -> list[ProgramStep]:
         """Return the next step of each of these processes that has one left, in journal order."""
         left = (p for p in processes if self.done[p] < limits.get(p, 0))
         return sorted((self.steps[p][self.done[p]] for p in left), key=lambda step: step.event)
 
-    def go(self, processes: Iterable[int], limits: Limits, order: str | int = "journal") -> Iterator[Step]:
+    def go(self, processes: Iterable[int], limits: Limits, order: str | int = "journal") -> Iterator[ProgramStep]:
         """Yield steps of these processes, each when it is ready; execute it before asking for the next.
 
         ``order`` is "journal", as recorded, or the seed of a random order.
@@ -69,9 +69,9 @@ class Execution:
     def __init__(self, config: RunConfig, programs: Programs, before: np.ndarray | None = None) -> None:
         self.programs, self.merges = programs, programs.merges
         self.fragmentation, self.initial = fragmentation_of(config), initial_weights(config)
-        self.here = Findings(before)  # differences that this process has found
+        self.here = DifferenceLog(before)  # differences that this process has found
         self.syncer = ReplayedSyncer(config, self.fragmentation, self.initial, programs, self.here)
-        self.walk = Walk(programs.steps, self.syncer.ready)
+        self.walk = ProgramCursor(programs.steps, self.syncer.ready)
         self.stopped = False  # whether nothing more can be executed
 
     @cached_property
@@ -80,7 +80,7 @@ class Execution:
         return frozen_values(self.syncer.config)
 
     @property
-    def findings(self) -> Findings:
+    def findings(self) -> DifferenceLog:
         """All differences."""
         return self.here
 
@@ -107,7 +107,7 @@ class Execution:
         """Execute what can be executed; nothing more after a step for which that is impossible."""
         raise NotImplementedError
 
-    def _merge(self, step: Step, progress: Progress | None) -> None:
+    def _merge(self, step: ProgramStep, progress: Progress | None) -> None:
         """Execute a step of the syncer."""
         self.syncer.execute(step)
         if step.record.kind == Kind.MERGED and progress is not None:
@@ -148,5 +148,5 @@ class Replay(Execution):
                     self._merge(step, progress)
                 else:
                     self.learners[step.record.process].execute(step)
-        except Impossible:
+        except UnreplayableStep:
             self.stopped = True

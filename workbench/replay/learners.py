@@ -12,9 +12,9 @@ import numpy as np
 from workbench.algorithms.corruption import AFTER_CODEC
 from workbench.config import RunConfig
 from workbench.protocol.records import RENEWED, Kind, Record, learner_of
-from workbench.replay.program import METHODS, Step
-from workbench.replay.report import UNFIT, Findings
-from workbench.replay.syncer import Copied, States
+from workbench.replay.program import METHODS, ProgramStep
+from workbench.replay.report import UNFIT, DifferenceLog
+from workbench.replay.syncer import CopiedState, StateStore
 from workbench.training.learner_arithmetic import LearnerArithmetic, StepResult
 from workbench.training.program import TrainingProgram
 
@@ -22,7 +22,7 @@ PLACE = "learner"
 
 
 @dataclass
-class Copy:
+class ReplayedCapture:
     """A captured copy; ``total`` are the tokens that its learner had trained by then."""
 
     event: int
@@ -34,17 +34,17 @@ class Copy:
     taken: bool = False
 
 
-class Copies(defaultdict[int, list[Copy]]):
+class ReplayedCaptures(defaultdict[int, list[ReplayedCapture]]):
     """Captured copies by fragment, which a learner's executor keeps until the fold after their acknowledgement."""
 
-    def __init__(self, held: dict[int, list[Copy]] | None = None) -> None:
+    def __init__(self, held: dict[int, list[ReplayedCapture]] | None = None) -> None:
         super().__init__(list, held or {})
 
-    def before(self, event: int) -> dict[int, list[Copy]]:
+    def before(self, event: int) -> dict[int, list[ReplayedCapture]]:
         """Return copies of those that were captured before an event."""
         return {p: [replace(copy) for copy in copies if copy.event < event] for p, copies in self.items()}
 
-    def decide(self, r: Record) -> Copy | None:
+    def decide(self, r: Record) -> ReplayedCapture | None:
         """Note the fate of the copy that a record acknowledges; return None if none waits for it."""
         waiting = (copy for copy in self[r.fragment] if not copy.decided)
         acknowledged = next((copy for copy in waiting if (copy.round, copy.n) == (r.round, r.step)), None)
@@ -60,7 +60,7 @@ class Copies(defaultdict[int, list[Copy]]):
                 forget(p, copy.n, copy.taken)
 
 
-def state_bytes(executor: LearnerArithmetic, step: Step, copies: Copies) -> np.ndarray:
+def state_bytes(executor: LearnerArithmetic, step: ProgramStep, copies: ReplayedCaptures) -> np.ndarray:
     """Return a learner's state; for a snapshot with the copies whose fate is unknown."""
     held = None
     if step.record.kind == Kind.SNAPSHOT_RECORDED:
@@ -68,22 +68,22 @@ def state_bytes(executor: LearnerArithmetic, step: Step, copies: Copies) -> np.n
     return executor.hold(held).arrays(executor.fragmentation).to_bytes()
 
 
-def adopt_copied(executor: LearnerArithmetic, r: Record, copied: Copied) -> list[int]:
+def adopt_copied(executor: LearnerArithmetic, r: Record, copied: CopiedState) -> list[int]:
     """Take copied moments, and from a peer also the fragments that the syncer had not sent; return these."""
     unsent = [p for p, base in enumerate(executor.base_versions) if base < 0] if r.reason == "peer" else []
     executor.adopt_peer(copied.arrays, unsent)
     return unsent
 
 
-class Others(Protocol):
+class ReplayPeers(Protocol):
     """Syncer and other learners, as a learner sees them; see `workbench.replay.syncer.ReplayedSyncer`."""
 
-    states: States
+    states: StateStore
 
     def epoch_of(self, event: int) -> int: ...
-    def take_theta(self, fold: Step) -> np.ndarray: ...
-    def merged_in(self, acknowledged: Step) -> int: ...
-    def captured(self, step: Step, payload: Any, same: bool) -> None: ...
+    def take_theta(self, fold: ProgramStep) -> np.ndarray: ...
+    def merged_in(self, acknowledged: ProgramStep) -> int: ...
+    def captured(self, step: ProgramStep, payload: Any, same: bool) -> None: ...
 
 
 class ReplayedLearner:
@@ -99,15 +99,15 @@ class ReplayedLearner:
         process: int,
         program: TrainingProgram,
         initial: list[np.ndarray],
-        syncer: Others,
-        findings: Findings,
+        syncer: ReplayPeers,
+        findings: DifferenceLog,
     ) -> None:
         self.config, self.process, self.learner = config, process, learner_of(process)
         self.program, self.initial, self.syncer, self.findings = program, initial, syncer, findings
         self._life: LearnerArithmetic | None = None
         self.n = self.steps = self.captures = self._epoch = 0
         self.rate_scale = 1.0
-        self._copies = Copies()
+        self._copies = ReplayedCaptures()
 
     @property
     def executor(self) -> LearnerArithmetic:
@@ -115,7 +115,7 @@ class ReplayedLearner:
         assert self._life is not None
         return self._life
 
-    def execute(self, step: Step) -> None:
+    def execute(self, step: ProgramStep) -> None:
         """Execute one step of the program and compare its results; raises `Impossible` if the tape has it wrong."""
         r = step.record
         if self._life is None and r.kind != Kind.RESTORED and (r.kind, r.reason) != (Kind.STATE_ADOPTED, "initial"):
@@ -125,16 +125,16 @@ class ReplayedLearner:
         except UNFIT as error:
             raise self.findings.impossible(step, PLACE, error) from error
 
-    def _begin(self, step: Step, n: int) -> LearnerArithmetic:
+    def _begin(self, step: ProgramStep, n: int) -> LearnerArithmetic:
         """Start a process: own steps continue, or in another epoch start from that epoch's number."""
         epoch = self.syncer.epoch_of(step.event)
         if epoch == self._epoch:
             self.findings.values(step, "tape", "local step before the first", n, self.n)
-        self._epoch, self.n, self.rate_scale, self._copies = epoch, n, 1.0, Copies()
+        self._epoch, self.n, self.rate_scale, self._copies = epoch, n, 1.0, ReplayedCaptures()
         self._life = LearnerArithmetic(self.config, self.learner, self.program, self.program.fragmentation)
         return self._life
 
-    def on_state_adopted(self, step: Step, r: Record) -> None:
+    def on_state_adopted(self, step: ProgramStep, r: Record) -> None:
         """Take the first weights, moments from a peer or a snapshot, or a state in place of a spoilt one."""
         if r.reason == "initial":
             self._begin(step, r.step).load(self.initial)
@@ -154,23 +154,23 @@ class ReplayedLearner:
         self.findings.digests(step, PLACE, "hash of the adopted state", r.digest, copied.digest)
         adopt_copied(self.executor, r, copied)
 
-    def on_state_copied(self, step: Step, r: Record) -> None:
+    def on_state_copied(self, step: ProgramStep, r: Record) -> None:
         """Keep the learner's state if another process takes it."""
         if self.syncer.states.wants(r):
             data, waiting = state_bytes(self.executor, step, self._copies), self._copies.before(step.event)
-            self.syncer.states.put(r, Copied(data, self.n, list(self.executor.base_versions), waiting))
+            self.syncer.states.put(r, CopiedState(data, self.n, list(self.executor.base_versions), waiting))
 
     on_snapshot_recorded = on_state_copied
 
-    def on_restored(self, step: Step, r: Record) -> None:
+    def on_restored(self, step: ProgramStep, r: Record) -> None:
         copied = self.syncer.states.taken(r)
         if copied is None:
             raise self.findings.impossible(step, PLACE, f"nothing was recorded for checkpoint {r.value:g}")
         self._begin(step, copied.n).restore(copied.arrays, copied.n, copied.base_versions)
-        self._copies = Copies({p: [replace(copy) for copy in held] for p, held in copied.waiting.items()})
+        self._copies = ReplayedCaptures({p: [replace(copy) for copy in held] for p, held in copied.waiting.items()})
         self.findings.digests(step, PLACE, "hash of the restored state", r.digest, copied.digest)
 
-    def on_step_ended(self, step: Step, r: Record) -> None:
+    def on_step_ended(self, step: ProgramStep, r: Record) -> None:
         self.findings.values(step, "tape", "local step n", r.step, self.n + 1)
         self.n = r.step
         done = self.make_step(step)
@@ -182,11 +182,11 @@ class ReplayedLearner:
         if (measures := r.detail.get("measures")) is not None:
             self.findings.measures(step, PLACE, f" of local step {r.step}", measures, done.measures)
 
-    def make_step(self, step: Step) -> StepResult:
+    def make_step(self, step: ProgramStep) -> StepResult:
         r = step.record
         return self.executor.step(r.step, r.global_step, self.rate_scale, r.detail["batch"], r.detail["accumulation"])
 
-    def on_update_folded(self, step: Step, r: Record) -> None:
+    def on_update_folded(self, step: ProgramStep, r: Record) -> None:
         p = r.fragment
         self.findings.values(step, "tape", "local step n of the fold", r.step, self.n)
         self.findings.values(step, "tape", "version folded before", r.base_version, self.executor.base_versions[p])
@@ -202,19 +202,19 @@ class ReplayedLearner:
                 )
                 self.findings.contradiction(step, "tape", what)
 
-    def on_fragment_captured(self, step: Step, r: Record) -> None:
+    def on_fragment_captured(self, step: ProgramStep, r: Record) -> None:
         p = r.fragment
         base = self.executor.base_versions[p]
         self.findings.values(step, "tape", "base version of the copy", r.base_version, base)
         self.executor.publish_fragment(p)
         made = self.executor.capture(p, r.step, r.reason, step.poison)
         self.captures += self.findings.compares(step.event)
-        self._copies[p].append(Copy(step.event, r.round, r.step, r.base_version))
+        self._copies[p].append(ReplayedCapture(step.event, r.round, r.step, r.base_version))
         same = self.findings.digests(step, PLACE, "hash of the payload", r.digest, made.digest)
         if step.poison is None or step.poison.kind not in AFTER_CODEC:  # what its receiver could not read was not used
             self.syncer.captured(step, made.payload, same)
 
-    def on_contribution_acknowledged(self, step: Step, r: Record) -> None:
+    def on_contribution_acknowledged(self, step: ProgramStep, r: Record) -> None:
         acknowledged = self._copies.decide(r)
         if acknowledged is None:
             what = f"acknowledges a copy for round {r.round} after local step {r.step}, but none waits"
@@ -223,10 +223,10 @@ class ReplayedLearner:
         taken = self.syncer.merged_in(step) > acknowledged.base_version
         self.findings.values(step, "tape", "whether it was taken", r.value, float(taken))
 
-    def on_fault_applied(self, step: Step, r: Record) -> None:
+    def on_fault_applied(self, step: ProgramStep, r: Record) -> None:
         """A numeric fault on the learner's own state."""
         assert step.poison is not None
         self.executor.poison(r.fragment, step.poison, r.detail["round"])
 
-    def on_setting_applied(self, step: Step, r: Record) -> None:
+    def on_setting_applied(self, step: ProgramStep, r: Record) -> None:
         self.rate_scale = r.detail["values"]["rate_scale"]

@@ -128,7 +128,7 @@ class SyncerRerun:
             self.number = 0
             self.started(r.time_ns, self.machine.start(r.time_ns, r.reason, uncommitted, cut, aborted))
 
-    def restored(self, event: int, cut: dict[str, Any] | None) -> tuple[dict[str, Any] | None, restart.Recovered]:
+    def restored(self, event: int, cut: dict[str, Any] | None) -> tuple[dict[str, Any] | None, restart.RecoveredSyncer]:
         """Return the syncer that starts at an event, and the cut to which it returns."""
         return cut, restart.restore(self.fixed, settings_book_of(self.config), self.recorded[:event], cut)
 

@@ -24,12 +24,12 @@ from workbench.datasets import open_text
 from workbench.protocol.records import SYNCER, Kind, Record
 from workbench.replay.execution import Execution, Limits, Progress
 from workbench.replay.learners import ReplayedLearner
-from workbench.replay.program import Programs, Step
-from workbench.replay.report import Findings, Impossible
-from workbench.replay.syncer import Copied, States
+from workbench.replay.program import Programs, ProgramStep
+from workbench.replay.report import DifferenceLog, UnreplayableStep
+from workbench.replay.syncer import CopiedState, StateStore
 from workbench.training.environment import fingerprint
 from workbench.training.initial_weights import initial_weights
-from workbench.training.placement import Group, groups_of
+from workbench.training.placement import AcceleratorGroup, groups_of
 from workbench.training.process_setup import restricted_to
 from workbench.training.program import TrainingProgram
 
@@ -39,133 +39,133 @@ END_LIMIT_S = 10.0
 STEPS_MAX = 64
 """Most steps of an order: the versions and states that they take are in memory together."""
 
-Order = list[tuple[int, Any]]
+WorkerBatch = list[tuple[int, Any]]
 """Learners that are to execute their next steps, in this order, each with what the step takes from others."""
 
 
-class Task(NamedTuple):
+class WorkerSetup(NamedTuple):
     """Start of a worker."""
 
     config: str
-    programs: dict[int, list[Step]]  # of its learners
+    programs: dict[int, list[ProgramStep]]  # of its learners
     before: np.ndarray | None  # events that are not compared
     sources: dict[str, str]  # trusted functions of the user, by digest
     run: Path | None = None  # folder with the run's tokenizer and default corpus
 
 
-class Captured(NamedTuple):
+class WorkerCapture(NamedTuple):
     """A contribution; ``same``: its payload equals the tape's."""
 
-    step: Step
+    step: ProgramStep
     payload: Any
     same: bool
 
 
-class StateMade(NamedTuple):
+class WorkerStateCopy(NamedTuple):
     """A state for another learner, and the record of its copying."""
 
     record: Record
-    copied: Copied
+    copied: CopiedState
 
 
-class Done(NamedTuple):
+class WorkerDone(NamedTuple):
     """An order was executed, as far as possible; the counts start with the worker."""
 
     stopped: bool
-    findings: Findings
+    findings: DifferenceLog
     steps: int
     captures: int
 
 
-class Failed(NamedTuple):
+class WorkerFailed(NamedTuple):
     """An error other than a difference."""
 
     text: str
 
 
-class _Others:
+class _WorkerPeers:
     """The syncer and all other learners as a worker's learners see them."""
 
     def __init__(self, connection: Connection, programs: Programs) -> None:
         self.connection = connection
-        self.states: States = _States(self, programs)
+        self.states: StateStore = _WorkerStateStore(self, programs)
         self.given: Any = None  # what the present step takes
 
     def epoch_of(self, event: int) -> int:
         return 0
 
-    def take_theta(self, fold: Step) -> np.ndarray:
+    def take_theta(self, fold: ProgramStep) -> np.ndarray:
         theta: np.ndarray = self.given
         return theta
 
-    def merged_in(self, acknowledged: Step) -> int:
+    def merged_in(self, acknowledged: ProgramStep) -> int:
         return int(self.given)
 
-    def captured(self, step: Step, payload: Any, same: bool) -> None:
-        self.connection.send(Captured(step, payload, same))
+    def captured(self, step: ProgramStep, payload: Any, same: bool) -> None:
+        self.connection.send(WorkerCapture(step, payload, same))
 
 
-class _States(States):
+class _WorkerStateStore(StateStore):
     """States of a worker's learners; those for peers go through the merging process."""
 
-    def __init__(self, others: _Others, programs: Programs) -> None:
+    def __init__(self, others: _WorkerPeers, programs: Programs) -> None:
         super().__init__(programs)
         self._others = others
 
     def wants(self, r: Record) -> bool:
         return r.kind == Kind.STATE_COPIED or super().wants(r)
 
-    def put(self, r: Record, copied: Copied) -> None:
+    def put(self, r: Record, copied: CopiedState) -> None:
         if r.kind == Kind.STATE_COPIED:
-            self._others.connection.send(StateMade(r, copied._replace(waiting={})))
+            self._others.connection.send(WorkerStateCopy(r, copied._replace(waiting={})))
         else:
             super().put(r, copied)
 
-    def taken(self, r: Record) -> Copied | None:
+    def taken(self, r: Record) -> CopiedState | None:
         return self._others.given if r.reason == "peer" else super().taken(r)
 
 
-class Worker:
+class ReplayWorker:
     """Learners of one process."""
 
-    def __init__(self, connection: Connection, task: Task) -> None:
+    def __init__(self, connection: Connection, task: WorkerSetup) -> None:
         registry.trust(task.sources)
         config = from_toml(task.config)
         program = TrainingProgram(config, open_text(config.data, task.run))
         initial = initial_weights(config)
-        self.others, self.findings = _Others(connection, Programs(task.programs, None)), Findings(task.before)
+        self.others, self.findings = _WorkerPeers(connection, Programs(task.programs, None)), DifferenceLog(task.before)
         self.learners = {
             process: ReplayedLearner(config, process, program, initial, self.others, self.findings)
             for process in task.programs
         }
         self.left = {process: iter(steps) for process, steps in task.programs.items()}
 
-    def execute(self, order: Order) -> Done:
+    def execute(self, order: WorkerBatch) -> WorkerDone:
         stopped = False
         try:
             for process, self.others.given in order:
                 if self.others.connection.poll():  # nothing comes before an answer, so it is closed
                     raise EOFError
                 self.learners[process].execute(next(self.left[process]))
-        except Impossible:
+        except UnreplayableStep:
             stopped = True
         findings, learners = copy(self.findings), self.learners.values()
         findings.before = None  # the merging process has it
         steps, captures = sum(learner.steps for learner in learners), sum(learner.captures for learner in learners)
-        return Done(stopped, findings, steps, captures)
+        return WorkerDone(stopped, findings, steps, captures)
 
 
 def main(descriptor: int) -> int:
     """Execute orders until the connection closes."""
     connection = Connection(descriptor)
     try:
-        worker = Worker(connection, connection.recv())
+        worker = ReplayWorker(connection, connection.recv())
         while True:
             connection.send(worker.execute(connection.recv()))
     except (EOFError, ConnectionError):
         return 0
     except Exception as error:  # the session reports it: nobody reads this process's traceback
-        connection.send(Failed(f"{type(error).__name__}: {error}"))
+        connection.send(WorkerFailed(f"{type(error).__name__}: {error}"))
         return 1
 
 
@@ -173,10 +173,10 @@ class WorkerLost(ChildProcessError):
     """A worker process ended, or failed, in the middle of a replay."""
 
 
-class _Remote:
+class _WorkerHandle:
     """One worker process, which inherits the set-up of this one, but sees only its ``devices``."""
 
-    def __init__(self, task: Task, devices: Group) -> None:
+    def __init__(self, task: WorkerSetup, devices: AcceleratorGroup) -> None:
         here, there = socket.socketpair()
         root = str(Path(__file__).resolve().parents[2])
         paths = dict.fromkeys([root, *filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))])
@@ -190,13 +190,13 @@ class _Remote:
         )
         there.close()
         self.connection = Connection(here.detach())
-        self.task: Task | None = task  # until it is sent
+        self.task: WorkerSetup | None = task  # until it is sent
         self.learners = list(task.programs)
         self.busy = False
-        self.done = Done(False, Findings(), 0, 0)
+        self.done = WorkerDone(False, DifferenceLog(), 0, 0)
 
 
-def _end(workers: list[_Remote]) -> None:
+def _end(workers: list[_WorkerHandle]) -> None:
     """Close the connections, and wait until the processes have ended."""
     for worker in workers:
         worker.connection.close()
@@ -220,15 +220,15 @@ class ParallelReplay(Execution):
         run: Path | None = None,
     ) -> None:
         tasks, groups = _tasks(config, programs, workers, before), cycle(_groups(config))
-        self._workers = [_Remote(task._replace(run=run), next(groups)) for task in tasks]
+        self._workers = [_WorkerHandle(task._replace(run=run), next(groups)) for task in tasks]
         self._close = weakref.finalize(self, _end, self._workers)
         super().__init__(config, programs, before)
 
     @property
-    def findings(self) -> Findings:
+    def findings(self) -> DifferenceLog:
         """Differences found by all processes: the first in journal order, summed counts, the largest difference."""
         every = [self.here, *(worker.done.findings for worker in self._workers)]
-        combined = Findings(self.here.before)
+        combined = DifferenceLog(self.here.before)
         combined.first = min(
             (findings.first for findings in every if findings.first is not None), key=lambda d: d.event, default=None
         )
@@ -251,22 +251,22 @@ class ParallelReplay(Execution):
                 try:
                     for step in self.walk.go(syncer, limits):
                         self._merge(step, progress)
-                except Impossible:
+                except UnreplayableStep:
                     self.stopped = True
             for worker in self._workers:
                 if not (worker.busy or self.stopped):
                     self._order(worker, list(islice(self.walk.go(worker.learners, limits), STEPS_MAX)))
-            busy: dict[Any, _Remote] = {worker.connection: worker for worker in self._workers if worker.busy}
+            busy: dict[Any, _WorkerHandle] = {worker.connection: worker for worker in self._workers if worker.busy}
             if not busy:
                 return
             for connection in wait(list(busy)):
                 self._hear(busy[connection])
 
-    def _order(self, worker: _Remote, steps: list[Step]) -> None:
+    def _order(self, worker: _WorkerHandle, steps: list[ProgramStep]) -> None:
         """Have an idle worker execute steps, if there are any."""
         if not steps:
             return
-        order: Order = [(step.record.process, self._taken_by(step)) for step in steps]
+        order: WorkerBatch = [(step.record.process, self._taken_by(step)) for step in steps]
         try:
             if worker.task is not None:
                 worker.connection.send(worker.task)
@@ -276,7 +276,7 @@ class ParallelReplay(Execution):
             raise self._lost(worker) from error
         worker.busy = True
 
-    def _taken_by(self, step: Step) -> Any:
+    def _taken_by(self, step: ProgramStep) -> Any:
         """Return what a learner's step takes from others: a version, the fate of a copy, or a state."""
         r = step.record
         if r.kind == Kind.UPDATE_FOLDED:
@@ -285,23 +285,23 @@ class ParallelReplay(Execution):
             return self.syncer.merged_in(step)
         return self.syncer.states.taken(r) if r.kind == Kind.STATE_ADOPTED and r.reason == "peer" else None
 
-    def _hear(self, worker: _Remote) -> None:
+    def _hear(self, worker: _WorkerHandle) -> None:
         try:
             message = worker.connection.recv()
         except (EOFError, OSError) as error:
             raise self._lost(worker) from error
-        if isinstance(message, Captured):
+        if isinstance(message, WorkerCapture):
             self.syncer.captured(*message)
-        elif isinstance(message, StateMade):
+        elif isinstance(message, WorkerStateCopy):
             if self.syncer.states.wants(message.record):
                 self.syncer.states.put(*message)
-        elif isinstance(message, Done):
+        elif isinstance(message, WorkerDone):
             worker.busy, worker.done = False, message
             self.stopped |= message.stopped
         else:
             raise self._lost(worker, message.text)
 
-    def _lost(self, worker: _Remote, why: str = "") -> WorkerLost:
+    def _lost(self, worker: _WorkerHandle, why: str = "") -> WorkerLost:
         self.stopped = True
         why = why or f"exit code {worker.process.wait()}"
         self.close()
@@ -312,11 +312,11 @@ class ParallelReplay(Execution):
         self._close()
 
 
-def _groups(config: RunConfig) -> list[Group]:
+def _groups(config: RunConfig) -> list[AcceleratorGroup]:
     return [()] if fingerprint()["device_kind"] == "cpu" else groups_of(config) or [()]
 
 
-def _tasks(config: RunConfig, programs: Programs, workers: int, before: np.ndarray | None) -> list[Task]:
+def _tasks(config: RunConfig, programs: Programs, workers: int, before: np.ndarray | None) -> list[WorkerSetup]:
     """Distribute the learners so that each worker has about as many inner steps."""
     learners = {process: steps for process, steps in programs.steps.items() if process != SYNCER}
     counts = {p: sum(step.record.kind == Kind.STEP_ENDED for step in steps) for p, steps in learners.items()}
@@ -324,7 +324,7 @@ def _tasks(config: RunConfig, programs: Programs, workers: int, before: np.ndarr
     for process in sorted(learners, key=lambda process: (-counts[process], process)):
         min(shares, key=lambda share: sum(counts[p] for p in share)).append(process)
     own = [{process: learners[process] for process in sorted(share)} for share in shares]
-    return [Task(to_toml(config), mine, before, registry.trusted()) for mine in own]
+    return [WorkerSetup(to_toml(config), mine, before, registry.trusted()) for mine in own]
 
 
 if __name__ == "__main__":

@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from workbench.algorithms.corruption import Poison
+from workbench.algorithms.corruption import Corruption
 from workbench.protocol.records import FIRST_LEARNER, LEARNER_PROGRAM, SYNCER, SYNCER_PROGRAM, Kind, Record, label_of
 from workbench.tape import TapeError
 
@@ -47,7 +47,7 @@ METHODS: dict[int, str] = {kind: f"on_{kind.name.lower()}" for kind in COLUMNS_R
 """Names of the methods that execute the steps of a program, by the kind of their record."""
 
 
-class Contribution(NamedTuple):
+class RecordedContribution(NamedTuple):
     """One learner's part in a merge."""
 
     learner: int
@@ -59,13 +59,13 @@ class Contribution(NamedTuple):
     digest: int
 
 
-class Step(NamedTuple):
+class ProgramStep(NamedTuple):
     """One operation of a process, as its record tells it."""
 
     event: int
     record: Record
-    poison: Poison | None = None  # numeric fault: of a FAULT_APPLIED, or on a capture
-    contributions: tuple[Contribution, ...] = ()  # to a merge
+    poison: Corruption | None = None  # numeric fault: of a FAULT_APPLIED, or on a capture
+    contributions: tuple[RecordedContribution, ...] = ()  # to a merge
 
 
 class OutOfOrder(NamedTuple):
@@ -81,11 +81,11 @@ class OutOfOrder(NamedTuple):
 class Programs(NamedTuple):
     """Programs of all processes."""
 
-    steps: dict[int, list[Step]]  # by process number
+    steps: dict[int, list[ProgramStep]]  # by process number
     broken: OutOfOrder | None  # first record that is out of order; programs end before it
 
     @property
-    def merges(self) -> list[Step]:
+    def merges(self) -> list[ProgramStep]:
         return [step for step in self.steps.get(SYNCER, ()) if step.record.kind == Kind.MERGED]
 
     @property
@@ -96,7 +96,7 @@ class Programs(NamedTuple):
 
 def read_programs(records: Iterable[Record]) -> Programs:
     """Read the programs from the records of a tape, in journal order; `TapeError` for a missing or senseless value."""
-    steps: dict[int, list[Step]] = defaultdict(list)
+    steps: dict[int, list[ProgramStep]] = defaultdict(list)
     seqs: dict[int, int] = defaultdict(int)
     for event, record in enumerate(records):
         process = record.process
@@ -111,7 +111,7 @@ def read_programs(records: Iterable[Record]) -> Programs:
     return Programs(_arranged(steps), None)
 
 
-def _step(event: int, record: Record) -> Step:
+def _step(event: int, record: Record) -> ProgramStep:
     for keys in _OWN_KEYS[Kind(record.kind)]:
         value = record.detail
         for key in keys:
@@ -124,13 +124,13 @@ def _step(event: int, record: Record) -> Step:
             value = value[key]
     d = record.detail
     if record.kind == Kind.FAULT_APPLIED:
-        return Step(event, record, Poison(record.reason, d["factor"], d["seed"]))
+        return ProgramStep(event, record, Corruption(record.reason, d["factor"], d["seed"]))
     if record.kind != Kind.MERGED:
-        return Step(event, record)
+        return ProgramStep(event, record)
     names = ("learners", "steps_captured", "c_steps", "c_tokens", "weights", "base_versions", "digests")
     try:
         rows = zip(*(d[name] for name in names), strict=True)
-        return Step(event, record, None, tuple(Contribution(*row) for row in rows))
+        return ProgramStep(event, record, None, tuple(RecordedContribution(*row) for row in rows))
     except (TypeError, ValueError) as error:
         raise TapeError(
             f"event {event}, merged by {label_of(record.process)}, lists contributions of different lengths; "
@@ -138,14 +138,14 @@ def _step(event: int, record: Record) -> Step:
         ) from error
 
 
-def _arranged(steps: dict[int, list[Step]]) -> dict[int, list[Step]]:
+def _arranged(steps: dict[int, list[ProgramStep]]) -> dict[int, list[ProgramStep]]:
     return {process: _with_copies(_with_poison(own)) for process, own in sorted(steps.items())}
 
 
-def _with_poison(steps: list[Step]) -> list[Step]:
+def _with_poison(steps: list[ProgramStep]) -> list[ProgramStep]:
     """Attach numeric faults to the captures that they were recorded for."""
-    waiting: dict[tuple[int, int], Poison | None] = {}
-    result: list[Step] = []
+    waiting: dict[tuple[int, int], Corruption | None] = {}
+    result: list[ProgramStep] = []
     for step in steps:
         r = step.record
         if r.kind == Kind.FAULT_APPLIED and r.detail["round"] >= 0:
@@ -157,14 +157,14 @@ def _with_poison(steps: list[Step]) -> list[Step]:
     return result
 
 
-def _with_copies(steps: list[Step]) -> list[Step]:
+def _with_copies(steps: list[ProgramStep]) -> list[ProgramStep]:
     """Move captures next to the publication of their host copy.
 
     A copy is recorded when it is encoded, possibly after later steps and folds of the training thread. It holds the
     fragment after own step n and the fold of its base version.
     """
-    groups: list[list[Step]] = []
-    copies = _Copies()
+    groups: list[list[ProgramStep]] = []
+    copies = _HostCopyIndex()
     for step in steps:
         r, here = step.record, len(groups)
         place = copies.place(r) if r.kind == Kind.FRAGMENT_CAPTURED else -1
@@ -173,13 +173,13 @@ def _with_copies(steps: list[Step]) -> list[Step]:
             continue
         groups.append([step])
         if r.kind == Kind.RESTORED or (r.kind == Kind.STATE_ADOPTED and r.reason == "initial"):
-            copies = _Copies(here if r.kind == Kind.RESTORED else -1)
+            copies = _HostCopyIndex(here if r.kind == Kind.RESTORED else -1)
         else:
             copies.note(r, here)
     return [step for group in groups for step in group]
 
 
-class _Copies:
+class _HostCopyIndex:
     """Places in the program of one process at which each host copy was published, or its state ``restored``."""
 
     def __init__(self, restored: int = -1) -> None:

@@ -14,7 +14,7 @@ from workbench.algorithms.flat_tensors import tensors_by_name, with_frozen
 from workbench.algorithms.fragments import Fragmentation
 from workbench.config.registry import own_names
 from workbench.protocol.records import Kind, label_of
-from workbench.replay.program import OutOfOrder, Step
+from workbench.replay.program import OutOfOrder, ProgramStep
 
 if TYPE_CHECKING:
     from workbench.replay.execution import Execution
@@ -52,15 +52,15 @@ class Difference(NamedTuple):
         return f"{begin}: {self.what}{values} (place: {self.place})"
 
 
-class Impossible(Exception):
-    """A step that cannot be executed as recorded; `Findings` holds the difference."""
+class UnreplayableStep(Exception):
+    """A step that cannot be executed as recorded; `DifferenceLog` holds the difference."""
 
 
 UNFIT = (ArithmeticError, LookupError, TypeError, ValueError)
 """Errors that executors raise for invalid values."""
 
 
-class Findings:
+class DifferenceLog:
     """Differences of one replay: the first in journal order, their number, and the largest relative one.
 
     That is infinite if a step could not be executed. Events in ``before`` (events,), bool, are executed, because what
@@ -100,19 +100,19 @@ class Findings:
         if self.first is None or order(difference) < order(self.first):
             self.first = difference
 
-    def digests(self, step: Step, place: str, what: str, recorded: int, computed: int) -> bool:
+    def digests(self, step: ProgramStep, place: str, what: str, recorded: int, computed: int) -> bool:
         """Compare two digests; return whether they are equal."""
         if recorded != computed:
             self.note(_difference(step, place, what, f"{recorded:016x}", f"{computed:016x}"))
         return recorded == computed
 
-    def values(self, step: Step, place: str, what: str, recorded: Any, computed: Any) -> bool:
+    def values(self, step: ProgramStep, place: str, what: str, recorded: Any, computed: Any) -> bool:
         """Compare whole numbers, words or lists; return whether they are equal."""
         if recorded != computed:
             self.note(_difference(step, place, what, repr(recorded), repr(computed)))
         return bool(recorded == computed)
 
-    def numbers(self, step: Step, place: str, what: str, recorded: float, computed: float) -> bool:
+    def numbers(self, step: ProgramStep, place: str, what: str, recorded: float, computed: float) -> bool:
         """Compare two real numbers bit for bit, and keep their relative difference; return whether they are equal."""
         if float(recorded).hex() == float(computed).hex():
             return True
@@ -121,7 +121,9 @@ class Findings:
         self.note(_difference(step, place, what, repr(float(recorded)), repr(float(computed))))
         return False
 
-    def measures(self, step: Step, place: str, where: str, recorded: dict[str, Any], computed: dict[str, Any]) -> None:
+    def measures(
+        self, step: ProgramStep, place: str, where: str, recorded: dict[str, Any], computed: dict[str, Any]
+    ) -> None:
         """Compare numbers and lists of numbers by name, bit for bit; of a list the first that differs is noted."""
         for name in sorted(recorded.keys() | computed.keys()):
             there, here = (np.ravel(each.get(name, [])).tolist() for each in (recorded, computed))
@@ -133,7 +135,7 @@ class Findings:
             if unlike is not None:
                 self.numbers(step, place, f"{name}{where}", *unlike)
 
-    def contradiction(self, step: Step, place: str, what: str) -> None:
+    def contradiction(self, step: ProgramStep, place: str, what: str) -> None:
         """Add a contradiction on the tape."""
         self.note(_difference(step, place, what))
 
@@ -142,13 +144,13 @@ class Findings:
         place = (b.event, b.kind.name.lower(), label_of(b.process), -1, -1, "tape")
         self._keep(Difference(*place, "number of the record", str(b.seq), str(b.expected)))
 
-    def impossible(self, step: Step, place: str, why: object) -> Impossible:
+    def impossible(self, step: ProgramStep, place: str, why: object) -> UnreplayableStep:
         """Add a step that cannot be executed; return the error to raise."""
         self.largest = math.inf
         if isinstance(why, KeyError | IndexError | TypeError):
             why = f"{type(why).__name__}: {why}"
         self._keep(_difference(step, place, f"cannot be executed: {why}"))
-        return Impossible(str(why))
+        return UnreplayableStep(str(why))
 
 
 def relative(a: float, b: float) -> float:
@@ -159,7 +161,7 @@ def relative(a: float, b: float) -> float:
     return abs(a - b) / scale if scale else 0.0
 
 
-def _difference(step: Step, place: str, what: str, recorded: str = "", computed: str = "") -> Difference:
+def _difference(step: ProgramStep, place: str, what: str, recorded: str = "", computed: str = "") -> Difference:
     r = step.record
     kind, process = Kind(r.kind).name.lower(), label_of(r.process)
     return Difference(step.event, kind, process, r.round, r.fragment, place, what, recorded, computed)

@@ -17,13 +17,13 @@ from workbench.algorithms.syncer_arithmetic import MergeSettings, SyncerArithmet
 from workbench.config import RunConfig
 from workbench.config.combinations import has_rows
 from workbench.protocol.records import SYNCER, Kind, Record, label_of, learner_of, process_of
-from workbench.replay.program import Contribution, Programs, Step
-from workbench.replay.report import UNFIT, Findings
+from workbench.replay.program import Programs, ProgramStep, RecordedContribution
+from workbench.replay.report import UNFIT, DifferenceLog
 from workbench.training.gradients import inner_step_of
-from workbench.training.states import StateArrays, SyncerPart, from_bytes, state_digest
+from workbench.training.states import StateArrays, SyncerArrays, from_bytes, state_digest
 
 
-class Copied(NamedTuple):
+class CopiedState(NamedTuple):
     """A learner's state at a record: bytes of its arrays, own step, base versions, copies without a fate."""
 
     data: np.ndarray
@@ -55,7 +55,7 @@ def _taken_by(r: Record) -> StateName:
     return (r.peer, "peer", r.version) if r.reason == "peer" else (r.process, "snapshot", r.value)
 
 
-class States:
+class StateStore:
     """Copies that some process will take; others are not kept."""
 
     def __init__(self, programs: Programs) -> None:
@@ -63,25 +63,25 @@ class States:
         adopted = ((Kind.STATE_ADOPTED, "peer"), (Kind.STATE_ADOPTED, "snapshot"))
         taking = (r for r in own if r.kind == Kind.RESTORED or (r.kind, r.reason) in adopted)
         self._wanted = set(map(_taken_by, taking))
-        self._copies: dict[StateName, Copied] = {}
+        self._copies: dict[StateName, CopiedState] = {}
 
     def wants(self, r: Record) -> bool:
         """Return whether the state that a record copies is needed."""
         return _copy_of(r) in self._wanted
 
-    def put(self, r: Record, copied: Copied) -> None:
+    def put(self, r: Record, copied: CopiedState) -> None:
         self._copies[_copy_of(r)] = copied
 
-    def taken(self, r: Record) -> Copied | None:
+    def taken(self, r: Record) -> CopiedState | None:
         """Return the state that a record takes; None if it was not copied."""
         return self._copies.get(_taken_by(r))
 
 
-Key = tuple[int, int, int, int, int]
+ContributionKey = tuple[int, int, int, int, int]
 """(epoch, learner, fragment, round of its PULL, own step n) of a contribution."""
 
 
-class _Payload(NamedTuple):
+class _ReplayedPayload(NamedTuple):
     """A contribution of a learner; ``same`` if the tape has the same bytes."""
 
     captured: Record
@@ -89,10 +89,10 @@ class _Payload(NamedTuple):
     same: bool
 
 
-class _Recorded(NamedTuple):
+class _SyncerCheckpoint(NamedTuple):
     """The syncer's state at a snapshot, to which `ReplayedSyncer` can return."""
 
-    part: SyncerPart
+    part: SyncerArrays
     versions: list[int]
     merged: dict[tuple[int, int], list[tuple[int, int]]]
 
@@ -106,9 +106,9 @@ class ReplayedSyncer:
         fragmentation: Fragmentation,
         initial: list[np.ndarray],
         programs: Programs,
-        findings: Findings,
+        findings: DifferenceLog,
     ) -> None:
-        self.config, self.findings, self.states = config, findings, States(programs)
+        self.config, self.findings, self.states = config, findings, StateStore(programs)
         count = slots_needed(config.anchor, config.anchors_kept)
         inner_step = inner_step_of(config, fragmentation)
         self.arithmetic = SyncerArithmetic(
@@ -123,9 +123,9 @@ class ReplayedSyncer:
         self._thetas: dict[tuple[int, int, int], tuple[np.ndarray, dict[int, np.ndarray]]] = {}  # with their rows
         own = (step.record for step in programs.steps.get(SYNCER, ()))
         self._goes_back_to = {r.value for r in own if r.kind == Kind.RESTORED}
-        self._recorded: dict[float, _Recorded] = {}
+        self._recorded: dict[float, _SyncerCheckpoint] = {}
         self._wanted = {self._key(merge, c) for merge in programs.merges for c in merge.contributions}
-        self._payloads: dict[Key, list[_Payload]] = defaultdict(list)
+        self._payloads: dict[ContributionKey, list[_ReplayedPayload]] = defaultdict(list)
         # by epoch and fragment: the last version that a stale contribution on each base enters
         self._last_uses: dict[tuple[int, int], dict[int, int]] = defaultdict(dict)
         self._kept: dict[int, list[int]] = defaultdict(list)
@@ -136,7 +136,7 @@ class ReplayedSyncer:
         for p in range(config.fragments):
             self._keep_theta(p, 0)
 
-    def _version_of(self, fold: Step) -> tuple[int, int, int]:
+    def _version_of(self, fold: ProgramStep) -> tuple[int, int, int]:
         return self.epoch_of(fold.event), fold.record.fragment, fold.record.version
 
     @property
@@ -153,14 +153,14 @@ class ReplayedSyncer:
         """Return the epoch of an event: records after a return to a snapshot belong to the next one."""
         return bisect_left(self._cuts, event)
 
-    def take_theta(self, fold: Step) -> np.ndarray:
+    def take_theta(self, fold: ProgramStep) -> np.ndarray:
         """Return the version of a fragment for one fold; the last fold releases it."""
         key = self._version_of(fold)
         self._folds[key] -= 1
         theta, rows = self._thetas[key] if self._folds[key] else self._thetas.pop(key)
         return rows.get(learner_of(fold.record.process), theta)
 
-    def merged_in(self, acknowledged: Step) -> int:
+    def merged_in(self, acknowledged: ProgramStep) -> int:
         """Return the version that holds an acknowledged copy.
 
         That is the newest with work of this learner, up to the acknowledged version; -1 if it holds another copy.
@@ -170,7 +170,7 @@ class ReplayedSyncer:
         version, n = next((entry for entry in reversed(merged) if entry[0] <= r.version), (-1, -1))
         return version if n == r.step else -1
 
-    def _key(self, merge: Step, c: Contribution) -> Key:
+    def _key(self, merge: ProgramStep, c: RecordedContribution) -> ContributionKey:
         r = merge.record
         pulled_for = dict(zip(r.detail["learners"], r.detail.get("pulled_for", ()), strict=False))
         return self.epoch_of(merge.event), c.learner, r.fragment, pulled_for.get(c.learner, r.round), c.n
@@ -182,7 +182,7 @@ class ReplayedSyncer:
         self._kept[p] = [base for base in (*self._kept[p], version) if last_uses.get(base, -1) > version]
         self.arithmetic.keep_bases(p, self._kept[p])
 
-    def ready(self, step: Step) -> bool:
+    def ready(self, step: ProgramStep) -> bool:
         """Return whether everything is there that a step needs."""
         r = step.record
         if r.kind == Kind.MERGED:
@@ -193,7 +193,7 @@ class ReplayedSyncer:
             return 0 <= r.fragment < len(known) and 0 <= r.version <= known[r.fragment]
         return r.kind != Kind.STATE_ADOPTED or r.reason != "peer" or self.states.taken(r) is not None
 
-    def missing(self, step: Step) -> str:
+    def missing(self, step: ProgramStep) -> str:
         """Return what a step waits for."""
         r = step.record
         if r.kind == Kind.MERGED:
@@ -206,14 +206,14 @@ class ReplayedSyncer:
             return f"there are {len(self.versions)} fragments"
         return f"version {r.version} was not merged, the newest is {self.versions[r.fragment]}"
 
-    def captured(self, step: Step, payload: Any, same: bool) -> None:
+    def captured(self, step: ProgramStep, payload: Any, same: bool) -> None:
         """Take a contribution if some merge will use it."""
         r = step.record
         key = (self.epoch_of(step.event), learner_of(r.process), r.fragment, r.round, r.step)
         if key in self._wanted:
-            self._payloads[key].append(_Payload(r, payload, same))
+            self._payloads[key].append(_ReplayedPayload(r, payload, same))
 
-    def execute(self, step: Step) -> None:
+    def execute(self, step: ProgramStep) -> None:
         """Make a merge, keep a snapshot, or return to one; raises `Impossible` if it cannot be done."""
         if step.record.kind == Kind.SNAPSHOT_RECORDED:
             self._snapshot(step.record)
@@ -231,10 +231,10 @@ class ReplayedSyncer:
             merged = {key: list(entries) for key, entries in self._merged[-1].items()}
             places = range(len(self.versions))
             thetas = [self.arithmetic.theta(p).copy() for p in places]
-            part = SyncerPart(thetas, [self.arithmetic.outer_state(p) for p in places])
-            self._recorded[r.value] = _Recorded(part, list(self.versions), merged)
+            part = SyncerArrays(thetas, [self.arithmetic.outer_state(p) for p in places])
+            self._recorded[r.value] = _SyncerCheckpoint(part, list(self.versions), merged)
 
-    def _go_back(self, step: Step) -> None:
+    def _go_back(self, step: ProgramStep) -> None:
         """Restore the syncer from a snapshot, and start another epoch."""
         number = step.record.value
         checkpoint = self._recorded.get(number)
@@ -249,7 +249,7 @@ class ReplayedSyncer:
         what = "hash of the restored weights and outer state"
         self.findings.digests(step, "merge", what, step.record.digest, checkpoint.part.digest)
 
-    def _merge(self, step: Step) -> None:
+    def _merge(self, step: ProgramStep) -> None:
         """Merge, commit, and compare contributions, weights and results."""
         r, d = step.record, step.record.detail
         p = r.fragment
@@ -294,16 +294,16 @@ class ReplayedSyncer:
             self._payloads.pop(self._key(step, contribution), None)
             self._merged[-1][contribution.learner, p].append((r.version, contribution.n))
 
-    def _weight(self, step: Step, c: Contribution) -> float:
+    def _weight(self, step: ProgramStep, c: RecordedContribution) -> float:
         """Return the weight of a contribution by the run's rule, compared with the recorded one."""
         age = step.record.version - 1 - c.base_version
         weight = weight_rule(step.record.detail["weights_rule"])(c.steps, c.tokens, age)
         self.findings.numbers(step, "merge", f"weight of {label_of(process_of(c.learner))}", c.weight, weight)
         return weight
 
-    def _decoded(self, step: Step, c: Contribution) -> np.ndarray:
+    def _decoded(self, step: ProgramStep, c: RecordedContribution) -> np.ndarray:
         """Return a contribution's decoded parameters, compared with the tape."""
-        candidates: list[tuple[_Payload, np.ndarray, int]] = []
+        candidates: list[tuple[_ReplayedPayload, np.ndarray, int]] = []
         for sent in self._payloads[self._key(step, c)]:
             r = sent.captured
             values = self.arithmetic.decode(r.fragment, sent.payload, r.reason, r.base_version)

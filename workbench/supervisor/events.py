@@ -9,9 +9,9 @@ import signal
 from dataclasses import dataclass
 from typing import Any, Literal, NamedTuple
 
-from workbench.faults.active import Acting
+from workbench.faults.active import ActiveFault
 from workbench.faults.kinds import Fault
-from workbench.faults.plan import Rest
+from workbench.faults.plan import RemainingPlan
 from workbench.protocol.learner.state import LearnerState
 from workbench.protocol.records import Kind
 from workbench.protocol.settings import SECOND
@@ -20,7 +20,7 @@ BACKOFF_FIRST_NS = SECOND // 2
 BACKOFF_MAX_NS = 30 * SECOND
 FAILED_STARTS_MAX = 5
 NOT_PLANNED, NEVER = -1, -2
-"""Sentinels for `Managed.restart_at`: the back-off decides when, or there is no restart."""
+"""Sentinels for `ManagedProcess.restart_at`: the back-off decides when, or there is no restart."""
 REMOVED = "removed"
 """State of a removed learner whose process has ended."""
 NEVER_SEEN = "never seen"
@@ -37,7 +37,7 @@ def exit_code(state: LearnerState) -> int:
 
 
 @dataclass(eq=False)
-class Managed:
+class ManagedProcess:
     """Process that is restarted when it dies: one object for all its starts.
 
     ``state`` is ``waiting`` (for its start), ``starting``, ``running``, ``done`` (about to end in order), ``ended``,
@@ -52,7 +52,7 @@ class Managed:
     number: int = 0  # of the present start
     alive: bool = False  # its process exists, as far as the supervisor knows
     ready: bool = False  # a learner has compiled its step, and joins when it is told to
-    steady: bool = False  # the present process has made progress (`Healthy`)
+    steady: bool = False  # the present process has made progress (`ProcessHealthy`)
     proven: bool = False  # one of its processes has made progress
     overdue: bool = False  # the run began without this learner, which has not been ready since
     failed_starts: int = 0  # in a row, without any progress
@@ -85,7 +85,7 @@ class Managed:
 # inputs
 
 
-class Planned(NamedTuple):
+class FaultsPlanned(NamedTuple):
     """Faults are to strike at their times."""
 
     faults: tuple[Fault, ...]
@@ -97,21 +97,21 @@ class PlanBegan(NamedTuple):
     zero_ns: int | None = None
 
 
-class Resumed(NamedTuple):
+class RunResumed(NamedTuple):
     """The run continues with the rest of its plan, after ``merges`` merges and the round ``round_``."""
 
-    rest: Rest
+    rest: RemainingPlan
     merges: int
     round: int
 
 
-class Due(NamedTuple):
+class FaultDue(NamedTuple):
     """A fault strikes now, or waits for its state of a round."""
 
     fault: Fault
 
 
-class TakenUp(NamedTuple):
+class FaultRestored(NamedTuple):
     """A fault struck before this machine was started, and still acts; it has acted on ``used`` messages so far."""
 
     fault: Fault
@@ -120,7 +120,7 @@ class TakenUp(NamedTuple):
     used: int
 
 
-class Progress(NamedTuple):
+class SyncerProgressed(NamedTuple):
     """The syncer has done so many merges, and opened this round; ``states`` of its rounds, where they are known."""
 
     merges: int
@@ -128,82 +128,82 @@ class Progress(NamedTuple):
     states: frozenset[int] = frozenset()
 
 
-class Over(NamedTuple):
+class FaultEnded(NamedTuple):
     """A fault is over: its time is up, or it has acted ``count`` times."""
 
     number: int
     why: str = "over"
 
 
-class Healed(NamedTuple):
+class HealRequested(NamedTuple):
     """All that lasts on a learner is to end."""
 
     learner: int
 
 
-class FirstStart(NamedTuple):
+class FirstStartDue(NamedTuple):
     """A learner is to start with the run, unless a fault makes it late."""
 
-    managed: Managed
+    managed: ManagedProcess
 
 
 class StartDue(NamedTuple):
     """A process is to start, unless another has started after ``after``."""
 
-    managed: Managed
+    managed: ManagedProcess
     after: int
 
 
-class Started(NamedTuple):
+class ProcessStarted(NamedTuple):
     """A process exists; its start is recorded with ``detail``, unless that is None."""
 
-    managed: Managed
+    managed: ManagedProcess
     number: int
     detail: dict[str, Any] | None
 
 
-class Healthy(NamedTuple):
+class ProcessHealthy(NamedTuple):
     """A process makes progress: a learner has made a step, the syncer a merge. This resets the restart back-off."""
 
-    managed: Managed
+    managed: ManagedProcess
 
 
-class Ended(NamedTuple):
+class ProcessEnded(NamedTuple):
     """A process is gone; ``how``: its exit code or signal, empty if all are gone that could have reported it."""
 
-    managed: Managed
+    managed: ManagedProcess
     number: int
     how: str
 
 
-class Roster(NamedTuple):
+class RosterChanged(NamedTuple):
     """Learners that the syncer has added and removed so far."""
 
     added: tuple[int, ...]
     removed: tuple[int, ...]
 
 
-class Evaluating(NamedTuple):
+class EvaluationStatus(NamedTuple):
     """Whether evaluations are still to come, each of which takes so long."""
 
     pending: bool
     seconds: float = 0.0
 
 
-class StopAsked(NamedTuple):
+class ShutdownRequested(NamedTuple):
     """The run is to end in order, in a ``hurry`` within seconds."""
 
     reason: str
     hurry: bool = False
 
 
-class Finished(NamedTuple):
+class SyncerFinished(NamedTuple):
     """The syncer has ended the run."""
 
     reason: str
 
 
-class Lost(NamedTuple):
+class RunAborted(NamedTuple):
     """The run cannot continue; ``code`` is its exit code, ``line`` the message that says why."""
 
     code: int
@@ -213,7 +213,7 @@ class Lost(NamedTuple):
 class LimitReached(NamedTuple):
     """The time for a removed learner, for all learners or for the whole end is up."""
 
-    what: Managed | Literal["learners", "run"]
+    what: ManagedProcess | Literal["learners", "run"]
 
 
 # actions
@@ -226,39 +226,39 @@ class WakeAt(NamedTuple):
     event: Any
 
 
-class Record(NamedTuple):
+class RecordEvent(NamedTuple):
     """Record an event of the supervisor."""
 
     kind: Kind
     columns: dict[str, Any]
 
 
-class Start(NamedTuple):
+class StartProcess(NamedTuple):
     """Start a process."""
 
-    managed: Managed
+    managed: ManagedProcess
 
 
-class Signal(NamedTuple):
+class SignalProcess(NamedTuple):
     """Signal a process."""
 
-    managed: Managed
+    managed: ManagedProcess
     name: Literal["SIGKILL", "SIGSTOP", "SIGCONT"]
 
 
-class Strike(NamedTuple):
+class InjectFault(NamedTuple):
     """Have a learner's process carry out a fault in numbers, ``used`` times already, or end itself."""
 
-    managed: Managed
-    acting: Acting
+    managed: ManagedProcess
+    acting: ActiveFault
     used: int = 0
 
 
-class TellLink(NamedTuple):
+class SetLinkFaults(NamedTuple):
     """Tell both ends of a learner's link which faults act on it now."""
 
     learner: int
-    acting: list[Acting]
+    acting: list[ActiveFault]
 
 
 class ChangeRoster(NamedTuple):
@@ -273,5 +273,5 @@ class StopSyncer(NamedTuple):
     reason: str
 
 
-class Close(NamedTuple):
+class CloseJournal(NamedTuple):
     """Have the journal closed: syncer, recorder and other helpers finish."""

@@ -21,18 +21,18 @@ POLL_MAX_S = 1.0
 SETUP, PARTS, FINAL, CHECKPOINT = "setup", "parts", "final", "checkpoint-"
 """Names of bundles; a checkpoint's ends in its number."""
 
-State = Literal["held", "released", "ended"]
+LeaseState = Literal["held", "released", "ended"]
 """``released``: the holder has gone, and a standby may take over at once. ``ended``: the run has ended in order."""
 
 
-class Contents(msgspec.Struct, frozen=True):
+class MirrorContents(msgspec.Struct, frozen=True):
     """Contents of a mirror as of one entry."""
 
     journal_bytes: int = 0
     bundles: dict[str, str] = {}  # key prefix of each completely uploaded set of files, by name
     address: str = ""  # where the syncer listens for learners that are started by hand
     instance: str = ""  # as in `Listening`: learners of another instance must drop their state
-    state: State = "held"
+    state: LeaseState = "held"
 
     @property
     def checkpoints(self) -> list[int]:
@@ -44,27 +44,27 @@ class Contents(msgspec.Struct, frozen=True):
         return SETUP in self.bundles and (FINAL in self.bundles or bool(self.checkpoints))
 
 
-class Entry(msgspec.Struct, frozen=True):
+class LeaseEntry(msgspec.Struct, frozen=True):
     """Entry of the log. ``holder`` is random for each supervisor, and ``term`` counts the holders from 1."""
 
     term: int
     holder: str
     lease_s: float
-    contents: Contents
+    contents: MirrorContents
     format: int = FORMAT
 
 
-class Read(NamedTuple):
+class ReadEntry(NamedTuple):
     """Read an entry; report `Lease.found`, `Lease.absent` or `Lease.failed`."""
 
     number: int
 
 
-class Create(NamedTuple):
+class CreateEntry(NamedTuple):
     """Create an entry unless it exists; report `Lease.created`, `Lease.conflict` or `Lease.failed`."""
 
     number: int
-    entry: Entry
+    entry: LeaseEntry
 
 
 class Lease:
@@ -74,7 +74,9 @@ class Lease:
     somebody else has it. Times are those of the driver's monotonic clock [s].
     """
 
-    def __init__(self, holder: str, lease_s: float, number: int, last: Entry | None, standby: bool = False) -> None:
+    def __init__(
+        self, holder: str, lease_s: float, number: int, last: LeaseEntry | None, standby: bool = False
+    ) -> None:
         self.holder, self.lease_s, self.number, self.last = holder, lease_s, number, last
         self.role: Literal["standby", "claiming", "holding", "fenced", "done"] = "standby" if standby else "claiming"
         self._must_read = True
@@ -83,9 +85,9 @@ class Lease:
         self._polled_at: float | None = None
 
     @property
-    def contents(self) -> Contents:
+    def contents(self) -> MirrorContents:
         """The committed contents."""
-        return Contents() if self.last is None else self.last.contents
+        return MirrorContents() if self.last is None else self.last.contents
 
     @property
     def expired(self) -> bool:
@@ -97,7 +99,9 @@ class Lease:
         """Pause after an error, and between a standby's reads."""
         return min(POLL_MAX_S, (self.lease_s if self.last is None else self.last.lease_s) / (2 * RENEWALS))
 
-    def request(self, now: float, wanted: Contents, alive: bool, backlog: bool = False) -> Read | Create | None:
+    def request(
+        self, now: float, wanted: MirrorContents, alive: bool, backlog: bool = False
+    ) -> ReadEntry | CreateEntry | None:
         """Return the next operation on the store, None if there is none yet.
 
         The holder commits ``wanted``: growth of the journal with the next renewal unless there is a ``backlog``, other
@@ -106,25 +110,25 @@ class Lease:
         if self.role in ("fenced", "done") or now < self._not_before:
             return None
         if self._must_read:
-            return Read(self.number + 1)
+            return ReadEntry(self.number + 1)
         term = 0 if self.last is None else self.last.term
         if self.role != "holding":
-            claim = Contents(self.contents.journal_bytes, self.contents.bundles)
-            return Create(self.number + 1, Entry(term + 1, self.holder, self.lease_s, claim))
+            claim = MirrorContents(self.contents.journal_bytes, self.contents.bundles)
+            return CreateEntry(self.number + 1, LeaseEntry(term + 1, self.holder, self.lease_s, claim))
         grown = wanted.journal_bytes > self.contents.journal_bytes
         urgent = backlog or msgspec.structs.replace(wanted, journal_bytes=self.contents.journal_bytes) != self.contents
         if urgent or (now >= self._renew_at and (alive or grown)):
-            return Create(self.number + 1, Entry(term, self.holder, self.lease_s, wanted))
+            return CreateEntry(self.number + 1, LeaseEntry(term, self.holder, self.lease_s, wanted))
         return None
 
-    def created(self, now: float, entry: Entry) -> None:
+    def created(self, now: float, entry: LeaseEntry) -> None:
         self._advance(now, entry)
 
     def conflict(self) -> None:
         """Look whose entry is in the way: a write of our own may have arrived although its answer did not."""
         self._must_read = True
 
-    def found(self, now: float, entry: Entry) -> None:
+    def found(self, now: float, entry: LeaseEntry) -> None:
         self._advance(now, entry)
         self._must_read = True
 
@@ -151,7 +155,7 @@ class Lease:
         if self.role == "standby":
             self._must_read, self._silent_s, self._polled_at = True, 0.0, None
 
-    def _advance(self, now: float, entry: Entry) -> None:
+    def _advance(self, now: float, entry: LeaseEntry) -> None:
         self.number, self.last = self.number + 1, entry
         self._silent_s, self._polled_at = 0.0, None
         if entry.holder == self.holder:

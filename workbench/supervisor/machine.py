@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Literal
 
-from workbench.faults.injector import Strikes
+from workbench.faults.injector import FaultInjector
 from workbench.faults.kinds import Fault
 from workbench.protocol.divergence import ADVICE, DIVERGED
 from workbench.protocol.records import EVALUATOR, SYNCER, Kind, label_of, process_of
 from workbench.protocol.settings import SECOND
 from workbench.supervisor import events as ev
-from workbench.supervisor.events import FAILED_STARTS_MAX, NEVER, NEVER_SEEN, NOT_PLANNED, REMOVED, Managed
+from workbench.supervisor.events import FAILED_STARTS_MAX, NEVER, NEVER_SEEN, NOT_PLANNED, REMOVED, ManagedProcess
 
 LINE_MAX = 200
 """Longest part of a process's last line that is recorded [characters]."""
@@ -23,19 +23,19 @@ UNFINISHED = "exit without a word"
 """Recorded end of a process that exited with code 0 before it was done."""
 
 
-class Starts:
+class RestartPolicy:
     """Decisions about processes that start and end; no process of a learner in ``removed`` is started any more."""
 
     def __init__(self, core: Supervisor) -> None:
         self._core = core
         self.removed: set[int] = set()
 
-    def due(self, managed: Managed, after: int) -> None:
+    def due(self, managed: ManagedProcess, after: int) -> None:
         """Start a process, unless that has happened since it was planned."""
         if after == managed.number:
             self.start(managed)
 
-    def start(self, managed: Managed) -> None:
+    def start(self, managed: ManagedProcess) -> None:
         core = self._core
         if managed.learner in self.removed:
             managed.state = REMOVED
@@ -46,14 +46,14 @@ class Starts:
         elif not core.ending.finished or managed is core.recorder:
             managed.number += 1
             self._begins(managed)
-            core.do(ev.Start(managed))
+            core.do(ev.StartProcess(managed))
 
     @staticmethod
-    def _begins(managed: Managed) -> None:
+    def _begins(managed: ManagedProcess) -> None:
         managed.state, managed.restart_at, managed.stops = "starting", NOT_PLANNED, 0
         managed.ready = managed.steady = False
 
-    def started(self, managed: Managed, number: int, detail: dict[str, Any] | None) -> None:
+    def started(self, managed: ManagedProcess, number: int, detail: dict[str, Any] | None) -> None:
         """Handle a process that exists, whoever started it."""
         core = self._core
         if managed.number != number:
@@ -61,17 +61,19 @@ class Starts:
             self._begins(managed)
         managed.alive = True
         if managed.learner >= 0 and core.ending.finished:
-            core.do(ev.Signal(managed, "SIGKILL"))  # it was asked for before the end, and there is nothing to join
+            core.do(
+                ev.SignalProcess(managed, "SIGKILL")
+            )  # it was asked for before the end, and there is nothing to join
         if detail is not None and managed.process >= 0:
             core.record(Kind.PROCESS_STARTED, peer=managed.process, value=float(number), detail=dict(detail))
 
-    def expect_end(self, managed: Managed, restart_at: int) -> None:
+    def expect_end(self, managed: ManagedProcess, restart_at: int) -> None:
         """Plan the restart of a process that is ended on purpose, which is no failure; a syncer is always restarted."""
         syncer = managed is self._core.syncer
         managed.restart_at = self._core.now + 1 if syncer and restart_at == NEVER else restart_at
         managed.got_somewhere()
 
-    def ended(self, managed: Managed, number: int, how: str) -> None:
+    def ended(self, managed: ManagedProcess, number: int, how: str) -> None:
         """Record the end of a process, and start another one or go on with the end of the run."""
         core = self._core
         if not how:
@@ -102,7 +104,7 @@ class Starts:
             self._again(managed, how)
         core.ending.look()
 
-    def _again(self, managed: Managed, how: str) -> None:
+    def _again(self, managed: ManagedProcess, how: str) -> None:
         """Back off, then start again; a process that never becomes healthy is marked as failed."""
         core = self._core
         if managed.learner in self.removed:
@@ -164,7 +166,7 @@ NOT_BY_HAND = "no step has reached the syncer; a learner that is not needed can 
 """Causes of a learner that never started and said nothing."""
 
 
-class Ending:
+class ShutdownSequence:
     """Sequence of a run's end: learners, last evaluation, journal, tape.
 
     ``code`` is the exit code of the run, ``line`` the message that explains it. ``stopping`` and ``finished`` are the
@@ -177,7 +179,7 @@ class Ending:
         self.code, self.line = DONE, ""
         self.stopping = self.finished = ""
         self.hurry = self.closing = self.over = False
-        self.evaluating = ev.Evaluating(False)
+        self.evaluating = ev.EvaluationStatus(False)
 
     def stop(self, reason: str, hurry: bool) -> None:
         """End the run in order; in a hurry the rest is left undone."""
@@ -194,7 +196,7 @@ class Ending:
             self.lose(LOST, "stopped before the run began")
         for learner in core.learners:
             if learner.stops:
-                core.do(ev.Signal(learner, "SIGCONT"))
+                core.do(ev.SignalProcess(learner, "SIGCONT"))
         core.do(ev.StopSyncer(reason))
 
     def _limit_s(self) -> float:
@@ -209,7 +211,7 @@ class Ending:
         self.finished = reason
         for learner in self._core.learners:
             if learner.state == "starting" or learner.stops or self._core.strikes.acting.is_cut(learner.learner):
-                self._core.do(ev.Signal(learner, "SIGKILL"))  # it has not joined, or cannot hear that it is over
+                self._core.do(ev.SignalProcess(learner, "SIGKILL"))  # it has not joined, or cannot hear that it is over
         self._limit(LEARNERS_LIMIT_S, "learners")
         self._limit(self._limit_s(), "run")
         self.look()
@@ -225,7 +227,7 @@ class Ending:
         self.look()
 
     def evaluates(self, pending: bool, seconds: float) -> None:
-        self.evaluating = ev.Evaluating(pending, seconds)
+        self.evaluating = ev.EvaluationStatus(pending, seconds)
         self.look()
 
     def look(self) -> None:
@@ -243,22 +245,22 @@ class Ending:
 
     def _end_learners(self) -> None:
         for learner in self._core.learners:
-            self._core.do(ev.Signal(learner, "SIGKILL"))
+            self._core.do(ev.SignalProcess(learner, "SIGKILL"))
 
     def _close(self) -> None:
         """Close the journal: syncer and recorder finish, the evaluator leaves."""
         self.closing = True
-        self._core.do(ev.Close())
+        self._core.do(ev.CloseJournal())
         recorder = self._core.recorder
         if recorder.state == "waiting" and recorder.number:
             self._core.starts.start(recorder)  # it died, and the tape is still to be closed
         elif not recorder.alive and recorder.state != "starting":
             recorder.state = "ended"
 
-    def limit_reached(self, what: Managed | Literal["learners", "run"]) -> None:
+    def limit_reached(self, what: ManagedProcess | Literal["learners", "run"]) -> None:
         """Kill what should have ended by now."""
-        if isinstance(what, Managed):
-            self._core.do(ev.Signal(what, "SIGKILL"))
+        if isinstance(what, ManagedProcess):
+            self._core.do(ev.SignalProcess(what, "SIGKILL"))
         elif what == "learners":
             self._end_learners()
         elif not self.over:
@@ -277,7 +279,7 @@ class Ending:
             return AGAINST, f"{', '.join(learner.label for learner in absent)} never managed to start: {cause}"
         return self.code, self.line
 
-    def _never_started(self) -> list[Managed]:
+    def _never_started(self) -> list[ManagedProcess]:
         """Return the learners that failed or were overdue and made no step, unless they were removed."""
         expected = [learner for learner in self._core.learners if learner.learner not in self._core.starts.removed]
         return [learner for learner in expected if not learner.proven and (learner.failed_starts or learner.overdue)]
@@ -307,21 +309,25 @@ class Supervisor:
         self.now = 0
         self.numbers: dict[int, int] = {}  # last start of each process before a resume
         self._out: list[Any] = []
-        self.preparer = Managed("prepare", "prepare")
-        self.syncer = Managed("syncer", "syncer", SYNCER)
-        self.recorder = Managed("recorder", "recorder")
-        self.evaluator = Managed("evaluator", "evaluator", EVALUATOR)
-        self.keeper = Managed("keeper", "keeper")
-        self.learners: list[Managed] = []
+        self.preparer = ManagedProcess("prepare", "prepare")
+        self.syncer = ManagedProcess("syncer", "syncer", SYNCER)
+        self.recorder = ManagedProcess("recorder", "recorder")
+        self.evaluator = ManagedProcess("evaluator", "evaluator", EVALUATOR)
+        self.keeper = ManagedProcess("keeper", "keeper")
+        self.learners: list[ManagedProcess] = []
         self.expect(learners - 1)
-        self.strikes, self.starts, self.ending = strikes, starts, ending = Strikes(self), Starts(self), Ending(self)
+        self.strikes, self.starts, self.ending = strikes, starts, ending = (
+            FaultInjector(self),
+            RestartPolicy(self),
+            ShutdownSequence(self),
+        )
         self._handlers: dict[type, Callable[..., Any]] = {
-            ev.Planned: strikes.plan, ev.PlanBegan: strikes.begin, ev.Resumed: strikes.go_on, ev.Due: strikes.due,
-            ev.TakenUp: strikes.take_up, ev.Progress: strikes.progress, ev.Over: strikes.over, ev.Healed: strikes.heal,
-            ev.FirstStart: strikes.first_start, ev.StartDue: starts.due, ev.Started: starts.started,
-            ev.Healthy: Managed.got_somewhere, ev.Ended: starts.ended, ev.Roster: starts.follow,
-            ev.Evaluating: ending.evaluates, ev.StopAsked: ending.stop, ev.Finished: ending.finish,
-            ev.Lost: ending.lose, ev.LimitReached: ending.limit_reached,
+            ev.FaultsPlanned: strikes.plan, ev.PlanBegan: strikes.begin, ev.RunResumed: strikes.go_on, ev.FaultDue: strikes.due,
+            ev.FaultRestored: strikes.take_up, ev.SyncerProgressed: strikes.progress, ev.FaultEnded: strikes.over, ev.HealRequested: strikes.heal,
+            ev.FirstStartDue: strikes.first_start, ev.StartDue: starts.due, ev.ProcessStarted: starts.started,
+            ev.ProcessHealthy: ManagedProcess.got_somewhere, ev.ProcessEnded: starts.ended, ev.RosterChanged: starts.follow,
+            ev.EvaluationStatus: ending.evaluates, ev.ShutdownRequested: ending.stop, ev.SyncerFinished: ending.finish,
+            ev.RunAborted: ending.lose, ev.LimitReached: ending.limit_reached,
         }  # fmt: skip
 
     def handle(self, now: int, event: Any) -> list[Any]:
@@ -337,20 +343,20 @@ class Supervisor:
         self._out.append(action)
 
     def record(self, kind: Kind, **columns: Any) -> None:
-        self.do(ev.Record(kind, columns))
+        self.do(ev.RecordEvent(kind, columns))
 
     def wake_at(self, at_ns: int | None, event: Any) -> None:
         self.do(ev.WakeAt(at_ns, event))
 
-    def learner(self, learner: int) -> Managed | None:
+    def learner(self, learner: int) -> ManagedProcess | None:
         return self.learners[learner] if learner < len(self.learners) else None
 
     def expect(self, learner: int) -> None:
         """Have a place for each learner up to this one."""
         for m in range(len(self.learners), learner + 1):
             number = self.numbers.get(process_of(m), 0)
-            self.learners.append(Managed("learner", label_of(process_of(m)), process_of(m), m, number=number))
+            self.learners.append(ManagedProcess("learner", label_of(process_of(m)), process_of(m), m, number=number))
 
-    def target(self, fault: Fault) -> Managed | None:
+    def target(self, fault: Fault) -> ManagedProcess | None:
         """Return the process that a fault strikes, None if there is no such learner yet."""
         return self.syncer if fault.learner < 0 else self.learner(fault.learner)

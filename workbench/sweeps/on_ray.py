@@ -13,7 +13,7 @@ from workbench.config import from_toml
 from workbench.engine.remote.ray_nodes import load_ray, needs_of, options_of
 from workbench.errors import ConfigError
 from workbench.sweeps.inputs import identities_of
-from workbench.sweeps.training import Order, clear, store_crash, train
+from workbench.sweeps.training import RunSpec, clear, store_crash, train
 from workbench.sweeps.workers import setup_of
 from workbench.virtual.train import first_interrupt
 
@@ -23,8 +23,8 @@ RETRIES = 3
 
 
 def on_ray(
-    orders: Sequence[Order], keep: Callable[[Order, dict[str, Any]], dict[str, Any]], look: Callable[[], None]
-) -> tuple[dict[Order, dict[str, Any]], bool]:
+    orders: Sequence[RunSpec], keep: Callable[[RunSpec, dict[str, Any]], dict[str, Any]], look: Callable[[], None]
+) -> tuple[dict[RunSpec, dict[str, Any]], bool]:
     """Train runs on the Ray cluster of this process, or else on the one that ``ray.init()`` finds or starts.
 
     ``keep`` gets each run and its numbers once its folder has arrived, ``look`` is called repeatedly. It returns the
@@ -34,7 +34,7 @@ def on_ray(
     if not ray.is_initialized():
         ray.init(log_to_driver=False)
     waiting = _submit(ray, orders)
-    done: dict[Order, dict[str, Any]] = {}
+    done: dict[RunSpec, dict[str, Any]] = {}
     with first_interrupt() as interrupted:
         while waiting and not interrupted():
             for ref in ray.wait(list(waiting), timeout=LOOK_S)[0]:
@@ -57,7 +57,7 @@ def on_ray(
     return done, bool(waiting)
 
 
-def _submit(ray: Any, orders: Sequence[Order]) -> dict[Any, Order]:
+def _submit(ray: Any, orders: Sequence[RunSpec]) -> dict[Any, RunSpec]:
     """Submit a task for each run; return the runs by their object references."""
     configs = {order: from_toml(order.toml) for order in orders}
     setups = {setup_of(config): config for config in configs.values()}
@@ -70,7 +70,7 @@ def _submit(ray: Any, orders: Sequence[Order]) -> dict[Any, Order]:
     return {tasks[setup_of(config)].remote(order): order for order, config in configs.items()}
 
 
-def train_away(order: Order) -> tuple[dict[str, Any], bytes]:
+def train_away(order: RunSpec) -> tuple[dict[str, Any], bytes]:
     """Train a run in a folder of this machine; return its numbers, and the folder as a tar archive."""
     config = from_toml(order.toml)
     if identities_of([config])[config] != order.identity:

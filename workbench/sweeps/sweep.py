@@ -16,7 +16,7 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis.compare.settings import WITHIN
-from workbench.cluster_sim.worker_pool import WorkerDied, Workers, on_all_cores
+from workbench.cluster_sim.worker_pool import WorkerDied, WorkerPool, on_all_cores
 from workbench.config import RunConfig, flatten, from_toml, to_toml
 from workbench.config.aliases import about, with_known_keys
 from workbench.config.emulation import emulated
@@ -35,10 +35,10 @@ from workbench.sweeps.training import (
     CRASHED,
     RESULT,
     VARIABLES,
-    Asked,
-    Axis,
-    Cell,
-    Order,
+    RunSpec,
+    SweepAxis,
+    SweepCell,
+    SweepSpec,
     axis_of,
     base_of,
     cells_of,
@@ -55,10 +55,10 @@ from workbench.sweeps.training import (
 )
 from workbench.sweeps.tuning import (
     LEARNING_RATES,
-    Search,
+    GridSearch,
     Side,
-    Tune,
-    Tuned,
+    TuneSpec,
+    TuningResult,
     learning_rates,
     searches_of,
     tune_sides,
@@ -66,7 +66,7 @@ from workbench.sweeps.tuning import (
 )
 from workbench.sweeps.workers import SweepWorkers
 from workbench.utils.paths import local_path
-from workbench.utils.progress import QUIET_S, Progress, reporting
+from workbench.utils.progress import QUIET_S, ProgressCallback, reporting
 
 FOLDER = "runs/sweep"
 TUNING = "tuning"
@@ -83,8 +83,8 @@ def sweep(
     out: str | Path = FOLDER,
     chaos: str = "",
     on: str = "",
-    progress: Progress | None = None,
-    tune: Tune = None,
+    progress: ProgressCallback | None = None,
+    tune: TuneSpec = None,
     **fixed: Any,
 ) -> xr.Dataset:
     """Train every combination of settings with every seed, in virtual time with real gradients.
@@ -135,13 +135,13 @@ def sweep(
     return planned(settings, seeds=seeds, config=config, chaos=chaos, tune=tune, **fixed).run(out, progress, on)
 
 
-class Plan(NamedTuple):
+class SweepPlan(NamedTuple):
     """The runs of a sweep, and the searches that tune its sides first."""
 
-    axes: list[Axis]
+    axes: list[SweepAxis]
     seeds: list[int]
-    cells: list[Cell]
-    searches: Mapping[Side, Search] = {}
+    cells: list[SweepCell]
+    searches: Mapping[Side, GridSearch] = {}
 
     def warnings(self) -> list[str]:
         """Return what limits the comparison and is known before training."""
@@ -156,12 +156,12 @@ class Plan(NamedTuple):
         corpora = dict.fromkeys(config.data for config in configs)
         return [*notes, *dict.fromkeys(warning for data in corpora for warning in data_warnings(data))]
 
-    def run(self, out: str | Path, progress: Progress | None = None, on: str = "") -> xr.Dataset:
+    def run(self, out: str | Path, progress: ProgressCallback | None = None, on: str = "") -> xr.Dataset:
         """Tune and train as `sweep` does; report warnings and failed runs on stderr."""
         for warning in self.warnings():
             print(f"workbench: {warning}", file=sys.stderr, flush=True)
 
-        def train_trials(cells: list[Cell]) -> dict[Cell, float] | None:
+        def train_trials(cells: list[SweepCell]) -> dict[SweepCell, float] | None:
             trials, _ = train_all(cells, Path(out, TUNING), progress, on=on)
             _report_failures(trials, expected=DIVERGED)
             return _losses(trials)
@@ -180,16 +180,16 @@ class Plan(NamedTuple):
         return labelled(self.axes, self.seeds, runs, tuned)
 
 
-def _report_failures(runs: Trained, expected: str = "") -> None:
+def _report_failures(runs: TrainedCells, expected: str = "") -> None:
     for cell, (_, result) in runs.items():
         if result and "lost" in result and outcome_of(result) != expected:
             print(f"{cell.name}, seed {cell.config.seed}: {result['lost']}", file=sys.stderr, flush=True)
 
 
-def _stored(cells: Sequence[Cell], out: Path) -> Trained:
+def _stored(cells: Sequence[SweepCell], out: Path) -> TrainedCells:
     """Return the results in a folder, for display: also those that another version of the code has trained."""
     names = Counter(map(file_name, cells))
-    runs: Trained = {}
+    runs: TrainedCells = {}
     for cell, order in orders_of(cells, out).items():
         if not Path(order.folder).exists() and names[file_name(cell)] == 1:
             before = sorted(out.glob(f"{file_name(cell)}_*/{RESULT}"), key=lambda path: path.stat().st_mtime)
@@ -198,13 +198,13 @@ def _stored(cells: Sequence[Cell], out: Path) -> Trained:
     return runs
 
 
-def _losses(runs: Trained) -> dict[Cell, float] | None:
+def _losses(runs: TrainedCells) -> dict[SweepCell, float] | None:
     if any(result is None for _, result in runs.values()):
         return None
     return {cell: number(result, "val_loss") for cell, (_, result) in runs.items()}
 
 
-def _no_effect(config: RunConfig, axes: Sequence[Axis]) -> list[str]:
+def _no_effect(config: RunConfig, axes: Sequence[SweepAxis]) -> list[str]:
     values = flatten(config)
     return [note for axis in axes if len(axis.values) > 1 for note in idle_notes(values, [axis.key], "virtual")]
 
@@ -215,7 +215,7 @@ def _planned_tokens(config: RunConfig) -> int:
     return min(tokens, config.until.tokens or tokens)
 
 
-def _resolved(axis: Axis, axes: Sequence[Axis], base: RunConfig) -> Axis:
+def _resolved(axis: SweepAxis, axes: Sequence[SweepAxis], base: RunConfig) -> SweepAxis:
     """Return an axis such as ``outer.rate`` as ``outer_rate``, if it means that setting in every run."""
     if not slot_of(axis.key) or any(other.key in (slot_of(axis.key), METHOD) for other in axes):
         return axis
@@ -229,37 +229,37 @@ def planned(
     seeds: int | Sequence[int] | None = None,
     config: RunConfig | None = None,
     chaos: str = "",
-    tune: Tune = None,
+    tune: TuneSpec = None,
     **fixed: Any,
-) -> Plan:
+) -> SweepPlan:
     """Return the runs that `sweep` would train with the same arguments."""
-    asked = Asked(dict(settings), {}) if isinstance(settings, Mapping) else read_sweep(settings)
+    asked = SweepSpec(dict(settings), {}) if isinstance(settings, Mapping) else read_sweep(settings)
     fixed = {**asked.fixed, **with_known_keys(fixed, TYPED)}
     axes = [axis_of(key, values) for key, values in with_known_keys(asked.settings, TYPED).items()]
     base = base_of(config, fixed, axes)
     axes = [_resolved(axis, axes, base) for axis in axes]
     chosen = seeds_of(next((given for given in (seeds, asked.seeds) if given is not None), SEEDS), base.seed)
     cells = [cell._replace(chaos=cell.chaos or chaos) for cell in cells_of(base, fixed, axes, chosen)]
-    return Plan(axes, chosen, cells, searches_of(asked.tune if tune is None else tune, axes, cells))
+    return SweepPlan(axes, chosen, cells, searches_of(asked.tune if tune is None else tune, axes, cells))
 
 
-def orders_of(cells: Sequence[Cell], out: str | Path) -> dict[Cell, Order]:
+def orders_of(cells: Sequence[SweepCell], out: str | Path) -> dict[SweepCell, RunSpec]:
     """Return the runs with their folders."""
     identities = identities_of(cell.config for cell in cells)
     return {cell: order_of(cell, local_path(out, "out"), identities[cell.config]) for cell in cells}
 
 
-Trained = dict[Cell, tuple[Order, dict[str, Any] | None]]
+TrainedCells = dict[SweepCell, tuple[RunSpec, dict[str, Any] | None]]
 """Folder and numbers of each run; None for a run that Ctrl-C left out."""
 
 
 def train_all(
-    cells: Sequence[Cell],
+    cells: Sequence[SweepCell],
     out: str | Path,
-    progress: Progress | None = None,
-    keep: Callable[[Cell, dict[str, Any]], None] = lambda cell, metrics: None,
+    progress: ProgressCallback | None = None,
+    keep: Callable[[SweepCell, dict[str, Any]], None] = lambda cell, metrics: None,
     on: str = "",
-) -> tuple[Trained, bool]:
+) -> tuple[TrainedCells, bool]:
     """Train the runs on all cores, or ``on`` Ray, in their order; finished ones are only read. Return also whether
     Ctrl-C came.
 
@@ -271,14 +271,14 @@ def train_all(
     cell_of = {order: cell for cell, order in orders.items()}
     one_by_one = Lock()
 
-    def kept(order: Order, metrics: dict[str, Any]) -> dict[str, Any]:
+    def kept(order: RunSpec, metrics: dict[str, Any]) -> dict[str, Any]:
         if outcome_of(metrics) == CRASHED:
             return metrics
         with one_by_one:
             keep(cell_of[order], metrics)
         return metrics
 
-    def train_here(order: Order, _: Workers) -> dict[str, Any]:
+    def train_here(order: RunSpec, _: WorkerPool) -> dict[str, Any]:
         try:
             return kept(order, workers.run_for(cell_of[order].config, train, order))
         except WorkerDied as error:
@@ -294,7 +294,7 @@ def train_all(
     left = {order: planned_merges(cell.config) for order, cell in cell_of.items() if order not in results}
     workers = _checked({order: cell_of[order] for order in left}, here=not on)
     with reporting("merges", progress, QUIET_S) as report:
-        look = Watch(left, report)
+        look = SweepProgress(left, report)
         if on:
             workers.close()
             made, interrupted = on_ray(list(left), kept, look)
@@ -307,11 +307,11 @@ def train_all(
 _ON_CPU = {"machine.accelerator": "cpu"}
 
 
-def _on_cpu(order: Order) -> Order:
+def _on_cpu(order: RunSpec) -> RunSpec:
     return order._replace(toml=to_toml(from_toml(order.toml).set(_ON_CPU)))
 
 
-def _checked(cells: Mapping[Order, Cell], here: bool) -> SweepWorkers:
+def _checked(cells: Mapping[RunSpec, SweepCell], here: bool) -> SweepWorkers:
     """Refuse the sweep if a run would be refused at its start; return the workers, which have loaded JAX by then."""
     if not here:  # this host need not have the accelerators of the cluster's nodes
         cells = {_on_cpu(order): cell._replace(config=cell.config.set(_ON_CPU)) for order, cell in cells.items()}
@@ -337,15 +337,15 @@ def seeds_of(seeds: int | Sequence[int], first: int) -> list[int]:
     return chosen
 
 
-class Watch:
+class SweepProgress:
     """Progress in merges, with the remaining time."""
 
     EVERY_S = 1.0
 
-    def __init__(self, planned: Mapping[Order, int], report: Callable[[int, int, str], None]) -> None:
+    def __init__(self, planned: Mapping[RunSpec, int], report: Callable[[int, int, str], None]) -> None:
         self.planned, self.report = dict(planned), report
         self.began = self.last = time.monotonic()
-        self.over: set[Order] = set()
+        self.over: set[RunSpec] = set()
 
     def __call__(self) -> None:
         """Report the progress, at most once a second."""
@@ -378,7 +378,10 @@ TEXTS = {
 
 
 def labelled(
-    axes: Sequence[Axis], seeds: Sequence[int], runs: Trained, tuned: Mapping[Side, Tuned] | None = None
+    axes: Sequence[SweepAxis],
+    seeds: Sequence[int],
+    runs: TrainedCells,
+    tuned: Mapping[Side, TuningResult] | None = None,
 ) -> xr.Dataset:
     """Return the results of the runs along the varied settings."""
     dims = [*(axis.key for axis in axes), "seed"]
@@ -386,7 +389,7 @@ def labelled(
     numbers = {name: np.full(shape, np.nan) for name in VARIABLES}
     texts = {name: np.full(shape, "", object) for name in TEXTS}
     for cell, (order, result) in runs.items():
-        best = (tuned or {}).get(cell.place[:-1], Tuned({}))
+        best = (tuned or {}).get(cell.place[:-1], TuningResult({}))
         for name in VARIABLES:
             numbers[name][cell.place] = number(result, name)
         for key, value in best.values.items():

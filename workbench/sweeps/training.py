@@ -43,7 +43,7 @@ CHAOS = "chaos"
 """Key of random faults, which vary like a setting."""
 
 
-class Axis(NamedTuple):
+class SweepAxis(NamedTuple):
     """Varied setting by its dotted key: values for the configuration, and labels for the coordinate."""
 
     key: str
@@ -51,7 +51,7 @@ class Axis(NamedTuple):
     labels: tuple[Any, ...]
 
 
-class Cell(NamedTuple):
+class SweepCell(NamedTuple):
     """One run of a sweep: index on each axis (the seed's last), settings in words, random faults (empty for none)."""
 
     place: tuple[int, ...]
@@ -65,7 +65,7 @@ def full_key(name: str) -> str:
     return name if name == CHAOS else known_key(name, TYPED)
 
 
-def axis_of(key: str, values: Any) -> Axis:
+def axis_of(key: str, values: Any) -> SweepAxis:
     """Return a setting with its values, of which it must take each."""
     key = full_key(key)
     if key in ("seed", "preset"):
@@ -82,7 +82,7 @@ def axis_of(key: str, values: Any) -> Axis:
     if len({str(value) for value in converted}) != len(converted):
         raise ConfigError(f"{key} = {list(values)!r:.60} holds a value twice; allowed: each once", key=key)
     numbers = all(isinstance(value, int | float) and not isinstance(value, bool) for value in converted)
-    return Axis(key, converted, converted if numbers else _labels(key, converted))
+    return SweepAxis(key, converted, converted if numbers else _labels(key, converted))
 
 
 def _labels(key: str, values: Sequence[Any]) -> tuple[str, ...]:
@@ -94,14 +94,14 @@ def _labels(key: str, values: Sequence[Any]) -> tuple[str, ...]:
     return names if len(set(names)) == len(names) else texts
 
 
-def base_of(config: RunConfig | None, fixed: Mapping[str, Any], axes: Sequence[Axis] = ()) -> RunConfig:
+def base_of(config: RunConfig | None, fixed: Mapping[str, Any], axes: Sequence[SweepAxis] = ()) -> RunConfig:
     """Return the configuration that all runs share; options of a part that is swept are left to `cells_of`."""
     options = _options_of_swept_parts(fixed, axes)
     shared = {key: value for key, value in fixed.items() if key not in options}
     return load(**shared) if config is None else config.set(asked(shared))
 
 
-def _options_of_swept_parts(fixed: Mapping[str, Any], axes: Sequence[Axis]) -> dict[str, Any]:
+def _options_of_swept_parts(fixed: Mapping[str, Any], axes: Sequence[SweepAxis]) -> dict[str, Any]:
     options = {}
     for axis in axes:
         for key, value in fixed.items():
@@ -125,7 +125,9 @@ def _with_budget(config: RunConfig, base: RunConfig, given: Collection[str]) -> 
     return resolve_epochs(ending.set(rounds=config.rounds) if "rounds" in given else ending)
 
 
-def cells_of(base: RunConfig, fixed: Mapping[str, Any], axes: Sequence[Axis], seeds: Sequence[int]) -> list[Cell]:
+def cells_of(
+    base: RunConfig, fixed: Mapping[str, Any], axes: Sequence[SweepAxis], seeds: Sequence[int]
+) -> list[SweepCell]:
     """Return all runs: the first seed of each combination, then the second, and so on.
 
     Settings in ``fixed`` take precedence over a method's usual settings.
@@ -158,11 +160,11 @@ def cells_of(base: RunConfig, fixed: Mapping[str, Any], axes: Sequence[Axis], se
             config = _with_budget(config, base, {*asked_for, *chosen})
         except ConfigError as error:
             raise ConfigError(f"{name}: {error}", key=error.key) from error
-        cells += [Cell((*place, i), name, config.set(seed=seed), chaos) for i, seed in enumerate(seeds)]
+        cells += [SweepCell((*place, i), name, config.set(seed=seed), chaos) for i, seed in enumerate(seeds)]
     return sorted(cells, key=lambda cell: cell.place[-1])
 
 
-def file_name(cell: Cell) -> str:
+def file_name(cell: SweepCell) -> str:
     """Return the name of a cell for a folder.
 
     Examples
@@ -174,7 +176,7 @@ def file_name(cell: Cell) -> str:
     return re.sub(r"[^\w.-]+", "-", f"{text[:80]}_seed-{cell.config.seed}").lstrip("_")
 
 
-class Asked(NamedTuple):
+class SweepSpec(NamedTuple):
     """A sweep from a file; ``seeds`` and ``tune`` are None if the file has none."""
 
     settings: dict[str, Any]
@@ -183,14 +185,14 @@ class Asked(NamedTuple):
     tune: Any = None
 
 
-def read_sweep(path: str | Path) -> Asked:
+def read_sweep(path: str | Path) -> SweepSpec:
     tree = parse_toml(read_text(Path(path), "the sweep"), str(path))
     varied, seeds = tree.pop("sweep", None), tree.pop("seeds", None)
     tune = tree.pop("tune", None)
     if not isinstance(varied, Mapping) or not varied:
         raise ConfigError(f'{path} has no table [sweep]; write one, for example:\n[sweep]\nmerge = ["rda", "mean"]')
     fixed = {known_key(key, TYPED): value for key, value in dotted(tree).items()}
-    return Asked(dotted(varied), fixed, seeds, tune)
+    return SweepSpec(dotted(varied), fixed, seeds, tune)
 
 
 RESULT, MERGES, INPUTS, TRACEBACK = "result.json", "merges", "inputs.json", "traceback.txt"
@@ -201,7 +203,7 @@ LOSS_GROWTH_MAX = 2.0
 """Last validation loss, as a multiple of the first, above which a run has diverged although its numbers are finite."""
 
 
-class Variable(NamedTuple):
+class SweepMetric(NamedTuple):
     """A number of each run: its name in `workbench.analysis.run_summary.summary`, its unit, and the better direction."""
 
     source: str
@@ -211,23 +213,23 @@ class Variable(NamedTuple):
 
 
 VARIABLES = {
-    "val_loss": Variable("val_loss_last", "nats", "validation loss at the end", "lower"),
-    "tokens": Variable("tokens_processed", "1", "tokens processed by all learners"),
-    "merges": Variable("merges", "1", "merges"),
-    "time": Variable("time_s", "s", "virtual time from the start of rounds", "lower"),
-    "goodput": Variable("goodput", "1", "share of the learners' time that went into useful steps", "higher"),
-    "participation": Variable("participation", "1", "contributions merged of those expected", "higher"),
-    "staleness": Variable("staleness", "steps", "mean steps of a merged contribution since its base", "lower"),
-    "bytes": Variable("bytes", "B", "bytes that learners sent for merges", "lower"),
-    "merged_share": Variable("merged_share", "1", "share of the processed tokens that were merged", "higher"),
-    "participation_of_possible": Variable(
+    "val_loss": SweepMetric("val_loss_last", "nats", "validation loss at the end", "lower"),
+    "tokens": SweepMetric("tokens_processed", "1", "tokens processed by all learners"),
+    "merges": SweepMetric("merges", "1", "merges"),
+    "time": SweepMetric("time_s", "s", "virtual time from the start of rounds", "lower"),
+    "goodput": SweepMetric("goodput", "1", "share of the learners' time that went into useful steps", "higher"),
+    "participation": SweepMetric("participation", "1", "contributions merged of those expected", "higher"),
+    "staleness": SweepMetric("staleness", "steps", "mean steps of a merged contribution since its base", "lower"),
+    "bytes": SweepMetric("bytes", "B", "bytes that learners sent for merges", "lower"),
+    "merged_share": SweepMetric("merged_share", "1", "share of the processed tokens that were merged", "higher"),
+    "participation_of_possible": SweepMetric(
         "participation_of_possible", "1", "contributions merged over merges x learners", "higher"
     ),
 }
 """Numbers of each run, by name."""
 
 
-class Order(NamedTuple):
+class RunSpec(NamedTuple):
     """Folder, configuration, own parts, random faults and identity (`identities_of`) of a run, for its process."""
 
     folder: str
@@ -237,7 +239,7 @@ class Order(NamedTuple):
     identity: str = ""
 
 
-def order_of(cell: Cell, out: Path, identity: str) -> Order:
+def order_of(cell: SweepCell, out: Path, identity: str) -> RunSpec:
     """Return a run with its folder in ``out``, whose name ends in a digest of everything that determines the result."""
     config = cell.config if cell.config.machine.threads else cell.config.set({"machine.threads": 1})
     toml = to_toml(config)
@@ -246,10 +248,10 @@ def order_of(cell: Cell, out: Path, identity: str) -> Order:
     folder = known[0] if known else out / f"{file_name(cell)}_{mark}"
     faults_of(config, cell.chaos)
     sources = tuple((one, text) for one, text in registry.trusted().items() if one in toml)
-    return Order(str(folder), toml, sources, cell.chaos, identity)
+    return RunSpec(str(folder), toml, sources, cell.chaos, identity)
 
 
-def result_of(order: Order) -> dict[str, Any] | None:
+def result_of(order: RunSpec) -> dict[str, Any] | None:
     """Return the numbers of a run that has ended, unless a file that it read has changed since; else None."""
     folder = Path(order.folder)
     return None if changed_inputs_of(folder) else _read_json(folder / RESULT)
@@ -272,14 +274,14 @@ def outcome_of(result: Mapping[str, Any] | None) -> str:
     return str(result.get("outcome", CRASHED if "lost" in result else FINISHED)) if result else ""
 
 
-def merges_of(order: Order) -> int:
+def merges_of(order: RunSpec) -> int:
     try:
         return int((Path(order.folder) / MERGES).read_text(encoding="utf-8"))
     except (OSError, ValueError):
         return 0
 
 
-def _load(order: Order) -> RunConfig:
+def _load(order: RunSpec) -> RunConfig:
     """Prepare a worker process for a run, and return its configuration."""
     keep_compiled()
     registry.trust(dict(order.sources))
@@ -288,7 +290,7 @@ def _load(order: Order) -> RunConfig:
     return from_toml(order.toml)
 
 
-def refusal_of(order: Order) -> ConfigError | None:
+def refusal_of(order: RunSpec) -> ConfigError | None:
     """Return the error with which a run would be refused at its start, if any."""
     from workbench.virtual.network import read_trace
     from workbench.virtual.train import checked_program
@@ -305,7 +307,7 @@ def refusal_of(order: Order) -> ConfigError | None:
     return None
 
 
-def train(order: Order) -> dict[str, Any]:
+def train(order: RunSpec) -> dict[str, Any]:
     """Train a run and return its numbers; one that failed has only its ``outcome`` and ``lost``, the reason."""
     from workbench.virtual.train import RunFailed, checked_program, train_program
 
@@ -336,7 +338,7 @@ def train(order: Order) -> dict[str, Any]:
     return result
 
 
-def store_crash(order: Order, cause: str) -> dict[str, Any]:
+def store_crash(order: RunSpec, cause: str) -> dict[str, Any]:
     """Store and return the result of a run that crashed; the next call of its sweep tries it again."""
     result = {"outcome": CRASHED, "lost": f"{CRASHED}: {cause}"}
     Path(order.folder).mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -13,7 +13,7 @@ from workbench.config import RunConfig, flatten
 from workbench.config.keys import SETTINGS, options_of
 from workbench.config.validate import idle_beside
 from workbench.errors import ConfigError
-from workbench.sweeps.training import RUNS_MAX, Axis, Cell, axis_of, full_key
+from workbench.sweeps.training import RUNS_MAX, SweepAxis, SweepCell, axis_of, full_key
 from workbench.utils.files import dotted
 
 LEARNING_RATES = ("inner.rate", "outer_rate", "outer.rate")
@@ -23,14 +23,14 @@ FACTOR = 2.0
 """Ratio of neighbours in a grid around one value."""
 WIDENINGS_MAX = 8
 
-Tune = bool | str | Sequence[str] | Mapping[str, Any] | None
+TuneSpec = bool | str | Sequence[str] | Mapping[str, Any] | None
 Side = tuple[int, ...]
 """Index on each axis of a sweep, without the seed."""
-Losses = Callable[[list[Cell]], Mapping[Cell, float] | None]
+LossLookup = Callable[[list[SweepCell]], Mapping[SweepCell, float] | None]
 """Function that returns the validation loss of runs, NaN for failed ones; None if some are not trained."""
 
 
-class Tuned(NamedTuple):
+class TuningResult(NamedTuple):
     """Best values of a side by key, and the keys whose best value is still at the edge of its grid."""
 
     values: dict[str, float]
@@ -56,14 +56,14 @@ def learning_rates(config: RunConfig) -> list[str]:
 
 
 @dataclass
-class Search:
+class GridSearch:
     """Grid search of one side, of which ``cell`` is any run; ``grids`` hold ascending values by key."""
 
-    cell: Cell
+    cell: SweepCell
     grids: dict[str, list[float]]
     seeds: Sequence[int]
 
-    def trials(self) -> Iterator[tuple[dict[str, float], list[Cell]]]:
+    def trials(self) -> Iterator[tuple[dict[str, float], list[SweepCell]]]:
         """Yield each point of the grid with its runs."""
         for point in itertools.product(*self.grids.values()):
             values = dict(zip(self.grids, point, strict=True))
@@ -71,20 +71,20 @@ class Search:
             configs = [self.cell.config.set(values, seed=seed) for seed in self.seeds]
             yield values, [self.cell._replace(name=name, config=config) for config in configs]
 
-    def best(self, losses: Mapping[Cell, float]) -> Tuned:
+    def best(self, losses: Mapping[SweepCell, float]) -> TuningResult:
         """Return the point with the lowest mean loss and no failed seed; if all fail, the smallest values."""
 
-        def rank(values: dict[str, float], cells: list[Cell]) -> tuple[float, int]:
+        def rank(values: dict[str, float], cells: list[SweepCell]) -> tuple[float, int]:
             loss = fmean(losses[cell] for cell in cells)
             return (loss, len(self._beyond(values))) if math.isfinite(loss) else (math.inf, 0)
 
         values, _ = min(self.trials(), key=lambda trial: rank(*trial))
-        return Tuned(values, tuple(self._beyond(values)))
+        return TuningResult(values, tuple(self._beyond(values)))
 
-    def widened(self, values: dict[str, float]) -> Search:
+    def widened(self, values: dict[str, float]) -> GridSearch:
         """Return the search with one more value beyond each edge on which ``values`` lie."""
         wider = {key: sorted([*self.grids[key], value]) for key, value in self._beyond(values).items()}
-        return Search(self.cell, self.grids | wider, self.seeds)
+        return GridSearch(self.cell, self.grids | wider, self.seeds)
 
     def _beyond(self, values: dict[str, float]) -> dict[str, float]:
         """Return the next value of each key that is at an edge of its grid, unless its range ends there."""
@@ -121,7 +121,7 @@ def _clipped(key: str, value: float) -> float:
     return float(min(max(float(f"{value:.6g}"), low), high))
 
 
-def searches_of(tune: Tune, axes: Sequence[Axis], cells: Sequence[Cell]) -> dict[Side, Search]:
+def searches_of(tune: TuneSpec, axes: Sequence[SweepAxis], cells: Sequence[SweepCell]) -> dict[Side, GridSearch]:
     """Return the first grid of each side that has something to tune; refuse what cannot be tuned."""
     if not tune:
         return {}
@@ -138,7 +138,7 @@ def searches_of(tune: Tune, axes: Sequence[Axis], cells: Sequence[Cell]) -> dict
         values = effective_values(cell.config)
         grids = {key: _first_grid(key, grid, values[key]) for key, grid in asked.items() if key in values}
         if grids:
-            searches[side] = Search(cell, grids, seeds)
+            searches[side] = GridSearch(cell, grids, seeds)
     unused = [key for key in asked if not any(key in search.grids for search in searches.values())]
     if unused and tune is not True:
         raise ConfigError(f"{unused[0]} cannot be tuned: no run of this sweep uses such a setting", key=unused[0])
@@ -169,9 +169,9 @@ def _first_grid(key: str, asked: Sequence[Any], present: Any) -> list[float]:
     return grid
 
 
-def tune_sides(searches: Mapping[Side, Search], losses_of: Losses) -> dict[Side, Tuned] | None:
+def tune_sides(searches: Mapping[Side, GridSearch], losses_of: LossLookup) -> dict[Side, TuningResult] | None:
     """Widen each side's grid until its best point is inside; None if ``losses_of`` gave no answer."""
-    tuned: dict[Side, Tuned] = {}
+    tuned: dict[Side, TuningResult] = {}
     for _ in range(WIDENINGS_MAX + 1):
         if not searches:
             break
@@ -185,7 +185,7 @@ def tune_sides(searches: Mapping[Side, Search], losses_of: Losses) -> dict[Side,
     return tuned
 
 
-def with_tuned_values(cells: Sequence[Cell], tuned: Mapping[Side, Tuned]) -> list[Cell]:
+def with_tuned_values(cells: Sequence[SweepCell], tuned: Mapping[Side, TuningResult]) -> list[SweepCell]:
     """Return the runs with the best values of their sides."""
     return [
         cell._replace(config=cell.config.set(best.values)) if (best := tuned.get(cell.place[:-1])) else cell

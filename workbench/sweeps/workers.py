@@ -7,9 +7,9 @@ from collections.abc import Callable, Hashable, Iterable
 from concurrent.futures import CancelledError
 from typing import Any
 
-from workbench.cluster_sim.worker_pool import Workers
+from workbench.cluster_sim.worker_pool import WorkerPool
 from workbench.config import RunConfig
-from workbench.training.placement import Group, available, groups_of
+from workbench.training.placement import AcceleratorGroup, available, groups_of
 from workbench.training.process_setup import restricted_to
 
 
@@ -19,14 +19,14 @@ def setup_of(config: RunConfig) -> Hashable:
     return machine.threads or 1, config.inner.mesh, machine.accelerator, machine.deterministic
 
 
-class SweepWorkers(Workers):
+class SweepWorkers(WorkerPool):
     """Workers for the runs of these configurations; the groups of accelerators fit the largest mesh."""
 
     def __init__(self, configs: Iterable[RunConfig]) -> None:
         super().__init__()
         layouts = [groups_of(config) for config in {setup_of(config): config for config in configs}.values()]
-        self._vacant: queue.SimpleQueue[Group] = queue.SimpleQueue()
-        self._setups: dict[Group, Hashable] = {}
+        self._vacant: queue.SimpleQueue[AcceleratorGroup] = queue.SimpleQueue()
+        self._setups: dict[AcceleratorGroup, Hashable] = {}
         for group in max(filter(None, layouts), key=lambda groups: len(groups[0]), default=[]):
             self._vacant.put(group)
 
@@ -40,10 +40,10 @@ class SweepWorkers(Workers):
         finally:
             self._vacant.put(group)
 
-    def _worker_on(self, group: Group, setup: Hashable) -> Workers:
+    def _worker_on(self, group: AcceleratorGroup, setup: Hashable) -> WorkerPool:
         if self.closed:
             raise CancelledError
         if self._setups.get(group) != setup:
             self.pool(group).close()  # its process holds the accelerators
-            self.pools[group], self._setups[group] = Workers(restricted_to(group)), setup
+            self.pools[group], self._setups[group] = WorkerPool(restricted_to(group)), setup
         return self.pools[group]

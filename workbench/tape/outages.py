@@ -25,7 +25,7 @@ _ROUNDS = (
 _TIMES = ("heartbeat_s", "heartbeat_limit_s", "pull_limit_min_s")
 
 
-class Simulated(NamedTuple):
+class SimulatedCluster(NamedTuple):
     """A simulated cluster: name of its folder, id, configuration, own steps of a learner, and outages.
 
     ``alone`` are those of one learner of all chips.
@@ -44,7 +44,7 @@ class Simulated(NamedTuple):
         return self.steps * self.config.virtual.step_s
 
 
-def read_simulated(run: str | Path) -> Simulated:
+def read_simulated(run: str | Path) -> SimulatedCluster:
     """Read the tape of a simulated cluster; refuse that of something else."""
     from workbench.tape import open_tape
 
@@ -57,10 +57,10 @@ def read_simulated(run: str | Path) -> Simulated:
         plan_of({"faults": listed}, config, "virtual").faults
         for listed in (attrs["faults"].get("faults", []), about["one_learner"])
     )
-    return Simulated(str(run), str(attrs["run_id"]), config, int(about["steps"]), faults, alone)
+    return SimulatedCluster(str(run), str(attrs["run_id"]), config, int(about["steps"]), faults, alone)
 
 
-def settings_under(simulated: Simulated, clock: str, given: Collection[str] = ()) -> list[str]:
+def settings_under(simulated: SimulatedCluster, clock: str, given: Collection[str] = ()) -> list[str]:
     """Return the settings that a training takes from a cluster, as ``KEY=VALUE`` texts, without the ``given`` keys.
 
     These are the learners and how rounds close; in virtual time also the durations, so that the same learners meet in
@@ -77,7 +77,7 @@ def _typed(value: Any) -> str:
 
 
 def outages(
-    simulated: Simulated,
+    simulated: SimulatedCluster,
     config: RunConfig,
     clock: str = "virtual",
     *,
@@ -124,7 +124,7 @@ def _stretched(fault: Fault, factor: float, keep_batch: bool) -> Fault:
     return moved
 
 
-def config_under(simulated: Simulated, clock: str = "virtual", **settings: Any) -> RunConfig:
+def config_under(simulated: SimulatedCluster, clock: str = "virtual", **settings: Any) -> RunConfig:
     """Return a configuration with the learners and the length of a cluster, unless ``settings`` give them.
 
     A budget (``until.seconds``) ends it instead of the number of merges.
@@ -138,6 +138,6 @@ def config_under(simulated: Simulated, clock: str = "virtual", **settings: Any) 
     return config.ending_at(**budget) if budget else config
 
 
-def as_long(simulated: Simulated, config: RunConfig) -> RunConfig:
+def as_long(simulated: SimulatedCluster, config: RunConfig) -> RunConfig:
     """Return a configuration whose learners make as many steps as those of the cluster."""
     return config.set(rounds=max(1, round(simulated.steps * config.fragments / config.period)))

@@ -181,7 +181,7 @@ def _variables(
 ) -> dict[str, xr.Variable]:
     """Return the variables of a table by name: ``data``, or else columns that are read when they are looked at."""
     mine = {name: column for name, column in columns.items() if name.rpartition("/")[0] == where}
-    small = _Small(mine) if sum(column.nbytes for column in mine.values()) <= SMALL_BYTES else None
+    small = _SmallTable(mine) if sum(column.nbytes for column in mine.values()) <= SMALL_BYTES else None
     variables = {}
     for name, column in mine.items():
         lazy = indexing.MemoryCachedArray(indexing.LazilyIndexedArray(_TapeArray(column, small, path)))
@@ -189,7 +189,7 @@ def _variables(
     return variables
 
 
-class _Small:
+class _SmallTable:
     """Columns of a small table, all read at the first look at any of them."""
 
     def __init__(self, columns: dict[str, StoredColumn]) -> None:
@@ -204,7 +204,7 @@ class _Small:
 class _TapeArray(BackendArray):
     """Lazy column whose errors name the tape; ``table`` is None unless the column's table is small."""
 
-    def __init__(self, column: StoredColumn, table: _Small | None, path: Path) -> None:
+    def __init__(self, column: StoredColumn, table: _SmallTable | None, path: Path) -> None:
         self._column, self._table, self._path = column, table, path
         self.shape, self.dtype = column.shape, column.dtype
 
@@ -221,7 +221,7 @@ class _TapeArray(BackendArray):
             return values[..., across[0]] if across else values
 
 
-class Glance(NamedTuple):
+class TapeSummary(NamedTuple):
     """State of a tape at its newest commit; the journal of a lost run may hold more.
 
     ``losses`` are those of all evaluations [nat per byte], ``val_loss`` is the last one, and ``tokens`` were merged by
@@ -237,7 +237,7 @@ class Glance(NamedTuple):
     changed: bool = False
 
 
-def glance(path: Path) -> Glance:
+def glance(path: Path) -> TapeSummary:
     """Return the state of a tape, given its run folder or its own folder."""
     tape = RunFolder(path).tape
     inner = tape if tape.is_dir() else path
@@ -247,7 +247,7 @@ def glance(path: Path) -> Glance:
         attrs = check_root(attributes_of(zarr_store, [""])[0], inner)
         evals = open_columns(zarr_store, attrs["rows"], inner, ["evals"])
         losses, tokens = (column.tolist() for column in read([evals["evals/loss"], evals["evals/tokens"]]))
-        return Glance(
+        return TapeSummary(
             int(attrs["rows"]["merges"]), losses[-1] if losses else None, bool(attrs["closed"]),
             bool(attrs.get("imported")), tuple(losses), tokens[-1] if tokens else None,
             changed=bool(attrs["rows"]["settings"] or attrs.get("parent")),

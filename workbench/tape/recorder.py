@@ -18,14 +18,14 @@ from typing import Any
 
 from workbench.tape.errors import TapeError, first_line, reading
 from workbench.tape.journal.file import JournalContents, read_header, read_journal
-from workbench.tape.journal.hash_chain import Link, extended
+from workbench.tape.journal.hash_chain import ChainHead, extended
 from workbench.tape.run_folder import FileLock, RunFolder, open_run_folder
 from workbench.tape.schema import GROUPS
 from workbench.tape.store import repository
-from workbench.tape.store.arrays import Item, group_metadata
-from workbench.tape.store.batches import Bulk
+from workbench.tape.store.arrays import StoreItem, group_metadata
+from workbench.tape.store.batches import ColumnarRecords
 from workbench.tape.store.columns import attributes_of, check_root, header_attributes, open_columns, root_attributes
-from workbench.tape.store.tables import Tables
+from workbench.tape.store.tables import TapeTables
 
 SLICE_BYTES = 8 << 20
 """Most bytes of the journal in one commit, which bounds the memory of a long drain."""
@@ -58,7 +58,7 @@ class Recorder:
         try:
             self.header = read_header(self.folder.journal)
             self._attributes = header_attributes(self.header)
-            self._commits, self._cost_s, self._titles = 0, 0.0, list[Item]()
+            self._commits, self._cost_s, self._titles = 0, 0.0, list[StoreItem]()
             self._committed: deque[tuple[float, datetime]] = deque()
             if self.folder.tape.exists() and not in_memory:
                 self.repository = repository.open_repository(self.folder.tape)
@@ -84,8 +84,8 @@ class Recorder:
 
     def _create(self, path: Path | None) -> Any:
         self.repository = repository.create(path)
-        self._tables, self.offset, self.closed = Tables(), 0, False
-        self._link = Link()
+        self._tables, self.offset, self.closed = TapeTables(), 0, False
+        self._link = ChainHead()
         width = len(self.header.get("imported", {}).get("replicas", ()))
         for name in ("events", "steps"):
             table = self._tables.tables[name]
@@ -107,8 +107,8 @@ class Recorder:
                     f"{self.header.get('run_id')!r}; move one of them away"
                 )
             self.offset, self.closed = int(attrs["journal_offset"]), bool(attrs["closed"])
-            self._link = Link(attrs["journal_head"], self.offset) if "journal_head" in attrs else Link()
-            self._tables = Tables(attrs["words"], open_columns(found, attrs["rows"], self.folder.tape))
+            self._link = ChainHead(attrs["journal_head"], self.offset) if "journal_head" in attrs else ChainHead()
+            self._tables = TapeTables(attrs["words"], open_columns(found, attrs["rows"], self.folder.tape))
 
     @property
     def events(self) -> int:
@@ -140,7 +140,7 @@ class Recorder:
             self._cost_s += 0.125 * (cost_s - self._cost_s) if self._cost_s else cost_s
         return self.events - before
 
-    def take(self, records: Bulk, end: int) -> None:
+    def take(self, records: ColumnarRecords, end: int) -> None:
         """Commit records that the journal just got, up to its length ``end`` [bytes], without reading them again."""
         listed: Any = records
         if self._or_anew(partial(self._transact, JournalContents(self.header, listed, [], [], end, 0))):

@@ -124,7 +124,7 @@ FILE = "evaluations.json"
 FORMAT = 1
 
 
-class Evaluated(msgspec.Struct, frozen=True):
+class EvaluationRow(msgspec.Struct, frozen=True):
     """Loss of a run's weights after some merge [nat].
 
     ``behind`` counts the rows of /merges up to these weights, ``merges`` and ``tokens`` what is in them. ``yardstick``
@@ -139,7 +139,7 @@ class Evaluated(msgspec.Struct, frozen=True):
     accuracy: float | None = None
 
 
-class _File(msgspec.Struct):
+class _EvaluationsFile(msgspec.Struct):
     """The file's content.
 
     ``yardsticks`` holds the validation set for each digest.
@@ -148,14 +148,14 @@ class _File(msgspec.Struct):
     format: int
     run_id: str
     yardsticks: dict[str, dict[str, Any]]
-    rows: list[Evaluated]
+    rows: list[EvaluationRow]
 
 
-def read_evaluations(folder: Path, run_id: str) -> tuple[list[Evaluated], dict[str, dict[str, Any]]]:
+def read_evaluations(folder: Path, run_id: str) -> tuple[list[EvaluationRow], dict[str, dict[str, Any]]]:
     """Return the evaluations made after a run, and the validation set for each digest."""
     path = folder / FILE
     try:
-        contents = msgspec.json.decode(path.read_bytes(), type=_File)
+        contents = msgspec.json.decode(path.read_bytes(), type=_EvaluationsFile)
     except FileNotFoundError:
         return [], {}
     except (OSError, msgspec.DecodeError) as error:
@@ -167,11 +167,11 @@ def read_evaluations(folder: Path, run_id: str) -> tuple[list[Evaluated], dict[s
     return contents.rows, contents.yardsticks
 
 
-def add_evaluations(folder: Path, run_id: str, rows: Sequence[Evaluated], yardstick: Mapping[str, Any]) -> None:
+def add_evaluations(folder: Path, run_id: str, rows: Sequence[EvaluationRow], yardstick: Mapping[str, Any]) -> None:
     """Add rows to the file of a run; it is replaced as a whole."""
     known, yardsticks = read_evaluations(folder, run_id)
     new = {(row.yardstick, row.behind): row for row in (*known, *rows)}
-    whole = _File(
+    whole = _EvaluationsFile(
         FORMAT, run_id, {**yardsticks, str(yardstick["digest"]): dict(yardstick)}, [new[key] for key in sorted(new)]
     )
     try:

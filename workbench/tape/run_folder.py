@@ -105,7 +105,7 @@ def folder_for(config: RunConfig) -> Path:
     return next_folder(f"{config.preset or 'run'}-s{config.seed}")
 
 
-class _Place:
+class _RunPath:
     """File or folder in the folder of a run."""
 
     def __init__(self, name: str) -> None:
@@ -121,19 +121,19 @@ class RunFolder:
 
     path: Path
 
-    config = _Place("config.toml")
-    journal = _Place("journal")
-    tape = _Place("tape")
-    slots = _Place("slots")
+    config = _RunPath("config.toml")
+    journal = _RunPath("journal")
+    tape = _RunPath("tape")
+    slots = _RunPath("slots")
     """The committed fragments."""
-    memory = _Place("memory")
+    memory = _RunPath("memory")
     """Memory of the merge rule."""
-    snapshots = _Place("snapshots")
-    logs = _Place("logs")
+    snapshots = _RunPath("snapshots")
+    logs = _RunPath("logs")
     """Text logs of the processes."""
-    journal_lock = _Place("journal.lock")
-    tape_lock = _Place("tape.lock")
-    supervisor_lock = _Place("supervisor.lock")
+    journal_lock = _RunPath("journal.lock")
+    tape_lock = _RunPath("tape.lock")
+    supervisor_lock = _RunPath("supervisor.lock")
     """Lock of the supervisor of a run of real processes."""
 
 

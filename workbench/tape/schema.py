@@ -28,7 +28,7 @@ NO_WORD = -1
 
 
 @dataclass(frozen=True)
-class Variable:
+class VariableSpec:
     """One array of a group.
 
     ``dtype`` is a Zarr v3 data type name, ``fill`` the value of "has none". ``axis`` is the second dimension ("" for
@@ -54,7 +54,7 @@ class Variable:
 
 
 @dataclass(frozen=True)
-class Group:
+class GroupSpec:
     """One table of the tape: rows along ``dim``, each of which is what ``title`` says.
 
     Rows of a ``mutable`` table change after they were first written (a contribution gets its fate later). ``chunk``
@@ -66,7 +66,7 @@ class Group:
     name: str
     dim: str
     title: str
-    variables: tuple[Variable, ...]
+    variables: tuple[VariableSpec, ...]
     mutable: bool = False
     chunk: int = 8192
     path: str = ""
@@ -77,39 +77,41 @@ class Group:
         """Zarr group of the variables."""
         return self.path or self.name
 
-    def variable(self, name: str) -> Variable:
+    def variable(self, name: str) -> VariableSpec:
         return next(v for v in self.variables if v.name == name)
 
 
-def _int(name: str, long_name: str, units: str = "1", fill: int = -1, dtype: str = "int64", **more: Any) -> Variable:
-    return Variable(name, dtype, long_name, units, fill, **more)
+def _int(
+    name: str, long_name: str, units: str = "1", fill: int = -1, dtype: str = "int64", **more: Any
+) -> VariableSpec:
+    return VariableSpec(name, dtype, long_name, units, fill, **more)
 
 
-def _small(name: str, long_name: str, fill: int = -1, **more: Any) -> Variable:
-    return Variable(name, "int32", long_name, "1", fill, **more)
+def _small(name: str, long_name: str, fill: int = -1, **more: Any) -> VariableSpec:
+    return VariableSpec(name, "int32", long_name, "1", fill, **more)
 
 
-def _real(name: str, long_name: str, units: str = "1", fill: float = float("nan")) -> Variable:
-    return Variable(name, "float64", long_name, units, fill)
+def _real(name: str, long_name: str, units: str = "1", fill: float = float("nan")) -> VariableSpec:
+    return VariableSpec(name, "float64", long_name, units, fill)
 
 
-def _text(name: str, long_name: str) -> Variable:
-    return Variable(name, "string", long_name, "1", "")
+def _text(name: str, long_name: str) -> VariableSpec:
+    return VariableSpec(name, "string", long_name, "1", "")
 
 
-def _digest(name: str, long_name: str) -> Variable:
-    return Variable(name, "uint64", long_name, "1", 0)
+def _digest(name: str, long_name: str) -> VariableSpec:
+    return VariableSpec(name, "uint64", long_name, "1", 0)
 
 
 _EVENT = _int("event", "index of the event in /events")
 _KIND_FLAGS = tuple((int(k), k.name.lower()) for k in sorted(Kind))
 
-EVENTS = Group(
+EVENTS = GroupSpec(
     "events",
     "event",
     "one recorded event, in journal order, a linear extension of the causal order",
     (
-        Variable("kind", "int16", "kind of event", "1", -1, flags=_KIND_FLAGS),
+        VariableSpec("kind", "int16", "kind of event", "1", -1, flags=_KIND_FLAGS),
         _small("process", "process that recorded the event; row of /processes"),
         _small("incarnation", "life of the process"),
         _int("seq", "number of the record within its process: the process's own clock entry"),
@@ -133,7 +135,7 @@ EVENTS = Group(
     ),
 )
 
-PROCESSES = Group(
+PROCESSES = GroupSpec(
     "processes",
     "process",
     "one process; the row is its number in clocks",
@@ -146,7 +148,7 @@ PROCESSES = Group(
     chunk=1024,
 )
 
-INCARNATIONS = Group(
+INCARNATIONS = GroupSpec(
     "incarnations",
     "incarnation",
     "one life of one process",
@@ -169,7 +171,7 @@ INCARNATIONS = Group(
     chunk=1024,
 )
 
-STEPS = Group(
+STEPS = GroupSpec(
     "steps",
     "step",
     "one inner step, none left out",
@@ -189,12 +191,14 @@ STEPS = Group(
         _int("injected_ns", "time inside the step that an injected fault added", "ns"),
         _int("waited_ns", "time inside the step spent waiting", "ns"),
         _small("epoch", "rises when a resume goes back", fill=0),
-        Variable("learning_rate", "float64", "learning rate of the inner optimiser", fill=float("nan"), added=True),
-        Variable("grad_norm", "float64", "global norm of the gradient, before clipping", fill=float("nan"), added=True),
+        VariableSpec("learning_rate", "float64", "learning rate of the inner optimiser", fill=float("nan"), added=True),
+        VariableSpec(
+            "grad_norm", "float64", "global norm of the gradient, before clipping", fill=float("nan"), added=True
+        ),
     ),
 )
 
-FOLDS = Group(
+FOLDS = GroupSpec(
     "folds",
     "fold",
     "one update folded by a learner: what its event has beyond the columns of /events",
@@ -206,7 +210,7 @@ FOLDS = Group(
     ),
 )
 
-CONTRIBUTIONS = Group(
+CONTRIBUTIONS = GroupSpec(
     "contributions",
     "contribution",
     "one FRAGMENT, merged or not, in order of arrival",
@@ -229,7 +233,7 @@ CONTRIBUTIONS = Group(
         _real("cosine", "cosine to the merged outer gradient"),
         _digest("digest", "xxh3-64 of the fragment as captured"),
         _digest("decoded_digest", "xxh3-64 of the contribution as decoded and merged"),
-        Variable("fate", "int16", "what became of it", "1", -1, flags=tuple(enumerate(FATES))),
+        VariableSpec("fate", "int16", "what became of it", "1", -1, flags=tuple(enumerate(FATES))),
         _small("reason", "why it was not merged", fill=0, words=True),
         _int("merge", "row of /merges, -1 if not merged"),
         _int("fate_event", "event that decided its outcome"),
@@ -238,7 +242,7 @@ CONTRIBUTIONS = Group(
     mutable=True,
 )
 
-MERGES = Group(
+MERGES = GroupSpec(
     "merges",
     "merge",
     "one merge of one fragment",
@@ -257,7 +261,7 @@ MERGES = Group(
         _int("merge_ns", "end of the arithmetic", "ns"),
         _int("commit_ns", "commit, on the syncer's clock", "ns"),
         _int("send_ns", "first UPDATE of this version handed to the transport", "ns"),
-        Variable("included", "int8", "1 where the learner's contribution is in it", "1", 0, axis="learner"),
+        VariableSpec("included", "int8", "1 where the learner's contribution is in it", "1", 0, axis="learner"),
         _real("norm", "norm of the outer gradient"),
         _digest("digest", "xxh3-64 of the merged fragment"),
         _digest("outer_digest", "xxh3-64 of the outer state"),
@@ -266,7 +270,7 @@ MERGES = Group(
     mutable=True,
 )
 
-SETTINGS = Group(
+SETTINGS = GroupSpec(
     "settings",
     "setting",
     "one key of one accepted change",
@@ -285,7 +289,7 @@ SETTINGS = Group(
     chunk=1024,
 )
 
-EVALS = Group(
+EVALS = GroupSpec(
     "evals",
     "eval",
     "one evaluation of a consistent set of versions",
@@ -296,14 +300,14 @@ EVALS = Group(
         _int("tokens", "tokens merged so far"),
         _real("loss", "validation loss", "nat"),
         _real("seconds", "time that it took", "s"),
-        Variable("versions", "int64", "version of each fragment", "1", -1, axis="fragment"),
+        VariableSpec("versions", "int64", "version of each fragment", "1", -1, axis="fragment"),
     ),
     chunk=1024,
 )
 
 SNAPSHOT_FATES = ("taken", "complete", "abandoned")
 
-SNAPSHOTS = Group(
+SNAPSHOTS = GroupSpec(
     "snapshots",
     "part",
     "what one process was in one checkpoint",
@@ -315,11 +319,11 @@ SNAPSHOTS = Group(
         _int("step", "local step n, -1 for the syncer"),
         _int("seq", "number of the record, among those of its process"),
         _int("time_ns", "when it was taken, on the process's clock", "ns"),
-        Variable("versions", "int64", "version of each fragment: the syncer's, or those a learner holds", "1", -1,
+        VariableSpec("versions", "int64", "version of each fragment: the syncer's, or those a learner holds", "1", -1,
                  axis="fragment"),
         _digest("digest", "xxh3-64 of the state, 0 if it was not kept"),
         _int("bytes", "size of a learner's state", "bytes"),
-        Variable("fate", "int16", "what became of it", "1", -1, flags=tuple(enumerate(SNAPSHOT_FATES))),
+        VariableSpec("fate", "int16", "what became of it", "1", -1, flags=tuple(enumerate(SNAPSHOT_FATES))),
         _text("reason", "why it was abandoned"),
         _small("epoch", "rises when a resume goes back", fill=0),
     ),
@@ -328,14 +332,14 @@ SNAPSHOTS = Group(
     added=True,
 )  # fmt: skip
 
-DETAILS = Group(
+DETAILS = GroupSpec(
     "details",
     "detail",
     "what an event has beyond the columns of all tables: msgpack [detail, absent keys, cause, reason], a slice of data",
     (_EVENT, _int("offset", "start of its slice of data", "bytes"), _int("bytes", "length of the slice", "bytes")),
 )
 
-INPUTS = Group(
+INPUTS = GroupSpec(
     "inputs",
     "input",
     "one input of a machine, in journal order: running the machines on them gives their outputs again",
@@ -350,16 +354,16 @@ INPUTS = Group(
 )
 
 
-def _bytes(name: str, path: str, title: str) -> Group:
-    return Group(
-        name, "byte", title, (Variable("data", "uint8", "bytes, end to end", "1", 0),), chunk=1 << 18, path=path
+def _bytes(name: str, path: str, title: str) -> GroupSpec:
+    return GroupSpec(
+        name, "byte", title, (VariableSpec("data", "uint8", "bytes, end to end", "1", 0),), chunk=1 << 18, path=path
     )
 
 
 DETAIL_BYTES = _bytes("detail_bytes", "details", "one byte of the slices that rows of /details name")
 INPUT_BYTES = _bytes("input_bytes", "inputs", "one byte of the encoded inputs that rows of /inputs name")
 
-GROUPS: dict[str, Group] = {
+GROUPS: dict[str, GroupSpec] = {
     group.name: group
     for group in (
         PROCESSES, INCARNATIONS, EVENTS, STEPS, FOLDS, CONTRIBUTIONS, MERGES, SETTINGS, EVALS, SNAPSHOTS,
@@ -369,7 +373,7 @@ GROUPS: dict[str, Group] = {
 """All tables of a tape, by name."""
 
 
-def attributes(variable: Variable, words: list[str]) -> dict[str, Any]:
+def attributes(variable: VariableSpec, words: list[str]) -> dict[str, Any]:
     """Return the CF attributes of a variable, given the tape's vocabulary so far.
 
     ``flag_meanings`` is a blank-separated list, so blanks inside a word become underscores. ``words`` beside it holds

@@ -76,7 +76,7 @@ def _step_scalars(record: Record) -> dict[str, float]:
     return {f"train/{name}/{label_of(record.process)}": value for name, value in scalars.items()}
 
 
-class LiveLog:
+class TensorBoardFollower:
     """Follower of a journal that keeps ``RUN/tensorboard`` up to date, if the configuration in its header says so.
 
     After a resume it writes the log anew from the journal's start, so no point is missing or doubled.

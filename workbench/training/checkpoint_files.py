@@ -27,7 +27,7 @@ DRAFT = ".draft-"
 SYNCER = "syncer"
 
 
-class SnapshotDamaged(ValueError):
+class CheckpointDamaged(ValueError):
     """A snapshot that is missing, or that differs from its manifest."""
 
 
@@ -90,31 +90,31 @@ def keep_newest(folder: Path, count: int) -> None:
 
 
 def read_manifest(folder: Path, number: int) -> dict[str, Any]:
-    """Return the manifest of a snapshot; `SnapshotDamaged` if there is none, or it cannot be read."""
+    """Return the manifest of a snapshot; `CheckpointDamaged` if there is none, or it cannot be read."""
     path = folder / str(number) / MANIFEST
     try:
         if path.stat().st_size > MANIFEST_BYTES_MAX:
-            raise SnapshotDamaged(f"{path} has {path.stat().st_size} bytes; allowed: up to {MANIFEST_BYTES_MAX}")
+            raise CheckpointDamaged(f"{path} has {path.stat().st_size} bytes; allowed: up to {MANIFEST_BYTES_MAX}")
         manifest = msgspec.json.decode(path.read_bytes(), type=dict[str, Any])
     except FileNotFoundError as error:
         there = ", ".join(map(str, snapshots(folder))) or "none"
-        raise SnapshotDamaged(f"there is no checkpoint {number} in {folder}; there are: {there}") from error
+        raise CheckpointDamaged(f"there is no checkpoint {number} in {folder}; there are: {there}") from error
     except (OSError, msgspec.MsgspecError) as error:
-        raise SnapshotDamaged(f"{path} cannot be read: {error}") from error
+        raise CheckpointDamaged(f"{path} cannot be read: {error}") from error
     if manifest.get("snapshot") != number or not isinstance(manifest.get("digests"), dict):
-        raise SnapshotDamaged(f"{path} is no manifest of checkpoint {number}")
+        raise CheckpointDamaged(f"{path} is no manifest of checkpoint {number}")
     return manifest
 
 
 def read_part(folder: Path, number: int, part: str) -> dict[str, np.ndarray]:
-    """Return the arrays of one part by name; `SnapshotDamaged` if they are not there, or differ from their digest."""
+    """Return the arrays of one part by name; `CheckpointDamaged` if they are not there, or differ from their digest."""
     expected = read_manifest(folder, number)["digests"].get(part)
     if expected is None:
-        raise SnapshotDamaged(f"checkpoint {number} in {folder} holds nothing of {part}")
+        raise CheckpointDamaged(f"checkpoint {number} in {folder} holds nothing of {part}")
     arrays = _load(folder / str(number) / part)
     actual = f"{arrays_digest(arrays):016x}"
     if actual != expected:
-        raise SnapshotDamaged(f"{part} of checkpoint {number} in {folder} has hash {actual}; expected {expected}")
+        raise CheckpointDamaged(f"{part} of checkpoint {number} in {folder} has hash {actual}; expected {expected}")
     return arrays
 
 
@@ -134,7 +134,7 @@ def _load(path: Path) -> dict[str, np.ndarray]:
         with ocp.PyTreeCheckpointer() as checkpointer:
             restored = checkpointer.restore(path.resolve())
     except (ValueError, OSError, KeyError) as error:
-        raise SnapshotDamaged(f"{path} cannot be read: {str(error).partition(chr(10))[0]}") from error
+        raise CheckpointDamaged(f"{path} cannot be read: {str(error).partition(chr(10))[0]}") from error
     return {name.replace(".", "/"): np.array(array) for name, array in restored.items()}
 
 

@@ -11,14 +11,14 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from workbench.algorithms.corruption import Poison, poisoned
+from workbench.algorithms.corruption import Corruption, poisoned
 from workbench.algorithms.flat_tensors import flatten, unflatten
 from workbench.algorithms.fragments import FragmentLayout
 from workbench.algorithms.row_blocks import cut_blocks, join_blocks, whole_name
 from workbench.config import InnerConfig
 from workbench.config.inner_optimizers import has_own_learning_rate
 from workbench.models.custom import TOKENS
-from workbench.models.layers import Measures, as_numbers
+from workbench.models.layers import Metrics, as_numbers
 from workbench.training.mesh import mesh_of
 from workbench.training.program import TrainingProgram
 from workbench.training.schedules import schedule_of
@@ -39,7 +39,7 @@ class JaxTrainer:
         self._opt_state: Any = None
         self._lent = False  # whether a checkpoint or a peer may still read opt_state, so that it must not be donated
         self._prefetched: dict[tuple[int, int, int], tuple[Any, int]] = {}
-        self._on_gradient: list[tuple[FragmentLayout, Poison]] = []
+        self._on_gradient: list[tuple[FragmentLayout, Corruption]] = []
 
     def write(self, tensors: Mapping[str, np.ndarray]) -> None:
         self.params |= tensors
@@ -114,7 +114,7 @@ class JaxTrainer:
             if any(getattr(key, "name", "") == "nu" for key in path)
         )
 
-    def poison_opt_state(self, layout: FragmentLayout, poison: Poison) -> None:
+    def poison_opt_state(self, layout: FragmentLayout, poison: Corruption) -> None:
         """Let a fault act on the moments of a fragment's tensors, as one vector in the order of the leaves."""
         names = set(map(whole_name, layout.names))
         paths, _ = jax.tree_util.tree_flatten_with_path(self._opt_state)
@@ -132,7 +132,7 @@ class JaxTrainer:
             leaves[index] = values.reshape(leaves[index].shape)
         self.set_opt_state(leaves)
 
-    def poison_gradient(self, layout: FragmentLayout, poison: Poison) -> None:
+    def poison_gradient(self, layout: FragmentLayout, poison: Corruption) -> None:
         self._on_gradient.append((layout, poison))
 
     def compile_poisoned_step(self) -> None:
@@ -143,7 +143,7 @@ class JaxTrainer:
 
     def _poisoned_step(
         self, params: Any, opt_state: Any, batch: Any, learning_rate: np.float32
-    ) -> tuple[Any, Any, jax.Array, Measures]:
+    ) -> tuple[Any, Any, jax.Array, Metrics]:
         gradient, update = self._program.train_step.halves
         (loss, measures), grads = gradient(params, jax.device_get(batch), self._program.frozen)
         grads = cut_blocks(grads, params)

@@ -10,7 +10,7 @@ import xxhash
 
 from workbench.algorithms.codecs import code
 from workbench.algorithms.context import EncodeContext
-from workbench.algorithms.corruption import Poison, poisoned, spoiled
+from workbench.algorithms.corruption import Corruption, poisoned, spoiled
 from workbench.algorithms.custom_parts import RuleFailed
 from workbench.algorithms.digest import digest
 from workbench.algorithms.flat_tensors import flatten, unflatten
@@ -26,7 +26,7 @@ from workbench.faults.active import GRADIENT, MOMENTS, RESULT, WEIGHTS
 from workbench.training.gradients import PendingGradient
 from workbench.training.jax_trainer import JaxTrainer
 from workbench.training.program import TrainingProgram
-from workbench.training.states import TAKEN, Held, StateArrays
+from workbench.training.states import TAKEN, StateArrays, StateReferences
 from workbench.training.trainer import StepResult, Trainer
 
 NO_STEP = -1
@@ -63,7 +63,7 @@ class HostCopy:
         return np.concatenate([np.asarray(tensor).reshape(-1) for tensor in tensors])
 
 
-class Captured(NamedTuple):
+class CapturedPayload(NamedTuple):
     """A contribution as it leaves the learner: payload of the codec, its xxh3-64 and its bytes.
 
     ``sound`` says whether the learner's own values are finite; a fault may have changed the encoded ones. ``error`` is
@@ -77,7 +77,7 @@ class Captured(NamedTuple):
     error: float = 0.0
 
 
-class Incoming(NamedTuple):
+class IncomingFragment(NamedTuple):
     """A fragment of the syncer, flat float32 (size,), in a copy that nobody writes."""
 
     theta: np.ndarray
@@ -107,7 +107,7 @@ class LearnerArithmetic:
         self._layouts = [fragmentation.layout(p) for p in range(config.fragments)]
         self._offsets = offsets(config.fragments, config.period, config.first_round)
         self._published = HostCopy(config.fragments)
-        self._on_result: list[tuple[int, Poison]] = []
+        self._on_result: list[tuple[int, Corruption]] = []
         self._n = 0
         self._bases: list[np.ndarray | None] = [None] * config.fragments
         self._received: dict[int, np.ndarray] = {}  # the base, or before the first fold what was adopted
@@ -160,7 +160,7 @@ class LearnerArithmetic:
         if not self._sends_gradient:  # a pending gradient is only valid with its own counters: see `restore`
             self.trainer.set_opt_state(leaves)
 
-    def hold(self, captured: Iterable[tuple[int, int]] | None = None) -> Held:
+    def hold(self, captured: Iterable[tuple[int, int]] | None = None) -> StateReferences:
         """Keep references to the learner's present state.
 
         For a snapshot ``captured`` names the copies that belong to it, by fragment and own step; the bases are kept too
@@ -168,13 +168,13 @@ class LearnerArithmetic:
         """
         moments = self.trainer.opt_state()
         if captured is None:
-            return Held(dict(self.trainer.params), moments, {}, {})
+            return StateReferences(dict(self.trainer.params), moments, {}, {})
         moments = [*moments, *self._gradient.leaves()]
         bases = {p: base for p, base in enumerate(self._bases) if base is not None}
         copies = {(p, n): self._captured[p][n] for p, n in captured}
         known = {(p, n): memory for p, memories in enumerate(self._memories) for n, memory in memories.items()}
         coded = {key: memory for key, memory in known.items() if memory and (key[1] == TAKEN or key in copies)}
-        return Held(dict(self.trainer.params), moments, bases, copies, coded)
+        return StateReferences(dict(self.trainer.params), moments, bases, copies, coded)
 
     def adopt_peer(self, state: StateArrays, fragments: list[int]) -> None:
         """Take a peer's moments, and its parameters of these fragments, which then have no base.
@@ -279,7 +279,7 @@ class LearnerArithmetic:
         """Bring the published fragment p into host memory, so that `capture` waits for no transfer."""
         self._published.fetch(p)
 
-    def capture(self, p: int, n: int, codec: str, poison: Poison | None = None) -> Captured:
+    def capture(self, p: int, n: int, codec: str, poison: Corruption | None = None) -> CapturedPayload:
         """Code the copy of a fragment published after own step ``n``, and keep it for a delay-corrected fold.
 
         ``poison`` acts on what goes out, after the copy is kept; one that acts after the codec is not in the digest.
@@ -297,9 +297,9 @@ class LearnerArithmetic:
         if poison is not None:  # the codec remembers what it would have sent without the fault
             made = code(p, poisoned(values, base, poison), base, codec, before, ctx)
         payload = made.payload if poison is None else spoiled(made.payload, poison)
-        return Captured(payload, digest(made.payload), payload.nbytes, is_sound(values), made.error)
+        return CapturedPayload(payload, digest(made.payload), payload.nbytes, is_sound(values), made.error)
 
-    def poison(self, p: int, poison: Poison, part: int = WEIGHTS) -> None:
+    def poison(self, p: int, poison: Corruption, part: int = WEIGHTS) -> None:
         """Let a numeric fault act on the learner itself, in fragment p; its host copy stays as it was published.
 
         ``part`` says on what: WEIGHTS, MOMENTS, or the GRADIENT or the RESULT of the next step.
@@ -314,7 +314,7 @@ class LearnerArithmetic:
         else:
             self._write(p, poisoned(self._read(p), self._bases[p], poison))
 
-    def _poison_result(self, p: int, poison: Poison) -> None:
+    def _poison_result(self, p: int, poison: Corruption) -> None:
         if not self._sends_gradient:
             self.poison(p, poison)
             return
@@ -328,12 +328,18 @@ class LearnerArithmetic:
         if taken and memory is not None:
             self._memories[p][TAKEN] = memory
 
-    def incoming(self, p: int, theta: np.ndarray) -> Incoming:
+    def incoming(self, p: int, theta: np.ndarray) -> IncomingFragment:
         """Copy the syncer's fragment p, flat float32 (size,), for a later fold; this touches no device."""
-        return Incoming(_own_copy(np.asarray(theta, np.float32)))
+        return IncomingFragment(_own_copy(np.asarray(theta, np.float32)))
 
     def fold(
-        self, p: int, theta: np.ndarray | Incoming, version: int, rule: str, alpha: float, reference_step: int | None
+        self,
+        p: int,
+        theta: np.ndarray | IncomingFragment,
+        version: int,
+        rule: str,
+        alpha: float,
+        reference_step: int | None,
     ) -> None:
         """Absorb the syncer's fragment, remember it as the base of p, and renew the host copy of p.
 
@@ -343,7 +349,7 @@ class LearnerArithmetic:
         or, if the syncer's fragment was never folded before, from the parameters as they are. `LookupError` if that
         copy is not kept.
         """
-        base = (theta if isinstance(theta, Incoming) else self.incoming(p, theta)).theta
+        base = (theta if isinstance(theta, IncomingFragment) else self.incoming(p, theta)).theta
         if rule == "overwrite":  # nothing of the learner's own is left in it
             self._write(p, base)
         else:

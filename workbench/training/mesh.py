@@ -15,7 +15,7 @@ from jax.sharding import Mesh, NamedSharding, PartitionSpec
 
 from workbench.errors import ConfigError
 from workbench.host.cores import DATA, MODEL, parse_mesh, size_of
-from workbench.models.building import Batch
+from workbench.models.building import CustomBatch
 from workbench.training.environment import device_used
 
 
@@ -67,14 +67,14 @@ def places(mesh: Mesh, parameters: Any, state: Any) -> tuple[Any, Any]:
 
 
 def spread(mesh: Mesh, batch: Any) -> Any:
-    """Return a batch (…, batch, context + 1), or each array of a `Batch`, sharded by examples where those divide."""
-    if not isinstance(batch, Batch):
+    """Return a batch (…, batch, context + 1), or each array of a `CustomBatch`, sharded by examples where those divide."""
+    if not isinstance(batch, CustomBatch):
         return _sharded(mesh, batch, batch.ndim - 2)
     everywhere = NamedSharding(mesh, PartitionSpec())
     if batch.key_data is None:  # custom data under model.numerics = 1
         return put(batch, everywhere)
     data = jax.tree.map(lambda leaf: _sharded(mesh, leaf, int(batch.accumulated)), batch.data)
-    return Batch(data, put(batch.key_data, everywhere))
+    return CustomBatch(data, put(batch.key_data, everywhere))
 
 
 def _sharded(mesh: Mesh, array: Any, axis: int) -> Any:

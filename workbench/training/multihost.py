@@ -18,9 +18,9 @@ import numpy as np
 from jax.sharding import Mesh, NamedSharding, PartitionSpec
 
 from workbench.config import RunConfig
-from workbench.datasets import Text
+from workbench.datasets import Corpus
 from workbench.models.building import Parameters
-from workbench.models.layers import Measures
+from workbench.models.layers import Metrics
 from workbench.training.custom_data import CustomLoader
 from workbench.training.initial_weights import fragmentation_of
 from workbench.training.mesh import mesh_of, put
@@ -28,7 +28,7 @@ from workbench.training.program import TrainingProgram, step_input
 from workbench.training.step import train_step
 
 
-class Inputs(msgspec.Struct, frozen=True, tag="step"):
+class StepInputs(msgspec.Struct, frozen=True, tag="step"):
     """Inputs of a step that the other hosts lack.
 
     ``parameters`` are new ones by name, ``moments`` new leaves of the optimiser's state by their place, ``batch`` the
@@ -42,18 +42,18 @@ class Inputs(msgspec.Struct, frozen=True, tag="step"):
     frozen: dict[str, np.ndarray] = {}
 
 
-class Gather(msgspec.Struct, frozen=True, tag="gather"):
+class GatherOptState(msgspec.Struct, frozen=True, tag="gather"):
     """Order to give the first host all moments."""
 
 
-class Meet(msgspec.Struct, frozen=True, tag="meet"):
-    """First order: make a `Part`, which all hosts do at the same time."""
+class InitHosts(msgspec.Struct, frozen=True, tag="meet"):
+    """First order: make a `HostWorker`, which all hosts do at the same time."""
 
 
-Order = Inputs | Gather | Meet
+HostCommand = StepInputs | GatherOptState | InitHosts
 
 
-class Part:
+class HostWorker:
     """One host's part in the steps of a learner; ``config`` is the same on all hosts.
 
     After a step ``parameters`` and ``moments``, the leaves of the optimiser's state, are spread over all hosts.
@@ -76,7 +76,7 @@ class Part:
         self.moments: list[Any] = [None] * len(self._moment_places)
         _meet(mesh)
 
-    def step(self, new: Inputs) -> tuple[jax.Array, Measures]:
+    def step(self, new: StepInputs) -> tuple[jax.Array, Metrics]:
         self.parameters |= {name: put(value, self._parameter_places[name]) for name, value in new.parameters.items()}
         self.frozen |= {name: put(value, self._frozen_places[name]) for name, value in new.frozen.items()}
         for at, value in new.moments.items():
@@ -92,8 +92,8 @@ class Part:
         """Return all moments, whole on each host."""
         return jax.block_until_ready(self._gather(self.moments))
 
-    def do(self, order: Inputs | Gather) -> None:
-        if isinstance(order, Gather):
+    def do(self, order: StepInputs | GatherOptState) -> None:
+        if isinstance(order, GatherOptState):
             self.gather()
         else:
             jax.block_until_ready(self.step(order))
@@ -114,22 +114,22 @@ def _meet(mesh: Mesh) -> None:
     jax.block_until_ready(sums(ones))
 
 
-class SpreadProgram(TrainingProgram):
+class MultiHostProgram(TrainingProgram):
     """Program of the host that speaks for a learner; ``tell`` sends an order to the others, which carry them out in
     turn.
     """
 
-    def __init__(self, config: RunConfig, text: Text, tell: Callable[[Order], None]) -> None:
+    def __init__(self, config: RunConfig, text: Corpus, tell: Callable[[HostCommand], None]) -> None:
         super().__init__(config, text)
         self._tell = tell
-        tell(Meet())
-        self._part = Part(config)
+        tell(InitHosts())
+        self._part = HostWorker(config)
         self.step = self._together
 
     def _together(self, parameters: Parameters, state: Any, batch: Any, rate: np.float32) -> Any:
         """Make a step on all hosts (`workbench.training.step.Step`)."""
         part, moments = self._part, jax.tree.leaves(state)
-        new = Inputs(
+        new = StepInputs(
             {name: np.asarray(value) for name, value in parameters.items() if value is not part.parameters.get(name)},
             {at: np.asarray(leaf) for at, leaf in enumerate(moments) if leaf is not part.moments[at]},
             [np.asarray(leaf) for leaf in jax.tree.leaves(batch)],
@@ -161,5 +161,5 @@ class SpreadProgram(TrainingProgram):
         """See `TrainingProgram.whole`; those of the last step are gathered from all hosts."""
         if not moments or moments[0] is not self._part.moments[0]:
             return moments
-        self._tell(Gather())
+        self._tell(GatherOptState())
         return self._part.gather()

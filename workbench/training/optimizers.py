@@ -20,7 +20,7 @@ from workbench.models.building import Parameters
 
 TABLES = ("embedding", "head", "positions", "wte", "wpe")
 """Embeddings and heads of the built-in models, by the first part of their names."""
-Kinds = Mapping[str, str] | None
+TensorKinds = Mapping[str, str] | None
 """Kind of each tensor by name; with None they follow from `TABLES` and the shapes."""
 
 _ATTENTION_IN = re.compile(r"(query|key|value|[qkv]_proj)\.kernel$")
@@ -34,7 +34,7 @@ class Optimizer(NamedTuple):
     apply: Callable[[Parameters, Any, Parameters, jax.Array], tuple[Parameters, Any]]
 
 
-def adamw(inner: InnerConfig, kinds: Kinds) -> optax.GradientTransformation:
+def adamw(inner: InnerConfig, kinds: TensorKinds) -> optax.GradientTransformation:
     """Adam's direction with weight decay on matrices; the step is ``p -= rate (m^ / (sqrt(v^) + eps) + decay p)``.
 
     Loshchilov and Hutter, "Decoupled Weight Decay Regularization", arXiv 1711.05101.
@@ -46,12 +46,12 @@ def adamw(inner: InnerConfig, kinds: Kinds) -> optax.GradientTransformation:
     )
 
 
-def sgd(inner: InnerConfig, kinds: Kinds) -> optax.GradientTransformation:
+def sgd(inner: InnerConfig, kinds: TensorKinds) -> optax.GradientTransformation:
     """Plain gradient descent, ``p -= rate * gradient``: no momentum, no weight decay."""
     return _clip(inner)
 
 
-def muon(inner: InnerConfig, kinds: Kinds) -> optax.GradientTransformation:
+def muon(inner: InnerConfig, kinds: TensorKinds) -> optax.GradientTransformation:
     """Orthogonal directions for matrices; AdamW with Nesterov momentum for embeddings, heads and vectors.
 
     Directions of matrices have the root mean square of AdamW's, so the same learning rates fit (arXiv 2502.16982).
@@ -73,7 +73,7 @@ def muon(inner: InnerConfig, kinds: Kinds) -> optax.GradientTransformation:
     return optax.chain(_clip(inner), updates, negated, _weight_decay(inner, kinds))
 
 
-def _muon_axes(name: str, shape: tuple[int, ...], kinds: Kinds) -> Any:
+def _muon_axes(name: str, shape: tuple[int, ...], kinds: TensorKinds) -> Any:
     """Return the input and output axes of a tensor that Muon orthogonalises, else None."""
     axes, ndim = optax.contrib.MuonDimensionNumbers, len(shape)
     if name.partition(".")[0] in TABLES if kinds is None else kinds[name] != "matrix":
@@ -91,12 +91,12 @@ INNER_OPTIMIZERS = {"adamw": adamw, "sgd": sgd, "muon": muon}
 """Built-in transformations from gradients to directions, before the learning rate."""
 
 
-def inner_optimizer(inner: InnerConfig, kinds: Kinds = None) -> optax.GradientTransformation:
+def inner_optimizer(inner: InnerConfig, kinds: TensorKinds = None) -> optax.GradientTransformation:
     """Return a built-in optimiser."""
     return INNER_OPTIMIZERS[inner.optimizer](inner, kinds)
 
 
-def optimizer_of(inner: InnerConfig, kinds: Kinds) -> Optimizer:
+def optimizer_of(inner: InnerConfig, kinds: TensorKinds) -> Optimizer:
     """Return the optimiser of ``inner.optimizer``, behind the clipping of ``inner.clip``."""
     if inner.optimizer not in INNER_OPTIMIZERS:
         return _from_optax(inner)
@@ -166,7 +166,7 @@ def _depends_on_scalar(function: Callable[[jax.Array], Any]) -> bool:
     return bool(reached.intersection(map(id, jaxpr.outvars)))
 
 
-def _weight_decay(inner: InnerConfig, kinds: Kinds) -> optax.GradientTransformation:
+def _weight_decay(inner: InnerConfig, kinds: TensorKinds) -> optax.GradientTransformation:
     def mask(params: Parameters) -> dict[str, bool]:
         return {name: value.ndim >= 2 and (kinds or {}).get(name) != "vector" for name, value in params.items()}
 

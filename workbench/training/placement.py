@@ -20,11 +20,11 @@ AUTO, SHARE = "auto", "share"
 TPU_BOUNDS = {1: "1,1,1", 2: "1,2,1", 4: "2,2,1", 8: "2,4,1"}
 """Shape of the chips that one process can take, by their number."""
 
-Group = tuple[Accelerator, ...]
+AcceleratorGroup = tuple[Accelerator, ...]
 """Accelerators of one process; empty for the CPU."""
 
 
-def available(config: RunConfig) -> Group:
+def available(config: RunConfig) -> AcceleratorGroup:
     """Return the accelerators that a run may use on this host."""
     return () if config.machine.accelerator == "cpu" else usable()
 
@@ -37,7 +37,7 @@ def check_accelerator(config: RunConfig) -> None:
         raise ConfigError(f"machine.accelerator = {wanted}: {reason}", code="conflict", key="machine.accelerator")
 
 
-def groups_of(config: RunConfig, hosts: int = 1) -> list[Group]:
+def groups_of(config: RunConfig, hosts: int = 1) -> list[AcceleratorGroup]:
     """Return the disjoint groups of accelerators that each hold a learner's mesh, or one host's part of it."""
     devices = available(config)
     if not devices:
@@ -54,13 +54,13 @@ def groups_of(config: RunConfig, hosts: int = 1) -> list[Group]:
     return [devices[first : first + count] for first in range(0, len(devices) - count + 1, count)]
 
 
-def _needed(config: RunConfig, devices: Group, hosts: int) -> int:
+def _needed(config: RunConfig, devices: AcceleratorGroup, hosts: int) -> int:
     count = -(-size_of(config.inner.mesh) // (hosts * devices[0].devices))
     shapes = TPU_BOUNDS if devices[0].platform == TPU else ()
     return min((chips for chips in shapes if chips >= count), default=count)
 
 
-def listed_group(config: RunConfig, seat: int, hosts: int = 1) -> Group:
+def listed_group(config: RunConfig, seat: int, hosts: int = 1) -> AcceleratorGroup:
     """Return the accelerators that a list in ``machine.devices`` gives a learner; empty without a list."""
     text, devices = config.machine.devices, available(config)
     if text in (AUTO, SHARE) or not devices:
@@ -78,7 +78,7 @@ def listed_group(config: RunConfig, seat: int, hosts: int = 1) -> Group:
     return tuple(devices[number] for number in numbers)
 
 
-def group_of(config: RunConfig, seat: int) -> Group:
+def group_of(config: RunConfig, seat: int) -> AcceleratorGroup:
     """Return the accelerators of a learner whose run lives on this host.
 
     ``seat`` is its number, or for an added learner the lowest that is vacant. GPUs are shared if there are too few. A
@@ -92,7 +92,7 @@ def group_of(config: RunConfig, seat: int) -> Group:
     return groups[seat % len(groups)]
 
 
-def claim_group(config: RunConfig, learner: int, hosts: int = 1) -> Group:
+def claim_group(config: RunConfig, learner: int, hosts: int = 1) -> AcceleratorGroup:
     """Return accelerators for a learner that knows of no others on its host: the first group that none has claimed.
 
     The claim is a file lock, which lasts as long as this process. If all groups are taken, one is shared.

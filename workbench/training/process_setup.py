@@ -27,7 +27,7 @@ from workbench.training.environment import (
 )
 from workbench.training.placement import (
     TPU_BOUNDS,
-    Group,
+    AcceleratorGroup,
     available,
     check_accelerator,
     claim_group,
@@ -120,7 +120,7 @@ def process_variables(
     return variables | _with_flags(flags) | (placed or _on_cpu())
 
 
-def restricted_to(group: Group) -> dict[str, str]:
+def restricted_to(group: AcceleratorGroup) -> dict[str, str]:
     """Return the variables with which a process sees only these accelerators."""
     if not group:
         return {}
@@ -196,7 +196,7 @@ def _device_variables(config: RunConfig, role: str, seat: int, remote: bool, hos
     return variables | restricted_to(group) | _memory(memory, on_tpu)
 
 
-def _memory_share(config: RunConfig, group: Group, seat: int) -> dict[str, str]:
+def _memory_share(config: RunConfig, group: AcceleratorGroup, seat: int) -> dict[str, str]:
     others = [group_of(config, other) for other in range(max(config.learners, seat)) if other != seat]
     sharers = 1 + max(sum(device in other for other in others) for device in group)
     if sharers == 1:

@@ -20,10 +20,10 @@ from workbench.algorithms.digest import digest
 from workbench.algorithms.rng import sub_seed
 from workbench.config import ModelConfig, RunConfig, to_toml
 from workbench.config.methods import horizon_of, step_tokens
-from workbench.datasets import DataLoader, Text, yardstick_of
+from workbench.datasets import Corpus, DataLoader, yardstick_of
 from workbench.host.cores import jax_settings, made_private
-from workbench.models.building import Batch, Parameters, measured_loss
-from workbench.models.layers import Measures, matmul_precision
+from workbench.models.building import CustomBatch, Parameters, measured_loss
+from workbench.models.layers import Metrics, matmul_precision
 from workbench.training.custom_data import CustomLoader, count_tokens
 from workbench.training.environment import code_version, fingerprint
 from workbench.training.frozen_file import frozen_header, initial_digest, load_frozen
@@ -35,12 +35,12 @@ from workbench.training.initial_weights import (
     initial_weights,
 )
 from workbench.training.mesh import mesh_of, reserve
-from workbench.training.step import Step, TrainStep, train_step
+from workbench.training.step import StepFn, TrainStep, train_step
 
 SEED_NAMES = ("weights", "data", "virtual", "chaos")
 
 
-class Scores(NamedTuple):
+class ValidationScores(NamedTuple):
     """Mean over the held-out batches: loss [nat], and for a model with classes the share of correct ones [%]."""
 
     loss: float
@@ -53,12 +53,12 @@ class Scores(NamedTuple):
 
 
 @lru_cache(maxsize=16)
-def compiled_loss(model: ModelConfig) -> Callable[[Parameters, np.ndarray], tuple[jax.Array, Measures]]:
+def compiled_loss(model: ModelConfig) -> Callable[[Parameters, np.ndarray], tuple[jax.Array, Metrics]]:
     """Return the jitted loss of one batch (batch, context + 1) [nat] with its measures, without a gradient."""
     return jax.jit(measured_loss(model))
 
 
-def scores(model: ModelConfig, parameters: Parameters, batches: Any) -> Scores:
+def scores(model: ModelConfig, parameters: Parameters, batches: Any) -> ValidationScores:
     """Measure parameters on held-out batches (batches, batch, context + 1), summed in their order.
 
     All batches are of one size, so that one compiled form serves any number of them.
@@ -68,18 +68,18 @@ def scores(model: ModelConfig, parameters: Parameters, batches: Any) -> Scores:
         outputs = [measure(parameters, batch) for batch in batches]
     loss = sum(float(loss) for loss, _ in outputs) / len(outputs)
     right = [float(measured["accuracy"]) for _, measured in outputs if "accuracy" in measured]
-    return Scores(loss, sum(right) / len(right) if right else None)
+    return ValidationScores(loss, sum(right) / len(right) if right else None)
 
 
 def step_input(config: RunConfig, data: Any, learner: int, n: int, accumulation: int) -> Any:
     """Return a loader's batch as the step takes it: for custom parts with keys that depend on seed, learner and n."""
     if config.model.numerics == 1:
-        return Batch(data) if config.data.own else data
+        return CustomBatch(data) if config.data.own else data
     if not config.model.own and not config.data.own:
         return data
     seeds = [sub_seed(config.seed, "dropout", learner, n, index) for index in range(accumulation)]
     key_data = np.array(seeds, "<u8").view("<u4").reshape(accumulation, 2)
-    return Batch(data, key_data if accumulation > 1 else key_data[0])
+    return CustomBatch(data, key_data if accumulation > 1 else key_data[0])
 
 
 def schedule_horizon(config: RunConfig) -> int:
@@ -113,7 +113,7 @@ class TrainingProgram:
     text is not enough for the run. Frozen tensors are read from the folder ``run``; without one they are made anew.
     """
 
-    def __init__(self, config: RunConfig, text: Text, run: Path | None = None) -> None:
+    def __init__(self, config: RunConfig, text: Corpus, run: Path | None = None) -> None:
         reserve(config.inner.mesh)
         self._loader = CustomLoader(config) if config.data.own else DataLoader(config, text)
         self.config = config
@@ -134,7 +134,7 @@ class TrainingProgram:
         return train_step(self.config.model, self.config.inner, self.fragmentation.tensors)
 
     @cached_property
-    def step(self) -> Step:
+    def step(self) -> StepFn:
         """`workbench.training.step.TrainStep.step`, with the frozen tensors on the devices."""
         return partial(self.train_step.step, frozen=jax.device_put(self.frozen, self.train_step.frozen_shardings))
 
@@ -184,7 +184,7 @@ class TrainingProgram:
         """Return the whole model on the device: flat fragments as tensors, and the frozen tensors."""
         return all_tensors(weights, self.fragmentation) | jax.device_put(self.frozen)
 
-    def scores(self, weights: list[np.ndarray]) -> Scores:
+    def scores(self, weights: list[np.ndarray]) -> ValidationScores:
         """Return the validation loss of flat fragments, and for classes the accuracy."""
         return scores(self.config.model, self.model_params(weights), self.heldout)
 
@@ -230,7 +230,7 @@ def compiling(folder: Path, program: Any) -> Iterator[None]:
 
 
 def run_header(
-    config: RunConfig, text: Text, program: TrainingProgram, clock: str, faults: Mapping[str, Any]
+    config: RunConfig, text: Corpus, program: TrainingProgram, clock: str, faults: Mapping[str, Any]
 ) -> dict[str, Any]:
     """Return the facts of a run for the head of its journal and the root of its tape.
 

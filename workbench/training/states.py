@@ -30,7 +30,7 @@ TAKEN = 0
 """Own step under which the memory of a codec stands that belongs to the last contribution that was taken."""
 
 
-class Header(msgspec.Struct, frozen=True):
+class StateHeader(msgspec.Struct, frozen=True):
     """Content of the bytes, in this order.
 
     ``sizes`` are the parameters of each fragment, ``moments`` shapes and types, ``bases`` the fragments whose base is
@@ -71,12 +71,12 @@ class StateArrays(NamedTuple):
     coded: Mapping[tuple[int, int], np.ndarray] = MappingProxyType({})
 
     @property
-    def header(self) -> Header:
+    def header(self) -> StateHeader:
         sizes = [flat.size for flat in self.parameters]
         moments = [(list(leaf.shape), str(leaf.dtype)) for leaf in self.moments]
         bases, captured = sorted(self.bases), sorted(self.captured)
         coded = [(p, n, memory.nbytes) for (p, n), memory in sorted(self.coded.items())]
-        return Header(sizes, moments, bases, captured, coded or msgspec.UNSET)
+        return StateHeader(sizes, moments, bases, captured, coded or msgspec.UNSET)
 
     @property
     def arrays(self) -> list[np.ndarray]:
@@ -107,7 +107,7 @@ def from_bytes(data: np.ndarray) -> StateArrays:
     if data.nbytes < LENGTH_BYTES or length > min(HEADER_BYTES_MAX, data.nbytes - LENGTH_BYTES):
         raise ValueError(f"{data.nbytes} bytes are no state of a learner: a header of {length} bytes does not fit")
     try:
-        header = msgspec.msgpack.decode(data[LENGTH_BYTES:at].tobytes(), type=Header)
+        header = msgspec.msgpack.decode(data[LENGTH_BYTES:at].tobytes(), type=StateHeader)
         shapes = header.shapes
     except (msgspec.MsgspecError, IndexError, TypeError) as error:
         raise ValueError(f"{data.nbytes} bytes are no state of a learner: {error}") from error
@@ -128,7 +128,7 @@ def from_bytes(data: np.ndarray) -> StateArrays:
     return learner_state(arrays)
 
 
-class Held(NamedTuple):
+class StateReferences(NamedTuple):
     """References to a learner's arrays at a boundary, which are never written.
 
     Parameters by name and moments are on the device. The rest is as in `StateArrays`, and empty for a peer.
@@ -157,7 +157,7 @@ def state_digest(data: np.ndarray) -> int:
     return digest(data)
 
 
-class SyncerPart(NamedTuple):
+class SyncerArrays(NamedTuple):
     """Theta (size,) and outer state of each fragment, of one set of versions."""
 
     thetas: list[np.ndarray]
@@ -189,7 +189,7 @@ def _arrays(outer: OuterState) -> list[np.ndarray]:
     return [*outer.vectors, *([np.frombuffer(outer.memory, np.uint8)] if outer.memory else [])]
 
 
-def syncer_part(arrays: Mapping[str, np.ndarray], rules: list[str]) -> SyncerPart:
+def syncer_part(arrays: Mapping[str, np.ndarray], rules: list[str]) -> SyncerArrays:
     """Return the syncer's part from its arrays and rules."""
     outers = []
     for p, rule in enumerate(rules):
@@ -199,11 +199,11 @@ def syncer_part(arrays: Mapping[str, np.ndarray], rules: list[str]) -> SyncerPar
         stacked = np.stack(vectors) if vectors else np.zeros((0, size), np.float32)
         memory = arrays.get(f"outer/{p}/memory", np.zeros(0, np.uint8)).tobytes()
         outers.append(OuterState(rule, int(arrays[f"outer/{p}/steps"][0]), stacked, memory))
-    return SyncerPart([arrays[f"theta/{p}"] for p in range(len(rules))], outers)
+    return SyncerArrays([arrays[f"theta/{p}"] for p in range(len(rules))], outers)
 
 
 def learner_arrays(state: StateArrays) -> dict[str, np.ndarray]:
-    """Return a learner's state as arrays by name, in the order of `Header`."""
+    """Return a learner's state as arrays by name, in the order of `StateHeader`."""
     arrays = {f"parameters/{p}": flat for p, flat in enumerate(state.parameters)}
     arrays |= {f"moments/{index}": leaf for index, leaf in enumerate(state.moments)}
     arrays |= {f"bases/{p}": flat for p, flat in sorted(state.bases.items())}

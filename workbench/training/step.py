@@ -15,15 +15,15 @@ import optax
 from workbench.algorithms.fragments import STATISTIC, TensorSpec
 from workbench.algorithms.row_blocks import cut_blocks, join_blocks
 from workbench.config import InnerConfig, ModelConfig
-from workbench.models.building import Batch, Parameters, manifest, measured_loss
+from workbench.models.building import CustomBatch, Parameters, manifest, measured_loss
 from workbench.models.custom import STATISTICS
-from workbench.models.layers import Measures, matmul_precision
+from workbench.models.layers import Metrics, matmul_precision
 from workbench.training.initial_weights import frozen_tensors, trained_tensors
 from workbench.training.mesh import mesh_of, places, spread
 from workbench.training.optimizers import delayed, optimizer_of
 
-StepOutput = tuple[Parameters, Any, jax.Array, Measures]
-Step = Callable[[Parameters, Any, Any, np.float32], StepOutput]
+StepOutput = tuple[Parameters, Any, jax.Array, Metrics]
+StepFn = Callable[[Parameters, Any, Any, np.float32], StepOutput]
 """Function from (params, opt_state, batch, learning rate) to (params, opt_state, loss, measures)."""
 
 GRAD_NORM = "grad_norm"
@@ -113,9 +113,9 @@ class TrainStep:
 
     @cached_property
     def step(self) -> Callable[..., StepOutput]:
-        """The inner step: a `Step` that also takes ``frozen``, the frozen tensors of a model that has some.
+        """The inner step: a `StepFn` that also takes ``frozen``, the frozen tensors of a model that has some.
 
-        It takes a batch (batch, context + 1), or (accumulation, batch, context + 1), or a `Batch`. The gradient is the
+        It takes a batch (batch, context + 1), or (accumulation, batch, context + 1), or a `CustomBatch`. The gradient is the
         mean over the micro-batches, summed in their order. The learning rate is an argument, so neither the schedule
         nor a live change compiles again. Never map or vectorise this function: that changes the last bits.
         """
@@ -166,17 +166,17 @@ class TrainStep:
     def _gradient(self, params: Parameters, batch: Any, frozen: Parameters) -> Any:
         params = join_blocks(params, jnp.concatenate)
 
-        def loss(params: Parameters, data: Any, key: jax.Array | None) -> tuple[jax.Array, Measures]:
+        def loss(params: Parameters, data: Any, key: jax.Array | None) -> tuple[jax.Array, Metrics]:
             return self._loss(params | frozen, data, key)
 
-        def gradient(micro_batch: Batch) -> Any:
+        def gradient(micro_batch: CustomBatch) -> Any:
             data, key_data = micro_batch
             key = None if key_data is None else jax.random.wrap_key_data(key_data, impl="threefry2x32")
             with matmul_precision(self._model):  # around the backward pass too
                 return jax.value_and_grad(loss, has_aux=True)(params, data, key)
 
-        accumulated = batch.accumulated if isinstance(batch, Batch) else batch.ndim > 2
-        batch = batch if isinstance(batch, Batch) else Batch(batch)
+        accumulated = batch.accumulated if isinstance(batch, CustomBatch) else batch.ndim > 2
+        batch = batch if isinstance(batch, CustomBatch) else CustomBatch(batch)
         return _mean_over(gradient, batch) if accumulated else gradient(batch)
 
     def _update(self, params: Parameters, opt_state: Any, grads: Parameters, rate: jax.Array, measures: Any) -> Any:
@@ -194,10 +194,10 @@ class TrainStep:
         return cut_blocks(updated | statistics, params), opt_state, measures
 
 
-def _mean_over(function: Callable[[Batch], Any], micro_batches: Batch) -> Any:
+def _mean_over(function: Callable[[CustomBatch], Any], micro_batches: CustomBatch) -> Any:
     """Return the mean of a function's results over the leading axis, summed in order."""
 
-    def add(total: Any, micro_batch: Batch) -> tuple[Any, None]:
+    def add(total: Any, micro_batch: CustomBatch) -> tuple[Any, None]:
         return jax.tree.map(jnp.add, total, function(micro_batch)), None
 
     shapes = jax.eval_shape(function, jax.tree.map(lambda leaf: leaf[0], micro_batches))
@@ -216,7 +216,7 @@ def train_step(model: ModelConfig, inner: InnerConfig, tensors: tuple[TensorSpec
     return _shared(model, compiled_in, tensors or trained_tensors(model))
 
 
-def compiled_step(model: ModelConfig, inner: InnerConfig) -> Step:
+def compiled_step(model: ModelConfig, inner: InnerConfig) -> StepFn:
     """Return `TrainStep.step` for whole tensors."""
     return train_step(model, inner).step
 

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple, Protocol
 
 import numpy as np
 
-from workbench.algorithms.corruption import Poison
+from workbench.algorithms.corruption import Corruption
 from workbench.algorithms.fragments import FragmentLayout
 
 
@@ -60,10 +60,10 @@ class Trainer(Protocol):
     def accepts(self, leaves: list[np.ndarray]) -> bool:
         """Return whether a step from these finite leaves of opt_state stays finite."""
 
-    def poison_opt_state(self, layout: FragmentLayout, poison: Poison) -> None:
+    def poison_opt_state(self, layout: FragmentLayout, poison: Corruption) -> None:
         """Let a fault act on the opt_state of a fragment's tensors."""
 
-    def poison_gradient(self, layout: FragmentLayout, poison: Poison) -> None:
+    def poison_gradient(self, layout: FragmentLayout, poison: Corruption) -> None:
         """Let a fault act on the next gradient of a fragment's tensors."""
 
     def compile_poisoned_step(self) -> None:

@@ -12,7 +12,7 @@ from rich.console import Console
 from rich.progress import BarColumn, TextColumn, TimeElapsedColumn, TimeRemainingColumn
 from rich.progress import Progress as Bar
 
-Progress = Callable[..., None]
+ProgressCallback = Callable[..., None]
 """Function that takes what is done, the total, and perhaps a remark."""
 QUIET_S = 2.0
 """Time after which functions of the package begin to show progress [s]; commands do so at once."""
@@ -21,7 +21,7 @@ LINE_S = 5.0
 
 
 @contextmanager
-def reporting(what: str, own: Progress | None = None, quiet_s: float = 0.0) -> Iterator[Progress]:
+def reporting(what: str, own: ProgressCallback | None = None, quiet_s: float = 0.0) -> Iterator[ProgressCallback]:
     """Return a function that shows progress, or the caller's ``own``; in the first ``quiet_s`` [s] nothing is shown.
 
     What a user's function prints during a command goes to stderr, too, so that stdout holds the result alone.

@@ -16,13 +16,13 @@ from markupsafe import Markup
 
 from workbench import views
 from workbench.errors import ConfigError
-from workbench.exporters.api import Target
+from workbench.exporters.api import AtomicOutput
 from workbench.utils.paths import local_path
 from workbench.views.formatting import word
 from workbench.views.lines import evenly
 from workbench.views.markup import data_table, details, html, join
 from workbench.views.palette import theme_of
-from workbench.views.sources import Source
+from workbench.views.sources import FigureSource
 
 if TYPE_CHECKING:
     import panel as pn
@@ -120,7 +120,7 @@ def _text(value: Any) -> str:
     return str(value)
 
 
-def described(name: str, source: Source, **options: Any) -> pn.Column:
+def described(name: str, source: FigureSource, **options: Any) -> pn.Column:
     """Return a figure with a sentence about it and a table of its numbers that unfolds.
 
     Parameters
@@ -160,7 +160,7 @@ def words_html(sentence: str, figure: Any) -> Markup:
     return join([paragraph, details("its numbers as a table", figure_table_html(figure))])
 
 
-Figures = Any
+FigureLike = Any
 """A figure, or several by their headings."""
 
 PAGE = """<!DOCTYPE html>
@@ -189,7 +189,7 @@ caption {{ text-align: left; font-weight: 600; }} td, th {{ text-align: right; p
 
 
 def to_html(
-    figures: Figures,
+    figures: FigureLike,
     title: str = "workbench",
     theme: str = "light",
     before: str = "",
@@ -224,7 +224,7 @@ def to_html(
     return str(html(PAGE, title=title, library=Markup(library), script=Markup(script), body=join(body, "\n"), **looks))
 
 
-def save(figures: Figures, path: str | PathLike[str], title: str = "workbench", theme: str = "light") -> Path:
+def save(figures: FigureLike, path: str | PathLike[str], title: str = "workbench", theme: str = "light") -> Path:
     """Save figures as PDF, PNG, SVG or HTML, by the suffix of ``path``; return the path.
 
     Parameters
@@ -254,6 +254,6 @@ def save(figures: Figures, path: str | PathLike[str], title: str = "workbench", 
         raise ConfigError(
             f"{target} does not end in .html, .pdf, .png or .svg; type {target.parent / target.stem}.html"
         )
-    with Target(target, folder=False, force=True) as partial:
+    with AtomicOutput(target, folder=False, force=True) as partial:
         partial.write_bytes(content)
     return target

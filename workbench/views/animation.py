@@ -13,12 +13,12 @@ import xarray as xr
 
 from workbench.analysis.tables import tables_of
 from workbench.errors import ConfigError
-from workbench.exporters.api import Target
+from workbench.exporters.api import AtomicOutput
 from workbench.utils.paths import local_path
 from workbench.views.palette import QUIET, Theme, theme_of
-from workbench.views.sources import Source, known, span_s
-from workbench.views.status import STATES, Cell, cell, then_cells
-from workbench.views.svg_renderer import Box, Picture, Shape, Text, shortened, sign, to_svg
+from workbench.views.sources import FigureSource, known, span_s
+from workbench.views.status import STATES, LearnerCell, cell, then_cells
+from workbench.views.svg_renderer import Box, Canvas, CanvasShape, TextShape, shortened, sign, to_svg
 
 LEAST, HEIGHT, GAP, HEAD = 148, 78, 8, 34
 """Least width, height and margin of a cell, and height of the title [pixels]."""
@@ -28,8 +28,8 @@ LANES_WIDTH = 1000
 
 
 def grid_picture(
-    cells: Sequence[Cell], theme: Theme, title: str, width: int = WIDTH, part: float | None = None
-) -> Picture:
+    cells: Sequence[LearnerCell], theme: Theme, title: str, width: int = WIDTH, part: float | None = None
+) -> Canvas:
     """Draw the grid.
 
     cells: as `workbench.views.status` makes them
@@ -41,26 +41,26 @@ def grid_picture(
     rows = -(-len(cells) // columns) if cells else 0
     height = HEAD + rows * (HEIGHT + GAP) + (FOOT if part is not None else 0)
     room = (width - GAP) / columns
-    shapes: list[Shape] = [Text(GAP, 22, shortened(title, width - 2 * GAP, 13), theme.text, 13, bold=True)]
+    shapes: list[CanvasShape] = [TextShape(GAP, 22, shortened(title, width - 2 * GAP, 13), theme.text, 13, bold=True)]
     for number, learner_cell in enumerate(cells):
         x, y = GAP + number % columns * room, HEAD + number // columns * (HEIGHT + GAP)
         shapes += _cell(learner_cell, theme, x, float(y), room - GAP)
     if part is not None:
         y = height - FOOT
         shapes += [Box(GAP, y, width - 2 * GAP, 3, theme.grid), Box(GAP, y, part * (width - 2 * GAP), 3, theme.text)]
-    return Picture(width, height, theme.ground, shapes, title)
+    return Canvas(width, height, theme.ground, shapes, title)
 
 
-def _cell(learner_cell: Cell, theme: Theme, x: float, y: float, width: float) -> list[Shape]:
+def _cell(learner_cell: LearnerCell, theme: Theme, x: float, y: float, width: float) -> list[CanvasShape]:
     quiet, room = QUIET[theme.name], width - 22
     return [
         Box(x, y, width, HEIGHT, theme.ground, theme.faint, said=f"{learner_cell['label']} {learner_cell['word']}"),
         Box(x, y, 5, HEIGHT, learner_cell["colour"]),
-        Text(x + 14, y + 19, learner_cell["label"], theme.text, 13, bold=True),
+        TextShape(x + 14, y + 19, learner_cell["label"], theme.text, 13, bold=True),
         *sign(learner_cell["sign"], x + 20, y + 34, 5, theme.text),
-        Text(x + 32, y + 38, learner_cell["word"], theme.text, 13, bold=True),
-        Text(x + 14, y + 54, shortened(learner_cell["numbers"], room, 11.5), quiet, 11.5),
-        Text(x + 14, y + 69, shortened(learner_cell["note"], room, 11.5), quiet, 11.5),
+        TextShape(x + 32, y + 38, learner_cell["word"], theme.text, 13, bold=True),
+        TextShape(x + 14, y + 54, shortened(learner_cell["numbers"], room, 11.5), quiet, 11.5),
+        TextShape(x + 14, y + 69, shortened(learner_cell["note"], room, 11.5), quiet, 11.5),
     ]
 
 
@@ -72,7 +72,7 @@ PER_SECOND_MAX = 50.0
 WHAT = ("lanes", "grid")
 
 
-class Film:
+class GridAnimation:
     """Pictures of the learner grid, from one time of a tape to another. Raises ConfigError: numbers that make no film,
     or one with too many pictures.
 
@@ -84,7 +84,7 @@ class Film:
     """
 
     def __init__(
-        self, source: Source, start_s: float | None = None, end_s: float | None = None, speed: float | None = None,
+        self, source: FigureSource, start_s: float | None = None, end_s: float | None = None, speed: float | None = None,
         per_second: float = PER_SECOND, theme: str = "light", width: int = WIDTH,
     ) -> None:  # fmt: skip
         self._tape, self._theme, self._width = _tape(source), theme_of(theme), width
@@ -103,34 +103,34 @@ class Film:
         times = np.asarray(tables_of(self._tape).since_began(events["time_ns"].values), float)
         self._until_s = np.maximum.accumulate(times)
 
-    def pictures(self) -> Iterator[Picture]:
+    def pictures(self) -> Iterator[Canvas]:
         for number in range(self.count):
             part = number / max(1, self.count - 1)
             yield self.picture(self.start_s + part * (self.end_s - self.start_s), part)
 
-    def picture(self, time_s: float, part: float | None = None) -> Picture:
+    def picture(self, time_s: float, part: float | None = None) -> Canvas:
         event = int(np.clip(np.searchsorted(self._until_s, time_s, "right") - 1, 0, len(self._until_s) - 1))
         return self.at(event, time_s, part)
 
-    def at(self, event: int, time_s: float | None = None, part: float | None = None) -> Picture:
+    def at(self, event: int, time_s: float | None = None, part: float | None = None) -> Canvas:
         moment = self._tape.wb.at(event)
         heading = f"{_name(self._tape)} · {self._until_s[event] if time_s is None else time_s:.1f} s"
         title = f"{heading} · {moment.merges:,} merges"
         return grid_picture(then_cells(moment), self._theme, title, self._width, part)
 
-    def whole(self) -> list[Picture]:
+    def whole(self) -> list[Canvas]:
         """Return all pictures in one size, with room for learners that come later."""
         drawn = list(self.pictures())
         height = max(picture.height for picture in drawn)
         return [picture._replace(height=height) for picture in drawn]
 
-    def colours(self) -> Picture:
+    def colours(self) -> Canvas:
         """Return a picture with every colour of the film."""
         cells = [cell(f"L{n}", state, n, 0.0, 1.0, [], "") for n, state in enumerate(STATES)]
         return grid_picture(cells, self._theme, self.picture(self.end_s).title, self._width, 0.5)
 
 
-def gif(source: Source, path: str | PathLike[str], *, force: bool = False, **options: Any) -> Path:
+def gif(source: FigureSource, path: str | PathLike[str], *, force: bool = False, **options: Any) -> Path:
     """Write the learner grid over time as a GIF; return the file.
 
     Parameters
@@ -141,7 +141,7 @@ def gif(source: Source, path: str | PathLike[str], *, force: bool = False, **opt
     force : bool
         Replace what is there.
     **options
-        As `Film` takes them: ``start_s``, ``end_s``, ``speed``, ``per_second``, ``theme``, ``width``.
+        As `GridAnimation` takes them: ``start_s``, ``end_s``, ``speed``, ``per_second``, ``theme``, ``width``.
 
     Raises
     ------
@@ -151,13 +151,15 @@ def gif(source: Source, path: str | PathLike[str], *, force: bool = False, **opt
     from workbench.views.svg_renderer import film
 
     target = _target(path, ".gif", force)
-    made = Film(source, **options)
+    made = GridAnimation(source, **options)
     with target as partial:
         film(made.whole(), made.colours(), made.every_s, partial)
     return target.path
 
 
-def svg(source: Source, path: str | PathLike[str], *, what: str = "lanes", force: bool = False, **options: Any) -> Path:
+def svg(
+    source: FigureSource, path: str | PathLike[str], *, what: str = "lanes", force: bool = False, **options: Any
+) -> Path:
     """Write lanes, or the learner grid at one time, as SVG; return the file.
 
     Parameters
@@ -184,12 +186,12 @@ def svg(source: Source, path: str | PathLike[str], *, what: str = "lanes", force
     return target.path
 
 
-def svg_text(source: Source, what: str = "lanes", **options: Any) -> str:
+def svg_text(source: FigureSource, what: str = "lanes", **options: Any) -> str:
     """Return the text that `svg` writes."""
     if what not in WHAT:
         raise ConfigError(f"what = {what!r}; allowed: {', '.join(WHAT)}")
     if what == "grid":
-        made = Film(source, **options, speed=1e12)
+        made = GridAnimation(source, **options, speed=1e12)
         return to_svg(made.picture(made.end_s))
     return _lanes(_tape(source), **options)
 
@@ -210,14 +212,14 @@ def _lanes(
     return static.svg_text({f"{_name(tape)} · {low:.2f} to {high:.2f} s": figure})
 
 
-def _target(path: str | PathLike[str], suffix: str, force: bool) -> Target:
+def _target(path: str | PathLike[str], suffix: str, force: bool) -> AtomicOutput:
     target = local_path(path)
     if target.suffix != suffix:
         raise ConfigError(f"{target} does not end in {suffix}; type {target.with_suffix(suffix)}")
-    return Target(target, folder=False, force=force)
+    return AtomicOutput(target, folder=False, force=force)
 
 
-def _tape(source: Source) -> xr.DataTree:
+def _tape(source: FigureSource) -> xr.DataTree:
     tape = known(source)
     if not isinstance(tape, xr.DataTree):
         raise ConfigError("pictures are drawn from a whole tape; give a tape, a run folder or a run")

@@ -9,16 +9,18 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis.tables import Array
-from workbench.views.figure_style import Axis, Look, axis, chart, dims, line
+from workbench.views.figure_style import AxisSpec, FigureStyle, axis, chart, dims, line
 from workbench.views.palette import line_colour
-from workbench.views.sources import Source, dataset, known
+from workbench.views.sources import FigureSource, dataset, known
 
 GROUP_WIDTH = 0.8
 """Width of all learners' bars at one age [versions]."""
 TICKS_MAX = 16
 
 
-def ages(source: Source, *, width: int | None = None, height: int | None = None, theme: str = "light") -> hv.Overlay:
+def ages(
+    source: FigureSource, *, width: int | None = None, height: int | None = None, theme: str = "light"
+) -> hv.Overlay:
     """Distribution of the age of merged contributions, a bar for each learner and age.
 
     Parameters
@@ -28,7 +30,7 @@ def ages(source: Source, *, width: int | None = None, height: int | None = None,
         Size [pixels]; ``light`` or ``dark``.
     """
     data = dataset(known(source), "usefulness", "age").dropna("contribution", subset=["age"])
-    age, learner, look = data["age"].values, data["learner"].values, Look.of(width, height, theme)
+    age, learner, look = data["age"].values, data["learner"].values, FigureStyle.of(width, height, theme)
     learners = np.unique(learner).tolist()
     layers, heights = [], []
     for place, m in enumerate(learners):
@@ -44,7 +46,7 @@ def ages(source: Source, *, width: int | None = None, height: int | None = None,
 
 
 def usefulness(
-    source: Source, *, width: int | None = None, height: int | None = None, theme: str = "light"
+    source: FigureSource, *, width: int | None = None, height: int | None = None, theme: str = "light"
 ) -> hv.Overlay:
     """Cosine of a contribution to the others in its merge over its age: median and quartiles.
 
@@ -59,7 +61,7 @@ def usefulness(
         data, name, label = source, "cosine_to_update", "cosine to the outer step"
     else:
         data, name, label = dataset(known(source), "usefulness", "age", "cosine"), "cosine", "cosine to the others"
-    age, cosine, look = data["age"].values, data[name].values, Look.of(width, height, theme)
+    age, cosine, look = data["age"].values, data[name].values, FigureStyle.of(width, height, theme)
     was_merged = np.isfinite(age)
     measured = was_merged & np.isfinite(cosine)
     age, cosine = age[measured], cosine[measured]
@@ -79,8 +81,8 @@ def usefulness(
     return chart(layers if len(values) else [], look, "Usefulness over age", axes, empty=empty, more=ticks)
 
 
-def _age_axis(age: Array) -> tuple[Axis, dict[str, Any]]:
+def _age_axis(age: Array) -> tuple[AxisSpec, dict[str, Any]]:
     """Return the axis, and the option that puts its ticks on whole ages."""
     oldest = int(age.max(initial=1))
     ticks = list(range(0, oldest + 1, 1 + oldest // TICKS_MAX))
-    return Axis("age", "age [versions]", -0.5, oldest + 0.5), {"xticks": ticks}
+    return AxisSpec("age", "age [versions]", -0.5, oldest + 0.5), {"xticks": ticks}

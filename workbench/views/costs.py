@@ -11,7 +11,7 @@ import pandas as pd
 
 from workbench.analysis.statistics import mean_interval
 from workbench.errors import ConfigError
-from workbench.views.figure_style import Axis, Look, axis, chart, dims, line
+from workbench.views.figure_style import AxisSpec, FigureStyle, axis, chart, dims, line
 from workbench.views.palette import line_colour, line_dash
 
 COLUMNS = ("scenario", "method", "seed", "time_s", "bytes_sent", "val_loss")
@@ -34,7 +34,7 @@ def loss_against_costs(
     """
     if missing := [name for name in COLUMNS if name not in curves]:
         raise ConfigError(f"the curves lack the columns {', '.join(missing)}; expected {', '.join(COLUMNS)}")
-    look, methods = Look.of(width, height, theme, HEIGHT), list(curves["method"].unique())
+    look, methods = FigureStyle.of(width, height, theme, HEIGHT), list(curves["method"].unique())
     curves = curves.assign(megabytes=curves["bytes_sent"] / MEGABYTE)
     panels = []
     for scenario, runs in curves.groupby("scenario", sort=False):
@@ -53,7 +53,12 @@ def loss_against_costs(
 
 
 def _layers(
-    runs: pd.DataFrame, means: pd.DataFrame, methods: list[str], column: str, axes: tuple[Axis, Axis], look: Look
+    runs: pd.DataFrame,
+    means: pd.DataFrame,
+    methods: list[str],
+    column: str,
+    axes: tuple[AxisSpec, AxisSpec],
+    look: FigureStyle,
 ) -> Iterator[hv.Element]:
     for number, method in enumerate(methods):
         curve, colour = means[means["method"] == method], line_colour(look.theme, number)

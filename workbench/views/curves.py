@@ -15,13 +15,13 @@ from workbench.analysis.statistics import grouped_spread
 from workbench.analysis.tables import NS, Array, Tables, tables_of, unit_of
 from workbench.config import RunConfig
 from workbench.errors import ConfigError
-from workbench.views.figure_style import Axis, Look, axis, chart, dims, line, time_axis
+from workbench.views.figure_style import AxisSpec, FigureStyle, axis, chart, dims, line, time_axis
 from workbench.views.lines import FAINT, check_smooth, min_max, smoothed
 from workbench.views.palette import VERMILLION, Theme, line_colour, line_dash
 from workbench.views.sources import (
-    Band,
-    Known,
-    Source,
+    EventBand,
+    FigureSource,
+    LoadedSource,
     dataset,
     known,
     marks,
@@ -43,7 +43,7 @@ X_LABELS = {
 
 
 def loss(
-    source: Source,
+    source: FigureSource,
     *,
     x: str = "tokens_processed",
     smooth: float = 0.0,
@@ -71,14 +71,14 @@ def loss(
     if x not in AXES:
         raise ConfigError(f"x = {x!r}; allowed: {', '.join(AXES)}")
     check_smooth(smooth)
-    look, runs = Look.of(width, height, theme), several(source)
+    look, runs = FigureStyle.of(width, height, theme), several(source)
     curves = {name: _curve(run, x) for name, run in runs.items()}
     spans = [span_s(run) or () for run in runs.values()] if x == "time_s" else []  # losses end before their runs do
     across = axis(x, X_LABELS[x], np.concatenate([*(at for at, _ in curves.values()), *spans]), room=0.02)
     unit = " or ".join(dict.fromkeys("nats" if isinstance(run, xr.Dataset) else unit_of(run) for run in runs.values()))
     axes = across, axis("loss", f"validation loss [{unit}]", np.concatenate([values for _, values in curves.values()]))
     layers: list[hv.Element] = []
-    struck: list[Band] = []
+    struck: list[EventBand] = []
     if any(len(at) for at, _ in curves.values()):
         for number, (name, (at, values)) in enumerate(curves.items()):
             label = name if len(curves) > 1 else "validation loss"
@@ -92,7 +92,7 @@ def loss(
 
 
 def _with_mean(
-    at: Array, values: Array, axes: tuple[Axis, Axis], label: str, theme: Theme, number: int, smooth: float,
+    at: Array, values: Array, axes: tuple[AxisSpec, AxisSpec], label: str, theme: Theme, number: int, smooth: float,
     width: float = 1.5, stairs: str = "linear",
 ) -> list[hv.Element]:  # fmt: skip
     """Return a line in the colour of its number, and its moving average if it is smoothed."""
@@ -102,13 +102,13 @@ def _with_mean(
     return layers + ([line(at, smoothed(values, smooth), axes, f"{label}, smoothed", colour, **look)] if smooth else [])
 
 
-def _curve(source: Known, x: str) -> tuple[np.ndarray, np.ndarray]:
+def _curve(source: LoadedSource, x: str) -> tuple[np.ndarray, np.ndarray]:
     efficiency = dataset(source, "efficiency", "loss", x)
     order = np.argsort(efficiency[x].values, kind="stable")
     return efficiency[x].values[order].astype(float), efficiency["loss"].values[order].astype(float)
 
 
-def _on(source: Known, across: Axis) -> list[Band]:
+def _on(source: LoadedSource, across: AxisSpec) -> list[EventBand]:
     """Return the faults on the x axis, interpolated between evaluations."""
     struck = marks(source)
     if across.key == "time_s" or not struck:
@@ -120,7 +120,12 @@ def _on(source: Known, across: Axis) -> list[Band]:
 
 
 def norms(
-    source: Source, *, smooth: float = 0.0, width: int | None = None, height: int | None = None, theme: str = "light"
+    source: FigureSource,
+    *,
+    smooth: float = 0.0,
+    width: int | None = None,
+    height: int | None = None,
+    theme: str = "light",
 ) -> hv.Overlay:
     """Norm of the outer gradient of each merge.
 
@@ -133,7 +138,7 @@ def norms(
         Size [pixels]; ``light`` or ``dark``.
     """
     check_smooth(smooth)
-    look, run_tables = Look.of(width, height, theme), tables(source, "norms")
+    look, run_tables = FigureStyle.of(width, height, theme), tables(source, "norms")
     values = run_tables["merges"]["norm"].astype(float)
     finite = np.isfinite(values) & (values > 0)
     at, values, fragment = merged_s(run_tables)[finite], values[finite], run_tables["merges"]["fragment"][finite]
@@ -156,7 +161,7 @@ COUNTS = {"alive": "process alive", "reachable": "connected", "contributed": "in
 
 
 def participation(
-    source: Source, *, width: int | None = None, height: int | None = None, theme: str = "light"
+    source: FigureSource, *, width: int | None = None, height: int | None = None, theme: str = "light"
 ) -> hv.Overlay:
     """Learners alive, connected and contributing at each merge.
 
@@ -166,7 +171,7 @@ def participation(
     width, height, theme : optional
         Size [pixels]; ``light`` or ``dark``.
     """
-    look, given = Look.of(width, height, theme), known(source)
+    look, given = FigureStyle.of(width, height, theme), known(source)
     counts = dataset(given, "participation", *COUNTS)
     if (span := span_s(given)) is not None:
         across, at = time_axis(*span), merged_s(tables_of(given))  # type: ignore[arg-type]
@@ -191,12 +196,12 @@ POINTS_MAX = 800
 LINES_MAX = 14
 """Most learners with a line each; more are shown as the median between smallest and largest."""
 
-Lines = dict[str, tuple[Array, Array, Array, Array]]
+CurveArrays = dict[str, tuple[Array, Array, Array, Array]]
 """Time, middle, low and high of each line, by name."""
 
 
 def step_times(
-    source: Source,
+    source: FigureSource,
     *,
     bins: int = BINS,
     smooth: float = 0.0,
@@ -217,7 +222,7 @@ def step_times(
         Size [pixels]; ``light`` or ``dark``.
     """
     check_smooth(smooth)
-    look, given = Look.of(width, height, theme), known(source)
+    look, given = FigureStyle.of(width, height, theme), known(source)
     steps = (run_tables := tables(given, "step_times"))["steps"]
     at, took = run_tables.since_began(steps["end_ns"]), (steps["end_ns"] - steps["start_ns"]) * NS * 1e3
     low, high = span_s(given) or (0.0, 1.0)
@@ -233,7 +238,9 @@ def step_times(
     return chart(layers, look, "Time of a step", axes, marks(given), empty="no step was made")
 
 
-def behind(source: Source, *, width: int | None = None, height: int | None = None, theme: str = "light") -> hv.Overlay:
+def behind(
+    source: FigureSource, *, width: int | None = None, height: int | None = None, theme: str = "light"
+) -> hv.Overlay:
     """Versions that each learner is behind the syncer.
 
     Parameters
@@ -242,14 +249,14 @@ def behind(source: Source, *, width: int | None = None, height: int | None = Non
     width, height, theme : optional
         Size [pixels]; ``light`` or ``dark``.
     """
-    look, given = Look.of(width, height, theme), known(source)
+    look, given = FigureStyle.of(width, height, theme), known(source)
     data = dataset(given, "behind", "behind")
     at, values = data["time_s"].values, data["behind"].values
     if (span := span_s(given)) is not None:
         at = at + float(tables(given, "behind").since_began(0))
     across = time_axis(*(span or (float(at.min(initial=0.0)), float(at.max(initial=1.0)))))
     axes = across, axis("behind", "versions behind", values, zero=True)
-    lines: Lines = {}
+    lines: CurveArrays = {}
     if values.shape[1] > LINES_MAX and len(at):
         lines[f"{values.shape[1]} learners"] = (at, np.median(values, 1), values.min(1), values.max(1))
     elif len(at):
@@ -271,7 +278,9 @@ def _binned(at: Array, values: Array, edges: Array) -> tuple[Array, Array, Array
     return edges[1:][some], stats["median"][some], lowest[some], stats["max"][some]
 
 
-def _drawn(lines: Lines, axes: tuple[Axis, Axis], theme: Theme, stairs: str, smooth: float = 0.0) -> list[hv.Element]:
+def _drawn(
+    lines: CurveArrays, axes: tuple[AxisSpec, AxisSpec], theme: Theme, stairs: str, smooth: float = 0.0
+) -> list[hv.Element]:
     layers: list[hv.Element] = []
     for number, (name, (at, middle, low, high)) in enumerate(lines.items()):
         if (high > low).any():
@@ -286,7 +295,7 @@ LOOKS = 120
 
 
 def waits(
-    source: Source,
+    source: FigureSource,
     *,
     config: RunConfig | None = None,
     width: int | None = None,
@@ -306,7 +315,7 @@ def waits(
     width, height, theme : optional
         Size [pixels]; ``light`` or ``dark``.
     """
-    look, given = Look.of(width, height, theme), known(source)
+    look, given = FigureStyle.of(width, height, theme), known(source)
     run_tables = tables(given, "waits")
     at, wait = _waits(run_tables)
     low, high = span_s(given) or (0.0, 1.0)

@@ -17,7 +17,7 @@ from workbench.analysis.tables import Array
 from workbench.protocol.records import label_of
 from workbench.views.jupyter import ensure_scripts
 from workbench.views.palette import VERMILLION, Theme, dress, theme_of
-from workbench.views.sources import SETTING, Band
+from workbench.views.sources import SETTING, EventBand
 
 HEIGHT = 260
 PLAIN_LOW, PLAIN_HIGH = 0.05, 1e4
@@ -36,7 +36,7 @@ if not hv.extension._loaded:
     hv.Store.set_current_backend("bokeh")
 
 
-class Look(NamedTuple):
+class FigureStyle(NamedTuple):
     """Size [pixels] and theme of a figure; without a width it fills the available space."""
 
     width: int | None
@@ -44,11 +44,11 @@ class Look(NamedTuple):
     theme: Theme
 
     @classmethod
-    def of(cls, width: int | None, height: int | None, theme: str, usual: int = HEIGHT) -> Look:
+    def of(cls, width: int | None, height: int | None, theme: str, usual: int = HEIGHT) -> FigureStyle:
         return cls(width, usual if height is None else height, theme_of(theme))
 
 
-class Axis(NamedTuple):
+class AxisSpec(NamedTuple):
     """An axis: its name with the unit, its range, whether it is logarithmic.
 
     key: axes of one key move together in a layout
@@ -70,26 +70,26 @@ class Axis(NamedTuple):
         return {"": BasicTickFormatter(power_limit_low=-6)}
 
 
-def time_axis(low: float, high: float) -> Axis:
+def time_axis(low: float, high: float) -> AxisSpec:
     """Return the axis of time from the start of rounds [s]."""
     low, high = padded(low, high, 0.0)
-    return Axis("time_s", "training time [s]", low, high)
+    return AxisSpec("time_s", "training time [s]", low, high)
 
 
-def axis(key: str, label: str, values: Any, *, zero: bool = False, log: bool = False, room: float = 0.05) -> Axis:
+def axis(key: str, label: str, values: Any, *, zero: bool = False, log: bool = False, room: float = 0.05) -> AxisSpec:
     """Return an axis with some room around the values, which may be none, one, equal or not finite."""
     finite = np.asarray(values, float).ravel()
     finite = finite[np.isfinite(finite) & ((finite > 0) | (not log))]
     if not len(finite):
-        return Axis(key, label, *((0.1, 10.0) if log else (0.0, 1.0)), log)
+        return AxisSpec(key, label, *((0.1, 10.0) if log else (0.0, 1.0)), log)
     low, high = float(finite.min()), float(finite.max())
     if log:
-        return Axis(key, label, low / (1.2 if high > low else 2.0), high * (1.2 if high > low else 2.0), log)
+        return AxisSpec(key, label, low / (1.2 if high > low else 2.0), high * (1.2 if high > low else 2.0), log)
     if zero:
         low, high = min(low, 0.0), max(high, 0.0)
         high = high if high > low else low + 1.0
-        return Axis(key, label, low, high + room * (high - low))
-    return Axis(key, label, *padded(low, high, room))
+        return AxisSpec(key, label, low, high + room * (high - low))
+    return AxisSpec(key, label, *padded(low, high, room))
 
 
 def padded(low: float, high: float, room: float = 0.05) -> tuple[float, float]:
@@ -102,10 +102,10 @@ def padded(low: float, high: float, room: float = 0.05) -> tuple[float, float]:
 
 def chart(
     layers: Sequence[hv.Element],
-    look: Look,
+    look: FigureStyle,
     title: str,
-    axes: tuple[Axis, Axis],
-    bands: Sequence[Band] = (),
+    axes: tuple[AxisSpec, AxisSpec],
+    bands: Sequence[EventBand] = (),
     *,
     empty: str = "",
     legend: bool = True,
@@ -150,7 +150,7 @@ def chart(
         "fontsize": {"title": 11, "labels": 9, "ticks": 9, "legend": 9},
         **{f"xformatter{key}": value for key, value in x.formatter().items()},
         **{f"yformatter{key}": value for key, value in y.formatter().items()},
-        "hooks": [Finish(look.theme, names, tight)],
+        "hooks": [ThemeHook(look.theme, names, tight)],
         "backend": "bokeh",
         **(more or {}),
     }
@@ -178,20 +178,29 @@ def draw_on_canvas(figure: Plot) -> None:
         figure.output_backend = "canvas"
 
 
-def dims(x: Axis, y: Axis, *more: str) -> tuple[list[hv.Dimension], list[hv.Dimension]]:
+def dims(x: AxisSpec, y: AxisSpec, *more: str) -> tuple[list[hv.Dimension], list[hv.Dimension]]:
     """Return the dimensions of a layer: the two axes, and values shown on hover."""
     return [hv.Dimension(x.key, label=x.label)], [hv.Dimension(y.key, label=y.label), *map(hv.Dimension, more)]
 
 
 def line(
-    at: Array, values: Array, axes: tuple[Axis, Axis], label: str, colour: str, *, width: float = 2, **options: Any
+    at: Array,
+    values: Array,
+    axes: tuple[AxisSpec, AxisSpec],
+    label: str,
+    colour: str,
+    *,
+    width: float = 2,
+    **options: Any,
 ) -> hv.Curve:
     return hv.Curve((at, values), *dims(*axes), label=label).opts(
         color=colour, line_width=width, backend="bokeh", **options
     )
 
 
-def _grounds(bands: Sequence[Band], axes: tuple[Axis, Axis], theme: Theme, rows: dict[str, int]) -> list[Any]:
+def _grounds(
+    bands: Sequence[EventBand], axes: tuple[AxisSpec, AxisSpec], theme: Theme, rows: dict[str, int]
+) -> list[Any]:
     """Return faint bands for faults, in the row of their process if it has one, and dashed lines for changed settings.
 
     A fault that acts once gets a visible width.
@@ -217,14 +226,14 @@ def _grounds(bands: Sequence[Band], axes: tuple[Axis, Axis], theme: Theme, rows:
     return layers
 
 
-def _said(text: str, x: Axis, y: Axis, theme: Theme) -> hv.Labels:
+def _said(text: str, x: AxisSpec, y: AxisSpec, theme: Theme) -> hv.Labels:
     middle = (y.low * y.high) ** 0.5 if y.log else (y.low + y.high) / 2
     label = hv.Labels([((x.low + x.high) / 2, middle, text)], [x.key, y.key], "text")
     return label.opts(text_color=theme.faint, text_font_size="11pt", backend="bokeh")
 
 
 @dataclass(frozen=True, eq=False)
-class Finish:
+class ThemeHook:
     """Hook that gives a figure its colours, and writes the names of faults at its upper edge.
 
     names: text, line and x position of each
@@ -255,7 +264,7 @@ class Finish:
             figure.add_layout(label)
 
 
-def _places(bands: Sequence[Band], x: Axis, look: Look) -> list[tuple[int, float]]:
+def _places(bands: Sequence[EventBand], x: AxisSpec, look: FigureStyle) -> list[tuple[int, float]]:
     """Return line and start of each fault's name, line -1 where it does not fit; none if there are too many."""
     if len(bands) > NAMES_MAX:
         return []
@@ -272,7 +281,7 @@ def _places(bands: Sequence[Band], x: Axis, look: Look) -> list[tuple[int, float
     return places
 
 
-def _with_room(y: Axis, look: Look, lines: int) -> Axis:
+def _with_room(y: AxisSpec, look: FigureStyle, lines: int) -> AxisSpec:
     part = min(0.5, lines * LINE_HEIGHT / max(look.height - AROUND, 50))
     if y.log:
         return y._replace(high=y.high * (y.high / y.low) ** (part / (1 - part)))
@@ -284,9 +293,9 @@ ROWS_AROUND = 105
 """Height of a figure above and below its rows [pixels]."""
 
 
-def rows_axis(rows: Sequence[str]) -> Axis:
+def rows_axis(rows: Sequence[str]) -> AxisSpec:
     """Return an axis with rows of height 1."""
-    return Axis("rows", "", -0.5, max(len(rows), 1) - 0.5)
+    return AxisSpec("rows", "", -0.5, max(len(rows), 1) - 0.5)
 
 
 def height_of(rows: int) -> int:
@@ -294,7 +303,7 @@ def height_of(rows: int) -> int:
     return min(ROWS_AROUND + ROW_HEIGHT * max(rows, 2), 900)
 
 
-def grid(values: Array, x: Axis, low: float, high: float) -> hv.Image:
+def grid(values: Array, x: AxisSpec, low: float, high: float) -> hv.Image:
     """Return an image of (row, column), the first row on top, from ``low`` to ``high`` on the x axis; NaN is
     transparent.
     """
@@ -320,7 +329,7 @@ def shaded(image: hv.Image, theme: Theme, high: float) -> hv.Image:
 
 
 @dataclass(frozen=True)
-class Hatch:
+class HatchHook:
     """Hook that hatches boxes, so that they differ by more than colour."""
 
     theme: Theme

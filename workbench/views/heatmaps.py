@@ -10,10 +10,10 @@ import numpy as np
 from workbench.analysis.metrics.staleness import UNITS
 from workbench.analysis.tables import Array, tables_of
 from workbench.errors import ConfigError
-from workbench.views.figure_style import Axis, Hatch, Look, chart, grid, height_of, rows_axis, shaded
+from workbench.views.figure_style import AxisSpec, FigureStyle, HatchHook, chart, grid, height_of, rows_axis, shaded
 from workbench.views.lines import stretches
 from workbench.views.palette import ORANGE, Theme
-from workbench.views.sources import Source, dataset, known, marks, merged_s, placed, rounds_at
+from workbench.views.sources import FigureSource, dataset, known, marks, merged_s, placed, rounds_at
 
 BOXES_MAX = 4000
 COLUMNS_MAX = 400
@@ -22,7 +22,7 @@ WORDS = ("merged", "merged, syncing or faulty", "excluded", "down, syncing or fa
 
 
 def contributions(
-    source: Source, *, width: int | None = None, height: int | None = None, theme: str = "light"
+    source: FigureSource, *, width: int | None = None, height: int | None = None, theme: str = "light"
 ) -> hv.Overlay:
     """Learners by merges: merged, excluded, or not expected (down, syncing weights, or under a fault).
 
@@ -38,8 +38,8 @@ def contributions(
     states = np.where(included, np.where(expected, IN, IN_ANYHOW), np.where(expected, LEFT_OUT, ABSENT))
     merges, learners = states.shape
     labels = [f"L{m}" for m in range(learners)]
-    look = Look.of(width, height, theme, usual=height_of(learners))
-    axes = Axis("merges", "merge", 0.0, max(merges, 1)), rows_axis(labels)
+    look = FigureStyle.of(width, height, theme, usual=height_of(learners))
+    axes = AxisSpec("merges", "merge", 0.0, max(merges, 1)), rows_axis(labels)
     boxes = [(row, *stretches(states[:, row])) for row in range(learners)]
     title = "Who is in each merge"
     if sum(len(start) for _, start, *_ in boxes) > BOXES_MAX:
@@ -55,7 +55,7 @@ def contributions(
 
 
 def _layer(
-    boxes: list[tuple[int, Array, Array, Array]], state: int, axes: tuple[Axis, Axis], theme: Theme
+    boxes: list[tuple[int, Array, Array, Array]], state: int, axes: tuple[AxisSpec, AxisSpec], theme: Theme
 ) -> hv.Rectangles:
     """Return the boxes of one state; those of learners outside the merge are hatched."""
     parts = []
@@ -64,7 +64,7 @@ def _layer(
         parts += [(a, y - 0.42, b, y + 0.42) for a, b in zip(start[mine].tolist(), stop[mine].tolist(), strict=True)]
     made = hv.Rectangles(parts, [axes[0].key, "from", "until", axes[1].key], label=WORDS[state])
     colour = (theme.lines[0], theme.lines[5], ORANGE, theme.grid)[state]
-    return made.opts(color=colour, line_alpha=0, hooks=[Hatch(theme)] if state >= LEFT_OUT else [], backend="bokeh")
+    return made.opts(color=colour, line_alpha=0, hooks=[HatchHook(theme)] if state >= LEFT_OUT else [], backend="bokeh")
 
 
 def _shares(included: Array, width: int) -> Array:
@@ -85,7 +85,12 @@ MEANINGS = {
 
 
 def staleness(
-    source: Source, *, measure: str = "lag", width: int | None = None, height: int | None = None, theme: str = "light"
+    source: FigureSource,
+    *,
+    measure: str = "lag",
+    width: int | None = None,
+    height: int | None = None,
+    theme: str = "light",
 ) -> hv.Overlay:
     """Staleness of merged contributions, learner by round; a learner outside the merge has no cell.
 
@@ -110,9 +115,9 @@ def staleness(
     learner, rounds = data["learner"].values[inside], data["round"].values[inside]
     values, unit = _scaled(data[measure].values[inside].astype(float), UNITS[measure])
     labels = [f"L{m}" for m in range(int(learner.max(initial=-1)) + 1)]
-    look = Look.of(width, height, theme, usual=height_of(len(labels)))
+    look = FigureStyle.of(width, height, theme, usual=height_of(len(labels)))
     low, step, columns = _columns(rounds)
-    across = Axis("rounds", "round t", low, low + step * columns)
+    across = AxisSpec("rounds", "round t", low, low + step * columns)
     layers = []
     if np.isfinite(values).any():
         cells = np.full((len(labels), columns), -np.inf)

@@ -14,7 +14,7 @@ import holoviews as hv
 import pyviz_comms  # type: ignore[import-untyped]
 
 
-class _Scripts:
+class _ScriptLoader:
     """Record of the cell whose output holds the scripts, and of the browser session that received them."""
 
     def __init__(self, shell: Any) -> None:
@@ -46,13 +46,13 @@ class _Scripts:
 
 
 @cache
-def _scripts() -> _Scripts | None:
+def _scripts() -> _ScriptLoader | None:
     if "IPython" not in sys.modules:
         return None
     from IPython import get_ipython
 
     shell = get_ipython()
-    return _Scripts(shell) if hasattr(shell, "kernel") else None
+    return _ScriptLoader(shell) if hasattr(shell, "kernel") else None
 
 
 def _load_extension() -> None:

@@ -14,10 +14,10 @@ from workbench.analysis.tables import NS, Array, Tables
 from workbench.errors import ConfigError
 from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind
 from workbench.tape.schema import DROPPED, MERGED
-from workbench.views.figure_style import Axis, Hatch, Look, chart, grid, height_of, rows_axis, time_axis
+from workbench.views.figure_style import AxisSpec, FigureStyle, HatchHook, chart, grid, height_of, rows_axis, time_axis
 from workbench.views.lines import covered, evenly
 from workbench.views.palette import GREEN, ORANGE, PURPLE, VERMILLION, YELLOW, Theme
-from workbench.views.sources import Band, Source, bands, known, placed, span_s, tables
+from workbench.views.sources import EventBand, FigureSource, bands, known, placed, span_s, tables
 
 HALF = 0.36
 """Half the height of a box."""
@@ -28,7 +28,7 @@ APART_MAX = 160
 KEYS = ["time_s", "low", "until_s", "rows"]
 
 
-class Window(NamedTuple):
+class LaneWindow(NamedTuple):
     """The part of a run that is shown.
 
     low, high: [s] from the start of rounds
@@ -77,7 +77,7 @@ def _boxes(start: Array, stop: Array, lane: Array, label: str) -> hv.Rectangles:
     return hv.Rectangles((start, lane - HALF, stop, lane + HALF), KEYS, label=label)
 
 
-def _step_boxes(run_tables: Tables, window: Window, inside: Array) -> list[hv.Element]:
+def _step_boxes(run_tables: Tables, window: LaneWindow, inside: Array) -> list[hv.Element]:
     """Return a box for each step, with the parts that it waited, and that a fault injected."""
     if not inside.any():
         return []
@@ -99,7 +99,7 @@ def _step_boxes(run_tables: Tables, window: Window, inside: Array) -> list[hv.El
     return layers
 
 
-def _step_strip(run_tables: Tables, window: Window) -> list[hv.Element]:
+def _step_strip(run_tables: Tables, window: LaneWindow) -> list[hv.Element]:
     """Return the share of time in steps for each learner and moment, as an image below the syncer's lane."""
     steps, edges = run_tables["steps"], np.linspace(window.low, window.high, BINS + 1)
     strip = np.full((window.lanes, BINS), np.nan)
@@ -109,11 +109,11 @@ def _step_strip(run_tables: Tables, window: Window) -> list[hv.Element]:
         low, high = (run_tables.since_began(steps[name][mine]) for name in ("start_ns", "end_ns"))
         strip[row + 1] = covered(low, high, edges)
     strip[strip == 0] = np.nan
-    image = grid(strip, Axis("time_s", "", window.low, window.high), window.low, window.high)
+    image = grid(strip, AxisSpec("time_s", "", window.low, window.high), window.low, window.high)
     return [image.opts(cmap=list(window.theme.ramp), clim=(0.0, 1.0), backend="bokeh")]
 
 
-def round_layers(run_tables: Tables, window: Window) -> list[hv.Element]:
+def round_layers(run_tables: Tables, window: LaneWindow) -> list[hv.Element]:
     """Return thin verticals where rounds opened, unless there are too many, and marks for merges in the
     syncer's lane.
     """
@@ -139,7 +139,7 @@ def _uprights(at: Array, low: float, high: float, label: str) -> hv.Segments:
     return hv.Segments((at, np.full(len(at), low), at, np.full(len(at), high)), KEYS, label=label)
 
 
-def fault_layers(struck: Sequence[Band], window: Window) -> tuple[list[hv.Element], list[hv.Element]]:
+def fault_layers(struck: Sequence[EventBand], window: LaneWindow) -> tuple[list[hv.Element], list[hv.Element]]:
     """Return what stands behind the steps of the faults' targets, and above them: bands; and names, with covers over
     steps that were suspended.
     """
@@ -155,7 +155,7 @@ def fault_layers(struck: Sequence[Band], window: Window) -> tuple[list[hv.Elemen
     stops = np.array([band.kind in STOPS for band in struck])
     if stops.any():
         box = _boxes(low[stops], high[stops], lane[stops], "stopped")
-        above.append(box.opts(color=theme.ground, line_alpha=0, hooks=[Hatch(theme)], backend="bokeh"))
+        above.append(box.opts(color=theme.ground, line_alpha=0, hooks=[HatchHook(theme)], backend="bokeh"))
     kinds = [name.rpartition(" ")[0] for name in names]
     labels = hv.Labels((np.maximum(low, window.low), lane, kinds), ["time_s", "rows"], "fault")
     above.append(labels.opts(
@@ -165,7 +165,7 @@ def fault_layers(struck: Sequence[Band], window: Window) -> tuple[list[hv.Elemen
     return [bands.opts(**look, backend="bokeh")], above
 
 
-def late_layers(run_tables: Tables, window: Window) -> list[hv.Element]:
+def late_layers(run_tables: Tables, window: LaneWindow) -> list[hv.Element]:
     """Return contributions that arrived but were not merged, hatched, from capture to arrival."""
     rows = run_tables["contributions"]
     start_ns = np.where(rows["captured_ns"] >= 0, rows["captured_ns"], rows["arrival_ns"])
@@ -178,7 +178,7 @@ def late_layers(run_tables: Tables, window: Window) -> list[hv.Element]:
     ends = start, lane - HALF, np.maximum(stop, start + window.least_s), lane, reasons
     box = hv.Rectangles(ends, KEYS, ["reason"], label="not merged")
     return [box.opts(
-        color=ORANGE, line_color=window.theme.text, line_width=0.5, tools=["hover"], hooks=[Hatch(window.theme)],
+        color=ORANGE, line_color=window.theme.text, line_width=0.5, tools=["hover"], hooks=[HatchHook(window.theme)],
         backend="bokeh",
     )]  # fmt: skip
 
@@ -190,7 +190,7 @@ Ends = tuple[Array, Array, Array]
 """Departure [s], arrival [s] and learner of each arrow."""
 
 
-def arrow_layers(run_tables: Tables, window: Window) -> list[hv.Element]:
+def arrow_layers(run_tables: Tables, window: LaneWindow) -> list[hv.Element]:
     """Return the arrows that begin and end in the window: of contributions up to the syncer, and of updates down."""
     layers: list[hv.Element] = []
     for (departure, arrival, learner), label, colour, marker in (
@@ -237,7 +237,7 @@ LENGTHS = ("injected_ns", "waited_ns")
 TICKS = 8
 
 
-class Gaps(NamedTuple):
+class IdleGaps(NamedTuple):
     """Idle times, in order and without overlap.
 
     start_s, end_s: (gap,) [s from the start of rounds]
@@ -264,10 +264,10 @@ class Gaps(NamedTuple):
         return float(place + (self.end_s - self.start_s - self.kept_s)[before].sum())
 
 
-NONE = Gaps(np.zeros(0), np.zeros(0), 0.0)
+NONE = IdleGaps(np.zeros(0), np.zeros(0), 0.0)
 
 
-def idle_gaps(run_tables: Tables, window: Window, least_s: float) -> Gaps:
+def idle_gaps(run_tables: Tables, window: LaneWindow, least_s: float) -> IdleGaps:
     """Find gaps of at least ``least_s`` without a step of a shown learner, a merge or the start of a fault."""
     began, steps, events = run_tables.span_ns[0], run_tables["steps"], run_tables["events"]
     mine = window.touches(run_tables, steps["start_ns"], steps["end_ns"]) & window.shows(steps["learner"])
@@ -280,10 +280,10 @@ def idle_gaps(run_tables: Tables, window: Window, least_s: float) -> Gaps:
     busy = np.clip(busy, edges[0], edges[1])
     start, end = (busy[:-1, 1] - began) * NS, (busy[1:, 0] - began) * NS
     long = end - start >= least_s
-    return Gaps(start[long], end[long], KEPT * least_s)
+    return IdleGaps(start[long], end[long], KEPT * least_s)
 
 
-def squeezed(run_tables: Tables, gaps: Gaps) -> Tables:
+def squeezed(run_tables: Tables, gaps: IdleGaps) -> Tables:
     """Return the same tables with every time at its place in the picture."""
     began = run_tables.span_ns[0]
 
@@ -300,7 +300,7 @@ def squeezed(run_tables: Tables, gaps: Gaps) -> Tables:
     return Tables({name: of(table) for name, table in run_tables.items()})
 
 
-def gap_layers(gaps: Gaps, window: Window) -> list[hv.Element]:
+def gap_layers(gaps: IdleGaps, window: LaneWindow) -> list[hv.Element]:
     """Return the gaps, hatched, with their lengths."""
     if not len(gaps.start_s):
         return []
@@ -309,12 +309,12 @@ def gap_layers(gaps: Gaps, window: Window) -> list[hv.Element]:
     words = [f"{length_s:.1f} s" for length_s in (gaps.end_s - gaps.start_s).tolist()]
     names = hv.Labels((low + gaps.kept_s / 2, foot + 0.2, words), ["time_s", "rows"], "idle")
     return [
-        boxes.opts(color=window.theme.grid, line_alpha=0, hooks=[Hatch(window.theme)], backend="bokeh"),
+        boxes.opts(color=window.theme.grid, line_alpha=0, hooks=[HatchHook(window.theme)], backend="bokeh"),
         names.opts(text_color=window.theme.text, text_font_size="8pt", backend="bokeh"),
     ]
 
 
-def ticks(gaps: Gaps, window: Window) -> list[tuple[float, str]]:
+def ticks(gaps: IdleGaps, window: LaneWindow) -> list[tuple[float, str]]:
     """Return the times that the axis names, with their places."""
     step = 10.0 ** np.floor(np.log10((window.high - window.low) / TICKS))
     step *= next(n for n in (1, 2, 5, 10) if (window.high - window.low) / (n * step) <= TICKS)
@@ -331,7 +331,7 @@ LEGEND_HEIGHT = 275
 
 
 def swimlanes(
-    source: Source,
+    source: FigureSource,
     *,
     start_s: float | None = None,
     end_s: float | None = None,
@@ -366,8 +366,8 @@ def swimlanes(
     high = max(whole[1] if end_s is None else end_s, low + 1e-3)
     shown = lanes_of(run_tables, learners)
     labels = ["syncer", *(f"L{m}" for m in shown)]
-    look = Look.of(width, height, theme, usual=max(height_of(len(labels)), LEGEND_HEIGHT))
-    window = Window(low, high, shown, look.theme)
+    look = FigureStyle.of(width, height, theme, usual=max(height_of(len(labels)), LEGEND_HEIGHT))
+    window = LaneWindow(low, high, shown, look.theme)
     struck = [
         band
         for band in bands(given)

@@ -14,7 +14,7 @@ LINE = "1px solid rgba(128,128,128,.35)"
 FAINT = "opacity:.7"
 
 
-class Cell(NamedTuple):
+class TableCell(NamedTuple):
     """A cell of a table: a text after a coloured sign."""
 
     text: str
@@ -22,7 +22,7 @@ class Cell(NamedTuple):
     colour: str = ""
 
 
-Row = Sequence[Cell | str]
+TableRow = Sequence[TableCell | str]
 
 
 def html(template: LiteralString, /, *args: object, **kwargs: object) -> Markup:
@@ -72,7 +72,7 @@ def bar(part: float, text: str, colour: str) -> Markup:
     )
 
 
-def table(heads: Sequence[str], rows: Iterable[Row], right: Sequence[bool] = ()) -> Markup:
+def table(heads: Sequence[str], rows: Iterable[TableRow], right: Sequence[bool] = ()) -> Markup:
     """Return a table for a card; the columns in ``right`` hold numbers."""
     styles = [_cell_style(numeric) for numeric in (*right, *[False] * (len(heads) - len(right)))]
     head = join(
@@ -88,8 +88,8 @@ def table(heads: Sequence[str], rows: Iterable[Row], right: Sequence[bool] = ())
     )
 
 
-def _card_row(values: Row, styles: Sequence[str]) -> Markup:
-    cells = (value if isinstance(value, Cell) else Cell(value) for value in values)
+def _card_row(values: TableRow, styles: Sequence[str]) -> Markup:
+    cells = (value if isinstance(value, TableCell) else TableCell(value) for value in values)
     content = join(
         html('<td style="{}">{}{}</td>', style, _sign(cell.sign, cell.colour), cell.text)
         for cell, style in zip(cells, styles, strict=True)

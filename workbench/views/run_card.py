@@ -72,7 +72,7 @@ def _quorum(status: Status) -> str:
     return f"✕ LOST: {text}{release}" if status.get("quorum_lost") else text
 
 
-def _learner(learner: Status) -> markup.Row:
+def _learner(learner: Status) -> markup.TableRow:
     state = states.state_of(learner)
     seen = learner if state in STEPPING else {"step": learner.get("step")}
     numbers = ((seen.get("step"), ",.0f"), (seen.get("loss"), ".3f"), (seen.get("behind"), ".2f"),
@@ -82,7 +82,7 @@ def _learner(learner: Status) -> markup.Row:
     note = states.silence(learner) if state == "silent" else note
     return (
         str(learner["label"]),
-        markup.Cell(state, states.STATES[state], states.COLOURS[state]),
+        markup.TableCell(state, states.STATES[state], states.COLOURS[state]),
         *("" if value is None else format(value, how) for value, how in numbers),
         note or (formatting.plural(starts - 1, "restart") if starts > 1 else ""),
     )

@@ -8,14 +8,14 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis.compare.settings import SEEDS, differing, groups_of, methods_of, naming, settings_of
-from workbench.views.sources import Known, Source, is_list, known, plain_name, several
+from workbench.views.sources import FigureSource, LoadedSource, is_list, known, plain_name, several
 
 KEYS_MAX = 2
 LABEL_MAX = 60
 """Most settings and characters in a label; beyond them a group takes the name of its first run."""
 
 
-def seed_groups(source: Source, group: bool = True) -> dict[str, list[Known]]:
+def seed_groups(source: FigureSource, group: bool = True) -> dict[str, list[LoadedSource]]:
     """Return the runs of each group by label.
 
     The groups are the cells of a sweep, the lists of a mapping, or else runs whose settings differ only in the seed.
@@ -33,7 +33,7 @@ def seed_groups(source: Source, group: bool = True) -> dict[str, list[Known]]:
     return {f"{label} #{number}": [run] for label, runs in groups.items() for number, run in enumerate(runs)}
 
 
-def _sweep_cells(paths: xr.DataArray) -> dict[str, list[Known]]:
+def _sweep_cells(paths: xr.DataArray) -> dict[str, list[LoadedSource]]:
     dims = [dim for dim in paths.dims if dim != "seed"]
     groups = {}
     for index in np.ndindex(*(paths.sizes[dim] for dim in dims)):
@@ -43,11 +43,11 @@ def _sweep_cells(paths: xr.DataArray) -> dict[str, list[Known]]:
     return groups
 
 
-def _by_settings(named: Mapping[str, Known]) -> dict[str, list[Known]]:
+def _by_settings(named: Mapping[str, LoadedSource]) -> dict[str, list[LoadedSource]]:
     names, runs = list(named), list(named.values())
     settings = [settings_of(run) if isinstance(run, xr.DataTree) else None for run in runs]
     varied = naming(differing(settings), methods_of(settings))
-    groups: dict[str, list[Known]] = {}
+    groups: dict[str, list[LoadedSource]] = {}
     for members in groups_of(settings):
         seeds = {tuple((settings[member] or {}).get(key) for key in SEEDS) for member in members}
         if len(members) == 1 or len(seeds) < len(members):  # the same seed twice is no independent sample

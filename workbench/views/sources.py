@@ -20,13 +20,13 @@ from workbench.tape import open_tape
 from workbench.views import formatting
 from workbench.views.status import fault_name
 
-Known = xr.DataTree | xr.Dataset | Tables
+LoadedSource = xr.DataTree | xr.Dataset | Tables
 """A tape, a Dataset of an analysis, or tables."""
-Source = Any
-"""`Known`, the folder of a run, or an object with a ``tape``: a run, a counterfactual."""
+FigureSource = Any
+"""`LoadedSource`, the folder of a run, or an object with a ``tape``: a run, a counterfactual."""
 
 
-class Band(NamedTuple):
+class EventBand(NamedTuple):
     """A fault that acted, or a change of settings.
 
     process: its target, by process number
@@ -42,11 +42,11 @@ class Band(NamedTuple):
     end_s: float
 
 
-def known(source: Source) -> Known:
+def known(source: FigureSource) -> LoadedSource:
     """Open a run folder, or the tape of an object that has one. Raises ConfigError: the object cannot be drawn;
     TapeError: there is no tape.
     """
-    if isinstance(source, Known):
+    if isinstance(source, LoadedSource):
         return source
     if hasattr(source, "tape"):
         tape: xr.DataTree = source.tape
@@ -56,12 +56,12 @@ def known(source: Source) -> Known:
     raise ConfigError(f"a {type(source).__name__} cannot be drawn; give a tape, a run folder or a run")
 
 
-def several(source: Source) -> dict[str, Known]:
+def several(source: FigureSource) -> dict[str, LoadedSource]:
     """Return one or more sources by name, from a mapping, a sequence or a single one."""
-    if isinstance(source, Mapping) and not isinstance(source, Known):  # trees and tables are mappings too
+    if isinstance(source, Mapping) and not isinstance(source, LoadedSource):  # trees and tables are mappings too
         return {plain_name(name): known(run) for name, run in source.items()}
     if is_list(source):
-        by_name: dict[str, Known] = {}
+        by_name: dict[str, LoadedSource] = {}
         for run in map(known, source):
             name = _name(run)
             by_name[name if name not in by_name else f"{name} ({len(by_name) + 1})"] = run
@@ -70,12 +70,12 @@ def several(source: Source) -> dict[str, Known]:
     return {_name(single): single}
 
 
-def is_list(source: Source) -> bool:
+def is_list(source: FigureSource) -> bool:
     """Return whether a source is a sequence of runs; a run may itself be a named tuple."""
     return isinstance(source, Sequence) and not isinstance(source, str) and not hasattr(type(source), "tape")
 
 
-def _name(source: Known) -> str:
+def _name(source: LoadedSource) -> str:
     return plain_name(source.name) if isinstance(source, xr.DataTree) and source.name else "run"
 
 
@@ -84,7 +84,7 @@ def plain_name(name: Any) -> str:
     return str(name).replace("$$", "$ $").replace("\\[", "[").replace("\\(", "(")
 
 
-def dataset(source: Known, analysis: str, *needed: str, **options: Any) -> xr.Dataset:
+def dataset(source: LoadedSource, analysis: str, *needed: str, **options: Any) -> xr.Dataset:
     """Return the Dataset that a figure draws: the source itself, or the analysis of that name. Raises ConfigError: a
     Dataset of another analysis.
     """
@@ -98,7 +98,7 @@ def dataset(source: Known, analysis: str, *needed: str, **options: Any) -> xr.Da
     return source
 
 
-def tables(source: Source, figure: str) -> Tables:
+def tables(source: FigureSource, figure: str) -> Tables:
     """Return the tables of a source. Raises ConfigError: it is a Dataset, which has none."""
     given = known(source)
     if isinstance(given, xr.Dataset):
@@ -106,7 +106,7 @@ def tables(source: Source, figure: str) -> Tables:
     return tables_of(given)
 
 
-def span_s(source: Known) -> tuple[float, float] | None:
+def span_s(source: LoadedSource) -> tuple[float, float] | None:
     """Return the time from the start of rounds (0) to the end of the run [s]; None for a Dataset."""
     if isinstance(source, xr.Dataset):
         return None
@@ -114,7 +114,7 @@ def span_s(source: Known) -> tuple[float, float] | None:
     return 0.0, (closed - began) * NS
 
 
-def bands(source: Known) -> list[Band]:
+def bands(source: LoadedSource) -> list[EventBand]:
     """Return the faults that acted, in order of time; none for a Dataset."""
     if isinstance(source, xr.Dataset):
         return []
@@ -126,24 +126,24 @@ def bands(source: Known) -> list[Band]:
         np.clip(struck.end_ns, struck.start_ns, max(closed, int(struck.start_ns.max(initial=0))))
     )
     return [
-        Band(process, kind, fault_name(kind, process), float(start_s[i]), float(end_s[i]))
+        EventBand(process, kind, fault_name(kind, process), float(start_s[i]), float(end_s[i]))
         for i in order.tolist()
         for process, kind in [(int(struck.process[i]), str(struck.kind[i]))]
     ]
 
 
-def marks(source: Known) -> list[Band]:
+def marks(source: LoadedSource) -> list[EventBand]:
     """Return the faults that acted and the changes of settings, in order of time; none for a Dataset."""
     if isinstance(source, xr.Dataset):
         return []
     changes = [
-        Band(SYNCER, SETTING, formatting.change(row), row["time_s"], row["time_s"])
+        EventBand(SYNCER, SETTING, formatting.change(row), row["time_s"], row["time_s"])
         for row in settings_changed(tables_of(source))
     ]
     return sorted([*bands(source), *changes], key=lambda band: band.start_s)
 
 
-def placed(struck: Sequence[Band], place: Callable[[Array], Array]) -> list[Band]:
+def placed(struck: Sequence[EventBand], place: Callable[[Array], Array]) -> list[EventBand]:
     """Return bands on another axis: ``place`` takes times [s from the start of rounds] to places."""
     ends = np.array([(band.start_s, band.end_s) for band in struck]).reshape(len(struck), 2)
     moved = np.asarray(place(ends), float).tolist() if len(struck) else []
@@ -151,10 +151,10 @@ def placed(struck: Sequence[Band], place: Callable[[Array], Array]) -> list[Band
 
 
 SETTING = "setting"
-"""Kind of a `Band` that is a change of settings."""
+"""Kind of a `EventBand` that is a change of settings."""
 
 
-def rounds_at(source: Known, time_s: Array) -> Array:
+def rounds_at(source: LoadedSource, time_s: Array) -> Array:
     """Return the round of the newest merge at each time, -1 before the first."""
     run_tables = tables_of(source)  # type: ignore[arg-type]
     times, rounds = merged_s(run_tables), run_tables["merges"]["round"]

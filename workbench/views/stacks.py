@@ -11,17 +11,17 @@ from workbench.analysis.metrics.exchanges import link_bytes
 from workbench.analysis.tables import Array
 from workbench.config.combinations import STAR
 from workbench.tape.schema import MERGED
-from workbench.views.figure_style import Axis, Look, axis, chart, dims, time_axis
+from workbench.views.figure_style import AxisSpec, FigureStyle, axis, chart, dims, time_axis
 from workbench.views.formatting import speed_unit, word
 from workbench.views.lines import evenly
 from workbench.views.palette import CAUSES, FATES, GREEN, ORANGE
-from workbench.views.sources import Source, dataset, known, marks, span_s, tables
+from workbench.views.sources import FigureSource, dataset, known, marks, span_s, tables
 
 BINS = 60
 
 
 def goodput(
-    source: Source, *, bins: int = BINS, width: int | None = None, height: int | None = None, theme: str = "light"
+    source: FigureSource, *, bins: int = BINS, width: int | None = None, height: int | None = None, theme: str = "light"
 ) -> hv.Overlay:
     """Allocated time of all learners as stacked shares: useful at the bottom, badput by cause above.
 
@@ -33,7 +33,7 @@ def goodput(
     width, height, theme : optional
         Size [pixels]; ``light`` or ``dark``.
     """
-    look, given = Look.of(width, height, theme), known(source)
+    look, given = FigureStyle.of(width, height, theme), known(source)
     shares = dataset(given, "goodput_over_time", "goodput", "badput", bins=bins)
     edges = np.r_[shares["start_s"].values, shares["end_s"].values[-1:]]
     across = time_axis(float(edges[0]), float(edges[-1])) if len(edges) else time_axis(0.0, 1.0)
@@ -45,7 +45,7 @@ def goodput(
 
 
 def _stacked(
-    parts: Iterable[tuple[str, str, Array]], at: Array, axes: tuple[Axis, Axis], *, stairs: bool
+    parts: Iterable[tuple[str, str, Array]], at: Array, axes: tuple[AxisSpec, AxisSpec], *, stairs: bool
 ) -> list[hv.Element]:
     """Return an area for each part (name, colour, heights) on top of the one before; parts of nothing are left out.
 
@@ -67,7 +67,12 @@ POINTS = 400
 
 
 def tokens(
-    source: Source, *, share: bool = False, width: int | None = None, height: int | None = None, theme: str = "light"
+    source: FigureSource,
+    *,
+    share: bool = False,
+    width: int | None = None,
+    height: int | None = None,
+    theme: str = "light",
 ) -> hv.Overlay:
     """Tokens processed so far, stacked by fate.
 
@@ -79,7 +84,7 @@ def tokens(
     width, height, theme : optional
         Size [pixels]; ``light`` or ``dark``.
     """
-    look, given = Look.of(width, height, theme), known(source)
+    look, given = FigureStyle.of(width, height, theme), known(source)
     fates = dataset(given, "token_fates", "tokens", "share")
     kept = evenly(fates.sizes["merge"], POINTS)
     at = fates["time_s"].values[kept]
@@ -94,7 +99,7 @@ def tokens(
 
 
 def traffic(
-    source: Source, *, bins: int = BINS, width: int | None = None, height: int | None = None, theme: str = "light"
+    source: FigureSource, *, bins: int = BINS, width: int | None = None, height: int | None = None, theme: str = "light"
 ) -> hv.Overlay:
     """Payload of contributions on the wire over time, merged and not merged.
 
@@ -108,7 +113,7 @@ def traffic(
     width, height, theme : optional
         Size [pixels]; ``light`` or ``dark``.
     """
-    look, run_tables = Look.of(width, height, theme), tables(source, "traffic")
+    look, run_tables = FigureStyle.of(width, height, theme), tables(source, "traffic")
     rows = run_tables["contributions"]
     here = (rows["arrival_ns"] >= 0) & (rows["bytes"] > 0)
     low, high = span_s(known(source)) or (0.0, 1.0)

@@ -20,7 +20,7 @@ from matplotlib.patches import Patch
 from matplotlib.ticker import EngFormatter, LogFormatter
 
 from workbench.errors import ConfigError
-from workbench.views.figure_style import HEIGHT, LINE_HEIGHT, PLAIN_HIGH, Finish, Hatch
+from workbench.views.figure_style import HEIGHT, LINE_HEIGHT, PLAIN_HIGH, HatchHook, ThemeHook
 from workbench.views.palette import Theme, theme_of
 
 METADATA: dict[str, dict[str, None]] = {
@@ -52,7 +52,7 @@ def render(figure: Any, format: str, *, theme: str = "light", dpi: int = 200) ->
     """
     panels, columns = _panels(figure)
     options = [_bokeh_options(panel) for panel in panels]
-    finish = _hook(options[0], Finish)
+    finish = _hook(options[0], ThemeHook)
     colours = finish.theme if finish else theme_of(theme)
     rows = -(-len(panels) // columns)
     width = max(panel.get("width") or (WIDTH if columns == 1 else PANEL_WIDTH) for panel in options)
@@ -138,7 +138,7 @@ def _draw(panel: Any, ax: Axes, theme: Theme) -> dict[str, Any]:
     if any(_bokeh_options(layer).get("colorbar") for _, layer in layers):
         ax.figure.colorbar((ax.images or ax.collections)[-1], cax=ax.inset_axes((1.02, 0, 0.02, 1)))
     _format_ticks(ax, options)
-    if finish := _hook(options, Finish):
+    if finish := _hook(options, ThemeHook):
         _name_faults(ax, finish)
     return legend
 
@@ -181,7 +181,7 @@ def _style(element: Any, default_colour: str) -> dict[str, Any]:
         return style | {"color": colour, "facecolor": colour, "linewidth": 0}
     if isinstance(element, FILLED):
         outlined = "line_color" in bokeh and bokeh.get("line_alpha") != 0
-        hatch = _hook(bokeh, Hatch)
+        hatch = _hook(bokeh, HatchHook)
         return style | {
             "facecolor": colour,
             "edgecolor": hatch.theme.faint if hatch else bokeh.get("line_color", colour),
@@ -234,7 +234,7 @@ def _format_ticks(ax: Axes, options: Mapping[str, Any]) -> None:
             axis.set_major_formatter(EngFormatter(sep=""))
 
 
-def _name_faults(ax: Axes, finish: Finish) -> None:
+def _name_faults(ax: Axes, finish: ThemeHook) -> None:
     for text in ax.texts:
         text.set_zorder(len(ax.get_children()))
         text.set_bbox({"facecolor": finish.theme.ground, "alpha": 0.75, "linewidth": 0, "pad": 1})

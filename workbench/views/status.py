@@ -11,7 +11,7 @@ from workbench.views import formatting
 from workbench.views.palette import BLUE, GREEN, ORANGE, PURPLE, SKY, VERMILLION
 
 if TYPE_CHECKING:
-    from workbench.tape.causality.run_state import LearnerThen, Moment
+    from workbench.tape.causality.run_state import LearnerAtMoment, Moment
 
 LOOKS = {
     "training": ("▸", GREEN), "starting": ("…", SKY), "waiting": ("…", SKY), "syncing": ("↻", BLUE),
@@ -228,11 +228,11 @@ def state_of(learner: dict[str, Any]) -> str:
     return "slow" if "slow" in acting else "training"
 
 
-Cell = dict[str, Any]
+LearnerCell = dict[str, Any]
 GONE = ("down", "failed", "ended", "removed", "lost", "left")
 
 
-def live_cell(learner: dict[str, Any], *, may_control: bool) -> Cell:
+def live_cell(learner: dict[str, Any], *, may_control: bool) -> LearnerCell:
     state = state_of(learner)
     starts = max(learner.get("number") or 0, learner.get("starts") or 0)
     acting = [kind.replace("_", " ") for kind in learner.get("acting", ())]
@@ -265,17 +265,17 @@ def link_words(link: dict[str, float]) -> str:
     return f"{passing / scale:,.3g} of {needed / scale:,.3g} {unit}{way}"
 
 
-def ended_cell(learner: dict[str, Any]) -> Cell:
+def ended_cell(learner: dict[str, Any]) -> LearnerCell:
     """Return the cell of a learner of a run that is over; it has no buttons."""
     kept = state_of(learner) if learner["state"] in ("removed", "left", "failed") else "ended"
     return {**live_cell(learner, may_control=False), "word": kept, "sign": STATES[kept], "colour": COLOURS[kept]}
 
 
-def then_cells(moment: Moment) -> list[Cell]:
+def then_cells(moment: Moment) -> list[LearnerCell]:
     return [then_cell(learner, moment) for learner in moment.learners if learner.expected]
 
 
-def then_cell(then: LearnerThen, moment: Moment) -> Cell:
+def then_cell(then: LearnerAtMoment, moment: Moment) -> LearnerCell:
     notes = [f"fault: {', '.join(then.faults)}" if then.faults else "", f"merged {then.merged:,}"]
     behind = _behind(then, moment)
     return cell(f"L{then.learner}", state_then(then, moment), then.n, behind, then.loss, notes, "")
@@ -286,13 +286,13 @@ def behind_then(moment: Moment) -> dict[int, float]:
     return {learner.learner: _behind(learner, moment) for learner in moment.learners}
 
 
-def _behind(then: LearnerThen, moment: Moment) -> float:
+def _behind(then: LearnerAtMoment, moment: Moment) -> float:
     versions = list(moment.versions)
     held = [max(base, 0) for base in then.base] or [0] * len(versions)
     return sum(v - b for v, b in zip(versions, held, strict=True)) / max(len(versions), 1)
 
 
-def state_then(then: LearnerThen, moment: Moment) -> str:
+def state_then(then: LearnerAtMoment, moment: Moment) -> str:
     if then.removed or moment.ended:
         return "removed" if then.removed else "ended"
     process = "running"
@@ -308,7 +308,7 @@ def state_then(then: LearnerThen, moment: Moment) -> str:
     })  # fmt: skip
 
 
-def cell(label: str, state: str, step: Any, behind: Any, loss: Any, notes: list[str], button: str) -> Cell:
+def cell(label: str, state: str, step: Any, behind: Any, loss: Any, notes: list[str], button: str) -> LearnerCell:
     numbers = [
         f"step {step:,}" if step is not None and step >= 0 else "",
         f"loss {loss:.3f}" if loss is not None and loss == loss else "",
@@ -341,7 +341,7 @@ class Alert(NamedTuple):
     text: str
 
 
-class Alerts:
+class AlertTracker:
     """Alerts of one run; it remembers since when things have been as they are."""
 
     def __init__(self) -> None:

@@ -52,7 +52,7 @@ class Stroke(NamedTuple):
     opacity: float = 1.0
 
 
-class Text(NamedTuple):
+class TextShape(NamedTuple):
     """A line of text; ``y`` is its baseline, ``anchor`` says which end ``x`` is."""
 
     x: float
@@ -64,10 +64,10 @@ class Text(NamedTuple):
     anchor: str = "start"
 
 
-Shape = Box | Stroke | Text
+CanvasShape = Box | Stroke | TextShape
 
 
-class Picture(NamedTuple):
+class Canvas(NamedTuple):
     """Shapes from back to front.
 
     width, height: [pixels]
@@ -78,7 +78,7 @@ class Picture(NamedTuple):
     width: int
     height: int
     ground: str
-    shapes: list[Shape]
+    shapes: list[CanvasShape]
     title: str = ""
 
 
@@ -88,7 +88,7 @@ def shortened(text: str, room: float, size: float) -> str:
     return text if len(text) <= letters else text[: letters - 1] + "…"
 
 
-def to_svg(picture: Picture) -> str:
+def to_svg(picture: Canvas) -> str:
     inner = "\n".join(_element(shape) for shape in picture.shapes)
     size = f'width="{picture.width}" height="{picture.height}" viewBox="0 0 {picture.width} {picture.height}"'
     return (
@@ -100,8 +100,8 @@ def to_svg(picture: Picture) -> str:
     )
 
 
-def _element(shape: Shape) -> str:
-    if isinstance(shape, Text):
+def _element(shape: CanvasShape) -> str:
+    if isinstance(shape, TextShape):
         bold = ' font-weight="600"' if shape.bold else ""
         anchor = "" if shape.anchor == "start" else f' text-anchor="{shape.anchor}"'
         place = f'x="{_number(shape.x)}" y="{_number(shape.y)}" font-size="{_number(shape.size)}"'
@@ -127,7 +127,7 @@ def _number(value: float) -> str:
     return f"{value:.2f}".rstrip("0").rstrip(".")
 
 
-Lines = tuple[tuple[Point, ...], ...]
+Polylines = tuple[tuple[Point, ...], ...]
 
 
 def _circle(
@@ -138,12 +138,12 @@ def _circle(
 
 
 _WAVE = tuple((n / 8 - 1.0, 0.45 * sin(pi * n / 8)) for n in range(17))
-FILLED: dict[str, Lines] = {
+FILLED: dict[str, Polylines] = {
     "▸": (((-0.6, -0.9), (0.8, 0.0), (-0.6, 0.9)),),
     "…": tuple(_circle(0.2, x) for x in (-0.8, 0.0, 0.8)),
     "·": (_circle(0.25),),
 }
-DRAWN: dict[str, Lines] = {
+DRAWN: dict[str, Polylines] = {
     "↻": (_circle(0.8, begin=-0.3 * pi, end=1.5 * pi), ((0.05, -1.2), (0.0, -0.8), (0.45, -0.55))),
     "⊘": (_circle(0.85), ((-0.6, 0.6), (0.6, -0.6))),
     "~": (_WAVE,),
@@ -156,13 +156,13 @@ DRAWN: dict[str, Lines] = {
 }  # fmt: skip
 
 
-def sign(which: str, x: float, y: float, size: float, colour: str) -> list[Shape]:
+def sign(which: str, x: float, y: float, size: float, colour: str) -> list[CanvasShape]:
     """Draw a sign centred on a point, ``size`` pixels in each direction."""
 
     def placed(points: tuple[Point, ...]) -> list[Point]:
         return [(x + size * px, y + size * py) for px, py in points]
 
-    filled: list[Shape] = [Stroke(placed(points), fill=colour) for points in FILLED.get(which, ())]
+    filled: list[CanvasShape] = [Stroke(placed(points), fill=colour) for points in FILLED.get(which, ())]
     return filled + [Stroke(placed(points), line=colour, width=size / 2.8) for points in DRAWN.get(which, ())]
 
 
@@ -173,7 +173,7 @@ HATCH = 8.0
 """Distance between hatching lines [pixels]."""
 
 
-def to_image(picture: Picture) -> Image.Image:
+def to_image(picture: Canvas) -> Image.Image:
     image = Image.new("RGB", (picture.width * FINER, picture.height * FINER), picture.ground)
     pen = ImageDraw.Draw(image, "RGBA")
     for shape in picture.shapes:
@@ -195,7 +195,7 @@ def to_image(picture: Picture) -> Image.Image:
     return image.resize((picture.width, picture.height), Image.Resampling.BOX)
 
 
-def film(pictures: Iterable[Picture], colours: Picture, every_s: float, path: Path) -> int:
+def film(pictures: Iterable[Canvas], colours: Canvas, every_s: float, path: Path) -> int:
     """Write a GIF that loops; return the number of its pictures.
 
     pictures: one at least, all of one size

@@ -9,14 +9,14 @@ import holoviews as hv
 import numpy as np
 
 from workbench.analysis.tables import Array, Tables, unit_of
-from workbench.analysis.training_metrics import X_AXES, Curve, curve_of, over_seeds
+from workbench.analysis.training_metrics import X_AXES, MetricCurve, curve_of, over_seeds
 from workbench.errors import ConfigError
 from workbench.views.curves import X_LABELS
-from workbench.views.figure_style import Axis, Look, axis, chart, dims, line
+from workbench.views.figure_style import AxisSpec, FigureStyle, axis, chart, dims, line
 from workbench.views.lines import check_smooth, smoothed
 from workbench.views.palette import Theme, line_colour, line_dash
 from workbench.views.seed_groups import seed_groups
-from workbench.views.sources import Source, marks, tables
+from workbench.views.sources import FigureSource, marks, tables
 
 METRICS = {
     "train_loss": ("Training loss", "loss [{unit}]"),
@@ -44,7 +44,7 @@ class Series(NamedTuple):
 
 
 def training_curves(
-    source: Source,
+    source: FigureSource,
     *,
     x: str | None = None,
     metrics: Sequence[str] | None = None,
@@ -101,7 +101,7 @@ def training_curves(
         raise ConfigError("there is no run to draw; give a tape, a run folder or several")
     x = x or ("tokens_processed" if all((run["steps"]["tokens"] > 0).any() for run in runs) else "time_s")
 
-    look = Look.of(width, height, theme, usual=max(HEIGHT, LEGEND_MARGIN + LEGEND_ROW * len(groups)))
+    look = FigureStyle.of(width, height, theme, usual=max(HEIGHT, LEGEND_MARGIN + LEGEND_ROW * len(groups)))
     series = {metric: list(_series(groups, metric, x, smooth)) for metric in metrics}
     positions = np.concatenate([[], *(entry.x for entries in series.values() for entry in entries)])
     x_axis = axis(x, "merges" if x == "merges" else X_LABELS[x], positions, room=0.02)
@@ -131,12 +131,12 @@ def _series(groups: Mapping[str, Sequence[Tables]], metric: str, x: str, smooth:
     for number, (label, runs) in enumerate(groups.items()):
         curves = [curve for run in runs if len((curve := curve_of(run, metric, x)).x)]
         if smooth and metric in NOISY:
-            curves = [Curve(at, np.where(np.isnan(y), np.nan, smoothed(y, smooth))) for at, y in curves]
+            curves = [MetricCurve(at, np.where(np.isnan(y), np.nan, smoothed(y, smooth))) for at, y in curves]
         if curves:
             yield Series(number, f"{label} (n={len(curves)})" if len(runs) > 1 else label, *over_seeds(curves))
 
 
-def series_layers(series: Series, axes: tuple[Axis, Axis], theme: Theme) -> Iterator[hv.Element]:
+def series_layers(series: Series, axes: tuple[AxisSpec, AxisSpec], theme: Theme) -> Iterator[hv.Element]:
     """Yield the band of a series, if it has any width, and its line."""
     colour, dash = line_colour(theme, series.number), line_dash(theme, series.number)
     if (series.high > series.low).any():

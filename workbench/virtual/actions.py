@@ -13,15 +13,15 @@ from workbench.protocol import actions as act
 from workbench.protocol import events as ev
 from workbench.protocol.messages import Fragment, PeerState, StateCopy, Update
 from workbench.protocol.syncer.late_contributions import payload_handles
-from workbench.supervisor.events import Ended, Healthy, exit_code
-from workbench.virtual.backend import CaptureNumbers
-from workbench.virtual.processes import LearnerProcess, SyncerProcess
+from workbench.supervisor.events import ProcessEnded, ProcessHealthy, exit_code
+from workbench.virtual.backend import CaptureOutput
+from workbench.virtual.processes import VirtualLearner, VirtualSyncer
 
 if TYPE_CHECKING:
     from workbench.virtual.world import World
 
 
-def do_for_syncer(world: World, process: SyncerProcess, action: Any) -> None:
+def do_for_syncer(world: World, process: VirtualSyncer, action: Any) -> None:
     """Carry out one action of the syncer; its input is journalled before anything leaves."""
     kind = type(action)
     if kind is act.Append:
@@ -37,13 +37,13 @@ def do_for_syncer(world: World, process: SyncerProcess, action: Any) -> None:
         world.at(world.now + took, committed, (world, process, action))
     elif kind is act.Release:
         world.arithmetic.release(action.handle)
-    elif kind is act.TakeSnapshot:
+    elif kind is act.TakeCheckpoint:
         world.arithmetic.take_snapshot(action.snapshot, action.versions)
-    elif kind is act.KeepPart:
+    elif kind is act.KeepCheckpointPart:
         world.arithmetic.keep_part(action.snapshot, action.learner, action.handle)
-    elif kind is act.WriteSnapshot:
+    elif kind is act.WriteCheckpoint:
         world.at(world.now + world.times.write_ns(action.snapshot), written, (world, process, action))
-    elif kind is act.DropSnapshot:
+    elif kind is act.DropCheckpoint:
         world.arithmetic.drop_snapshot(action.snapshot)
     elif kind is act.Finish:
         world.finished = action.reason
@@ -51,27 +51,27 @@ def do_for_syncer(world: World, process: SyncerProcess, action: Any) -> None:
         world.failed = action.reason
 
 
-def merged(world: World, process: SyncerProcess, order: act.Merge) -> None:
+def merged(world: World, process: VirtualSyncer, order: act.Merge) -> None:
     """Compute a merge at its end, so that a killed syncer has not made it."""
     if process.alive:
         world.give(process, world.arithmetic.merge(order))
 
 
-def committed(world: World, process: SyncerProcess, order: act.Commit) -> None:
+def committed(world: World, process: VirtualSyncer, order: act.Commit) -> None:
     if process.alive:
         world.arithmetic.commit(order.fragment, order.version)
         world.give(process, ev.CommitDone(order.round, order.fragment, order.version))
         world.evaluations.when_due()
 
 
-def written(world: World, process: SyncerProcess, order: act.WriteSnapshot) -> None:
+def written(world: World, process: VirtualSyncer, order: act.WriteCheckpoint) -> None:
     """Write a snapshot at its end, so that a killed syncer has none."""
     if process.alive:
         digest, reason = world.arithmetic.write_snapshot(order)
-        world.give(process, ev.SnapshotWritten(order.snapshot, digest, reason))
+        world.give(process, ev.CheckpointWritten(order.snapshot, digest, reason))
 
 
-def do_for_learner(world: World, process: LearnerProcess, action: Any) -> None:
+def do_for_learner(world: World, process: VirtualLearner, action: Any) -> None:
     kind, learner = type(action), process.learner
     if kind is act.Send:
         send_up(world, action)
@@ -99,10 +99,10 @@ def do_for_learner(world: World, process: LearnerProcess, action: Any) -> None:
         process.alive = False
         world.arithmetic.drop(learner)
         how = f"exit {exit_code(process.machine.state)}"
-        world.tell(Ended(world.fleet.learners[learner], process.number, how))
+        world.tell(ProcessEnded(world.fleet.learners[learner], process.number, how))
 
 
-def _adopt(world: World, process: LearnerProcess, order: act.Adopt) -> None:
+def _adopt(world: World, process: VirtualLearner, order: act.Adopt) -> None:
     took = world.times.adopt_ns(process.learner, process.number, order.source)
     if took:
         world.at(world.now + took, adopted, (world, process, order))
@@ -110,7 +110,7 @@ def _adopt(world: World, process: LearnerProcess, order: act.Adopt) -> None:
         adopted(world, process, order)
 
 
-def adopted(world: World, process: LearnerProcess, order: act.Adopt) -> None:
+def adopted(world: World, process: VirtualLearner, order: act.Adopt) -> None:
     """Give a learner the state that its machine ordered, if its process is still alive."""
     if not process.alive:
         return
@@ -120,7 +120,7 @@ def adopted(world: World, process: LearnerProcess, order: act.Adopt) -> None:
         world.give(process, ev.Adopted(*world.arithmetic.adopt_state(process.learner, order)))
 
 
-def copied(world: World, process: LearnerProcess, number: int, made: CaptureNumbers) -> None:
+def copied(world: World, process: VirtualLearner, number: int, made: CaptureOutput) -> None:
     """Pass on the encoded copy of a state, unless its process has ended."""
     if process.alive:
         world.give(process, ev.StateCopied(number, made.digest, made.nbytes, made.handle, made.sound))
@@ -128,7 +128,7 @@ def copied(world: World, process: LearnerProcess, number: int, made: CaptureNumb
         world.arithmetic.release(made.handle)
 
 
-def _begin_step(world: World, process: LearnerProcess, order: act.StartStep) -> None:
+def _begin_step(world: World, process: VirtualLearner, order: act.StartStep) -> None:
     for part, fragment, poison, event in process.poisons.before_step(world.fixed.fragments, order.step):
         world.give(process, event)
         world.arithmetic.poison(process.learner, fragment, poison, part)
@@ -161,7 +161,7 @@ def _without_lost_slices(world: World, learner: int, order: act.StartStep) -> ac
     return order if left == order.batch else msgspec.structs.replace(order, batch=left)
 
 
-def step_ended(world: World, process: LearnerProcess, token: int) -> None:
+def step_ended(world: World, process: VirtualLearner, token: int) -> None:
     """End an inner step, unless its process was killed or suspended meanwhile."""
     if token != process.token or not process.alive or process.step is None:
         return
@@ -169,13 +169,13 @@ def step_ended(world: World, process: LearnerProcess, token: int) -> None:
     process.step = None
     managed = world.fleet.learners[process.learner]
     if not managed.steady:
-        world.tell(Healthy(managed))
+        world.tell(ProcessHealthy(managed))
     counted = (numbers.loss, numbers.tokens, numbers.batch, numbers.accumulation)
     timing = (process.step_start, process.injected_ns)
     world.give(process, ev.StepEnded(*counted, *timing, numbers.measures, process.progress, process.time_factor))
 
 
-def _capture(world: World, process: LearnerProcess, order: act.Capture) -> None:
+def _capture(world: World, process: VirtualLearner, order: act.Capture) -> None:
     poisoning = process.poisons.on_capture(order.fragment, order.round)
     poison = None
     if poisoning is not None:
@@ -212,7 +212,7 @@ def _bytes_up(world: World, message: Any) -> int:
     return CONTROL_BYTES + NUMBER_BYTES * sum(map(len, summaries))
 
 
-def send_down(world: World, process: SyncerProcess, action: act.Send) -> None:
+def send_down(world: World, process: VirtualSyncer, action: act.Send) -> None:
     """Send a syncer's message to a learner; for an UPDATE, report when the transport has taken it."""
     message: Any = action.message
     message.serial = process.next_serial()
@@ -232,7 +232,7 @@ def send_down(world: World, process: SyncerProcess, action: act.Send) -> None:
     elif isinstance(message, Update | PeerState):
         world.arithmetic.release(message.handle)
     if is_update:
-        event = ev.Handed(action.connection, message.fragment, message.version)
+        event = ev.UpdateHandedOff(action.connection, message.fragment, message.version)
         free = connection.free_at[TO_LEARNER][action.channel] if connection is not None else 0
         taken = world.times.handed_ns(connection.learner, message.fragment, message.version) if connection else 0
         world.at(max(world.now, free) + taken, world.give, (process, event))
@@ -262,7 +262,7 @@ def arrive_down(world: World, connection: int, message: Any) -> None:
         world.arithmetic.release(message.handle)
 
 
-def connect(world: World, process: LearnerProcess) -> None:
+def connect(world: World, process: VirtualLearner) -> None:
     """Open another connection, if the syncer is there and the link is not cut."""
     world.network.close(process.machine.state.connection)
     reachable = world.syncer.alive and world.syncer.started
@@ -271,12 +271,12 @@ def connect(world: World, process: LearnerProcess) -> None:
         world.at(world.now + 2 * world.delay_ns(), _connected, (world, process, number))
 
 
-def _connected(world: World, process: LearnerProcess, number: int) -> None:
+def _connected(world: World, process: VirtualLearner, number: int) -> None:
     if world.network.connections[number].open:
         world.give(process, ev.Connected(number))
 
 
-def release_what_died(world: World, process: SyncerProcess) -> None:
+def release_what_died(world: World, process: VirtualSyncer) -> None:
     """Release the payloads of a killed syncer, in its rounds and in flight."""
     state = process.machine.state
     kept = payload_handles(state) + [transfer.handle for transfer in state.transfers.values()]

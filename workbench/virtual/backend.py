@@ -6,17 +6,17 @@ import math
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
-from workbench.algorithms.corruption import AFTER_CODEC, NOT_FINITE, Poison
+from workbench.algorithms.corruption import AFTER_CODEC, NOT_FINITE, Corruption
 from workbench.faults.active import GRADIENT, MOMENTS, WEIGHTS
-from workbench.protocol.actions import Adopt, CopyState, Fold, Merge, StartStep, WriteSnapshot
+from workbench.protocol.actions import Adopt, CopyState, Fold, Merge, StartStep, WriteCheckpoint
 from workbench.protocol.events import MergeDone
 from workbench.protocol.records import RENEWED
 
 if TYPE_CHECKING:
-    from workbench.training.program import Scores
+    from workbench.training.program import ValidationScores
 
 
-class StepNumbers(NamedTuple):
+class StepOutput(NamedTuple):
     """Results of an inner step; ``measures`` are the model's numbers besides its loss."""
 
     loss: float
@@ -26,7 +26,7 @@ class StepNumbers(NamedTuple):
     measures: dict[str, Any]
 
 
-class CaptureNumbers(NamedTuple):
+class CaptureOutput(NamedTuple):
     """An encoded host copy; with ``trouble`` there is none, because the codec failed."""
 
     digest: int
@@ -37,7 +37,7 @@ class CaptureNumbers(NamedTuple):
     error: float = 0.0
 
 
-class Arithmetic(Protocol):
+class Backend(Protocol):
     """Arrays of all processes of a virtual run; messages refer to payloads by handles.
 
     See `workbench.protocol.actions` for the orders.
@@ -46,13 +46,15 @@ class Arithmetic(Protocol):
     # learners
     def adopt(self, learner: int, source: str) -> int: ...  # returns the digest of the first weights
     def drop(self, learner: int) -> None: ...
-    def step(self, learner: int, order: StartStep) -> StepNumbers: ...
+    def step(self, learner: int, order: StartStep) -> StepOutput: ...
     def publish(self, learner: int, fragment: int) -> None: ...  # to the host copy; all fragments, if -1
-    def capture(self, learner: int, fragment: int, step: int, codec: str, poison: Poison | None) -> CaptureNumbers: ...
-    def poison(self, learner: int, fragment: int, poison: Poison, part: int = WEIGHTS) -> None: ...  # its own
+    def capture(
+        self, learner: int, fragment: int, step: int, codec: str, poison: Corruption | None
+    ) -> CaptureOutput: ...
+    def poison(self, learner: int, fragment: int, poison: Corruption, part: int = WEIGHTS) -> None: ...  # its own
     def fold(self, learner: int, order: Fold) -> None: ...
     def forget(self, learner: int, fragment: int, step: int, taken: bool = False) -> None: ...  # a captured copy
-    def copy_state(self, learner: int, order: CopyState) -> CaptureNumbers: ...
+    def copy_state(self, learner: int, order: CopyState) -> CaptureOutput: ...
     def adopt_state(self, learner: int, order: Adopt) -> tuple[int, bool]: ...  # digest; whether it could be used
 
     # payloads
@@ -65,18 +67,18 @@ class Arithmetic(Protocol):
     def merge(self, order: Merge) -> MergeDone: ...
     def commit(self, fragment: int, version: int) -> None: ...
     def recover(self, versions: list[int]) -> None: ...  # make the slots with the journal's versions current
-    def evaluate(self) -> Scores | None: ...  # of the committed fragments; None if nothing is computed
+    def evaluate(self) -> ValidationScores | None: ...  # of the committed fragments; None if nothing is computed
 
     # snapshots
     def take_snapshot(self, snapshot: int, versions: list[int]) -> None: ...
     def keep_part(self, snapshot: int, learner: int, handle: int) -> None: ...
-    def write_snapshot(self, order: WriteSnapshot) -> tuple[int, str]: ...  # digest, or the error
+    def write_snapshot(self, order: WriteCheckpoint) -> tuple[int, str]: ...  # digest, or the error
     def drop_snapshot(self, snapshot: int) -> None: ...
     def go_back(self, snapshot: int) -> None: ...
     def facts(self, snapshot: int, learner: int) -> dict[str, Any]: ...  # a learner's counters
 
 
-class Payloads:
+class PayloadStore:
     """Contents of messages by the handles that these hold."""
 
     def __init__(self) -> None:
@@ -96,7 +98,7 @@ class Payloads:
         self.payloads.pop(handle, None)
 
 
-class Work(NamedTuple):
+class SymbolicContribution(NamedTuple):
     """A contribution without numbers: its own steps since the base, and its appearance to a guard."""
 
     learner: int
@@ -113,7 +115,7 @@ class Work(NamedTuple):
 _POINTS = {"flip": -1.0, "random": 0.0}
 
 
-class Held(NamedTuple):
+class SymbolicState(NamedTuple):
     """A learner's state without numbers: its work since the last folds, its bases, and the kept copies."""
 
     learner: int
@@ -128,8 +130,8 @@ FRAGMENT_BYTES = 4096
 """Size of a fragment in runs without numbers."""
 
 
-class Ledgered(Payloads):
-    """Stub of `Arithmetic` without weights: it tracks which own steps each learner's fragments hold.
+class SymbolicBackend(PayloadStore):
+    """Stub of `Backend` without weights: it tracks which own steps each learner's fragments hold.
 
     It ignores the machines' counters, so that they can be checked against it.  It also keeps which values are not
     finite.  They spread as in real training: through the loss and the gradient into all fragments and moments.
@@ -142,8 +144,8 @@ class Ledgered(Payloads):
         self.fragment_bytes = fragment_bytes
         self.foreign: set[tuple[int, int]] = set()
         self.taken: dict[int, list[int]] = {}
-        self.parts: dict[tuple[int, int], Held] = {}
-        self.written: dict[int, WriteSnapshot] = {}
+        self.parts: dict[tuple[int, int], SymbolicState] = {}
+        self.written: dict[int, WriteCheckpoint] = {}
         self.work: dict[int, list[list[int]]] = {}
         self.base: dict[int, list[int]] = {}
         self.host: dict[int, list[tuple[int, ...]]] = {}
@@ -153,7 +155,7 @@ class Ledgered(Payloads):
         self.spoilt_gradient: set[int] = set()
         self.published_unsound: set[tuple[int, int]] = set()
         self.versions = [0] * fragments
-        self.slots: list[dict[int, list[Work]]] = [{0: []} for _ in range(fragments)]
+        self.slots: list[dict[int, list[SymbolicContribution]]] = [{0: []} for _ in range(fragments)]
 
     def adopt(self, learner: int, source: str) -> int:
         self.work[learner] = [[] for _ in range(self.fragments)]
@@ -177,7 +179,7 @@ class Ledgered(Payloads):
         self.work.pop(learner, None)
         self.kept = {key: value for key, value in self.kept.items() if key[0] != learner}
 
-    def step(self, learner: int, order: StartStep) -> StepNumbers:
+    def step(self, learner: int, order: StartStep) -> StepOutput:
         for steps in self.work[learner]:
             steps.append(order.step)
         loss = math.nan if any(m == learner for m, _ in self.unsound) else 0.0
@@ -186,7 +188,7 @@ class Ledgered(Payloads):
         if learner in self.spoilt_moments:
             self.unsound.update((learner, p) for p in range(self.fragments))
         self.spoilt_gradient.discard(learner)
-        return StepNumbers(loss, self.tokens, order.batch, order.accumulation, {})
+        return StepOutput(loss, self.tokens, order.batch, order.accumulation, {})
 
     def publish(self, learner: int, fragment: int) -> None:
         work, host = self.work[learner], self.host[learner]
@@ -195,7 +197,7 @@ class Ledgered(Payloads):
             move = self.published_unsound.add if (learner, p) in self.unsound else self.published_unsound.discard
             move((learner, p))
 
-    def capture(self, learner: int, fragment: int, step: int, codec: str, poison: Poison | None) -> CaptureNumbers:
+    def capture(self, learner: int, fragment: int, step: int, codec: str, poison: Corruption | None) -> CaptureOutput:
         steps = self.host[learner][fragment]
         self.kept[learner, fragment, step] = steps
         kind = poison.kind if poison is not None else ""
@@ -204,7 +206,7 @@ class Ledgered(Payloads):
         foreign = (learner, fragment) in self.foreign
         looks = abs(poison.factor) if poison is not None and kind == "scale" else 1.0
         points = _POINTS.get(kind, 1.0) if poison is None or poison.factor >= 0 else -1.0
-        work = Work(
+        work = SymbolicContribution(
             learner,
             fragment,
             self.base[learner][fragment],
@@ -216,9 +218,9 @@ class Ledgered(Payloads):
             points,
         )
         handle = self.keep(work)
-        return CaptureNumbers(hash((learner, fragment, *steps)) & 0xFFFFFFFF, self.fragment_bytes, handle, sound)
+        return CaptureOutput(hash((learner, fragment, *steps)) & 0xFFFFFFFF, self.fragment_bytes, handle, sound)
 
-    def poison(self, learner: int, fragment: int, poison: Poison, part: int = WEIGHTS) -> None:
+    def poison(self, learner: int, fragment: int, poison: Corruption, part: int = WEIGHTS) -> None:
         if not _spoils(poison):
             return
         if part == MOMENTS:
@@ -248,10 +250,14 @@ class Ledgered(Payloads):
 
     def looks(self, handle: int) -> tuple[bool, bool, float, str]:
         payload = self.payloads[handle]
-        return (payload.finite, payload.fits, payload.norm, "") if isinstance(payload, Work) else (True, True, 1.0, "")
+        return (
+            (payload.finite, payload.fits, payload.norm, "")
+            if isinstance(payload, SymbolicContribution)
+            else (True, True, 1.0, "")
+        )
 
     def merge(self, order: Merge) -> MergeDone:
-        used = [w for handle in order.handles if isinstance(w := self.payloads[handle], Work)]
+        used = [w for handle in order.handles if isinstance(w := self.payloads[handle], SymbolicContribution)]
         self.slots[order.fragment][order.version] = used
         digest = merged_digest(order.fragment, order.version, order.learners)
         norms, cosines = [w.norm for w in used], [w.cosine if len(used) > 1 else 0.0 for w in used]
@@ -264,16 +270,16 @@ class Ledgered(Payloads):
     def recover(self, versions: list[int]) -> None:
         self.versions = list(versions)
 
-    def copy_state(self, learner: int, order: CopyState) -> CaptureNumbers:
+    def copy_state(self, learner: int, order: CopyState) -> CaptureOutput:
         work = tuple(tuple(steps) for steps in self.work[learner])
         kept = {(p, step): steps for (m, p, step), steps in self.kept.items() if m == learner}
         foreign = frozenset(p for m, p in self.foreign if m == learner)
         sound = self.is_sound(learner)
-        held = Held(learner, work, tuple(self.base[learner]), kept if order.snapshot else {}, foreign, sound)
-        return CaptureNumbers(_digest_of(held), self.fragment_bytes * self.fragments, self.keep(held), sound)
+        held = SymbolicState(learner, work, tuple(self.base[learner]), kept if order.snapshot else {}, foreign, sound)
+        return CaptureOutput(_digest_of(held), self.fragment_bytes * self.fragments, self.keep(held), sound)
 
     def adopt_state(self, learner: int, order: Adopt) -> tuple[int, bool]:
-        """See `Arithmetic.adopt_state`; a peer's fragments hold its work and nothing of the learner's own."""
+        """See `Backend.adopt_state`; a peer's fragments hold its work and nothing of the learner's own."""
         if order.source == RENEWED:
             self.work[learner] = [[] for _ in range(self.fragments)]
             self._make_sound(learner)
@@ -283,7 +289,7 @@ class Ledgered(Payloads):
             return 1, part is not None and part.sound
         own = order.source == "own"
         held = self.parts.get((order.snapshot, learner)) if own else self.payloads.get(order.handle)
-        if not isinstance(held, Held):
+        if not isinstance(held, SymbolicState):
             return 0, False
         if not own and not held.sound:
             return 0, False
@@ -306,10 +312,10 @@ class Ledgered(Payloads):
 
     def keep_part(self, snapshot: int, learner: int, handle: int) -> None:
         held = self.payloads[handle]
-        assert isinstance(held, Held)
+        assert isinstance(held, SymbolicState)
         self.parts[snapshot, learner] = held
 
-    def write_snapshot(self, order: WriteSnapshot) -> tuple[int, str]:
+    def write_snapshot(self, order: WriteCheckpoint) -> tuple[int, str]:
         self.written[order.snapshot] = order
         return order.snapshot, ""
 
@@ -317,7 +323,7 @@ class Ledgered(Payloads):
         self.taken.pop(snapshot, None)
         self.parts = {key: held for key, held in self.parts.items() if key[0] != snapshot}
 
-    def copy_snapshots(self, source: Ledgered, numbers: Sequence[int]) -> None:
+    def copy_snapshots(self, source: SymbolicBackend, numbers: Sequence[int]) -> None:
         """Take these snapshots, and nothing else, from another host."""
         self.taken = {number: source.taken[number] for number in numbers}
         self.written = {number: source.written[number] for number in numbers}
@@ -330,11 +336,11 @@ class Ledgered(Payloads):
         facts: dict[str, Any] = self.written[snapshot].manifest["learners"][str(learner)]["facts"]
         return facts
 
-    def evaluate(self) -> Scores | None:
+    def evaluate(self) -> ValidationScores | None:
         return None
 
 
-def _spoils(poison: Poison) -> bool:
+def _spoils(poison: Corruption) -> bool:
     """Return whether a fault makes values not finite; a flipped bit does so in half of the cases."""
     return poison.kind in NOT_FINITE or (poison.kind == "bits" and poison.seed % 2 == 1)
 
@@ -344,5 +350,5 @@ def merged_digest(fragment: int, version: int, learners: Sequence[int]) -> int:
     return hash((fragment, version, *learners)) & 0xFFFFFFFF
 
 
-def _digest_of(held: Held) -> int:
+def _digest_of(held: SymbolicState) -> int:
     return hash((held.learner, held.work, held.base)) & 0xFFFFFFFF

@@ -19,13 +19,13 @@ from workbench.faults.kinds import Fault, FaultPlan
 from workbench.protocol.records import Kind, Record, learner_of
 from workbench.protocol.settings import SECOND, settings_book_of
 from workbench.protocol.syncer import restart, unrecorded_steps
-from workbench.supervisor.lease import CHECKPOINT, SETUP, Contents, Create, Entry, Lease, Read
+from workbench.supervisor.lease import CHECKPOINT, SETUP, CreateEntry, Lease, LeaseEntry, MirrorContents, ReadEntry
 from workbench.virtual import lifecycle
-from workbench.virtual.backend import Ledgered
-from workbench.virtual.fuzz.invariants import Watch
+from workbench.virtual.backend import SymbolicBackend
+from workbench.virtual.fuzz.invariants import InvariantChecker
 from workbench.virtual.fuzz.journal_checks import broken
-from workbench.virtual.network import StepTimes
-from workbench.virtual.processes import LearnerProcess
+from workbench.virtual.network import ConfiguredDurations
+from workbench.virtual.processes import VirtualLearner
 from workbench.virtual.world import World
 
 LEASE_S = 0.4
@@ -37,7 +37,7 @@ MOVE_S = 0.001
 """Time from the end of a learner's life to the start of its next one [s]."""
 
 
-class Outcome(NamedTuple):
+class FailoverOutcome(NamedTuple):
     """Result of one schedule; ``failure`` is empty if every invariant held."""
 
     seed: int
@@ -52,7 +52,7 @@ class Outcome(NamedTuple):
     lost_reports: int  # joins with such steps that a further failover has lost
 
 
-class Trouble(NamedTuple):
+class HostFault(NamedTuple):
     """A host is killed, suspended or cut off from the store, or the store is down for all (``outage``)."""
 
     kind: str
@@ -60,14 +60,14 @@ class Trouble(NamedTuple):
     for_s: float
 
 
-class Stored(NamedTuple):
+class StoredEntry(NamedTuple):
     """An entry with the host that wrote it. Here a journal's length counts records, not bytes."""
 
-    entry: Entry
-    host: Host
+    entry: LeaseEntry
+    host: SimulatedHost
 
 
-class LateStarts(StepTimes):
+class SuccessorDurations(ConfiguredDurations):
     """Durations in a successor's world: a learner starts when it has found the new address."""
 
     def __init__(self, config: VirtualConfig, seed: int, delays_s: list[float]) -> None:
@@ -78,13 +78,13 @@ class LateStarts(StepTimes):
         return int((self.delays_s[learner] + MOVE_S) * SECOND)
 
 
-class Host:
+class SimulatedHost:
     """A supervisor with its lease machine."""
 
     def __init__(self, name: str, lease: Lease) -> None:
         self.name, self.lease = name, lease
         self.world: World | None = None
-        self.watch: Watch
+        self.watch: InvariantChecker
         self.term = 1  # in which it holds the lease, once it has a world
         self.dead = False
         self.suspended_until = self.cut_off_until = 0.0
@@ -92,23 +92,23 @@ class Host:
         self.uploaded_at: dict[int, float] = {}  # when the upload of a checkpoint is complete [s]
 
 
-class Failover:
+class FailoverSimulation:
     """One schedule: a run of two or three learners, a holder, two standbys, and troubles for whoever holds."""
 
     def __init__(self, seed: int, lease_of: Callable[..., Lease] = Lease) -> None:
         self.seed, self.rng = seed, random.Random(f"failover {seed}")
         self.config = self._draw_config()
         self.now = self.outage_until = 0.0
-        self.log: list[Stored] = []
+        self.log: list[StoredEntry] = []
         self.journal: list[Record] = []
         self.lost_claims = self.unanswered_writes = 0
         self.claimed_at: list[float] = []
-        self.serving: dict[int, Host] = {}  # the host to which a learner has moved last
-        self.earlier_steps: dict[LearnerProcess, list[Record]] = {}  # by life, those of its process's earlier lives
+        self.serving: dict[int, SimulatedHost] = {}  # the host to which a learner has moved last
+        self.earlier_steps: dict[VirtualLearner, list[Record]] = {}  # by life, those of its process's earlier lives
         self._heap: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
         self._order = 0
         self._lease_of = lease_of
-        self.hosts = [Host("first", lease_of("first", LEASE_S, -1, None))]
+        self.hosts = [SimulatedHost("first", lease_of("first", LEASE_S, -1, None))]
         self._begin(self.hosts[0])
         self._at(0.0, self._turn, self.hosts[0])
 
@@ -132,14 +132,14 @@ class Failover:
             virtual=virtual,
         )
 
-    def _draw_troubles(self) -> list[Trouble]:
+    def _draw_troubles(self) -> list[HostFault]:
         """Draw a trouble that outlasts the lease and leaves the holder alive, and up to two more, one of them fatal."""
         rng = self.rng
         kinds = [rng.choice(("suspend", "cut_off"))]
         kinds += rng.sample(("kill", "suspend", "cut_off", "outage"), rng.randint(0, 2))
         spans = [rng.uniform(1.5, 3.0), *(rng.uniform(0.1, 3.0) for _ in kinds[1:])]
         starts = [rng.uniform(0.0, 0.3), *(rng.uniform(0.0, 1.5) for _ in kinds[1:])]
-        return [Trouble(kind, at_s, span * LEASE_S) for kind, at_s, span in zip(kinds, starts, spans, strict=True)]
+        return [HostFault(kind, at_s, span * LEASE_S) for kind, at_s, span in zip(kinds, starts, spans, strict=True)]
 
     # time
 
@@ -165,20 +165,22 @@ class Failover:
 
     # hosts
 
-    def _begin(self, host: Host) -> None:
-        ledger = Ledgered(self.config.fragments)
-        host.watch = Watch(self.config.learners, ledger)
+    def _begin(self, host: SimulatedHost) -> None:
+        ledger = SymbolicBackend(self.config.fragments)
+        host.watch = InvariantChecker(self.config.learners, ledger)
         at_ns, learner = int(self.rng.uniform(0.2, 1.5) * SECOND), self.rng.randrange(self.config.learners)
         kills = (Fault(kind="kill", at_ns=at_ns, learner=learner, for_ns=SECOND // 10),)
         host.world = World(self.config, ledger, FaultPlan(kills * (self.rng.random() < 0.3)), observer=host.watch)
 
     def _add_standby(self) -> None:
         name = f"standby {len(self.hosts)}"
-        self.hosts.append(Host(name, self._lease_of(name, LEASE_S, len(self.log) - 1, self.log[-1].entry, True)))
+        self.hosts.append(
+            SimulatedHost(name, self._lease_of(name, LEASE_S, len(self.log) - 1, self.log[-1].entry, True))
+        )
         # Half of them poll in step, so that their claims race.
         self._at(self.now + self.rng.choice((0.0, self.rng.uniform(0, TURN_S))), self._turn, self.hosts[-1])
 
-    def _strike(self, trouble: Trouble) -> None:
+    def _strike(self, trouble: HostFault) -> None:
         host, until = self.log[-1].host, self.now + trouble.for_s
         if trouble.kind == "outage":
             self.outage_until = max(self.outage_until, until)
@@ -194,7 +196,7 @@ class Failover:
                 lifecycle.stop(host.world, host.world.syncer)
                 host.world.at(int(until * SECOND), lifecycle.resume, (host.world, host.world.syncer))
 
-    def _turn(self, host: Host) -> None:
+    def _turn(self, host: SimulatedHost) -> None:
         """Let a host's lease machine make one request, as the mirror process does."""
         lease = host.lease
         if lease.role in ("fenced", "done"):
@@ -212,7 +214,7 @@ class Failover:
         else:
             self._at(self.now + self.rng.uniform(0, LATENCY_MAX_S), self._arrive, host, request)
 
-    def _wanted(self, host: Host) -> Contents:
+    def _wanted(self, host: SimulatedHost) -> MirrorContents:
         committed = host.lease.contents
         if host.world is None or host.lease.role != "holding":
             return committed
@@ -224,9 +226,9 @@ class Failover:
         host.scanned = len(records)
         numbers |= {number for number, at_s in host.uploaded_at.items() if at_s <= self.now}
         bundles = {SETUP: SETUP} | {f"{CHECKPOINT}{number}": "" for number in sorted(numbers)[-2:]}
-        return Contents(len(records), bundles, state="ended" if host.world.finished else "held")
+        return MirrorContents(len(records), bundles, state="ended" if host.world.finished else "held")
 
-    def _take_over(self, host: Host) -> None:
+    def _take_over(self, host: SimulatedHost) -> None:
         """Resume from the mirror alone; each learner leaves the former world when it finds the new one."""
         former = next(stored.host for stored in reversed(self.log) if stored.host.world is not None)
         assert former.world is not None
@@ -235,19 +237,19 @@ class Failover:
         number = contents.checkpoints[-1]
         if restart.cut_of(history, number) is None:
             broken("a committed checkpoint is not in the mirrored journal", number)
-        ledger = Ledgered(self.config.fragments)
+        ledger = SymbolicBackend(self.config.fragments)
         ledger.copy_snapshots(former.watch.ledger, contents.checkpoints)
         state = restart.restore(fixed, settings_book_of(self.config), history).state
         host.watch = former.watch.successor(ledger, history, state)
         delays_s = [self.rng.uniform(0.0, 0.5) for _ in range(self.config.learners)]
-        times = LateStarts(self.config.virtual, self.rng.getrandbits(32), delays_s)
+        times = SuccessorDurations(self.config.virtual, self.rng.getrandbits(32), delays_s)
         host.world = world = World(self.config, ledger, observer=host.watch, durations=times, history=history)
         world.now, host.scanned, host.term = int(self.now * SECOND), len(history), former.term + 1
         lifecycle.resume_run(world, number)
         for learner, delay_s in enumerate(delays_s):
             self._at(self.now + delay_s, self._move, learner, host)
 
-    def _move(self, learner: int, host: Host) -> None:
+    def _move(self, learner: int, host: SimulatedHost) -> None:
         """End a learner's life with its former syncer; if its process is alive, that begins the life on ``host``."""
         former = self.serving.get(learner, self.hosts[0])
         assert former.world is not None and host.world is not None
@@ -263,7 +265,7 @@ class Failover:
             if other.world is not None and other.term < host.term:
                 _leave(other.world, learner)
 
-    def _check_ledger(self, host: Host) -> None:
+    def _check_ledger(self, host: SimulatedHost) -> None:
         """Check that the ledger has every step of the processes that reached the last syncer, and none twice."""
         if host.world is None:
             return
@@ -277,17 +279,17 @@ class Failover:
 
     # the store
 
-    def _arrive(self, host: Host, request: Read | Create) -> None:
+    def _arrive(self, host: SimulatedHost, request: ReadEntry | CreateEntry) -> None:
         """Carry out a request; one that fails for its host may still be written, even much later."""
         lease, rng = host.lease, self.rng
         reply_at = max(self.now + rng.uniform(0, LATENCY_MAX_S), host.suspended_until)
         if self.now < max(self.outage_until, host.cut_off_until):
-            if isinstance(request, Create) and rng.random() < 0.2:
+            if isinstance(request, CreateEntry) and rng.random() < 0.2:
                 self._at(self.now + rng.uniform(0, 2 * LEASE_S), self._write_unanswered, host, request)
             self._at(reply_at, lease.failed, reply_at)
-        elif isinstance(request, Read) and request.number < len(self.log):
+        elif isinstance(request, ReadEntry) and request.number < len(self.log):
             self._at(reply_at, lease.found, reply_at, self.log[request.number].entry)
-        elif isinstance(request, Read):
+        elif isinstance(request, ReadEntry):
             self._at(reply_at, lease.absent, reply_at)
         elif self._write(host, request):
             self._at(reply_at, lease.created, reply_at, request.entry)
@@ -296,10 +298,10 @@ class Failover:
             self._at(reply_at, lease.conflict)
         self._at(reply_at, self._turn, host)
 
-    def _write_unanswered(self, host: Host, request: Create) -> None:
+    def _write_unanswered(self, host: SimulatedHost, request: CreateEntry) -> None:
         self.unanswered_writes += self._write(host, request, is_late=True)
 
-    def _write(self, host: Host, request: Create, is_late: bool = False) -> bool:
+    def _write(self, host: SimulatedHost, request: CreateEntry, is_late: bool = False) -> bool:
         """Put if absent, and check the mirror's invariants."""
         if request.number < len(self.log):
             return False
@@ -315,7 +317,7 @@ class Failover:
             self.journal += host.world.records[known : entry.contents.journal_bytes]
         if len(self.journal) != entry.contents.journal_bytes:
             broken("the mirrored journal has another length than its entry says", (len(self.journal), entry))
-        self.log.append(Stored(entry, host))
+        self.log.append(StoredEntry(entry, host))
         if entry.contents.resumable and len(self.hosts) == 1:
             self._add_standby()
             self._add_standby()
@@ -323,7 +325,7 @@ class Failover:
                 self._at(self.now + trouble.at_s, self._strike, trouble)
         return True
 
-    def _check_succession(self, last: Entry, entry: Entry, is_late: bool) -> None:
+    def _check_succession(self, last: LeaseEntry, entry: LeaseEntry, is_late: bool) -> None:
         if entry.holder == last.holder:
             if entry.term != last.term:
                 broken("a holder changes its term", (last, entry))
@@ -337,7 +339,7 @@ class Failover:
             broken("the lease is taken from a healthy holder", (self.now, last))
         self.claimed_at.append(self.now)
 
-    def outcome(self, failure: str) -> Outcome:
+    def outcome(self, failure: str) -> FailoverOutcome:
         holders = list(dict.fromkeys(stored.host for stored in self.log))
         overlap = sum(
             record.kind == Kind.MERGED and record.time_ns > claimed_s * SECOND
@@ -351,17 +353,17 @@ class Failover:
         assert last.world is not None
         reports = _reports(last.world)
         lost = sum(r not in reports for host in holders if host.world is not None for r in _reports(host.world))
-        return Outcome(self.seed, failure, *counts, rolled_back, sum(report.tokens for report in reports), lost)
+        return FailoverOutcome(self.seed, failure, *counts, rolled_back, sum(report.tokens for report in reports), lost)
 
 
-def _lose(host: Host) -> None:
+def _lose(host: SimulatedHost) -> None:
     """End a host. Its syncer falls silent for good, and its learners train on."""
     if not host.dead and host.world is not None and not host.world.finished:
         lifecycle.stop(host.world, host.world.syncer)
     host.dead = True
 
 
-def _steps_of(world: World, life: LearnerProcess) -> list[Record]:
+def _steps_of(world: World, life: VirtualLearner) -> list[Record]:
     """Return the records of all steps of a life, from its syncer's journal and its outbox, without its counters."""
     of_process = [record for record in world.records if life.process in (record.process, record.peer)]
     joins = (i for i, r in enumerate(of_process) if r.kind == Kind.LEARNER_JOINED and r.value == life.number)
@@ -380,9 +382,9 @@ def _leave(world: World, learner: int) -> None:
         lifecycle.kill_learner(world, learner, "exit 0")
 
 
-def run_failover(seed: int, lease_of: Callable[..., Lease] = Lease) -> Outcome:
+def run_failover(seed: int, lease_of: Callable[..., Lease] = Lease) -> FailoverOutcome:
     """Run the schedule of a seed; tests pass a faulty ``lease_of`` to see that the invariants catch it."""
-    schedule = Failover(seed, lease_of)
+    schedule = FailoverSimulation(seed, lease_of)
     try:
         schedule.run()
     except Exception as error:  # an exception in a machine is a failure too

@@ -9,21 +9,21 @@ from typing import Any, NamedTuple, Protocol
 import msgspec
 import numpy as np
 
-from workbench.algorithms.corruption import Poison
+from workbench.algorithms.corruption import Corruption
 from workbench.algorithms.custom_parts import RuleFailed
 from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import RuleMemory, mapped_slots, slots_needed
-from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, Arrived, SyncerArithmetic
+from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, DecodedContribution, SyncerArithmetic
 from workbench.config import RunConfig
 from workbench.config.combinations import has_rows
 from workbench.faults.active import WEIGHTS
-from workbench.protocol.actions import Adopt, CopyState, Fold, Merge, StartStep, WriteSnapshot
+from workbench.protocol.actions import Adopt, CopyState, Fold, Merge, StartStep, WriteCheckpoint
 from workbench.protocol.events import MergeDone
 from workbench.protocol.records import RENEWED
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoint_files import (
     SYNCER,
-    SnapshotDamaged,
+    CheckpointDamaged,
     keep_newest,
     learner_part,
     read_manifest,
@@ -33,20 +33,20 @@ from workbench.training.checkpoint_files import (
 from workbench.training.gradients import inner_step_of
 from workbench.training.initial_weights import initial_weights
 from workbench.training.learner_arithmetic import LearnerArithmetic
-from workbench.training.program import Scores, TrainingProgram
+from workbench.training.program import TrainingProgram, ValidationScores
 from workbench.training.states import (
     StateArrays,
-    SyncerPart,
+    SyncerArrays,
     from_bytes,
     learner_arrays,
     learner_state,
     state_digest,
     syncer_part,
 )
-from workbench.virtual.backend import CaptureNumbers, Payloads, StepNumbers
+from workbench.virtual.backend import CaptureOutput, PayloadStore, StepOutput
 
 
-class Outgoing(NamedTuple):
+class InFlightContribution(NamedTuple):
     """A contribution in flight."""
 
     fragment: int
@@ -57,14 +57,14 @@ class Outgoing(NamedTuple):
     learner: int = -1
 
 
-class Incomplete(NamedTuple):
+class PartialCheckpoint(NamedTuple):
     """An unfinished snapshot: the syncer's part, and the learners' so far."""
 
-    syncer: SyncerPart
+    syncer: SyncerArrays
     learners: dict[int, np.ndarray]
 
 
-class Numbers(Payloads):
+class JaxBackend(PayloadStore):
     """Real training in virtual time: one executor per learner and one for the syncer, in one process.
 
     Without ``snapshots``, a folder or shelf, none is written. ``slots`` is the file of the committed fragments; by
@@ -75,7 +75,7 @@ class Numbers(Payloads):
         self,
         config: RunConfig,
         program: TrainingProgram,
-        snapshots: Path | Shelf | None = None,
+        snapshots: Path | CheckpointStore | None = None,
         slots: Path | None = None,
     ) -> None:
         super().__init__()
@@ -91,10 +91,10 @@ class Numbers(Payloads):
             self.fragmentation, self.initial, mapped, count, memory, inner_step, has_rows(config.topology)
         )
         self.learners: dict[int, LearnerArithmetic] = {}
-        self.snapshots: Shelf | None = (
-            OnDisk(snapshots, config.snapshots_kept) if isinstance(snapshots, Path) else snapshots
+        self.snapshots: CheckpointStore | None = (
+            DiskCheckpointStore(snapshots, config.snapshots_kept) if isinstance(snapshots, Path) else snapshots
         )
-        self.incomplete: dict[int, Incomplete] = {}
+        self.incomplete: dict[int, PartialCheckpoint] = {}
         self.current: list[np.ndarray] = [flat.copy() for flat in self.initial]
 
     def adopt(self, learner: int, source: str) -> int:
@@ -106,28 +106,28 @@ class Numbers(Payloads):
     def drop(self, learner: int) -> None:
         self.learners.pop(learner, None)
 
-    def step(self, learner: int, order: StartStep) -> StepNumbers:
+    def step(self, learner: int, order: StartStep) -> StepOutput:
         done = self.learners[learner].step(
             order.step, order.global_step, order.rate_scale, order.batch, order.accumulation
         )
-        return StepNumbers(*done)
+        return StepOutput(*done)
 
     def publish(self, learner: int, fragment: int) -> None:
         """See `Arithmetic.publish`; a fold renews the host copy of its fragment itself."""
         if fragment < 0:
             self.learners[learner].publish()
 
-    def capture(self, learner: int, fragment: int, step: int, codec: str, poison: Poison | None) -> CaptureNumbers:
+    def capture(self, learner: int, fragment: int, step: int, codec: str, poison: Corruption | None) -> CaptureOutput:
         executor = self.learners[learner]
         try:
             made = executor.capture(fragment, step, codec, poison)
         except RuleFailed as error:
-            return CaptureNumbers(0, 0, -1, True, str(error))
+            return CaptureOutput(0, 0, -1, True, str(error))
         base_version = executor.base_versions[fragment]
-        handle = self.keep(Outgoing(fragment, base_version, codec, made.payload, made.digest, learner))
-        return CaptureNumbers(made.digest, made.nbytes, handle, made.sound, error=made.error)
+        handle = self.keep(InFlightContribution(fragment, base_version, codec, made.payload, made.digest, learner))
+        return CaptureOutput(made.digest, made.nbytes, handle, made.sound, error=made.error)
 
-    def poison(self, learner: int, fragment: int, poison: Poison, part: int = WEIGHTS) -> None:
+    def poison(self, learner: int, fragment: int, poison: Corruption, part: int = WEIGHTS) -> None:
         self.learners[learner].poison(fragment, poison, part)
 
     def fold(self, learner: int, order: Fold) -> None:
@@ -148,7 +148,7 @@ class Numbers(Payloads):
     def looks(self, handle: int) -> tuple[bool, bool, float, str]:
         """See `Arithmetic.looks`: decodes, as the receiver does before its machine sees the header."""
         sent = self.payloads[handle]
-        assert isinstance(sent, Outgoing)
+        assert isinstance(sent, InFlightContribution)
         look = self.syncer.look(sent.fragment, sent.payload, sent.codec, sent.base_version, sent.digest, sent.learner)
         if look.arrived is not None:
             self.payloads[handle] = look.arrived
@@ -156,7 +156,7 @@ class Numbers(Payloads):
 
     def merge(self, order: Merge) -> MergeDone:
         used = [self.payloads[handle] for handle in order.handles]
-        arrived = [item for item in used if isinstance(item, Arrived)]
+        arrived = [item for item in used if isinstance(item, DecodedContribution)]
         return MergeDone(order.round, order.fragment, *self.syncer.carry_out(order, arrived))
 
     def commit(self, fragment: int, version: int) -> None:
@@ -169,11 +169,11 @@ class Numbers(Payloads):
                 raise RuntimeError(f"no slot holds version {version} of fragment {p}, which the journal names")
             self.current[p] = self.syncer.theta(p).copy()
 
-    def copy_state(self, learner: int, order: CopyState) -> CaptureNumbers:
+    def copy_state(self, learner: int, order: CopyState) -> CaptureOutput:
         executor = self.learners[learner]
         arrays = executor.hold(order.captured if order.snapshot else None).arrays(self.fragmentation)
         data = arrays.to_bytes()
-        return CaptureNumbers(state_digest(data), data.nbytes, self.keep(data), executor.is_sound(arrays))
+        return CaptureOutput(state_digest(data), data.nbytes, self.keep(data), executor.is_sound(arrays))
 
     def adopt_state(self, learner: int, order: Adopt) -> tuple[int, bool]:
         executor = self.learners.get(learner)
@@ -209,19 +209,19 @@ class Numbers(Payloads):
             return None
         try:
             return learner_state(self.snapshots.part(snapshot, learner_part(learner)))
-        except SnapshotDamaged:
+        except CheckpointDamaged:
             return None
 
     def take_snapshot(self, snapshot: int, versions: list[int]) -> None:
         outers = [self.syncer.outer_state(p) for p in range(len(versions))]
-        self.incomplete[snapshot] = Incomplete(SyncerPart(list(self.current), outers), {})
+        self.incomplete[snapshot] = PartialCheckpoint(SyncerArrays(list(self.current), outers), {})
 
     def keep_part(self, snapshot: int, learner: int, handle: int) -> None:
         data = self.payloads[handle]
         assert isinstance(data, np.ndarray)
         self.incomplete[snapshot].learners[learner] = data
 
-    def write_snapshot(self, order: WriteSnapshot) -> tuple[int, str]:
+    def write_snapshot(self, order: WriteCheckpoint) -> tuple[int, str]:
         taken = self.incomplete.pop(order.snapshot)
         if self.snapshots is None:
             return 0, "this run keeps no checkpoints"
@@ -249,7 +249,7 @@ class Numbers(Payloads):
         facts: dict[str, Any] = self.snapshots.manifest(snapshot)["learners"][str(learner)]["facts"]
         return facts
 
-    def evaluate(self) -> Scores | None:
+    def evaluate(self) -> ValidationScores | None:
         return self.program.scores(self.current)
 
     def digest(self) -> int:
@@ -260,8 +260,8 @@ class Numbers(Payloads):
 Arrays = Mapping[str, np.ndarray]
 
 
-class Shelf(Protocol):
-    """Snapshots by number: a manifest, and parts of named arrays; `SnapshotDamaged` for one that is not there.
+class CheckpointStore(Protocol):
+    """Snapshots by number: a manifest, and parts of named arrays; `CheckpointDamaged` for one that is not there.
 
     A snapshot is written whole, or not at all with an `OSError`.
     """
@@ -271,7 +271,7 @@ class Shelf(Protocol):
     def part(self, number: int, name: str) -> dict[str, np.ndarray]: ...
 
 
-class OnDisk:
+class DiskCheckpointStore:
     """Snapshots in a folder, the newest ``kept`` of them (0: all)."""
 
     def __init__(self, folder: Path, kept: int) -> None:
@@ -288,16 +288,16 @@ class OnDisk:
         return read_part(self.folder, number, name)
 
 
-class InMemory:
+class MemoryCheckpointStore:
     """Snapshots in memory, the newest ``kept`` of them (0: all)."""
 
     def __init__(self, kept: int) -> None:
         self.kept = kept
         self._found: dict[int, tuple[bytes, Mapping[str, Arrays]]] = {}
 
-    def __deepcopy__(self, memo: dict[int, Any]) -> InMemory:
+    def __deepcopy__(self, memo: dict[int, Any]) -> MemoryCheckpointStore:
         """Return another shelf with the same snapshots, whose arrays are never written."""
-        copied = InMemory(self.kept)
+        copied = MemoryCheckpointStore(self.kept)
         copied._found = dict(self._found)
         return copied
 
@@ -313,11 +313,11 @@ class InMemory:
     def part(self, number: int, name: str) -> dict[str, np.ndarray]:
         parts = self._snapshot(number)[1]
         if name not in parts:
-            raise SnapshotDamaged(f"checkpoint {number} holds nothing of {name}")
+            raise CheckpointDamaged(f"checkpoint {number} holds nothing of {name}")
         return {key: array.copy() for key, array in parts[name].items()}
 
     def _snapshot(self, number: int) -> tuple[bytes, Mapping[str, Arrays]]:
         if number not in self._found:
             there = ", ".join(map(str, sorted(self._found))) or "none"
-            raise SnapshotDamaged(f"there is no checkpoint {number}; there are: {there}")
+            raise CheckpointDamaged(f"there is no checkpoint {number}; there are: {there}")
         return self._found[number]

@@ -6,18 +6,18 @@ from heapq import heapify
 from typing import TYPE_CHECKING, Any
 
 from workbench.faults.kinds import SCENARIO, Fault
-from workbench.faults.plan import Rest
+from workbench.faults.plan import RemainingPlan
 from workbench.protocol import events as ev
-from workbench.protocol.events import AddAsked, RemoveAsked, StopAsked
+from workbench.protocol.events import AddRequested, RemoveRequested, StopRequested
 from workbench.protocol.learner import state_copy
 from workbench.protocol.records import Kind
 from workbench.protocol.settings import learner_settings_of, settings_book_of
 from workbench.protocol.syncer import guards, membership, restart
 from workbench.protocol.syncer.state import SyncerState
 from workbench.supervisor import events as fleet
-from workbench.supervisor.events import Ended, FirstStart, Resumed, StartDue, Started
+from workbench.supervisor.events import FirstStartDue, ProcessEnded, ProcessStarted, RunResumed, StartDue
 from workbench.virtual.actions import release_what_died, step_ended
-from workbench.virtual.processes import LearnerProcess, SyncerProcess, VirtualProcess
+from workbench.virtual.processes import VirtualLearner, VirtualProcess, VirtualSyncer
 
 if TYPE_CHECKING:
     from workbench.virtual.world import World
@@ -26,16 +26,16 @@ if TYPE_CHECKING:
 def start_learner(world: World, learner: int, number: int, snapshot: int | None = None) -> None:
     """Start a learner process, with its part of a snapshot; its machine starts after the start-up time."""
     journalled = world.journal is not None
-    process = LearnerProcess(learner, number, world.fixed, learner_settings_of(world.config), journalled)
+    process = VirtualLearner(learner, number, world.fixed, learner_settings_of(world.config), journalled)
     if snapshot is not None:
         state_copy.restore(process.machine.state, world.arithmetic.facts(snapshot, learner), snapshot)
     world.learners[learner] = process
     world.fleet.expect(learner)
-    world.tell(Started(world.fleet.learners[learner], number, world.identity))
+    world.tell(ProcessStarted(world.fleet.learners[learner], number, world.identity))
     world.at(world.now + world.times.start_ns(learner, number), wake_up_learner, (world, process))
 
 
-def wake_up_learner(world: World, process: LearnerProcess) -> None:
+def wake_up_learner(world: World, process: VirtualLearner) -> None:
     if process.alive:
         process.started = True
         world.do_all(process, process.machine.start(world.now))
@@ -61,7 +61,7 @@ def kill_learner(world: World, learner: int, how: str = "SIGKILL") -> None:
 
 
 def note_end(world: World, learner: int, number: int, how: str) -> None:
-    world.tell(Ended(world.fleet.learners[learner], number, how))
+    world.tell(ProcessEnded(world.fleet.learners[learner], number, how))
 
 
 def start_syncer(
@@ -90,8 +90,8 @@ def restart_syncer(world: World) -> None:
 
 
 def replace_syncer(world: World, state: SyncerState) -> None:
-    world.syncer = SyncerProcess(state, world.syncer.life + 1)
-    world.tell(Started(world.fleet.syncer, world.syncer.life, None))
+    world.syncer = VirtualSyncer(state, world.syncer.life + 1)
+    world.tell(ProcessStarted(world.fleet.syncer, world.syncer.life, None))
 
 
 def kill_syncer(world: World) -> None:
@@ -104,13 +104,13 @@ def kill_syncer(world: World) -> None:
             connection.open = False
             at = world.now + world.delay_ns()
             world.at(at, _tell_learner, (world, connection.learner, connection.number))
-    world.tell(Ended(world.fleet.syncer, world.syncer.life, "SIGKILL"))
+    world.tell(ProcessEnded(world.fleet.syncer, world.syncer.life, "SIGKILL"))
 
 
 def stop(world: World, process: VirtualProcess) -> None:
     """Suspend a process: inputs wait, and the step in progress pauses."""
     process.stops += 1
-    if process.stops == 1 and isinstance(process, LearnerProcess) and process.step is not None:
+    if process.stops == 1 and isinstance(process, VirtualLearner) and process.step is not None:
         process.step_left = process.step_end - world.now
         process.token += 1
 
@@ -120,7 +120,7 @@ def resume(world: World, process: VirtualProcess) -> None:
     process.stops -= 1
     if process.stops or not process.alive:
         return
-    if isinstance(process, LearnerProcess) and process.step is not None:
+    if isinstance(process, VirtualLearner) and process.step is not None:
         process.step_end = world.now + process.step_left
         world.at(process.step_end, step_ended, (world, process, process.token))
     waiting = process.queue
@@ -152,7 +152,7 @@ def lose_everything(world: World) -> None:
     for connection in world.network.connections.values():
         connection.open = False
     for managed in (world.fleet.syncer, *world.fleet.learners):
-        world.tell(Ended(managed, managed.number, ""))
+        world.tell(ProcessEnded(managed, managed.number, ""))
     world.heap = [
         event
         for event in world.heap
@@ -162,7 +162,7 @@ def lose_everything(world: World) -> None:
     world.inputs = []
 
 
-def resume_run(world: World, snapshot: int | None = None, rest: Rest | None = None) -> None:
+def resume_run(world: World, snapshot: int | None = None, rest: RemainingPlan | None = None) -> None:
     """Resume from the journal and the slots, or from a snapshot (-1: the newest); new processes start.
 
     ``rest`` is the rest of the fault plan, for a new world; a world that lost its processes still has it. Raises
@@ -188,7 +188,7 @@ def resume_run(world: World, snapshot: int | None = None, rest: Rest | None = No
     replace_syncer(world, recovered.state)
     start_syncer(world, "resume", tuple(recovered.uncommitted), cut, tuple(recovered.aborted))
     if rest is not None:
-        world.tell(Resumed(rest, recovered.state.merges, recovered.state.opened_t))
+        world.tell(RunResumed(rest, recovered.state.merges, recovered.state.opened_t))
     parts = cut["parts"] if cut is not None else {}
     for learner, member in recovered.state.members.items():
         if learner in recovered.state.removed:
@@ -200,10 +200,10 @@ def resume_run(world: World, snapshot: int | None = None, rest: Rest | None = No
         if learner not in recovered.state.members:
             world.fleet.expect(learner)
             managed = world.fleet.learners[learner]
-            world.tell(StartDue(managed, managed.number) if rest is None else FirstStart(managed))
+            world.tell(StartDue(managed, managed.number) if rest is None else FirstStartDue(managed))
 
 
-PLANNED = (fleet.Due, fleet.Over)
+PLANNED = (fleet.FaultDue, fleet.FaultEnded)
 """Events that remain after a loss of all processes: planned faults, and the ends of lasting ones."""
 
 
@@ -221,27 +221,27 @@ def carry_out(world: World, action: Any) -> None:
                 world.tell(event)
             else:
                 world.at(at_ns, world.tell, (event,))
-        case fleet.Record(kind=kind, columns=columns):
+        case fleet.RecordEvent(kind=kind, columns=columns):
             if kind == Kind.FAULT_INJECTED and columns["detail"]["effect"]:
                 world.struck.append((columns["reason"], _states(world, columns["reason"])))
             world.supervise(kind, **columns)
-        case fleet.Start(managed=managed):
+        case fleet.StartProcess(managed=managed):
             if managed.learner < 0:
                 restart_syncer(world)
             else:
                 start_learner(world, managed.learner, managed.number)
-        case fleet.Signal() | fleet.Strike():
+        case fleet.SignalProcess() | fleet.InjectFault():
             _act_on(world, action)
-        case fleet.TellLink(learner=learner, acting=acting):
+        case fleet.SetLinkFaults(learner=learner, acting=acting):
             world.network.acting.set(learner, acting)
         case fleet.ChangeRoster(fault=fault):
-            asked = AddAsked(SCENARIO) if fault.kind == "add" else RemoveAsked(fault.learner, SCENARIO)
+            asked = AddRequested(SCENARIO) if fault.kind == "add" else RemoveRequested(fault.learner, SCENARIO)
             world.give(world.syncer, asked)
-        case fleet.Close():
+        case fleet.CloseJournal():
             world.syncer.alive, world.fleet.syncer.state = False, "done"
-            world.tell(fleet.Ended(world.fleet.syncer, world.syncer.life, "exit 0"))
+            world.tell(fleet.ProcessEnded(world.fleet.syncer, world.syncer.life, "exit 0"))
         case fleet.StopSyncer(reason=reason):
-            world.give(world.syncer, StopAsked(reason))
+            world.give(world.syncer, StopRequested(reason))
 
 
 def _states(world: World, kind: str) -> tuple[int, ...]:
@@ -250,13 +250,13 @@ def _states(world: World, kind: str) -> tuple[int, ...]:
     return tuple(r.state for r in world.syncer.machine.state.rounds.values()) if there else ()
 
 
-def _act_on(world: World, action: fleet.Signal | fleet.Strike) -> None:
+def _act_on(world: World, action: fleet.SignalProcess | fleet.InjectFault) -> None:
     """Send a signal or a fault to a process, if it is alive."""
     learner = action.managed.learner
     process = world.syncer if learner < 0 else world.learners.get(learner)
     if process is None or not process.alive:
         return
-    if isinstance(action, fleet.Strike):
+    if isinstance(action, fleet.InjectFault):
         if action.acting.fault.kind == "exit":
             kill_learner(world, learner, "exit 1")
         else:

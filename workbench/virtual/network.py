@@ -12,7 +12,7 @@ from workbench.config import RunConfig, VirtualConfig, flatten
 from workbench.config.methods import is_joint
 from workbench.config.validate import SYNCER_COSTS
 from workbench.errors import ConfigError
-from workbench.faults.active import ActingFaults
+from workbench.faults.active import ActiveFaults
 from workbench.protocol.messages import BULK
 from workbench.protocol.settings import SECOND
 from workbench.utils.files import read_text
@@ -21,7 +21,7 @@ _LOSSES = 3
 
 
 @dataclass(slots=True)
-class Connection:
+class VirtualConnection:
     """One connection of a learner process, with the state of each direction and channel."""
 
     number: int
@@ -40,14 +40,14 @@ class Network:
         self.loss = loss
         self.bandwidth = bandwidth
         self.seed = seed
-        self.connections: dict[int, Connection] = {}
+        self.connections: dict[int, VirtualConnection] = {}
         self.count = 0
         self.opened = 0
-        self.acting = ActingFaults()
+        self.acting = ActiveFaults()
 
-    def open(self, learner: int, process_number: int) -> Connection:
+    def open(self, learner: int, process_number: int) -> VirtualConnection:
         self.opened += 1
-        connection = Connection(self.opened, learner, process_number)
+        connection = VirtualConnection(self.opened, learner, process_number)
         self.connections[self.opened] = connection
         return connection
 
@@ -77,7 +77,7 @@ class Network:
         connection.last_at[direction][channel] = at
         return at
 
-    def occupy(self, now: int, connection: Connection, direction: int, channel: int, nbytes: int) -> int:
+    def occupy(self, now: int, connection: VirtualConnection, direction: int, channel: int, nbytes: int) -> int:
         """Queue bytes on a channel; return when the last of them leaves [ns]."""
         sent_at = max(now, connection.free_at[direction][channel])
         limits = (self.bandwidth, self.acting.bytes_per_s(connection.learner) if channel == BULK else 0.0)
@@ -164,7 +164,7 @@ class Durations:
         return 0
 
 
-class StepTimes(Durations):
+class ConfiguredDurations(Durations):
     """Durations from a configuration; ``seed`` is a sub-seed of the run."""
 
     def __init__(self, config: VirtualConfig, seed: int, commit_ns: int = COMMIT_NS) -> None:
@@ -209,13 +209,13 @@ class StepTimes(Durations):
         return self.delay_ns(count) + (int(far_s[learner] * SECOND) if learner < len(far_s) else 0)
 
 
-def modelled_times(config: RunConfig) -> StepTimes:
+def modelled_times(config: RunConfig) -> ConfiguredDurations:
     """Return the durations of a run. Data parallel training needs its syncer only for the tape, so that is free."""
     seed = rng.sub_seed(config.seed, "virtual", "steps")
     if not is_joint(flatten(config)):
-        return StepTimes(config.virtual, seed)
+        return ConfiguredDurations(config.virtual, seed)
     free: dict[str, Any] = {key.removeprefix("virtual."): 0.0 for key in SYNCER_COSTS}
-    return StepTimes(replace(config.virtual, **free), seed, commit_ns=0)
+    return ConfiguredDurations(replace(config.virtual, **free), seed, commit_ns=0)
 
 
 def read_trace(path: str) -> dict[int, list[float]]:

@@ -6,12 +6,12 @@ from collections import deque
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from workbench.faults.active import Poisons
+from workbench.faults.active import Corruptions
 from workbench.protocol.actions import StartStep
 from workbench.protocol.learner import input_log
 from workbench.protocol.learner import machine as learner_module
 from workbench.protocol.learner import state as learner_state
-from workbench.protocol.records import EVALUATOR, SYNCER, ForeignProcess, Kind, Record, process_of
+from workbench.protocol.records import EVALUATOR, SYNCER, AuxiliaryProcess, Kind, Record, process_of
 from workbench.protocol.settings import FixedSettings, LearnerSettings
 from workbench.protocol.syncer import machine as syncer_module
 from workbench.protocol.syncer.budget import is_evaluation_due, spacing
@@ -36,7 +36,7 @@ class VirtualProcess:
         self.queue: deque[Any] = deque()
 
 
-class LearnerProcess(VirtualProcess):
+class VirtualLearner(VirtualProcess):
     """A learner process with its present step."""
 
     step: StartStep | None = None
@@ -50,10 +50,10 @@ class LearnerProcess(VirtualProcess):
         super().__init__(make(learner_state.new_state(learner, number, fixed, settings)), process_of(learner))
         self.learner = learner
         self.number = number
-        self.poisons = Poisons()
+        self.poisons = Corruptions()
 
 
-class SyncerProcess(VirtualProcess):
+class VirtualSyncer(VirtualProcess):
     """The syncer process; ``life`` separates its operations from those of an earlier one, ``sent`` counts messages."""
 
     sent = 0
@@ -67,13 +67,13 @@ class SyncerProcess(VirtualProcess):
         return input_log.first_number(self.machine.state.incarnation) + self.sent
 
 
-class Evaluations:
+class EvaluationHistory:
     """Past evaluations, and the tokens merged until then; ``sizes`` of the fragments weigh their tokens."""
 
     def __init__(self, world: World, sizes: Sequence[int]) -> None:
         self._world = world
         self._sizes = list(sizes)
-        self.process = ForeignProcess(EVALUATOR)
+        self.process = AuxiliaryProcess(EVALUATOR)
         self.evaluated_at = -1  # merges at the last evaluation, -1 for none
         self._evaluated_round = -1  # with the declined rounds
         self.last_loss: float | None = None

@@ -66,6 +66,6 @@ class StallDetector:
         """Yield the times at which a fault ends, a process starts or the roster changes."""
         for time_ns, _, call, arguments in self._world.heap:
             event = arguments[0] if call == self._world.tell else None
-            changes_roster = isinstance(event, fleet.Due) and event.fault.kind in ("add", "remove")
-            if changes_roster or isinstance(event, fleet.Over | fleet.StartDue | fleet.FirstStart):
+            changes_roster = isinstance(event, fleet.FaultDue) and event.fault.kind in ("add", "remove")
+            if changes_roster or isinstance(event, fleet.FaultEnded | fleet.StartDue | fleet.FirstStartDue):
                 yield time_ns

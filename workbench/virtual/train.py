@@ -23,11 +23,11 @@ from workbench.datasets.prepare import data_warnings, resolve, store_data_files
 from workbench.errors import ConfigError
 from workbench.faults.kinds import NO_FAULTS, FaultPlan
 from workbench.faults.plan import REAL, facts_of, numbered, plan_clock, skipped_line
-from workbench.faults.scenario import AskedFaults, plan_of
+from workbench.faults.scenario import FaultPlanLike, plan_of
 from workbench.models.custom import constants_note
 from workbench.protocol.divergence import ADVICE, DIVERGED, FAILED, STALLED, DivergenceDetector
-from workbench.protocol.events import SettingsAsked, StopAsked
-from workbench.protocol.learner.input_log import Row
+from workbench.protocol.events import SettingsRequested, StopRequested
+from workbench.protocol.learner.input_log import InputRow
 from workbench.protocol.records import Kind, Record, failure_of
 from workbench.protocol.syncer import guards
 from workbench.tape.checkpoints.resume_point import (
@@ -47,13 +47,13 @@ from workbench.tape.outages import config_under, outages, read_simulated
 from workbench.tape.recorder import Recorder
 from workbench.tape.run_files import put_back
 from workbench.tape.run_folder import RunFolder, create_run_folder, folder_for
-from workbench.trackers.tensorboard import LiveLog
+from workbench.trackers.tensorboard import TensorBoardFollower
 from workbench.training.checks import checked_weights
 from workbench.training.environment import fingerprint
 from workbench.training.frozen_file import recorded_frozen, save_frozen
 from workbench.training.process_setup import VIRTUAL, prepare_process
 from workbench.training.program import TrainingProgram, run_header
-from workbench.virtual.jax_backend import Numbers
+from workbench.virtual.jax_backend import JaxBackend
 from workbench.virtual.lifecycle import resume_run
 from workbench.virtual.stalls import StallDetector
 from workbench.virtual.world import World
@@ -69,7 +69,7 @@ INTERRUPTED = "interrupted"
 """Reason of a run that Ctrl-C ended."""
 
 
-class Progress(NamedTuple):
+class TrainingProgress(NamedTuple):
     """Progress of a run."""
 
     merges: int
@@ -124,20 +124,20 @@ class RunFailed(RunLost):
         return f"{self.outcome} at merge {self.run.merges}: {self.cause}"
 
 
-class Writer:
+class TapeWriter:
     """The syncer's journal, and the recorder that follows it about once a second."""
 
     def __init__(self, folder: RunFolder, header: dict[str, Any]) -> None:
         self.folder = folder
         self.journal = JournalWriter(folder.journal, header)
         self.recorder = Recorder(folder)
-        self.tensorboard = LiveLog(folder, header)
+        self.tensorboard = TensorBoardFollower(folder, header)
         self.began = self.drained = time.monotonic()
         self.divergence = DivergenceDetector()
         self.failures: list[str] = []
         """Errors of the user's functions since the last merge."""
 
-    def append(self, inputs: list[Row], records: list[Record]) -> None:
+    def append(self, inputs: list[InputRow], records: list[Record]) -> None:
         """Write inputs of the machine and the records that follow from them."""
         self.journal.append([*(Input(*item) for item in inputs), *records])
         self.divergence.observe(records)
@@ -173,8 +173,8 @@ class Writer:
 def train_virtual(
     config: RunConfig | None = None,
     out: str | Path | None = None,
-    faults: AskedFaults = NO_FAULTS,
-    progress: Callable[[Progress], None] | None = None,
+    faults: FaultPlanLike = NO_FAULTS,
+    progress: Callable[[TrainingProgress], None] | None = None,
     **settings: Any,
 ) -> TrainedRun:
     """Train by Decoupled DiLoCo in virtual time, in this process; return when the run is over.
@@ -219,8 +219,8 @@ def train_virtual(
 def train_program(
     program: TrainingProgram,
     out: str | Path | None,
-    faults: AskedFaults,
-    progress: Callable[[Progress], None] | None,
+    faults: FaultPlanLike,
+    progress: Callable[[TrainingProgress], None] | None,
     began: float,
 ) -> TrainedRun:
     """Train a `checked_program` as `train_virtual` does; ``began`` is the `time.monotonic` of the start [s]."""
@@ -230,8 +230,8 @@ def train_program(
     folder = create_run_folder(folder_for(config) if out is None else out, to_toml(config))
     store_data_files(config.data, folder.path)
     save_frozen(folder.path, program.frozen)
-    numbers = Numbers(config, program, folder.snapshots, folder.slots)
-    writer = Writer(folder, header)
+    numbers = JaxBackend(config, program, folder.snapshots, folder.slots)
+    writer = TapeWriter(folder, header)
 
     return finish(lambda: _world(numbers, writer, header, numbered(plan)), numbers.digest, writer, progress, began)
 
@@ -252,8 +252,8 @@ def checked_program(config: RunConfig) -> TrainingProgram:
 
 
 def _world(
-    numbers: Numbers,
-    writer: Writer,
+    numbers: JaxBackend,
+    writer: TapeWriter,
     header: dict[str, Any],
     plan: FaultPlan = NO_FAULTS,
     history: Sequence[Record] = (),
@@ -280,7 +280,7 @@ def train_under(
     *,
     keep_batch: bool = False,
     like: RunConfig | None = None,
-    progress: Callable[[Progress], None] | None = None,
+    progress: Callable[[TrainingProgress], None] | None = None,
     **settings: Any,
 ) -> TrainedRun:
     """Train in virtual time with the outages of a simulated cluster; raises as `train_virtual` does.
@@ -310,8 +310,8 @@ def train_under(
 def finish(
     make: Callable[[], World],
     digest: Callable[[], int],
-    writer: Writer,
-    progress: Callable[[Progress], None] | None,
+    writer: TapeWriter,
+    progress: Callable[[TrainingProgress], None] | None,
     began: float,
 ) -> TrainedRun:
     """Make a world, run it to its end, close the tape; raises as `train_virtual` does.
@@ -339,12 +339,15 @@ def finish(
 
 
 def _go(
-    world: World, writer: Writer, progress: Callable[[Progress], None] | None, interrupted: Callable[[], bool]
+    world: World,
+    writer: TapeWriter,
+    progress: Callable[[TrainingProgress], None] | None,
+    interrupted: Callable[[], bool],
 ) -> str:
     """Run the world to its end, with regular updates of tape and progress; return why it failed, if it did."""
     numbers = world.arithmetic
     # a simulated cluster trains no model, and repairs all of its outages
-    stalls = StallDetector(world, 4 * sum(numbers.fragmentation.sizes)) if isinstance(numbers, Numbers) else None
+    stalls = StallDetector(world, 4 * sum(numbers.fragmentation.sizes)) if isinstance(numbers, JaxBackend) else None
     cause = ""
     count = 0
     while not world.finished and not world.failed:
@@ -355,13 +358,13 @@ def _go(
         state = world.syncer.machine.state
         if world.syncer.alive and not state.ending:
             if interrupted():
-                world.give(world.syncer, StopAsked(INTERRUPTED))
+                world.give(world.syncer, StopRequested(INTERRUPTED))
             elif writer.divergence.has_diverged(state):
                 cause = ADVICE
-                world.give(world.syncer, StopAsked(DIVERGED))
+                world.give(world.syncer, StopRequested(DIVERGED))
             elif stalls is not None and count % EVENTS_PER_LOOK == 0 and stalls.has_stalled():
                 cause = _what_is_missing(world) or "rounds no longer end in a merge; workbench inspect shows why"
-                world.give(world.syncer, StopAsked(STALLED))
+                world.give(world.syncer, StopRequested(STALLED))
         if len(writer.failures) > FAILURES_MAX + 10 * world.syncer.machine.state.merges:
             raise RunLost(f"no merge succeeds any more: {writer.failures[-1]}")
         if count % EVENTS_PER_LOOK == 0:
@@ -376,10 +379,12 @@ def _go(
     return cause
 
 
-def _progress(world: World) -> Progress:
+def _progress(world: World) -> TrainingProgress:
     state = world.syncer.machine.state
     loss = world.evaluations.last_loss
-    return Progress(state.merges, state.opened_t, world.now / 1e9, loss, _what_is_missing(world), state.declined)
+    return TrainingProgress(
+        state.merges, state.opened_t, world.now / 1e9, loss, _what_is_missing(world), state.declined
+    )
 
 
 def _what_is_missing(world: World) -> str:
@@ -421,7 +426,7 @@ def first_interrupt() -> Iterator[Callable[[], bool]]:
 def resume_virtual(
     run: str | Path,
     snapshot: int | None = None,
-    progress: Callable[[Progress], None] | None = None,
+    progress: Callable[[TrainingProgress], None] | None = None,
     faults: bool = True,
     say: Callable[[str], None] = lambda line: None,
     trust: Any = False,
@@ -454,11 +459,11 @@ def resume_virtual(
     for line in (set_tape_aside(stored), put_back(stored.folder, stored.header["config"]), half):
         if line:
             say(line)
-    writer = Writer(stored.folder, stored.header)  # this locks the run against another resume
+    writer = TapeWriter(stored.folder, stored.header)  # this locks the run against another resume
     try:
         if cut is not None and slots_of(stored) is None:
             stored.folder.slots.unlink(missing_ok=True)
-        numbers = Numbers(config, program, stored.folder.snapshots, stored.folder.slots)
+        numbers = JaxBackend(config, program, stored.folder.snapshots, stored.folder.slots)
     except BaseException:
         writer.release()
         raise
@@ -467,7 +472,7 @@ def resume_virtual(
         world = _world(numbers, writer, stored.header, history=stored.records)
         resume_run(world, None if cut is None else cut["snapshot"], rest)
         if replaced:
-            world.ask(SettingsAsked(replaced, "resume", abort_rounds=True))
+            world.ask(SettingsRequested(replaced, "resume", abort_rounds=True))
         if world.fleet.strikes.skipped:
             say(skipped_line(world.fleet.strikes.skipped))
         return world

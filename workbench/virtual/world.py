@@ -13,30 +13,30 @@ import msgspec
 
 from workbench.algorithms.rng import sub_seed
 from workbench.config import RunConfig
-from workbench.faults.active import ActingFaults, Poisons
+from workbench.faults.active import ActiveFaults, Corruptions
 from workbench.faults.kinds import NO_FAULTS, FaultPlan
 from workbench.protocol import actions as act
 from workbench.protocol import events as ev
 from workbench.protocol.learner import input_log
-from workbench.protocol.messages import Noted
-from workbench.protocol.records import SUPERVISOR, SYNCER, ForeignProcess, Kind, Record, learner_of
+from workbench.protocol.messages import LoggedInput
+from workbench.protocol.records import SUPERVISOR, SYNCER, AuxiliaryProcess, Kind, Record, learner_of
 from workbench.protocol.settings import FixedSettings, fixed_settings_of, settings_book_of
 from workbench.protocol.syncer import machine as syncer
 from workbench.protocol.syncer.state import RoundState, SyncerState
 from workbench.supervisor import events as fleet
 from workbench.supervisor.machine import Supervisor
 from workbench.virtual.actions import do_for_learner, do_for_syncer
-from workbench.virtual.backend import Arithmetic
+from workbench.virtual.backend import Backend
 from workbench.virtual.lifecycle import carry_out, refuses, start_syncer
 from workbench.virtual.network import Durations, Network, modelled_times
-from workbench.virtual.processes import Evaluations, LearnerProcess, SyncerProcess, VirtualProcess
+from workbench.virtual.processes import EvaluationHistory, VirtualLearner, VirtualProcess, VirtualSyncer
 
 REPORT_NS = 1_000_000
 REMOVE_LIMIT_NS = 2_000_000_000
 """Time for a removed learner to leave by itself [ns]."""
 
 
-Journal = Callable[[list[input_log.Row], list[Record]], None]
+Journal = Callable[[list[input_log.InputRow], list[Record]], None]
 """Function that takes inputs and records that belong together."""
 
 
@@ -62,7 +62,7 @@ class World:
     def __init__(
         self,
         config: RunConfig,
-        arithmetic: Arithmetic,
+        arithmetic: Backend,
         plan: FaultPlan = NO_FAULTS,
         journal: Journal | None = None,
         observer: Observer | None = None,
@@ -86,28 +86,28 @@ class World:
         self.events = 0
         self.heap: list[tuple[int, int, Callable[..., None], tuple[Any, ...]]] = []
         self.records: list[Record] = list(history)
-        self.inputs: list[input_log.Row] = []
-        self.noted: list[Noted] = []
+        self.inputs: list[input_log.InputRow] = []
+        self.noted: list[LoggedInput] = []
         self.finished = ""
         self.failed = ""
         self.outlasting: tuple[Callable[..., None], ...] = ()
         self.after_end: Callable[[World], None] | None = None
         self.lost = False
         self.identity = identity or {}
-        self.supervisor = ForeignProcess(SUPERVISOR)
-        self.evaluations = Evaluations(self, list(sizes) or [1] * config.fragments)
-        self.syncer = SyncerProcess(syncer.new_state(self.fixed, settings_book_of(config)), 1)
-        self.learners: dict[int, LearnerProcess] = {}
+        self.supervisor = AuxiliaryProcess(SUPERVISOR)
+        self.evaluations = EvaluationHistory(self, list(sizes) or [1] * config.fragments)
+        self.syncer = VirtualSyncer(syncer.new_state(self.fixed, settings_book_of(config)), 1)
+        self.learners: dict[int, VirtualLearner] = {}
         self.struck: list[tuple[str, tuple[int, ...]]] = []
         self.fleet = Supervisor(
             config.learners, config.seed, leave_ns=REMOVE_LIMIT_NS, refuses=lambda fault: refuses(self, fault)
         )
-        self.tell(fleet.Started(self.fleet.syncer, 1, None))
+        self.tell(fleet.ProcessStarted(self.fleet.syncer, 1, None))
         began_ns = next((record.time_ns for record in history if record.kind == Kind.ROUNDS_BEGAN), None)
         self._plan_waits = plan_from_rounds and began_ns is None
         if not self._plan_waits:
             self.tell(fleet.PlanBegan(began_ns if plan_from_rounds else 0))
-        self.tell(fleet.Planned(plan.faults))
+        self.tell(fleet.FaultsPlanned(plan.faults))
         self._encode = msgspec.msgpack.Encoder().encode
         if not history:
             self._begin()
@@ -117,7 +117,7 @@ class World:
         self.at(self.times.begin_ns(SYNCER), start_syncer, (self, "new", ()))
         for managed in self.fleet.learners:
             at = 0 if managed.learner in self.fleet.strikes.late else self.times.begin_ns(managed.process)
-            self.at(at, self.tell, (fleet.FirstStart(managed),))
+            self.at(at, self.tell, (fleet.FirstStartDue(managed),))
 
     # the heap
 
@@ -139,7 +139,7 @@ class World:
     def wind_down(self) -> None:
         """Let the supervisor end all processes after the end of the run."""
         self.observer = self.after_end = None
-        self.tell(fleet.Finished(self.finished))
+        self.tell(fleet.SyncerFinished(self.finished))
         while not self.fleet.ending.over:
             self.step()
 
@@ -150,7 +150,7 @@ class World:
         if self.fleet.strikes.waiting and self.syncer.alive:
             state = self.syncer.machine.state
             states = frozenset(r.state for r in state.rounds.values())
-            self.tell(fleet.Progress(state.merges, state.opened_t, states))
+            self.tell(fleet.SyncerProgressed(state.merges, state.opened_t, states))
         self.use_up(self.network.acting)
         if self.observer is not None:
             self.observer.after_event(self)
@@ -210,9 +210,9 @@ class World:
         for action in todo:
             if self.observer is not None:
                 self.observer.on_action(self, process.process, action)
-            if isinstance(process, SyncerProcess):
+            if isinstance(process, VirtualSyncer):
                 do_for_syncer(self, process, action)
-            elif isinstance(process, LearnerProcess):
+            elif isinstance(process, VirtualLearner):
                 do_for_learner(self, process, action)
 
     # the journal
@@ -230,9 +230,9 @@ class World:
                 # 1 ns later: a what-if plans the same faults from launch, and would order ties differently.
                 self.at(self.now + 1, self.tell, (fleet.PlanBegan(),))
             elif record.kind == Kind.LEARNER_ADDED:
-                self.at(self.now, self.tell, (fleet.Roster((learner_of(record.peer),), ()),))
+                self.at(self.now, self.tell, (fleet.RosterChanged((learner_of(record.peer),), ()),))
             elif record.kind == Kind.LEARNER_LOST and record.reason == "removed":
-                self.tell(fleet.Roster((), (learner_of(record.peer),)))
+                self.tell(fleet.RosterChanged((), (learner_of(record.peer),)))
 
     def journal_inputs(self) -> None:
         """Write the current input, if it was not written with a record."""
@@ -246,26 +246,26 @@ class World:
         for action in self.fleet.handle(self.now, event):
             carry_out(self, action)
 
-    def use_up(self, where: ActingFaults | Poisons) -> None:
+    def use_up(self, where: ActiveFaults | Corruptions) -> None:
         """Report faults that have acted on their last message."""
         if where.used_up:
             numbers, where.used_up = where.used_up, []
             for number in numbers:
-                self.tell(fleet.Over(number, "used_up"))
+                self.tell(fleet.FaultEnded(number, "used_up"))
 
     def supervise(self, kind: Kind, **columns: Any) -> None:
         """Make a record of the supervisor and send it to the syncer."""
         self.supervisor.record(self.now, kind, **columns)
         self.at(self.now + REPORT_NS, self.report, (self.supervisor,))
 
-    def report(self, foreign: ForeignProcess) -> None:
+    def report(self, foreign: AuxiliaryProcess) -> None:
         """Send the syncer records that are not journalled; its predecessor may have died with them."""
         if not (self.syncer.alive and self.syncer.started):
             return
         known = self.syncer.machine.state.known_seq.get(foreign.process, 0)
         foreign.unsent = [record for record in foreign.unsent if record.seq > known]
         if foreign.unsent:
-            self.give(self.syncer, ev.RecordsCame(foreign.process, list(foreign.unsent)))
+            self.give(self.syncer, ev.RecordsReceived(foreign.process, list(foreign.unsent)))
 
 
 def _graces(state: SyncerState, wake: int) -> list[int]:

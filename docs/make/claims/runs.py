@@ -12,7 +12,7 @@ from workbench.cluster_sim.hardware import Cluster
 from workbench.cluster_sim.protocol_rounds import RoundRules, config_of, outages_of
 from workbench.cluster_sim.runs import DAY_S, simulate_run
 from workbench.config import DataConfig, RunConfig
-from workbench.datasets import Text, open_text
+from workbench.datasets import Corpus, open_text
 from workbench.faults.kinds import Fault, FaultPlan
 from workbench.host.cores import keep_compiled
 from workbench.protocol.records import Kind
@@ -155,7 +155,7 @@ def planned(run: Run, size: Size) -> tuple[RunConfig, Schedule]:
 
 
 @cache
-def _text(data: DataConfig) -> Text:
+def _text(data: DataConfig) -> Corpus:
     return open_text(data)
 
 
@@ -167,14 +167,14 @@ def train(run: Run, size: Size) -> dict[str, Any]:
     keep_compiled()
     from workbench.training.environment import use_threads
     from workbench.training.program import TrainingProgram
-    from workbench.virtual.jax_backend import Numbers
+    from workbench.virtual.jax_backend import JaxBackend
     from workbench.virtual.world import World
 
     began = time.process_time()
     config, schedule = planned(run, size)
     use_threads(config.machine.threads)
     program = TrainingProgram(config, _text(config.data))
-    numbers = Numbers(config, program)
+    numbers = JaxBackend(config, program)
     world = World(config, numbers, FaultPlan(schedule.faults))
     curve = []
     for point in range(1, CURVE_POINTS if run.side.failures == "time" else 0):

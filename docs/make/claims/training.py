@@ -12,7 +12,7 @@ from typing import Any, Protocol, TypeVar
 
 from docs.make.claims.runs import train
 from docs.make.claims.study import Study
-from workbench.cluster_sim.worker_pool import Workers
+from workbench.cluster_sim.worker_pool import WorkerPool
 from workbench.engine.remote.ray_nodes import load_ray
 from workbench.host.cores import usable_cores
 
@@ -50,7 +50,7 @@ def train_missing(study: Resumable[R], submit: Callable[[R], Future[dict[str, An
 
 
 def train_here(study: Study) -> None:
-    with ThreadPoolExecutor(usable_cores()) as threads, closing(Workers()) as workers:
+    with ThreadPoolExecutor(usable_cores()) as threads, closing(WorkerPool()) as workers:
         train_missing(study, lambda run: threads.submit(workers.run, train, run, study.size), usable_cores())
 
 

@@ -8,12 +8,12 @@ from contextlib import closing
 from docs.make.claims.training import train_missing
 from docs.make.neighbours.runs import train
 from docs.make.neighbours.study import Study
-from workbench.cluster_sim.worker_pool import Workers
+from workbench.cluster_sim.worker_pool import WorkerPool
 from workbench.host.cores import usable_cores
 
 
 def main() -> None:
-    with ThreadPoolExecutor(usable_cores()) as threads, closing(Workers()) as workers:
+    with ThreadPoolExecutor(usable_cores()) as threads, closing(WorkerPool()) as workers:
         train_missing(Study(), lambda run: threads.submit(workers.run, train, run), usable_cores())
 
 

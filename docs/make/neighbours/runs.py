@@ -12,7 +12,7 @@ from workbench.algorithms import rng
 from workbench.algorithms.trigger import NUMBER_BYTES, SUMMARY
 from workbench.config import DataConfig, RunConfig
 from workbench.config.methods import NO_LIMIT
-from workbench.datasets import Text, open_text
+from workbench.datasets import Corpus, open_text
 from workbench.faults.kinds import Fault, FaultPlan
 from workbench.host.cores import keep_compiled
 from workbench.protocol.records import Kind, Record
@@ -96,7 +96,7 @@ def bytes_sent(records: Iterable[Record], is_star: bool) -> int:
 
 
 @cache
-def _text(data: DataConfig) -> Text:
+def _text(data: DataConfig) -> Corpus:
     return open_text(data)
 
 
@@ -105,13 +105,13 @@ def train(run: Run) -> dict[str, Any]:
     keep_compiled()
     from workbench.training.environment import use_threads
     from workbench.training.program import TrainingProgram
-    from workbench.virtual.jax_backend import Numbers
+    from workbench.virtual.jax_backend import JaxBackend
     from workbench.virtual.world import World
 
     began, config = time.process_time(), config_of(run)
     use_threads(config.machine.threads)
     program = TrainingProgram(config, _text(config.data))
-    numbers = Numbers(config, program)
+    numbers = JaxBackend(config, program)
     faults = sorted(faults_of(run.seed, config.learners), key=lambda fault: fault.at_ns)
     world = World(config, numbers, FaultPlan(tuple(faults) if run.scenario == FAILURES else ()))
     losses, sent = [], []

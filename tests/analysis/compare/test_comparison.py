@@ -169,7 +169,7 @@ def test_an_import_has_unknown_settings_and_no_first_divergence(tmp_path: Path) 
     assert [row["runs"] for row in three.groups] == [[0], [1], [2]]
 
 
-def test_two_imports(tmp_path: Path) -> None:
+def test_two_imported_runs_have_no_first_divergence(tmp_path: Path) -> None:
     first, other = imported(tmp_path / "one", events()), imported(tmp_path / "other", events()[:-4])
     comparison = wb.compare(first, other)
     assert (comparison.settings, comparison.unknown, [row["n"] for row in comparison.groups]) == ({}, [0, 1], [1, 1])

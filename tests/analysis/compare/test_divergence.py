@@ -58,7 +58,7 @@ def test_the_first_event_that_programs_read_otherwise_is_named(tape: xr.DataTree
 
 
 @pytest.mark.parametrize("run_id", ["r", "other"])
-def test_its_time_counts_from_the_start_of_rounds(tape: xr.DataTree, tmp_path: Path, run_id: str) -> None:
+def test_divergence_time_counts_from_the_start_of_rounds(tape: xr.DataTree, tmp_path: Path, run_id: str) -> None:
     began = next(r.time_ns for r in RECORDS if r.kind == Kind.ROUNDS_BEGAN)
     at = [i for i, r in enumerate(RECORDS) if r.kind == Kind.MERGED][2]
     changed = [*RECORDS[:at], altered(RECORDS[at], digest=RECORDS[at].digest + 1), *RECORDS[at + 1 :]]

@@ -20,7 +20,7 @@ from workbench.engine.mirror import takeover
 from workbench.engine.mirror.process import MirrorProcess
 from workbench.engine.mirror.supervision import new_mirror
 from workbench.engine.mirror.takeover import restored_folder
-from workbench.engine.transport.control_link import Link, pair
+from workbench.engine.transport.control_link import ProcessLink, pair
 from workbench.tape import RunFolder, TapeError
 from workbench.tape.checkpoints.resume_point import look, resumable
 from workbench.tape.mirror import uploads
@@ -52,7 +52,7 @@ class Mirrored:
     def __init__(self, folder, url):
         self.link, theirs = pair()
         self.report = {}
-        process = MirrorProcess(Link(theirs), folder, new_mirror(url, 1.0), standby=False)
+        process = MirrorProcess(ProcessLink(theirs), folder, new_mirror(url, 1.0), standby=False)
         self.thread = threading.Thread(target=lambda: (process.run(), theirs.close()), daemon=True)
         self.link.send(ALIVE)
         self.thread.start()
@@ -230,7 +230,7 @@ def test_a_store_without_conditional_writes(tmp_path, capsys, put_status):
     assert "conditional writes" in line
 
 
-def test_wrong_requests(lost, stopped, tmp_path, capsys):
+def test_invalid_mirror_arguments_are_refused(lost, stopped, tmp_path, capsys):
     listen = ("--listen", "tcp://127.0.0.1:0")
     (tmp_path / "empty").mkdir()
     causes = {
@@ -277,7 +277,7 @@ def test_a_run_whose_lease_is_renewed_is_not_resumed(stopped, tmp_path):
         (Path("file:///mnt/a%20b"), "file:///mnt/a%20b"),
     ],
 )
-def test_urls(typed, url):
+def test_mirror_urls_are_normalized(typed, url):
     assert mirror_url(typed) == url
 
 

@@ -11,20 +11,20 @@ import numpy as np
 from tests.engine.real_runs import until
 from workbench.algorithms.fragments import Fragmentation, TensorSpec
 from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
-from workbench.engine.processes.checkpoint_writer import PREFIX, SnapshotTaker
-from workbench.engine.supervisor.coordinators import Snapshots
-from workbench.protocol.actions import TakeSnapshot, WriteSnapshot
+from workbench.engine.processes.checkpoint_writer import PREFIX, CheckpointCollector
+from workbench.engine.supervisor.coordinators import CheckpointCoordinator
+from workbench.protocol.actions import TakeCheckpoint, WriteCheckpoint
 from workbench.supervisor import machine as machines
-from workbench.supervisor.events import Managed
+from workbench.supervisor.events import ManagedProcess
 
 
 def test_the_end_of_one_snapshot_leaves_the_next_alone(tmp_path: Path) -> None:
     fragmentation = Fragmentation((TensorSpec("weight", (4,), "float32", "vector"),), (0,), 1)
     arithmetic = SyncerArithmetic(fragmentation, [np.zeros(4, np.float32)])
     woken = threading.Event()
-    taker = SnapshotTaker(arithmetic, None, tmp_path, woken.set)
-    taker.take(TakeSnapshot(1, [0]))
-    taker.write(WriteSnapshot(1, {}))
+    taker = CheckpointCollector(arithmetic, None, tmp_path, woken.set)
+    taker.take(TakeCheckpoint(1, [0]))
+    taker.write(WriteCheckpoint(1, {}))
     orders: list[int] = []
 
     def ordered() -> bool:
@@ -32,9 +32,9 @@ def test_the_end_of_one_snapshot_leaves_the_next_alone(tmp_path: Path) -> None:
         return bool(orders)
 
     until(ordered, "the first is to be written")
-    taker.take(TakeSnapshot(2, [0]))  # the machine begins it as soon as it hears that the first is written
+    taker.take(TakeCheckpoint(2, [0]))  # the machine begins it as soon as it hears that the first is written
     taker.drop(1)
-    taker.write(WriteSnapshot(2, {}))
+    taker.write(WriteCheckpoint(2, {}))
     orders.clear()
     until(ordered, "the second is to be written")
     assert orders == [2] and not taker.failed()
@@ -53,14 +53,14 @@ class Line:
 
 
 class Supervisor:
-    """Stand-in for the supervisor, with the parts that `Snapshots` uses."""
+    """Stand-in for the supervisor, with the parts that `CheckpointCoordinator` uses."""
 
     def __init__(self) -> None:
         self.lines: list[Line] = []
         self.told: list[dict[str, Any]] = []
         self.machine = machines.Supervisor(1, 0)
 
-    def start(self, managed: Managed) -> None:
+    def start(self, managed: ManagedProcess) -> None:
         if not managed.alive:
             self.lines.append(Line())
             managed.alive, managed.link = True, self.lines[-1]
@@ -71,7 +71,7 @@ class Supervisor:
 
 def test_a_snapshot_whose_keeper_died_is_written_by_the_next_one() -> None:
     supervisor = Supervisor()
-    snapshots = Snapshots(supervisor)
+    snapshots = CheckpointCoordinator(supervisor)
     snapshots.write({"write_snapshot": 7})
     assert supervisor.lines[0].sent == [{"write_snapshot": 7}]
     snapshots.keeper.alive = False

@@ -15,16 +15,16 @@ from tests.engine.real_runs import GUARD_S, of_kind, records_of, tiny, until
 from workbench.analysis.reports import REPORTS
 from workbench.analysis.run_summary import summary
 from workbench.engine.launch import launch
-from workbench.engine.supervisor.coordinators import Evaluations
+from workbench.engine.supervisor.coordinators import EvaluationCoordinator
 from workbench.protocol.records import Kind
-from workbench.supervisor.events import Evaluating
+from workbench.supervisor.events import EvaluationStatus
 from workbench.tape import open_tape
 
 EVERY = 5
 
 
 class Fleet(SimpleNamespace):
-    """Stand-in for the fleet with the parts that `Evaluations` uses; keeps all sent messages."""
+    """Stand-in for the fleet with the parts that `EvaluationCoordinator` uses; keeps all sent messages."""
 
     def __init__(self) -> None:
         self.asked: list[Any] = []
@@ -52,7 +52,7 @@ def evaluated(merges: int) -> dict[str, Any]:
 
 def test_what_falls_due_meanwhile_is_one_more_of_what_is_there_then() -> None:
     fleet = Fleet()
-    evaluations = Evaluations(fleet)  # type: ignore[arg-type]
+    evaluations = EvaluationCoordinator(fleet)  # type: ignore[arg-type]
     evaluations.asked(asked(0))
     evaluations.heard({"up": True})
     for merges in (5, 10, 15):
@@ -63,13 +63,13 @@ def test_what_falls_due_meanwhile_is_one_more_of_what_is_there_then() -> None:
     evaluations.asked(asked(17))
     evaluations.heard(evaluated(17))
     assert fleet.to_syncer == [{"evaluate_now": True}]
-    assert fleet.told[-1] == Evaluating(False, 9.0), "the end of the run need not wait"
+    assert fleet.told[-1] == EvaluationStatus(False, 9.0), "the end of the run need not wait"
     assert [row["steps"] for row in fleet.recorded] == [0, 17]
 
 
 def test_another_follows_at_once_where_the_loss_falls_fast() -> None:
     fleet = Fleet()
-    evaluations = Evaluations(fleet)  # type: ignore[arg-type]
+    evaluations = EvaluationCoordinator(fleet)  # type: ignore[arg-type]
     for merges, loss in ((0, 5.6), (10, 5.3), (20, 4.0), (23, 3.8)):
         evaluations.heard({**evaluated(merges), "loss": loss})
     assert fleet.to_syncer == [{"evaluate_soon": True}], "from 5.3 to 4.0"

@@ -13,11 +13,11 @@ import pytest
 from workbench.config import ConfigError, RunConfig
 from workbench.engine.processes.child import environment, how_ended
 from workbench.engine.run_files import PLAN_FILE, read_plan
-from workbench.engine.supervisor.coordinators import StartLine
+from workbench.engine.supervisor.coordinators import StartBarrier
 from workbench.engine.supervisor.driver import SupervisorDriver
 from workbench.engine.transport.sockets import wait_ms
 from workbench.faults.kinds import NO_FAULTS, Fault, FaultPlan
-from workbench.supervisor.events import Managed
+from workbench.supervisor.events import ManagedProcess
 from workbench.supervisor.machine import Supervisor
 from workbench.training.checkpoint_files import load_initial, save_initial
 from workbench.training.environment import MALLOC_ADVICE
@@ -38,13 +38,13 @@ def test_the_first_learners_wait_for_each_other_but_for_none_that_is_late_or_ove
     states: dict[int, str], late: tuple[int, ...], goes: bool
 ) -> None:
     driver = SupervisorDriver.__new__(SupervisorDriver)
-    driver.learners = [Managed("learner", f"L{m}", learner=m, number=1, ready=m not in states) for m in range(3)]
+    driver.learners = [ManagedProcess("learner", f"L{m}", learner=m, number=1, ready=m not in states) for m in range(3)]
     for m, state in states.items():
         driver.learners[m].state = state
     driver.machine = Supervisor(3, 0)
     driver.machine.strikes.late = {m: Fault("late", 0, m) for m in late}
     driver.config, driver.timers = RunConfig(learners=3), scheduler()
-    line = StartLine(driver)
+    line = StartBarrier(driver)
     line.ready(driver.learners[2])
     assert line.away == goes
     assert driver.timers.empty() == goes, "the start limit runs while somebody is waited for"

@@ -61,7 +61,7 @@ def test_listening_beyond_this_machine_needs_keys(host: str) -> None:
     check_bind(f"tcp://{host}:5555", ServerKeys(make_keys(), frozenset()))
 
 
-def test_loopback_does_not() -> None:
+def test_listening_on_loopback_needs_no_keys() -> None:
     for host in ("127.0.0.1", "localhost", "[::1]", "127.9.9.9"):
         check_bind(f"tcp://{host}:0", None)
 

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from workbench.engine.remote.handshake import Limit
-from workbench.engine.remote.standalone_learner import AWAY_FOR_S, SAY_EVERY_S, Staying
+from workbench.engine.remote.handshake import NamedTimeout
+from workbench.engine.remote.standalone_learner import AWAY_FOR_S, SAY_EVERY_S, ForegroundLoop
 
 
 class Driver:
@@ -47,8 +47,8 @@ def end(reason: str) -> Any:
     return lambda driver: setattr(driver, "left", reason)
 
 
-def staying(driver: Driver, patience_s: float = 30.0) -> Staying:
-    return Staying(driver, "tcp://far:5", Limit("connect_limit_s", 10.0), patience_s)  # type: ignore[arg-type]
+def staying(driver: Driver, patience_s: float = 30.0) -> ForegroundLoop:
+    return ForegroundLoop(driver, "tcp://far:5", NamedTimeout("connect_limit_s", 10.0), patience_s)  # type: ignore[arg-type]
 
 
 @pytest.fixture(autouse=True)
@@ -68,7 +68,9 @@ def _signals() -> Any:
         ("superseded", 3, "another process, started later, is L1 now; this one has left the run"),
     ],
 )
-def test_it_ends_as_it_is_told(reason: str, code: int, line: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_foreground_learner_ends_as_it_is_told(
+    reason: str, code: int, line: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     driver = Driver(welcome, end(reason))
     assert staying(driver).run() == (code, line)
     assert driver.given == ["began", "closed"]

@@ -16,12 +16,12 @@ from tests.engine.rogue_clients import expect, still_works, stranger
 from tests.engine.transport.transport_helpers import RUN, Pair, pair, until
 from workbench.engine.remote import handshake
 from workbench.engine.remote.auth import ClientKeys, make_keys
-from workbench.engine.remote.handshake import NO_HANDSHAKE, NOBODY, READINGS, Answer, ask
-from workbench.engine.transport.frames import Ask, Facts, Frame, frame
+from workbench.engine.remote.handshake import NO_HANDSHAKE, NOBODY, READINGS, HandshakeReply, ask
+from workbench.engine.transport.frames import FrameKind, RunInfo, RunInfoRequest, frame
 from workbench.protocol.messages import CONTROL
 
-FACTS = Facts(RUN, 7, 5_000_000_000, {"numpy": "2"}, "")
-QUESTION = Ask(0, {"seed": "3"})
+FACTS = RunInfo(RUN, 7, 5_000_000_000, {"numpy": "2"}, "")
+QUESTION = RunInfoRequest(0, {"seed": "3"})
 
 
 @contextmanager
@@ -42,7 +42,9 @@ def serving(both: Pair) -> Iterator[None]:
         thread.join()
 
 
-def asked(transport: str, answer: Callable[[Ask], Facts | str], **changes: ClientKeys | None) -> Answer:
+def asked(
+    transport: str, answer: Callable[[RunInfoRequest], RunInfo | str], **changes: ClientKeys | None
+) -> HandshakeReply:
     with pair(transport) as both:
         both.syncer.answer(answer)
         with serving(both):
@@ -65,7 +67,7 @@ def test_the_clock_is_read_from_the_answer_that_came_quickest(monkeypatch: pytes
     clock = SimpleNamespace(now_ns=origin_ns, monotonic=time.monotonic, monotonic_ns=lambda: clock.now_ns)
     monkeypatch.setattr(handshake, "time", clock)
 
-    def answer(question: Ask) -> Facts:
+    def answer(question: RunInfoRequest) -> RunInfo:
         facts = structs.replace(FACTS, now_ns=clock.now_ns - origin_ns)
         clock.now_ns += delays_ns.pop(0)
         return facts
@@ -76,7 +78,7 @@ def test_the_clock_is_read_from_the_answer_that_came_quickest(monkeypatch: pytes
 
 def test_a_refusal_comes_as_it_was_said() -> None:
     answer = asked("tcp", lambda question: "seed = 3 at the learner, 4 at the syncer")
-    assert answer == Answer(refusal="seed = 3 at the learner, 4 at the syncer")
+    assert answer == HandshakeReply(refusal="seed = 3 at the learner, 4 at the syncer")
 
 
 def test_a_key_that_is_not_on_the_list_is_told_at_once() -> None:
@@ -105,20 +107,20 @@ def test_nobody_there_is_known_at_once_and_silence_after_the_limit() -> None:
 
 def test_who_answers_something_else_is_no_syncer() -> None:
     assert handshake._understood([b"\x09\x09"], 0).refusal == handshake.OTHER_VERSION
-    for parts in ([b""], [frame(Frame.PING)], [frame(Frame.FACTS) + b"?"]):
+    for parts in ([b""], [frame(FrameKind.PING)], [frame(FrameKind.FACTS) + b"?"]):
         assert handshake._understood(parts, 0).trouble == NO_HANDSHAKE
 
 
 def test_questions_are_bounded_and_count_when_they_are_refused() -> None:
     with pair("tcp") as both, stranger(both) as client:
-        client.send(CONTROL, frame(Frame.ASK, QUESTION))
+        client.send(CONTROL, frame(FrameKind.ASK, QUESTION))
         expect(both, "stranger")  # nobody answers questions here
         both.syncer.answer(lambda question: "no")
-        client.send(CONTROL, frame(Frame.ASK, Ask(0, {"key": "x" * 70_000})))
+        client.send(CONTROL, frame(FrameKind.ASK, RunInfoRequest(0, {"key": "x" * 70_000})))
         expect(both, "huge")
-        client.send(CONTROL, frame(Frame.ASK) + b"?")
+        client.send(CONTROL, frame(FrameKind.ASK) + b"?")
         expect(both, "garbled")
-        client.send(CONTROL, frame(Frame.ASK, QUESTION))
+        client.send(CONTROL, frame(FrameKind.ASK, QUESTION))
         expect(both, "differs")
         still_works(both)
 

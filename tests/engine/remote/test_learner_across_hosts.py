@@ -13,12 +13,12 @@ from tests.engine.multihost_helpers import ByHand
 from tests.engine.real_runs import GUARD_S, tiny, until
 from workbench.config import ConfigError
 from workbench.engine.remote.auth import client_keys, make_key_folder
-from workbench.engine.remote.handshake import Limit, NoAnswer
-from workbench.engine.remote.multihost import FirstHost, OtherHost, host_claims, lasting_way
+from workbench.engine.remote.handshake import NamedTimeout, NoAnswer
+from workbench.engine.remote.multihost import FollowerHost, LeaderHost, host_claims, lasting_way
 from workbench.replay.exact import replay
 
-SOON = Limit("connect_limit_s", 0.3)
-LATER = Limit("connect_limit_s", 60.0)
+SOON = NamedTimeout("connect_limit_s", 0.3)
+LATER = NamedTimeout("connect_limit_s", 60.0)
 
 
 @pytest.fixture
@@ -40,10 +40,10 @@ def test_hosts_agree_on_settings_and_versions_before_anything_starts(port: int, 
     claims = host_claims(tiny(), 0, 3)
 
     def agreed(number: int, **other: str) -> None:
-        with closing(OtherHost(0, number, 3, address, keys)) as host:
+        with closing(FollowerHost(0, number, 3, address, keys)) as host:
             host.agree({**claims, **other}, LATER)
 
-    first = FirstHost(3, address, keys, claims)
+    first = LeaderHost(3, address, keys, claims)
     with ThreadPoolExecutor() as others:
         gathered, agreement = others.submit(first.gather, LATER), others.submit(agreed, 1)
         for key, value in (("inner.rate", "0.5"), ("jaxlib", "0.1")):
@@ -58,22 +58,22 @@ def test_hosts_agree_on_settings_and_versions_before_anything_starts(port: int, 
 def test_a_host_without_the_others_says_who_is_missing(port: int) -> None:
     address = f"tcp://127.0.0.1:{port}"
     message = f"no host 0 answers at {address} within connect_limit_s = 0.3; start"
-    with closing(OtherHost(0, 1, 2, address, None)) as host, pytest.raises(NoAnswer, match=message):
+    with closing(FollowerHost(0, 1, 2, address, None)) as host, pytest.raises(NoAnswer, match=message):
         host.agree({}, SOON)
-    first = FirstHost(3, address, None, {"--learner": "0"})
+    first = LeaderHost(3, address, None, {"--learner": "0"})
     message = f"hosts 1, 2 of 3 did not come to {address} within connect_limit_s = 0.3; start the learner there with"
     with pytest.raises(NoAnswer, match=f"{message} --host 1/3"):
         first.gather(SOON)
     with pytest.raises(ConfigError, match="already in use"):
-        FirstHost(3, address, None, {})
+        LeaderHost(3, address, None, {})
     first.close(3, "")
 
 
 def test_the_others_end_with_the_first_host(port: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("workbench.engine.remote.multihost.signal.signal", lambda number, handler: None)
     address = f"tcp://127.0.0.1:{port}"
-    first = FirstHost(2, address, None, {})
-    with ThreadPoolExecutor() as others, closing(OtherHost(0, 1, 2, address, None)) as host:
+    first = LeaderHost(2, address, None, {})
+    with ThreadPoolExecutor() as others, closing(FollowerHost(0, 1, 2, address, None)) as host:
         gathered = others.submit(first.gather, LATER)
         host.agree({}, LATER)
         gathered.result()

@@ -29,7 +29,7 @@ from workbench.cli.train import is_balanced
 from workbench.config import ConfigError, from_toml, load
 from workbench.engine.control import address_of
 from workbench.engine.remote.auth import client_keys, read_listening, secure_client
-from workbench.engine.transport.frames import Chunked, Frame, Hello, encode, frame, sizes_digest
+from workbench.engine.transport.frames import Chunked, FrameKind, Hello, encode, frame, sizes_digest
 from workbench.engine.transport.sockets import endpoints
 from workbench.models.building import initial_values
 from workbench.protocol.messages import BULK, CONTROL, Fragment, Heartbeat, Join
@@ -183,31 +183,31 @@ def frames_of_one_with_a_key(hand: ByHand, times: int) -> None:
             client.connect(place)
             sockets.append(client)
         for channel in (CONTROL, BULK):
-            sockets[channel].send(frame(Frame.HELLO, msgspec.structs.replace(hello, learner=99)))
-            sockets[channel].send(frame(Frame.HELLO, hello))
+            sockets[channel].send(frame(FrameKind.HELLO, msgspec.structs.replace(hello, learner=99)))
+            sockets[channel].send(frame(FrameKind.HELLO, hello))
         for client in sockets:
             client.rcvtimeo = int(1e3 * GUARD_S)
-            while client.recv()[1] != Frame.OPENED:
+            while client.recv()[1] != FrameKind.OPENED:
                 pass
         zeros = [0] * len(sizes)
         wrong: list[tuple[bytes, ...]] = [
-            (bytes((9, Frame.MESSAGE)) + b"?",),
-            (frame(Frame.MESSAGE, Heartbeat(learner=0, incarnation=1, clock=(), records=[])),),
+            (bytes((9, FrameKind.MESSAGE)) + b"?",),
+            (frame(FrameKind.MESSAGE, Heartbeat(learner=0, incarnation=1, clock=(), records=[])),),
             (
                 frame(
-                    Frame.MESSAGE,
+                    FrameKind.MESSAGE,
                     Join(1, 0, 0, zeros, zeros, zeros, False, False, {"pid": [1]}, learner=1),
                 ),
             ),
-            (frame(Frame.MESSAGE, msgspec.structs.replace(good, codec="f64")), encode(Chunked(1, 8))),
-            (frame(Frame.MESSAGE, msgspec.structs.replace(good, fragment=10**6)), encode(Chunked(1, 8))),
-            (frame(Frame.MESSAGE) + b"\xdd\xff\xff\xff\xff",),
-            (frame(Frame.MESSAGE) + pickle.dumps(os.system),),
-            (frame(Frame.MESSAGE) + bytes(1 << 14),),
+            (frame(FrameKind.MESSAGE, msgspec.structs.replace(good, codec="f64")), encode(Chunked(1, 8))),
+            (frame(FrameKind.MESSAGE, msgspec.structs.replace(good, fragment=10**6)), encode(Chunked(1, 8))),
+            (frame(FrameKind.MESSAGE) + b"\xdd\xff\xff\xff\xff",),
+            (frame(FrameKind.MESSAGE) + pickle.dumps(os.system),),
+            (frame(FrameKind.MESSAGE) + bytes(1 << 14),),
         ]
         for number in range(times * len(wrong)):
             sockets[number % 2].send_multipart(wrong[number // 2 % len(wrong)])
-        sockets[BULK].send_multipart((frame(Frame.MESSAGE, good), encode(Chunked(1, 1 << 40))))
+        sockets[BULK].send_multipart((frame(FrameKind.MESSAGE, good), encode(Chunked(1, 1 << 40))))
         until(lambda: hand.run.status()["refused"].get("size", 0) > before, "the last of it has come")
     finally:
         context.destroy(2000)
@@ -260,7 +260,7 @@ def test_what_differs_is_refused_by_the_syncer_with_one_line(played: Played, nam
     assert re.search(r"refused: .*\d learners with other settings.*; the last: \S", log)
 
 
-def test_nothing_is_left(played: Played) -> None:
+def test_no_process_or_port_is_left_after_the_run(played: Played) -> None:
     assert all(command.process.poll() is not None for command in played.hand.commands)
     host, port = played.statuses[0]["address"].removeprefix("tcp://").split(":")
     for number in (int(port), int(port) + 1):
@@ -310,7 +310,7 @@ def test_ledger_balances(played: Played) -> None:
     assert is_balanced(summary(open_tape(played.run)))
 
 
-def test_it_replays_bit_for_bit_and_the_machine_decides_the_same(played: Played) -> None:
+def test_multihost_run_replays_bit_for_bit_and_the_machine_decides_the_same(played: Played) -> None:
     report = replay(played.run)
     assert report.bit_exact, report.first_difference
     assert report.merges == report.merges_compared == len(of_kind(records_of(played.run), Kind.MERGED)) > 20

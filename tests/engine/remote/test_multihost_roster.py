@@ -51,7 +51,7 @@ def changed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]
         hand.close()
 
 
-def test_what_to_type_for_it_is_printed_and_its_key_is_made(changed: dict[str, Any]) -> None:
+def test_added_learner_gets_a_command_line_and_a_key(changed: dict[str, Any]) -> None:
     stderr = changed["said"]
     assert "learners [1]" in stderr and "workbench learner --connect tcp://127.0.0.1:" in stderr
     assert "--learner 1 --config" in stderr and f"--keys {changed['keys']}" in stderr
@@ -63,14 +63,14 @@ def test_who_was_not_added_is_told_how_it_can_be(changed: dict[str, Any]) -> Non
     assert "learner-2.key cannot be read" in changed["line"]
 
 
-def test_it_came_by_hand_and_went_in_order(changed: dict[str, Any]) -> None:
+def test_added_learner_joins_and_removed_learner_leaves_gracefully(changed: dict[str, Any]) -> None:
     added = of_kind(changed["records"], Kind.LEARNER_ADDED)
     assert [(r.peer, r.detail["who"]) for r in added] == [(process_of(1), "cli")]
     joined = [r for r in of_kind(changed["records"], Kind.LEARNER_JOINED) if r.peer == process_of(1)]
     assert "pid" in joined[0].detail and changed["left"] == 0
 
 
-def test_it_replays_bit_for_bit(changed: dict[str, Any]) -> None:
+def test_multihost_roster_change_replays_bit_for_bit(changed: dict[str, Any]) -> None:
     report = replay(changed["run"])
     assert report.bit_exact, report.first_difference
     again = rerun_machines(changed["run"])

@@ -17,10 +17,10 @@ from workbench.engine.remote.handshake import (
     NO_HANDSHAKE,
     NOBODY,
     WEIGHTS,
-    Answer,
-    Finding,
-    Limit,
+    HandshakeReply,
+    NamedTimeout,
     NoAnswer,
+    SyncerHandshake,
     claims_of,
     claims_of_header,
     data_claim,
@@ -28,21 +28,21 @@ from workbench.engine.remote.handshake import (
     first_limit,
     weights_claim,
 )
-from workbench.engine.transport.frames import Ask, Facts
+from workbench.engine.transport.frames import RunInfo, RunInfoRequest
 from workbench.training.program import TrainingProgram, run_header
 
 ADDRESS = "tcp://127.0.0.1:9"
-FACTS = Facts("run", 3, 0, {"numpy": "1", "jaxlib": "2"}, "far, pid 7")
+FACTS = RunInfo("run", 3, 0, {"numpy": "1", "jaxlib": "2"}, "far, pid 7")
 
 
 class Script:
     """Answers one by one, the last again and again."""
 
-    def __init__(self, *answers: Answer) -> None:
+    def __init__(self, *answers: HandshakeReply) -> None:
         self.answers = list(answers)
-        self.questions: list[Ask] = []
+        self.questions: list[RunInfoRequest] = []
 
-    def __call__(self, address: str, keys: object, question: Ask, timeout_s: float) -> Answer:
+    def __call__(self, address: str, keys: object, question: RunInfoRequest, timeout_s: float) -> HandshakeReply:
         assert address == ADDRESS and timeout_s < 3.0, "the first line comes within 3 s"
         self.questions.append(question)
         return self.answers.pop(0) if len(self.answers) > 1 else self.answers[0]
@@ -50,20 +50,20 @@ class Script:
 
 @pytest.fixture
 def script(monkeypatch: pytest.MonkeyPatch) -> Script:
-    made = Script(Answer(trouble=NOBODY))
+    made = Script(HandshakeReply(trouble=NOBODY))
     monkeypatch.setattr(handshake, "ask", made)
     monkeypatch.setattr(handshake, "BACKOFF_FIRST_S", 0.01)
     return made
 
 
-def test_it_asks_until_somebody_answers_and_says_at_once_that_it_waits(
+def test_learner_retries_until_a_syncer_answers_and_reports_the_wait(
     script: Script, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    script.answers = [Answer(trouble=NOBODY), Answer(trouble=NOBODY), Answer(FACTS, 5)]
-    handshake = Finding(ADDRESS, None, 1, Limit("connect_limit_s", 60.0))
+    script.answers = [HandshakeReply(trouble=NOBODY), HandshakeReply(trouble=NOBODY), HandshakeReply(FACTS, 5)]
+    handshake = SyncerHandshake(ADDRESS, None, 1, NamedTimeout("connect_limit_s", 60.0))
     handshake.agree({"seed": "0"})
     assert (handshake.facts, handshake.origin_ns, len(script.questions)) == (FACTS, 5, 3)
-    assert script.questions[0] == Ask(1, {"seed": "0"})
+    assert script.questions[0] == RunInfoRequest(1, {"seed": "0"})
     assert capsys.readouterr().err == f"L1 waits for the syncer at {ADDRESS}, 0 s (nothing answers there)\n"
 
 
@@ -84,7 +84,7 @@ def test_nobody_within_the_limit_is_one_line_and_takes_the_whole_limit(
 ) -> None:
     clock = Clock()
     monkeypatch.setattr(handshake, "time", clock)
-    search = Finding(ADDRESS, None, 0, Limit("connect_limit_s", 0.2))
+    search = SyncerHandshake(ADDRESS, None, 0, NamedTimeout("connect_limit_s", 0.2))
     with pytest.raises(NoAnswer) as missing:
         search.agree({})
     assert clock.now == pytest.approx(100.2)
@@ -103,14 +103,14 @@ def test_patience_bounds_the_first_connection_too(
     clock = Clock()
     waits: list[float] = []
 
-    def nobody(address: str, keys: object, question: Ask, timeout_s: float) -> Answer:
+    def nobody(address: str, keys: object, question: RunInfoRequest, timeout_s: float) -> HandshakeReply:
         waits.append(timeout_s)
         clock.sleep(timeout_s)
-        return Answer(trouble=NOBODY)
+        return HandshakeReply(trouble=NOBODY)
 
     monkeypatch.setattr(handshake, "time", clock)
     monkeypatch.setattr(handshake, "ask", nobody)
-    search = Finding(ADDRESS, None, 0, first_limit(60.0, patience_s))
+    search = SyncerHandshake(ADDRESS, None, 0, first_limit(60.0, patience_s))
     with pytest.raises(NoAnswer) as missing:
         search.agree({})
     assert str(missing.value).startswith(f"found no syncer at {ADDRESS} within {limit} (nothing answers there)")
@@ -119,24 +119,28 @@ def test_patience_bounds_the_first_connection_too(
 
 
 def test_a_refusal_is_final(script: Script) -> None:
-    script.answers = [Answer(refusal="seed = 1 at the learner, 0 at the syncer")]
+    script.answers = [HandshakeReply(refusal="seed = 1 at the learner, 0 at the syncer")]
     with pytest.raises(ConfigError, match=r"refused by the syncer at .*: seed = 1 at the learner"):
-        Finding(ADDRESS, None, 0, Limit("connect_limit_s", 60.0)).agree({})
+        SyncerHandshake(ADDRESS, None, 0, NamedTimeout("connect_limit_s", 60.0)).agree({})
     assert len(script.questions) == 1
 
 
 def test_handshakes_that_come_to_nothing_are_no_matter_of_waiting(script: Script) -> None:
-    script.answers = [Answer(trouble=NO_HANDSHAKE), Answer(trouble=NOBODY), Answer(trouble=NO_HANDSHAKE)]
+    script.answers = [
+        HandshakeReply(trouble=NO_HANDSHAKE),
+        HandshakeReply(trouble=NOBODY),
+        HandshakeReply(trouble=NO_HANDSHAKE),
+    ]
     with pytest.raises(ConfigError, match="completes no handshake"):
-        Finding(ADDRESS, None, 0, Limit("connect_limit_s", 60.0)).agree({})
+        SyncerHandshake(ADDRESS, None, 0, NamedTimeout("connect_limit_s", 60.0)).agree({})
     assert len(script.questions) == 2 + HANDSHAKES_MAX
 
 
 def test_what_differs_between_the_machines_and_whose_place_is_taken_is_said(
     script: Script, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    script.answers = [Answer(FACTS, 5)]
-    handshake = Finding(ADDRESS, None, 2, Limit("connect_limit_s", 60.0))
+    script.answers = [HandshakeReply(FACTS, 5)]
+    handshake = SyncerHandshake(ADDRESS, None, 2, NamedTimeout("connect_limit_s", 60.0))
     handshake.agree({})
     handshake.look({"numpy": "1", "jaxlib": "3"})
     stderr = capsys.readouterr().err

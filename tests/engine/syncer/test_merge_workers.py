@@ -18,9 +18,9 @@ from tests.engine.real_runs import until
 from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import mapped_slots
 from workbench.algorithms.fragments import Fragmentation, TensorSpec
-from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, Look, SyncerArithmetic
+from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, PayloadCheck, SyncerArithmetic
 from workbench.engine.syncer.mergers import MergeProcesses, Merger, MergeThread
-from workbench.engine.transport.blocks import BlockWriter, Descriptor
+from workbench.engine.transport.blocks import BlockDescriptor, BlockWriter
 from workbench.protocol.actions import Merge
 from workbench.protocol.events import MergeDone
 from workbench.protocol.messages import Fragment
@@ -34,9 +34,9 @@ class Wire:
 
     def __init__(self, folder: Path) -> None:
         self.block = BlockWriter(folder / "l-0", FRAGMENTS, 4 * SIZE)
-        self.places: dict[int, Descriptor] = {}
+        self.places: dict[int, BlockDescriptor] = {}
 
-    def place(self, handle: int) -> Descriptor | None:
+    def place(self, handle: int) -> BlockDescriptor | None:
         return self.places.get(handle)
 
     def wake(self) -> None:
@@ -61,7 +61,7 @@ def merged(folder: Path, count: int) -> tuple[list[Any], list[int]]:
     wire = Wire(folder)
     mergers.begin(wire)
     done: list[Any] = []
-    looked: dict[int, Look] = {}
+    looked: dict[int, PayloadCheck] = {}
 
     def have(looks: int, merges: int) -> bool:
         for result in mergers.take():

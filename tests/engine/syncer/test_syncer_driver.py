@@ -10,12 +10,12 @@ import numpy as np
 import pytest
 
 from workbench.algorithms.fragments import Fragmentation, TensorSpec
-from workbench.algorithms.syncer_arithmetic import Look, SyncerArithmetic
+from workbench.algorithms.syncer_arithmetic import PayloadCheck, SyncerArithmetic
 from workbench.config import RunConfig
 from workbench.engine.syncer import driver as syncer_driver
-from workbench.engine.syncer.driver import PLAIN, Inbox, RunLost, SyncerDriver
+from workbench.engine.syncer.driver import PLAIN, FatalSyncerError, Inbox, SyncerDriver
 from workbench.engine.syncer.mergers import MergeThread
-from workbench.engine.syncer.status import StatusBook
+from workbench.engine.syncer.status import StatusTracker
 from workbench.protocol.events import Received
 from workbench.protocol.messages import Fragment, Join, Update, Welcome
 from workbench.protocol.records import Kind
@@ -64,7 +64,7 @@ def made(tmp_path: Path, messages: list[str]) -> tuple[SyncerDriver, FakeWire]:
         arithmetic,
         MergeThread(arithmetic),
         JournalWriter(tmp_path / "journal", {"run_id": "r"}),
-        StatusBook([8]),
+        StatusTracker([8]),
         0,
         messages.append,
         tmp_path,
@@ -124,11 +124,11 @@ def test_a_run_that_is_stopped_while_there_is_no_room_is_lost(tmp_path: Path, mo
         raise StorageFull("no room")
 
     def stop(line: str) -> None:
-        raise RunLost(line)
+        raise FatalSyncerError(line)
 
     monkeypatch.setattr(driver.journal, "append", full)
     driver.no_room = stop
-    with pytest.raises(RunLost, match="no room"):
+    with pytest.raises(FatalSyncerError, match="no room"):
         driver.give(join())
     driver.close()
 
@@ -150,11 +150,11 @@ def test_a_payload_that_the_wire_could_not_take_does_not_fit(tmp_path: Path) -> 
     assert look is not None and not look.fits and look.finite
 
 
-GOOD, BAD = Look(True, True, 2.0, None), Look(False, True, 0.0, None)
+GOOD, BAD = PayloadCheck(True, True, 2.0, None), PayloadCheck(False, True, 0.0, None)
 
 
 def test_what_follows_a_payload_waits_for_it_and_other_connections_go_on() -> None:
-    passed: list[tuple[int, Any, Look]] = []
+    passed: list[tuple[int, Any, PayloadCheck]] = []
     inbox = Inbox(lambda *came: passed.append(came))
     first, second = SimpleNamespace(handle=7), SimpleNamespace(handle=8)
     inbox.put(1, "before")

@@ -9,19 +9,19 @@ import pytest
 from tests.virtual.worlds import SECOND, config_of, world_of
 from workbench.analysis.metrics import incidents
 from workbench.analysis.tables import tables_of_records
-from workbench.engine.syncer.status import StatusBook
+from workbench.engine.syncer.status import StatusTracker
 from workbench.faults.kinds import Fault
 from workbench.protocol.divergence import DIVERGED
-from workbench.protocol.events import StopAsked
+from workbench.protocol.events import StopRequested
 from workbench.protocol.records import Kind
-from workbench.virtual.backend import Ledgered
+from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.lifecycle import lose_everything, resume_run
 from workbench.virtual.world import World
 
 
 def quorum_status(world: World) -> tuple[bool, bool, float | None]:
     """(waits for learners to start, quorum lost, since when [s]) as the status says it."""
-    book = StatusBook([1] * world.config.fragments)
+    book = StatusTracker([1] * world.config.fragments)
     book.note(world.records)
     status = book.status(world.syncer.machine.state, world.now)
     return status["gathers"], status["quorum_lost"], status["quorum_lost_since_s"]
@@ -31,7 +31,7 @@ def test_a_run_that_is_ending_asks_for_no_quorum() -> None:
     world = world_of(config_of(learners=2, quorum=2), [Fault("kill", SECOND, learner=1)])
     world.run(until_ns=10 * SECOND)
     assert quorum_status(world)[1]
-    world.give(world.syncer, StopAsked(DIVERGED))
+    world.give(world.syncer, StopRequested(DIVERGED))
     assert quorum_status(world) == (False, False, None)
 
 
@@ -80,7 +80,7 @@ def test_a_starved_learner_is_told_until_a_merge_takes_it() -> None:
     )
 
     def starved() -> list[dict[str, Any] | None]:
-        book = StatusBook([1] * world.config.fragments)
+        book = StatusTracker([1] * world.config.fragments)
         book.note(world.records)
         learners = book.status(world.syncer.machine.state, world.now)["learners"]
         return [learners[str(m)]["starved"] for m in range(3)]
@@ -95,9 +95,9 @@ def test_a_starved_learner_is_told_until_a_merge_takes_it() -> None:
 def test_links_tell_what_passes_and_what_the_run_needs() -> None:
     config = config_of({"step_s": 0.1}, learners=3, quorum=2, rounds=600)
     narrow = Fault("bandwidth", 1, 2, 60 * SECOND, bytes_per_s=1000.0)
-    world = world_of(config, [narrow], Ledgered(config.fragments, fragment_bytes=400))
+    world = world_of(config, [narrow], SymbolicBackend(config.fragments, fragment_bytes=400))
     world.run(until_ns=40 * SECOND)
-    book = StatusBook([100] * config.fragments)
+    book = StatusTracker([100] * config.fragments)
     book.note(world.records)
     near, _, far = (
         learner["link"] for learner in book.status(world.syncer.machine.state, world.now)["learners"].values()

@@ -11,7 +11,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from workbench.engine.transport.blocks import PAGE, BlockError, BlockReader, BlockWriter, Descriptor, file_bytes
+from workbench.engine.transport.blocks import PAGE, BlockDescriptor, BlockError, BlockReader, BlockWriter, file_bytes
 
 SIZE = 4000
 WRITE_FOR_EVER = """
@@ -37,7 +37,7 @@ def test_what_is_written_is_read(tmp_path: Path, dtype: type) -> None:
     array: np.ndarray = np.arange(777).astype(dtype)
     descriptor = writer.write(array)
     out = np.zeros_like(array)
-    assert descriptor == Descriptor("b", 0, 1, array.nbytes)
+    assert descriptor == BlockDescriptor("b", 0, 1, array.nbytes)
     assert reader.read(descriptor, out)
     np.testing.assert_array_equal(out, array)
     assert os.stat(writer.path).st_mode & 0o777 == 0o600
@@ -60,17 +60,17 @@ def test_a_reader_that_comes_too_late_learns_it(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "wrong",
     [
-        Descriptor("other", 0, 1, 40),
-        Descriptor("b", 3, 1, 40),
-        Descriptor("b", -1, 1, 40),
-        Descriptor("b", 0, 2, 40),
-        Descriptor("b", 1, 0, 40),
-        Descriptor("b", 0, 1, SIZE + 1),
-        Descriptor("b", 0, 1, -1),
-        Descriptor("b", 0, 1, 44),
+        BlockDescriptor("other", 0, 1, 40),
+        BlockDescriptor("b", 3, 1, 40),
+        BlockDescriptor("b", -1, 1, 40),
+        BlockDescriptor("b", 0, 2, 40),
+        BlockDescriptor("b", 1, 0, 40),
+        BlockDescriptor("b", 0, 1, SIZE + 1),
+        BlockDescriptor("b", 0, 1, -1),
+        BlockDescriptor("b", 0, 1, 44),
     ],
 )
-def test_a_wrong_descriptor_reads_nothing(tmp_path: Path, wrong: Descriptor) -> None:
+def test_a_wrong_descriptor_reads_nothing(tmp_path: Path, wrong: BlockDescriptor) -> None:
     writer, reader = _pair(tmp_path)
     writer.write(np.ones(10, np.float32))
     assert not reader.read(wrong, np.zeros(10, np.float32))
@@ -130,7 +130,7 @@ def test_a_writer_killed_in_mid_write_never_shows_torn_data(tmp_path: Path) -> N
         out = np.zeros(size // 4, np.float32)
         for turn in range(400):
             generation = _generation(tmp_path / "b")
-            if reader.read(Descriptor("b", 0, generation, size), out):
+            if reader.read(BlockDescriptor("b", 0, generation, size), out):
                 whole += 1
                 assert out[0] == generation and (out == out[0]).all()
             else:

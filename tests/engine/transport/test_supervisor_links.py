@@ -8,12 +8,12 @@ import time
 
 import pytest
 
-from workbench.engine.transport.control_link import Link, pair
+from workbench.engine.transport.control_link import ProcessLink, pair
 
 
-def both() -> tuple[Link, Link]:
+def both() -> tuple[ProcessLink, ProcessLink]:
     ours, theirs = pair()
-    return ours, Link(theirs)
+    return ours, ProcessLink(theirs)
 
 
 def test_messages_come_whole_and_in_order() -> None:
@@ -44,7 +44,7 @@ def test_receive_waits_no_longer_than_it_is_told() -> None:
 @pytest.mark.parametrize("data", [struct.pack("<I", 1 << 31), struct.pack("<I", 3) + b"\xc1\xc1\xc1"])
 def test_what_is_no_frame_closes_the_link_and_allocates_nothing(data: bytes) -> None:
     ours, theirs = socket.socketpair()
-    link = Link(ours, frame_bytes_max=1 << 16)
+    link = ProcessLink(ours, frame_bytes_max=1 << 16)
     theirs.sendall(data)
     assert link.receive(1.0) is None
     assert link.closed

@@ -31,7 +31,7 @@ from workbench.algorithms.codecs import decode, encode
 from workbench.config import ConfigError
 from workbench.engine.runtime_folder import RuntimeFolder
 from workbench.engine.transport import connections
-from workbench.engine.transport.frames import Frame, frame
+from workbench.engine.transport.frames import FrameKind, frame
 from workbench.engine.transport.syncer_end import SyncerWire
 from workbench.protocol.messages import BULK, CONTROL, Fragment, Metadata, Pull
 
@@ -200,7 +200,7 @@ def test_a_closed_bulk_channel_leaves_control_the_time_for_its_last_words(monkey
         until_gone(both.syncer._connections, link, BULK)
         assert both.syncer.send(number, BULK, syncer_messages()[0]), "what is sent into it is lost, no more"
         assert both.syncer.poll(0) == [] and both.syncer.closed() == []
-        client.send(CONTROL, frame(Frame.MESSAGE, metadata()))
+        client.send(CONTROL, frame(FrameKind.MESSAGE, metadata()))
         assert until(lambda: both.syncer.poll(5)) == [(number, metadata())]
         monkeypatch.setattr(connections, "LAST_WORDS_S", 0.0)
         both.syncer._connections.ask_all()

@@ -19,7 +19,7 @@ from tests.engine.transport.transport_helpers import (
     until,
 )
 from workbench.engine.runtime_folder import RuntimeFolder
-from workbench.engine.transport.frames import Frame, Hello, frame, sizes_digest
+from workbench.engine.transport.frames import FrameKind, Hello, frame, sizes_digest
 from workbench.engine.transport.learner_end import LearnerWire
 from workbench.engine.transport.sockets import endpoints
 from workbench.protocol.messages import BULK, CONTROL
@@ -49,11 +49,11 @@ def test_mapped_and_chunked_do_not_mix_and_versions_neither() -> None:
     with pair("tcp") as both, stranger(both) as client:
         client.greet(both, mapped=True)
         expect(both, "hello", 2)
-        client.send(CONTROL, bytes((2, Frame.HELLO)) + b"?")
+        client.send(CONTROL, bytes((2, FrameKind.HELLO)) + b"?")
         expect(both, "version")
         answers = [client.sockets[CONTROL].recv() for _ in range(2)]
         assert b"share memory" in answers[0] and b"version 1" in answers[1]
-        client.send(BULK, frame(Frame.MESSAGE, join()))
+        client.send(BULK, frame(FrameKind.MESSAGE, join()))
         expect(both, "stranger")
 
 
@@ -61,7 +61,7 @@ def test_many_who_greet_by_half_are_forgotten() -> None:
     with pair("tcp") as both:
         context: zmq.Context[Any] = zmq.Context()
         try:
-            hello = frame(Frame.HELLO, Hello(RUN, LEARNER, PROCESS, sizes_digest(SIZES), False))
+            hello = frame(FrameKind.HELLO, Hello(RUN, LEARNER, PROCESS, sizes_digest(SIZES), False))
             clients = [context.socket(zmq.DEALER) for _ in range(150)]
             for client in clients:
                 client.connect(endpoints(both.syncer.address)[BULK])

@@ -29,8 +29,8 @@ from tests.engine.transport.transport_helpers import (
     until,
     values,
 )
-from workbench.engine.transport.blocks import Descriptor
-from workbench.engine.transport.frames import Chunk, Chunked, Frame, encode, frame
+from workbench.engine.transport.blocks import BlockDescriptor
+from workbench.engine.transport.frames import Chunk, Chunked, FrameKind, encode, frame
 from workbench.engine.transport.sockets import endpoints
 from workbench.protocol.messages import BULK, CONTROL
 
@@ -147,20 +147,20 @@ def test_messages_that_must_not_be_are_dropped() -> None:
         client.greet(both)
         for reason, messages in wrong.items():
             for count, message in enumerate(messages, 1):
-                client.send(BULK, frame(Frame.MESSAGE, message))
+                client.send(BULK, frame(FrameKind.MESSAGE, message))
                 expect(both, reason, count)
         assert both.up == []
         still_works(both)
 
 
 def test_payloads_that_are_not_what_the_manifest_says() -> None:
-    head = frame(Frame.MESSAGE, fragment(0))
-    outside = Descriptor("../../etc/passwd", 0, 1, 4000)
+    head = frame(FrameKind.MESSAGE, fragment(0))
+    outside = BlockDescriptor("../../etc/passwd", 0, 1, 4000)
     with pair("mapped") as both, stranger(both) as client:
         client.greet(both)
         client.send(BULK, head, encode(Chunked(1, 1 << 40)))
         expect(both, "size")
-        client.send(BULK, frame(Frame.MESSAGE, fragment(0, nbytes=16)), encode(Chunked(2, 16)))
+        client.send(BULK, frame(FrameKind.MESSAGE, fragment(0, nbytes=16)), encode(Chunked(2, 16)))
         expect(both, "size", 2)
         client.send(BULK, head, encode(outside))
         expect(both, "reference")
@@ -170,17 +170,17 @@ def test_payloads_that_are_not_what_the_manifest_says() -> None:
         client.send(BULK, head, b"x" * 600)
         client.send(CONTROL, head, encode(Chunked(3, 4000)))
         expect(both, "reference", 4)
-        client.send(BULK, frame(Frame.CHUNK, Chunk(9, 0, 4000)), bytes(4000))
+        client.send(BULK, frame(FrameKind.CHUNK, Chunk(9, 0, 4000)), bytes(4000))
         expect(both, "chunk")
         for count, chunk in enumerate((Chunk(4, 4, 4000), Chunk(5, 0, 4000), Chunk(4, 0, 3996)), 2):
             client.send(BULK, head, encode(Chunked(4, 4000)))
-            client.send(BULK, frame(Frame.CHUNK, chunk), bytes(4000))
+            client.send(BULK, frame(FrameKind.CHUNK, chunk), bytes(4000))
             expect(both, "chunk", count)
         client.send(BULK, head, encode(Chunked(6, 4000)))
-        client.send(BULK, frame(Frame.CHUNK, Chunk(6, 0, 4000)), bytes(5000))
+        client.send(BULK, frame(FrameKind.CHUNK, Chunk(6, 0, 4000)), bytes(5000))
         expect(both, "chunk", 5)
         client.send(BULK, head, encode(Chunked(7, 4000)))
-        client.send(BULK, frame(Frame.CHUNK, Chunk(7, 0, 4000)), bytes(4000), b"more")
+        client.send(BULK, frame(FrameKind.CHUNK, Chunk(7, 0, 4000)), bytes(4000), b"more")
         expect(both, "chunk", 6)
         assert both.up == [] and len(both.syncer._connections.payloads) == 0
         still_works(both)
@@ -191,13 +191,13 @@ def test_memory_does_not_grow_under_garbage() -> None:
     with pair("tcp") as both, stranger(both) as client:
         client.greet(both)
         huge = random.Random(1).randbytes(4 << 20)
-        deep = frame(Frame.MESSAGE) + b"\x91" * 500_000
+        deep = frame(FrameKind.MESSAGE) + b"\x91" * 500_000
 
         def flood(times: int) -> None:
             for _ in range(times):
                 aim = both.syncer.refused.total() + 3
-                client.send(BULK, bytes((1, Frame.MESSAGE)) + huge, huge)
-                client.send(BULK, frame(Frame.MESSAGE, fragment(LARGE)), encode(Chunked(1, 4 * SIZES[LARGE])))
+                client.send(BULK, bytes((1, FrameKind.MESSAGE)) + huge, huge)
+                client.send(BULK, frame(FrameKind.MESSAGE, fragment(LARGE)), encode(Chunked(1, 4 * SIZES[LARGE])))
                 client.send(BULK, deep)
                 client.send(CONTROL, b"\x01\x07\xdd\xff\xff\xff\xff")
                 until(lambda aim=aim: both.turn().syncer.refused.total() >= aim)  # type: ignore[misc]
@@ -233,7 +233,7 @@ def test_a_learner_drops_what_its_syncer_must_not_send() -> None:
         number = both.connect()
         link = both.syncer._connections.numbers[number]
         connections = both.syncer._connections
-        bad = frame(Frame.MESSAGE, msgspec.structs.replace(metadata()))
+        bad = frame(FrameKind.MESSAGE, msgspec.structs.replace(metadata()))
         connections.give(link, CONTROL, (bad,))
         connections.give(link, BULK, (bytes((9, 9)),))
         connections.give(link, BULK, (b"",))

@@ -20,10 +20,10 @@ from tests.engine.transport.transport_helpers import (
     values,
 )
 from workbench.algorithms.digest import digest
-from workbench.engine.transport.blocks import Descriptor
+from workbench.engine.transport.blocks import BlockDescriptor
 from workbench.engine.transport.frames import PIECE_BYTES, FrameError, Peer, check_learner_message
 from workbench.engine.transport.shared_memory import StateBlocks, state_view
-from workbench.protocol.messages import BULK, Fragment, Heartbeat, Noted, PeerState, StateCopy, Update
+from workbench.protocol.messages import BULK, Fragment, Heartbeat, LoggedInput, PeerState, StateCopy, Update
 from workbench.protocol.records import Kind, Record, process_of
 
 NBYTES = 9 * PIECE_BYTES + 12345
@@ -62,7 +62,11 @@ def send_up(both: Pair, number: int, data: np.ndarray) -> None:
 
 @pytest.mark.parametrize("transport", TRANSPORTS)
 def test_records_arrive_once_with_the_inputs_that_led_to_them(transport: str) -> None:
-    data, record, noted = state_of(1), Record(Kind.STATE_LEFT, process_of(LEARNER), 1, 7, 0), Noted(7, 0, b"input")
+    data, record, noted = (
+        state_of(1),
+        Record(Kind.STATE_LEFT, process_of(LEARNER), 1, 7, 0),
+        LoggedInput(7, 0, b"input"),
+    )
     copy = msgspec.structs.replace(copy_of(data), records=[record], inputs=[noted])
     with pair(transport) as both:
         number = both.connect()
@@ -168,7 +172,7 @@ def test_a_state_of_absurd_size_is_refused_before_anything_is_allocated() -> Non
 @pytest.mark.parametrize("name", ["../secret", "l-1.s", "l-1.sx", "u-1.s1", "l-1.b", "l-1.s1/../../x"])
 def test_no_other_file_is_read_for_a_state(tmp_path: Path, name: str) -> None:
     with pytest.raises(FrameError, match="reference"):
-        state_view(tmp_path, Descriptor(name, 0, 1, 100))
+        state_view(tmp_path, BlockDescriptor(name, 0, 1, 100))
 
 
 def test_a_state_of_another_connection_is_none_of_this_one(tmp_path: Path) -> None:

@@ -280,14 +280,14 @@ def test_an_end_while_waiting_is_followed_at_once() -> None:
 @pytest.mark.parametrize("waiting", [False, True])
 def test_a_learner_that_is_asked_to_leave_says_so_at_its_boundary(waiting: bool) -> None:
     alone = Alone(lead=0).live() if waiting else Alone().healed()
-    alone.give(ev.LeaveAsked("interrupted"))
+    alone.give(ev.LeaveRequested("interrupted"))
     if not waiting:
         assert not alone.did(Leave), "the step that is in progress is not thrown away"
         alone.step()
     assert alone.of(msg.Metadata)[-1].leaving and [a.reason for a in alone.did(Leave)] == ["interrupted"]
 
 
-def test_its_first_join_alone_carries_who_it_is() -> None:
+def test_only_the_first_join_carries_the_learners_identity() -> None:
     alone = Alone()
     alone.state.identity = {"host": "far"}
     alone._keep(alone.machine.start(0))

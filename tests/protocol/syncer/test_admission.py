@@ -57,9 +57,9 @@ def test_clean_needs_the_current_version() -> None:
 
 def test_quarantine_keeps_a_learner_out_and_lets_it_in_again() -> None:
     talk = begun()
-    talk.give(ev.QuarantineAsked(0, True, "page"))
+    talk.give(ev.QuarantineRequested(0, True, "page"))
     assert not clean(talk)
-    talk.give(ev.QuarantineAsked(0, False, "page"))
+    talk.give(ev.QuarantineRequested(0, False, "page"))
     assert clean(talk)
     assert [r.detail["who"] for r in talk.of(Kind.SETTING_CHANGED)] == ["page", "page"]
 

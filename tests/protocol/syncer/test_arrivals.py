@@ -98,8 +98,8 @@ def test_an_old_incarnations_records_come_with_the_present_one() -> None:
 def test_supervisor_and_evaluator_number_their_records_too() -> None:
     talk = begun()
     seen = [record(Kind.EVALUATED, EVALUATOR, seq, value=float(seq)) for seq in (1, 2, 3)]
-    talk.give(ev.RecordsCame(EVALUATOR, seen[:1]))
-    talk.give(ev.RecordsCame(EVALUATOR, seen))
+    talk.give(ev.RecordsReceived(EVALUATOR, seen[:1]))
+    talk.give(ev.RecordsReceived(EVALUATOR, seen))
     assert [r.seq for r in talk.of(Kind.EVALUATED)] == [1, 2, 3]
     assert talk.state.clock[EVALUATOR] == 3
 
@@ -145,14 +145,14 @@ def test_guard_off_takes_what_is_not_finite() -> None:
 
 def test_a_quarantined_learners_answer_is_dropped() -> None:
     talk = pulled(learners=3)
-    talk.give(ev.QuarantineAsked(0, True, "page"))
+    talk.give(ev.QuarantineRequested(0, True, "page"))
     talk.answer(0, T)
     assert dropped(talk) == [(0, "quarantined")]
 
 
 def test_late_is_after_the_round_merges_or_is_closed() -> None:
     talk = pulled()
-    talk.give(ev.SettingsAsked({"quorum": 1}, "test"))
+    talk.give(ev.SettingsRequested({"quorum": 1}, "test"))
     talk.says(1, talk.puppets[1].refusal(T))
     talk.answer(0, T)
     assert talk.state_of(T) == "MERGING"
@@ -231,7 +231,7 @@ def test_every_answer_is_a_sample() -> None:
 def test_answers_to_a_round_that_is_closed_are_samples_too() -> None:
     """Else a learner whose pulls outlast the limit would be left out for ever: its limit would never grow."""
     talk = pulled()
-    talk.give(ev.SettingsAsked({"quorum": 1}, "test"))
+    talk.give(ev.SettingsRequested({"quorum": 1}, "test"))
     talk.answer(0, T)
     talk.pass_time(0.3, alive=(0, 1))
     talk.finish_round()

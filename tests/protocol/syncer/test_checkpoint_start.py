@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.protocol.syncer_harness import Talk, begun
-from workbench.protocol.events import SnapshotAsked
+from workbench.protocol.events import CheckpointRequested
 from workbench.protocol.records import Kind
 from workbench.protocol.rules import FIRST, NEWEST
 
@@ -21,7 +21,7 @@ def left_alone(**keys: object) -> Talk:
 @pytest.mark.parametrize(("rules", "waits"), [(NEWEST, True), (FIRST, False)])
 def test_a_snapshot_that_is_asked_for_waits_for_a_learner(rules: int, waits: bool) -> None:
     talk = left_alone(rules=rules)
-    talk.give(SnapshotAsked("test"))
+    talk.give(CheckpointRequested("test"))
     assert len(talk.of(Kind.SNAPSHOT_RECORDED)) == (not waits)
     talk.join(0, number=2)
     assert len(talk.of(Kind.SNAPSHOT_RECORDED)) == 1

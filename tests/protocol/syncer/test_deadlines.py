@@ -144,7 +144,7 @@ def test_nobody_there_at_the_start_limit_waits_for_the_first() -> None:
 
 def test_who_does_not_leave_is_waited_for_no_longer_than_the_heartbeat_limit() -> None:
     talk = begun()
-    talk.give(ev.StopAsked("asked"))
+    talk.give(ev.StopRequested("asked"))
     talk.pass_time(2.1, alive=(0, 1))
     assert [r.reason for r in talk.of(Kind.RUN_ENDED)] == ["asked"]
 

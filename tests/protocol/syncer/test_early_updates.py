@@ -14,7 +14,7 @@ def joining() -> Alone:
     return alone
 
 
-def test_it_waits_for_its_welcome_and_is_folded_before_the_first_step() -> None:
+def test_an_early_update_waits_for_its_welcome_and_is_folded_before_the_first_step() -> None:
     alone = joining()
     for p in range(alone.config.fragments):
         alone.hears(alone.update(0, p, incarnation=1))

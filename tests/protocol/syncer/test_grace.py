@@ -46,7 +46,7 @@ def test_the_defaults_are_adaptive_gamma_08_and_a_cap_of_one_and_a_half_steps() 
     )
 
 
-def test_none_fixed_all() -> None:
+def test_grace_windows_none_fixed_and_all() -> None:
     state = begun(grace_s=0.7).state
     assert admission.GRACE["none"](state) == 0
     assert admission.GRACE["fixed"](state) == int(0.7 * SECOND)
@@ -112,9 +112,9 @@ def test_xi_sync_is_from_the_end_of_grace_to_the_hand_over() -> None:
     talk.hand = False
     talk.committed(after=2 * MS)
     assert not talk.state.xi_sync_known
-    talk.give(ev.Handed(talk.puppets[1].connection, 0, 1), 40 * MS)
+    talk.give(ev.UpdateHandedOff(talk.puppets[1].connection, 0, 1), 40 * MS)
     assert talk.state.xi_sync == talk.now - ended == 57 * MS
-    talk.give(ev.Handed(talk.puppets[0].connection, 0, 1), 40 * MS)
+    talk.give(ev.UpdateHandedOff(talk.puppets[0].connection, 0, 1), 40 * MS)
     assert talk.state.xi_sync == 57 * MS, "the first hand-over of a version is the sample"
 
 

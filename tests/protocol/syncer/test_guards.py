@@ -148,7 +148,7 @@ def test_the_factor_is_a_live_setting_of_rounds_that_wait_too() -> None:
     t = pulled(talk)
     for learner in range(3):
         talk.answer(learner, t, norm=1.0)
-    talk.give(ev.SettingsAsked({"guard_norm": 5.0}, "page"))
+    talk.give(ev.SettingsRequested({"guard_norm": 5.0}, "page"))
     talk.answer(3, t, norm=6.0)
     assert refusals(talk) == [(3, "norm")]
 
@@ -255,7 +255,7 @@ def test_who_poisons_often_enough_in_a_row_is_quarantined_until_released() -> No
     (lost,) = talk.of(Kind.QUORUM_LOST)
     assert lost.detail == {"missing": ["L2"], "quarantined": ["L2"]}, "it does not count as possible"
     assert lost.reason == "quarantined"
-    talk.give(ev.QuarantineAsked(2, False, "cli"))
+    talk.give(ev.QuarantineRequested(2, False, "cli"))
     assert talk.of(Kind.QUORUM_REGAINED) and not talk.member(2).quarantined
     assert talk.of(Kind.MERGED)[-1].round == t
 
@@ -268,7 +268,7 @@ def test_a_contribution_that_is_merged_ends_the_row() -> None:
     assert not talk.of(Kind.SETTING_CHANGED)
 
 
-def test_zero_is_never() -> None:
+def test_quarantine_after_zero_never_quarantines() -> None:
     talk = guarded(quarantine_after=0)
     for _ in range(6):
         poison(talk, 2)
@@ -277,7 +277,7 @@ def test_zero_is_never() -> None:
 
 def test_a_release_of_who_is_not_quarantined_is_refused() -> None:
     talk = guarded()
-    talk.give(ev.QuarantineAsked(2, False, "cli"))
+    talk.give(ev.QuarantineRequested(2, False, "cli"))
     assert [r.reason for r in talk.of(Kind.SETTING_REFUSED)] == ["L2 is not quarantined"]
 
 

@@ -61,7 +61,7 @@ def test_with_recovery_from_peers_it_waits_for_the_moments_of_one() -> None:
 
 
 @pytest.mark.parametrize("finds", ["capture", "copy", "syncer"])
-def test_it_begins_anew_whoever_finds_it(finds: str) -> None:
+def test_a_corrupted_learner_resets_whoever_detects_it(finds: str) -> None:
     alone = Alone(recovery="fresh").healed()
     if finds == "capture":
         alone.hears(alone.pull(2))
@@ -222,10 +222,10 @@ def test_another_process_of_it_is_let_in_when_it_is_healed() -> None:
 
 def test_who_was_quarantined_by_somebody_stays_out_until_somebody_lets_it_in() -> None:
     talk = guarded(recovery="fresh")
-    talk.give(ev.QuarantineAsked(2, True, "cli"))
+    talk.give(ev.QuarantineRequested(2, True, "cli"))
     renew(talk, 2)
     assert talk.member(2).quarantined
-    talk.give(ev.QuarantineAsked(2, False, "cli"))
+    talk.give(ev.QuarantineRequested(2, False, "cli"))
     assert not talk.member(2).quarantined
 
 

@@ -240,13 +240,13 @@ def test_learners_that_come_one_after_the_other_lose_no_quorum() -> None:
 
 def test_quarantine_and_a_larger_quorum_can_lose_it_too() -> None:
     talk = begun(learners=2, quorum=2)
-    talk.give(ev.QuarantineAsked(1, True, "page"))
+    talk.give(ev.QuarantineRequested(1, True, "page"))
     assert [r.detail["missing"] for r in talk.of(Kind.QUORUM_LOST)] == [["L1"]]
-    talk.give(ev.QuarantineAsked(1, False, "page"))
+    talk.give(ev.QuarantineRequested(1, False, "page"))
     assert len(talk.of(Kind.QUORUM_REGAINED)) == 1
     talk = begun(learners=2, quorum=1)
     talk.exits(0)
-    talk.give(ev.SettingsAsked({"quorum": 2}, "page"))
+    talk.give(ev.SettingsRequested({"quorum": 2}, "page"))
     assert [r.detail["missing"] for r in talk.of(Kind.QUORUM_LOST)] == [["L0"]]
 
 
@@ -298,7 +298,7 @@ def test_a_process_without_a_supervisor_says_where_it_runs_and_that_is_recorded(
 
 def test_who_joins_while_the_run_ends_is_told_to_leave() -> None:
     talk = begun()
-    talk.give(ev.StopAsked("asked"))
+    talk.give(ev.StopRequested("asked"))
     talk.connections += 1
     done = talk.give(ev.Received(talk.connections, talk.puppets[0].join()))
     ends = [a.message for a in done if isinstance(a, Send) and isinstance(a.message, msg.End)]

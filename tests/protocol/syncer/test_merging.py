@@ -99,7 +99,7 @@ def test_a_merge_that_is_not_finite_closes_the_round_without_a_version() -> None
 
 def test_a_round_keeps_the_arithmetic_of_its_opening() -> None:
     talk = begun(merge="rda", outer_rate=0.5)
-    talk.give(ev.SettingsAsked({"merge": "mean", "outer_rate": 0.25}, "test"))
+    talk.give(ev.SettingsRequested({"merge": "mean", "outer_rate": 0.25}, "test"))
     talk.step(0, MS, g=2)
     talk.answer(0, T)
     order = talk.merged()
@@ -118,7 +118,7 @@ def test_a_run_that_is_stopped_gives_up_what_gathers_and_ends_what_merges() -> N
     talk.step(0, MS, g=1)
     talk.answer(0, 1, p=1)
     assert {t: talk.state_of(t) for t in talk.state.rounds} == {1: "MERGING", 2: "OPEN"}
-    talk.give(ev.StopAsked("asked"))
+    talk.give(ev.StopRequested("asked"))
     assert [(r.round, r.reason) for r in talk.of(Kind.ROUND_ABORTED)] == [(2, "run_ended")]
     assert [n.round for n in talk.to(1, msg.Notice)] == [2], "an aborted round sends NOTICE too"
     assert not [o for o in talk.orders if isinstance(o, Release)], "the arithmetic still reads the contributions"

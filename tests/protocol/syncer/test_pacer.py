@@ -121,7 +121,7 @@ def test_closed_below_is_the_oldest_round_in_flight_or_the_next() -> None:
 
 def test_a_stopped_run_opens_nothing() -> None:
     talk = begun(period=4, fragments=4, overlap=2)
-    talk.give(ev.StopAsked("asked"))
+    talk.give(ev.StopRequested("asked"))
     assert not talk.state.rounds
     talk.step(0, MS, g=9)
     assert not talk.state.rounds

@@ -12,7 +12,7 @@ from workbench.protocol.messages import BULK
 from workbench.protocol.records import Kind
 
 
-def test_it_is_answered_in_the_middle_of_a_step_from_the_last_published_copy() -> None:
+def test_a_pull_is_answered_mid_step_from_the_last_published_copy() -> None:
     alone = Alone().healed(steps=3)
     assert alone.state.stepping
     n = alone.state.n
@@ -51,7 +51,7 @@ def test_the_capture_is_recorded_before_it_is_sent_with_its_cause() -> None:
 
 
 @pytest.mark.parametrize("why", ["no_steps", "base_differs", "update_unfolded"])
-def test_it_is_refused_with_the_reason(why: str) -> None:
+def test_a_pull_is_refused_with_the_reason(why: str) -> None:
     alone = Alone().healed(steps=0 if why == "no_steps" else 2)
     if why == "update_unfolded":
         alone.hears(alone.update(1, t=2))

@@ -157,8 +157,8 @@ def test_own_steps_are_not_repeated_and_unrecorded_ones_are() -> None:
 
 def test_settings_are_applied_again_and_a_round_keeps_those_of_its_opening() -> None:
     before = begun()
-    before.give(ev.SettingsAsked({"merge": "mean", "quorum": 2, "fold_alpha": 0.1, "outer": "sgd"}, "page"))
-    before.give(ev.QuarantineAsked(1, True, "page"))
+    before.give(ev.SettingsRequested({"merge": "mean", "quorum": 2, "fold_alpha": 0.1, "outer": "sgd"}, "page"))
+    before.give(ev.QuarantineRequested(1, True, "page"))
     talk = before.restarted()
     book = talk.state.book
     assert book == before.state.book and book.revision == 1 and book.merge.merge == "mean"
@@ -222,7 +222,7 @@ def test_another_process_has_nothing_to_fold_anew() -> None:
 
 def test_fresh_outer_state_is_made_once_over_a_restart_too() -> None:
     before = begun()
-    before.give(ev.SettingsAsked({"outer": "sgd"}, "page"))
+    before.give(ev.SettingsRequested({"outer": "sgd"}, "page"))
     fresh = []
     for t in (2, 4):
         before.step(0, MS, g=t)
@@ -276,7 +276,7 @@ def test_skipped_and_aborted_rounds_stay_closed() -> None:
     before.answer(0, T, finite=False)
     restored = restart.restore(fixed_of(before.config), settings_book_of(before.config), before.records)
     assert restored.reopened == [4] and restored.uncommitted == []
-    before.give(ev.StopAsked("asked"))
+    before.give(ev.StopRequested("asked"))
     restored = restart.restore(fixed_of(before.config), settings_book_of(before.config), before.records)
     assert restored.reopened == []
 

@@ -24,8 +24,8 @@ def farewells(talk: Talk, learner: int) -> list[str]:
 
 def test_an_added_learner_gets_the_next_id_and_is_merged() -> None:
     talk = begun()
-    talk.give(ev.AddAsked("cli"))
-    talk.give(ev.AddAsked("cli"))
+    talk.give(ev.AddRequested("cli"))
+    talk.give(ev.AddRequested("cli"))
     assert [(r.peer, r.detail) for r in talk.of(Kind.LEARNER_ADDED)] == [
         (process_of(2), {"who": "cli"}), (process_of(3), {"who": "cli"})
     ]  # fmt: skip
@@ -42,10 +42,10 @@ def test_an_added_learner_gets_the_next_id_and_is_merged() -> None:
 
 def test_a_quorum_of_all_there_are_now_may_be_asked_for() -> None:
     talk = begun()
-    talk.give(ev.SettingsAsked({"quorum": 3}, "cli"))
+    talk.give(ev.SettingsRequested({"quorum": 3}, "cli"))
     assert refusals(talk) == ["quorum = 3 with 2 learners; allowed: 1 to 2"]
-    talk.give(ev.AddAsked("cli"))
-    talk.give(ev.SettingsAsked({"quorum": 3}, "cli"))
+    talk.give(ev.AddRequested("cli"))
+    talk.give(ev.SettingsRequested({"quorum": 3}, "cli"))
     assert talk.state.book.policy.quorum == 3
     (lost,) = talk.of(Kind.QUORUM_LOST)
     assert lost.detail == {"missing": ["L2"]}
@@ -53,7 +53,7 @@ def test_a_quorum_of_all_there_are_now_may_be_asked_for() -> None:
 
 def test_a_removed_learner_is_told_to_leave_and_never_taken_in_again() -> None:
     talk = begun(learners=3)
-    talk.give(ev.RemoveAsked(1, "cli"))
+    talk.give(ev.RemoveRequested(1, "cli"))
     (lost,) = talk.of(Kind.LEARNER_LOST)
     assert (lost.peer, lost.reason, lost.detail) == (process_of(1), "removed", {"who": "cli"})
     assert farewells(talk, 1) == ["removed"] and not talk.member(1).connected
@@ -62,7 +62,7 @@ def test_a_removed_learner_is_told_to_leave_and_never_taken_in_again() -> None:
     for number in (None, 2):
         talk.join(1, number)
         assert farewells(talk, 1)[-1] in ("removed", "superseded") and not talk.member(1).connected
-    talk.give(ev.AddAsked("cli"))
+    talk.give(ev.AddRequested("cli"))
     assert learner_of(talk.of(Kind.LEARNER_ADDED)[0].peer) == 3, "its id is nobody else's"
 
 
@@ -73,8 +73,8 @@ def test_what_it_had_sent_is_merged_and_what_it_was_asked_for_is_not_waited_for(
     assert talk.state_of(T) == "PULLING"
     talk.answer(0, T)
     talk.answer(1, T)
-    talk.give(ev.RemoveAsked(1, "cli"))
-    talk.give(ev.RemoveAsked(2, "cli"), MS)
+    talk.give(ev.RemoveRequested(1, "cli"))
+    talk.give(ev.RemoveRequested(2, "cli"), MS)
     talk.finish_round()
     (merged,) = talk.of(Kind.MERGED)
     assert merged.detail["learners"] == [0, 1]
@@ -86,15 +86,15 @@ def test_what_it_had_sent_is_merged_and_what_it_was_asked_for_is_not_waited_for(
 ])  # fmt: skip
 def test_what_cannot_be_is_refused_in_one_line(learner: int, why: str) -> None:
     talk = begun(quorum=2)
-    talk.give(ev.RemoveAsked(learner, "cli"))
+    talk.give(ev.RemoveRequested(learner, "cli"))
     assert refusals(talk) == [why] and not talk.state.removed
 
 
 def test_the_last_one_stays_and_nobody_is_removed_twice() -> None:
     talk = begun()
-    talk.give(ev.RemoveAsked(1, "cli"))
-    talk.give(ev.RemoveAsked(1, "cli"))
-    talk.give(ev.RemoveAsked(0, "cli"))
+    talk.give(ev.RemoveRequested(1, "cli"))
+    talk.give(ev.RemoveRequested(1, "cli"))
+    talk.give(ev.RemoveRequested(0, "cli"))
     assert refusals(talk) == [
         "L1 was removed already", "without L0 0 learners are left for quorum = 1; add one first"
     ]  # fmt: skip
@@ -105,22 +105,22 @@ def test_rounds_begin_when_those_have_joined_that_are_still_expected() -> None:
     talk.join(0)
     talk.join(1)
     assert not talk.state.began
-    talk.give(ev.RemoveAsked(2, "cli"))
+    talk.give(ev.RemoveRequested(2, "cli"))
     assert talk.state.began
 
 
 def test_a_run_that_ends_takes_nobody_in() -> None:
     talk = begun()
-    talk.give(ev.StopAsked("stopped"))
-    talk.give(ev.AddAsked("cli"))
+    talk.give(ev.StopRequested("stopped"))
+    talk.give(ev.AddRequested("cli"))
     assert refusals(talk) == ["the run is ending: no learner is added any more"]
 
 
 def test_a_restarted_syncer_knows_who_takes_part() -> None:
     talk = begun(learners=3)
-    talk.give(ev.AddAsked("cli"))
-    talk.give(ev.RemoveAsked(1, "cli"))
-    talk.give(ev.SettingsAsked({"quorum": 3}, "cli"))
+    talk.give(ev.AddRequested("cli"))
+    talk.give(ev.RemoveRequested(1, "cli"))
+    talk.give(ev.SettingsRequested({"quorum": 3}, "cli"))
     again = talk.restarted()
     assert (again.state.added, again.state.removed) == ([3], [1])
     assert again.state.book.policy.quorum == 3

@@ -125,7 +125,7 @@ def test_the_rest_is_left_to_the_pull_limit_when_k_are_here_by_the_first_rules()
     talk = begun(learners=2, quorum=2, rules=FIRST)
     talk.step(0, MS, g=2)
     talk.step(1, MS, g=2)
-    talk.give(ev.SettingsAsked({"quorum": 1}, "test"))
+    talk.give(ev.SettingsRequested({"quorum": 1}, "test"))
     talk.answer(0, T)
     assert talk.state_of(T) == "PULLING"
     talk.pass_time(0.26, alive=(0, 1))
@@ -182,7 +182,7 @@ def test_a_lost_pull_is_found_though_grace_began_again_meanwhile() -> None:
     talk.answer(0, T)
     talk.pass_time(0.3, alive=(0, 1, 2, 3))
     assert talk.state_of(T) == "READY" and talk.round(T).pulls[1].state == PullState.OUTSTANDING
-    talk.give(ev.QuarantineAsked(3, False, "test"))
+    talk.give(ev.QuarantineRequested(3, False, "test"))
     talk.says(3, talk.puppets[3].metadata(), MS)  # clean and not ready: grace has somebody to wait for
     talk.member(3).metadata_at = 0
     talk.step(2, MS, g=2)

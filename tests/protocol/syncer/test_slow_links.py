@@ -88,7 +88,7 @@ def test_a_higher_quorum_brings_the_pull_limit_back() -> None:
     talk.step(2, 0, g=T)
     talk.answer(0, T, after=10 * MS)
     talk.answer(1, T)
-    talk.give(ev.SettingsAsked({"quorum": 3}, "test"))
+    talk.give(ev.SettingsRequested({"quorum": 3}, "test"))
     talk.pass_time(0.1)
     assert talk.state_of(T) == "PULLING", "two fragments are no quorum any more"
     talk.answer(2, T)

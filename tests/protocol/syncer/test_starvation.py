@@ -90,7 +90,7 @@ def test_a_merge_ends_the_count() -> None:
     ((t, _),) = talk.state.rounds.items()
     talk.step(0, MS, g=t)
     talk.step(1, 0, g=t)
-    talk.give(ev.SettingsAsked({"quorum": 1}, "test"))
+    talk.give(ev.SettingsRequested({"quorum": 1}, "test"))
     assert talk.member(1).rounds_missed == LIMIT - 1
     talk = begun(period=PERIOD, quorum=2)
     talk.member(1).rounds_missed, talk.member(1).missed_why = LIMIT - 1, {"no_steps": LIMIT - 1}
@@ -102,7 +102,7 @@ def test_who_is_lost_healing_or_quarantined_is_not_starved() -> None:
     talk = begun(learners=4, period=PERIOD)
     talk.exits(1)
     talk.member(2).healed = False
-    talk.give(ev.QuarantineAsked(3, True, "page"))
+    talk.give(ev.QuarantineRequested(3, True, "page"))
     for _ in range(LIMIT + 1):
         ((t, _),) = talk.state.rounds.items()
         talk.step(0, MS, g=t)
@@ -139,7 +139,7 @@ def test_a_round_that_merged_nobody_is_missed_by_all() -> None:
     assert {learner_of(r.peer): r.reason for r in talk.of(Kind.LEARNER_STARVED)} == {0: "round_skipped", 1: "not_fresh"}
 
 
-def test_it_is_reported_again_after_as_many_rounds() -> None:
+def test_starvation_is_reported_again_after_as_many_rounds() -> None:
     talk = begun(period=PERIOD)
     for _ in range(2 * LIMIT):
         beside(talk, "no_steps")

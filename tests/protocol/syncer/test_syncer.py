@@ -14,14 +14,14 @@ from workbench.protocol.syncer.state import SyncerState
 T = 2
 
 
-def test_it_starts_with_a_record_and_waits() -> None:
+def test_syncer_starts_with_a_record_and_waits() -> None:
     talk = Talk(start_limit_s=7.0).start()
     (started,) = talk.of(Kind.SYNCER_STARTED)
     assert (started.reason, started.seq, started.incarnation) == ("new", 1, 1)
     assert talk.state.start_until == 7 * SECOND and talk.machine.wake_at == SECOND // 2
 
 
-def test_it_wants_to_be_woken_at_the_earliest_that_may_be_due() -> None:
+def test_syncer_wakes_at_its_earliest_deadline() -> None:
     talk = begun(grace="fixed", grace_s=0.2)
     assert talk.machine.wake_at == SECOND // 2, "its heartbeat"
     talk.step(0, MS, g=2)
@@ -42,14 +42,14 @@ def test_stalls_and_silence_are_due_to_the_nanosecond() -> None:
     assert {r.time_ns for r in talk.of(Kind.LEARNER_LOST)} == {int(1.8 * SECOND)}
 
 
-def test_it_is_never_woken_in_the_past() -> None:
+def test_syncer_never_wakes_in_the_past() -> None:
     talk = begun()
     for _ in range(50):
         talk.step(0, 10 * MS)
         assert talk.machine.wake_at > talk.now
 
 
-def test_its_records_are_numbered_and_clocked() -> None:
+def test_syncer_records_are_numbered_and_clocked() -> None:
     talk = begun()
     talk.step(0, MS, g=2)
     talk.answer(0, T)
@@ -90,7 +90,7 @@ def test_the_same_inputs_give_the_same_actions() -> None:
     assert run() == run()
 
 
-def test_its_state_is_plain_data() -> None:
+def test_syncer_state_is_plain_data() -> None:
     talk = begun(quorum=2, period=4, fragments=4, overlap=2)
     talk.step(0, MS, g=2)
     talk.step(1, MS, g=2)

@@ -8,7 +8,7 @@ from tests.protocol.syncer_harness import MS, SECOND, Talk, begun
 from workbench.protocol import events as ev
 from workbench.protocol import messages as msg
 from workbench.protocol.records import Kind
-from workbench.protocol.syncer.state import Sent
+from workbench.protocol.syncer.state import SentUpdate
 
 T = 2
 
@@ -66,7 +66,7 @@ def test_the_send_average_is_from_the_hand_over_to_the_metadata_that_shows_the_v
 def test_an_older_version_under_way_is_no_reason() -> None:
     talk = begun()
     talk.state.versions[0] = 1
-    talk.member(0).sent[0] = Sent(0, talk.now)
+    talk.member(0).sent[0] = SentUpdate(0, talk.now)
     talk.member(0).send_ema = 9.0 * SECOND
     talk.puppets[0].base = [-1]
     talk.step(0, MS)
@@ -90,15 +90,15 @@ def test_a_stopped_learner_gets_only_the_newest_that_waits() -> None:
             talk.step(0, MS, g=t)
             talk.answer(0, t, p)
             talk.finish_round()
-            talk.give(ev.Handed(talk.puppets[0].connection, p, talk.state.versions[p]))
+            talk.give(ev.UpdateHandedOff(talk.puppets[0].connection, p, talk.state.versions[p]))
             talk.fold(0, p)
     member = talk.member(1)
     assert talk.state.versions == [3, 3]
     assert member.in_hand == 1 and member.pending == {0: 3, 1: 3}, "one in the transport's hand, one per fragment waits"
     connection = talk.puppets[1].connection
-    talk.give(ev.Handed(connection, 1, 1))
-    talk.give(ev.Handed(connection, 0, 3))
-    talk.give(ev.Handed(connection, 1, 3))
+    talk.give(ev.UpdateHandedOff(connection, 1, 1))
+    talk.give(ev.UpdateHandedOff(connection, 0, 3))
+    talk.give(ev.UpdateHandedOff(connection, 1, 3))
     assert updates_to(talk, 1)[-3:] == [(1, 1), (0, 3), (1, 3)] and not member.pending
 
 
@@ -107,7 +107,7 @@ def test_a_hand_over_on_another_connection_is_nothing() -> None:
     talk.hand = False
     talk.state.versions[0] = 1
     talk.step(0)
-    talk.give(ev.Handed(77, 0, 1))
+    talk.give(ev.UpdateHandedOff(77, 0, 1))
     assert talk.member(0).in_hand == 0
 
 

@@ -69,7 +69,7 @@ def test_a_folder_that_holds_something_is_refused_before_anything_is_computed(qu
         wb.what_if(quiet.path, merge="mean", out=quiet.path)
 
 
-def test_classes() -> None:
+def test_changes_are_classed_as_arithmetic_or_schedule() -> None:
     config = RunConfig()
     kinds = {key: changes_of(config, {key: value}) for key, value in (
         ("merge", "mean"), ("outer_rate", 0.1), ("quorum", 2), ("lead", 3), ("codec", "bf16"), ("rounds", 100),

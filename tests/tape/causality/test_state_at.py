@@ -17,7 +17,7 @@ from workbench.protocol.records import EVALUATOR, SYNCER, Kind, Record, learner_
 from workbench.protocol.settings import values_in_force
 from workbench.protocol.syncer.state import PullState, RoundState, SyncerState
 from workbench.tape import JournalWriter, Recorder, TapeError, open_tape
-from workbench.tape.causality.run_state import LearnerThen, Moment, RoundThen
+from workbench.tape.causality.run_state import LearnerAtMoment, Moment, RoundAtMoment
 from workbench.tape.ledger.incremental import Ledger
 
 SEEDS = (0, 1, 5, 6, 21, 33)
@@ -80,7 +80,7 @@ def values_in_force_of(state: SyncerState) -> dict[str, Any]:
     return values_in_force(RunConfig(), state.book)
 
 
-def compare_learner(then: LearnerThen, state: LearnerState) -> None:
+def compare_learner(then: LearnerAtMoment, state: LearnerState) -> None:
     """Steps, bases and counters are the machine's; g as far as it is recorded."""
     assert then.n == state.n
     assert then.base == tuple(state.base)
@@ -217,7 +217,7 @@ def test_a_tape_without_a_configuration_has_moments_too(plain: Any) -> None:
     )
     assert then.to_dict()["learners"][0]["base"] == (2, 2)
     middle: Moment = plain.wb.at(int(plain.wb.events(Kind.FRAGMENT_ARRIVED)["event"].values[0]))
-    assert middle.rounds == (RoundThen(0, 0, 0, 1, "OPEN", middle.rounds[0].since_s, {0: "arrived"}),)
+    assert middle.rounds == (RoundAtMoment(0, 0, 0, 1, "OPEN", middle.rounds[0].since_s, {0: "arrived"}),)
     assert "round 0 of fragment 0 is open: nobody is ready yet; L0 arrived" in repr(middle)
 
 

@@ -20,7 +20,7 @@ from workbench.tape.checkpoints.resume_point import look, resumable, snapshot_nu
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoint_files import initial_path, save_initial
 from workbench.training.initial_weights import initial_weights
-from workbench.virtual.train import Progress, resume_virtual, train_virtual
+from workbench.virtual.train import TrainingProgress, resume_virtual, train_virtual
 
 ROUNDS = 60
 RELEASED = ModelConfig(layers=1, width=8, heads=2, kv_heads=1, mlp=8, context=8)
@@ -32,7 +32,7 @@ def interrupted(text: Path, out: Path, **keys: Any) -> Path:
     """A run that Ctrl-C ended, its tape closed, with two snapshots; then its journal lost its last bytes."""
     pressed: list[int] = []
 
-    def press(progress: Progress) -> None:
+    def press(progress: TrainingProgress) -> None:
         if progress.merges >= 30 and not pressed:
             pressed.append(progress.merges)
             signal.raise_signal(signal.SIGINT)

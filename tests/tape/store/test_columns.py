@@ -11,7 +11,7 @@ from zarr.core.sync import sync
 from zarr.storage import MemoryStore
 
 from workbench.tape.schema import GROUPS
-from workbench.tape.store.arrays import Table
+from workbench.tape.store.arrays import TableBuffer
 from workbench.tape.store.columns import StoredColumn, read
 from workbench.tape.store.repository import _put
 
@@ -26,7 +26,7 @@ KEYS: list[Any] = [
 def stored() -> dict[str, tuple[StoredColumn, Any]]:
     """Each column of the merges beside zarr's own array; a chunk of one was never written."""
     group, rng, store = GROUPS["merges"], np.random.default_rng(0), MemoryStore()
-    table = Table(group)
+    table = TableBuffer(group)
     table.chunk = 1024
     table.widen(WIDTH)
     values = {

@@ -150,7 +150,7 @@ BUGS: dict[str, tuple[ModuleType, str, str]] = {
 """Name to module, line, and what stands in its place."""
 
 
-def run_seed(seed: int) -> fuzzer.Outcome:
+def run_seed(seed: int) -> fuzzer.ScheduleOutcome:
     """Run a schedule without late merges, whose guards `test_late_merges` removes."""
     return fuzzer.run(draw(seed, without=("stale",)))
 

@@ -6,17 +6,17 @@ from typing import Any
 
 import numpy as np
 
-from workbench.algorithms.interfaces import Aggregator, AggregatorInputs, Geometry, OuterGradient
+from workbench.algorithms.interfaces import Aggregator, AggregatorInputs, GeometrySums, OuterGradient
 from workbench.algorithms.kernels import average_geometry
 
 
-def apply(inputs: AggregatorInputs) -> tuple[OuterGradient, Geometry]:
+def apply(inputs: AggregatorInputs) -> tuple[OuterGradient, GeometrySums]:
     """Delta = sum w v / sum w (DiLoCo, arXiv 2311.08105; FedAvg, arXiv 1602.05629).
 
     The divisor is the sum of the contributors' weights, not the number of learners.
     """
     squares, dots, average = average_geometry(*inputs[:6])
-    return OuterGradient(inputs.out, 1.0), Geometry(squares, dots, average, average)
+    return OuterGradient(inputs.out, 1.0), GeometrySums(squares, dots, average, average)
 
 
 MEAN = Aggregator(apply, elementwise=True)

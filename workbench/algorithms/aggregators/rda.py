@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 
 from workbench.algorithms.aggregators.mean import MEAN
-from workbench.algorithms.interfaces import Aggregator, AggregatorInputs, Geometry, OuterGradient
+from workbench.algorithms.interfaces import Aggregator, AggregatorInputs, GeometrySums, OuterGradient
 from workbench.algorithms.kernels import BLOCK, average_geometry, weighted_sum
 
 CANCELLED = 1e-6
@@ -18,7 +18,7 @@ _LIFT = 2.0**40
 """Factor for coefficients share / ||v|| below `_SMALLEST`, which count as zero in float32 (||v|| above about 1e37)."""
 
 
-def apply(inputs: AggregatorInputs) -> tuple[OuterGradient, Geometry]:
+def apply(inputs: AggregatorInputs) -> tuple[OuterGradient, GeometrySums]:
     """Delta = (sum w ||v|| / sum w) phi(sum w phi(v)) per tensor, phi(x) = x / ||x||, phi(0) = 0 (arXiv 2604.21428).
 
     Outer gradients of different learners are nearly orthogonal, so the norm of their mean shrinks like 1/sqrt(M). This
@@ -41,9 +41,9 @@ def apply(inputs: AggregatorInputs) -> tuple[OuterGradient, Geometry]:
     resultant = length / lift
     if resultant <= CANCELLED:
         weighted_sum(anchors, values, shares, low, high, out)
-        return OuterGradient(out, 1.0), Geometry(squares, dots, average, average, resultant)
+        return OuterGradient(out, 1.0), GeometrySums(squares, dots, average, average, resultant)
     radius = math.fsum((shares * norms).tolist()) if np.isfinite(norms).all() else math.nan
-    return OuterGradient(out, radius / length), Geometry(squares, dots, average, radius * radius, resultant)
+    return OuterGradient(out, radius / length), GeometrySums(squares, dots, average, radius * radius, resultant)
 
 
 RDA = Aggregator(apply, elementwise=False, others={"embedding": "mean"})

@@ -8,16 +8,16 @@ from typing import Any
 import numpy as np
 
 from workbench.algorithms.aggregators.rda import RDA
-from workbench.algorithms.interfaces import AggregatorInputs, Geometry, OuterGradient
+from workbench.algorithms.interfaces import AggregatorInputs, GeometrySums, OuterGradient
 
 
-def apply(inputs: AggregatorInputs) -> tuple[OuterGradient, Geometry]:
+def apply(inputs: AggregatorInputs) -> tuple[OuterGradient, GeometrySums]:
     """Apply `rda` to each row, the last axis of the tensor; a vector is one row (arXiv 2604.21428).
 
     The resultant length is the harmonic mean over rows, weighted by the squared norms of their outer gradients.
     """
     row = inputs.row or inputs.high - inputs.low
-    seen: list[Geometry] = []
+    seen: list[GeometrySums] = []
     for low in range(inputs.low, inputs.high, row):
         out = inputs.out[low - inputs.low : low - inputs.low + row]
         gradient, geometry = RDA.apply(inputs._replace(low=low, high=low + row, out=out))
@@ -28,7 +28,7 @@ def apply(inputs: AggregatorInputs) -> tuple[OuterGradient, Geometry]:
     squares, dots = (np.sum([getattr(geometry, name) for geometry in seen], axis=0) for name in ("squares", "dots"))
     average = math.fsum(geometry.average for geometry in seen)
     resultant = merged / noise if noise else math.nan
-    return OuterGradient(inputs.out, 1.0), Geometry(squares, dots, average, merged, resultant)
+    return OuterGradient(inputs.out, 1.0), GeometrySums(squares, dots, average, merged, resultant)
 
 
 RDA_ROWS = RDA._replace(apply=apply)

@@ -11,14 +11,21 @@ import numpy as np
 from workbench.algorithms.codecs.bf16 import BF16
 from workbench.algorithms.codecs.f32 import F32
 from workbench.algorithms.context import EncodeContext, TensorContext, trial_context
-from workbench.algorithms.custom_codecs import Coded, decode_own, encode_own, load_own, names_codec, needed
+from workbench.algorithms.custom_codecs import (
+    EncodedContribution,
+    decode_own,
+    encode_own,
+    load_own,
+    names_codec,
+    needed,
+)
 from workbench.algorithms.interfaces import Codec
 from workbench.config.registry import complete, members
 
 CODECS: dict[str, Codec] = {"f32": F32, "bf16": BF16}
 """Codecs with one element for each parameter, by their names in configuration and tape."""
 
-__all__ = ["CODECS", "Coded", "code", "decode", "encode", "load_codec"]
+__all__ = ["CODECS", "EncodedContribution", "code", "decode", "encode", "load_codec"]
 
 
 def load_codec(value: Any) -> None:
@@ -34,14 +41,14 @@ def code(
     codec: str,
     memory: bytes = b"",
     ctx: EncodeContext | None = None,
-) -> Coded:
+) -> EncodedContribution:
     """Encode the parameters (size,) of fragment ``p``; ``memory`` is the codec's state after the last merged payload.
 
     It raises `ValueError` if the codec is unknown, lacks its base (size,), the last version folded from the syncer, or
     failed.
     """
     if codec in CODECS or not names_codec(codec):
-        return Coded(_coder(p, codec).encode(values, base))
+        return EncodedContribution(_coder(p, codec).encode(values, base))
     return encode_own(codec, values, needed(base, codec), memory, ctx or trial_context(values.size))
 
 

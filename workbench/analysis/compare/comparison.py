@@ -16,7 +16,7 @@ from workbench import display
 from workbench.analysis.compare.divergence import Divergence, first_divergence, incomparable
 from workbench.analysis.compare.settings import (
     SEEDS,
-    Figures,
+    RunStatistics,
     cautions,
     differences,
     differing,
@@ -86,7 +86,7 @@ class Comparison:
     unknown: list[int]
     divergences: list[Divergence | None]
     incomparable: list[str]
-    figures: list[Figures]
+    figures: list[RunStatistics]
     differences: dict[str, list[float | None]]
     groups: list[dict[str, Any]]
     copies: list[int]

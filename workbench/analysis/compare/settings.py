@@ -25,20 +25,20 @@ from workbench.errors import ConfigError
 from workbench.protocol.divergence import FAILED
 from workbench.protocol.records import Kind
 
-Figures = dict[str, Any]
+RunStatistics = dict[str, Any]
 """Numbers of a run at its end, None if there is no value."""
 LEVEL = 0.95
 """Coverage of the intervals."""
 
 
-def figures_of(tapes: Sequence[xr.DataTree]) -> list[Figures]:
+def figures_of(tapes: Sequence[xr.DataTree]) -> list[RunStatistics]:
     """Return the same keys of `workbench.analysis.run_summary.summary` for all tapes; None if one has no such number."""
     summaries = [summary(tape) for tape in tapes]
     names = dict.fromkeys(name for run in summaries for name in run)
     return [{name: run.get(name) for name in names} for run in summaries]
 
 
-def differences(figures: Sequence[Figures]) -> dict[str, list[float | None]]:
+def differences(figures: Sequence[RunStatistics]) -> dict[str, list[float | None]]:
     """Return each run's difference to the first for each figure; None if either has none."""
     return {
         name: [None if None in (run[name], first) else run[name] - first for run in figures]
@@ -62,7 +62,9 @@ def observations(
     return list(kept.values()), repeats, copies
 
 
-def group_rows(figures: Sequence[Figures], groups: Sequence[list[int]], seeds: Sequence[Any]) -> list[dict[str, Any]]:
+def group_rows(
+    figures: Sequence[RunStatistics], groups: Sequence[list[int]], seeds: Sequence[Any]
+) -> list[dict[str, Any]]:
     """Return each group with mean and t-interval of every figure, and its difference to the first group.
 
     Groups hold the runs that count. Those with the same seeds, once each, are compared in pairs. A row has ``runs``,
@@ -185,7 +187,7 @@ HELD = ("tokens", "joint_batch", "steps", "time_s", "yardstick")
 
 
 def held(
-    tapes: Sequence[xr.DataTree], settings: Sequence[dict[str, Any] | None], figures: Sequence[Figures]
+    tapes: Sequence[xr.DataTree], settings: Sequence[dict[str, Any] | None], figures: Sequence[RunStatistics]
 ) -> dict[str, dict[str, Any]]:
     """Return for each of `HELD` its ``values`` by run, and whether they are ``equal`` (None if one is unknown).
 

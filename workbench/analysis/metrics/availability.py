@@ -27,8 +27,8 @@ from workbench.analysis.presence import FOREVER, faults, presences
 from workbench.analysis.tables import (
     NS,
     Array,
-    Source,
     Tables,
+    TableSource,
     dataset,
     last_before,
     once,
@@ -66,7 +66,7 @@ def grace_cap_s(config: RunConfig, step_s: float) -> float:
 
 
 @dataclass(frozen=True)
-class Gaps:
+class MergeGaps:
     """Stretches of time in which a merge was due, each up to the merge that ended it, (gap,).
 
     For ``stopped_ns`` the syncer itself was suspended; that is no part of the gap. ``bound_s`` is B at the start,
@@ -89,7 +89,7 @@ class Gaps:
         return 1.0 - float(self.excess_s.sum()) / (self.span_ns * NS) if self.span_ns > 0 else float("nan")
 
 
-def gaps(tables: Tables) -> Gaps:
+def gaps(tables: Tables) -> MergeGaps:
     """Return the gaps longer than the shortest possible B, with their B.
 
     A learner counts as clean while it is connected, healed, not quarantined and (without a lead) its last step is
@@ -102,10 +102,10 @@ def gaps(tables: Tables) -> Gaps:
     due = spans.EMPTY if not len(long) else np.concatenate([fleet.due(edges[i], edges[i + 1]) for i in long])
     start, end = due.T
     bound = np.array([fleet.bound(time) for time in start.tolist()], float)
-    return Gaps(start, end, spans.covered(self_stops(tables), start, end), bound, closed - began)
+    return MergeGaps(start, end, spans.covered(self_stops(tables), start, end), bound, closed - began)
 
 
-class Fleet:
+class FleetActivity:
     """Data that the gaps of one run are judged by; see `fleet_of`."""
 
     def __init__(self, tables: Tables) -> None:
@@ -207,7 +207,7 @@ class Fleet:
         return min(max(4 * max(averages, default=0.0), config.pull_limit_min_s), config.heartbeat_limit_s)
 
 
-fleet_of = once(Fleet)
+fleet_of = once(FleetActivity)
 
 
 def _clean(tables: Tables, steps: list[tuple[Array, Array]]) -> list[Array]:
@@ -288,7 +288,7 @@ def fault_waits(tables: Tables) -> list[dict[str, Any]]:
     return rows
 
 
-def merge_availability(source: Source, config: RunConfig | None = None) -> xr.Dataset:
+def merge_availability(source: TableSource, config: RunConfig | None = None) -> xr.Dataset:
     """Return merge availability, and the gaps longer than the shortest possible bound.
 
     Returns

@@ -8,7 +8,7 @@ import numpy as np
 import xarray as xr
 
 from workbench.algorithms.trigger import NUMBER_BYTES, SUMMARY
-from workbench.analysis.tables import Array, Source, Tables, dataset, or_none, tables_of, total_before
+from workbench.analysis.tables import Array, Tables, TableSource, dataset, or_none, tables_of, total_before
 from workbench.config import flatten
 from workbench.config.combinations import ALWAYS, FIXED, STAR, has_rows
 from workbench.config.emulation import emulated
@@ -61,7 +61,7 @@ def declined_rounds(tables: Tables) -> Array:
     return skipped[tables["events"]["reason"][skipped] == DECLINED]
 
 
-def consensus(source: Source) -> xr.Dataset:
+def consensus(source: TableSource) -> xr.Dataset:
     """Return how far apart the learners' params are after each merge; 0 unless the topology is gossip.
 
     Returns
@@ -85,7 +85,7 @@ def consensus(source: Source) -> xr.Dataset:
     return dataset("merge", columns, meanings)
 
 
-def report(source: Source) -> dict[str, Any]:
+def report(source: TableSource) -> dict[str, Any]:
     """Report the parts beyond the star; None stands for a figure that the run's parts do not have.
 
     ``mean_progress`` is the mean share of a step that was done by its deadline.

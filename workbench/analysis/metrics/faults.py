@@ -11,7 +11,7 @@ import xarray as xr
 from workbench.analysis.metrics.goodput import nonfinite_steps
 from workbench.analysis.metrics.incidents import DEADLY
 from workbench.analysis.presence import acted, ends
-from workbench.analysis.tables import NS, Array, Source, Tables, once, tables_of, variable
+from workbench.analysis.tables import NS, Array, Tables, TableSource, once, tables_of, variable
 from workbench.faults.kinds import COUNTED_KINDS, NUMBER_KINDS
 from workbench.protocol.records import Kind, learner_of
 from workbench.protocol.syncer.guards import REFUSED
@@ -28,7 +28,7 @@ _SIGNS_OF_SYNCER = (Kind.PROCESS_ENDED, Kind.SELF_STOPPED)
 """Events with which another process notices a fault."""
 
 
-def fault_costs(source: Source) -> xr.Dataset:
+def fault_costs(source: TableSource) -> xr.Dataset:
     """Return the merges missed and the time lost to each injected fault that had an effect.
 
     Returns
@@ -74,7 +74,7 @@ def fault_effects(tables: Tables) -> list[dict[str, Any]]:
     return [_effect(tables, fault) for fault in _faults(tables)]
 
 
-class _Fault(NamedTuple):
+class _FaultSpan(NamedTuple):
     """One fault, which acts until ``until_ns`` (endless: below 0, or `ENDLESS_NS`).
 
     Its effects are looked for before the next fault of the same target (``next_ns``), and before that left in order, at
@@ -91,9 +91,9 @@ class _Fault(NamedTuple):
     left_ns: int
 
 
-def _faults(tables: Tables) -> list[_Fault]:
+def _faults(tables: Tables) -> list[_FaultSpan]:
     events, details, known = tables["events"], tables.details_of(Kind.FAULT_INJECTED), ends(tables)
-    injected, upcoming = list[_Fault](), dict[int, int]()
+    injected, upcoming = list[_FaultSpan](), dict[int, int]()
     for event in reversed(tables.events_of(Kind.FAULT_INJECTED).tolist()):
         process, start, detail = int(events["peer"][event]), int(events["time_ns"][event]), details.get(event, {})
         until = known.get(detail.get("fault", -1), int(detail.get("until_ns", start)))
@@ -101,7 +101,7 @@ def _faults(tables: Tables) -> list[_Fault]:
         left = ended[(ended > event) & (events["reason"][ended] == LEFT)]
         left_ns = int(events["time_ns"][left].min(initial=tables.span_ns[1]))
         next_ns, kind = upcoming.get(process, ENDLESS_NS), str(events["reason"][event])
-        injected.append(_Fault(event, kind, process, start, until, detail, next_ns, left_ns))
+        injected.append(_FaultSpan(event, kind, process, start, until, detail, next_ns, left_ns))
         if acted(detail):
             upcoming[process] = start - EARLY_NS
     return injected[::-1]
@@ -117,7 +117,7 @@ def _signs(tables: Tables, process: int, *kinds: Kind) -> Array:
     return matches[counts & (own | (events["peer"][matches] == process))]
 
 
-def _first(tables: Tables, fault: _Fault, *kinds: Kind) -> int | None:
+def _first(tables: Tables, fault: _FaultSpan, *kinds: Kind) -> int | None:
     """Return the first event of the given kinds that a fault may have caused."""
     signs = _signs(tables, fault.process, *kinds)
     time_ns = tables["events"]["time_ns"][signs]
@@ -125,12 +125,12 @@ def _first(tables: Tables, fault: _Fault, *kinds: Kind) -> int | None:
     return int(signs[here.argmax()]) if here.any() else None
 
 
-def _first_ns(tables: Tables, fault: _Fault, *kinds: Kind) -> int | None:
+def _first_ns(tables: Tables, fault: _FaultSpan, *kinds: Kind) -> int | None:
     event = _first(tables, fault, *kinds)
     return None if event is None else int(tables["events"]["time_ns"][event])
 
 
-def _effect(tables: Tables, fault: _Fault) -> dict[str, Any]:
+def _effect(tables: Tables, fault: _FaultSpan) -> dict[str, Any]:
     learner, endless = learner_of(fault.process), not 0 <= fault.until_ns < ENDLESS_NS
     row: dict[str, Any] = {
         "time_s": tables.since_began(fault.start_ns),
@@ -150,7 +150,7 @@ def _effect(tables: Tables, fault: _Fault) -> dict[str, Any]:
     return row | _of_learner(tables, fault, learner, over)
 
 
-def _of_syncer(tables: Tables, fault: _Fault) -> dict[str, Any]:
+def _of_syncer(tables: Tables, fault: _FaultSpan) -> dict[str, Any]:
     merged = tables.merged_ns
     at = int(np.searchsorted(merged, fault.start_ns))
     gap = float(merged[at] - merged[at - 1]) * NS if 0 < at < len(merged) else None
@@ -163,7 +163,7 @@ def _of_syncer(tables: Tables, fault: _Fault) -> dict[str, Any]:
     return {"without_merge_s": gap, "after_s": _since(fault.start_ns, phases)}
 
 
-def _of_learner(tables: Tables, fault: _Fault, learner: int, over: int) -> dict[str, Any]:
+def _of_learner(tables: Tables, fault: _FaultSpan, learner: int, over: int) -> dict[str, Any]:
     """Return the recovery of a learner from a fault that was over at a time [ns]."""
     events, steps, since = tables["events"], tables["steps"], -1
     phases = {"noticed": _first_ns(tables, fault, *_SIGNS)}
@@ -205,7 +205,7 @@ def _stepped(tables: Tables, learner: int, since: int, over: int, until: int) ->
     return int(rows[first]) if first < last else None
 
 
-def _missed(tables: Tables, fault: _Fault, learner: int, over: int) -> tuple[int, int | None]:
+def _missed(tables: Tables, fault: _FaultSpan, learner: int, over: int) -> tuple[int, int | None]:
     """Return the number of merges without the learner until it is back, and the time of its return [ns].
 
     A merge may still hold what it had sent before the fault. So it is back only if it is in the next merges, one for

@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 import xarray as xr
 
-from workbench.analysis.tables import Array, Source, Tables, tables_of, variable
+from workbench.analysis.tables import Array, Tables, TableSource, tables_of, variable
 from workbench.protocol.records import Kind
 
 
@@ -89,7 +89,7 @@ _NAMES = {
 }
 
 
-def geometry(source: Source) -> xr.Dataset:
+def geometry(source: TableSource) -> xr.Dataset:
     """Return norms of contributions and merged updates, and cosines, as the tape has them.
 
     The tape holds the cosine of each contribution to the weighted sum of the others in its merge. The cosine of every
@@ -116,7 +116,7 @@ def by_merge(columns: Mapping[str, Array], meanings: Mapping[str, str]) -> dict[
     return {name: variable(both[: columns[name].ndim], columns[name], text) for name, text in meanings.items()}
 
 
-def merge_coords(source: Source, columns: dict[str, Array]) -> dict[str, Any]:
+def merge_coords(source: TableSource, columns: dict[str, Array]) -> dict[str, Any]:
     tables = tables_of(source)
     return {
         "learner": np.arange(columns["norm"].shape[1]),
@@ -140,7 +140,7 @@ def against_m(data: xr.Dataset, names: tuple[str, ...]) -> xr.Dataset:
     return data.assign_coords(contributors=several)
 
 
-def router_load(source: Source) -> xr.Dataset:
+def router_load(source: TableSource) -> xr.Dataset:
     """Return the distribution of tokens over experts in each step; empty for a model without experts."""
     tables = tables_of(source)
     step_metrics = {event: detail.get("measures", {}) for event, detail in tables.details_of(Kind.STEP_ENDED).items()}

@@ -17,7 +17,7 @@ import xarray as xr
 
 from workbench.analysis import spans
 from workbench.analysis.presence import FOREVER, STOPS, Presence, faults, presences
-from workbench.analysis.tables import NS, Array, Source, Tables, once, or_none, tables_of, variable
+from workbench.analysis.tables import NS, Array, Tables, TableSource, once, or_none, tables_of, variable
 from workbench.protocol.records import Kind, process_of
 
 CAUSES = ("down", "starting", "recovering", "waiting", "overhead", "injected", "lost", "nonfinite")
@@ -239,7 +239,7 @@ def useful_course(tables: Tables, bins: int) -> Array:
     return np.round(useful_ns / np.maximum(np.diff(edges), 1), 9)
 
 
-def goodput(source: Source) -> xr.Dataset:
+def goodput(source: TableSource) -> xr.Dataset:
     """Return goodput, and badput by cause.
 
     Returns
@@ -261,12 +261,12 @@ def goodput(source: Source) -> xr.Dataset:
     )
 
 
-def uptime(source: Source) -> xr.DataArray:
+def uptime(source: TableSource) -> xr.DataArray:
     """Return the share of the time in which some learner makes progress."""
     return xr.DataArray(xr.Variable(*variable((), uptime_of(tables_of(source)), "system uptime")), name="uptime")
 
 
-def goodput_over_time(source: Source, bins: int = 60) -> xr.Dataset:
+def goodput_over_time(source: TableSource, bins: int = 60) -> xr.Dataset:
     """Return goodput and badput by cause in parts of equal length of the run.
 
     Returns
@@ -295,7 +295,7 @@ BINS = 40
 """Parts of the run for the useful time over time."""
 
 
-def report(source: Source) -> dict[str, Any]:
+def report(source: TableSource) -> dict[str, Any]:
     """Report goodput and badput by cause, which add up to 1; for each learner too.
 
     ``over_time`` holds useful time over the length of each part of the run between ``edges_s``.

@@ -23,7 +23,7 @@ FAULT_SHOWS_NS = 5_000_000_000
 """Time after such a fault in which the end of its target counts as the fault's [ns]."""
 
 
-class _Event(NamedTuple):
+class _EventRow(NamedTuple):
     """One event: columns of /events, and its details."""
 
     event: int
@@ -46,16 +46,16 @@ class _Event(NamedTuple):
         return learner_of(self.peer)
 
 
-def _events(tables: Tables, *kinds: Kind) -> list[_Event]:
+def _events(tables: Tables, *kinds: Kind) -> list[_EventRow]:
     """Return the events of some kinds, in journal order."""
     events, at, details = tables["events"], tables.events_of(*kinds), tables.details_of(*kinds)
     times_s = tables.since_began(events["time_ns"][at]).tolist()
-    columns = (events[name][at].tolist() for name in _Event._fields[2:-1])
+    columns = (events[name][at].tolist() for name in _EventRow._fields[2:-1])
     rows = zip(at.tolist(), times_s, *columns, strict=True)
-    return [_Event._make((*row, details.get(row[0], {}))) for row in rows]
+    return [_EventRow._make((*row, details.get(row[0], {}))) for row in rows]
 
 
-def _by_learner(tables: Tables, kind: Kind) -> list[tuple[int, list[_Event]]]:
+def _by_learner(tables: Tables, kind: Kind) -> list[tuple[int, list[_EventRow]]]:
     """Return the events of a kind by the learner that they are about, ascending."""
     ordered = sorted(_events(tables, kind), key=lambda event: event.learner)
     return [(learner, list(mine)) for learner, mine in groupby(ordered, key=lambda event: event.learner)]

@@ -8,11 +8,11 @@ from typing import Any
 import numpy as np
 import xarray as xr
 
-from workbench.analysis.tables import Array, Source, Tables, dataset, once, tables_of, variable
+from workbench.analysis.tables import Array, Tables, TableSource, dataset, once, tables_of, variable
 from workbench.protocol.records import Kind
 from workbench.tape.ledger.book import CLOSED_FATES, LOCAL, LedgerError
 from workbench.tape.ledger.incremental import Ledger
-from workbench.tape.ledger.vectorized import Moving, course_of, whole_ledger
+from workbench.tape.ledger.vectorized import LedgerTables, course_of, whole_ledger
 
 
 @once
@@ -21,11 +21,11 @@ def ledger_of(tables: Tables) -> Ledger:
     return whole_ledger(_moving(tables), tables.learners, tables.sizes)
 
 
-def _moving(tables: Tables) -> Moving:
+def _moving(tables: Tables) -> LedgerTables:
     named = {event: {"left_out": learners} for event, learners in tables.left_out.items()}
     details = named | tables.details_of(Kind.STATE_ADOPTED, Kind.SYNCER_STARTED)
     merges = tables["merges"]["event"]
-    return Moving(tables["events"], tables.events_of, details, tables["contributions"], merges, tables["folds"])
+    return LedgerTables(tables["events"], tables.events_of, details, tables["contributions"], merges, tables["folds"])
 
 
 def fates_at_merges(tables: Tables) -> dict[str, Array]:
@@ -36,7 +36,7 @@ def fates_at_merges(tables: Tables) -> dict[str, Array]:
     return {"round": merges["round"], "event": merges["event"], **fates}
 
 
-def token_fates(source: Source) -> xr.Dataset:
+def token_fates(source: TableSource) -> xr.Dataset:
     """Return the token ledger just after every merge.
 
     Returns
@@ -66,13 +66,13 @@ def token_fates(source: Source) -> xr.Dataset:
     )
 
 
-def token_fates_by_round(source: Source) -> xr.Dataset:
+def token_fates_by_round(source: TableSource) -> xr.Dataset:
     """Return the run totals of the token ledger just after every merge."""
     fates = fates_at_merges(tables_of(source))
     return dataset("merge", fates, {}).set_coords(["round", "event"])
 
 
-def tokens_by_reason(source: Source) -> xr.DataArray:
+def tokens_by_reason(source: TableSource) -> xr.DataArray:
     """Return the tokens at the end of the tape by fate and reason."""
     by_fate = ledger_of(tables_of(source)).by_reason()
     rows = [(fate, reason, tokens) for fate, reasons in by_fate.items() for reason, tokens in reasons.items()]
@@ -84,13 +84,13 @@ def tokens_by_reason(source: Source) -> xr.DataArray:
     )
 
 
-def merged_share(source: Source) -> float:
+def merged_share(source: TableSource) -> float:
     """Return the share of the processed tokens that entered a merge; NaN before the first step."""
     totals = ledger_of(tables_of(source)).totals()
     return totals["tokens_merged"] / totals["tokens_processed"] if totals["tokens_processed"] else math.nan
 
 
-def ledger(source: Source) -> dict[str, Any]:
+def ledger(source: TableSource) -> dict[str, Any]:
     """Return the run totals of the token ledger at the end of the tape, after a check of every book.
 
     Raises
@@ -103,7 +103,7 @@ def ledger(source: Source) -> dict[str, Any]:
     return token_ledger.totals()
 
 
-def report(source: Source) -> dict[str, Any]:
+def report(source: TableSource) -> dict[str, Any]:
     """Report the token ledger at the end of the tape.
 
     ``fault`` says what does not balance, ``difference`` is ``processed`` less the sum of the ``fates``. ``reasons`` has

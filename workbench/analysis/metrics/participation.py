@@ -12,7 +12,17 @@ import xarray as xr
 
 from workbench.analysis import spans
 from workbench.analysis.presence import faults, presences
-from workbench.analysis.tables import Array, Source, Tables, at_rows, last_before, once, or_none, tables_of, variable
+from workbench.analysis.tables import (
+    Array,
+    Tables,
+    TableSource,
+    at_rows,
+    last_before,
+    once,
+    or_none,
+    tables_of,
+    variable,
+)
 from workbench.protocol.records import FIRST_LEARNER, Kind, process_of
 from workbench.protocol.syncer.admission import REMEDIES, cause_of, remedy_of
 
@@ -167,7 +177,7 @@ def participation_course(tables: Tables, masks: Participation, bins: int) -> tup
         )
 
 
-def participation(source: Source) -> xr.Dataset:
+def participation(source: TableSource) -> xr.Dataset:
     """Participation by merge and learner, and the counts beside it.
 
     Returns
@@ -205,7 +215,7 @@ BINS = 20
 """Parts of the run for the shares over time."""
 
 
-def report(source: Source) -> dict[str, Any]:
+def report(source: TableSource) -> dict[str, Any]:
     """Report participation: of all ``possible`` contributions (merges x learners), and of the ``expected`` ones.
 
     ``left_out`` counts the causes for which expected learners were left out, in the syncer's words, with ``remedies``

@@ -10,14 +10,14 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis import spans
-from workbench.analysis.metrics.availability import Gaps, fault_waits, gaps, self_stops, shortest_bound_s
+from workbench.analysis.metrics.availability import MergeGaps, fault_waits, gaps, self_stops, shortest_bound_s
 from workbench.analysis.statistics import grouped_spread, spread
 from workbench.analysis.tables import (
     NS,
     Array,
     Columns,
-    Source,
     Tables,
+    TableSource,
     at_rows,
     dataset,
     last_before,
@@ -86,14 +86,14 @@ def rounds_of(tables: Tables) -> dict[str, Array]:
     }
 
 
-def rounds(source: Source) -> xr.Dataset:
+def rounds(source: TableSource) -> xr.Dataset:
     """Return one row for each round with the time of each of its states."""
     columns = rounds_of(tables_of(source))
     meanings = {name: f"time of the round in {name[:-2]} [s]" for name in DURATIONS} | {"opened_ns": "opened [ns]"}
     return dataset("row", columns | {"outcome": np.array(OUTCOMES)[columns["outcome"]]}, meanings)
 
 
-def breakdown(source: Source) -> xr.Dataset:
+def breakdown(source: TableSource) -> xr.Dataset:
     """Split the time of every round: quorum wait, grace, pull, merge, commit, send.
 
     Returns
@@ -135,7 +135,7 @@ def breakdown(source: Source) -> xr.Dataset:
 GAPS_SHOWN = 5
 
 
-def report(source: Source) -> dict[str, Any]:
+def report(source: TableSource) -> dict[str, Any]:
     """Report the rounds.
 
     ``skipped`` and ``aborted`` count by reason; rounds passed over without having been opened are among the skipped.
@@ -186,7 +186,7 @@ def _contributors(tables: Tables) -> list[dict[str, Any]]:
     ]
 
 
-def _gaps(tables: Tables, merge_gaps: Gaps) -> dict[str, Any]:
+def _gaps(tables: Tables, merge_gaps: MergeGaps) -> dict[str, Any]:
     columns = {
         "start_s": tables.since_began(merge_gaps.start_ns),
         "gap_s": (merge_gaps.end_ns - merge_gaps.start_ns) * NS,

@@ -14,8 +14,8 @@ from workbench.analysis.statistics import grouped_spread, spread
 from workbench.analysis.tables import (
     NS,
     Array,
-    Source,
     Tables,
+    TableSource,
     at_rows,
     dataset,
     last_before,
@@ -132,13 +132,13 @@ def periods_of(tables: Tables, period: int) -> dict[str, Array]:
     }
 
 
-def staleness(source: Source) -> xr.Dataset:
+def staleness(source: TableSource) -> xr.Dataset:
     """Return the staleness of every contribution: versions, steps, rounds, seconds and lag; NaN if it has none."""
     keys = ("round", "fragment", "learner", "merge", "fate")
     return dataset("contribution", staleness_of(tables_of(source)), MEASURES).set_coords(keys)
 
 
-def behind(source: Source, at: Array | None = None) -> xr.Dataset:
+def behind(source: TableSource, at: Array | None = None) -> xr.Dataset:
     """Return how many versions each learner is behind after the given events (all merges by default)."""
     tables = tables_of(source)
     at, versions_behind = behind_of(tables, at)
@@ -152,7 +152,7 @@ def behind(source: Source, at: Array | None = None) -> xr.Dataset:
     )
 
 
-def effective_period(source: Source, period: int | None = None) -> xr.Dataset:
+def effective_period(source: TableSource, period: int | None = None) -> xr.Dataset:
     """Return the steps between two folds of one fragment; ``unusual`` marks those below 0.5 x or above 1.5 x H."""
     tables = tables_of(source)
     return dataset("fold", periods_of(tables, tables.config.period if period is None else period), {})
@@ -161,7 +161,7 @@ def effective_period(source: Source, period: int | None = None) -> xr.Dataset:
 STATISTICS = ("median", "p95", "max")
 
 
-def staleness_by_learner_and_fragment(source: Source) -> xr.Dataset:
+def staleness_by_learner_and_fragment(source: TableSource) -> xr.Dataset:
     """Return the staleness of merged contributions for every learner and fragment.
 
     Returns
@@ -177,7 +177,7 @@ def staleness_by_learner_and_fragment(source: Source) -> xr.Dataset:
     return _spreads(tables, learner * sizes["fragment"] + fragment, sizes, coords)
 
 
-def staleness_over_time(source: Source, bins: int = 20) -> xr.Dataset:
+def staleness_over_time(source: TableSource, bins: int = 20) -> xr.Dataset:
     """Return the staleness of merged contributions in parts of equal length of the run.
 
     Returns
@@ -204,7 +204,7 @@ def _spreads(tables: Tables, group: Array, sizes: Mapping[str, int], coords: Map
     return xr.Dataset(data, coords={"measure": list(MEASURES), "statistic": list(STATISTICS), **coords})
 
 
-def report(source: Source) -> dict[str, Any]:
+def report(source: TableSource) -> dict[str, Any]:
     """Report the staleness of the contributions that were merged, in all, by learner and by fragment.
 
     If it ``varies``, staleness in versions can be anything but 0. With anchor = current only learners on the newest

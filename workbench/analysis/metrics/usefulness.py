@@ -7,11 +7,11 @@ import xarray as xr
 
 from workbench.analysis.metrics.geometry import geometry_of
 from workbench.analysis.metrics.staleness import staleness_of
-from workbench.analysis.tables import Source, tables_of, variable
+from workbench.analysis.tables import TableSource, tables_of, variable
 from workbench.protocol.records import Kind
 
 
-def usefulness(source: Source) -> xr.Dataset:
+def usefulness(source: TableSource) -> xr.Dataset:
     """Return the age, weight and cosine of every merged contribution.
 
     The cosine leaves the contribution itself out of the merged update: a heavy one would mostly agree with itself.

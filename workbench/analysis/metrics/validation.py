@@ -16,8 +16,8 @@ from workbench.analysis.statistics import in_pairs, log_ratio
 from workbench.analysis.tables import (
     Array,
     RunLike,
-    Source,
     Tables,
+    TableSource,
     accuracies,
     config_of,
     dataset,
@@ -245,7 +245,7 @@ def bracket(reach: Reach) -> list[float] | None:
     return None if math.isnan(reach) else [reach.after, reach.by]
 
 
-def validation_curve(source: Source) -> xr.Dataset:
+def validation_curve(source: TableSource) -> xr.Dataset:
     """Return the validation loss against merges, tokens merged and processed, and time."""
     tables = tables_of(source)
     meanings = MEANINGS | {
@@ -258,14 +258,14 @@ def validation_curve(source: Source) -> xr.Dataset:
     return dataset("eval", curve_of(tables) | ended, meanings)
 
 
-def efficiency(source: Source) -> xr.Dataset:
+def efficiency(source: TableSource) -> xr.Dataset:
     """Return the validation loss against tokens processed, tokens merged, time, merges, rounds and bytes, by
     evaluation.
     """
     return dataset("eval", efficiency_of(tables_of(source)), MEANINGS)
 
 
-def tokens_to(source: Source, loss: float, of: str = "tokens_processed") -> Reach:
+def tokens_to(source: TableSource, loss: float, of: str = "tokens_processed") -> Reach:
     """Return the cost at which a run first reached a validation loss.
 
     The loss is known at evaluations only: it was reached after one and by the next.
@@ -305,7 +305,7 @@ TENTHS = tuple(tenth / 10 for tenth in range(100, 0, -1))
 ASKED_MAX = 10
 
 
-def report(source: Source, *, losses: Sequence[float] = ()) -> dict[str, Any]:
+def report(source: TableSource, *, losses: Sequence[float] = ()) -> dict[str, Any]:
     """Report the validation loss: its curve, and the cost of reaching some ``losses`` [nat].
 
     By default these are the lowest `ASKED_MAX` of `LADDER` that the run passed. ``first`` is the loss of the untrained

@@ -13,7 +13,7 @@ from workbench.analysis.timelines import NAMES
 from workbench.dashboard.compare.tables import (
     AXES,
     OF_CURVES,
-    Linked,
+    LinkedRuns,
     figures_html,
     settings_html,
     story_html,
@@ -24,7 +24,7 @@ from workbench.dashboard.components.curve_grid import CurveGrid
 from workbench.dashboard.components.widgets import (
     COMMON,
     Browser,
-    FigureWords,
+    DescribedFigure,
     Scrubber,
     sheet_of,
     take_commands,
@@ -88,8 +88,8 @@ def make(session: Session) -> Any:
     paths = [site.folders.path(name) for name in names]
     return opening(
         session, f"{len(names)} runs", f"Opening the tapes of {', '.join(names)}.",
-        lambda: Linked(names, [site.recording(path) for path in paths]),
-        lambda linked, theme: [*left_out(asked), *_Compare(session, linked, document, theme).parts()],
+        lambda: LinkedRuns(names, [site.recording(path) for path in paths]),
+        lambda linked, theme: [*left_out(asked), *_CompareView(session, linked, document, theme).parts()],
     )  # fmt: skip
 
 
@@ -103,10 +103,10 @@ SEED_SENTENCES = {
 }
 
 
-class _Compare:
+class _CompareView:
     """One tab's view of several runs."""
 
-    def __init__(self, session: Session, linked: Linked, document: Any, theme: str) -> None:
+    def __init__(self, session: Session, linked: LinkedRuns, document: Any, theme: str) -> None:
         self.session, self.linked, self._document = session, linked, document
         asked = session.address
         self.at = asked._replace(axis=asked.axis if asked.axis in AXES else AXES[0])
@@ -121,7 +121,7 @@ class _Compare:
         self.strip.heard = self._dragged
         axes = {NAMES[name]: name for name in AXES}
         self.axis = style.select("common axis", axes, self.at.axis, 170, lambda axis: self.move(axis=axis), margin=2)
-        self.then, self.words = style.pane(""), {name: FigureWords(name) for name in SENTENCES}
+        self.then, self.words = style.pane(""), {name: DescribedFigure(name) for name in SENTENCES}
 
     def parts(self) -> list[Any]:
         self._show(whole=True)
@@ -199,11 +199,11 @@ class _Compare:
             self._drawn.move(value)
 
     async def _draw(self) -> None:
-        from workbench.dashboard.replay.figures import Overlay
+        from workbench.dashboard.replay.figures import OverlayFigures
 
         asked = (self.at.axis, self._theme)
         try:
-            drawn = await wrap_future(self.session.site.drawing.submit(Overlay, self.linked, *asked))
+            drawn = await wrap_future(self.session.site.drawing.submit(OverlayFigures, self.linked, *asked))
         except (TapeError, ConfigError) as error:
             self.then.object = style.banner_html(str(error), bad=True)
             return

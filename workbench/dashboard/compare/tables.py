@@ -10,7 +10,7 @@ from markupsafe import Markup
 
 from workbench.analysis.compare.comparison import Comparison, compare
 from workbench.analysis.compare.divergence import setting_title
-from workbench.analysis.timelines import Timeline
+from workbench.analysis.timelines import TimeAxis
 from workbench.dashboard.components import style
 from workbench.dashboard.replay.playback import overview
 from workbench.dashboard.replay.recording import Recording
@@ -30,7 +30,7 @@ WHOLE_MAX = 16
 """Longest text of a cell that is never broken [characters]."""
 
 
-class Linked:
+class LinkedRuns:
     """Several runs with one cursor. Raises ConfigError: too few runs, or too many.
 
     names: names as in addresses; the first run is the reference
@@ -52,7 +52,7 @@ class Linked:
         runs = self.found.groups[group]["runs"]
         return self.titles[runs[0]] if len(self.found.groups) > 1 else "all seeds"
 
-    def timelines(self, axis: str) -> list[Timeline]:
+    def timelines(self, axis: str) -> list[TimeAxis]:
         return [recording.timeline(axis) for recording in self.recordings]
 
     def range(self, axis: str) -> tuple[float, float]:
@@ -85,7 +85,7 @@ class Linked:
         }
 
 
-def story_html(linked: Linked, session: Session) -> str:
+def story_html(linked: LinkedRuns, session: Session) -> str:
     rows = []
     for number, (letter, name, recording) in enumerate(
         zip(linked.letters, linked.names, linked.recordings, strict=True)
@@ -104,7 +104,7 @@ def badges_html(recording: Recording) -> str:
     )
 
 
-def _parts_at(linked: Linked, session: Session, number: int) -> str:
+def _parts_at(linked: LinkedRuns, session: Session, number: int) -> str:
     """Return where a run parts from the first, with links to that place in both tapes."""
     if not number:
         return html('<span class="quiet">what the others are compared with</span>')
@@ -119,7 +119,7 @@ def _parts_at(linked: Linked, session: Session, number: int) -> str:
     return html("{} {}", divergence.text(("A", linked.letters[number])), ways)
 
 
-def settings_html(linked: Linked) -> str:
+def settings_html(linked: LinkedRuns) -> str:
     head, rows = html("<h2>Settings that differ</h2>"), []
     for key, values in linked.found.settings.items():
         texts = map(value_text, values)  # a long one may be broken anywhere, like a path
@@ -129,7 +129,7 @@ def settings_html(linked: Linked) -> str:
     return head + (table if rows else html("<p>No setting differs.</p>"))
 
 
-def figures_html(linked: Linked) -> str:
+def figures_html(linked: LinkedRuns) -> str:
     """Return the final numbers, each with its difference to the first run, and intervals over seeds."""
     rows = []
     for name, (title, form) in FIGURES.items():
@@ -143,7 +143,7 @@ def figures_html(linked: Linked) -> str:
     return html("{}<h2>At the end</h2>{}{}", _intervals(linked), table, _yardsticks(linked))
 
 
-def _yardsticks(linked: Linked) -> str:
+def _yardsticks(linked: LinkedRuns) -> str:
     """Return a line for runs whose losses were measured on another validation set than those of the first."""
     first, *rest = ((validation_set or {}).get("digest") for validation_set in linked.found.yardsticks)
     others = [
@@ -159,13 +159,13 @@ def _yardsticks(linked: Linked) -> str:
     )
 
 
-def _heads(linked: Linked) -> list[str]:
+def _heads(linked: LinkedRuns) -> list[str]:
     width = 80 // len(linked.letters)
     named = zip(linked.letters, linked.titles, strict=True)
     return [html('<th scope="col" style="width:{}%">{} {}</th>', width, letter, title) for letter, title in named]
 
 
-def _intervals(linked: Linked) -> str:
+def _intervals(linked: LinkedRuns) -> str:
     """Return runs that differ only in their seed, as mean and interval."""
     rows = []
     for index, group in enumerate(linked.found.groups):
@@ -183,7 +183,7 @@ def _intervals(linked: Linked) -> str:
     return html("<h2>Over seeds</h2>{}<br>", join(rows)) if rows else ""
 
 
-def then_html(linked: Linked, session: Session, axis: str, value: float) -> str:
+def then_html(linked: LinkedRuns, session: Session, axis: str, value: float) -> str:
     rows = []
     for letter, name, recording in zip(linked.letters, linked.names, linked.recordings, strict=True):
         line = recording.timeline(axis)

@@ -28,7 +28,7 @@ class Timer(Protocol):
     def stop(self) -> None: ...
 
 
-class Host(Protocol):
+class CallbackHost(Protocol):
     """Runs callbacks where they may change Bokeh models, and sends the changes to the browser."""
 
     failures: FailureNotice
@@ -47,7 +47,7 @@ class Host(Protocol):
 
 
 class ServerHost:
-    """The `Host` of a server session."""
+    """The `CallbackHost` of a server session."""
 
     def __init__(self, document: Any) -> None:
         self._document = document
@@ -73,7 +73,7 @@ class ServerHost:
 
 
 class KernelHost:
-    """The `Host` of a notebook cell.
+    """The `CallbackHost` of a notebook cell.
 
     Callbacks run on the event loop that receives the output's messages, so they never race with Panel's handling of
     those. In JupyterLab that is the loop of a subshell, which also runs while a cell does. Until the first message

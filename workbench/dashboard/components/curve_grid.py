@@ -10,7 +10,7 @@ from bokeh.core.properties import DashPattern
 
 from workbench import views
 from workbench.dashboard.components import style
-from workbench.dashboard.components.widgets import FigureWords
+from workbench.dashboard.components.widgets import DescribedFigure
 from workbench.dashboard.session import Session
 from workbench.errors import ConfigError
 from workbench.tape import TapeError
@@ -66,7 +66,7 @@ class CurveGrid:
         self._runs: Any = None
         self._options: dict[str, Any] = {"theme": theme}
         self._outdated = self._drawing = False
-        self._figures = {name: FigureWords(f"{name} curve") for name in METRICS.values()}
+        self._figures = {name: DescribedFigure(f"{name} curve") for name in METRICS.values()}
         self._status = style.pane(html('<p class="quiet">Drawing …</p>'))
         selects = [
             style.select(label, options, next(iter(options.values())), 165, partial(self._choose, key))

@@ -12,8 +12,8 @@ from workbench.dashboard.components import style
 from workbench.dashboard.components.fields import Fields, text_of
 from workbench.dashboard.components.widgets import Dial
 from workbench.dashboard.live import commands
-from workbench.dashboard.live.commands import Command
-from workbench.dashboard.live.watcher import Watcher
+from workbench.dashboard.live.commands import ControlCommand
+from workbench.dashboard.live.watcher import RunWatcher
 from workbench.dashboard.session import Session
 from workbench.errors import ConfigError
 from workbench.faults.kinds import FAULT_KINDS, FAULTS, PARTS, SEED, SYNCER_KINDS
@@ -28,7 +28,7 @@ class StormForm:
     watcher: all tabs share its storm, which continues when this page is closed
     """
 
-    def __init__(self, watcher: Watcher, session: Session) -> None:
+    def __init__(self, watcher: RunWatcher, session: Session) -> None:
         self._watcher, self._session = watcher, session
         storm = watcher.stormer.storm
         stops = [str(rate) for rate in range(RATE_MAX + 1)]
@@ -81,7 +81,7 @@ class FaultForm:
     """
 
     def __init__(
-        self, learners: Sequence[int], send: Callable[[Command], None], aimed: Callable[[int], None] = lambda _: None,
+        self, learners: Sequence[int], send: Callable[[ControlCommand], None], aimed: Callable[[int], None] = lambda _: None,
         at_s: str = "",
     ) -> None:  # fmt: skip
         self._send, self._learners, self._aimed = send, tuple(learners), aimed
@@ -146,7 +146,7 @@ class FaultForm:
         if message.get("go") and not self._why():
             self._send(asked)
 
-    def asked(self) -> Command:
+    def asked(self) -> ControlCommand:
         """Return the fault in the fields. Raises ConfigError: a text is not a number, or one is out of range."""
         values = {key: number_of(key, text) for key, text in self._texts.items() if text.strip()}
         return commands.fault(self._kind, -1 if self._kind in SYNCER_KINDS else self._target, **values)

@@ -13,7 +13,7 @@ from workbench.config.validate import idle_beside
 from workbench.dashboard.components.widgets import Component
 from workbench.errors import ConfigError
 
-Texts = Mapping[str, str]
+FieldTexts = Mapping[str, str]
 
 
 LABELS = {key: usual_name(key) for key in ALIASES if usual_name(key) != key}
@@ -93,7 +93,7 @@ def assignments(text: str) -> dict[str, str]:
     return texts
 
 
-def typed(texts: Texts) -> tuple[dict[str, Any], dict[str, str]]:
+def typed(texts: FieldTexts) -> tuple[dict[str, Any], dict[str, str]]:
     """Return the values of typed texts, and the errors of the others, by key.
 
     >>> typed({"quorum": "2", "grace_gamma": "3"})

@@ -16,8 +16,8 @@ from workbench.views.markup import html, join
 
 LEARNERS_MAX = 4096
 """Most learners that a file may name."""
-Learners = Annotated[tuple[Annotated[int, msgspec.Meta(ge=0, lt=10**6)], ...], msgspec.Meta(max_length=LEARNERS_MAX)]
-Name = Annotated[str, msgspec.Meta(max_length=40)]
+LearnerIds = Annotated[tuple[Annotated[int, msgspec.Meta(ge=0, lt=10**6)], ...], msgspec.Meta(max_length=LEARNERS_MAX)]
+ShortName = Annotated[str, msgspec.Meta(max_length=40)]
 
 
 class LaneChoice(msgspec.Struct, frozen=True):
@@ -27,9 +27,9 @@ class LaneChoice(msgspec.Struct, frozen=True):
     collapsed: whether times without any activity are compressed
     """
 
-    order: Learners = ()
-    pinned: Learners = ()
-    hidden: Learners = ()
+    order: LearnerIds = ()
+    pinned: LearnerIds = ()
+    hidden: LearnerIds = ()
     collapsed: bool = False
 
     @property
@@ -145,7 +145,7 @@ def lane_commands(learners: Sequence[int]) -> list[list[Any]]:
 FORMAT = "workbench-layout-1"
 
 
-class Layout(msgspec.Struct, frozen=True, tag_field="format", tag=FORMAT):
+class PageLayout(msgspec.Struct, frozen=True, tag_field="format", tag=FORMAT):
     """Layout of a page.
 
     hidden: panes that are not shown
@@ -154,21 +154,21 @@ class Layout(msgspec.Struct, frozen=True, tag_field="format", tag=FORMAT):
     """
 
     page: Literal["live", "replay"]
-    hidden: Annotated[tuple[Name, ...], msgspec.Meta(max_length=LEARNERS_MAX)] = ()
+    hidden: Annotated[tuple[ShortName, ...], msgspec.Meta(max_length=LEARNERS_MAX)] = ()
     lanes: LaneChoice = LaneChoice()
     theme: Annotated[str, msgspec.Meta(pattern="^(light|dark|)$")] = ""
     axis: Annotated[str, msgspec.Meta(pattern=f"^({'|'.join(AXES)}|)$")] = ""
     show: Annotated[str, msgspec.Meta(pattern=f"^({'|'.join(SHOWN)}|)$")] = ""
-    figure: Name = ""
+    figure: ShortName = ""
 
     def to_json(self) -> str:
         return msgspec.json.format(msgspec.json.encode(self)).decode() + "\n"
 
 
-def layout_of(text: str) -> Layout:
+def layout_of(text: str) -> PageLayout:
     """Read a file; a page ignores parts that do not apply to it. Raises ConfigError: it is not a layout."""
     try:
-        return msgspec.json.decode(text, type=Layout)
+        return msgspec.json.decode(text, type=PageLayout)
     except (msgspec.MsgspecError, RecursionError) as error:
         raise ConfigError(f"this file is not a layout ({error}); take one that a page saved") from None
 

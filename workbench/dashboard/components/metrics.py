@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from workbench.config import RunConfig
 from workbench.config.methods import NO_LIMIT
 from workbench.dashboard.components import style
-from workbench.dashboard.live.spans import UNHEARD_S, WINDOW_S, Shares, unheard_words
+from workbench.dashboard.live.spans import UNHEARD_S, WINDOW_S, WindowGoodput, unheard_words
 from workbench.tape.causality.run_state import Moment
 from workbench.views import formatting
 from workbench.views.status import kept_out, losses, mirror_lag, quorum_of, remaining, state_of, troubled
@@ -48,7 +48,7 @@ MIRROR = "Time since the mirror last had all events [s]; below it the checkpoint
 SETTINGS = "Revision of the live settings in force, and the merge rule."
 
 
-class Tokens(NamedTuple):
+class TokenCounts(NamedTuple):
     """Tokens processed and merged up to a time of the run's clock [s]."""
 
     processed: float
@@ -56,7 +56,7 @@ class Tokens(NamedTuple):
     time_s: float
 
 
-class Now(NamedTuple):
+class RecentMetrics(NamedTuple):
     """Numbers of the last seconds.
 
     contributed: learners in a merge
@@ -64,14 +64,14 @@ class Now(NamedTuple):
     trend: slope of the training loss [1/s]
     """
 
-    shares: Shares
+    shares: WindowGoodput
     contributed: Collection[int] = ()
     pace: Mapping[str, Any] | None = None
     trend: Sequence[Any] | None = None
-    tokens: Tokens | None = None
+    tokens: TokenCounts | None = None
 
 
-def live_html(status: Status, now: Now, config: RunConfig | None = None) -> str:
+def live_html(status: Status, now: RecentMetrics, config: RunConfig | None = None) -> str:
     learners, shares, pace = status["learners"], now.shares, now.pace
     loss = losses(learners)
     alive = sum(map(_is_alive, learners))
@@ -121,7 +121,7 @@ def _mirror(status: Status) -> str:
     return style.vital(name, f"{mirror['lag_s']:,.0f} s", checkpoint, meaning, bad=is_behind)
 
 
-def seconds_left(status: Status, now: Now, config: RunConfig | None) -> float:
+def seconds_left(status: Status, now: RecentMetrics, config: RunConfig | None) -> float:
     """Return the time until the first budget is spent at the present rates [s]; inf if that is unknown."""
     estimates = [math.inf]
     rounds = status["rounds"] if config is None else config.rounds
@@ -138,7 +138,7 @@ def seconds_left(status: Status, now: Now, config: RunConfig | None) -> float:
     return max(0.0, min(estimates))
 
 
-def _left(status: Status, now: Now, config: RunConfig | None) -> str:
+def _left(status: Status, now: RecentMetrics, config: RunConfig | None) -> str:
     budgets = []
     if config is not None:
         forms = {"seconds": "{:g} s", "tokens": "{:,.0f} tokens", "loss": "loss {:g}"}
@@ -161,7 +161,7 @@ def _cost(pace: Mapping[str, Any] | None, quorum: int | None) -> str:
     return style.vital("sync latency", formatting.seconds(pace["total_s"]), said, WAITS)
 
 
-def _lost(status: Status, shares: Shares) -> str:
+def _lost(status: Status, shares: WindowGoodput) -> str:
     learner, share = shares.lost
     if share < LOST_FROM or learner >= len(status["learners"]):
         return LAST

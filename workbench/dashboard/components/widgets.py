@@ -120,9 +120,12 @@ SHEET = (
 )  # fmt: skip
 """Keys of every page, with their meanings."""
 
-Command = list[Any]
+PaletteCommand = list[Any]
 """Name of a command, its key (``M``, ``Shift ←``; "" for none), and the message that both send: ``{"do": …}``."""
-COMMON: tuple[Command, ...] = (["dark or light", "T", {"do": "theme"}], ["keys of this page", "?", {"do": "sheet"}])
+COMMON: tuple[PaletteCommand, ...] = (
+    ["dark or light", "T", {"do": "theme"}],
+    ["keys of this page", "?", {"do": "sheet"}],
+)
 """Commands of every page."""
 
 SIGNS = [[sign, ", ".join(word for word in STATES if STATES[word] == sign)] for sign in dict.fromkeys(STATES.values())]
@@ -143,7 +146,7 @@ TAKE = {
 """Buttons that copy or save a view: text and meaning."""
 
 
-def take_commands(*names: str) -> list[Command]:
+def take_commands(*names: str) -> list[PaletteCommand]:
     """Return some of these buttons as commands for the list on Ctrl+K."""
     return [[f"export {TAKE[name][0]}: {TAKE[name][1]}", "", {"do": name}] for name in names]
 
@@ -218,7 +221,7 @@ def sheet_of(*more: tuple[str, str]) -> list[Any]:
     return [list(row) for row in (*more, *SHEET)]
 
 
-class FigureWords:
+class DescribedFigure:
     """A figure, a sentence about it, and on request its numbers as a table.
 
     which: name of the figure's place on its page, said by the button: ``{"do": "table", "which": …}``

@@ -21,8 +21,8 @@ from workbench.faults.scenario import fault_of, keys_of
 from workbench.protocol.records import SYNCER, Kind, Record, label_of, process_of
 from workbench.views.formatting import because, word
 
-Answer = dict[str, Any]
-Shows = Callable[[Record, Answer], str]
+ControlReply = dict[str, Any]
+EffectMatcher = Callable[[Record, ControlReply], str]
 """Function that returns the text of a record that shows a stage, "" for other records."""
 
 SHOWING = frozenset({
@@ -35,27 +35,27 @@ NO_MORE = "\0"
 """Sentinel at the end of a stage's text: the later stages will not come."""
 
 
-class Stage(NamedTuple):
+class EffectStage(NamedTuple):
     """One visible stage of an effect.
 
     is_vital: later stages wait for this one. Other stages may be skipped, because telemetry can lose their records.
     """
 
-    shows: Shows
+    shows: EffectMatcher
     is_vital: bool = True
 
 
-def _of_fault(kind: str, learner: int, *, for_good: bool = False) -> list[Stage]:
+def _of_fault(kind: str, learner: int, *, for_good: bool = False) -> list[EffectStage]:
     """Return the stages of a fault: recorded, harmful, over.
 
     learner: -1 for the syncer
     for_good: a process that it ends does not start again
     """
-    injected = Stage(_injected)
+    injected = EffectStage(_injected)
     if kind in NUMBER_KINDS:
         return [injected, *_poisoned(kind, process_of(learner))]
     if kind not in ENDING_KINDS:
-        return [injected, Stage(_over)]
+        return [injected, EffectStage(_over)]
     gone = _gone(SYNCER if kind in SYNCER_KINDS else process_of(learner))
     if for_good:
         return [injected, gone]
@@ -65,23 +65,23 @@ def _of_fault(kind: str, learner: int, *, for_good: bool = False) -> list[Stage]
     return [injected, gone, joined, _of(Kind.MERGED, lambda record: f"merged again in round {record.round:,}", learner)]
 
 
-def _of_coming(learner: int | None, begins: Kind, words: Callable[[Record], str]) -> list[Stage]:
+def _of_coming(learner: int | None, begins: Kind, words: Callable[[Record], str]) -> list[EffectStage]:
     """Return the stages of a learner that comes (back): it joins and is merged. With None the answer names it."""
     joined = _of(Kind.LEARNER_JOINED, lambda record: "joined", learner)
     merged = _of(Kind.MERGED, lambda record: f"merged in round {record.round:,}", learner)
     return [_of(begins, words, learner), *([] if begins == Kind.SETTING_CHANGED else [joined]), merged]
 
 
-def _of(kind: Kind, words: Callable[[Record], str], learner: int | None = -1) -> Stage:
+def _of(kind: Kind, words: Callable[[Record], str], learner: int | None = -1) -> EffectStage:
     """Return the stage that a record of a kind shows: one about a learner (None: the one that the answer names), or
     any (-1).
     """
 
-    def shows(record: Record, answer: Answer) -> str:
+    def shows(record: Record, answer: ControlReply) -> str:
         which = int(answer["learner"]) if learner is None else learner
         return words(record) if record.kind == kind and (which < 0 or _is_about(record, process_of(which))) else ""
 
-    return Stage(shows)
+    return EffectStage(shows)
 
 
 def _is_about(record: Record, process: int) -> bool:
@@ -90,38 +90,38 @@ def _is_about(record: Record, process: int) -> bool:
     return record.peer == process or any(process_of(int(m)) == process for m in merged)
 
 
-def _gone(process: int) -> Stage:
-    def gone(record: Record, answer: Answer) -> str:
+def _gone(process: int) -> EffectStage:
+    def gone(record: Record, answer: ControlReply) -> str:
         return "process gone" if record.kind == Kind.PROCESS_ENDED and record.peer == process else ""
 
-    return Stage(gone, is_vital=False)
+    return EffectStage(gone, is_vital=False)
 
 
-def _injected(record: Record, answer: Answer) -> str:
+def _injected(record: Record, answer: ControlReply) -> str:
     if record.kind != Kind.FAULT_INJECTED or record.detail.get("fault") != answer.get("fault"):
         return ""
     missed = missed_by(record.detail)
     return f"on the tape, without effect: {missed}{NO_MORE}" if missed else "on the tape"
 
 
-def _over(record: Record, answer: Answer) -> str:
+def _over(record: Record, answer: ControlReply) -> str:
     if record.kind != Kind.FAULT_ENDED or record.detail.get("fault") != answer.get("fault"):
         return ""
     return f"{word(record.detail.get('why', 'over'))} after {record.value:.1f} s"
 
 
-def _poisoned(kind: str, process: int) -> list[Stage]:
+def _poisoned(kind: str, process: int) -> list[EffectStage]:
     """Return the stages of a poisoned contribution, and of its fate."""
     round_ = -1
 
-    def applied(record: Record, answer: Answer) -> str:
+    def applied(record: Record, answer: ControlReply) -> str:
         nonlocal round_
         if record.kind != Kind.FAULT_APPLIED or record.process != process or record.reason != kind:
             return ""
         round_ = int(record.detail.get("round", -1))
         return f"in its outer gradient for round {round_:,}" if round_ >= 0 else ""
 
-    def judged(record: Record, answer: Answer) -> str:
+    def judged(record: Record, answer: ControlReply) -> str:
         if record.round != round_:
             return ""
         if record.kind == Kind.FRAGMENT_DROPPED and record.peer == process:
@@ -133,7 +133,7 @@ def _poisoned(kind: str, process: int) -> list[Stage]:
             return "merged: nothing refused it" if _is_about(record, process) else "not in the merge of its round"
         return ""
 
-    return [Stage(applied), Stage(judged)]
+    return [EffectStage(applied), EffectStage(judged)]
 
 
 KEPT = 12
@@ -148,7 +148,7 @@ QUICK_S = 10.0
 Status = dict[str, Any]
 
 
-class Command:
+class ControlCommand:
     """One click.
 
     what: description for the user
@@ -163,7 +163,11 @@ class Command:
     """
 
     def __init__(
-        self, what: str, request: Status, stages: Sequence[Stage], inverse: Callable[[], Command] | None = None
+        self,
+        what: str,
+        request: Status,
+        stages: Sequence[EffectStage],
+        inverse: Callable[[], ControlCommand] | None = None,
     ) -> None:
         self.what, self.request, self.inverse = what, request, inverse
         self._left, self.told, self.done = list(stages), list[str](), False
@@ -171,7 +175,7 @@ class Command:
         self.requested = time.strftime("%H:%M:%S")
         self.acknowledged = self.refused = self._unseen = ""
         self._began_s = time.monotonic()
-        self._answer: Answer | None = None
+        self._answer: ControlReply | None = None
         self.answered_s = self._missing_s = float("inf")
         self._early: list[tuple[Record, float | None, int]] = []
 
@@ -204,7 +208,7 @@ class Command:
         """Whether it was done, can be undone, and is not over."""
         return bool(self.inverse and self.acknowledged) and (self.is_in_force or not self.lasts)
 
-    def answered(self, answer: Answer) -> None:
+    def answered(self, answer: ControlReply) -> None:
         self.answered_s = time.monotonic()
         places = [f"{name} {answer[name]}" for name in ("revision", "round") if answer.get(name, -1) >= 0]
         self.acknowledged = ", ".join([f"after {self.answered_s - self._began_s:.2f} s", *places])
@@ -233,7 +237,7 @@ class Command:
             place = f" (round {round_:,})" if round_ >= 0 and not self.told and "round" not in shown else ""
             self.told.append(f"{shown} {at}{place}")
 
-    def _stage(self, record: Record, answer: Answer) -> str:
+    def _stage(self, record: Record, answer: ControlReply) -> str:
         for place, stage in enumerate(self._left):
             if text := stage.shows(record, answer):
                 self._left = [] if text.endswith(NO_MORE) else self._left[place + 1 :]
@@ -280,7 +284,7 @@ def _syncers(status: Status) -> int:
     return int(syncer["number"]) if syncer.get("state") == "running" else -1
 
 
-class Commands:
+class CommandHistory:
     """The newest clicks on one run, and those still in force. Guarded by its watcher's lock.
 
     kept: the oldest first
@@ -289,7 +293,7 @@ class Commands:
     """
 
     def __init__(self) -> None:
-        self.kept: list[Command] = []
+        self.kept: list[ControlCommand] = []
         self._count, self._syncers = 0, -1
         self.began_s: float | None = None
         self.round = -1
@@ -298,7 +302,7 @@ class Commands:
     def are_new(self) -> bool:
         return bool(self.kept) and self.kept[-1].age_s < QUICK_S
 
-    def add(self, command: Command) -> None:
+    def add(self, command: ControlCommand) -> None:
         command.number, self._count = self._count, self._count + 1
         command.syncers = self._syncers
         self.kept.append(command)
@@ -306,7 +310,7 @@ class Commands:
         leave = set(map(id, passing[: max(0, len(self.kept) - KEPT)])) - {id(command)}
         self.kept = [kept for kept in self.kept if id(kept) not in leave][-IN_FORCE_MAX:]
 
-    def why_not(self, command: Command) -> str:
+    def why_not(self, command: ControlCommand) -> str:
         """Return the reason that a fault may not be requested twice, "" if it may."""
         struck = command.struck
         if not command.lasts or struck["kind"] in COUNTED_KINDS:  # a second one adds something, such as more messages
@@ -316,7 +320,7 @@ class Commands:
                 return f"L{struck['learner']} has this fault already, the same twice would add up; heal it first"
         return ""
 
-    def inverse(self, number: str) -> Command | None:
+    def inverse(self, number: str) -> ControlCommand | None:
         """Return the click that undoes another one, which works once."""
         original = next(
             (command for command in self.kept if str(command.number) == number and command.can_be_undone), None
@@ -344,13 +348,13 @@ class Commands:
             command.ended()
 
 
-def fault(kind: str, learner: int, **values: Any) -> Command:
+def fault(kind: str, learner: int, **values: Any) -> ControlCommand:
     """Return a fault that acts now. Raises ConfigError: one of its numbers is out of range."""
     table = {"kind": kind, "learner": learner, **values}
     struck = fault_of(table, kind, learner + 1, now=True)
     effect = _of_fault(kind, learner, for_good=kind in ENDING_KINDS and not struck.for_ns)
     what, numbers = f"{kind} L{learner}" if learner >= 0 else kind.replace("_", " "), _numbers(struck)
-    made = Command(f"{what} ({numbers})" if numbers else what, {"verb": "fault", "fault": table}, effect)
+    made = ControlCommand(f"{what} ({numbers})" if numbers else what, {"verb": "fault", "fault": table}, effect)
     made.inverse = partial(heal, learner) if made.lasts else None
     return made
 
@@ -382,46 +386,46 @@ def _numbers(struck: Fault) -> str:
     return ", ".join(text for key, text in texts.items() if key in keys and text)
 
 
-def heal(learner: int) -> Command:
+def heal(learner: int) -> ControlCommand:
     """Return a click that ends all lasting faults of a learner."""
     left: list[str] = []
 
-    def over(record: Record, answer: Answer) -> str:
+    def over(record: Record, answer: ControlReply) -> str:
         if record.kind == Kind.FAULT_ENDED and record.peer == process_of(learner):
             left.append(record.reason)
             if len(left) == answer.get("healed"):
                 return f"its {'fault is' if len(left) == 1 else 'faults are'} over: {', '.join(left)}"
         return ""
 
-    return Command(f"heal L{learner}", {"verb": "heal", "target": learner}, [Stage(over)])
+    return ControlCommand(f"heal L{learner}", {"verb": "heal", "target": learner}, [EffectStage(over)])
 
 
-def revive(learner: int) -> Command:
+def revive(learner: int) -> ControlCommand:
     effect = _of_coming(learner, Kind.PROCESS_STARTED, lambda record: f"start {record.value:.0f}")
-    return Command(f"revive L{learner}", {"verb": "revive", "target": learner}, effect)
+    return ControlCommand(f"revive L{learner}", {"verb": "revive", "target": learner}, effect)
 
 
-def release(learner: int) -> Command:
+def release(learner: int) -> ControlCommand:
     """Return a click that ends a learner's quarantine."""
     effect = _of_coming(learner, Kind.SETTING_CHANGED, lambda record: "it may take part")
-    return Command(f"release L{learner}", {"verb": "release", "target": learner, "who": "page"}, effect)
+    return ControlCommand(f"release L{learner}", {"verb": "release", "target": learner, "who": "page"}, effect)
 
 
-def add() -> Command:
+def add() -> ControlCommand:
     effect = _of_coming(None, Kind.LEARNER_ADDED, lambda record: f"{label_of(record.peer)} is expected")
-    return Command("add a learner", {"verb": "add", "who": "page"}, effect)
+    return ControlCommand("add a learner", {"verb": "add", "who": "page"}, effect)
 
 
-def remove(learner: int) -> Command:
+def remove(learner: int) -> ControlCommand:
     lost = _of(Kind.LEARNER_LOST, lambda record: "it no longer counts", learner)
     stages = [lost._replace(is_vital=False), _gone(process_of(learner))]
-    return Command(f"remove L{learner}", {"verb": "remove", "target": learner, "who": "page"}, stages)
+    return ControlCommand(f"remove L{learner}", {"verb": "remove", "target": learner, "who": "page"}, stages)
 
 
-def change(values: dict[str, Any], before: dict[str, Any] | None = None) -> Command:
+def change(values: dict[str, Any], before: dict[str, Any] | None = None) -> ControlCommand:
     """Return a click that changes live settings; ``before`` holds the values that undo it."""
 
-    def applied(record: Record, answer: Answer) -> str:  # of this revision, or of a later one
+    def applied(record: Record, answer: ControlReply) -> str:  # of this revision, or of a later one
         if record.kind != Kind.SETTING_APPLIED or not 0 <= answer.get("revision", -1) <= record.setting:
             return ""
         place = f"from round {record.round:,}" if record.round >= 0 else f"from step {record.step:,}"
@@ -429,8 +433,8 @@ def change(values: dict[str, Any], before: dict[str, Any] | None = None) -> Comm
 
     what = "set " + ", ".join(f"{key} = {value}" for key, value in values.items())
     inverse = partial(change, before, values) if before else None
-    return Command(what, {"verb": "set", "values": values, "who": "page"}, [Stage(applied)], inverse)
+    return ControlCommand(what, {"verb": "set", "values": values, "who": "page"}, [EffectStage(applied)], inverse)
 
 
-def stop() -> Command:
-    return Command("stop the run", {"verb": "stop", "reason": "stopped"}, [])
+def stop() -> ControlCommand:
+    return ControlCommand("stop the run", {"verb": "stop", "reason": "stopped"}, [])

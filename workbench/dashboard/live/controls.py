@@ -14,8 +14,8 @@ from workbench.dashboard.components.fault_form import FaultForm, StormForm
 from workbench.dashboard.components.fields import Fields, field_of, text_of, typed, without_effect
 from workbench.dashboard.jobs import page_words
 from workbench.dashboard.live import commands
-from workbench.dashboard.live.commands import Command
-from workbench.dashboard.live.watcher import Watcher
+from workbench.dashboard.live.commands import ControlCommand
+from workbench.dashboard.live.watcher import RunWatcher
 from workbench.dashboard.session import Session
 from workbench.views.markup import data_table, html, join
 from workbench.views.status import state_of
@@ -32,7 +32,7 @@ class SettingsForm:
     """
 
     def __init__(
-        self, settings: dict[str, Any], send: Callable[[Command], None], config: Mapping[str, Any] | None = None
+        self, settings: dict[str, Any], send: Callable[[ControlCommand], None], config: Mapping[str, Any] | None = None
     ) -> None:
         self._send, self._in_force, self._all = send, dict(settings), {**(config or {}), **settings}
         order = [key for key in FIRST if key in settings] + [key for key in settings if key not in FIRST]
@@ -68,7 +68,7 @@ class SettingsForm:
             pn.state.notifications.info("No changes to apply.", duration=4000)
 
 
-ACTIONS: dict[str, tuple[Callable[[int], Command], str]] = {
+ACTIONS: dict[str, tuple[Callable[[int], ControlCommand], str]] = {
     "kill": (partial(commands.fault, "kill", down_s=3.0), "SIGKILL; another process starts after 3 s"),
     "stall 3 s": (partial(commands.fault, "stall", for_s=3.0), "SIGSTOP for 3 s"),
     "slow ×3": (
@@ -96,7 +96,7 @@ class Controls:
     heard: called with the learner that the form of faults was aimed at
     """
 
-    def __init__(self, session: Session, watcher: Watcher) -> None:
+    def __init__(self, session: Session, watcher: RunWatcher) -> None:
         self._session, self._watcher = session, watcher
         self.learner = 0
         self._asked_to_stop = False
@@ -167,7 +167,7 @@ class Controls:
         if inverse is not None:
             self.send(inverse)
 
-    def send(self, command: Command) -> None:
+    def send(self, command: ControlCommand) -> None:
         if not (self._session.may_control and self._watcher.going):
             return
         with self._watcher.lock:
@@ -217,7 +217,7 @@ def _press(text: str, do: str, meaning: str, off: str = "", data: str = "") -> s
     return html('<button type="button" class="do" data-do="{}"{} {}>{}</button>', do, data, off_or_on, text)
 
 
-def clicks_html(kept: list[Command], *, may: bool = False) -> str:
+def clicks_html(kept: list[ControlCommand], *, may: bool = False) -> str:
     if not kept:
         return html('<p class="quiet">Your changes and their effect appear here.</p>')
     heads = ("click", "requested", "acknowledged", "seen", "")
@@ -226,7 +226,7 @@ def clicks_html(kept: list[Command], *, may: bool = False) -> str:
     )
 
 
-def _row(command: Command, may: bool) -> tuple[str, ...]:
+def _row(command: ControlCommand, may: bool) -> tuple[str, ...]:
     if command.refused:
         refused = html('<td colspan="3">✕ refused: {}</td>', page_words(command.refused))
         return command.what, command.requested, refused

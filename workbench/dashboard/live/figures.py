@@ -15,12 +15,12 @@ from bokeh.models.annotations import BoxAnnotation, LabelSet
 from bokeh.plotting import figure
 
 from workbench.dashboard.components import style
-from workbench.dashboard.components.callbacks import Host
+from workbench.dashboard.components.callbacks import CallbackHost
 from workbench.dashboard.components.layouts import LaneChoice, lanes_html, lateness
-from workbench.dashboard.components.widgets import FigureWords
-from workbench.dashboard.live.loss_curve import Course, Point
-from workbench.dashboard.live.spans import SETTING, WINDOW_S, Span, Spans
-from workbench.dashboard.live.watcher import Watcher
+from workbench.dashboard.components.widgets import DescribedFigure
+from workbench.dashboard.live.loss_curve import LossHistory, LossPoint
+from workbench.dashboard.live.spans import SETTING, WINDOW_S, ActivitySpans, Span
+from workbench.dashboard.live.watcher import RunWatcher
 from workbench.dashboard.replay.figure_updates import COURSES, SMOOTHINGS
 from workbench.dashboard.site import Site
 from workbench.errors import ConfigError
@@ -63,7 +63,7 @@ def fitting(name: str) -> str:
     return name if len(name) <= NAME_MAX else f"{name[: NAME_MAX - 1]}…"
 
 
-class Following:
+class AutoRange:
     """Range that follows the data until the user zooms, and again after a reset.
 
     Bokeh's own automatic range stops for good when the server sends back what it has just received.
@@ -97,9 +97,9 @@ class LossFigure:
         self._theme, self._smooth, self._log = LIGHT, 0.0, True
         self._line, self._evals = ColumnDataSource(_columns([])), ColumnDataSource({"time": [], "loss": []})
         self._marks = ColumnDataSource({name: [] for name in MARK})
-        self._shown: tuple[list[Point], list[Point], float | None] = [], [], None
+        self._shown: tuple[list[LossPoint], list[LossPoint], float | None] = [], [], None
         self._marked: tuple[float, list[Span]] = 0.0, []
-        self.words = FigureWords("loss", 260)
+        self.words = DescribedFigure("loss", 260)
         self.smoothing = style.select("smoothing", SMOOTHINGS, -1, 112, self._turn)
         self._last = style.select("time shown", LAST, 0, 112, lambda _: self._fit())
         scales = ["logarithmic", "linear"]
@@ -125,7 +125,7 @@ class LossFigure:
         plot.add_tools(HoverTool(tooltips=[("time", "@time{0.0} s"), ("loss", "@loss{0.000}")], mode="mouse"))
         plot.legend.visible = False  # the sentence beside it says what is what, and covers no data
         self._plot, self._raw, self._mean = plot, raw, mean
-        self._across, self._along = Following(), Following()
+        self._across, self._along = AutoRange(), AutoRange()
         plot.x_range, plot.y_range = self._across.range, self._along.range
         plot.xaxis.axis_label = time_label(self._shown[2])
         self._show_mean()
@@ -168,7 +168,7 @@ class LossFigure:
             rows.append((start, span.end_s - origin_s, span.colour, float(is_change), shown, line, align))
         self._marks.data = {column: [row[place] for row in rows] for place, column in enumerate(MARK)}
 
-    def update(self, course: Course, began_s: float | None) -> None:
+    def update(self, course: LossHistory, began_s: float | None) -> None:
         shown = course.points, list(course.evaluations), began_s
         if shown != self._shown:
             self._shown = shown
@@ -199,7 +199,7 @@ class LossFigure:
         self._along.follow(min(values), max(values), log=log)
 
 
-def _columns(points: Sequence[Point], origin_s: float = 0.0, smooth: float = 0.0) -> dict[str, Any]:
+def _columns(points: Sequence[LossPoint], origin_s: float = 0.0, smooth: float = 0.0) -> dict[str, Any]:
     """Return points as columns of a figure, with their moving average."""
     time_s, loss, least, most = np.array(points, float).reshape(-1, 4).T
     mean = np.where(np.isfinite(loss), smoothed(loss, smooth), np.nan)
@@ -259,7 +259,7 @@ class LaneFigure:
         for ground in self._grounds:
             ground.update(fill_color=theme.grid, fill_alpha=0.35)
 
-    def update(self, spans: Spans, now_s: float, unheard: dict[int, float]) -> None:
+    def update(self, spans: ActivitySpans, now_s: float, unheard: dict[int, float]) -> None:
         """Show the last seconds; ``unheard`` holds silent learners and their silence [s]."""
         over = [span for span in spans.marks if span.end_s > now_s - WINDOW_S]
         self._bands.data = self._columns([*over, *spans.lasting(now_s, unheard)])
@@ -298,7 +298,7 @@ SHARE = 0.05
 FIRST = "staleness"
 
 
-class SoFar:
+class FigureSelector:
     """A choice of figures, and the chosen one.
 
     path: folder of the run
@@ -306,7 +306,9 @@ class SoFar:
     which: name of the place of these figures on the page
     """
 
-    def __init__(self, site: Site, host: Host, path: Path, names: Sequence[str] = (), which: str = "figure") -> None:
+    def __init__(
+        self, site: Site, host: CallbackHost, path: Path, names: Sequence[str] = (), which: str = "figure"
+    ) -> None:
         self._site, self._path = site, path
         self._host = host
         self._theme, self._options = LIGHT, dict[str, Any]()
@@ -316,7 +318,7 @@ class SoFar:
         first = FIRST if FIRST in given else given[0]
         self.choice = style.select("figure of the run so far", options, first, 200, self._choose, margin=5)
         self.choice.visible = len(given) > 1
-        self.words = FigureWords(which)
+        self.words = DescribedFigure(which)
         self.said = style.pane(html('<p class="quiet">drawn from the tape, some seconds behind</p>'))
 
     def parts(self) -> tuple[Any, ...]:
@@ -381,13 +383,13 @@ class LiveLanes:
     is_whole: whether the whole run is shown
     """
 
-    def __init__(self, site: Site, host: Host, watcher: Watcher, choice: LaneChoice) -> None:
+    def __init__(self, site: Site, host: CallbackHost, watcher: RunWatcher, choice: LaneChoice) -> None:
         self._watcher, self.choice, self.is_whole = watcher, choice, False
         self._theme: Theme = LIGHT
         self._unfolded, self._told_s, self._late = False, 0.0, ""
         self._figure = LaneFigure(choice.rows(range(watcher.learners)), watcher.began_s)
-        self._whole = SoFar(site, host, watcher.run.path, ("swimlanes",), "lanes")
-        self._words, self._said = FigureWords("lanes", 56), style.pane("", styles={"flex": "20 1 170px"})
+        self._whole = FigureSelector(site, host, watcher.run.path, ("swimlanes",), "lanes")
+        self._words, self._said = DescribedFigure("lanes", 56), style.pane("", styles={"flex": "20 1 170px"})
         self._ways = style.pane("", styles={"flex": "0 0 90px", "align-self": "end"})
         self._box = pn.Column(sizing_mode="stretch_width", margin=0)
 
@@ -434,7 +436,7 @@ class LiveLanes:
         self.arrange(self.choice)
 
     @property
-    def words(self) -> FigureWords:
+    def words(self) -> DescribedFigure:
         return self._whole.words if self.is_whole else self._words
 
     def tick(self, now_s: float, unheard: dict[int, float], *, shown: bool) -> None:

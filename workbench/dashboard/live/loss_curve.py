@@ -11,7 +11,7 @@ import xarray as xr
 
 from workbench.analysis.metrics.validation import merged_s, merges_behind
 from workbench.analysis.presence import Presence, presences
-from workbench.analysis.statistics import Interval, trend
+from workbench.analysis.statistics import ConfidenceInterval, trend
 from workbench.analysis.tables import Array, Tables, tables_of
 from workbench.views.status import losses
 
@@ -25,7 +25,7 @@ SAMPLES_MAX = 3000
 TREND_S, TREND_POINTS = 60.0, 400
 
 
-class Point(NamedTuple):
+class LossPoint(NamedTuple):
     """Loss at one moment, or within a short time.
 
     time_s: since the run began [s]
@@ -39,16 +39,16 @@ class Point(NamedTuple):
     most: float = math.nan
 
 
-class Course:
+class LossHistory:
     """Course of the loss of a run."""
 
     def __init__(self) -> None:
-        self._recorded: list[Point] = []
-        self._samples: deque[Point] = deque(maxlen=SAMPLES_MAX)
-        self.evaluations: list[Point] = []
+        self._recorded: list[LossPoint] = []
+        self._samples: deque[LossPoint] = deque(maxlen=SAMPLES_MAX)
+        self.evaluations: list[LossPoint] = []
 
     @property
-    def points(self) -> list[Point]:
+    def points(self) -> list[LossPoint]:
         """Training loss: of the tape, then of each status since its end."""
         until_s = self._recorded[-1].time_s if self._recorded else -math.inf
         return self._recorded + [point for point in self._samples if point.time_s > until_s]
@@ -56,24 +56,26 @@ class Course:
     def look(self, status: dict[str, Any]) -> None:
         current = losses(status["learners"])
         if current:
-            self._samples.append(Point(status["elapsed_s"], sum(current) / len(current), min(current), max(current)))
+            self._samples.append(
+                LossPoint(status["elapsed_s"], sum(current) / len(current), min(current), max(current))
+            )
         elif self._samples:
             self._samples.append(_unknown(status["elapsed_s"], self._samples[-1]))
 
-    def read(self, training: list[Point], evaluations: list[Point]) -> None:
+    def read(self, training: list[LossPoint], evaluations: list[LossPoint]) -> None:
         """Take what the tape holds by now, as `recorded` returns it."""
         until_s = evaluations[-1].time_s + 1e-3 if evaluations else -math.inf
         self._recorded = training
         self.evaluations = evaluations + [point for point in self.evaluations if point.time_s > until_s]
 
-    def trend(self) -> Interval:
+    def trend(self) -> ConfidenceInterval:
         """Return the slope of the training loss in the last `TREND_S` seconds [1/s]."""
         newest = self.points[-TREND_POINTS:]
         recent = [point for point in newest if point.time_s >= newest[-1].time_s - TREND_S]
         return trend([point.time_s for point in recent], [point.loss for point in recent])
 
 
-def recorded(tape: xr.DataTree) -> tuple[list[Point], list[Point]]:
+def recorded(tape: xr.DataTree) -> tuple[list[LossPoint], list[LossPoint]]:
     """Return a tape's losses: of training, the last `RECENT_S` seconds in more detail, and of evaluations.
 
     An evaluation stands at the newest merge in its weights, however late it was measured.
@@ -84,26 +86,26 @@ def recorded(tape: xr.DataTree) -> tuple[list[Point], list[Point]]:
     middle = max(low, high - RECENT_S)
     at_s = merged_s(tables, merges_behind(tables)) + tables.span_ns[0] / 1e9
     evaluated = zip(at_s.tolist(), tables["evals"]["loss"].tolist(), strict=True)
-    return [*_within(tables, low, middle), *_within(tables, middle, high)], [Point(*row) for row in evaluated]
+    return [*_within(tables, low, middle), *_within(tables, middle, high)], [LossPoint(*row) for row in evaluated]
 
 
-def _within(tables: Tables, low: float, high: float) -> list[Point]:
+def _within(tables: Tables, low: float, high: float) -> list[LossPoint]:
     """Return the course between two times [s]; if it has more than `POINTS_MAX` looks, a point spans several."""
     looks = min(math.ceil((high - low) / LOOKED_S), LOOKS_MAX) if high > low else 0
     times = np.linspace(high, low, looks, endpoint=False)[::-1]
     last_losses = np.array([_last_losses(tables, m, presence, times) for m, presence in enumerate(presences(tables))])
-    each, points = -(-looks // POINTS_MAX), list[Point]()
+    each, points = -(-looks // POINTS_MAX), list[LossPoint]()
     for begin in range(0, looks, each or 1):
         part, time_s = last_losses[:, begin : begin + each], float(times[begin])
         if len(known := part[np.isfinite(part)]):
-            points.append(Point(time_s, float(known.mean()), float(known.min()), float(known.max())))
+            points.append(LossPoint(time_s, float(known.mean()), float(known.min()), float(known.max())))
         elif points:
             points.append(_unknown(time_s, points[-1]))
     return points
 
 
-def _unknown(time_s: float, before: Point) -> Point:
-    return Point(time_s, math.nan, before.least, before.least)
+def _unknown(time_s: float, before: LossPoint) -> LossPoint:
+    return LossPoint(time_s, math.nan, before.least, before.least)
 
 
 def _last_losses(tables: Tables, learner: int, presence: Presence, times: Array) -> Array:

@@ -12,14 +12,14 @@ from workbench.dashboard.components import curve_grid, style
 from workbench.dashboard.components.callbacks import Timer
 from workbench.dashboard.components.curve_grid import CurveGrid
 from workbench.dashboard.components.event_text import preset_words, row_of
-from workbench.dashboard.components.layouts import Layout, Panes, choice_in, lane_commands, layout_of
-from workbench.dashboard.components.metrics import Now, live_html
+from workbench.dashboard.components.layouts import PageLayout, Panes, choice_in, lane_commands, layout_of
+from workbench.dashboard.components.metrics import RecentMetrics, live_html
 from workbench.dashboard.components.widgets import COMMON, Browser, EventList, LearnerGrid, sheet_of, take_commands
 from workbench.dashboard.live.commands import add
 from workbench.dashboard.live.controls import ACTIONS, Controls
-from workbench.dashboard.live.figures import LiveLanes, LossFigure, SoFar
+from workbench.dashboard.live.figures import FigureSelector, LiveLanes, LossFigure
 from workbench.dashboard.live.run_state import STALE_S, resume_html, telling, was_lost
-from workbench.dashboard.live.watcher import EVENTS_KEPT, Watcher
+from workbench.dashboard.live.watcher import EVENTS_KEPT, RunWatcher
 from workbench.dashboard.replay.result import sums_html
 from workbench.dashboard.session import Session
 from workbench.dashboard.urls import REPLAY, START
@@ -92,7 +92,7 @@ def make(session: Session) -> Any:
 class LiveView:
     """One tab's view of a watcher."""
 
-    def __init__(self, session: Session, watcher: Watcher) -> None:
+    def __init__(self, session: Session, watcher: RunWatcher) -> None:
         self.session, self.watcher = session, watcher
         self.header, self.banner, self.vitals = style.pane(""), style.pane("", visible=False), style.pane("")
         self.warnings = style.pane("", visible=False)
@@ -100,7 +100,7 @@ class LiveView:
         self.grid.heard = self.clicked
         self.controls = Controls(session, watcher)
         self.controls.heard = lambda learner: self.clicked({"choose": learner})
-        self.so_far, self.loss = SoFar(session.site, session.host, watcher.run.path), LossFigure()
+        self.so_far, self.loss = FigureSelector(session.site, session.host, watcher.run.path), LossFigure()
         self.lanes = LiveLanes(session.site, session.host, watcher, choice_in(session.address.lanes))
         self.curves, self._tape_reads = CurveGrid(session, several=False), 0
         self.panes, self._theme = Panes(), LIGHT
@@ -190,7 +190,7 @@ class LiveView:
             words = {"lanes": self.lanes.words, "loss": self.loss.words}
             words.get(str(message.get("which")), self.so_far.words).turn()
         elif what == "layout":
-            made = Layout("live", self.panes.hidden, self.lanes.choice, self._theme.name)
+            made = PageLayout("live", self.panes.hidden, self.lanes.choice, self._theme.name)
             self.browser.offer_file("layout.json", "application/json", made.to_json().encode())
 
     def _load(self, text: str) -> None:
@@ -289,7 +289,7 @@ class LiveView:
         shares = spans.shares(now_s, began_s, status["learners"])
         if draws:
             self.lanes.tick(now_s, shares.unheard, shown="lanes" not in self.panes.hidden)
-        now = Now(shares, spans.contributed(now_s), spans.pace(now_s, began_s), self.watcher.course.trend())
+        now = RecentMetrics(shares, spans.contributed(now_s), spans.pace(now_s, began_s), self.watcher.course.trend())
         self.vitals.object = live_html(status, now._replace(tokens=self.watcher.tokens), self.watcher.config)
 
     def _say(self, silent_s: float) -> None:

@@ -18,12 +18,12 @@ from workbench.views.markup import html
 from workbench.views.status import syncer_silence
 
 if TYPE_CHECKING:
-    from workbench.dashboard.live.watcher import Watcher
+    from workbench.dashboard.live.watcher import RunWatcher
 
 STALE_S = 3.0
 
 
-class Telling(NamedTuple):
+class RunBanner(NamedTuple):
     """State of a run, for its badge and its banner.
 
     phase: for a badge
@@ -39,42 +39,42 @@ class Telling(NamedTuple):
     has_tape: bool = True
 
 
-def telling(watcher: Watcher, silent_s: float, tape: str, runs: str) -> Telling:
+def telling(watcher: RunWatcher, silent_s: float, tape: str, runs: str) -> RunBanner:
     """Return phase and banner, under the watcher's lock. ``silent_s`` is the time since the last answer [s]."""
     status, over = watcher.status, watcher.over
     if over is not None:
         gone = watcher.whole is not None and watcher.whole.state == GONE
         next_step = way_on(watcher.run.path, watcher.whole, tape, runs)
-        return Telling("○ over", over[0] != 0 or gone, sentence(over, watcher.whole), next_step, not gone)
+        return RunBanner("○ over", over[0] != 0 or gone, sentence(over, watcher.whole), next_step, not gone)
     if status is None:
-        return Telling("… starting", said="The run is starting: its supervisor loads JAX, then the learners come.")
+        return RunBanner("… starting", said="The run is starting: its supervisor loads JAX, then the learners come.")
     if silent_s > STALE_S:
         message = f"The run has not answered for {silent_s:.0f} s; what you see is older than that."
         way = "It may be busy. If it was killed, this page says so within seconds."
-        return Telling("◌ silent", True, message, way)
+        return RunBanner("◌ silent", True, message, way)
     if (mirror := status.get("mirror")) and mirror["standby"]:
         message = f"This host follows {mirror['url']}, and takes over if the syncer there falls silent."
-        return Telling("… standby", bool(mirror["error"]), mirror["error"] or message, has_tape=False)
+        return RunBanner("… standby", bool(mirror["error"]), mirror["error"] or message, has_tape=False)
     if status["phase"] != "running":
         starts = "The learners are starting; rounds begin when they are there." * (status["phase"] == "starting")
-        return Telling(f"… {word(status['phase'])}", said=str(status.get("storage_full") or starts))
+        return RunBanner(f"… {word(status['phase'])}", said=str(status.get("storage_full") or starts))
     if silence := syncer_silence(status):
         way = "Learners train on; one that has died is started again, one that is stopped goes on with SIGCONT."
-        return Telling("◌ syncer silent", True, f"The syncer is {silence}.", way)
+        return RunBanner("◌ syncer silent", True, f"The syncer is {silence}.", way)
     if failed := status.get("rule_failed"):
         way = (
             "Its rounds are skipped; learners train on with the weights of the last merge. Correct the rule and set it."
         )
-        return Telling("● live", True, f"Merges fail: {failed}", way)
+        return RunBanner("● live", True, f"Merges fail: {failed}", way)
     message = "; ".join(alert.text for alert in watcher.alerts)
-    return Telling("● live", bool(message), f"{message[:1].upper()}{message[1:]}." if message else "")
+    return RunBanner("● live", bool(message), f"{message[:1].upper()}{message[1:]}." if message else "")
 
 
 GONE, UNREAD = "gone", "unread"
 """States of a run whose folder is gone, and of one whose tape cannot be read."""
 
 
-class Whole(NamedTuple):
+class FinalResults(NamedTuple):
     """Results of a finished run, from its tape.
 
     state: ``finished``, ``stopped``, ``cut_off``, or `GONE` or `UNREAD`
@@ -89,19 +89,19 @@ class Whole(NamedTuple):
     report: dict[str, Any] = {}  # noqa: RUF012  # nobody writes into it
 
 
-def whole_run(path: Path) -> Whole:
+def whole_run(path: Path) -> FinalResults:
     """Read the results of a run, in about a second for some hundred thousand events."""
     if not RunFolder(path).config.is_file():
-        return Whole(GONE)
+        return FinalResults(GONE)
     try:
         report = overview(open_tape(path))
         run = report["run"]
-        return Whole(run["state"], run["state_reason"], run["merges"], run["merges_wanted"], report)
+        return FinalResults(run["state"], run["state_reason"], run["merges"], run["merges_wanted"], report)
     except (TapeError, ConfigError, OSError):
-        return Whole(UNREAD)
+        return FinalResults(UNREAD)
 
 
-def sentence(over: tuple[int, str], whole: Whole | None) -> str:
+def sentence(over: tuple[int, str], whole: FinalResults | None) -> str:
     """Return how a run ended; ``whole`` is None while its tape is being read.
 
     >>> sentence((0, ""), Whole("stopped", "stopped", 660, 100_000))
@@ -126,7 +126,7 @@ def sentence(over: tuple[int, str], whole: Whole | None) -> str:
     return f"The run is over: {hand} after {done}."
 
 
-def way_on(path: Path, whole: Whole | None, tape: str, runs: str) -> str:
+def way_on(path: Path, whole: FinalResults | None, tape: str, runs: str) -> str:
     """Return the possible next steps as HTML; ``tape`` and ``runs`` are addresses."""
     choose = html('<a href="{}">choose another run</a>', runs)
     if whole is not None and whole.state == GONE:

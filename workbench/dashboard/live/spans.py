@@ -27,7 +27,7 @@ UNHEARD_S = 2.0
 Status = dict[str, Any]
 
 
-class Shares(NamedTuple):
+class WindowGoodput(NamedTuple):
     """Goodput and tokens within a window of time.
 
     goodput: useful over allocated time in the window; None without allocated time
@@ -42,7 +42,7 @@ class Shares(NamedTuple):
     lost: tuple[int, float] = (-1, 0.0)
 
 
-class Step(NamedTuple):
+class StepSpan(NamedTuple):
     """An inner step [s]: it waits first, then trains, and then sleeps as long as a fault says."""
 
     start_s: float
@@ -53,7 +53,7 @@ class Step(NamedTuple):
     tokens: int
 
 
-class Work:
+class GoodputTracker:
     """Useful time and tokens of the last `WINDOW_S` seconds, by learner.
 
     A learner's work is known up to its newest record. The time after that counts only if the run knows that it makes no
@@ -64,7 +64,7 @@ class Work:
     """
 
     def __init__(self) -> None:
-        self.steps: dict[int, deque[Step]] = defaultdict(deque)
+        self.steps: dict[int, deque[StepSpan]] = defaultdict(deque)
         self._heard_s: dict[int, float] = {}
         self._joined_s: dict[int, float] = {}
         self.began_s = float("inf")
@@ -82,7 +82,7 @@ class Work:
             while steps[0].end_s < steps[-1].end_s - 2 * WINDOW_S:
                 steps.popleft()
 
-    def shares(self, now_s: float, began_s: float | None, learners: Sequence[Status]) -> Shares:
+    def shares(self, now_s: float, began_s: float | None, learners: Sequence[Status]) -> WindowGoodput:
         """Return the shares of the window that ends now; ``began_s`` is the start of rounds, None before it."""
         since = max(now_s - WINDOW_S, self.began_s, now_s if began_s is None else began_s)
         allocated = useful = rate = 0.0
@@ -106,17 +106,17 @@ class Work:
                 allocated, useful, rate = allocated + until - low, useful + done, rate + tokens / (until - low)
                 lost = max(lost, (until - low - done, learner))
         if not allocated:
-            return Shares(None, None, unheard)
-        return Shares(min(1.0, useful / allocated), rate, unheard, (lost[1], lost[0] / allocated))
+            return WindowGoodput(None, None, unheard)
+        return WindowGoodput(min(1.0, useful / allocated), rate, unheard, (lost[1], lost[0] / allocated))
 
 
-def _step(record: Record, before_s: float) -> Step:
+def _step(record: Record, before_s: float) -> StepSpan:
     """Return a step; ``before_s`` is the end of the one before it, and waiting fills the gap between them."""
     start_s, end_s = record.detail["start_ns"] / 1e9, record.detail["end_ns"] / 1e9
     injected_s, waited_s = (max(0, int(record.detail.get(name, 0))) / 1e9 for name in ("injected_ns", "waited_ns"))
     waited_s = max(0.0, waited_s - max(0.0, start_s - before_s))
     useful_s = max(0.0, end_s - start_s - injected_s - waited_s) if math.isfinite(record.value) else 0.0
-    return Step(start_s, end_s, waited_s, injected_s, useful_s, record.tokens)
+    return StepSpan(start_s, end_s, waited_s, injected_s, useful_s, record.tokens)
 
 
 def unheard_words(unheard: dict[int, float]) -> str:
@@ -295,7 +295,7 @@ LONGEST_S = 0.4
 """Longest box of several steps [s]."""
 
 
-def _box(process: int, steps: Sequence[Step]) -> list[Span]:
+def _box(process: int, steps: Sequence[StepSpan]) -> list[Span]:
     """Return steps as one box: waited time before training, injected time after it, as in a replay."""
     if not steps:
         return []
@@ -309,7 +309,7 @@ def _box(process: int, steps: Sequence[Step]) -> list[Span]:
     return [Span(process, a, b, what, colour, 0.6) for a, b, what, colour in parts if b > a]
 
 
-class Spans(OpenSpans):
+class ActivitySpans(OpenSpans):
     """Activity of a running run in its last minutes.
 
     changes: changes of settings, the oldest first
@@ -319,7 +319,7 @@ class Spans(OpenSpans):
         self._moments: deque[Span] = deque(maxlen=KEPT)
         super().__init__()
         self.changes: list[Record] = []
-        self._work = Work()
+        self._work = GoodputTracker()
         self._from_tape: list[Span] = []
         self._membership: deque[Incident] = deque(maxlen=MARKS_KEPT)
         self._merged: deque[Record] = deque(maxlen=MERGES_KEPT)
@@ -367,7 +367,7 @@ class Spans(OpenSpans):
         since_s = now_s - WINDOW_S
         spans = [span for span in self._moments if span.end_s > since_s]
         for learner, steps in self._work.steps.items():
-            box: list[Step] = []
+            box: list[StepSpan] = []
             for step in (step for step in steps if step.end_s > since_s):
                 if box and (step.start_s - box[-1].end_s > GAP_S or step.end_s - box[0].start_s > LONGEST_S):
                     spans += _box(process_of(learner), box)
@@ -376,7 +376,7 @@ class Spans(OpenSpans):
             spans += _box(process_of(learner), box)
         return spans
 
-    def shares(self, now_s: float, began_s: float | None, learners: Sequence[dict[str, Any]]) -> Shares:
+    def shares(self, now_s: float, began_s: float | None, learners: Sequence[dict[str, Any]]) -> WindowGoodput:
         return self._work.shares(now_s, began_s, learners)
 
     def contributed(self, now_s: float) -> set[int]:

@@ -1,6 +1,6 @@
 """Watcher of one running run for all tabs: a thread that reads telemetry and status.
 
-Telemetry is lossy and bounded, and the run never waits for it. Tabs read a `Watcher` at any time, under a lock that is
+Telemetry is lossy and bounded, and the run never waits for it. Tabs read a `RunWatcher` at any time, under a lock that is
 held for microseconds.
 """
 
@@ -18,25 +18,25 @@ from typing import Any
 
 from workbench.config import from_toml
 from workbench.dashboard.components.event_text import NOTABLE, sentence
-from workbench.dashboard.components.metrics import Tokens
-from workbench.dashboard.live.commands import Command, Commands, fault
-from workbench.dashboard.live.loss_curve import Course, Point, recorded
-from workbench.dashboard.live.run_state import Whole, whole_run
-from workbench.dashboard.live.spans import Spans
+from workbench.dashboard.components.metrics import TokenCounts
+from workbench.dashboard.live.commands import CommandHistory, ControlCommand, fault
+from workbench.dashboard.live.loss_curve import LossHistory, LossPoint, recorded
+from workbench.dashboard.live.run_state import FinalResults, whole_run
+from workbench.dashboard.live.spans import ActivitySpans
 from workbench.engine import control
 from workbench.engine.launch import Run
 from workbench.errors import ConfigError
-from workbench.faults.scenario import RATE_MAX, STORM_KINDS, Storm, Strike
+from workbench.faults.scenario import RATE_MAX, STORM_KINDS, Storm, StormFault
 from workbench.protocol.records import DECLINED, Kind, Record
 from workbench.protocol.settings import settings_book_of
 from workbench.tape import TapeError, open_tape
 from workbench.tape.ledger.vectorized import totals_at
-from workbench.views.status import FREE_LEAST, OVER, Alert, Alerts, state_of
+from workbench.views.status import FREE_LEAST, OVER, Alert, AlertTracker, state_of
 
 TICK_S = 0.05
 
 
-class Stormer:
+class StormThread:
     """Source of random faults at a given rate, in a thread that ends when the rate is 0.
 
     strike: function that sends a fault and returns whether it had a target
@@ -44,7 +44,7 @@ class Stormer:
     struck, missed: faults so far, and those without a target
     """
 
-    def __init__(self, storm: Storm, strike: Callable[[Strike], bool], going: Callable[[], bool]) -> None:
+    def __init__(self, storm: Storm, strike: Callable[[StormFault], bool], going: Callable[[], bool]) -> None:
         self.storm, self._strike, self._going = storm, strike, going
         self.struck = self.missed = 0
         self._lock = threading.Lock()
@@ -91,7 +91,7 @@ AGAIN_S, SHARE = 10.0, 0.02
 Status = dict[str, Any]
 
 
-class Watcher:
+class RunWatcher:
     """Present knowledge of one running run.
 
     tell: called with each new alert
@@ -115,17 +115,17 @@ class Watcher:
         self.status: Status | None = None
         self.heard_s = time.monotonic()
         self.over: tuple[int, str] | None = None
-        self.whole: Whole | None = None
+        self.whole: FinalResults | None = None
         self.events: deque[Record] = deque(maxlen=EVENTS_KEPT)
         self.merges: deque[Record] = deque(maxlen=EVENTS_KEPT)
         self.heard = self.missed = self.tape_reads = 0
-        self.tokens: Tokens | None = None
-        self.course, self.spans, self.commands = Course(), Spans(), Commands()
+        self.tokens: TokenCounts | None = None
+        self.course, self.spans, self.commands = LossHistory(), ActivitySpans(), CommandHistory()
         self.settings: dict[str, Any] = settings_book_of(self.config).in_force()
-        self.stormer = Stormer(Storm(self.config.learners, self.config.seed), self._strike, lambda: self.going)
+        self.stormer = StormThread(Storm(self.config.learners, self.config.seed), self._strike, lambda: self.going)
         self.alerts: list[Alert] = []
         self.data_warnings = run._data_warnings()
-        self._alerts, self._tell, self._why = Alerts(), tell, ""
+        self._alerts, self._tell, self._why = AlertTracker(), tell, ""
         self._free, self._freed_s = FREE_LEAST, 0.0
         self._stopping = threading.Event()
         self._threads = [
@@ -169,7 +169,7 @@ class Watcher:
         """Detach from the run; it continues."""
         self._stopping.set()
 
-    def send(self, command: Command) -> None:
+    def send(self, command: ControlCommand) -> None:
         """Send a click to the run and keep the answer; this waits for it."""
         try:
             answer, refusal = control.ask(self.run.path, command.request), ""
@@ -184,7 +184,7 @@ class Watcher:
             else:
                 command.answered(answer)
 
-    def _strike(self, strike: Strike) -> bool:
+    def _strike(self, strike: StormFault) -> bool:
         command = fault(strike.kind, strike.learner)
         command.what = f"storm: {command.what}"
         with self.lock:
@@ -238,7 +238,7 @@ class Watcher:
             times_ns = tape["events"].dataset["time_ns"].values
             with suppress(TapeError):  # the replay page reports tokens that do not add up
                 totals = totals_at(tape, len(times_ns) - 1)
-                self.tokens = Tokens(totals["tokens_processed"], totals["tokens_merged"], times_ns.max() / 1e9)
+                self.tokens = TokenCounts(totals["tokens_processed"], totals["tokens_merged"], times_ns.max() / 1e9)
 
     def _listen(self) -> None:
         asked_s = 0.0
@@ -284,6 +284,6 @@ class Watcher:
             elif record.kind == Kind.MERGED:
                 self._why = ""
             elif record.kind == Kind.EVALUATED:
-                self.course.evaluations.append(Point(self.spans.evaluated_s(record, self.began_s), record.value))
+                self.course.evaluations.append(LossPoint(self.spans.evaluated_s(record, self.began_s), record.value))
             self.spans.note(record)
             self.commands.note(record)

@@ -11,7 +11,7 @@ from workbench.config import PRESETS, RunConfig, diff, preset
 from workbench.config.keys import CHOICES, METHOD, SETTINGS, flatten, parse
 from workbench.config.methods import METHODS, method_of
 from workbench.dashboard.components import fields as form_fields
-from workbench.dashboard.components.fields import Texts, assignments, field_of, text_of, typed, without_effect
+from workbench.dashboard.components.fields import FieldTexts, assignments, field_of, text_of, typed, without_effect
 from workbench.dashboard.jobs import page_words
 from workbench.errors import ConfigError
 from workbench.faults.kinds import FaultPlan
@@ -73,7 +73,7 @@ class Experiment(NamedTuple):
         first, *others = (without_effect(keys, flatten(config), clock) for config in self.configs())
         return {key: reason for key, reason in first.items() if all(key in notes for notes in others)}
 
-    def overridden(self, texts: Texts) -> dict[str, str]:
+    def overridden(self, texts: FieldTexts) -> dict[str, str]:
         """Return a note for each field that shows another value than the chosen method gives its setting."""
         method, values = texts.get(METHOD, OWN), flatten(self.config)
         if method not in METHODS:
@@ -181,7 +181,7 @@ def form_of(base: RunConfig) -> tuple[list[dict[str, Any]], dict[str, str]]:
     return fields, texts
 
 
-def read(texts: Texts, base: RunConfig) -> tuple[Experiment | None, dict[str, str]]:
+def read(texts: FieldTexts, base: RunConfig) -> tuple[Experiment | None, dict[str, str]]:
     """Return the experiment that a form describes, or the errors by field."""
     now = form_of(base)[1]
     changed = {key: text for key, text in texts.items() if key in SETTINGS and key != "preset" and text != now[key]}
@@ -212,7 +212,7 @@ def read(texts: Texts, base: RunConfig) -> tuple[Experiment | None, dict[str, st
     return experiment, {}
 
 
-def _varied(texts: Texts, problems: dict[str, str]) -> dict[str, list[Any]]:
+def _varied(texts: FieldTexts, problems: dict[str, str]) -> dict[str, list[Any]]:
     varied: dict[str, list[Any]] = {}
     for name in VARY:
         key, field = texts.get(name, NOTHING), f"values of {name}"

@@ -63,10 +63,10 @@ def make(session: Session) -> Any:
     if not session.may_control:
         note = style.banner("View only.", "To start runs, open the other link that workbench serve printed.")
         return style.page(session.header("new experiment"), note, Browser())
-    return _New(session).layout()
+    return _NewExperimentView(session).layout()
 
 
-class _New:
+class _NewExperimentView:
     def __init__(self, session: Session) -> None:
         self.session, self.browser = session, Browser()
         self._document: Any = pn.state.curdoc

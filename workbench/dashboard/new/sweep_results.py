@@ -21,7 +21,7 @@ from workbench.dashboard.session import Session
 from workbench.dashboard.site import SWEEP
 from workbench.dashboard.urls import COMPARE, REPLAY
 from workbench.errors import ConfigError
-from workbench.sweeps.sweep import Plan, planned
+from workbench.sweeps.sweep import SweepPlan, planned
 from workbench.sweeps.training import CHAOS
 from workbench.sweeps.verdicts import verdicts
 from workbench.tape import TapeError
@@ -31,7 +31,7 @@ from workbench.views.markup import html, join, table_cell
 LOOK_MS = 2000
 STRONGEST = 35
 """Strength of the colour of the best cell [percent]."""
-Link = Callable[[list[str]], str]
+LinkBuilder = Callable[[list[str]], str]
 """Returns the address that shows some run folders, "" if there is none."""
 
 
@@ -56,7 +56,9 @@ def recorded(results: xr.Dataset) -> list[str]:
     return [folder for folder in folders if RunFolder(Path(folder)).tape.is_dir()]
 
 
-def result_html(results: xr.Dataset, progress: str, trouble: str, dataset: str = "", link: Link = lambda _: "") -> str:
+def result_html(
+    results: xr.Dataset, progress: str, trouble: str, dataset: str = "", link: LinkBuilder = lambda _: ""
+) -> str:
     done, runs = int((results["outcome"] != "").sum()), results["outcome"].size
     parts = [html("<h2>Results: {} of {} runs{}</h2>", done, runs, f" on {dataset}" if dataset else "")]
     parts += [html('<p role="status">{}</p>', progress)] if progress else []
@@ -70,7 +72,7 @@ def result_html(results: xr.Dataset, progress: str, trouble: str, dataset: str =
     return join([*parts, table_html(results, link), *notes])
 
 
-def table_html(results: xr.Dataset, link: Link) -> str:
+def table_html(results: xr.Dataset, link: LinkBuilder) -> str:
     """Return the validation losses: a row for each combination, its mean, and a column for each seed."""
     loss = results["val_loss"]
     known = loss.values[np.isfinite(loss.values)]
@@ -114,7 +116,7 @@ class SweepResults:
     def __init__(self, session: Session) -> None:
         self._session = session
         self._folder = Path()
-        self._plan: Plan | None = None
+        self._plan: SweepPlan | None = None
         self._timer: Timer | None = None
         self._drawn: list[str] = []
         self._table = style.pane("")

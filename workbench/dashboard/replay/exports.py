@@ -17,7 +17,7 @@ from workbench.dashboard.components.widgets import TAKE, Browser, take_html
 from workbench.dashboard.replay.figure_updates import SMOOTHED
 from workbench.dashboard.replay.recording import Recording
 from workbench.dashboard.session import Session
-from workbench.dashboard.urls import Address
+from workbench.dashboard.urls import PageAddress
 from workbench.errors import ConfigError
 from workbench.exporters.api import export
 from workbench.tape import TapeError
@@ -32,20 +32,20 @@ REPORTED = ("swimlanes", "loss", "goodput", "participation", "staleness", "behin
 LANES_S = 60.0
 """Longest run of which a report shows all lanes; of longer ones it shows those around the cursor [s]."""
 
-Lanes = dict[str, Any]
+LaneOptions = dict[str, Any]
 """The lanes that are shown, as options of `workbench.views.svg`."""
-File = tuple[str, str, bytes]
+DownloadFile = tuple[str, str, bytes]
 """End of a file's name, its type and content."""
 
 
-def trace(recording: Recording, at: Address, theme: str, lanes: Lanes) -> File:
+def trace(recording: Recording, at: PageAddress, theme: str, lanes: LaneOptions) -> DownloadFile:
     """Return a compressed trace for ui.perfetto.dev."""
     with tempfile.TemporaryDirectory() as scratch:
         made = export(recording.tape, "perfetto", Path(scratch) / "trace.json.gz")
         return ".json.gz", "application/gzip", made.read_bytes()
 
 
-def tables(recording: Recording, at: Address, theme: str, lanes: Lanes) -> File:
+def tables(recording: Recording, at: PageAddress, theme: str, lanes: LaneOptions) -> DownloadFile:
     packed = io.BytesIO()
     with tempfile.TemporaryDirectory() as scratch, zipfile.ZipFile(packed, "w", zipfile.ZIP_DEFLATED) as archive:
         made = export(recording.tape, "csv", Path(scratch) / "tables")
@@ -54,7 +54,7 @@ def tables(recording: Recording, at: Address, theme: str, lanes: Lanes) -> File:
     return "-csv.zip", "application/zip", packed.getvalue()
 
 
-def report(recording: Recording, at: Address, theme: str, lanes: Lanes) -> File:
+def report(recording: Recording, at: PageAddress, theme: str, lanes: LaneOptions) -> DownloadFile:
     """Return one HTML page with card, cursor and figures that works offline."""
     from workbench import views
     from workbench.views.alt_text import caption
@@ -74,21 +74,21 @@ def report(recording: Recording, at: Address, theme: str, lanes: Lanes) -> File:
     return "-report.html", "text/html", text.encode()
 
 
-def lanes_svg(recording: Recording, at: Address, theme: str, lanes: Lanes) -> File:
+def lanes_svg(recording: Recording, at: PageAddress, theme: str, lanes: LaneOptions) -> DownloadFile:
     from workbench.views.animation import svg_text
 
     return "-lanes.svg", "image/svg+xml", svg_text(recording.tape, theme=theme, **lanes).encode()
 
 
-def grid(recording: Recording, at: Address, theme: str, lanes: Lanes) -> File:
-    from workbench.views.animation import Film
+def grid(recording: Recording, at: PageAddress, theme: str, lanes: LaneOptions) -> DownloadFile:
+    from workbench.views.animation import GridAnimation
     from workbench.views.svg_renderer import to_svg
 
-    made = to_svg(Film(recording.tape, speed=1e12, theme=theme).at(at.event))
+    made = to_svg(GridAnimation(recording.tape, speed=1e12, theme=theme).at(at.event))
     return f"-{at.event}.svg", "image/svg+xml", made.encode()
 
 
-def film(recording: Recording, at: Address, theme: str, lanes: Lanes) -> File:
+def film(recording: Recording, at: PageAddress, theme: str, lanes: LaneOptions) -> DownloadFile:
     """Return the learners over the chosen part of the run, or over all of it, as a GIF."""
     from workbench import views
 
@@ -98,7 +98,7 @@ def film(recording: Recording, at: Address, theme: str, lanes: Lanes) -> File:
         return ".gif", "image/gif", made.read_bytes()
 
 
-FILES: dict[str, tuple[Callable[[Recording, Address, str, Lanes], File], str]] = {
+FILES: dict[str, tuple[Callable[[Recording, PageAddress, str, LaneOptions], DownloadFile], str]] = {
     "perfetto": (trace, "perfetto"), "csv": (tables, "csv"), "report": (report, "csv"), "grid": (grid, "svg"),
     "lanes_svg": (lanes_svg, "svg"), "gif": (film, "gif"),
 }  # fmt: skip
@@ -106,7 +106,7 @@ FILES: dict[str, tuple[Callable[[Recording, Address, str, Lanes], File], str]] =
 OF_ALL_EVENTS = ("perfetto", "csv", "report")
 
 
-def made(what: str, recording: Recording, at: Address, theme: str, lanes: Lanes) -> File:
+def made(what: str, recording: Recording, at: PageAddress, theme: str, lanes: LaneOptions) -> DownloadFile:
     """Return one of `FILES` with its whole name. Raises ConfigError: the tape or the file is too large for a page."""
     make, form = FILES[what]
     by_hand = f"are too much for a page; type workbench export {typed(recording.path)} --format {form}"
@@ -118,7 +118,7 @@ def made(what: str, recording: Recording, at: Address, theme: str, lanes: Lanes)
     return f"{recording.path.name}{end}", kind, data
 
 
-def _at_cursor(recording: Recording, at: Address) -> str:
+def _at_cursor(recording: Recording, at: PageAddress) -> str:
     look, record = recording.look(at.event, at.held), recording.record(at.event)
     why = look.why.sentence if look.why is not None else look.untold
     learners = join(html("<li>{}</li>", line) for line in repr(look.moment).splitlines()[1:])
@@ -135,7 +135,7 @@ def _at_cursor(recording: Recording, at: Address) -> str:
     )
 
 
-def code(recording: Recording, at: Address) -> str:
+def code(recording: Recording, at: PageAddress) -> str:
     held, time_s, figure = at.event if at.held < 0 else at.held, recording.time_s[at.event], at.figure or "loss"
     merge = recording.merge_of(held)
     can_tell_why = merge >= 0 and "why" not in recording.tape.wb.untold
@@ -162,7 +162,7 @@ def code_of_comparison(recordings: list[Recording], axis: str) -> str:
     )
 
 
-class Share:
+class ShareCard:
     """Card with the buttons that copy or save a view.
 
     browser: saves and copies
@@ -176,7 +176,7 @@ class Share:
         offered = [name for name in TAKE if name != "link" or not self._session.embedded]
         return style.card(html('<h2>Export</h2><div class="dos">{}</div>', take_html(*offered)), self._said)
 
-    def take(self, what: str, at: Address, theme: str, lanes: Lanes) -> None:
+    def take(self, what: str, at: PageAddress, theme: str, lanes: LaneOptions) -> None:
         if what == "code":
             self._browser.offer_text("This view as code", code(self._recording, at))
         elif what in FILES:

@@ -7,11 +7,11 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from workbench.dashboard.components import style
-from workbench.dashboard.components.callbacks import Host
+from workbench.dashboard.components.callbacks import CallbackHost
 from workbench.dashboard.components.layouts import LaneChoice
 from workbench.dashboard.components.style import FUTURE, PAST
-from workbench.dashboard.components.widgets import FigureWords
-from workbench.dashboard.replay.recording import Look, Recording
+from workbench.dashboard.components.widgets import DescribedFigure
+from workbench.dashboard.replay.recording import EventDetails, Recording
 from workbench.dashboard.site import Site
 from workbench.errors import ConfigError
 from workbench.tape import TapeError
@@ -44,7 +44,7 @@ DEPTHS = {"past and future hidden": 0, "direct": -1, "2 deep": 2, "3 deep": 3, "
 LANES_SAID = "What each process did around the cursor: boxes are inner steps, gaps are idle, hatched was not merged."
 
 
-class Cone(NamedTuple):
+class CausalCone(NamedTuple):
     """Past and future of an event, as the lanes show them.
 
     reaches: by process: time of its last event in the past, and of its first event in the future [s]
@@ -57,10 +57,10 @@ class Cone(NamedTuple):
     said: str = ""
 
 
-def cone_of(recording: Recording, look: Look, deep: int) -> Cone:
+def cone_of(recording: Recording, look: EventDetails, deep: int) -> CausalCone:
     """Return past and future of a look's event for the lanes; empty if ``deep`` is 0."""
     if deep == 0:
-        return Cone()
+        return CausalCone()
     times, processes = recording.time_s, recording.column("process")
     ends = [
         (float(times[arrow.cause]), int(processes[arrow.cause]), float(times[arrow.effect]), int(processes[arrow.effect]),
@@ -69,7 +69,7 @@ def cone_of(recording: Recording, look: Look, deep: int) -> Cone:
     ]  # fmt: skip
     more = f" The nearest {len(ends)}; there are more." if len(ends) >= ARROWS_MAX else ""
     far = "directly" if deep == 1 else f"in up to {deep} steps"
-    return Cone(look.lanes, ends, f"Arrows: what it follows from, and what follows from it, {far}.{more}")
+    return CausalCone(look.lanes, ends, f"Arrows: what it follows from, and what follows from it, {far}.{more}")
 
 
 class LaneView(NamedTuple):
@@ -95,7 +95,7 @@ GROUNDS_SAID = html(
 )
 
 
-class Drawing:
+class ReplayFigures:
     """Figures of one tab.
 
     said: pane for errors of drawing
@@ -106,17 +106,17 @@ class Drawing:
     """
 
     def __init__(
-        self, site: Site, recording: Recording, host: Host, banner: Any, theme: str,
+        self, site: Site, recording: Recording, host: CallbackHost, banner: Any, theme: str,
         chosen: Callable[[float, float], None], picked: Callable[[str, float, float], None],
     ) -> None:  # fmt: skip
         self._site, self._recording, self._host, self._said = site, recording, host, banner
         self.theme, self._told = theme, (chosen, picked)
-        self._at: tuple[float, Cone, LaneView, tuple[float, float] | None] = 0.0, Cone(), LaneView(), None
+        self._at: tuple[float, CausalCone, LaneView, tuple[float, float] | None] = 0.0, CausalCone(), LaneView(), None
         self._asked = "", -1, ""
         self._lanes: Any = None
         self._course: Any = None
         self._busy = False
-        self.words = {"lanes": FigureWords("lanes"), "figure": FigureWords("figure", min_height=COURSE_HEIGHT)}
+        self.words = {"lanes": DescribedFigure("lanes"), "figure": DescribedFigure("figure", min_height=COURSE_HEIGHT)}
         self.arrows_said = style.pane("")
 
     def wear(self, theme: str) -> None:
@@ -127,7 +127,13 @@ class Drawing:
                 self.draw_course(*self._asked[:2])
 
     def move(
-        self, time_s: float, cone: Cone, view: LaneView, span_s: tuple[float, float] | None, *, redraw: bool = True
+        self,
+        time_s: float,
+        cone: CausalCone,
+        view: LaneView,
+        span_s: tuple[float, float] | None,
+        *,
+        redraw: bool = True,
     ) -> None:
         """Move the cursor; ``redraw`` the lanes if they do not reach that far, which takes half a second."""
         self._at = time_s, cone, view, span_s
@@ -144,7 +150,7 @@ class Drawing:
         try:
             while self._lanes is None or not self._lanes.hold(self._at[0], self._at[2], self.theme):
                 asked = self._recording, self._at[0], self._at[2], self.theme, *self._told
-                self._lanes = await wrap_future(self._site.drawing.submit(_made, "Lanes", *asked))
+                self._lanes = await wrap_future(self._site.drawing.submit(_made, "ReplayLanes", *asked))
                 time_s, cone, _, span_s = self._at
                 self._lanes.move(time_s, cone, span_s)
                 self.words["lanes"].tell(LANES_SAID, self._lanes.figure, self._lanes.names)
@@ -162,7 +168,7 @@ class Drawing:
         async def draw() -> None:
             try:
                 course = await wrap_future(
-                    self._site.drawing.submit(_made, "Course", self._recording, *asked, *self._told)
+                    self._site.drawing.submit(_made, "RunFigure", self._recording, *asked, *self._told)
                 )
             except (TapeError, ConfigError) as error:
                 self.words["figure"].plot.object = None

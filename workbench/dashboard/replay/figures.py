@@ -16,13 +16,13 @@ from bokeh.models.annotations import Arrow, BoxAnnotation, Span, VeeHead
 from workbench import views
 from workbench.analysis.compare.comparison import curves, seed_differences
 from workbench.analysis.tables import tables_of
-from workbench.dashboard.compare.tables import OF_CURVES, Linked
+from workbench.dashboard.compare.tables import OF_CURVES, LinkedRuns
 from workbench.dashboard.replay.figure_updates import (
     COURSE_HEIGHT,
     COURSES,
     OVER_TIME,
     SMOOTHED,
-    Cone,
+    CausalCone,
     LaneView,
     window_s,
 )
@@ -30,8 +30,8 @@ from workbench.dashboard.replay.recording import Recording
 from workbench.protocol.records import FIRST_LEARNER, SYNCER, label_of
 from workbench.views import figure_style
 from workbench.views.curves import X_LABELS
-from workbench.views.figure_style import Look, axis, chart, line
-from workbench.views.lanes import NONE, Window, idle_gaps
+from workbench.views.figure_style import FigureStyle, axis, chart, line
+from workbench.views.lanes import NONE, LaneWindow, idle_gaps
 from workbench.views.palette import BLUE, GREEN, YELLOW, line_colour, line_dash, theme_of
 from workbench.views.sources import plain_name
 from workbench.views.training import Series, series_layers
@@ -41,16 +41,16 @@ IDLE_S = 0.5
 EDGE = 0.1
 """Share of the lanes at each end in which the cursor scrolls them."""
 
-Chosen = Callable[[float, float], None]
+RangeCallback = Callable[[float, float], None]
 """Callback for the part of the run that was dragged over [s]."""
-Picked = Callable[[str, float, float], None]
+PickCallback = Callable[[str, float, float], None]
 """Callback for a click: the figure's name and the place on its axes; for lanes the process instead of the height."""
 
 
-class OverTime:
+class TimeFigure:
     """A figure over time with its cursor and the chosen part of the run."""
 
-    def __init__(self, figure: Any, theme: str, chosen: Chosen) -> None:
+    def __init__(self, figure: Any, theme: str, chosen: RangeCallback) -> None:
         self._cursor = cursor(figure, theme)
         self._range = BoxAnnotation(
             left=0.0, right=0.0, fill_color=YELLOW, fill_alpha=0.18, line_color=YELLOW, level="underlay", visible=False,
@@ -61,7 +61,7 @@ class OverTime:
         figure.toolbar.active_drag = select
         figure.on_event(SelectionGeometry, partial(self._selected, chosen))
 
-    def _selected(self, chosen: Chosen, event: Any) -> None:
+    def _selected(self, chosen: RangeCallback, event: Any) -> None:
         geometry = event.geometry
         if event.final and geometry.get("type") == "rect":
             chosen(*sorted((float(geometry["x0"]), float(geometry["x1"]))))
@@ -81,7 +81,7 @@ def rendered(tape: xr.DataTree, name: str, theme: str, smooth: int = -1, **optio
     return figure_style.rendered(getattr(views, name)(tape, theme=theme, **options))
 
 
-class Course:
+class RunFigure:
     """One figure of the whole run. Drawing it blocks for up to seconds.
 
     name: one of `COURSES`
@@ -89,12 +89,12 @@ class Course:
     """
 
     def __init__(
-        self, recording: Recording, name: str, smooth: int, theme: str, chosen: Chosen, picked: Picked
+        self, recording: Recording, name: str, smooth: int, theme: str, chosen: RangeCallback, picked: PickCallback
     ) -> None:
         self.figure = rendered(recording.tape, name, theme, smooth)
         if not self.figure.right:
             self.figure.min_border_right = 16
-        self._over_time = OverTime(self.figure, theme, chosen) if name in OVER_TIME else None
+        self._over_time = TimeFigure(self.figure, theme, chosen) if name in OVER_TIME else None
         self.figure.on_event(Tap, lambda event: picked(name, float(event.x), float(event.y)))
 
     def move(self, time_s: float, span_s: tuple[float, float] | None) -> None:
@@ -102,15 +102,21 @@ class Course:
             self._over_time.move(time_s, span_s)
 
 
-class Lanes:
-    """Lanes of the processes around a time, with past and future of the event. Drawing them blocks, as for `Course`.
+class ReplayLanes:
+    """Lanes of the processes around a time, with past and future of the event. Drawing them blocks, as for `RunFigure`.
 
     low, high: what is shown [s from the start of rounds]
     names: of the lanes, from bottom to top
     """
 
     def __init__(
-        self, recording: Recording, time_s: float, view: LaneView, theme: str, chosen: Chosen, picked: Picked
+        self,
+        recording: Recording,
+        time_s: float,
+        view: LaneView,
+        theme: str,
+        chosen: RangeCallback,
+        picked: PickCallback,
     ) -> None:
         self._picked = picked
         self._drawn, self._last = (view, theme), float(recording.time_s.max(initial=0.0))
@@ -122,7 +128,7 @@ class Lanes:
         )
         self._gaps = NONE
         if collapse_s is not None:
-            window = Window(self.low, self.high, self._rows, theme_of(theme))
+            window = LaneWindow(self.low, self.high, self._rows, theme_of(theme))
             self._gaps = idle_gaps(tables_of(recording.tape), window, collapse_s)
         self.figure = figure_style.rendered(lanes)
         self._ground = ColumnDataSource(_columns(GROUND))
@@ -133,7 +139,7 @@ class Lanes:
         self._arrows = [_arrows_on(self.figure, colour) for colour in (theme_of(theme).text, GREEN)]
         self._processes = [*(FIRST_LEARNER + m for m in reversed(self._rows)), SYNCER]
         self.names, meant = [label_of(process) for process in self._processes], self._gaps.meant
-        self._over_time = OverTime(self.figure, theme, lambda low, high: chosen(meant(low), meant(high)))
+        self._over_time = TimeFigure(self.figure, theme, lambda low, high: chosen(meant(low), meant(high)))
         self.figure.on_event(Tap, self._tapped)
 
     def _tapped(self, event: Any) -> None:
@@ -148,7 +154,7 @@ class Lanes:
         before = time_s <= self.high - room or self.high >= self._last
         return after and before and (view, theme) == self._drawn
 
-    def move(self, time_s: float, cone: Cone, span_s: tuple[float, float] | None) -> None:
+    def move(self, time_s: float, cone: CausalCone, span_s: tuple[float, float] | None) -> None:
         shown = self._gaps.shown
         self._over_time.move(shown(time_s), None if span_s is None else (shown(span_s[0]), shown(span_s[1])))
         heights = {process: lane for lane, process in enumerate(self._processes)}
@@ -161,7 +167,7 @@ class Lanes:
             ]
             source.data = _columns(ENDS, inside)
 
-    def _paint(self, cone: Cone, heights: dict[int, int]) -> None:
+    def _paint(self, cone: CausalCone, heights: dict[int, int]) -> None:
         rows = []
         for process, past_s, future_s in cone.reaches:
             for left, right, colour in ((self.low, past_s, BLUE), (future_s, self.high, GREEN)):
@@ -198,10 +204,10 @@ HEIGHT = 250
 NO_COMMON = "the evaluations of the runs do not overlap"
 
 
-class Overlay:
+class OverlayFigures:
     """Both figures. Drawing them blocks for up to seconds."""
 
-    def __init__(self, linked: Linked, along: str, theme: str) -> None:
+    def __init__(self, linked: LinkedRuns, along: str, theme: str) -> None:
         x = OF_CURVES[along]
         draw = (_group_losses, _group_differences) if linked.has_seeds else (_losses, _differences)
         self.losses, self.differences = (figure_style.rendered(figure(linked, x, theme)) for figure in draw)
@@ -212,17 +218,17 @@ class Overlay:
             cursor.location = value
 
 
-def _losses(linked: Linked, x: str, theme: str) -> hv.Overlay:
+def _losses(linked: LinkedRuns, x: str, theme: str) -> hv.Overlay:
     runs = zip(linked.letters, linked.titles, linked.recordings, strict=True)
     return views.loss({f"{letter} {title}": run.tape for letter, title, run in runs}, x=x, height=HEIGHT, theme=theme)
 
 
-def _group_label(linked: Linked, group: int) -> str:
+def _group_label(linked: LinkedRuns, group: int) -> str:
     first_letter = linked.letters[linked.found.groups[group]["runs"][0]]
     return plain_name(f"{first_letter} {linked.group_title(group)}")
 
 
-def _group_losses(linked: Linked, x: str, theme: str) -> hv.Overlay:
+def _group_losses(linked: LinkedRuns, x: str, theme: str) -> hv.Overlay:
     groups = {
         _group_label(linked, index): [linked.recordings[run].tape for run in group["runs"]]
         for index, group in enumerate(linked.found.groups)
@@ -231,7 +237,7 @@ def _group_losses(linked: Linked, x: str, theme: str) -> hv.Overlay:
     return panel
 
 
-def _group_differences(linked: Linked, x: str, theme: str) -> hv.Overlay:
+def _group_differences(linked: LinkedRuns, x: str, theme: str) -> hv.Overlay:
     losses = curves([recording.tape for recording in linked.recordings], linked.letters, x)
     points, series = losses[x].values.astype(float), []
     for group in range(1, len(linked.found.groups)) if len(points) else ():
@@ -239,15 +245,15 @@ def _group_differences(linked: Linked, x: str, theme: str) -> hv.Overlay:
         series.append(Series(group, _group_label(linked, group), points, pairs.mean(0), pairs.min(0), pairs.max(0)))
     bounds = np.concatenate([[0.0], *(bound for entry in series for bound in (entry.low, entry.high))])
     axes = axis(x, X_LABELS[x], points, room=0.02), axis("difference", "loss minus that of A [nats]", bounds)
-    look = Look.of(None, None, theme)
+    look = FigureStyle.of(None, None, theme)
     layers = [layer for entry in series for layer in series_layers(entry, axes, look.theme)]
     empty = NO_COMMON if len(linked.found.groups) > 1 else "the runs differ only in their seed"
     return chart(layers, look, "Difference in validation loss", axes, empty=empty)
 
 
-def _differences(linked: Linked, x: str, theme: str) -> hv.Overlay:
+def _differences(linked: LinkedRuns, x: str, theme: str) -> hv.Overlay:
     compared = curves([recording.tape for recording in linked.recordings], linked.letters, x)
-    look = Look.of(None, HEIGHT, theme)
+    look = FigureStyle.of(None, HEIGHT, theme)
     points, values = compared[x].values.astype(float), compared["difference"].where(compared["told"]).values
     upward = axis("difference", "loss minus that of A [nats]", np.append(values[np.isfinite(values)], 0.0))
     axes, layers = (axis(x, X_LABELS[x], points, room=0.02), upward), []

@@ -11,7 +11,7 @@ from workbench.analysis.merge_reasons import Why
 from workbench.analysis.run_summary import within
 from workbench.dashboard.components.event_text import sentence, who
 from workbench.dashboard.components.style import do, table
-from workbench.dashboard.replay.recording import Look, Recording
+from workbench.dashboard.replay.recording import EventDetails, Recording
 from workbench.views.formatting import word
 from workbench.views.markup import data_table, html, join, table_cell
 
@@ -24,7 +24,7 @@ NUMBER = Markup("<th scope='col' class='num'>{}</th>")
 """Head of a column of numbers."""
 
 
-def inspector_html(recording: Recording, look: Look, holding: bool) -> str:
+def inspector_html(recording: Recording, look: EventDetails, holding: bool) -> str:
     """Return the inspector's content; ``holding``: its event stays while the cursor moves."""
     event = look.held
     record = recording.record(event)
@@ -47,7 +47,7 @@ def inspector_html(recording: Recording, look: Look, holding: bool) -> str:
     )
 
 
-def _why(look: Look) -> str:
+def _why(look: EventDetails) -> str:
     if look.untold:
         return html('<p class="quiet">This tape cannot explain its merges: {}.</p>', look.untold)
     if look.why is None:
@@ -72,7 +72,7 @@ def _clock(why: Why) -> str:
     return data_table(("learner", NUMBER.format("entry"), ""), rows, caption=caption)
 
 
-def _links(recording: Recording, look: Look) -> str:
+def _links(recording: Recording, look: EventDetails) -> str:
     parts = []
     for name, title in (("cause", "follows directly from"), ("effect", "leads directly to")):
         buttons = [

@@ -15,7 +15,7 @@ from workbench.dashboard.components.event_text import row_of
 from workbench.dashboard.components.layouts import (
     IDLE,
     LaneChoice,
-    Layout,
+    PageLayout,
     Panes,
     choice_in,
     lane_commands,
@@ -34,26 +34,26 @@ from workbench.dashboard.components.widgets import (
     take_commands,
 )
 from workbench.dashboard.folders import CAPTIONS, DEMO
-from workbench.dashboard.replay.exports import Share
+from workbench.dashboard.replay.exports import ShareCard
 from workbench.dashboard.replay.figure_updates import (
     COURSES,
     DEPTHS,
     SMOOTHED,
     SMOOTHINGS,
     WORDED,
-    Drawing,
     LaneView,
+    ReplayFigures,
     cone_of,
     window_s,
 )
 from workbench.dashboard.replay.inspector import NOTHING, inspector_html, range_html
-from workbench.dashboard.replay.playback import COMMANDS, SHEET, Transport
-from workbench.dashboard.replay.recording import Look, Recording
-from workbench.dashboard.replay.result import Result, telling_event
+from workbench.dashboard.replay.playback import COMMANDS, SHEET, PlaybackControls
+from workbench.dashboard.replay.recording import EventDetails, Recording
+from workbench.dashboard.replay.result import ResultPanel, telling_event
 from workbench.dashboard.replay.search import EXAMPLE, PatternSearch, event_of, is_meant, known_pattern
 from workbench.dashboard.replay.what_if_form import ForkForm
 from workbench.dashboard.session import Session, opening, unread_banner
-from workbench.dashboard.urls import AXES, COMPARE, LIVE, NEW, REPLAY, SHOWN, Address, address_in
+from workbench.dashboard.urls import AXES, COMPARE, LIVE, NEW, REPLAY, SHOWN, PageAddress, address_in
 from workbench.errors import ConfigError
 from workbench.tape import TapeError, being_written
 from workbench.views.markup import html, join
@@ -70,9 +70,9 @@ CHOICES: dict[str, tuple[str, dict[str, Any], int]] = {
 """Selections, by the field of the address that they set: label, options by name, width [pixels]."""
 
 
-def option(key: str, at: Address) -> Any:
+def option(key: str, at: PageAddress) -> Any:
     """Return the option that shows a field of an address: the usual one if there is none for it."""
-    return next((value for value in CHOICES[key][1].values() if value == getattr(at, key)), getattr(Address(), key))
+    return next((value for value in CHOICES[key][1].values() if value == getattr(at, key)), getattr(PageAddress(), key))
 
 
 def commands(recording: Recording, panes: Panes) -> list[list[Any]]:
@@ -130,16 +130,16 @@ class ReplayView:
         self.moved: Callable[[], None] = lambda: None
         self._opening = recording.count - 1 if going else telling_event(recording)
         self.at = self._checked(session.address)
-        self._shown, self._busy = Address(), False
+        self._shown, self._busy = PageAddress(), False
         self._begun_s: float | None = None
         name = session.address.run.rpartition("/")[2]
         self.browser = Browser(sheet=sheet_of(*SHEET), places=EXAMPLE, picture=name, share_token=session.share_token)
         self.browser.heard = self._heard
         self._unfolded, self._late, at = False, "", self.at
         self._ranged: tuple[float, float] | None = None
-        self._seen: Look | None = None
+        self._seen: EventDetails | None = None
         self._counting = False
-        self.panes, self.result = Panes(), Result(session, recording, going)
+        self.panes, self.result = Panes(), ResultPanel(session, recording, going)
         self.vitals, self.inspector, self._chosen = style.pane(""), style.pane(""), style.pane(NOTHING)
         self._note, self._lane_box = style.pane("", visible=False), style.pane("")
         self.grid = LearnerGrid(chosen=at.learner)
@@ -150,14 +150,16 @@ class ReplayView:
             key: style.select(label, options, option(key, at), width, partial(self._select, key))
             for key, (label, options, width) in CHOICES.items()
         }
-        self.transport = Transport(recording, self.go, self.selects["axis"], at.event, at.axis, self._host)
+        self.transport = PlaybackControls(recording, self.go, self.selects["axis"], at.event, at.axis, self._host)
         self.transport.released = self._settle
-        self.share, self.fork = Share(session, recording, self.browser), ForkForm(session, recording)
-        self.drawing = Drawing(session.site, recording, self._host, self.inspector, theme, self.choose_part, self._pick)
+        self.share, self.fork = ShareCard(session, recording, self.browser), ForkForm(session, recording)
+        self.drawing = ReplayFigures(
+            session.site, recording, self._host, self.inspector, theme, self.choose_part, self._pick
+        )
         self.search = PatternSearch(session, recording, self.move, at.find)
         self.curves = CurveGrid(session, theme, several=False)
 
-    def _checked(self, asked: Address) -> Address:
+    def _checked(self, asked: PageAddress) -> PageAddress:
         last = self.recording.count - 1
         return asked._replace(
             event=min(asked.event, last) if asked.event >= 0 else self._opening,
@@ -282,7 +284,7 @@ class ReplayView:
             self._range(str(message.get("how")))
         elif what == "layout":
             theme = self.drawing.theme
-            made = Layout("replay", self.panes.hidden, self._lanes, theme, at.axis, at.show, at.figure)
+            made = PageLayout("replay", self.panes.hidden, self._lanes, theme, at.axis, at.show, at.figure)
             self.browser.offer_file("layout.json", "application/json", made.to_json().encode())
         elif what == "pane":
             self.panes.turn(name := str(message.get("name")))
@@ -358,7 +360,7 @@ class ReplayView:
         finally:
             self._busy = False
 
-    def _show(self, at: Address, look: Look) -> None:
+    def _show(self, at: PageAddress, look: EventDetails) -> None:
         with self._host.batch():
             before, recording, self._seen, self._shown = self._shown, self.recording, look, at
             if self._note.visible:
@@ -486,15 +488,15 @@ class ReplayView:
             self._lanes, self.recording.tape.wb.learners, unfolded=self._unfolded, can_collapse=True, late=self._late
         )
 
-    def _view(self, at: Address) -> LaneView:
+    def _view(self, at: PageAddress) -> LaneView:
         return LaneView(at.wide / 1e3 if at.wide >= 0 else USUAL.wide_s, choice_in(at.lanes))
 
-    def _shown_lanes(self, at: Address) -> dict[str, Any]:
+    def _shown_lanes(self, at: PageAddress) -> dict[str, Any]:
         view, time_s = self._view(at), float(self.recording.time_s[at.event])
         low, high = window_s(self.recording, time_s, view.wide_s)
         return {"start_s": low, "end_s": high, "learners": view.choice.rows(self.recording.tape.wb.learners)}
 
-    def _move_lanes(self, at: Address, look: Look) -> None:
+    def _move_lanes(self, at: PageAddress, look: EventDetails) -> None:
         cone, time_s = cone_of(self.recording, look, at.deep), float(self.recording.time_s[at.event])
         self.drawing.move(time_s, cone, self._view(at), at.span_s, redraw=not self.transport.dragged)
 
@@ -508,7 +510,7 @@ class ReplayView:
             select.value = option(key, self.at)
         self.selects["smooth"].disabled = (self.at.figure or FIGURE) not in SMOOTHED
 
-    def _show_vitals(self, look: Look) -> None:
+    def _show_vitals(self, look: EventDetails) -> None:
         tokens = self.recording.tokens(look.event)
         self.vitals.object = then_vitals(look.moment, tokens)
         if tokens is None and not self._counting:

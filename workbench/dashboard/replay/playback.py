@@ -9,14 +9,14 @@ from typing import Any
 import numpy as np
 import panel as pn
 
-from workbench.analysis.timelines import NAMES, Timeline
+from workbench.analysis.timelines import NAMES, TimeAxis
 from workbench.dashboard.components import style
-from workbench.dashboard.components.callbacks import Host
-from workbench.dashboard.components.widgets import Command, Scrubber
+from workbench.dashboard.components.callbacks import CallbackHost
+from workbench.dashboard.components.widgets import PaletteCommand, Scrubber
 from workbench.dashboard.replay.recording import STEPS, Recording
 from workbench.protocol.records import Kind
 from workbench.views.markup import html
-from workbench.views.sources import SETTING, Band, marks
+from workbench.views.sources import SETTING, EventBand, marks
 
 BINS = 240
 MARKS_MAX = 300
@@ -39,7 +39,7 @@ def overview(recording: Recording, axis: str) -> dict[str, Any]:
     return {"marks": marked, "line": line, **ends, "legend": legend}
 
 
-def _mark(recording: Recording, along: Timeline, band: Band) -> dict[str, Any]:
+def _mark(recording: Recording, along: TimeAxis, band: EventBand) -> dict[str, Any]:
     def part(time_s: float) -> float:
         if along.name == "wall":
             return float(np.clip(along.part_of(time_s), 0.0, 1.0))
@@ -49,7 +49,7 @@ def _mark(recording: Recording, along: Timeline, band: Band) -> dict[str, Any]:
     return {"x": part(band.start_s), "to": part(band.end_s), "kind": kind, "name": band.name}
 
 
-def _loss(recording: Recording, along: Timeline) -> tuple[list[tuple[float, float]], float, float]:
+def _loss(recording: Recording, along: TimeAxis) -> tuple[list[tuple[float, float]], float, float]:
     kinds, loss = recording.column("kind"), recording.column("value")
     stepped = np.flatnonzero((kinds == int(Kind.STEP_ENDED)) & np.isfinite(loss))
     if not len(stepped):
@@ -73,7 +73,7 @@ KEYS = {
 }  # fmt: skip
 """Keys of the steps back and forth."""
 LANE = "event on the lane of the chosen learner"
-COMMANDS: list[Command] = [
+COMMANDS: list[PaletteCommand] = [
     ["play, pause", "Space", {"do": "play"}],
     *(
         [f"{way} {by if by != 'lane' else LANE}", key, {"do": "step", "by": by, "forward": way == "next"}]
@@ -105,7 +105,7 @@ SHEET = (
 )  # fmt: skip
 
 
-class Transport:
+class PlaybackControls:
     """Controls that move a tab's cursor.
 
     go: moves the cursor; with ``quiet`` the browser's history skips this step
@@ -117,7 +117,13 @@ class Transport:
     """
 
     def __init__(
-        self, recording: Recording, go: Callable[[Any, bool], None], timeline: Any, event: int, axis: str, host: Host
+        self,
+        recording: Recording,
+        go: Callable[[Any, bool], None],
+        timeline: Any,
+        event: int,
+        axis: str,
+        host: CallbackHost,
     ) -> None:
         self._host = host
         self._recording, self._go, self._event, self._axis = recording, go, event, axis

@@ -10,7 +10,7 @@ import xarray as xr
 
 from workbench.analysis.merge_reasons import Why
 from workbench.analysis.tables import tables_of
-from workbench.analysis.timelines import Timeline, timeline
+from workbench.analysis.timelines import TimeAxis, timeline
 from workbench.config import from_toml
 from workbench.dashboard.components.event_text import NOTABLE, preset_words
 from workbench.protocol.records import Kind, Record, process_of
@@ -38,7 +38,7 @@ PAST, FUTURE, BESIDE, NOW = "past", "future", "beside", "now"
 Ints = np.ndarray[Any, np.dtype[np.int64]]
 
 
-class Look(NamedTuple):
+class EventDetails(NamedTuple):
     """Data of an event.
 
     event: the cursor
@@ -112,7 +112,7 @@ class Recording:
             "exclusions": self._places["exclusion"],
             "everything": np.arange(self.count),
         }
-        self._timelines: dict[str, Timeline] = {}
+        self._timelines: dict[str, TimeAxis] = {}
         self._of_learner: dict[tuple[str, int], Ints] = {}
         self._marks = self.tape.wb.marks().values
         self._index = index_of(self.tape)
@@ -135,7 +135,7 @@ class Recording:
         config = from_toml(text)
         return [badge for badge in (preset_words(config), f"seed {config.seed}") if badge]
 
-    def timeline(self, name: str) -> Timeline:
+    def timeline(self, name: str) -> TimeAxis:
         if name not in self._timelines:
             self._timelines[name] = timeline(self.tape, name, self.time_s)
         return self._timelines[name]
@@ -191,7 +191,9 @@ class Recording:
             return int(self._merge_events[np.abs(rounds - x).argmin()]) if len(rounds) else -1
         return self.at_time(x)
 
-    def look(self, event: int, held: int = -1, show: str = "notable", learner: int = -1, depth: int = 1) -> Look:
+    def look(
+        self, event: int, held: int = -1, show: str = "notable", learner: int = -1, depth: int = 1
+    ) -> EventDetails:
         """Return all data of a cursor, in milliseconds after the first call.
 
         event: the cursor
@@ -210,7 +212,9 @@ class Recording:
         why = self.tape.wb.why(merge) if merge >= 0 and not untold else None
         mark = MEANINGS[int(self._marks[event])]
         arrows = self.tape.wb.arrows(held, max(depth, 1))
-        return Look(event, held, self.tape.wb.at(event), rows, why, untold, (*counts, beside), lanes, arrows, mark)
+        return EventDetails(
+            event, held, self.tape.wb.at(event), rows, why, untold, (*counts, beside), lanes, arrows, mark
+        )
 
     def _around(self, event: int, show: str, learner: int) -> list[int]:
         listed = self._listed[show] if learner < 0 else self._list_of(show, learner)

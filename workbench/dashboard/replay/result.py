@@ -50,7 +50,7 @@ def telling_event(recording: Recording) -> int:
     return int(merges[min(following, len(merges) - 1)])
 
 
-class Result:
+class ResultPanel:
     """Parts of the page about the whole run; they are filled when its report is ready.
 
     sums, story: numbers of the run, and its story

@@ -11,7 +11,7 @@ from workbench.analysis.compare.comparison import compare
 from workbench.config.keys import CHOICES, parse
 from workbench.dashboard.components import style
 from workbench.dashboard.components.fields import LABELS, Fields, assignments, text_of
-from workbench.dashboard.jobs import Fork, Question, page_words
+from workbench.dashboard.jobs import WhatIfJob, WhatIfRequest, page_words
 from workbench.dashboard.replay.recording import Recording
 from workbench.dashboard.session import Session
 from workbench.dashboard.urls import COMPARE, RUNS_MAX
@@ -43,7 +43,7 @@ class ForkForm:
         self._session, self._recording = session, recording
         self._event = 0
         self._callback: Any = None
-        self.asked: list[Fork] = []
+        self.asked: list[WhatIfJob] = []
         struck = sorted({self._name(event) for event in recording.places("fault").tolist()})
         self._made: list[dict[str, Any]] = [
             {"key": "change", "choices": [NOTHING, *KEYS], "names": LABELS, "about": "a setting"},
@@ -111,7 +111,7 @@ class ForkForm:
                 self._callback = self._session.host.every(self._look, LOOK_MS)
             self._look()
 
-    def _check(self) -> list[Question]:
+    def _check(self) -> list[WhatIfRequest]:
         """Return the questions, and show errors at their fields."""
         self._where.object = html('<p class="quiet">{}</p>', self._acts())
         try:
@@ -152,7 +152,7 @@ class ForkForm:
         label = label_of(record.peer)
         return f"{record.reason}:{label[1:]}" if label.startswith("L") else record.reason
 
-    def questions(self) -> list[Question]:
+    def questions(self) -> list[WhatIfRequest]:
         """Return the questions in the fields, one for each value. Raises ConfigError: the questions are not possible
         from this place.
         """
@@ -160,7 +160,7 @@ class ForkForm:
         without = () if self.texts["without"] == NOTHING else (self.texts["without"],)
         further = self._further_changes()
         if key == NOTHING:
-            return [Question((), -1, without, seeds)]
+            return [WhatIfRequest((), -1, without, seeds)]
         values = [text.strip() for text in self.texts["to"].split(",") if text.strip()]
         for text in values or [""]:
             parse(key, text)
@@ -171,7 +171,7 @@ class ForkForm:
                 f"{key} would change from round {round_:,} on, but {without[0]} is left out of the whole run; ask for "
                 "one of both, or let the change act from the start"
             )
-        return [Question(((key, text), *further), round_, without, seeds) for text in values]
+        return [WhatIfRequest(((key, text), *further), round_, without, seeds) for text in values]
 
     def _further_changes(self) -> list[tuple[str, str]]:
         """Return the keys and values of the field "with". Raises ConfigError: one is invalid."""
@@ -183,7 +183,7 @@ class ForkForm:
             raise ConfigError("choose one setting under change, and only the others here", key="with")
         return list(changes.items())
 
-    def _answer(self, fork: Fork) -> str:
+    def _answer(self, fork: WhatIfJob) -> str:
         folders, parent = self._session.site.folders, self._session.address.run
         try:
             comparison = compare(self._recording.tape, *fork.runs())

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from workbench.cluster_sim.hardware import PRESETS, Cluster, divisors_near, number_in
 from workbench.cluster_sim.planning import DAYS, LEARNERS_MAX, SEEDS, Plan, learners_to_try, two_digits
-from workbench.cluster_sim.repairs import ExponentialRepair, FixedRepair, Repair, parse_repair
+from workbench.cluster_sim.repairs import ExponentialRepair, FixedRepair, RepairDistribution, parse_repair
 from workbench.cluster_sim.runs import DAY_S, failures_expected
 from workbench.cluster_sim.sweeps import Simulation
 from workbench.dashboard.components import style
@@ -32,7 +32,7 @@ TEXT_MAX = 60
 """Longest text of a field [characters]."""
 
 
-class Choice(NamedTuple):
+class SimulatorInputs(NamedTuple):
     """Texts of the fields; "" stands for the preset's number, and for the recommended number of learners."""
 
     preset: str = "paper"
@@ -46,28 +46,28 @@ class Choice(NamedTuple):
     @property
     def text(self) -> str:
         """Return all values that are not the default, for an address."""
-        usual = Choice()._asdict()
+        usual = SimulatorInputs()._asdict()
         return ";".join(f"{key}={value}" for key, value in self._asdict().items() if value != usual[key])
 
 
-def choice_in(text: str) -> tuple[Choice, list[str]]:
+def choice_in(text: str) -> tuple[SimulatorInputs, list[str]]:
     """Read a choice from an address; return it with the invalid parts.
 
     >>> choice_in("chips=4096;colour=red")[1]
     ['colour=red']
     """
-    choice, odd = Choice(), []
+    choice, odd = SimulatorInputs(), []
     for part in filter(None, text.split(";")):
         key, _, value = part.partition("=")
         allowed = {"preset": PRESETS, "method": METHODS.values()}.get(key, [value])
-        if key in Choice._fields and value in allowed:
+        if key in SimulatorInputs._fields and value in allowed:
             choice = choice._replace(**{key: value[:TEXT_MAX]})
         else:
             odd.append(part[:TEXT_MAX])
     return choice, odd
 
 
-class Case(NamedTuple):
+class PlanningCase(NamedTuple):
     """A cluster to find the number of learners for.
 
     cluster: with one learner
@@ -85,7 +85,7 @@ class Case(NamedTuple):
         return sorted({*learners_to_try(self.cluster.chips), *([self.own] if self.own else [])})
 
 
-def case_of(choice: Choice) -> tuple[Case | None, dict[str, str]]:
+def case_of(choice: SimulatorInputs) -> tuple[PlanningCase | None, dict[str, str]]:
     """Return the case of a choice and the errors by field; the case is None if there are any."""
     cluster = PRESETS[choice.preset].set(learners=1)
     problems: dict[str, str] = {}
@@ -96,7 +96,7 @@ def case_of(choice: Choice) -> tuple[Case | None, dict[str, str]]:
     elif not problems and size > chips:
         problems["chips"] = f"fewer than the {size:,} of one slice; lower the slice size first"
     mtbi_years = _read("mtbi_years", choice.mtbi_years, cluster.mtbi_years, problems)
-    repair: Repair = cluster.repair
+    repair: RepairDistribution = cluster.repair
     try:
         repair = parse_repair(choice.repair) if choice.repair.strip() else repair
     except ConfigError:
@@ -111,7 +111,7 @@ def case_of(choice: Choice) -> tuple[Case | None, dict[str, str]]:
     if failures_expected(cluster, days) > FAILURES_HARD:
         daily = failures_expected(cluster, 1.0)
         return None, {"mtbi_years": f"{daily:,.0f} failures a day, with such repairs, take minutes to simulate"}
-    return Case(cluster, choice.method, own, days), {}
+    return PlanningCase(cluster, choice.method, own, days), {}
 
 
 def _days(cluster: Cluster) -> float:
@@ -156,7 +156,7 @@ TIMES = [
 ]  # fmt: skip
 
 
-class Shown(NamedTuple):
+class FieldState(NamedTuple):
     """Contents of a field: its text, the slider's stops, and the index of the nearest one."""
 
     text: str
@@ -164,7 +164,7 @@ class Shown(NamedTuple):
     at: int
 
 
-def shown(case: Case, choice: Choice, learners: int) -> dict[str, Shown]:
+def shown(case: PlanningCase, choice: SimulatorInputs, learners: int) -> dict[str, FieldState]:
     """Return the fields of a case; ``learners`` is the recommended number, shown until the user chooses one."""
     cluster, learners = case.cluster, case.own or learners
     chips = [text for text in CHIPS if _plain(text) >= cluster.slice_chips]
@@ -181,10 +181,10 @@ def shown(case: Case, choice: Choice, learners: int) -> dict[str, Shown]:
     }
 
 
-def _on(text: str, stops: Sequence[str], value: float, number: Callable[[str], float]) -> Shown:
+def _on(text: str, stops: Sequence[str], value: float, number: Callable[[str], float]) -> FieldState:
     """Find the stop whose ratio to a value is nearest to 1."""
     off = [max(number(stop) / max(value, 1e-9), max(value, 1e-9) / number(stop)) for stop in stops]
-    return Shown(text, list(stops), off.index(min(off)) if off else 0)
+    return FieldState(text, list(stops), off.index(min(off)) if off else 0)
 
 
 def _plain(text: str) -> float:
@@ -196,7 +196,7 @@ def _seconds(text: str) -> float:
     return parse_repair(text).mean_s
 
 
-def repair_text(law: Repair) -> str:
+def repair_text(law: RepairDistribution) -> str:
     """Return a law of repair times as it is typed.
 
     >>> repair_text(FixedRepair(65.0)), repair_text(ExponentialRepair(72000.0))
@@ -210,7 +210,7 @@ def repair_text(law: Repair) -> str:
     return f"{law.mean_s:g} s"
 
 
-def codes(choice: Choice, case: Case, learners: int) -> dict[str, str]:
+def codes(choice: SimulatorInputs, case: PlanningCase, learners: int) -> dict[str, str]:
     """Return the page's question as code: ``python`` and ``command`` give the same answer; ``train_python`` and
     ``train_command`` train with so many learners under the outages of the cluster.
     """
@@ -252,7 +252,7 @@ LOSSES = {
 SHOWN_FROM = 0.0005
 
 
-def answer_html(plan: Plan, case: Case, *, exact: bool, wrong: bool) -> str:
+def answer_html(plan: Plan, case: PlanningCase, *, exact: bool, wrong: bool) -> str:
     """Return the recommendation with its uncertainty; with a ``wrong`` field it is the previous one."""
     head, _, rest = plan.sentence.partition(":")
     note = "A first estimate, with wider intervals; the exact answer follows."
@@ -294,7 +294,7 @@ def lost_html(curve: Simulation, learners: int, knee: int) -> str:
     return html("<p>{}. The rest: {}.</p>", trains, parts or "nothing to speak of")
 
 
-def hints(case: Case, learners: int) -> dict[str, str]:
+def hints(case: PlanningCase, learners: int) -> dict[str, str]:
     cluster = case.cluster
     daily, most = failures_expected(cluster, 1.0), max(learners_to_try(cluster.chips))
     clear = "; clear the field to follow the answer" if case.own else ""
@@ -308,7 +308,7 @@ def hints(case: Case, learners: int) -> dict[str, str]:
     }
 
 
-def numbers_html(case: Case) -> str:
+def numbers_html(case: PlanningCase) -> str:
     rows = []
     for number in case.cluster.numbers():
         value, unit = str(number.value), ""

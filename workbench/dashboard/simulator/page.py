@@ -22,8 +22,8 @@ from workbench.dashboard.simulator.choice import (
     CLUSTERS,
     METHODS,
     TEXT_MAX,
-    Case,
-    Choice,
+    PlanningCase,
+    SimulatorInputs,
     answer_html,
     case_of,
     choice_in,
@@ -47,7 +47,7 @@ TITLE = "Goodput by number of learners"
 COLUMNS = ("x", "goodput", "low", "high", "learners", "trains", "link")
 
 
-class Curve:
+class GoodputFigure:
     """Figure of the goodput over the number of learners."""
 
     def __init__(self, theme: str) -> None:
@@ -109,7 +109,7 @@ STARTED_MAX = 8
 """Most learners that are started from a page: each is a process."""
 
 
-class Trainer:
+class TrainingCard:
     """Card with the commands for a training under the cluster's outages, and the button that starts it.
 
     browser: opens the page of the run
@@ -117,14 +117,14 @@ class Trainer:
 
     def __init__(self, session: Session, browser: Browser) -> None:
         self._session, self._browser = session, browser
-        self._asked: tuple[Case, int] | None = None
+        self._asked: tuple[PlanningCase, int] | None = None
         self._said, self._answer = style.pane(""), style.pane("", visible=False)
         self._button = style.button("Start", self._start, primary=True, margin=(6, 0), width=140, disabled=True)
 
     def panel(self) -> Any:
         return style.card(self._said, *([self._button] if self._session.may_control else []), self._answer)
 
-    def tell(self, case: Case, learners: int, codes: dict[str, str]) -> None:
+    def tell(self, case: PlanningCase, learners: int, codes: dict[str, str]) -> None:
         """Show the cluster that the button would use."""
         self._asked = case, learners
         who = formatting.plural(learners, "learner")
@@ -167,7 +167,7 @@ def make(session: Session) -> Any:
     document: Any = pn.state.curdoc
     document.title = "simulator – workbench"
     choice, odd = choice_in(session.address.sim)
-    simulator = _Simulator(session, choice)
+    simulator = _SimulatorView(session, choice)
     pn.state.onload(lambda: simulator.ask(rests=True))
     return style.page(
         session.header("simulator", "", ("compare", session.link(COMPARE))),
@@ -180,22 +180,22 @@ class _Superseded(Exception):
     """Cancels an exact simulation, because a number was changed meanwhile."""
 
 
-class _Simulator:
+class _SimulatorView:
     """One tab's cluster."""
 
-    def __init__(self, session: Session, choice: Choice) -> None:
+    def __init__(self, session: Session, choice: SimulatorInputs) -> None:
         self.session, self.choice = session, choice
-        self.case: Case | None = None
+        self.case: PlanningCase | None = None
         document: Any = pn.state.curdoc
         document.on_session_destroyed(lambda _: self._next())
         self._document = document
         self._turn, self._sketching, self._rests = 0, False, True
         self._recommended, self._problems = 1, dict[str, str]()
         self._codes: dict[str, str] = {}
-        self._shown: tuple[Plan, Case, bool] | None = None
+        self._shown: tuple[Plan, PlanningCase, bool] | None = None
         self.browser = Browser(commands=COMMANDS, picture="simulator", share_token=session.share_token)
         self.browser.heard = self._heard
-        self.trainer = Trainer(session, self.browser)
+        self.trainer = TrainingCard(session, self.browser)
         self.answer = style.pane(
             html('<p class="answer">Simulating …</p><p class="quiet">The first time takes some seconds.</p>')
         )
@@ -203,7 +203,7 @@ class _Simulator:
         self.numbers = style.pane("", visible=False)
         self.every: Any = pn.widgets.Checkbox(name="all numbers, with their sources", margin=(8, 0, 2, 0))
         self.every.param.watch(lambda change: self._list(), "value")
-        self.curve = Curve("light")
+        self.curve = GoodputFigure("light")
         self.dials: dict[str, Dial] = {}
         for key, (label, unit) in DIALS.items():
             self.dials[key] = Dial(label=label, unit=unit)
@@ -213,7 +213,7 @@ class _Simulator:
         selects = pn.FlexBox(
             style.select(
                 "start from", CLUSTERS, self.choice.preset, 210,
-                lambda preset: self._choose(Choice(preset=preset, method=self.choice.method)), margin=2,
+                lambda preset: self._choose(SimulatorInputs(preset=preset, method=self.choice.method)), margin=2,
             ),
             style.select(
                 "a merge waits for", METHODS, self.choice.method, 210,
@@ -236,7 +236,7 @@ class _Simulator:
         elif message.get("do") == "copy" and message.get("which") in self._codes:
             self.browser.offer_text("Code", self._codes[str(message["which"])])
 
-    def _choose(self, choice: Choice) -> None:
+    def _choose(self, choice: SimulatorInputs) -> None:
         if choice != self.choice:
             self.choice = choice
             self.ask(rests=True)
@@ -270,7 +270,7 @@ class _Simulator:
 
     def _refuse(self) -> None:
         if self.case is None:  # the address holds it
-            self.case, _ = case_of(Choice(preset=self.choice.preset, method=self.choice.method))
+            self.case, _ = case_of(SimulatorInputs(preset=self.choice.preset, method=self.choice.method))
             self._fill()
             self.answer.object = html('<p class="answer">Correct the marked field, and the answer follows.</p>')
         for key, dial in self.dials.items():
@@ -314,7 +314,7 @@ class _Simulator:
         if turn == self._turn:
             self._document.add_next_tick_callback(partial(self._show, case, exact_plan, exact=True))
 
-    def _show(self, case: Case, curve: Simulation, *, exact: bool) -> None:
+    def _show(self, case: PlanningCase, curve: Simulation, *, exact: bool) -> None:
         plan = recommend(case.cluster, curve.sel(learners=learners_to_try(case.cluster.chips)))
         self._recommended, self._shown = plan.learners, (plan, case, exact)
         self._tell()

@@ -23,13 +23,13 @@ from workbench.config.aliases import known_key
 from workbench.config.keys import flatten, parse, shown
 from workbench.config.load import TYPED
 from workbench.config.methods import planned_merges
-from workbench.dashboard.folders import Kept, changed_s
+from workbench.dashboard.folders import BoundedCache, changed_s
 from workbench.dashboard.live.run_state import was_lost
 from workbench.errors import ConfigError
 from workbench.protocol.syncer.budget import REACHED
 from workbench.tape import TapeError, being_written, open_tape
 from workbench.tape.journal.file import read_header
-from workbench.tape.reader import Glance, glance
+from workbench.tape.reader import TapeSummary, glance
 from workbench.tape.run_folder import RunFolder, read_outcome
 
 RUNNING, STARTING, FINISHED = "● running", "… starting", "✓ finished"
@@ -132,9 +132,9 @@ def _read(text: str) -> tuple[Mapping[str, Any], int]:
 
 
 @cache
-def known() -> Kept:
+def known() -> BoundedCache:
     """Return results of closed runs, by run and last write: to read a hundred tapes takes seconds."""
-    return Kept(KEPT_FILE, KEPT_MAX)
+    return BoundedCache(KEPT_FILE, KEPT_MAX)
 
 
 def _once(name: str, path: Path, changed_s: float, read: Callable[[], Any]) -> Any:
@@ -150,10 +150,10 @@ def _once(name: str, path: Path, changed_s: float, read: Callable[[], Any]) -> A
     return cached
 
 
-def _glance(path: Path, changed_s: float) -> Glance | None:
+def _glance(path: Path, changed_s: float) -> TapeSummary | None:
     """Return the results of a run, with the losses that are drawn; None without a tape that can be read."""
     if (kept := known().get(f"results {changed_s} {path}")) is not None:
-        return Glance(*kept)
+        return TapeSummary(*kept)
     try:
         seen = glance(path)
     except TapeError:
@@ -265,7 +265,7 @@ def _has_setting(word: str, settings: Mapping[str, Any]) -> bool:
     return key in settings and (not wanted or wanted in history)
 
 
-def _state(path: Path, seen: Glance, wanted: int) -> str:
+def _state(path: Path, seen: TapeSummary, wanted: int) -> str:
     if being_written(path):
         return RUNNING
     if seen.closed and seen.merges < wanted:

@@ -23,17 +23,17 @@ import numpy as np
 
 from workbench.algorithms.custom_parts import RuleFailed
 from workbench.config import registry
-from workbench.engine.learner.state_copy import Laid, StateCopier, StateGiver
+from workbench.engine.learner.state_copy import SerializedState, StateCopier, StateProvider
 from workbench.engine.processes import child
-from workbench.engine.transport.blocks import Descriptor
+from workbench.engine.transport.blocks import BlockDescriptor
 from workbench.engine.transport.link_faults import LinkFilter
 from workbench.engine.transport.sockets import wait_ms
-from workbench.faults.active import TO_LEARNER, Acting, Poisons
+from workbench.faults.active import TO_LEARNER, ActiveFault, Corruptions
 from workbench.protocol import actions as act
 from workbench.protocol import events as ev
 from workbench.protocol.learner.machine import LearnerMachine
 from workbench.protocol.messages import Fragment, PeerState, Pull, StateCopy, Update
-from workbench.training.learner_arithmetic import Incoming, LearnerArithmetic
+from workbench.training.learner_arithmetic import IncomingFragment, LearnerArithmetic
 
 OWN_HANDLES = 1 << 48
 """First handle of outgoing copies; those of received payloads are lower."""
@@ -44,11 +44,11 @@ TEXT_LIMIT_S = 2.0
 """Most time that a new codec's text may take after its name [s]."""
 
 
-class Outgoing:
+class NetworkWorkQueue:
     """Work that the training thread leaves to the network thread."""
 
     def __init__(self) -> None:
-        self.messages: deque[tuple[int, int, Any, np.ndarray | Descriptor | None]] = deque()
+        self.messages: deque[tuple[int, int, Any, np.ndarray | BlockDescriptor | None]] = deque()
         self.released: deque[int] = deque()
         self.connect = False
         self.untold = False
@@ -81,15 +81,15 @@ class LearnerDriver:
         self._halted = False
         self._step_cores = step_cores
         self.links = LinkFilter(TO_LEARNER, wire, machine.state.learner)
-        self.poisons = Poisons()
+        self.poisons = Corruptions()
         self._lock = threading.Lock()
         self._jobs: queue.SimpleQueue[act.Adopt | act.StartStep | None] = queue.SimpleQueue()
-        self._out = Outgoing()
-        self._updates: dict[int, Incoming] = {}
-        self._copies: dict[int, np.ndarray | Descriptor] = {}
+        self._out = NetworkWorkQueue()
+        self._updates: dict[int, IncomingFragment] = {}
+        self._copies: dict[int, np.ndarray | BlockDescriptor] = {}
         self._peers: dict[int, np.ndarray] = {}
         self._copier = StateCopier(arithmetic.fragmentation, arithmetic.is_sound, wire.stage, self._laid, self._failed)
-        self._giver = StateGiver(arithmetic, machine.state, snapshots)
+        self._giver = StateProvider(arithmetic, machine.state, snapshots)
         self._snapshots = snapshots
         self._next_copy = OWN_HANDLES
         self._error: BaseException | None = None
@@ -133,7 +133,7 @@ class LearnerDriver:
             number, self._signal = signal.Signals(self._signal), 0
             notice_ns = int(self.arithmetic.config.machine.notice_s * 1e9)
             by_hand = number == signal.SIGINT
-            self.give(ev.LeaveAsked("interrupted") if by_hand else ev.LeaveAsked(number.name, notice_ns))
+            self.give(ev.LeaveRequested("interrupted") if by_hand else ev.LeaveRequested(number.name, notice_ns))
         came = self.wire.poll(wait_ms(self.now(), POLL_MAX_MS, self.machine.wake_at, self.links.next_at))
         for connection in self.wire.opened():
             self._arrived(ev.Connected(connection))
@@ -141,7 +141,7 @@ class LearnerDriver:
             if isinstance(message, Update):
                 theta = self.wire.payload(message.handle).view(np.float32)
                 theta.flags.writeable = True  # nobody writes it, but folds are compiled for such arrays
-                self._updates[message.handle] = Incoming(theta)
+                self._updates[message.handle] = IncomingFragment(theta)
             elif isinstance(message, PeerState) and message.handle >= 0:
                 self._peers[message.handle] = self.wire.payload(message.handle)
             self._arrived(ev.Received(connection, message))
@@ -179,14 +179,14 @@ class LearnerDriver:
         while self._out.released:
             self.wire.release(self._out.released.popleft())
 
-    def strike(self, acting: Acting) -> None:
+    def strike(self, acting: ActiveFault) -> None:
         """Arm a numeric fault; one on gradients waits until the step that it needs is compiled."""
         if acting.fault.part == "gradient":
             threading.Thread(target=self._strike_when_compiled, args=(acting,), name="compile", daemon=True).start()
         else:
             self.poisons.add(acting)
 
-    def _strike_when_compiled(self, acting: Acting) -> None:
+    def _strike_when_compiled(self, acting: ActiveFault) -> None:
         try:
             self.arithmetic.trainer.compile_poisoned_step()
             self.poisons.add(acting)
@@ -272,7 +272,7 @@ class LearnerDriver:
             self._peers.pop(handle, None)
             self._out.released.append(handle)
 
-    def _laid(self, laid: Laid) -> None:
+    def _laid(self, laid: SerializedState) -> None:
         """Handle a finished copy of the state (in the copier's thread)."""
         if self._halted:
             return

@@ -18,12 +18,12 @@ from workbench.algorithms.codecs import CODECS
 from workbench.algorithms.folds import FOLDS
 from workbench.algorithms.time_limit import limit_calls
 from workbench.config import RunConfig
-from workbench.datasets import Text, open_text
+from workbench.datasets import Corpus, open_text
 from workbench.engine.learner.driver import LearnerDriver
 from workbench.engine.processes import child
 from workbench.engine.remote.auth import client_keys
 from workbench.engine.run_files import read_config, read_plan
-from workbench.engine.transport.control_link import Link
+from workbench.engine.transport.control_link import ProcessLink
 from workbench.engine.transport.learner_end import LearnerWire
 from workbench.engine.transport.link_faults import acting_of
 from workbench.errors import ConfigError
@@ -47,7 +47,7 @@ EXIT_CODE = 1
 """Exit code of a process that a fault tells to end itself."""
 
 
-def main(link: Link, arguments: dict[str, Any]) -> int:
+def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
     """Train as ``arguments["learner"]``, its process number ``arguments["number"]``."""
     try:
         return LearnerProcess(link, arguments).run()
@@ -68,9 +68,9 @@ def identity() -> dict[str, Any]:
 def compiled_arithmetic(
     config: RunConfig,
     learner: int,
-    text: Text | None = None,
+    text: Corpus | None = None,
     faults: Sequence[Fault] = (),
-    program_of: Callable[[RunConfig, Text], TrainingProgram] = TrainingProgram,
+    program_of: Callable[[RunConfig, Corpus], TrainingProgram] = TrainingProgram,
 ) -> LearnerArithmetic:
     """Return the arithmetic of a learner without weights, but with its step compiled.
 
@@ -105,7 +105,7 @@ class LearnerProcess:
     those of the process), and for a learner of another machine than the syncer's ``keys`` (their folder).
     """
 
-    def __init__(self, link: Link, arguments: dict[str, Any]) -> None:
+    def __init__(self, link: ProcessLink, arguments: dict[str, Any]) -> None:
         self.link = link
         self.run_folder = Path(arguments["run"])
         self.config: RunConfig = read_config(self.run_folder)

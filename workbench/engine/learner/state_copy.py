@@ -11,25 +11,25 @@ from typing import NamedTuple
 import numpy as np
 
 from workbench.algorithms.fragments import Fragmentation
-from workbench.engine.transport.blocks import Descriptor
+from workbench.engine.transport.blocks import BlockDescriptor
 from workbench.protocol.actions import Adopt
 from workbench.protocol.events import Adopted
 from workbench.protocol.learner.state import LearnerState
 from workbench.protocol.records import RENEWED
-from workbench.training.checkpoint_files import SnapshotDamaged, learner_part, read_part
+from workbench.training.checkpoint_files import CheckpointDamaged, learner_part, read_part
 from workbench.training.learner_arithmetic import LearnerArithmetic
-from workbench.training.states import Held, StateArrays, from_bytes, learner_state, state_digest
+from workbench.training.states import StateArrays, StateReferences, from_bytes, learner_state, state_digest
 
 NOT_WHOLE = Adopted(0, whole=False)
 
 
-class Laid(NamedTuple):
+class SerializedState(NamedTuple):
     """A state in a mapped file or in memory."""
 
     number: int
     digest: int
     nbytes: int
-    payload: Descriptor | np.ndarray
+    payload: BlockDescriptor | np.ndarray
     sound: bool
 
 
@@ -44,16 +44,16 @@ class StateCopier:
         self,
         fragmentation: Fragmentation,
         is_sound: Callable[[StateArrays], bool],
-        stage: Callable[[np.ndarray], Descriptor | np.ndarray],
-        done: Callable[[Laid], None],
+        stage: Callable[[np.ndarray], BlockDescriptor | np.ndarray],
+        done: Callable[[SerializedState], None],
         failed: Callable[[BaseException], None],
     ) -> None:
         self._fragmentation, self._is_sound = fragmentation, is_sound
         self._stage, self._done, self._failed = stage, done, failed
-        self._orders: queue.SimpleQueue[tuple[int, Held]] = queue.SimpleQueue()
+        self._orders: queue.SimpleQueue[tuple[int, StateReferences]] = queue.SimpleQueue()
         self._thread: threading.Thread | None = None
 
-    def put(self, number: int, held: Held) -> None:
+    def put(self, number: int, held: StateReferences) -> None:
         """Queue a state; the held arrays are not copied before."""
         self._orders.put((number, held))
         if self._thread is None:
@@ -67,14 +67,14 @@ class StateCopier:
                 arrays = held.arrays(self._fragmentation)
                 data, sound = arrays.to_bytes(), self._is_sound(arrays)
                 del held, arrays
-                laid = Laid(number, state_digest(data), data.nbytes, self._stage(data), sound)
+                laid = SerializedState(number, state_digest(data), data.nbytes, self._stage(data), sound)
                 del data
                 self._done(laid)
         except BaseException as error:
             self._failed(error)
 
 
-class StateGiver:
+class StateProvider:
     """Execution of the machine's orders about states, in the training thread.
 
     ``state`` has the counters that were restored with the process. ``snapshots`` is where they lie, None if out of
@@ -93,7 +93,7 @@ class StateGiver:
             return Adopted(self._arithmetic.digest())
         try:
             return self._from_peer(order, data) if order.source == "peer" else self._from_snapshot(order)
-        except (ValueError, SnapshotDamaged) as error:
+        except (ValueError, CheckpointDamaged) as error:
             if order.source == "own":
                 raise  # the counters are not those of the first weights: another process begins
             print(f"the state from a {order.source} cannot be used: {error}", flush=True)

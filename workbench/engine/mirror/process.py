@@ -13,16 +13,16 @@ import msgspec
 from workbench.config import registry
 from workbench.engine.mirror.supervision import MIRROR_FILE, MirrorSettings
 from workbench.engine.run_files import read_config, stored
-from workbench.engine.transport.control_link import Link
+from workbench.engine.transport.control_link import ProcessLink
 from workbench.errors import ConfigError
-from workbench.supervisor.lease import PARTS, Contents, Create, Lease, Read, State
+from workbench.supervisor.lease import PARTS, CreateEntry, Lease, LeaseState, MirrorContents, ReadEntry
 from workbench.supervisor.machine import DONE, LOST, WRONG
 from workbench.tape.errors import TapeError
 from workbench.tape.mirror import bundles
 from workbench.tape.mirror.bucket import Bucket, StoreError
 from workbench.tape.mirror.copies import download_checkpoint, download_weights
-from workbench.tape.mirror.log import Log
-from workbench.tape.mirror.uploads import SEGMENT_BYTES, Uploads
+from workbench.tape.mirror.log import MirrorLog
+from workbench.tape.mirror.uploads import SEGMENT_BYTES, Uploader
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoint_files import keep_newest
 from workbench.utils.files import typed
@@ -35,7 +35,7 @@ CLOSE_PATIENCE_S = 90.0
 """Time for which a run that is over waits for a store that fails [s]."""
 
 
-def main(link: Link, arguments: dict[str, Any]) -> int:
+def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
     """Mirror the run ``arguments["run"]``; with ``arguments["standby"]`` wait for its lease first."""
     folder = RunFolder(Path(arguments["run"]))
     settings = stored(folder.path / MIRROR_FILE, MirrorSettings)
@@ -51,7 +51,7 @@ def main(link: Link, arguments: dict[str, Any]) -> int:
 class MirrorProcess:
     """Driver of the lease machine: its own thread works on the log, and one more moves bundles."""
 
-    def __init__(self, link: Link, folder: RunFolder, settings: MirrorSettings, standby: bool) -> None:
+    def __init__(self, link: ProcessLink, folder: RunFolder, settings: MirrorSettings, standby: bool) -> None:
         self._link, self._folder, self._settings, self._standby = link, folder, settings, standby
         self._kept = read_config(folder.path).snapshots_kept
         self._orders: dict[str, Any] = {"alive": False, "address": "", "instance": ""}
@@ -60,11 +60,11 @@ class MirrorProcess:
         self._failing_since = self._synced_at = time.monotonic()
         self._scans: deque[tuple[int, float]] = deque()  # length of the journal, and when it had that length
         self._scan_at = self._retry_at = 0.0
-        self._uploads: Uploads | None = None
+        self._uploads: Uploader | None = None
         self._downloader = ThreadPoolExecutor(1, "download")
         self._download: tuple[tuple[Any, ...], Future[None]] | None = None
         self._lease: Lease | None = None
-        self._log: Log
+        self._log: MirrorLog
 
     def run(self) -> tuple[int, str]:
         """Work until the run is over; return an exit code and a line if that ends the run, else (0, "")."""
@@ -88,7 +88,7 @@ class MirrorProcess:
 
     def _open(self) -> Lease:
         settings = self._settings
-        self._log = log = Log(Bucket(settings.url))
+        self._log = log = MirrorLog(Bucket(settings.url))
         number, last = log.newest(settings.after)
         # An earlier process of this supervisor may have held the lease. A standby needs every segment in any case.
         if self._standby or last is None or last.holder != settings.holders[-1]:
@@ -114,9 +114,9 @@ class MirrorProcess:
         elif lease.role == "holding":
             wanted, backlog = self._wanted(lease)
         request = lease.request(time.monotonic(), wanted, self._orders["alive"], backlog)
-        if isinstance(request, Read):
+        if isinstance(request, ReadEntry):
             self._read(lease, request.number)
-        elif isinstance(request, Create):
+        elif isinstance(request, CreateEntry):
             segment = self._uploads.segment(lease.contents, request.entry.contents) if self._uploads else b""
             if self._log.create(request.number, request.entry, segment):
                 lease.created(time.monotonic(), request.entry)
@@ -138,13 +138,13 @@ class MirrorProcess:
 
     # the holder
 
-    def _wanted(self, lease: Lease) -> tuple[Contents, bool]:
+    def _wanted(self, lease: Lease) -> tuple[MirrorContents, bool]:
         """Return the contents to commit next, and whether that cannot wait for the next renewal."""
         assert lease.last is not None
         closing, committed = self._orders.get("close"), lease.contents
         if not self._folder.journal.exists():
             return msgspec.structs.replace(committed, state="released" if closing else "held"), False
-        uploads = self._uploads = self._uploads or Uploads(self._log.bucket, self._folder, lease.last.term, self._kept)
+        uploads = self._uploads = self._uploads or Uploader(self._log.bucket, self._folder, lease.last.term, self._kept)
         now = time.monotonic()
         if now >= self._scan_at:
             uploads.scan()
@@ -157,16 +157,16 @@ class MirrorProcess:
         wanted = uploads.wanted(committed)
         is_complete = uploads.caught_up and wanted.journal_bytes >= uploads.scanned
         is_committed = (wanted.journal_bytes, wanted.bundles) == (committed.journal_bytes, committed.bundles)
-        state: State = closing if closing and is_complete and is_committed and not transferring else "held"
+        state: LeaseState = closing if closing and is_complete and is_committed and not transferring else "held"
         # Learners take the newest checkpoint of the entry that has the address, so a rollback must be read by then.
         if uploads.caught_up:
             address, instance = self._orders["address"], self._orders["instance"]
         else:
             address, instance = committed.address, committed.instance
         backlog = uploads.scanned - committed.journal_bytes > (0 if closing else SEGMENT_BYTES)
-        return Contents(wanted.journal_bytes, wanted.bundles, address, instance, state), backlog
+        return MirrorContents(wanted.journal_bytes, wanted.bundles, address, instance, state), backlog
 
-    def _tend(self, uploads: Uploads, committed: Contents) -> bool:
+    def _tend(self, uploads: Uploader, committed: MirrorContents) -> bool:
         """Keep bundles moving; return whether one is left to upload."""
         if time.monotonic() < self._retry_at:
             return True
@@ -205,7 +205,7 @@ class MirrorProcess:
         if time.monotonic() >= self._retry_at:
             self._download = goal, self._downloader.submit(self._fetch, lease.contents, won)
 
-    def _fetch(self, contents: Contents, won: bool) -> None:
+    def _fetch(self, contents: MirrorContents, won: bool) -> None:
         bucket, folder = self._log.bucket, self._folder
         if PARTS in contents.bundles:
             bundles.download(bucket, contents.bundles[PARTS], folder.path, self._is_new_part)

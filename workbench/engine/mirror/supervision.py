@@ -17,7 +17,7 @@ from workbench.supervisor import events as ev
 from workbench.supervisor.machine import AGAINST, DONE, LOST
 from workbench.tape.mirror.bucket import PROBES, Bucket, folder_of, mirror_url
 from workbench.tape.mirror.copies import open_mirror
-from workbench.tape.mirror.log import LOG, Log
+from workbench.tape.mirror.log import LOG, MirrorLog
 from workbench.tape.run_folder import RunFolder
 from workbench.utils.files import typed
 
@@ -73,7 +73,7 @@ def new_mirror(location: str | os.PathLike[str], lease_s: float) -> MirrorSettin
     check_lease(lease_s)
     bucket = Bucket(location, create=True)
     children = set(bucket.children()) - {PROBES}
-    if LOG in children and Log(bucket).entry(0) is not None:
+    if LOG in children and MirrorLog(bucket).entry(0) is not None:
         raise ConfigError(
             f"{bucket.url} already holds another run; continue it (workbench resume {typed(bucket.url)}), "
             "or give a new URL"
@@ -112,7 +112,7 @@ def is_mirrored(run: Path) -> bool:
     return (run / MIRROR_FILE).exists()
 
 
-class Mirroring:
+class MirrorCoordinator:
     """The supervisor's end of the mirror process, which the supervisor's machine does not know.
 
     Training never waits for it. It is ``standby`` until the lease is won and the weights are downloaded.
@@ -121,7 +121,7 @@ class Mirroring:
     def __init__(self, driver: SupervisorDriver, settings: MirrorSettings) -> None:
         self._driver, self._url = driver, settings.url
         self.standby = settings.standby
-        self.process = ev.Managed("mirror", "mirror")
+        self.process = ev.ManagedProcess("mirror", "mirror")
         self._report: dict[str, Any] = {"synced_at": time.monotonic(), "error": "", "checkpoint": None, "term": 0}
         self._crashes = 0
         self._finished = False
@@ -168,7 +168,7 @@ class Mirroring:
         elif "done" in message:
             self._finished = True
             if message["done"]:  # it ends the run: this syncer is fenced, or this standby is not needed
-                self._driver.tell(ev.Lost(message["code"], message["done"]))
+                self._driver.tell(ev.RunAborted(message["code"], message["done"]))
 
     def ended(self, how: str) -> None:
         """Start another process after a crash; a run whose mirror cannot work trains on, and says so."""
@@ -182,7 +182,7 @@ class Mirroring:
         else:
             self._finished = True
         if self.standby and self._crashes >= CRASHES_MAX:
-            self._driver.tell(ev.Lost(LOST, f"the standby cannot follow {self._url}: {self._report['error']}"))
+            self._driver.tell(ev.RunAborted(LOST, f"the standby cannot follow {self._url}: {self._report['error']}"))
 
     def is_closed(self) -> bool:
         """Return whether nothing more will be uploaded of a run that is over."""

@@ -19,12 +19,12 @@ import numpy as np
 from workbench.algorithms.syncer_arithmetic import OuterState, SyncerArithmetic
 from workbench.engine.processes import child
 from workbench.engine.run_files import read_config
-from workbench.engine.transport.blocks import BlockError, BlockReader, BlockWriter, Descriptor
-from workbench.engine.transport.control_link import Link
-from workbench.protocol.actions import KeepPart, TakeSnapshot, WriteSnapshot
-from workbench.protocol.events import SnapshotWritten
+from workbench.engine.transport.blocks import BlockDescriptor, BlockError, BlockReader, BlockWriter
+from workbench.engine.transport.control_link import ProcessLink
+from workbench.protocol.actions import KeepCheckpointPart, TakeCheckpoint, WriteCheckpoint
+from workbench.protocol.events import CheckpointWritten
 from workbench.training.checkpoint_files import SYNCER, keep_newest, learner_part, sweep, write_snapshot
-from workbench.training.states import StateArrays, SyncerPart, from_bytes, learner_arrays
+from workbench.training.states import StateArrays, SyncerArrays, from_bytes, learner_arrays
 
 PREFIX = "snapshot-"
 """Prefix of the names of a snapshot's files."""
@@ -32,7 +32,7 @@ OVERTAKEN = "a fragment was merged twice before it was copied"
 FOLDER = "snapshots"
 
 
-class Taking:
+class CheckpointParts:
     """Parts of one snapshot.
 
     ``parts`` says where they lie, by name, and ``rules`` the outer optimiser of each fragment. Those of learners that
@@ -42,7 +42,7 @@ class Taking:
     def __init__(self, folder: Path, number: int) -> None:
         self._folder, self.number = folder, number
         self.rules: list[str] = []
-        self.parts: dict[str, Descriptor] = {}
+        self.parts: dict[str, BlockDescriptor] = {}
         self.far: dict[str, np.ndarray] = {}
         self.fault = ""
 
@@ -56,7 +56,7 @@ class Taking:
         except OSError as error:
             self.fault = f"there is no room for it: {error.strerror or error}"
 
-    def link(self, name: str, descriptor: Descriptor) -> bool:
+    def link(self, name: str, descriptor: BlockDescriptor) -> bool:
         """Keep a learner's file under a name that survives the learner; return False if it is gone already."""
         path = self._path(name)
         try:
@@ -71,26 +71,26 @@ class Taking:
             path.unlink(missing_ok=True)
 
 
-class SnapshotTaker:
+class CheckpointCollector:
     """One snapshot at a time, as the machine orders it; ``wake`` is called from the thread when results are ready."""
 
     def __init__(self, arithmetic: SyncerArithmetic, wire: Any, folder: Path, wake: Callable[[], None]) -> None:
         self._arithmetic, self._wire, self._folder, self._wake = arithmetic, wire, folder, wake
         self._thread = ThreadPoolExecutor(1, "snapshot")
-        self._taking: Taking | None = None
+        self._taking: CheckpointParts | None = None
         self._ready: deque[dict[str, Any]] = deque()
-        self._failed: deque[SnapshotWritten | BaseException] = deque()
+        self._failed: deque[CheckpointWritten | BaseException] = deque()
         for stale in folder.glob(f"{PREFIX}*"):  # left by a syncer that was killed
             stale.unlink(missing_ok=True)
 
     # the machine's orders
 
-    def take(self, order: TakeSnapshot) -> None:
+    def take(self, order: TakeCheckpoint) -> None:
         """Store Theta and outer state of these versions, while merges write other slots."""
-        taking = self._taking = Taking(self._folder, order.snapshot)
+        taking = self._taking = CheckpointParts(self._folder, order.snapshot)
         self._run(self._lay_own, taking, order.versions)
 
-    def keep(self, order: KeepPart) -> None:
+    def keep(self, order: KeepCheckpointPart) -> None:
         taking, name = self._taking, learner_part(order.learner)
         if taking is None:
             return
@@ -98,7 +98,7 @@ class SnapshotTaker:
         if near is None or not taking.link(name, near):
             taking.far[name] = self._wire.payload(order.handle)
 
-    def write(self, order: WriteSnapshot) -> None:
+    def write(self, order: WriteCheckpoint) -> None:
         if self._taking is not None:
             self._run(self._order, self._taking, order)
 
@@ -106,14 +106,14 @@ class SnapshotTaker:
         """Drop a finished snapshot, written or not; the next one may already be in progress."""
         if self._taking is not None and self._taking.number == number:
             self._taking = None
-        self._run(Taking(self._folder, number).remove)
+        self._run(CheckpointParts(self._folder, number).remove)
 
     # their results
 
     def orders(self) -> list[dict[str, Any]]:
         return [self._ready.popleft() for _ in range(len(self._ready))]
 
-    def failed(self) -> list[SnapshotWritten]:
+    def failed(self) -> list[CheckpointWritten]:
         """Return failed snapshots; raise the thread's error."""
         failures = []
         while self._failed:
@@ -133,7 +133,7 @@ class SnapshotTaker:
             self._failed.append(error)
         self._wake()
 
-    def _lay_own(self, taking: Taking, versions: list[int]) -> None:
+    def _lay_own(self, taking: CheckpointParts, versions: list[int]) -> None:
         kept = self._arithmetic.kept(versions)
         if kept is None:
             taking.fault = OVERTAKEN
@@ -147,17 +147,17 @@ class SnapshotTaker:
         if self._arithmetic.kept(versions) is None:
             taking.fault = OVERTAKEN
 
-    def _order(self, taking: Taking, order: WriteSnapshot) -> None:
+    def _order(self, taking: CheckpointParts, order: WriteCheckpoint) -> None:
         for name, data in taking.far.items():
             taking.lay(name, data.nbytes, partial(np.copyto, src=data))
         if taking.fault:
-            self._failed.append(SnapshotWritten(order.snapshot, 0, taking.fault))
+            self._failed.append(CheckpointWritten(order.snapshot, 0, taking.fault))
             return
         manifest = {**order.manifest, "outer": taking.rules}
         self._ready.append({"write_snapshot": order.snapshot, "manifest": manifest, "parts": taking.parts})
 
 
-def main(link: Link, arguments: dict[str, Any]) -> int:
+def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
     """Write snapshots of the run ``arguments["run"]`` until told to close: this is the keeper process."""
     folder, runtime = Path(arguments["run"]) / FOLDER, Path(arguments["runtime"])
     kept = read_config(folder.parent).snapshots_kept
@@ -166,7 +166,7 @@ def main(link: Link, arguments: dict[str, Any]) -> int:
         if "write_snapshot" in message:
             number, digest, reason = message["write_snapshot"], 0, ""
             try:
-                places = msgspec.convert(message["parts"], dict[str, Descriptor])
+                places = msgspec.convert(message["parts"], dict[str, BlockDescriptor])
                 parts = {name: _bytes(runtime, place) for name, place in places.items()}
                 digest = write(folder, number, message["manifest"], parts)
                 keep_newest(folder, kept)
@@ -181,13 +181,13 @@ def write(folder: Path, number: int, manifest: dict[str, Any], parts: dict[str, 
     own = from_bytes(parts.pop(SYNCER))
     rows = zip(manifest["outer"], own.moments[::3], own.moments[1::3], own.moments[2::3], strict=True)
     outers = [OuterState(rule, int(steps[0]), vectors, memory.tobytes()) for rule, steps, vectors, memory in rows]
-    part = SyncerPart(own.parameters, outers)
+    part = SyncerArrays(own.parameters, outers)
     learners = {name: learner_arrays(from_bytes(data)) for name, data in parts.items()}
     write_snapshot(folder, number, manifest, {SYNCER: part.arrays(), **learners})
     return part.digest
 
 
-def _bytes(runtime: Path, place: Descriptor) -> np.ndarray:
+def _bytes(runtime: Path, place: BlockDescriptor) -> np.ndarray:
     """Return a copy (nbytes,) of the bytes in a mapped file; `ValueError` if they are not there any more."""
     out = np.empty(place.nbytes, np.uint8)
     if not BlockReader(runtime / place.file, place.nbytes, 1).read(place, out):

@@ -19,7 +19,7 @@ from typing import Any
 
 import psutil
 
-from workbench.engine.transport.control_link import Link
+from workbench.engine.transport.control_link import ProcessLink
 from workbench.training.environment import MALLOC_ADVICE
 from workbench.utils.environ import user_environment
 from workbench.utils.files import private
@@ -133,7 +133,7 @@ def move_aside(beside: Sequence[int]) -> tuple[int, ...]:
     return left
 
 
-def orders(link: Link) -> Iterator[dict[str, Any]]:
+def orders(link: ProcessLink) -> Iterator[dict[str, Any]]:
     """Yield the messages of the process that gives the orders, until it says ``close`` or is gone."""
     while not link.closed:
         message = link.receive(3600.0) or {}

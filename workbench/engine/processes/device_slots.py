@@ -7,14 +7,14 @@ from collections.abc import Sequence
 
 from workbench.config import RunConfig
 from workbench.host.accelerators import TPU
-from workbench.supervisor.events import REMOVED, Managed
+from workbench.supervisor.events import REMOVED, ManagedProcess
 from workbench.training.placement import group_of
 
 
-class Seats:
+class DeviceSlots:
     """A learner of the start has the seat of its number; an added one takes the lowest that is vacant, and keeps it."""
 
-    def __init__(self, config: RunConfig, learners: Sequence[Managed]) -> None:
+    def __init__(self, config: RunConfig, learners: Sequence[ManagedProcess]) -> None:
         self._config, self._learners = config, learners
         self._seats = {learner: learner for learner in range(config.learners)}
 

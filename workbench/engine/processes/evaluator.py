@@ -13,7 +13,7 @@ from workbench.algorithms.fragment_slots import FragmentSlots, read_slots
 from workbench.datasets import open_text
 from workbench.engine.processes import child
 from workbench.engine.run_files import read_config
-from workbench.engine.transport.control_link import Link
+from workbench.engine.transport.control_link import ProcessLink
 from workbench.errors import ConfigError
 from workbench.host.cores import compiled
 from workbench.tape.run_folder import RunFolder
@@ -22,7 +22,7 @@ from workbench.training.initial_weights import fragmentation_of
 from workbench.training.program import TrainingProgram, enable_compile_cache
 
 
-def main(link: Link, arguments: dict[str, Any]) -> int:
+def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
     """Answer requests for evaluations of the run ``arguments["run"]`` until told to close."""
     try:
         evaluator = Evaluator(Path(arguments["run"]))

@@ -26,13 +26,13 @@ from workbench.config import RunConfig
 from workbench.datasets.corpus import keep_text, open_text
 from workbench.engine.processes import child
 from workbench.engine.run_files import read_config
-from workbench.engine.transport.control_link import Link, pair
+from workbench.engine.transport.control_link import ProcessLink, pair
 from workbench.errors import ConfigError
-from workbench.supervisor.events import Managed
+from workbench.supervisor.events import ManagedProcess
 from workbench.training.process_setup import apply_variables
 
 
-class Role(NamedTuple):
+class ProcessRole(NamedTuple):
     """Kind of process: its module, which has ``main(link, arguments) -> exit code``, and its niceness.
 
     An ``orderly`` process ends the run in order when its supervisor is gone, and so outlives it for some seconds.
@@ -44,14 +44,14 @@ class Role(NamedTuple):
 
 
 ROLES = {
-    "prepare": Role("workbench.engine.processes.prepare"),
-    "syncer": Role("workbench.engine.syncer.process", orderly=True),
-    "learner": Role("workbench.engine.learner.process", 5),
-    "reference": Role("workbench.engine.microbenchmarks", 5),
-    "recorder": Role("workbench.engine.processes.recorder", 10, orderly=True),
-    "keeper": Role("workbench.engine.processes.checkpoint_writer", 10),
-    "mirror": Role("workbench.engine.mirror.process", 5),
-    "evaluator": Role("workbench.engine.processes.evaluator", 15),
+    "prepare": ProcessRole("workbench.engine.processes.prepare"),
+    "syncer": ProcessRole("workbench.engine.syncer.process", orderly=True),
+    "learner": ProcessRole("workbench.engine.learner.process", 5),
+    "reference": ProcessRole("workbench.engine.microbenchmarks", 5),
+    "recorder": ProcessRole("workbench.engine.processes.recorder", 10, orderly=True),
+    "keeper": ProcessRole("workbench.engine.processes.checkpoint_writer", 10),
+    "mirror": ProcessRole("workbench.engine.mirror.process", 5),
+    "evaluator": ProcessRole("workbench.engine.processes.evaluator", 15),
 }
 PRELOADED = (
     "jax",
@@ -123,7 +123,7 @@ def load_programs(config: RunConfig, run: Path | None = None) -> None:
         program.train_step.trace(program.batch(0, 1))
 
 
-class Order(NamedTuple):
+class ProcessSpec(NamedTuple):
     """Description of a new process; without ``cores`` it may use all, and ``arguments`` are for its module."""
 
     role: str
@@ -134,7 +134,7 @@ class Order(NamedTuple):
     arguments: dict[str, Any]
 
 
-def live(order: Order, link: Link) -> int:
+def live(order: ProcessSpec, link: ProcessLink) -> int:
     """Live as this process; return its exit code."""
     child.default_signals()
     child.name_process(f"wb-{order.label}")
@@ -146,29 +146,29 @@ def live(order: Order, link: Link) -> int:
     return code
 
 
-class Local:
+class LocalLauncher:
     """Launcher for processes of this machine, which are forks of this one; what they print goes to ``logs``."""
 
     def __init__(self, logs: Path) -> None:
         self.logs = logs
-        self._children: dict[int, Managed] = {}
+        self._children: dict[int, ManagedProcess] = {}
 
     def start(
-        self, managed: Managed, arguments: dict[str, Any], environment: dict[str, str], cores: Sequence[int]
+        self, managed: ManagedProcess, arguments: dict[str, Any], environment: dict[str, str], cores: Sequence[int]
     ) -> None:
         managed.link, theirs = pair()
         log = str(self.logs / f"{managed.label}.log")
-        order = Order(managed.role, managed.label, log, cores, environment, arguments)
+        order = ProcessSpec(managed.role, managed.label, log, cores, environment, arguments)
         with theirs:
             life, orderly = partial(_live_on, theirs, order), ROLES[managed.role].orderly
             managed.pid = child.fork(life, tied=not orderly, kept=theirs.fileno())
         self._children[managed.pid] = managed
 
-    def signal(self, managed: Managed, name: str) -> None:
+    def signal(self, managed: ManagedProcess, name: str) -> None:
         if managed.pid in self._children:
             os.kill(managed.pid, signal.Signals[name])
 
-    def ended(self) -> list[tuple[Managed, str]]:
+    def ended(self) -> list[tuple[ManagedProcess, str]]:
         """Return the processes that have ended since the last call, and how."""
         exits = []
         for pid in list(self._children):
@@ -186,11 +186,11 @@ class Local:
             os.waitpid(pid, 0)
 
 
-def _live_on(sock: socket.socket, order: Order) -> int:
-    return live(order, Link(sock))
+def _live_on(sock: socket.socket, order: ProcessSpec) -> int:
+    return live(order, ProcessLink(sock))
 
 
-def begin(orders: Sequence[Order], log: Path) -> tuple[subprocess.Popen[bytes], list[Link]]:
+def begin(orders: Sequence[ProcessSpec], log: Path) -> tuple[subprocess.Popen[bytes], list[ProcessLink]]:
     """Start processes by an interpreter of their own, which costs the time of its imports; return links to them.
 
     The first of them is that interpreter, and the others end with it.
@@ -218,9 +218,9 @@ def main() -> int:
 
 def _live_as_told(fd: int) -> int:
     """Live as the first message says."""
-    link = Link(socket.socket(fileno=fd))
+    link = ProcessLink(socket.socket(fileno=fd))
     order = link.receive(ORDER_LIMIT_S)
-    return 0 if order is None else live(Order(**order), link)
+    return 0 if order is None else live(ProcessSpec(**order), link)
 
 
 if __name__ == "__main__":

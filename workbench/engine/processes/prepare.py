@@ -19,11 +19,11 @@ from workbench.config import flatten
 from workbench.datasets import open_text
 from workbench.engine.processes import child
 from workbench.engine.remote.auth import LISTENING_FILE
-from workbench.engine.resume import RESUME_FILE, Wish, find
+from workbench.engine.resume import RESUME_FILE, ResumeRequest, find
 from workbench.engine.run_files import read_config, read_plan, stored
-from workbench.engine.supervisor.coordinators import Resumed
+from workbench.engine.supervisor.coordinators import ResumeInfo
 from workbench.engine.syncer.mergers import mapped_arithmetic
-from workbench.engine.transport.control_link import Link
+from workbench.engine.transport.control_link import ProcessLink
 from workbench.errors import ConfigError
 from workbench.faults.plan import REAL, facts_of
 from workbench.host.cores import compiled
@@ -31,13 +31,13 @@ from workbench.models.custom import constants_note
 from workbench.protocol.records import SYNCER, Kind, Record
 from workbench.protocol.settings import fixed_settings_of, settings_book_of
 from workbench.protocol.syncer import restart
-from workbench.tape.checkpoints.resume_point import Resumable, rest_for, slots_of
+from workbench.tape.checkpoints.resume_point import ResumableRun, rest_for, slots_of
 from workbench.tape.errors import TapeError, is_full, no_room
 from workbench.tape.journal.file import JournalWriter
 from workbench.tape.run_files import fragmentation_of_header
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoint_files import SYNCER as SYNCER_PART
-from workbench.training.checkpoint_files import SnapshotDamaged, read_manifest, read_part, save_initial, sweep
+from workbench.training.checkpoint_files import CheckpointDamaged, read_manifest, read_part, save_initial, sweep
 from workbench.training.checks import checked_weights
 from workbench.training.environment import fingerprint
 from workbench.training.frozen_file import save_frozen
@@ -45,15 +45,15 @@ from workbench.training.program import TrainingProgram, enable_compile_cache, ru
 from workbench.training.states import syncer_part
 
 
-def main(link: Link, arguments: dict[str, Any]) -> int:
+def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
     """Prepare the run folder ``arguments["run"]``; report facts for the supervisor, or the error."""
     folder = RunFolder(Path(arguments["run"]))
     if arguments["standby"] and not _await_takeover(link):
         return 0
     try:
-        wish = stored(folder.path / RESUME_FILE, Wish)
+        wish = stored(folder.path / RESUME_FILE, ResumeRequest)
         answer = prepare(folder) if wish is None else go_on(folder, wish)
-    except (ConfigError, TapeError, SnapshotDamaged, OSError) as error:
+    except (ConfigError, TapeError, CheckpointDamaged, OSError) as error:
         if is_full(error):
             link.send({"failed": str(no_room(folder.path))})
             return 3
@@ -68,14 +68,14 @@ def main(link: Link, arguments: dict[str, Any]) -> int:
     return 0
 
 
-def _await_takeover(link: Link) -> bool:
+def _await_takeover(link: ProcessLink) -> bool:
     """Wait until a standby has won the lease, with the slow imports done; return False if the supervisor is gone."""
     import orbax.checkpoint  # noqa: F401
 
     return any("go" in message for message in child.told(link))
 
 
-def go_on(folder: RunFolder, wish: Wish) -> dict[str, Any]:
+def go_on(folder: RunFolder, wish: ResumeRequest) -> dict[str, Any]:
     """Check a run that is resumed, and set its starting point."""
     run, cut = find(folder.path, wish)
     resumed = msgspec.structs.replace(put_in_place(run, cut, wish.faults), settings=wish.settings)
@@ -87,7 +87,7 @@ def go_on(folder: RunFolder, wish: Wish) -> dict[str, Any]:
     }
 
 
-def put_in_place(run: Resumable, cut: dict[str, Any] | None, faults: bool = True) -> Resumed:
+def put_in_place(run: ResumableRun, cut: dict[str, Any] | None, faults: bool = True) -> ResumeInfo:
     """Replace the committed fragments by those of the snapshot, if there is one; return the starting point."""
     sweep(run.folder.snapshots)
     if cut is not None:
@@ -103,7 +103,7 @@ def put_in_place(run: Resumable, cut: dict[str, Any] | None, faults: bool = True
     known = {str(record.process): record.seq for record in run.records}
     last_ns = max(record.time_ns for record in run.records)
     numbers, rest = starts_of(run.records), rest_for(run, faults)
-    return Resumed(cut, state.epoch, last_ns, list(state.clock), known, numbers, rest, state.merges, state.opened_t)
+    return ResumeInfo(cut, state.epoch, last_ns, list(state.clock), known, numbers, rest, state.merges, state.opened_t)
 
 
 def starts_of(records: Iterable[Record]) -> dict[str, int]:

@@ -9,16 +9,16 @@ from pathlib import Path
 from typing import Any
 
 from workbench.engine.processes import child
-from workbench.engine.transport.control_link import Link
+from workbench.engine.transport.control_link import ProcessLink
 from workbench.tape.errors import StorageFull, TapeError
 from workbench.tape.run_folder import RunFolder, held
-from workbench.trackers.tensorboard import LiveLog
+from workbench.trackers.tensorboard import TensorBoardFollower
 
 WRITER_LIMIT_S = 10.0
 ORPHAN_LIMIT_S = 8.0
 
 
-def main(link: Link, arguments: dict[str, Any]) -> int:
+def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
     """Follow the journal of ``arguments["run"]`` until told to close, or until the supervisor is gone."""
     from workbench.tape.recorder import Recorder
 
@@ -28,7 +28,7 @@ def main(link: Link, arguments: dict[str, Any]) -> int:
     except TapeError as error:
         link.send({"failed": str(error)})
         return 3
-    tensorboard = LiveLog(folder, recorder.header)
+    tensorboard = TensorBoardFollower(folder, recorder.header)
     link.send({"up": True})
     began = time.monotonic()
     while True:
@@ -47,7 +47,7 @@ def main(link: Link, arguments: dict[str, Any]) -> int:
     return close(link, recorder, folder, tensorboard)
 
 
-def close(link: Link, recorder: Any, folder: RunFolder, tensorboard: LiveLog) -> int:
+def close(link: ProcessLink, recorder: Any, folder: RunFolder, tensorboard: TensorBoardFollower) -> int:
     """Complete and close the tape once the journal has no writer."""
     if link.closed:
         guard = threading.Timer(ORPHAN_LIMIT_S, os._exit, (3,))

@@ -143,7 +143,7 @@ def check_bind(address: str, keys: ServerKeys | None) -> None:
 
 
 def secure_server(socket: zmq.Socket[Any], keys: ServerKeys) -> None:
-    """Make a socket a CURVE server that asks the `Gate` for each client."""
+    """Make a socket a CURVE server that asks the `CurveAuthenticator` for each client."""
     socket.curve_publickey, socket.curve_secretkey = keys.own
     socket.curve_server = True
     socket.zap_domain = ZAP_DOMAIN
@@ -154,7 +154,7 @@ def secure_client(socket: zmq.Socket[Any], keys: ClientKeys) -> None:
     socket.curve_serverkey = keys.server
 
 
-class Gate:
+class CurveAuthenticator:
     """Answers to the handshakes of a context's sockets, from a list of public keys.
 
     It must exist before the first socket is bound: without it every client is admitted. `answer` when ``socket`` is

@@ -11,14 +11,14 @@ from pathlib import Path
 from typing import Any
 
 from workbench.engine.remote.auth import ClientKeys, host_and_port, is_loopback
-from workbench.engine.remote.handshake import Finding, Limit, NoAnswer
+from workbench.engine.remote.handshake import NamedTimeout, NoAnswer, SyncerHandshake
 from workbench.errors import ConfigError
 from workbench.protocol.learner.state import LearnerState
-from workbench.supervisor.lease import CHECKPOINT, Entry
+from workbench.supervisor.lease import CHECKPOINT, LeaseEntry
 from workbench.tape.errors import TapeError
 from workbench.tape.mirror import bundles
 from workbench.tape.mirror.bucket import Bucket, StoreError
-from workbench.tape.mirror.log import Log
+from workbench.tape.mirror.log import MirrorLog
 from workbench.training.checkpoint_files import MANIFEST, learner_part, read_manifest
 
 POLL_S, POLL_ORPHANED_S = 5.0, 0.5
@@ -27,7 +27,7 @@ ASK_S = 5.0
 """Time for one address to answer before the log is consulted again [s]."""
 
 
-class Follower:
+class MirrorFollower:
     """Reader of a mirror's log in a thread of its own, so that a slow store delays no heartbeat.
 
     ``joined`` is the entry that named the syncer which this learner has found last. The log is read less often while
@@ -37,15 +37,15 @@ class Follower:
     def __init__(self, url: str, learner: int, keys: ClientKeys | None) -> None:
         self._learner, self._keys = learner, keys
         try:
-            self._log = Log(Bucket(url, create=True))
+            self._log = MirrorLog(Bucket(url, create=True))
             self._log.bucket.children()
         except StoreError as error:
             if not error.transient:
                 raise ConfigError(str(error)) from error
         self.url, self.error = url, ""
-        self.joined: Entry | None = None
+        self.joined: LeaseEntry | None = None
         self.watched: LearnerState | None = None
-        self._newest: tuple[int, Entry | None] = (-1, None)
+        self._newest: tuple[int, LeaseEntry | None] = (-1, None)
         threading.Thread(target=self._poll, name="follower", daemon=True).start()
 
     def _poll(self) -> None:
@@ -80,8 +80,12 @@ class Follower:
         return True
 
     def find(
-        self, claims: Mapping[str, str], limit: Limit, interrupted: Callable[[], bool] = bool, successor: bool = False
-    ) -> Finding:
+        self,
+        claims: Mapping[str, str],
+        limit: NamedTimeout,
+        interrupted: Callable[[], bool] = bool,
+        successor: bool = False,
+    ) -> SyncerHandshake:
         """Return the syncer once it has agreed to the claims, else `NoAnswer`; a ``successor`` has a later term."""
         until = time.monotonic() + limit.seconds
         least_term = self.joined.term + 1 if successor and self.joined is not None else 1
@@ -97,13 +101,15 @@ class Follower:
                 raise NoAnswer(f"found no syncer through {self.url} within {limit}: {reason}")
             time.sleep(0.05)
 
-    def _ask(self, entry: Entry, claims: Mapping[str, str], limit: Limit) -> Finding:
+    def _ask(self, entry: LeaseEntry, claims: Mapping[str, str], limit: NamedTimeout) -> SyncerHandshake:
         address = entry.contents.address
         if entry.contents.state != "held":
             raise NoAnswer(address)
         if self._keys is None and not is_loopback(host_and_port(address)[0]):
             raise ConfigError(f"the syncer at {address} is on another machine, which needs keys; give --keys FOLDER")
-        finding = Finding(address, self._keys, self._learner, Limit(limit.name, min(ASK_S, limit.seconds)))
+        finding = SyncerHandshake(
+            address, self._keys, self._learner, NamedTimeout(limit.name, min(ASK_S, limit.seconds))
+        )
         finding.agree(claims)
         finding.limit, self.joined = limit, entry
         return finding

@@ -19,14 +19,23 @@ import zmq
 from workbench.algorithms.digest import digest
 from workbench.config import RunConfig, flatten
 from workbench.config.keys import SETTINGS
-from workbench.datasets import Text
+from workbench.datasets import Corpus
 from workbench.engine.remote.auth import ClientKeys, secure_client
-from workbench.engine.transport.frames import Ask, Facts, Frame, FrameError, Refusal, body_of, frame, kind_of
+from workbench.engine.transport.frames import (
+    FrameError,
+    FrameKind,
+    Refusal,
+    RunInfo,
+    RunInfoRequest,
+    body_of,
+    frame,
+    kind_of,
+)
 from workbench.engine.transport.learner_end import KEY_REFUSED
 from workbench.engine.transport.sockets import (
     GONE_EVENTS,
-    Monitor,
     Socket,
+    SocketMonitor,
     connect,
     endpoints,
     make_context,
@@ -62,7 +71,7 @@ class NoAnswer(OSError):
     """End of a wait for an answer."""
 
 
-class Answer(NamedTuple):
+class HandshakeReply(NamedTuple):
     """Answer of the syncer, or the reason that there is none.
 
     The run began at the monotonic time ``origin_ns`` of this machine; half of the round trip ``way_ns`` is its error.
@@ -70,14 +79,14 @@ class Answer(NamedTuple):
     answer.
     """
 
-    facts: Facts | None = None
+    facts: RunInfo | None = None
     origin_ns: int = 0
     way_ns: int = 0
     refusal: str = ""
     trouble: str = ""
 
 
-def ask(address: str, keys: ClientKeys | None, question: Ask, timeout_s: float) -> Answer:
+def ask(address: str, keys: ClientKeys | None, question: RunInfoRequest, timeout_s: float) -> HandshakeReply:
     """Ask the syncer at ``tcp://HOST:PORT``; wait at most ``timeout_s`` for its answer.
 
     The question is sent several times. Half of an answer's way counts for the clock, and the first way includes the
@@ -88,7 +97,7 @@ def ask(address: str, keys: ClientKeys | None, question: Ask, timeout_s: float) 
     socket.identity = b"A" + secrets.token_bytes(12)
     if keys is not None:
         secure_client(socket, keys)
-    monitor = Monitor(socket, GONE_EVENTS)
+    monitor = SocketMonitor(socket, GONE_EVENTS)
     until = time.monotonic() + timeout_s
     try:
         connect(socket, endpoints(address)[CONTROL])
@@ -103,10 +112,10 @@ def ask(address: str, keys: ClientKeys | None, question: Ask, timeout_s: float) 
         context.destroy(0)
 
 
-def _exchange(socket: Socket, monitor: Monitor, question: Ask, until: float) -> Answer:
+def _exchange(socket: Socket, monitor: SocketMonitor, question: RunInfoRequest, until: float) -> HandshakeReply:
     sent_ns = time.monotonic_ns()
     with suppress(zmq.Again):  # refused already: the monitor knows more
-        socket.send(frame(Frame.ASK, question), zmq.NOBLOCK)
+        socket.send(frame(FrameKind.ASK, question), zmq.NOBLOCK)
     poller: Any = zmq.Poller()
     poller.register(socket, zmq.POLLIN)
     poller.register(monitor.socket, zmq.POLLIN)
@@ -116,29 +125,29 @@ def _exchange(socket: Socket, monitor: Monitor, question: Ask, until: float) -> 
             return _understood(socket.recv_multipart(), sent_ns)
         events = monitor.events()
         if zmq.EVENT_HANDSHAKE_FAILED_AUTH in events:
-            return Answer(refusal=KEY_REFUSED)
+            return HandshakeReply(refusal=KEY_REFUSED)
         if {zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL, zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL} & {*events}:
-            return Answer(trouble=NO_HANDSHAKE)
+            return HandshakeReply(trouble=NO_HANDSHAKE)
         if events:
-            return Answer(trouble=NOBODY)
-    return Answer(trouble=NOBODY)
+            return HandshakeReply(trouble=NOBODY)
+    return HandshakeReply(trouble=NOBODY)
 
 
-def _understood(parts: list[bytes], sent_ns: int) -> Answer:
+def _understood(parts: list[bytes], sent_ns: int) -> HandshakeReply:
     now_ns = time.monotonic_ns()
     try:
         kind = kind_of(parts[0])
-        body = body_of(kind, parts[0]) if kind in (Frame.FACTS, Frame.REFUSAL) else None
+        body = body_of(kind, parts[0]) if kind in (FrameKind.FACTS, FrameKind.REFUSAL) else None
     except FrameError as error:
-        return Answer(refusal=OTHER_VERSION if str(error) == "version" else "", trouble=NO_HANDSHAKE)
+        return HandshakeReply(refusal=OTHER_VERSION if str(error) == "version" else "", trouble=NO_HANDSHAKE)
     if isinstance(body, Refusal):
-        return Answer(refusal=body.reason[:REFUSAL_CHARACTERS_MAX])
-    if isinstance(body, Facts):
-        return Answer(body, (sent_ns + now_ns) // 2 - body.now_ns, now_ns - sent_ns)
-    return Answer(trouble=NO_HANDSHAKE)
+        return HandshakeReply(refusal=body.reason[:REFUSAL_CHARACTERS_MAX])
+    if isinstance(body, RunInfo):
+        return HandshakeReply(body, (sent_ns + now_ns) // 2 - body.now_ns, now_ns - sent_ns)
+    return HandshakeReply(trouble=NO_HANDSHAKE)
 
 
-class Limit(NamedTuple):
+class NamedTimeout(NamedTuple):
     """A timeout, and the setting that it comes from."""
 
     name: str
@@ -148,20 +157,20 @@ class Limit(NamedTuple):
         return f"{self.name} {self.seconds:g}" if self.name.startswith("-") else f"{self.name} = {self.seconds:g}"
 
 
-def first_limit(connect_limit_s: float, patience_s: float) -> Limit:
+def first_limit(connect_limit_s: float, patience_s: float) -> NamedTimeout:
     """Return the timeout of the first connection: the smaller of ``connect_limit_s`` and ``--patience``."""
     if patience_s < connect_limit_s:
-        return Limit("--patience", patience_s)
-    return Limit("connect_limit_s", connect_limit_s)
+        return NamedTimeout("--patience", patience_s)
+    return NamedTimeout("connect_limit_s", connect_limit_s)
 
 
-class Finding:
+class SyncerHandshake:
     """Repeated questions until a syncer answers: then ``facts`` and ``origin_ns`` are set."""
 
-    def __init__(self, address: str, keys: ClientKeys | None, learner: int, limit: Limit) -> None:
+    def __init__(self, address: str, keys: ClientKeys | None, learner: int, limit: NamedTimeout) -> None:
         self.address, self.keys, self.learner, self.limit = address, keys, learner, limit
         self.label = label_of(process_of(learner))
-        self.facts: Facts
+        self.facts: RunInfo
         self.origin_ns = 0
 
     def agree(self, claims: Mapping[str, str]) -> None:
@@ -171,7 +180,7 @@ class Finding:
         logged_at, pause, handshakes = began - SAY_EVERY_S, BACKOFF_FIRST_S, 0
         while True:
             wait_s = min(ANSWER_LIMIT_S, max(ANSWER_LEAST_S, until - time.monotonic()))
-            answer = ask(self.address, self.keys, Ask(self.learner, dict(claims)), wait_s)
+            answer = ask(self.address, self.keys, RunInfoRequest(self.learner, dict(claims)), wait_s)
             if answer.refusal:
                 raise ConfigError(f"refused by the syncer at {self.address}: {answer.refusal}")
             if answer.facts is not None:
@@ -223,7 +232,7 @@ def claims_of(config: RunConfig) -> dict[str, str]:
     return {key: "none" if value is None else str(value) for key, value in flatten(config).items() if key not in free}
 
 
-def data_claim(text: Text) -> dict[str, str]:
+def data_claim(text: Corpus) -> dict[str, str]:
     """Return the digest of the data manifest (names, sizes, splits, digests of all files); this reads the text once."""
     return {DATA: _manifest_digest(text.manifest)}
 

@@ -28,14 +28,21 @@ import zmq
 from workbench.config import RunConfig
 from workbench.engine.processes import child
 from workbench.engine.processes.child import NOTICES
-from workbench.engine.remote.auth import ClientKeys, Gate, ServerKeys, host_and_port, secure_client, secure_server
-from workbench.engine.remote.handshake import Limit, NoAnswer, claims_of
-from workbench.engine.transport.sockets import GONE_EVENTS, Monitor, Socket, bind, connect, make_context
+from workbench.engine.remote.auth import (
+    ClientKeys,
+    CurveAuthenticator,
+    ServerKeys,
+    host_and_port,
+    secure_client,
+    secure_server,
+)
+from workbench.engine.remote.handshake import NamedTimeout, NoAnswer, claims_of
+from workbench.engine.transport.sockets import GONE_EVENTS, Socket, SocketMonitor, bind, connect, make_context
 from workbench.errors import ConfigError
 from workbench.host.cores import compiled, size_of
 from workbench.protocol.records import label_of, process_of
 from workbench.training.environment import fingerprint
-from workbench.training.multihost import Gather, Inputs, Meet, Order, Part
+from workbench.training.multihost import GatherOptState, HostCommand, HostWorker, InitHosts, StepInputs
 from workbench.training.program import enable_compile_cache
 
 TRY_EVERY_S = 0.25
@@ -64,7 +71,7 @@ def check_service(address: str) -> None:
         raise ConfigError(f"JAX cannot listen on {host}, port {port}: {error.strerror}; choose another") from error
 
 
-def start_jax(number: int, count: int, address: str, mesh: str, limit: Limit) -> None:
+def start_jax(number: int, count: int, address: str, mesh: str, limit: NamedTimeout) -> None:
     """Join the devices of all hosts, of which this is one; the process must not have used its own.
 
     `ConfigError` if this host does not reach the service.
@@ -135,7 +142,7 @@ def _family(host: str) -> socket.AddressFamily:
     return socket.AF_INET6 if ":" in host else socket.AF_INET
 
 
-def _await_service(host: str, port: int, limit: Limit) -> None:
+def _await_service(host: str, port: int, limit: NamedTimeout) -> None:
     until = time.monotonic() + limit.seconds
     while True:
         try:
@@ -150,7 +157,7 @@ def _await_service(host: str, port: int, limit: Limit) -> None:
             time.sleep(TRY_EVERY_S)
 
 
-class Greeting(msgspec.Struct, frozen=True, tag="greeting"):
+class HostGreeting(msgspec.Struct, frozen=True, tag="greeting"):
     """First message of a host: its number, its name, and what it takes the learner to be."""
 
     number: int
@@ -158,13 +165,13 @@ class Greeting(msgspec.Struct, frozen=True, tag="greeting"):
     claims: dict[str, str]
 
 
-class Notice(msgspec.Struct, frozen=True, tag="notice"):
+class HostSignal(msgspec.Struct, frozen=True, tag="notice"):
     """A host has got this signal, and the learner should leave."""
 
     signal: int
 
 
-class Answer(msgspec.Struct, frozen=True, tag="answer"):
+class GreetingReply(msgspec.Struct, frozen=True, tag="answer"):
     """Answer to a greeting: why this host cannot take part, "" when all are there."""
 
     refusal: str = ""
@@ -174,7 +181,7 @@ class Ping(msgspec.Struct, frozen=True, tag="ping"):
     """Nothing but a question whether there is a connection."""
 
 
-class End(msgspec.Struct, frozen=True, tag="end"):
+class HostExit(msgspec.Struct, frozen=True, tag="end"):
     """The learner has left the run: exit code and last line of the first host."""
 
     code: int
@@ -191,8 +198,10 @@ def _unpacked(kind: type, packed: Any) -> np.ndarray:
 
 
 _encode = msgspec.msgpack.Encoder(enc_hook=_packed).encode
-_to_others = msgspec.msgpack.Decoder(Inputs | Gather | Meet | Answer | Ping | End, dec_hook=_unpacked)
-_to_first = msgspec.msgpack.Decoder(Greeting | Notice)
+_to_others = msgspec.msgpack.Decoder(
+    StepInputs | GatherOptState | InitHosts | GreetingReply | Ping | HostExit, dec_hook=_unpacked
+)
+_to_first = msgspec.msgpack.Decoder(HostGreeting | HostSignal)
 
 
 def host_claims(config: RunConfig, learner: int, count: int) -> dict[str, str]:
@@ -202,7 +211,7 @@ def host_claims(config: RunConfig, learner: int, count: int) -> dict[str, str]:
     return own | claims_of(config)
 
 
-class FirstHost:
+class LeaderHost:
     """The host that speaks for a learner of ``count`` hosts, at ``tcp://HOST:PORT``.
 
     ``keys`` are the learner's, which all its hosts have; ``claims`` come from `host_claims`. `ConfigError` if the
@@ -211,17 +220,17 @@ class FirstHost:
 
     def __init__(self, count: int, address: str, keys: ClientKeys | None, claims: Mapping[str, str]) -> None:
         self.count, self.address, self._claims = count, address, claims
-        self.hosts: dict[bytes, Greeting] = {}
+        self.hosts: dict[bytes, HostGreeting] = {}
         self._lock = threading.Lock()
         self._context = make_context()
         self._socket = _socket(self._context, zmq.ROUTER)
         self._socket.router_mandatory = True
         self._socket.maxmsgsize = GREETING_BYTES_MAX
-        self._gate: Gate | None = None
+        self._gate: CurveAuthenticator | None = None
         if keys is not None:
-            self._gate = Gate(self._context, [keys.own.public])
+            self._gate = CurveAuthenticator(self._context, [keys.own.public])
             secure_server(self._socket, ServerKeys(keys.own, frozenset([keys.own.public])))
-        self._monitor = Monitor(self._socket, zmq.EVENT_DISCONNECTED)
+        self._monitor = SocketMonitor(self._socket, zmq.EVENT_DISCONNECTED)
         self._doubt_until = 0.0
         try:
             bind(self._socket, address)
@@ -235,7 +244,7 @@ class FirstHost:
         others = sorted(self.hosts.values(), key=lambda host: host.number)
         return "+".join([socket.gethostname(), *(host.name for host in others)])
 
-    def gather(self, limit: Limit) -> None:
+    def gather(self, limit: NamedTimeout) -> None:
         """Wait for the other hosts; `NoAnswer` if they did not all come in time."""
         began = logged_at = time.monotonic()
         poller: Any = zmq.Poller()
@@ -258,19 +267,19 @@ class FirstHost:
                 self._gate.answer()
             self._greet()
         for identity in self.hosts:
-            self._send(identity, Answer())
+            self._send(identity, GreetingReply())
 
     def _greet(self) -> None:
         self.hosts = {identity: host for identity, host in self.hosts.items() if self._reaches(identity)}
         for identity, message in self._heard():
-            if not isinstance(message, Greeting):
+            if not isinstance(message, HostGreeting):
                 continue
             if refusal := self._objection(message):
-                self._send(identity, Answer(refusal))
+                self._send(identity, GreetingReply(refusal))
             else:
                 self.hosts[identity] = message
 
-    def _objection(self, greeting: Greeting) -> str:
+    def _objection(self, greeting: HostGreeting) -> str:
         for key in sorted({*self._claims, *greeting.claims}):
             here, there = self._claims.get(key, "nothing"), greeting.claims.get(key, "nothing")
             if here != there:
@@ -282,7 +291,7 @@ class FirstHost:
             return f"another process is host {greeting.number} already; each host has a number of its own"
         return ""
 
-    def tell(self, order: Order) -> None:
+    def tell(self, order: HostCommand) -> None:
         """Send an order to the other hosts; any thread may call this."""
         data = _encode(order)
         with self._lock:
@@ -295,7 +304,7 @@ class FirstHost:
         while True:
             with self._lock:
                 for _, message in self._heard():
-                    if isinstance(message, Notice) and message.signal in (signal.SIGINT, *NOTICES):
+                    if isinstance(message, HostSignal) and message.signal in (signal.SIGINT, *NOTICES):
                         os.kill(os.getpid(), message.signal)
             now = time.monotonic()
             if self._monitor.events():  # whose connection ended shows a moment later
@@ -335,7 +344,7 @@ class FirstHost:
         """Let the other hosts end with this code and line, and wait a moment: they must not find JAX's service gone."""
         with self._lock:
             for identity in self.hosts:
-                self._send(identity, End(code, line))
+                self._send(identity, HostExit(code, line))
             child.wait_for(lambda: not any(map(self._reaches, self.hosts)), PART_S, 0.02)
             self.destroy()
 
@@ -344,7 +353,7 @@ class FirstHost:
         self._context.destroy(0)
 
 
-class OtherHost:
+class FollowerHost:
     """A host that computes what the first one, at ``address``, says."""
 
     def __init__(self, learner: int, number: int, count: int, address: str, keys: ClientKeys | None) -> None:
@@ -354,21 +363,21 @@ class OtherHost:
         self._socket = _socket(self._context, zmq.DEALER)
         if keys is not None:
             secure_client(self._socket, ClientKeys(keys.own, keys.own.public))
-        self._monitor = Monitor(self._socket, GONE_EVENTS)
-        self._orders: queue.SimpleQueue[Order] = queue.SimpleQueue()
+        self._monitor = SocketMonitor(self._socket, GONE_EVENTS)
+        self._orders: queue.SimpleQueue[HostCommand] = queue.SimpleQueue()
         self._error: BaseException | None = None
         self._signal = 0
 
-    def agree(self, claims: Mapping[str, str], limit: Limit) -> None:
+    def agree(self, claims: Mapping[str, str], limit: NamedTimeout) -> None:
         """Greet the first host and wait until all are there.
 
         `NoAnswer` if none comes in time; if it will not have this host, the `ConfigError` says why.
         """
         began = logged_at = time.monotonic()
         connect(self._socket, self.address)
-        greeting = _encode(Greeting(self.number, socket.gethostname(), dict(claims)))
+        greeting = _encode(HostGreeting(self.number, socket.gethostname(), dict(claims)))
         self._socket.send(greeting)
-        while not isinstance(answer := self._heard(), Answer):
+        while not isinstance(answer := self._heard(), GreetingReply):
             events = self._monitor.events()
             if zmq.EVENT_HANDSHAKE_FAILED_AUTH in events:
                 raise ConfigError(f"host 0 at {self.address} has another key; all hosts need this learner's")
@@ -395,12 +404,12 @@ class OtherHost:
         while True:
             if self._signal and not sent_signal:
                 sent_signal = self._signal
-                self._socket.send(_encode(Notice(sent_signal)))
+                self._socket.send(_encode(HostSignal(sent_signal)))
                 _say(f"{self.label} asks host 0 to leave; once more ends it at once")
             message = self._heard()
-            if isinstance(message, End):
+            if isinstance(message, HostExit):
                 return message.code, f"host 0 has ended: {message.line}"
-            if isinstance(message, Inputs | Gather | Meet):
+            if isinstance(message, StepInputs | GatherOptState | InitHosts):
                 self._orders.put(message)
             elif message is None and zmq.EVENT_DISCONNECTED in self._monitor.events():
                 return LOST, "host 0 is gone, and the learner with it; start it again on all its hosts"
@@ -418,8 +427,8 @@ class OtherHost:
             enable_compile_cache(compiled())
             while True:
                 order = self._orders.get()
-                if isinstance(order, Meet):
-                    part = Part(config)
+                if isinstance(order, InitHosts):
+                    part = HostWorker(config)
                 else:
                     part.do(order)
         except BaseException as error:

@@ -24,9 +24,9 @@ from workbench.config import registry, to_toml
 from workbench.datasets import open_text
 from workbench.datasets.prepare import stored_data_files
 from workbench.engine.processes import child
-from workbench.engine.processes.launchers import Order, begin
+from workbench.engine.processes.launchers import ProcessSpec, begin
 from workbench.engine.remote.auth import KEYS, SYNCER_NAME, client_keys, learner_name
-from workbench.engine.remote.handshake import Finding, data_claim, first_limit
+from workbench.engine.remote.handshake import SyncerHandshake, data_claim, first_limit
 from workbench.engine.remote.ray_nodes import (
     TEXT,
     alive,
@@ -38,10 +38,10 @@ from workbench.engine.remote.ray_nodes import (
 )
 from workbench.engine.run_files import PLAN_FILE, read_config
 from workbench.engine.runtime_folder import RuntimeFolder
-from workbench.engine.transport.control_link import Link, pair
+from workbench.engine.transport.control_link import ProcessLink, pair
 from workbench.errors import ConfigError
 from workbench.protocol.records import label_of, process_of
-from workbench.supervisor.events import Managed
+from workbench.supervisor.events import ManagedProcess
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoint_files import MANIFEST, initial_path, learner_part, snapshots
 from workbench.training.environment import fingerprint
@@ -59,17 +59,17 @@ GONE = "SIGKILL"
 """End of a learner whose node or actor is gone."""
 
 
-class Far(NamedTuple):
+class RemoteLearnerHandle(NamedTuple):
     """One life of a learner on the cluster, as the supervisor reaches it."""
 
-    link: Link
+    link: ProcessLink
     learner: int
 
     def send(self, message: dict[str, Any]) -> bool:
         return self.link.send({"learner": self.learner, "told": message})
 
 
-class Away:
+class RayLauncher:
     """Launcher for learners on the cluster; their numbers as processes mean nothing here, so their ``pid`` stays 0."""
 
     def __init__(self, driver: SupervisorDriver, elastic: bool) -> None:
@@ -85,11 +85,11 @@ class Away:
         """Line for a run that has lost the cluster."""
         return f"the Ray cluster is gone; start it again, then workbench resume goes on with the run; see {self._log}"
 
-    def start(self, managed: Managed, arguments: dict[str, Any]) -> None:
-        managed.link = Far(self.link, managed.learner)
+    def start(self, managed: ManagedProcess, arguments: dict[str, Any]) -> None:
+        managed.link = RemoteLearnerHandle(self.link, managed.learner)
         self.link.send({"learner": managed.learner, "start": arguments})
 
-    def signal(self, managed: Managed, name: str) -> None:
+    def signal(self, managed: ManagedProcess, name: str) -> None:
         """Signal a learner, or end its search for a place."""
         self.link.send({"learner": managed.learner, "signal": int(signal.Signals[name])})
 
@@ -115,7 +115,7 @@ class Away:
             self._process.wait(timeout=5.0)
 
 
-class Place:
+class NodeSlot:
     """Place of a learner on a node: an actor with its process, and with what that needs of the run's folder."""
 
     def begin(
@@ -137,7 +137,7 @@ class Place:
             self._write({"config.toml": to_toml(config).encode()})
         claim = data_claim(open_text(config.data, run))  # first: tokenizing may outlast the limit
         limit = first_limit(config.connect_limit_s, config.connect_limit_s)
-        finding = Finding(arguments["listen"], client_keys(run / KEYS, learner), learner, limit)
+        finding = SyncerHandshake(arguments["listen"], client_keys(run / KEYS, learner), learner, limit)
         finding.agree(claim)
         arguments |= {
             "run": str(run), "address": arguments["listen"], "keys": str(run / KEYS), "run_id": finding.facts.run_id,
@@ -147,7 +147,7 @@ class Place:
         check_accelerator(config)
         variables = process_variables(config, LEARNER, learner, remote=True)
         self.log, self.logged = run / "learner.log", 0
-        order = Order("learner", label_of(process_of(learner)), str(self.log), (), variables, arguments)
+        order = ProcessSpec("learner", label_of(process_of(learner)), str(self.log), (), variables, arguments)
         self.process, (self.link,) = begin([order], self.log)
         self.news: list[dict[str, Any]] = [{"started": {"host": socket.gethostname(), "pid": self.process.pid}}]
 
@@ -193,7 +193,7 @@ def state_files(run: Path, learner: int, snapshot: int | None) -> list[Path]:
     return [path.relative_to(run) for path in files if path.is_file()]
 
 
-class Life:
+class RayIncarnation:
     """One life of a learner, from the search for a place to its end; ``own`` are the user's parts that it has."""
 
     def __init__(self, actor: Any, answer: Any, log: Path, own: set[Path]) -> None:
@@ -203,14 +203,14 @@ class Life:
         self.placed = False
 
 
-class Crew:
+class RayLearners:
     """Learners of a run on the cluster; if ``elastic``, one more is asked for when a node joins, unless one waits
     for a place.
     """
 
-    def __init__(self, ray: Any, link: Link, elastic: bool) -> None:
+    def __init__(self, ray: Any, link: ProcessLink, elastic: bool) -> None:
         self.ray, self.link, self.elastic = ray, link, elastic
-        self.lives: dict[int, Life] = {}
+        self.lives: dict[int, RayIncarnation] = {}
         self.nodes = alive(ray)
         self.run = Path()
 
@@ -255,16 +255,16 @@ class Crew:
         with suppress(FileNotFoundError):  # a newer snapshot has replaced this one; peers have the state too
             files |= self._contents(state_files(self.run, learner, arguments["restore"]))
         needs = needs_of(read_config(self.run), self.ray)
-        actor = self.ray.remote(**options_of(needs), scheduling_strategy="SPREAD")(Place).remote()
+        actor = self.ray.remote(**options_of(needs), scheduling_strategy="SPREAD")(NodeSlot).remote()
         versions = fingerprint(device=False)  # of the workbench here, which may be newer than that which began the run
         answer = actor.begin.remote(files, self._shared, arguments, versions)
         log = RunFolder(self.run).logs / f"{label_of(process_of(learner))}.log"
-        self.lives[learner] = Life(actor, answer, log, own)
+        self.lives[learner] = RayIncarnation(actor, answer, log, own)
 
     def _contents(self, paths: Iterable[Path]) -> dict[str, bytes]:
         return {str(path): (self.run / path).read_bytes() for path in paths}
 
-    def _turn(self, learner: int, life: Life) -> None:
+    def _turn(self, learner: int, life: RayIncarnation) -> None:
         """Pass on what has come from the node, and what is to go there."""
         if not life.placed and signal.SIGKILL in life.signals:
             self.ray.kill(life.actor)
@@ -301,11 +301,11 @@ class Crew:
 
 def main() -> int:
     """Serve the supervisor ``PARENT`` on the socket ``FD``."""
-    link = Link(socket.socket(fileno=int(sys.argv[1])))
+    link = ProcessLink(socket.socket(fileno=int(sys.argv[1])))
     child.die_with_parent(int(sys.argv[2]))
     child.name_process("wb-ray")
     try:
-        return Crew(connected(), link, "--elastic" in sys.argv).serve()
+        return RayLearners(connected(), link, "--elastic" in sys.argv).serve()
     except ConfigError as error:
         print(f"workbench: {error}", file=sys.stderr)
         return 2

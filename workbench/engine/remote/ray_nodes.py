@@ -39,7 +39,7 @@ TEXT = "text"
 """Folder for it in the run's folder on a node."""
 
 
-class ClusterFacts(NamedTuple):
+class RayClusterInfo(NamedTuple):
     """Address of this machine in the cluster, the run's ``machine.accelerator``, and a note on missing places."""
 
     host: str
@@ -47,7 +47,7 @@ class ClusterFacts(NamedTuple):
     waiting: str
 
 
-def check_nodes(config: RunConfig) -> ClusterFacts:
+def check_nodes(config: RunConfig) -> RayClusterInfo:
     """Ask the cluster whether it can hold a run.
 
     `ConfigError` if Ray is not installed, there is no cluster, or it is too small for good, or has other versions.
@@ -63,7 +63,7 @@ def check_nodes(config: RunConfig) -> ClusterFacts:
     last = (done.stderr if done.returncode else done.stdout).decode(errors="replace").strip().rpartition("\n")[2]
     if done.returncode:
         raise ConfigError(last)
-    return ClusterFacts(*json.loads(last))
+    return RayClusterInfo(*json.loads(last))
 
 
 def load_ray() -> Any:
@@ -195,7 +195,7 @@ def check_places(ray: Any, config: RunConfig) -> str:
 
 
 def main() -> int:
-    """Answer for the settings on stdin: `ClusterFacts` as JSON, or why the run cannot start."""
+    """Answer for the settings on stdin: `RayClusterInfo` as JSON, or why the run cannot start."""
 
     def there(toml: str, sources: Mapping[str, str]) -> dict[str, str]:  # nested: it travels as it stands here
         try:
@@ -219,7 +219,7 @@ def main() -> int:
         }
         for node, answer in asked.items():
             refuse_others(ray.get(answer), here, nodes[node])
-        print(json.dumps(ClusterFacts(ray.util.get_node_ip_address(), accelerator_of(config, ray), waiting)))
+        print(json.dumps(RayClusterInfo(ray.util.get_node_ip_address(), accelerator_of(config, ray), waiting)))
     except ConfigError as error:
         print(error, file=sys.stderr)
         return 2

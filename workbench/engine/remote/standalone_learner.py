@@ -1,6 +1,6 @@
 """Learner that was started by hand: one foreground process without a supervisor and without a run folder.
 
-The command is ``python -m workbench.engine.remote.standalone_learner FD``, where the file FD holds a `Joining`. ``workbench
+The command is ``python -m workbench.engine.remote.standalone_learner FD``, where the file FD holds a `JoinSettings`. ``workbench
 learner`` turns into this process, so that environment settings which only act at the start of a process do act. JAX is
 loaded once the syncer has agreed to the configuration. First weights and text are made here and compared by digest.
 """
@@ -23,18 +23,18 @@ from typing import TYPE_CHECKING, Any, NoReturn
 import msgspec
 
 from workbench.config import RunConfig, from_toml
-from workbench.datasets import Text, open_text
+from workbench.datasets import Corpus, open_text
 from workbench.datasets.prepare import resolve
 from workbench.engine.mirror.supervision import EVICTIONS
 from workbench.engine.processes import child
 from workbench.engine.processes.affinity import beside_steps, check_cores, place_of
 from workbench.engine.processes.launchers import ROLES
 from workbench.engine.remote.auth import ClientKeys, client_keys
-from workbench.engine.remote.failover_client import Follower
+from workbench.engine.remote.failover_client import MirrorFollower
 from workbench.engine.remote.handshake import (
-    Finding,
-    Limit,
+    NamedTimeout,
     NoAnswer,
+    SyncerHandshake,
     claims_of,
     data_claim,
     first_limit,
@@ -54,7 +54,7 @@ from workbench.training.process_setup import LEARNER, prepare_process
 
 if TYPE_CHECKING:
     from workbench.engine.learner.driver import LearnerDriver
-    from workbench.engine.remote.multihost import FirstHost
+    from workbench.engine.remote.multihost import LeaderHost
     from workbench.training.learner_arithmetic import LearnerArithmetic
 
 
@@ -71,7 +71,7 @@ SHOWS_WITHIN_S = 2.0
 """Time within which a host that made a sum fail shows as gone [s]."""
 
 
-class Joining(msgspec.Struct, frozen=True):
+class JoinSettings(msgspec.Struct, frozen=True):
     """Instructions for a learner that is started by hand.
 
     ``config`` is TOML, ``address`` the syncer's ``tcp://HOST:PORT`` or the URL of its mirror, ``keys`` a folder, empty
@@ -93,7 +93,7 @@ class Joining(msgspec.Struct, frozen=True):
     orphans: str = "runs/orphans"
 
 
-def become(joining: Joining) -> NoReturn:
+def become(joining: JoinSettings) -> NoReturn:
     with tempfile.TemporaryFile() as file:
         file.write(msgspec.json.encode(joining))
         file.seek(0)
@@ -111,7 +111,7 @@ def become(joining: Joining) -> NoReturn:
 def main() -> int:
     """Train as the file on the command line says; return the exit code."""
     with open(int(sys.argv[1]), "rb") as file:
-        joining = msgspec.json.decode(file.read(), type=Joining)
+        joining = msgspec.json.decode(file.read(), type=JoinSettings)
     label = label_of(process_of(joining.learner))
     child.name_process(f"wb-{label}")
     code, left, step = LOST, "", 0
@@ -120,7 +120,7 @@ def main() -> int:
         if joining.host:
             code, left = compute(joining)
         else:
-            joiner = Joiner(joining)
+            joiner = StandaloneLearner(joining)
             code, left = joiner.run()
             step = joiner.step
     except ConfigError as error:
@@ -139,37 +139,37 @@ def main() -> int:
     return code
 
 
-def compute(joining: Joining) -> tuple[int, str]:
+def compute(joining: JoinSettings) -> tuple[int, str]:
     """Take part in the steps of a learner for which another host speaks; return exit code and last line."""
-    from workbench.engine.remote.multihost import OtherHost, host_claims, start_jax
+    from workbench.engine.remote.multihost import FollowerHost, host_claims, start_jax
 
     config, where = from_toml(joining.config), (joining.host, joining.hosts, joining.coordinator)
     check_cores(config)
     limit = first_limit(config.connect_limit_s, joining.patience_s)
-    with closing(OtherHost(joining.learner, *where, _keys(joining))) as host:
+    with closing(FollowerHost(joining.learner, *where, _keys(joining))) as host:
         host.agree(host_claims(config, joining.learner, joining.hosts), limit)
         child.settle(ROLES["learner"].nice, place_of(config, joining.learner))
         start_jax(*where, config.inner.mesh, limit)
         return host.run(config)
 
 
-def _keys(joining: Joining) -> ClientKeys | None:
+def _keys(joining: JoinSettings) -> ClientKeys | None:
     return client_keys(Path(joining.keys), joining.learner) if joining.keys else None
 
 
-class Joiner:
+class StandaloneLearner:
     """One life of a learner that was started by hand; `ConfigError` if configuration, keys or cores are invalid."""
 
-    def __init__(self, joining: Joining) -> None:
+    def __init__(self, joining: JoinSettings) -> None:
         self.joining = joining
         self.config: RunConfig = from_toml(joining.config)
         self.keys = _keys(joining)
         check_cores(self.config)
         self.limit = first_limit(self.config.connect_limit_s, joining.patience_s)
-        self.finding = Finding(joining.address, self.keys, joining.learner, self.limit)
-        self.follower: Follower | None = None
+        self.finding = SyncerHandshake(joining.address, self.keys, joining.learner, self.limit)
+        self.follower: MirrorFollower | None = None
         self.driver: LearnerDriver | None = None
-        self.hosts: FirstHost | None = None
+        self.hosts: LeaderHost | None = None
 
     @property
     def step(self) -> int:
@@ -179,10 +179,10 @@ class Joiner:
         """Gather the learner's hosts, take part; return exit code and last line."""
         if self.joining.hosts == 1:
             return self._take_part()
-        from workbench.engine.remote.multihost import FirstHost, host_claims, start_jax
+        from workbench.engine.remote.multihost import LeaderHost, host_claims, start_jax
 
         count, address = self.joining.hosts, self.joining.coordinator
-        self.hosts = FirstHost(count, address, self.keys, host_claims(self.config, self.joining.learner, count))
+        self.hosts = LeaderHost(count, address, self.keys, host_claims(self.config, self.joining.learner, count))
         code, line = LOST, "it has failed"
         try:
             self.hosts.gather(self.limit)
@@ -204,7 +204,7 @@ class Joiner:
         if self.joining.address.startswith("tcp://"):
             self.finding.agree(claims)
         else:
-            self.follower = Follower(self.joining.address, self.joining.learner, self.keys)
+            self.follower = MirrorFollower(self.joining.address, self.joining.learner, self.keys)
             self.finding = self.follower.find(claims, self.limit)
         beside = beside_steps(self.config)
         child.settle(ROLES["learner"].nice, place_of(self.config, self.joining.learner))
@@ -225,16 +225,16 @@ class Joiner:
         else:
             self.finding = self.follower.find(claims, self.limit)
 
-    def _arithmetic(self, text: Text) -> tuple[LearnerArithmetic, dict[str, str]]:
+    def _arithmetic(self, text: Corpus) -> tuple[LearnerArithmetic, dict[str, str]]:
         """Return the learner with the run's initial weights, made here, and the claim of their digest."""
         from workbench.engine.learner.process import compiled_arithmetic
         from workbench.training.frozen_file import initial_digest
         from workbench.training.initial_weights import initial_weights
-        from workbench.training.multihost import SpreadProgram
+        from workbench.training.multihost import MultiHostProgram
         from workbench.training.program import TrainingProgram
 
         config, learner, hosts = self.config, self.joining.learner, self.hosts
-        program: Any = TrainingProgram if hosts is None else partial(SpreadProgram, tell=hosts.tell)
+        program: Any = TrainingProgram if hosts is None else partial(MultiHostProgram, tell=hosts.tell)
         arithmetic, weights = compiled_arithmetic(config, learner, text, program_of=program), initial_weights(config)
         arithmetic.load(weights)
         if self.follower is not None:
@@ -248,11 +248,11 @@ class Joiner:
         from workbench.training.initial_weights import initial_weights
 
         follower, look = self.follower, self.hosts.look if self.hosts is not None else str
-        patience, limit = Limit("--patience", self.joining.patience_s), self.limit
+        patience, limit = NamedTimeout("--patience", self.joining.patience_s), self.limit
         while True:
             self.driver = driver = self._driver(arithmetic, step_cores, scratch)
             moved = bool if follower is None else follower.has_moved
-            staying = Staying(driver, self.finding.address, limit, patience.seconds, look, moved)
+            staying = ForegroundLoop(driver, self.finding.address, limit, patience.seconds, look, moved)
             if follower is not None:
                 follower.watched = driver.machine.state
             code, line = staying.run()
@@ -270,7 +270,7 @@ class Joiner:
             limit = patience
         return code, f"{line}; {self._save(arithmetic)}" if staying.orphaned else line
 
-    def _expects_successor(self, staying: Staying, follower: Follower) -> bool:
+    def _expects_successor(self, staying: ForegroundLoop, follower: MirrorFollower) -> bool:
         if staying.signal or staying.driver.left in (REMOVED, SUPERSEDED):
             return False
         if staying.driver.left:
@@ -314,7 +314,7 @@ class Joiner:
             return f"its state could not be saved: {error}"
 
 
-class Staying:
+class ForegroundLoop:
     """Foreground loop of a driver, until it is told to leave, interrupted, or without a syncer.
 
     It waits ``first_limit`` for the first WELCOME, and ``patience_s`` for a syncer that has gone. ``look`` returns the
@@ -326,7 +326,7 @@ class Staying:
         self,
         driver: LearnerDriver,
         address: str,
-        first_limit: Limit,
+        first_limit: NamedTimeout,
         patience_s: float,
         look: Callable[[], str] = str,
         moved: Callable[[], bool] = bool,

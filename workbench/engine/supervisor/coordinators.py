@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from workbench.faults.plan import Rest
+from workbench.faults.plan import RemainingPlan
 from workbench.protocol.records import EVALUATOR, Kind
 from workbench.protocol.syncer.budget import falls_fast
-from workbench.supervisor.events import REMOVED, Evaluating, Healthy, Managed
+from workbench.supervisor.events import REMOVED, EvaluationStatus, ManagedProcess, ProcessHealthy
 
 if TYPE_CHECKING:
     from workbench.engine.supervisor.driver import SupervisorDriver
@@ -20,7 +20,7 @@ KEEPERS_MAX = 2
 """Keepers that may die with a snapshot before it is abandoned."""
 
 
-class Evaluations:
+class EvaluationCoordinator:
     """One evaluation at a time; all requests in the meantime become a single one, of the versions at its start.
 
     So an evaluator that is slower than the merges skips some, and the last evaluation uses the last merge.
@@ -48,7 +48,7 @@ class Evaluations:
             return
         self.asked_for, fast = None, False
         if "evaluated" in message:
-            self.driver.tell(Healthy(self.driver.evaluator))
+            self.driver.tell(ProcessHealthy(self.driver.evaluator))
             fast = falls_fast(self.last.get("loss"), message["loss"])
             self.last = message
             self.driver.record(
@@ -68,7 +68,7 @@ class Evaluations:
     def _tell(self) -> None:
         """Tell the machine whether the end of the run has to wait."""
         pending = self.asked_for is not None or self.waits
-        self.driver.tell(Evaluating(pending, float(self.last.get("seconds", 0.0))))
+        self.driver.tell(EvaluationStatus(pending, float(self.last.get("seconds", 0.0))))
 
     def again(self) -> None:
         """Ask a restarted syncer again to wait for the evaluation in progress."""
@@ -80,7 +80,7 @@ class Evaluations:
             self.driver.evaluator.send(self.asked_for)
 
 
-class Snapshots:
+class CheckpointCoordinator:
     """Link between the syncer's snapshots and the keeper process, which is started with the first."""
 
     def __init__(self, driver: SupervisorDriver) -> None:
@@ -109,7 +109,7 @@ class Snapshots:
                 self.written({"snapshot_written": number, "digest": 0, "reason": reason})
 
 
-class StartLine:
+class StartBarrier:
     """Start barrier: the first learners start together, and later ones, once those are ``away``, as they come."""
 
     def __init__(self, driver: SupervisorDriver) -> None:
@@ -117,7 +117,7 @@ class StartLine:
         self.away = False
         self._waiting = False
 
-    def ready(self, managed: Managed) -> None:
+    def ready(self, managed: ManagedProcess) -> None:
         """Handle a learner that has compiled; after the start limit the others are not waited for."""
         driver = self._driver
         managed.ready, managed.overdue = True, False
@@ -129,12 +129,12 @@ class StartLine:
             self._waiting = True
             driver.after(driver.config.start_limit_s, self._go, driver.learners)
 
-    def _awaited(self, learner: Managed) -> bool:
+    def _awaited(self, learner: ManagedProcess) -> bool:
         """Return whether a learner is one of the first and not ready yet; late and ended ones are not waited for."""
         late = learner.learner in self._driver.machine.strikes.late
         return not (learner.ready or late or learner.state in ("ended", "failed", REMOVED) or not learner.number)
 
-    def _go(self, learners: Sequence[Managed]) -> None:
+    def _go(self, learners: Sequence[ManagedProcess]) -> None:
         first, self.away = not self.away, True
         for learner in learners:
             if first and self._awaited(learner):
@@ -143,7 +143,7 @@ class StartLine:
                 learner.send({"go": True})
 
 
-class Resumed(msgspec.Struct, frozen=True):
+class ResumeInfo(msgspec.Struct, frozen=True):
     """Facts for the supervisor of a resumed run.
 
     ``cut`` is the snapshot that it goes back to, None if nothing is lost. It continues at ``time_ns`` of its own clock.
@@ -157,16 +157,16 @@ class Resumed(msgspec.Struct, frozen=True):
     clock: list[int]
     known: dict[str, int]
     numbers: dict[str, int]
-    rest: Rest
+    rest: RemainingPlan
     merges: int
     round: int
     settings: dict[str, Any] = {}  # live settings that change before the first merge
 
-    def number(self, managed: Managed) -> int:
+    def number(self, managed: ManagedProcess) -> int:
         """Return the number of a process's last start before the resume."""
         return self.numbers.get(str(managed.process), 0)
 
-    def own_part(self, learner: Managed) -> int | None:
+    def own_part(self, learner: ManagedProcess) -> int | None:
         """Return the snapshot that a learner's process goes on from: the first one, if it has a part there."""
         first = learner.number == self.number(learner) + 1
         return self.cut["snapshot"] if self.cut and first and str(learner.learner) in self.cut["parts"] else None

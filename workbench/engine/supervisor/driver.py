@@ -14,26 +14,31 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from workbench.config import RunConfig
-from workbench.engine.mirror.supervision import MIRROR_FILE, Mirroring, MirrorSettings
+from workbench.engine.mirror.supervision import MIRROR_FILE, MirrorCoordinator, MirrorSettings
 from workbench.engine.processes.affinity import beside_steps, place_of
-from workbench.engine.processes.device_slots import Seats
-from workbench.engine.processes.launchers import Local, load_programs
+from workbench.engine.processes.device_slots import DeviceSlots
+from workbench.engine.processes.launchers import LocalLauncher, load_programs
 from workbench.engine.remote.auth import read_listening
 from workbench.engine.run_files import stored
-from workbench.engine.supervisor.coordinators import Evaluations, Resumed, Snapshots, StartLine
-from workbench.engine.transport.control_link import Link
+from workbench.engine.supervisor.coordinators import (
+    CheckpointCoordinator,
+    EvaluationCoordinator,
+    ResumeInfo,
+    StartBarrier,
+)
+from workbench.engine.transport.control_link import ProcessLink
 from workbench.engine.transport.link_faults import fault_table
 from workbench.faults.kinds import SCENARIO, FaultPlan
-from workbench.protocol.records import EVALUATOR, SUPERVISOR, ForeignProcess, Kind
+from workbench.protocol.records import EVALUATOR, SUPERVISOR, AuxiliaryProcess, Kind
 from workbench.supervisor import events as ev
-from workbench.supervisor.events import REMOVED, Managed
+from workbench.supervisor.events import REMOVED, ManagedProcess
 from workbench.supervisor.machine import LOST, Supervisor
 from workbench.tape.run_folder import RunFolder
 from workbench.training.placement import group_of, name_of
 from workbench.training.process_setup import process_variables
 
 if TYPE_CHECKING:
-    from workbench.engine.remote.ray_learners import Away
+    from workbench.engine.remote.ray_learners import RayLauncher
 
 LOADING_S = 0.02
 """Interval between looks whether the kernels are loaded, before which nothing can be forked [s]."""
@@ -60,7 +65,7 @@ class SupervisorDriver:
         runtime: Path,
         config: RunConfig,
         plan: FaultPlan,
-        watch: Callable[[Link, Managed | None], None],
+        watch: Callable[[ProcessLink, ManagedProcess | None], None],
     ) -> None:
         self.folder, self.runtime, self.config = folder, runtime, config
         self.timers = scheduler(time.monotonic)
@@ -80,26 +85,26 @@ class SupervisorDriver:
         self.machine = machine = Supervisor(config.learners, config.seed, by_hand=self.by_hand)
         self.syncer, self.recorder, self.evaluator = machine.syncer, machine.recorder, machine.evaluator
         self.learners = machine.learners
-        self.seats = Seats(config, self.learners)
-        self._unheard = {number: ForeignProcess(number) for number in (SUPERVISOR, EVALUATOR)}
-        self.snapshots = Snapshots(self)
-        self.resumed: Resumed | None = None
+        self.seats = DeviceSlots(config, self.learners)
+        self._unheard = {number: AuxiliaryProcess(number) for number in (SUPERVISOR, EVALUATOR)}
+        self.snapshots = CheckpointCoordinator(self)
+        self.resumed: ResumeInfo | None = None
         self.resumes = False
         """Whether the next syncer begins the epoch of a resumed run."""
-        self.evaluations = Evaluations(self)
-        self.start_line = StartLine(self)
+        self.evaluations = EvaluationCoordinator(self)
+        self.start_line = StartBarrier(self)
         mirrored = stored(folder.path / MIRROR_FILE, MirrorSettings)
-        self.mirror = None if mirrored is None else Mirroring(self, mirrored)
+        self.mirror = None if mirrored is None else MirrorCoordinator(self, mirrored)
         self._watch = watch
         self._loading = Thread(target=load_programs, args=(config, folder.path), name="programs", daemon=True)
-        self.local = Local(folder.logs)
-        self.away: Away | None = None
+        self.local = LocalLauncher(folder.logs)
+        self.away: RayLauncher | None = None
         if self.listening is not None and self.listening.on:
-            from workbench.engine.remote.ray_learners import Away
+            from workbench.engine.remote.ray_learners import RayLauncher
 
-            self.away = Away(self, self.listening.elastic)
+            self.away = RayLauncher(self, self.listening.elastic)
             watch(self.away.link, None)
-        self.tell(ev.Planned(plan.faults))
+        self.tell(ev.FaultsPlanned(plan.faults))
 
     def now(self) -> int:
         """Return the time since the run began [ns]."""
@@ -115,7 +120,7 @@ class SupervisorDriver:
         for action in self.machine.handle(self.now(), event):
             self._carry_out(action)
 
-    def start(self, managed: Managed) -> None:
+    def start(self, managed: ManagedProcess) -> None:
         self.tell(ev.StartDue(managed, managed.number))
 
     def _carry_out(self, action: Any) -> None:
@@ -125,16 +130,16 @@ class SupervisorDriver:
                     self.tell(event)
                 else:
                     self.after((at_ns - self.now()) / 1e9, self.tell, event)
-            case ev.Record(kind=kind, columns=columns):
+            case ev.RecordEvent(kind=kind, columns=columns):
                 self.record(SUPERVISOR, kind, **columns)
-            case ev.Start(managed=managed):
+            case ev.StartProcess(managed=managed):
                 self.start_process(managed)
-            case ev.Signal(managed=managed, name=name):
+            case ev.SignalProcess(managed=managed, name=name):
                 (self._away_for(managed) or self.local).signal(managed, name)
-            case ev.Strike(managed=managed, acting=acting):
+            case ev.InjectFault(managed=managed, acting=acting):
                 ends = acting.fault.kind == "exit"
                 managed.send({"exit": acting.number} if ends else {"poison": fault_table(managed.learner, [acting])})
-            case ev.TellLink(learner=learner, acting=acting):
+            case ev.SetLinkFaults(learner=learner, acting=acting):
                 self.tell_syncer({"acting": fault_table(learner, acting)})
                 if learner < len(self.learners):
                     self.learners[learner].send({"acting": fault_table(learner, acting)})
@@ -143,12 +148,12 @@ class SupervisorDriver:
                 self.ask_syncer({**asked, "who": SCENARIO}, lambda answer: None)
             case ev.StopSyncer(reason=reason):
                 self.tell_syncer({"stop": reason})
-            case ev.Close():
+            case ev.CloseJournal():
                 self._report()
                 for managed in (self.syncer, self.evaluator, self.recorder, self.machine.keeper):
                     managed.send({"close": True})
 
-    def _away_for(self, managed: Managed) -> Away | None:
+    def _away_for(self, managed: ManagedProcess) -> RayLauncher | None:
         return self.away if managed.learner >= 0 else None
 
     def tell_syncer(self, message: dict[str, Any]) -> bool:
@@ -181,7 +186,7 @@ class SupervisorDriver:
             self.mirror.start()
         self._loading.start()
 
-    def start_process(self, managed: Managed) -> None:
+    def start_process(self, managed: ManagedProcess) -> None:
         # A fork would inherit the locks that the loading thread holds; preparation holds the first learner's device.
         if self._loading.is_alive() or (managed.learner >= 0 and self.machine.preparer.alive):
             self.after(LOADING_S, self.start_process, managed)
@@ -193,11 +198,11 @@ class SupervisorDriver:
             self._watch(managed.link, managed)
             self.started(managed, {"host": socket.gethostname(), "pid": managed.pid})
 
-    def _environment(self, managed: Managed) -> dict[str, str]:
+    def _environment(self, managed: ManagedProcess) -> dict[str, str]:
         seat = self.seats.of(managed.learner) if managed.learner >= 0 else 0
         return process_variables(self.config, managed.role, seat, remote=self.listening is not None)
 
-    def _arguments(self, managed: Managed) -> dict[str, Any]:
+    def _arguments(self, managed: ManagedProcess) -> dict[str, Any]:
         acting, resumed = self.machine.strikes.acting, self.resumed
         known = acting.learners if managed is self.syncer else [managed.learner]
         return {
@@ -223,7 +228,7 @@ class SupervisorDriver:
         self.skipped_files = answer["skipped_files"]
         self.model_note = answer.get("model_note", "")
         if (resumed := answer.get("resumed")) is not None:
-            self._go_on(msgspec.convert(resumed, Resumed))
+            self._go_on(msgspec.convert(resumed, ResumeInfo))
         self.look_after_folder()
         self.start(self.syncer)
         if self.away is None:
@@ -236,9 +241,9 @@ class SupervisorDriver:
 
     def _start_learners(self) -> None:
         for learner in self.learners:
-            self.tell(ev.FirstStart(learner))
+            self.tell(ev.FirstStartDue(learner))
 
-    def _go_on(self, resumed: Resumed) -> None:
+    def _go_on(self, resumed: ResumeInfo) -> None:
         """Continue the run's time, its process numbers and its records after a resume."""
         self.resumed, self.resumes = resumed, True
         self.origin_ns = time.monotonic_ns() - resumed.time_ns
@@ -247,23 +252,23 @@ class SupervisorDriver:
             managed.number = resumed.number(managed)
         for number, foreign in self._unheard.items():
             foreign.begin_again(resumed.known.get(str(number), 0), resumed.epoch, tuple(resumed.clock))
-        self.tell(ev.Resumed(resumed.rest, resumed.merges, resumed.round))
+        self.tell(ev.RunResumed(resumed.rest, resumed.merges, resumed.round))
 
-    def started(self, managed: Managed, detail: dict[str, Any]) -> None:
+    def started(self, managed: ManagedProcess, detail: dict[str, Any]) -> None:
         """Record a process that exists, with its host and pid in ``detail``."""
         if managed.pid:  # a learner on another machine sends its fingerprint to the syncer
             cores = place_of(self.config, managed.learner)
             detail["fingerprint"] = self.fingerprint | ({"visible_cores": str(len(cores))} if cores else {})
         if device := self.device_of(managed.learner):
             detail["device"] = device
-        self.tell(ev.Started(managed, managed.number, detail))
+        self.tell(ev.ProcessStarted(managed, managed.number, detail))
 
     def device_of(self, learner: int) -> str:
         """Return the accelerators of a learner of this machine, "" if it has none."""
         here = self.listening is None and learner >= 0 and self.learners[learner].number > 0
         return name_of(group_of(self.config, self.seats.of(learner))) if here else ""
 
-    def ended(self, managed: Managed, how: str) -> None:
+    def ended(self, managed: ManagedProcess, how: str) -> None:
         if self.mirror is not None and managed is self.mirror.process:
             self.mirror.ended(how)
             return
@@ -271,7 +276,7 @@ class SupervisorDriver:
             answers, self.answers = self.answers, {}
             for answer in answers.values():
                 answer({"why_not": "the syncer ended before it answered; ask again"})
-        self.tell(ev.Ended(managed, managed.number, how))
+        self.tell(ev.ProcessEnded(managed, managed.number, how))
         if managed is self.machine.keeper:
             self.snapshots.ended()
 
@@ -281,9 +286,9 @@ class SupervisorDriver:
         if self.away is None or not self.away.link.closed or ending.over:
             return
         if not ending.line:
-            self.tell(ev.Lost(LOST, self.away.gone))
+            self.tell(ev.RunAborted(LOST, self.away.gone))
         for learner in self.learners:
-            self.tell(ev.Ended(learner, learner.number, ""))
+            self.tell(ev.ProcessEnded(learner, learner.number, ""))
 
     def look_after_folder(self) -> None:
         """End the run if its folder was removed: nothing more could be recorded, and no command could stop it."""
@@ -292,7 +297,9 @@ class SupervisorDriver:
         if self.folder.journal.exists():
             self.after(FOLDER_EVERY_S, self.look_after_folder)
         else:
-            self.tell(ev.Lost(LOST, f"{self.folder.path} is gone, with the journal: nothing more can be recorded"))
+            self.tell(
+                ev.RunAborted(LOST, f"{self.folder.path} is gone, with the journal: nothing more can be recorded")
+            )
 
     def flush(self) -> None:
         for managed in (self.syncer, self.recorder, self.evaluator, self.machine.keeper):
@@ -309,7 +316,7 @@ class SupervisorDriver:
 
     # what processes say
 
-    def heard(self, managed: Managed | None, message: dict[str, Any], link: Any) -> None:
+    def heard(self, managed: ManagedProcess | None, message: dict[str, Any], link: Any) -> None:
         """Handle a message of a process, or of the cluster."""
         if managed is None:
             if self.away is not None:
@@ -319,7 +326,7 @@ class SupervisorDriver:
         elif self.mirror is not None and managed is self.mirror.process:
             self.mirror.heard(message)
         elif "used_up" in message:
-            self.tell(ev.Over(message["used_up"], "used_up"))
+            self.tell(ev.FaultEnded(message["used_up"], "used_up"))
         elif "failed" in message or "refused" in message:
             managed.line = str(message.get("failed") or message.get("refused"))
             managed.line_of = managed.number
@@ -342,7 +349,7 @@ class SupervisorDriver:
         if "status" in message:
             self._status(message["status"])
         elif "progress" in message:
-            self.tell(ev.Progress(*message["progress"]))
+            self.tell(ev.SyncerProgressed(*message["progress"]))
         elif "known" in message:
             foreign = self._unheard[message["known"]]
             foreign.unsent = [record for record in foreign.unsent if record.seq > message["seq"]]
@@ -358,14 +365,14 @@ class SupervisorDriver:
             if answer is not None:
                 answer(message)
         elif "finished" in message:
-            self.tell(ev.Finished(message["finished"]))
+            self.tell(ev.SyncerFinished(message["finished"]))
         elif "closed" in message:
             self.syncer.state = "done"
 
     def _follow(self, reply: dict[str, Any]) -> None:
         """Start and end learners as the syncer's answer or status says."""
         if "added" in reply:
-            self.tell(ev.Roster(tuple(reply["added"]), tuple(reply["removed"])))
+            self.tell(ev.RosterChanged(tuple(reply["added"]), tuple(reply["removed"])))
 
     def _syncer_is_up(self, address: str) -> None:
         first, self.address = not self.address, address
@@ -384,15 +391,15 @@ class SupervisorDriver:
 
     def _steady(self, number: int) -> None:
         if self.syncer.number == number and self.syncer.alive:
-            self.tell(ev.Healthy(self.syncer))
+            self.tell(ev.ProcessHealthy(self.syncer))
 
     def _status(self, status: dict[str, Any]) -> None:
         if status["merges"] > self.status.get("merges", 0):
-            self.tell(ev.Healthy(self.syncer))
+            self.tell(ev.ProcessHealthy(self.syncer))
         self.status, self.heard_s = status, time.monotonic()
         if status["began"]:
             self.tell(ev.PlanBegan())
-        self.tell(ev.Progress(status["merges"], status["round"]))
+        self.tell(ev.SyncerProgressed(status["merges"], status["round"]))
         self._follow(status)
         for key, seen in status["learners"].items():
             learner = self.learners[int(key)]
@@ -401,7 +408,7 @@ class SupervisorDriver:
                 learner.state = "connected" if seen["connected"] else _BY_LOSS.get(seen["lost"], "lost")
                 learner.number = seen["starts"]
             elif seen["stepped"] == learner.number and learner.alive:
-                self.tell(ev.Healthy(learner))
+                self.tell(ev.ProcessHealthy(learner))
         if self.by_hand:
             self._note_overdue(status)
 
@@ -412,7 +419,7 @@ class SupervisorDriver:
             seen = status["learners"].get(str(learner.learner))
             learner.overdue = is_due and not (seen and (seen["connected"] or seen["lost"] == "ended"))
 
-    def why_not(self, learner: Managed) -> str:
+    def why_not(self, learner: ManagedProcess) -> str:
         """Return why nothing can be done to a learner from here, "" if something can."""
         if not self.by_hand:
             return ""

@@ -26,13 +26,13 @@ from workbench.engine.processes.launchers import preload_with_text
 from workbench.engine.run_files import read_config, read_plan, save
 from workbench.engine.runtime_folder import RuntimeFolder
 from workbench.engine.supervisor.driver import SupervisorDriver
-from workbench.engine.transport.control_link import Link
+from workbench.engine.transport.control_link import ProcessLink
 from workbench.errors import ConfigError
 from workbench.faults.kinds import ROSTER_KINDS
 from workbench.faults.scenario import fault_of
 from workbench.protocol.records import label_of, process_of
 from workbench.supervisor import events as ev
-from workbench.supervisor.events import Managed, StopAsked
+from workbench.supervisor.events import ManagedProcess, ShutdownRequested
 from workbench.supervisor.machine import LOST, WRONG
 from workbench.tape.errors import FULL, TapeError, no_room
 from workbench.tape.run_folder import OUTCOME_FILE, FileLock, RunFolder
@@ -40,7 +40,7 @@ from workbench.utils.files import typed
 
 TURN_S = 0.5
 VERBS = ("status", "fault", "heal", "set", "add", "remove", "release", "revive", "snapshot", "stop")
-"""Requests, each a method of `Requests`."""
+"""Requests, each a method of `RequestHandler`."""
 
 
 def main() -> int:
@@ -98,7 +98,7 @@ class SupervisorProcess:
         except BaseException:
             self.runtime.remove()
             raise
-        self.requests = Requests(self.driver)
+        self.requests = RequestHandler(self.driver)
         self.woken, waker = socket.socketpair()
         waker.setblocking(False)
         self.woken.setblocking(False)
@@ -111,7 +111,7 @@ class SupervisorProcess:
         if owned:
             self.selector.register(0, selectors.EVENT_READ, self._owner)
 
-    def watch(self, link: Link, owner: Managed | None) -> None:
+    def watch(self, link: ProcessLink, owner: ManagedProcess | None) -> None:
 
         def read() -> None:
             for message in link.read():
@@ -119,7 +119,7 @@ class SupervisorProcess:
 
         self._register(link, read)
 
-    def _register(self, link: Link, read: Callable[[], Any]) -> None:
+    def _register(self, link: ProcessLink, read: Callable[[], Any]) -> None:
         self.selector.register(link.sock, selectors.EVENT_READ, read)
         link.on_close = partial(self.selector.unregister, link.sock)
 
@@ -154,55 +154,55 @@ class SupervisorProcess:
         numbers = self.woken.recv(64)
         for notice in child.NOTICES:
             if notice in numbers:
-                self.driver.tell(StopAsked(notice.name))
+                self.driver.tell(ShutdownRequested(notice.name))
 
     def _owner(self) -> None:
         if not os.read(0, 4096):
             self.selector.unregister(0)
-            self.driver.tell(StopAsked("owner_gone", hurry=True))
+            self.driver.tell(ShutdownRequested("owner_gone", hurry=True))
 
     def _accept(self) -> None:
         client = self.control.accept()
         if client is not None:
             self._register(client, partial(self._serve, client))
 
-    def _serve(self, client: Link) -> None:
+    def _serve(self, client: ProcessLink) -> None:
         for request in self.control.requests(client):
             self.requests.take(request, client)
 
 
-class Refused(ValueError):
+class RequestRefused(ValueError):
     """A request that cannot be carried out, as one line."""
 
 
-class ForSyncer(NamedTuple):
+class SyncerRequest(NamedTuple):
     """Message for the syncer, which decides, and the function that picks the client's facts from its answer."""
 
     message: dict[str, Any]
     facts: Callable[[dict[str, Any]], dict[str, Any]]
 
 
-class Requests:
+class RequestHandler:
     """Handler of requests; each is a table with ``verb`` and its arguments."""
 
     def __init__(self, driver: SupervisorDriver) -> None:
         self.driver = driver
 
-    def take(self, request: dict[str, Any], client: Link) -> None:
+    def take(self, request: dict[str, Any], client: ProcessLink) -> None:
         """Carry out a request and answer, if it is for the syncer when that has decided."""
         verb = request.get("verb")
         try:
             if verb not in VERBS:
-                raise Refused(f"unknown request {verb!r}; allowed: {', '.join(VERBS)}")
+                raise RequestRefused(f"unknown request {verb!r}; allowed: {', '.join(VERBS)}")
             answer = getattr(self, f"_{verb}")(request)
-            if isinstance(answer, ForSyncer):
+            if isinstance(answer, SyncerRequest):
                 self._ask_syncer(answer, request, client)
             else:
                 client.send(answer)
-        except Refused as error:
+        except RequestRefused as error:
             client.send({"error": str(error)})
 
-    def _ask_syncer(self, asked: ForSyncer, request: dict[str, Any], client: Link) -> None:
+    def _ask_syncer(self, asked: SyncerRequest, request: dict[str, Any], client: ProcessLink) -> None:
         def answered(answer: dict[str, Any]) -> None:
             if answer["why_not"] is None:
                 client.send({"done": request["verb"], **asked.facts(answer)})
@@ -211,7 +211,7 @@ class Requests:
                 client.send({"error": f"{which}{answer['why_not']}"})
 
         if not self.driver.ask_syncer({**asked.message, "who": str(request.get("who", "control"))}, answered):
-            raise Refused("the syncer is not running at the moment; try again")
+            raise RequestRefused("the syncer is not running at the moment; try again")
 
     def _status(self, request: dict[str, Any]) -> dict[str, Any]:
         return {"status": status_of(self.driver)}
@@ -220,87 +220,91 @@ class Requests:
         try:
             fault = fault_of(request.get("fault"), "fault", len(self.driver.learners), now=True)
         except ConfigError as error:
-            raise Refused(str(error)) from error
+            raise RequestRefused(str(error)) from error
         target = self.driver.learners[fault.learner] if fault.learner >= 0 else self.driver.syncer
         if fault.kind in ROSTER_KINDS:
-            raise Refused(f"{fault.kind} is a fault in scenarios only; here type workbench control RUN {fault.kind}")
+            raise RequestRefused(
+                f"{fault.kind} is a fault in scenarios only; here type workbench control RUN {fault.kind}"
+            )
         if fault.kind == "late":
-            raise Refused("late works in scenarios only: this learner has already started")
+            raise RequestRefused("late works in scenarios only: this learner has already started")
         out_of_reach = self.driver.why_not(target) if fault.learner >= 0 else ""
         strikes = self.driver.machine.strikes
-        self.driver.tell(ev.Due(fault))
+        self.driver.tell(ev.FaultDue(fault))
         if not strikes.effect:
-            raise Refused(out_of_reach or f"{target.label} is {target.state}: there is no process for a {fault.kind}")
+            raise RequestRefused(
+                out_of_reach or f"{target.label} is {target.state}: there is no process for a {fault.kind}"
+            )
         return {"done": fault.kind, "target": target.label, "fault": strikes.struck}
 
     def _heal(self, request: dict[str, Any]) -> dict[str, Any]:
         target = self._target(request)
         if target.learner < 0:
-            raise Refused("target = 'syncer'; allowed: a learner, whose link and whose steps are healed")
+            raise RequestRefused("target = 'syncer'; allowed: a learner, whose link and whose steps are healed")
         healed = len(self.driver.machine.strikes.acting.of(target.learner))
-        self.driver.tell(ev.Healed(target.learner))
+        self.driver.tell(ev.HealRequested(target.learner))
         return {"done": "heal", "target": target.label, "healed": healed}
 
     def _revive(self, request: dict[str, Any]) -> dict[str, Any]:
         target = self._target(request)
         if target.alive or target.state == "starting":
-            raise Refused(
+            raise RequestRefused(
                 f"{target.label} is {target.state}; only what has ended, failed, or waits for its start can be revived"
             )
-        self.driver.tell(ev.Healthy(target))
+        self.driver.tell(ev.ProcessHealthy(target))
         self.driver.start(target)
         return {"done": "revive", "target": target.label}
 
-    def _target(self, request: dict[str, Any]) -> Managed:
+    def _target(self, request: dict[str, Any]) -> ManagedProcess:
         """Return the process that a request names, if it is within reach."""
         if request.get("target") == "syncer":
             return self.driver.syncer
         learner = self._learner(request)
         if out_of_reach := self.driver.why_not(learner):
-            raise Refused(out_of_reach)
+            raise RequestRefused(out_of_reach)
         return learner
 
-    def _learner(self, request: dict[str, Any]) -> Managed:
+    def _learner(self, request: dict[str, Any]) -> ManagedProcess:
         target, last = request.get("target"), len(self.driver.learners) - 1
         if isinstance(target, bool) or not isinstance(target, int) or not 0 <= target <= last:
-            raise Refused(f"target = {target!r}; allowed: a learner 0 to {last}")
+            raise RequestRefused(f"target = {target!r}; allowed: a learner 0 to {last}")
         return self.driver.learners[target]
 
-    def _release(self, request: dict[str, Any]) -> ForSyncer:
+    def _release(self, request: dict[str, Any]) -> SyncerRequest:
         learner = self._learner(request)
-        return ForSyncer({"release": learner.learner}, lambda answer: {"target": learner.label})
+        return SyncerRequest({"release": learner.learner}, lambda answer: {"target": learner.label})
 
-    def _add(self, request: dict[str, Any]) -> ForSyncer:
+    def _add(self, request: dict[str, Any]) -> SyncerRequest:
         self._refuse_at_the_end()
         if self.driver.listening is None and not self.driver.seats.has_room():
-            raise Refused("every TPU chip has a learner, and serves one process; remove a learner first")
-        return ForSyncer({"add": True}, lambda answer: {"learner": answer["added"][-1]})
+            raise RequestRefused("every TPU chip has a learner, and serves one process; remove a learner first")
+        return SyncerRequest({"add": True}, lambda answer: {"learner": answer["added"][-1]})
 
-    def _remove(self, request: dict[str, Any]) -> ForSyncer:
+    def _remove(self, request: dict[str, Any]) -> SyncerRequest:
         target = request.get("target")
         if type(target) is not int or target < 0:  # the syncer knows who is there, and says so
-            raise Refused(f"target = {target!r}; allowed: a learner of the run")
+            raise RequestRefused(f"target = {target!r}; allowed: a learner of the run")
         self._refuse_at_the_end()
-        return ForSyncer({"remove": target}, lambda answer: {"target": label_of(process_of(target))})
+        return SyncerRequest({"remove": target}, lambda answer: {"target": label_of(process_of(target))})
 
     def _refuse_at_the_end(self) -> None:
         if self.driver.machine.ending.finished:
-            raise Refused("the run is ending; learners can no longer be added or removed")
+            raise RequestRefused("the run is ending; learners can no longer be added or removed")
 
-    def _set(self, request: dict[str, Any]) -> ForSyncer:
+    def _set(self, request: dict[str, Any]) -> SyncerRequest:
         values = request.get("values")
         if not isinstance(values, dict) or not values or not all(isinstance(key, str) for key in values):
-            raise Refused(f"values = {values!r}; allowed: a table of live settings")
-        return ForSyncer(
+            raise RequestRefused(f"values = {values!r}; allowed: a table of live settings")
+        return SyncerRequest(
             {"settings": values}, lambda answer: {key: answer[key] for key in ("revision", "round", "notes")}
         )
 
-    def _snapshot(self, request: dict[str, Any]) -> ForSyncer:
+    def _snapshot(self, request: dict[str, Any]) -> SyncerRequest:
         who = str(request.get("who", "control"))
-        return ForSyncer({"snapshot": who}, lambda answer: {"snapshot": answer["snapshot"]})
+        return SyncerRequest({"snapshot": who}, lambda answer: {"snapshot": answer["snapshot"]})
 
     def _stop(self, request: dict[str, Any]) -> dict[str, Any]:
-        self.driver.tell(ev.StopAsked(str(request.get("reason", "stopped"))))
+        self.driver.tell(ev.ShutdownRequested(str(request.get("reason", "stopped"))))
         return {"done": "stop"}
 
 

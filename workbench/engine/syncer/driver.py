@@ -13,10 +13,10 @@ from typing import Any
 import msgspec
 
 from workbench.algorithms.codecs import CODECS
-from workbench.algorithms.syncer_arithmetic import Look, SyncerArithmetic
-from workbench.engine.processes.checkpoint_writer import SnapshotTaker
+from workbench.algorithms.syncer_arithmetic import PayloadCheck, SyncerArithmetic
+from workbench.engine.processes.checkpoint_writer import CheckpointCollector
 from workbench.engine.syncer.mergers import MergeProcesses, MergeThread
-from workbench.engine.syncer.status import StatusBook
+from workbench.engine.syncer.status import StatusTracker
 from workbench.engine.transport.link_faults import LinkFilter, SendPacer
 from workbench.engine.transport.sockets import wait_ms
 from workbench.faults.active import TO_SYNCER
@@ -24,24 +24,24 @@ from workbench.protocol import actions as act
 from workbench.protocol import events as ev
 from workbench.protocol.divergence import DIVERGED, DivergenceDetector
 from workbench.protocol.learner import input_log
-from workbench.protocol.messages import Fragment, Noted, Update
+from workbench.protocol.messages import Fragment, LoggedInput, Update
 from workbench.protocol.records import SYNCER, Record
 from workbench.protocol.syncer.late_contributions import requested_codec
 from workbench.protocol.syncer.machine import SyncerMachine
 from workbench.tape.errors import StorageFull
 from workbench.tape.journal.file import Input, JournalWriter
 
-PLAIN = Look(True, True, 0.0, None)
+PLAIN = PayloadCheck(True, True, 0.0, None)
 """Facts about a message without a payload."""
 
 
 @dataclass
-class _Came:
+class _InboxEntry:
     """A message, or None for the end of its connection; ``look`` is None until its payload has been checked."""
 
     connection: int
     message: Any
-    look: Look | None
+    look: PayloadCheck | None
 
 
 class Inbox:
@@ -50,20 +50,20 @@ class Inbox:
     ``pass_on(connection, message, look)`` takes the messages in order.
     """
 
-    def __init__(self, pass_on: Callable[[int, Any, Look], None]) -> None:
+    def __init__(self, pass_on: Callable[[int, Any, PayloadCheck], None]) -> None:
         self._pass_on = pass_on
-        self._queues: dict[int, deque[_Came]] = {}
-        self._pending: dict[int, _Came] = {}
+        self._queues: dict[int, deque[_InboxEntry]] = {}
+        self._pending: dict[int, _InboxEntry] = {}
 
-    def put(self, connection: int, message: Any, look: Look | None = PLAIN) -> None:
+    def put(self, connection: int, message: Any, look: PayloadCheck | None = PLAIN) -> None:
         """Take a message; with ``look`` None its payload is still being checked, and `looked` follows."""
-        came = _Came(connection, message, look)
+        came = _InboxEntry(connection, message, look)
         if look is None:
             self._pending[message.handle] = came
         self._queues.setdefault(connection, deque()).append(came)
         self._flush(connection)
 
-    def looked(self, handle: int, look: Look) -> None:
+    def looked(self, handle: int, look: PayloadCheck) -> None:
         """Take the result of the check of a payload."""
         came = self._pending.pop(handle)
         came.look = look
@@ -83,7 +83,7 @@ POLL_MAX_MS = 250
 _encode = msgspec.msgpack.Encoder().encode
 
 
-class RunLost(RuntimeError):
+class FatalSyncerError(RuntimeError):
     """The run cannot continue."""
 
 
@@ -91,7 +91,7 @@ class SyncerDriver:
     """Driver that passes events to the machine and carries out its actions in order.
 
     ``mergers`` check and merge contributions with this arithmetic. The run began at the monotonic time ``origin_ns``.
-    ``no_room`` is called with the reason while the journal cannot be written; it raises `RunLost` to end the run.
+    ``no_room`` is called with the reason while the journal cannot be written; it raises `FatalSyncerError` to end the run.
     ``runtime`` is for the parts of a snapshot.
 
     ``links`` applies link faults to received messages. ``finished`` says why the run is over, empty while it goes on.
@@ -106,7 +106,7 @@ class SyncerDriver:
         arithmetic: SyncerArithmetic,
         mergers: MergeThread | MergeProcesses,
         journal: JournalWriter,
-        book: StatusBook,
+        book: StatusTracker,
         origin_ns: int,
         no_room: Callable[[str], None],
         runtime: Path,
@@ -118,10 +118,10 @@ class SyncerDriver:
         self.mergers = mergers
         mergers.begin(wire)
         self.inbox = Inbox(self._passed)
-        self.snapshots = SnapshotTaker(arithmetic, wire, runtime, wire.wake)
+        self.snapshots = CheckpointCollector(arithmetic, wire, runtime, wire.wake)
         self.events: deque[Any] = deque()
         self.inputs: list[Input] = []
-        self.noted: list[Noted] = []
+        self.noted: list[LoggedInput] = []
         self.sent = 0
         self.finished = ""
         self.divergence = DivergenceDetector()
@@ -161,7 +161,7 @@ class SyncerDriver:
         if 0 <= wake <= self.now():
             self.give(ev.Woken())
         if self.divergence.has_diverged(self.machine.state):
-            self.give(ev.StopAsked(DIVERGED))
+            self.give(ev.StopRequested(DIVERGED))
 
     def _report_handed(self) -> None:
         """Tell the machine of the UPDATEs that have left, which takes time on a narrow link."""
@@ -171,7 +171,7 @@ class SyncerDriver:
             nbytes = self.arithmetic.theta(fragment).nbytes
             self._pacer.put(self.now(), learner, nbytes, (connection, fragment, version))
         for handed in self._pacer.left(self.now()):
-            self.give(ev.Handed(*handed))
+            self.give(ev.UpdateHandedOff(*handed))
 
     def give(self, event: Any) -> None:
         """Pass an event to the machine, and the events that follow from it in this process."""
@@ -186,7 +186,7 @@ class SyncerDriver:
             self.inputs.append(Input(SYNCER, self.machine.state.incarnation, now, _encode(event)))
             self._do_all(self.machine.handle(now, event))
 
-    def _look(self, message: Any) -> Look | None:
+    def _look(self, message: Any) -> PayloadCheck | None:
         """Return facts that the machine cannot see: whether a payload is finite and fits, and its norm.
 
         None if the mergers deliver them later.
@@ -194,13 +194,13 @@ class SyncerDriver:
         if not isinstance(message, Fragment):
             return PLAIN
         if message.handle < 0:  # the wire found a payload of a wrong size, or none
-            return Look(True, False, 0.0, None)
+            return PayloadCheck(True, False, 0.0, None)
         if message.codec not in CODECS and message.codec != requested_codec(self.machine.state, message):
             # a learner must not make the syncer execute a function that the run does not use
-            return Look(True, False, 0.0, None)
+            return PayloadCheck(True, False, 0.0, None)
         return self.mergers.look(message, self.wire.payload(message.handle))
 
-    def _passed(self, connection: int, message: Any, look: Look) -> None:
+    def _passed(self, connection: int, message: Any, look: PayloadCheck) -> None:
         """Give a message to the machine, or the end of its connection."""
         if message is None:
             self.give(ev.Disconnected(connection))
@@ -230,13 +230,13 @@ class SyncerDriver:
             self.mergers.commit(action.fragment, action.version)
             self.committed.append((action.fragment, action.version))
             self.events.append(ev.CommitDone(action.round, action.fragment, action.version))
-        elif kind is act.TakeSnapshot:
+        elif kind is act.TakeCheckpoint:
             self.snapshots.take(action)
-        elif kind is act.KeepPart:
+        elif kind is act.KeepCheckpointPart:
             self.snapshots.keep(action)
-        elif kind is act.WriteSnapshot:
+        elif kind is act.WriteCheckpoint:
             self.snapshots.write(action)
-        elif kind is act.DropSnapshot:
+        elif kind is act.DropCheckpoint:
             self.snapshots.drop(action.snapshot)
         elif kind is act.Release:
             self.mergers.release(action.handle)
@@ -245,7 +245,7 @@ class SyncerDriver:
             self.finished = action.reason
         elif kind is act.Fail:
             self._journal_inputs()
-            raise RunLost(action.reason)
+            raise FatalSyncerError(action.reason)
 
     def _send(self, action: act.Send) -> None:
         message: Any = action.message

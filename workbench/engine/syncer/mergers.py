@@ -24,12 +24,12 @@ import msgspec
 
 from workbench.algorithms.fragment_slots import RuleMemory, mapped_slots, slots_needed
 from workbench.algorithms.fragments import Fragmentation
-from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, Arrived, Look, SyncerArithmetic
+from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, DecodedContribution, PayloadCheck, SyncerArithmetic
 from workbench.config import RunConfig, registry
 from workbench.config.combinations import has_rows
 from workbench.engine.processes import child
-from workbench.engine.transport.blocks import BlockError, BlockReader, BlockWriter, Descriptor
-from workbench.engine.transport.control_link import Link, pair
+from workbench.engine.transport.blocks import BlockDescriptor, BlockError, BlockReader, BlockWriter
+from workbench.engine.transport.control_link import ProcessLink, pair
 from workbench.protocol.actions import Merge
 from workbench.protocol.events import MergeDone
 from workbench.protocol.messages import Fragment
@@ -41,7 +41,7 @@ COPY = "c-"
 """Prefix of the names of files for payloads that came over the network."""
 CLOSE_LIMIT_S = 5.0
 
-Looked: TypeAlias = tuple[int, Look]
+CheckedPayload: TypeAlias = tuple[int, PayloadCheck]
 """Handle of a payload, and the result of its check."""
 
 
@@ -60,9 +60,9 @@ class Merger:
 
     def __init__(self, arithmetic: SyncerArithmetic) -> None:
         self.arithmetic = arithmetic
-        self._arrived: dict[int, Arrived] = {}
+        self._arrived: dict[int, DecodedContribution] = {}
 
-    def look(self, message: Fragment, payload: Any) -> Look:
+    def look(self, message: Fragment, payload: Any) -> PayloadCheck:
         """Check a contribution, and keep it until it is released."""
         m = message
         look = self.arithmetic.look(m.fragment, payload, m.codec, m.base_version, m.digest, m.learner)
@@ -75,7 +75,7 @@ class Merger:
         arrived = [self._arrived[handle] for handle in order.handles]
         return partial(self._merge, order, arrived)
 
-    def _merge(self, order: Merge, arrived: list[Arrived]) -> MergeDone:
+    def _merge(self, order: Merge, arrived: list[DecodedContribution]) -> MergeDone:
         return MergeDone(order.round, order.fragment, *self.arithmetic.carry_out(order, arrived))
 
     def commit(self, fragment: int, version: int) -> None:
@@ -126,9 +126,9 @@ class MergeThread(Merger):
         own = any(registry.read_part(rule).digest for rule in kind[1:])
         (self._quick.add if quick and not own else self._quick.discard)(kind)
 
-    def take(self) -> list[MergeDone | Looked]:
+    def take(self) -> list[MergeDone | CheckedPayload]:
         """Return the finished results; raise the error of a failed merge."""
-        results: list[MergeDone | Looked] = []
+        results: list[MergeDone | CheckedPayload] = []
         while self._done:
             done = self._done.popleft()
             self._unfinished -= 1
@@ -159,7 +159,7 @@ class MergeProcesses:
 
     def __init__(self, merger: Merger, count: int, slot_bytes: int, run: Path, runtime: Path) -> None:
         self._arithmetic, self._slot_bytes, self._runtime = merger.arithmetic, slot_bytes, runtime
-        self._owners: dict[int, Link] = {}
+        self._owners: dict[int, ProcessLink] = {}
         self._copies: dict[int, BlockWriter] = {}
         for stale in runtime.glob(f"{COPY}*"):  # of a syncer that was killed
             stale.unlink(missing_ok=True)
@@ -176,10 +176,10 @@ class MergeProcesses:
         for link in self._links:
             wire.watch(link.fileno())
 
-    def _of(self, fragment: int) -> Link:
+    def _of(self, fragment: int) -> ProcessLink:
         return self._links[fragment % len(self._links)]
 
-    def look(self, message: Fragment, payload: Any) -> Look | None:
+    def look(self, message: Fragment, payload: Any) -> PayloadCheck | None:
         """Have a contribution checked; `take` returns what was found."""
         handle, size = message.handle, self._slot_bytes
         place = self._wire.place(handle)
@@ -205,14 +205,14 @@ class MergeProcesses:
         if handle in self._copies:
             self._copies.pop(handle).close()
 
-    def take(self) -> list[MergeDone | Looked]:
+    def take(self) -> list[MergeDone | CheckedPayload]:
         """Return the finished results; `RuntimeError` if one of the processes has ended."""
-        results: list[MergeDone | Looked] = []
+        results: list[MergeDone | CheckedPayload] = []
         for number, link in enumerate(self._links):
             link.flush()
             for message in link.read():
                 if "looked" in message:
-                    results.append((message["looked"], Look(*message["found"])))
+                    results.append((message["looked"], PayloadCheck(*message["found"])))
                 else:
                     results.append(msgspec.convert(message["merged"], MergeDone))
             if link.closed:
@@ -231,12 +231,12 @@ class MergeProcesses:
 def _serve(number: int, sock: socket.socket, merger: Merger, run: Path, runtime: Path) -> int:
     """Carry out what the syncer orders, in its order, until it closes the connection."""
     child.name_process(f"wb-merge-{number}")
-    link = Link(sock)
+    link = ProcessLink(sock)
     for request in child.told(link):
         if "look" in request:
             message = msgspec.convert(request["look"], Fragment)
             _trust(run, message.codec)
-            look = _look(merger, message, runtime, msgspec.convert(request["place"], Descriptor), request["size"])
+            look = _look(merger, message, runtime, msgspec.convert(request["place"], BlockDescriptor), request["size"])
             link.send({"looked": message.handle, "found": look._replace(arrived=None)})
         elif "merge" in request:
             order = msgspec.convert(request["merge"], Merge)
@@ -249,13 +249,13 @@ def _serve(number: int, sock: socket.socket, merger: Merger, run: Path, runtime:
     return 0
 
 
-def _look(merger: Merger, message: Fragment, runtime: Path, place: Descriptor, size: int) -> Look:
+def _look(merger: Merger, message: Fragment, runtime: Path, place: BlockDescriptor, size: int) -> PayloadCheck:
     """Check a payload; a missing one counts as one that did not arrive."""
     with suppress(OSError, BlockError):
         payload = BlockReader(runtime / place.file, size).view(place)
         if payload is not None:
             return merger.look(message, payload)
-    return Look(True, False, 0.0, None)
+    return PayloadCheck(True, False, 0.0, None)
 
 
 def _trust(run: Path, *settings: str) -> None:

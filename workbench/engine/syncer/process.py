@@ -23,13 +23,13 @@ from workbench.engine.mirror.supervision import is_mirrored
 from workbench.engine.remote.auth import Listening, client_keys, make_key_folder, read_listening, server_keys
 from workbench.engine.remote.handshake import claims_of_header, first_difference
 from workbench.engine.run_files import read_config
-from workbench.engine.syncer.driver import RunLost, SyncerDriver
+from workbench.engine.syncer.driver import FatalSyncerError, SyncerDriver
 from workbench.engine.syncer.mergers import MergeProcesses, Merger, MergeThread, mapped_arithmetic
-from workbench.engine.syncer.status import StatusBook
+from workbench.engine.syncer.status import StatusTracker
 from workbench.engine.telemetry import TelemetrySender
-from workbench.engine.transport.control_link import Link
-from workbench.engine.transport.frames import Ask, Facts
-from workbench.engine.transport.syncer_end import DoorLog, SyncerWire
+from workbench.engine.transport.control_link import ProcessLink
+from workbench.engine.transport.frames import RunInfo, RunInfoRequest
+from workbench.engine.transport.syncer_end import RefusalLog, SyncerWire
 from workbench.errors import ConfigError
 from workbench.protocol import events as ev
 from workbench.protocol.records import Kind, Record
@@ -47,7 +47,7 @@ from workbench.tape.run_files import fragmentation_of_header
 from workbench.tape.run_folder import RunFolder
 
 
-class Reception:
+class HandshakeResponder:
     """Answers to learners that are started by hand, which ask for the run's facts before their HELLO.
 
     They have to agree with ``header``, the journal's.
@@ -67,7 +67,7 @@ class Reception:
         keys = server_keys(self._keys) if self._keys is not None else None
         return SyncerWire(self._run_id, sizes, listen=address, keys=keys, learners=next_learner(state))
 
-    def facts(self, ask: Ask, state: SyncerState, book: StatusBook, now: int) -> Facts | str:
+    def facts(self, ask: RunInfoRequest, state: SyncerState, book: StatusTracker, now: int) -> RunInfo | str:
         """Return the facts for a learner, or why it cannot take part."""
         learners = next_learner(state)
         if not 0 <= ask.learner < learners:
@@ -85,7 +85,7 @@ class Reception:
         member = state.members.get(ask.learner)
         number = 1 if member is None else max(member.process_number, member.ended) + 1
         where = book.where(ask.learner) if member is not None and member.connected else ""
-        return Facts(self._run_id, number, now, self._fingerprint, where)
+        return RunInfo(self._run_id, number, now, self._fingerprint, where)
 
     def make_room(self, wire: SyncerWire, state: SyncerState) -> str | None:
         """Make the key of the next learner and admit it; return the error, None if there is none."""
@@ -113,12 +113,12 @@ CLOSE_LIMIT_S = 3600.0
 [s]."""
 
 
-def main(link: Link, arguments: dict[str, Any]) -> int:
+def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
     """Serve the run ``arguments["run"]`` until it is over."""
     try:
         process = SyncerProcess(link, RunFolder(Path(arguments["run"])), Path(arguments["runtime"]), arguments)
         return process.run()
-    except (ConfigError, RunLost, TapeError, OSError) as error:
+    except (ConfigError, FatalSyncerError, TapeError, OSError) as error:
         line = str(no_room(getattr(error, "filename", None) or arguments["run"])) if is_full(error) else str(error)
         link.send({"failed": line})
         print(f"syncer: {line}", flush=True)
@@ -134,7 +134,7 @@ class SyncerProcess:
     ``settings`` (what that resume replaces).
     """
 
-    def __init__(self, link: Link, folder: RunFolder, runtime: Path, arguments: dict[str, Any]) -> None:
+    def __init__(self, link: ProcessLink, folder: RunFolder, runtime: Path, arguments: dict[str, Any]) -> None:
         self.link, self.folder, self.runtime = link, folder, runtime
         self.config: RunConfig = read_config(folder.path)
         limit_calls(self.config.machine.call_limit_s)
@@ -142,7 +142,7 @@ class SyncerProcess:
         contents = read_journal(folder.journal)
         fragmentation = fragmentation_of_header(contents.header, self.config.fragments)
         self.sizes = fragmentation.sizes
-        self.book = StatusBook(self.sizes)
+        self.book = StatusTracker(self.sizes)
         self.book.note(contents.records)
         self.book.merged_tokens = merged_tokens(contents.records, len(self.sizes), arguments["cut"])
         self.cut: dict[str, Any] | None = arguments["cut"]
@@ -150,7 +150,7 @@ class SyncerProcess:
         arithmetic = self._arithmetic(fragmentation, state)
         mergers = self._mergers(arithmetic)  # before there is any other thread
         listening = read_listening(folder.path)
-        self.reception = Reception(listening, self.config, contents.header) if listening is not None else None
+        self.reception = HandshakeResponder(listening, self.config, contents.header) if listening is not None else None
         self.wire = self._open_wire(contents.header, arguments["listen"], state)
         self.driver = SyncerDriver(
             syncer.SyncerMachine(state),
@@ -180,7 +180,7 @@ class SyncerProcess:
         self.status_at = 0.0
         self.known: dict[int, int] = {}
         self.asked_late: list[dict[str, Any]] = []
-        self.door = DoorLog()
+        self.door = RefusalLog()
 
     def _open_wire(self, header: dict[str, Any], address: str, state: SyncerState) -> SyncerWire:
         """Open the wire for learners of this machine, or at an address for those started by hand."""
@@ -190,7 +190,7 @@ class SyncerProcess:
         wire.answer(self._facts)
         return wire
 
-    def _facts(self, ask: Ask) -> Facts | str:
+    def _facts(self, ask: RunInfoRequest) -> RunInfo | str:
         assert self.reception is not None
         return self.reception.facts(ask, self.driver.machine.state, self.book, self.driver.now())
 
@@ -206,7 +206,7 @@ class SyncerProcess:
         arithmetic = mapped_arithmetic(self.folder, self.config, fragmentation)
         for p, version in enumerate(state.versions):
             if not arithmetic.restore(p, version):
-                raise RunLost(
+                raise FatalSyncerError(
                     f"no slot in {self.folder.slots} holds version {version} of fragment {p}, which the journal names; "
                     "the file is damaged or of another run"
                 )
@@ -223,7 +223,7 @@ class SyncerProcess:
         """Run until the run is over and the supervisor has sent its last message."""
         self.driver.begin(self.reason, self.uncommitted, self.cut, self.aborted)
         if self.replacements:
-            self.driver.give(ev.SettingsAsked(self.replacements, "resume", abort_rounds=True))
+            self.driver.give(ev.SettingsRequested(self.replacements, "resume", abort_rounds=True))
         self.wire.watch(self.link.fileno())
         self.link.send({"up": self.wire.address if self.wire.across else ""})
         while not (self.driver.finished or self.close_asked):
@@ -274,34 +274,34 @@ class SyncerProcess:
     def _answer(self, message: dict[str, Any]) -> None:
         give, state = self.driver.give, self.driver.machine.state
         if "records" in message:
-            give(ev.RecordsCame(message["process"], msgspec.convert(message["records"], list[Record])))
+            give(ev.RecordsReceived(message["process"], msgspec.convert(message["records"], list[Record])))
             self.link.send({"known": message["process"], "seq": state.known_seq.get(message["process"], 0)})
         elif "settings" in message:
             self.book.refused = self._missing_part(message["settings"])
             if self.book.refused is None:
-                give(ev.SettingsAsked(message["settings"], message["who"]))
+                give(ev.SettingsRequested(message["settings"], message["who"]))
             notes = idle_notes(values_in_force(self.config, state.book), message["settings"], "real")
             answer = {"revision": state.book.revision, "round": state.next_t, "why_not": self.book.refused}
             self.link.send({"answer": message["ticket"], **answer, "notes": notes})
         elif "release" in message:
             self.book.refused = None
-            give(ev.QuarantineAsked(message["release"], False, message["who"]))
+            give(ev.QuarantineRequested(message["release"], False, message["who"]))
             self.link.send({"answer": message["ticket"], "why_not": self.book.refused})
         elif "snapshot" in message:
             self.book.tickets.append((state.snapshot_serial, message["ticket"]))
-            give(ev.SnapshotAsked(message["snapshot"]))
+            give(ev.CheckpointRequested(message["snapshot"]))
         elif "snapshot_written" in message:
-            give(ev.SnapshotWritten(message["snapshot_written"], message["digest"], message["reason"]))
+            give(ev.CheckpointWritten(message["snapshot_written"], message["digest"], message["reason"]))
             self.driver.snapshots.drop(message["snapshot_written"])
         elif "add" in message or "remove" in message:
             self.book.refused = self._make_room() if "add" in message else None
             who = message["who"]
             if self.book.refused is None:
-                give(ev.AddAsked(who) if "add" in message else ev.RemoveAsked(message["remove"], who))
+                give(ev.AddRequested(who) if "add" in message else ev.RemoveRequested(message["remove"], who))
             roster = {"added": list(state.added), "removed": list(state.removed)}
             self.link.send({"answer": message["ticket"], "why_not": self.book.refused, **roster})
         elif "stop" in message:
-            give(ev.StopAsked(message["stop"]))
+            give(ev.StopRequested(message["stop"]))
         elif "acting" in message:
             self.driver.links.take(message["acting"])
         elif "tell_progress" in message:
@@ -353,7 +353,7 @@ class SyncerProcess:
             # Without a checkpoint nobody could take over. One that failed is tried again after a pause.
             wait_s = min(wait_s, FIRST_CHECKPOINT_RETRY_S) if state.snapshot_serial else 0.0
         if self.driver.now() - state.snapshot_at >= wait_s * SECOND:
-            self.driver.give(ev.SnapshotAsked("autosave"))
+            self.driver.give(ev.CheckpointRequested("autosave"))
 
     def _orphan(self) -> None:
         """End the run in order after the supervisor has gone, within the limit."""
@@ -367,7 +367,7 @@ class SyncerProcess:
         if self.mirrored and self.reception is not None:
             self.close_asked = True  # an end in order would send away the learners that a standby needs
         else:
-            self.driver.give(ev.StopAsked("supervisor_gone"))
+            self.driver.give(ev.StopRequested("supervisor_gone"))
 
     def _evaluate_when_due(self) -> None:
         """Request an evaluation at the start, as often as `spacing` says, and while the loss falls fast.
@@ -406,7 +406,7 @@ class SyncerProcess:
         self._report()
         for message in self.link.read():
             if "stop" in message or "close" in message:
-                raise RunLost(line)
+                raise FatalSyncerError(line)
             self.asked_late.append(message)
         if self.link.closed:
-            raise RunLost(line)
+            raise FatalSyncerError(line)

@@ -16,7 +16,7 @@ LASTS_S = 10.0
 """Time over which a speed is averaged [s]."""
 
 
-class Flow:
+class ThroughputMeter:
     """Bytes a second in one direction, as a mean in which older bytes count less.
 
     Examples
@@ -47,15 +47,15 @@ class Flow:
         return self._bytes * math.exp(-max(0.0, now_s - self._last_s) / LASTS_S)
 
 
-class LinkUse:
+class LinkUsage:
     """Bytes over a learner's link, or over that of an ideal learner that is in every merge."""
 
     __slots__ = ("down", "up")
 
     def __init__(self) -> None:
-        self.up, self.down = Flow(), Flow()
+        self.up, self.down = ThroughputMeter(), ThroughputMeter()
 
-    def told(self, now_s: float, needed: LinkUse) -> dict[str, float]:
+    def told(self, now_s: float, needed: LinkUsage) -> dict[str, float]:
         """Return what passes, and what would pass if the learner were in every merge [B/s]."""
         return {
             "up_per_s": self.up.per_s(now_s),
@@ -70,13 +70,13 @@ RATE_FACTOR = 0.2
 
 
 @dataclass(slots=True)
-class LearnerNotes:
+class LearnerStatus:
     """Last step of a learner, from its records; ``where`` are its host and pid, if it told them."""
 
     loss: float | None = None
     lost: str = ""
     tokens_per_s: float = 0.0
-    link: LinkUse = field(default_factory=LinkUse)
+    link: LinkUsage = field(default_factory=LinkUsage)
     number: int = 0
     stepped: int = 0
     starts: int = 0
@@ -88,7 +88,7 @@ TOLD = ("starved", "loss", "tokens_per_s", "stepped", "starts", "where")
 """Notes that are part of the status."""
 
 
-class StatusBook:
+class StatusTracker:
     """Facts from the journal that the machine's state does not hold."""
 
     def __init__(self, sizes: Sequence[int]) -> None:
@@ -96,8 +96,8 @@ class StatusBook:
         self.merged_tokens = [0] * len(self.sizes)
         self.coded = [0] * len(self.sizes)
         """Bytes of the last contribution to each fragment."""
-        self.needed = LinkUse()
-        self.learners: dict[int, LearnerNotes] = {}
+        self.needed = LinkUsage()
+        self.learners: dict[int, LearnerStatus] = {}
         self.last_merge: dict[str, Any] = {}
         self.window_s: float | None = None
         self.began_s: float | None = None
@@ -175,8 +175,8 @@ class StatusBook:
         self.tickets = left
         return answers
 
-    def _of(self, learner: int) -> LearnerNotes:
-        return self.learners.setdefault(learner, LearnerNotes())
+    def _of(self, learner: int) -> LearnerStatus:
+        return self.learners.setdefault(learner, LearnerStatus())
 
     def _joined(self, record: Record) -> None:
         notes, number = self._of(learner_of(record.peer)), int(record.value)

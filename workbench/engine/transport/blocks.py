@@ -31,7 +31,7 @@ class BlockError(ValueError):
     """A mapped file that is invalid."""
 
 
-class Descriptor(msgspec.Struct, tag="mapped", frozen=True, gc=False):
+class BlockDescriptor(msgspec.Struct, tag="mapped", frozen=True, gc=False):
     """Place of a payload: name of the file, slot, generation and bytes."""
 
     file: str
@@ -44,7 +44,7 @@ def _stride(size: int) -> int:
     return -(-size // ALIGN) * ALIGN
 
 
-class _Mapping:
+class _BlockViews:
     """Views of a block file: generations (slot, 2) and payload bytes of each slot."""
 
     def __init__(self, memory: mmap.mmap, slots: int, size: int) -> None:
@@ -74,21 +74,21 @@ class BlockWriter:
         self.path = path
         self.size = size
         memory = _reserve(path, file_bytes(slots, size), np.array([MAGIC, slots, size], np.int64))
-        self._mapping = _Mapping(memory, slots, size)
+        self._mapping = _BlockViews(memory, slots, size)
         self._next = 0
 
     @property
     def slots(self) -> int:
         return len(self._mapping.slots)
 
-    def write(self, array: np.ndarray, slot: int | None = None) -> Descriptor:
+    def write(self, array: np.ndarray, slot: int | None = None) -> BlockDescriptor:
         """Copy the bytes of ``array`` into ``slot``, by default the one written longest ago; `BlockError` if it is
         too small.
         """
         source = np.ascontiguousarray(array).reshape(-1).view(np.uint8)
         return self.fill(source.nbytes, lambda out: np.copyto(out, source), slot)
 
-    def fill(self, nbytes: int, write: Callable[[np.ndarray], Any], slot: int | None = None) -> Descriptor:
+    def fill(self, nbytes: int, write: Callable[[np.ndarray], Any], slot: int | None = None) -> BlockDescriptor:
         """Let ``write`` put a payload (nbytes,) into a slot; see `write`."""
         if nbytes > self.size:
             raise BlockError(f"a payload of {nbytes} bytes; the slots of {self.path.name} have {self.size}")
@@ -102,7 +102,7 @@ class BlockWriter:
         write(self._mapping.slots[slot][:nbytes])
         fence()
         generations[1] = generation
-        return Descriptor(self.path.name, slot, generation, nbytes)
+        return BlockDescriptor(self.path.name, slot, generation, nbytes)
 
     def close(self) -> None:
         """Remove the file; readers keep their mapping."""
@@ -125,9 +125,9 @@ class BlockReader:
             os.close(fd)
         self.path = path
         self.size = size
-        self._mapping = _Mapping(memory, self.slots, size)
+        self._mapping = _BlockViews(memory, self.slots, size)
 
-    def view(self, descriptor: Descriptor) -> np.ndarray | None:
+    def view(self, descriptor: BlockDescriptor) -> np.ndarray | None:
         """Return the bytes (nbytes,) of a payload in place, None if it is gone or invalid.
 
         A reader in place needs the writer's promise that the slot stays, or must check `holds` afterwards.
@@ -137,12 +137,12 @@ class BlockReader:
             return None
         return self._mapping.slots[d.slot][: d.nbytes] if self.holds(d) else None
 
-    def holds(self, descriptor: Descriptor) -> bool:
+    def holds(self, descriptor: BlockDescriptor) -> bool:
         """Return whether the slot of a descriptor still has its generation."""
         before, after = self._mapping.generations[descriptor.slot].tolist()
         return bool(before == after == descriptor.generation > 0)
 
-    def read(self, descriptor: Descriptor, out: np.ndarray) -> bool:
+    def read(self, descriptor: BlockDescriptor, out: np.ndarray) -> bool:
         """Copy a payload into ``out``, a contiguous array of equal size; return False if it was overwritten."""
         view = self.view(descriptor)
         if view is None or out.nbytes != view.nbytes:

@@ -14,19 +14,19 @@ from typing import Any
 import zmq
 
 from workbench.algorithms.codecs import CODECS
-from workbench.engine.transport.blocks import BlockError, BlockReader, Descriptor
+from workbench.engine.transport.blocks import BlockDescriptor, BlockError, BlockReader
 from workbench.engine.transport.frames import (
     WIRE_VERSION,
-    Ask,
     Buffer,
-    Facts,
-    Frame,
     FrameError,
-    Free,
+    FrameKind,
+    FreeSlot,
     Hello,
     Opened,
     Peer,
     Refusal,
+    RunInfo,
+    RunInfoRequest,
     body_of,
     check_learner_message,
     decode_learner_message,
@@ -34,10 +34,10 @@ from workbench.engine.transport.frames import (
     kind_of,
     sizes_digest,
 )
-from workbench.engine.transport.receiver import Payloads, Receiver, as_elements
+from workbench.engine.transport.receiver import ReceivedPayloads, Receiver, as_elements
 from workbench.engine.transport.shared_memory import remove_states, state_view
-from workbench.engine.transport.sockets import Part, Socket, block_name, nowhere, receive, transmit
-from workbench.engine.transport.transfers import Full, Pool, Queue, Unreachable, Waiting
+from workbench.engine.transport.sockets import ReceivedFrame, Socket, block_name, nowhere, receive, transmit
+from workbench.engine.transport.transfers import BufferPool, ChannelFull, PeerUnreachable, QueuedFrame, SendQueue
 from workbench.protocol.messages import BULK, CONTROL, LearnerMessage, StateCopy
 
 PENDING_MAX = 64
@@ -45,14 +45,14 @@ LEARNERS_MAX = 1 << 16
 CHANNELS = frozenset((0, 1))
 
 
-class Link:
+class OpenConnection:
     """An open connection, with the bulk frames on their way out.
 
     ``blocks`` is the learner's block file, None across machines. ``fd`` is the file descriptor of its bulk channel, -1
     before anything came over it.
     """
 
-    def __init__(self, number: int, identity: bytes, hello: Hello, queue: Queue, blocks: Path | None) -> None:
+    def __init__(self, number: int, identity: bytes, hello: Hello, queue: SendQueue, blocks: Path | None) -> None:
         self.number = number
         self.identity = identity
         self.peer = Peer(hello.learner, hello.process_number)
@@ -65,7 +65,7 @@ class Link:
         self.receiver: Receiver
         self._reader: BlockReader | None = None
 
-    def reader(self, descriptor: Descriptor, slot_bytes: int) -> BlockReader:
+    def reader(self, descriptor: BlockDescriptor, slot_bytes: int) -> BlockReader:
         """Return the learner's blocks; `FrameError` ``reference`` if the descriptor names others, or they are
         invalid.
         """
@@ -79,7 +79,7 @@ class Link:
         return self._reader
 
 
-class Doorstep:
+class PendingConnections:
     """Half-open connections: the HELLO has come on only one of two channels. The oldest makes room for the newest."""
 
     def __init__(self) -> None:
@@ -102,7 +102,7 @@ class Doorstep:
         return False
 
 
-class Probing:
+class KeepAliveSchedule:
     """Schedule of keep-alive probes to all peers: for a second after a connection ended, with growing intervals.
 
     ZeroMQ reports the end of a connection a moment before it can tell the peer, and never names it by itself.
@@ -159,18 +159,18 @@ class Connections:
         self._sizes_digest = sizes_digest(sizes)
         self._folder = folder
         self._committed = committed
-        self._links: dict[bytes, Link] = {}
+        self._links: dict[bytes, OpenConnection] = {}
         self._last_number = 0
-        self._doorstep = Doorstep()
-        self._pool = Pool()
+        self._doorstep = PendingConnections()
+        self._pool = BufferPool()
         self._retry_ms = RETRY_MS[0]
-        self.numbers: dict[int, Link] = {}
+        self.numbers: dict[int, OpenConnection] = {}
         self.messages: list[tuple[int, LearnerMessage]] = []
         self.closed: list[int] = []
         self.handed: list[tuple[int, int, int]] = []
         self.refused: Counter[str] = Counter()
-        self.payloads = Payloads()
-        self.answer: Callable[[Ask], Facts | str] | None = None
+        self.payloads = ReceivedPayloads()
+        self.answer: Callable[[RunInfoRequest], RunInfo | str] | None = None
         self.learners = LEARNERS_MAX
         self.last_refusal = ""
         self.suspect = False
@@ -191,7 +191,7 @@ class Connections:
         link = self._links.get(identity)
         return None if link is None else link.receiver.place(head)
 
-    def _dispatch(self, part: Part, channel: int) -> None:
+    def _dispatch(self, part: ReceivedFrame, channel: int) -> None:
         link = self._links.get(part.identity)
         try:
             kind = kind_of(part.head)
@@ -199,13 +199,13 @@ class Connections:
             if link is None and str(error) == "version":
                 self._refuse(part.identity, channel, f"the syncer speaks version {WIRE_VERSION} of the wire")
             raise
-        if kind is Frame.HELLO and link is None:
+        if kind is FrameKind.HELLO and link is None:
             self._greet(part, channel)
-        elif kind is Frame.ASK and link is None and self.answer is not None:
+        elif kind is FrameKind.ASK and link is None and self.answer is not None:
             self._asked(part, channel)
         elif link is None:
             raise FrameError("stranger")
-        elif kind is Frame.GOODBYE:
+        elif kind is FrameKind.GOODBYE:
             self.drop(link)
         else:
             if channel == BULK and link.fd < 0 and part.source is not None:
@@ -216,19 +216,19 @@ class Connections:
             if message is not None:
                 self.messages.append((link.number, message))
 
-    def _asked(self, part: Part, channel: int) -> None:
+    def _asked(self, part: ReceivedFrame, channel: int) -> None:
         if len(part.head) > ASK_BYTES_MAX:
             raise FrameError("huge")
         assert self.answer is not None
-        answer = self.answer(body_of(Frame.ASK, part.head))
+        answer = self.answer(body_of(FrameKind.ASK, part.head))
         if isinstance(answer, str):
             self._refuse(part.identity, channel, answer)
             raise FrameError("differs")
-        with suppress(Full, Unreachable):
-            transmit(self._sockets[channel], (part.identity, frame(Frame.FACTS, answer)))
+        with suppress(ChannelFull, PeerUnreachable):
+            transmit(self._sockets[channel], (part.identity, frame(FrameKind.FACTS, answer)))
 
-    def _greet(self, part: Part, channel: int) -> None:
-        hello: Hello = body_of(Frame.HELLO, part.head)
+    def _greet(self, part: ReceivedFrame, channel: int) -> None:
+        hello: Hello = body_of(FrameKind.HELLO, part.head)
         objection = self._objection(hello)
         if objection:
             self._refuse(part.identity, channel, objection[1])
@@ -253,7 +253,7 @@ class Connections:
     def _open(self, identity: bytes, hello: Hello) -> None:
         self._last_number += 1
         blocks = self._folder / block_name(identity) if self._folder is not None else None
-        link = Link(self._last_number, identity, hello, Queue(2 * len(self._sizes) + 8), blocks)
+        link = OpenConnection(self._last_number, identity, hello, SendQueue(2 * len(self._sizes) + 8), blocks)
         link.receiver = Receiver(
             decode_learner_message,
             partial(check_learner_message, peer=link.peer, sizes=self._sizes),
@@ -263,16 +263,16 @@ class Connections:
             self._pool,
         )
         self._links[identity] = self.numbers[link.number] = link
-        opened = frame(Frame.OPENED, Opened(link.number, self._committed))
+        opened = frame(FrameKind.OPENED, Opened(link.number, self._committed))
         for channel in (CONTROL, BULK):
             self.give(link, channel, (opened,))
 
     def _refuse(self, identity: bytes, channel: int, reason: str) -> None:
         self.last_refusal = reason
-        with suppress(Full, Unreachable):
-            transmit(self._sockets[channel], (identity, frame(Frame.REFUSAL, Refusal(reason))))
+        with suppress(ChannelFull, PeerUnreachable):
+            transmit(self._sockets[channel], (identity, frame(FrameKind.REFUSAL, Refusal(reason))))
 
-    def _mapped(self, link: Link, message: Any, descriptor: Descriptor) -> int:
+    def _mapped(self, link: OpenConnection, message: Any, descriptor: BlockDescriptor) -> int:
         if isinstance(message, StateCopy):
             state = state_view(self._folder, descriptor, link.blocks.name if link.blocks else "")
             return self.payloads.keep(state, partial(self._free, link, descriptor, descriptor.file), descriptor)
@@ -285,23 +285,25 @@ class Connections:
             raise FrameError("size")
         return self.payloads.keep(as_elements(message, view), partial(self._free, link, descriptor), descriptor)
 
-    def _free(self, link: Link, descriptor: Descriptor, file: str = "") -> None:
+    def _free(self, link: OpenConnection, descriptor: BlockDescriptor, file: str = "") -> None:
         """Tell the owner of a block that its slot may be written again, with the next message or the next poll."""
         if link.open:
-            link.queue.put(Waiting((frame(Frame.FREE, Free(descriptor.slot, descriptor.generation, file)),)))
+            link.queue.put(
+                QueuedFrame((frame(FrameKind.FREE, FreeSlot(descriptor.slot, descriptor.generation, file)),))
+            )
 
-    def give(self, link: Link, channel: int, parts: Sequence[Any], zero_copy: bool = False) -> bool:
+    def give(self, link: OpenConnection, channel: int, parts: Sequence[Any], zero_copy: bool = False) -> bool:
         """Hand a frame to the transport; return False if its queue is full or the peer is gone."""
         try:
             transmit(self._sockets[channel], (link.identity, *parts), zero_copy)
-        except Full:
+        except ChannelFull:
             return False
-        except Unreachable:
+        except PeerUnreachable:
             self.suspect = True
             return False
         return True
 
-    def pump(self, link: Link) -> None:
+    def pump(self, link: OpenConnection) -> None:
         """Hand over the waiting frames of a learner, as far as its channel takes them."""
 
         def send(parts: tuple[Any, ...], zero_copy: bool) -> Any:
@@ -309,7 +311,7 @@ class Connections:
 
         try:
             through = link.queue.pump(send)
-        except Unreachable:
+        except PeerUnreachable:
             self.suspect = True
             link.queue.clear()
             return
@@ -339,7 +341,7 @@ class Connections:
         for link in gone:
             self.drop(link)
 
-    def _is_there(self, link: Link) -> bool:
+    def _is_there(self, link: OpenConnection) -> bool:
         """Return False once control is closed, or bulk has been for `LAST_WORDS_S`: they close one after the other."""
         there = [self._reaches(link, channel) for channel in (CONTROL, BULK)]
         if all(there):
@@ -348,15 +350,15 @@ class Connections:
         link.half_since = link.half_since or now
         return there[CONTROL] and now - link.half_since < LAST_WORDS_S
 
-    def _reaches(self, link: Link, channel: int) -> bool:
+    def _reaches(self, link: OpenConnection, channel: int) -> bool:
         try:
-            with suppress(Full):
-                transmit(self._sockets[channel], (link.identity, frame(Frame.PING)))
-        except Unreachable:
+            with suppress(ChannelFull):
+                transmit(self._sockets[channel], (link.identity, frame(FrameKind.PING)))
+        except PeerUnreachable:
             return False
         return True
 
-    def drop(self, link: Link) -> None:
+    def drop(self, link: OpenConnection) -> None:
         """End a connection, and tell the peer if possible."""
         if not link.open:
             return
@@ -369,5 +371,5 @@ class Connections:
             remove_states(link.blocks)
         self.closed.append(link.number)
         for socket in self._sockets:
-            with suppress(Full, Unreachable):
-                transmit(socket, (link.identity, frame(Frame.GOODBYE)))
+            with suppress(ChannelFull, PeerUnreachable):
+                transmit(socket, (link.identity, frame(FrameKind.GOODBYE)))

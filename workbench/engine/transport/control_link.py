@@ -23,7 +23,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(dict[str, Any]).decode
 
 
-class Link:
+class ProcessLink:
     """One end of a pair; it owns its socket, and only blocks in `receive`, with a timeout.
 
     ``closed`` is set when the other end is gone, or sent an invalid frame. ``on_close`` is called once before the
@@ -138,7 +138,7 @@ class Link:
         self.sock.close()
 
 
-def pair() -> tuple[Link, socket.socket]:
+def pair() -> tuple[ProcessLink, socket.socket]:
     """Return a link, and the socket of its other end for another process."""
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
-    return Link(ours), theirs
+    return ProcessLink(ours), theirs

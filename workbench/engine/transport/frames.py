@@ -26,7 +26,7 @@ import numpy as np
 from workbench.algorithms.codecs import CODECS
 from workbench.algorithms.custom_codecs import bytes_max, names_codec
 from workbench.algorithms.digest import digest
-from workbench.engine.transport.blocks import Descriptor
+from workbench.engine.transport.blocks import BlockDescriptor
 from workbench.protocol.messages import (
     Begin,
     CopyAsked,
@@ -59,7 +59,7 @@ FRAME_BYTES_MAX = max(HEADER_BYTES_MAX, CHUNK_BYTES)
 Buffer: TypeAlias = bytes | memoryview
 
 
-class Frame(IntEnum):
+class FrameKind(IntEnum):
     """Kinds of frame; their values are sent, so append, never renumber."""
 
     HELLO = 1
@@ -111,14 +111,14 @@ class Refusal(msgspec.Struct, frozen=True):
     reason: str
 
 
-class Ask(msgspec.Struct, frozen=True):
+class RunInfoRequest(msgspec.Struct, frozen=True):
     """Question whether the run has this learner and these values (`workbench.engine.remote.handshake`)."""
 
     learner: int
     claims: dict[str, str]
 
 
-class Facts(msgspec.Struct, frozen=True):
+class RunInfo(msgspec.Struct, frozen=True):
     """Facts that a learner needs about the run that it joins.
 
     Its process number must be ``number`` or higher. ``now_ns`` is the time since the run began. ``fingerprint`` is that
@@ -133,7 +133,7 @@ class Facts(msgspec.Struct, frozen=True):
     present: str
 
 
-class Free(msgspec.Struct, frozen=True, gc=False):
+class FreeSlot(msgspec.Struct, frozen=True, gc=False):
     """Note that the reader no longer needs the slot, or with a name the file of a state."""
 
     slot: int
@@ -156,7 +156,7 @@ class Chunk(msgspec.Struct, frozen=True, gc=False):
     nbytes: int
 
 
-Reference: TypeAlias = Descriptor | Chunked
+PayloadReference: TypeAlias = BlockDescriptor | Chunked
 
 
 class FrameError(ValueError):
@@ -164,31 +164,31 @@ class FrameError(ValueError):
 
 
 _BODIES: dict[int, Any] = {
-    Frame.HELLO: Hello,
-    Frame.OPENED: Opened,
-    Frame.REFUSAL: Refusal,
-    Frame.FREE: Free,
-    Frame.CHUNK: Chunk,
-    Frame.PIECE: Chunk,
-    Frame.ASK: Ask,
-    Frame.FACTS: Facts,
+    FrameKind.HELLO: Hello,
+    FrameKind.OPENED: Opened,
+    FrameKind.REFUSAL: Refusal,
+    FrameKind.FREE: FreeSlot,
+    FrameKind.CHUNK: Chunk,
+    FrameKind.PIECE: Chunk,
+    FrameKind.ASK: RunInfoRequest,
+    FrameKind.FACTS: RunInfo,
 }
 _DECODERS: dict[int, Callable[[Any], Any]] = {
     kind: msgspec.msgpack.Decoder(body, strict=True).decode for kind, body in _BODIES.items()
 }
 decode_learner_message = msgspec.msgpack.Decoder(LearnerMessage).decode
 decode_syncer_message = msgspec.msgpack.Decoder(SyncerMessage).decode
-decode_reference = msgspec.msgpack.Decoder(Reference).decode
+decode_reference = msgspec.msgpack.Decoder(PayloadReference).decode
 encode = msgspec.msgpack.Encoder().encode
 
 
-def frame(kind: Frame, body: Any = None) -> bytes:
+def frame(kind: FrameKind, body: Any = None) -> bytes:
     """Return the first part of a frame."""
     head = bytes((WIRE_VERSION, kind))
     return head if body is None else head + encode(body)
 
 
-def message_frame(message: LearnerMessage, kind: Frame = Frame.MESSAGE) -> bytes:
+def message_frame(message: LearnerMessage, kind: FrameKind = FrameKind.MESSAGE) -> bytes:
     """Build the first part of a learner's message; records that do not fit wait for the next."""
     head = frame(kind, message)
     while len(head) > HEADER_BYTES_MAX and message.records:
@@ -197,19 +197,19 @@ def message_frame(message: LearnerMessage, kind: Frame = Frame.MESSAGE) -> bytes
     return head
 
 
-def kind_of(head: Buffer) -> Frame:
+def kind_of(head: Buffer) -> FrameKind:
     """Return the kind of a frame; `FrameError` ``garbled``, or ``version`` for another version of the wire."""
     if len(head) < 2:
         raise FrameError("garbled")
     if head[0] != WIRE_VERSION:
         raise FrameError("version")
     try:
-        return Frame(head[1])
+        return FrameKind(head[1])
     except ValueError:
         raise FrameError("garbled") from None
 
 
-def body_of(kind: Frame, head: Buffer) -> Any:
+def body_of(kind: FrameKind, head: Buffer) -> Any:
     """Return the typed header of a frame other than a message."""
     return decoded(_DECODERS[kind], head[2:])
 

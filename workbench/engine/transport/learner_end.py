@@ -15,11 +15,11 @@ import numpy as np
 import zmq
 
 from workbench.engine.remote.auth import ClientKeys, secure_client
-from workbench.engine.transport.blocks import Descriptor
+from workbench.engine.transport.blocks import BlockDescriptor
 from workbench.engine.transport.frames import (
     Buffer,
-    Frame,
     FrameError,
+    FrameKind,
     Hello,
     Opened,
     body_of,
@@ -30,14 +30,14 @@ from workbench.engine.transport.frames import (
     message_frame,
     sizes_digest,
 )
-from workbench.engine.transport.receiver import Payloads, Receiver
-from workbench.engine.transport.shared_memory import Captures, StateBlocks, Updates, put_state, state_view
+from workbench.engine.transport.receiver import ReceivedPayloads, Receiver
+from workbench.engine.transport.shared_memory import MappedCaptures, MappedUpdates, StateBlocks, put_state, state_view
 from workbench.engine.transport.sockets import (
     GONE_EVENTS,
-    Monitor,
-    Part,
+    ReceivedFrame,
     Socket,
-    Waits,
+    SocketMonitor,
+    WaitSet,
     block_name,
     connect,
     endpoints,
@@ -47,7 +47,7 @@ from workbench.engine.transport.sockets import (
     receive,
     transmit,
 )
-from workbench.engine.transport.transfers import Full, Pool, Queue, Unreachable, Waiting
+from workbench.engine.transport.transfers import BufferPool, ChannelFull, PeerUnreachable, QueuedFrame, SendQueue
 from workbench.protocol.messages import BULK, CONTROL, Fragment, LearnerMessage, PeerState, StateCopy, SyncerMessage
 
 KEY_REFUSED = (
@@ -58,7 +58,7 @@ LOOK_EVERY_MS = 20
 REASON_MAX = 300
 
 
-class Attempt:
+class ConnectionAttempt:
     """One connection of a learner: it is being made, is open, or was refused.
 
     The random ``identity`` names it on both channels, control and bulk. ``number`` is given by the syncer, -1 before.
@@ -77,14 +77,14 @@ class Attempt:
         self.committed = ""
         self._answers: dict[int, Opened] = {}
         self.sockets: list[Socket] = []
-        self._monitors: list[Monitor] = []
+        self._monitors: list[SocketMonitor] = []
         for channel in (CONTROL, BULK):
             socket = make_socket(context, zmq.DEALER, channel)
             self.sockets.append(socket)
             socket.identity = identity
             if keys is not None:
                 secure_client(socket, keys)
-            self._monitors.append(Monitor(socket, GONE_EVENTS))
+            self._monitors.append(SocketMonitor(socket, GONE_EVENTS))
             connect(socket, addresses[channel])
 
     @property
@@ -107,17 +107,17 @@ class Attempt:
         self.gone = True
         self.refusal = self.refusal or reason
 
-    def heard(self, kind: Frame, head: Buffer, channel: int) -> bool:
+    def heard(self, kind: FrameKind, head: Buffer, channel: int) -> bool:
         """Handle a frame about the connection itself; return whether it was one."""
-        if kind is Frame.OPENED:
+        if kind is FrameKind.OPENED:
             if self.opened(channel, body_of(kind, head)):
                 self.just_opened, self.refusal = True, ""
-        elif kind is Frame.REFUSAL:
+        elif kind is FrameKind.REFUSAL:
             self.fail(body_of(kind, head).reason[:REASON_MAX])
-        elif kind is Frame.GOODBYE:
+        elif kind is FrameKind.GOODBYE:
             self.fail("")
         else:
-            return kind is Frame.PING
+            return kind is FrameKind.PING
         return True
 
     def opened(self, channel: int, answer: Opened) -> bool:
@@ -136,12 +136,12 @@ class Attempt:
         control = self.sockets[CONTROL]
         until = time.monotonic() + limit_ms / 1e3
         if self.number >= 0 and limit_ms:
-            with suppress(Full, Unreachable):
-                transmit(control, (frame(Frame.GOODBYE),))
+            with suppress(ChannelFull, PeerUnreachable):
+                transmit(control, (frame(FrameKind.GOODBYE),))
         while self.number >= 0 and not self.gone and time.monotonic() < until:
             control.poll(min(limit_ms, LOOK_EVERY_MS))
             while (part := receive(control, nowhere)) is not None:
-                self.gone = self.gone or bytes(part.head[1:2]) == bytes((Frame.GOODBYE,))
+                self.gone = self.gone or bytes(part.head[1:2]) == bytes((FrameKind.GOODBYE,))
             self.look()
 
     def close(self) -> None:
@@ -152,7 +152,7 @@ class Attempt:
             socket.close()
 
 
-Payload = np.ndarray | Descriptor
+Payload = np.ndarray | BlockDescriptor
 FRAMES_A_POLL = 512
 PATIENCE_S = 5.0
 """Time for which a further `LearnerWire.connect` leaves one in progress alone [s]."""
@@ -188,13 +188,13 @@ class LearnerWire:
         self._keys = keys
         self.refusal = ""
         self.refused: Counter[str] = Counter()
-        self._payloads = Payloads()
-        self._pool = Pool(reuses=False)  # an update lives on as the base of its fragment
+        self._payloads = ReceivedPayloads()
+        self._pool = BufferPool(reuses=False)  # an update lives on as the base of its fragment
         self._opened: list[int] = []
         self._closed: list[int] = []
-        self._waits = Waits()
+        self._waits = WaitSet()
         self._context = make_context()
-        self._attempt: Attempt | None = None
+        self._attempt: ConnectionAttempt | None = None
         self._states = StateBlocks(None)
 
     def connect(self) -> None:
@@ -207,7 +207,7 @@ class LearnerWire:
 
     def _start(self) -> None:
         identity = b"L" + secrets.token_bytes(12)
-        self._queue = Queue(256)
+        self._queue = SendQueue(256)
         self._receiver = Receiver(
             decode_syncer_message,
             partial(check_syncer_message, sizes=self._sizes),
@@ -216,16 +216,16 @@ class LearnerWire:
             self._payloads,
             self._pool,
         )
-        self._attempt = Attempt(self._context, identity, self._addresses, self._keys)
+        self._attempt = ConnectionAttempt(self._context, identity, self._addresses, self._keys)
         blocks = None if self._folder is None else self._folder / self._attempt.block_name
-        self._captures = Captures(blocks, self._slots, 4 * max(self._sizes))
+        self._captures = MappedCaptures(blocks, self._slots, 4 * max(self._sizes))
         self._states = StateBlocks(blocks)
-        self._updates = Updates(self._sizes)
+        self._updates = MappedUpdates(self._sizes)
         for socket in self._attempt.waited:
             self._waits.add(socket)
-        with suppress(Full, Unreachable):  # refused already: the next poll sees it
+        with suppress(ChannelFull, PeerUnreachable):  # refused already: the next poll sees it
             for socket in self._attempt.sockets:
-                transmit(socket, (frame(Frame.HELLO, self._hello),))
+                transmit(socket, (frame(FrameKind.HELLO, self._hello),))
 
     def _end(self) -> None:
         """Close the sockets and forget everything about this connection except received payloads."""
@@ -240,7 +240,7 @@ class LearnerWire:
         self._captures.close()
         self._states.close()
 
-    def stage(self, data: np.ndarray) -> Descriptor | np.ndarray:
+    def stage(self, data: np.ndarray) -> BlockDescriptor | np.ndarray:
         """Store a state, uint8 (nbytes,), where its reader maps it; return it unchanged if there is no such place.
         Thread-safe.
         """
@@ -300,7 +300,7 @@ class LearnerWire:
     def _place(self, identity: bytes, head: Buffer) -> memoryview | None:
         return self._receiver.place(head)
 
-    def _dispatch(self, attempt: Attempt, part: Part, channel: int) -> Any:
+    def _dispatch(self, attempt: ConnectionAttempt, part: ReceivedFrame, channel: int) -> Any:
         try:
             kind = kind_of(part.head)
         except FrameError as error:
@@ -311,14 +311,14 @@ class LearnerWire:
             if attempt.just_opened:
                 attempt.just_opened, self.refusal = False, ""
                 self._opened.append(attempt.number)
-        elif kind is Frame.FREE:
+        elif kind is FrameKind.FREE:
             freed = body_of(kind, part.head)
             self._states.free(freed.file) if freed.file else self._captures.free(freed)
         else:
             return self._receiver.take(kind, part, channel)
         return None
 
-    def _mapped(self, message: Any, descriptor: Descriptor) -> int:
+    def _mapped(self, message: Any, descriptor: BlockDescriptor) -> int:
         assert self._attempt is not None
         if isinstance(message, PeerState):
             return self._payloads.keep(state_view(self._folder, descriptor), lambda: None)
@@ -350,7 +350,7 @@ class LearnerWire:
             return False
         head = message_frame(message)
         if channel == CONTROL:
-            with suppress(Full, Unreachable):
+            with suppress(ChannelFull, PeerUnreachable):
                 transmit(attempt.sockets[CONTROL], (head,))
                 return True
             return False
@@ -363,14 +363,14 @@ class LearnerWire:
                 raise ValueError(f"a contribution to fragment {message.fragment} without its payload")
             self._queue.put(self._captures.waiting(head, payload, self._queue))
         else:
-            self._queue.put(Waiting((head,)))
+            self._queue.put(QueuedFrame((head,)))
         self._pump()
         return True
 
     def _pump(self) -> None:
         if self._attempt is not None and len(self._queue):
             socket = self._attempt.sockets[BULK]
-            with suppress(Unreachable):
+            with suppress(PeerUnreachable):
                 self._queue.pump(partial(transmit, socket))
 
     def ready(self) -> list[int]:

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from workbench.faults.active import Acting, ActingFaults
+from workbench.faults.active import ActiveFault, ActiveFaults
 from workbench.faults.kinds import Fault
 from workbench.protocol.messages import (
     BULK,
@@ -30,25 +30,25 @@ HELD_MAX = 256
 """Most fragments of one learner that wait at the end of a narrow link; a sender would queue no more either."""
 
 
-class Told(msgspec.Struct, frozen=True):
+class LinkFaultUpdate(msgspec.Struct, frozen=True):
     """The supervisor's message about the faults that act on a learner."""
 
     learner: int
     acting: list[tuple[int, Fault]]
 
 
-def fault_table(learner: int, acting: Iterable[Acting]) -> dict[str, Any]:
+def fault_table(learner: int, acting: Iterable[ActiveFault]) -> dict[str, Any]:
     """Return the table that is sent to a process."""
-    table: dict[str, Any] = msgspec.to_builtins(Told(learner, [(a.number, a.fault) for a in acting]))
+    table: dict[str, Any] = msgspec.to_builtins(LinkFaultUpdate(learner, [(a.number, a.fault) for a in acting]))
     return table
 
 
-def acting_of(table: dict[str, Any]) -> list[Acting]:
+def acting_of(table: dict[str, Any]) -> list[ActiveFault]:
     """Return the faults in a table of `told`."""
-    return [Acting(number, fault) for number, fault in msgspec.convert(table, Told).acting]
+    return [ActiveFault(number, fault) for number, fault in msgspec.convert(table, LinkFaultUpdate).acting]
 
 
-class _Held(NamedTuple):
+class _DelayedMessage(NamedTuple):
     """A delayed message."""
 
     at: int
@@ -67,8 +67,8 @@ class LinkFilter:
 
     def __init__(self, direction: int, wire: Any, learner: int = -1) -> None:
         self.direction, self.wire, self.learner = direction, wire, learner
-        self.faults = ActingFaults()
-        self._held: list[_Held] = []
+        self.faults = ActiveFaults()
+        self._held: list[_DelayedMessage] = []
         self._order = 0
         self._last: dict[tuple[int, int], int] = {}
         self._free: dict[int, int] = {}
@@ -129,7 +129,7 @@ class LinkFilter:
             at += self._through(now, learner, message, bytes_per_s)
         at = self._last[connection, channel] = max(at, self._last.get((connection, channel), 0))
         self._order += 1
-        heappush(self._held, _Held(at, self._order, connection, learner, message))
+        heappush(self._held, _DelayedMessage(at, self._order, connection, learner, message))
 
     def _through(self, now: int, learner: int, message: Any, bytes_per_s: float) -> int:
         """Return the time until the last byte of a message has passed a narrow link [ns]."""
@@ -172,7 +172,7 @@ class SendPacer:
     Without this back-pressure the syncer would send faster than the link, and PULLs would wait behind a long queue.
     """
 
-    def __init__(self, faults: ActingFaults) -> None:
+    def __init__(self, faults: ActiveFaults) -> None:
         self._faults = faults
         self._leaving: list[tuple[int, int, int, int]] = []
 

@@ -8,57 +8,57 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from workbench.algorithms.codecs import CODECS
-from workbench.engine.transport.blocks import Descriptor
+from workbench.engine.transport.blocks import BlockDescriptor
 from workbench.engine.transport.frames import (
     PIECE_BYTES,
     Buffer,
     Chunk,
     Chunked,
-    Frame,
     FrameError,
+    FrameKind,
     body_of,
     decode_reference,
     decoded,
     payload_bytes,
 )
-from workbench.engine.transport.sockets import Part
-from workbench.engine.transport.transfers import Arriving, Pool
+from workbench.engine.transport.sockets import ReceivedFrame
+from workbench.engine.transport.transfers import BufferPool, IncomingTransfer
 from workbench.protocol.messages import BULK, Fragment, PeerState, StateCopy, Update
 
 CHUNK_HEAD_MAX = 128
 
 
-class Held(NamedTuple):
+class PayloadLease(NamedTuple):
     """A payload in use, the function to call when it is released, and its place in a file of the runtime folder."""
 
     array: np.ndarray
     give_back: Callable[[], None]
-    place: Descriptor | None
+    place: BlockDescriptor | None
 
 
-class Payloads:
+class ReceivedPayloads:
     """Payloads by handle."""
 
     def __init__(self) -> None:
-        self._held: dict[int, Held] = {}
+        self._held: dict[int, PayloadLease] = {}
         self._next = 0
 
     def __len__(self) -> int:
         return len(self._held)
 
-    def keep(self, array: np.ndarray, give_back: Callable[[], None], place: Descriptor | None = None) -> int:
+    def keep(self, array: np.ndarray, give_back: Callable[[], None], place: BlockDescriptor | None = None) -> int:
         """Store a payload under a new handle; it is read-only, and its buffer is reused after its release."""
         self._next += 1
         view = array.view()
         view.flags.writeable = False
-        self._held[self._next] = Held(view, give_back, place)
+        self._held[self._next] = PayloadLease(view, give_back, place)
         return self._next
 
     def get(self, handle: int) -> np.ndarray:
         """Return the payload, read-only; `KeyError` if it was released."""
         return self._held[handle].array
 
-    def place(self, handle: int) -> Descriptor | None:
+    def place(self, handle: int) -> BlockDescriptor | None:
         """Return where another process of this machine finds a payload, None for one that came over the network."""
         return self._held[handle].place if handle in self._held else None
 
@@ -81,9 +81,9 @@ class Receiver:
         decode: Callable[[Any], Any],
         check: Callable[[Any], None],
         sizes: Sequence[int],
-        mapped: Callable[[Any, Descriptor], int],
-        payloads: Payloads,
-        pool: Pool,
+        mapped: Callable[[Any, BlockDescriptor], int],
+        payloads: ReceivedPayloads,
+        pool: BufferPool,
     ) -> None:
         self._decode = decode
         self._check = check
@@ -91,8 +91,8 @@ class Receiver:
         self._mapped = mapped
         self._payloads = payloads
         self._pool = pool
-        self._arriving: Arriving | None = None
-        self._state: Arriving | None = None
+        self._arriving: IncomingTransfer | None = None
+        self._state: IncomingTransfer | None = None
         self._chunk: Chunk | None = None
         self.counted: list[str] = []
         """Errors of messages that are passed on without their payload."""
@@ -101,33 +101,33 @@ class Receiver:
         """Return the memory for the second part of a frame: the payload's buffer for the expected chunk."""
         self._chunk = None
         kind = head[1] if 2 <= len(head) <= CHUNK_HEAD_MAX else 0
-        arriving = {int(Frame.CHUNK): self._arriving, int(Frame.PIECE): self._state}.get(kind)
+        arriving = {int(FrameKind.CHUNK): self._arriving, int(FrameKind.PIECE): self._state}.get(kind)
         if arriving is None:
             return None
         try:
-            chunk = body_of(Frame(kind), head)
+            chunk = body_of(FrameKind(kind), head)
             space = arriving.place(chunk)
         except FrameError:
             return None
         self._chunk = chunk
         return space
 
-    def take(self, kind: Frame, part: Part, channel: int) -> Any:
+    def take(self, kind: FrameKind, part: ReceivedFrame, channel: int) -> Any:
         """Return the message that a frame completes, None if more is to come.
 
         With a `FrameError` the frame is dropped, and on bulk a payload of which only a piece came.
         """
-        if kind is Frame.CHUNK and channel == BULK:
+        if kind is FrameKind.CHUNK and channel == BULK:
             return self._take_chunk(part)
-        if kind is Frame.PIECE and channel == BULK:
+        if kind is FrameKind.PIECE and channel == BULK:
             return self._take_piece(part)
         if channel == BULK:
             self._abandon_payload()
-        if kind not in (Frame.MESSAGE, Frame.STATE) or part.surplus:
+        if kind not in (FrameKind.MESSAGE, FrameKind.STATE) or part.surplus:
             raise FrameError("garbled")
         message = decoded(self._decode, part.head[2:])
         self._check(message)
-        if kind is Frame.STATE:
+        if kind is FrameKind.STATE:
             self._begin_state(message, part, channel)
             return None
         if not isinstance(message, Fragment | Update | StateCopy | PeerState):
@@ -146,7 +146,7 @@ class Receiver:
             self._pool.give(self._state.buffer)
             self._state = None
 
-    def _begin_state(self, message: Any, part: Part, channel: int) -> None:
+    def _begin_state(self, message: Any, part: ReceivedFrame, channel: int) -> None:
         """Start a state whose bytes come in pieces between other messages."""
         if not isinstance(message, StateCopy | PeerState) or channel != BULK or part.body is None:
             raise FrameError("garbled")
@@ -156,9 +156,9 @@ class Receiver:
         if self._state is not None:
             self._pool.give(self._state.buffer)
         message.handle = -1
-        self._state = Arriving(message, reference, self._pool.take(message.nbytes), PIECE_BYTES)
+        self._state = IncomingTransfer(message, reference, self._pool.take(message.nbytes), PIECE_BYTES)
 
-    def _take_piece(self, part: Part) -> Any:
+    def _take_piece(self, part: ReceivedFrame) -> Any:
         arriving, chunk = self._state, self._chunk
         if arriving is None or chunk is None or part.surplus:
             raise FrameError("chunk")
@@ -175,7 +175,7 @@ class Receiver:
     def _with_payload(self, message: Any, reference: Any) -> Any:
         expected = payload_bytes(message, self._sizes)
         fits = reference.nbytes == expected and (not isinstance(message, Fragment) or message.nbytes == expected)
-        if isinstance(reference, Descriptor):
+        if isinstance(reference, BlockDescriptor):
             try:
                 message.handle = self._mapped(message, reference)
                 if not fits:
@@ -186,7 +186,7 @@ class Receiver:
             return message
         if not fits:
             return self._without(message, "size")
-        self._arriving = Arriving(message, reference, self._pool.take(expected))
+        self._arriving = IncomingTransfer(message, reference, self._pool.take(expected))
         return None
 
     def _without(self, message: Any, reason: str) -> Any:
@@ -199,7 +199,7 @@ class Receiver:
         message.handle = -1
         return message
 
-    def _take_chunk(self, part: Part) -> Any:
+    def _take_chunk(self, part: ReceivedFrame) -> Any:
         arriving, chunk = self._arriving, self._chunk
         try:
             if arriving is None or chunk is None or part.surplus:
@@ -212,7 +212,7 @@ class Receiver:
         self._arriving = None
         return self._whole(arriving)
 
-    def _whole(self, arriving: Arriving) -> Any:
+    def _whole(self, arriving: IncomingTransfer) -> Any:
         message, buffer = arriving.message, arriving.buffer
         message.handle = self._payloads.keep(as_elements(message, buffer), lambda: self._pool.give(buffer))
         return message

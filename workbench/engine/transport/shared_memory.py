@@ -15,14 +15,14 @@ import msgspec
 import numpy as np
 
 from workbench.algorithms.fragment_slots import FragmentSlots, read_slots
-from workbench.engine.transport.blocks import BlockError, BlockReader, BlockWriter, Descriptor
-from workbench.engine.transport.frames import Chunked, Frame, FrameError, Free, encode, message_frame
-from workbench.engine.transport.transfers import COMMITTED, Queue, Staged, Waiting
+from workbench.engine.transport.blocks import BlockDescriptor, BlockError, BlockReader, BlockWriter
+from workbench.engine.transport.frames import Chunked, FrameError, FrameKind, FreeSlot, encode, message_frame
+from workbench.engine.transport.transfers import COMMITTED, QueuedFrame, SendQueue, StagedBuffer
 from workbench.errors import ConfigError
 from workbench.protocol.messages import Heartbeat, StateCopy
 
 
-class Captures:
+class MappedCaptures:
     """Captures that the syncer reads in place; a slot is reused when the syncer has released it.
 
     Each connection has a file of its own, so nothing that the syncer still reads of an ended one is ever overwritten.
@@ -40,7 +40,7 @@ class Captures:
     def used(self) -> int:
         return len(self._used)
 
-    def put(self, payload: np.ndarray) -> Descriptor | None:
+    def put(self, payload: np.ndarray) -> BlockDescriptor | None:
         """Copy a payload (nbytes,) into a slot; return None if there is no room, on tmpfs or in the slots."""
         slot = next((slot for slot in range(self._slots) if slot not in self._used), None)
         if slot is None or payload.nbytes > self._size or self._path is None:
@@ -54,16 +54,16 @@ class Captures:
         self._used[slot] = descriptor.generation
         return descriptor
 
-    def waiting(self, head: bytes, payload: np.ndarray, queue: Queue) -> Waiting:
+    def waiting(self, head: bytes, payload: np.ndarray, queue: SendQueue) -> QueuedFrame:
         """Return a message whose payload goes through a free slot, or else in chunks."""
         source = np.ascontiguousarray(payload).reshape(-1).view(np.uint8)
         descriptor = self.put(source)
         if descriptor is not None:
-            return Waiting((head, encode(descriptor)))
+            return QueuedFrame((head, encode(descriptor)))
         reference = Chunked(queue.next_transfer(), source.nbytes)
-        return Waiting((head, encode(reference)), reference, Staged(source))
+        return QueuedFrame((head, encode(reference)), reference, StagedBuffer(source))
 
-    def free(self, freed: Free) -> None:
+    def free(self, freed: FreeSlot) -> None:
         """Note that the syncer released a slot."""
         if self._used.get(freed.slot) == freed.generation:
             del self._used[freed.slot]
@@ -74,14 +74,14 @@ class Captures:
             self._writer.close()
 
 
-class Updates:
+class MappedUpdates:
     """The syncer's committed fragments, for one connection."""
 
     def __init__(self, sizes: Sequence[int]) -> None:
         self._sizes = sizes
         self._slots: list[FragmentSlots] = []
 
-    def read(self, committed: str, fragment: int, descriptor: Descriptor, out: np.ndarray) -> None:
+    def read(self, committed: str, fragment: int, descriptor: BlockDescriptor, out: np.ndarray) -> None:
         """Copy a version (size,) out, because its slot does not wait for slow readers.
 
         `FrameError` ``reference`` for another file than that of this syncer, ``late`` if the slot has been written
@@ -125,7 +125,7 @@ class StateBlocks:
         self._serial = 0
         self._closed = False
 
-    def put(self, data: np.ndarray) -> Descriptor | None:
+    def put(self, data: np.ndarray) -> BlockDescriptor | None:
         """Write bytes (nbytes,) into a file; return None if there is no room, or no reader."""
         with self._lock:
             if self._path is None or self._closed or len(self._writers) >= FILES_MAX:
@@ -169,21 +169,21 @@ def remove_states(blocks: Path) -> None:
         state.unlink(missing_ok=True)
 
 
-def put_state(queue: Queue, message: StateCopy, payload: np.ndarray | Descriptor | None) -> None:
+def put_state(queue: SendQueue, message: StateCopy, payload: np.ndarray | BlockDescriptor | None) -> None:
     """Send a state: as a descriptor on one machine, in pieces across machines, after its records."""
-    if isinstance(payload, Descriptor):
-        queue.put(Waiting((message_frame(message), encode(payload))))
+    if isinstance(payload, BlockDescriptor):
+        queue.put(QueuedFrame((message_frame(message), encode(payload))))
     elif payload is not None:
         m, reference = message, Chunked(queue.next_transfer(), payload.nbytes)
         ahead = Heartbeat(
             learner=m.learner, incarnation=m.incarnation, clock=m.clock, records=m.records, inputs=m.inputs
         )
-        queue.put(Waiting((message_frame(ahead),)))
+        queue.put(QueuedFrame((message_frame(ahead),)))
         message = msgspec.structs.replace(m, records=[], inputs=[])
-        queue.put_state((message_frame(message, Frame.STATE), encode(reference)), reference, Staged(payload))
+        queue.put_state((message_frame(message, FrameKind.STATE), encode(reference)), reference, StagedBuffer(payload))
 
 
-def state_view(folder: Path | None, descriptor: Descriptor, of: str | None = None) -> np.ndarray:
+def state_view(folder: Path | None, descriptor: BlockDescriptor, of: str | None = None) -> np.ndarray:
     """Return the bytes (nbytes,) of a state in place, read-only.
 
     It must belong to the connection whose block file is called ``of``, if that is given. `FrameError` ``reference`` for

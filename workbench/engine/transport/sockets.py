@@ -15,7 +15,7 @@ from zmq.utils.monitor import recv_monitor_message
 from workbench.engine.remote.auth import host_and_port
 from workbench.engine.runtime_folder import SOCKET_PATH_MAX
 from workbench.engine.transport.frames import FRAME_BYTES_MAX, Buffer
-from workbench.engine.transport.transfers import Full, Unreachable
+from workbench.engine.transport.transfers import ChannelFull, PeerUnreachable
 from workbench.errors import ConfigError
 
 CONTROL_FRAMES_MAX = 1000
@@ -37,7 +37,7 @@ READABLE = int(zmq.POLLIN)
 Socket = zmq.Socket[Any]
 
 
-class Part(NamedTuple):
+class ReceivedFrame(NamedTuple):
     """One received frame.
 
     ``identity`` is the peer's, empty at a DEALER. ``body``, the second part, is None if there is none, or if it went
@@ -132,7 +132,7 @@ def has_message(socket: Socket) -> bool:
     return bool(int(socket.get(zmq.EVENTS)) & READABLE)
 
 
-def receive(socket: Socket, place: Callable[[bytes, Buffer], memoryview | None]) -> Part | None:
+def receive(socket: Socket, place: Callable[[bytes, Buffer], memoryview | None]) -> ReceivedFrame | None:
     """Return the next frame of a socket, None if none waits.
 
     ``place(identity, head)`` may give memory for a second part, which is then read straight into it. Longer parts are
@@ -145,7 +145,7 @@ def receive(socket: Socket, place: Callable[[bytes, Buffer], memoryview | None])
     if socket.type == zmq.ROUTER:
         identity = first.bytes
         if not first.more:
-            return Part(identity, b"", None, -1, False)
+            return ReceivedFrame(identity, b"", None, -1, False)
         last = socket.recv(copy=False)
     head, body, stored, more = last.buffer, None, -1, last.more
     if more:
@@ -159,10 +159,10 @@ def receive(socket: Socket, place: Callable[[bytes, Buffer], memoryview | None])
     surplus = bool(more)
     while more:
         more = socket.recv(copy=False).more
-    return Part(identity, head, body, stored, surplus, first)
+    return ReceivedFrame(identity, head, body, stored, surplus, first)
 
 
-class Monitor:
+class SocketMonitor:
     """Monitor for ended connections of a socket; a ROUTER's owner finds out whose by asking all peers."""
 
     def __init__(self, socket: Socket, events: int) -> None:
@@ -212,19 +212,19 @@ def bind_pair(sockets: Sequence[Socket], place: str) -> str:
 def transmit(socket: Socket, parts: Sequence[Any], zero_copy: bool = False) -> Any:
     """Send one frame without waiting; with ``zero_copy`` return a tracker of the memory that is read later.
 
-    `Full` if the peer takes no more now, `Unreachable` if it is gone.
+    `ChannelFull` if the peer takes no more now, `PeerUnreachable` if it is gone.
     """
     try:
         return socket.send_multipart(parts, zmq.NOBLOCK, copy=not zero_copy, track=zero_copy)
     except zmq.Again:
-        raise Full from None
+        raise ChannelFull from None
     except zmq.ZMQError as error:
         if error.errno in (errno.EHOSTUNREACH, errno.ENOTSOCK, zmq.ETERM):
-            raise Unreachable from None
+            raise PeerUnreachable from None
         raise
 
 
-class Waits:
+class WaitSet:
     """Everything that one thread waits for."""
 
     def __init__(self) -> None:

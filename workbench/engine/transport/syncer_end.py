@@ -49,20 +49,20 @@ from typing import Any
 import numpy as np
 import zmq
 
-from workbench.engine.remote.auth import Gate, ServerKeys, check_bind, secure_server
-from workbench.engine.transport.blocks import Descriptor
-from workbench.engine.transport.connections import LEARNERS_MAX, Connections, Link, Probing
-from workbench.engine.transport.frames import Ask, Chunked, Facts, Frame, Peer, encode, frame
+from workbench.engine.remote.auth import CurveAuthenticator, ServerKeys, check_bind, secure_server
+from workbench.engine.transport.blocks import BlockDescriptor
+from workbench.engine.transport.connections import LEARNERS_MAX, Connections, KeepAliveSchedule, OpenConnection
+from workbench.engine.transport.frames import Chunked, FrameKind, Peer, RunInfo, RunInfoRequest, encode, frame
 from workbench.engine.transport.sockets import (
     SOCKET_NAMES,
-    Monitor,
     Socket,
-    Waits,
+    SocketMonitor,
+    WaitSet,
     bind_pair,
     make_context,
     make_socket,
 )
-from workbench.engine.transport.transfers import Publisher, Staged, Waiting
+from workbench.engine.transport.transfers import QueuedFrame, StagedBuffer, UpdatePublisher
 from workbench.errors import ConfigError
 from workbench.protocol.messages import BULK, CONTROL, LearnerMessage, PeerState, SyncerMessage, Update
 
@@ -121,7 +121,7 @@ SAID = frozenset({"key", "differs", "run", "manifest", "learner", "hello", "many
 """Reasons that are logged with a sentence about the latest case."""
 
 
-class Handshakes:
+class FailedHandshakeCounter:
     """Counter of a socket's connections that ended before their handshake was complete.
 
     ZeroMQ does not say which connection completed a handshake. It is taken to be the newest one, since peers that want
@@ -160,7 +160,7 @@ class Handshakes:
         return 1
 
 
-class DoorLog:
+class RefusalLog:
     """Log of refused connections: the first at once, then one line every `SAY_EVERY_S`."""
 
     def __init__(self) -> None:
@@ -208,9 +208,9 @@ class SyncerWire:
         if listen:
             check_bind(listen, keys)
         self._folder = folder
-        self._publisher = Publisher(sizes, str(committed.absolute()) if committed is not None else "")
-        self._probing = Probing()
-        self._waits = Waits()
+        self._publisher = UpdatePublisher(sizes, str(committed.absolute()) if committed is not None else "")
+        self._probing = KeepAliveSchedule()
+        self._waits = WaitSet()
         self._context = make_context()
         try:
             self._sockets = self._open_sockets(listen or str(folder), keys)
@@ -224,12 +224,12 @@ class SyncerWire:
         self.refused: Counter[str] = self._connections.refused
 
     def _open_sockets(self, place: str, keys: ServerKeys | None) -> list[Socket]:
-        self._gate = Gate(self._context, keys.clients) if keys is not None else None
+        self._gate = CurveAuthenticator(self._context, keys.clients) if keys is not None else None
         if self._gate is not None:
             self._waits.add(self._gate.socket)
         sockets = [make_socket(self._context, zmq.ROUTER, channel) for channel in (CONTROL, BULK)]
-        self._monitors = [Monitor(socket, HANDSHAKE_EVENTS) for socket in sockets]
-        self._handshakes = [Handshakes() for _ in sockets]
+        self._monitors = [SocketMonitor(socket, HANDSHAKE_EVENTS) for socket in sockets]
+        self._handshakes = [FailedHandshakeCounter() for _ in sockets]
         for sock, monitor in zip(sockets, self._monitors, strict=True):
             if keys is not None:
                 secure_server(sock, keys)
@@ -325,7 +325,7 @@ class SyncerWire:
         link = self._connections.numbers.get(connection)
         if link is None or (channel == BULK and link.queue.full):
             return False
-        head = frame(Frame.MESSAGE, message)
+        head = frame(FrameKind.MESSAGE, message)
         if channel == CONTROL:
             return self._connections.give(link, CONTROL, (head,))
         if isinstance(message, PeerState):
@@ -335,23 +335,23 @@ class SyncerWire:
                 raise ValueError(f"an update of fragment {message.fragment} without its payload")
             done = (message.fragment, message.version)
             reference, staged = self._publisher.reference(*done, payload, link.queue, is_shared)
-            link.queue.put(Waiting((head, encode(reference)), reference, staged, done))
+            link.queue.put(QueuedFrame((head, encode(reference)), reference, staged, done))
         else:
-            link.queue.put(Waiting((head,)))
+            link.queue.put(QueuedFrame((head,)))
         self._connections.pump(link)
         return link.open
 
-    def _pass_on(self, link: Link, head: bytes, message: PeerState) -> None:
+    def _pass_on(self, link: OpenConnection, head: bytes, message: PeerState) -> None:
         """Pass on a state from one learner to another, under the handle that it came with."""
         descriptor = self.place(message.handle)
         if descriptor is not None:
-            link.queue.put(Waiting((head, encode(descriptor))))
+            link.queue.put(QueuedFrame((head, encode(descriptor))))
             return
         source = self.payload(message.handle)
         reference = Chunked(link.queue.next_transfer(), source.nbytes)
-        link.queue.put_state((frame(Frame.STATE, message), encode(reference)), reference, Staged(source))
+        link.queue.put_state((frame(FrameKind.STATE, message), encode(reference)), reference, StagedBuffer(source))
 
-    def place(self, handle: int) -> Descriptor | None:
+    def place(self, handle: int) -> BlockDescriptor | None:
         """Return where another process of this machine finds a payload, None for one that came over the network."""
         return self._connections.payloads.place(handle)
 
@@ -378,7 +378,7 @@ class SyncerWire:
         """Last refusal of a connection, as it was sent or logged."""
         return self._connections.last_refusal
 
-    def answer(self, question: Callable[[Ask], Facts | str]) -> None:
+    def answer(self, question: Callable[[RunInfoRequest], RunInfo | str]) -> None:
         """Set the function that answers learners before their greeting: with facts of the run, or a reason
         for refusal.
         """

@@ -9,13 +9,13 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from workbench.algorithms.jit import aligned
-from workbench.engine.transport.blocks import Descriptor
-from workbench.engine.transport.frames import CHUNK_BYTES, PIECE_BYTES, Chunk, Chunked, Frame, FrameError, frame
+from workbench.engine.transport.blocks import BlockDescriptor
+from workbench.engine.transport.frames import CHUNK_BYTES, PIECE_BYTES, Chunk, Chunked, FrameError, FrameKind, frame
 
 POOL_BYTES_MAX = 1 << 30
 
 
-class Pool:
+class BufferPool:
     """Byte buffers by size, reused because fresh memory of megabytes costs more in page faults than a copy."""
 
     def __init__(self, reuses: bool = True) -> None:
@@ -38,7 +38,7 @@ class Pool:
             self._free.setdefault(buffer.nbytes, []).append(buffer)
 
 
-class Staged:
+class StagedBuffer:
     """Bytes that must not change until ZeroMQ has sent them to all peers."""
 
     def __init__(self, buffer: np.ndarray) -> None:
@@ -53,13 +53,13 @@ class Staged:
         return self.users == 0 and not self.trackers
 
 
-class Staging:
+class StagingArea:
     """Copies of payloads for several peers, one for each version of a fragment, kept while they are sent."""
 
     def __init__(self) -> None:
-        self._staged: dict[tuple[int, int], Staged] = {}
+        self._staged: dict[tuple[int, int], StagedBuffer] = {}
 
-    def put(self, fragment: int, version: int, payload: np.ndarray) -> Staged:
+    def put(self, fragment: int, version: int, payload: np.ndarray) -> StagedBuffer:
         """Return the copy of this version, made at the first call."""
         held = self._staged.get((fragment, version))
         if held is not None:
@@ -68,46 +68,46 @@ class Staging:
         idle = {key: staged for key, staged in self._staged.items() if staged.idle}
         self._staged = {key: staged for key, staged in self._staged.items() if key not in idle}
         fitting = (staged for staged in idle.values() if staged.buffer.nbytes == source.nbytes)
-        staged = next(fitting, None) or Staged(aligned((source.nbytes,), np.uint8))
+        staged = next(fitting, None) or StagedBuffer(aligned((source.nbytes,), np.uint8))
         staged.buffer[:] = source
         self._staged[fragment, version] = staged
         return staged
 
 
-class Waiting(NamedTuple):
+class QueuedFrame(NamedTuple):
     """A frame that waits for its channel, with a payload that follows in chunks."""
 
     parts: tuple[bytes, ...]
     reference: Any = None
-    staged: Staged | None = None
+    staged: StagedBuffer | None = None
     done: tuple[int, int] | None = None
     """Fragment and version of an UPDATE, reported when its last byte is handed over."""
 
 
-class Full(Exception):
+class ChannelFull(Exception):
     """The channel takes no more now."""
 
 
 Sender = Callable[[tuple[Any, ...], bool], Any]
-"""Function that sends parts, and returns a tracker if it sends without a copy; raises `Full` or `Unreachable`."""
+"""Function that sends parts, and returns a tracker if it sends without a copy; raises `ChannelFull` or `PeerUnreachable`."""
 
 
-class Unreachable(Exception):
+class PeerUnreachable(Exception):
     """The peer is gone."""
 
 
-class Queue:
+class SendQueue:
     """Frames of one channel to one peer, first in, first out, with a separate lane for states.
 
     At most ``limit`` messages may wait in the first.
     """
 
     def __init__(self, limit: int) -> None:
-        self._waiting: deque[Waiting] = deque()
+        self._waiting: deque[QueuedFrame] = deque()
         self._limit = limit
         self._offset = -1
         self._transfers = 0
-        self._lane: deque[tuple[tuple[bytes, ...], Chunked, Staged]] = deque()
+        self._lane: deque[tuple[tuple[bytes, ...], Chunked, StagedBuffer]] = deque()
         self._lane_offset = -1
         self.progress = 0
         """Frames handed over so far."""
@@ -125,13 +125,13 @@ class Queue:
         self._transfers += 1
         return self._transfers
 
-    def put(self, waiting: Waiting) -> None:
+    def put(self, waiting: QueuedFrame) -> None:
         """Append a frame."""
         if waiting.staged is not None:
             waiting.staged.users += 1
         self._waiting.append(waiting)
 
-    def put_state(self, parts: tuple[bytes, ...], reference: Chunked, staged: Staged) -> None:
+    def put_state(self, parts: tuple[bytes, ...], reference: Chunked, staged: StagedBuffer) -> None:
         """Append a message with a payload in pieces, sent whenever nothing else waits."""
         staged.users += 1
         self._lane.append((parts, reference, staged))
@@ -147,7 +147,7 @@ class Queue:
                 if head.done is not None:
                     through.append(head.done)
             self._pump_lane(send)
-        except Full:
+        except ChannelFull:
             pass
         return through
 
@@ -160,7 +160,7 @@ class Queue:
             data = memoryview(staged.buffer)
             while self._lane_offset < len(data):
                 piece = data[self._lane_offset : self._lane_offset + PIECE_BYTES]
-                head = frame(Frame.PIECE, Chunk(reference.transfer, self._lane_offset, len(piece)))
+                head = frame(FrameKind.PIECE, Chunk(reference.transfer, self._lane_offset, len(piece)))
                 staged.trackers.append(send((head, piece), True))
                 self._lane_offset += len(piece)
                 self.progress += 1
@@ -177,7 +177,7 @@ class Queue:
         while self._lane:
             self._end_lane()
 
-    def _advance(self, waiting: Waiting, send: Sender) -> None:
+    def _advance(self, waiting: QueuedFrame, send: Sender) -> None:
         if self._offset < 0:
             send(waiting.parts, False)
             self._offset = 0
@@ -187,7 +187,7 @@ class Queue:
         data = memoryview(waiting.staged.buffer)
         while self._offset < len(data):
             piece = data[self._offset : self._offset + CHUNK_BYTES]
-            head = frame(Frame.CHUNK, Chunk(waiting.reference.transfer, self._offset, len(piece)))
+            head = frame(FrameKind.CHUNK, Chunk(waiting.reference.transfer, self._offset, len(piece)))
             waiting.staged.trackers.append(send((head, piece), True))
             self._offset += len(piece)
             self.progress += 1
@@ -199,7 +199,7 @@ class Queue:
             waiting.staged.users -= 1
 
 
-class Arriving:
+class IncomingTransfer:
     """A payload that arrives in chunks, in order, in one buffer of checked size."""
 
     def __init__(self, message: Any, reference: Chunked, buffer: np.ndarray, piece_bytes: int = CHUNK_BYTES) -> None:
@@ -225,20 +225,20 @@ class Arriving:
 
 
 COMMITTED = "committed"
-"""Name of the file of the committed fragments in a `Descriptor`, whose slot is a fragment and generation a version."""
+"""Name of the file of the committed fragments in a `BlockDescriptor`, whose slot is a fragment and generation a version."""
 
 
-class Publisher:
+class UpdatePublisher:
     """The syncer's side of updates; ``committed`` is the file of the committed fragments, empty across machines."""
 
     def __init__(self, sizes: Sequence[int], committed: str) -> None:
         self._sizes = list(sizes)
-        self._staging = Staging()
+        self._staging = StagingArea()
         self.committed = committed
 
     def reference(
-        self, fragment: int, version: int, payload: np.ndarray, queue: Queue, is_shared: bool = True
-    ) -> tuple[Descriptor | Chunked, Staged | None]:
+        self, fragment: int, version: int, payload: np.ndarray, queue: SendQueue, is_shared: bool = True
+    ) -> tuple[BlockDescriptor | Chunked, StagedBuffer | None]:
         """Return the place of this version for the receiver, and the bytes that must follow the message, if any.
 
         `ValueError` if the payload is not float32 of the fragment's size.
@@ -249,8 +249,8 @@ class Publisher:
                 f"expected ({self._sizes[fragment]},) and float32"
             )
         if not is_shared:
-            return Chunked(queue.next_transfer(), payload.nbytes), Staged(payload.view(np.uint8))
+            return Chunked(queue.next_transfer(), payload.nbytes), StagedBuffer(payload.view(np.uint8))
         if self.committed:
-            return Descriptor(COMMITTED, fragment, version, payload.nbytes), None
+            return BlockDescriptor(COMMITTED, fragment, version, payload.nbytes), None
         staged = self._staging.put(fragment, version, payload)
         return Chunked(queue.next_transfer(), staged.buffer.nbytes), staged

@@ -9,7 +9,7 @@ from workbench.algorithms.batch_shares import share_at
 from workbench.protocol.actions import Adopt, Leave, Publish, Release, StartStep
 from workbench.protocol.events import Adopted, StepEnded
 from workbench.protocol.learner import folding, state_copy
-from workbench.protocol.learner.state import LearnerCore, LearnerState, Parting, Published
+from workbench.protocol.learner.state import LearnerCore, LearnerState, PendingLeave, PublishedCounters
 from workbench.protocol.messages import Begin, PeerState, StateUnusable, Welcome
 from workbench.protocol.records import RENEWED, SYNCER, UNSET, Kind
 
@@ -19,7 +19,7 @@ def step_ended(core: LearnerCore, event: StepEnded) -> None:
     state = core.state
     _count(core, event)
     state.waited_ns = 0
-    state.published = Published(state.n, list(state.c_steps), list(state.c_tokens), state.total_tokens)
+    state.published = PublishedCounters(state.n, list(state.c_steps), list(state.c_tokens), state.total_tokens)
     core.out.append(Publish(-1))
     state.ending = state.ending or _parts_now(core)
     core.send_metadata(leaving=bool(state.ending))
@@ -141,7 +141,7 @@ def part(core: LearnerCore, reason: str, for_ns: int) -> None:
     if state.parting is not None:
         return
     left = [p for p, steps in enumerate(state.c_steps) if steps and state.base[p] >= 0]
-    state.parting = Parting(reason, state.n, left, core.now + for_ns)
+    state.parting = PendingLeave(reason, state.n, left, core.now + for_ns)
     if not left:
         end(core, reason)
 
@@ -201,7 +201,7 @@ def begin_life(core: LearnerCore, message: Welcome) -> None:
     state.outbox.acked = state.seq
     state.outbox.rewind()
     state.has_state = True
-    state.published = Published(state.n, list(state.c_steps), list(state.c_tokens), state.total_tokens)
+    state.published = PublishedCounters(state.n, list(state.c_steps), list(state.c_tokens), state.total_tokens)
     state.awaiting = message.source in ("peer", "snapshot")
     source = "own" if own else "initial"
     if message.source == "snapshot":
@@ -331,4 +331,4 @@ def _note_adopted(core: LearnerCore, order: Adopt, cause: tuple[int, int] | None
         core.record(Kind.STATE_ADOPTED, reason="peer", **columns)
         for p in order.fragments:
             state.c_steps[p] = state.c_tokens[p] = 0
-        state.published = Published(state.n, list(state.c_steps), list(state.c_tokens), state.total_tokens)
+        state.published = PublishedCounters(state.n, list(state.c_steps), list(state.c_tokens), state.total_tokens)

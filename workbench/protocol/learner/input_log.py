@@ -17,10 +17,10 @@ from workbench.protocol import actions as act
 from workbench.protocol import events as ev
 from workbench.protocol.learner.machine import LearnerMachine
 from workbench.protocol.learner.state import LearnerState
-from workbench.protocol.messages import Noted
+from workbench.protocol.messages import LoggedInput
 from workbench.protocol.records import FIRST_LEARNER, Kind, Record
 
-Row = tuple[int, int, int, bytes]
+InputRow = tuple[int, int, int, bytes]
 """An input in the journal: process, incarnation, time [ns], data."""
 
 ALONE_MAX = 1 << 14
@@ -39,15 +39,15 @@ class Begun(msgspec.Struct, tag="begun", gc=False):
     snapshot: int
 
 
-Stored = (
+StoredInput = (
     int | None | tuple[int, int] | Begun | ev.Connected | ev.Disconnected | ev.Woken | ev.Adopted | ev.Captured |
-    ev.StateCopied | ev.FaultActed | ev.LeaveAsked
+    ev.StateCopied | ev.FaultActed | ev.LeaveRequested
 )  # fmt: skip
 """An input in the journal: the number of a message, None for a finished step, round and fragment of a sound
 contribution, or the input itself.
 """
 
-stored = msgspec.msgpack.Decoder(Stored).decode
+stored = msgspec.msgpack.Decoder(StoredInput).decode
 
 
 def first_number(incarnation: int) -> int:
@@ -62,7 +62,7 @@ class JournalledLearner(LearnerMachine):
         super().__init__(state)
         self.made: list[Record] = []
         self._new: list[tuple[int, bytes]] = []
-        self._kept: list[Noted] = []
+        self._kept: list[LoggedInput] = []
         self._last = 0
 
     def start(self, now: int) -> list[act.Action]:
@@ -82,7 +82,7 @@ class JournalledLearner(LearnerMachine):
             self._kept = [noted for noted in self._kept if noted.seq > box.acked]
         self.made = box.unacked[max(0, self._last - box.acked) :]
         if self.made and len(self._new) < ALONE_MAX:
-            self._kept += [Noted(self.made[0].seq, time_ns, data) for time_ns, data in self._new]
+            self._kept += [LoggedInput(self.made[0].seq, time_ns, data) for time_ns, data in self._new]
             self._new = []
         if self.made:
             self._last = self.made[-1].seq
@@ -105,17 +105,17 @@ def _noted(event: Any) -> bytes:
     return _encode(event)
 
 
-def taken_out(event: Any) -> list[Noted]:
+def taken_out(event: Any) -> list[LoggedInput]:
     """Remove the learner's inputs from an input of the syncer, so that nothing is journalled twice; return them."""
     message = getattr(event, "message", None)
     if message is None or not message.inputs:
         return []
-    inputs: list[Noted] = message.inputs
+    inputs: list[LoggedInput] = message.inputs
     message.inputs = []
     return inputs
 
 
-def rows_with(records: Sequence[Record], noted: Sequence[Noted]) -> list[Row]:
+def rows_with(records: Sequence[Record], noted: Sequence[LoggedInput]) -> list[InputRow]:
     """Return the rows of the inputs that belong to these records."""
     lives = {r.seq: r for r in records if r.process >= FIRST_LEARNER} if noted else {}
     return [(lives[n.seq].process, lives[n.seq].incarnation, n.time_ns, n.data) for n in noted if n.seq in lives]

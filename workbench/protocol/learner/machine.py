@@ -236,7 +236,7 @@ def _beat(core: LearnerCore, message: msg.Beat) -> None:
         core.state.outbox.rewind()
 
 
-def _leave_asked(core: LearnerCore, event: ev.LeaveAsked) -> None:
+def _leave_asked(core: LearnerCore, event: ev.LeaveRequested) -> None:
     if event.for_ns:
         boundary.part(core, event.reason, event.for_ns)
     else:
@@ -272,5 +272,5 @@ _HANDLERS: dict[type, Any] = {
     ev.Captured: folding.captured,
     ev.StateCopied: state_copy.state_copied,
     ev.FaultActed: _fault_acted,
-    ev.LeaveAsked: _leave_asked,
+    ev.LeaveRequested: _leave_asked,
 }

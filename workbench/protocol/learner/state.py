@@ -68,7 +68,7 @@ class CopyRequest(msgspec.Struct, gc=False):
     cause: tuple[int, int]
 
 
-class Copy(msgspec.Struct):
+class PendingStateCopy(msgspec.Struct):
     """A copy of the learner's state that is not sent yet."""
 
     joiner: int
@@ -82,7 +82,7 @@ class Copy(msgspec.Struct):
     origin: int = UNSET
 
 
-class Cut(msgspec.Struct):
+class LearnerCheckpoint(msgspec.Struct):
     """A snapshot that has reached this learner."""
 
     snapshot: int
@@ -94,7 +94,7 @@ class Cut(msgspec.Struct):
     in_flight: list[list[int]] = []
 
 
-class Parting(msgspec.Struct):
+class PendingLeave(msgspec.Struct):
     """A learner that must go: it waits until its own steps up to ``step`` are merged."""
 
     reason: str
@@ -103,7 +103,7 @@ class Parting(msgspec.Struct):
     until_ns: int  # deadline: then it leaves, merged or not
 
 
-class Published(msgspec.Struct, gc=False):
+class PublishedCounters(msgspec.Struct, gc=False):
     """Counters of the last host copy."""
 
     n: int
@@ -169,7 +169,7 @@ class LearnerState(msgspec.Struct):
     c_steps: list[int]
     c_tokens: list[int]
     anew_seen: list[int]
-    published: Published
+    published: PublishedCounters
     outbox: Outbox
     identity: dict[str, Any] = {}  # host, pid and fingerprint of a process without a supervisor
     revision: int = 0
@@ -188,8 +188,8 @@ class LearnerState(msgspec.Struct):
     offered: PeerState | Begin | None = None  # state that came during another adoption
     restored: int = UNSET  # snapshot whose counters were restored and whose arrays are still missing; UNSET if none
     wanted: dict[int, CopyRequest] = {}
-    copies: dict[int, Copy] = {}
-    cut: Cut | None = None
+    copies: dict[int, PendingStateCopy] = {}
+    cut: LearnerCheckpoint | None = None
     healed: bool = False
     spoilt: bool = False
     """Whether the learner must replace its state: it holds NaN or infinity, or the syncer asked for it."""
@@ -211,7 +211,7 @@ class LearnerState(msgspec.Struct):
     """Settings that arrived after the MARKER of a snapshot that is not taken yet."""
     closed: list[int] = []
     closed_below: int = 0
-    parting: Parting | None = None
+    parting: PendingLeave | None = None
     ending: str = ""
     left: bool = False
     last_heard: int = 0
@@ -235,7 +235,7 @@ def new_state(learner: int, process_number: int, fixed: FixedSettings, settings:
         c_steps=[0] * count,
         c_tokens=[0] * count,
         anew_seen=[0] * count,
-        published=Published(0, [0] * count, [0] * count),
+        published=PublishedCounters(0, [0] * count, [0] * count),
         outbox=Outbox(),
     )
 

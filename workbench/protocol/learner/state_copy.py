@@ -11,7 +11,15 @@ import msgspec
 
 from workbench.protocol.actions import CopyState, Release
 from workbench.protocol.events import StateCopied
-from workbench.protocol.learner.state import CapturedCopy, Copy, CopyRequest, Cut, LearnerCore, LearnerState, Published
+from workbench.protocol.learner.state import (
+    CapturedCopy,
+    CopyRequest,
+    LearnerCheckpoint,
+    LearnerCore,
+    LearnerState,
+    PendingStateCopy,
+    PublishedCounters,
+)
 from workbench.protocol.messages import BULK, CONTROL, CopyAsked, Mark, Marker, StateCopy, StateUnusable
 from workbench.protocol.records import RENEWED, SYNCER, UNSET, Kind, process_of
 from workbench.protocol.rules import STATES_HEAL
@@ -33,7 +41,7 @@ def marker_came(core: LearnerCore, message: Marker) -> None:
         if cut is not None and cut.snapshot > message.snapshot:
             return
         _give_up(core)
-        cut = state.cut = Cut(message.snapshot, (SYNCER, message.origin), [False, False])
+        cut = state.cut = LearnerCheckpoint(message.snapshot, (SYNCER, message.origin), [False, False])
     cut.marked[message.channel] = True
     send_what_is_acknowledged(core)
 
@@ -80,12 +88,12 @@ def _copy_for_peer(core: LearnerCore, joiner: int, request: CopyRequest) -> None
         global_step=state.g,
         detail={"base": list(state.base)},
     )
-    state.copies[request.number] = Copy(joiner, seq, state.n, list(state.base))
+    state.copies[request.number] = PendingStateCopy(joiner, seq, state.n, list(state.base))
     core.out.append(CopyState(request.number, snapshot=False))
     core.send_heartbeat()
 
 
-def _take(core: LearnerCore, cut: Cut) -> None:
+def _take(core: LearnerCore, cut: LearnerCheckpoint) -> None:
     """Record the state, and send the learner's own MARKER after everything sent before."""
     state = core.state
     cut.taken = True
@@ -97,7 +105,7 @@ def _take(core: LearnerCore, cut: Cut) -> None:
         global_step=state.g,
         detail={"base": list(state.base)},
     )
-    state.copies[-cut.snapshot] = Copy(UNSET, seq, state.n, list(state.base), facts_of(state))
+    state.copies[-cut.snapshot] = PendingStateCopy(UNSET, seq, state.n, list(state.base), facts_of(state))
     captured = sorted({(p, c.step) for p, held in state.captures.items() for c in held if c.sent})
     core.out.append(CopyState(-cut.snapshot, True, captured))
     for channel in (CONTROL, BULK):
@@ -182,7 +190,7 @@ def send_what_is_acknowledged(core: LearnerCore) -> None:
         state.cut = None
 
 
-def _send(core: LearnerCore, number: int, copy: Copy) -> None:
+def _send(core: LearnerCore, number: int, copy: PendingStateCopy) -> None:
     state = core.state
     if number < 0 and state.cut is not None:
         copy.facts["in_flight"] = state.cut.in_flight
@@ -233,7 +241,7 @@ def renewed(core: LearnerCore, digest: int) -> None:
     )
     state.spoilt = False
     state.c_steps, state.c_tokens = [0] * count, [0] * count
-    state.published = Published(state.n, [0] * count, [0] * count, state.total_tokens)
+    state.published = PublishedCounters(state.n, [0] * count, [0] * count, state.total_tokens)
     for copies in state.captures.values():
         for copy in copies:
             copy.before_renewal = True

@@ -10,18 +10,25 @@ from __future__ import annotations
 
 from typing import Any
 
-from workbench.protocol.actions import DropSnapshot, KeepPart, Release, TakeSnapshot, WriteSnapshot
-from workbench.protocol.events import SnapshotAsked, SnapshotWritten
+from workbench.protocol.actions import DropCheckpoint, KeepCheckpointPart, Release, TakeCheckpoint, WriteCheckpoint
+from workbench.protocol.events import CheckpointRequested, CheckpointWritten
 from workbench.protocol.messages import BULK, CONTROL, Fragment, Mark, Marker, Metadata, StateCopy
 from workbench.protocol.records import FOREVER, Kind, label_of, process_of
 from workbench.protocol.rules import SNAPSHOTS_WAIT
 from workbench.protocol.syncer import state_transfers
-from workbench.protocol.syncer.state import Member, Part, RoundState, Snapshotting, SyncerCore, SyncerState
+from workbench.protocol.syncer.state import (
+    CheckpointInProgress,
+    CheckpointParticipant,
+    Member,
+    RoundState,
+    SyncerCore,
+    SyncerState,
+)
 
 IN_FLIGHT_MAX = 4096
 
 
-def asked(core: SyncerCore, event: SnapshotAsked) -> None:
+def asked(core: SyncerCore, event: CheckpointRequested) -> None:
     """Handle a request for a snapshot, which starts when no state is in flight to a joiner."""
     core.state.snapshot_wanted = event.who
 
@@ -60,9 +67,9 @@ def _start(core: SyncerCore) -> None:
     state.snapshot_wanted, state.snapshot_at, state.snapshot_merges = "", core.now, state.rounds_done
     manifest = manifest_of(state)
     seq = core.record(Kind.SNAPSHOT_RECORDED, value=float(number), detail=manifest)
-    parts = {m.learner: Part(m.incarnation) for m in state.members.values() if m.connected}
-    state.snapshot = Snapshotting(number, seq, core.now, manifest, parts)
-    core.out.append(TakeSnapshot(number, list(state.versions)))
+    parts = {m.learner: CheckpointParticipant(m.incarnation) for m in state.members.values() if m.connected}
+    state.snapshot = CheckpointInProgress(number, seq, core.now, manifest, parts)
+    core.out.append(TakeCheckpoint(number, list(state.versions)))
     for learner in parts:
         member = state.members[learner]
         for channel in (CONTROL, BULK):
@@ -80,7 +87,7 @@ def manifest_of(state: SyncerState) -> dict[str, Any]:
     }
 
 
-def _part_of(core: SyncerCore, member: Member, snapshot: int) -> Part | None:
+def _part_of(core: SyncerCore, member: Member, snapshot: int) -> CheckpointParticipant | None:
     taking = core.state.snapshot
     if taking is None or taking.number != snapshot or taking.writing:
         return None
@@ -109,7 +116,7 @@ def part_came(core: SyncerCore, member: Member, message: StateCopy) -> None:
     part.kept, part.seq, part.step, part.base = True, message.copied, message.step, list(message.base)
     part.digest, part.nbytes, part.facts = message.digest, message.nbytes, message.facts
     taking.handles.append(message.handle)
-    core.out.append(KeepPart(message.number, member.learner, message.handle))
+    core.out.append(KeepCheckpointPart(message.number, member.learner, message.handle))
     _write_when_whole(core)
 
 
@@ -141,7 +148,7 @@ def lost(core: SyncerCore, learner: int) -> None:
     _write_when_whole(core)
 
 
-def _is_whole(part: Part) -> bool:
+def _is_whole(part: CheckpointParticipant) -> bool:
     return part.kept and all(part.marked)
 
 
@@ -154,11 +161,11 @@ def _write_when_whole(core: SyncerCore) -> None:
         abandon(core, "inconsistent", {"fault": fault})
         return
     taking.writing = True
-    core.out.append(WriteSnapshot(taking.number, whole_manifest(core, taking)))
+    core.out.append(WriteCheckpoint(taking.number, whole_manifest(core, taking)))
     state_transfers.snapshot_over(core)
 
 
-def inconsistency(taking: Snapshotting) -> str:
+def inconsistency(taking: CheckpointInProgress) -> str:
     """Check the cut; return a line about an inconsistency, empty without one."""
     versions = taking.manifest["versions"]
     for learner, part in taking.parts.items():
@@ -169,7 +176,7 @@ def inconsistency(taking: Snapshotting) -> str:
     return ""
 
 
-def whole_manifest(core: SyncerCore, taking: Snapshotting) -> dict[str, Any]:
+def whole_manifest(core: SyncerCore, taking: CheckpointInProgress) -> dict[str, Any]:
     """Return the manifest: the syncer, every part, and the messages in flight."""
     steps = {**taking.manifest["steps"], **{str(m): part.step for m, part in sorted(taking.parts.items())}}
     parts = {
@@ -187,7 +194,7 @@ def whole_manifest(core: SyncerCore, taking: Snapshotting) -> dict[str, Any]:
     }
 
 
-def written(core: SyncerCore, event: SnapshotWritten) -> None:
+def written(core: SyncerCore, event: CheckpointWritten) -> None:
     state = core.state
     taking = state.snapshot
     if taking is None or taking.number != event.snapshot:
@@ -218,7 +225,7 @@ def abandon(core: SyncerCore, reason: str, detail: dict[str, Any] | None = None)
     if taking is None:
         return
     core.record(Kind.SNAPSHOT_ABANDONED, value=float(taking.number), reason=reason, detail=detail or {})
-    core.out.append(DropSnapshot(taking.number))
+    core.out.append(DropCheckpoint(taking.number))
     _over(core, taking)
 
 
@@ -231,7 +238,7 @@ def why_given_up(reason: str, detail: dict[str, Any]) -> str:
     return str(detail.get("fault") or reason).replace("_", " ")
 
 
-def _over(core: SyncerCore, taking: Snapshotting) -> None:
+def _over(core: SyncerCore, taking: CheckpointInProgress) -> None:
     for handle in taking.handles:
         core.out.append(Release(handle))
     core.state.snapshot = None

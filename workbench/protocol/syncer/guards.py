@@ -11,7 +11,7 @@ from statistics import median
 from typing import Any
 
 from workbench.protocol.actions import Release
-from workbench.protocol.events import MergeDone, QuarantineAsked
+from workbench.protocol.events import MergeDone, QuarantineRequested
 from workbench.protocol.messages import Join, Message, Metadata
 from workbench.protocol.records import CODEC, UNSET, Kind, label_of, process_of
 from workbench.protocol.rules import STATES_HEAL
@@ -225,7 +225,7 @@ def release_renewed(core: SyncerCore, member: Member) -> None:
         _quarantine(core, member, False, GUARD, HEALED)
 
 
-def quarantine_asked(core: SyncerCore, event: QuarantineAsked) -> None:
+def quarantine_asked(core: SyncerCore, event: QuarantineRequested) -> None:
     member, label = core.state.members.get(event.learner), label_of(process_of(event.learner))
     why_not = ""
     if member is None:

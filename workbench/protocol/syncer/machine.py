@@ -16,7 +16,7 @@ from workbench.protocol.actions import Action, Finish
 from workbench.protocol.messages import Beat, End
 from workbench.protocol.records import NEVER, UNSET, Kind, process_of
 from workbench.protocol.rules import LATE_MERGES, NEWEST
-from workbench.protocol.settings import SECOND, FixedSettings, SettingsBook
+from workbench.protocol.settings import SECOND, FixedSettings, VersionedSettings
 from workbench.protocol.syncer import (
     admission,
     arrival_pace,
@@ -45,7 +45,7 @@ from workbench.protocol.syncer.state import (
 )
 
 
-def new_state(fixed: FixedSettings, book: SettingsBook, rules: int = NEWEST) -> SyncerState:
+def new_state(fixed: FixedSettings, book: VersionedSettings, rules: int = NEWEST) -> SyncerState:
     """Return the state of a new syncer, in which version 0 of every fragment is the initial weights."""
     count = fixed.fragments
     state = SyncerState(
@@ -126,7 +126,7 @@ class SyncerMachine:
         core = self._begin(now)
         state = core.state
         if state.finished:
-            if isinstance(event, ev.RecordsCame):
+            if isinstance(event, ev.RecordsReceived):
                 arrivals.take_foreign_records(core, event.process, event.records)
             return core.out
         if state.wake_at != UNSET and now > state.wake_at + LATE_WAKE_NS:
@@ -294,7 +294,7 @@ def _next_wake(core: SyncerCore) -> int:
     return max(wake, core.now + 1)
 
 
-def _settings_asked(core: SyncerCore, event: ev.SettingsAsked) -> None:
+def _settings_asked(core: SyncerCore, event: ev.SettingsRequested) -> None:
     """Apply or refuse a change; update waiting rounds, and send learners their settings."""
     state = core.state
     try:
@@ -332,21 +332,21 @@ def _fit_quorum(core: SyncerCore) -> None:
     """Lower a restored quorum to the number of learners that were not removed since."""
     there = len(guards.expected_learners(core.state))
     if there < core.state.book.policy.quorum:
-        _settings_asked(core, ev.SettingsAsked({"quorum": there}, "resume"))
+        _settings_asked(core, ev.SettingsRequested({"quorum": there}, "resume"))
 
 
 _HANDLERS: dict[type, Any] = {
     ev.Received: arrivals.received,
     ev.Disconnected: lambda core, event: membership.disconnected(core, event.connection),
-    ev.RecordsCame: lambda core, event: arrivals.foreign_records(core, event.process, event.records),
+    ev.RecordsReceived: lambda core, event: arrivals.foreign_records(core, event.process, event.records),
     ev.MergeDone: merging.merge_done,
     ev.CommitDone: merging.commit_done,
-    ev.Handed: lambda core, event: updates.handed(core, event.connection, event.fragment, event.version),
-    ev.SettingsAsked: _settings_asked,
-    ev.QuarantineAsked: guards.quarantine_asked,
-    ev.AddAsked: membership.add_asked,
-    ev.RemoveAsked: membership.remove_asked,
-    ev.SnapshotAsked: checkpoints.asked,
-    ev.SnapshotWritten: checkpoints.written,
-    ev.StopAsked: lambda core, event: _start_ending(core, event.reason),
+    ev.UpdateHandedOff: lambda core, event: updates.handed(core, event.connection, event.fragment, event.version),
+    ev.SettingsRequested: _settings_asked,
+    ev.QuarantineRequested: guards.quarantine_asked,
+    ev.AddRequested: membership.add_asked,
+    ev.RemoveRequested: membership.remove_asked,
+    ev.CheckpointRequested: checkpoints.asked,
+    ev.CheckpointWritten: checkpoints.written,
+    ev.StopRequested: lambda core, event: _start_ending(core, event.reason),
 }

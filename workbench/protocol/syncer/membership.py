@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from workbench.protocol.actions import Fail
-from workbench.protocol.events import AddAsked, RemoveAsked
+from workbench.protocol.events import AddRequested, RemoveRequested
 from workbench.protocol.messages import Join, Metadata, Welcome
 from workbench.protocol.records import UNSET, Kind, label_of, process_of
 from workbench.protocol.syncer import (
@@ -272,7 +272,7 @@ def next_learner(state: SyncerState) -> int:
     return max(state.fixed.learners, *(m + 1 for m in (*state.added, *state.members)), 0)
 
 
-def add_asked(core: SyncerCore, event: AddAsked) -> None:
+def add_asked(core: SyncerCore, event: AddRequested) -> None:
     """Expect one more learner; its process starts when this is in the journal."""
     state = core.state
     if state.ending:
@@ -284,7 +284,7 @@ def add_asked(core: SyncerCore, event: AddAsked) -> None:
     guards.judge_quorum(core)
 
 
-def remove_asked(core: SyncerCore, event: RemoveAsked) -> None:
+def remove_asked(core: SyncerCore, event: RemoveRequested) -> None:
     """Remove a learner for good: its unmerged work is lost, and its further messages are refused."""
     state, learner = core.state, event.learner
     why_not = why_not_remove(state, learner)

@@ -9,14 +9,14 @@ import msgspec
 
 from workbench.protocol.records import DECLINED, FIRST_LEARNER, RENEWED, SYNCER, UNSET, Kind, Record, learner_of, merged
 from workbench.protocol.rules import FIRST, rules_of
-from workbench.protocol.settings import FixedSettings, SettingsBook
+from workbench.protocol.settings import FixedSettings, VersionedSettings
 from workbench.protocol.syncer import budget, guards, unrecorded_steps, work
 from workbench.protocol.syncer.arrivals import folded_anew, note_step
 from workbench.protocol.syncer.machine import new_state
 from workbench.protocol.syncer.state import Contribution, Reservation, SyncerState, counted, new_member
 
 
-class Recovered(msgspec.Struct):
+class RecoveredSyncer(msgspec.Struct):
     """Restarted syncer, ready for `SyncerMachine.start`."""
 
     state: SyncerState
@@ -34,7 +34,7 @@ RESTORED_OF_MEMBERS = ("last_merged", "last_merged_step", "anew", "quarantined",
 """Parts of the state that a return to a snapshot restores; process numbers and the journal remain as they are."""
 
 
-class Restoring(msgspec.Struct):
+class RecoveryState(msgspec.Struct):
     """A state during its reconstruction."""
 
     state: SyncerState
@@ -44,14 +44,14 @@ class Restoring(msgspec.Struct):
 
 
 def restore(
-    fixed: FixedSettings, book: SettingsBook, records: Iterable[Record], cut: dict[str, Any] | None = None
-) -> Recovered:
+    fixed: FixedSettings, book: VersionedSettings, records: Iterable[Record], cut: dict[str, Any] | None = None
+) -> RecoveredSyncer:
     """Rebuild versions, rounds, members and settings from the records of a journal.
 
     ``book`` has the initial settings of the run; changes in the journal are applied again. With a ``cut``, from
     `cut_of`, the run returns to that snapshot, which begins the next epoch.
     """
-    restoring = Restoring(new_state(fixed, book, FIRST))
+    restoring = RecoveryState(new_state(fixed, book, FIRST))
     state = restoring.state
     for record in records:
         state.clock = merged(state.clock, record.clock)
@@ -74,7 +74,7 @@ def restore(
         member.connection = UNSET
     state.renew_closed_below()
     restored = restoring
-    return Recovered(state, list(restored.uncommitted.values()), sorted(state.rounds), restored.aborted)
+    return RecoveredSyncer(state, list(restored.uncommitted.values()), sorted(state.rounds), restored.aborted)
 
 
 def cut_of(records: Iterable[Record], snapshot: int = -1) -> dict[str, Any] | None:
@@ -95,7 +95,7 @@ def cut_of(records: Iterable[Record], snapshot: int = -1) -> dict[str, Any] | No
     return cuts.get(max(cuts, default=-1) if snapshot < 0 else snapshot)
 
 
-def _go_back(restoring: Restoring, cut: dict[str, Any], epoch: int) -> None:
+def _go_back(restoring: RecoveryState, cut: dict[str, Any], epoch: int) -> None:
     """Restore everything in a snapshot."""
     state, back = restoring.state, msgspec.msgpack.decode(restoring.kept[cut["snapshot"]], type=SyncerState)
     restoring.aborted = [(r.t, r.p) for r in state.rounds.values()]
@@ -128,7 +128,7 @@ def _learner_record(state: SyncerState, record: Record) -> None:
         guards.note_renewal(member)
 
 
-def _apply(restoring: Restoring, record: Record) -> None:
+def _apply(restoring: RecoveryState, record: Record) -> None:
     kind, state, uncommitted = record.kind, restoring.state, restoring.uncommitted
     if kind in _SNAPSHOT_KINDS and record.process == SYNCER:
         _apply_snapshot(restoring, record)
@@ -184,7 +184,7 @@ def _apply_buffer(state: SyncerState, record: Record) -> None:
 _SNAPSHOT_KINDS = (Kind.SNAPSHOT_RECORDED, Kind.SNAPSHOT_COMPLETED, Kind.SYNCER_STARTED)
 
 
-def _apply_snapshot(restoring: Restoring, record: Record) -> None:
+def _apply_snapshot(restoring: RecoveryState, record: Record) -> None:
     """Handle records of started and complete snapshots, and of a return to one."""
     state = restoring.state
     if record.kind == Kind.SNAPSHOT_RECORDED:
@@ -198,7 +198,7 @@ def _apply_snapshot(restoring: Restoring, record: Record) -> None:
         _started(restoring, record)
 
 
-def _started(restoring: Restoring, record: Record) -> None:
+def _started(restoring: RecoveryState, record: Record) -> None:
     """Take the rules of a syncer's start, and return to its snapshot if it did."""
     state = restoring.state
     state.rules = rules_of(record)

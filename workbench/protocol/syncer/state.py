@@ -13,7 +13,7 @@ from workbench.protocol.actions import Action, Append, Send
 from workbench.protocol.messages import BULK, CONTROL, End, Message
 from workbench.protocol.records import EMA_FACTOR, NEVER, SYNCER, UNSET, Kind, Record, ema, merged, ticked
 from workbench.protocol.rules import LEAD_AWAITS_UPDATE
-from workbench.protocol.settings import FixedSettings, MergeSettings, SettingsBook
+from workbench.protocol.settings import FixedSettings, MergeSettings, VersionedSettings
 
 
 class RoundState(IntEnum):
@@ -119,7 +119,7 @@ RECENT_PULLS = 5
 """Number of round trips that time an early PULL."""
 
 
-class Sent(msgspec.Struct, gc=False):
+class SentUpdate(msgspec.Struct, gc=False):
     """An UPDATE that was handed to the transport, and whose version no METADATA has shown yet."""
 
     version: int
@@ -160,7 +160,7 @@ class Member(msgspec.Struct):
     unanswered: int = 0  # consecutive losses because of a missing answer
     pending: dict[int, int] = {}  # waiting versions by fragment
     in_hand: int = UNSET  # fragment at the transport
-    sent: dict[int, Sent] = {}  # sent versions that no METADATA has shown yet
+    sent: dict[int, SentUpdate] = {}  # sent versions that no METADATA has shown yet
     rounds_missed: int = 0  # consecutive closed rounds without it
     missed_why: dict[str, int] = {}  # the same by cause
     stalled: bool = False  # METADATA too old
@@ -232,7 +232,7 @@ class SyncerState(msgspec.Struct):
     """Complete state of the syncer machine. Lists are by fragment, times in ns of the syncer's clock."""
 
     fixed: FixedSettings
-    book: SettingsBook
+    book: VersionedSettings
     members: dict[int, Member]  # by id, ascending
     versions: list[int]
     version_rounds: list[int]  # round of each version
@@ -260,9 +260,9 @@ class SyncerState(msgspec.Struct):
     xi_sync: float = 0.0
     xi_quorum_known: bool = False
     xi_sync_known: bool = False
-    transfers: dict[int, Transfer] = {}  # states on their way, by joiner
+    transfers: dict[int, StateTransfer] = {}  # states on their way, by joiner
     transfer_serial: int = 0  # number of the last request
-    snapshot: Snapshotting | None = None  # in progress
+    snapshot: CheckpointInProgress | None = None  # in progress
     snapshot_wanted: str = ""  # author of a request for another one
     snapshot_serial: int = 0  # number of the last started one
     snapshot_done: int = -1  # newest complete one, -1 for none
@@ -372,7 +372,7 @@ def shift(state: SyncerState, gap: int, heard_least: int = NEVER) -> None:
             move(pull, "sent_at")
 
 
-class Transfer(msgspec.Struct):
+class StateTransfer(msgspec.Struct):
     """Transfer of a peer's state to a joiner."""
 
     joiner: int
@@ -386,7 +386,7 @@ class Transfer(msgspec.Struct):
     handle: int = UNSET  # its payload until it has arrived
 
 
-class Part(msgspec.Struct):
+class CheckpointParticipant(msgspec.Struct):
     """Participant of a snapshot: its received MARKERs, and its state."""
 
     incarnation: int
@@ -400,14 +400,14 @@ class Part(msgspec.Struct):
     facts: dict[str, Any] = {}
 
 
-class Snapshotting(msgspec.Struct):
+class CheckpointInProgress(msgspec.Struct):
     """A snapshot in progress."""
 
     number: int
     seq: int  # record of the syncer's own state
     started_at: int  # [ns]
     manifest: dict[str, Any]  # the syncer's part, from `snapshots.manifest_of`
-    parts: dict[int, Part] = {}  # participants that are not lost
+    parts: dict[int, CheckpointParticipant] = {}  # participants that are not lost
     # headers of messages from before their channel's MARKER that came after the syncer's state
     in_flight: list[dict[str, Any]] = []
     handles: list[int] = []  # payloads of the parts

@@ -10,7 +10,7 @@ from workbench.protocol.actions import Release
 from workbench.protocol.messages import Beat, Begin, CopyAsked, Join, PeerState, StateCopy, StateUnusable
 from workbench.protocol.records import FOREVER, UNSET, Kind, process_of
 from workbench.protocol.rules import STATES_HEAL
-from workbench.protocol.syncer.state import Member, SyncerCore, Transfer
+from workbench.protocol.syncer.state import Member, StateTransfer, SyncerCore
 
 
 def choose_source(core: SyncerCore, member: Member, message: Join | None) -> None:
@@ -38,7 +38,7 @@ def _without_peer(core: SyncerCore, learner: int) -> str:
 def begin(core: SyncerCore, member: Member) -> None:
     """Ask a peer, after the joiner's WELCOME."""
     if member.source == "peer":
-        transfer = core.state.transfers[member.learner] = Transfer(member.learner, member.incarnation)
+        transfer = core.state.transfers[member.learner] = StateTransfer(member.learner, member.incarnation)
         _ask_next(core, transfer)
 
 
@@ -66,7 +66,7 @@ def _donors(core: SyncerCore, joiner: int, tried: list[int]) -> list[Member]:
     return sorted(able, key=rank)
 
 
-def _ask_next(core: SyncerCore, transfer: Transfer) -> None:
+def _ask_next(core: SyncerCore, transfer: StateTransfer) -> None:
     """Ask the next peer; during a snapshot, wait until it is taken (not until it is on disk)."""
     state = core.state
     _let_go(core, transfer)
@@ -93,7 +93,7 @@ def _ask_next(core: SyncerCore, transfer: Transfer) -> None:
     core.tell(donor, CopyAsked, number=transfer.number, joiner=transfer.joiner, stamp=stamp, origin=origin)
 
 
-def _give_up(core: SyncerCore, transfer: Transfer) -> None:
+def _give_up(core: SyncerCore, transfer: StateTransfer) -> None:
     """Let the joiner start without a peer's state, because no peer is left."""
     state = core.state
     del state.transfers[transfer.joiner]
@@ -211,7 +211,7 @@ def wake_at(core: SyncerCore) -> int:
     return min((t.asked_at + limit for t in core.state.transfers.values() if t.donor != UNSET), default=FOREVER)
 
 
-def _let_go(core: SyncerCore, transfer: Transfer) -> None:
+def _let_go(core: SyncerCore, transfer: StateTransfer) -> None:
     if transfer.handle != UNSET:
         core.out.append(Release(transfer.handle))
         transfer.handle = UNSET

@@ -5,7 +5,7 @@ from __future__ import annotations
 from workbench.protocol.messages import Notice, Update
 from workbench.protocol.records import UNSET, Kind, ema, process_of
 from workbench.protocol.settings import SECOND
-from workbench.protocol.syncer.state import Member, Sent, SyncerCore
+from workbench.protocol.syncer.state import Member, SentUpdate, SyncerCore
 
 
 def broadcast(core: SyncerCore, p: int, grace_ended_at: int) -> None:
@@ -75,7 +75,7 @@ def handed(core: SyncerCore, connection: int, p: int, version: int) -> None:
     for member in state.members.values():
         if member.connection == connection and member.connected and member.in_hand == p:
             member.in_hand = UNSET
-            member.sent[p] = Sent(version, core.now)
+            member.sent[p] = SentUpdate(version, core.now)
             if version == state.versions[p] and state.sync_since[p] != UNSET:
                 state.sample_sync(core.now - state.sync_since[p])
                 state.sync_since[p] = UNSET

@@ -17,7 +17,7 @@ from workbench.datasets import open_text
 from workbench.datasets.prepare import inherit_data_files
 from workbench.errors import ConfigError
 from workbench.faults.kinds import Fault
-from workbench.protocol.events import SettingsAsked
+from workbench.protocol.events import SettingsRequested
 from workbench.replay.environment import admit_parts, check_data, prepare_replay
 from workbench.replay.what_if.changes import (
     ARITHMETIC,
@@ -31,11 +31,18 @@ from workbench.replay.what_if.changes import (
     needs_simulation,
     plan_of,
 )
-from workbench.replay.what_if.durations import KeyedTimes, Measured, posted
+from workbench.replay.what_if.durations import MeasuredDurations, RecordedDurations, posted
 from workbench.replay.what_if.fork import assemble
-from workbench.replay.what_if.parent import Branch, Parent, read_parent
-from workbench.replay.what_if.recompute import WHO, Cut, NotHeard, Present, Retelling, learners_at
-from workbench.replay.what_if.renumbering import PutIn, Renumbered, Turn, in_force, openings, turn_of
+from workbench.replay.what_if.parent import BranchPoint, ParentRun, read_parent
+from workbench.replay.what_if.recompute import (
+    WHO,
+    BranchState,
+    LearnerAtBranch,
+    MissingInputs,
+    ScheduleReplay,
+    learners_at,
+)
+from workbench.replay.what_if.renumbering import ChangePoint, InsertedRecords, Renumbering, in_force, openings, turn_of
 from workbench.replay.what_if.result import (
     RunWriter,
     WhatIf,
@@ -47,13 +54,13 @@ from workbench.replay.what_if.result import (
     words_of,
 )
 from workbench.replay.what_if.simulation import from_start, go_on, patience_of
-from workbench.replay.what_if.twin import TwinTimes, at_recorded_times
+from workbench.replay.what_if.twin import TwinDurations, at_recorded_times
 from workbench.tape import open_tape
 from workbench.tape.run_files import folder_of
 from workbench.tape.run_folder import check_free, next_folder
 from workbench.training.frozen_file import check_frozen
 from workbench.training.program import TrainingProgram
-from workbench.virtual.jax_backend import InMemory, Numbers
+from workbench.virtual.jax_backend import JaxBackend, MemoryCheckpointStore
 from workbench.virtual.world import World
 
 __all__ = ["WhatIf", "what_if"]
@@ -141,14 +148,14 @@ def what_if(
         last = max((t for _, t in openings(parent.records)), default=-1)
         check_live(wanted.values, from_round, last)
         check_alone(wanted.values, faults.is_changed, resimulate)
-    question = _Question(parent, wanted, faults, from_round, resimulate, seeds, progress)
+    question = _WhatIfQuery(parent, wanted, faults, from_round, resimulate, seeds, progress)
     with answering(folder) as question.whole:
         return question.answer(folder)
 
 
 @dataclass
-class _Question:
-    parent: Parent
+class _WhatIfQuery:
+    parent: ParentRun
     wanted: Changes
     faults: ChildFaults
     from_round: int | None
@@ -157,7 +164,7 @@ class _Question:
     progress: Progress | None
     used: Counter[str] = field(default_factory=Counter)
     drawn: Counter[str] = field(default_factory=Counter)
-    present: dict[int, Present] = field(default_factory=dict)  # learners at the branch
+    present: dict[int, LearnerAtBranch] = field(default_factory=dict)  # learners at the branch
     unheard: bool = False
     said: int = -1  # merges at the last call of ``progress``
     whole: list[Path] = field(default_factory=list)  # finished children
@@ -177,7 +184,7 @@ class _Question:
             return self._outcome(self._asked(), None)
         try:
             self.present = learners_at(self.parent, replay, branch, self._times(0, replay).measured.offsets)
-        except NotHeard:
+        except MissingInputs:
             self.unheard = True
             return self._simulated(out)
         self._make_children(out, partial(self._go_on, replay, branch))
@@ -187,23 +194,23 @@ class _Question:
         self._make_children(out, self._start_again)
         return self._outcome(SCHEDULE, None)
 
-    def _retold(self) -> tuple[Retelling, Branch | None]:
+    def _retold(self) -> tuple[ScheduleReplay, BranchPoint | None]:
         """Recompute the tape up to its branch; a change of arithmetic, or a numeric fault, may have none."""
         if self._asked() == ARITHMETIC and (self.faults.removed or self.turn is not None):
-            put_in = None if self.turn is None else PutIn(self.parent.records, self.turn, self.wanted.values)
-            renumbered = Renumbered(self.parent.records, self.faults.removed, put_in)
-            replay = Retelling(self.parent, self.config, self._numbers(), renumbered=renumbered)
+            put_in = None if self.turn is None else InsertedRecords(self.parent.records, self.turn, self.wanted.values)
+            renumbered = Renumbering(self.parent.records, self.faults.removed, put_in)
+            replay = ScheduleReplay(self.parent, self.config, self._numbers(), renumbered=renumbered)
             if replay.run(self._say) is None:
                 return replay, None
         asked = (self.turn, self.wanted.values) if self.turn is not None else None
-        replay = Retelling(self.parent, self.config, self._numbers(), self.faults.cut_ns, asked)
+        replay = ScheduleReplay(self.parent, self.config, self._numbers(), self.faults.cut_ns, asked)
         return replay, replay.run(self._say)
 
-    def _numbers(self) -> Numbers:
-        return Numbers(self.config, self.program, InMemory(self.config.snapshots_kept))
+    def _numbers(self) -> JaxBackend:
+        return JaxBackend(self.config, self.program, MemoryCheckpointStore(self.config.snapshots_kept))
 
     @cached_property
-    def turn(self) -> Turn | None:
+    def turn(self) -> ChangePoint | None:
         """Place from which a change from a round on acts."""
         return None if self.from_round is None else turn_of(self.parent, self.from_round)
 
@@ -235,7 +242,7 @@ class _Question:
             make(path, seed)
             self.whole.append(path)
 
-    def _keep(self, path: Path, replay: Retelling) -> None:
+    def _keep(self, path: Path, replay: ScheduleReplay) -> None:
         """Write the answer that keeps the schedule of the tape."""
         clock = str(self.parent.header.get("clock", "virtual"))
         writer = self._writer(path, clock, self._lineage(None, self._asked(), len(replay.records), 0))
@@ -243,14 +250,14 @@ class _Question:
         writer.close(bool(self.parent.header["closed"]))
         self.whole.append(path)
 
-    def _go_on(self, replay: Retelling, branch: Branch, path: Path, seed: int) -> None:
+    def _go_on(self, replay: ScheduleReplay, branch: BranchPoint, path: Path, seed: int) -> None:
         """Simulate what comes after a branch."""
         writer = self._writer(path, "virtual", self._lineage(branch, SCHEDULE, branch.event, seed))
         writer.take(replay.log)
         times = self._times(seed, replay)
         coming = plan_of(self.faults.kept, self.faults.added, branch.time_ns - 1, self.config.learners)
         struck = [s for s in self.faults.kept if s.time_ns < branch.time_ns]
-        cut = Cut(branch, self.present, struck, self.faults.ends, coming)
+        cut = BranchState(branch, self.present, struck, self.faults.ends, coming)
         world = assemble(self.parent, replay, cut, times, writer.append, alone=seed == self.seeds - 1)
         self._finish(world, writer, times)
 
@@ -263,7 +270,7 @@ class _Question:
         ends = [end for end in self.faults.ends if end.learner < self.config.learners]
         world = from_start(self.parent, self._numbers(), times, coming, ends, writer.append, self.wanted.is_twin)
         if self.turn is not None:
-            world.at(self.turn.time_ns, world.ask, (SettingsAsked(dict(self.wanted.values), WHO),))
+            world.at(self.turn.time_ns, world.ask, (SettingsRequested(dict(self.wanted.values), WHO),))
         self._finish(world, writer, times)
 
     def _writer(self, path: Path, clock: str, lineage: dict[str, Any]) -> RunWriter:
@@ -272,7 +279,7 @@ class _Question:
             inherit_data_files(parent, path)
         return writer
 
-    def _finish(self, world: World, writer: RunWriter, times: KeyedTimes) -> None:
+    def _finish(self, world: World, writer: RunWriter, times: RecordedDurations) -> None:
         # another method may wait out an outage in which the parent went on merging
         patience_ns = patience_of(self.parent) + self.wanted.is_twin * self.parent.ended_ns
         try:
@@ -284,21 +291,21 @@ class _Question:
         self.used += times.asked
         self.drawn += times.drawn
 
-    def _times(self, seed: int, replay: Retelling | None = None) -> KeyedTimes:
+    def _times(self, seed: int, replay: ScheduleReplay | None = None) -> RecordedDurations:
         if self.wanted.is_twin:
             size_ratio = self.parent.config.fragments / self.config.fragments
-            return TwinTimes(self.measured, seed, self.wanted.bytes_ratio, size_ratio)
+            return TwinDurations(self.measured, seed, self.wanted.bytes_ratio, size_ratio)
         epoch = replay.machine.state.epoch if replay is not None else 0
-        return KeyedTimes(self.measured, seed, self.wanted.bytes_ratio, epoch)
+        return RecordedDurations(self.measured, seed, self.wanted.bytes_ratio, epoch)
 
     @cached_property
-    def measured(self) -> list[Measured]:
+    def measured(self) -> list[MeasuredDurations]:
         """Durations of the tape, by epoch."""
         mail, heard = posted(self.parent), self.parent.heard
         parts = enumerate(self.parent.by_epoch)
-        return [Measured(part, [sent for sent in mail if sent.epoch == epoch], heard) for epoch, part in parts]
+        return [MeasuredDurations(part, [sent for sent in mail if sent.epoch == epoch], heard) for epoch, part in parts]
 
-    def _lineage(self, branch: Branch | None, kind: str, shared: int, seed: int) -> dict[str, Any]:
+    def _lineage(self, branch: BranchPoint | None, kind: str, shared: int, seed: int) -> dict[str, Any]:
         kept = kind == ARITHMETIC and (bool(self.faults.removed) or self.turn is not None)  # with the schedule
         return {
             "run_id": self.parent.header["run_id"],
@@ -314,7 +321,7 @@ class _Question:
             "seed": seed,
         }
 
-    def _event(self, branch: Branch | None) -> int | None:
+    def _event(self, branch: BranchPoint | None) -> int | None:
         """Return the event at which the answer leaves its parent; for a removed fault the event of its strike."""
         if branch is None and self._is_new_from_start():
             return 0
@@ -323,7 +330,7 @@ class _Question:
         gone = self.faults.first_gone
         return gone if branch.before and gone is not None else branch.event
 
-    def _outcome(self, kind: str, branch: Branch | None) -> WhatIf:
+    def _outcome(self, kind: str, branch: BranchPoint | None) -> WhatIf:
         parent, event = self.parent, self._event(branch)
         shared = branch.event if branch is not None else len(parent.records)
         there = event is not None and event < len(parent.records)

@@ -33,7 +33,7 @@ from workbench.faults.kinds import (
 from workbench.faults.scenario import fault_of
 from workbench.protocol.records import SYNCER, Kind, Record, same
 from workbench.protocol.settings import SECOND
-from workbench.replay.what_if.parent import END, SHOWN, Ended, Parent, ends_of, ends_without
+from workbench.replay.what_if.parent import END, SHOWN, ParentRun, RecordedExit, ends_of, ends_without
 
 ARITHMETIC, SCHEDULE = "arithmetic", "schedule"
 """Classes of an answer: one exact run on the schedule of the tape, or virtual time from a branch on."""
@@ -205,7 +205,7 @@ def differs(recorded: Record, made: Record) -> str:
     return ""
 
 
-class Struck(NamedTuple):
+class RecordedFault(NamedTuple):
     """A fault of the tape: its number, time and event there, and whether its target was present.
 
     ``began_ns`` is the start of training, from which displayed times count; a ``skipped`` fault came due while nothing
@@ -236,10 +236,10 @@ def fault_words(fault: Fault, began_ns: int) -> str:
     return f"{kind_and_target(fault)} at {when}"
 
 
-def faults_of(parent: Parent) -> list[Struck]:
+def faults_of(parent: ParentRun) -> list[RecordedFault]:
     """All faults of a tape, in order."""
     scripted = _scripted(parent)
-    injected: list[Struck] = []
+    injected: list[RecordedFault] = []
     for event, r in enumerate(parent.records):
         if r.kind == Kind.FAULT_INJECTED:
             own = int(r.detail.get("fault", len(injected) + 1))
@@ -248,7 +248,9 @@ def faults_of(parent: Parent) -> list[Struck]:
             fault = _fault(r, number, _end_of(parent.records, event, own), parent)
             effect = bool(r.detail.get("effect"))
             skipped = bool(r.detail.get("skipped"))
-            injected.append(Struck(number, r.time_ns, event, effect, _tied(fault, scripted), parent.began_ns, skipped))
+            injected.append(
+                RecordedFault(number, r.time_ns, event, effect, _tied(fault, scripted), parent.began_ns, skipped)
+            )
     return sorted(injected, key=lambda s: s.time_ns)
 
 
@@ -259,7 +261,7 @@ def _end_of(records: Sequence[Record], event: int, number: int) -> Record | None
     return record if record is not None and record.kind == Kind.FAULT_ENDED else None
 
 
-def _fault(r: Record, number: int, ended: Record | None, parent: Parent) -> Fault:
+def _fault(r: Record, number: int, ended: Record | None, parent: ParentRun) -> Fault:
     fault = struck_fault(r)
     for_ns = fault.for_ns
     if r.reason in LASTING_KINDS and ended is not None:
@@ -279,7 +281,7 @@ def _back_after(r: Record, records: Sequence[Record], planned: int) -> int:
     return planned
 
 
-def _scripted(parent: Parent) -> list[Fault]:
+def _scripted(parent: ParentRun) -> list[Fault]:
     """Return the faults of the scenario that the run was started with."""
     text = parent.header.get("faults", {}).get("scenario", "")
     try:
@@ -299,13 +301,13 @@ def _tied(fault: Fault, scripted: list[Fault]) -> Fault:
     return fault
 
 
-def chosen(struck: Sequence[Struck], without: Sequence[int | str]) -> list[Struck]:
+def chosen(struck: Sequence[RecordedFault], without: Sequence[int | str]) -> list[RecordedFault]:
     """Return the faults to remove: by number, by kind, or by kind and learner (``kill:2``); `ConfigError` if there are
     none.
 
     ``end`` and ``end:2`` name processes that ended without a fault; see `ends_without`.
     """
-    by_number: dict[int, Struck] = {}
+    by_number: dict[int, RecordedFault] = {}
     for name in without:
         if str(name).partition(":")[0] == END:
             continue
@@ -319,13 +321,13 @@ def chosen(struck: Sequence[Struck], without: Sequence[int | str]) -> list[Struc
     return list(by_number.values())
 
 
-def _known(struck: Sequence[Struck]) -> str:
+def _known(struck: Sequence[RecordedFault]) -> str:
     more = f" and {len(struck) - SHOWN} more" if len(struck) > SHOWN else ""
     return f"the tape has {'; '.join(s.name for s in struck[:SHOWN]) or 'none'}{more}"
 
 
 def _check_moved(
-    parent: Parent, struck: Sequence[Struck], removed: Sequence[Struck], moved: Mapping[int, float]
+    parent: ParentRun, struck: Sequence[RecordedFault], removed: Sequence[RecordedFault], moved: Mapping[int, float]
 ) -> None:
     """Refuse unknown faults, and times at which nothing can strike (`ConfigError`)."""
     last = (parent.ended_ns - parent.began_ns) / SECOND
@@ -341,7 +343,7 @@ def _check_moved(
             )
 
 
-def _is_called(struck: Struck, name: str) -> bool:
+def _is_called(struck: RecordedFault, name: str) -> bool:
     kind, _, learner = name.partition(":")
     if name.isdecimal():
         return struck.number == int(name)
@@ -353,7 +355,7 @@ def _from(began_ns: int, fault: Fault) -> Fault:
     return fault if fault.is_tied or fault.kind == "late" else replace(fault, at_ns=began_ns + fault.at_ns)
 
 
-def _first_ns(parent: Parent, fault: Fault) -> int:
+def _first_ns(parent: ParentRun, fault: Fault) -> int:
     """Return when a fault strikes if everything happens as on the tape; later than the tape, if that is too short."""
     if not fault.is_tied:
         return max(0, fault.at_ns)
@@ -368,18 +370,18 @@ def _first_ns(parent: Parent, fault: Fault) -> int:
 class ChildFaults:
     """Faults of the child: kept, removed and new ones."""
 
-    kept: list[Struck]
-    removed: list[Struck]
+    kept: list[RecordedFault]
+    removed: list[RecordedFault]
     added: list[Fault]
-    ends: list[Ended]
+    ends: list[RecordedExit]
     added_ns: list[int]
     """Earliest time of each added fault."""
-    spared: list[Ended]
+    spared: list[RecordedExit]
     """Process ends that are left out."""
 
     @classmethod
     def of(
-        cls, parent: Parent, without: Sequence[int | str], moved: Mapping[int, float], added: Sequence[Fault]
+        cls, parent: ParentRun, without: Sequence[int | str], moved: Mapping[int, float], added: Sequence[Fault]
     ) -> ChildFaults:
         """Sort the faults of a tape; times count from the start of training. `ConfigError` for impossible ones."""
         struck, began = faults_of(parent), parent.began_ns
@@ -427,7 +429,7 @@ class ChildFaults:
         return bool(self.removed) and not changed and all(s.fault.kind in NUMBER_KINDS for s in self.removed)
 
 
-def plan_of(struck: Iterable[Struck], added: Sequence[Fault], after_ns: int, learners: int) -> FaultPlan:
+def plan_of(struck: Iterable[RecordedFault], added: Sequence[Fault], after_ns: int, learners: int) -> FaultPlan:
     """Return the faults after a time: the tape's own, which keep their time or round, and added ones."""
     faults = [s.fault for s in struck if s.time_ns > after_ns and not s.skipped] + [
         f for f in added if f.is_tied or f.at_ns > after_ns

@@ -17,15 +17,15 @@ from workbench.faults.active import TO_SYNCER
 from workbench.faults.kinds import ENDING_KINDS
 from workbench.protocol import messages as msg
 from workbench.protocol.actions import Send
-from workbench.protocol.events import Handed, Received
+from workbench.protocol.events import Received, UpdateHandedOff
 from workbench.protocol.records import SYNCER, Kind, Record, learner_of, process_of
 from workbench.protocol.settings import SECOND
 from workbench.replay.machines import Rerun
-from workbench.replay.what_if.parent import JOINING_NS, Parent, by_hand
+from workbench.replay.what_if.parent import JOINING_NS, ParentRun, by_hand
 from workbench.virtual.network import Durations
 
 
-class Posted(NamedTuple):
+class PostedMessage(NamedTuple):
     """A message to a learner, when it was sent [ns], and in which epoch."""
 
     time_ns: int
@@ -34,29 +34,29 @@ class Posted(NamedTuple):
     message: Any
 
 
-class _Posting(Rerun):
-    def __init__(self, parent: Parent) -> None:
+class _MessageLoggingRerun(Rerun):
+    def __init__(self, parent: ParentRun) -> None:
         super().__init__(parent.config, parent.records, bool(parent.header["closed"]))
-        self.posted: list[Posted] = []
+        self.posted: list[PostedMessage] = []
 
     def _send(self, action: Send) -> None:
         super()._send(action)
         core = self.machine.core
         learner = next((m.learner for m in core.state.members.values() if m.connection == action.connection), -1)
-        self.posted.append(Posted(core.now, core.state.epoch, learner, action.message))
+        self.posted.append(PostedMessage(core.now, core.state.epoch, learner, action.message))
 
 
-def posted(parent: Parent) -> list[Posted]:
+def posted(parent: ParentRun) -> list[PostedMessage]:
     """Return all messages of the syncer in order, with their numbers."""
-    posting = _Posting(parent)
+    posting = _MessageLoggingRerun(parent)
     posting.run(parent.inputs)
     return posting.posted
 
 
-class Arrived:
+class MessageTimes:
     """Times at which the syncer received or sent messages without a record of their own [ns]."""
 
-    def __init__(self, parent: Parent) -> None:
+    def __init__(self, parent: ParentRun) -> None:
         self.metadata: dict[tuple[int, int], int] = {}  # by learner and own step
         self.joins: dict[tuple[int, int], int] = {}  # by learner and process number
         self.handed: dict[tuple[int, int, int], list[int]] = defaultdict(list)  # by learner, fragment and version
@@ -64,7 +64,7 @@ class Arrived:
         owners: dict[int, int] = {}
         for number, item in enumerate(parent.inputs):
             event = parent.decoded(number)
-            if isinstance(event, Handed) and event.connection in owners:
+            if isinstance(event, UpdateHandedOff) and event.connection in owners:
                 self.handed[owners[event.connection], event.fragment, event.version].append(item.time_ns)
             if not isinstance(event, Received):
                 continue
@@ -78,13 +78,13 @@ class Arrived:
                 self.parts[message.snapshot if isinstance(message, msg.Mark) else message.number] = item.time_ns
 
 
-Spans = dict[int, list[tuple[int, int]]]
+SpansByLearner = dict[int, list[tuple[int, int]]]
 """Start and end of spans by learner [ns]."""
 
 
-def spans_of(records: list[Record], kinds: tuple[str, ...]) -> Spans:
+def spans_of(records: list[Record], kinds: tuple[str, ...]) -> SpansByLearner:
     """Return the spans of these kinds of faults by learner, the syncer's under -1."""
-    spans: Spans = defaultdict(list)
+    spans: SpansByLearner = defaultdict(list)
     ended = {r.detail["fault"]: r.time_ns for r in reversed(records) if r.kind == Kind.FAULT_ENDED}
     for r in records:
         if r.kind == Kind.FAULT_INJECTED and r.reason in kinds and r.detail.get("effect"):
@@ -108,7 +108,7 @@ DISTURBING = ("stall", "stall_syncer", "kill_syncer", "delay", "bandwidth", "cut
 """Faults that delay messages for as long as they last; such delays are not measured."""
 
 
-class Measured:
+class MeasuredDurations:
     """Durations of a parent, or of one epoch of it, by kind and (learner, key) [ns on one clock].
 
     The keys of the kinds are these:
@@ -127,7 +127,7 @@ class Measured:
     ``mail`` are the syncer's messages, and ``heard`` their times of arrival by number; empty if the tape lacks them.
     """
 
-    def __init__(self, parent: Parent, mail: Sequence[Posted], heard: Mapping[int, int]) -> None:
+    def __init__(self, parent: ParentRun, mail: Sequence[PostedMessage], heard: Mapping[int, int]) -> None:
         self.tables: dict[str, dict[tuple[int, Hashable], int]] = defaultdict(dict)
         self.begins: dict[int, int] = {}  # first start of the syncer and of each learner, by process
         self.by_hand: dict[int, list[int]] = defaultdict(list)  # processes that no supervisor started, by learner
@@ -145,7 +145,7 @@ class Measured:
         self._pools: dict[tuple[str, int], list[int]] = {}
         self._records, self._event_of = parent.records, parent.event_of
         self._watched = {r.peer for r in parent.records if r.kind == Kind.PROCESS_STARTED}
-        arrived = Arrived(parent)
+        arrived = MessageTimes(parent)
         self._metadata(arrived.metadata)
         self._steps()
         self._unended()
@@ -281,7 +281,7 @@ class Measured:
                 self._keep("down", learner, r.round, asked.time_ns, at - answer.detail.get("deferred_ns", 0))
 
     def _mail(
-        self, mail: Sequence[Posted], heard: Mapping[int, int], handed: dict[tuple[int, int, int], list[int]]
+        self, mail: Sequence[PostedMessage], heard: Mapping[int, int], handed: dict[tuple[int, int, int], list[int]]
     ) -> None:
         """Keep how long messages of the syncer took; a version may be sent several times, which the key counts."""
         counts: Counter[tuple[int, int, int]] = Counter()
@@ -406,14 +406,16 @@ _KINDS = (
 )  # fmt: skip
 
 
-class KeyedTimes(Durations):
+class RecordedDurations(Durations):
     """Durations of a counterfactual's virtual time [ns]: those on the tape, by epoch, and draws with a seed.
 
     ``bytes_ratio`` is the new size of a contribution over the recorded one: the time of a transfer, less that of a
     message, scales with it. Durations of the tape's same ``epoch`` come first.
     """
 
-    def __init__(self, by_epoch: Sequence[Measured], seed: int, bytes_ratio: float = 1.0, epoch: int = 0) -> None:
+    def __init__(
+        self, by_epoch: Sequence[MeasuredDurations], seed: int, bytes_ratio: float = 1.0, epoch: int = 0
+    ) -> None:
         self.by_epoch, self.seed, self.bytes_ratio, self.epoch = by_epoch, seed, bytes_ratio, epoch
         self.sent: Counter[tuple[int, int, int]] = Counter()  # UPDATEs so far, by learner, fragment and version
         self.numbers: dict[int, int] = {}  # of each learner's present process
@@ -421,7 +423,7 @@ class KeyedTimes(Durations):
         self.drawn: Counter[str] = Counter()  # those of them that the tape lacks
 
     @property
-    def measured(self) -> Measured:
+    def measured(self) -> MeasuredDurations:
         """Durations of the present epoch, or of the tape's last."""
         return self.by_epoch[min(self.epoch, len(self.by_epoch) - 1)]
 

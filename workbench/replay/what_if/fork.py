@@ -20,27 +20,29 @@ from workbench.protocol.messages import Fragment, Join, PeerState, StateCopy, Up
 from workbench.protocol.records import EVALUATOR, FOREVER, SUPERVISOR, UNSET, Kind, learner_of, process_of
 from workbench.protocol.settings import learner_settings_of
 from workbench.protocol.syncer.state import RoundState
-from workbench.replay.what_if.changes import Struck
-from workbench.replay.what_if.durations import KeyedTimes, overlap, spans_of
-from workbench.replay.what_if.parent import Life, Parent
-from workbench.replay.what_if.recompute import Cut, Present, Retelling
+from workbench.replay.what_if.changes import RecordedFault
+from workbench.replay.what_if.durations import RecordedDurations, overlap, spans_of
+from workbench.replay.what_if.parent import ParentRun, RecordedIncarnation
+from workbench.replay.what_if.recompute import BranchState, LearnerAtBranch, ScheduleReplay
 from workbench.replay.what_if.simulation import come_again, end_again, world_of
 from workbench.supervisor import events as fleet
 from workbench.supervisor.events import NEVER
 from workbench.training.states import state_digest
 from workbench.virtual import actions as virtual
 from workbench.virtual import lifecycle
-from workbench.virtual.backend import CaptureNumbers
-from workbench.virtual.jax_backend import Numbers
-from workbench.virtual.network import Connection as Link
-from workbench.virtual.processes import LearnerProcess, SyncerProcess
+from workbench.virtual.backend import CaptureOutput
+from workbench.virtual.jax_backend import JaxBackend
+from workbench.virtual.network import VirtualConnection as Link
+from workbench.virtual.processes import VirtualLearner, VirtualSyncer
 from workbench.virtual.world import Journal, World
 
 CUTS = ("cut", "cut_down")
 """Faults that keep messages from a learner."""
 
 
-def assemble(parent: Parent, replay: Retelling, cut: Cut, times: KeyedTimes, journal: Journal, alone: bool) -> World:
+def assemble(
+    parent: ParentRun, replay: ScheduleReplay, cut: BranchState, times: RecordedDurations, journal: Journal, alone: bool
+) -> World:
     """Make the world of a branch, up to which ``told`` was run.
 
     If this is the ``alone`` continuation, it may change the retelling in place; else it works on copies.
@@ -48,19 +50,19 @@ def assemble(parent: Parent, replay: Retelling, cut: Cut, times: KeyedTimes, jou
     numbers, machine = replay.numbers, replay.machine
     if not alone:
         numbers, machine, cut = _copied(numbers, machine, cut)
-    return _Assembly(parent, replay, cut, times, numbers, machine, journal).build()
+    return _WorldBuilder(parent, replay, cut, times, numbers, machine, journal).build()
 
 
-class _Assembly:
+class _WorldBuilder:
     """A world under construction: machines in their state, and everything that arrives or completes later."""
 
     def __init__(
         self,
-        parent: Parent,
-        replay: Retelling,
-        cut: Cut,
-        times: KeyedTimes,
-        numbers: Numbers,
+        parent: ParentRun,
+        replay: ScheduleReplay,
+        cut: BranchState,
+        times: RecordedDurations,
+        numbers: JaxBackend,
         machine: Any,
         journal: Journal,
     ) -> None:
@@ -72,8 +74,8 @@ class _Assembly:
         self.world = world_of(numbers, times, journal, parent.header.get("fingerprint", {}))
         self.world.heap.clear()
         self.world.now = self.now
-        self.world.syncer = SyncerProcess(machine.state, replay.lives)
-        self.world.tell(fleet.Started(self.world.fleet.syncer, replay.lives, None))
+        self.world.syncer = VirtualSyncer(machine.state, replay.lives)
+        self.world.tell(fleet.ProcessStarted(self.world.fleet.syncer, replay.lives, None))
         self.world.syncer.machine, self.world.syncer.started = machine, True
         self.world.syncer.sent = replay.number - sum(isinstance(a, act.Send) for a in self.branch.actions)
 
@@ -137,12 +139,12 @@ class _Assembly:
             world.at(coming.started_ns, lifecycle.start_learner, (world, learner, coming.number))
         if not begun:
             return
-        process = LearnerProcess(learner, begun[-1].number, world.fixed, learner_settings_of(world.config), True)
+        process = VirtualLearner(learner, begun[-1].number, world.fixed, learner_settings_of(world.config), True)
         self.times.numbers[learner] = process.number
         world.learners[learner] = process
         world.fleet.expect(learner)
         managed = world.fleet.learners[learner]
-        world.tell(fleet.Started(managed, process.number, None))
+        world.tell(fleet.ProcessStarted(managed, process.number, None))
         present = self.cut.present.get(learner)
         for send in present.sent if present is not None else ():
             self._left[_name(send.connection, send.message)].append(send.message)
@@ -158,14 +160,14 @@ class _Assembly:
         else:  # it has not been given a state: it asks by itself
             self._starting(process, begun[-1])
 
-    def _starting(self, process: LearnerProcess, life: Life) -> None:
+    def _starting(self, process: VirtualLearner, life: RecordedIncarnation) -> None:
         if life.snapshot >= 0:
             facts = self.numbers.facts(life.snapshot, process.learner)
             state_copy.restore(process.machine.state, facts, life.snapshot)
         at = life.started_ns + self.times.start_ns(process.learner, life.number)
         self._later(at, lifecycle.wake_up_learner, self.world, process)
 
-    def _alive(self, process: LearnerProcess, present: Present, life: Life) -> None:
+    def _alive(self, process: VirtualLearner, present: LearnerAtBranch, life: RecordedIncarnation) -> None:
         """Take a learner's machine over, with the step, adoption and copies in progress and the messages to it."""
         process.machine, process.started = present.machine, True
         state, offset = present.machine.state, self.times.measured.offsets[process.learner]
@@ -205,7 +207,7 @@ class _Assembly:
             return msgspec.structs.replace(message, handle=self.numbers.share(message.handle))
         return message
 
-    def _mail(self, process: LearnerProcess) -> None:
+    def _mail(self, process: VirtualLearner) -> None:
         """Add the messages on their way to a living learner, at the time at which they came if they did.
 
         What came after the last record of a process that was killed is not on the tape: it comes now.
@@ -241,7 +243,7 @@ class _Assembly:
     def _was_cut(self, learner: int, time_ns: int) -> bool:
         return any(start <= time_ns < end for start, end in self._cuts[learner])
 
-    def _copies(self, process: LearnerProcess, present: Present) -> None:
+    def _copies(self, process: VirtualLearner, present: LearnerAtBranch) -> None:
         """Add copies of a learner's state: being made, or waiting to leave."""
         offset = self.times.measured.offsets[process.learner]
         for number, copied in process.machine.state.copies.items():
@@ -254,10 +256,10 @@ class _Assembly:
                 continue
             since, _ = present.orders[act.CopyState, number]
             took = self.times.copy_ns(process.learner, abs(number), number < 0)
-            made = CaptureNumbers(state_digest(data), data.nbytes, handle)
+            made = CaptureOutput(state_digest(data), data.nbytes, handle)
             self._later(since + offset + took, virtual.copied, self.world, process, number, made)
 
-    def _connecting(self, process: LearnerProcess, life: Life, offset: int) -> None:
+    def _connecting(self, process: VirtualLearner, life: RecordedIncarnation, offset: int) -> None:
         """Add the end of a connection, and the beginning of one, that the learner has not noticed."""
         state = process.machine.state
         for item in self.parent.inputs_of(process.process, life.number):
@@ -275,18 +277,18 @@ class _Assembly:
                 self.world.at(at + offset, self.world.give, (process, event))
             return
 
-    def _stepping(self, process: LearnerProcess, since: int, order: act.StartStep) -> None:
+    def _stepping(self, process: VirtualLearner, since: int, order: act.StartStep) -> None:
         process.step = msgspec.structs.replace(order, batch=self._batch(process, order))
         process.step_start = since + self.times.pause_ns(process.learner, order.step)
         process.step_end = since + self.times.step_ns(process.learner, order.step)
 
-    def _batch(self, process: LearnerProcess, order: act.StartStep) -> int:
+    def _batch(self, process: VirtualLearner, order: act.StartStep) -> int:
         """Return the sequences of a step in progress: a fault may have taken some when it began."""
         ended = (r for r in self.parent.records if r.kind == Kind.STEP_ENDED and r.process == process.process)
         same = (r for r in ended if r.step == order.step and r.time_ns >= self.now)
         return int(next((r.detail["batch"] for r in same), order.batch))
 
-    def _slowed(self, process: LearnerProcess) -> None:
+    def _slowed(self, process: VirtualLearner) -> None:
         """Return the delay of a step in progress under a slow-down or a stall."""
         if process.step is None:
             return
@@ -324,15 +326,15 @@ class _Assembly:
         """Continue the faults that act, plan those to come, and end processes that end by themselves."""
         world = self.world
         for s in self.cut.struck:
-            world.tell(fleet.TakenUp(s.fault, s.time_ns, s.effect, self._used(s)))
-        world.tell(fleet.Planned(self.cut.plan.faults))
+            world.tell(fleet.FaultRestored(s.fault, s.time_ns, s.effect, self._used(s)))
+        world.tell(fleet.FaultsPlanned(self.cut.plan.faults))
         for process in world.learners.values():
             self._slowed(process)
         for end in self.cut.ends:
             if end.time_ns > self.now and end.learner < world.config.learners:
                 world.at(end.time_ns, end_again, (world, end))
 
-    def _used(self, s: Struck) -> int:
+    def _used(self, s: RecordedFault) -> int:
         """On how many contributions, or before how many steps, a numeric fault has acted."""
         if s.fault.kind not in NUMBER_KINDS:
             return 0
@@ -384,7 +386,7 @@ class _Assembly:
 
     def _snapshot(self) -> None:
         """Add a snapshot whose parts have arrived and that is not on disk yet."""
-        begun = {a.snapshot for a in self.branch.actions if isinstance(a, act.WriteSnapshot)}
+        begun = {a.snapshot for a in self.branch.actions if isinstance(a, act.WriteCheckpoint)}
         for number, (since, order) in self.told.writing.items():
             if number not in begun:
                 at = since + self.times.write_ns(number)
@@ -437,7 +439,7 @@ class _Assembly:
             if sent is not None:
                 message: Any = sent.send.message
                 at = sent.time_ns + self.times.handed_before(member.learner, message.origin)
-                self._later(at, world.give, world.syncer, ev.Handed(member.connection, p, message.version))
+                self._later(at, world.give, world.syncer, ev.UpdateHandedOff(member.connection, p, message.version))
 
 
 def _name(connection: int, message: Any) -> Hashable:
@@ -449,20 +451,20 @@ def _is_update(action: Any) -> bool:
     return isinstance(action, act.Send) and isinstance(action.message, Update)
 
 
-def _wake(world: World, process: LearnerProcess) -> None:
+def _wake(world: World, process: VirtualLearner) -> None:
     if process.alive and not process.stops:
         world.give(process, ev.Woken())
 
 
-def _stalls(s: Struck, learner: int) -> bool:
+def _stalls(s: RecordedFault, learner: int) -> bool:
     return s.fault.kind == "stall" and s.fault.learner == learner and s.effect
 
 
-def _is_down(s: Struck, now: int) -> bool:
+def _is_down(s: RecordedFault, now: int) -> bool:
     return s.fault.kind == "kill_syncer" and s.effect and s.time_ns <= now < s.time_ns + max(s.fault.for_ns, 1)
 
 
-def _copied(numbers: Numbers, machine: Any, cut: Cut) -> tuple[Numbers, Any, Cut]:
+def _copied(numbers: JaxBackend, machine: Any, cut: BranchState) -> tuple[JaxBackend, Any, BranchState]:
     """Return copies that share nothing mutable; text and compiled functions are shared."""
     shared = (numbers.program, numbers.config, numbers.fragmentation)
     memo: dict[int, Any] = {id(item): item for item in shared}

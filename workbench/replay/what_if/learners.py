@@ -18,19 +18,19 @@ from workbench.protocol.learner.folding import counters_after, rule_of
 from workbench.protocol.messages import StateCopy
 from workbench.protocol.records import RENEWED, Kind, Record, learner_of
 from workbench.protocol.settings import LearnerSettings
-from workbench.replay.learners import Copies, Copy, adopt_copied, state_bytes
-from workbench.replay.program import METHODS, Programs, Step
-from workbench.replay.syncer import Copied, States
-from workbench.replay.what_if.renumbering import Changed, Renumbered
+from workbench.replay.learners import ReplayedCapture, ReplayedCaptures, adopt_copied, state_bytes
+from workbench.replay.program import METHODS, Programs, ProgramStep
+from workbench.replay.syncer import CopiedState, StateStore
+from workbench.replay.what_if.renumbering import Renumbering, SettingsChangeStep
 from workbench.training.states import state_digest
-from workbench.virtual.jax_backend import Numbers
+from workbench.virtual.jax_backend import JaxBackend
 
 
-class HandedOn:
+class TransferredStates:
     """Copies of learners' states by process and record; arrays are kept only if they are used."""
 
     def __init__(self, programs: Programs) -> None:
-        self.states = States(programs)
+        self.states = StateStore(programs)
         self._made: dict[tuple[int, int], tuple[int, dict[str, Any]]] = {}  # digest and counters
         self._on_the_way: dict[tuple[int, int], tuple[int, np.ndarray]] = {}
 
@@ -42,7 +42,7 @@ class HandedOn:
         self._on_the_way[r.process, r.peer] = r.seq, data
         self._made[r.process, r.seq] = state_digest(data), counters
         if self.states.wants(r):
-            self.states.put(r, Copied(data, n, [], {}))
+            self.states.put(r, CopiedState(data, n, [], {}))
 
     def left(self, process: int, seq: int) -> np.ndarray | None:
         """Return the bytes of a copy that has not reached the syncer."""
@@ -70,29 +70,33 @@ class HandedOn:
 
 VERSIONS_KEPT = 3
 
-Name = tuple[int, int]
+FragmentVersion = tuple[int, int]
 """(fragment, version)."""
-Dated = tuple[int, int, int]
+EpochFragmentVersion = tuple[int, int, int]
 """(epoch, fragment, version)."""
 
 
-class Versions:
+class VersionStore:
     """Merged versions that will still be folded or evaluated, by the parent's records and programs."""
 
-    def __init__(self, records: Sequence[Record], programs: Mapping[int, list[Step]], numbers: Numbers) -> None:
+    def __init__(
+        self, records: Sequence[Record], programs: Mapping[int, list[ProgramStep]], numbers: JaxBackend
+    ) -> None:
         self.numbers, self.epoch = numbers, 0
         folds = (s.record for steps in programs.values() for s in steps if s.record.kind == Kind.UPDATE_FOLDED)
         evals = (r for r in records if r.kind == Kind.EVALUATED)
-        self._folds: Counter[Dated] = Counter((r.epoch, r.fragment, r.version) for r in folds)
-        self._evals: Counter[Dated] = Counter(
+        self._folds: Counter[EpochFragmentVersion] = Counter((r.epoch, r.fragment, r.version) for r in folds)
+        self._evals: Counter[EpochFragmentVersion] = Counter(
             (r.epoch, *name) for r in evals for name in enumerate(r.detail["versions"])
         )
-        self._thetas: dict[Name, np.ndarray] = {(p, 0): flat.copy() for p, flat in enumerate(numbers.initial)}
-        self._alike: dict[Name, bool] = dict.fromkeys(self._thetas, True)
-        self._tokens: dict[Name, int] = dict.fromkeys(self._thetas, 0)
+        self._thetas: dict[FragmentVersion, np.ndarray] = {
+            (p, 0): flat.copy() for p, flat in enumerate(numbers.initial)
+        }
+        self._alike: dict[FragmentVersion, bool] = dict.fromkeys(self._thetas, True)
+        self._tokens: dict[FragmentVersion, int] = dict.fromkeys(self._thetas, 0)
         merges = (r for r in records if r.kind == Kind.MERGED)
-        self._recorded: dict[Dated, Record] = {(r.epoch, r.fragment, r.version): r for r in merges}
-        self._recorded_tokens: dict[Name, int] = dict.fromkeys(self._thetas, 0)
+        self._recorded: dict[EpochFragmentVersion, Record] = {(r.epoch, r.fragment, r.version): r for r in merges}
+        self._recorded_tokens: dict[FragmentVersion, int] = dict.fromkeys(self._thetas, 0)
 
     def theta(self, p: int, version: int) -> np.ndarray:
         """Return a version (size,) for one fold."""
@@ -143,11 +147,11 @@ class Versions:
         return msgspec.structs.replace(record, tokens=tokens)
 
 
-Theta = Callable[[int, int], np.ndarray]
+ThetaLookup = Callable[[int, int], np.ndarray]
 """Function from (fragment, version) to the syncer's parameters (size,)."""
 
 
-class RetoldLearner:
+class RecomputedLearner:
     """One learner through all its processes. Its program keeps the order of the tape; values are recomputed.
 
     ``steps`` is its program, with captures next to the publication of their host copies. ``theta`` gives the versions
@@ -157,13 +161,13 @@ class RetoldLearner:
     def __init__(
         self,
         process: int,
-        steps: Sequence[Step | Changed],
+        steps: Sequence[ProgramStep | SettingsChangeStep],
         records: list[Record],
-        numbers: Numbers,
-        theta: Theta,
+        numbers: JaxBackend,
+        theta: ThetaLookup,
         settings: dict[int, LearnerSettings],
-        handed_on: HandedOn,
-        renumbered: Renumbered,
+        handed_on: TransferredStates,
+        renumbered: Renumbering,
     ) -> None:
         self.process, self.learner = process, learner_of(process)
         self._steps, self._records, self._numbers, self._theta, self._by_revision = (
@@ -177,7 +181,7 @@ class RetoldLearner:
         fragments = numbers.config.fragments
         self.settings, self.changed = settings[0], settings[0]  # the latter with the added change
         self._c_steps, self._c_tokens, self._total, self._n = [0] * fragments, [0] * fragments, 0, 0
-        self._copies = Copies()
+        self._copies = ReplayedCaptures()
         self._counted: list[tuple[int, tuple[int, ...], tuple[int, ...]]] = []
 
     def renew(self, event: int) -> Record:
@@ -186,7 +190,7 @@ class RetoldLearner:
         while self._at <= self._place.get(event, -1):
             step = self._steps[self._at]
             self._at += 1
-            if isinstance(step, Changed):
+            if isinstance(step, SettingsChangeStep):
                 self.settings = self.changed
             else:
                 self._values[step.event] = getattr(self, METHODS[step.record.kind])(step, step.record) or {}
@@ -210,11 +214,11 @@ class RetoldLearner:
         """Start a process with these counters."""
         self.settings = self._by_revision[0]
         self._c_steps, self._c_tokens = list(counters["c_steps"]), list(counters["c_tokens"])
-        self._total, self._copies = counters["total_tokens"], Copies()
+        self._total, self._copies = counters["total_tokens"], ReplayedCaptures()
         self._counted.clear()
         self._count(r)
 
-    def on_state_adopted(self, step: Step, r: Record) -> dict[str, Any]:
+    def on_state_adopted(self, step: ProgramStep, r: Record) -> dict[str, Any]:
         """Take the first weights, moments from a peer or a snapshot, or a state in place of a spoilt one."""
         none = [0] * self._numbers.config.fragments
         if r.reason == "initial":
@@ -233,7 +237,7 @@ class RetoldLearner:
         self._count(r)
         return {"digest": digest, "tokens": tokens}
 
-    def on_restored(self, step: Step, r: Record) -> dict[str, Any]:
+    def on_restored(self, step: ProgramStep, r: Record) -> dict[str, Any]:
         """Restore the learner from a snapshot: arrays, counters, and copies without a fate."""
         number = int(r.value)
         digest, whole = self._numbers.adopt_state(self.learner, Adopt("own", snapshot=number))
@@ -243,17 +247,17 @@ class RetoldLearner:
         self._n = facts["n"]
         names = ("round", "step", "base_version", "total_tokens", "decided", "taken")
         for p, copies in facts["captures"].items():
-            self._copies[int(p)] = [Copy(-1, *(copy[name] for name in names)) for copy in copies]
+            self._copies[int(p)] = [ReplayedCapture(-1, *(copy[name] for name in names)) for copy in copies]
         return {"digest": digest}
 
-    def on_state_copied(self, step: Step, r: Record) -> None:
+    def on_state_copied(self, step: ProgramStep, r: Record) -> None:
         """Keep the learner's state for a peer or a snapshot."""
         data = state_bytes(self._numbers.learners[self.learner], step, self._copies)
         self._handed_on.put(r, data, self._n, {"c_steps": list(self._c_steps), "c_tokens": list(self._c_tokens)})
 
     on_snapshot_recorded = on_state_copied
 
-    def on_step_ended(self, step: Step, r: Record) -> dict[str, Any]:
+    def on_step_ended(self, step: ProgramStep, r: Record) -> dict[str, Any]:
         d, scale = r.detail, self.settings.rate_scale
         done = self._numbers.step(self.learner, StartStep(r.step, r.global_step, d["batch"], d["accumulation"], scale))
         self._n = r.step
@@ -263,7 +267,7 @@ class RetoldLearner:
         self._count(r)
         return {"value": done.loss, "detail": {"measures": done.measures} if done.measures else {}}
 
-    def on_update_folded(self, step: Step, r: Record) -> dict[str, Any]:
+    def on_update_folded(self, step: ProgramStep, r: Record) -> dict[str, Any]:
         p, executor = r.fragment, self._numbers.learners[self.learner]
         rule, alpha = rule_of(self.settings, r.base_version, int(r.detail.get("anew", 0)), r.detail)
         before, n = (self._c_steps[p], self._c_tokens[p]), r.detail["reference"]
@@ -280,25 +284,25 @@ class RetoldLearner:
         reference = r.detail["reference"] if r.detail["reference"] >= 0 else None
         self._numbers.learners[self.learner].fold(r.fragment, theta, r.version, r.reason, r.value, reference)
 
-    def on_fragment_captured(self, step: Step, r: Record) -> dict[str, Any]:
+    def on_fragment_captured(self, step: ProgramStep, r: Record) -> dict[str, Any]:
         p = r.fragment
         self._numbers.learners[self.learner].publish_fragment(p)
         made = self._numbers.capture(self.learner, p, r.step, r.reason, step.poison)
         if made.trouble:
             raise ConfigError(f"codec = {r.reason} cannot take what this run would send: {made.trouble}")
         self.handles[r.seq] = made.handle
-        self._copies[p].append(Copy(step.event, r.round, r.step, r.base_version, self._total))
+        self._copies[p].append(ReplayedCapture(step.event, r.round, r.step, r.base_version, self._total))
         counted = {"steps": self._c_steps[p], "tokens": self._c_tokens[p]}
         return {"digest": made.digest, "value": made.error, "detail": {"bytes": made.nbytes}, **counted}
 
-    def on_contribution_acknowledged(self, step: Step, r: Record) -> None:
+    def on_contribution_acknowledged(self, step: ProgramStep, r: Record) -> None:
         self._copies.decide(r)
 
-    def on_setting_applied(self, step: Step, r: Record) -> dict[str, Any]:
+    def on_setting_applied(self, step: ProgramStep, r: Record) -> dict[str, Any]:
         self.settings = self._by_revision.get(self._renumbered.setting(r), self.settings)
         share = {key: value for key, value in r.detail["values"].items() if key in ("accumulation", "turns")}
         return {"detail": {"values": {**self.settings.as_values(), **share}}}
 
-    def on_fault_applied(self, step: Step, r: Record) -> None:
+    def on_fault_applied(self, step: ProgramStep, r: Record) -> None:
         assert step.poison is not None
         self._numbers.poison(self.learner, r.fragment, step.poison, r.detail["round"])

@@ -24,7 +24,7 @@ from workbench.tape import Input, TapeError, open_tape
 from workbench.utils.paths import local_path
 
 
-class Loss(NamedTuple):
+class RecordedResume(NamedTuple):
     """Resume of a run that had ended or had lost all its processes."""
 
     event: int  # of the syncer's start
@@ -38,7 +38,7 @@ class Loss(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Parent:
+class ParentRun:
     """A run as its tape has it."""
 
     path: str  # folder of the run
@@ -76,14 +76,14 @@ class Parent:
         return [i for i, r in enumerate(self.records) if r.process == SYNCER and r.kind == Kind.SYNCER_STARTED]
 
     @cached_property
-    def losses(self) -> list[Loss]:
+    def losses(self) -> list[RecordedResume]:
         """Every resume of the run."""
         resumes = []
         for event in self.starts:
             r = self.records[event]
             if r.reason == "resume" and event:
                 at_ns = max(before.time_ns for before in self.records[:event])
-                resumes.append(Loss(event, min(at_ns, r.time_ns), r.time_ns, r.detail.get("cut")))
+                resumes.append(RecordedResume(event, min(at_ns, r.time_ns), r.time_ns, r.detail.get("cut")))
         return resumes
 
     @cached_property
@@ -97,7 +97,7 @@ class Parent:
         return ends
 
     @cached_property
-    def by_epoch(self) -> list[Parent]:
+    def by_epoch(self) -> list[ParentRun]:
         """The run split at each return to a snapshot, by epoch."""
         last = max(r.epoch for r in self.records)
         if not last:
@@ -110,7 +110,7 @@ class Parent:
             records, inputs = [self.records[i] for i in events], [self.inputs[i] for i in mine]
             positions = [bisect_left(events, self.positions[i]) for i in mine]
             noted = [self.noted[i] for i in mine]
-            parts.append(Parent(self.path, self.tape, self.config, records, inputs, positions, noted))
+            parts.append(ParentRun(self.path, self.tape, self.config, records, inputs, positions, noted))
         return parts
 
     @cached_property
@@ -150,7 +150,7 @@ class Parent:
         return {(r.process, r.seq): i for i, r in enumerate(self.records)}
 
     @cached_property
-    def lives(self) -> dict[int, list[Life]]:
+    def lives(self) -> dict[int, list[RecordedIncarnation]]:
         """All processes of each learner in order."""
         return lives_of(self)
 
@@ -159,7 +159,7 @@ class Parent:
         return decoded_input(self.inputs[number], number, "ask")
 
 
-def read_parent(run: str | Path | xr.DataTree, path: str = "") -> Parent:
+def read_parent(run: str | Path | xr.DataTree, path: str = "") -> ParentRun:
     """Read everything that a counterfactual needs from a run; ``path`` names the folder of an open tape.
 
     Raises `TapeError` if there is no tape, or it has no training run or no events.
@@ -175,10 +175,10 @@ def read_parent(run: str | Path | xr.DataTree, path: str = "") -> Parent:
     if not isinstance(run, xr.DataTree):
         path = str(local_path(run).resolve())
     config = from_toml(tape.attrs["config"])
-    return Parent(path or str(tape.name), tape, config, records, [inputs[i] for i in numbers], positions, noted)
+    return ParentRun(path or str(tape.name), tape, config, records, [inputs[i] for i in numbers], positions, noted)
 
 
-class Branch(NamedTuple):
+class BranchPoint(NamedTuple):
     """Place at which a counterfactual leaves the tape."""
 
     event: int  # first of the tape that does not happen as recorded
@@ -198,7 +198,7 @@ JOINING_NS = 5_000_000
 """Assumed time from such a process's start to its join [ns]."""
 
 
-class ByHand(NamedTuple):
+class StandaloneProcess(NamedTuple):
     """A process: its number, time of its first join, and time, event and reason of its final loss (-1: none) [ns]."""
 
     learner: int
@@ -214,15 +214,15 @@ class ByHand(NamedTuple):
         return max(0, self.joined_ns - JOINING_NS)
 
 
-def by_hand(records: Sequence[Record]) -> list[ByHand]:
+def by_hand(records: Sequence[Record]) -> list[StandaloneProcess]:
     """Return all processes of a tape that joined without a supervisor's start, in order."""
     started = {(r.peer, int(r.value)) for r in records if r.kind == Kind.PROCESS_STARTED}
-    processes: dict[tuple[int, int], ByHand] = {}
+    processes: dict[tuple[int, int], StandaloneProcess] = {}
     present: dict[int, tuple[int, int]] = {}
     for event, r in enumerate(records):
         if r.kind == Kind.LEARNER_JOINED and (r.peer, int(r.value)) not in started:
             key = present[r.peer] = r.peer, int(r.value)
-            first = processes.get(key, ByHand(learner_of(r.peer), int(r.value), r.time_ns, -1, -1, ""))
+            first = processes.get(key, StandaloneProcess(learner_of(r.peer), int(r.value), r.time_ns, -1, -1, ""))
             processes[key] = first._replace(lost_ns=-1, lost_event=-1, how="")
         elif r.kind == Kind.LEARNER_LOST and r.peer in present and r.reason != "ended":
             key = present[r.peer]
@@ -230,7 +230,7 @@ def by_hand(records: Sequence[Record]) -> list[ByHand]:
     return list(processes.values())
 
 
-class Life(NamedTuple):
+class RecordedIncarnation(NamedTuple):
     """One process of a learner: times of start, end and detected end (-1: none), and the snapshot that it had first."""
 
     learner: int
@@ -244,12 +244,12 @@ class Life(NamedTuple):
         return 0 <= self.ended_ns <= now
 
 
-def lives_of(parent: Parent) -> dict[int, list[Life]]:
+def lives_of(parent: ParentRun) -> dict[int, list[RecordedIncarnation]]:
     """Return all processes of each learner in order; a killed one ended at its kill, whenever that was noticed.
 
     A resume ends all earlier processes. If it returns to a snapshot, each learner's next process starts from there.
     """
-    by_learner: dict[int, list[Life]] = {}
+    by_learner: dict[int, list[RecordedIncarnation]] = {}
     first, parts, snapshot = 0, set[int](), -1
     for loss in (*parent.losses, None):
         made = _lives_in(parent.records[first : loss.event if loss is not None else None])
@@ -265,13 +265,13 @@ def lives_of(parent: Parent) -> dict[int, list[Life]]:
     return by_learner
 
 
-def _lives_in(records: Sequence[Record]) -> dict[int, list[Life]]:
+def _lives_in(records: Sequence[Record]) -> dict[int, list[RecordedIncarnation]]:
     """Return the processes that were started between two resumes."""
-    by_learner: dict[int, list[Life]] = {}
+    by_learner: dict[int, list[RecordedIncarnation]] = {}
     for r in sorted(records, key=lambda r: r.time_ns):
         learner = learner_of(r.peer)
         if r.kind == Kind.PROCESS_STARTED and learner >= 0:
-            by_learner.setdefault(learner, []).append(Life(learner, int(r.value), r.time_ns, -1, -1))
+            by_learner.setdefault(learner, []).append(RecordedIncarnation(learner, int(r.value), r.time_ns, -1, -1))
             continue
         own = by_learner.get(learner, [])
         if r.kind == Kind.PROCESS_ENDED:
@@ -279,7 +279,9 @@ def _lives_in(records: Sequence[Record]) -> dict[int, list[Life]]:
         elif own and own[-1].ended_ns < 0 and _kills(r):
             own[-1] = own[-1]._replace(ended_ns=r.time_ns)
     for p in by_hand(records):
-        by_learner.setdefault(p.learner, []).append(Life(p.learner, p.number, p.began_ns, p.lost_ns, p.lost_ns))
+        by_learner.setdefault(p.learner, []).append(
+            RecordedIncarnation(p.learner, p.number, p.began_ns, p.lost_ns, p.lost_ns)
+        )
     return by_learner
 
 
@@ -287,7 +289,7 @@ def _kills(r: Record) -> bool:
     return r.kind == Kind.FAULT_INJECTED and r.reason in ("kill", "exit") and bool(r.detail.get("effect"))
 
 
-def _ended(life: Life, seen_ns: int) -> Life:
+def _ended(life: RecordedIncarnation, seen_ns: int) -> RecordedIncarnation:
     return life._replace(ended_ns=life.ended_ns if life.ended_ns >= 0 else seen_ns, seen_ns=seen_ns)
 
 
@@ -297,7 +299,7 @@ END = "end"
 """Name of such ends in a question."""
 
 
-class Ended(NamedTuple):
+class RecordedExit(NamedTuple):
     """End of a learner's process without a fault, with the time of the next start (-1: none).
 
     ``event`` is the first record of the end, of ``first_ns``; ``began_ns`` is the start of rounds.
@@ -317,7 +319,7 @@ class Ended(NamedTuple):
         return f"end of L{self.learner}'s process at {(self.first_ns - self.began_ns) / SECOND:.2f} s"
 
 
-def ends_of(parent: Parent, killed: Collection[tuple[int, int]]) -> list[Ended]:
+def ends_of(parent: ParentRun, killed: Collection[tuple[int, int]]) -> list[RecordedExit]:
     """Return the learner processes that ended without a fault; ``killed`` are (learner, time) of the others."""
     ends = []
     for event, r in enumerate(parent.records):
@@ -328,17 +330,17 @@ def ends_of(parent: Parent, killed: Collection[tuple[int, int]]) -> list[Ended]:
             continue
         later = (x for x in parent.records[event:] if x.kind == Kind.PROCESS_STARTED and x.peer == r.peer)
         again = next((x.time_ns for x in later), -1)
-        ends.append(Ended(learner, r.time_ns, r.reason, again, *_told_first(parent, r), parent.began_ns))
+        ends.append(RecordedExit(learner, r.time_ns, r.reason, again, *_told_first(parent, r), parent.began_ns))
     others = by_hand(parent.records)
     for p in others:
         after = (q.began_ns for q in others if q.learner == p.learner and q.number > p.number)
         if p.lost_ns >= 0:
             again = next(after, -1)
-            ends.append(Ended(p.learner, p.lost_ns, p.how, again, p.lost_event, p.lost_ns, parent.began_ns))
+            ends.append(RecordedExit(p.learner, p.lost_ns, p.how, again, p.lost_event, p.lost_ns, parent.began_ns))
     return ends
 
 
-def _told_first(parent: Parent, ended: Record) -> tuple[int, int]:
+def _told_first(parent: ParentRun, ended: Record) -> tuple[int, int]:
     """Return the first record of an end (event, time): the syncer may see it before the supervisor does."""
     signs = (
         (r.time_ns, event)
@@ -351,9 +353,9 @@ def _told_first(parent: Parent, ended: Record) -> tuple[int, int]:
     return event, time_ns
 
 
-def ends_without(ends: Sequence[Ended], without: Sequence[int | str]) -> list[Ended]:
+def ends_without(ends: Sequence[RecordedExit], without: Sequence[int | str]) -> list[RecordedExit]:
     """Return the ends to leave out: all (``end``), or those of a learner (``end:2``); `ConfigError` without any."""
-    chosen: list[Ended] = []
+    chosen: list[RecordedExit] = []
     for name in without:
         kind, _, learner = str(name).partition(":")
         if kind != END:

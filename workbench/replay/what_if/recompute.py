@@ -25,18 +25,18 @@ from workbench.protocol.syncer import restart
 from workbench.protocol.syncer.late_contributions import payload_handles
 from workbench.replay.machines import LearnerRerun, SyncerRerun
 from workbench.replay.program import read_programs
-from workbench.replay.what_if.changes import Struck, differs
-from workbench.replay.what_if.learners import HandedOn, RetoldLearner, Versions
-from workbench.replay.what_if.parent import Branch, Ended, Life, Parent
-from workbench.replay.what_if.renumbering import PutIn, Renumbered, Turn
+from workbench.replay.what_if.changes import RecordedFault, differs
+from workbench.replay.what_if.learners import RecomputedLearner, TransferredStates, VersionStore
+from workbench.replay.what_if.parent import BranchPoint, ParentRun, RecordedExit, RecordedIncarnation
+from workbench.replay.what_if.renumbering import ChangePoint, InsertedRecords, Renumbering
 from workbench.tape import Input
-from workbench.virtual.jax_backend import Numbers
+from workbench.virtual.jax_backend import JaxBackend
 
 OWN_HANDLES = 1 << 52
 """First handle of new payloads; each generation of answers has its own range."""
 
 
-class Sent(NamedTuple):
+class SentMessage(NamedTuple):
     """A message of the syncer, and when it was sent."""
 
     time_ns: int
@@ -55,7 +55,7 @@ WHO = "what-if"
 """Author of the changes, for the tape."""
 
 
-class Retelling(SyncerRerun):
+class ScheduleReplay(SyncerRerun):
     """A parent's journal made again under another configuration.
 
     ``numbers`` has the executors under that configuration. ``stop_ns`` branches before the first input at or after that
@@ -65,42 +65,42 @@ class Retelling(SyncerRerun):
 
     def __init__(
         self,
-        parent: Parent,
+        parent: ParentRun,
         config: RunConfig,
-        numbers: Numbers,
+        numbers: JaxBackend,
         stop_ns: int | None = None,
-        asked: tuple[Turn, Mapping[str, Any]] | None = None,
-        renumbered: Renumbered | None = None,
+        asked: tuple[ChangePoint, Mapping[str, Any]] | None = None,
+        renumbered: Renumbering | None = None,
     ) -> None:
         super().__init__(config, parent.records)
         self.parent, self.numbers = parent, numbers
-        self.stop_ns, self.asked, self.renumbered = stop_ns, asked, renumbered or Renumbered()
+        self.stop_ns, self.asked, self.renumbered = stop_ns, asked, renumbered or Renumbering()
         self.log: list[tuple[list[Input], list[Record]]] = []  # the new journal so far
         self.records: list[Record] = []
-        self.sent: list[Sent] = []  # all messages of the syncer
+        self.sent: list[SentMessage] = []  # all messages of the syncer
         self.done: list[Any] = []
         self._torn = {*self.starts, *([] if parent.header["closed"] else [len(parent.records)])}
         numbers.next_handle = OWN_HANDLES * (parent.generation + 1)
         self.settings = {0: learner_settings_of(config)}  # by revision
         self.orders: dict[int, act.Merge] = {}  # merges in progress, by round
-        self.writing: dict[int, tuple[int, act.WriteSnapshot]] = {}  # snapshots since a time [ns]
+        self.writing: dict[int, tuple[int, act.WriteCheckpoint]] = {}  # snapshots since a time [ns]
         self.renewed: dict[tuple[int, int], Record] = {}
         read = read_programs(parent.records)
-        self.handed_on = HandedOn(read)
-        self.versions = Versions(parent.records, read.steps, numbers)
+        self.handed_on = TransferredStates(read)
+        self.versions = VersionStore(parent.records, read.steps, numbers)
         made = (parent.records, numbers, self.versions.theta, self.settings, self.handed_on, self.renumbered)
         self.learners = {
-            p: RetoldLearner(p, self.renumbered.program(p, steps), *made)
+            p: RecomputedLearner(p, self.renumbered.program(p, steps), *made)
             for p, steps in read.steps.items()
             if p >= FIRST_LEARNER
         }
 
-    def run(self, progress: Callable[[int], None] | None = None) -> Branch | None:
+    def run(self, progress: Callable[[int], None] | None = None) -> BranchPoint | None:
         """Handle all inputs, or those before the branch, and return the branch."""
         for number, item in enumerate(self.parent.inputs):
             if self.stop_ns is not None and item.time_ns >= self.stop_ns:
                 self.start_up_to(sum(self.recorded[event].time_ns < self.stop_ns for event in self.starts))
-                return Branch(len(self.records), self.stop_ns, number, True, "fault", [])
+                return BranchPoint(len(self.records), self.stop_ns, number, True, "fault", [])
             self.start_up_to(item.incarnation)
             put_in = self.renumbered.put_in
             if put_in is not None and put_in.turn.number == number:
@@ -122,7 +122,7 @@ class Retelling(SyncerRerun):
         self._journal([], self._note(now, actions))
         self._snapshots(now, actions)
 
-    def restored(self, event: int, cut: dict[str, Any] | None) -> tuple[dict[str, Any] | None, restart.Recovered]:
+    def restored(self, event: int, cut: dict[str, Any] | None) -> tuple[dict[str, Any] | None, restart.RecoveredSyncer]:
         """Return a restarted syncer, from the new journal and the slots or a snapshot."""
         cut = restart.cut_of(self.records, cut["snapshot"]) if cut else None
         state = self.machine.state
@@ -145,7 +145,7 @@ class Retelling(SyncerRerun):
             self.versions.keep(p, version)
         return cut, recovered
 
-    def _put_in(self, put_in: PutIn, now: int) -> None:
+    def _put_in(self, put_in: InsertedRecords, now: int) -> None:
         """Request the change that keeps the schedule: it adds one record and changes no behaviour."""
         put_in.revision = self.machine.state.book.revision
         self._request(put_in.values, now)
@@ -153,14 +153,14 @@ class Retelling(SyncerRerun):
         for learner in self.learners.values():
             learner.changed = put_in.settings
 
-    def _ask(self, values: Mapping[str, Any], number: int, item: Input) -> Branch:
+    def _ask(self, values: Mapping[str, Any], number: int, item: Input) -> BranchPoint:
         """Request other settings before an input, and branch there."""
         first, asked = len(self.records), self._request(values, item.time_ns)
         self._take(number, item)
-        return Branch(first, item.time_ns, number, False, "round", [*asked, *self.done])
+        return BranchPoint(first, item.time_ns, number, False, "round", [*asked, *self.done])
 
     def _request(self, values: Mapping[str, Any], now: int) -> list[Any]:
-        event = ev.SettingsAsked(dict(values), WHO)
+        event = ev.SettingsRequested(dict(values), WHO)
         asked = self._handled(now, event)
         self._journal([Input(SYNCER, self.lives, now, _encode(event))], self._note(now, asked))
         return asked
@@ -173,7 +173,7 @@ class Retelling(SyncerRerun):
             self.settings[book.revision] = msgspec.structs.replace(book.learner)
         return done
 
-    def _take(self, number: int, item: Input) -> Branch | None:
+    def _take(self, number: int, item: Input) -> BranchPoint | None:
         start, stop = self.parent.positions[number], self.parent.ends[number]
         event = self.substituted(self.parent.decoded(number))
         self.done = done = self._handled(item.time_ns, event)
@@ -191,7 +191,7 @@ class Retelling(SyncerRerun):
         if difference is None:
             self._release(done)
             return None
-        return Branch(difference[0], item.time_ns, number, False, difference[1], done)
+        return BranchPoint(difference[0], item.time_ns, number, False, difference[1], done)
 
     def _note(self, now: int, done: list[Any]) -> list[Record]:
         """Compare the machine's records, and remember its messages and merges."""
@@ -202,7 +202,7 @@ class Retelling(SyncerRerun):
                 made += [_record(_encode(record)) for record in action.records]
             elif kind is act.Send:
                 self.count(action.message)
-                self.sent.append(Sent(now, action))
+                self.sent.append(SentMessage(now, action))
             elif kind is act.Merge:
                 self.orders[action.round] = action
         for record in made:
@@ -214,13 +214,13 @@ class Retelling(SyncerRerun):
         """Take and assemble snapshots when the machine orders it; write them when the tape did."""
         for action in done:
             kind = type(action)
-            if kind is act.TakeSnapshot:
+            if kind is act.TakeCheckpoint:
                 self.numbers.take_snapshot(action.snapshot, action.versions)
-            elif kind is act.KeepPart:
+            elif kind is act.KeepCheckpointPart:
                 self.numbers.keep_part(action.snapshot, action.learner, action.handle)
-            elif kind is act.WriteSnapshot:
+            elif kind is act.WriteCheckpoint:
                 self.writing[action.snapshot] = now, action
-            elif kind is act.DropSnapshot:
+            elif kind is act.DropCheckpoint:
                 self.numbers.drop_snapshot(action.snapshot)
                 self.writing.pop(action.snapshot, None)
 
@@ -239,14 +239,14 @@ class Retelling(SyncerRerun):
         """Return an input of the syncer's machine with its new values."""
         if isinstance(event, ev.Received):
             return self._received(event)
-        if isinstance(event, ev.RecordsCame):
+        if isinstance(event, ev.RecordsReceived):
             came = self.renumbered.records(event.records)
-            return ev.RecordsCame(event.process, [self._evaluated(record) for record in came])
+            return ev.RecordsReceived(event.process, [self._evaluated(record) for record in came])
         if isinstance(event, ev.MergeDone) and event.round in self.orders:
             return self.numbers.merge(self.orders.pop(event.round))
-        if isinstance(event, ev.SnapshotWritten) and not event.reason and event.snapshot in self.writing:
+        if isinstance(event, ev.CheckpointWritten) and not event.reason and event.snapshot in self.writing:
             _, order = self.writing.pop(event.snapshot)
-            return ev.SnapshotWritten(event.snapshot, *self.numbers.write_snapshot(order))
+            return ev.CheckpointWritten(event.snapshot, *self.numbers.write_snapshot(order))
         return event
 
     def _received(self, event: ev.Received) -> ev.Received:
@@ -348,11 +348,11 @@ def _difference(start: int, recorded: list[Record], made: list[Record]) -> tuple
     return start + min(len(made), len(recorded)), "kind"
 
 
-class NotHeard(Exception):
+class MissingInputs(Exception):
     """The tape lacks a learner's inputs."""
 
 
-class Present(NamedTuple):
+class LearnerAtBranch(NamedTuple):
     """A process of a learner at a branch; times are those of its own clock [ns]."""
 
     machine: JournalledLearner
@@ -362,20 +362,22 @@ class Present(NamedTuple):
     differing: int  # how many of them are not those of the tape
 
 
-class Cut(NamedTuple):
+class BranchState(NamedTuple):
     """Starting point of a simulated world."""
 
-    branch: Branch
-    present: dict[int, Present]  # by learner
-    struck: Sequence[Struck]  # faults that struck before and stay
-    ends: Sequence[Ended]  # of processes without a fault
+    branch: BranchPoint
+    present: dict[int, LearnerAtBranch]  # by learner
+    struck: Sequence[RecordedFault]  # faults that struck before and stay
+    ends: Sequence[RecordedExit]  # of processes without a fault
     plan: FaultPlan  # faults that are still to come
 
 
-def learners_at(parent: Parent, replay: Retelling, branch: Branch, offsets: Mapping[int, int]) -> dict[int, Present]:
+def learners_at(
+    parent: ParentRun, replay: ScheduleReplay, branch: BranchPoint, offsets: Mapping[int, int]
+) -> dict[int, LearnerAtBranch]:
     """Return each learner's last process before a branch: messages of a dead one may still be in flight.
 
-    ``offsets`` lead from the learners' clocks to the syncer's. Raises `NotHeard`.
+    ``offsets`` lead from the learners' clocks to the syncer's. Raises `MissingInputs`.
     """
     present = {}
     for learner in (*range(replay.config.learners), *replay.machine.state.added):
@@ -386,10 +388,12 @@ def learners_at(parent: Parent, replay: Retelling, branch: Branch, offsets: Mapp
     return present
 
 
-def present_at(parent: Parent, replay: Retelling, life: Life, past_ns: int) -> Present | None:
+def present_at(
+    parent: ParentRun, replay: ScheduleReplay, life: RecordedIncarnation, past_ns: int
+) -> LearnerAtBranch | None:
     """Return a learner's process at a time of its own clock; None if it had not yet been given a state.
 
-    Its arrays in ``told`` advance to the same point. Raises `NotHeard` if the tape lacks the learner's inputs.
+    Its arrays in ``told`` advance to the same point. Raises `MissingInputs` if the tape lacks the learner's inputs.
     """
     process = process_of(life.learner)
     member = replay.machine.state.members.get(life.learner)
@@ -398,13 +402,13 @@ def present_at(parent: Parent, replay: Retelling, life: Life, past_ns: int) -> P
     inputs = parent.inputs_of(process, life.number)
     if not inputs:
         if joined and any(r.incarnation == member.incarnation for r in own):  # type: ignore[union-attr]
-            raise NotHeard
+            raise MissingInputs
         return None
     sent = {s.send.message.serial: s.send for s in replay.sent}  # type: ignore[union-attr]
 
     def message(serial: int) -> tuple[int, Any]:
         if serial not in sent:
-            raise NotHeard
+            raise MissingInputs
         return sent[serial].connection, sent[serial].message
 
     rerun = LearnerRerun(
@@ -424,7 +428,7 @@ def present_at(parent: Parent, replay: Retelling, life: Life, past_ns: int) -> P
         return None
     state = rerun.machine.state
     if joined and state.has_state and state.seq < member.known_seq:  # type: ignore[union-attr]
-        raise NotHeard
+        raise MissingInputs
     made = list(rerun.made)
     replay.advance(process, made)
     state.outbox.unacked = replay.now(state.outbox.unacked)
@@ -432,4 +436,4 @@ def present_at(parent: Parent, replay: Retelling, life: Life, past_ns: int) -> P
         send.message.records = replay.now(send.message.records)  # type: ignore[union-attr]
     pairs = zip(rerun.recorded(), made, strict=False)
     differing = sum(bool(differs(there, here)) for there, here in pairs if there.incarnation <= here.incarnation)
-    return Present(rerun.machine, orders, messages, len(made), differing)
+    return LearnerAtBranch(rerun.machine, orders, messages, len(made), differing)

@@ -22,19 +22,19 @@ from workbench.protocol.learner.input_log import stored
 from workbench.protocol.messages import Metadata, StateCopy
 from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind, Record, process_of
 from workbench.protocol.settings import LearnerSettings
-from workbench.replay.program import Step
-from workbench.replay.what_if.changes import Struck
-from workbench.replay.what_if.parent import Parent
+from workbench.replay.program import ProgramStep
+from workbench.replay.what_if.changes import RecordedFault
+from workbench.replay.what_if.parent import ParentRun
 from workbench.tape import Input
 
 OF_ROUNDS = (Kind.ROUND_OPENED, Kind.MERGED, Kind.ROUND_RESTARTED)
 """Records of the syncer that name the settings revision of a round."""
 
 
-class PutIn:
+class InsertedRecords:
     """Places of the records of a change of settings: keys and ``values`` that are asked for at a ``turn``."""
 
-    def __init__(self, records: Sequence[Record], turn: Turn, values: Mapping[str, Any]) -> None:
+    def __init__(self, records: Sequence[Record], turn: ChangePoint, values: Mapping[str, Any]) -> None:
         self.turn, self.values = turn, dict(values)
         self.revision = -1  # of the settings before the change; -1 until it is known
         self.settings: LearnerSettings | None = None  # of learners with the change, once they are known
@@ -113,7 +113,7 @@ def _setting_behind(own: list[tuple[int, Record]], place: int) -> Record | None:
     return None
 
 
-class Turn(NamedTuple):
+class ChangePoint(NamedTuple):
     """Start of a change from a round on."""
 
     number: int  # input of the syncer's machine before which the change is asked for
@@ -137,7 +137,7 @@ def openings(records: Sequence[Record]) -> list[tuple[int, int]]:
     return opened
 
 
-def in_force(parent: Parent, from_round: int | None) -> RunConfig:
+def in_force(parent: ParentRun, from_round: int | None) -> RunConfig:
     """Return the configuration that held when a round was opened: the first one with the changes since."""
     opened = openings(parent.records) if from_round is not None else []
     event = next((event for event, t in opened if from_round is not None and t >= from_round), None)
@@ -151,29 +151,32 @@ def in_force(parent: Parent, from_round: int | None) -> RunConfig:
     return config
 
 
-def turn_of(parent: Parent, from_round: int) -> Turn:
+def turn_of(parent: ParentRun, from_round: int) -> ChangePoint:
     """Return the start of a change from a round that the tape opens."""
     event, round_ = next((event, t) for event, t in openings(parent.records) if t >= from_round)
     number = max(0, bisect_right(parent.positions, event) - 1)
     if event >= parent.ends[number] and parent.records[event].epoch > parent.records[parent.positions[number]].epoch:
         number = min(number + 1, len(parent.inputs) - 1)  # it was opened by a syncer that had gone back
-    return Turn(number, parent.positions[number], parent.inputs[number].time_ns, round_)
+    return ChangePoint(number, parent.positions[number], parent.inputs[number].time_ns, round_)
 
 
 SEED_MASK = 0x7FFFFFFFFFFFFFFF
 
 
-class Changed(NamedTuple):
+class SettingsChangeStep(NamedTuple):
     """Program step of an added change of settings, which has no event on the tape."""
 
     event: int
 
 
-class Renumbered:
+class Renumbering:
     """New numbers of all records, without those of numeric ``faults`` and with those of a change of settings."""
 
     def __init__(
-        self, records: Sequence[Record] = (), faults: Iterable[Struck] = (), put_in: PutIn | None = None
+        self,
+        records: Sequence[Record] = (),
+        faults: Iterable[RecordedFault] = (),
+        put_in: InsertedRecords | None = None,
     ) -> None:
         self._records, self.put_in = records, put_in
         self.gone: set[tuple[int, int]] = set()
@@ -256,10 +259,10 @@ class Renumbered:
             columns["revision"] = self.put_in.message_revision(process, seq, message.revision)
         return msgspec.structs.replace(message, **columns)
 
-    def program(self, process: int, steps: Sequence[Step]) -> Sequence[Step | Changed]:
+    def program(self, process: int, steps: Sequence[ProgramStep]) -> Sequence[ProgramStep | SettingsChangeStep]:
         """Return a learner's program without the faults and with the change."""
         changed = {} if self.put_in is None else {b: key for key, b in self.put_in.boundaries.items()}
-        kept: list[Step | Changed] = []
+        kept: list[ProgramStep | SettingsChangeStep] = []
         for step in steps:
             r = step.record
             if r.kind == Kind.FRAGMENT_CAPTURED and (process, r.fragment, r.round) in self._poisoned:
@@ -267,7 +270,7 @@ class Renumbered:
             elif r.kind != Kind.FAULT_APPLIED or (process, r.fragment, WEIGHTS) not in self._poisoned:
                 kept.append(step)
             if step.event in changed and changed[step.event][0] == process:
-                kept.append(Changed(-1 - step.event))
+                kept.append(SettingsChangeStep(-1 - step.event))
         return kept
 
 
@@ -280,5 +283,5 @@ def _copier(r: Record) -> int:
     return r.peer if r.kind == Kind.STATE_ADOPTED and r.reason == "peer" else -1
 
 
-def _seeds(s: Struck) -> list[int]:
+def _seeds(s: RecordedFault) -> list[int]:
     return [sub_seed(s.fault.seed, nth) & SEED_MASK for nth in range(s.fault.count)]

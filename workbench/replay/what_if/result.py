@@ -19,13 +19,13 @@ from msgspec.structs import astuple
 from workbench import display
 from workbench.algorithms.digest import digest
 from workbench.config import RunConfig, registry, to_toml
-from workbench.protocol.learner.input_log import Row
+from workbench.protocol.learner.input_log import InputRow
 from workbench.protocol.records import Kind, Record, label_of, same
-from workbench.replay.what_if.parent import Parent
+from workbench.replay.what_if.parent import ParentRun
 from workbench.tape import Input, create_run_folder, open_tape
 from workbench.tape.errors import is_full, no_room
 from workbench.training.program import TrainingProgram, run_header
-from workbench.virtual.train import Writer
+from workbench.virtual.train import TapeWriter
 
 NUMBERS = (
     "val_loss_last", "tokens_merged", "tokens_processed", "participation", "goodput", "merges", "rounds", "time_s",
@@ -267,7 +267,7 @@ def _remove_begun(out: Path, whole: Sequence[Path], existed: bool) -> None:
 
 
 def header_of(
-    parent: Parent, config: RunConfig, program: TrainingProgram, clock: str, lineage: Mapping[str, Any]
+    parent: ParentRun, config: RunConfig, program: TrainingProgram, clock: str, lineage: Mapping[str, Any]
 ) -> dict[str, Any]:
     """Return the header of a counterfactual; ``lineage`` names its parent, and is part of its identity."""
     made = run_header(config, program.text, program, clock, parent.header["faults"])
@@ -275,7 +275,7 @@ def header_of(
     return {**made, "run_id": f"{digest(own.encode()):016x}-{made['run_id'][-8:]}", "parent": dict(lineage)}
 
 
-class RunWriter(Writer):
+class RunWriter(TapeWriter):
     """Journal and tape of a counterfactual, in a new folder; ``header`` is from `header_of`."""
 
     def __init__(self, out: Path, config: RunConfig, header: dict[str, Any]) -> None:
@@ -286,7 +286,7 @@ class RunWriter(Writer):
             self._store_parts(records)
             self.journal.append([*inputs, *records])
 
-    def append(self, inputs: list[Row], records: list[Record]) -> None:
+    def append(self, inputs: list[InputRow], records: list[Record]) -> None:
         self._store_parts(records)
         super().append(inputs, records)
 

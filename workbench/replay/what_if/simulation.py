@@ -13,34 +13,34 @@ from typing import Any
 from workbench.faults.kinds import NO_FAULTS, SCENARIO, FaultPlan
 from workbench.protocol import events as ev
 from workbench.protocol.divergence import FAILED
-from workbench.protocol.events import StopAsked
+from workbench.protocol.events import StopRequested
 from workbench.protocol.records import Kind
 from workbench.protocol.rules import LATE_MERGES, NEWEST, recorded_rules
 from workbench.protocol.settings import SECOND
 from workbench.protocol.syncer import restart
 from workbench.protocol.syncer.budget import REACHED
-from workbench.replay.what_if.durations import KeyedTimes
-from workbench.replay.what_if.parent import Ended, Loss, Parent
+from workbench.replay.what_if.durations import RecordedDurations
+from workbench.replay.what_if.parent import ParentRun, RecordedExit, RecordedResume
 from workbench.supervisor.events import NEVER
 from workbench.training.environment import fingerprint
 from workbench.virtual import lifecycle
-from workbench.virtual.jax_backend import Numbers
+from workbench.virtual.jax_backend import JaxBackend
 from workbench.virtual.world import Journal, World
 
 EXOGENOUS = (
-    ev.SettingsAsked, ev.QuarantineAsked, ev.AddAsked, ev.RemoveAsked, ev.SnapshotAsked, ev.StopAsked,
+    ev.SettingsRequested, ev.QuarantineRequested, ev.AddRequested, ev.RemoveRequested, ev.CheckpointRequested, ev.StopRequested,
 )  # fmt: skip
 """Inputs from outside the run, which are repeated at their time."""
 
 
 def comes_again(event: Any) -> bool:
     """Return whether an input comes from outside the run and is no fault: faults are planned again."""
-    if isinstance(event, StopAsked) and event.reason in FAILED:
+    if isinstance(event, StopRequested) and event.reason in FAILED:
         return False  # the parent's own outcome, which the change may avoid
     return isinstance(event, EXOGENOUS) and getattr(event, "who", "") != SCENARIO
 
 
-def end_again(world: World, end: Ended) -> None:
+def end_again(world: World, end: RecordedExit) -> None:
     """End a process by itself as recorded, and start the next."""
     process = world.learners.get(end.learner)
     if process is None or not process.alive:
@@ -49,7 +49,7 @@ def end_again(world: World, end: Ended) -> None:
     lifecycle.kill_learner(world, end.learner, end.how)
 
 
-def resume_again(world: World, loss: Loss, times: KeyedTimes) -> None:
+def resume_again(world: World, loss: RecordedResume, times: RecordedDurations) -> None:
     """Resume the run as recorded: from that snapshot, the newest one, or the last merge."""
     cut = None
     if loss.cut is not None:
@@ -61,13 +61,13 @@ def resume_again(world: World, loss: Loss, times: KeyedTimes) -> None:
 
 
 def come_again(
-    world: World, parent: Parent, times: KeyedTimes, after_ns: int, first: int = 0, settings: bool = True
+    world: World, parent: ParentRun, times: RecordedDurations, after_ns: int, first: int = 0, settings: bool = True
 ) -> None:
     """Repeat external events at their time, from an input on: commands, losses of all processes, resumes."""
     world.outlasting = (end_again, lifecycle.lose_everything, resume_again)
     for number in range(first, len(parent.inputs)):
         item, event = parent.inputs[number], parent.decoded(number)
-        if not settings and isinstance(event, ev.SettingsAsked):
+        if not settings and isinstance(event, ev.SettingsRequested):
             continue
         if comes_again(event) and item.time_ns > after_ns and not _is_idle(parent, number, event):
             world.at(item.time_ns, world.ask, (event,))
@@ -77,9 +77,9 @@ def come_again(
             world.at(loss.again_ns, resume_again, (world, loss, times))
 
 
-def _is_idle(parent: Parent, number: int, event: Any) -> bool:
+def _is_idle(parent: ParentRun, number: int, event: Any) -> bool:
     """Return whether a request for the end of the run came when it was ending anyway."""
-    if not isinstance(event, ev.StopAsked):
+    if not isinstance(event, ev.StopRequested):
         return False
     later = islice(parent.records, parent.positions[number], None)
     return next((r.reason for r in later if r.kind == Kind.RUN_ENDED), event.reason) != event.reason
@@ -100,7 +100,11 @@ class Stopped(RuntimeError):
 
 
 def world_of(
-    numbers: Numbers, times: KeyedTimes, journal: Journal, fingerprint: Mapping[str, str], plan: FaultPlan = NO_FAULTS
+    numbers: JaxBackend,
+    times: RecordedDurations,
+    journal: Journal,
+    fingerprint: Mapping[str, str],
+    plan: FaultPlan = NO_FAULTS,
 ) -> World:
     """Return a new world with the durations of a tape, which hold the time that a limited bandwidth takes."""
     config, sizes, identity = numbers.config, numbers.fragmentation.sizes, {"fingerprint": fingerprint}
@@ -110,11 +114,11 @@ def world_of(
 
 
 def from_start(
-    parent: Parent,
-    numbers: Numbers,
-    times: KeyedTimes,
+    parent: ParentRun,
+    numbers: JaxBackend,
+    times: RecordedDurations,
     plan: FaultPlan,
-    ends: Sequence[Ended],
+    ends: Sequence[RecordedExit],
     journal: Journal,
     is_twin: bool = False,
 ) -> World:
@@ -148,7 +152,7 @@ def go_on(world: World, patience_ns: int, progress: Callable[[int], None] | None
         if state.rounds_done != merges:
             merges, merged_at = state.rounds_done, world.now
         if world.now - merged_at > patience_ns and world.syncer.alive and not (state.ending or goes_on(world)):
-            world.give(world.syncer, StopAsked(NO_MERGES))
+            world.give(world.syncer, StopRequested(NO_MERGES))
         count += 1
         if progress is not None and count % 256 == 0:
             progress(merges)
@@ -157,7 +161,7 @@ def go_on(world: World, patience_ns: int, progress: Callable[[int], None] | None
     world.evaluations.when_due(last=True)
 
 
-def patience_of(parent: Parent) -> int:
+def patience_of(parent: ParentRun) -> int:
     """Return the time without a merge after which a counterfactual is ended: well above the parent's longest [ns]."""
     times = [r.time_ns for r in parent.records if r.kind == Kind.MERGED]
     gaps = [b - a for a, b in pairwise(times)]

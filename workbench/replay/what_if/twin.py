@@ -7,22 +7,22 @@ from dataclasses import replace
 from typing import Any
 
 from workbench.protocol import messages as msg
-from workbench.replay.what_if.changes import Struck
-from workbench.replay.what_if.durations import KeyedTimes, Measured
+from workbench.replay.what_if.changes import RecordedFault
+from workbench.replay.what_if.durations import MeasuredDurations, RecordedDurations
 
 
-def at_recorded_times(faults: Sequence[Struck]) -> list[Struck]:
+def at_recorded_times(faults: Sequence[RecordedFault]) -> list[RecordedFault]:
     """Return faults that are tied to no round or merge: another method reaches those at other times."""
     return [struck._replace(fault=replace(struck.fault, at_round=-1, at_merge=-1)) for struck in faults]
 
 
-class TwinTimes(KeyedTimes):
+class TwinDurations(RecordedDurations):
     """Durations for fragments that have ``size_ratio`` times the recorded number of parameters.
 
     A transfer takes the learner's shortest message time, plus the rest in proportion to its bytes.
     """
 
-    def __init__(self, by_epoch: Sequence[Measured], seed: int, bytes_ratio: float, size_ratio: float) -> None:
+    def __init__(self, by_epoch: Sequence[MeasuredDurations], seed: int, bytes_ratio: float, size_ratio: float) -> None:
         super().__init__(by_epoch, seed)
         self._size_ratio = size_ratio
         self._ratios: dict[type, float] = {msg.Fragment: size_ratio * bytes_ratio, msg.Update: size_ratio}

@@ -98,7 +98,7 @@ PROGRAM_ORDER, MESSAGE, HEARD = "program order", "message", "heard"
 """Relations of two events: same process; a send that the record names; a message that the clock shows."""
 
 
-class Link(NamedTuple):
+class CausalLink(NamedTuple):
     """An event with its relation to another one (`PROGRAM_ORDER`, `MESSAGE` or `HEARD`)."""
 
     event: int
@@ -212,7 +212,7 @@ class CausalIndex:
         """Return the number of events of each process (process,) among the first ``count`` of the journal."""
         return np.array([np.searchsorted(rows, count) for rows in self.rows], np.int64)
 
-    def direct_causes(self, event: int) -> list[Link]:
+    def direct_causes(self, event: int) -> list[CausalLink]:
         """Return the direct causes of an event in ascending order: see `workbench.tape.causality.queries`."""
         own, stops = int(self.process[event]), self.past(event)
         there = np.flatnonzero(stops)
@@ -225,7 +225,7 @@ class CausalIndex:
                 links[candidate] = HEARD
         if self.cause[event] >= 0:
             links[int(self.cause[event])] = MESSAGE
-        return [Link(*link) for link in sorted(links.items())]
+        return [CausalLink(*link) for link in sorted(links.items())]
 
     def arrows(self, event: int, depth: int) -> Iterator[Arrow]:
         """Return direct causes and effects of an event, then theirs, up to a depth, the nearest first."""
@@ -249,13 +249,13 @@ class CausalIndex:
         known: list[bool] = (heard.max(0) >= self.seq[events]).tolist()
         return known
 
-    def direct_effects(self, event: int) -> list[Link]:
+    def direct_effects(self, event: int) -> list[CausalLink]:
         """Return the direct effects of an event in ascending order."""
         starts, received = self.future(event), self._received(event)
         firsts = {int(self.rows[q][start]) for q, start in enumerate(starts) if start < self.lengths[q]}
         links = []
         for candidate in sorted(firsts | set(received)):
-            links += [Link(candidate, how) for cause, how in self.direct_causes(candidate) if cause == event]
+            links += [CausalLink(candidate, how) for cause, how in self.direct_causes(candidate) if cause == event]
         return links
 
     def _received(self, event: int) -> list[int]:
@@ -266,7 +266,7 @@ class CausalIndex:
         begin, end = np.searchsorted(causes, event), np.searchsorted(causes, event, "right")
         return [int(row) for row in order[begin:end]]
 
-    def chain(self, a: int, b: int) -> list[Link]:
+    def chain(self, a: int, b: int) -> list[CausalLink]:
         """Return the events by which a reaches b, from a to b, each with its relation to the previous one.
 
         Of each process only the first event that a reached and the one that the chain leaves from are named.
@@ -278,15 +278,15 @@ class CausalIndex:
         while self.process[at] != self.process[a]:
             first = int(self.rows[self.process[at]][starts[self.process[at]]])
             if first != at:
-                chain.append(Link(at, PROGRAM_ORDER))
+                chain.append(CausalLink(at, PROGRAM_ORDER))
             cause, how = self._towards(a, first)
-            chain.append(Link(first, how))
+            chain.append(CausalLink(first, how))
             at = cause
         if at != a:
-            chain.append(Link(at, PROGRAM_ORDER))
-        return [Link(a, "begin"), *reversed(chain)]
+            chain.append(CausalLink(at, PROGRAM_ORDER))
+        return [CausalLink(a, "begin"), *reversed(chain)]
 
-    def _towards(self, a: int, event: int) -> Link:
+    def _towards(self, a: int, event: int) -> CausalLink:
         """Return a direct cause of an event that is a or follows from it; a recorded send if there is one."""
         able = [link for link in self.direct_causes(event) if link.event == a or self.before(a, link.event)]
         return next((link for link in able if link.how == MESSAGE), able[0])

@@ -9,7 +9,7 @@ import numpy as np
 import xarray as xr
 
 from workbench.protocol.records import Kind, label_of
-from workbench.tape.causality.index import Arrow, CausalIndex, Cut, EventSet, Link, whole
+from workbench.tape.causality.index import Arrow, CausalIndex, CausalLink, Cut, EventSet, whole
 from workbench.tape.errors import TapeError
 
 __all__ = [
@@ -41,7 +41,7 @@ class Chain(NamedTuple):
         The same as text.
     """
 
-    links: tuple[Link, ...]
+    links: tuple[CausalLink, ...]
     lines: tuple[str, ...]
 
     @property
@@ -127,7 +127,7 @@ def cut(tree: xr.DataTree, event: int | None = None, time_ns: int | None = None)
     return index.cut(f"cut at {time_ns * 1e-9:g} s", index.closed(asked), asked)
 
 
-def direct_causes(tree: xr.DataTree, event: int) -> list[Link]:
+def direct_causes(tree: xr.DataTree, event: int) -> list[CausalLink]:
     """Return the direct causes of an event.
 
     Returns
@@ -140,7 +140,7 @@ def direct_causes(tree: xr.DataTree, event: int) -> list[Link]:
     return index.direct_causes(index.checked(event))
 
 
-def direct_effects(tree: xr.DataTree, event: int) -> list[Link]:
+def direct_effects(tree: xr.DataTree, event: int) -> list[CausalLink]:
     """Return the direct effects of an event: those that have it among their `direct_causes`."""
     index = index_of(tree)
     return index.direct_effects(index.checked(event))

@@ -8,10 +8,10 @@ from typing import Any, NamedTuple
 
 from workbench.tape.causality.index import EventSet
 
-Numbers = tuple[int, ...]
+IntTuple = tuple[int, ...]
 
 
-class LearnerThen(NamedTuple):
+class LearnerAtMoment(NamedTuple):
     """One learner at a moment.
 
     It is ``alive`` if its process runs, as the supervisor reports, or else the syncer; ``connected`` if the syncer
@@ -37,10 +37,10 @@ class LearnerThen(NamedTuple):
     incarnation: int
     n: int
     g: int
-    base: Numbers
-    c_steps: Numbers
-    c_tokens: Numbers
-    last_merged: Numbers
+    base: IntTuple
+    c_steps: IntTuple
+    c_tokens: IntTuple
+    last_merged: IntTuple
     steps: int
     tokens: int
     merged: int
@@ -50,7 +50,7 @@ class LearnerThen(NamedTuple):
     removed: bool
 
 
-class RoundThen(NamedTuple):
+class RoundAtMoment(NamedTuple):
     """One round in flight, opened at ``since_s`` from the start of training.
 
     ``version`` is the fragment's before the merge, ``revision`` that of the round's arithmetic. ``state`` is one of
@@ -84,10 +84,10 @@ class Moment:
     syncer_starts: int
     began: bool
     ended: str
-    versions: Numbers
+    versions: IntTuple
     merges: int
-    rounds: tuple[RoundThen, ...]
-    learners: tuple[LearnerThen, ...]
+    rounds: tuple[RoundAtMoment, ...]
+    learners: tuple[LearnerAtMoment, ...]
     quorum_lost: bool
     revision: int
     settings: dict[str, Any]
@@ -132,7 +132,7 @@ STATES = {
 """Activity of a round, by its state."""
 
 
-def _learner(m: LearnerThen) -> str:
+def _learner(m: LearnerAtMoment) -> str:
     marks = [word for word in ("alive", "connected", "healed", "stalled", "quarantined") if getattr(m, word)]
     words = [*(marks if m.alive or m.connected else ["not there"]), *m.faults]
     loss = "no loss yet" if m.loss != m.loss else f"loss {m.loss:.4g} nat"

@@ -12,20 +12,20 @@ import xarray as xr
 
 from workbench.config import RunConfig, from_toml
 from workbench.protocol.records import EVALUATOR, RENEWED, SUPERVISOR, SYNCER, Kind, learner_of, process_of
-from workbench.protocol.settings import SettingsBook, fixed_settings_of, settings_book_of
+from workbench.protocol.settings import VersionedSettings, fixed_settings_of, settings_book_of
 from workbench.protocol.syncer.membership import REMOVED
 from workbench.protocol.syncer.state import RoundState
 from workbench.tape.causality.index import Ints
-from workbench.tape.causality.run_state import LearnerThen, Moment, RoundThen
+from workbench.tape.causality.run_state import LearnerAtMoment, Moment, RoundAtMoment
 from workbench.tape.errors import TapeError
 from workbench.tape.ledger.vectorized import totals_at
-from workbench.tape.store.to_records import OwnEvents, own_events
+from workbench.tape.store.to_records import ProcessEventIndex, own_events
 
 CORRECTED = "delay_corrected"
 """Rule whose folds do not reset the counters to 0."""
 
 
-class _Course(NamedTuple):
+class _LearnerHistory(NamedTuple):
     """Steps of one learner, and its counters just after every fold.
 
     ``steps`` holds their places among its own events, ``tokens`` the sum up to and with each, after a leading 0.
@@ -38,19 +38,19 @@ class _Course(NamedTuple):
     after: dict[int, tuple[int, int]]
 
 
-class LearnersThen:
+class LearnerStateIndex:
     """State of all learners of a tape at any moment."""
 
     def __init__(self, tree: xr.DataTree, fragments: int) -> None:
-        self.events: OwnEvents = own_events(tree)
+        self.events: ProcessEventIndex = own_events(tree)
         self.fragments = fragments
-        self._courses: dict[int, _Course] = {}
+        self._courses: dict[int, _LearnerHistory] = {}
         self._merged = _merged_versions(tree)
         self._initial, self._renewed = (
             self.events.words.index(word) if word in self.events.words else -1 for word in ("initial", RENEWED)
         )
 
-    def at(self, m: int, stops: Ints, versions: tuple[int, ...], faults: tuple[str, ...]) -> LearnerThen:
+    def at(self, m: int, stops: Ints, versions: tuple[int, ...], faults: tuple[str, ...]) -> LearnerAtMoment:
         """Return learner m's state when each process had made this many records (process,) and fragments had these
         versions.
         """
@@ -76,7 +76,7 @@ class LearnersThen:
         started, ended = (
             own.last(SUPERVISOR, kind, supervisor, peer=q) for kind in (Kind.PROCESS_STARTED, Kind.PROCESS_ENDED)
         )
-        return LearnerThen(
+        return LearnerAtMoment(
             learner=m,
             alive=started > ended if started >= 0 else connected,
             connected=connected,
@@ -101,13 +101,13 @@ class LearnersThen:
             removed=lost >= 0 and own.reason(SYNCER, lost) == REMOVED,
         )
 
-    def _course(self, q: int) -> _Course:
+    def _course(self, q: int) -> _LearnerHistory:
         if q not in self._courses:
             self._courses[q] = _course_of(self.events, q)
         return self._courses[q]
 
     @staticmethod
-    def _counters(course: _Course, since: int, fold: int, made: int) -> tuple[int, int]:
+    def _counters(course: _LearnerHistory, since: int, fold: int, made: int) -> tuple[int, int]:
         """Return the counters of a fragment: the rest after its last fold, or 0 at the adoption, plus the
         steps since.
         """
@@ -147,7 +147,7 @@ class LearnersThen:
         return bool(values.get("quarantined", False))
 
 
-def _course_of(own: OwnEvents, q: int) -> _Course:
+def _course_of(own: ProcessEventIndex, q: int) -> _LearnerHistory:
     steps = own.places(q, Kind.STEP_ENDED)
     rows = own.index.rows[q] if q < len(own.index.rows) else np.zeros(0, np.int64)
     tokens = np.concatenate([[0], np.cumsum(own["tokens"][rows[steps]])])
@@ -163,7 +163,7 @@ def _course_of(own: OwnEvents, q: int) -> _Course:
         if reference >= 0:
             upto, since = np.searchsorted(steps, place), np.searchsorted(numbers, reference, "right")
             after[place] = min(c_steps, n - reference), min(c_tokens, int(tokens[upto] - tokens[since]))
-    return _Course(steps, tokens, after)
+    return _LearnerHistory(steps, tokens, after)
 
 
 def _reference_of_folds(tree: xr.DataTree) -> dict[int, int]:
@@ -214,13 +214,13 @@ def at(tree: xr.DataTree, event: int | None = None, time_s: float | None = None)
     TapeError
         Unless exactly one of both is given, or where there is no such event.
     """
-    scrubber: Scrubber = tree.wb.kept(Scrubber)
+    scrubber: MomentIndex = tree.wb.kept(MomentIndex)
     if (event is None) == (time_s is None):
         raise TapeError("a moment is one event or one time; type at(41), at(event=-1) or at(time_s=12.5)")
     return scrubber.at(scrubber.index.checked(event) if event is not None else scrubber.event_at(float(time_s or 0.0)))
 
 
-class Scrubber:
+class MomentIndex:
     def __init__(self, tree: xr.DataTree) -> None:
         self.tree = tree
         self.events = own_events(tree)
@@ -228,8 +228,8 @@ class Scrubber:
         self.config: RunConfig | None = from_toml(tree.attrs["config"]) if tree.attrs.get("config") else None
         named = int(self.events["fragment"].max(initial=-1)) + 1
         self.fragments = self.config.fragments if self.config is not None else named
-        self.learners = LearnersThen(tree, self.fragments)
-        self.rounds = RoundsThen(self.events)
+        self.learners = LearnerStateIndex(tree, self.fragments)
+        self.rounds = RoundStateIndex(self.events)
         self.learner_ids = tree.wb.learners
         if self.index.count:
             self.at(self.index.count - 1)  # reads every column and sorts every kind, once
@@ -306,7 +306,7 @@ class Scrubber:
                 active[process] = (*active.get(process, ()), own.reason(SUPERVISOR, place))
         return active
 
-    def _settings(self, stop: int) -> tuple[SettingsBook | None, dict[str, Any]]:
+    def _settings(self, stop: int) -> tuple[VersionedSettings | None, dict[str, Any]]:
         if self.config is None:
             return None, {}
         own, config = self.events, self.config
@@ -340,14 +340,14 @@ _NO_ANSWERS = ("duplicate", "gone", "incarnation")
 _CLOSES = (Kind.MERGE_COMMITTED, Kind.ROUND_SKIPPED, Kind.ROUND_ABORTED)
 
 
-class RoundsThen:
+class RoundStateIndex:
     """State of all rounds of a tape at any moment.
 
     ``opened`` and ``closed`` hold the places, among the syncer's events, where each round was opened and closed (beyond
     all places: never).
     """
 
-    def __init__(self, events: OwnEvents) -> None:
+    def __init__(self, events: ProcessEventIndex) -> None:
         self.events = events
         rows = events.index.rows[SYNCER] if events.index.rows else np.zeros(0, np.int64)
         kinds, self._numbers = events["kind"][rows], events["round"][rows]
@@ -368,12 +368,12 @@ class RoundsThen:
         next_keys = np.append(keys, -1)[np.minimum(at, len(keys))]
         return np.where((next_keys >= 0) & (next_keys // width == self._numbers[opened]), next_keys % width, never)
 
-    def at(self, stop: int) -> tuple[RoundThen, ...]:
+    def at(self, stop: int) -> tuple[RoundAtMoment, ...]:
         """Return the open rounds when the syncer had made this many records."""
         upto = int(np.searchsorted(self.opened, stop))
         return tuple(self._round(int(self.opened[i]), stop) for i in np.flatnonzero(self.closed[:upto] >= stop))
 
-    def _round(self, opened: int, stop: int) -> RoundThen:
+    def _round(self, opened: int, stop: int) -> RoundAtMoment:
         t = int(self._numbers[opened])
         begin, end = np.searchsorted(self._sorted, t), np.searchsorted(self._sorted, t, "right")
         state, answers = RoundState.OPEN, dict[int, str]()
@@ -387,7 +387,7 @@ class RoundsThen:
             elif kind in _ANSWERS:
                 self._answer(answers, kind, place)
         own = self.events
-        return RoundThen(
+        return RoundAtMoment(
             round=t,
             fragment=int(own.value("fragment", SYNCER, opened)),
             version=int(own.value("version", SYNCER, opened)),

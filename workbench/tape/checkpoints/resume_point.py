@@ -22,7 +22,7 @@ from workbench.config.load import asked
 from workbench.datasets.corpus import differences
 from workbench.errors import ConfigError
 from workbench.faults.kinds import NO_FAULTS
-from workbench.faults.plan import Rest, plan_clock, plan_of, rest_of, without
+from workbench.faults.plan import RemainingPlan, plan_clock, plan_of, rest_of, without
 from workbench.protocol.records import SYNCER, Kind, Record
 from workbench.protocol.settings import fixed_settings_of, live_value, settings_book_of, values_in_force
 from workbench.protocol.syncer import restart
@@ -32,18 +32,18 @@ from workbench.tape.journal.file import read_journal
 from workbench.tape.run_files import check_unchanged, fragmentation_of_header, text_at, with_place_of
 from workbench.tape.run_folder import RunFolder, anew, being_written, held, holder, open_run_folder
 from workbench.training.checkpoint_files import SYNCER as SYNCER_PART
-from workbench.training.checkpoint_files import SnapshotDamaged, learner_part, read_manifest, read_part, snapshots
+from workbench.training.checkpoint_files import CheckpointDamaged, learner_part, read_manifest, read_part, snapshots
 from workbench.utils.files import typed, write_private
 
 if TYPE_CHECKING:
-    from workbench.datasets import Text
+    from workbench.datasets import Corpus
 
 
 ORPHANS_LIMIT_S = 10.0
 """Time that the processes of a killed supervisor get to end by themselves [s]."""
 
 
-class Resumable(NamedTuple):
+class ResumableRun(NamedTuple):
     """A run that ended, or was lost, before its last merge.
 
     ``digests`` holds the xxh3-64 of each fragment, 0 for the first weights. ``offset`` is the length of the journal up
@@ -61,7 +61,7 @@ class Resumable(NamedTuple):
     declined: int = 0  # rounds that the trigger closed without a merge
 
 
-def resumable(run: str | Path) -> Resumable:
+def resumable(run: str | Path) -> ResumableRun:
     """Return the state of a run that is to be resumed; refuse one that is running, or never began."""
     folder = open_run_folder(run)
     if not _is_let_go(folder):
@@ -81,7 +81,7 @@ def resumable(run: str | Path) -> Resumable:
     digests = [merged.get((p, version), 0) for p, version in enumerate(state.versions)]
     header, records = contents.header, contents.records
     counts = (state.merges, state.versions, digests, contents.offset, state.declined)
-    return Resumable(folder, config, header, records, *counts)
+    return ResumableRun(folder, config, header, records, *counts)
 
 
 def _is_let_go(folder: RunFolder) -> bool:
@@ -96,14 +96,14 @@ def _is_let_go(folder: RunFolder) -> bool:
     return not being_written(folder.path)
 
 
-def admit_parts(run: Resumable, trust: Any) -> None:
+def admit_parts(run: ResumableRun, trust: Any) -> None:
     """Let the run's own parts be executed, if ``trust`` allows it; see `workbench.config.registry.admit`."""
     changes = [record.detail.get("values") for record in run.records if record.kind == Kind.SETTING_CHANGED]
     values = [str(value) for change in changes if isinstance(change, dict) for value in change.values()]
     registry.admit(trust, registry.stored(run.folder.path), [str(run.header["config"]), *values])
 
 
-def replacements(run: Resumable, cut: dict[str, Any] | None, settings: Mapping[str, Any]) -> dict[str, Any]:
+def replacements(run: ResumableRun, cut: dict[str, Any] | None, settings: Mapping[str, Any]) -> dict[str, Any]:
     """Return live settings for a resume to change, as the syncer takes them; `ConfigError` if it would refuse one."""
     if not settings:
         return {}
@@ -118,7 +118,7 @@ def replacements(run: Resumable, cut: dict[str, Any] | None, settings: Mapping[s
     return values
 
 
-def check_text(run: Resumable, text: Text) -> None:
+def check_text(run: ResumableRun, text: Corpus) -> None:
     """Refuse a text that is not the run's."""
     changed, added = differences(run.header["data_manifest"], text)
     if changed or added:
@@ -138,7 +138,7 @@ def move_text(run: str | Path, path: str | Path) -> None:
     write_private(stored.folder.config, to_toml(config).encode())
 
 
-def set_tape_aside(run: Resumable) -> str:
+def set_tape_aside(run: ResumableRun) -> str:
     """Move a tape away that holds more than the journal, which was cut by hand or by a loss of power.
 
     The next tape is built from the journal. Return a line about it, empty if there was nothing to do.
@@ -156,13 +156,13 @@ def set_tape_aside(run: Resumable) -> str:
     return f"the journal was cut: {tape} held {reach - run.offset} bytes of it more; it is {aside.name} now"
 
 
-def snapshot_numbers(run: Resumable) -> list[int]:
+def snapshot_numbers(run: ResumableRun) -> list[int]:
     """Return the snapshots that a resume can return to, in ascending order: complete, on disk, of the present epoch."""
     there = snapshots(run.folder.snapshots)
     return [number for number in there if restart.cut_of(run.records, number) is not None]
 
 
-def passed_over(run: Resumable, cut: dict[str, Any] | None) -> str:
+def passed_over(run: ResumableRun, cut: dict[str, Any] | None) -> str:
     """Name the snapshots that are newer than the one that a resume begins with, and cannot be used; "" for none.
 
     Everything returns to the snapshot of ``cut``; without it, only moments come from the newest snapshot.
@@ -185,7 +185,7 @@ def passed_over(run: Resumable, cut: dict[str, Any] | None) -> str:
     return f"{which} {'were' if len(half) > 1 else 'was'} not written to the end; {instead}"
 
 
-def cut_for(run: Resumable, snapshot: int | None, intact: bool) -> dict[str, Any] | None:
+def cut_for(run: ResumableRun, snapshot: int | None, intact: bool) -> dict[str, Any] | None:
     """Return the cut that a resume returns to, None if it continues from the committed fragments.
 
     These are ``intact`` if the journal names them. ``snapshot`` is the requested one, if any. A `ConfigError` says that
@@ -212,7 +212,7 @@ def cut_for(run: Resumable, snapshot: int | None, intact: bool) -> dict[str, Any
     return restart.cut_of(run.records, numbers[-1] if snapshot is None else snapshot)
 
 
-def rest_for(run: Resumable, faults: bool = True) -> Rest:
+def rest_for(run: ResumableRun, faults: bool = True) -> RemainingPlan:
     """Return the remaining plan of faults; without ``faults`` lasting ones are over, and none will come."""
     clock = str(run.header.get("clock"))
     plan = plan_of(run.header.get("faults") or {}, run.config, clock) if faults else NO_FAULTS
@@ -240,7 +240,7 @@ def merged_tokens(records: Iterable[Record], fragments: int, cut: dict[str, Any]
     return [sum(tokens for _, tokens in merges) for merges in merged]
 
 
-def look(run: Resumable, snapshot: int | None) -> dict[str, Any] | None:
+def look(run: ResumableRun, snapshot: int | None) -> dict[str, Any] | None:
     """Return the snapshot that a resume returns to, None if nothing is lost; the folder stays unchanged.
 
     A `ConfigError` says why the run cannot be resumed.
@@ -259,7 +259,7 @@ def look(run: Resumable, snapshot: int | None) -> dict[str, Any] | None:
     return cut
 
 
-def slots_of(run: Resumable) -> list[FragmentSlots] | None:
+def slots_of(run: ResumableRun) -> list[FragmentSlots] | None:
     """Return the committed fragments, read-only; None without a file of this model."""
     try:
         return read_slots(run.folder.slots, fragmentation_of_header(run.header, run.config.fragments).sizes)
@@ -267,7 +267,7 @@ def slots_of(run: Resumable) -> list[FragmentSlots] | None:
         return None
 
 
-def slots_are_whole(run: Resumable) -> bool:
+def slots_are_whole(run: ResumableRun) -> bool:
     """Return whether the file of the committed fragments equals the journal's digests."""
     if not any(run.versions) and not run.folder.slots.exists():
         return True
@@ -275,7 +275,7 @@ def slots_are_whole(run: Resumable) -> bool:
     return slots is not None and all(map(_holds, slots, run.versions, run.digests)) and _rows_are_whole(run)
 
 
-def _rows_are_whole(run: Resumable) -> bool:
+def _rows_are_whole(run: ResumableRun) -> bool:
     """Return whether the learners' own params under gossip, which lie in other files, equal the journal's digests."""
     if not has_rows(run.config.topology):
         return True
@@ -296,7 +296,7 @@ def _holds(slots: FragmentSlots, version: int, expected: int) -> bool:
     return not expected or digest(slots.theta[slot]) == expected
 
 
-def check_snapshot(run: Resumable, cut: dict[str, Any]) -> None:
+def check_snapshot(run: ResumableRun, cut: dict[str, Any]) -> None:
     """Refuse a snapshot that is damaged, or not the one that the journal names, and list the others."""
     try:
         _check_parts(run, cut)
@@ -308,7 +308,7 @@ def check_snapshot(run: Resumable, cut: dict[str, Any]) -> None:
         ) from error
 
 
-def _check_parts(run: Resumable, cut: dict[str, Any]) -> None:
+def _check_parts(run: ResumableRun, cut: dict[str, Any]) -> None:
     from workbench.training.states import learner_state, syncer_part  # loads model code
 
     folder, number = run.folder.snapshots, cut["snapshot"]
@@ -325,4 +325,4 @@ def _check_parts(run: Resumable, cut: dict[str, Any]) -> None:
 
 def _compare(what: str, there: Any, expected: Any) -> None:
     if there != expected:
-        raise SnapshotDamaged(f"{what}: {there}; the journal has {expected}")
+        raise CheckpointDamaged(f"{what}: {there}; the journal has {expected}")

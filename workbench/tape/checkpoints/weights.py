@@ -20,7 +20,7 @@ from workbench.tape.journal.file import read_header
 from workbench.tape.journal.tail import JournalTail
 from workbench.tape.run_files import folder_of, fragmentation_of_header
 from workbench.tape.run_folder import RunFolder, open_run_folder
-from workbench.training.checkpoint_files import SYNCER, SnapshotDamaged, read_part
+from workbench.training.checkpoint_files import SYNCER, CheckpointDamaged, read_part
 from workbench.training.frozen_file import check_frozen, initial_digest, recorded_frozen
 
 if TYPE_CHECKING:
@@ -185,7 +185,7 @@ def _read_current(folder: RunFolder, header: dict[str, Any], log: MergeLog) -> l
 def _read_snapshot(folder: RunFolder, number: int, log: MergeLog) -> list[np.ndarray]:
     try:
         arrays = read_part(folder.snapshots, number, SYNCER)
-    except SnapshotDamaged as error:
+    except CheckpointDamaged as error:
         raise TapeError(str(error)) from error
     if number not in log.snapshots:
         raise TapeError(f"checkpoint {number} of {folder.path} is not recorded as complete")

@@ -30,7 +30,7 @@ import xxhash
 from workbench.protocol.records import Record
 from workbench.tape.errors import StorageFull, TapeError, first_line
 from workbench.tape.run_folder import FileLock
-from workbench.tape.store.batches import Bulk
+from workbench.tape.store.batches import ColumnarRecords
 
 HEADER, RECORDS, INPUTS = 1, 2, 3
 """Kinds of frame: the journal's header, a batch of records, a batch of inputs."""
@@ -328,7 +328,7 @@ class JournalWriter:
             raise TapeError(f"one append of {max(map(len, parts))} bytes; allowed: up to {FRAME_BYTES_MAX}, split it")
         return self._write(b"".join(parts))
 
-    def append_bulk(self, bulk: Bulk) -> int:
+    def append_bulk(self, bulk: ColumnarRecords) -> int:
         """Append many records as `append` does."""
         for record in bulk.others:
             _check(record)

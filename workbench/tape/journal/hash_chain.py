@@ -14,14 +14,14 @@ from workbench.tape.errors import reading
 from workbench.tape.journal.file import HEAD
 
 
-class Link(NamedTuple):
+class ChainHead(NamedTuple):
     """The ``head`` (64 hex digits) of a journal's first ``offset`` bytes."""
 
     head: str = "00" * 32
     offset: int = 0
 
 
-def links(journal: Path, start: Link, end: int) -> Iterator[Link]:
+def links(journal: Path, start: ChainHead, end: int) -> Iterator[ChainHead]:
     """Yield the link after each frame between ``start`` and byte ``end``, as far as the file has whole frames."""
     head, offset = bytes.fromhex(start.head), start.offset
     with reading(journal), journal.open("rb") as file:
@@ -34,10 +34,10 @@ def links(journal: Path, start: Link, end: int) -> Iterator[Link]:
             if offset > end:
                 return
             head = hashlib.sha256(head + frame_head + file.read(length)).digest()
-            yield Link(head.hex(), offset)
+            yield ChainHead(head.hex(), offset)
 
 
-def extended(journal: Path, start: Link, end: int) -> Link:
+def extended(journal: Path, start: ChainHead, end: int) -> ChainHead:
     """Return the last of `links`, or ``start`` if there is none."""
     last = start
     for last in links(journal, start, end):  # noqa: B007
@@ -60,8 +60,8 @@ class ChainReport(NamedTuple):
 
 def verify(journal: Path, end: int, recorded: str | None, expected: str | None = None) -> ChainReport:
     """Hash a journal up to byte ``end``, and compare it with the tape's head and with an ``expected`` one."""
-    last, expected_at = Link(), None
-    for last in links(journal, Link(), end):
+    last, expected_at = ChainHead(), None
+    for last in links(journal, ChainHead(), end):
         if last.head == expected:
             expected_at = last.offset
     return ChainReport(

@@ -38,7 +38,7 @@ class RunTotals:
 
 
 @dataclass(slots=True)
-class Part:
+class MergedRange:
     """A merged range of tokens [lo, hi) and the version made of it (-1: rolled back, or made again)."""
 
     lo: int
@@ -47,7 +47,7 @@ class Part:
 
 
 @dataclass(slots=True)
-class Interval:
+class TokenInterval:
     """A closed interval of tokens with its disjoint merged ``parts``, and the fate of the others.
 
     ``closed_at`` is the learner's total at the time of closing; above ``end`` only where a delay-corrected fold carries
@@ -59,7 +59,7 @@ class Interval:
     closed_at: int
     fate: str
     key: Hashable
-    parts: list[Part]
+    parts: list[MergedRange]
 
     @property
     def rest(self) -> int:
@@ -67,7 +67,7 @@ class Interval:
         return self.end - self.start - sum(part.hi - part.lo for part in self.parts)
 
 
-class Book:
+class FragmentAccount:
     """Fates of the tokens of one learner in one fragment; ``run`` moves along, weighted by the fragment's size."""
 
     __slots__ = (
@@ -79,8 +79,8 @@ class Book:
         self.size = size
         self.run = run
         self.start = 0
-        self.parts: list[Part] = []
-        self.history: list[Interval] = []
+        self.parts: list[MergedRange] = []
+        self.history: list[TokenInterval] = []
         self.fates = dict.fromkeys(CLOSED_FATES, 0)
         self.folded = False
         self.redone = 0
@@ -126,7 +126,7 @@ class Book:
         elif round_ > self.reason_round or (round_ == self.reason_round and rank >= self.reason_rank):
             self.reason, self.reason_round, self.reason_rank = reason, round_, rank
 
-    def _rename(self, interval: Interval, fate: str, key: Hashable) -> None:
+    def _rename(self, interval: TokenInterval, fate: str, key: Hashable) -> None:
         """Change the fate or reason of an interval's unmerged tokens; only not_merged changes."""
         if interval.fate == NOT_MERGED:
             self.add(interval.fate, interval.key, -interval.rest)
@@ -151,10 +151,10 @@ class Book:
 
     def close(self, end: int, total: int, fate: str, key: Hashable = "") -> None:
         """End the open interval at ``end``: its unmerged tokens get the fate, later ones open the next interval."""
-        inside = [Part(part.lo, min(part.hi, end), part.version) for part in self.parts if part.lo < end]
-        self.parts = [Part(max(part.lo, end), part.hi, part.version) for part in self.parts if part.hi > end]
+        inside = [MergedRange(part.lo, min(part.hi, end), part.version) for part in self.parts if part.lo < end]
+        self.parts = [MergedRange(max(part.lo, end), part.hi, part.version) for part in self.parts if part.hi > end]
         if end > self.start:
-            interval = Interval(self.start, end, total, fate, key, inside)
+            interval = TokenInterval(self.start, end, total, fate, key, inside)
             self.history.append(interval)
             self.add(fate, key, interval.rest)
         self.start = end
@@ -225,18 +225,18 @@ class Book:
         return ""
 
 
-def _take(parts: list[Part], lo: int, hi: int, version: int) -> int:
+def _take(parts: list[MergedRange], lo: int, hi: int, version: int) -> int:
     """Add the missing tokens of [lo, hi) to ``parts``; return their number."""
     taken = 0
     for part in sorted(parts, key=lambda part: part.lo):
         if part.hi <= lo or part.lo >= hi:
             continue
         if part.lo > lo:
-            parts.append(Part(lo, part.lo, version))
+            parts.append(MergedRange(lo, part.lo, version))
             taken += part.lo - lo
         lo = max(lo, part.hi)
     if lo < hi:
-        parts.append(Part(lo, hi, version))
+        parts.append(MergedRange(lo, hi, version))
         taken += hi - lo
     return taken
 
@@ -249,7 +249,7 @@ class LedgerError(ValueError):
     """The ledger does not balance, or a record contradicts the tokens of earlier steps."""
 
 
-class Account:
+class LearnerAccount:
     """Account of one learner: its total, the totals after its own steps, and a book for each fragment.
 
     ``total`` leaves out what a resume took back (``rolled_back``). ``ends[0]`` is the total after own step
@@ -259,7 +259,7 @@ class Account:
 
     __slots__ = ("books", "connected", "ends", "first_step", "left", "number", "rolled_back", "total")
 
-    def __init__(self, books: list[Book]) -> None:
+    def __init__(self, books: list[FragmentAccount]) -> None:
         self.books = books
         self.total = 0
         self.rolled_back = 0

@@ -20,8 +20,8 @@ from workbench.tape.ledger.book import (
     MERGED,
     NOT_READY,
     ROLLED_BACK,
-    Account,
-    Book,
+    FragmentAccount,
+    LearnerAccount,
     LedgerError,
     RunTotals,
 )
@@ -63,7 +63,7 @@ class Ledger:
             raise LedgerError(f"sizes {list(sizes)}: expected positive numbers, one per fragment")
         self.sizes = [int(size) for size in sizes]
         self.run = RunTotals()
-        self.accounts: list[Account] = []
+        self.accounts: list[LearnerAccount] = []
         self.touched: list[tuple[int, int]] = []
         self.faults: list[str] = []
         self.ended = False
@@ -79,13 +79,13 @@ class Ledger:
         if move is not None:
             move(self, record)
 
-    def account(self, learner: int) -> Account:
+    def account(self, learner: int) -> LearnerAccount:
         """Return the account of a learner; the axis grows up to it."""
         while len(self.accounts) <= learner:
-            self.accounts.append(Account([Book(size, self.run) for size in self.sizes]))
+            self.accounts.append(LearnerAccount([FragmentAccount(size, self.run) for size in self.sizes]))
         return self.accounts[learner]
 
-    def find(self, process: int, fragment: int) -> tuple[Account, Book] | None:
+    def find(self, process: int, fragment: int) -> tuple[LearnerAccount, FragmentAccount] | None:
         """Return account and book of a record, None (and a fault) if it names no learner or no fragment."""
         learner = process - FIRST_LEARNER
         if learner < 0 or not 0 <= fragment < len(self.sizes):
@@ -279,7 +279,7 @@ def update_folded(ledger: Ledger, record: Record) -> None:
         book.replace(total, total)
 
 
-def _carry(account: Account, book: Book, reference: int) -> None:
+def _carry(account: LearnerAccount, book: FragmentAccount, reference: int) -> None:
     """Apply a delay-corrected fold: steps after the reference copy stay local and open the next interval.
 
     Without a reference the copy is the base, and the whole interval stays open. With one, the steps up to it are the
@@ -378,7 +378,7 @@ def _take(ledger: Ledger, record: Record, learner: int, step: int, tokens: int) 
     return moved
 
 
-def _passed_over(account: Account, book: Book, round_: int) -> None:
+def _passed_over(account: LearnerAccount, book: FragmentAccount, round_: int) -> None:
     """Forget, at a merge without the learner, the earlier rounds' reasons for its interval."""
     if book.reason_round < round_ or (book.reason == PULL_LIMIT and not account.connected):
         book.note(NOT_READY if account.connected else "gone", round_, LEFT_OUT)

@@ -37,7 +37,7 @@ Array = np.ndarray[Any, Any]
 Columns = Mapping[str, Array]
 
 
-class Moving(NamedTuple):
+class LedgerTables(NamedTuple):
     """Tables of a run that its ledger is made from.
 
     ``events`` has ``reason`` as words, and ``of`` returns the events of some kinds, ascending. ``details`` are those of
@@ -52,7 +52,7 @@ class Moving(NamedTuple):
     folds: Columns
 
 
-class Course(NamedTuple):
+class LedgerHistory(NamedTuple):
     """Totals at any event: the ledger ran once, and they were kept at each change.
 
     At ``events`` tokens got a fate, or another one; ``fates`` holds the counts before the first of them, and after
@@ -73,7 +73,7 @@ class Course(NamedTuple):
         return self.ledger.totals_of((processed, *fates))
 
 
-def course_of(movements: Moving, learners: int, sizes: Sequence[int]) -> Course:
+def course_of(movements: LedgerTables, learners: int, sizes: Sequence[int]) -> LedgerHistory:
     """Run the ledger over a whole tape."""
     ledger = Ledger(learners, sizes)
     events, fates = [], [ledger.counts()[1:]]
@@ -87,19 +87,19 @@ def course_of(movements: Moving, learners: int, sizes: Sequence[int]) -> Course:
     steps = steps[(process[steps] >= FIRST_LEARNER) & (tokens[steps] >= 0)]
     reports = joins[tokens[joins] > 0]
     steps = np.insert(steps, np.searchsorted(steps, reports), reports)
-    return Course(np.array(events, np.int64), fates, steps, np.r_[0, np.cumsum(tokens[steps])], ledger)
+    return LedgerHistory(np.array(events, np.int64), fates, steps, np.r_[0, np.cumsum(tokens[steps])], ledger)
 
 
 def totals_at(tree: xr.DataTree, event: int) -> dict[str, float]:
     """Return the run totals ``tokens_*`` just after an event; without a manifest all fragments weigh the same."""
-    course: Course = tree.wb.kept(_course_of_tape)
+    course: LedgerHistory = tree.wb.kept(_course_of_tape)
     return course.at(event)
 
 
-def _course_of_tape(tree: xr.DataTree) -> Course:
+def _course_of_tape(tree: xr.DataTree) -> LedgerHistory:
     own = own_events(tree)
     sizes = fragment_sizes(tree) or [1] * max(1, int(own["fragment"].max(initial=-1)) + 1)
-    movements = Moving(
+    movements = LedgerTables(
         {name: own[name] for name in _FIELDS} | {"reason": np.array(own.words, object)[own["reason"]]},
         lambda *kinds: np.flatnonzero(np.isin(own["kind"], kinds)),
         {event: detail for kind in _DETAILED for event, detail in own.details(kind).items()},
@@ -129,7 +129,7 @@ _FIELDS = (
 _LISTS = {"learners": "learner", "steps_captured": "step", "c_tokens": "c_tokens"}
 
 
-def moving_records(movements: Moving, wanted: Array) -> Iterator[tuple[int, Record]]:
+def moving_records(movements: LedgerTables, wanted: Array) -> Iterator[tuple[int, Record]]:
     """Yield the ``wanted`` events, ascending, with their records as the ledger needs them."""
     folds = movements.folds
     mine = np.isin(folds["event"], wanted)
@@ -170,10 +170,10 @@ OF_CYCLE = {
 """Events that move nothing beyond their own cycle, by the column that names the learner."""
 
 
-class _Steps:
+class _StepIndex:
     """Steps of all learners, ordered by learner and time; ``total`` holds the learner's tokens up to and with each."""
 
-    def __init__(self, movements: Moving) -> None:
+    def __init__(self, movements: LedgerTables) -> None:
         process, rows = movements.events["process"], movements.of(Kind.STEP_ENDED)
         self.event = rows[np.argsort(process[rows].astype(np.int16), kind="stable")]  # of short ones in linear time
         columns = (movements.events[name][self.event].astype(np.int64) for name in ("process", "step", "tokens"))
@@ -197,7 +197,7 @@ class _Steps:
         return np.where(there, self.total[row], -1)
 
 
-class _Cycles:
+class _FoldCycles:
     """Cycles of all books, one for each fold, ordered by book and time.
 
     ``book`` is (learner, fragment) as one number, ``event`` the fold that ends the cycle. The interval lies between the
@@ -205,8 +205,8 @@ class _Cycles:
     the own weights. All but the first two have one more row, for events behind the last fold.
     """
 
-    def __init__(self, movements: Moving, fragments: int) -> None:
-        self.found, self.fragments, self.steps = movements, fragments, _Steps(movements)
+    def __init__(self, movements: LedgerTables, fragments: int) -> None:
+        self.found, self.fragments, self.steps = movements, fragments, _StepIndex(movements)
         events, folds = movements.events, movements.of(Kind.UPDATE_FOLDED)
         learner, fragment = events["process"][folds].astype(np.int64) - FIRST_LEARNER, events["fragment"][folds]
         if not len(folds) or learner.min() < 0 or not 0 <= fragment.min() <= fragment.max() < fragments:
@@ -296,12 +296,12 @@ class _Cycles:
             yield event, record
 
 
-def whole_ledger(movements: Moving, learners: int, sizes: Sequence[int]) -> Ledger:
+def whole_ledger(movements: LedgerTables, learners: int, sizes: Sequence[int]) -> Ledger:
     """Return the ledger at the end of a run."""
     if not any(detail.get("cut") for detail in movements.details.values()):
         with suppress(LedgerError):  # then each record is looked at
             ledger = Ledger(learners, sizes)
-            _book(ledger, _Cycles(movements, len(sizes)))
+            _book(ledger, _FoldCycles(movements, len(sizes)))
             ledger.check()
             return ledger
     ledger = Ledger(learners, sizes)
@@ -310,7 +310,7 @@ def whole_ledger(movements: Moving, learners: int, sizes: Sequence[int]) -> Ledg
     return ledger
 
 
-def _book(ledger: Ledger, cycles: _Cycles) -> None:
+def _book(ledger: Ledger, cycles: _FoldCycles) -> None:
     """Book what lies outside of ordinary cycles record by record, then all these cycles together."""
     steps, ordinary = cycles.steps, cycles.ordinary
     keys, done = memoryview(steps.keys), np.searchsorted(steps.learner, np.arange(ledger.learners)).tolist()

@@ -28,7 +28,7 @@ MIRRORED = frozenset(name.partition("/")[0] for name in (*SETUP_FILES, *FINAL_FI
 TRANSFERS = 4
 
 
-class File(msgspec.Struct, frozen=True):
+class BundleFile(msgspec.Struct, frozen=True):
     """File of a bundle: its path in the run's folder, its size [bytes] and its xxh3-64."""
 
     path: str
@@ -51,14 +51,14 @@ def upload(bucket: Bucket, name: str, term: int, root: Path, paths: list[str]) -
     return prefix
 
 
-def _upload_file(bucket: Bucket, prefix: str, root: Path, path: str) -> File:
+def _upload_file(bucket: Bucket, prefix: str, root: Path, path: str) -> BundleFile:
     hasher, size = xxhash.xxh3_64(), 0
     with open(root / path, "rb") as file:
         while chunk := file.read(1 << 20):
             hasher.update(chunk)
             size += len(chunk)
     bucket.write(f"{prefix}/{path}", root / path)
-    return File(path, size, hasher.hexdigest())
+    return BundleFile(path, size, hasher.hexdigest())
 
 
 def download(bucket: Bucket, prefix: str, root: Path, wanted: Callable[[str], bool] = lambda path: True) -> None:
@@ -80,9 +80,9 @@ def download(bucket: Bucket, prefix: str, root: Path, wanted: Callable[[str], bo
             draft.unlink(missing_ok=True)
 
 
-def _index(bucket: Bucket, prefix: str) -> list[File]:
+def _index(bucket: Bucket, prefix: str) -> list[BundleFile]:
     try:
-        files = msgspec.json.decode(bucket.read(f"{prefix}/{INDEX}") or b"", type=list[File])
+        files = msgspec.json.decode(bucket.read(f"{prefix}/{INDEX}") or b"", type=list[BundleFile])
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise _damaged(bucket, f"{prefix}/{INDEX} is missing or unreadable") from error
     for file in files:
@@ -92,7 +92,7 @@ def _index(bucket: Bucket, prefix: str) -> list[File]:
     return files
 
 
-def _download_file(bucket: Bucket, prefix: str, file: File, target: Path) -> None:
+def _download_file(bucket: Bucket, prefix: str, file: BundleFile, target: Path) -> None:
     hasher = xxhash.xxh3_64()
     key = f"{prefix}/{file.path}"
     if bucket.size(key) != file.size:

@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 from workbench.errors import ConfigError
-from workbench.supervisor.lease import CHECKPOINT, FINAL, PARTS, SETUP, Contents, Entry
+from workbench.supervisor.lease import CHECKPOINT, FINAL, PARTS, SETUP, LeaseEntry, MirrorContents
 from workbench.tape.errors import TapeError
 from workbench.tape.mirror import bundles
 from workbench.tape.mirror.bucket import Bucket
-from workbench.tape.mirror.log import LOG, Log, MirrorDamaged
+from workbench.tape.mirror.log import LOG, MirrorDamaged, MirrorLog
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoint_files import snapshots
 
@@ -24,9 +24,9 @@ from workbench.training.checkpoint_files import snapshots
 class Mirror(NamedTuple):
     """A mirror as of its entry ``number``."""
 
-    log: Log
+    log: MirrorLog
     number: int
-    entry: Entry
+    entry: LeaseEntry
 
     @property
     def url(self) -> str:
@@ -44,7 +44,7 @@ class Mirror(NamedTuple):
 
 def open_mirror(location: str | os.PathLike[str]) -> Mirror:
     """Return a mirror as of now; `TapeError` if the store cannot be used or holds no run there."""
-    log = Log(Bucket(location))
+    log = MirrorLog(Bucket(location))
     # Unlike a read, a listing tells a missing bucket from a missing key.
     number, entry = log.newest() if LOG in log.bucket.children() else (-1, None)
     log.check_complete(number)
@@ -64,7 +64,9 @@ def download_records(mirror: Mirror, folder: RunFolder, wanted: Callable[[str], 
             bundles.download(mirror.log.bucket, contents.bundles[name], folder.path, wanted)
 
 
-def download_checkpoint(bucket: Bucket, contents: Contents, folder: RunFolder, number: int | None = None) -> list[str]:
+def download_checkpoint(
+    bucket: Bucket, contents: MirrorContents, folder: RunFolder, number: int | None = None
+) -> list[str]:
     """Download checkpoint ``number``, or else the newest intact one; return a line for each damaged one."""
     if number is not None and number not in contents.checkpoints:
         listed = ", ".join(map(str, contents.checkpoints)) or "none"
@@ -82,7 +84,9 @@ def download_checkpoint(bucket: Bucket, contents: Contents, folder: RunFolder, n
     return notes
 
 
-def download_weights(bucket: Bucket, contents: Contents, folder: RunFolder, number: int | None = None) -> list[str]:
+def download_weights(
+    bucket: Bucket, contents: MirrorContents, folder: RunFolder, number: int | None = None
+) -> list[str]:
     """Download what a resume starts from: a checkpoint, and the last merged weights of a run that is over."""
     notes = download_checkpoint(bucket, contents, folder, number)
     if FINAL in contents.bundles:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import msgspec
 
-from workbench.supervisor.lease import FORMAT, Entry
+from workbench.supervisor.lease import FORMAT, LeaseEntry
 from workbench.tape.errors import TapeError
 from workbench.tape.mirror.bucket import Bucket
 
@@ -31,22 +31,22 @@ def _key(number: int) -> str:
     return f"{LOG}/{number:010d}"
 
 
-class Log:
+class MirrorLog:
     """Entries of one mirror, numbered from 0."""
 
     def __init__(self, bucket: Bucket) -> None:
         self.bucket = bucket
 
-    def create(self, number: int, entry: Entry, segment: bytes) -> bool:
+    def create(self, number: int, entry: LeaseEntry, segment: bytes) -> bool:
         """Append an entry whose journal ends with ``segment``; return False if the number is taken."""
         return self.bucket.create(_key(number), msgspec.json.encode(entry) + b"\n" + segment)
 
-    def entry(self, number: int) -> Entry | None:
+    def entry(self, number: int) -> LeaseEntry | None:
         """Return an entry without downloading its segment; None past the end."""
         content = self.bucket.read(_key(number), 0, ENTRY_BYTES_MAX)
         return None if content is None else self._split(number, content)[0]
 
-    def read(self, number: int) -> tuple[Entry, bytes] | None:
+    def read(self, number: int) -> tuple[LeaseEntry, bytes] | None:
         """Return an entry and its segment; None past the end."""
         content = self.bucket.read(_key(number))
         return None if content is None else self._split(number, content)
@@ -54,7 +54,7 @@ class Log:
     def written_at(self, number: int) -> datetime | None:
         return self.bucket.modified(_key(number))
 
-    def newest(self, known: int = -1) -> tuple[int, Entry | None]:
+    def newest(self, known: int = -1) -> tuple[int, LeaseEntry | None]:
         """Return the last entry and its number, (-1, None) for an empty log; entry ``known`` exists.
 
         A binary search takes a few requests, where a listing would take one for every thousand entries.
@@ -72,7 +72,7 @@ class Log:
         for entry, segment in self._read_all(last):
             self.extend(journal, entry, segment)
 
-    def extend(self, journal: Path, entry: Entry, segment: bytes) -> None:
+    def extend(self, journal: Path, entry: LeaseEntry, segment: bytes) -> None:
         """Write a segment to its place in a copy of the journal; writing it again changes nothing."""
         start = entry.contents.journal_bytes - len(segment)
         with open(os.open(journal, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600), "wb") as file:
@@ -81,7 +81,7 @@ class Log:
             file.seek(start)
             file.write(segment)
 
-    def _read_all(self, last: int) -> Iterator[tuple[Entry, bytes]]:
+    def _read_all(self, last: int) -> Iterator[tuple[LeaseEntry, bytes]]:
         with ThreadPoolExecutor(READERS) as pool:
             for first in range(0, last + 1, 4 * READERS):
                 numbers = range(first, min(first + 4 * READERS, last + 1))
@@ -90,12 +90,12 @@ class Log:
                         raise MirrorDamaged(f"the mirror {self.bucket.url} is damaged: {_key(number)} is missing")
                     yield result
 
-    def _split(self, number: int, content: bytes) -> tuple[Entry, bytes]:
+    def _split(self, number: int, content: bytes) -> tuple[LeaseEntry, bytes]:
         line, _, segment = content.partition(b"\n")
         try:
             if (version := msgspec.json.decode(line, type=_Versioned).format) > FORMAT:
                 raise TapeError(f"the mirror {self.bucket.url} has format {version}; update the workbench to read it")
-            return msgspec.json.decode(line, type=Entry), segment
+            return msgspec.json.decode(line, type=LeaseEntry), segment
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise MirrorDamaged(f"the mirror {self.bucket.url} is damaged: {_key(number)} is no log entry") from error
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from workbench.datasets.stdlib import link_or_copy
 from workbench.protocol.records import Kind
-from workbench.supervisor.lease import CHECKPOINT, FINAL, PARTS, SETUP, Contents
+from workbench.supervisor.lease import CHECKPOINT, FINAL, PARTS, SETUP, MirrorContents
 from workbench.tape.journal.file import read_journal
 from workbench.tape.mirror import bundles
 from workbench.tape.mirror.bucket import Bucket
@@ -25,7 +25,7 @@ CHECKPOINTS_MAX = 32
 STAGING = ".uploading"
 
 
-class Uploads:
+class Uploader:
     """Uploads of one term, from a run's folder that keeps its newest ``kept`` checkpoints (0: all)."""
 
     def __init__(self, bucket: Bucket, folder: RunFolder, term: int, kept: int) -> None:
@@ -71,7 +71,7 @@ class Uploads:
         self._frame_ends.append(gained.offset)
         return True
 
-    def wanted(self, committed: Contents) -> Contents:
+    def wanted(self, committed: MirrorContents) -> MirrorContents:
         """Return the journal's length and the bundles of the next entry."""
         while self._frame_ends and self._frame_ends[0] <= committed.journal_bytes:
             self._frame_ends.popleft()
@@ -84,9 +84,11 @@ class Uploads:
         names = {**committed.bundles, **ready}
         if end > committed.journal_bytes and FINAL not in ready:
             names.pop(FINAL, None)  # the run has gone on
-        usable = [number for number in Contents(end, names).checkpoints if number not in self._rolled_back]
+        usable = [number for number in MirrorContents(end, names).checkpoints if number not in self._rolled_back]
         kept = {f"{CHECKPOINT}{number}" for number in usable[-min(self._kept or CHECKPOINTS_MAX, CHECKPOINTS_MAX) :]}
-        return Contents(end, {name: names[name] for name in names if name in kept or not name.startswith(CHECKPOINT)})
+        return MirrorContents(
+            end, {name: names[name] for name in names if name in kept or not name.startswith(CHECKPOINT)}
+        )
 
     def _is_covered(self, name: str, journal_bytes: int) -> bool:
         """Return whether a journal of this length has the records that a bundle belongs to."""
@@ -94,7 +96,7 @@ class Uploads:
             return self._completed[int(name.removeprefix(CHECKPOINT))] <= journal_bytes
         return name != FINAL or journal_bytes >= self.scanned
 
-    def segment(self, committed: Contents, wanted: Contents) -> bytes:
+    def segment(self, committed: MirrorContents, wanted: MirrorContents) -> bytes:
         length = wanted.journal_bytes - committed.journal_bytes
         if not length:
             return b""
@@ -102,7 +104,7 @@ class Uploads:
             file.seek(committed.journal_bytes)
             return file.read(length)
 
-    def tend(self, committed: Contents, final: bool) -> bool:
+    def tend(self, committed: MirrorContents, final: bool) -> bool:
         """Start the next transfer unless one is under way; return whether one is. A failed one raises its error here.
 
         With ``final`` the run has ended, and its tape and last weights follow its checkpoints.
@@ -118,7 +120,7 @@ class Uploads:
         self.failing = self.failing and task is not None
         return task is not None
 
-    def _next_task(self, committed: Contents, final: bool) -> Callable[[], None] | None:
+    def _next_task(self, committed: MirrorContents, final: bool) -> Callable[[], None] | None:
         names = {*committed.bundles, *self._uploaded}
         if SETUP not in names:
             return lambda: self._upload(SETUP, self._folder.path, bundles.SETUP_FILES)

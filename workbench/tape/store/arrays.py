@@ -16,9 +16,9 @@ import msgspec
 import numcodecs  # type: ignore[import-untyped]
 import numpy as np
 
-from workbench.tape.schema import Group, Variable, attributes
+from workbench.tape.schema import GroupSpec, VariableSpec, attributes
 
-Item = tuple[str, bytes]
+StoreItem = tuple[str, bytes]
 """A key of the store and its bytes."""
 
 _zstd = numcodecs.Zstd(level=1, checksum=True)
@@ -26,13 +26,13 @@ _texts = numcodecs.VLenUTF8()
 _ZSTD = {"name": "zstd", "configuration": {"level": 1, "checksum": True}}
 
 
-class Column:
+class ColumnBuffer:
     """Rows of one variable that may still be written, from ``base`` on, a multiple of the chunk's rows.
 
     ``dirty`` holds the numbers of the chunks to write at the next commit.
     """
 
-    def __init__(self, variable: Variable, width: int = 0) -> None:
+    def __init__(self, variable: VariableSpec, width: int = 0) -> None:
         self.variable = variable
         self.base = 0
         self.dirty: set[int] = set()
@@ -71,16 +71,16 @@ class Column:
         self.base = before
 
 
-class Table:
+class TableBuffer:
     """One group's rows on their way to the store; an immutable table keeps only those of its last, unfilled chunk."""
 
-    def __init__(self, group: Group) -> None:
+    def __init__(self, group: GroupSpec) -> None:
         self.group = group
         self.rows = 0
         self.width = 0
         self.chunk = group.chunk
         self.chunk_width = 8
-        self.columns = {v.name: Column(v) for v in group.variables}
+        self.columns = {v.name: ColumnBuffer(v) for v in group.variables}
         self._capacity = 0
         self._appended: set[int] = set()
         self._metadata_dirty = True
@@ -167,7 +167,7 @@ class Table:
             column.rows(base, self.rows)[...] = np.asarray(array[base:])
         self._metadata_dirty = False
 
-    def metadata(self, words: list[str]) -> Iterator[Item]:
+    def metadata(self, words: list[str]) -> Iterator[StoreItem]:
         """Return the array metadata to write before any chunk."""
         if not self._metadata_dirty:
             return
@@ -176,7 +176,7 @@ class Table:
         for column in self.columns.values():
             yield f"{self.group.where}/{column.variable.name}/zarr.json", self._array_metadata(column.variable, words)
 
-    def chunks(self) -> Iterator[Item]:
+    def chunks(self) -> Iterator[StoreItem]:
         for name, column in self.columns.items():
             for number in sorted(column.dirty | self._appended):
                 start, stop = number * self.chunk, min(self.rows, (number + 1) * self.chunk)
@@ -195,7 +195,7 @@ class Table:
                 column.forget(tail)
         self._capacity = min(column.end for column in self.columns.values())
 
-    def _encode(self, key: str, column: Column, start: int, stop: int) -> Iterator[Item]:
+    def _encode(self, key: str, column: ColumnBuffer, start: int, stop: int) -> Iterator[StoreItem]:
         rows = column.rows(start, stop)
         if not column.variable.axis:
             yield key, encode(rows, (self.chunk,), column.variable)
@@ -205,7 +205,7 @@ class Table:
             part = rows[:, j * self.chunk_width : (j + 1) * self.chunk_width]
             yield f"{key}/{j}", encode(part, shape, column.variable)
 
-    def _array_metadata(self, variable: Variable, words: list[str]) -> bytes:
+    def _array_metadata(self, variable: VariableSpec, words: list[str]) -> bytes:
         shape, chunks = [self.rows], [self.chunk]
         names = [self.group.dim]
         if variable.axis:
@@ -213,7 +213,7 @@ class Table:
         return array_metadata(variable, shape, chunks, names, words)
 
 
-def encode(rows: np.ndarray[Any, Any], shape: tuple[int, ...], variable: Variable) -> bytes:
+def encode(rows: np.ndarray[Any, Any], shape: tuple[int, ...], variable: VariableSpec) -> bytes:
     """Return the bytes of one chunk: ``rows`` in its corner, the fill value around them."""
     chunk = rows
     if rows.shape != shape:
@@ -224,7 +224,7 @@ def encode(rows: np.ndarray[Any, Any], shape: tuple[int, ...], variable: Variabl
     return bytes(_zstd.encode(np.ascontiguousarray(chunk, variable.numpy.newbyteorder("<"))))
 
 
-def decode(data: bytes | None, shape: tuple[int, ...], variable: Variable) -> np.ndarray[Any, Any]:
+def decode(data: bytes | None, shape: tuple[int, ...], variable: VariableSpec) -> np.ndarray[Any, Any]:
     """Return the chunk that `encode` wrote, read-only; one that was never written holds the fill value."""
     if data is None:
         return np.full(shape, variable.fill, variable.numpy)
@@ -234,7 +234,7 @@ def decode(data: bytes | None, shape: tuple[int, ...], variable: Variable) -> np
 
 
 def array_metadata(
-    variable: Variable, shape: Iterable[int], chunks: Iterable[int], names: Iterable[str], words: list[str]
+    variable: VariableSpec, shape: Iterable[int], chunks: Iterable[int], names: Iterable[str], words: list[str]
 ) -> bytes:
     fill = "NaN" if isinstance(variable.fill, float) and math.isnan(variable.fill) else variable.fill
     if variable.dtype == "string":

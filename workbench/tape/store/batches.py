@@ -18,7 +18,7 @@ FRAME_BYTES = 2 << 20
 """Size from which on encoded records make a frame of their own."""
 
 
-class Columns(NamedTuple):
+class EventColumns(NamedTuple):
     """Columns of /events, with the causes separately: indices of events with one, and (process, seq) of each."""
 
     columns: dict[str, Array]
@@ -26,7 +26,7 @@ class Columns(NamedTuple):
     causes: Array
 
 
-def columns_of(records: Sequence[Record], width: int, words: Words) -> Columns:
+def columns_of(records: Sequence[Record], width: int, words: StringTable) -> EventColumns:
     """Return the columns of records; the clock's has at least ``width`` processes."""
     fields = Record.__struct_fields__
     by_field = dict(zip(fields, zip(*map(msgspec.structs.astuple, records), strict=True), strict=True))
@@ -36,7 +36,7 @@ def columns_of(records: Sequence[Record], width: int, words: Words) -> Columns:
     causes = by_field["cause"]
     caused = np.array([i for i, cause in enumerate(causes) if cause is not None], np.int64)
     pairs = np.array([cause for cause in causes if cause is not None], np.int64).reshape(-1, 2)
-    return Columns(columns, caused, pairs)
+    return EventColumns(columns, caused, pairs)
 
 
 def _clocks(clocks: Sequence[tuple[int, ...]], width: int) -> Array:
@@ -52,7 +52,7 @@ def _clocks(clocks: Sequence[tuple[int, ...]], width: int) -> Array:
     return result
 
 
-class Steps(NamedTuple):
+class StepColumns(NamedTuple):
     """Steps of learners as columns (step,) of their STEP_ENDED records.
 
     These are process, incarnation, seq, time_ns (the end of the step), step, tokens, value and start_ns; ``clock`` is
@@ -101,17 +101,17 @@ def _side_by_side(rows: int, *pieces: bytes | Array) -> bytes:
     return np.concatenate(parts, axis=1).tobytes()
 
 
-class Bulk:
+class ColumnarRecords:
     """Records in journal order, most of them steps that are kept as columns."""
 
-    def __init__(self, parts: Sequence[Steps | Record]) -> None:
+    def __init__(self, parts: Sequence[StepColumns | Record]) -> None:
         self.parts = parts
-        lengths = np.array([len(part) if isinstance(part, Steps) else 1 for part in parts], np.int64)
+        lengths = np.array([len(part) if isinstance(part, StepColumns) else 1 for part in parts], np.int64)
         self._firsts = np.cumsum(lengths) - lengths
         self._length = int(lengths.sum())
         self.others = [part for part in parts if isinstance(part, Record)]
-        self._steps = [part for part in parts if isinstance(part, Steps)]
-        self._is_step = np.repeat([isinstance(part, Steps) for part in parts], lengths)
+        self._steps = [part for part in parts if isinstance(part, StepColumns)]
+        self._is_step = np.repeat([isinstance(part, StepColumns) for part in parts], lengths)
 
     def __len__(self) -> int:
         return self._length
@@ -124,12 +124,12 @@ class Bulk:
         if isinstance(part, Record):
             return part
         row = {name: column[at : at + 1] for name, column in part.columns.items()}
-        return next(Steps(row, part.clock[at : at + 1]).records())
+        return next(StepColumns(row, part.clock[at : at + 1]).records())
 
     def step_column(self, name: str) -> Array:
         return np.concatenate([np.zeros(0, np.int64), *(part.columns[name] for part in self._steps)])
 
-    def columns(self, width: int, words: Words) -> Columns:
+    def columns(self, width: int, words: StringTable) -> EventColumns:
         """Return what `columns_of` does for the same records."""
         widths = [width, *(part.clock.shape[1] for part in self._steps)]
         others = columns_of(self.others, max(widths), words) if self.others else None
@@ -150,13 +150,13 @@ class Bulk:
             clock[rest] = others.columns["clock"]
         none = np.zeros(0, np.int64)
         at = np.flatnonzero(rest)[others.caused] if others else none
-        return Columns({**arrays, "clock": clock}, at, others.causes if others else none.reshape(0, 2))
+        return EventColumns({**arrays, "clock": clock}, at, others.causes if others else none.reshape(0, 2))
 
     def payloads(self, encode: Callable[[Any], bytes]) -> Iterator[bytes]:
         parts, count, size = list[bytes](), 0, 0
         for part in self.parts:
-            parts.append(part.encoded() if isinstance(part, Steps) else encode(part))
-            count, size = count + (len(part) if isinstance(part, Steps) else 1), size + len(parts[-1])
+            parts.append(part.encoded() if isinstance(part, StepColumns) else encode(part))
+            count, size = count + (len(part) if isinstance(part, StepColumns) else 1), size + len(parts[-1])
             if size >= FRAME_BYTES:
                 yield b"\xdd" + count.to_bytes(4, "big") + b"".join(parts)
                 parts, count, size = [], 0, 0
@@ -164,7 +164,7 @@ class Bulk:
             yield b"\xdd" + count.to_bytes(4, "big") + b"".join(parts)
 
 
-class Words:
+class StringTable:
     """Texts and their codes; code 0 is the empty text, codes never change.
 
     The vocabulary is bounded: long texts, and those that come when it is full, get ``NO_WORD`` and are stored
@@ -191,13 +191,13 @@ class Words:
         return [code if (code := get(text)) is not None else self.code(text) for text in texts]
 
 
-class Batch(NamedTuple):
+class RecordBatch(NamedTuple):
     """Records of one read of the journal, the first of which is event ``first``, and their columns of /events.
 
     The column ``clock`` is (event, process). ``caused`` holds the indices of the records that name a cause.
     """
 
-    records: Sequence[Record] | Bulk
+    records: Sequence[Record] | ColumnarRecords
     first: int
     columns: dict[str, np.ndarray[Any, Any]]
     caused: np.ndarray[Any, Any]
@@ -216,18 +216,22 @@ class Batch(NamedTuple):
         return np.flatnonzero(lost).tolist()
 
 
-def event_columns(records: Sequence[Record] | Bulk, first: int, width: int, words: Words, seqs: SeqIndex) -> Batch:
+def event_columns(
+    records: Sequence[Record] | ColumnarRecords, first: int, width: int, words: StringTable, seqs: SeqIndex
+) -> RecordBatch:
     """Return the columns of records, which become the events from ``first`` on.
 
     The clock column is at least as wide as the ``width`` processes known so far. ``words`` and ``seqs`` are extended.
     """
-    converted = records.columns(width, words) if isinstance(records, Bulk) else columns_of(records, width, words)
+    converted = (
+        records.columns(width, words) if isinstance(records, ColumnarRecords) else columns_of(records, width, words)
+    )
     columns, caused, causes = converted
     seqs.add(columns["process"].astype(np.int64), columns["seq"], first)
     columns["cause"] = np.full(len(records), -1, np.int64)
     if len(caused):
         columns["cause"][caused] = seqs.find(causes[:, 0], causes[:, 1], first + caused)
-    return Batch(records, first, columns, caused)
+    return RecordBatch(records, first, columns, caused)
 
 
 Ints = np.ndarray[Any, np.dtype[np.int64]]

@@ -20,7 +20,7 @@ from zarr.core.sync import sync
 
 from workbench.tape.errors import TapeError, damaged
 from workbench.tape.journal.file import PROCESSES_MAX
-from workbench.tape.schema import FORMAT_NAME, GROUPS, SCHEMA_VERSION, Group, Variable
+from workbench.tape.schema import FORMAT_NAME, GROUPS, SCHEMA_VERSION, GroupSpec, VariableSpec
 from workbench.tape.store.arrays import array_metadata, decode
 from workbench.tape.store.row_builders import FRAGMENTS_MAX
 
@@ -29,14 +29,14 @@ UNCHECKED_BYTES = 16 << 20
 """Columns up to this size [bytes] are not checked for missing chunks."""
 AXIS_MAX = {"process": PROCESSES_MAX, "learner": PROCESSES_MAX, "fragment": FRAGMENTS_MAX}
 
-Key = int | slice | np.ndarray[Any, Any]
+RowSelector = int | slice | np.ndarray[Any, Any]
 """Rows to read, or columns of a table's second axis."""
 
 
 class StoredColumn:
     """One variable of a stored table, at a path such as ``events/kind``; rows are read when they are asked for."""
 
-    def __init__(self, store: Any, path: str, variable: Variable, metadata: Mapping[str, Any]) -> None:
+    def __init__(self, store: Any, path: str, variable: VariableSpec, metadata: Mapping[str, Any]) -> None:
         self.path, self.variable, self._store = path, variable, store
         self.shape = tuple(map(int, metadata["shape"]))
         self.chunks = tuple(map(int, metadata["chunk_grid"]["configuration"]["chunk_shape"]))
@@ -48,7 +48,7 @@ class StoredColumn:
         """Size in memory, without that of texts [bytes]."""
         return math.prod(self.shape) * self.dtype.itemsize
 
-    def __getitem__(self, key: Key | tuple[Key, ...]) -> np.ndarray[Any, Any]:
+    def __getitem__(self, key: RowSelector | tuple[RowSelector, ...]) -> np.ndarray[Any, Any]:
         return read([self], key)[0]
 
     def keys(self, numbers: Iterable[int]) -> list[str]:
@@ -70,7 +70,9 @@ class StoredColumn:
         return whole
 
 
-def read(columns: Sequence[StoredColumn], key: Key | tuple[Key, ...] = slice(None)) -> list[np.ndarray[Any, Any]]:
+def read(
+    columns: Sequence[StoredColumn], key: RowSelector | tuple[RowSelector, ...] = slice(None)
+) -> list[np.ndarray[Any, Any]]:
     """Read the same rows of several columns, whose chunks are fetched together.
 
     ``key`` names rows, and columns of the second axis; each index acts on its own axis.
@@ -91,7 +93,7 @@ def read(columns: Sequence[StoredColumn], key: Key | tuple[Key, ...] = slice(Non
     return arrays
 
 
-def _placed(rows: Key, count: int, chunk: int) -> tuple[Sequence[int], Key]:
+def _placed(rows: RowSelector, count: int, chunk: int) -> tuple[Sequence[int], RowSelector]:
     """Return the numbers of the chunks that hold these rows, and where the rows are in those chunks."""
     if isinstance(rows, slice):
         start, stop, step = rows.indices(count)
@@ -133,7 +135,7 @@ def open_columns(store: Any, rows: Any, path: Path, tables: Iterable[str] = tupl
     ``rows`` are those of each table, as the root of the tape says. A column is refused if it is missing, of another
     type, or longer than its table, or if it claims more chunks than the store holds.
     """
-    wanted: list[tuple[str, Group, Variable, int]] = []
+    wanted: list[tuple[str, GroupSpec, VariableSpec, int]] = []
     for group in map(GROUPS.__getitem__, tables):
         claimed = rows.get(group.name, 0 if group.added else None) if isinstance(rows, dict) else None
         if not isinstance(claimed, int) or claimed < 0:
@@ -154,7 +156,7 @@ def open_columns(store: Any, rows: Any, path: Path, tables: Iterable[str] = tupl
     return columns
 
 
-def _check_kind(name: str, group: Group, variable: Variable, metadata: Mapping[str, Any], path: Path) -> None:
+def _check_kind(name: str, group: GroupSpec, variable: VariableSpec, metadata: Mapping[str, Any], path: Path) -> None:
     dims = (group.dim, variable.axis) if variable.axis else (group.dim,)
     expected = variable.dtype, dims, ("vlen-utf8" if variable.dtype == "string" else "bytes", "zstd")
     codecs = tuple(codec["name"] for codec in metadata["codecs"])

@@ -24,7 +24,7 @@ from zarr.core.sync import sync
 
 from workbench.tape.errors import StorageFull, TapeError, first_line, reading
 from workbench.tape.schema import GROUPS
-from workbench.tape.store.arrays import Item, array_metadata, encode
+from workbench.tape.store.arrays import StoreItem, array_metadata, encode
 from workbench.tape.store.columns import attributes_of
 
 BRANCH = "main"
@@ -119,7 +119,7 @@ def writing(what: Any) -> Any:
         raise TapeError(f"the tape in {what} cannot be written: {first_line(error)}") from error
 
 
-def commit(repository: Any, metadata: Iterable[Item], chunks: Iterable[Item], message: str) -> None:
+def commit(repository: Any, metadata: Iterable[StoreItem], chunks: Iterable[StoreItem], message: str) -> None:
     """Write metadata, then chunks, and commit them as one transaction."""
     with writing("its folder"):
         session = repository.writable_session(BRANCH)
@@ -128,7 +128,7 @@ def commit(repository: Any, metadata: Iterable[Item], chunks: Iterable[Item], me
         session.commit(message)
 
 
-async def _put(store: Any, items: Iterable[Item]) -> None:
+async def _put(store: Any, items: Iterable[StoreItem]) -> None:
     make = default_buffer_prototype().buffer.from_bytes
     await asyncio.gather(*(store.set(key, make(data)) for key, data in items))
 

@@ -11,9 +11,9 @@ from typing import Any
 import numpy as np
 
 from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind, Record, label_of, learner_of
-from workbench.tape.schema import Variable
-from workbench.tape.store.arrays import Table
-from workbench.tape.store.batches import Batch, Bulk
+from workbench.tape.schema import VariableSpec
+from workbench.tape.store.arrays import TableBuffer
+from workbench.tape.store.batches import ColumnarRecords, RecordBatch
 
 KINDS = (
     Kind.SYNCER_STARTED,
@@ -26,14 +26,14 @@ KINDS = (
 """Kinds of record that start, describe or end a life."""
 
 
-class LifeRows:
+class IncarnationRows:
     """Rows of /processes and /incarnations.
 
     A supervisor's start of a process makes a row without an incarnation number; the syncer's WELCOME adds the number. A
     re-join makes a new row of the same process start.
     """
 
-    def __init__(self, processes: Table, incarnations: Table) -> None:
+    def __init__(self, processes: TableBuffer, incarnations: TableBuffer) -> None:
         self.processes, self.incarnations = processes, incarnations
         self._row: dict[tuple[int, int], int] = {}
         self._unnumbered: dict[int, list[int]] = {}
@@ -44,7 +44,7 @@ class LifeRows:
             else:
                 self._row[process, number] = row
 
-    def count(self, batch: Batch) -> int:
+    def count(self, batch: RecordBatch) -> int:
         """Add the processes in a batch; return their total number."""
         peers = batch.columns["peer"]
         highest = max(int(batch.columns["process"].max()), int(peers.max()), batch.columns["clock"].shape[1] - 1)
@@ -56,7 +56,7 @@ class LifeRows:
             )
         return self.processes.rows
 
-    def add(self, batch: Batch) -> None:
+    def add(self, batch: RecordBatch) -> None:
         """Add a batch's records about lives, and lives that no record announced."""
         life = batch.columns["process"].astype(np.int64) << 32 | (
             batch.columns["incarnation"].astype(np.int64) & 0xFFFFFFFF
@@ -166,13 +166,13 @@ Leftover = dict[int, dict[str, Any]]
 """Remaining detail, by index in the batch."""
 
 
-def add_steps(table: Table, batch: Batch) -> Leftover:
+def add_steps(table: TableBuffer, batch: RecordBatch) -> Leftover:
     """Append the STEP_ENDED records of a batch to /steps."""
     where = np.flatnonzero(batch.columns["kind"] == Kind.STEP_ENDED)
     if not len(where):
         return {}
     take = {name: batch.columns[name][where] for name in ("process", "incarnation", "tokens", "epoch")}
-    if isinstance(batch.records, Bulk):
+    if isinstance(batch.records, ColumnarRecords):
         ends = batch.columns["time_ns"][where]
         columns: dict[str, Any] = {"start_ns": batch.records.step_column("start_ns"), "end_ns": ends}
         columns |= {"injected_ns": 0, "waited_ns": 0}
@@ -212,7 +212,7 @@ def _step_measures(details: list[dict[str, Any]]) -> tuple[dict[str, Any], list[
     return columns, rest
 
 
-def _step_details(table: Table, details: list[dict[str, Any]]) -> tuple[dict[str, Any], Leftover]:
+def _step_details(table: TableBuffer, details: list[dict[str, Any]]) -> tuple[dict[str, Any], Leftover]:
     """Return the columns of all details, at once if all have the same keys and these are known, else one by one."""
     keys = [key for key in STEP_COLUMNS if key in details[0]]
     try:
@@ -237,17 +237,17 @@ def _step_details(table: Table, details: list[dict[str, Any]]) -> tuple[dict[str
     return columns, rest
 
 
-Rest = tuple[dict[str, Any], list[str]]
+ExtraDetails = tuple[dict[str, Any], list[str]]
 """Remaining detail, and keys that the tables hold but the detail does not."""
 
 
-def add_fold(table: Table, record: Record, event: int, reason: int) -> Rest:
+def add_fold(table: TableBuffer, record: Record, event: int, reason: int) -> ExtraDetails:
     columns, rest = split(table, record.detail, FOLD_COLUMNS)
     table.append_row(event=event, **columns)
     return rest, []
 
 
-def add_eval(table: Table, record: Record, event: int, reason: int) -> Rest:
+def add_eval(table: TableBuffer, record: Record, event: int, reason: int) -> ExtraDetails:
     columns, rest = split(table, record.detail, EVAL_COLUMNS)
     row = table.append_row(
         event=event, time_ns=record.time_ns, merges=record.steps, tokens=record.tokens, loss=record.value, **columns
@@ -257,7 +257,7 @@ def add_eval(table: Table, record: Record, event: int, reason: int) -> Rest:
     return rest, []
 
 
-def _put_versions(table: Table, row: int, versions: Any) -> bool:
+def _put_versions(table: TableBuffer, row: int, versions: Any) -> bool:
     """Put the version of each fragment into a row; return whether its cells return them."""
     variable = table.group.variable("versions")
     if not isinstance(versions, list | tuple) or not 0 < len(versions) <= FRAGMENTS_MAX:
@@ -272,7 +272,7 @@ def _put_versions(table: Table, row: int, versions: Any) -> bool:
 SETTING_KINDS = (Kind.SETTING_CHANGED, Kind.SETTING_APPLIED)
 
 
-def add_setting(table: Table, record: Record, event: int, reason: int) -> None:
+def add_setting(table: TableBuffer, record: Record, event: int, reason: int) -> None:
     """Append a row for each key of an accepted change, or note from where a change acted."""
     if record.kind == Kind.SETTING_APPLIED:
         _applied(table, record)
@@ -285,7 +285,7 @@ def add_setting(table: Table, record: Record, event: int, reason: int) -> None:
         )  # fmt: skip
 
 
-def _applied(table: Table, record: Record) -> None:
+def _applied(table: TableBuffer, record: Record) -> None:
     if record.process >= FIRST_LEARNER:
         name, value = "first_step", record.step
     else:
@@ -299,7 +299,7 @@ _LIMITS = {"int8": (-128, 127), "int16": (-(2**15), 2**15 - 1), "int32": (-(2**3
 _INT64, _UINT64 = (-(2**63), 2**63 - 1), (0, 2**64 - 1)
 
 
-def fits(variable: Variable, value: Any) -> bool:
+def fits(variable: VariableSpec, value: Any) -> bool:
     """Return whether the column returns ``value`` as an equal value that is not its fill."""
     if variable.dtype == "float64":
         return (isinstance(value, float) and value == value) or (isinstance(value, int) and abs(value) <= 2**53)
@@ -309,7 +309,7 @@ def fits(variable: Variable, value: Any) -> bool:
     return low <= value <= high and value != variable.fill
 
 
-def split(table: Table, detail: dict[str, Any], names: Collection[str]) -> tuple[dict[str, Any], dict[str, Any]]:
+def split(table: TableBuffer, detail: dict[str, Any], names: Collection[str]) -> tuple[dict[str, Any], dict[str, Any]]:
     """Split a detail into the values of the columns with these names, and the rest."""
     columns = {k: v for k, v in detail.items() if k in names and fits(table.columns[k].variable, v)}
     return columns, {key: value for key, value in detail.items() if key not in columns}
@@ -321,7 +321,7 @@ SNAPSHOT_KINDS = frozenset((Kind.SNAPSHOT_RECORDED, Kind.STATE_LEFT, Kind.SNAPSH
 TAKEN, COMPLETE, ABANDONED = range(3)
 
 
-def add_snapshot(table: Table, record: Record, event: int, reason: int) -> None:
+def add_snapshot(table: TableBuffer, record: Record, event: int, reason: int) -> None:
     """Start the row of a process in a snapshot, or set the snapshot's fate."""
     number = _whole(record.value)
     if record.kind == Kind.SNAPSHOT_RECORDED:
@@ -345,7 +345,7 @@ def add_snapshot(table: Table, record: Record, event: int, reason: int) -> None:
                 table.put(row, "digest", record.digest)
 
 
-def _recorded(table: Table, record: Record, event: int, number: int) -> None:
+def _recorded(table: TableBuffer, record: Record, event: int, number: int) -> None:
     learner = learner_of(record.process) if record.process >= FIRST_LEARNER else -1
     row = table.append_row(
         event=event, snapshot=number, process=record.process, learner=learner, step=record.step, seq=record.seq,
@@ -354,7 +354,7 @@ def _recorded(table: Table, record: Record, event: int, number: int) -> None:
     _put_versions(table, row, record.detail.get("versions" if record.process == SYNCER else "base"))
 
 
-def _rows(table: Table, number: int, process: int | None) -> list[int]:
+def _rows(table: TableBuffer, number: int, process: int | None) -> list[int]:
     mask = table.values("snapshot") == number
     if process is not None:
         mask &= table.values("process") == process

@@ -12,14 +12,14 @@ import numpy as np
 from workbench.protocol.records import FIRST_LEARNER, Kind, Record, learner_of
 from workbench.tape.journal.file import PROCESSES_MAX, JournalContents
 from workbench.tape.schema import ABORTED, DROPPED, FORGOTTEN, GROUPS, MERGED, OPEN, SKIPPED
-from workbench.tape.store.arrays import Item, Table
-from workbench.tape.store.batches import Batch, SeqIndex, Words, event_columns
+from workbench.tape.store.arrays import StoreItem, TableBuffer
+from workbench.tape.store.batches import RecordBatch, SeqIndex, StringTable, event_columns
 from workbench.tape.store.columns import read
 from workbench.tape.store.row_builders import (
     SETTING_KINDS,
     SNAPSHOT_KINDS,
-    LifeRows,
-    Rest,
+    ExtraDetails,
+    IncarnationRows,
     add_eval,
     add_fold,
     add_setting,
@@ -53,7 +53,7 @@ class RoundRows:
     event that decides it, in the same transaction. A row stays ``open`` if no record decides.
     """
 
-    def __init__(self, contributions: Table, merges: Table) -> None:
+    def __init__(self, contributions: TableBuffer, merges: TableBuffer) -> None:
         self.contributions, self.merges = contributions, merges
         self._open: dict[tuple[int, int], dict[int, int]] = {}
         self._newest: dict[int, int] = {}
@@ -83,13 +83,13 @@ class RoundRows:
         )  # fmt: skip
         return row, rest
 
-    def arrived(self, record: Record, event: int, codec: int) -> Rest:
+    def arrived(self, record: Record, event: int, codec: int) -> ExtraDetails:
         row, rest = self._row_of(record, event)
         self.contributions.put(row, "codec", codec)
         self._opened(row, record.round, record.fragment, learner_of(record.peer))
         return rest, []
 
-    def dropped(self, record: Record, event: int, reason: int) -> Rest:
+    def dropped(self, record: Record, event: int, reason: int) -> ExtraDetails:
         c, learner = self.contributions, learner_of(record.peer)
         rows = self._open.get((record.round, record.fragment), {})
         row = rows.get(learner, -1)
@@ -110,7 +110,7 @@ class RoundRows:
         self.contributions.put(row, "fate_event", event)
         self.contributions.put(row, "reason", reason)
 
-    def merged(self, record: Record, event: int, reason: int) -> Rest:
+    def merged(self, record: Record, event: int, reason: int) -> ExtraDetails:
         columns, rest = split(self.merges, record.detail, MERGE_COLUMNS)
         merge = self.merges.append_row(
             event=event, round=record.round, fragment=record.fragment, version=record.version,
@@ -179,24 +179,24 @@ def _learner_list(value: Any) -> list[int]:
     return list(value) if all(isinstance(m, int) and 0 <= m < PROCESSES_MAX for m in value) else []
 
 
-Left = dict[int, Rest]
+ExtraDetailsByEvent = dict[int, ExtraDetails]
 """Remaining detail and absent keys, by index in the batch."""
 
 
-class Tables:
+class TapeTables:
     """The tables of one tape: empty, or from its stored arrays by path (``events/kind``) and its vocabulary."""
 
     def __init__(self, words: list[str] | None = None, arrays: Mapping[str, Any] | None = None) -> None:
-        self.words, self._seqs = Words(words or ()), SeqIndex()
-        self.tables = {name: Table(group) for name, group in GROUPS.items()}
+        self.words, self._seqs = StringTable(words or ()), SeqIndex()
+        self.tables = {name: TableBuffer(group) for name, group in GROUPS.items()}
         if arrays is not None:
             self._load(arrays)
         rounds, lives = RoundRows(self.tables["contributions"], self.tables["merges"]), self.tables["incarnations"]
-        self._lives = LifeRows(self.tables["processes"], lives)
+        self._lives = IncarnationRows(self.tables["processes"], lives)
         for process, number in zip(lives.values("process").tolist(), lives.values("number").tolist(), strict=True):
             if number >= 0:
                 rounds.incarnations[learner_of(process)] = number
-        self._adders: dict[int, Callable[[Record, int, int], Rest | None]] = {
+        self._adders: dict[int, Callable[[Record, int, int], ExtraDetails | None]] = {
             Kind.FRAGMENT_ARRIVED: rounds.arrived,
             Kind.FRAGMENT_DROPPED: rounds.dropped,
             Kind.MERGED: rounds.merged,
@@ -226,11 +226,11 @@ class Tables:
     def rows(self) -> dict[str, int]:
         return {name: table.rows for name, table in self.tables.items()}
 
-    def metadata(self) -> Iterator[Item]:
+    def metadata(self) -> Iterator[StoreItem]:
         for table in self.tables.values():
             yield from table.metadata(self.words.words)
 
-    def chunks(self) -> Iterator[Item]:
+    def chunks(self) -> Iterator[StoreItem]:
         for table in self.tables.values():
             yield from table.chunks()
 
@@ -255,9 +255,9 @@ class Tables:
         self._lives.add(batch)
         self._enter_details(batch, self._enter_kinds(batch))
 
-    def _enter_kinds(self, batch: Batch) -> Left:
+    def _enter_kinds(self, batch: RecordBatch) -> ExtraDetailsByEvent:
         """Add each record to its kind's table; return the remaining details."""
-        left: Left = {i: (rest, []) for i, rest in add_steps(self.tables["steps"], batch).items()}
+        left: ExtraDetailsByEvent = {i: (rest, []) for i, rest in add_steps(self.tables["steps"], batch).items()}
         reasons = batch.columns["reason"]
         for index in np.flatnonzero(batch.columns["kind"] != Kind.STEP_ENDED).tolist():
             record = batch.records[index]
@@ -268,7 +268,7 @@ class Tables:
                 left[index] = (rest, absent)
         return left
 
-    def _enter_details(self, batch: Batch, left: Left) -> None:
+    def _enter_details(self, batch: RecordBatch, left: ExtraDetailsByEvent) -> None:
         where = sorted(left.keys() | set(batch.has_leftover()))
         slices = [msgspec.msgpack.encode([*left.get(index, ({}, [])), *batch.leftover(index)]) for index in where]
         self._append_slices("details", {"event": batch.first + np.array(where, np.int64)}, slices)

@@ -19,7 +19,7 @@ from workbench.tape.schema import EVENTS, GROUPS, NO_WORD
 from workbench.tape.store.row_builders import EVAL_COLUMNS, FOLD_COLUMNS, STEP_COLUMNS, STEP_MEASURES
 from workbench.tape.store.tables import ARRIVAL_COLUMNS, LIST_COLUMNS, MERGE_COLUMNS
 
-ByEvent = dict[int, dict[str, Any]]
+DetailsByEvent = dict[int, dict[str, Any]]
 
 
 def records(tree: xr.DataTree) -> list[Record]:
@@ -66,11 +66,11 @@ def _record(lists: dict[str, list[Any]], row: int, cause: Any, reason: str, deta
 def inputs(tree: xr.DataTree) -> list[Input]:
     table = tree["inputs"].dataset
     columns = [table[name].values.tolist() for name in ("process", "incarnation", "time_ns")]
-    data = Slices(table, table["data"].values.tobytes()).of(slice(None))
+    data = ByteSlices(table, table["data"].values.tobytes()).of(slice(None))
     return [Input(*row) for row in zip(*columns, data, strict=True)]
 
 
-class Slices:
+class ByteSlices:
     """Slices of flat bytes, each named by a row of a table."""
 
     def __init__(self, table: Any, data: bytes) -> None:
@@ -89,11 +89,11 @@ ARRAY_32 = b"\xdd"
 _decoder = msgspec.msgpack.Decoder(list[tuple[dict[str, Any], list[str], tuple[int, int] | None, str | None]])
 
 
-class Details:
+class LazyDetails:
     """Details of events beyond the columns of all tables, decoded on first use because a long tape has many."""
 
     def __init__(self, table: Any, data: bytes) -> None:
-        self.events, self._slices = np.asarray(table["event"]), Slices(table, data)
+        self.events, self._slices = np.asarray(table["event"]), ByteSlices(table, data)
         self._found, self._known = np.empty(len(self.events), object), np.zeros(len(self.events), bool)
 
     def rows(self, rows: np.ndarray[Any, Any]) -> list[tuple[dict[str, Any], list[str], Any, Any]]:
@@ -117,9 +117,9 @@ class Details:
         return {event: row[0] for event, row in zip(self.events[rows].tolist(), self.rows(rows), strict=True)}
 
 
-def _stored_details(tree: xr.DataTree) -> Details:
+def _stored_details(tree: xr.DataTree) -> LazyDetails:
     table = tree["details"].dataset
-    return Details(table, table["data"].values.tobytes())
+    return LazyDetails(table, table["data"].values.tobytes())
 
 
 def _causes(columns: dict[str, np.ndarray[Any, Any]]) -> dict[int, tuple[int, int]]:
@@ -131,12 +131,12 @@ def _causes(columns: dict[str, np.ndarray[Any, Any]]) -> dict[int, tuple[int, in
     return dict(zip(rows.tolist(), pairs, strict=True))
 
 
-def _details(tree: xr.DataTree, kinds: np.ndarray[Any, Any]) -> ByEvent:
-    result: ByEvent = {}
+def _details(tree: xr.DataTree, kinds: np.ndarray[Any, Any]) -> DetailsByEvent:
+    result: DetailsByEvent = {}
     kept = {"steps": STEP_COLUMNS, "folds": FOLD_COLUMNS, "evals": EVAL_COLUMNS, "merges": MERGE_COLUMNS}
     for name, names in kept.items():
         _from_table(tree, name, names, "event", slice(None), result)
-    measures: ByEvent = {}
+    measures: DetailsByEvent = {}
     measured = [name for name in STEP_MEASURES if name in tree["steps"].dataset]  # older netCDF exports have none
     _from_table(tree, "steps", measured, "event", slice(None), measures)
     for event, values in measures.items():
@@ -151,7 +151,9 @@ def _details(tree: xr.DataTree, kinds: np.ndarray[Any, Any]) -> ByEvent:
     return result
 
 
-def _from_table(tree: xr.DataTree, name: str, names: Iterable[str], key: str, rows: Any, result: ByEvent) -> None:
+def _from_table(
+    tree: xr.DataTree, name: str, names: Iterable[str], key: str, rows: Any, result: DetailsByEvent
+) -> None:
     """Add the values of some columns to the details of the events that the column ``key`` names."""
     table = tree[name].dataset
     events = table[key].values[rows].tolist()
@@ -162,7 +164,7 @@ def _from_table(tree: xr.DataTree, name: str, names: Iterable[str], key: str, ro
                 result.setdefault(event, {})[column] = value
 
 
-def _eval_versions(table: xr.Dataset, result: ByEvent) -> None:
+def _eval_versions(table: xr.Dataset, result: DetailsByEvent) -> None:
     for event, versions in zip(table["event"].values.tolist(), table["versions"].values.tolist(), strict=True):
         while versions and versions[-1] == -1:
             versions.pop()
@@ -170,7 +172,7 @@ def _eval_versions(table: xr.Dataset, result: ByEvent) -> None:
             result.setdefault(event, {})["versions"] = versions
 
 
-def _merge_lists(tree: xr.DataTree, result: ByEvent) -> None:
+def _merge_lists(tree: xr.DataTree, result: DetailsByEvent) -> None:
     """Return the lists of MERGED records: the cells of their contributions, by learner."""
     table = tree["contributions"].dataset
     merge, learner = table["merge"].values, table["learner"].values
@@ -190,7 +192,7 @@ def _merge_lists(tree: xr.DataTree, result: ByEvent) -> None:
         detail.update({key: values[start:stop] for key, values in columns.items()})
 
 
-class OwnEvents:
+class ProcessEventIndex:
     """Columns of a tape, and the places of each kind of event among its process's own."""
 
     def __init__(self, tree: xr.DataTree) -> None:
@@ -208,7 +210,7 @@ class OwnEvents:
         return self._columns[name]
 
     @cached_property
-    def _detailed(self) -> Details:
+    def _detailed(self) -> LazyDetails:
         return _stored_details(self.tree)
 
     @cached_property
@@ -270,9 +272,9 @@ class OwnEvents:
         return self._details[kind]
 
 
-def own_events(tree: xr.DataTree) -> OwnEvents:
+def own_events(tree: xr.DataTree) -> ProcessEventIndex:
     """Return the events of a tape by process and kind; the result is cached."""
-    events: OwnEvents = tree.wb.kept(OwnEvents)
+    events: ProcessEventIndex = tree.wb.kept(ProcessEventIndex)
     return events
 
 

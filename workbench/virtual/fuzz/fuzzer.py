@@ -15,21 +15,21 @@ from typing import NamedTuple
 import msgspec
 
 from workbench.faults.kinds import FAULT_KINDS, LOSING_KINDS, FaultPlan
-from workbench.protocol.events import QuarantineAsked, SettingsAsked, SnapshotAsked, StopAsked
+from workbench.protocol.events import CheckpointRequested, QuarantineRequested, SettingsRequested, StopRequested
 from workbench.protocol.records import Kind, Record, label_of
 from workbench.protocol.syncer.restart import cut_of
 from workbench.protocol.syncer.state import RoundState
 from workbench.supervisor.machine import AGAINST
 from workbench.virtual import lifecycle
-from workbench.virtual.backend import Ledgered
-from workbench.virtual.fuzz.invariants import Watch
-from workbench.virtual.fuzz.random_schedules import Loss, Schedule, draw
+from workbench.virtual.backend import SymbolicBackend
+from workbench.virtual.fuzz.invariants import InvariantChecker
+from workbench.virtual.fuzz.random_schedules import Schedule, ScheduledOutage, draw
 from workbench.virtual.lifecycle import lose_everything, resume_run
 from workbench.virtual.network import SECOND
 from workbench.virtual.world import Journal, World
 
 
-class Outcome(msgspec.Struct):
+class ScheduleOutcome(msgspec.Struct):
     """Result of a schedule."""
 
     seed: int
@@ -47,14 +47,14 @@ LIMIT_S = 90.0
 """Virtual seconds after its last fault at which a schedule counts as stuck."""
 
 
-def build(schedule: Schedule, journal: Journal | None = None) -> tuple[World, Watch]:
+def build(schedule: Schedule, journal: Journal | None = None) -> tuple[World, InvariantChecker]:
     config = schedule.run_config()
-    ledger = Ledgered(config.fragments)
-    watch = Watch(config.learners, ledger, bound=claims_bound(schedule))
+    ledger = SymbolicBackend(config.fragments)
+    watch = InvariantChecker(config.learners, ledger, bound=claims_bound(schedule))
     world = World(config, ledger, FaultPlan(schedule.faults), journal=journal, observer=watch)
     for change in schedule.changes:
-        world.at(change.at_ns, world.ask, (SettingsAsked(dict(change.values), "explorer"),))
-    stops = Stops(world, schedule.losses, _go_on)
+        world.at(change.at_ns, world.ask, (SettingsRequested(dict(change.values), "explorer"),))
+    stops = OrderedStops(world, schedule.losses, _go_on)
     world.outlasting = (lose_everything, _go_on, release_again, stops.ask, _crash)
     for crash in schedule.crashes:
         world.at(crash.at_ns, _crash, (world, crash.learner))
@@ -65,7 +65,7 @@ def build(schedule: Schedule, journal: Journal | None = None) -> tuple[World, Wa
             world.at(loss.at_ns, lose_everything, (world,))
             world.at(loss.at_ns + loss.down_ns, _go_on, (world, loss.back))
     for at_ns in schedule.wanted_ns:
-        world.at(at_ns, world.ask, (SnapshotAsked("explorer"),))
+        world.at(at_ns, world.ask, (CheckpointRequested("explorer"),))
     return world, watch
 
 
@@ -80,7 +80,7 @@ def release_again(world: World, every_ns: int) -> None:
     world.at(world.now + every_ns, release_again, (world, every_ns))
     for member in list(world.syncer.machine.state.members.values()):
         if member.quarantined:
-            world.give(world.syncer, QuarantineAsked(member.learner, False, "explorer"))
+            world.give(world.syncer, QuarantineRequested(member.learner, False, "explorer"))
 
 
 def _crash(world: World, learner: int) -> None:
@@ -96,11 +96,11 @@ def claims_bound(schedule: Schedule) -> bool:
     return not any(f.kind in LOSING_KINDS for f in schedule.faults) and schedule.config["lead"] is None
 
 
-def run(schedule: Schedule) -> Outcome:
+def run(schedule: Schedule) -> ScheduleOutcome:
     """Run a schedule to its end under all invariants."""
     world, watch = build(schedule)
     failure = play(world, schedule)
-    return Outcome(
+    return ScheduleOutcome(
         schedule.seed,
         failure,
         world.events,
@@ -220,10 +220,10 @@ AGAIN_NS = SECOND // 20
 """Interval at which the order to end the run is repeated until the syncer has it [ns]."""
 
 
-class Stops:
+class OrderedStops:
     """Stops of a world by the ordered ``losses``, and resumes after its end by ``go_on``, which takes (world, back)."""
 
-    def __init__(self, world: World, losses: Sequence[Loss], go_on: Callable[[World, bool], None]) -> None:
+    def __init__(self, world: World, losses: Sequence[ScheduledOutage], go_on: Callable[[World, bool], None]) -> None:
         self._go_on = go_on
         self._to_come = sorted((loss for loss in losses if loss.ordered), key=lambda loss: loss.at_ns)
         if self._to_come:
@@ -234,7 +234,7 @@ class Stops:
         """Ask the syncer to end the run, repeatedly, because it may be down or be killed before it does."""
         syncer = world.syncer
         if syncer.alive and syncer.started and not syncer.stops and not syncer.machine.state.ending:
-            world.give(syncer, StopAsked(STOPPED))
+            world.give(syncer, StopRequested(STOPPED))
         if not world.finished:
             world.at(world.now + AGAIN_NS, self.ask, (world,))
 
@@ -256,7 +256,7 @@ CHUNK = 16
 STORY_RECORDS = 60
 
 
-class Failure(NamedTuple):
+class ScheduleFailure(NamedTuple):
     """A schedule that broke an invariant."""
 
     seed: int
@@ -272,16 +272,16 @@ class ExploreReport(NamedTuple):
     merges: int
     rounds_min: int  # fewest merges of a schedule
     faults_min: int  # fewest faults that struck in a schedule
-    failures: list[Failure]  # empty if every invariant held at every event
+    failures: list[ScheduleFailure]  # empty if every invariant held at every event
     coverage: dict[str, dict[str, int]]  # how often a kind of fault struck while some round was in a state
     gap: float  # longest gap between merges as a share of the bound B
 
 
-def run_seed(seed: int) -> Outcome:
+def run_seed(seed: int) -> ScheduleOutcome:
     return run(draw(seed))
 
 
-def _outcomes(seeds: range, processes: int) -> Iterator[Outcome]:
+def _outcomes(seeds: range, processes: int) -> Iterator[ScheduleOutcome]:
     if processes <= 1:
         yield from map(run_seed, seeds)
         return
@@ -294,7 +294,7 @@ def explore(
 ) -> ExploreReport:
     """Run the schedules of ``seeds`` seeds from ``first_seed`` on; ``progress`` is called with (done, all)."""
     coverage = {kind: {state.name: 0 for state in RoundState} for kind in FAULT_KINDS}
-    failures: list[Failure] = []
+    failures: list[ScheduleFailure] = []
     events = merges = count = 0
     rounds_min = faults_min = 2**31
     gap = 0.0
@@ -311,20 +311,20 @@ def explore(
         if outcome.failure:
             small = shrink(draw(outcome.seed))
             command = f"workbench explore --schedule {shlex.quote(small.text())}"
-            failures.append(Failure(outcome.seed, outcome.failure, command))
+            failures.append(ScheduleFailure(outcome.seed, outcome.failure, command))
         if progress is not None:
             progress(count, seeds)
     return ExploreReport(count, events, merges, rounds_min, faults_min, failures, coverage, gap)
 
 
-class Story(NamedTuple):
+class ScheduleTrace(NamedTuple):
     """Printed account of one schedule."""
 
     text: str  # sizes, faults, records, and the end
     failure: str  # the rule that broke, empty if none
 
 
-def tell(schedule: Schedule) -> Story:
+def tell(schedule: Schedule) -> ScheduleTrace:
     """Run one schedule and return its story: membership, faults, and the last records before the end."""
     world, watch = build(schedule)
     failure = play(world, schedule)
@@ -334,10 +334,10 @@ def tell(schedule: Schedule) -> Story:
         if index >= tail or 20 <= record.kind < 40 or record.kind >= 60:
             lines.append(line_of(record))
     lines += ["", failure or f"all invariants held: {watch.liveness.merges} merges in {world.now / SECOND:.2f} s"]
-    return Story("\n".join(lines), failure)
+    return ScheduleTrace("\n".join(lines), failure)
 
 
-def run_one(seed: int) -> Story:
+def run_one(seed: int) -> ScheduleTrace:
     return tell(draw(seed))
 
 

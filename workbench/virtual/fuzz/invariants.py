@@ -1,6 +1,6 @@
 """Invariants of docs/protocol.md, checked after every event of a virtual run.
 
-`Watch` sees every input, action and record. It has its own account of the truth (journalled records, open rounds, steps
+`InvariantChecker` sees every input, action and record. It has its own account of the truth (journalled records, open rounds, steps
 in each learner's parameters) and trusts no counter of a machine.
 """
 
@@ -15,19 +15,19 @@ from workbench.protocol.messages import Fragment, Metadata, StateCopy, Update
 from workbench.protocol.records import SYNCER, Kind, Record, label_of, learner_of
 from workbench.protocol.rules import LATE_MERGES
 from workbench.protocol.syncer.state import RoundState, SyncerState
-from workbench.virtual.backend import Held, Ledgered, Work
-from workbench.virtual.fuzz.journal_checks import JournalChecks, Liveness, broken
+from workbench.virtual.backend import SymbolicBackend, SymbolicContribution, SymbolicState
+from workbench.virtual.fuzz.journal_checks import JournalChecks, LivenessChecker, broken
 from workbench.virtual.world import World
 
 
-class Watch:
+class InvariantChecker:
     """Observer of a world that raises `InvariantBroken` at the event that breaks an invariant.
 
     Its world computes with the ``ledger``. The ``bound`` B on gaps between merges holds for schedules without lost
     messages.
     """
 
-    def __init__(self, learners: int, ledger: Ledgered, bound: bool = False) -> None:
+    def __init__(self, learners: int, ledger: SymbolicBackend, bound: bool = False) -> None:
         self.ledger, self.fragments = ledger, ledger.fragments
         self.merged_steps: dict[tuple[int, int], set[int]] = {}
         self.bases: dict[int, tuple[int, list[int]]] = {}
@@ -38,26 +38,26 @@ class Watch:
         self.kept_bases: dict[int, set[int]] = {}
         self.captured_on: dict[tuple[int, int, int], int] = {}  # base by (learner, fragment, own step)
         self.journal = JournalChecks(learners, ledger.fragments)
-        self.liveness = Liveness(bound)
+        self.liveness = LivenessChecker(bound)
         self._checks: dict[type, Callable[[World, int, Any], None]] = {
             act.Append: self._appends,
             act.Send: self._sends,
             act.Merge: self._merges,
             act.Commit: self._commits,
-            act.TakeSnapshot: self._snapshot_begins,
-            act.KeepPart: self._part_comes,
+            act.TakeCheckpoint: self._snapshot_begins,
+            act.KeepCheckpointPart: self._part_comes,
             act.StartStep: self._starts,
             act.Capture: self._captures,
             act.Fold: self._folds,
             act.Adopt: self._adopts,
         }
 
-    def successor(self, ledger: Ledgered, history: Sequence[Record], state: SyncerState) -> Watch:
+    def successor(self, ledger: SymbolicBackend, history: Sequence[Record], state: SyncerState) -> InvariantChecker:
         """Return the observer of another host, which is about to return to a snapshot in a prefix of this journal.
 
         ``history`` is that prefix, ``state`` the syncer's at its end.
         """
-        watch = Watch(state.fixed.learners, ledger)
+        watch = InvariantChecker(state.fixed.learners, ledger)
         watch.merged_by = {key: list(merges) for key, merges in self.merged_by.items()}
         watch.journal.catch_up(history, state)
         return watch
@@ -154,7 +154,7 @@ class Watch:
 
     def _contribution(self, world: World, order: act.Merge, learner: int, handle: int, weight: float) -> None:
         work = self.ledger.payloads[handle]
-        assert isinstance(work, Work)
+        assert isinstance(work, SymbolicContribution)
         counted = world.syncer.machine.state.rounds[order.round].here[learner]
         if work.learner != learner or work.fragment != order.fragment or work.foreign:
             broken("2: another learner's work", work)
@@ -191,7 +191,7 @@ class Watch:
 
     # snapshots, and what follows from them
 
-    def _snapshot_begins(self, world: World, process: int, order: act.TakeSnapshot) -> None:
+    def _snapshot_begins(self, world: World, process: int, order: act.TakeCheckpoint) -> None:
         if order.versions != self.ledger.versions:
             broken("12: a snapshot of other versions than the slots hold", (order.versions, self.ledger.versions))
         inside = {
@@ -202,10 +202,10 @@ class Watch:
         }
         self.snapshots[order.snapshot] = (list(order.versions), inside)
 
-    def _part_comes(self, world: World, process: int, order: act.KeepPart) -> None:
+    def _part_comes(self, world: World, process: int, order: act.KeepCheckpointPart) -> None:
         """Check a snapshot by what the learner's parameters contain, not by its counters."""
         held = self.ledger.payloads[order.handle]
-        assert isinstance(held, Held)
+        assert isinstance(held, SymbolicState)
         versions, inside = self.snapshots[order.snapshot]
         if held.learner != order.learner:
             broken("12: another learner's part", (order.learner, held.learner))
@@ -247,7 +247,7 @@ class Watch:
                     broken("counters differ from the work since the last fold", (learner, p, message.c_steps[p], steps))
         elif type(message) is Fragment:
             payload = self.ledger.payloads[message.handle]
-            assert isinstance(payload, Work)
+            assert isinstance(payload, SymbolicContribution)
             if message.steps != len(payload.steps) or message.base_version != payload.base_version:
                 broken("counters captured with another copy", (learner, message.steps, payload))
 
@@ -257,7 +257,7 @@ class Watch:
             broken("6: a state before the records of its boundary", (label_of(process), message.copied))
         stamp = self.journal.stamps.get(message.number, [])
         held = self.ledger.payloads[message.handle]
-        assert isinstance(held, Held)
+        assert isinstance(held, SymbolicState)
         if not message.snapshot and any(base < least for base, least in zip(held.base, stamp, strict=True)):
             broken("11 (section): a peer's state from before the stamp", (label_of(process), held.base, stamp))
 

@@ -300,7 +300,7 @@ def slow_links_ns(world: World) -> int:
     return longest + max(free_at - world.now, 0)
 
 
-class Liveness:
+class LivenessChecker:
     """Time for which the syncer has had everything that a merge needs."""
 
     def __init__(self, bound: bool) -> None:

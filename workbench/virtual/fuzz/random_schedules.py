@@ -92,8 +92,8 @@ def draw(seed: int, without: Collection[str] = ()) -> Schedule:
 
 
 def draw_staleness(
-    seed: int, config: dict[str, Any], changes: tuple[Change, ...], horizon_s: float
-) -> tuple[list[Fault], tuple[Change, ...]]:
+    seed: int, config: dict[str, Any], changes: tuple[ScheduledChange, ...], horizon_s: float
+) -> tuple[list[Fault], tuple[ScheduledChange, ...]]:
     """Draw settings of late merges, which go into ``config``; learners that lag for long; changes of the bound."""
     rng = random.Random(f"stale {seed}")
     config |= {"max_staleness": rng.choice((0, 1, 1, 2, 4, 16)), "early_pull": rng.random() < 0.85}
@@ -109,17 +109,17 @@ def draw_staleness(
         else:
             lags.append(Fault(kind="slow", at_ns=at_ns, learner=learner, for_ns=for_ns, factor=4.0))
     bounds = [{"max_staleness": rng.choice((0, 1, 8))} for _ in range(rng.choice((0, 0, 1, 2)))]
-    return lags, tuple(Change(_time(rng, horizon_s), values) for values in bounds)
+    return lags, tuple(ScheduledChange(_time(rng, horizon_s), values) for values in bounds)
 
 
-def draw_crashes(seed: int, learners: int, horizon_s: float) -> tuple[Crash, ...]:
+def draw_crashes(seed: int, learners: int, horizon_s: float) -> tuple[ScheduledCrash, ...]:
     """Draw ends of processes; the next process of the same learner may end while it starts."""
     rng = random.Random(f"crashes {seed}")
     crashes = []
     for _ in range(rng.choice((0, 0, 1, 2))):
         learner, at_s = rng.randrange(learners), rng.uniform(0.2, max(horizon_s, 0.5))
         for after_s in (0.0, 0.52)[: rng.choice((1, 2))]:  # the first back-off takes half a second
-            crashes.append(Crash(int((at_s + after_s) * SECOND), learner))
+            crashes.append(ScheduledCrash(int((at_s + after_s) * SECOND), learner))
     return tuple(crashes)
 
 
@@ -159,7 +159,9 @@ def draw_spoilt(seed: int, learners: int, horizon_s: float) -> list[Fault]:
     return faults
 
 
-def draw_recovery(seed: int, config: dict[str, Any], horizon_s: float) -> tuple[tuple[Loss, ...], tuple[int, ...]]:
+def draw_recovery(
+    seed: int, config: dict[str, Any], horizon_s: float
+) -> tuple[tuple[ScheduledOutage, ...], tuple[int, ...]]:
     """Draw snapshots, states for joining learners, and losses of the whole run; the first two go into ``config``."""
     rng = random.Random(f"recovery {seed}")
     config |= {
@@ -169,16 +171,20 @@ def draw_recovery(seed: int, config: dict[str, Any], horizon_s: float) -> tuple[
         "snapshot_every_s": rng.choice((0.0, 0.0, 0.5)),
     }
     at = sorted(rng.uniform(0.2, max(horizon_s, 0.5)) for _ in range(rng.choice((0, 0, 1, 2))))
-    losses = tuple(Loss(int(s * SECOND), int(rng.choice((0.01, 0.5)) * SECOND), rng.random() < 0.6) for s in at)
+    losses = tuple(
+        ScheduledOutage(int(s * SECOND), int(rng.choice((0.01, 0.5)) * SECOND), rng.random() < 0.6) for s in at
+    )
     wanted = tuple(_time(rng, horizon_s) for _ in range(rng.choice((0, 0, 1, 2))))
     return losses, wanted
 
 
-def draw_stops(seed: int, horizon_s: float) -> tuple[Loss, ...]:
+def draw_stops(seed: int, horizon_s: float) -> tuple[ScheduledOutage, ...]:
     """Draw times at which the run is stopped, to be resumed after its end."""
     rng = random.Random(f"stops {seed}")
     at = sorted(rng.uniform(0.1, max(horizon_s, 0.5)) for _ in range(rng.choice((0, 0, 0, 1, 1, 2))))
-    return tuple(Loss(int(s * SECOND), int(rng.choice((0.01, 0.5)) * SECOND), rng.random() < 0.4, True) for s in at)
+    return tuple(
+        ScheduledOutage(int(s * SECOND), int(rng.choice((0.01, 0.5)) * SECOND), rng.random() < 0.4, True) for s in at
+    )
 
 
 def draw_links(seed: int, learners: int, horizon_s: float) -> list[Fault]:
@@ -201,7 +207,7 @@ def draw_links(seed: int, learners: int, horizon_s: float) -> list[Fault]:
     return faults
 
 
-def draw_change(rng: random.Random, learners: int, horizon_s: float, waits_for_steps: bool) -> Change:
+def draw_change(rng: random.Random, learners: int, horizon_s: float, waits_for_steps: bool) -> ScheduledChange:
     """Draw a change of a live setting; ``waits_for_steps``: not to grace = all, as in `draw`."""
     values: dict[str, Any] = rng.choice(
         (
@@ -214,7 +220,7 @@ def draw_change(rng: random.Random, learners: int, horizon_s: float, waits_for_s
             {"outer": "sgd"},
         )
     )
-    return Change(int(rng.uniform(0.2, horizon_s) * SECOND), values)
+    return ScheduledChange(int(rng.uniform(0.2, horizon_s) * SECOND), values)
 
 
 def draw_roster(seed: int, learners: int, horizon_s: float) -> list[Fault]:
@@ -323,14 +329,14 @@ def triggered(rng: random.Random, fault: Fault, again: bool = True) -> Fault:
     return fault
 
 
-class Change(msgspec.Struct, frozen=True):
+class ScheduledChange(msgspec.Struct, frozen=True):
     """A change of a live setting at a time."""
 
     at_ns: int
     values: dict[str, Any]
 
 
-class Loss(msgspec.Struct, frozen=True):
+class ScheduledOutage(msgspec.Struct, frozen=True):
     """A loss of all processes; after ``down_ns`` the run is resumed, ``back`` at its newest snapshot or as it was.
 
     ``ordered``: the run is stopped in order instead, and resumed this long after its end.
@@ -342,7 +348,7 @@ class Loss(msgspec.Struct, frozen=True):
     ordered: bool = False
 
 
-class Crash(msgspec.Struct, frozen=True):
+class ScheduledCrash(msgspec.Struct, frozen=True):
     """An end of a learner's process by itself."""
 
     at_ns: int
@@ -356,11 +362,11 @@ class Schedule(msgspec.Struct, frozen=True):
     config: dict[str, Any]
     virtual: dict[str, Any]
     faults: tuple[Fault, ...]
-    changes: tuple[Change, ...] = ()
-    losses: tuple[Loss, ...] = ()
+    changes: tuple[ScheduledChange, ...] = ()
+    losses: tuple[ScheduledOutage, ...] = ()
     wanted_ns: tuple[int, ...] = ()  # times of requested snapshots
     release_every_ns: int = 0  # interval at which quarantined learners are released, 0: never
-    crashes: tuple[Crash, ...] = ()
+    crashes: tuple[ScheduledCrash, ...] = ()
 
     def run_config(self) -> RunConfig:
         virtual = {**self.virtual, "slow": tuple(self.virtual.get("slow", ()))}
