@@ -6,6 +6,6 @@ With it a request without a token, or under a name that is not this server's, ge
 from workbench.dashboard.auth import AuthProvider
 from workbench.dashboard.site import access_of_environment
 
-_door = AuthProvider(access_of_environment())
-get_user = _door.get_user
-get_login_url = _door.get_login_url
+_auth = AuthProvider(access_of_environment())
+get_user = _auth.get_user
+get_login_url = _auth.get_login_url

@@ -31,7 +31,7 @@ def acted(records: list[Record]) -> list[Record]:
     return [r for r in of_kind(records, Kind.FAULT_INJECTED) if r.detail["effect"]]
 
 
-def struck(records: list[Record], long_s: float) -> Counter[str]:
+def injected(records: list[Record], long_s: float) -> Counter[str]:
     """Faults that acted, by kind; stalls and cuts of so many seconds only."""
     return Counter(r.reason for r in acted(records) if r.reason not in LONG or r.value >= long_s)
 

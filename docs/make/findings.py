@@ -291,7 +291,7 @@ def dots(rows: Mapping[str, Sequence[tuple[float, float, float]]], heads: Sequen
             if low == low:
                 shapes.append(Stroke([(scale(low), at), (scale(high), at)], line_colour(LIGHT, k), width=2))
             if middle == middle:
-                shapes.append(Box(scale(middle) - 3, at - 3, 6, 6, line_colour(LIGHT, k), said=f"{middle:.3f}"))
+                shapes.append(Box(scale(middle) - 3, at - 3, 6, 6, line_colour(LIGHT, k), tooltip=f"{middle:.3f}"))
     return Canvas(WIDTH, height, LIGHT.ground, [*shapes, *_legend(heads if len(heads) > 1 else [])], name)
 
 

@@ -11,7 +11,7 @@ from workbench.algorithms.codecs import CODECS, code, decode, encode, load_codec
 from workbench.algorithms.custom_parts import RuleFailed, unpack
 from workbench.config import ConfigError
 from workbench.config.keys import CHOICES
-from workbench.config.registry import own_part
+from workbench.config.registry import custom_part
 
 PLAIN = {"int8": 0.01, "int4": 0.16, "two_bit": 0.4, "one_bit": 0.65, "topk": 0.9}
 """Codecs that are plain functions, with the largest relative error on normal noise."""
@@ -164,8 +164,8 @@ def whole(*, times: int = 2) -> Any:
 
 def test_a_codec_for_whole_numbers_is_refused_by_name_before_a_run() -> None:
     with pytest.raises(ConfigError, match=r"whole, line .*a codec gets float32 differences: round them"):
-        load_codec(str(own_part(whole)))
-    load_codec(str(own_part(too_long)))  # this one may do with other sizes
+        load_codec(str(custom_part(whole)))
+    load_codec(str(custom_part(too_long)))  # this one may do with other sizes
 
 
 def to_half(v: Any, state: Any) -> Any:
@@ -177,7 +177,7 @@ def from_half(data: Any, size: int) -> Any:
 
 
 def test_a_pair_of_functions_is_a_codec() -> None:
-    codec, values = str(own_part((to_half, from_half))), np.linspace(-1, 1, 9, dtype=np.float32)
+    codec, values = str(custom_part((to_half, from_half))), np.linspace(-1, 1, 9, dtype=np.float32)
     sent = encode(0, values, np.zeros(9, np.float32), codec)
     assert sent.nbytes == 2 * 9 + 1 and np.allclose(decode(0, sent, np.zeros(9, np.float32), codec), values, atol=1e-3)
 
@@ -200,7 +200,7 @@ def raising(*, at: int = 9) -> Any:
 )
 def test_a_codec_that_fails_is_named(own: Any, message: str) -> None:
     with pytest.raises(RuleFailed, match=f"{own.__name__}.*{message}"):
-        encode(0, np.ones(40, np.float32), np.zeros(40, np.float32), str(own_part(own)))
+        encode(0, np.ones(40, np.float32), np.zeros(40, np.float32), str(custom_part(own)))
 
 
 @pytest.mark.parametrize("payload", [b"", b"\x07", b"abc\x00"])

@@ -28,7 +28,7 @@ from workbench.algorithms.custom_parts import (
 from workbench.algorithms.fragment_slots import RuleMemory
 from workbench.algorithms.syncer_arithmetic import MergeSettings
 from workbench.config import ConfigError, RunConfig
-from workbench.config.registry import own_part
+from workbench.config.registry import custom_part
 
 V = np.arange(12, dtype=np.float32).reshape(3, 4)
 W = np.full(3, 1 / 3, np.float32)
@@ -79,11 +79,11 @@ def odd_state(v: Any, w: Any, state: Any) -> Any:
 
 
 def test_a_rule_remembers() -> None:
-    part = own_part(averaged)
+    part = custom_part(averaged)
     first, memory = apply_rule(part, V, W, b"")
     second, memory = apply_rule(part, V, W, memory)
     assert np.allclose(second, 1.5 * first) and unpack(memory)[1][0] == 2
-    other = own_part(summed)
+    other = custom_part(summed)
     assert np.array_equal(apply_rule(other, V, W, memory)[0], first), "of another rule it remembers nothing"
 
 
@@ -103,7 +103,7 @@ def test_a_rule_remembers() -> None:
 def test_a_failure_names_rule_line_and_reason(rule: Any, line: int, message: str) -> None:
     where = rule.__code__.co_firstlineno + line
     with pytest.raises(RuleFailed, match=f"{rule.__name__}, line {where}: .*{message}"):
-        apply_rule(own_part(rule), V, W, b"")
+        apply_rule(custom_part(rule), V, W, b"")
 
 
 def never_ends(v: Any, w: Any, state: Any) -> Any:
@@ -117,8 +117,8 @@ def test_a_rule_that_never_ends_is_ended_at_its_limit(monkeypatch: pytest.Monkey
     monkeypatch.setattr(time_limit._watch, "limit_s", 0.1)
     for _ in range(2):
         with pytest.raises(RuleFailed, match=r"never_ends, line \d+: it ran for longer than machine.call_limit_s"):
-            apply_rule(own_part(never_ends), V, W, b"")
-        assert len(apply_rule(own_part(summed), V, W, b"")[0]) == 4
+            apply_rule(custom_part(never_ends), V, W, b"")
+        assert len(apply_rule(custom_part(summed), V, W, b"")[0]) == 4
 
 
 def test_other_arguments_are_refused_at_once() -> None:
@@ -137,7 +137,7 @@ def test_states_come_back_as_they_were() -> None:
 
 
 def test_memory_outlives_its_process(tmp_path: Path) -> None:
-    settings = MergeSettings(str(own_part(averaged)), "sgd", 1.0, 0.0)
+    settings = MergeSettings(str(custom_part(averaged)), "sgd", 1.0, 0.0)
     zero, folder = [np.zeros(40, np.float32)], tmp_path / "memory"
     alone, here = syncer(zero), syncer(zero, memory=RuleMemory(folder))
     for seed in range(6):
@@ -172,7 +172,7 @@ def stops(theta: Any, delta: Any, state: Any) -> Any:
 def test_an_outer_optimizer_of_ones_own_steps_as_the_engines(own: Any) -> None:
     zero = [np.zeros(40, np.float32)]
     here, there = syncer(zero), syncer(zero)
-    value = str(own_part(own))
+    value = str(custom_part(own))
     for seed in range(4):
         sent = vectors(seed, 2, 40)
         info = advance(here, 0, sent, settings=MergeSettings("mean", value, 0.5, 0.5))
@@ -187,7 +187,7 @@ def test_an_outer_optimizer_of_ones_own_steps_as_the_engines(own: Any) -> None:
 
 
 def test_an_optimizer_with_a_state_of_several_arrays_repeats() -> None:
-    part, theta, results = own_part(adam), V[0], []
+    part, theta, results = custom_part(adam), V[0], []
     for _ in range(2):
         first, memory = apply_outer(part, theta, V[1], b"")
         results.append(apply_outer(part, first, V[2], memory))
@@ -202,10 +202,10 @@ def test_memories_are_told_apart() -> None:
 
 def test_what_an_optimizer_and_a_weight_may_not_be() -> None:
     with pytest.raises(RuleFailed, match=r"stops, line .*4 values that are not finite"):
-        apply_outer(own_part(stops), V[0], V[1], b"")
+        apply_outer(custom_part(stops), V[0], V[1], b"")
     for rule, message in ((below, "below, line .*returned -1"), (by_age, "by_age, line .*ZeroDivisionError")):
         with pytest.raises(RuleFailed, match=message):
-            weight_rule(str(own_part(rule)))(3, 30, 0)
+            weight_rule(str(custom_part(rule)))(3, 30, 0)
     with pytest.raises(ConfigError, match=r"write def weighs\(steps, tokens, age"):
         RunConfig().set(weights=weighs)
 

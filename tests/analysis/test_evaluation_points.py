@@ -19,12 +19,12 @@ from workbench.virtual.train import train_virtual
 def runs(tmp_path_factory: pytest.TempPathFactory) -> list[Path]:
     """The same run evaluated after every merge, after every 20, and after every 20 with another merge rule."""
     folder = tmp_path_factory.mktemp("runs")
-    text_path = folder / "counting.bin"
-    text_path.write_bytes(np.arange(20_000, dtype=np.int64).astype(np.uint8).tobytes())
+    corpus_path = folder / "counting.bin"
+    corpus_path.write_bytes(np.arange(20_000, dtype=np.int64).astype(np.uint8).tobytes())
     configs = {"fine": {"eval_every": 1}, "coarse": {"eval_every": 20}, "mean": {"eval_every": 20, "merge": "mean"}}
     made = []
     for name, keys in configs.items():
-        config = config_of(text_path, rounds=40, eval_batches=2, **keys)
+        config = config_of(corpus_path, rounds=40, eval_batches=2, **keys)
         made.append(train_virtual(config, folder / name).path)
     return made
 

@@ -12,13 +12,13 @@ from workbench.protocol.records import SUPERVISOR, SYNCER, Kind, Record, process
 
 def test_what_came_of_each_fault_by_hand() -> None:
     merges = [merged(t, t, t, (0, 1) if t in (1, 2, 6) else (0,)) for t in range(1, 9)]
-    struck = [
+    injected = [
         fault(1, 2.5, "kill", 4.0, effect=1), fault(0, 3.5, "stall", 4.5, effect=1),
         fault(1, 3.6, "kill", 3.6, effect=0), fault(1, 6.5, "cut", 7.0, effect=1),
         fault(0, 6.6, "kill", 2.0**62 / SECOND, effect=1),
         rec(Kind.FAULT_INJECTED, 6.7, SUPERVISOR, peer=SYNCER, reason="kill_syncer", detail={"until_ns": 7 * SECOND}),
     ]  # fmt: skip
-    records = sorted([began(0), joined(0), joined(1), *merges, *struck, ended(9)], key=lambda r: r.time_ns)
+    records = sorted([began(0), joined(0), joined(1), *merges, *injected, ended(9)], key=lambda r: r.time_ns)
     kill, stall, nothing, cut, last, syncer = fault_effects(tables_of_records(records))
     assert kill == {
         "time_s": 2.5, "kind": "kill", "learner": 1, "for_s": 1.5, "effect": True, "skipped": False, "merges_missed": 3,

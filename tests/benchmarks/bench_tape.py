@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from tests.tape.long_tape import HEADER, laps, struck_run
+from tests.tape.long_tape import HEADER, laps, run_with_faults
 from workbench.protocol.records import Record
 from workbench.tape import JournalWriter, Recorder, open_tape, read_journal
 
@@ -110,7 +110,7 @@ def _inspect(folder: Path) -> float:
 
 def run(events: int = 1_000_000) -> list[Row]:
     """Measure everything on ``events`` events; return the figures."""
-    records = struck_run(events)
+    records = run_with_faults(events)
     with tempfile.TemporaryDirectory() as name:
         folder, small = Path(name) / "run", Path(name) / "small"
         folder.mkdir()

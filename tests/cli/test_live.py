@@ -27,14 +27,14 @@ class Shown:
     """A run that has one status after another."""
 
     def __init__(self, statuses: list[dict[str, Any] | None]) -> None:
-        self.found = list(statuses)
+        self.statuses = list(statuses)
 
     @property
     def running(self) -> bool:
-        return bool(self.found)
+        return bool(self.statuses)
 
     def status(self) -> dict[str, Any]:
-        now = self.found.pop(0)
+        now = self.statuses.pop(0)
         if now is None:
             raise ConfigError("no answer")
         return now

@@ -10,7 +10,7 @@ import pytest
 from workbench.cli.main import main
 from workbench.config import ConfigError, from_toml
 from workbench.tape import open_tape
-from workbench.tape.checkpoints.resume_point import move_text, resumable
+from workbench.tape.checkpoints.resume_point import move_corpus, resumable
 
 
 def refused(capsys: pytest.CaptureFixture[str], *words: str) -> str:
@@ -58,9 +58,9 @@ def test_a_text_that_has_moved_is_known_by_its_bytes(
         assert "the data is not that of the run" in refused(capsys, "replay", str(run), "--data", str(other))
         assert main(["replay", str(run), "--upto", "1", "--data", str(there)]) == 0
         with pytest.raises(ConfigError, match="is not that which"):
-            move_text(run, other)
+            move_corpus(run, other)
         assert resumable(run).config.data.path == str(text)
-        move_text(run, there)
+        move_corpus(run, there)
         assert resumable(run).config.data.path == from_toml(open_tape(run).attrs["config"]).data.path == str(there)
     finally:
         there.rename(text)

@@ -81,13 +81,13 @@ def test_training_under_outages_replays_bit_for_bit(trained: xr.DataTree) -> Non
 
 
 def test_what_if_without_an_outage(trained: xr.DataTree, tmp_path: Path) -> None:
-    struck = faults(tables_of(trained))
-    place = np.flatnonzero((struck.kind == "shrink") & (struck.end_ns - struck.start_ns > 30e9))[0]
+    injected = faults(tables_of(trained))
+    place = np.flatnonzero((injected.kind == "shrink") & (injected.end_ns - injected.start_ns > 30e9))[0]
     child = wb.open_tape(wb.what_if(trained, without=[int(place) + 1], out=tmp_path / "child").runs[0])
     batches = []
     for steps in (tape["steps"].dataset for tape in (trained, child)):
-        begun = (steps["start_ns"] >= struck.start_ns[place]) & (steps["start_ns"] < struck.end_ns[place])
-        batches.append(steps["batch"].values[begun & (steps["process"] == struck.process[place])])
+        begun = (steps["start_ns"] >= injected.start_ns[place]) & (steps["start_ns"] < injected.end_ns[place])
+        batches.append(steps["batch"].values[begun & (steps["process"] == injected.process[place])])
     assert set(batches[0].tolist()) == {1} and set(batches[1].tolist()) == {2}
 
 

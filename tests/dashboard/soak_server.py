@@ -43,7 +43,7 @@ class Seeming(Run):
     def __init__(self, folder: Path) -> None:
         super().__init__(RunFolder(folder), None)
         self.began_s = time.monotonic()
-        self.told, self.missed, self.made = 0.0, 0, 0
+        self.sent_until_s, self.missed, self.made = 0.0, 0, 0
 
     @property
     def running(self) -> bool:
@@ -79,8 +79,10 @@ class Seeming(Run):
     def take(self, timeout_s: float) -> list[TelemetryBatch]:
         """Return the records since the last call, after a short wait as on a socket."""
         time.sleep(min(timeout_s, BATCH_S))
-        since, self.told = self.told, self.now_s()
-        records = sorted((*_steps(since, self.told), *_merges(since, self.told)), key=lambda record: record.time_ns)
+        since, self.sent_until_s = self.sent_until_s, self.now_s()
+        records = sorted(
+            (*_steps(since, self.sent_until_s), *_merges(since, self.sent_until_s)), key=lambda record: record.time_ns
+        )
         self.made += len(records)
         return [TelemetryBatch(1, 0, records, None, 0)]
 

@@ -29,7 +29,7 @@ def shown(*clicked: ControlCommand) -> CommandHistory:
     return kept
 
 
-def struck(kind: str, **values: Any) -> tuple[CommandHistory, ControlCommand]:
+def clicked_fault(kind: str, **values: Any) -> tuple[CommandHistory, ControlCommand]:
     click = commands.fault(kind, 1, **values)
     kept = shown(click)
     click.answered({"done": kind, "target": "L1", "fault": 7})
@@ -37,7 +37,7 @@ def struck(kind: str, **values: Any) -> tuple[CommandHistory, ControlCommand]:
 
 
 def test_a_kill_is_followed_until_its_learner_is_merged_again() -> None:
-    kept, click = struck("kill")
+    kept, click = clicked_fault("kill")
     for record in (
         rec(Kind.ROUND_OPENED, 0.5, SYNCER, round=40),
         injected("kill"),
@@ -56,11 +56,11 @@ def test_a_kill_is_followed_until_its_learner_is_merged_again() -> None:
 
 
 def test_a_kill_whose_end_telemetry_dropped_is_followed_all_the_same_and_one_for_good_ends() -> None:
-    kept, click = struck("kill")
+    kept, click = clicked_fault("kill")
     for record in (injected("kill"), rec(Kind.LEARNER_JOINED, 5.0, SYNCER, peer=L1)):
         kept.note(record)
     assert click.seen == "on the tape at 1.00 s; joined again at 5.00 s"
-    kept, click = struck("kill", down_s=0.0)
+    kept, click = clicked_fault("kill", down_s=0.0)
     for record in (injected("kill"), rec(Kind.PROCESS_ENDED, 1.2, SUPERVISOR, peer=L1)):
         kept.note(record)
     assert click.done and click.seen.endswith("process gone at 1.20 s")
@@ -69,7 +69,7 @@ def test_a_kill_whose_end_telemetry_dropped_is_followed_all_the_same_and_one_for
 def test_bad_numbers_are_followed_to_the_guard_that_refused_them_or_the_merge_that_took_them() -> None:
     applied = rec(Kind.FAULT_APPLIED, 1.5, L1, reason="nan", detail={"round": 44})
     dropped = rec(Kind.FRAGMENT_DROPPED, 2.0, SYNCER, peer=L1, round=44, reason="nonfinite")
-    kept, click = struck("nan")
+    kept, click = clicked_fault("nan")
     for record in (injected("nan"), merged(40, 1.2, 1), applied, dropped, merged(44, 2.1, 0)):
         kept.note(record)
     assert click.seen == (
@@ -77,7 +77,7 @@ def test_bad_numbers_are_followed_to_the_guard_that_refused_them_or_the_merge_th
         "refused: it held NaN or an infinity (nonfinite) at 2.00 s"
     )
     for guard, words in (("norm", "refused: a guard refused its numbers (guard), guard_norm"), ("", "merged: nothing")):
-        kept, click = struck("nan")
+        kept, click = clicked_fault("nan")
         verdict = merged(44, 2.0, 1)
         if guard:
             verdict = rec(
@@ -118,7 +118,7 @@ def test_a_killed_syncer_is_seen_to_start_again_though_it_took_its_telemetry_alo
 
 
 def test_what_is_in_force_keeps_its_row_and_its_undo_until_it_is_over() -> None:
-    kept, slow = struck("slow", for_s=0.0)
+    kept, slow = clicked_fault("slow", for_s=0.0)
     kept.note(injected("slow"))
     for _ in range(2 * KEPT):
         stop = commands.stop()
@@ -134,7 +134,7 @@ def test_what_is_in_force_keeps_its_row_and_its_undo_until_it_is_over() -> None:
 
 
 def test_a_fault_whose_end_telemetry_dropped_is_over_by_the_status() -> None:
-    kept, slow = struck("slow", for_s=0.0)
+    kept, slow = clicked_fault("slow", for_s=0.0)
     kept.note(injected("slow"))
     acts = {"phase": "running", "learners": [{"learner": 1, "acting": ["slow"]}]}
     over = {"phase": "running", "learners": [{"learner": 1, "acting": []}]}
@@ -147,7 +147,7 @@ def test_a_fault_whose_end_telemetry_dropped_is_over_by_the_status() -> None:
 
 
 def test_a_fault_without_effect_and_a_heal_of_nothing_say_so_and_are_done() -> None:
-    kept, cut = struck("cut", for_s=0.0)
+    kept, cut = clicked_fault("cut", for_s=0.0)
     kept.note(injected("cut", effect=0))
     assert cut.seen == "on the tape, without effect: found no process at 1.00 s" and not cut.can_be_undone
     heal = commands.heal(1)
@@ -162,7 +162,7 @@ def test_a_fault_without_effect_and_a_heal_of_nothing_say_so_and_are_done() -> N
 
 
 def test_the_same_lasting_fault_twice_is_refused_while_the_first_acts() -> None:
-    kept, _ = struck("slow", factor=3.0, for_s=0.0)
+    kept, _ = clicked_fault("slow", factor=3.0, for_s=0.0)
     kept.note(injected("slow"))
     again, other = commands.fault("slow", 1, factor=3.0, for_s=0.0), commands.fault("slow", 1, factor=2.0, for_s=0.0)
     assert "L1 has this fault already" in kept.why_not(again)
@@ -170,7 +170,7 @@ def test_the_same_lasting_fault_twice_is_refused_while_the_first_acts() -> None:
     detail = {"fault": 7, "why": "healed"}
     kept.note(rec(Kind.FAULT_ENDED, 9.0, SUPERVISOR, peer=L1, reason="slow", detail=detail))
     assert kept.why_not(again) == ""
-    kept, _ = struck("lose_up", count=1)
+    kept, _ = clicked_fault("lose_up", count=1)
     assert kept.why_not(commands.fault("lose_up", 1, count=1)) == ""
 
 

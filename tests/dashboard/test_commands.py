@@ -70,7 +70,7 @@ def test_who_may_only_look_sends_nothing() -> None:
     clicks = CommandHistory()
     watched: Any = SimpleNamespace(
         settings={}, lock=threading.Lock(), commands=clicks, config=RunConfig(learners=2), send=None,
-        stormer=SimpleNamespace(storm=Storm(2), missed=0, struck=0), targets=(0, 1), status=None, going=True,
+        stormer=SimpleNamespace(storm=Storm(2), missed=0, injected=0), targets=(0, 1), status=None, going=True,
     )  # fmt: skip
     for may, count in ((False, 0), (True, 1)):
         session: Any = SimpleNamespace(may_control=may, site=site)
@@ -84,7 +84,7 @@ def test_buttons_and_form_have_one_target_and_what_makes_no_sense_for_it_is_off(
     watched: Any = SimpleNamespace(
         settings={}, lock=threading.Lock(), commands=CommandHistory(), send=None, going=True, config=RunConfig(learners=3),
         spans=ActivitySpans(), began_s=None,
-        stormer=SimpleNamespace(storm=Storm(3), missed=0, struck=0), targets=(0,), status={"learners": learners},
+        stormer=SimpleNamespace(storm=Storm(3), missed=0, injected=0), targets=(0,), status={"learners": learners},
     )  # fmt: skip
     session: Any = SimpleNamespace(may_control=True, site=None)
     controls = Controls(session, watched)

@@ -42,7 +42,7 @@ def test_a_difference_has_the_digits_of_its_figure(less: float, name: str, expec
 
 
 def said_of(linked: Any) -> str:
-    return verdict(linked.found, linked.titles)
+    return verdict(linked.comparison, linked.titles)
 
 
 def test_settings_of_every_run_are_told_in_words(tmp_path: Path) -> None:
@@ -83,7 +83,7 @@ def test_eight_runs_are_two_groups_whose_differences_are_paired_by_seed(tmp_path
     runs = linked(*rda, *mean)
     assert "by 0.020 nats" in said_of(runs) and "4 seeds against 4" in said_of(runs)
     assert "tokens" not in said_of(runs)
-    runs.found.groups[1]["figures"]["tokens_processed"]["mean"] = 12_345
+    runs.comparison.groups[1]["figures"]["tokens_processed"]["mean"] = 12_345
     assert "against 12,345" in said_of(runs)
     figure = _group_differences(runs, "merges", "light")
     (curve,), (band,) = ([layer for layer in figure if type(layer) is kind] for kind in (hv.Curve, hv.Area))
@@ -96,7 +96,7 @@ def test_a_difference_is_attributed_to_a_what_if_only_if_its_faults_are_the_pare
     changed = CONFIG.set(outer_lr=0.25)
     runs = linked(run(tmp_path / "a", 2.0), run(tmp_path / "b", 2.5, changed, digest=5, parent=lineage))
     assert said_of(runs).startswith("Setting outer_lr to 0.25 raises the validation loss by 0.500")
-    runs.found.runs[1]["faults"].append({"process": "L0", "time_s": 1.0})
+    runs.comparison.runs[1]["faults"].append({"process": "L0", "time_s": 1.0})
     assert "raises" not in said_of(runs)
 
 
@@ -105,7 +105,7 @@ def test_a_run_that_diverged_wins_no_comparison_and_its_quarantines_are_no_setti
     failed = [*records(1.0, digest=5)[:-1], quarantine, rec(Kind.RUN_ENDED, 4.0, reason="diverged")]
     taped(tmp_path / "fast", failed, CONFIG.set({"inner.rate": 9.0}), run_id="1234")
     pair = linked(run(tmp_path / "slow", 2.0), tmp_path / "fast")
-    assert list(pair.found.settings) == ["inner.rate"]
-    assert list(pair.found.failed) == [1]
-    assert pair.found.unfairness == []
+    assert list(pair.comparison.settings) == ["inner.rate"]
+    assert list(pair.comparison.failed) == [1]
+    assert pair.comparison.unfairness == []
     assert said_of(pair).startswith(f"No winner. {pair.titles[1]} (B) diverged")

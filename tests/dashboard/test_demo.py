@@ -22,8 +22,8 @@ def test_the_demo_tape_is_small_whole_and_holds_the_faults_of_its_scenario(recor
     assert demo_folder() == [DEMO] and sum(path.stat().st_size for path in files) < BYTES_MAX
     assert recording.tape.wb.closed
     scenario = tomllib.loads((DEMO.parent / "demo-tape.toml").read_text(encoding="utf-8"))
-    struck = recording.places("fault")
-    assert [recording.record(event).reason for event in struck] == [fault["kind"] for fault in scenario["fault"]]
+    injected = recording.places("fault")
+    assert [recording.record(event).reason for event in injected] == [fault["kind"] for fault in scenario["fault"]]
     assert len(recording.places("exclusion")) > 10
 
 

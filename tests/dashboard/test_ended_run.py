@@ -93,7 +93,7 @@ def test_the_figure_is_drawn_once_more_when_the_run_is_over(monkeypatch: pytest.
         with ThreadPoolExecutor(1) as own:  # the tests with a browser leave a loop in this thread
             own.submit(asyncio.run, asked[-1]()).result()
         figure.tick(shown=True, over=over)
-        assert len(asked) == count and message in figure.said.object
+        assert len(asked) == count and message in figure.note.object
 
 
 def test_nothing_can_be_pressed_or_sent_when_the_run_is_over() -> None:
@@ -103,7 +103,7 @@ def test_nothing_can_be_pressed_or_sent_when_the_run_is_over() -> None:
     )
     watcher: Any = SimpleNamespace(
         settings={}, lock=threading.Lock(), commands=CommandHistory(), config=RunConfig(learners=2), send=None,
-        stormer=SimpleNamespace(storm=Storm(2), struck=0, missed=0), targets=(0, 1), going=False, status=None,
+        stormer=SimpleNamespace(storm=Storm(2), injected=0, missed=0), targets=(0, 1), going=False, status=None,
     )  # fmt: skip
     controls = Controls(session, watcher)
     card = controls.panel()

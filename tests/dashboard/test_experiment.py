@@ -80,11 +80,11 @@ def test_several_values_or_seeds_become_a_sweep_whose_results_fill(tmp_path: Pat
 def test_an_uploaded_text_stays_in_its_folder(tmp_path: Path) -> None:
     site = Site(RunDirectories([tmp_path]), new_access(), RunConfig())
     for name in ("../../a b.txt", ".hidden", "a" * 300):
-        path = site.take_text(name, 0, b"one ")
-        assert site.take_text(name, 4, b"two") == path and path.read_bytes() == b"one two"
+        path = site.take_corpus(name, 0, b"one ")
+        assert site.take_corpus(name, 4, b"two") == path and path.read_bytes() == b"one two"
         assert path.parent == tmp_path / ".texts" and len(path.name) <= 80
     with pytest.raises(Exception, match="larger than"):
-        site.take_text("large", 1 << 40, b"x")
+        site.take_corpus("large", 1 << 40, b"x")
     site.close()
 
 

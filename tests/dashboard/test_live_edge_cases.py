@@ -55,8 +55,8 @@ def test_live_page_and_tape_name_a_kill_beside_a_change(faults: tuple, named: li
 
 def test_an_outage_keeps_its_length_for_a_server_that_attaches_during_it(tmp_path: Path) -> None:
     records, spans = simulated((KILL,)), ActivitySpans()
-    struck = next(index for index, record in enumerate(records) if record.kind == Kind.FAULT_INJECTED)
-    for name, known in (("early", records[: struck + 20]), ("whole", records)):
+    injected = next(index for index, record in enumerate(records) if record.kind == Kind.FAULT_INJECTED)
+    for name, known in (("early", records[: injected + 20]), ("whole", records)):
         taped(tmp_path / name, known)
         spans.before(open_tape(tmp_path / name))
     assert [span.end_s - span.start_s for span in spans.marks] == [pytest.approx(4.0, abs=0.1)]

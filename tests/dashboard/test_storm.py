@@ -13,22 +13,22 @@ def test_every_kind_of_a_storm_can_be_asked_for_by_hand() -> None:
 
 
 def test_a_storm_ends_with_its_rate_and_with_its_run() -> None:
-    struck: list[StormFault] = []
+    injected: list[StormFault] = []
     going = threading.Event()
     going.set()
 
     def strike(strike: StormFault) -> bool:
-        struck.append(strike)
-        return len(struck) > 1
+        injected.append(strike)
+        return len(injected) > 1
 
     stormer = StormThread(Storm(2), strike, going.is_set)
     stormer.storm.advance(0.0)
     stormer.turn(1e9, ("kill", "no such kind"))
     assert stormer.storm.rate == RATE_MAX and stormer.storm.kinds == ("kill",)
-    until(lambda: len(struck) >= 2, "it has struck")
+    until(lambda: len(injected) >= 2, "it has struck")
     stormer.turn(0.0, ("kill",))
     until(lambda: stormer._thread is None, "it is calm")
-    assert (stormer.struck, stormer.missed) == (len(struck) - 1, 1)
+    assert (stormer.injected, stormer.missed) == (len(injected) - 1, 1)
     stormer.turn(30.0, ())
     assert stormer.storm.rate == 0.0
     stormer.turn(30.0, ("stall",))

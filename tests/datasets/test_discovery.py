@@ -11,7 +11,7 @@ from tests.datasets.corpora import JSONL, config_of, megatron, opened, parquet, 
 from workbench.cli import options
 from workbench.config import ConfigError, load
 from workbench.datasets import open_text
-from workbench.engine.remote.ray_nodes import TEXT, travelling_text
+from workbench.engine.remote.ray_nodes import CORPUS, travelling_corpus
 
 
 def parse(*words: str) -> object:
@@ -115,6 +115,6 @@ def test_a_hugging_face_cache_is_read_through_its_links(tmp_path: Path) -> None:
 @pytest.mark.parametrize("path", ["", "*", "web_text_document", "web_text_document.bin", "web_text_document.idx"])
 def test_a_corpus_is_the_same_after_travelling_to_a_ray_node(path: str, tmp_path: Path) -> None:
     config = config_of(write(tmp_path / "here", megatron(np.arange(999, dtype=np.uint16))) / path)
-    node = write(tmp_path / "node", {name: file.read_bytes() for name, file in travelling_text(config).items()})
-    manifest = opened(node / TEXT / Path(config.data.path).name).manifest
+    node = write(tmp_path / "node", {name: file.read_bytes() for name, file in travelling_corpus(config).items()})
+    manifest = opened(node / CORPUS / Path(config.data.path).name).manifest
     assert manifest == open_text(config.data).manifest and sum(row["tokens"] for row in manifest) == 999

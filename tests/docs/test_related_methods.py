@@ -12,11 +12,13 @@ from workbench.analysis.metrics.exchanges import report
 
 
 def test_the_search_ends_at_the_best_point_of_each_scenario(tmp_path):
-    study, best_rates = Study(tmp_path / "results.json"), {CALM: 0.04, SLOW_LINKS: 0.005}
-    while run := next((run for run in study.missing() if run.method == "salf" and run.scenario in best_rates), None):
-        ratio = dict(run.hyperparameters)["inner.rate"] / best_rates[run.scenario]
+    study, best_learning_rates = Study(tmp_path / "results.json"), {CALM: 0.04, SLOW_LINKS: 0.005}
+    while run := next(
+        (run for run in study.missing() if run.method == "salf" and run.scenario in best_learning_rates), None
+    ):
+        ratio = dict(run.hyperparameters)["inner.rate"] / best_learning_rates[run.scenario]
         study.keep(run, {"val_loss": ratio + 1 / ratio})
-    for scenario, rate in best_rates.items():
+    for scenario, rate in best_learning_rates.items():
         runs = Study(study.path).runs_of(scenario, "salf")
         assert [(run.hyperparameters, run.seed) for run in runs] == [((("inner.rate", rate),), s) for s in range(SEEDS)]
 

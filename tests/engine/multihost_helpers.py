@@ -30,14 +30,14 @@ class Command:
             )  # fmt: skip
 
     @property
-    def said(self) -> str:
+    def output(self) -> str:
         """Text on its standard error so far."""
         return self.err.read_text()
 
     @property
     def last(self) -> str:
         """Its last line."""
-        return self.said.splitlines()[-1]
+        return self.output.splitlines()[-1]
 
     def ended(self) -> int:
         """Exit code, when it ends."""

@@ -21,20 +21,20 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
     folder = tmp_path_factory.mktemp("runs")
     shared = tiny(2, seed=1).set({"machine.syncers": 2})
     patient = tiny(2, seed=2, heartbeat_limit_s=60.0)  # a busy machine is no silent learner
-    with launch(shared, folder / "struck") as struck, launch(patient, folder / "calm") as calm:
-        struck.wait(rounds=5, timeout_s=GUARD_S)
+    with launch(shared, folder / "struck") as injected, launch(patient, folder / "calm") as calm:
+        injected.wait(rounds=5, timeout_s=GUARD_S)
         calm.wait(rounds=5, timeout_s=GUARD_S)
-        assert control.address_of(struck.path).runtime != control.address_of(calm.path).runtime
+        assert control.address_of(injected.path).runtime != control.address_of(calm.path).runtime
         calm_pids = set(calm.status()["processes"])
-        assert not calm_pids & set(struck.status()["processes"])
-        struck.kill(1, down_s=0.1)
-        struck.kill("syncer", down_s=0.1)
-        struck.wait(rounds=struck.status()["merges"] + 10, timeout_s=GUARD_S)
-        struck.stop()
+        assert not calm_pids & set(injected.status()["processes"])
+        injected.kill(1, down_s=0.1)
+        injected.kill("syncer", down_s=0.1)
+        injected.wait(rounds=injected.status()["merges"] + 10, timeout_s=GUARD_S)
+        injected.stop()
         assert calm_pids <= set(calm.status()["processes"]), "the end of one run ended no process of the other"
         calm.wait(rounds=calm.status()["merges"] + 10, timeout_s=GUARD_S)
     until(lambda: not any(lives(pid) for pid in calm_pids), "all processes are gone")
-    return struck.path, calm.path
+    return injected.path, calm.path
 
 
 def test_what_strikes_one_run_leaves_the_other_alone(pair: tuple[Path, Path]) -> None:

@@ -26,7 +26,7 @@ from workbench.protocol.records import EVALUATOR, Kind
 from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
 from workbench.tape import open_tape
-from workbench.tape.checkpoints.resume_point import resumable, snapshot_numbers
+from workbench.tape.checkpoints.resume_point import checkpoint_numbers, resumable
 from workbench.tape.journal.file import read_journal
 from workbench.tape.run_folder import RunFolder, held
 from workbench.training.checkpoint_files import read_manifest, read_part
@@ -162,13 +162,13 @@ def ill_treated(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
     with launch(config, path) as run:
         run.wait(rounds=10, timeout_s=GUARD_S)
         facts["first"] = run.snapshot()
-        keeper = named(run, "wb-keeper")
-        room = resource.prlimit(keeper, resource.RLIMIT_FSIZE)
-        resource.prlimit(keeper, resource.RLIMIT_FSIZE, (4096, room[1]))
+        checkpoint_writer = named(run, "wb-keeper")
+        room = resource.prlimit(checkpoint_writer, resource.RLIMIT_FSIZE)
+        resource.prlimit(checkpoint_writer, resource.RLIMIT_FSIZE, (4096, room[1]))
         with pytest.raises(ConfigError) as raised:
             run.snapshot()
         facts["full"] = str(raised.value)
-        resource.prlimit(keeper, resource.RLIMIT_FSIZE, room)
+        resource.prlimit(checkpoint_writer, resource.RLIMIT_FSIZE, room)
         facts["second"] = run.snapshot()
         for name in ("wb-keeper", "wb-recorder", "wb-evaluator"):
             pid = named(run, name)
@@ -214,7 +214,7 @@ def test_a_snapshot_without_room_is_given_up_with_the_reason_and_the_next_succee
 
 def test_snapshots_in_a_storm_are_whole_or_given_up_in_a_line(ill_treated: dict[str, Any]) -> None:
     print(*ill_treated["stormy"], sep="\n")
-    there = snapshot_numbers(resumable(ill_treated["path"]))
+    there = checkpoint_numbers(resumable(ill_treated["path"]))
     for fate in ill_treated["stormy"]:
         assert fate in there if isinstance(fate, int) else "given up" in fate and "\n" not in fate
 

@@ -16,7 +16,7 @@ from tests.engine.real_runs import tiny
 from workbench.cli.live import _end
 from workbench.config import ConfigError, to_toml
 from workbench.engine.launch import Run
-from workbench.engine.supervisor.process import _said
+from workbench.engine.supervisor.process import _error_message
 from workbench.tape.run_folder import OUTCOME_FILE, FileLock, RunFolder, create_run_folder, holder
 
 
@@ -87,6 +87,6 @@ def test_waiting_says_once_that_a_rule_fails(folder: RunFolder, capsys: pytest.C
 
 def test_a_full_disk_is_said_with_its_place() -> None:
     full = OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-    assert _said(full, Path("r")).startswith("no room for r: the disk is full; free space there, or ")
+    assert _error_message(full, Path("r")).startswith("no room for r: the disk is full; free space there, or ")
     gone = OSError(errno.EIO, os.strerror(errno.EIO), "r/slots")
-    assert _said(gone, Path("r")) == f"r/slots: {os.strerror(errno.EIO)}"
+    assert _error_message(gone, Path("r")) == f"r/slots: {os.strerror(errno.EIO)}"

@@ -29,7 +29,7 @@ def slowed_steps(records: list[Record]) -> list[Record]:
 
 
 @pytest.fixture(scope="module")
-def struck(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def injected(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Three learners under one fault after the other, nobody quarantined for it; then stopped in order."""
     path = tmp_path_factory.mktemp("runs") / "struck"
     with launch(tiny(period=12, quarantine_after=0), path, faults=PLAN) as run:
@@ -64,8 +64,8 @@ def struck(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module")
-def records(struck: Path) -> list[Record]:
-    return records_of(struck)
+def records(injected: Path) -> list[Record]:
+    return records_of(injected)
 
 
 def only_record(records: list[Record], kind: Kind, reason: str) -> Record:
@@ -73,10 +73,10 @@ def only_record(records: list[Record], kind: Kind, reason: str) -> Record:
     return record
 
 
-def test_struck_run_replays_bit_for_bit_and_its_machine_decides_again(struck: Path) -> None:
-    report = replay(struck)
+def test_struck_run_replays_bit_for_bit_and_its_machine_decides_again(injected: Path) -> None:
+    report = replay(injected)
     assert report.bit_exact, report.first_difference
-    again = rerun_machines(struck)
+    again = rerun_machines(injected)
     assert again.equal, again.first_difference
 
 
@@ -139,8 +139,8 @@ def test_exit_code_1_from_inside_and_a_fault_on_what_is_gone(records: list[Recor
     assert stall.detail["effect"] == 0 and stall.detail["until_ns"] <= stall.time_ns
 
 
-def test_a_learner_under_a_fault_is_not_expected(struck: Path, records: list[Record]) -> None:
-    tables = tables_of(open_tape(struck))
+def test_a_learner_under_a_fault_is_not_expected(injected: Path, records: list[Record]) -> None:
+    tables = tables_of(open_tape(injected))
     participation, (opened, closed) = participation_of(tables), windows(tables)
     for kind, learner in (("cut", 1), ("slow", 2), ("cut_up", 2)):
         began, over = (only_record(records, k, kind).time_ns for k in (Kind.FAULT_INJECTED, Kind.FAULT_ENDED))

@@ -16,7 +16,7 @@ from workbench.protocol.records import Kind, Record, learner_of, process_of
 from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
 from workbench.tape import open_tape
-from workbench.tape.checkpoints.resume_point import resumable, snapshot_numbers
+from workbench.tape.checkpoints.resume_point import checkpoint_numbers, resumable
 from workbench.training.checkpoint_files import read_manifest
 from workbench.views.incident_text import sentences
 
@@ -136,7 +136,7 @@ def test_a_resume_from_a_snapshot_begins_an_epoch_with_its_state(
 def test_a_snapshot_that_is_not_there_is_refused_in_one_line(recovered_run: dict[str, Any]) -> None:
     with pytest.raises(ConfigError, match=r"there is no checkpoint 99 in .*; there are: "):
         resume(recovered_run["path"], snapshot=99)
-    assert recovered_run["snapshot"] in snapshot_numbers(resumable(recovered_run["path"]))
+    assert recovered_run["snapshot"] in checkpoint_numbers(resumable(recovered_run["path"]))
 
 
 def test_inspect_tells_who_came_back_and_how(recovered_run: dict[str, Any]) -> None:

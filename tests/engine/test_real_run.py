@@ -52,7 +52,7 @@ def merged(run: Run, more: int) -> None:
 
 
 @pytest.fixture(scope="module")
-def struck(tmp_path_factory: pytest.TempPathFactory) -> Struck:
+def injected(tmp_path_factory: pytest.TempPathFactory) -> Struck:
     """Three learners; two of them killed, one stalled, the syncer killed; then stopped in order."""
     path = tmp_path_factory.mktemp("runs") / "struck"
     with launch(tiny(eval_every=100), path) as run:
@@ -117,24 +117,24 @@ def silence_of_a_stalled_syncer(run: Run) -> str:
     return syncer_silence(status)
 
 
-def test_nothing_is_left_of_a_run_that_was_stopped(struck: Struck) -> None:
-    until(lambda: not any(lives(pid) for pid in struck.pids), "all processes are gone")
-    assert not Path(struck.runtime).exists()
-    assert not (struck.path / "control.json").exists()
+def test_nothing_is_left_of_a_run_that_was_stopped(injected: Struck) -> None:
+    until(lambda: not any(lives(pid) for pid in injected.pids), "all processes are gone")
+    assert not Path(injected.runtime).exists()
+    assert not (injected.path / "control.json").exists()
     with pytest.raises(ConfigError, match="is not running"):
-        attach(struck.path)
+        attach(injected.path)
 
 
-def test_a_second_supervisor_is_refused_with_the_first_ones_pid(struck: Struck) -> None:
-    assert str(struck.pids[0]) in struck.refused
+def test_a_second_supervisor_is_refused_with_the_first_ones_pid(injected: Struck) -> None:
+    assert str(injected.pids[0]) in injected.refused
 
 
-def test_a_stalled_syncer_is_said_to_be_silent(struck: Struck) -> None:
-    assert struck.silence.startswith("stopped, silent for ")
+def test_a_stalled_syncer_is_said_to_be_silent(injected: Struck) -> None:
+    assert injected.silence.startswith("stopped, silent for ")
 
 
-def test_killed_learners_come_back_and_are_merged(struck: Struck) -> None:
-    records = records_of(struck.path)
+def test_killed_learners_come_back_and_are_merged(injected: Struck) -> None:
+    records = records_of(injected.path)
     for learner in (1, 2):
         joins = [i for i, r in enumerate(records) if r.kind == Kind.LEARNER_JOINED and learner_of(r.peer) == learner]
         second = next(i for i in joins if records[i].value == 2.0)
@@ -143,8 +143,8 @@ def test_killed_learners_come_back_and_are_merged(struck: Struck) -> None:
         assert steps == list(range(1, len(steps) + 1)), "own steps are consecutive over both processes"
 
 
-def test_a_learner_that_is_told_to_go_hands_in_its_work_and_the_tape_says_why(struck: Struck) -> None:
-    records = records_of(struck.path)
+def test_a_learner_that_is_told_to_go_hands_in_its_work_and_the_tape_says_why(injected: Struck) -> None:
+    records = records_of(injected.path)
     (left,) = [r for r in of_kind(records, Kind.LEARNER_LOST) if r.reason == "left"]
     (ended,) = [r for r in of_kind(records, Kind.PROCESS_ENDED) if r.reason == "exit 143"]
     assert (left.peer, left.detail) == (ended.peer, {"who": "SIGTERM"}) and left.peer == process_of(1)
@@ -153,20 +153,20 @@ def test_a_learner_that_is_told_to_go_hands_in_its_work_and_the_tape_says_why(st
     assert {r.fragment for r in merged[-3:]} == {0, 1, 2}
 
 
-def test_a_killed_syncer_loses_no_merge(struck: Struck) -> None:
-    records = records_of(struck.path)
+def test_a_killed_syncer_loses_no_merge(injected: Struck) -> None:
+    records = records_of(injected.path)
     versions: dict[int, int] = {}
     for record in of_kind(records, Kind.MERGED):
         assert record.version == versions.get(record.fragment, 0) + 1
         versions[record.fragment] = record.version
-    assert struck.lost[1] > struck.lost[0]
+    assert injected.lost[1] > injected.lost[0]
     assert [r.reason for r in of_kind(records, Kind.SYNCER_STARTED)] == ["new", "restart"]
     exits = {r.reason for r in of_kind(records, Kind.PROCESS_ENDED) if learner_of(r.peer) == 0}
     assert exits == {"exit 0"}, "the learner that nobody killed lived through it"
 
 
-def test_supervisor_records_every_start_and_end(struck: Struck) -> None:
-    records = records_of(struck.path)
+def test_supervisor_records_every_start_and_end(injected: Struck) -> None:
+    records = records_of(injected.path)
     starts = of_kind(records, Kind.PROCESS_STARTED)
     assert all(r.detail["pid"] > 0 and r.detail["host"] and r.detail["fingerprint"]["jaxlib"] for r in starts)
     assert sorted(r.value for r in starts if r.peer == SYNCER) == [1.0, 2.0]
@@ -178,29 +178,29 @@ def test_supervisor_records_every_start_and_end(struck: Struck) -> None:
     ]  # fmt: skip
 
 
-def test_evaluations_are_of_committed_versions(struck: Struck) -> None:
-    evals = of_kind(records_of(struck.path), Kind.EVALUATED)
+def test_evaluations_are_of_committed_versions(injected: Struck) -> None:
+    evals = of_kind(records_of(injected.path), Kind.EVALUATED)
     assert evals[0].steps == 0
     assert all(sum(r.detail["versions"]) == r.steps for r in evals)
     assert evals[-1].value < evals[0].value
 
 
-def test_ledger_of_a_struck_run_balances(struck: Struck) -> None:
-    tape = open_tape(struck.path)
+def test_ledger_of_a_struck_run_balances(injected: Struck) -> None:
+    tape = open_tape(injected.path)
     assert tape.attrs["closed"]
     assert is_balanced(summary(tape))
 
 
-def test_machine_makes_its_decisions_again(struck: Struck) -> None:
-    report = rerun_machines(struck.path)
+def test_machine_makes_its_decisions_again(injected: Struck) -> None:
+    report = rerun_machines(injected.path)
     assert report.equal, report.first_difference
     assert report.lives == 2
 
 
-def test_struck_run_replays_bit_for_bit(struck: Struck) -> None:
-    report = replay(struck.path)
+def test_struck_run_replays_bit_for_bit(injected: Struck) -> None:
+    report = replay(injected.path)
     assert report.bit_exact, report.first_difference
-    merges = of_kind(records_of(struck.path), Kind.MERGED)
+    merges = of_kind(records_of(injected.path), Kind.MERGED)
     assert report.merges == report.merges_compared == len(merges)
     assert {record.reason for record in merges} == {"rda", "median"}, "the rule was switched on the way"
 

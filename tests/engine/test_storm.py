@@ -57,10 +57,10 @@ def all_over(path: Path, faults: int) -> Callable[[], bool]:
     def look() -> bool:
         time.sleep(1.0)
         records = records_of(path)
-        struck = storm_checks.of_kind(records, Kind.FAULT_INJECTED)
-        if len(struck) < faults:
+        injected = storm_checks.of_kind(records, Kind.FAULT_INJECTED)
+        if len(injected) < faults:
             return False
-        since = struck[-1].time_ns + int(struck[-1].value * SECOND)
+        since = injected[-1].time_ns + int(injected[-1].value * SECOND)
         merged = {
             m for r in storm_checks.of_kind(records, Kind.MERGED) if r.time_ns > since for m in r.detail["learners"]
         }
@@ -96,7 +96,7 @@ def shows_what_it_must(stormed: Stormed) -> None:
 
 
 def test_a_short_storm_loses_nothing(short: Stormed) -> None:
-    found = storm_checks.struck(short.records, long_s=3.0)
+    found = storm_checks.injected(short.records, long_s=3.0)
     assert found.keys() >= {"kill", "stall", "cut", "kill_syncer", "exit"} and storm_checks.two_down(short.records) >= 1
     shows_what_it_must(short)
 
@@ -147,7 +147,7 @@ def five_minutes(path: Path, seed: int, plan: FaultPlan) -> Stormed:
 @pytest.mark.timeout(5400)
 def test_five_minutes_of_storm_lose_nothing(pairs: list[Pair]) -> None:
     storm = pairs[0].storm
-    found = storm_checks.struck(storm.records, long_s=3.0)
+    found = storm_checks.injected(storm.records, long_s=3.0)
     print(f"{found.total()} faults: {dict(found)}; two down at once {storm_checks.two_down(storm.records)} times")
     assert found.total() >= 60 and min(found[kind] for kind in ("kill", "stall", "cut")) >= 12
     assert found["kill_syncer"] == 1 and storm_checks.two_down(storm.records) >= 4

@@ -10,10 +10,10 @@ STEP_S = 0.05
 def test_a_storm_strikes_as_often_as_its_rate_says_whoever_and_whatever_is_allowed() -> None:
     storm = Storm(learners=3, seed=1)
     storm.rate, storm.kinds = 30.0, ("nan", "stall")
-    struck = [strike for _ in range(40_000) for strike in storm.advance(STEP_S)]
+    injected = [injection for _ in range(40_000) for injection in storm.advance(STEP_S)]
     expected = 40_000 * STEP_S / 60 * 30
-    assert abs(len(struck) - expected) < 4 * expected**0.5 and storm.count == len(struck)
-    assert {fault.learner for fault in struck} == {0, 1, 2} and {fault.kind for fault in struck} == {"nan", "stall"}
+    assert abs(len(injected) - expected) < 4 * expected**0.5 and storm.count == len(injected)
+    assert {fault.learner for fault in injected} == {0, 1, 2} and {fault.kind for fault in injected} == {"nan", "stall"}
 
 
 def test_a_rate_acts_at_once_and_none_is_calm() -> None:
@@ -21,15 +21,15 @@ def test_a_rate_acts_at_once_and_none_is_calm() -> None:
     assert [calm.advance(STEP_S) for _ in range(1000)] == [[]] * 1000
     for rate in (0.0, RATE_MAX):
         storm.rate = rate
-        strikes = sum(len(storm.advance(STEP_S)) for _ in range(2400))
-        assert (strikes > 60) == (rate > 0)
+        injections = sum(len(storm.advance(STEP_S)) for _ in range(2400))
+        assert (injections > 60) == (rate > 0)
 
 
 def test_the_same_seed_is_the_same_storm() -> None:
     storms = [Storm(4, seed) for seed in (5, 5, 6)]
     for storm in storms:
         storm.rate, storm.kinds = 60.0, STORM_KINDS
-    first, again, other = ([strike for _ in range(500) for strike in storm.advance(1.0)] for storm in storms)
+    first, again, other = ([injection for _ in range(500) for injection in storm.advance(1.0)] for storm in storms)
     assert first == again != other
 
 
@@ -50,5 +50,5 @@ def test_a_storm_strikes_whoever_is_there_now() -> None:
     storm.rate = RATE_MAX
     storm.learners = (1, 4)
     assert {fault.learner for _ in range(100) for fault in storm.advance(1.0)} == {1, 4}
-    struck, storm.learners = storm.count, ()
-    assert [storm.advance(10.0) for _ in range(10)] == [[]] * 10 and storm.count == struck
+    injected, storm.learners = storm.count, ()
+    assert [storm.advance(10.0) for _ in range(10)] == [[]] * 10 and storm.count == injected

@@ -36,7 +36,7 @@ def record(kind: Kind, time_s: float, **columns: Any) -> Record:
     return Record(kind, SUPERVISOR, 1, 1, int(time_s * SECOND), (), **columns)
 
 
-def struck(fault: Fault, number: int, at_s: float, effect: bool = True) -> Record:
+def injections(fault: Fault, number: int, at_s: float, effect: bool = True) -> Record:
     return record(Kind.FAULT_INJECTED, at_s, **injected(fault, number, int(at_s * SECOND), effect))
 
 
@@ -74,24 +74,24 @@ def test_a_header_that_tells_no_plan_is_refused_in_a_line(facts: dict[str, Any])
 
 def test_what_struck_is_done_and_the_rest_keeps_its_time() -> None:
     plan = numbered(FaultPlan((Fault("kill", SECOND, 0, SECOND), Fault("stall", 9 * SECOND, 1, SECOND))))
-    rest = rest_of(plan, [began(0.5), struck(plan.faults[0], 4, 1.5)], CONFIG, "real")
-    assert (rest.struck, rest.to_come, rest.acting, rest.began_ns) == (4, [plan.faults[1]], [], SECOND // 2)
+    rest = rest_of(plan, [began(0.5), injections(plan.faults[0], 4, 1.5)], CONFIG, "real")
+    assert (rest.injections, rest.to_come, rest.acting, rest.began_ns) == (4, [plan.faults[1]], [], SECOND // 2)
 
 
 def test_a_fault_that_repeats_has_the_times_that_are_left() -> None:
     fault = Fault("kill", 2 * SECOND, 0, SECOND, every_ns=4 * SECOND, times=4, at_merge=3)
     plan = numbered(FaultPlan((fault,)))
-    records = [began(1.0), struck(plan.faults[0], 1, 3.0), struck(plan.faults[0], 2, 7.0, effect=False)]
+    records = [began(1.0), injections(plan.faults[0], 1, 3.0), injections(plan.faults[0], 2, 7.0, effect=False)]
     for clock, at_s in (("real", 10), ("virtual", 11)):
         (left,) = rest_of(plan, records, CONFIG, clock).to_come
         assert (left.at_ns, left.times, left.is_tied, left.planned) == (at_s * SECOND, 2, False, 1)
-    records += [struck(plan.faults[0], 3, 11.0), struck(plan.faults[0], 4, 15.0)]
+    records += [injections(plan.faults[0], 3, 11.0), injections(plan.faults[0], 4, 15.0)]
     assert not rest_of(plan, records, CONFIG, "real").to_come
 
 
 def test_one_without_an_end_has_always_one_to_come() -> None:
     plan = numbered(FaultPlan((Fault("kill", 0, 0, SECOND, every_ns=SECOND, times=0),)))
-    records = [struck(plan.faults[0], number, number) for number in range(1, 6)]
+    records = [injections(plan.faults[0], number, number) for number in range(1, 6)]
     (left,) = rest_of(plan, records, CONFIG, "virtual").to_come
     assert (left.at_ns, left.times) == (6 * SECOND, 0)
 
@@ -103,8 +103,8 @@ def test_what_lasts_and_was_not_over_acts_on_with_what_it_drew() -> None:
     plan = numbered(FaultPlan((loss,)))
     done = record(Kind.FAULT_ENDED, 3.0, **ended(over, 3, 2 * SECOND, 3 * SECOND, "over"))
     gone = Fault("cut", 2 * SECOND, 0)
-    records = [struck(plan.faults[0], 1, 1.0), struck(asked, 2, 2.0), struck(over, 3, 2.0), done]
-    rest = rest_of(plan, [*records, struck(gone, 4, 2.5, effect=False)], CONFIG, "virtual")
+    records = [injections(plan.faults[0], 1, 1.0), injections(asked, 2, 2.0), injections(over, 3, 2.0), done]
+    rest = rest_of(plan, [*records, injections(gone, 4, 2.5, effect=False)], CONFIG, "virtual")
     first, second = rest.acting
     assert first == InterruptedFault(1, plan.faults[0], SECOND)
     assert (second.number, second.fault.kind, second.fault.for_ns) == (2, "cut", 5 * SECOND)
@@ -113,7 +113,7 @@ def test_what_lasts_and_was_not_over_acts_on_with_what_it_drew() -> None:
 
 def test_a_learner_that_has_not_started_late_yet_is_waited_for() -> None:
     plan = numbered(FaultPlan((Fault("late", 0, 1, 9 * SECOND), Fault("late", 0, 2, SECOND))))
-    records = [struck(plan.faults[0], 1, 0.0), struck(plan.faults[1], 2, 0.0)]
+    records = [injections(plan.faults[0], 1, 0.0), injections(plan.faults[1], 2, 0.0)]
     records.append(record(Kind.PROCESS_STARTED, 1.0, peer=process_of(2)))
     rest = rest_of(plan, records, CONFIG, "real")
     assert [hand.fault.learner for hand in rest.acting] == [1] and not rest.to_come
@@ -121,7 +121,7 @@ def test_a_learner_that_has_not_started_late_yet_is_waited_for() -> None:
 
 def test_without_its_plan_nothing_is_to_come_and_what_lasted_is_over() -> None:
     plan = numbered(FaultPlan((Fault("cut", SECOND, 2), Fault("kill", 9 * SECOND, 0))))
-    rest = without(rest_of(plan, [struck(plan.faults[0], 1, 1.0)], CONFIG, "real"))
+    rest = without(rest_of(plan, [injections(plan.faults[0], 1, 1.0)], CONFIG, "real"))
     assert not rest.to_come and [hand.fault.for_ns for hand in rest.acting] == [1]
 
 

@@ -57,13 +57,13 @@ FORMS = {
 def test_training_and_validation_losses_are_read(form: str) -> None:
     head, step, evaluation = FORMS[form]
     program = program_of([head, *(step.format(n=n, loss=4 - n / 4) for n in (1, 2, 3)), evaluation])
-    assert (program.steps, program.lives[-1], program.columns["loss"].tolist()) == (3, 0, [3.75, 3.5, 3.25])
+    assert (program.steps, program.incarnations[-1], program.columns["loss"].tolist()) == (3, 0, [3.75, 3.5, 3.25])
     assert [(line.step, line.val_loss) for _, line in program.evals] == [(3, 3.5)]
 
 
 def test_a_first_evaluation_after_thousands_of_rows_is_read() -> None:
     program = program_of(["step,train_loss,val_loss", *(f"{n},3.0," for n in range(1, 2501)), "2500,,2.9"])
-    assert (program.steps, program.lives[-1], len(program.evals)) == (2500, 0, 1)
+    assert (program.steps, program.incarnations[-1], len(program.evals)) == (2500, 0, 1)
 
 
 @pytest.mark.parametrize(
@@ -153,7 +153,7 @@ def test_a_line_with_the_steps_of_several_replicas_is_no_restart() -> None:
     program = program_of(
         f"2026-03-02T08:0{own}:00 quorum [{{ step: {own} }}, {{ step: {peer} }}]" for own, peer in steps
     )
-    assert (program.steps, program.lives[-1]) == (4, 0)
+    assert (program.steps, program.incarnations[-1]) == (4, 0)
 
 
 def test_the_summary_has_nothing_that_the_log_cannot_tell() -> None:
@@ -174,9 +174,9 @@ def test_elapsed_time_that_is_unreadable_or_starts_again_is_left_out(elapsed: tu
     assert recognise(open_log(log)).log_map.time == ""
 
 
-def syncs_of(*lives: tuple[int, ...]) -> list[dict[str, float]]:
+def syncs_of(*incarnations: tuple[int, ...]) -> list[dict[str, float]]:
     """Return the log of a replica that makes one step for each sync, and counts its steps anew in each life."""
-    pairs = [(step + 1, sync) for life in lives for step, sync in enumerate(life)]
+    pairs = [(step + 1, sync) for incarnation in incarnations for step, sync in enumerate(incarnation)]
     return [{"ts": 10**9 + n, "step": step, "outer_step": sync, "loss": 3} for n, (step, sync) in enumerate(pairs)]
 
 

@@ -67,8 +67,8 @@ def test_a_tape_of_events_holds_steps_syncs_and_lives(tape: xr.DataTree) -> None
         (10, 0): (1, 2, 0), (10, 1): (1, 2, 0), (10, 2): (1, 2, 0), (20, 0): (3, 2, 1), (20, 1): (3, 2, 1),
         (30, 0): (5, 2, 2), (30, 2): (2, 2, -1),  # what c started again from is not in the log
     }  # fmt: skip
-    lives = tape["incarnations"].dataset
-    of_c = lives.isel(incarnation=np.flatnonzero(lives["process"].values == process_of(2)))
+    incarnations = tape["incarnations"].dataset
+    of_c = incarnations.isel(incarnation=np.flatnonzero(incarnations["process"].values == process_of(2)))
     assert of_c["number"].values.tolist() == [1, 2] and of_c["why_ended"].values.tolist() == ["exit", ""]
     first = tape["steps"].dataset
     assert (int(first["start_ns"][0]), int(first["end_ns"][0])) == (0, 500_000_000)  # time counts from the first step

@@ -44,12 +44,12 @@ class Style:
         )
 
 
-def rows_of(lives: list[range], batch: int, style: Style) -> list[dict[str, Any]]:
+def rows_of(incarnations: list[range], batch: int, style: Style) -> list[dict[str, Any]]:
     rows: list[dict[str, Any]] = []
     now = 1.77e9
-    for life in lives:
+    for incarnation in incarnations:
         now += 30
-        for made, step in enumerate(life, 1):
+        for made, step in enumerate(incarnation, 1):
             now += STEP_S
             if step % style.interval:
                 continue
@@ -84,10 +84,12 @@ def test_a_history_is_imported_back(seed: int, tmp_path: Path) -> None:
     style, files, expected, tokens = Style.draw(rng), [], [], Counter[str]()
     for replica in range(rng.randint(1, 3)):
         batch, checkpoint, lost = rng.choice([512, 4096]), rng.choice([40, 80, 120]), rng.choice([0, 20, 30])
-        lives = [range(1, checkpoint + lost + 1), range(checkpoint + 1, STEPS + 1)] if lost else [range(1, STEPS + 1)]
+        incarnations = (
+            [range(1, checkpoint + lost + 1), range(checkpoint + 1, STEPS + 1)] if lost else [range(1, STEPS + 1)]
+        )
         files.append(tmp_path / f"worker{replica}.log")
-        files[-1].write_text(text_of(rows_of(lives, batch + replica, style), style.form), encoding="utf-8")
-        expected.append((STEPS + lost, (STEPS + lost) * (batch + replica), len(lives), STEPS // PERIOD, PERIOD))
+        files[-1].write_text(text_of(rows_of(incarnations, batch + replica, style), style.form), encoding="utf-8")
+        expected.append((STEPS + lost, (STEPS + lost) * (batch + replica), len(incarnations), STEPS // PERIOD, PERIOD))
         tokens.update(tokens_merged=STEPS * (batch + replica), tokens_lost=lost * (batch + replica))
     tape = wb.open_tape(wb.import_logs(files, None, tmp_path / "run").path)
     names = ("steps", "tokens", "lives", "syncs", "steps_per_sync")

@@ -26,7 +26,7 @@ class Draft:
         self.world = world
         self.machines = world.machines
         self.syncer = node.syncer
-        self.lives = list(node.lives)
+        self.incarnations = list(node.incarnations)
         self.processes = list(node.processes)
         self.journal = node.journal
         self.queues = dict(node.queues)
@@ -44,7 +44,7 @@ class Draft:
     def node(self) -> Node:
         """Return the present node."""
         return Node(
-            self.syncer, tuple(self.lives), tuple(self.processes), self.journal, tuple(sorted(self.queues.items())),
+            self.syncer, tuple(self.incarnations), tuple(self.processes), self.journal, tuple(sorted(self.queues.items())),
             tuple(self.opened), tuple(self.links), tuple(sorted(self.news)), self.work, tuple(self.committed),
             tuple(sorted(self.pulled)), tuple(self.merged), self.crashes, self.losses, self.ticks,
         )  # fmt: skip
@@ -103,7 +103,11 @@ class Draft:
 
     def move_wake(self, process: int) -> None:
         """Let time pass to the next deadline, which is that of ``process``."""
-        facts = self.world.syncer(self.syncer) if process == SYNCER_INDEX else self.world.life(self.lives[process])
+        facts = (
+            self.world.syncer(self.syncer)
+            if process == SYNCER_INDEX
+            else self.world.incarnation(self.incarnations[process])
+        )
         if facts.wake_at > NOW:
             self.ticks -= 1
             self.pass_time(facts.wake_at - NOW)
@@ -116,9 +120,9 @@ class Draft:
         """Shift all times of all machines."""
         if self.syncer != DEAD:
             self.syncer = self.machines.syncer(self.syncer, ("age", passed_ns)).number
-        for learner, life in enumerate(self.lives):
-            if life != DEAD:
-                self.lives[learner] = self.machines.learner(life, ("age", passed_ns)).number
+        for learner, incarnation in enumerate(self.incarnations):
+            if incarnation != DEAD:
+                self.incarnations[learner] = self.machines.learner(incarnation, ("age", passed_ns)).number
 
     def move_start(self, process: int) -> None:
         """Start a process."""
@@ -127,7 +131,7 @@ class Draft:
             self.syncer_does(self.machines.restarted_syncer(self.journal))
             return
         self.processes[process] += 1
-        self.learner_does(process, self.machines.first_life(process, self.processes[process]))
+        self.learner_does(process, self.machines.first_incarnation(process, self.processes[process]))
 
     def move_kill(self, process: int) -> None:
         """Kill a process; its connections close."""
@@ -135,13 +139,13 @@ class Draft:
         if process == SYNCER_INDEX:
             self._kill_syncer()
             return
-        connection = self.world.life(self.lives[process]).connection
+        connection = self.world.incarnation(self.incarnations[process]).connection
         if connection != NO_LINK and self.syncer != DEAD:
             self.news.add(("closed_up", connection))
         waiting = sum(news[0] == "exited" for news in self.news)
         seq = self.world.journal(self.journal).exits + waiting + 1
         self.news.add(("exited", seq, process, self.processes[process]))
-        self.lives[process] = DEAD
+        self.incarnations[process] = DEAD
         self._give_up_link(process)
 
     def _kill_syncer(self) -> None:
@@ -149,8 +153,8 @@ class Draft:
         self.work = ()
         self.news = {news for news in self.news if news[0] not in ("closed_up", "connected")}
         for learner, link in enumerate(self.links):
-            life = self.lives[learner]
-            if link != NO_LINK and life != DEAD and self.world.life(life).connection == link:
+            incarnation = self.incarnations[learner]
+            if link != NO_LINK and incarnation != DEAD and self.world.incarnation(incarnation).connection == link:
                 self.news.add(("closed_down", link))
             self.links[learner] = NO_LINK
 
@@ -158,11 +162,11 @@ class Draft:
 
     def learner_takes(self, learner: int, event: tuple[Any, ...]) -> None:
         """Pass an input to a learner."""
-        self.learner_does(learner, self.machines.learner(self.lives[learner], event))
+        self.learner_does(learner, self.machines.learner(self.incarnations[learner], event))
 
     def learner_does(self, learner: int, outcome: Outcome) -> None:
         """Carry out a learner's actions."""
-        self.lives[learner] = outcome.number
+        self.incarnations[learner] = outcome.number
         for effect in outcome.effects:
             if effect[0] == "connect":
                 self._give_up_link(learner)
@@ -173,7 +177,7 @@ class Draft:
                     self.news.add(("connected", number))
             elif effect[1] != NO_LINK and effect[1] == self.links[learner]:
                 self._push(effect[1] * 4 + TO_SYNCER * 2 + effect[2], effect[3])
-        connection = self.world.life(outcome.number).connection
+        connection = self.world.incarnation(outcome.number).connection
         self._forget_down(learner, connection)
 
     def _give_up_link(self, learner: int) -> None:

@@ -163,7 +163,7 @@ def journal_takes(state: SyncerState, records: list[Record]) -> None:
     seqs = {process_of(m.learner): m.known_seq for m in state.members.values()}
     seqs[SUPERVISOR] = state.known_seq.get(SUPERVISOR, 0)
     steps = {process_of(m.learner): m.last_step for m in state.members.values()}
-    versions, lives = list(state.versions), {m.learner: m.incarnation for m in state.members.values()}
+    versions, incarnations = list(state.versions), {m.learner: m.incarnation for m in state.members.values()}
     last_t = state.opened_t
     for record in records:
         process = record.process
@@ -178,15 +178,20 @@ def journal_takes(state: SyncerState, records: list[Record]) -> None:
             versions[record.fragment] = record.version
         elif record.kind == Kind.LEARNER_JOINED:
             learner = learner_of(record.peer)
-            need(record.version == lives.get(learner, 0) + 1, "incarnation is not the next", lives, record.version)
-            lives[learner] = record.version
+            need(
+                record.version == incarnations.get(learner, 0) + 1,
+                "incarnation is not the next",
+                incarnations,
+                record.version,
+            )
+            incarnations[learner] = record.version
         elif record.kind == Kind.ROUND_OPENED:
             fixed = state.fixed
             due = record.round > last_t and fixed.offsets[record.fragment] == record.round % fixed.period
             need(due, "rounds open in order of t, each with its fragment", last_t, record)
             last_t = record.round
         if process >= FIRST_LEARNER:
-            need(learner_of(process) in lives, "6: records of a learner that never joined", process)
+            need(learner_of(process) in incarnations, "6: records of a learner that never joined", process)
 
 
 def journalled_view(state: SyncerState) -> dict[str, Any]:

@@ -145,7 +145,7 @@ class Tables:
 
     def __init__(self) -> None:
         self.syncers = Table(SyncerState)
-        self.lives = Table(Life)
+        self.incarnations = Table(Life)
         self.journals = Table(Restored)
         self.up = Table(LearnerMessage)
         self.down = Table(SyncerMessage)

@@ -53,20 +53,20 @@ class Machines:
             result = self._known[key] = compute(*arguments)
         return result
 
-    def learner(self, life: int, event: Event) -> Outcome:
+    def learner(self, incarnation: int, event: Event) -> Outcome:
         """Let a learner handle an input."""
-        return self.once(("learner", life, event), self._learner, life, event)
+        return self.once(("learner", incarnation, event), self._learner, incarnation, event)
 
-    def _learner(self, life: int, event: Event) -> Outcome:
-        return LearnerRun(self.tables, self.tables.lives.get(life)).take(event)
+    def _learner(self, incarnation: int, event: Event) -> Outcome:
+        return LearnerRun(self.tables, self.tables.incarnations.get(incarnation)).take(event)
 
-    def first_life(self, learner: int, number: int) -> Outcome:
+    def first_incarnation(self, learner: int, number: int) -> Outcome:
         """Carry out the first actions of a learner's new process."""
-        return self.once(("life", learner, number), self._first_life, learner, number)
+        return self.once(("life", learner, number), self._first_incarnation, learner, number)
 
-    def _first_life(self, learner: int, number: int) -> Outcome:
-        life = new_life(learner, number, self.fixed, learner_settings_of(self.config))
-        return LearnerRun(self.tables, life).take(("start",))
+    def _first_incarnation(self, learner: int, number: int) -> Outcome:
+        incarnation = new_incarnation(learner, number, self.fixed, learner_settings_of(self.config))
+        return LearnerRun(self.tables, incarnation).take(("start",))
 
     def syncer(self, state: int, event: Event) -> Outcome:
         """Let the syncer handle an input."""
@@ -89,7 +89,7 @@ class Machines:
         return self.once(("append", journal, batch), self.journals.append, journal, batch)
 
 
-def new_life(learner: int, number: int, fixed: FixedSettings, settings: LearnerSettings) -> Life:
+def new_incarnation(learner: int, number: int, fixed: FixedSettings, settings: LearnerSettings) -> Life:
     """Return a process that has not started."""
     places = range(fixed.fragments)
     state = learner_state.new_state(learner, number, fixed, settings)
@@ -103,37 +103,37 @@ class LearnerRun:
     ----------
     tables : Tables
         Where messages and contributions get their numbers.
-    life : Life
+    incarnation : Life
         The process, changed in place.
     """
 
-    def __init__(self, tables: Tables, life: Life) -> None:
+    def __init__(self, tables: Tables, incarnation: Life) -> None:
         self.tables = tables
-        self.life = life
-        self.learner = life.state.learner
-        self.machine = LearnerMachine(life.state)
+        self.incarnation = incarnation
+        self.learner = incarnation.state.learner
+        self.machine = LearnerMachine(incarnation.state)
         self.effects: list[Event] = []
-        self.ledger = SymbolicBackend(len(life.base), TOKENS)
-        self.ledger.work[self.learner] = life.work
-        self.ledger.base[self.learner] = life.base
-        self.ledger.host[self.learner] = [tuple(steps) for steps in life.host]
-        self.ledger.kept = {(self.learner, p, step): steps for p, step, steps in life.kept}
+        self.ledger = SymbolicBackend(len(incarnation.base), TOKENS)
+        self.ledger.work[self.learner] = incarnation.work
+        self.ledger.base[self.learner] = incarnation.base
+        self.ledger.host[self.learner] = [tuple(steps) for steps in incarnation.host]
+        self.ledger.kept = {(self.learner, p, step): steps for p, step, steps in incarnation.kept}
 
     def take(self, event: Event) -> Outcome:
         """Handle an input (``("start",)`` for the first actions)."""
         if event[0] == "age":
-            canonical_forms.age_learner(self.life.state, event[1])
-            return Outcome(self.tables.lives.put(self.life), ())
+            canonical_forms.age_learner(self.incarnation.state, event[1])
+            return Outcome(self.tables.incarnations.put(self.incarnation), ())
         self._do(self.machine.start(NOW) if event[0] == "start" else self.machine.handle(NOW, self._input(event)))
-        invariants.learner_rests(self.life.state, self.ledger)
+        invariants.learner_rests(self.incarnation.state, self.ledger)
         self._close()
-        return Outcome(self.tables.lives.put(self.life), tuple(self.effects))
+        return Outcome(self.tables.incarnations.put(self.incarnation), tuple(self.effects))
 
     def _input(self, event: Event) -> ev.LearnerInput:
         kind = event[0]
         if kind == "step":
-            order = act.StartStep(self.life.step, self.life.state.g, 1, 1, 1.0)
-            self.life.step = 0
+            order = act.StartStep(self.incarnation.step, self.incarnation.state.g, 1, 1, 1.0)
+            self.incarnation.step = 0
             return ev.StepEnded(*self.ledger.step(self.learner, order)[:4], start_ns=NOW)
         if kind == "got":
             return ev.Received(event[1], self.tables.down.get(event[2]))
@@ -143,7 +143,7 @@ class LearnerRun:
 
     def _do(self, todo: list[act.Action]) -> None:
         for action in todo:
-            invariants.learner_acts(self.life.state, self.ledger, action, self.tables.works)
+            invariants.learner_acts(self.incarnation.state, self.ledger, action, self.tables.works)
             self._do_one(action)
 
     def _do_one(self, action: Any) -> None:
@@ -152,7 +152,7 @@ class LearnerRun:
             number = self.tables.up.put(canonical_forms.tidy_message(action.message))
             self.effects.append(("send", action.connection, action.channel, number))
         elif kind is act.StartStep:
-            self.life.step = action.step
+            self.incarnation.step = action.step
         elif kind is act.Publish:
             ledger.publish(learner, action.fragment)
         elif kind is act.Capture:
@@ -177,11 +177,11 @@ class LearnerRun:
 
     def _close(self) -> None:
         """Store the books in the process, and bring its state into canonical form."""
-        life, learner = self.life, self.learner
-        life.work, life.base = self.ledger.work[learner], self.ledger.base[learner]
-        life.host = [list(steps) for steps in self.ledger.host[learner]]
-        life.kept = sorted((p, step, steps) for (_, p, step), steps in self.ledger.kept.items())
-        canonical_forms.tidy_learner(life.state)
+        incarnation, learner = self.incarnation, self.learner
+        incarnation.work, incarnation.base = self.ledger.work[learner], self.ledger.base[learner]
+        incarnation.host = [list(steps) for steps in self.ledger.host[learner]]
+        incarnation.kept = sorted((p, step, steps) for (_, p, step), steps in self.ledger.kept.items())
+        canonical_forms.tidy_learner(incarnation.state)
 
 
 def start(tables: Tables, state: SyncerState, reason: str, uncommitted: list[tuple[int, int, int]]) -> Outcome:

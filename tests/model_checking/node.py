@@ -88,7 +88,7 @@ class Node(NamedTuple):
     """
 
     syncer: int
-    lives: tuple[int, ...]
+    incarnations: tuple[int, ...]
     processes: tuple[int, ...]
     journal: int
     queues: tuple[tuple[int, tuple[int, ...]], ...]

@@ -185,7 +185,7 @@ class Search:
             self.report.depth += bool(layer)
         tables = self.world.machines.tables
         self.report.states = len(self._index)
-        self.report.machine_states = (len(tables.syncers), len(tables.lives), len(tables.journals))
+        self.report.machine_states = (len(tables.syncers), len(tables.incarnations), len(tables.journals))
         return self.report
 
     def _next_layer(self, layer: list[tuple[int, Node]]) -> list[tuple[int, Node]]:

@@ -37,9 +37,9 @@ class Listener:
     def on_action(self, world: World, process: int, action: act.Action) -> None:
         if isinstance(action, act.Connect):
             learner = learner_of(process)
-            life = (learner, world.learners[learner].number)
-            if life not in self.begun:
-                self.begun.add(life)
+            incarnation = (learner, world.learners[learner].number)
+            if incarnation not in self.begun:
+                self.begun.add(incarnation)
                 self.moves.append(("start", learner))
 
     def after_event(self, world: World) -> None:

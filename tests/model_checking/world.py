@@ -43,14 +43,14 @@ class SmallWorld:
 
     # facts
 
-    def life(self, number: int) -> LifeFacts:
+    def incarnation(self, number: int) -> LifeFacts:
         """Facts of a learner's state."""
-        return self.machines.once(("life facts", number), self._life_facts, number)
+        return self.machines.once(("life facts", number), self._incarnation_facts, number)
 
-    def _life_facts(self, number: int) -> LifeFacts:
-        life = self.machines.tables.lives.get(number)
-        state = life.state
-        return LifeFacts(state.connection, state.wake_at, life.step, state.n, tuple(state.base))
+    def _incarnation_facts(self, number: int) -> LifeFacts:
+        incarnation = self.machines.tables.incarnations.get(number)
+        state = incarnation.state
+        return LifeFacts(state.connection, state.wake_at, incarnation.step, state.n, tuple(state.base))
 
     def syncer(self, number: int) -> SyncerFacts:
         """Facts of a syncer's state."""
@@ -88,8 +88,12 @@ class SmallWorld:
             state = self.machines.tables.syncers.get(node.syncer)
             rounds = f"rounds {[(r.t, r.p, RoundState(r.state).name, sorted(r.here)) for r in state.rounds.values()]}"
             members = f", members {[(m.learner, m.connected, m.g, m.base, m.c_steps) for m in state.members.values()]}"
-        lives = [self.life(life) if life != DEAD else "down" for life in node.lives]
-        return f"{rounds}{members}, learners {lives}, queues {[code for code, _ in node.queues]}, news {node.news}"
+        incarnations = [
+            self.incarnation(incarnation) if incarnation != DEAD else "down" for incarnation in node.incarnations
+        ]
+        return (
+            f"{rounds}{members}, learners {incarnations}, queues {[code for code, _ in node.queues]}, news {node.news}"
+        )
 
     # what may happen
 
@@ -107,11 +111,11 @@ class SmallWorld:
     def moves(self, node: Node, bounded: bool = True) -> Iterator[Move]:
         """Return all possible moves, faults last; ``bounded`` leaves out steps and times beyond the bounds."""
         up = node.syncer != DEAD
-        for learner, life in enumerate(node.lives):
-            if life == DEAD:
+        for learner, incarnation in enumerate(node.incarnations):
+            if incarnation == DEAD:
                 yield ("start", learner)
                 continue
-            facts = self.life(life)
+            facts = self.incarnation(incarnation)
             if facts.step and (not bounded or facts.n < self.small.steps):
                 yield ("step", learner)
         if not up:
@@ -140,15 +144,19 @@ class SmallWorld:
             for code, _ in node.queues:
                 yield ("lose", code)
         if node.crashes:
-            for learner, life in enumerate(node.lives):
-                if life != DEAD:
+            for learner, incarnation in enumerate(node.incarnations):
+                if incarnation != DEAD:
                     yield ("kill", learner)
             if node.syncer != DEAD:
                 yield ("kill", SYNCER_INDEX)
 
     def deadline(self, node: Node) -> tuple[int, list[int]]:
         """Return the earliest time at which a machine wants to be woken, and those machines."""
-        wakes = {i: self.life(life).wake_at for i, life in enumerate(node.lives) if life != DEAD}
+        wakes = {
+            i: self.incarnation(incarnation).wake_at
+            for i, incarnation in enumerate(node.incarnations)
+            if incarnation != DEAD
+        }
         if node.syncer != DEAD:
             wakes[SYNCER_INDEX] = self.syncer(node.syncer).wake_at
         wakes = {who: at for who, at in wakes.items() if at >= 0}
@@ -164,20 +172,20 @@ class SmallWorld:
         return made
 
     def _check(self, before: Node, node: Node) -> None:
-        if node.lives != before.lives or node.committed != before.committed:
-            for learner, life in enumerate(node.lives):
-                if life != DEAD:
+        if node.incarnations != before.incarnations or node.committed != before.committed:
+            for learner, incarnation in enumerate(node.incarnations):
+                if incarnation != DEAD:
                     self._check_bases(before, node, learner)
         if node.syncer != DEAD and (node.syncer != before.syncer or node.journal != before.journal):
             self.machines.once(("agrees", node.syncer, node.journal), self._agrees, node.syncer, node.journal)
 
     def _check_bases(self, before: Node, node: Node, learner: int) -> None:
-        base = self.life(node.lives[learner]).base
+        base = self.incarnation(node.incarnations[learner]).base
         invariants.need(
             all(map(int.__le__, base, node.committed)), "9: base above version", learner, base, node.committed
         )
-        if before.processes[learner] == node.processes[learner] and before.lives[learner] != DEAD:
-            was = self.life(before.lives[learner]).base
+        if before.processes[learner] == node.processes[learner] and before.incarnations[learner] != DEAD:
+            was = self.incarnation(before.incarnations[learner]).base
             invariants.need(all(map(int.__ge__, base, was)), "9: base falls", learner, was, base)
 
     def _agrees(self, syncer: int, journal: int) -> bool:

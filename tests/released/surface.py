@@ -250,7 +250,7 @@ def answers_of_running(run: Path) -> dict[str, Any]:
     return {verb: shape(answer) for verb, answer in answers.items()}
 
 
-def struck_run(faults: Mapping[str, list[str]], out: Path) -> dict[str, Any]:
+def run_with_faults(faults: Mapping[str, list[str]], out: Path) -> dict[str, Any]:
     """Train in virtual time with one fault of each kind; shape of the summary, what each fault did, the tape's schema.
 
     ``faults`` holds the keys of each kind.  It strikes once with nothing but a target, and would strike again,
@@ -269,10 +269,10 @@ def struck_run(faults: Mapping[str, list[str]], out: Path) -> dict[str, Any]:
     words = ["train", "--clock", "virtual", "--faults", scenario, "--out", out]
     summary = run_json(*words, *(word for setting in sets for word in ("--set", setting)))
     tape = wb.open_tape(out)
-    struck = [record for record in tape.wb.records() if record.kind == Kind.FAULT_INJECTED]
+    injected = [record for record in tape.wb.records() if record.kind == Kind.FAULT_INJECTED]
     return {
         "train": shape(summary),
-        "struck": {record.reason: {"seconds": record.value, **_given(record.detail)} for record in struck},
+        "struck": {record.reason: {"seconds": record.value, **_given(record.detail)} for record in injected},
         "tape": schema(tape),
     }
 
@@ -327,7 +327,7 @@ def main_of_release(runs: Path) -> None:
             "allowed": allowed,
             "presets": {name: settings_of(config) for name, config in wb.presets().items()},
             "faults": faults,
-            "run": struck_run(faults, Path(scratch) / "run"),
+            "run": run_with_faults(faults, Path(scratch) / "run"),
             "answers": answers_of_verbs(Path(scratch)),
             "running": answers_of_running(shutil.copytree("stopped", Path(scratch) / "stopped")),
         }

@@ -24,14 +24,14 @@ CORRECTED = {"eval_batches": 96}
 
 
 @pytest.fixture(scope="module")
-def struck(runs: Path, tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
+def injected(runs: Path, tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
     """A run of the present code with one fault of each kind."""
     with pytest.MonkeyPatch.context() as patch:
         patch.chdir(runs)
         # A tape numbers its words in order of first use, so the run must go as in the release.
         patch.setattr(training_run, "plan_clock", lambda facts, clock: clock)
         patch.setattr(syncer.new_state, "__defaults__", (rules.FAR_PACE,))
-        return surface.struck_run(OLD["faults"], tmp_path_factory.mktemp("struck") / "run")
+        return surface.run_with_faults(OLD["faults"], tmp_path_factory.mktemp("struck") / "run")
 
 
 def test_a_comparison_finds_what_is_gone_and_what_has_changed() -> None:
@@ -85,17 +85,17 @@ def test_released_presets_stay() -> None:
     assert missing({name: {**values, **CORRECTED} for name, values in OLD["presets"].items()}, current) == []
 
 
-def test_each_kind_of_fault_takes_its_keys_and_does_the_same_without_them(struck: dict[str, Any]) -> None:
+def test_each_kind_of_fault_takes_its_keys_and_does_the_same_without_them(injected: dict[str, Any]) -> None:
     assert set(OLD["run"]["struck"]) == set(OLD["faults"])
-    assert missing(OLD["run"]["struck"], struck["struck"]) == []
+    assert missing(OLD["run"]["struck"], injected["struck"]) == []
 
 
-def test_a_tape_holds_its_tables(struck: dict[str, Any]) -> None:
-    assert missing(OLD["run"]["tape"], struck["tape"]) == []
+def test_a_tape_holds_its_tables(injected: dict[str, Any]) -> None:
+    assert missing(OLD["run"]["tape"], injected["tape"]) == []
 
 
-def test_released_json_keys_stay(struck: dict[str, Any], among_runs: Path, tmp_path: Path) -> None:
-    assert missing(OLD["run"]["train"], struck["train"]) == []
+def test_released_json_keys_stay(injected: dict[str, Any], among_runs: Path, tmp_path: Path) -> None:
+    assert missing(OLD["run"]["train"], injected["train"]) == []
     assert missing(OLD["answers"], surface.answers_of_verbs(tmp_path)) == []
 
 

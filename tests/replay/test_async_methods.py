@@ -57,7 +57,7 @@ def heloco(lookahead, state, arrivals, tensors):
 
 
 @pytest.mark.parametrize("rule", [fedasync, fedbuff, async_local_sgd, heloco])
-def test_every_version_of_a_run_follows_the_paper(rule, text_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_version_of_a_run_follows_the_paper(rule, corpus_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     versions, orders, carry_out = [], [], SyncerArithmetic.carry_out
 
     def recording(self, order, arrived):
@@ -68,7 +68,7 @@ def test_every_version_of_a_run_follows_the_paper(rule, text_path: Path, monkeyp
         return carry_out(self, order, arrived)
 
     monkeypatch.setattr(SyncerArithmetic, "carry_out", recording)
-    run = live(config_of(text_path).set({"virtual.slow": (1.0, 1.3, 3.0)}, method=rule.__name__, rounds=20))
+    run = live(config_of(corpus_path).set({"virtual.slow": (1.0, 1.3, 3.0)}, method=rule.__name__, rounds=20))
     offsets = run.program.fragmentation.layout(0).offsets
     tensors = [slice(low, high) for low, high in pairwise(offsets)]
     expected, state, ages = [versions[0]], {}, set()

@@ -18,11 +18,11 @@ FAULT = Fault("miscompute", SECOND // 2, learner=1, count=3, share=0.3, part=RES
 
 
 def test_wrong_bits_that_were_injected_are_found_in_their_steps_and_the_run_replays(
-    text_path: Path, tmp_path: Path
+    corpus_path: Path, tmp_path: Path
 ) -> None:
-    run = live(config_of(text_path, audit_every=1, rounds=16), [FAULT])
-    struck = [r for r in run.records if r.kind == Kind.FAULT_APPLIED]
-    steps = [next(s.step for s in run.records[run.records.index(r) :] if _is_step(s, r.process)) for r in struck]
+    run = live(config_of(corpus_path, audit_every=1, rounds=16), [FAULT])
+    injected = [r for r in run.records if r.kind == Kind.FAULT_APPLIED]
+    steps = [next(s.step for s in run.records[run.records.index(r) :] if _is_step(s, r.process)) for r in injected]
     assert len(steps) == 3 and steps[-1] - steps[0] > 2, "now and then"
     report = replayed(run)
     assert report.bit_exact and report.final_digest == run.digest, report.first_difference
@@ -41,7 +41,7 @@ def _is_step(record: Record, process: int) -> bool:
 
 @pytest.mark.parametrize(("every", "exact"), [(1, True), (0, False)])
 def test_an_error_that_nobody_injected_is_found_too(
-    text_path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, every: int, exact: bool
+    corpus_path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, every: int, exact: bool
 ) -> None:
     step = LearnerArithmetic.step
 
@@ -52,7 +52,7 @@ def test_an_error_that_nobody_injected_is_found_too(
 
     with monkeypatch.context() as patch:
         patch.setattr(LearnerArithmetic, "step", broken)
-        run = live(config_of(text_path, audit_every=every, rounds=12))
+        run = live(config_of(corpus_path, audit_every=every, rounds=12))
     audit_report = audit(tape_of(run, tmp_path / "run"))
     (wrong,) = audit_report.wrong
     assert wrong.process == "L2" and not wrong.injected and wrong.since < 9 <= wrong.step
@@ -60,8 +60,8 @@ def test_an_error_that_nobody_injected_is_found_too(
         assert (wrong.step, wrong.since, len(wrong.tensors)) == (9, 8, 1)
 
 
-def test_a_sound_run_has_nothing_wrong(text_path: Path, tmp_path: Path) -> None:
-    run = live(config_of(text_path, audit_every=4, rounds=8))
+def test_a_sound_run_has_nothing_wrong(corpus_path: Path, tmp_path: Path) -> None:
+    run = live(config_of(corpus_path, audit_every=4, rounds=8))
     audit_report = audit(tape_of(run, tmp_path / "run"))
     assert audit_report.verdict == "nothing wrong was found" and not audit_report.wrong
     assert 0.1 < audit_report.noted / audit_report.steps < 0.45, "one step in four, drawn"

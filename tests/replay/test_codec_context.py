@@ -29,8 +29,8 @@ def random_row():
     return encode, decode
 
 
-def test_a_codec_sees_the_tensors_of_its_fragment_and_replays(text_path: Path) -> None:
-    config = config_of(text_path, rounds=8, codec=random_row)
+def test_a_codec_sees_the_tensors_of_its_fragment_and_replays(corpus_path: Path) -> None:
+    config = config_of(corpus_path, rounds=8, codec=random_row)
     load_parts({"codec": config.codec})
     run = live(config)
     captured = [r for r in run.records if r.kind == Kind.FRAGMENT_CAPTURED]

@@ -102,10 +102,10 @@ CASES = [(kind, column) for kind, columns in COLUMNS_READ.items() for column in 
 
 
 @pytest.fixture(scope="module")
-def run(text_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Live:
+def run(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Live:
     """Few steps, but every rule that a column could matter for."""
     config = config_of(
-        text_path, learners=2, rounds=24, period=3, fragments=2, fold="blend", quorum=2,
+        corpus_path, learners=2, rounds=24, period=3, fragments=2, fold="blend", quorum=2,
         virtual=VirtualConfig(merge_s=0.05), recovery="peer",
     )  # fmt: skip
     changes: Changes = [(0.9, {"inner.rate": 5e-3}), (1.3, {"fold": "delay_corrected"})]

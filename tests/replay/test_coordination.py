@@ -33,8 +33,8 @@ KILL = [{"kind": "kill", "learner": 1, "at_s": 1.0, "down_s": 0.5}]
     ],
     ids=lambda settings: settings["method"],
 )
-def test_a_run_under_every_kind_of_fault_replays_and_its_machines_agree(settings, text_path):
-    run = live(config_of(text_path, rounds=48).set(settings), FAULTS, release_every_ns=10**9)
+def test_a_run_under_every_kind_of_fault_replays_and_its_machines_agree(settings, corpus_path):
+    run = live(config_of(corpus_path, rounds=48).set(settings), FAULTS, release_every_ns=10**9)
     report = replayed(run)
     assert report.bit_exact, report.first_difference
     assert Rerun(run.config, run.records).run(run.inputs).first_difference is None
@@ -56,8 +56,8 @@ def more_for_the_first(ctx):
     ]
 
 
-def test_own_functions_in_all_three_slots(text_path, tmp_path):
-    config = config_of(text_path, rounds=48, eval_every=4).set(method="factored_gossip")
+def test_own_functions_in_all_three_slots(corpus_path, tmp_path):
+    config = config_of(corpus_path, rounds=48, eval_every=4).set(method="factored_gossip")
     parts = {"topology": lazy_ring, "trigger": largest_change, "work": more_for_the_first}
     run = wb.train_virtual(config, tmp_path / "run", KILL, **parts)
     tape, report = run.tape, overview(run.tape)["exchanges"]
@@ -87,8 +87,8 @@ def fails_later(ctx):
     return list(ctx.assignments)
 
 
-def test_a_work_policy_that_fails_is_named_once_and_the_run_goes_on(text_path, tmp_path):
-    run = wb.train_virtual(config_of(text_path), tmp_path / "run", work=fails_later)
+def test_a_work_policy_that_fails_is_named_once_and_the_run_goes_on(corpus_path, tmp_path):
+    run = wb.train_virtual(config_of(corpus_path), tmp_path / "run", work=fails_later)
     (failure,) = overview(run.tape)["incidents"]["functions_failed"]
     assert (failure["times"], failure["error"], run.merges) == (1, "RuntimeError: no plan", 24)
 
@@ -102,8 +102,8 @@ def fails_on_a_model():
     return summarize, lambda summaries: True
 
 
-def test_a_summary_that_fails_is_named_and_crashes_no_learner(text_path, tmp_path):
-    config = config_of(text_path).set(method="fda").set({"trigger": fails_on_a_model, "until.seconds": 0.5})
+def test_a_summary_that_fails_is_named_and_crashes_no_learner(corpus_path, tmp_path):
+    config = config_of(corpus_path).set(method="fda").set({"trigger": fails_on_a_model, "until.seconds": 0.5})
     run = wb.train_virtual(config, tmp_path / "run")
     (failure,) = overview(run.tape)["incidents"]["functions_failed"]
     assert (failure["error"], run.merges) == ("RuntimeError: too long", 0)
@@ -111,9 +111,9 @@ def test_a_summary_that_fails_is_named_and_crashes_no_learner(text_path, tmp_pat
 
 
 @pytest.mark.slow
-def test_declined_rounds_count_for_evaluations_checkpoints_and_the_end(text_path, tmp_path):
+def test_declined_rounds_count_for_evaluations_checkpoints_and_the_end(corpus_path, tmp_path):
     counts = {"rounds": 40, "eval_every": 5, "snapshot_every": 15, "trigger.threshold": 5e-4}
-    run = wb.train_virtual(config_of(text_path).set(method="fda").set(counts), tmp_path / "run")
+    run = wb.train_virtual(config_of(corpus_path).set(method="fda").set(counts), tmp_path / "run")
     records = run.tape.wb.records()
     rounds = [record.round for record in records if record.kind == Kind.MERGED]
     assert min(np.diff(rounds[:-1])) >= 5 and 2 < run.merges < 15
@@ -124,15 +124,15 @@ def test_declined_rounds_count_for_evaluations_checkpoints_and_the_end(text_path
         cut_for(resumable(run.path), None, intact=True)
 
 
-def test_a_joiner_gets_a_peer_s_state_while_all_rounds_are_declined(text_path):
-    config = config_of(text_path).set(method="fda").set({"rounds": 40, "trigger.threshold": 1e3})
+def test_a_joiner_gets_a_peer_s_state_while_all_rounds_are_declined(corpus_path):
+    config = config_of(corpus_path).set(method="fda").set({"rounds": 40, "trigger.threshold": 1e3})
     run = live(config, [Fault("kill", SECOND, learner=1, for_ns=SECOND // 2)])
     assert [record.reason for record in run.records if record.kind == Kind.STATE_ADOPTED][-1] == "peer"
 
 
 @pytest.fixture(scope="module")
-def gossip(text_path, tmp_path_factory):
-    config = config_of(text_path, learners=4).set(method="noloco")
+def gossip(corpus_path, tmp_path_factory):
+    config = config_of(corpus_path, learners=4).set(method="noloco")
     return wb.train_virtual(config, tmp_path_factory.mktemp("gossip") / "run")
 
 
@@ -161,8 +161,8 @@ def test_a_comparison_knows_of_emulation_and_of_assigned_batches(gossip, tmp_pat
 
 
 @pytest.mark.parametrize("method", ["noloco", "collapipe"])
-def test_a_what_if_is_simulated_and_equals_the_run_with_that_setting(method, text_path, tmp_path):
-    config = config_of(text_path).set({"method": method, "virtual.step_model": "fixed"})
+def test_a_what_if_is_simulated_and_equals_the_run_with_that_setting(method, corpus_path, tmp_path):
+    config = config_of(corpus_path).set({"method": method, "virtual.step_model": "fixed"})
     parent = wb.train_virtual(config, tmp_path / "parent")
     answer = wb.what_if(parent.path, outer_rate=0.4, out=tmp_path / "child")
     direct = wb.train_virtual(config, tmp_path / "direct", outer_rate=0.4)

@@ -19,8 +19,8 @@ FAULTS = (
 )
 
 
-def test_spoilt_learners_begin_anew_and_the_run_replays(text_path: Path) -> None:
-    run = live(config_of(text_path, rounds=28, recovery="peer"), FAULTS)
+def test_spoilt_learners_begin_anew_and_the_run_replays(corpus_path: Path) -> None:
+    run = live(config_of(corpus_path, rounds=28, recovery="peer"), FAULTS)
     applied = [(r.process, r.detail["round"]) for r in run.records if r.kind == Kind.FAULT_APPLIED]
     assert applied == [(process_of(0), -2), (process_of(1), -1), (process_of(0), -3), (process_of(1), -1)]
     renewed = [r.process for r in run.records if r.kind == Kind.STATE_ADOPTED and r.reason == RENEWED]

@@ -68,17 +68,17 @@ def endless(*, times: int = 9) -> Any:
 
 
 @pytest.fixture(scope="module")
-def run(text_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Live:
+def run(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Live:
     changes: Changes = [
         (2.0, {"merge.trim": 0.4, "outer.rate": 0.5}),
-        (2.2, {"weights": str(registry.own_part(negative))}),
+        (2.2, {"weights": str(registry.custom_part(negative))}),
         (2.3, {"weights": "tokens"}),
-        (2.5, {"codec": str(registry.own_part(endless))}),
+        (2.5, {"codec": str(registry.custom_part(endless))}),
         (2.6, {"codec": "int4"}),
-        (2.8, {"codec": str(registry.own_part(coarse))}),
-        (2.4, {"merge": str(registry.own_part(broken))}),
-        (2.7, {"merge": str(registry.own_part(trimmed_again))}),
-        (3.0, {"merge": str(registry.own_part(trimmed))}),
+        (2.8, {"codec": str(registry.custom_part(coarse))}),
+        (2.4, {"merge": str(registry.custom_part(broken))}),
+        (2.7, {"merge": str(registry.custom_part(trimmed_again))}),
+        (3.0, {"merge": str(registry.custom_part(trimmed))}),
     ]
     down = SECOND // 5
     faults = [
@@ -86,7 +86,7 @@ def run(text_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Live:
         Fault("kill", int(2.2 * SECOND), learner=1, for_ns=down),
     ]
     config = config_of(
-        text_path, rounds=50, merge=trimmed, outer=heavy, weights=recent, codec=coarse, quorum=2, snapshot_every=8
+        corpus_path, rounds=50, merge=trimmed, outer=heavy, weights=recent, codec=coarse, quorum=2, snapshot_every=8
     )
     return live(config, faults, changes, tmp_path_factory.mktemp("snapshots"), losses=[(4.0, 0.1, True)])
 
@@ -167,6 +167,6 @@ def forgetful(v: Any, w: Any, state: Any) -> Any:
     return (w @ v) * forgetful.calls  # type: ignore[attr-defined]
 
 
-def test_a_rule_that_keeps_values_elsewhere_is_named(text_path: Path) -> None:
-    report = replayed(live(config_of(text_path, rounds=4, merge=forgetful)))
+def test_a_rule_that_keeps_values_elsewhere_is_named(corpus_path: Path) -> None:
+    report = replayed(live(config_of(corpus_path, rounds=4, merge=forgetful)))
     assert report.functions == ("forgetful",) and "forgetful may draw random numbers" in report.verdict

@@ -21,10 +21,10 @@ ROWS = [{key: names[i % len(names)] for key, names in NAMES.items()} for i in ra
 
 @pytest.mark.parametrize("parts", ROWS, ids=lambda parts: "-".join(parts.values()))
 def test_a_lost_run_goes_on_as_if_nothing_had_been_and_replays(
-    parts: dict[str, str], text_path: Path, tmp_path: Path
+    parts: dict[str, str], corpus_path: Path, tmp_path: Path
 ) -> None:
     keys: dict[str, Any] = {"rounds": 16, "lead": 0, "quorum": 3, "overlap": 1, "recovery": "peer", **parts}
-    config = config_of(text_path, inner=InnerConfig("muon", batch=2, warmup=5, rate=1e-2), **keys)
+    config = config_of(corpus_path, inner=InnerConfig("muon", batch=2, warmup=5, rate=1e-2), **keys)
     whole = live(config)
     broken = live(config, snapshots=tmp_path, wanted=[0.95], losses=[(1.3, 0.2, True)])
     assert sum(r.kind == Kind.RESTORED and not r.process for r in broken.records) == 1
@@ -34,8 +34,8 @@ def test_a_lost_run_goes_on_as_if_nothing_had_been_and_replays(
 
 
 @pytest.mark.parametrize("method", METHODS)
-def test_a_method_goes_on_after_a_loss_and_replays(method: str, text_path: Path, tmp_path: Path) -> None:
-    config = config_of(text_path, rounds=32).set(method=method)
+def test_a_method_goes_on_after_a_loss_and_replays(method: str, corpus_path: Path, tmp_path: Path) -> None:
+    config = config_of(corpus_path, rounds=32).set(method=method)
     broken = live(config, snapshots=tmp_path, wanted=[0.95], losses=[(2.4, 0.2, True)])
     merges = {(r.fragment, r.version) for r in broken.records if r.kind == Kind.MERGED}
     declined = {r.round for r in broken.records if r.reason == DECLINED}

@@ -25,8 +25,8 @@ from workbench.virtual.train import TrainedRun, train_virtual
 
 
 @pytest.fixture(scope="module")
-def trained(text_path: Path, tmp_path_factory: pytest.TempPathFactory) -> TrainedRun:
-    config = config_of(text_path, eval_every=6)
+def trained(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> TrainedRun:
+    config = config_of(corpus_path, eval_every=6)
     return train_virtual(config, tmp_path_factory.mktemp("trained") / "run", FaultPlan(FAULTS))
 
 
@@ -36,12 +36,12 @@ def tape(trained: TrainedRun) -> xr.DataTree:
 
 
 @pytest.fixture(scope="module")
-def run(text_path: Path) -> Live:
-    return live(config_of(text_path, seed=3), FAULTS)
+def run(corpus_path: Path) -> Live:
+    return live(config_of(corpus_path, seed=3), FAULTS)
 
 
 def test_the_command_writes_the_weights_that_the_run_ended_with(
-    trained: TrainedRun, text_path: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    trained: TrainedRun, corpus_path: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     target = tmp_path / "weights.npz"
     assert main(["replay", str(trained.path), "--out", str(target), "--json"]) == 0
@@ -49,7 +49,7 @@ def test_the_command_writes_the_weights_that_the_run_ended_with(
     assert (report["bit_exact"], report["match"], report["first_difference"]) == (True, "bit", None)
     assert report["merges"] == report["merges_compared"] == trained.merges
     assert report["final_digest"] == f"{trained.digest:016x}"
-    fragmentation = fragmentation_of(config_of(text_path))
+    fragmentation = fragmentation_of(config_of(corpus_path))
     with np.load(target, allow_pickle=False) as stored:
         names = [name for p in range(fragmentation.fragments) for name in fragmentation.layout(p).names]
         assert sorted(stored) == sorted(names)

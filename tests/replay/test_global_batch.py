@@ -15,9 +15,11 @@ from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind, process_of
 
 
-def test_the_others_take_the_share_of_a_killed_learner(text_path: Path, tmp_path: Path) -> None:
+def test_the_others_take_the_share_of_a_killed_learner(corpus_path: Path, tmp_path: Path) -> None:
     kill = Fault("kill", int(1.5 * SECOND), learner=1, for_ns=2 * SECOND)
-    parent = told(text_path, tmp_path / "run", [kill], rounds=48, global_batch=3, inner=InnerConfig(batch=1, rate=1e-2))
+    parent = told(
+        corpus_path, tmp_path / "run", [kill], rounds=48, global_batch=3, inner=InnerConfig(batch=1, rate=1e-2)
+    )
     records = parent.run.records
     shares = [dict(r.detail["shares"]) for r in records if r.kind == Kind.SETTING_CHANGED]
     assert shares == [{0: 1, 1: 1, 2: 1}, {0: 2, 2: 1}, {0: 1, 1: 1, 2: 1}]
@@ -27,10 +29,10 @@ def test_the_others_take_the_share_of_a_killed_learner(text_path: Path, tmp_path
     check(wb.what_if(parent.tape, grace="none", out=tmp_path / "child"), parent)
 
 
-def test_a_batch_that_cannot_be_shared_out_is_refused(text_path: Path) -> None:
+def test_a_batch_that_cannot_be_shared_out_is_refused(corpus_path: Path) -> None:
     for wrong in (4, 13, 26):
         with pytest.raises(ConfigError, match="from 6 to 24"):
-            config_of(text_path, global_batch=wrong)
+            config_of(corpus_path, global_batch=wrong)
 
 
 def micro_batches(world, learner: int) -> list[int]:
@@ -49,8 +51,8 @@ def test_a_remainder_costs_no_tokens_and_starves_nobody(learners: int, micro: in
     assert not of_kind(world, Kind.LEARNER_STARVED)
 
 
-def test_in_lock_step_every_merge_has_the_global_batch_and_replays(text_path: Path) -> None:
-    config = config_of(text_path, global_batch=10, rounds=30).set(method="elastic_data_parallel")
+def test_in_lock_step_every_merge_has_the_global_batch_and_replays(corpus_path: Path) -> None:
+    config = config_of(corpus_path, global_batch=10, rounds=30).set(method="elastic_data_parallel")
     run = live(config, [Fault("kill", int(1.5 * SECOND), learner=1, for_ns=SECOND)])
     sequences = [r.tokens // 16 for r in run.records if r.kind == Kind.MERGED]
     assert sum(count != 10 for count in sequences) <= 3, "only where the learner goes and comes"

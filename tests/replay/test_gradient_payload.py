@@ -25,8 +25,8 @@ ELASTIC = "elastic_data_parallel"
 
 
 @pytest.fixture(scope="module")
-def elastic(text_path: Path) -> RunConfig:
-    return config_of(text_path, rounds=40).set(method=ELASTIC)
+def elastic(corpus_path: Path) -> RunConfig:
+    return config_of(corpus_path, rounds=40).set(method=ELASTIC)
 
 
 def trained(config, faults=()):

@@ -27,8 +27,8 @@ train_virtual(from_toml(Path(sys.argv[1]).read_text()), sys.argv[2], FaultPlan(F
 """
 
 
-def test_two_processes_with_different_hash_seeds_make_equal_tapes(text_path: Path, tmp_path: Path) -> None:
-    config = config_of(text_path, seed=11, eval_every=8)
+def test_two_processes_with_different_hash_seeds_make_equal_tapes(corpus_path: Path, tmp_path: Path) -> None:
+    config = config_of(corpus_path, seed=11, eval_every=8)
     (tmp_path / "config.toml").write_text(to_toml(config))
     here = train_virtual(config, tmp_path / "here", FaultPlan(FAULTS))
     hash_seed = "2" if os.environ.get("PYTHONHASHSEED") == "1" else "1"

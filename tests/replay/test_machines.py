@@ -23,8 +23,8 @@ OTHER: dict[str, Any] = {"reason": "mean", "clock": (1,), "cause": (1, 1), "deta
 
 
 @pytest.fixture(scope="module")
-def run(text_path: Path) -> Live:
-    return live(config_of(text_path, seed=5, quorum=2), FAULTS, [(0.9, {"quorum": 1}), (1.1, {"rounds": 3})])
+def run(corpus_path: Path) -> Live:
+    return live(config_of(corpus_path, seed=5, quorum=2), FAULTS, [(0.9, {"quorum": 1}), (1.1, {"rounds": 3})])
 
 
 def rerun(run: Live, records: list[Record] | None = None, inputs: list[Input] | None = None, **more: Any) -> Any:

@@ -87,8 +87,8 @@ def test_contributions_of_different_lengths_are_refused() -> None:
         read_programs([Record(Kind.MERGED, SYNCER, 1, 1, 0, detail=detail)])
 
 
-def test_replay_of_captures_that_were_recorded_after_later_steps_is_exact(text_path: Path) -> None:
-    config = config_of(text_path, learners=2, rounds=10, fold="delay_corrected", virtual=VirtualConfig(merge_s=0.25))
+def test_replay_of_captures_that_were_recorded_after_later_steps_is_exact(corpus_path: Path) -> None:
+    config = config_of(corpus_path, learners=2, rounds=10, fold="delay_corrected", virtual=VirtualConfig(merge_s=0.25))
     run = live(config)
     records, moved = _captures_late(run)
     assert moved > 5

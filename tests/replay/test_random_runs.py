@@ -20,10 +20,10 @@ SHARE = ROUNDS / random_schedules.ROUNDS
 
 
 @pytest.mark.parametrize("seed", range(RUNS))
-def test_a_random_run_replays_in_journal_order_and_in_another(seed: int, text_path: Path) -> None:
+def test_a_random_run_replays_in_journal_order_and_in_another(seed: int, corpus_path: Path) -> None:
     schedule = draw(seed)
     virtual = VirtualConfig(**{**schedule.virtual, "slow": tuple(schedule.virtual["slow"])})
-    config = config_of(text_path, **{**schedule.config, "rounds": ROUNDS, "seed": seed, "virtual": virtual})
+    config = config_of(corpus_path, **{**schedule.config, "rounds": ROUNDS, "seed": seed, "virtual": virtual})
     faults = [replace(fault, at_ns=int(fault.at_ns * SHARE)) for fault in schedule.faults]
     changes = [(change.at_ns * SHARE / SECOND, change.values) for change in schedule.changes]
     if seed % 2:

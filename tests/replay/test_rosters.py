@@ -18,8 +18,8 @@ FAULTS = (
 )
 
 
-def test_a_run_with_both_replays_bit_for_bit(text_path: Path) -> None:
-    config = config_of(text_path, rounds=40)
+def test_a_run_with_both_replays_bit_for_bit(corpus_path: Path) -> None:
+    config = config_of(corpus_path, rounds=40)
     run = live(config, FAULTS)
     merged = [r for r in run.records if r.kind == Kind.MERGED]
     assert any(3 in r.detail["learners"] for r in merged) and 0 not in merged[-1].detail["learners"]

@@ -30,8 +30,8 @@ RULES: dict[str, dict[str, Any]] = {
 
 
 @pytest.mark.parametrize("name", RULES)
-def test_replay_is_bit_exact_under_faults(name: str, text_path: Path) -> None:
-    run = live(config_of(text_path, seed=len(name), **RULES[name]), FAULTS)
+def test_replay_is_bit_exact_under_faults(name: str, corpus_path: Path) -> None:
+    run = live(config_of(corpus_path, seed=len(name), **RULES[name]), FAULTS)
     kinds = {Kind(r.kind) for r in run.records}
     assert kinds >= {Kind.FAULT_APPLIED, Kind.PROCESS_ENDED, Kind.MERGED}
     assert [r.reason for r in run.records if r.kind == Kind.SYNCER_STARTED] == ["new", "restart"]
@@ -46,13 +46,13 @@ def test_replay_is_bit_exact_under_faults(name: str, text_path: Path) -> None:
     assert again.lives == 2
 
 
-def test_live_settings_replay_also_for_a_process_that_starts_after_the_change(text_path: Path) -> None:
+def test_live_settings_replay_also_for_a_process_that_starts_after_the_change(corpus_path: Path) -> None:
     changes: Changes = [
         (0.7, {"inner.rate": 5e-3, "fold": "delay_corrected"}),
         (0.9, {"outer": "sgd"}),
         (1.2, {"outer": "nesterov", "merge": "mean", "weights": "tokens"}),
     ]
-    run = live(config_of(text_path, rounds=30), FAULTS, changes)
+    run = live(config_of(corpus_path, rounds=30), FAULTS, changes)
     applied = [r for r in run.records if r.kind == Kind.SETTING_APPLIED and r.process == 4]
     lives = [r.incarnation for r in run.records if r.kind == Kind.STATE_ADOPTED and r.process == 4]
     assert any(r.incarnation == lives[-1] for r in applied), "the restarted learner began with the old learning rate"

@@ -25,8 +25,8 @@ from workbench.tape.causality.index import Cut
 
 
 @pytest.fixture(scope="module")
-def run(text_path: Path) -> Live:
-    return live(config_of(text_path, seed=3), FAULTS)
+def run(corpus_path: Path) -> Live:
+    return live(config_of(corpus_path, seed=3), FAULTS)
 
 
 @pytest.fixture(scope="module")

@@ -44,7 +44,7 @@ def test_when_a_standby_claims(changes, times, down, claimed_at):
 
 def test_a_holder_renews_only_while_its_syncer_lives():
     lease = Lease("first", 8.0, 3, None)
-    lease.found(0.0, LeaseEntry(1, "first", 8.0, CONTENTS))
+    lease.entry_read(0.0, LeaseEntry(1, "first", 8.0, CONTENTS))
     lease.absent(0.0)
     assert lease.request(1.9, CONTENTS, alive=True) is None
     assert lease.request(50.0, CONTENTS, alive=False) is None

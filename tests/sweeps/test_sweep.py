@@ -113,12 +113,12 @@ def test_an_impossible_sweep_is_refused_before_anything_is_trained(settings: dic
 
 def test_random_faults_make_other_runs_and_wrong_ones_are_refused_before_any(tmp_path: Path) -> None:
     cell = configs({"merge": ["rda"]})[0]
-    struck = cell._replace(chaos="mtbi=40s,kinds=kill")
-    assert order_of(struck, tmp_path, "").folder != order_of(cell, tmp_path, "").folder
-    axes = [axis_of(key, values) for key, values in {"chaos": ["", struck.chaos], "merge": ["rda", "mean"]}.items()]
+    injected = cell._replace(chaos="mtbi=40s,kinds=kill")
+    assert order_of(injected, tmp_path, "").folder != order_of(cell, tmp_path, "").folder
+    axes = [axis_of(key, values) for key, values in {"chaos": ["", injected.chaos], "merge": ["rda", "mean"]}.items()]
     varied = cells_of(cell.config, {}, axes, [cell.config.seed])
-    assert [cell.chaos for cell in varied] == ["", "", struck.chaos, struck.chaos]
-    assert axes[0].labels == ("none", struck.chaos) and varied[0].config == varied[2].config
+    assert [cell.chaos for cell in varied] == ["", "", injected.chaos, injected.chaos]
+    assert axes[0].labels == ("none", injected.chaos) and varied[0].config == varied[2].config
     with pytest.raises(ConfigError, match="chaos"):
         wb.sweep({"merge": ["rda"]}, seeds=1, out=tmp_path, chaos="mtbi=40s,kinds=flood")
     with pytest.raises(ConfigError, match="allowed: 'ray'"):

@@ -108,7 +108,7 @@ def _round(script: Script, t: int, p: int, version: int, learners: int) -> Itera
         )  # fmt: skip
 
 
-def snapshot_records(epoch: int = 0) -> list[Record]:
+def checkpoint_records(epoch: int = 0) -> list[Record]:
     """Records of a snapshot that is complete, with one learner, and of one that is abandoned."""
     script = Script(epoch)
     taken = [

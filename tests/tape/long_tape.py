@@ -18,7 +18,7 @@ from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.world import World
 
 KINDS = ("kill", "stall", "slow", "nan", "cut")
-STRUCK_EVERY_S = 20
+INJECTED_EVERY_S = 20
 LAP_S = 120
 """Length of the simulated run: some 35,000 events."""
 BATCH = 10_000
@@ -36,7 +36,7 @@ def write_long(folder: Path, events: int, config: RunConfig = CONFIG) -> Path:
     (folder / "config.toml").write_text(to_toml(config), encoding="utf-8")
     with JournalWriter(folder / "journal", HEADER | {"config": to_toml(config)}) as journal:
         laid = 0
-        for lap in laps(struck_run(events, config)):
+        for lap in laps(run_with_faults(events, config)):
             for start in range(0, len(lap), BATCH):
                 journal.append(lap[start : start + BATCH])
             laid += len(lap)
@@ -47,17 +47,17 @@ def write_long(folder: Path, events: int, config: RunConfig = CONFIG) -> Path:
     return folder
 
 
-def struck_run(events: int, config: RunConfig = CONFIG) -> list[Record]:
+def run_with_faults(events: int, config: RunConfig = CONFIG) -> list[Record]:
     """Records of a run in virtual time that faults strike now and then: at least so many, but of `LAP_S` at most."""
-    strikes = [
+    injections = [
         Fault(KINDS[n % len(KINDS)], at * SECOND, learner=n % config.learners, for_ns=2 * SECOND, factor=2.0)
-        for n, at in enumerate(range(5, LAP_S, STRUCK_EVERY_S))
+        for n, at in enumerate(range(5, LAP_S, INJECTED_EVERY_S))
     ]
     arithmetic = SymbolicBackend(config.fragments)
-    world = World(config, arithmetic, FaultPlan(tuple(strikes)))
+    world = World(config, arithmetic, FaultPlan(tuple(injections)))
     until_s = 0
     while len(world.records) < events and until_s < LAP_S:
-        until_s += STRUCK_EVERY_S
+        until_s += INJECTED_EVERY_S
         world.run(until_ns=until_s * SECOND)
         assert world.records, world.failed
     return world.records
@@ -83,7 +83,7 @@ class _Shift:
         self.seqs = {record.process: record.seq for record in records}
         self.width = max(self.seqs) + 1
         self.time_ns = max(record.time_ns for record in records) + SECOND
-        self.lives = max(record.incarnation for record in records)
+        self.incarnations = max(record.incarnation for record in records)
         self.versions = max(record.version for record in records if record.kind == Kind.MERGED)
         self.steps = max(max(record.step, record.global_step, record.round) for record in records) + CONFIG.period
         self.steps -= self.steps % CONFIG.period
@@ -104,9 +104,9 @@ class _Shift:
             changed["version"] = _later(record.version, lap * self.versions)
             changed["base_version"] = _later(record.base_version, lap * self.versions)
         if record.process >= FIRST_LEARNER:
-            changed["incarnation"] = record.incarnation + lap * self.lives
+            changed["incarnation"] = record.incarnation + lap * self.incarnations
         if record.kind in (Kind.LEARNER_JOINED, Kind.PROCESS_STARTED, Kind.PROCESS_ENDED):
-            changed["value"] = record.value + lap * self.lives
+            changed["value"] = record.value + lap * self.incarnations
         if record.kind == Kind.SYNCER_STARTED:
             changed["reason"] = "restart"
         return msgspec.structs.replace(record, **changed)
@@ -120,7 +120,7 @@ class _Shift:
 
     def _detail(self, detail: dict[str, Any], lap: int) -> dict[str, Any]:
         by = {
-            "incarnation": self.lives, "fault": self.faults, "round": self.steps, "reference": self.steps,
+            "incarnation": self.incarnations, "fault": self.faults, "round": self.steps, "reference": self.steps,
             "steps_captured": self.steps, "base_versions": self.versions, "base": self.versions,
             "stamp": self.versions,
         }  # fmt: skip

@@ -14,7 +14,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from tests.tape.examples import run_records, snapshot_records
+from tests.tape.examples import checkpoint_records, run_records
 from tests.tape.strategies import inputs, journals
 from workbench.protocol.records import Kind, Record
 from workbench.tape import Input, JournalWriter, Recorder, StorageFull, TapeError, open_tape, rebuild_tape
@@ -56,9 +56,9 @@ def test_rows_of_a_small_run(tmp_path: Path) -> None:
     assert (tree["merges"].dataset["commit_ns"].values > 0).all() and (
         tree["merges"].dataset["send_ns"].values > 0
     ).all()
-    lives = tree["incarnations"].dataset
-    assert lives["process"].values.tolist()[:3] == [0, 3, 1]
-    assert lives["pid"].values[1] == 100 and lives["why_ended"].values[1] == "exit"
+    incarnations = tree["incarnations"].dataset
+    assert incarnations["process"].values.tolist()[:3] == [0, 3, 1]
+    assert incarnations["pid"].values[1] == 100 and incarnations["why_ended"].values[1] == "exit"
     assert tree["settings"].dataset["key"].values.tolist() == ["grace_s", "merge"]
     assert tree["settings"].dataset["first_round"].values.tolist() == [0, 0]
 
@@ -74,7 +74,7 @@ def test_cause_is_the_event_of_the_send(tmp_path: Path) -> None:
 
 
 def test_every_column_is_filled_by_some_kind(tmp_path: Path) -> None:
-    records = [*run_records(epoch=1), *snapshot_records(epoch=1)]
+    records = [*run_records(epoch=1), *checkpoint_records(epoch=1)]
     step = next(record for record in records if record.kind == Kind.STEP_ENDED)
     step.detail["measures"] = {"learning_rate": 0.25, "grad_norm": 2.0}
     tree = open_tape(written(tmp_path / "run", [*records, Input(0, 0, 4, b"x")]))
@@ -91,7 +91,7 @@ def test_every_column_is_filled_by_some_kind(tmp_path: Path) -> None:
 
 
 def test_snapshots_have_a_row_for_each_process_and_their_fate(tmp_path: Path) -> None:
-    rows = open_tape(written(tmp_path / "run", snapshot_records()))["snapshots"].dataset
+    rows = open_tape(written(tmp_path / "run", checkpoint_records()))["snapshots"].dataset
     columns = ("snapshot", "learner", "step", "seq", "digest", "bytes", "fate")
     actual = list(zip(*(rows[name].values.tolist() for name in columns), strict=True))
     assert actual == [(1, -1, -1, 1, 8, -1, 1), (2, -1, -1, 2, 0, -1, 2), (1, 0, 7, 1, 9, 64, 1)]

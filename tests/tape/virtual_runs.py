@@ -45,7 +45,7 @@ class Looks:
 
     def __init__(self, every: int) -> None:
         self.every = every
-        self.found: list[Look] = []
+        self.taken: list[Look] = []
 
     def on_input(self, world: World, process: int, event: Any) -> None:
         """Nothing."""
@@ -70,7 +70,7 @@ class Looks:
             and m in state.members and state.members[m].known_seq == process.machine.state.seq
         }  # fmt: skip
         syncer = _copied(state) if alive else None
-        self.found.append(Look(len(world.records), syncer, whole))
+        self.taken.append(Look(len(world.records), syncer, whole))
 
 
 def _copied(state: SyncerState) -> SyncerState:
@@ -108,4 +108,4 @@ def taped(seed: int, folder: Path, every: int = 25) -> Taped:
         journal.append(list(world.records))
     with Recorder(folder):
         pass
-    return Taped(config, list(world.records), looks.found, open_tape(folder).load())
+    return Taped(config, list(world.records), looks.taken, open_tape(folder).load())

@@ -17,7 +17,7 @@ SMALL = ModelConfig(layers=1, width=16, heads=2, kv_heads=1, mlp=32, context=16)
 
 
 @pytest.fixture(scope="session")
-def text_path(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def corpus_path(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """File in which the next byte follows from the one before it."""
     path = tmp_path_factory.mktemp("text") / "counting.bin"
     path.write_bytes(np.arange(20_000, dtype=np.int64).astype(np.uint8).tobytes())
@@ -25,7 +25,7 @@ def text_path(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="session")
-def config(text_path: Path) -> RunConfig:
+def config(corpus_path: Path) -> RunConfig:
     return RunConfig(
         learners=2,
         rounds=40,
@@ -33,7 +33,7 @@ def config(text_path: Path) -> RunConfig:
         fragments=4,
         eval_batches=2,
         model=SMALL,
-        data=DataConfig(source="path", path=str(text_path), files="all"),
+        data=DataConfig(source="path", path=str(corpus_path), files="all"),
         inner=InnerConfig(batch=2, warmup=5, rate=1e-2),
     )
 

@@ -35,10 +35,10 @@ def test_the_validation_set_is_the_same_at_every_batch_size(config: RunConfig, t
     ]
     assert stored[0] == stored[1]
     assert (stored[0]["sequences"], stored[0]["context"], stored[0]["text_bytes"]) == (16, 16, text.heldout.size)
-    assert yardstick_of(config.set(eval_batches=3), text_rows(text)).digest != stored[0]["digest"]
+    assert yardstick_of(config.set(eval_batches=3), corpus_rows(text)).digest != stored[0]["digest"]
 
 
-def text_rows(text: Corpus) -> list[dict[str, Any]]:
+def corpus_rows(text: Corpus) -> list[dict[str, Any]]:
     return text.manifest
 
 

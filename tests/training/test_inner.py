@@ -10,7 +10,7 @@ from workbench.config import InnerConfig, RunConfig
 from workbench.config.keys import CHOICES
 from workbench.config.methods import horizon_of
 from workbench.training.optimizers import INNER_OPTIMIZERS, inner_optimizer
-from workbench.training.schedules import rate_factor
+from workbench.training.schedules import learning_rate_factor
 
 
 @pytest.mark.parametrize(
@@ -19,15 +19,15 @@ from workbench.training.schedules import rate_factor
 )
 def test_cosine_with_warm_up(g: int, expected: float) -> None:
     inner = InnerConfig(warmup=10, final_fraction=0.1)
-    assert rate_factor(inner, 110, g) == pytest.approx(expected)
+    assert learning_rate_factor(inner, 110, g) == pytest.approx(expected)
 
 
 def test_constant_schedule_has_no_warm_up() -> None:
-    assert {rate_factor(InnerConfig(schedule="constant"), 100, g) for g in (0, 1, 50, 1000)} == {1.0}
+    assert {learning_rate_factor(InnerConfig(schedule="constant"), 100, g) for g in (0, 1, 50, 1000)} == {1.0}
 
 
 def test_run_shorter_than_its_warm_up_never_leaves_it() -> None:
-    assert rate_factor(InnerConfig(warmup=30), 20, 20) == pytest.approx(2 / 3)
+    assert learning_rate_factor(InnerConfig(warmup=30), 20, 20) == pytest.approx(2 / 3)
 
 
 def test_horizon_is_the_length_of_the_run_unless_set() -> None:

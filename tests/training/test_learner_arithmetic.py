@@ -11,7 +11,7 @@ from workbench.algorithms.corruption import Corruption
 from workbench.algorithms.digest import digest
 from workbench.config import RunConfig
 from workbench.datasets import Corpus
-from workbench.faults.active import GRADIENT, MOMENTS, WEIGHTS
+from workbench.faults.active import GRADIENT, OPT_STATE, WEIGHTS
 from workbench.training.initial_weights import initial_weights
 from workbench.training.learner_arithmetic import HostCopy, LearnerArithmetic
 from workbench.training.program import TrainingProgram
@@ -203,7 +203,7 @@ def test_moments_are_kept_across_folds_and_forgotten_on_request(
     arithmetic.fold(0, fragment_like(config, 0, 0.3), 1, "overwrite", 0.0, None)
     assert all(np.array_equal(a, b) for a, b in zip(arithmetic.moments(), before, strict=True))
     assert any(leaf.any() for leaf in before)
-    arithmetic.reset_moments()
+    arithmetic.reset_opt_state()
     assert not any(leaf.any() for leaf in arithmetic.moments())
 
 
@@ -215,14 +215,14 @@ def test_state_of_a_peer_continues_like_the_peer(
     joiner.load(initial_weights(config))
     for p, flat in enumerate(arithmetic.weights()):
         joiner.adopt(p, flat)
-    joiner.load_moments(arithmetic.moments())
+    joiner.load_opt_state(arithmetic.moments())
     assert joiner.step(2, 2) == arithmetic.step(2, 2)
     assert joiner.digest() == arithmetic.digest()
 
 
 def test_moments_of_another_optimizer_are_refused(arithmetic: LearnerArithmetic) -> None:
     with pytest.raises(ValueError, match=r"moments with 1 arrays came; expected .* 'adamw'"):
-        arithmetic.load_moments([np.zeros(3, np.float32)])
+        arithmetic.load_opt_state([np.zeros(3, np.float32)])
 
 
 def test_memory_of_a_device_is_copied_and_that_of_the_host_is_not(
@@ -276,7 +276,7 @@ def test_a_renewed_learner_has_what_it_last_folded_and_fresh_moments(
     assert np.isfinite(arithmetic.step(3, 3).loss)
 
 
-@pytest.mark.parametrize("part", [WEIGHTS, MOMENTS, GRADIENT])
+@pytest.mark.parametrize("part", [WEIGHTS, OPT_STATE, GRADIENT])
 def test_a_state_with_a_spoilt_part_is_no_state(arithmetic: LearnerArithmetic, part: int) -> None:
     def is_sound() -> bool:
         return arithmetic.is_sound(arithmetic.hold().arrays(arithmetic.fragmentation))

@@ -30,17 +30,17 @@ def changes_of(kind: str, folder: Path) -> dict[str, Any]:
     return asked({"model": str(model), "data.path": str(text), "inner.rate": 1e-2, "eval_batches": 2})
 
 
-def run_of(kind: str, text_path: Path, folder: Path) -> Live:
+def run_of(kind: str, corpus_path: Path, folder: Path) -> Live:
     """A run in which a learner is killed, and later every process; it goes on from a snapshot."""
-    base: RunConfig = config_of(text_path, learners=2, rounds=40, period=4, fragments=4, eval_every=10)
+    base: RunConfig = config_of(corpus_path, learners=2, rounds=40, period=4, fragments=4, eval_every=10)
     kill = Fault("kill", SECOND // 2, learner=1, for_ns=SECOND // 10)
     config = base.set(changes_of(kind, folder))
     return live(config, [kill], snapshots=folder / "snapshots", wanted=[1.5], losses=[(2.0, 0.1, True)])
 
 
 @pytest.mark.parametrize("kind", ["moe", "vit", "gpt2"])
-def test_a_kind_learns_and_replays_after_a_resume(kind: str, text_path: Path, tmp_path: Path) -> None:
-    run = run_of(kind, text_path, tmp_path)
+def test_a_kind_learns_and_replays_after_a_resume(kind: str, corpus_path: Path, tmp_path: Path) -> None:
+    run = run_of(kind, corpus_path, tmp_path)
     assert replayed(run).verify().final_digest == run.digest
     losses = [record.value for record in run.records if record.kind == Kind.EVALUATED]
     assert losses[-1] < losses[0] - 0.3

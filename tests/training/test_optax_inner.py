@@ -12,7 +12,7 @@ from tests.training.custom_models import points
 from tests.training.test_custom_models import config_of, learner_of, linear
 from workbench.config import ConfigError, InnerConfig, from_toml, load, to_toml
 from workbench.config.validate import idle_in
-from workbench.training.schedules import rate_factor
+from workbench.training.schedules import learning_rate_factor
 
 COSINE = optax.warmup_cosine_decay_schedule(0.01, 0.1, 2, 6)
 
@@ -55,7 +55,9 @@ def test_steps_and_gradient_norms_are_those_of_a_plain_loop(inner, reference):
 
 def test_warmup_stable_decay():
     inner = InnerConfig(schedule="wsd", warmup=10, decay_fraction=0.2, final_fraction=0.1)
-    assert [rate_factor(inner, 100, g) for g in (5, 10, 80, 90, 100, 200)] == pytest.approx([0.5, 1, 1, 0.55, 0.1, 0.1])
+    assert [learning_rate_factor(inner, 100, g) for g in (5, 10, 80, 90, 100, 200)] == pytest.approx(
+        [0.5, 1, 1, 0.55, 0.1, 0.1]
+    )
 
 
 def test_the_tape_has_learning_rate_and_gradient_norm_and_replays(tmp_path):

@@ -48,19 +48,19 @@ class Told(Run):
 
     def __init__(self, folder: Path, status: dict[str, Any] | None = None) -> None:
         super().__init__(create_run_folder(folder, to_toml(RunConfig())), None)
-        self.told = status
+        self.current_status = status
         self.looks = 0
         if status is not None:
             (self.path / "control.json").write_text("{}")
 
     @property
     def running(self) -> bool:
-        return self.told is not None
+        return self.current_status is not None
 
     def status(self) -> dict[str, Any]:
         self.looks += 1
-        assert self.told is not None
-        return self.told
+        assert self.current_status is not None
+        return self.current_status
 
 
 def test_a_run_that_goes_on_has_a_row_for_each_learner_with_sign_word_and_colour(tmp_path: Path) -> None:
@@ -184,7 +184,7 @@ def test_a_live_pane_looks_at_the_run_until_it_is_over(tmp_path: Path) -> None:
             await asyncio.sleep(0.02)
         before = pane.object
         write_outcome(run.path, 0, "done")
-        run.told = None
+        run.current_status = None
         while "over" not in pane.object:
             await asyncio.sleep(0.02)
         looks = run.looks

@@ -269,10 +269,10 @@ def test_a_fault_tints_its_learners_row_alone_and_one_of_the_syncer_all_rows(nam
 
 
 def test_names_of_faults_never_lie_over_each_other_or_beyond_the_edge() -> None:
-    struck = [EventBand(3, "slow", "slow L0", 1.0 + n / 100, 2.0) for n in range(8)]
+    injected = [EventBand(3, "slow", "slow L0", 1.0 + n / 100, 2.0) for n in range(8)]
     across = AxisSpec("time_s", "time [s]", 0.0, 10.0)
     look = FigureStyle.of(640, 260, "light")
-    lines = [line for line, _ in _places(struck, across, look)]
+    lines = [line for line, _ in _places(injected, across, look)]
     assert sorted(lines) == [-1] * 5 + [0, 1, 2] and lines[:3] == [0, 1, 2]
     [(_, at)] = _places([EventBand(3, "slow", "slow L0", 9.9, 10.0)], across, look)
     assert 8.0 < at < 9.5

@@ -25,9 +25,9 @@ from workbench.virtual.world import World
 
 ROUNDS = 10
 TOLERANCE = 2e-6
-RATE = 0.5
+LEARNING_RATE = 0.5
 MODEL = ModelConfig(layers=1, width=16, heads=2, kv_heads=1, mlp=32, context=16)
-INNER = InnerConfig(optimizer="sgd", rate=RATE, schedule="constant", warmup=0, decay=0.0, clip=0.0, batch=2)
+INNER = InnerConfig(optimizer="sgd", rate=LEARNING_RATE, schedule="constant", warmup=0, decay=0.0, clip=0.0, batch=2)
 LOCK_STEP: dict[str, Any] = {"period": 1, "fragments": 1, "overlap": 0, "lead": 0}
 CLASSIC: dict[str, Any] = {
     **LOCK_STEP,
@@ -58,7 +58,9 @@ def joint_batches(config: RunConfig, learners: list[int], rounds: int) -> np.nda
     parameters = all_tensors(initial_weights(config), fragmentation)
     for n in range(1, rounds + 1):
         slopes = [gradient(parameters, batch(text, config.seed, m, n, INNER.batch, MODEL.context)) for m in learners]
-        parameters = jax.tree.map(lambda value, *each: value - RATE * sum(each) / len(each), parameters, *slopes)
+        parameters = jax.tree.map(
+            lambda value, *each: value - LEARNING_RATE * sum(each) / len(each), parameters, *slopes
+        )
     return flatten(parameters, fragmentation.layout(0))
 
 

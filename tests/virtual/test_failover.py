@@ -46,9 +46,9 @@ def test_the_invariants_catch_a_faulty_report_of_unrecorded_steps(faulty, monkey
 
 
 class NeverFenced(Lease):
-    def found(self, now, entry):
+    def entry_read(self, now, entry):
         role = self.role
-        super().found(now, entry)
+        super().entry_read(now, entry)
         self.role = role if role == "holding" else self.role
 
 

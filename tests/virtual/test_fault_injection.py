@@ -14,7 +14,7 @@ PLAIN: dict[str, Any] = {"learners": 3, "rounds": 60, "period": 4, "fragments": 
 CONFIG = config_of({"step_model": "fixed", "start_s": 0.2, "delay_s": 0.001}, **PLAIN)
 
 
-def struck(world: World) -> list[Record]:
+def injections(world: World) -> list[Record]:
     return of_kind(world, Kind.FAULT_INJECTED)
 
 
@@ -25,7 +25,7 @@ def ends(world: World) -> list[tuple[str, str]]:
 def test_a_fault_waits_for_its_merge_or_its_round() -> None:
     faults = [Fault("slow", 0, 0, SECOND, 2.0, at_merge=10), Fault("cut", 0, 1, SECOND, at_round=30)]
     world = finished(world_of(CONFIG, faults))
-    slow, cut = struck(world)
+    slow, cut = injections(world)
     merged = [r.time_ns for r in of_kind(world, Kind.MERGE_COMMITTED)]
     assert (slow.reason, cut.reason) == ("slow", "cut")
     assert merged[9] <= slow.time_ns <= merged[9] + MS
@@ -36,20 +36,20 @@ def test_a_fault_waits_for_its_merge_or_its_round() -> None:
 def test_a_fault_comes_again_as_often_as_it_says() -> None:
     repeated = Fault("lose_down", SECOND, 0, count=2, every_ns=SECOND // 2, times=3)
     world = finished(world_of(CONFIG, [repeated]))
-    assert [r.time_ns for r in struck(world)] == [SECOND, SECOND * 3 // 2, 2 * SECOND]
-    assert [r.detail["fault"] for r in struck(world)] == [1, 2, 3]
+    assert [r.time_ns for r in injections(world)] == [SECOND, SECOND * 3 // 2, 2 * SECOND]
+    assert [r.detail["fault"] for r in injections(world)] == [1, 2, 3]
     assert ends(world) == [("lose_down", "used_up")] * 3
 
 
 def test_without_a_number_of_times_it_comes_as_long_as_the_run_goes_on() -> None:
     world = finished(world_of(CONFIG, [Fault("stall", SECOND, 0, 10 * MS, every_ns=SECOND, times=0)]))
-    assert len(struck(world)) == world.now // SECOND
-    assert ends(world) == [("stall", "over")] * len(struck(world))
+    assert len(injections(world)) == world.now // SECOND
+    assert ends(world) == [("stall", "over")] * len(injections(world))
 
 
 def test_every_end_names_its_fault_and_how_long_it_acted() -> None:
     world = finished(world_of(CONFIG, [Fault("cut_up", SECOND, 1, SECOND), Fault("delay", SECOND, 1, 2 * SECOND)]))
-    injected = {r.detail["fault"]: r for r in struck(world)}
+    injected = {r.detail["fault"]: r for r in injections(world)}
     for end in of_kind(world, Kind.FAULT_ENDED):
         began = injected[end.detail["fault"]]
         assert (end.reason, end.peer, end.detail["began_ns"]) == (began.reason, began.peer, began.time_ns)
@@ -67,7 +67,7 @@ def test_healing_ends_what_lasts_and_nothing_of_others() -> None:
         world.tell(HealRequested(1))
     finished(world)
     assert ends(world) == [("cut", "healed"), ("slow", "healed")]
-    assert all(r.detail["until_ns"] == FOREVER_NS for r in struck(world))
+    assert all(r.detail["until_ns"] == FOREVER_NS for r in injections(world))
     assert world.network.acting.is_cut(2) and not world.network.acting.is_cut(1)
 
 

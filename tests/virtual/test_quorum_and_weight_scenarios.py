@@ -65,10 +65,10 @@ def test_survivors_do_not_sit_out_a_time_out(kind: str) -> None:
         kind, 3 * SECOND, learner=0, for_ns=0 if kind == "kill" else FOREVER_NS, round_state=RoundState.PULLING
     )
     world = finished(world_of(config_of({"delay_s": 0.005}, learners=3, quorum=2, **SMALL), [fault]))
-    (struck,) = of_kind(world, Kind.FAULT_INJECTED)
-    after = next(r for r in of_kind(world, Kind.MERGED) if r.time_ns > struck.time_ns)
+    (injected,) = of_kind(world, Kind.FAULT_INJECTED)
+    after = next(r for r in of_kind(world, Kind.MERGED) if r.time_ns > injected.time_ns)
     cap_s = world.config.grace_cap_steps * world.config.virtual.step_s
-    assert (after.time_ns - struck.time_ns) / SECOND <= cap_s + 0.5
+    assert (after.time_ns - injected.time_ns) / SECOND <= cap_s + 0.5
     assert 0 not in contributors(world)[-1]
 
 

@@ -20,7 +20,7 @@ from workbench.protocol.records import Kind
 from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
 from workbench.tape import open_tape
-from workbench.tape.checkpoints.resume_point import passed_over, resumable, snapshot_numbers
+from workbench.tape.checkpoints.resume_point import checkpoint_numbers, passed_over, resumable
 from workbench.tape.ledger.incremental import Ledger
 from workbench.tape.run_folder import RunFolder
 from workbench.virtual.train import RunLost, TrainingProgress, resume_virtual, train_virtual
@@ -98,15 +98,15 @@ def lost(once: Path, tmp_path: Path) -> Path:
 
 
 @pytest.fixture(scope="module")
-def struck_once(text: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+def injected_once(text: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The same under a plan of faults."""
     return lost_run(text, tmp_path_factory.mktemp("struck") / "run", 30, PLANNED, snapshot_every=10)
 
 
 @pytest.fixture
-def struck(struck_once: Path, tmp_path: Path) -> Path:
+def faulty_run(injected_once: Path, tmp_path: Path) -> Path:
     """A copy of it."""
-    return Path(shutil.copytree(struck_once, tmp_path / "run"))
+    return Path(shutil.copytree(injected_once, tmp_path / "run"))
 
 
 def check(run: Path) -> list[int]:
@@ -158,7 +158,7 @@ def test_a_run_that_was_ended_in_order_goes_on(text: Path, tmp_path: Path) -> No
 
 def test_damaged_slots_go_back_to_the_newest_snapshot(lost: Path) -> None:
     run = lost
-    newest = snapshot_numbers(resumable(run))[-1]
+    newest = checkpoint_numbers(resumable(run))[-1]
     RunFolder(run).slots.unlink()
     resume_virtual(run)
     assert check(run) == [0, 1]
@@ -168,7 +168,7 @@ def test_damaged_slots_go_back_to_the_newest_snapshot(lost: Path) -> None:
 
 def test_a_snapshot_that_is_asked_for_rolls_tokens_back(lost: Path) -> None:
     run = lost
-    first = snapshot_numbers(resumable(run))[0]
+    first = checkpoint_numbers(resumable(run))[0]
     with pytest.raises(ConfigError, match=r"there is no checkpoint 99 .*there are: 1, 2"):
         resume_virtual(run, 99)
     assert passed_over(resumable(run), None) == "checkpoint 3 was not written to the end; checkpoint 2 is used"
@@ -189,7 +189,7 @@ def test_without_slots_and_without_a_snapshot_nothing_can_go_on(text: Path, tmp_
 
 def test_a_partial_checkpoint_left_by_a_crash_does_no_harm(lost: Path) -> None:
     run = lost
-    number = snapshot_numbers(resumable(run))[-1]
+    number = checkpoint_numbers(resumable(run))[-1]
     debris = run / "snapshots" / f".draft-{number + 1}-999999999"
     shutil.copytree(run / "snapshots" / str(number), debris)
     resume_virtual(run)
@@ -209,21 +209,21 @@ PLANNED = FaultPlan(
 )
 
 
-def strikes(run: Path) -> list[tuple[int, str, bool]]:
+def injections(run: Path) -> list[tuple[int, str, bool]]:
     """Number in the plan, kind and effect of what struck; each fault of the run has a number of its own."""
     records = [r for r in open_tape(run).wb.records() if r.kind == Kind.FAULT_INJECTED]
     assert [r.detail["fault"] for r in records] == list(range(1, len(records) + 1))
     return [(r.detail["planned"], r.reason, bool(r.detail["effect"])) for r in records]
 
 
-def test_planned_faults_go_on_where_the_run_was_lost(struck: Path) -> None:
-    run = struck
+def test_planned_faults_go_on_where_the_run_was_lost(faulty_run: Path) -> None:
+    run = faulty_run
     before = resumable(run)
     cut = next(r for r in before.records if r.kind == Kind.FAULT_INJECTED and r.reason == "cut")
     skipped: list[str] = []
     resume_virtual(run, say=skipped.append)
     assert check(run) == [0]
-    injected = strikes(run)
+    injected = injections(run)
     assert sorted(injected) == sorted(
         [(1, "cut", True), *4 * [(2, "kill", True)], (3, "loss", True), (4, "nan", True), (5, "kill_syncer", True)]
     ), "each planned fault as often as it was planned; the last is behind the end of the run"
@@ -235,17 +235,17 @@ def test_planned_faults_go_on_where_the_run_was_lost(struck: Path) -> None:
 
 def test_back_at_a_snapshot_the_rest_of_the_plan_goes_on_too(text: Path, tmp_path: Path) -> None:
     run = lost_run(text, tmp_path / "run", 42, PLANNED, snapshot_every=10, snapshots_kept=0)
-    resume_virtual(run, snapshot_numbers(resumable(run))[0])
+    resume_virtual(run, checkpoint_numbers(resumable(run))[0])
     assert check(run) == [0, 1]
-    assert [number for number, _, _ in strikes(run)].count(4) == 1, "it struck in what was rolled back"
-    assert [number for number, _, _ in strikes(run)].count(5) == 1
+    assert [number for number, _, _ in injections(run)].count(4) == 1, "it struck in what was rolled back"
+    assert [number for number, _, _ in injections(run)].count(5) == 1
 
 
-def test_a_resume_can_leave_the_plan_out(struck: Path) -> None:
-    run = struck
+def test_a_resume_can_leave_the_plan_out(faulty_run: Path) -> None:
+    run = faulty_run
     resume_virtual(run, faults=False)
     assert check(run) == [0]
-    assert {kind for _, kind, _ in strikes(run)} == {"cut", "kill", "loss"}
+    assert {kind for _, kind, _ in injections(run)} == {"cut", "kill", "loss"}
     merged = [r.detail["learners"] for r in open_tape(run).wb.records() if r.kind == Kind.MERGED]
     assert 2 not in merged[29] and 2 in merged[-1], "its link is whole again"
 
@@ -258,7 +258,7 @@ def test_what_came_due_while_nothing_ran_is_skipped_and_said(lost: Path) -> None
     skipped: list[str] = []
     resume_virtual(run, say=skipped.append)
     assert check(run) == [0]
-    assert strikes(run) == [(1, "kill", False), (2, "kill", True)]
+    assert injections(run) == [(1, "kill", False), (2, "kill", True)]
     assert f"skipped, since nothing ran when they were due: kill of L1 at merge {stored.merges}" in skipped
 
 

@@ -48,6 +48,6 @@ def test_one_that_was_killed_is_not_started_again() -> None:
 
 def test_a_removal_that_the_quorum_forbids_has_no_effect() -> None:
     world = finished(world_of(CONFIG.set(quorum=3), [REMOVE]))
-    (struck,) = of_kind(world, Kind.FAULT_INJECTED)
-    assert struck.detail["effect"] == 0
+    (injected,) = of_kind(world, Kind.FAULT_INJECTED)
+    assert injected.detail["effect"] == 0
     assert of_kind(world, Kind.SETTING_REFUSED)[0].reason.startswith("without L1 2 learners are left for quorum = 3")

@@ -39,7 +39,7 @@ def storm() -> list[Record]:
 
 
 def test_storm_injects_the_promised_faults(storm: list[Record]) -> None:
-    found = storm_checks.struck(storm, long_s=3.0)
+    found = storm_checks.injected(storm, long_s=3.0)
     assert found.total() >= 60 and min(found[kind] for kind in ("kill", "stall", "cut")) >= 12
     assert found["kill_syncer"] == 1 and storm_checks.two_down(storm) >= 4
 

@@ -39,7 +39,7 @@ def test_the_slots_hold_after_a_kill_what_the_journal_says(state: RoundState, tm
     numbers = JaxBackend(config, TrainingProgram(config, open_text(config.data)))
     kill = Fault("kill_syncer", SECOND, for_ns=200 * MS, round_state=state)
     world = world_of(config, [kill], arithmetic=numbers)
-    world.run(until=lambda w: w.syncer.life == 2)
+    world.run(until=lambda w: w.syncer.incarnation == 2)
     journal = {p: digest(part) for p, part in enumerate(initial_weights(config))}
     journal |= {r.fragment: r.digest for r in of_kind(world, Kind.MERGED)}
     assert {p: digest(part) for p, part in enumerate(numbers.current)} == journal

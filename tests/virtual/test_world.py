@@ -159,14 +159,14 @@ def test_bad_numbers_are_dropped_and_the_fault_is_the_learners_own_record() -> N
 # the syncer's death around a merge
 
 
-def struck_in(state: RoundState, config: RunConfig = CONFIG, at_ns: int = 1500 * MS) -> tuple[World, dict[str, Any]]:
+def injected_in(state: RoundState, config: RunConfig = CONFIG, at_ns: int = 1500 * MS) -> tuple[World, dict[str, Any]]:
     """A run whose syncer is killed when a round is in a state, and what was known at that moment."""
     kill = Fault("kill_syncer", at_ns, for_ns=400 * MS, round_state=state)
     ledger = SymbolicBackend(config.fragments)
     watch = InvariantChecker(config.learners, ledger)
     world = world_of(config, [kill], ledger)
     world.observer = watch
-    world.run(until=lambda w: bool(w.struck))
+    world.run(until=lambda w: bool(w.injected))
     assert not world.syncer.alive
     machine = world.syncer.machine.state
     known = {
@@ -184,7 +184,7 @@ def seen_by_learners(world: World) -> set[tuple[int, int]]:
 
 
 def test_a_kill_between_the_merged_record_and_its_commit_loses_no_merge() -> None:
-    world, known = struck_in(RoundState.COMMITTING)
+    world, known = injected_in(RoundState.COMMITTING)
     (t,) = [t for t, state in known["rounds"].items() if state == RoundState.COMMITTING]
     before, after = world.records[: known["records"]], world.records[known["records"] :]
     merged = [r for r in of_kind(world, Kind.MERGED) if r.round == t]
@@ -199,7 +199,7 @@ def test_a_kill_between_the_merged_record_and_its_commit_loses_no_merge() -> Non
 
 @pytest.mark.parametrize("state", [RoundState.PULLING, RoundState.MERGING])
 def test_a_merge_that_is_not_in_the_journal_never_happened(state: RoundState) -> None:
-    world, known = struck_in(state)
+    world, known = injected_in(state)
     (t,) = [t for t, s in known["rounds"].items() if s == state]
     before, after = world.records[: known["records"]], world.records[known["records"] :]
     assert not [r for r in before if r.kind == Kind.MERGED and r.round == t]
@@ -211,7 +211,7 @@ def test_a_merge_that_is_not_in_the_journal_never_happened(state: RoundState) ->
 
 @pytest.mark.parametrize("state", list(RoundState))
 def test_whatever_the_moment_versions_are_made_once_and_none_that_was_seen_is_lost(state: RoundState) -> None:
-    world, known = struck_in(state, CONFIG.set(quorum=2))
+    world, known = injected_in(state, CONFIG.set(quorum=2))
     made = [(r.fragment, r.version) for r in of_kind(world, Kind.MERGED)]
     assert len(made) == len(set(made)) == world.config.rounds
     assert {(r.fragment, r.version) for r in of_kind(world, Kind.MERGE_COMMITTED)} == set(made)
@@ -226,7 +226,7 @@ def test_whatever_the_moment_versions_are_made_once_and_none_that_was_seen_is_lo
 
 
 def test_learners_train_on_while_the_syncer_is_away() -> None:
-    world, known = struck_in(RoundState.OPEN)
+    world, known = injected_in(RoundState.OPEN)
     down = (known["ns"], known["ns"] + 400 * MS)
     for learner in range(3):
         ends = [r.time_ns for r in own_steps(world, learner)]

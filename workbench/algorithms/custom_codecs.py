@@ -133,7 +133,7 @@ def _with_context(function: Callable[..., Any]) -> Callable[[np.ndarray, Any, Te
     return lambda first, second, ctx: function(first, second)
 
 
-def load_own(value: str) -> None:
+def load_custom(value: str) -> None:
     """Load the functions of a codec, so that errors show early."""
     part = read_part(value)
     if len(value) > TEXT_MAX:
@@ -151,7 +151,7 @@ def _try_floats(value: str) -> None:
     """Refuse a codec that only accepts whole numbers; other errors may be due to the few values of this trial."""
     some = np.linspace(-1, 1, 64, dtype=np.float32)
     try:
-        encode_own(value, some, np.zeros_like(some), b"", trial_context(some.size))
+        encode_custom(value, some, np.zeros_like(some), b"", trial_context(some.size))
     except RuleFailed as error:
         if isinstance(error.__cause__, TypeError | struct.error):
             raise ConfigError(
@@ -171,7 +171,7 @@ def names_codec(value: str) -> bool:
     return bool(part.digest) or part.name in members(FOLDER)
 
 
-def encode_own(
+def encode_custom(
     value: str, values: np.ndarray, base: np.ndarray, memory: bytes, ctx: EncodeContext
 ) -> EncodedContribution:
     """Encode the difference between ``base`` (size,) and ``values`` (size,).
@@ -199,7 +199,7 @@ def encode_own(
     )
 
 
-def decode_own(value: str, payload: Any, base: np.ndarray, ctx: TensorContext) -> np.ndarray:
+def decode_custom(value: str, payload: Any, base: np.ndarray, ctx: TensorContext) -> np.ndarray:
     """Return the values (size,) of a payload; raise `RuleFailed` if the codec does, or returns another shape."""
     with flush_to_zero(), np.errstate(all="ignore"):
         return base - _decoded(value, payload, base.size, ctx)

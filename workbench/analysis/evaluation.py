@@ -17,7 +17,16 @@ from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.analysis.metrics.geometry import RECOMPUTED, against_m, by_merge, merge_coords
 from workbench.analysis.metrics.geometry import geometry_of as recorded_geometry
 from workbench.analysis.metrics.validation import efficiency, first_reach, merges_done
-from workbench.analysis.tables import Array, RunLike, config_of, on_yardstick, opened, tables_of, variable, yardstick
+from workbench.analysis.tables import (
+    Array,
+    RunLike,
+    config_of,
+    on_validation_set,
+    opened,
+    tables_of,
+    variable,
+    yardstick,
+)
 from workbench.config import RunConfig
 from workbench.datasets import ValidationSet, open_text, yardstick_of
 from workbench.errors import ConfigError
@@ -127,7 +136,7 @@ class _MergeEvaluator:
 
     def evaluations(self) -> xr.Dataset:
         """Return all evaluations on the validation set."""
-        return efficiency(on_yardstick(open_tape(self.folder), self.measured_on))
+        return efficiency(on_validation_set(open_tape(self.folder), self.measured_on))
 
     @cached_property
     def losses(self) -> dict[int, float]:

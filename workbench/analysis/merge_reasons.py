@@ -332,9 +332,9 @@ def _cause(tape: xr.DataTree, merged: MergeRound, learner: int) -> str:
     merged_ns, opened = merged.time_ns(merged.event), merged.last(Kind.ROUND_OPENED)
     earlier = (rows["learner"] == learner) & (rows["merge"] >= 0) & (rows["merge"] < merged.merge)
     contributed_ns = rows["captured_ns"][earlier].max(initial=-1)
-    struck = (injected.process == process_of(learner)) & (injected.start_ns <= merged_ns)
-    acting = struck & (injected.end_ns >= (merged.time_ns(opened) if opened >= 0 else merged_ns))
-    unrecovered = struck & np.isin(injected.kind.astype(str), ENDING_KINDS) & (injected.start_ns >= contributed_ns)
+    is_target = (injected.process == process_of(learner)) & (injected.start_ns <= merged_ns)
+    acting = is_target & (injected.end_ns >= (merged.time_ns(opened) if opened >= 0 else merged_ns))
+    unrecovered = is_target & np.isin(injected.kind.astype(str), ENDING_KINDS) & (injected.start_ns >= contributed_ns)
     acting[np.flatnonzero(unrecovered)[-1:]] = True
     phrases = []
     for kind, start_ns in zip(injected.kind[acting], injected.start_ns[acting], strict=True):

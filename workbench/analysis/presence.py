@@ -52,31 +52,39 @@ class Presence:
     """
 
     close_ns: int
-    lives: list[IncarnationSpan] = field(default_factory=list)
+    incarnations: list[IncarnationSpan] = field(default_factory=list)
     connected: Array = field(default_factory=lambda: EMPTY)
     removed_ns: int = -1
 
     @property
     def first_joined_ns(self) -> int:
-        return min((life.joined_ns for life in self.lives if life.joined_ns >= 0), default=-1)
+        return min(
+            (incarnation.joined_ns for incarnation in self.incarnations if incarnation.joined_ns >= 0), default=-1
+        )
 
     @property
     def alive(self) -> Array:
         """Spans in which a process lives."""
-        return union([(life.started_ns, self._end(life)) for life in self.lives])
+        return union([(incarnation.started_ns, self._end(incarnation)) for incarnation in self.incarnations])
 
     @property
     def healed(self) -> Array:
         """Spans in which the living process is healed."""
-        return union([(life.healed_ns, self._end(life)) for life in self.lives if life.healed_ns >= 0])
+        return union(
+            [
+                (incarnation.healed_ns, self._end(incarnation))
+                for incarnation in self.incarnations
+                if incarnation.healed_ns >= 0
+            ]
+        )
 
     @property
     def expected(self) -> Array:
         """Spans in which it is healed and connected."""
         return intersect(self.healed, self.connected)
 
-    def _end(self, life: IncarnationSpan) -> int:
-        return life.ended_ns if life.ended_ns >= 0 else self.close_ns
+    def _end(self, incarnation: IncarnationSpan) -> int:
+        return incarnation.ended_ns if incarnation.ended_ns >= 0 else self.close_ns
 
 
 class _MembershipReader:
@@ -84,18 +92,18 @@ class _MembershipReader:
 
     def __init__(self, close_ns: int) -> None:
         self.presence = Presence(close_ns)
-        self.lives = self.presence.lives
+        self.incarnations = self.presence.incarnations
         self.open_since, self.lost_by = -1, ""
         self.connections: list[tuple[int, int]] = []
         self.supervised: set[float] = set()
 
     def enter(self, event: int, kind: int, time_ns: int, value: float, reason: str) -> None:
         """Enter an event of `_KINDS`; ``value`` is the number of the process."""
-        joined = [life for life in self.lives if life.joined_ns >= 0]
+        joined = [incarnation for incarnation in self.incarnations if incarnation.joined_ns >= 0]
         if kind == Kind.LEARNER_JOINED:
-            life = self.life(value, time_ns)
-            if life.joined_ns < 0:
-                life.joined_ns, life.joined_event = time_ns, event
+            incarnation = self.incarnation(value, time_ns)
+            if incarnation.joined_ns < 0:
+                incarnation.joined_ns, incarnation.joined_event = time_ns, event
             self.disconnected(time_ns)
             self.open_since, self.lost_by = time_ns, ""
         elif kind == Kind.LEARNER_LOST:
@@ -107,22 +115,22 @@ class _MembershipReader:
                 joined[-1].end(time_ns, died=reason in DEATHS)
         elif kind == Kind.PROCESS_STARTED:
             self.supervised.add(value)
-            self.life(value, time_ns)
+            self.incarnation(value, time_ns)
         elif kind == Kind.PROCESS_ENDED:
-            for life in (life for life in self.lives if life.number == value):
-                life.end(time_ns, died=time_ns < self.presence.close_ns)
+            for incarnation in (incarnation for incarnation in self.incarnations if incarnation.number == value):
+                incarnation.end(time_ns, died=time_ns < self.presence.close_ns)
         elif joined and joined[-1].healed_ns < 0:
             joined[-1].healed_ns = time_ns
 
-    def life(self, number: float, time_ns: int) -> IncarnationSpan:
+    def incarnation(self, number: float, time_ns: int) -> IncarnationSpan:
         """Return the process with a number, started now if its start is not recorded."""
-        for life in self.lives:
-            if life.number == number:
-                return life
-        for life in self.lives:
-            life.end(self._last_sign(time_ns), died=True)
-        self.lives.append(IncarnationSpan(int(number), time_ns))
-        return self.lives[-1]
+        for incarnation in self.incarnations:
+            if incarnation.number == number:
+                return incarnation
+        for incarnation in self.incarnations:
+            incarnation.end(self._last_sign(time_ns), died=True)
+        self.incarnations.append(IncarnationSpan(int(number), time_ns))
+        return self.incarnations[-1]
 
     def _last_sign(self, time_ns: int) -> int:
         """Return the last known time of a process without a recorded end, ``time_ns`` at the latest."""
@@ -135,9 +143,9 @@ class _MembershipReader:
 
     def done(self) -> Presence:
         """Close open spans; a process without a supervisor whose socket closed for good counts as dead from then."""
-        for life in self.lives[-1:]:
-            if life.number not in self.supervised and self.lost_by == "socket":
-                life.end(self._last_sign(self.presence.close_ns), died=True)
+        for incarnation in self.incarnations[-1:]:
+            if incarnation.number not in self.supervised and self.lost_by == "socket":
+                incarnation.end(self._last_sign(self.presence.close_ns), died=True)
         self.disconnected(self.presence.close_ns)
         self.presence.connected = union(self.connections)
         return self.presence
@@ -188,8 +196,8 @@ def faults(tables: Tables) -> FaultIntervals:
     continues.
     """
     details, known = tables.details_of(Kind.FAULT_INJECTED), ends(tables)
-    struck = tables.events_of(Kind.FAULT_INJECTED).tolist()
-    wanted = np.array([event for event in struck if acted(details.get(event, {}))], np.int64)
+    injected = tables.events_of(Kind.FAULT_INJECTED).tolist()
+    wanted = np.array([event for event in injected if acted(details.get(event, {}))], np.int64)
     process, start, kind = (tables["events"][name][wanted] for name in ("peer", "time_ns", "reason"))
     end = start.copy()
     for i, event in enumerate(wanted.tolist()):

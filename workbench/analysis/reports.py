@@ -95,7 +95,7 @@ def overview(source: TableSource, *, written: bool = False) -> dict[str, Any]:
             "refused": incidents.refused(tables),
             "quarantines": incidents.quarantines(tables),
             "recoveries": incidents.recoveries(tables),
-            "snapshots": incidents.snapshots_taken(tables),
+            "snapshots": incidents.checkpoints_taken(tables),
             "resumes": incidents.resumes(tables),
         },
         "learners": _learners(tables, parts),
@@ -158,7 +158,7 @@ def imported(source: xr.DataTree) -> dict[str, Any]:
     tables, untold = tables_of(source), source.wb.untold
     masks, stale = participation_of(tables), staleness_of(tables)
     shares = None if "goodput" in untold else time_shares(tables)
-    times, steps, lives = tables.merged_ns, tables["steps"], presences(tables)
+    times, steps, incarnations = tables.merged_ns, tables["steps"], presences(tables)
     step_counts = source.attrs["imported"].get("steps_by_replica")  # a row may stand for several steps
 
     def replica(learner: int, name: str) -> dict[str, Any]:
@@ -170,7 +170,7 @@ def imported(source: xr.DataTree) -> dict[str, Any]:
             "tokens": int(steps["tokens"][mine].sum()),
             "syncs": int(synced.sum()),
             "participation": or_none(masks.per_learner[learner]),
-            "lives": len(lives[learner].lives),
+            "lives": len(incarnations[learner].incarnations),
             "steps_per_sync": spread(stale["steps"][synced])["median"],
             "goodput": None
             if shares is None

@@ -151,7 +151,7 @@ def step_times(tables: Tables) -> list[SummaryStatistics]:
 
 
 def processes_started(tables: Tables) -> list[int]:
-    return [len(presence.lives) for presence in presences(tables)]
+    return [len(presence.incarnations) for presence in presences(tables)]
 
 
 FROM = "s from the start of rounds"

@@ -46,7 +46,7 @@ class Tables(dict[str, Columns]):
     ) -> None:
         super().__init__(tables)
         self._sizes, self.config = sizes, config or RunConfig()
-        self.found: dict[Any, Any] = {}
+        self.cache: dict[Any, Any] = {}
         """Results of functions that are called `once`."""
 
     @cached_property
@@ -159,9 +159,9 @@ def once(function: Callable[Concatenate[Tables, P], T]) -> Callable[Concatenate[
     @wraps(function)
     def asked(tables: Tables, /, *args: P.args, **kwargs: P.kwargs) -> T:
         key = function, args, *kwargs.items()
-        if key not in tables.found:
-            tables.found[key] = function(tables, *args, **kwargs)
-        result: T = tables.found[key]
+        if key not in tables.cache:
+            tables.cache[key] = function(tables, *args, **kwargs)
+        result: T = tables.cache[key]
         return result
 
     return asked
@@ -329,7 +329,7 @@ def yardstick(source: TableSource) -> ValidationSet | None:
     return yardstick_of(config_of(source), manifest)
 
 
-def on_yardstick(tape: xr.DataTree, measured_on: ValidationSet) -> xr.DataTree:
+def on_validation_set(tape: xr.DataTree, measured_on: ValidationSet) -> xr.DataTree:
     """Return a run with its evaluations on one validation set: its own, or one that `workbench.evaluate` used."""
     if yardstick(tape) == measured_on:
         return tape
@@ -338,7 +338,7 @@ def on_yardstick(tape: xr.DataTree, measured_on: ValidationSet) -> xr.DataTree:
     return other
 
 
-def on_one_yardstick(tapes: Sequence[xr.DataTree]) -> list[xr.DataTree]:
+def on_one_validation_set(tapes: Sequence[xr.DataTree]) -> list[xr.DataTree]:
     """Return the runs on a validation set that all were measured on; unchanged if there is none."""
     own = [yardstick(tape) for tape in tapes]
     if None in own or len(set(own)) == 1:
@@ -347,7 +347,7 @@ def on_one_yardstick(tapes: Sequence[xr.DataTree]) -> list[xr.DataTree]:
         if candidate is not None and all(
             candidate == mine or candidate.digest in _also(t) for mine, t in zip(own, tapes, strict=True)
         ):
-            return [on_yardstick(tape, candidate) for tape in tapes]
+            return [on_validation_set(tape, candidate) for tape in tapes]
     return list(tapes)
 
 

@@ -102,7 +102,7 @@ def shown(comparison: Comparison) -> Iterator[Any]:
         apart = (f"{value} ({more})" if more else value for value, more in zip(others, differences, strict=True))
         rows.append((titled(name, comparison.unit), first, *apart))
     yield aligned("at the end (difference to A)", heads, rows)
-    yield from _yardsticks(comparison, letters)
+    yield from _validation_sets(comparison, letters)
     for row in comparison.reached:
         yield ""
         yield aligned(
@@ -181,13 +181,15 @@ def _bracket(axis: str, bracket: Any) -> str:
     return units.between(bracket, "{:.2f}".format if axis == "time_s" else units.count)
 
 
-def _yardsticks(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
+def _validation_sets(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
     """Yield the validation sets of the runs, and losses that cannot be compared."""
     first = comparison.yardsticks[0]
-    yield Text(f"losses of A were measured on {units.yardstick(first)}", style="dim")
+    yield Text(f"losses of A were measured on {units.validation_set_text(first)}", style="dim")
     for letter, label, other in zip(letters[1:], comparison.labels[1:], comparison.yardsticks[1:], strict=True):
         if other is None or first is None or other["digest"] != first["digest"]:
-            yield Text(f"losses of {letter} do not compare with those of A: {units.yardstick(other)}", style="bold")
+            yield Text(
+                f"losses of {letter} do not compare with those of A: {units.validation_set_text(other)}", style="bold"
+            )
             if other is not None and first is not None:
                 line = f"workbench evaluate {typed(label)} --like {typed(comparison.labels[0])}"
                 yield Text(f"to measure them on one: {line}", style="dim")

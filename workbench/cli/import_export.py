@@ -28,7 +28,7 @@ MODELS = {"hf": (*WEIGHTS, "tokenizer"), "safetensors": WEIGHTS, "orbax": WEIGHT
 FLAGS = {"start_s": "--from", "end_s": "--to"}
 """Flags that only some formats have."""
 FLAGS |= {name: f"--{name}" for name in ("speed", "picture", "theme", *MODELS["hf"])}
-SNAPSHOT_HELP = "weights of this checkpoint (default: those after the last merge)"
+CHECKPOINT_HELP = "weights of this checkpoint (default: those after the last merge)"
 TOKENIZER_HELP = "hf:OWNER/NAME or a tokenizer.json, for a run on token ids that recorded none"
 
 
@@ -103,7 +103,7 @@ def _print_map(path: Path) -> None:
 
 def add_checkpoint(parser: options.Parser, prefix: str = "") -> None:
     parser.add_argument(
-        "--checkpoint", "--snapshot", dest="snapshot", metavar="N", type=int, help=prefix + SNAPSHOT_HELP
+        "--checkpoint", "--snapshot", dest="snapshot", metavar="N", type=int, help=prefix + CHECKPOINT_HELP
     )
 
 

@@ -25,7 +25,7 @@ from workbench.cli.units import (
 )
 from workbench.config.validate import idle_beside
 from workbench.protocol.divergence import FAILED
-from workbench.views.incident_text import FAULTS_MAX, effect, heading, sentences, struck, struck_at, unstruck
+from workbench.views.incident_text import FAULTS_MAX, effect, heading, injected, injected_at, sentences, unstruck
 
 Report = Mapping[str, Any]
 LEARNERS_MAX = 40
@@ -118,7 +118,7 @@ def settings(config: Report) -> str:
     }[config["grace"]]
     lead = "" if config["lead"] is None else f", lead {config['lead']}"
     acting = [config[key] for key in ("outer_rate", "outer_momentum") if not idle_beside(key, config, "")]
-    outer = " ".join([config["outer"], "/".join(f"{rate:g}" for rate in acting)]).rstrip()
+    outer = " ".join([config["outer"], "/".join(f"{learning_rate:g}" for learning_rate in acting)]).rstrip()
     outer = "gradients to one optimiser" if config.get("inner.payload") == "gradient" else f"outer {outer}"
     return (
         f"{plural(config['learners'], 'learner')}, K {config['quorum']}, {config['eligibility']}, {grace}{lead}; "
@@ -197,7 +197,7 @@ def incidents(report: Report) -> Iterator[Any]:
     if report["faults"]:
         yield ""
         shown, hidden = some(report["faults"], FAULTS_MAX)
-        rows = [(struck_at(row), struck(row), effect(row)) for row in shown]
+        rows = [(injected_at(row), injected(row), effect(row)) for row in shown]
         yield aligned(heading(report["faults"]), (">at", "fault", "effect"), rows)
         if hidden:
             yield hidden

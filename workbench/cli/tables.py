@@ -159,7 +159,7 @@ def _why_not_in(report: Report) -> Any:
     return aligned("why not in a merge", ("", "reason", ">times", "learners", "the learner"), rows)
 
 
-MEASURES = {
+METRICS = {
     "versions": ("version merged into - 1 - base version", plain),
     "steps": ("local drift: local steps since the base was folded, no staleness", plain),
     "rounds": ("round - round of the base", plain),
@@ -174,7 +174,7 @@ def staleness(report: Report, width: int) -> Iterator[Any]:
     yield Text(f"staleness of {plural(report['contributions'], 'merged contribution')}", style="bold")
     rows = [
         (name, *(write(report["all"][name][which]) for which in SPREAD), about + steady)
-        for name, (about, write) in MEASURES.items()
+        for name, (about, write) in METRICS.items()
         for steady in [f" (H = {report['period']})" if name == "rounds" else ""]
     ]
     yield aligned("", ("", ">median", ">p95", ">max", ""), rows)
@@ -189,7 +189,7 @@ def staleness(report: Report, width: int) -> Iterator[Any]:
     rows = [
         (
             label(row["learner"]),
-            *(three(row[name], milliseconds if name == "lag" else plain, "/") for name in MEASURES),
+            *(three(row[name], milliseconds if name == "lag" else plain, "/") for name in METRICS),
             three(report["behind"][row["learner"]], tenths, "/"),
         )
         for row in learners
@@ -384,7 +384,7 @@ def validation(report: Report, width: int) -> Iterator[Any]:
     yield Text(f"validation loss {losses}{best}", style="bold")
     if report["accuracy"] is not None:
         yield f"accuracy {report['accuracy']:.1f} % of the validation images"
-    yield Text(f"measured on {units.yardstick(report['yardstick'])}", style="dim")
+    yield Text(f"measured on {units.validation_set_text(report['yardstick'])}", style="dim")
     first = 1 if report["first"] is not None else 0
     if report["evaluations"] > first + 1:
         merges = course["merges"][first:]

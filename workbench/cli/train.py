@@ -197,10 +197,10 @@ def tell(out: Path, code: int, more: dict[str, Any], as_json: bool, strict: bool
 
 def _virtual(config: RunConfig, out: Path, faults: FaultPlan) -> tuple[int, dict[str, Any]]:
     from workbench.datasets import check_text
-    from workbench.datasets.corpus import kept_text
+    from workbench.datasets.corpus import kept_corpus
     from workbench.virtual.train import train_virtual
 
-    with kept_text(config.data) as text:
+    with kept_corpus(config.data) as text:
         if config.data.source == "path" and not config.data.own:
             check_text(text, config)
             print(f"workbench: {text.describe()}", file=sys.stderr)
@@ -290,7 +290,7 @@ def run_resume(arguments: argparse.Namespace) -> int:
     from workbench.cli.multihost import listening_of, print_joining
     from workbench.engine.resume import resume
     from workbench.faults.plan import rest_line
-    from workbench.tape.checkpoints.resume_point import move_text, rest_for, resumable
+    from workbench.tape.checkpoints.resume_point import move_corpus, rest_for, resumable
     from workbench.tape.mirror.bucket import is_mirror
     from workbench.training.process_setup import stay_on_cpu
 
@@ -310,7 +310,7 @@ def run_resume(arguments: argparse.Namespace) -> int:
         return tell(run.path, code, more, arguments.json, arguments.strict) if more else code
     path = Path(path)
     if arguments.data is not None:
-        move_text(path, arguments.data)
+        move_corpus(path, arguments.data)
     stored = resumable(path)
     _say(rest_line(rest_for(stored, faults)) if faults else "")
     if stored.header.get("clock") == "real":

@@ -30,7 +30,7 @@ def unit(long: str) -> str:
     return long.replace(" per ", "/")
 
 
-def yardstick(validation_set: Mapping[str, Any] | None) -> str:
+def validation_set_text(validation_set: Mapping[str, Any] | None) -> str:
     if validation_set is None:
         return "an unknown validation set"
     return f"{validation_set['sequences']:,} validation sequences of {validation_set['context']} tokens (hash {validation_set['digest'][:8]})"

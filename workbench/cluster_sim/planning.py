@@ -158,9 +158,9 @@ def sketch(cluster: Cluster, learners: Sequence[int], method: str = "decoupled")
         days = _days(single, DAYS_MAX * number)
         row = [SimulationTask(whole, method, days, seed, 0, RoundRules()) for seed in range(SKETCHED)]
         for task in row:
-            life = LearnerLifecycle(single, True, task.seed, 0, np.empty((0, 4)))
-            stops = life.go_on(days * DAY_S, False)
-            shares = mean_shares([life])
+            history = LearnerLifecycle(single, True, task.seed, 0, np.empty((0, 4)))
+            stops = history.go_on(days * DAY_S, False)
+            shares = mean_shares([history])
             if method != "decoupled":
                 own = _own_share(stops, days, single.period * single.step_s, number)
                 shares = {name: share * own for name, share in shares.items()} | {"sync_wait": 1.0 - own}

@@ -28,7 +28,9 @@ STOP, LOSS, HIT, PLANNED = range(4)
 
 
 @kernel
-def follow(state: Any, rules: Any, due: Any, struck: Any, planned: Any, until: float) -> tuple[Any, Any, Any, int, int]:
+def follow(
+    state: Any, rules: Any, due: Any, injected: Any, planned: Any, until: float
+) -> tuple[Any, Any, Any, int, int]:
     """Continue a learner until a time [s]; ``state`` (STATE_SIZE,) changes in place.
 
     ``EXPOSURE`` in it is the clock of failures: it runs while the learner steps, slower by the share of its slices that
@@ -43,12 +45,12 @@ def follow(state: Any, rules: Any, due: Any, struck: Any, planned: Any, until: f
     heap = [(due[i, 0], due[i, 1]) for i in range(len(due))]
     heap.append((0.0, 0.0))  # a list needs an element for its type
     heap.pop()
-    stops = np.empty((2 * len(struck) + 2 * len(planned) + len(due) + 4, 3))
-    losses = np.empty((len(struck) + len(planned), 3))
+    stops = np.empty((2 * len(injected) + 2 * len(planned) + len(due) + 4, 3))
+    losses = np.empty((len(injected) + len(planned), 3))
     counts = np.zeros(4, np.int64)
     while state[NOW] < until:
         present = min(slices, slices + rules[SPARES] - state[AWAY])
-        lost = _step(state, rules, heap, struck, planned, until, present, losses, counts)
+        lost = _step(state, rules, heap, injected, planned, until, present, losses, counts)
         stopped, j = state[NOW], counts[PLANNED]
         if lost > 0.0 or (j < len(planned) and planned[j, 0] <= stopped and planned[j, 3] > 0.0):
             state[NOW] += rules[DETECT]
@@ -80,13 +82,21 @@ def follow(state: Any, rules: Any, due: Any, struck: Any, planned: Any, until: f
 
 @kernel
 def _step(
-    state: Any, rules: Any, heap: Any, struck: Any, planned: Any, until: float, present: float, losses: Any, counts: Any
+    state: Any,
+    rules: Any,
+    heap: Any,
+    injected: Any,
+    planned: Any,
+    until: float,
+    present: float,
+    losses: Any,
+    counts: Any,
 ) -> float:
     """Step until the end of the step with the next change; return the number of slices that failed in it."""
     slices, now, i, j = rules[SLICES], state[NOW], counts[HIT], counts[PLANNED]
     first = until - now
-    if i < len(struck):
-        first = min(first, (struck[i, 0] - state[EXPOSURE]) * slices / present)
+    if i < len(injected):
+        first = min(first, (injected[i, 0] - state[EXPOSURE]) * slices / present)
     if len(heap):
         first = min(first, heap[0][0] - now)
     if j < len(planned):
@@ -95,10 +105,10 @@ def _step(
     now += passed
     exposure = state[EXPOSURE] + passed * present / slices
     lost = 0.0
-    while i < len(struck) and struck[i, 0] <= exposure:
-        size = min(struck[i, 1], present - lost)
+    while i < len(injected) and injected[i, 0] <= exposure:
+        size = min(injected[i, 1], present - lost)
         if size > 0.0:
-            _lose(heap, losses, counts, now - (exposure - struck[i, 0]) * slices / present, struck[i, 2], size)
+            _lose(heap, losses, counts, now - (exposure - injected[i, 0]) * slices / present, injected[i, 2], size)
             lost += size
         state[FAILURES] += 1.0
         i += 1

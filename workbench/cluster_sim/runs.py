@@ -125,27 +125,30 @@ def simulate_run(
     cluster = learner_cluster(cluster, method)
     synchronous = is_diloco(method)
     absences = planned_absences(cluster, days, seed)
-    lives = [
+    histories = [
         LearnerLifecycle(cluster, method != "data_parallel", seed, m, absences[m], as_of)
         for m in range(cluster.learners)
     ]
     until, down = days * DAY_S, 0.0
     keep = events or synchronous
     windows = 1 if keep else max(1, math.ceil(failures_expected(cluster, days) / WINDOW_FAILURES))
-    carried = [np.empty((0, 3)) for _ in lives]
+    carried = [np.empty((0, 3)) for _ in histories]
     for window in range(windows):
         start, end = until * window / windows, until * (window + 1) / windows
-        stops = [np.concatenate([before, life.go_on(end, keep)]) for before, life in zip(carried, lives, strict=True)]
+        stops = [
+            np.concatenate([before, history.go_on(end, keep)])
+            for before, history in zip(carried, histories, strict=True)
+        ]
         if not synchronous:
             down += _all_stopped(stops, start, end)
         carried = [spans[spans[:, 1] > end] for spans in stops]
-    shares = mean_shares(lives)
+    shares = mean_shares(histories)
     if synchronous:
-        shares, down = _in_step(cluster, lives, shares, until)
-    stop_table = [np.concatenate(life.stops) for life in lives] if events else []
-    loss_table = [np.concatenate(life.losses) for life in lives] if events else []
-    failures = sum(int(life.state[renewal.FAILURES]) for life in lives)
-    stopped = sum(int(life.state[renewal.STOPS]) for life in lives)
+        shares, down = _in_step(cluster, histories, shares, until)
+    stop_table = [np.concatenate(history.stops) for history in histories] if events else []
+    loss_table = [np.concatenate(history.losses) for history in histories] if events else []
+    failures = sum(int(history.state[renewal.FAILURES]) for history in histories)
+    stopped = sum(int(history.state[renewal.STOPS]) for history in histories)
     return ClusterRun(
         cluster, method, days, seed, shares, 1.0 - down / until, failures, stopped, 1.0, stop_table, loss_table
     )
@@ -175,7 +178,7 @@ class LearnerLifecycle:
             cluster.slices, cluster.spare_slices, elastic, step, cluster.detect_s, cluster.shrink_s, cluster.grow_s,
             cluster.restart_s, cluster.checkpoint_s,
         )  # fmt: skip
-        self.due, self.struck = np.empty((0, 2)), np.empty((0, 3))
+        self.due, self.injected = np.empty((0, 2)), np.empty((0, 3))
         self.drawn = 0.0
         self.planned = planned
         self.stops: list[Array] = []
@@ -187,10 +190,10 @@ class LearnerLifecycle:
         if now >= until:
             return np.empty((0, 3))
         self._draw(exposure + until - now + 2 * self.rules[renewal.STEP])
-        self.due, stops, losses, struck, planned = renewal.follow(
-            self.state, self.rules, self.due, self.struck, self.planned, until
+        self.due, stops, losses, injected, planned = renewal.follow(
+            self.state, self.rules, self.due, self.injected, self.planned, until
         )
-        self.struck, self.planned = self.struck[struck:], self.planned[planned:]
+        self.injected, self.planned = self.injected[injected:], self.planned[planned:]
         if keep:
             self.stops.append(stops)
             self.losses.append(losses)
@@ -199,7 +202,7 @@ class LearnerLifecycle:
     def _draw(self, until: float) -> None:
         """Draw the failures up to a time of exposure [s]: Poisson processes of the chips and of the racks."""
         drawn = np.concatenate([self._drawn(random, until) for random in self.randoms])
-        self.struck = np.concatenate([self.struck, drawn[np.argsort(drawn[:, 0], kind="stable")]])
+        self.injected = np.concatenate([self.injected, drawn[np.argsort(drawn[:, 0], kind="stable")]])
         self.drawn = until
 
     def _drawn(self, random: np.random.Generator, until: float) -> Array:
@@ -215,9 +218,9 @@ class LearnerLifecycle:
             count = random.poisson(rate / len(self.randoms) * (until - self.drawn))
             times.append(random.uniform(self.drawn, until, count))
             sizes.append(np.full(count, float(size)))
-        struck, size_of = np.concatenate(times), np.concatenate(sizes)
-        order = np.argsort(struck)
-        return np.stack([struck[order], size_of[order], cluster.repair.draw(random, len(struck))], axis=1)
+        injected, size_of = np.concatenate(times), np.concatenate(sizes)
+        order = np.argsort(injected)
+        return np.stack([injected[order], size_of[order], cluster.repair.draw(random, len(injected))], axis=1)
 
 
 def planned_absences(cluster: Cluster, days: float, seed: int) -> list[Array]:
@@ -250,8 +253,8 @@ def _learners_at(site: int, cluster: Cluster) -> range:
     return range(first, max(first + 1, -(-(site + 1) * cluster.learners // cluster.sites)))
 
 
-def mean_shares(lives: list[LearnerLifecycle]) -> dict[str, float]:
-    states = np.array([life.state for life in lives])
+def mean_shares(histories: list[LearnerLifecycle]) -> dict[str, float]:
+    states = np.array([history.state for history in histories])
     shares = {name: float((states[:, entry] / states[:, renewal.NOW]).mean()) for name, entry in SPENT.items()}
     return {**shares, "sync_wait": 0.0}
 
@@ -268,7 +271,7 @@ def _all_stopped(stops: list[Array], start: float, end: float) -> float:
 
 
 def _in_step(
-    cluster: Cluster, lives: list[LearnerLifecycle], shares: dict[str, float], until: float
+    cluster: Cluster, histories: list[LearnerLifecycle], shares: dict[str, float], until: float
 ) -> tuple[dict[str, float], float]:
     """Let learners wait for each other every H steps; return the shares of the time, and the time [s] without any step.
 
@@ -276,16 +279,16 @@ def _in_step(
     without waiting. Repairs that end while it waits count as if they ended later, so each makes the goodput too low by
     less than a resize.
     """
-    steps = min(int(life.state[renewal.STEPPED] / life.rules[renewal.STEP]) for life in lives)
+    steps = min(int(history.state[renewal.STEPPED] / history.rules[renewal.STEP]) for history in histories)
     rounds = steps // cluster.period
     if not rounds:
         raise ConfigError(f"{until:g} s are less than one round of {cluster.period} steps; allowed: a longer run")
     bounds, tables = [], []
-    for life in lives:
-        stops = np.concatenate(life.stops)
+    for history in histories:
+        stops = np.concatenate(history.stops)
         pauses = np.concatenate([[0.0], np.cumsum(stops[:, 1] - stops[:, 0])])
         stepped = stops[:, 0] - pauses[:-1]
-        at = np.arange(rounds + 1) * cluster.period * life.rules[renewal.STEP]
+        at = np.arange(rounds + 1) * cluster.period * history.rules[renewal.STEP]
         bounds.append(at + pauses[np.searchsorted(stepped, at * (1 + 1e-12), side="right")])
         tables.append(stops)
     took = np.diff(np.array(bounds), axis=1)

@@ -42,7 +42,7 @@ def complete(key: str, built_in: tuple[str, ...], value: Any) -> str:
     except TypeError as error:
         line = f"{key} needs a function of one argument, as in {EXAMPLES[key]}"
         raise ConfigError(line, code="wrong_type", key=key) from error
-    return str(registry.own_part(value))
+    return str(registry.custom_part(value))
 
 
 def _from_text(key: str, built_in: tuple[str, ...], text: str) -> str:

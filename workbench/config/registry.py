@@ -152,7 +152,7 @@ def complete(folder: str, key: str, value: Any) -> str:
     Missing options get their defaults, so that the tape has all of them.
     """
     if callable(value) or isinstance(value, tuple):
-        part = own_part(value)
+        part = custom_part(value)
         if callable(value):
             _check_arguments(folder, value)
         return str(part)
@@ -208,7 +208,7 @@ def returns_another(function: Any) -> bool:
     return all(p.kind is p.KEYWORD_ONLY for p in capture.signature_of(function).parameters.values())
 
 
-def own_part(function: Any) -> PartSpec:
+def custom_part(function: Any) -> PartSpec:
     """Keep the source of a function in this process; return its part for a setting.
 
     For several functions, such as ``(init, loss)``, and for an optax optimiser, it is a function that returns them.
@@ -344,7 +344,7 @@ def admit(trusted: Any, sources: Mapping[str, str], texts: Iterable[str]) -> Non
     elif trusted:
         several = isinstance(trusted, list | tuple) and not hasattr(trusted, "update")
         for function in trusted if several else [trusted]:
-            own_part(function)
+            custom_part(function)
     for text in texts:
         for digest in _DIGEST.findall(text):
             if digest in _sources:

@@ -74,7 +74,7 @@ EXPERTS = ("model.kind", "moe")
 VISION = ("model.kind", "vit")
 LLAMA_BLOCKS = ("model.kind", "decoder", "moe", "vit")
 SCALED_ROPE = ("model.rope_scaling", "llama3")
-OWN_DATA = ("data.source", "path")
+CUSTOM_DATA = ("data.source", "path")
 BUILT_IN = ("model.own", "")
 DECAYS = ("inner.schedule", "cosine", "wsd")
 ADAMW = ("inner.optimizer", "adamw", "muon")
@@ -224,14 +224,14 @@ class DataConfig:
         "what is held out of a folder of your own: tails, the last part of each file; files, whole ones by hash of "
         "their names",
         choices=("tails", "files"),
-        acts_with=OWN_DATA,
+        acts_with=CUSTOM_DATA,
     )
     files: str = setting(
         "text",
         "files of a folder of your own that are trained on: text; all, whatever they hold; or images, with a folder "
         "for each class",
         choices=("text", "all", "pictures"),
-        acts_with=OWN_DATA,
+        acts_with=CUSTOM_DATA,
     )
     pixels: int = setting(8, "side to which images are scaled [pixels]", 1, 4096, acts_with=("data.files", "pictures"))
     streams: int = setting(
@@ -253,18 +253,18 @@ class DataConfig:
         acts_with=("data.tokenizer",),
         per_machine=True,
     )
-    text_field: str = setting("text", "field or column that holds a document's text", acts_with=OWN_DATA)
+    text_field: str = setting("text", "field or column that holds a document's text", acts_with=CUSTOM_DATA)
     validation: str = setting(
         "",
         "glob for the validation files among those of data.path; empty: by names such as val; none: no such files",
-        acts_with=OWN_DATA,
+        acts_with=CUSTOM_DATA,
     )
     format: str = setting(
         "auto",
         "auto: detected for each file; text: JSON and CSV count as plain text; tokens: token shards; uint16, uint32: "
         "shards without a header; raw: nothing is detected or decoded",
         choices=("auto", "text", "tokens", "uint16", "uint32", "raw"),
-        acts_with=OWN_DATA,
+        acts_with=CUSTOM_DATA,
         per_machine=True,
     )
     sampling: str = setting(
@@ -278,7 +278,7 @@ class DataConfig:
         "revision of the rules that find a corpus's files and splits; runs of earlier releases have 1, and keep theirs",
         1,
         2,
-        acts_with=OWN_DATA,
+        acts_with=CUSTOM_DATA,
         per_machine=True,
     )
 

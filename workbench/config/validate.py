@@ -227,14 +227,14 @@ def _check_task(config: RunConfig) -> None:
             f"model.kind = {m.kind!r} and model.pretrained = {m.pretrained!r} do not go together; try --model "
             "hf:distilbert/distilgpt2",
         )
-    pictures = data.source == "digits" or (data.source == "path" and data.files == "pictures")
-    if (m.kind == "vit") != pictures and not data.own:
-        there, wanted = ("pictures", "--model vit") if pictures else ("text", "--data digits, or a folder of images")
+    has_images = data.source == "digits" or (data.source == "path" and data.files == "pictures")
+    if (m.kind == "vit") != has_images and not data.own:
+        there, wanted = ("pictures", "--model vit") if has_images else ("text", "--data digits, or a folder of images")
         raise _conflict("model.kind", f"model.kind = {m.kind!r} cannot learn from {there}; try {wanted}")
     if data.source == "digits" and data.pixels != DIGITS_SIDE:
         raise _conflict("data.pixels", f"data.pixels = {data.pixels}, but digits have {DIGITS_SIDE}")
     patches = (data.pixels // m.patch) ** 2
-    if pictures and (data.pixels % m.patch or m.context != patches):
+    if has_images and (data.pixels % m.patch or m.context != patches):
         raise _conflict(
             "model.context",
             f"model.context = {m.context} patches of {m.patch} pixels (model.patch) do not fill images of "

@@ -69,7 +69,7 @@ class RunDirectories:
         """
         label, _, rest = name.partition("/")
         root = self._roots.get(label)
-        refused = ConfigError(f"there is no run {name[:80]!r} below {self.said}; choose one on the start page")
+        refused = ConfigError(f"there is no run {name[:80]!r} below {self.description}; choose one on the start page")
         if root is None or len(name) > NAME_MAX or "\0" in name:
             raise refused
         try:
@@ -86,10 +86,10 @@ class RunDirectories:
         for label, root in self._roots.items():
             if real.is_relative_to(root):
                 return "/".join([label, *real.relative_to(root).parts])
-        raise ConfigError(f"{path} does not lie below {self.said}")
+        raise ConfigError(f"{path} does not lie below {self.description}")
 
     @property
-    def said(self) -> str:
+    def description(self) -> str:
         return ", ".join(map(str, self._roots.values()))
 
 
@@ -136,18 +136,18 @@ class BoundedCache:
 
     def __init__(self, name: str, most: int) -> None:
         self._file, self._most, self._new = user_cache() / name, most, False
-        self._found: dict[str, Any] = {}
+        self._entries: dict[str, Any] = {}
         with suppress(OSError, ValueError):
-            self._found = dict(json.loads(self._file.read_text(encoding="utf-8")))
+            self._entries = dict(json.loads(self._file.read_text(encoding="utf-8")))
 
     def get(self, key: str) -> Any:
-        return self._found.get(key)
+        return self._entries.get(key)
 
     def put(self, key: str, value: Any) -> None:
-        self._found.pop(key, None)
-        self._found[key], self._new = value, True
-        while len(self._found) > self._most:
-            del self._found[next(iter(self._found))]
+        self._entries.pop(key, None)
+        self._entries[key], self._new = value, True
+        while len(self._entries) > self._most:
+            del self._entries[next(iter(self._entries))]
 
     def write(self) -> None:
         """Write the file if something changed. If the disk is full, the next server starts with an older table."""
@@ -155,7 +155,7 @@ class BoundedCache:
             self._new = False
             with suppress(OSError):
                 self._file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-                write_private(self._file, json.dumps(self._found).encode())
+                write_private(self._file, json.dumps(self._entries).encode())
 
 
 DEMO = (Path(__file__).parents[1] / "examples" / "demo-tape").resolve()

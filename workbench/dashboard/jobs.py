@@ -109,24 +109,24 @@ class WhatIfJob(Job):
 
     def __init__(self, parent: Path, out: Path, question: WhatIfRequest, tell: Callable[[WhatIfJob], str]) -> None:
         self.parent = parent
-        self.out, self.question, self.said, self._tell = out, question, "", tell
+        self.out, self.question, self.answer, self._tell = out, question, "", tell
         super().__init__(["what-if", str(parent), *question.arguments(), f"--out={out}"])
 
     def run(self) -> None:
         super().run()
         if self.trouble:
-            self.said = f"✕ {page_words(self.trouble)}"
+            self.answer = f"✕ {page_words(self.trouble)}"
             return
         try:
-            self.said = self._tell(self)
+            self.answer = self._tell(self)
         except Exception as error:  # nobody awaits this thread, and the page would say "comparing" for ever
             logging.getLogger(__name__).exception("a what-if could not be compared")
-            self.said = f"✕ {type(error).__name__}: {error}; workbench doctor checks the installation"
+            self.answer = f"✕ {type(error).__name__}: {error}; workbench doctor checks the installation"
 
     @property
     def state(self) -> str:
         now = self.progress or "reading the tape" if self.begun else "waits for the others"
-        return self.said or ("comparing" if self.over else now)
+        return self.answer or ("comparing" if self.over else now)
 
     def runs(self) -> list[Path]:
         return [self.out] if self.question.seeds == 1 else [self.out / f"seed-{n}" for n in range(self.question.seeds)]

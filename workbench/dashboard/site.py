@@ -181,7 +181,7 @@ class Site:
         paths = [] if parent is None else sorted(parent.glob(f"*/{SWEEP}"), key=lambda path: -path.stat().st_mtime)
         return [path.parent.name for path in paths]
 
-    def take_text(self, name: str, at: int, data: bytes) -> Path:
+    def take_corpus(self, name: str, at: int, data: bytes) -> Path:
         """Write a part of an uploaded text; return its path. Raises ConfigError: there is no folder for it, or it is
         too large.
         """

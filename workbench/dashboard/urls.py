@@ -92,11 +92,11 @@ def address_of(arguments: Mapping[str, Sequence[bytes | str]]) -> PageAddress:
 
     A comparison has all the runs that it names, in order.
     """
-    fields = {key: _field(key, usual, _one(arguments, key)) for key, usual in PageAddress._field_defaults.items()}
+    fields = {key: _field(key, usual, _argument(arguments, key)) for key, usual in PageAddress._field_defaults.items()}
     runs, others = ([_text(value) for value in arguments.get(key, ())] for key in ("run", "others"))
     if fields["page"] == COMPARE:
         fields["run"], *others = [*filter(None, runs), *others] or [""]
-        if fields["at"] < 0 and _one(arguments, "axis") not in AXES:
+        if fields["at"] < 0 and _argument(arguments, "axis") not in AXES:
             fields["axis"] = "tokens"
     return PageAddress(**fields | {"others": tuple(others)[: RUNS_READ_MAX - 1], "at": min(fields["at"], 1000)})
 
@@ -121,16 +121,18 @@ def unread(arguments: Mapping[str, Sequence[bytes | str]], read: PageAddress) ->
     ('event = abc',)
     """
     given = {
-        key: _one(arguments, key) for key in PageAddress._fields if key in arguments and key not in ("run", "others")
+        key: _argument(arguments, key)
+        for key in PageAddress._fields
+        if key in arguments and key not in ("run", "others")
     }
     return tuple(f"{key} = {text[:UNREAD_MAX]}" for key, text in given.items() if text != str(getattr(read, key)))
 
 
 def token_of(arguments: Mapping[str, Sequence[bytes | str]]) -> str:
-    return _one(arguments, TOKEN)
+    return _argument(arguments, TOKEN)
 
 
-def _one(arguments: Mapping[str, Sequence[bytes | str]], key: str) -> str:
+def _argument(arguments: Mapping[str, Sequence[bytes | str]], key: str) -> str:
     return _text((arguments.get(key) or [""])[-1])
 
 

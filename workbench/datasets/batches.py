@@ -132,7 +132,7 @@ def check_text(text: Corpus, config: RunConfig) -> None:
     needs one of held-out text.
     """
     if isinstance(text, Images):
-        _check_pictures(text, config)
+        _check_images(text, config)
         return
     _check_vocab(text, config)
     length = window_context(config) + 1
@@ -181,7 +181,7 @@ def _check_vocab(text: Corpus, config: RunConfig) -> None:
         )
 
 
-def _check_pictures(pictures: Images, config: RunConfig) -> None:
+def _check_images(pictures: Images, config: RunConfig) -> None:
     if len(pictures.classes) != config.model.classes and not config.model.own:
         raise ConfigError(
             f"the images have {len(pictures.classes)} classes, and model.classes = {config.model.classes}; type "

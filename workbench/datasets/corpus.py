@@ -115,14 +115,14 @@ class Corpus:
         return f"{len(self.warnings):,} of {files:,} files in {path:.200} are left out: {reasons}{more}"
 
 
-def differences(recorded: Sequence[Mapping[str, Any]], text: Corpus) -> tuple[list[str], list[str]]:
+def differences(recorded: Sequence[Mapping[str, Any]], corpus: Corpus) -> tuple[list[str], list[str]]:
     """Compare a text with a recorded manifest by its bytes; return recorded files that are missing or differ, and new
     files.
 
     A single file may have another name.
     """
     before = {tuple(entry.get(key) for key in _ENTRY) for entry in recorded}
-    now = {tuple(entry[key] for key in _ENTRY) for entry in text.manifest}
+    now = {tuple(entry[key] for key in _ENTRY) for entry in corpus.manifest}
     single_file = len({row[0] for row in before}) == len({row[0] for row in now}) == 1
     if single_file and {row[1:] for row in before} == {row[1:] for row in now}:
         return [], []
@@ -135,13 +135,13 @@ def _by_hash(name: str) -> tuple[int, str]:
     return xxhash.xxh3_64_intdigest(name.encode("utf-8", "surrogateescape")), name
 
 
-def keep_text(config: DataConfig, text: Corpus) -> None:
+def keep_corpus(config: DataConfig, corpus: Corpus) -> None:
     """Keep an open text for this process and its forks, so that they need not search many files again."""
-    _kept[config] = text
+    _kept[config] = corpus
 
 
 @contextmanager
-def kept_text(config: DataConfig) -> Iterator[Corpus]:
+def kept_corpus(config: DataConfig) -> Iterator[Corpus]:
     """Open a text, which this process keeps until the end of the context."""
     _kept[config] = open_text(config)
     try:
@@ -161,9 +161,9 @@ def open_text(config: DataConfig, run: Path | None = None) -> Corpus:
     if config in _kept:
         return _kept[config]
     if config.source == "digits" or (config.source == "path" and config.files == "pictures"):
-        from workbench.datasets.images import open_pictures
+        from workbench.datasets.images import open_images
 
-        return open_pictures(config)
+        return open_images(config)
     if config.source == "stdlib":
         files = _encoded(stdlib_files(run), config, run)
         return Corpus(*split_files(files, config.holdout_every), tokenized=bool(config.tokenizer))

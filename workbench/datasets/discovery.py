@@ -85,7 +85,7 @@ def find_corpus(config: DataConfig) -> CorpusFiles:
     warnings += [
         f"{file.name} is not part of the {selected[0].format} data" for file in files if file.name not in names
     ]
-    validation, test, notes = _held_out(selected, config)
+    validation, test, notes = _validation_files(selected, config)
     warnings += [f"{name} belongs to the test set" for name in sorted(test)]
     if validation | test == names:
         raise ConfigError(
@@ -259,7 +259,7 @@ def _refuse_lost_headers(files: list[SourceFile]) -> None:
             raise ConfigError(f"{bare.location} lacks the header or index of the {format} shards; {_expected(bare)}")
 
 
-def _held_out(files: list[SourceFile], config: DataConfig) -> NamedSplits:
+def _validation_files(files: list[SourceFile], config: DataConfig) -> NamedSplits:
     """Return the validation files, and the test files, which stay unread."""
     pattern = config.validation
     if pattern == "none":

@@ -62,19 +62,19 @@ class ImageStream(TokenStream):
 
     def __init__(self, files: FileSet, rows: np.ndarray) -> None:
         super().__init__(files)
-        self._pictures = rows
+        self._images = rows
 
     def choices(self, context: int) -> int:
-        return len(self._pictures)
+        return len(self._images)
 
     def stride(self, context: int) -> int:
         return 1
 
     def windows(self, positions: np.ndarray, length: int) -> np.ndarray:
-        return self._pictures[positions]
+        return self._images[positions]
 
 
-def open_pictures(config: DataConfig) -> Images:
+def open_images(config: DataConfig) -> Images:
     """Open the pictures of a configuration, scaled to ``pixels`` x ``pixels``; they must be of two classes or more.
 
     Without a validation folder one in ``holdout_every`` is held out: the last digits, or files by their names' hashes.
@@ -109,13 +109,13 @@ def _folder(config: DataConfig) -> Images:
     files, warnings = path_files(config.path) if raw else _readable_files(config.path)
     placements = _placements(files.names, by_split=not raw)
     has_validation = any(split == "validation" and label for split, label in placements.values())
-    held_out = "validation" if has_validation else "test"
+    validation_split = "validation" if has_validation else "test"
     images = dict[str, np.ndarray]()
     for file in files:
         split, label = placements[file.name]
         if not label:
             warnings.append(f"{file.name} lies in no folder of a class")
-        elif split not in ("train", held_out):
+        elif split not in ("train", validation_split):
             warnings.append(f"{file.name} is neither in the training set nor in the validation set")
         else:
             try:
@@ -125,7 +125,7 @@ def _folder(config: DataConfig) -> Images:
     classes = _classes({name: placements[name] for name in images}, config.path, warnings)
     train, validation = (
         files.chosen([i for i, name in enumerate(files.names) if name in images and placements[name].split == split])
-        for split in ("train", held_out)
+        for split in ("train", validation_split)
     )
     if not len(validation):
         train, validation = split_files(train, config.holdout_every)

@@ -16,7 +16,7 @@ class DataLoader:
     def __init__(self, config: RunConfig, text: Corpus) -> None:
         check_text(text, config)
         self._config = config
-        self._text = text
+        self._corpus = text
         self._context = window_context(config)
         self._sampler = EpochSampler(config)
 
@@ -36,10 +36,10 @@ class DataLoader:
     def validation_batches(self) -> np.ndarray:
         """Return the validation set, (eval_batches, eval_batch, context + 1)."""
         config = self._config
-        return self._encoded(heldout(self._text, config.eval_batches, config.eval_batch, self._context))
+        return self._encoded(heldout(self._corpus, config.eval_batches, config.eval_batch, self._context))
 
     def _draw(self, stream: int, n: int, rows: int, accumulation: int) -> np.ndarray:
-        config, text, context = self._config, self._text, self._context
+        config, text, context = self._config, self._corpus, self._context
         streams = config.learners * config.data.streams
         if not config.data.shuffled:
             return batch(text, config.seed, stream, n, rows, context, config.data.shards, streams, accumulation)

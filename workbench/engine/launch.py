@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 LOOK_EVERY_S = 0.1
 END_LIMIT_S = 120.0
 OWNER_LIMIT_S = 10.0
-SNAPSHOT_LIMIT_S = 600.0
+CHECKPOINT_LIMIT_S = 600.0
 START_LIMIT_S = 60.0
 """Time for a living supervisor to start listening, on any machine [s]."""
 ADDED_MAX = 64
@@ -149,8 +149,8 @@ def launch(
         check_apart(mirror, folder_for(config) if out is None else Path(out))
     mirrored = None if mirror is None else new_mirror(mirror, lease_s)
     config, data_note = prepare_data(resolve_pretrained(config))
-    struck = NO_FAULTS if cluster is None else outages(cluster, config, REAL, keep_batch=keep_batch)
-    planned = plan_of(faults, config) + struck
+    injected = NO_FAULTS if cluster is None else outages(cluster, config, REAL, keep_batch=keep_batch)
+    planned = plan_of(faults, config) + injected
     hand_over_note = ""
     if METHOD in settings and not planned.faults:
         config, hand_over_note = with_rare_hand_overs(config, _given(settings))
@@ -166,7 +166,7 @@ def launch(
         host, accelerator, waiting = check_nodes(config)
         config = config.set({"machine.accelerator": accelerator})
     here = [placement_line(config), crowding_here(config)] if listening is None and not on else [waiting]
-    tell([*data_note.splitlines(), hand_over_note, *struck.notes, *idle_in(config, "real"), *here])
+    tell([*data_note.splitlines(), hand_over_note, *injected.notes, *idle_in(config, "real"), *here])
     folder = create_run_folder(folder_for(config) if out is None else out, to_toml(config))
     store_data_files(config.data, folder.path)
     save(folder.path / PLAN_FILE, numbered(planned))
@@ -340,13 +340,13 @@ class Run:
         """Kill a learner (or ``"syncer"``) with SIGKILL; another process starts after ``down_s`` (0.5 s;
         never, if 0).
         """
-        self._strike("kill", target, down_s=0.5 if down_s is None else down_s)
+        self._inject("kill", target, down_s=0.5 if down_s is None else down_s)
 
     def stall(self, target: ProcessTarget, for_s: float = 3.0) -> None:
         """Suspend a learner (or ``"syncer"``) with SIGSTOP for some seconds."""
-        self._strike("stall", target, for_s=for_s)
+        self._inject("stall", target, for_s=for_s)
 
-    def _strike(self, kind: str, target: ProcessTarget, **values: Any) -> None:
+    def _inject(self, kind: str, target: ProcessTarget, **values: Any) -> None:
         if target == "syncer":
             self.inject(f"{kind}_syncer", **values)
         else:
@@ -456,7 +456,7 @@ class Run:
         """Start a learner now that has failed or was killed permanently, or is down for a time."""
         self._ask({"verb": "revive", "target": number_of(target)})
 
-    def checkpoint(self, who: str = "api", timeout_s: float = SNAPSHOT_LIMIT_S) -> int:
+    def checkpoint(self, who: str = "api", timeout_s: float = CHECKPOINT_LIMIT_S) -> int:
         """Save a checkpoint and wait until it is on disk; return its number.
 
         Raises
@@ -466,7 +466,7 @@ class Run:
         """
         return int(self._ask({"verb": "snapshot", "who": who}, timeout_s)["snapshot"])
 
-    def snapshot(self, who: str = "api", timeout_s: float = SNAPSHOT_LIMIT_S) -> int:
+    def snapshot(self, who: str = "api", timeout_s: float = CHECKPOINT_LIMIT_S) -> int:
         """Save a checkpoint: another name for `checkpoint`."""
         return self.checkpoint(who, timeout_s)
 

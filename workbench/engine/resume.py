@@ -21,9 +21,9 @@ from workbench.faults.kinds import NO_FAULTS
 from workbench.tape.checkpoints.resume_point import (
     ResumableRun,
     admit_parts,
-    check_text,
+    check_corpus,
     look,
-    move_text,
+    move_corpus,
     passed_over,
     replacements,
     rest_for,
@@ -67,7 +67,7 @@ def find(run: Path, wish: ResumeRequest) -> tuple[ResumableRun, dict[str, Any] |
     cut = look(stored, wish.snapshot)
     load_initial(stored.folder.path, fragmentation_of_header(stored.header, stored.config.fragments).sizes)
     recorded_frozen(stored.folder.path, stored.header)
-    check_text(stored, open_text(stored.config.data, stored.folder.path))
+    check_corpus(stored, open_text(stored.config.data, stored.folder.path))
     return stored, cut
 
 
@@ -138,7 +138,7 @@ def _resume(
 ) -> Run:
     """Resume a run in its folder; ``mirrored`` is given if that was just downloaded."""
     if data is not None:
-        move_text(run, data)
+        move_corpus(run, data)
     folder = open_run_folder(run)
     seen, (stored, cut) = _state_of(folder), find(folder.path, wish)
     admit_parts(stored, trust)
@@ -175,12 +175,12 @@ def standby(
     """
     with restored_folder(url, out, standby=True, lease_s=lease_s, trust=trust) as (folder, mirrored):
         if data is not None:
-            move_text(folder.path, data)
+            move_corpus(folder.path, data)
         stored = resumable(folder.path)
         admit_parts(stored, trust)
         check_cores(stored.config)
         recorded_frozen(folder.path, stored.header)
-        check_text(stored, open_text(stored.config.data, folder.path))
+        check_corpus(stored, open_text(stored.config.data, folder.path))
         save(folder.path / LISTENING_FILE, listening)
         return _begin(stored, ResumeRequest(), True, mirrored)
 

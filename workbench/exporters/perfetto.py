@@ -55,7 +55,7 @@ def events(tape: xr.DataTree) -> Iterator[TraceEvent]:
     yield from merge_slices(tape, merges)
     yield from round_slices(tape)
     yield from faults(tape)
-    yield from lives(tape)
+    yield from incarnations(tape)
     yield from evaluations(tape)
     yield from incidents(tape)
 
@@ -241,7 +241,7 @@ def faults(tape: xr.DataTree) -> Iterator[TraceEvent]:
         yield from free_slice(max(process, 0), "fault", number, f"fault: {kind}", start, until)
 
 
-def lives(tape: xr.DataTree) -> Iterator[TraceEvent]:
+def incarnations(tape: xr.DataTree) -> Iterator[TraceEvent]:
     names, close = ("number", "why_ended", "host", "pid", "state_from"), tables_of(tape).span_ns[1]
     rows = rows_of(tape["incarnations"].dataset, "incarnation", ("process", "start_ns", "end_ns", *names))
     for number, (process, start, end, *values) in enumerate(rows):

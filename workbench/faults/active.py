@@ -29,9 +29,9 @@ from workbench.protocol.events import FaultActed
 
 __all__ = ["TO_LEARNER", "TO_SYNCER", "ActiveFault", "ActiveFaults", "Corruptions", "batches_under", "seeded"]
 
-WEIGHTS, MOMENTS, GRADIENT, RESULT = -1, -2, -3, -4
+WEIGHTS, OPT_STATE, GRADIENT, RESULT = -1, -2, -3, -4
 """Values of the column ``round`` for faults on a learner's own state, which belong to no round."""
-OWN_PARTS = {"weights": WEIGHTS, "moments": MOMENTS, "gradient": GRADIENT, "result": RESULT}
+OWN_PARTS = {"weights": WEIGHTS, "moments": OPT_STATE, "gradient": GRADIENT, "result": RESULT}
 
 
 class StateCorruption(NamedTuple):
@@ -102,11 +102,11 @@ class Corruptions:
         for _ in range(len(self._own)):  # another thread may add one meanwhile
             armed = self._own.popleft()
             poison, part = armed.next, OWN_PARTS[armed.fault.part]
-            strikes = rng.uniform(poison.seed, n) < armed.share
-            if strikes:
+            hits = rng.uniform(poison.seed, n) < armed.share
+            if hits:
                 fragment = poison.seed % fragments
                 corruptions.append(StateCorruption(part, fragment, poison, _event(poison, fragment, part)))
-            if not strikes or self._goes_on(armed):
+            if not hits or self._goes_on(armed):
                 self._own.append(armed)
         return corruptions
 

@@ -26,7 +26,7 @@ class FaultInjector:
         self.waiting: list[Fault] = []  # for a round, a state of one, or a merge
         self.late: dict[int, Fault] = {}  # learners that start later than the others
         self.held: dict[int, int] = {}  # the same in a resumed run: when [ns]
-        self.struck = 0  # number of the last fault
+        self.injections = 0  # number of the last fault
         self.effect = False  # whether the last fault had a target
         self.skipped: list[str] = []  # faults that came due while nothing ran
         self._timed: list[Fault] = []
@@ -67,7 +67,7 @@ class FaultInjector:
     def go_on(self, rest: RemainingPlan, merges: int, round_: int) -> None:
         """Resume the rest of a plan: faults that have not struck are still to come, lasting ones act on."""
         now = self._core.now
-        self.struck = rest.struck
+        self.injections = rest.injections
         if self._zero_ns is None and rest.began_ns >= 0:
             self._zero_ns = rest.began_ns
         to_come = []
@@ -92,7 +92,7 @@ class FaultInjector:
                 come = merges >= fault.at_merge if fault.at_merge >= 0 else fault.round_state in states
             if come:
                 self.waiting.remove(fault)
-                self.strike(fault)
+                self.inject(fault)
                 self._core.wake_at(None, ev.SyncerProgressed(merges, round_, states))
                 return
 
@@ -101,7 +101,7 @@ class FaultInjector:
         core, late = self._core, self.late.get(managed.learner)
         if managed.learner in self.held:
             core.wake_at(max(core.now, self.held[managed.learner]), ev.StartDue(managed, managed.number))
-        elif late is None or not self.strike(late):
+        elif late is None or not self.inject(late):
             core.starts.start(managed)
 
     # strikes
@@ -109,15 +109,15 @@ class FaultInjector:
     def due(self, fault: Fault) -> None:
         """Strike, or wait for a state of a round."""
         if fault.round_state < 0:
-            self.strike(fault)
+            self.inject(fault)
         else:
             self.waiting.append(fault)
 
-    def strike(self, fault: Fault) -> bool:
+    def inject(self, fault: Fault) -> bool:
         """Inject a fault now; on a target that is gone it is recorded as without effect."""
         core = self._core
-        self.struck += 1
-        acting = ActiveFault(self.struck, replace(fault, seed=seeded(fault, self.struck, core.seed)))
+        self.injections += 1
+        acting = ActiveFault(self.injections, replace(fault, seed=seeded(fault, self.injections, core.seed)))
         self.effect = not core.ending.finished and self._act(acting, core.now)
         core.record(Kind.FAULT_INJECTED, **injected(fault, acting.number, core.now, self.effect))
         self._again(fault)
@@ -125,8 +125,8 @@ class FaultInjector:
 
     def _skip(self, fault: Fault) -> None:
         """Record a fault that came due while nothing ran, without injecting it."""
-        self.struck += 1
-        columns = injected(fault, self.struck, self._core.now, False, skipped=True)
+        self.injections += 1
+        columns = injected(fault, self.injections, self._core.now, False, skipped=True)
         self._core.record(Kind.FAULT_INJECTED, **columns)
         self.skipped.append(planned_words(fault))
         self._again(fault)
@@ -182,11 +182,11 @@ class FaultInjector:
     def take_up(self, fault: Fault, began_ns: int, effect: bool, used: int) -> None:
         """Continue a fault that struck before this machine's time, with what is left of it."""
         row = FAULTS[fault.kind]
-        self.struck += 1
+        self.injections += 1
         is_over = fault.for_ns and began_ns + fault.for_ns <= self._core.now
         at_once = row.acts_on == "roster" or row.parameters in ((DOWN,), (LATER,))
         if effect and not (is_over or at_once) and used < fault.count:
-            self._act(ActiveFault(self.struck, fault), began_ns, used)
+            self._act(ActiveFault(self.injections, fault), began_ns, used)
 
     # ends
 

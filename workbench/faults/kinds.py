@@ -60,7 +60,7 @@ class FaultKind(NamedTuple):
     does: str  # description in one line
     acts_on: Literal["process", "steps", "link", "numbers", "roster"]  # numbers: `workbench.algorithms.corruption`
     parameters: tuple[FaultParameter, ...] = ()
-    strikes: Literal["learner", "syncer", ""] = "learner"
+    targets: Literal["learner", "syncer", ""] = "learner"
     loses: tuple[int, ...] = ()  # directions of a link that lose messages: the next `COUNT`, a `SHARE`, or else all
     drawn: bool = True  # available for ``--chaos``
     common: bool = False  # available for the storm of the live page
@@ -110,11 +110,11 @@ FAULTS = {
     "corrupt": FaultKind("bytes of the next `count` contributions of a learner change after they were coded",
         "numbers", (COUNT, SEED)),
     "shape": FaultKind("the next `count` contributions of a learner lack their last element", "numbers", (COUNT,)),
-    "add": FaultKind("one more learner takes part from now on; it gets the next id", "roster", strikes="", drawn=False),
+    "add": FaultKind("one more learner takes part from now on; it gets the next id", "roster", targets="", drawn=False),
     "remove": FaultKind("a learner leaves permanently", "roster", drawn=False),
     "kill_syncer": FaultKind("SIGKILL of the syncer; it starts again after `down_s`",
-        "process", (DOWN,), strikes="syncer", drawn=False),
-    "stall_syncer": FaultKind("SIGSTOP of the syncer for `for_s`", "process", (FOR,), strikes="syncer", drawn=False),
+        "process", (DOWN,), targets="syncer", drawn=False),
+    "stall_syncer": FaultKind("SIGSTOP of the syncer for `for_s`", "process", (FOR,), targets="syncer", drawn=False),
 }  # fmt: skip
 """Kinds of fault."""
 
@@ -127,7 +127,7 @@ FAULT_KINDS = {kind: row.does for kind, row in FAULTS.items()}
 """Kinds of fault, with their descriptions."""
 ROSTER_KINDS = _kinds(lambda row: row.acts_on == "roster")
 """Kinds that change the set of learners, without damage."""
-SYNCER_KINDS = _kinds(lambda row: row.strikes == "syncer")
+SYNCER_KINDS = _kinds(lambda row: row.targets == "syncer")
 ENDING_KINDS = _kinds(lambda row: DOWN in row.parameters)
 """Kinds that end a process."""
 LASTING_KINDS = _kinds(lambda row: row.acts_on in ("steps", "link"))
@@ -241,7 +241,7 @@ def injected(fault: Fault, number: int, now: int, effect: bool, skipped: bool = 
     return {"peer": target_of(fault), "reason": fault.kind, "value": fault.for_ns / 1e9, "detail": detail}
 
 
-def struck_fault(record: Record) -> Fault:
+def injected_fault(record: Record) -> Fault:
     """Return the fault of a FAULT_INJECTED record, without its seed, which is not recorded."""
     names = ("factor", "count", *LINK_VALUES)
     more: dict[str, Any] = {name: record.detail[name] for name in names if name in record.detail}

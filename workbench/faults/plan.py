@@ -18,7 +18,7 @@ from workbench.config import RunConfig
 from workbench.config.methods import planned_merges
 from workbench.errors import ConfigError
 from workbench.faults.active import seeded
-from workbench.faults.kinds import LASTING_KINDS, Fault, FaultPlan, kind_and_target, struck_fault
+from workbench.faults.kinds import LASTING_KINDS, Fault, FaultPlan, injected_fault, kind_and_target
 from workbench.faults.scenario import faults_of_tables, parse_chaos
 from workbench.protocol.records import Kind, Record
 
@@ -39,7 +39,7 @@ class InterruptedFault(NamedTuple):
 class RemainingPlan(NamedTuple):
     """Remaining plan."""
 
-    struck: int  # number of the last fault of the run
+    injections: int  # number of the last fault of the run
     to_come: list[Fault]  # faults that have not struck yet, or will strike again
     acting: list[InterruptedFault]  # faults in progress, and late starts that are still to come
     began_ns: int  # start of rounds, the zero of a plan with real processes; -1 before it
@@ -121,10 +121,10 @@ def rest_of(plan: FaultPlan, records: Iterable[Record], config: RunConfig, clock
         elif record.kind == Kind.ROUNDS_BEGAN and began_ns < 0:
             began_ns = record.time_ns
     zero_ns = max(began_ns, 0) if clock == REAL else 0
-    struck: dict[int, list[int]] = {}
+    injections: dict[int, list[int]] = {}
     for r in injected:
-        struck.setdefault(r.detail.get("planned", 0), []).append(r.time_ns - zero_ns)
-    left = [_left(fault, struck.get(fault.planned, [])) for fault in plan.faults]
+        injections.setdefault(r.detail.get("planned", 0), []).append(r.time_ns - zero_ns)
+    left = [_left(fault, injections.get(fault.planned, [])) for fault in plan.faults]
     last = [r for r in injected if r.reason in LASTING_KINDS and r.detail["fault"] not in over]
     last += [r for r in injected if r.reason == "late" and r.peer not in started]
     acting = [_in_hand(r, plan, config) for r in last if r.detail.get("effect")]
@@ -132,19 +132,19 @@ def rest_of(plan: FaultPlan, records: Iterable[Record], config: RunConfig, clock
     return RemainingPlan(max((r.detail["fault"] for r in injected), default=0), to_come, acting, began_ns)
 
 
-def _left(fault: Fault, struck_ns: list[int]) -> Fault | None:
+def _left(fault: Fault, injected_ns: list[int]) -> Fault | None:
     """Return the remaining fault after a planned one struck at these times, None if nothing remains."""
-    if not struck_ns:
+    if not injected_ns:
         return fault
-    if not fault.every_ns or len(struck_ns) == fault.times:
+    if not fault.every_ns or len(injected_ns) == fault.times:
         return None
-    times = fault.times - len(struck_ns) if fault.times else 0
-    return replace(fault, at_ns=struck_ns[-1] + fault.every_ns, at_round=-1, at_merge=-1, times=times)
+    times = fault.times - len(injected_ns) if fault.times else 0
+    return replace(fault, at_ns=injected_ns[-1] + fault.every_ns, at_round=-1, at_merge=-1, times=times)
 
 
 def _in_hand(record: Record, plan: FaultPlan, config: RunConfig) -> InterruptedFault:
     number, planned = record.detail["fault"], record.detail.get("planned", 0)
-    fault = plan.faults[planned - 1] if 0 < planned <= len(plan.faults) else struck_fault(record)
+    fault = plan.faults[planned - 1] if 0 < planned <= len(plan.faults) else injected_fault(record)
     return InterruptedFault(number, replace(fault, seed=seeded(fault, number, config.seed)), record.time_ns)
 
 

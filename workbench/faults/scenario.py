@@ -169,7 +169,7 @@ def fault_of(table: Any, where: str, learners: int, *, now: bool = False) -> Fau
 
 def _learner(table: dict[str, Any], where: str, kind: str, learners: int) -> int:
     learner = table.get("learner", -1)
-    if FAULTS[kind].strikes != "learner":
+    if FAULTS[kind].targets != "learner":
         return -1
     if isinstance(learner, bool) or not isinstance(learner, int) or not 0 <= learner < learners:
         raise ConfigError(f"{where}: learner = {shown(learner)}; allowed: 0 to {learners - 1}{_unquoted(learner)}")
@@ -369,8 +369,8 @@ class Storm:
         self._left -= self.rate / 60.0 * passed_s
         while self._left <= 0.0:
             kind, learner = rng.uniform_pair(self._seed, self.count, 1)
-            struck = self.learners[int(learner * len(self.learners))]
-            due.append(StormFault(self.kinds[int(kind * len(self.kinds))], struck))
+            target = self.learners[int(learner * len(self.learners))]
+            due.append(StormFault(self.kinds[int(kind * len(self.kinds))], target))
             self.count += 1
             self._left += self._interval()
         return due

@@ -148,7 +148,7 @@ def import_logs(
             _LogSource(log, detected, digests[path], read_log(log, number, detected.log_map, replica, lines))
         )
     lines.close()
-    history = history_of(lines, paths, max(source.found.log_map.tokens_are for source in sources))
+    history = history_of(lines, paths, max(source.detected.log_map.tokens_are for source in sources))
     del lines  # they may be large
     header = _header(sources, history)
     events = _write(Path(out), header, history, report)
@@ -168,7 +168,7 @@ def _ticker(progress: ImportProgress, before: int, total: int, name: str) -> Cal
 
 class _LogSource(NamedTuple):
     log: LogFile
-    found: DetectedFields
+    detected: DetectedFields
     digest: str
     counts: LineCounts
 
@@ -178,10 +178,10 @@ def _header(sources: list[_LogSource], history: LogHistory) -> dict[str, Any]:
         {"path": str(s.log.path), "bytes": s.log.path.stat().st_size, "digest": s.digest, "lines": s.counts.lines}
         for s in sources
     ]
-    maps = [_mapped(s.found.log_map) for s in sources]
+    maps = [_mapped(s.detected.log_map) for s in sources]
     identity = digest(repr([files, maps[0] if all(each == maps[0] for each in maps) else maps]).encode())
     first = min((int(program.columns["time_ns"][0]) for program in history.programs if len(program)), default=0)
-    unit = sources[0].found.log_map.time_unit
+    unit = sources[0].detected.log_map.time_unit
     return {
         "run_id": f"import-{identity:016x}",
         "clock": "imported",
@@ -220,9 +220,9 @@ def _mapped(log_map: LogMap) -> dict[str, Any]:
 def _recognised(sources: list[_LogSource]) -> list[str]:
     lines = []
     for source in sources:
-        log_map = source.found.log_map
+        log_map = source.detected.log_map
         fields = ", ".join(f"{name} = {value}" for name, value in vars(log_map).items() if name in MEANINGS and value)
-        left = source.found.left_out
+        left = source.detected.left_out
         rest = f"; left out: {', '.join(left[:8])}{', …' if len(left) > 8 else ''}" if left else ""
         lines.append(f"{source.log.shape}: {fields}{rest}")
     return list(dict.fromkeys(lines))
@@ -230,7 +230,7 @@ def _recognised(sources: list[_LogSource]) -> list[str]:
 
 def _remarks(sources: list[_LogSource], history: LogHistory) -> list[str]:
     """Return notes on these logs for readers of the tape."""
-    remarks = [note for source in sources for note in (*source.counts.notes, *source.found.notes)]
+    remarks = [note for source in sources for note in (*source.counts.notes, *source.detected.notes)]
     remarks += [note for program in history.programs for note in program.notes]
     for program in history.programs:
         if (step := _nonfinite_since(program)) is not None:
@@ -242,9 +242,13 @@ def _remarks(sources: list[_LogSource], history: LogHistory) -> list[str]:
     ]
     if not history.syncs:
         remarks.append("the logs report no committed syncs: steps and losses are there, merges are not")
-    if any(not source.found.log_map.time for source in sources):
+    if any(not source.detected.log_map.time for source in sources):
         remarks.append("the logs have no times: durations add up, or lines lie a second apart")
-    again = {program.name: program.lives[-1] for program in history.programs if program.lives and program.lives[-1]}
+    again = {
+        program.name: program.incarnations[-1]
+        for program in history.programs
+        if program.incarnations and program.incarnations[-1]
+    }
     if again:
         most = max(again, key=lambda name: again[name])
         remarks.append(f"step numbers of {most} go back {again[most]} times: each is taken as a new start")
@@ -300,9 +304,9 @@ def _untold(sources: list[_LogSource], history: LogHistory) -> dict[str, str]:
     if _counts_anew(history):
         reasons |= dict.fromkeys(_OF_DURATIONS, _COUNTS_ANEW)
     if not _steps(history) or any((each["duration_ns"] < 0).any() for each in columns):
-        mapped = any(source.found.log_map.duration for source in sources)
+        mapped = any(source.detected.log_map.duration for source in sources)
         reasons |= dict.fromkeys(_OF_DURATIONS, _BAD_DURATIONS if mapped else _NO_DURATIONS)
-    if any(not source.found.log_map.time for source in sources):
+    if any(not source.detected.log_map.time for source in sources):
         reasons |= dict.fromkeys((*_OF_DURATIONS, "time_s"), _NO_TIMES)
     if not any(each["tokens"].any() for each in columns):
         reasons |= dict.fromkeys(_OF_TOKENS, _NO_TOKENS)

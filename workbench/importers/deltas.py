@@ -28,10 +28,10 @@ class LineDeltas(NamedTuple):
     notes: tuple[str, ...] = ()
 
 
-def logging_interval(step: Array, life: Array, has_loss: Array) -> tuple[int, bool]:
+def logging_interval(step: Array, incarnation: Array, has_loss: Array) -> tuple[int, bool]:
     """Return the usual number of steps between two lines, and whether the log keeps to it."""
     for lines in (has_loss, slice(None)):  # lines of syncs may lie between the regular ones
-        gaps = np.diff(step[lines])[np.diff(life[lines]) == 0]
+        gaps = np.diff(step[lines])[np.diff(incarnation[lines]) == 0]
         if len(gaps):
             interval = int(np.quantile(gaps, 0.5, method="higher"))
             return interval, bool((gaps == interval).mean() >= REGULAR)
@@ -69,22 +69,22 @@ def _steps_before_first_line(step: int, interval: int, last_step: int) -> int:
     return interval if counts_from_0 else step % interval or interval
 
 
-def tokens_per_line(tokens: Array, step: Array, counts: Array, life: Array, kind: str) -> LineDeltas:
+def tokens_per_line(tokens: Array, step: Array, counts: Array, incarnation: Array, kind: str) -> LineDeltas:
     """Return the tokens of the ``counts`` steps of each line; ``kind`` is one of `TOKEN_KINDS`."""
     known = np.flatnonzero(tokens)
     if not len(known) or kind == PER_LINE:
         return LineDeltas(tokens)
     values, steps = tokens[known], step[known]
-    rates = _rates(values, steps, life[known])
+    rates = _rates(values, steps, incarnation[known])
     rises = rates > 0
     if kind == TOTAL:
         note = "tokens are a running total of each replica: differences are taken (tokens_are in a map changes that)"
         made = np.diff(np.cumsum(counts)[known], prepend=0)
-        of_life = np.cumsum(counts) - (np.cumsum(counts) - counts)[np.searchsorted(life, life)]
-        from_zero = values / np.minimum(made, of_life[known])
+        of_incarnation = np.cumsum(counts) - (np.cumsum(counts) - counts)[np.searchsorted(incarnation, incarnation)]
+        from_zero = values / np.minimum(made, of_incarnation[known])
         usual = _next_known(rates, rises) if rises.any() else values / np.maximum(1, steps)
         # after a resume the total includes the checkpoint's tokens, unless the counter began anew
-        began_anew = (steps <= of_life[known]) | (from_zero < 1.5 * usual)
+        began_anew = (steps <= of_incarnation[known]) | (from_zero < 1.5 * usual)
         rates = np.where(rises, rates, np.where(began_anew, from_zero, usual))
     elif (counts == 1).all():
         return LineDeltas(tokens)
@@ -97,17 +97,17 @@ def tokens_per_line(tokens: Array, step: Array, counts: Array, life: Array, kind
     return LineDeltas(np.diff(totals, prepend=0), (note,))
 
 
-def _rates(totals: Array, steps: Array, life: Array) -> Array:
+def _rates(totals: Array, steps: Array, incarnation: Array) -> Array:
     """Return the rise for each step since the line before; NaN at the first line of a life."""
     rates = np.diff(totals, prepend=0) / np.maximum(1, np.diff(steps, prepend=0))
-    return np.where(np.diff(life, prepend=-1) == 0, rates, np.nan)
+    return np.where(np.diff(incarnation, prepend=-1) == 0, rates, np.nan)
 
 
-def token_kind(tokens: Array, step: Array, life: Array) -> str:
+def token_kind(tokens: Array, step: Array, incarnation: Array) -> str:
     """Return `TOTAL` if tokens keep rising by about their own size over the steps; a growing batch rises far slower."""
     known = tokens > 0
     values, steps = tokens[known], step[known]
-    rates = _rates(values, steps, life[known])
+    rates = _rates(values, steps, incarnation[known])
     rises = rates > 0
     if not rises.any() or rises.sum() < (1 - TOLERANCE) * np.isfinite(rates).sum():
         return PER_STEP

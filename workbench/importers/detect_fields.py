@@ -138,8 +138,8 @@ def _by_name(log: LogFile, values: dict[str, Any]) -> dict[str, str]:
         fields |= {meaning: name for meaning, name in _LLM_C.items() if name in values}
     if not fields["loss"] and {"Step", "Wall time", "Value"} <= values.keys():
         # TensorBoard's download of one curve names it only in the file's name.
-        held_out = re.search(r"val|eval|test", log.path.stem, re.IGNORECASE)
-        fields["val_loss" if held_out else "loss"] = "Value"
+        is_validation = re.search(r"val|eval|test", log.path.stem, re.IGNORECASE)
+        fields["val_loss" if is_validation else "loss"] = "Value"
     if isinstance(sync := values.get(fields["sync"]), str) and not sync.strip().isdecimal():
         fields["sync"] = ""  # such as a commit of git
     if fields["committed"] and not fields["sync"]:

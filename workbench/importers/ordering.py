@@ -119,7 +119,7 @@ class ReplicaSteps:
 
     name: str
     rows: array[int] = field(default_factory=lambda: array("q"))
-    lives: array[int] = field(default_factory=lambda: array("q"))
+    incarnations: array[int] = field(default_factory=lambda: array("q"))
     columns: dict[str, np.ndarray[Any, Any]] = field(default_factory=dict)
     evals: list[tuple[int, LogLine]] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
@@ -134,11 +134,11 @@ class ReplicaSteps:
 
     def measure(self, lines: LogLines, interval: int, tokens_are: str, may_catch_up: bool) -> None:
         """Fill the columns once all rows are known."""
-        rows, life = np.array(self.rows, np.int64), np.array(self.lives, np.int64)
+        rows, incarnation = np.array(self.rows, np.int64), np.array(self.incarnations, np.int64)
         self.columns = columns = {name: lines.columns[name][rows] for name in ("time_ns", "step", "loss", "has_loss")}
-        first = np.diff(life, prepend=-1) > 0
+        first = np.diff(incarnation, prepend=-1) > 0
         counts = steps_per_line(columns["step"], first, interval, may_catch_up=may_catch_up)
-        tokens = tokens_per_line(lines.columns["tokens"][rows], columns["step"], counts.values, life, tokens_are)
+        tokens = tokens_per_line(lines.columns["tokens"][rows], columns["step"], counts.values, incarnation, tokens_are)
         durations = durations_per_line(lines.columns["duration_ns"][rows], columns["time_ns"], counts.values, first)
         for name, amounts in (("count", counts), ("tokens", tokens), ("duration_ns", durations)):
             if amounts.values.sum(dtype=float) > TIME_NS_MAX:
@@ -146,11 +146,11 @@ class ReplicaSteps:
             columns[name] = amounts.values.astype(np.int64)
             self.notes += amounts.notes
 
-    def add(self, rows: np.ndarray[Any, Any], lives: int) -> None:
+    def add(self, rows: np.ndarray[Any, Any], incarnations: int) -> None:
         """Add steps of its last life, or of the ``lives``-th after it."""
-        life = (self.lives[-1] if self.lives else 0) + lives
+        incarnation = (self.incarnations[-1] if self.incarnations else 0) + incarnations
         self.rows.frombytes(rows.astype(np.int64).tobytes())
-        self.lives.extend([life] * len(rows))
+        self.incarnations.extend([incarnation] * len(rows))
 
 
 @dataclass
@@ -215,10 +215,12 @@ def history_of(lines: LogLines, files: Sequence[Path], tokens_are: str = "") -> 
 def _measure(programs: list[ReplicaSteps], lines: LogLines, tokens_are: str, has_peers: bool) -> None:
     """Fill the columns of the programs. The style of logging is judged from all: one may have only a line or two."""
     rows = np.concatenate([np.array(program.rows, np.int64) for program in programs])
-    life = np.cumsum(np.concatenate([np.diff(np.array(program.lives), prepend=-1) > 0 for program in programs]))
+    incarnation = np.cumsum(
+        np.concatenate([np.diff(np.array(program.incarnations), prepend=-1) > 0 for program in programs])
+    )
     step, tokens, has_loss = (lines.columns[name][rows] for name in ("step", "tokens", "has_loss"))
-    interval, regular = logging_interval(step, life, has_loss)
-    tokens_are = tokens_are or token_kind(tokens, step, life)
+    interval, regular = logging_interval(step, incarnation, has_loss)
+    tokens_are = tokens_are or token_kind(tokens, step, incarnation)
     for program in programs:
         program.measure(lines, interval, tokens_are, may_catch_up=has_peers and regular)
 

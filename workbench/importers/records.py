@@ -30,7 +30,7 @@ def records_of(history: LogHistory) -> Iterator[Record | StepColumns]:
 
     Steps come as columns, as many at once as nothing else happens between.
     """
-    return _RecordBuilder(history).told()
+    return _RecordBuilder(history).to_records()
 
 
 class _RecordBuilder:
@@ -42,7 +42,7 @@ class _RecordBuilder:
         self.clocks = [[0] * (FIRST_LEARNER + count) for _ in range(FIRST_LEARNER + count)]
         self.most = max(1, min(BLOCK, CELLS // len(self.clocks)))
         self.done = [0] * count
-        self.life = [-1] * count
+        self.incarnation = [-1] * count
         # own steps since the last sync: their numbers, which rise, and the steps and tokens up to each
         self.numbers = [array("q") for _ in range(count)]
         self.steps = [array("q") for _ in range(count)]
@@ -66,7 +66,7 @@ class _RecordBuilder:
         mine = [sync.positions[place] for sync in self.syncs if place in sync.positions]
         return [*mine, len(self.programs[place])][::-1]
 
-    def told(self) -> Iterator[Record | StepColumns]:
+    def to_records(self) -> Iterator[Record | StepColumns]:
         yield self._record(Kind.ROUNDS_BEGAN, SYNCER, 0, value=float(len(self.programs)), reason="log")
         for version, sync in enumerate(self.syncs, 1):
             for place in sync.participants:
@@ -115,7 +115,7 @@ class _RecordBuilder:
 
     def _eventful(self, program: ReplicaSteps) -> Array:
         """Return whether each step begins a life, or an evaluation follows it."""
-        eventful = np.diff(np.array(program.lives), prepend=-1) > 0
+        eventful = np.diff(np.array(program.incarnations), prepend=-1) > 0
         eventful[[steps - 1 for steps, _ in program.evals if steps]] = True
         return eventful
 
@@ -149,7 +149,7 @@ class _RecordBuilder:
         process = process_of(place)
         done = self.clocks[process][process]
         return {
-            "process": process, "incarnation": self.life[place] + 1, "seq": np.arange(done + 1, done + 1 + count),
+            "process": process, "incarnation": self.incarnation[place] + 1, "seq": np.arange(done + 1, done + 1 + count),
             "time_ns": ends, "step": columns["step"], "tokens": columns["tokens"], "value": columns["loss"],
             "start_ns": starts,
         }  # fmt: skip
@@ -159,9 +159,9 @@ class _RecordBuilder:
         program = self.programs[place]
         line = {name: column[at].item() for name, column in program.columns.items()}
         end = line["time_ns"] - self.origin
-        while program.lives[at] > self.life[place]:
+        while program.incarnations[at] > self.incarnation[place]:
             start = max(0, end - line["duration_ns"]) if line["duration_ns"] >= 0 else end
-            yield from self._life(place, start, line["step"] - line["count"] + 1)
+            yield from self._begin_incarnation(place, start, line["step"] - line["count"] + 1)
             self.ends_ns[place] = start
         yield from self._evals(place, at)  # of the untrained model
         yield self._block(np.array([place]), np.array([at]))
@@ -180,18 +180,18 @@ class _RecordBuilder:
                 detail={"versions": [self.merges], "seconds": 0.0},
             )  # fmt: skip
 
-    def _life(self, place: int, time_ns: int, step: int) -> Iterator[Record]:
+    def _begin_incarnation(self, place: int, time_ns: int, step: int) -> Iterator[Record]:
         peer = process_of(place)
-        if self.life[place] >= 0:
-            number = self.life[place] + 1
+        if self.incarnation[place] >= 0:
+            number = self.incarnation[place] + 1
             yield self._record(
                 Kind.LEARNER_LOST, SUPERVISOR, self.ends_ns[place], peer=peer, version=number, reason="exit", step=step
             )
             kept = bisect_left(self.numbers[place], step)
             del self.numbers[place][kept:], self.steps[place][kept:], self.tokens[place][kept:]
-        self.life[place] += 1
-        self.known[place] = 0 if self.life[place] == 0 else -1
-        number = self.life[place] + 1
+        self.incarnation[place] += 1
+        self.known[place] = 0 if self.incarnation[place] == 0 else -1
+        number = self.incarnation[place] + 1
         yield self._record(
             Kind.LEARNER_JOINED, SUPERVISOR, time_ns, peer=peer, value=float(number), reason="process", version=number,
             step=step,
@@ -205,8 +205,8 @@ class _RecordBuilder:
     def _sync(self, sync: Sync, version: int) -> Iterator[Record]:
         mine = sync.participants
         for place in mine:
-            if self.life[place] < 0:
-                yield from self._life(place, max(self.merged_ns, sync.time_ns - self.origin), -1)
+            if self.incarnation[place] < 0:
+                yield from self._begin_incarnation(place, max(self.merged_ns, sync.time_ns - self.origin), -1)
         self.merged_ns = max(self.merged_ns, sync.time_ns - self.origin)
         for place in mine:
             self._hear(SYNCER, process_of(place))
@@ -249,8 +249,8 @@ class _RecordBuilder:
         last = self.syncs[-1] if self.syncs else None
         for place in range(len(self.programs)):
             there = last is not None and place in last.positions
-            if self.life[place] >= 0 and not there and self.ends_ns[place] < self.merged_ns:
-                peer, number = process_of(place), self.life[place] + 1
+            if self.incarnation[place] >= 0 and not there and self.ends_ns[place] < self.merged_ns:
+                peer, number = process_of(place), self.incarnation[place] + 1
                 yield self._record(
                     Kind.LEARNER_LOST, SUPERVISOR, self.ends_ns[place], peer=peer, version=number, reason=LEFT
                 )
@@ -264,5 +264,5 @@ class _RecordBuilder:
         clock = self.clocks[process]
         clock[process] += 1
         place = process - FIRST_LEARNER
-        life = self.life[place] + 1 if place >= 0 else 0
-        return Record(kind, process, life, clock[process], time_ns, clock=tuple(clock), **columns)
+        incarnation = self.incarnation[place] + 1 if place >= 0 else 0
+        return Record(kind, process, incarnation, clock[process], time_ns, clock=tuple(clock), **columns)

@@ -24,8 +24,8 @@ def apply_blocks(blocks: Sequence[Any], x: jax.Array, config: ModelConfig) -> tu
         return jax.lax.scan(apply, x, _stacked(blocks))
     layers = []
     for block in blocks:
-        x, measures = apply(x, block)
-        layers.append(measures)
+        x, metrics = apply(x, block)
+        layers.append(metrics)
     return x, _stacked(layers)
 
 

@@ -17,7 +17,7 @@ from workbench.models.gpt2 import GPT2, token_loss
 from workbench.models.layers import Metrics, declared_values
 from workbench.models.pretrained import pretrained_values
 from workbench.models.recognition import layer_of
-from workbench.models.transformer import Decoder, VisionTransformer, decoder_loss, picture_loss
+from workbench.models.transformer import Decoder, VisionTransformer, decoder_loss, image_loss
 
 
 class CustomBatch(NamedTuple):
@@ -45,7 +45,7 @@ class ModelKind(NamedTuple):
 KINDS: dict[str, ModelKind] = {
     "decoder": ModelKind(Decoder, decoder_loss),
     "moe": ModelKind(Decoder, decoder_loss),
-    "vit": ModelKind(VisionTransformer, picture_loss),
+    "vit": ModelKind(VisionTransformer, image_loss),
     "gpt2": ModelKind(GPT2, token_loss),
 }
 """Kinds by name."""

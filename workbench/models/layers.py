@@ -99,9 +99,9 @@ Metrics = dict[str, jax.Array]
 """Measures of a model in addition to its loss: arrays by name, such as the load of each expert; usually empty."""
 
 
-def as_numbers(measures: Metrics) -> dict[str, Any]:
+def as_numbers(metrics: Metrics) -> dict[str, Any]:
     """Return measures as numbers and lists of numbers, for records."""
-    return {name: np.asarray(value).tolist() for name, value in measures.items()}
+    return {name: np.asarray(value).tolist() for name, value in metrics.items()}
 
 
 class RMSNorm(nnx.Module):

@@ -80,14 +80,14 @@ class Decoder(nnx.Module):
 
     def measured(self, tokens: jax.Array) -> tuple[jax.Array, Metrics]:
         """Return the logits, and the measures of all layers: arrays (layer, …) by name."""
-        hidden, measures = self.hidden_states(tokens)
-        return linear(hidden, self.head_matrix(), self.config).astype(jnp.float32), measures
+        hidden, metrics = self.hidden_states(tokens)
+        return linear(hidden, self.head_matrix(), self.config).astype(jnp.float32), metrics
 
     def hidden_states(self, tokens: jax.Array) -> tuple[jax.Array, Metrics]:
         """Return the input of the head (batch, position, width), and the measures of all layers."""
         x = embed(self.embedding[...], tokens).astype(DTYPES[self.config.dtype])
-        x, measures = apply_blocks(self.layers, x, self.config)
-        return self.norm(x), measures
+        x, metrics = apply_blocks(self.layers, x, self.config)
+        return self.norm(x), metrics
 
     def head_matrix(self) -> jax.Array:
         """Return the head (width, vocab)."""
@@ -103,14 +103,14 @@ def decoder_loss(model: Decoder, batch: jax.Array) -> tuple[jax.Array, Metrics]:
     """
     tokens = batch.astype(jnp.int32)
     if model.config.numerics == 1:
-        logits, measures = model.measured(tokens[:, :-1])
+        logits, metrics = model.measured(tokens[:, :-1])
         loss = mean_loss(logits, tokens[:, 1:])
     else:
-        hidden, measures = model.hidden_states(tokens[:, :-1])
+        hidden, metrics = model.hidden_states(tokens[:, :-1])
         loss = head_loss(hidden, model.head_matrix(), tokens[:, 1:])
-    if "balance" in measures:
-        loss = with_gradient_of(loss, model.config.balance * jnp.sum(measures["balance"]))
-    return loss, measures
+    if "balance" in metrics:
+        loss = with_gradient_of(loss, model.config.balance * jnp.sum(metrics["balance"]))
+    return loss, metrics
 
 
 class VisionTransformer(nnx.Module):
@@ -127,17 +127,17 @@ class VisionTransformer(nnx.Module):
         self.norm = RMSNorm(config.width, config.norm_eps)
         self.head = matrix(config.width, config.classes, gain=HEAD_GAIN, kind="head")
 
-    def __call__(self, pictures: jax.Array) -> jax.Array:
+    def __call__(self, images: jax.Array) -> jax.Array:
         """Return the logits (batch, classes) of pictures (batch, side, side, 3), uint8."""
-        batch, side = pictures.shape[:2]
+        batch, side = images.shape[:2]
         across, patch = side // self.config.patch, self.config.patch
-        cut = pictures.reshape(batch, across, patch, across, patch, COLOURS).transpose(0, 1, 3, 2, 4, 5)
+        cut = images.reshape(batch, across, patch, across, patch, COLOURS).transpose(0, 1, 3, 2, 4, 5)
         x = (cut.reshape(batch, across**2, -1).astype(jnp.float32) / 127.5 - 1) @ self.patches[...]
         x, _ = apply_blocks(self.layers, (x + self.positions[...]).astype(DTYPES[self.config.dtype]), self.config)
         return jnp.mean(self.norm(x), axis=1) @ self.head[...]
 
 
-def picture_loss(model: VisionTransformer, batch: jax.Array) -> tuple[jax.Array, Metrics]:
+def image_loss(model: VisionTransformer, batch: jax.Array) -> tuple[jax.Array, Metrics]:
     """Return the mean cross entropy of the classes [nats per image], and the ``accuracy`` [%].
 
     A batch (batch, side * side * 3 + 2), uint8, has pictures with their classes.

@@ -15,7 +15,7 @@ FIRST = 0
 """Rules of runs without a recorded number."""
 FAR_LINKS = 1
 """A round with K fragments waits for the others only within the overlap."""
-SNAPSHOTS_WAIT = 2
+CHECKPOINTS_WAIT = 2
 """A snapshot waits until at least one learner is connected."""
 STATES_HEAL = 3
 """A learner whose state holds NaN or infinity replaces it, never passes it on, and leaves quarantine by itself."""

@@ -85,12 +85,12 @@ class _AuditedLearner(ReplayedLearner):
         super().__init__(*arguments)
         self.wrong: list[tuple[int, AuditMismatch]] = []
         self.noted = self.right = 0
-        self._struck: list[ProgramStep] = []
+        self._injected: list[ProgramStep] = []
 
     def execute(self, step: ProgramStep) -> None:
         """Execute one step of the program; nothing follows a difference that no fault explains."""
         if step.record.kind == Kind.FAULT_APPLIED and step.record.detail["round"] == RESULT:
-            self._struck.append(step)
+            self._injected.append(step)
             return
         if self.findings.match != "bit":
             raise UnreplayableStep("the run went on with other numbers")
@@ -102,19 +102,19 @@ class _AuditedLearner(ReplayedLearner):
         """Make an inner step, and compare its tensors with those that the run has noted."""
         done, n = super().make_step(step), step.record.step
         there, here = step.record.detail.get("measures", {}).get(TENSORS), done.measures.get(TENSORS)
-        for fault in self._struck:
+        for fault in self._injected:
             assert fault.poison is not None
             self.executor.poison(fault.record.fragment, fault.poison)
         if there is not None and here is not None:
             self.noted += 1
             names = sorted(spec.name for spec in self.program.fragmentation.tensors)
             unlike = tuple(name for name, a, b in zip(names, there, here, strict=True) if a != b)
-            if self._struck:
+            if self._injected:
                 done.measures[TENSORS] = self.executor.tensor_digests()
             if unlike:
                 self._note(step, n, unlike, done.measures[TENSORS] == there)
             self.right = n
-        self._struck.clear()
+        self._injected.clear()
         return done
 
     def _blame(self, step: ProgramStep) -> None:

@@ -98,10 +98,10 @@ def _fingerprints(tape: xr.DataTree) -> tuple[list[Mapping[str, str]], list[Mapp
 
     If no learner has one, the former stand in.
     """
-    lives, learner_of = tape["incarnations"].dataset, tape["processes"].dataset["learner"].values
+    incarnations, learner_of = tape["incarnations"].dataset, tape["processes"].dataset["learner"].values
     hosts = [tape.attrs["fingerprint"]] if isinstance(tape.attrs.get("fingerprint"), Mapping) else []
     learners = []
-    starts = zip(lives["process"].values.tolist(), lives["fingerprint"].values.tolist(), strict=True)
+    starts = zip(incarnations["process"].values.tolist(), incarnations["fingerprint"].values.tolist(), strict=True)
     for process, text in dict.fromkeys(starts):
         if text and process == SYNCER:
             hosts.append(json.loads(text))

@@ -30,7 +30,7 @@ from workbench.replay.program import Programs, ProgramStep, read_programs
 from workbench.replay.report import Difference, ReplayDiffers, ReplayReport, report_of, tensors_by_name
 from workbench.tape import TapeError, open_tape
 from workbench.tape.causality.index import Cut, whole
-from workbench.tape.run_files import folder_of, text_at
+from workbench.tape.run_files import corpus_at, folder_of
 from workbench.training.environment import holds_tpu
 from workbench.training.frozen_file import initial_digest
 from workbench.training.program import TrainingProgram
@@ -73,7 +73,7 @@ class VersionCache:
     def made_by(self, merge: int) -> list[int]:
         """Return the merge event behind each fragment just after a merge; -1 for the initial weights."""
         events = [-1] * len(self._initial)
-        snapshots: dict[float, list[int]] = {}
+        checkpoints: dict[float, list[int]] = {}
         left = merge + 1
         for event, r, *_ in self._steps:
             if r.kind == Kind.MERGED:
@@ -82,9 +82,9 @@ class VersionCache:
                 if not left:
                     break
             elif r.kind == Kind.SNAPSHOT_RECORDED:
-                snapshots[r.value] = list(events)
+                checkpoints[r.value] = list(events)
             elif r.kind == Kind.RESTORED:
-                events = list(snapshots.get(r.value, events))
+                events = list(checkpoints.get(r.value, events))
         return events
 
     def weights(self, merge: int) -> list[np.ndarray] | None:
@@ -353,7 +353,7 @@ def opened(
     admit_parts(tape, trust)
     prepare_replay(tape)
     config = from_toml(tape.attrs["config"])
-    config = config if data is None else text_at(config, data)
+    config = config if data is None else corpus_at(config, data)
     text = open_text(config.data, folder_of(tape))
     check_data(tape, text)
     return tape, config, text, read_programs(tape.wb.records())

@@ -104,7 +104,7 @@ class ReplayedLearner:
     ) -> None:
         self.config, self.process, self.learner = config, process, learner_of(process)
         self.program, self.initial, self.syncer, self.findings = program, initial, syncer, findings
-        self._life: LearnerArithmetic | None = None
+        self._incarnation: LearnerArithmetic | None = None
         self.n = self.steps = self.captures = self._epoch = 0
         self.rate_scale = 1.0
         self._copies = ReplayedCaptures()
@@ -112,13 +112,17 @@ class ReplayedLearner:
     @property
     def executor(self) -> LearnerArithmetic:
         """Arrays of the learner's current process."""
-        assert self._life is not None
-        return self._life
+        assert self._incarnation is not None
+        return self._incarnation
 
     def execute(self, step: ProgramStep) -> None:
         """Execute one step of the program and compare its results; raises `Impossible` if the tape has it wrong."""
         r = step.record
-        if self._life is None and r.kind != Kind.RESTORED and (r.kind, r.reason) != (Kind.STATE_ADOPTED, "initial"):
+        if (
+            self._incarnation is None
+            and r.kind != Kind.RESTORED
+            and (r.kind, r.reason) != (Kind.STATE_ADOPTED, "initial")
+        ):
             raise self.findings.impossible(step, PLACE, "no state was adopted before")
         try:
             getattr(self, METHODS[r.kind])(step, r)
@@ -131,8 +135,8 @@ class ReplayedLearner:
         if epoch == self._epoch:
             self.findings.values(step, "tape", "local step before the first", n, self.n)
         self._epoch, self.n, self.rate_scale, self._copies = epoch, n, 1.0, ReplayedCaptures()
-        self._life = LearnerArithmetic(self.config, self.learner, self.program, self.program.fragmentation)
-        return self._life
+        self._incarnation = LearnerArithmetic(self.config, self.learner, self.program, self.program.fragmentation)
+        return self._incarnation
 
     def on_state_adopted(self, step: ProgramStep, r: Record) -> None:
         """Take the first weights, moments from a peer or a snapshot, or a state in place of a spoilt one."""

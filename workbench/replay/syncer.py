@@ -216,7 +216,7 @@ class ReplayedSyncer:
     def execute(self, step: ProgramStep) -> None:
         """Make a merge, keep a snapshot, or return to one; raises `Impossible` if it cannot be done."""
         if step.record.kind == Kind.SNAPSHOT_RECORDED:
-            self._snapshot(step.record)
+            self._checkpoint(step.record)
         elif step.record.kind == Kind.RESTORED:
             self._go_back(step)
         else:
@@ -225,7 +225,7 @@ class ReplayedSyncer:
             except UNFIT as error:
                 raise self.findings.impossible(step, "merge", error) from error
 
-    def _snapshot(self, r: Record) -> None:
+    def _checkpoint(self, r: Record) -> None:
         """Keep Theta and outer state if the run returns to this snapshot."""
         if r.value in self._goes_back_to:
             merged = {key: list(entries) for key, entries in self._merged[-1].items()}

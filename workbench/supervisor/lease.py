@@ -128,7 +128,7 @@ class Lease:
         """Look whose entry is in the way: a write of our own may have arrived although its answer did not."""
         self._must_read = True
 
-    def found(self, now: float, entry: LeaseEntry) -> None:
+    def entry_read(self, now: float, entry: LeaseEntry) -> None:
         self._advance(now, entry)
         self._must_read = True
 

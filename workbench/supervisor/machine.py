@@ -98,7 +98,7 @@ class RestartPolicy:
                 managed.state = "ended"
             else:
                 self._again(managed, how if how != "exit 0" else UNFINISHED)
-        elif core.ending.finished or managed is core.keeper:
+        elif core.ending.finished or managed is core.checkpoint_writer:
             managed.state = "ended"
         else:
             self._again(managed, how)
@@ -313,7 +313,7 @@ class Supervisor:
         self.syncer = ManagedProcess("syncer", "syncer", SYNCER)
         self.recorder = ManagedProcess("recorder", "recorder")
         self.evaluator = ManagedProcess("evaluator", "evaluator", EVALUATOR)
-        self.keeper = ManagedProcess("keeper", "keeper")
+        self.checkpoint_writer = ManagedProcess("keeper", "keeper")
         self.learners: list[ManagedProcess] = []
         self.expect(learners - 1)
         self.strikes, self.starts, self.ending = strikes, starts, ending = (

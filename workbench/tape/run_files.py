@@ -24,17 +24,17 @@ if TYPE_CHECKING:
     import xarray as xr
 
 
-TEXT_PLACE = "data.path"
+CORPUS_PLACE = "data.path"
 """Setting that may differ from the tape's, because only the content of the text matters."""
 
 
-def text_at(config: RunConfig, path: str | Path) -> RunConfig:
+def corpus_at(config: RunConfig, path: str | Path) -> RunConfig:
     """Return the configuration of a run with its own text at another place; refuse it if nothing is there."""
     if config.data.source != "path":
         raise ConfigError("--data names the place of a run's own text; this run was trained on the standard library")
     if missing_paths(join_paths(path)):
         raise ConfigError(f"--data {str(path)!r} does not exist; allowed: the file or folder of the run's text")
-    return config.set({TEXT_PLACE: join_paths(path)})
+    return config.set({CORPUS_PLACE: join_paths(path)})
 
 
 def folder_of(tape: xr.DataTree) -> Path | None:
@@ -54,7 +54,7 @@ def with_place_of(folder: RunFolder, recorded: str) -> str:
         return recorded
     if config.data.source != "path" or place in ("", config.data.path):
         return recorded
-    return to_toml(config.set({TEXT_PLACE: place}))
+    return to_toml(config.set({CORPUS_PLACE: place}))
 
 
 def config_difference(run: str | Path, tape: xr.DataTree) -> str | None:
@@ -76,7 +76,7 @@ def check_unchanged(folder: RunFolder, recorded: str) -> None:
         changes = diff(from_toml(recorded), from_toml(folder.config.read_text(encoding="utf-8")))
     except (OSError, UnicodeDecodeError, ConfigError):
         return
-    fixed = [key for key in changes if key not in (*LIVE_KEYS, TEXT_PLACE)]
+    fixed = [key for key in changes if key not in (*LIVE_KEYS, CORPUS_PLACE)]
     if fixed:
         there, here = changes[fixed[0]]
         more = f" (also changed: {', '.join(fixed[1:])})" if fixed[1:] else ""
@@ -108,7 +108,7 @@ def file_difference(folder: RunFolder, recorded: str) -> str | None:
         return f"{folder.config} cannot be read ({getattr(error, 'strerror', None) or 'it is no UTF-8 text'}); {counts}"
     except ConfigError as error:
         return f"{folder.config} is not a configuration ({error}); {counts}"
-    changes.pop(TEXT_PLACE, None)
+    changes.pop(CORPUS_PLACE, None)
     if not changes:
         return None
     key, (there, here) = next(iter(changes.items()))

@@ -305,9 +305,9 @@ EVALS = GroupSpec(
     chunk=1024,
 )
 
-SNAPSHOT_FATES = ("taken", "complete", "abandoned")
+CHECKPOINT_FATES = ("taken", "complete", "abandoned")
 
-SNAPSHOTS = GroupSpec(
+CHECKPOINTS = GroupSpec(
     "snapshots",
     "part",
     "what one process was in one checkpoint",
@@ -323,7 +323,7 @@ SNAPSHOTS = GroupSpec(
                  axis="fragment"),
         _digest("digest", "xxh3-64 of the state, 0 if it was not kept"),
         _int("bytes", "size of a learner's state", "bytes"),
-        VariableSpec("fate", "int16", "what became of it", "1", -1, flags=tuple(enumerate(SNAPSHOT_FATES))),
+        VariableSpec("fate", "int16", "what became of it", "1", -1, flags=tuple(enumerate(CHECKPOINT_FATES))),
         _text("reason", "why it was abandoned"),
         _small("epoch", "rises when a resume goes back", fill=0),
     ),
@@ -366,7 +366,7 @@ INPUT_BYTES = _bytes("input_bytes", "inputs", "one byte of the encoded inputs th
 GROUPS: dict[str, GroupSpec] = {
     group.name: group
     for group in (
-        PROCESSES, INCARNATIONS, EVENTS, STEPS, FOLDS, CONTRIBUTIONS, MERGES, SETTINGS, EVALS, SNAPSHOTS,
+        PROCESSES, INCARNATIONS, EVENTS, STEPS, FOLDS, CONTRIBUTIONS, MERGES, SETTINGS, EVALS, CHECKPOINTS,
         DETAILS, DETAIL_BYTES, INPUTS, INPUT_BYTES,
     )
 }  # fmt: skip

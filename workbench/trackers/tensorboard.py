@@ -67,8 +67,8 @@ class ScalarWriter:
 
 
 def _step_scalars(record: Record) -> dict[str, float]:
-    measures = record.detail.get("measures", {})
-    scalars = {name: value for name, value in measures.items() if isinstance(value, int | float)}
+    metrics = record.detail.get("measures", {})
+    scalars = {name: value for name, value in metrics.items() if isinstance(value, int | float)}
     scalars["loss"] = record.value
     duration_ns = record.detail.get("end_ns", 0) - record.detail.get("start_ns", 0)
     if duration_ns > 0 and record.tokens:

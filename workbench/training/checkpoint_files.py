@@ -42,7 +42,7 @@ def arrays_digest(arrays: Mapping[str, np.ndarray]) -> int:
     return combine(words)
 
 
-def write_snapshot(
+def write_checkpoint(
     folder: Path, number: int, manifest: Mapping[str, Any], parts: Mapping[str, Mapping[str, np.ndarray]]
 ) -> None:
     """Write a snapshot, whole or not at all, below ``folder`` (the run's ``snapshots``).

@@ -67,14 +67,14 @@ class JaxTrainer:
         meanwhile()
         with suppress(Exception):  # the data may end with this step; if another follows, that one raises
             self._prefetched = {(n + 1, sequences, accumulation): self._fetch(n + 1, sequences, accumulation)}
-        measures = as_numbers(on_device)
-        if TOKENS in measures:
-            tokens = round(measures.pop(TOKENS) * accumulation)
-        if not math.isfinite(measures.get(GRAD_NORM, 0)):
-            del measures[GRAD_NORM]  # records must equal themselves; the tape's column shows NaN
+        metrics = as_numbers(on_device)
+        if TOKENS in metrics:
+            tokens = round(metrics.pop(TOKENS) * accumulation)
+        if not math.isfinite(metrics.get(GRAD_NORM, 0)):
+            del metrics[GRAD_NORM]  # records must equal themselves; the tape's column shows NaN
         if config.model.numerics > 1 and not has_own_learning_rate(config.inner.optimizer):
-            measures["learning_rate"] = float(learning_rate)
-        return StepResult(float(loss), max(1, tokens), sequences, accumulation, measures)
+            metrics["learning_rate"] = float(learning_rate)
+        return StepResult(float(loss), max(1, tokens), sequences, accumulation, metrics)
 
     def _fetch(self, n: int, sequences: int, accumulation: int) -> tuple[Any, int]:
         """Return a batch on its way to the device, and its tokens."""
@@ -118,16 +118,16 @@ class JaxTrainer:
         """Let a fault act on the moments of a fragment's tensors, as one vector in the order of the leaves."""
         names = set(map(whole_name, layout.names))
         paths, _ = jax.tree_util.tree_flatten_with_path(self._opt_state)
-        struck = [
+        injected = [
             index
             for index, (path, leaf) in enumerate(paths)
             if leaf.dtype == np.float32 and any(getattr(key, "key", None) in names for key in path)
         ]
-        if not struck:
+        if not injected:
             return
         leaves = [np.asarray(leaf) for leaf in self.opt_state()]
-        rest = poisoned(np.concatenate([leaves[index].reshape(-1) for index in struck]), None, poison)
-        for index in struck:
+        rest = poisoned(np.concatenate([leaves[index].reshape(-1) for index in injected]), None, poison)
+        for index in injected:
             values, rest = np.split(rest, [leaves[index].size])
             leaves[index] = values.reshape(leaves[index].shape)
         self.set_opt_state(leaves)
@@ -138,21 +138,21 @@ class JaxTrainer:
     def compile_poisoned_step(self) -> None:
         gradient, update = self._program.train_step.halves
         params = dict(self.params)
-        (_, measures), grads = gradient(params, self._program.batch(self._learner, 1), self._program.frozen)
-        jax.block_until_ready(update(params, self._program.fresh_state(params), grads, np.float32(0), measures))
+        (_, metrics), grads = gradient(params, self._program.batch(self._learner, 1), self._program.frozen)
+        jax.block_until_ready(update(params, self._program.fresh_state(params), grads, np.float32(0), metrics))
 
     def _poisoned_step(
         self, params: Any, opt_state: Any, batch: Any, learning_rate: np.float32
     ) -> tuple[Any, Any, jax.Array, Metrics]:
         gradient, update = self._program.train_step.halves
-        (loss, measures), grads = gradient(params, jax.device_get(batch), self._program.frozen)
+        (loss, metrics), grads = gradient(params, jax.device_get(batch), self._program.frozen)
         grads = cut_blocks(grads, params)
         for layout, poison in self._on_gradient:
             grads |= unflatten(poisoned(flatten(grads, layout), None, poison), layout)
         self._on_gradient.clear()
         grads = join_blocks(grads, jnp.concatenate)
-        params, opt_state, measures = update(params, opt_state, grads, learning_rate, measures)
-        return params, opt_state, loss, measures
+        params, opt_state, metrics = update(params, opt_state, grads, learning_rate, metrics)
+        return params, opt_state, loss, metrics
 
 
 def _types(leaves: list[Any]) -> list[Any]:

@@ -22,7 +22,7 @@ from workbench.algorithms.syncer_arithmetic import is_sound
 from workbench.algorithms.trigger import SUMMARY, SUMMARY_ERROR, SUMMARY_OF, DriftContext, summary_of
 from workbench.config import RunConfig
 from workbench.config.combinations import ALWAYS
-from workbench.faults.active import GRADIENT, MOMENTS, RESULT, WEIGHTS
+from workbench.faults.active import GRADIENT, OPT_STATE, RESULT, WEIGHTS
 from workbench.training.gradients import PendingGradient
 from workbench.training.jax_trainer import JaxTrainer
 from workbench.training.program import TrainingProgram
@@ -123,7 +123,7 @@ class LearnerArithmetic:
         """Set all params from copies, flat float32 (size,), with a fresh opt_state; no fragment has a base then."""
         for p, flat in enumerate(flat_fragments):
             self.adopt(p, flat)
-        self.reset_moments()
+        self.reset_opt_state()
 
     def adopt(self, p: int, flat: np.ndarray) -> None:
         """Take fragment p (size,) from a peer or a checkpoint: it has no base until the syncer's own is folded."""
@@ -136,7 +136,7 @@ class LearnerArithmetic:
         self._memories[p].clear()
         self._gradient.clear()
 
-    def reset_moments(self) -> None:
+    def reset_opt_state(self) -> None:
         self.trainer.set_opt_state(None)
 
     def renew(self) -> None:
@@ -145,7 +145,7 @@ class LearnerArithmetic:
             self._write(p, flat)
             self._memories[p].clear()
         self._gradient.clear()
-        self.reset_moments()
+        self.reset_opt_state()
 
     def is_sound(self, state: StateArrays) -> bool:
         """Return whether a state, this learner's or a peer's, is free of NaN and infinity, and stays so in a step."""
@@ -155,7 +155,7 @@ class LearnerArithmetic:
         """Return the leaves of opt_state, read-only."""
         return [np.asarray(leaf) for leaf in self.trainer.opt_state()]
 
-    def load_moments(self, leaves: list[np.ndarray]) -> None:
+    def load_opt_state(self, leaves: list[np.ndarray]) -> None:
         """Copy opt_state from a result of `moments`; `ValueError` for that of another model or optimiser."""
         if not self._sends_gradient:  # a pending gradient is only valid with its own counters: see `restore`
             self.trainer.set_opt_state(leaves)
@@ -181,7 +181,7 @@ class LearnerArithmetic:
 
         `ValueError` if the state is that of another model or optimiser.
         """
-        self.load_moments(state.moments)
+        self.load_opt_state(state.moments)
         for p in fragments:
             self.adopt(p, state.parameters[p])
 
@@ -191,7 +191,7 @@ class LearnerArithmetic:
         `ValueError` if it is that of another model or optimiser.
         """
         self.load(state.parameters)
-        self.load_moments(state.moments)
+        self.load_opt_state(state.moments)
         if self._sends_gradient:
             self._gradient.restore(state.moments)
         self._n = n
@@ -232,12 +232,12 @@ class LearnerArithmetic:
         if due >= 0 and not self.trainer.in_host_memory:
             self.trainer.copy_to_host(self._layouts[due].names)
         if due >= 0 and self._has_trigger:
-            result.measures.update(self._drift_measures(due))
+            result.measures.update(self._drift_metrics(due))
         if self.is_noted(n):
             result.measures[TENSORS] = self.tensor_digests()
         return result
 
-    def _drift_measures(self, p: int) -> dict[str, Any]:
+    def _drift_metrics(self, p: int) -> dict[str, Any]:
         """Return the trigger's summary of a fragment's drift from its base; it is left out if it is not finite."""
         base, layout = self._bases[p], self._layouts[p]
         if base is None:
@@ -309,7 +309,7 @@ class LearnerArithmetic:
             self.trainer.poison_gradient(layout, poison)
         elif part == RESULT:
             self._on_result.append((p, poison))
-        elif part == MOMENTS:
+        elif part == OPT_STATE:
             self.trainer.poison_opt_state(layout, poison)
         else:
             self._write(p, poisoned(self._read(p), self._bases[p], poison))

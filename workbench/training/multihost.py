@@ -82,11 +82,11 @@ class HostWorker:
         for at, value in new.moments.items():
             self.moments[at] = put(value, self._moment_places[at])
         state, batch = jax.tree.unflatten(self.structure, self.moments), jax.tree.unflatten(self._batch, new.batch)
-        self.parameters, state, loss, measures = self._step(
+        self.parameters, state, loss, metrics = self._step(
             self.parameters, state, batch, np.float32(new.rate), self.frozen
         )
         self.moments = jax.tree.leaves(state)
-        return loss, measures
+        return loss, metrics
 
     def gather(self) -> list[Any]:
         """Return all moments, whole on each host."""
@@ -119,8 +119,8 @@ class MultiHostProgram(TrainingProgram):
     turn.
     """
 
-    def __init__(self, config: RunConfig, text: Corpus, tell: Callable[[HostCommand], None]) -> None:
-        super().__init__(config, text)
+    def __init__(self, config: RunConfig, corpus: Corpus, tell: Callable[[HostCommand], None]) -> None:
+        super().__init__(config, corpus)
         self._tell = tell
         tell(InitHosts())
         self._part = HostWorker(config)
@@ -137,8 +137,8 @@ class MultiHostProgram(TrainingProgram):
             {} if part.frozen else self.frozen,
         )
         self._tell(new)
-        loss, measures = part.step(new)
-        return dict(part.parameters), jax.tree.unflatten(part.structure, part.moments), loss, measures
+        loss, metrics = part.step(new)
+        return dict(part.parameters), jax.tree.unflatten(part.structure, part.moments), loss, metrics
 
     def fresh_state(self, parameters: Parameters) -> Any:
         """See `TrainingProgram.fresh_state`; the next step takes it to the other hosts."""

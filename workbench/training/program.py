@@ -146,9 +146,9 @@ class TrainingProgram:
         """Return a copy of an opt_state of numpy arrays where the step needs it."""
         return jax.block_until_ready(_copied(jax.device_put(opt_state, self.train_step.shardings[1])))
 
-    def whole(self, moments: list[Any]) -> list[Any]:
+    def whole(self, opt_state: list[Any]) -> list[Any]:
         """Return leaves of opt_state so that this process can read them."""
-        return moments
+        return opt_state
 
     def donatable(self, opt_state: Any) -> Any:
         """Return an opt_state for the next step that leaves the result of `whole` readable."""

@@ -12,7 +12,7 @@ from workbench.config.registry import function_of, read_part, returns_another
 from workbench.errors import ConfigError
 
 
-def rate_factor(inner: InnerConfig, horizon: int, g: int) -> float:
+def learning_rate_factor(inner: InnerConfig, horizon: int, g: int) -> float:
     """Return the share of the peak learning rate at global step ``g`` under a built-in schedule.
 
     ``constant`` is 1. The others rise as ``g / warmup`` and end at ``final_fraction`` at the ``horizon``. ``cosine``
@@ -36,7 +36,7 @@ def schedule_of(inner: InnerConfig, horizon: int) -> Callable[[int], float]:
         return lambda g: 1.0
     part = read_part(inner.schedule)
     if not part.digest:
-        return lambda g: inner.rate * rate_factor(inner, horizon, g)
+        return lambda g: inner.rate * learning_rate_factor(inner, horizon, g)
     function = function_of("schedules", part)
     schedule = function(**part.options) if returns_another(function) else partial(function, **part.options)
 

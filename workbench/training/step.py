@@ -57,9 +57,9 @@ class TrainStep:
         def inner_step(
             params: Parameters, opt_state: Any, batch: Any, learning_rate: jax.Array, frozen: Parameters | None = None
         ) -> Any:
-            (loss, measures), grads = self._gradient(params, batch, frozen or {})
-            params, opt_state, measures = self._update(params, opt_state, grads, learning_rate, measures)
-            return params, opt_state, loss, measures
+            (loss, metrics), grads = self._gradient(params, batch, frozen or {})
+            params, opt_state, metrics = self._update(params, opt_state, grads, learning_rate, metrics)
+            return params, opt_state, loss, metrics
 
         self.function = inner_step  # one object, by which JAX finds a trace that was made before a fork
 
@@ -122,9 +122,11 @@ class TrainStep:
         sharded = mesh_of(self._inner.mesh) is not None
 
         def step(
-            params: Parameters, opt_state: Any, batch: Any, rate: np.float32, frozen: Parameters | None = None
+            params: Parameters, opt_state: Any, batch: Any, learning_rate: np.float32, frozen: Parameters | None = None
         ) -> Any:
-            return self.jitted(params, opt_state, self.put_batch(batch) if sharded else batch, rate, frozen or {})
+            return self.jitted(
+                params, opt_state, self.put_batch(batch) if sharded else batch, learning_rate, frozen or {}
+            )
 
         return step
 
@@ -179,19 +181,21 @@ class TrainStep:
         batch = batch if isinstance(batch, CustomBatch) else CustomBatch(batch)
         return _mean_over(gradient, batch) if accumulated else gradient(batch)
 
-    def _update(self, params: Parameters, opt_state: Any, grads: Parameters, rate: jax.Array, measures: Any) -> Any:
-        measures, grads, clip = dict(measures), self._trainable(grads), self._inner.clip
-        statistics = {name: value for name, value in measures.pop(STATISTICS, {}).items() if name in self._statistics}
+    def _update(
+        self, params: Parameters, opt_state: Any, grads: Parameters, learning_rate: jax.Array, metrics: Any
+    ) -> Any:
+        metrics, grads, clip = dict(metrics), self._trainable(grads), self._inner.clip
+        statistics = {name: value for name, value in metrics.pop(STATISTICS, {}).items() if name in self._statistics}
         if self._inner.payload == "gradient":
-            measures[GRAD_NORM] = optax.tree.norm(grads)
+            metrics[GRAD_NORM] = optax.tree.norm(grads)
             changes = {name: value - params[name] for name, value in statistics.items()}
-            return cut_blocks(jax.tree.map(jnp.negative, grads) | changes, params), opt_state, measures
+            return cut_blocks(jax.tree.map(jnp.negative, grads) | changes, params), opt_state, metrics
         if self._model.numerics > 1:
-            measures[GRAD_NORM] = norm = optax.tree.norm(grads)
+            metrics[GRAD_NORM] = norm = optax.tree.norm(grads)
             if clip > 0:  # one factor fuses into the update; optax's clipping takes another pass over all grads
                 grads = optax.tree.scale(clip / jnp.maximum(norm, clip), grads)
-        updated, opt_state = self._optimizer.apply(self._trainable(params), opt_state, grads, rate)
-        return cut_blocks(updated | statistics, params), opt_state, measures
+        updated, opt_state = self._optimizer.apply(self._trainable(params), opt_state, grads, learning_rate)
+        return cut_blocks(updated | statistics, params), opt_state, metrics
 
 
 def _mean_over(function: Callable[[CustomBatch], Any], micro_batches: CustomBatch) -> Any:

@@ -54,7 +54,7 @@ def grid_picture(
 def _cell(learner_cell: LearnerCell, theme: Theme, x: float, y: float, width: float) -> list[CanvasShape]:
     quiet, room = QUIET[theme.name], width - 22
     return [
-        Box(x, y, width, HEIGHT, theme.ground, theme.faint, said=f"{learner_cell['label']} {learner_cell['word']}"),
+        Box(x, y, width, HEIGHT, theme.ground, theme.faint, tooltip=f"{learner_cell['label']} {learner_cell['word']}"),
         Box(x, y, 5, HEIGHT, learner_cell["colour"]),
         TextShape(x + 14, y + 19, learner_cell["label"], theme.text, 13, bold=True),
         *sign(learner_cell["sign"], x + 20, y + 34, 5, theme.text),

@@ -307,11 +307,11 @@ def tape_card(tape: xr.DataTree) -> str:
 
 
 def _lines(tape: xr.DataTree, run: dict[str, Any]) -> list[tuple[str, str]]:
-    evaluated, config, struck = validation.report(tape), run["config"], fault_effects(tables_of(tape))
+    evaluated, config, injected = validation.report(tape), run["config"], fault_effects(tables_of(tape))
     changed = ", ".join(f"{key} = {now}" for key, (_, now) in run["changed"].items() if key != "preset")
     rule = f"merge {config['merge']}, outer {config['outer']}, quorum {config['quorum']}, grace {config['grace']}"
     losses = [f"{evaluated[name]:.3f}" for name in ("first", "last") if evaluated.get(name) is not None]
-    faults = [f"{incident_text.named(fault)} at {fault['time_s']:.1f} s" for fault in struck]
+    faults = [f"{incident_text.named(fault)} at {fault['time_s']:.1f} s" for fault in injected]
     more = f" and {len(faults) - FAULTS_NAMED} more" if len(faults) > FAULTS_NAMED else ""
     events = tape["events"].dataset.sizes["event"]
     return [

@@ -78,7 +78,7 @@ def loss(
     unit = " or ".join(dict.fromkeys("nats" if isinstance(run, xr.Dataset) else unit_of(run) for run in runs.values()))
     axes = across, axis("loss", f"validation loss [{unit}]", np.concatenate([values for _, values in curves.values()]))
     layers: list[hv.Element] = []
-    struck: list[EventBand] = []
+    injected: list[EventBand] = []
     if any(len(at) for at, _ in curves.values()):
         for number, (name, (at, values)) in enumerate(curves.items()):
             label = name if len(curves) > 1 else "validation loss"
@@ -86,9 +86,9 @@ def loss(
             points, colour = hv.Scatter((at, values), *dims(*axes)), line_colour(look.theme, number)
             strength = FAINT if smooth else 1.0
             layers.append(points.opts(color=colour, alpha=strength, size=5, tools=["hover"], backend="bokeh"))
-        struck = _on(next(iter(runs.values())), across) if len(runs) == 1 else []
+        injected = _on(next(iter(runs.values())), across) if len(runs) == 1 else []
     named = len(curves) > 1 or smooth > 0
-    return chart(layers, look, "Validation loss", axes, struck, empty="nothing was evaluated", legend=named)
+    return chart(layers, look, "Validation loss", axes, injected, empty="nothing was evaluated", legend=named)
 
 
 def _with_mean(
@@ -110,13 +110,13 @@ def _curve(source: LoadedSource, x: str) -> tuple[np.ndarray, np.ndarray]:
 
 def _on(source: LoadedSource, across: AxisSpec) -> list[EventBand]:
     """Return the faults on the x axis, interpolated between evaluations."""
-    struck = marks(source)
-    if across.key == "time_s" or not struck:
-        return struck
+    injected = marks(source)
+    if across.key == "time_s" or not injected:
+        return injected
     efficiency = dataset(source, "efficiency", "loss")
     order = np.argsort(efficiency["time_s"].values, kind="stable")
     times, places = efficiency["time_s"].values[order], np.maximum.accumulate(efficiency[across.key].values[order])
-    return placed(struck, lambda at_s: np.interp(at_s, times, places))
+    return placed(injected, lambda at_s: np.interp(at_s, times, places))
 
 
 def norms(

@@ -131,7 +131,7 @@ def chart(
     names = [(band.name, row, at) for band, (row, at) in zip(bands, places, strict=False) if row >= 0]
     heights = {name: len(rows) - 1 - row for row, name in enumerate(rows)}
     behind = _grounds(bands, axes, look.theme, heights)
-    whole = hv.Overlay([*behind, *(layers or [_said(empty, x, y, look.theme)])])
+    whole = hv.Overlay([*behind, *(layers or [_centred_label(empty, x, y, look.theme)])])
     size = {"width": look.width} if look.width else {"responsive": True, "min_width": 320}
     options: dict[str, Any] = {
         **size,
@@ -226,7 +226,7 @@ def _grounds(
     return layers
 
 
-def _said(text: str, x: AxisSpec, y: AxisSpec, theme: Theme) -> hv.Labels:
+def _centred_label(text: str, x: AxisSpec, y: AxisSpec, theme: Theme) -> hv.Labels:
     middle = (y.low * y.high) ** 0.5 if y.log else (y.low + y.high) / 2
     label = hv.Labels([((x.low + x.high) / 2, middle, text)], [x.key, y.key], "text")
     return label.opts(text_color=theme.faint, text_font_size="11pt", backend="bokeh")

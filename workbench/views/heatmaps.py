@@ -50,8 +50,8 @@ def contributions(
     else:
         layers = [_layer(boxes, state, axes, look.theme) for state in range(len(WORDS))]
         layers = [layer for layer in layers if len(layer)]
-    struck = placed(marks(given), lambda at_s: np.searchsorted(merged_s(tables_of(given)), at_s)) if merges else []  # type: ignore[arg-type]
-    return chart(layers, look, title, axes, struck, empty="nothing was merged", rows=labels)
+    injected = placed(marks(given), lambda at_s: np.searchsorted(merged_s(tables_of(given)), at_s)) if merges else []  # type: ignore[arg-type]
+    return chart(layers, look, title, axes, injected, empty="nothing was merged", rows=labels)
 
 
 def _layer(
@@ -127,8 +127,8 @@ def staleness(
     each = "" if step == _least(rounds) else f", most of {step / _least(rounds):.0f} rounds"
     title = f"Staleness: {measure}{unit}, {MEANINGS[measure]}{each}"
     empty = f"nothing that was merged has {measure}" if len(values) else "nothing was merged"
-    struck = placed(marks(given), partial(rounds_at, given)) if len(values) else []
-    return chart(layers, look, title, (across, rows_axis(labels)), struck, empty=empty, legend=False, rows=labels)
+    injected = placed(marks(given), partial(rounds_at, given)) if len(values) else []
+    return chart(layers, look, title, (across, rows_axis(labels)), injected, empty=empty, legend=False, rows=labels)
 
 
 def _scaled(values: Array, unit: str) -> tuple[Array, str]:

@@ -32,7 +32,7 @@ def unstruck(rows: list[Mapping[str, Any]]) -> str:
     return f"{', '.join(planned)}{more}: the run was over before"
 
 
-def struck_at(row: Mapping[str, Any]) -> str:
+def injected_at(row: Mapping[str, Any]) -> str:
     """Return the time of a fault; a late start counts from the start of the run."""
     return "start" if row["kind"] == "late" else formatting.moment(row["time_s"])
 
@@ -42,7 +42,7 @@ def named(row: Mapping[str, Any]) -> str:
     return f"{row['kind'].removesuffix('_syncer')} {formatting.label(row['learner'])}"
 
 
-def struck(row: Mapping[str, Any]) -> str:
+def injected(row: Mapping[str, Any]) -> str:
     lasted = "" if row["kind"] in COUNTED_KINDS or row["for_s"] == 0 else f" for {formatting.seconds(row['for_s'])}"
     forever = " permanently" if row["for_s"] is None else lasted
     return f"{named(row)}{forever}"

@@ -139,20 +139,20 @@ def _uprights(at: Array, low: float, high: float, label: str) -> hv.Segments:
     return hv.Segments((at, np.full(len(at), low), at, np.full(len(at), high)), KEYS, label=label)
 
 
-def fault_layers(struck: Sequence[EventBand], window: LaneWindow) -> tuple[list[hv.Element], list[hv.Element]]:
+def fault_layers(injected: Sequence[EventBand], window: LaneWindow) -> tuple[list[hv.Element], list[hv.Element]]:
     """Return what stands behind the steps of the faults' targets, and above them: bands; and names, with covers over
     steps that were suspended.
     """
-    if not struck:
+    if not injected:
         return [], []
-    low = np.array([band.start_s for band in struck])
-    high = np.maximum([band.end_s for band in struck], low + window.least_s)
-    lane = np.array([window.lane(band.process) for band in struck])
-    theme, names = window.theme, [band.name for band in struck]
+    low = np.array([band.start_s for band in injected])
+    high = np.maximum([band.end_s for band in injected], low + window.least_s)
+    lane = np.array([window.lane(band.process) for band in injected])
+    theme, names = window.theme, [band.name for band in injected]
     bands = hv.Rectangles((low, lane - 0.48, high, lane + 0.48, names), KEYS, ["fault"], label="fault")
     look = {"color": VERMILLION, "alpha": 0.3, "line_color": VERMILLION, "line_width": 1, "tools": ["hover"]}
     above: list[hv.Element] = []
-    stops = np.array([band.kind in STOPS for band in struck])
+    stops = np.array([band.kind in STOPS for band in injected])
     if stops.any():
         box = _boxes(low[stops], high[stops], lane[stops], "stopped")
         above.append(box.opts(color=theme.ground, line_alpha=0, hooks=[HatchHook(theme)], backend="bokeh"))
@@ -368,7 +368,7 @@ def swimlanes(
     labels = ["syncer", *(f"L{m}" for m in shown)]
     look = FigureStyle.of(width, height, theme, usual=max(height_of(len(labels)), LEGEND_HEIGHT))
     window = LaneWindow(low, high, shown, look.theme)
-    struck = [
+    injected = [
         band
         for band in bands(given)
         if band.end_s >= low and band.start_s <= high and not np.isnan(window.lane(band.process))
@@ -377,13 +377,13 @@ def swimlanes(
     more = {}
     if len(gaps.start_s):
         more = {"xticks": ticks(gaps, window)}
-        run_tables, struck = squeezed(run_tables, gaps), placed(struck, gaps.shown)
+        run_tables, injected = squeezed(run_tables, gaps), placed(injected, gaps.shown)
         window = window._replace(high=gaps.shown(high))
     steps, title = run_tables["steps"], "What each process did"
     inside = window.touches(run_tables, steps["start_ns"], steps["end_ns"]) & window.shows(steps["learner"])
     if (count := int(np.count_nonzero(inside))) > BOXES_MAX:
         title += f": share of the time in steps ({count:,} of them; boxes in a part with {BOXES_MAX:,})"
-    behind, above = fault_layers(struck, window)
+    behind, above = fault_layers(injected, window)
     layers = [
         *behind,
         *(_step_strip(run_tables, window) if count > BOXES_MAX else _step_boxes(run_tables, window, inside)),

@@ -119,16 +119,16 @@ def bands(source: LoadedSource) -> list[EventBand]:
     if isinstance(source, xr.Dataset):
         return []
     run_tables = tables_of(source)
-    struck, (_, closed) = faults(run_tables), run_tables.span_ns
-    order = np.argsort(struck.start_ns, kind="stable")
-    start_s = run_tables.since_began(struck.start_ns)
+    injected, (_, closed) = faults(run_tables), run_tables.span_ns
+    order = np.argsort(injected.start_ns, kind="stable")
+    start_s = run_tables.since_began(injected.start_ns)
     end_s = run_tables.since_began(
-        np.clip(struck.end_ns, struck.start_ns, max(closed, int(struck.start_ns.max(initial=0))))
+        np.clip(injected.end_ns, injected.start_ns, max(closed, int(injected.start_ns.max(initial=0))))
     )
     return [
         EventBand(process, kind, fault_name(kind, process), float(start_s[i]), float(end_s[i]))
         for i in order.tolist()
-        for process, kind in [(int(struck.process[i]), str(struck.kind[i]))]
+        for process, kind in [(int(injected.process[i]), str(injected.kind[i]))]
     ]
 
 
@@ -143,11 +143,11 @@ def marks(source: LoadedSource) -> list[EventBand]:
     return sorted([*bands(source), *changes], key=lambda band: band.start_s)
 
 
-def placed(struck: Sequence[EventBand], place: Callable[[Array], Array]) -> list[EventBand]:
+def placed(injected: Sequence[EventBand], place: Callable[[Array], Array]) -> list[EventBand]:
     """Return bands on another axis: ``place`` takes times [s from the start of rounds] to places."""
-    ends = np.array([(band.start_s, band.end_s) for band in struck]).reshape(len(struck), 2)
-    moved = np.asarray(place(ends), float).tolist() if len(struck) else []
-    return [band._replace(start_s=a, end_s=b) for band, (a, b) in zip(struck, moved, strict=True)]
+    ends = np.array([(band.start_s, band.end_s) for band in injected]).reshape(len(injected), 2)
+    moved = np.asarray(place(ends), float).tolist() if len(injected) else []
+    return [band._replace(start_s=a, end_s=b) for band, (a, b) in zip(injected, moved, strict=True)]
 
 
 SETTING = "setting"

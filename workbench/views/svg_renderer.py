@@ -34,7 +34,7 @@ class Box(NamedTuple):
     line: str = ""
     opacity: float = 1.0
     hatched: bool = False
-    said: str = ""
+    tooltip: str = ""
 
 
 class Stroke(NamedTuple):
@@ -114,7 +114,7 @@ def _element(shape: CanvasShape) -> str:
         return f'<{"polygon" if shape.fill else "polyline"} points="{points}" {look}{_opacity(shape.opacity)}/>'
     place = " ".join(f'{name}="{_number(getattr(shape, name))}"' for name in ("x", "y", "width", "height"))
     line = f' stroke="{shape.line}"' if shape.line else ""
-    title = f"<title>{escape(shape.said)}</title>" if shape.said else ""
+    title = f"<title>{escape(shape.tooltip)}</title>" if shape.tooltip else ""
     drawn = f'<rect {place} fill="{shape.fill or "none"}"{line}{_opacity(shape.opacity)}>{title}</rect>'
     return drawn + (f'<rect {place} fill="url(#hatch)" opacity="0.5"/>' if shape.hatched else "")
 

@@ -38,13 +38,13 @@ def do_for_syncer(world: World, process: VirtualSyncer, action: Any) -> None:
     elif kind is act.Release:
         world.arithmetic.release(action.handle)
     elif kind is act.TakeCheckpoint:
-        world.arithmetic.take_snapshot(action.snapshot, action.versions)
+        world.arithmetic.take_checkpoint(action.snapshot, action.versions)
     elif kind is act.KeepCheckpointPart:
         world.arithmetic.keep_part(action.snapshot, action.learner, action.handle)
     elif kind is act.WriteCheckpoint:
         world.at(world.now + world.times.write_ns(action.snapshot), written, (world, process, action))
     elif kind is act.DropCheckpoint:
-        world.arithmetic.drop_snapshot(action.snapshot)
+        world.arithmetic.drop_checkpoint(action.snapshot)
     elif kind is act.Finish:
         world.finished = action.reason
     elif kind is act.Fail:
@@ -67,7 +67,7 @@ def committed(world: World, process: VirtualSyncer, order: act.Commit) -> None:
 def written(world: World, process: VirtualSyncer, order: act.WriteCheckpoint) -> None:
     """Write a snapshot at its end, so that a killed syncer has none."""
     if process.alive:
-        digest, reason = world.arithmetic.write_snapshot(order)
+        digest, reason = world.arithmetic.write_checkpoint(order)
         world.give(process, ev.CheckpointWritten(order.snapshot, digest, reason))
 
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from workbench.algorithms.corruption import AFTER_CODEC, NOT_FINITE, Corruption
-from workbench.faults.active import GRADIENT, MOMENTS, WEIGHTS
+from workbench.faults.active import GRADIENT, OPT_STATE, WEIGHTS
 from workbench.protocol.actions import Adopt, CopyState, Fold, Merge, StartStep, WriteCheckpoint
 from workbench.protocol.events import MergeDone
 from workbench.protocol.records import RENEWED
@@ -70,10 +70,10 @@ class Backend(Protocol):
     def evaluate(self) -> ValidationScores | None: ...  # of the committed fragments; None if nothing is computed
 
     # snapshots
-    def take_snapshot(self, snapshot: int, versions: list[int]) -> None: ...
+    def take_checkpoint(self, snapshot: int, versions: list[int]) -> None: ...
     def keep_part(self, snapshot: int, learner: int, handle: int) -> None: ...
-    def write_snapshot(self, order: WriteCheckpoint) -> tuple[int, str]: ...  # digest, or the error
-    def drop_snapshot(self, snapshot: int) -> None: ...
+    def write_checkpoint(self, order: WriteCheckpoint) -> tuple[int, str]: ...  # digest, or the error
+    def drop_checkpoint(self, snapshot: int) -> None: ...
     def go_back(self, snapshot: int) -> None: ...
     def facts(self, snapshot: int, learner: int) -> dict[str, Any]: ...  # a learner's counters
 
@@ -151,7 +151,7 @@ class SymbolicBackend(PayloadStore):
         self.host: dict[int, list[tuple[int, ...]]] = {}
         self.kept: dict[tuple[int, int, int], tuple[int, ...]] = {}
         self.unsound: set[tuple[int, int]] = set()
-        self.spoilt_moments: set[int] = set()
+        self.spoilt_opt_state: set[int] = set()
         self.spoilt_gradient: set[int] = set()
         self.published_unsound: set[tuple[int, int]] = set()
         self.versions = [0] * fragments
@@ -168,12 +168,12 @@ class SymbolicBackend(PayloadStore):
 
     def _make_sound(self, learner: int) -> None:
         self.unsound = {(m, p) for m, p in self.unsound if m != learner}
-        self.spoilt_moments.discard(learner)
+        self.spoilt_opt_state.discard(learner)
         self.spoilt_gradient.discard(learner)
 
     def is_sound(self, learner: int) -> bool:
         """Whether all weights and moments of a learner are finite."""
-        return learner not in self.spoilt_moments and all(m != learner for m, _ in self.unsound)
+        return learner not in self.spoilt_opt_state and all(m != learner for m, _ in self.unsound)
 
     def drop(self, learner: int) -> None:
         self.work.pop(learner, None)
@@ -184,8 +184,8 @@ class SymbolicBackend(PayloadStore):
             steps.append(order.step)
         loss = math.nan if any(m == learner for m, _ in self.unsound) else 0.0
         if loss != 0.0 or learner in self.spoilt_gradient:
-            self.spoilt_moments.add(learner)
-        if learner in self.spoilt_moments:
+            self.spoilt_opt_state.add(learner)
+        if learner in self.spoilt_opt_state:
             self.unsound.update((learner, p) for p in range(self.fragments))
         self.spoilt_gradient.discard(learner)
         return StepOutput(loss, self.tokens, order.batch, order.accumulation, {})
@@ -223,8 +223,8 @@ class SymbolicBackend(PayloadStore):
     def poison(self, learner: int, fragment: int, poison: Corruption, part: int = WEIGHTS) -> None:
         if not _spoils(poison):
             return
-        if part == MOMENTS:
-            self.spoilt_moments.add(learner)
+        if part == OPT_STATE:
+            self.spoilt_opt_state.add(learner)
         elif part == GRADIENT:
             self.spoilt_gradient.add(learner)
         else:
@@ -304,10 +304,10 @@ class SymbolicBackend(PayloadStore):
         self.kept |= {(learner, *key): steps for key, steps in held.kept.items()}
         self.foreign.update((learner, p) for p in held.foreign)
         if not held.sound:
-            self.spoilt_moments.add(learner)
+            self.spoilt_opt_state.add(learner)
         return _digest_of(held), True
 
-    def take_snapshot(self, snapshot: int, versions: list[int]) -> None:
+    def take_checkpoint(self, snapshot: int, versions: list[int]) -> None:
         self.taken[snapshot] = list(self.versions)
 
     def keep_part(self, snapshot: int, learner: int, handle: int) -> None:
@@ -315,15 +315,15 @@ class SymbolicBackend(PayloadStore):
         assert isinstance(held, SymbolicState)
         self.parts[snapshot, learner] = held
 
-    def write_snapshot(self, order: WriteCheckpoint) -> tuple[int, str]:
+    def write_checkpoint(self, order: WriteCheckpoint) -> tuple[int, str]:
         self.written[order.snapshot] = order
         return order.snapshot, ""
 
-    def drop_snapshot(self, snapshot: int) -> None:
+    def drop_checkpoint(self, snapshot: int) -> None:
         self.taken.pop(snapshot, None)
         self.parts = {key: held for key, held in self.parts.items() if key[0] != snapshot}
 
-    def copy_snapshots(self, source: SymbolicBackend, numbers: Sequence[int]) -> None:
+    def copy_checkpoints(self, source: SymbolicBackend, numbers: Sequence[int]) -> None:
         """Take these snapshots, and nothing else, from another host."""
         self.taken = {number: source.taken[number] for number in numbers}
         self.written = {number: source.written[number] for number in numbers}

@@ -180,7 +180,7 @@ class FailoverSimulation:
         # Half of them poll in step, so that their claims race.
         self._at(self.now + self.rng.choice((0.0, self.rng.uniform(0, TURN_S))), self._turn, self.hosts[-1])
 
-    def _strike(self, trouble: HostFault) -> None:
+    def _inject(self, trouble: HostFault) -> None:
         host, until = self.log[-1].host, self.now + trouble.for_s
         if trouble.kind == "outage":
             self.outage_until = max(self.outage_until, until)
@@ -238,7 +238,7 @@ class FailoverSimulation:
         if restart.cut_of(history, number) is None:
             broken("a committed checkpoint is not in the mirrored journal", number)
         ledger = SymbolicBackend(self.config.fragments)
-        ledger.copy_snapshots(former.watch.ledger, contents.checkpoints)
+        ledger.copy_checkpoints(former.watch.ledger, contents.checkpoints)
         state = restart.restore(fixed, settings_book_of(self.config), history).state
         host.watch = former.watch.successor(ledger, history, state)
         delays_s = [self.rng.uniform(0.0, 0.5) for _ in range(self.config.learners)]
@@ -257,10 +257,10 @@ class FailoverSimulation:
             _leave(host.world, learner)
             return
         self.serving[learner] = host
-        ended, life = former.world.learners.get(learner), host.world.learners[learner]
+        ended, incarnation = former.world.learners.get(learner), host.world.learners[learner]
         if ended is not None and (ended.alive or ended.machine.state.left):
-            unrecorded_steps.carry_over(ended.machine.state, life.machine.state)
-            self.earlier_steps[life] = [*self.earlier_steps.get(ended, ()), *_steps_of(former.world, ended)]
+            unrecorded_steps.carry_over(ended.machine.state, incarnation.machine.state)
+            self.earlier_steps[incarnation] = [*self.earlier_steps.get(ended, ()), *_steps_of(former.world, ended)]
         for other in self.hosts:
             if other.world is not None and other.term < host.term:
                 _leave(other.world, learner)
@@ -270,9 +270,9 @@ class FailoverSimulation:
         if host.world is None:
             return
         journalled = [record for record in host.world.records if record.kind == Kind.STEP_ENDED]
-        for learner, life in host.world.learners.items():
-            if life.machine.state.incarnation:
-                steps = {id(step): step for step in (*journalled, *self.earlier_steps.get(life, ()))}
+        for learner, incarnation in host.world.learners.items():
+            if incarnation.machine.state.incarnation:
+                steps = {id(step): step for step in (*journalled, *self.earlier_steps.get(incarnation, ()))}
                 made = sum(step.tokens for step in steps.values() if learner_of(step.process) == learner)
                 if (booked := host.watch.journal.ledger.processed(learner)) != made:
                     broken("the ledger lacks steps, or has some twice", (learner, booked, made))
@@ -288,7 +288,7 @@ class FailoverSimulation:
                 self._at(self.now + rng.uniform(0, 2 * LEASE_S), self._write_unanswered, host, request)
             self._at(reply_at, lease.failed, reply_at)
         elif isinstance(request, ReadEntry) and request.number < len(self.log):
-            self._at(reply_at, lease.found, reply_at, self.log[request.number].entry)
+            self._at(reply_at, lease.entry_read, reply_at, self.log[request.number].entry)
         elif isinstance(request, ReadEntry):
             self._at(reply_at, lease.absent, reply_at)
         elif self._write(host, request):
@@ -322,7 +322,7 @@ class FailoverSimulation:
             self._add_standby()
             self._add_standby()
             for trouble in self._draw_troubles():
-                self._at(self.now + trouble.at_s, self._strike, trouble)
+                self._at(self.now + trouble.at_s, self._inject, trouble)
         return True
 
     def _check_succession(self, last: LeaseEntry, entry: LeaseEntry, is_late: bool) -> None:
@@ -363,11 +363,11 @@ def _lose(host: SimulatedHost) -> None:
     host.dead = True
 
 
-def _steps_of(world: World, life: VirtualLearner) -> list[Record]:
+def _steps_of(world: World, incarnation: VirtualLearner) -> list[Record]:
     """Return the records of all steps of a life, from its syncer's journal and its outbox, without its counters."""
-    of_process = [record for record in world.records if life.process in (record.process, record.peer)]
-    joins = (i for i, r in enumerate(of_process) if r.kind == Kind.LEARNER_JOINED and r.value == life.number)
-    records = (*of_process[next(joins, len(of_process)) :], *life.machine.state.outbox.unacked)
+    of_process = [record for record in world.records if incarnation.process in (record.process, record.peer)]
+    joins = (i for i, r in enumerate(of_process) if r.kind == Kind.LEARNER_JOINED and r.value == incarnation.number)
+    records = (*of_process[next(joins, len(of_process)) :], *incarnation.machine.state.outbox.unacked)
     return [record for record in records if record.kind == Kind.STEP_ENDED]
 
 

@@ -28,7 +28,7 @@ from workbench.training.checkpoint_files import (
     learner_part,
     read_manifest,
     read_part,
-    write_snapshot,
+    write_checkpoint,
 )
 from workbench.training.gradients import inner_step_of
 from workbench.training.initial_weights import initial_weights
@@ -199,7 +199,7 @@ class JaxBackend(PayloadStore):
             executor.restore(state, facts["n"], facts["base"])
             self.learners[learner] = executor
         elif executor.is_sound(state):
-            executor.load_moments(state.moments)
+            executor.load_opt_state(state.moments)
         else:
             return 0, False
         return state_digest(state.to_bytes()), True
@@ -212,7 +212,7 @@ class JaxBackend(PayloadStore):
         except CheckpointDamaged:
             return None
 
-    def take_snapshot(self, snapshot: int, versions: list[int]) -> None:
+    def take_checkpoint(self, snapshot: int, versions: list[int]) -> None:
         outers = [self.syncer.outer_state(p) for p in range(len(versions))]
         self.incomplete[snapshot] = PartialCheckpoint(SyncerArrays(list(self.current), outers), {})
 
@@ -221,7 +221,7 @@ class JaxBackend(PayloadStore):
         assert isinstance(data, np.ndarray)
         self.incomplete[snapshot].learners[learner] = data
 
-    def write_snapshot(self, order: WriteCheckpoint) -> tuple[int, str]:
+    def write_checkpoint(self, order: WriteCheckpoint) -> tuple[int, str]:
         taken = self.incomplete.pop(order.snapshot)
         if self.snapshots is None:
             return 0, "this run keeps no checkpoints"
@@ -233,7 +233,7 @@ class JaxBackend(PayloadStore):
             return 0, f"it could not be written: {error.strerror or error}"
         return taken.syncer.digest, ""
 
-    def drop_snapshot(self, snapshot: int) -> None:
+    def drop_checkpoint(self, snapshot: int) -> None:
         self.incomplete.pop(snapshot, None)
 
     def go_back(self, snapshot: int) -> None:
@@ -278,7 +278,7 @@ class DiskCheckpointStore:
         self.folder, self.kept = folder, kept
 
     def write(self, number: int, manifest: Mapping[str, Any], parts: Mapping[str, Arrays]) -> None:
-        write_snapshot(self.folder, number, manifest, parts)
+        write_checkpoint(self.folder, number, manifest, parts)
         keep_newest(self.folder, self.kept)
 
     def manifest(self, number: int) -> dict[str, Any]:
@@ -293,31 +293,31 @@ class MemoryCheckpointStore:
 
     def __init__(self, kept: int) -> None:
         self.kept = kept
-        self._found: dict[int, tuple[bytes, Mapping[str, Arrays]]] = {}
+        self._by_number: dict[int, tuple[bytes, Mapping[str, Arrays]]] = {}
 
     def __deepcopy__(self, memo: dict[int, Any]) -> MemoryCheckpointStore:
         """Return another shelf with the same snapshots, whose arrays are never written."""
         copied = MemoryCheckpointStore(self.kept)
-        copied._found = dict(self._found)
+        copied._by_number = dict(self._by_number)
         return copied
 
     def write(self, number: int, manifest: Mapping[str, Any], parts: Mapping[str, Arrays]) -> None:
-        self._found[number] = msgspec.json.encode(dict(manifest)), parts
-        for old in sorted(self._found)[: -self.kept if self.kept else 0]:
-            del self._found[old]
+        self._by_number[number] = msgspec.json.encode(dict(manifest)), parts
+        for old in sorted(self._by_number)[: -self.kept if self.kept else 0]:
+            del self._by_number[old]
 
     def manifest(self, number: int) -> dict[str, Any]:
-        manifest: dict[str, Any] = msgspec.json.decode(self._snapshot(number)[0])
+        manifest: dict[str, Any] = msgspec.json.decode(self._checkpoint(number)[0])
         return manifest
 
     def part(self, number: int, name: str) -> dict[str, np.ndarray]:
-        parts = self._snapshot(number)[1]
+        parts = self._checkpoint(number)[1]
         if name not in parts:
             raise CheckpointDamaged(f"checkpoint {number} holds nothing of {name}")
         return {key: array.copy() for key, array in parts[name].items()}
 
-    def _snapshot(self, number: int) -> tuple[bytes, Mapping[str, Arrays]]:
-        if number not in self._found:
-            there = ", ".join(map(str, sorted(self._found))) or "none"
+    def _checkpoint(self, number: int) -> tuple[bytes, Mapping[str, Arrays]]:
+        if number not in self._by_number:
+            there = ", ".join(map(str, sorted(self._by_number))) or "none"
             raise CheckpointDamaged(f"there is no checkpoint {number}; there are: {there}")
-        return self._found[number]
+        return self._by_number[number]

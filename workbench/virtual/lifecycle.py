@@ -23,12 +23,12 @@ if TYPE_CHECKING:
     from workbench.virtual.world import World
 
 
-def start_learner(world: World, learner: int, number: int, snapshot: int | None = None) -> None:
+def start_learner(world: World, learner: int, number: int, checkpoint: int | None = None) -> None:
     """Start a learner process, with its part of a snapshot; its machine starts after the start-up time."""
     journalled = world.journal is not None
     process = VirtualLearner(learner, number, world.fixed, learner_settings_of(world.config), journalled)
-    if snapshot is not None:
-        state_copy.restore(process.machine.state, world.arithmetic.facts(snapshot, learner), snapshot)
+    if checkpoint is not None:
+        state_copy.restore(process.machine.state, world.arithmetic.facts(checkpoint, learner), checkpoint)
     world.learners[learner] = process
     world.fleet.expect(learner)
     world.tell(ProcessStarted(world.fleet.learners[learner], number, world.identity))
@@ -90,8 +90,8 @@ def restart_syncer(world: World) -> None:
 
 
 def replace_syncer(world: World, state: SyncerState) -> None:
-    world.syncer = VirtualSyncer(state, world.syncer.life + 1)
-    world.tell(ProcessStarted(world.fleet.syncer, world.syncer.life, None))
+    world.syncer = VirtualSyncer(state, world.syncer.incarnation + 1)
+    world.tell(ProcessStarted(world.fleet.syncer, world.syncer.incarnation, None))
 
 
 def kill_syncer(world: World) -> None:
@@ -104,7 +104,7 @@ def kill_syncer(world: World) -> None:
             connection.open = False
             at = world.now + world.delay_ns()
             world.at(at, _tell_learner, (world, connection.learner, connection.number))
-    world.tell(ProcessEnded(world.fleet.syncer, world.syncer.life, "SIGKILL"))
+    world.tell(ProcessEnded(world.fleet.syncer, world.syncer.incarnation, "SIGKILL"))
 
 
 def stop(world: World, process: VirtualProcess) -> None:
@@ -162,17 +162,17 @@ def lose_everything(world: World) -> None:
     world.inputs = []
 
 
-def resume_run(world: World, snapshot: int | None = None, rest: RemainingPlan | None = None) -> None:
+def resume_run(world: World, checkpoint: int | None = None, rest: RemainingPlan | None = None) -> None:
     """Resume from the journal and the slots, or from a snapshot (-1: the newest); new processes start.
 
     ``rest`` is the rest of the fault plan, for a new world; a world that lost its processes still has it. Raises
     `LookupError` if there is no such snapshot.
     """
     cut = None
-    if snapshot is not None:
-        cut = restart.cut_of(world.records, snapshot)
+    if checkpoint is not None:
+        cut = restart.cut_of(world.records, checkpoint)
         if cut is None:
-            raise LookupError(f"there is no checkpoint {snapshot} to go back to")
+            raise LookupError(f"there is no checkpoint {checkpoint} to go back to")
     recovered = restart.restore(world.fixed, settings_book_of(world.config), world.records, cut)
     if cut is None:
         world.arithmetic.recover(recovered.state.versions)
@@ -223,7 +223,7 @@ def carry_out(world: World, action: Any) -> None:
                 world.at(at_ns, world.tell, (event,))
         case fleet.RecordEvent(kind=kind, columns=columns):
             if kind == Kind.FAULT_INJECTED and columns["detail"]["effect"]:
-                world.struck.append((columns["reason"], _states(world, columns["reason"])))
+                world.injected.append((columns["reason"], _states(world, columns["reason"])))
             world.supervise(kind, **columns)
         case fleet.StartProcess(managed=managed):
             if managed.learner < 0:
@@ -239,7 +239,7 @@ def carry_out(world: World, action: Any) -> None:
             world.give(world.syncer, asked)
         case fleet.CloseJournal():
             world.syncer.alive, world.fleet.syncer.state = False, "done"
-            world.tell(fleet.ProcessEnded(world.fleet.syncer, world.syncer.life, "exit 0"))
+            world.tell(fleet.ProcessEnded(world.fleet.syncer, world.syncer.incarnation, "exit 0"))
         case fleet.StopSyncer(reason=reason):
             world.give(world.syncer, StopRequested(reason))
 

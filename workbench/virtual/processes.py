@@ -58,9 +58,9 @@ class VirtualSyncer(VirtualProcess):
 
     sent = 0
 
-    def __init__(self, state: SyncerState, life: int) -> None:
+    def __init__(self, state: SyncerState, incarnation: int) -> None:
         super().__init__(syncer_module.SyncerMachine(state), SYNCER)
-        self.life = life
+        self.incarnation = incarnation
 
     def next_serial(self) -> int:
         self.sent += 1

@@ -32,7 +32,7 @@ from workbench.protocol.records import Kind, Record, failure_of
 from workbench.protocol.syncer import guards
 from workbench.tape.checkpoints.resume_point import (
     admit_parts,
-    check_text,
+    check_corpus,
     look,
     passed_over,
     replacements,
@@ -449,7 +449,7 @@ def resume_virtual(
     rest = rest_for(stored, faults)
     prepare_process(config, VIRTUAL, recorded=[stored.header.get("fingerprint") or {}])
     text = open_text(config.data, stored.folder.path)
-    check_text(stored, text)
+    check_corpus(stored, text)
     recorded_frozen(stored.folder.path, stored.header)
     program = TrainingProgram(config, text, stored.folder.path)
     cut = look(stored, snapshot)

@@ -98,7 +98,7 @@ class World:
         self.evaluations = EvaluationHistory(self, list(sizes) or [1] * config.fragments)
         self.syncer = VirtualSyncer(syncer.new_state(self.fixed, settings_book_of(config)), 1)
         self.learners: dict[int, VirtualLearner] = {}
-        self.struck: list[tuple[str, tuple[int, ...]]] = []
+        self.injected: list[tuple[str, tuple[int, ...]]] = []
         self.fleet = Supervisor(
             config.learners, config.seed, leave_ns=REMOVE_LIMIT_NS, refuses=lambda fault: refuses(self, fault)
         )

@@ -32,13 +32,13 @@ SECOND_KNOBS: dict[str, tuple[str, float, float] | None] = {
     "collapipe": None,
 }
 """Methods, with key, first value and grid ratio of what is tuned beside ``inner.rate``."""
-FIRST_INNER_RATE = 0.01
+FIRST_INNER_LEARNING_RATE = 0.01
 GAIN_MIN = 0.002
 """Gain in loss below which a search stays: where a hyperparameter no longer matters, it would never end [nat]."""
 
 
 def run_at(scenario: str, method: str, point: Point, seed: int) -> Run:
-    values = [("inner.rate", FIRST_INNER_RATE * 2.0 ** point[0])]
+    values = [("inner.rate", FIRST_INNER_LEARNING_RATE * 2.0 ** point[0])]
     if knob := SECOND_KNOBS[method]:
         key, first, ratio = knob
         values.append((key, float(f"{first * ratio ** point[1]:.2g}")))

@@ -31,7 +31,7 @@ class Host:
 
     def status(self) -> dict[str, Any]:
         """Return the run's status, empty while its supervisor does not listen."""
-        assert self.command.process.poll() is None, self.command.said
+        assert self.command.process.poll() is None, self.command.output
         try:
             return attach(self.folder).status()
         except ConfigError:

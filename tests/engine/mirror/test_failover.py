@@ -86,7 +86,7 @@ def entries(url):
 
 def test_of_two_standbys_one_wins_and_the_woken_syncer_commits_nothing(story):
     assert story.loser_waits
-    assert story.woken == 3 and "taken over" in story.run.primary.command.said
+    assert story.woken == 3 and "taken over" in story.run.primary.command.output
     terms = [(entry.term, entry.holder) for entry in entries(story.url)]
     assert terms == sorted(terms) and [term for term, _ in dict.fromkeys(terms)] == [1, 2, 3]
 
@@ -172,7 +172,7 @@ def test_a_store_that_is_down_for_a_minute_stops_no_training_and_causes_no_failo
         until(lambda: run.primary.mirror()["checkpoint"] > before["mirror"]["checkpoint"] + 3, "checkpoints follow")
         print(f"{during['merges'] - before['merges']} merges in the outage; {troubles(during)}")
         assert during["merges"] > before["merges"] + 20 and "mirror" in dict(troubles(during))
-        assert "behind" in run.primary.command.said
+        assert "behind" in run.primary.command.output
         newest = open_mirror(url).entry
         assert newest.term == 1 and newest.contents.journal_bytes >= journal_bytes
         wb.attach(run.primary.folder).stop()

@@ -57,7 +57,7 @@ class Supervisor:
 
     def __init__(self) -> None:
         self.lines: list[Line] = []
-        self.told: list[dict[str, Any]] = []
+        self.messages: list[dict[str, Any]] = []
         self.machine = machines.Supervisor(1, 0)
 
     def start(self, managed: ManagedProcess) -> None:
@@ -66,7 +66,7 @@ class Supervisor:
             managed.alive, managed.link = True, self.lines[-1]
 
     def tell_syncer(self, message: dict[str, Any]) -> None:
-        self.told.append(message)
+        self.messages.append(message)
 
 
 def test_a_snapshot_whose_keeper_died_is_written_by_the_next_one() -> None:
@@ -74,10 +74,10 @@ def test_a_snapshot_whose_keeper_died_is_written_by_the_next_one() -> None:
     snapshots = CheckpointCoordinator(supervisor)
     snapshots.write({"write_snapshot": 7})
     assert supervisor.lines[0].sent == [{"write_snapshot": 7}]
-    snapshots.keeper.alive = False
+    snapshots.checkpoint_writer.alive = False
     snapshots.ended()
-    assert supervisor.lines[1].sent == [{"write_snapshot": 7}] and supervisor.told == []
-    snapshots.keeper.alive = False
+    assert supervisor.lines[1].sent == [{"write_snapshot": 7}] and supervisor.messages == []
+    snapshots.checkpoint_writer.alive = False
     snapshots.ended()
-    assert [message["snapshot_written"] for message in supervisor.told] == [7], "it ended two of them"
+    assert [message["snapshot_written"] for message in supervisor.messages] == [7], "it ended two of them"
     assert len(supervisor.lines) == 2

@@ -30,11 +30,11 @@ class Fleet(SimpleNamespace):
         self.asked: list[Any] = []
         self.to_syncer: list[Any] = []
         self.recorded: list[dict[str, Any]] = []
-        self.told: list[Any] = []
+        self.messages: list[Any] = []
         super().__init__(
             evaluator=SimpleNamespace(send=self.asked.append),
             record=lambda process, kind, **columns: self.recorded.append(columns),
-            tell=self.told.append,
+            tell=self.messages.append,
         )
 
     def tell_syncer(self, message: dict[str, Any]) -> bool:
@@ -63,7 +63,7 @@ def test_what_falls_due_meanwhile_is_one_more_of_what_is_there_then() -> None:
     evaluations.asked(asked(17))
     evaluations.heard(evaluated(17))
     assert fleet.to_syncer == [{"evaluate_now": True}]
-    assert fleet.told[-1] == EvaluationStatus(False, 9.0), "the end of the run need not wait"
+    assert fleet.messages[-1] == EvaluationStatus(False, 9.0), "the end of the run need not wait"
     assert [row["steps"] for row in fleet.recorded] == [0, 17]
 
 

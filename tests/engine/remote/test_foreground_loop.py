@@ -89,47 +89,47 @@ def test_a_signal_without_a_syncer_leaves_an_orphan_that_promises_no_run() -> No
         driver.machine.state.welcomed = False
         signal.raise_signal(signal.SIGTERM)
 
-    life = staying(Driver(welcome, lose_syncer))
-    code, line = life.run()
-    assert (code, life.orphaned) == (128 + signal.SIGTERM, True) and "goes on" not in line
+    loop = staying(Driver(welcome, lose_syncer))
+    code, line = loop.run()
+    assert (code, loop.orphaned) == (128 + signal.SIGTERM, True) and "goes on" not in line
 
 
 def test_before_any_welcome_it_gives_up_at_the_connect_limit() -> None:
     driver = Driver()
-    life = staying(driver)
+    loop = staying(driver)
     driver.wire.refusal = "the fragments have other sizes here"
-    assert life._look(life.since + 9.9) == ""
-    line = life._look(life.since + 10.0)
+    assert loop._look(loop.since + 9.9) == ""
+    line = loop._look(loop.since + 10.0)
     assert "within connect_limit_s = 10 (the fragments have other sizes here)" in line
 
 
 def test_without_its_syncer_it_trains_on_for_as_long_as_its_patience(capsys: pytest.CaptureFixture[str]) -> None:
     driver = Driver()
-    life = staying(driver)
+    loop = staying(driver)
     welcome(driver)
-    assert life._look(100.0) == ""
+    assert loop._look(100.0) == ""
     driver.machine.state.welcomed = False
-    assert life._look(101.0) == "" and life._look(101.0 + AWAY_FOR_S / 2) == ""
+    assert loop._look(101.0) == "" and loop._look(101.0 + AWAY_FOR_S / 2) == ""
     assert "no syncer" not in capsys.readouterr().err, "a syncer that is back at once is not worth a line"
-    assert life._look(101.0 + AWAY_FOR_S) == ""
+    assert loop._look(101.0 + AWAY_FOR_S) == ""
     assert "has had no syncer at tcp://far:5 for 2 s: it trains on, at local step 7" in capsys.readouterr().err
-    assert life._look(101.0 + AWAY_FOR_S + SAY_EVERY_S / 2) == ""
+    assert loop._look(101.0 + AWAY_FOR_S + SAY_EVERY_S / 2) == ""
     assert capsys.readouterr().err == "", "one line in a while"
-    assert "the limit is --patience 30" in life._look(131.0)
+    assert "the limit is --patience 30" in loop._look(131.0)
 
 
 def test_a_syncer_that_is_back_starts_the_patience_anew(capsys: pytest.CaptureFixture[str]) -> None:
     driver = Driver()
-    life = staying(driver)
+    loop = staying(driver)
     welcome(driver)
-    life._look(100.0)
+    loop._look(100.0)
     driver.machine.state.welcomed = False
-    assert life._look(101.0) == "" and life._look(120.0) == ""
+    assert loop._look(101.0) == "" and loop._look(120.0) == ""
     welcome(driver)
-    assert life._look(121.0) == ""
+    assert loop._look(121.0) == ""
     assert "takes part again: incarnation 2" in capsys.readouterr().err
     driver.machine.state.welcomed = False
-    assert life._look(122.0) == "" and life._look(151.9) == "" and life._look(152.0) != ""
+    assert loop._look(122.0) == "" and loop._look(151.9) == "" and loop._look(152.0) != ""
 
 
 def test_an_error_of_the_training_thread_closes_the_wire() -> None:

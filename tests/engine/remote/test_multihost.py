@@ -89,7 +89,7 @@ def played(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Played]:
         with pytest.raises(ConfigError, match="L0 is started by hand"):
             hand.run.kill(0)
         hand.run.kill("syncer", down_s=0.01)
-        until(lambda: "takes part again" in again.said and "takes part again" in second.said, "both are back")
+        until(lambda: "takes part again" in again.output and "takes part again" in second.output, "both are back")
         hand.merged(5)
         second.interrupt()
         ends["second"] = second.ended()
@@ -235,7 +235,7 @@ def test_status_tells_who_was_seen_and_where(played: Played) -> None:
 
 
 def test_the_command_line_of_each_learner_is_printed(played: Played) -> None:
-    stderr = played.hand.syncer.said
+    stderr = played.hand.syncer.output
     for m in range(2):
         line = f"workbench learner --connect {played.statuses[0]['address']} --learner {m}"
         assert f"{line} --config {played.hand.config} --keys {played.hand.keys}" in stderr
@@ -246,7 +246,7 @@ def test_everybody_leaves_with_the_code_that_fits(played: Played) -> None:
     assert ends == {"first": 3, "second": 130, "again": 0, "syncer": 130}
     first, _, again, second = played.members
     assert "another process, started later, is L0 now" in first.last
-    assert "replaces the process that is L0 now" in second.said
+    assert "replaces the process that is L0 now" in second.output
     assert "left after local step" in second.last and "the run is over (stopped)" in again.last
 
 
@@ -254,7 +254,7 @@ def test_everybody_leaves_with_the_code_that_fits(played: Played) -> None:
 def test_what_differs_is_refused_by_the_syncer_with_one_line(played: Played, name: str) -> None:
     command = played.commands[name]
     assert played.ends[name] == 2
-    assert REFUSALS[name] in command.last and len(command.said.splitlines()) == 1
+    assert REFUSALS[name] in command.last and len(command.output.splitlines()) == 1
     assert played.refused["differs"] == len(REFUSALS)
     log = (played.run / "logs" / "syncer.log").read_text()
     assert re.search(r"refused: .*\d learners with other settings.*; the last: \S", log)
@@ -332,7 +332,7 @@ def test_a_learner_whose_syncer_is_gone_for_good_trains_on_and_ends(tmp_path: Pa
         began = time.monotonic()
         assert learner.ended() == 3
         print(f"ended {time.monotonic() - began:.1f} s after its syncer")
-        assert "the limit is --patience 3" in learner.last and "trains on" in learner.said
+        assert "the limit is --patience 3" in learner.last and "trains on" in learner.output
         report = json.loads(learner.out.read_text())
         assert report["code"] == 3 and report["step"] > 0
         (saved,) = (tmp_path / "runs" / "orphans").glob(f"L0-step-{report['step']}-*")

@@ -39,7 +39,7 @@ def changed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]
         journal = Journal(hand.run_path)
         until(lambda: journal.is_merged(1, 0), "it is merged")
         hand.run.kill("syncer", down_s=0.01)
-        until(lambda: "takes part again" in second.said, "it is known to the next syncer too")
+        until(lambda: "takes part again" in second.output, "it is known to the next syncer too")
         hand.run.remove(1, who="test")
         facts["left"] = second.ended()
         until(lambda: hand.state(1)["state"] == "removed", "it is shown as removed")

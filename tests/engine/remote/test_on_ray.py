@@ -23,7 +23,7 @@ LONG_S = 3 * GUARD_S
 """Nodes and their workers take their time on a busy machine."""
 
 
-def own_mean(v, w, state):  # type: ignore[no-untyped-def]
+def custom_mean(v, w, state):  # type: ignore[no-untyped-def]
     return (v * w[:, None]).sum(0) / w.sum()
 
 
@@ -37,7 +37,7 @@ def test_learners_of_a_dead_node_come_back_on_the_other(tmp_path: Path) -> None:
     with cluster_of_two() as (cluster, second):
         text = tmp_path / "text.txt"
         text.write_text("one two three four five six seven " * 900, encoding="utf-8")
-        config = tiny(2, lead=12, merge=own_mean, **{"data.source": "path", "data.path": str(text)})
+        config = tiny(2, lead=12, merge=custom_mean, **{"data.source": "path", "data.path": str(text)})
         with launch(config, tmp_path / "run", on="ray", elastic=True) as run:
             run.wait(rounds=5, timeout_s=LONG_S)
             journal = Journal(run.path)

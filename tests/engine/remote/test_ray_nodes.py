@@ -23,7 +23,7 @@ from workbench.engine.remote.ray_nodes import (
     needs_of,
     options_of,
     refuse_others,
-    travelling_text,
+    travelling_corpus,
 )
 
 
@@ -97,11 +97,11 @@ def test_a_text_travels_unless_it_is_large(monkeypatch: pytest.MonkeyPatch, tmp_
     two.write_text("b" * 100)
 
     def travels(path: Path) -> dict[str, Path]:
-        return travelling_text(RunConfig().set({"data.source": "path", "data.path": str(path)}))
+        return travelling_corpus(RunConfig().set({"data.source": "path", "data.path": str(path)}))
 
     assert travels(first.parent) == {"text/poems/one.txt": first, "text/poems/old/two.txt": two}
     assert travels(first) == {"text/one.txt": first}
-    assert travelling_text(RunConfig()) == {}
+    assert travelling_corpus(RunConfig()) == {}
     monkeypatch.setattr(ray_nodes, "TEXT_BYTES_MAX", 150)
     assert travels(first.parent) == {}
 

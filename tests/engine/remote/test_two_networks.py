@@ -56,7 +56,7 @@ def test_a_run_between_two_hosts_outlives_a_cut_link(hosts: tuple[str, str], tmp
         until(lambda: hand.state(1)["state"] in ("silent", "lost"), "the far learner is missed")
         hand.merged(3)
         ip("-n", hosts[0], "link", "set", "cable", "up")
-        until(lambda: "takes part again" in goes.said, "the far learner is back")
+        until(lambda: "takes part again" in goes.output, "the far learner is back")
         until(lambda: 1 in hand.run.status()["last_merge"]["learners"], "it is merged")
         assert 0.0 < hand.state(1)["link"]["rtt_s"] < 10.0
         hand.syncer.interrupt()

@@ -26,14 +26,14 @@ def test_the_first_refusal_is_said_at_once_the_next_later_and_together() -> None
 
 
 def test_a_connection_without_a_handshake_is_counted_when_it_ends() -> None:
-    doors = FailedHandshakeCounter()
-    assert doors.take([(zmq.EVENT_ACCEPTED, 5), (zmq.EVENT_ACCEPTED, 6)]) == (False, 0)
-    assert doors.take([(zmq.EVENT_HANDSHAKE_SUCCEEDED, 0)]) == (False, 0)
-    assert doors.take([(zmq.EVENT_DISCONNECTED, 6)]) == (True, 0)
-    assert doors.take([(zmq.EVENT_DISCONNECTED, 5)]) == (True, 1)
+    handshakes = FailedHandshakeCounter()
+    assert handshakes.take([(zmq.EVENT_ACCEPTED, 5), (zmq.EVENT_ACCEPTED, 6)]) == (False, 0)
+    assert handshakes.take([(zmq.EVENT_HANDSHAKE_SUCCEEDED, 0)]) == (False, 0)
+    assert handshakes.take([(zmq.EVENT_DISCONNECTED, 6)]) == (True, 0)
+    assert handshakes.take([(zmq.EVENT_DISCONNECTED, 5)]) == (True, 1)
 
 
 def test_a_refused_key_is_counted_by_the_list_alone() -> None:
-    doors = FailedHandshakeCounter()
+    handshakes = FailedHandshakeCounter()
     events = [(zmq.EVENT_ACCEPTED, 5), (zmq.EVENT_HANDSHAKE_FAILED_AUTH, 400), (zmq.EVENT_DISCONNECTED, 5)]
-    assert doors.take(events) == (True, 0)
+    assert handshakes.take(events) == (True, 0)

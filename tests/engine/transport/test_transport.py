@@ -152,12 +152,12 @@ def test_both_ends_learn_that_the_other_is_gone(transport: str) -> None:
         until(lambda: both.learner.poll(1000) or both.learner.closed() == [-1])
 
 
-def until_gone(doors: Any, link: Any, channel: int) -> None:
+def until_gone(connections: Any, link: Any, channel: int) -> None:
     """Ask until a peer is not there, ever more seldom: a channel that is full of questions, and is not read, counts as
     there, and on the bulk channel there is room for eight."""
     for pause_s in (0.02 * 2**n for n in range(12)):
         time.sleep(pause_s)
-        if not doors._reaches(link, channel):
+        if not connections._reaches(link, channel):
             return
     raise AssertionError("it is there still")
 
@@ -166,15 +166,15 @@ def until_gone(doors: Any, link: Any, channel: int) -> None:
 def test_last_words_are_heard_of_a_peer_that_is_found_gone(transport: str) -> None:
     with pair(transport) as both:
         number = both.connect()
-        doors = both.syncer._connections
-        link = doors.numbers[number]
+        connections = both.syncer._connections
+        link = connections.numbers[number]
         assert both.learner.send(number, CONTROL, metadata())
         assert both.learner._attempt is not None
         for socket in both.learner._attempt.sockets:
             socket.linger = 5000
         both.learner._end()  # without a farewell
-        until_gone(doors, link, CONTROL)  # and nothing has been read since
-        doors.ask_all()
+        until_gone(connections, link, CONTROL)  # and nothing has been read since
+        connections.ask_all()
         assert both.syncer.poll(0) == [(number, metadata())]
         assert both.syncer.closed() == [number]
 

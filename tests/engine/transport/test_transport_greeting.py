@@ -69,7 +69,7 @@ def test_many_who_greet_by_half_are_forgotten() -> None:
             for client in clients:
                 client.send(b"\x01")
             until(lambda: both.turn().syncer.refused["garbled"] == 150)
-            assert len(both.syncer._connections._doorstep) <= 64
+            assert len(both.syncer._connections._pending_connections) <= 64
             assert not both.syncer._connections.numbers
         finally:
             context.destroy(0)

@@ -117,12 +117,12 @@ def test_a_syncer_that_dies_again_and_again_is_one_run() -> None:
     talk.step(0, MS, g=2)
     talk.answer(0, T)
     talk.finish_round()
-    for life in range(2, 6):
+    for incarnation in range(2, 6):
         talk = talk.restarted()
-        assert talk.state.incarnation == life
+        assert talk.state.incarnation == incarnation
         talk.join(0)
         talk.join(1)
-        assert talk.member(0).incarnation == life
+        assert talk.member(0).incarnation == incarnation
     talk.fold(0)
     talk.step(0, MS, g=4)
     talk.answer(0, 4)

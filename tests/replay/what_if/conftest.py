@@ -33,30 +33,30 @@ def train_parent(text: Path, folder: Path, faults: Sequence[Fault] = (), changes
 
 
 @pytest.fixture(scope="session")
-def quiet(text_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Told:
+def quiet(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Told:
     """No faults."""
-    return train_parent(text_path, tmp_path_factory.mktemp("quiet") / "run", quorum=2, rounds=36)
+    return train_parent(corpus_path, tmp_path_factory.mktemp("quiet") / "run", quorum=2, rounds=36)
 
 
 @pytest.fixture(scope="session")
-def one_slow(text_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Told:
+def one_slow(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Told:
     """The last learner takes a third longer; the grace window lets it take part."""
     virtual = VirtualConfig(slow=(1.0, 1.0, 1.3))
-    return train_parent(text_path, tmp_path_factory.mktemp("slow") / "run", rounds=60, virtual=virtual, eval_every=0)
+    return train_parent(corpus_path, tmp_path_factory.mktemp("slow") / "run", rounds=60, virtual=virtual, eval_every=0)
 
 
 @pytest.fixture(scope="session")
-def faulty(text_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Told:
+def faulty(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Told:
     """Faults of a process, a link and numbers, a syncer that dies, live changes."""
     changes = [(0.9, {"quorum": 1}), (1.1, {"rounds": 3})]
-    return train_parent(text_path, tmp_path_factory.mktemp("faulty") / "run", FAULTS, changes, quorum=2, rounds=36)
+    return train_parent(corpus_path, tmp_path_factory.mktemp("faulty") / "run", FAULTS, changes, quorum=2, rounds=36)
 
 
 @pytest.fixture(scope="session")
-def killed(text_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Told:
+def killed(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Told:
     """One learner is killed in the middle and comes back much later."""
     fault = Fault("kill", int(1.5 * SECOND), learner=1, for_ns=2 * SECOND)
-    return train_parent(text_path, tmp_path_factory.mktemp("killed") / "run", [fault], quorum=2, rounds=36)
+    return train_parent(corpus_path, tmp_path_factory.mktemp("killed") / "run", [fault], quorum=2, rounds=36)
 
 
 def check(result: WhatIf, parent: Told, replay: bool = True) -> list[Record]:

@@ -92,9 +92,9 @@ NUMERIC = (
 
 
 @pytest.fixture(scope="module")
-def poisoned(text_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Told:
+def poisoned(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Told:
     """Numeric faults that no guard refuses, and one that the guard does."""
-    return told(text_path, tmp_path_factory.mktemp("poisoned") / "run", NUMERIC, quorum=2, rounds=30)
+    return told(corpus_path, tmp_path_factory.mktemp("poisoned") / "run", NUMERIC, quorum=2, rounds=30)
 
 
 def test_numeric_faults_that_are_gone_leave_what_a_run_without_them_gives(poisoned: Told, tmp_path: Path) -> None:

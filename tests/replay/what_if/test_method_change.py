@@ -14,10 +14,10 @@ KILL = Fault("kill", int(1.25 * SECOND), learner=1, for_ns=SECOND)
 
 
 @pytest.fixture(scope="module")
-def parent(text_path, tmp_path_factory):
+def parent(corpus_path, tmp_path_factory):
     virtual = VirtualConfig(step_model="fixed", slow=(1.0, 1.1, 1.3), bandwidth=2e6, merge_s=0.0)
     folder = tmp_path_factory.mktemp("parent") / "run"
-    return told(text_path, folder, [KILL], [(0.9, {"merge": "median"})], rounds=24, virtual=virtual, eval_every=0)
+    return told(corpus_path, folder, [KILL], [(0.9, {"merge": "median"})], rounds=24, virtual=virtual, eval_every=0)
 
 
 def merges_of(records):

@@ -16,9 +16,9 @@ from workbench.tape import open_tape
 
 
 @pytest.fixture(scope="module")
-def parent(text_path: Path, tmp_path_factory: pytest.TempPathFactory) -> xr.DataTree:
+def parent(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> xr.DataTree:
     folder = tmp_path_factory.mktemp("real") / "run"
-    train(folder, text_path)
+    train(folder, corpus_path)
     return open_tape(folder)
 
 

@@ -30,15 +30,15 @@ def train_parent(text: Path, folder: Path, losses: Any = (), **keys: Any) -> Tol
 
 
 @pytest.fixture(scope="module")
-def peers(text_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Told:
+def peers(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Told:
     """Two learners are killed, and take the states of others."""
-    return train_parent(text_path, tmp_path_factory.mktemp("peers"))
+    return train_parent(corpus_path, tmp_path_factory.mktemp("peers"))
 
 
 @pytest.fixture(scope="module")
-def kept(text_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Told:
+def kept(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Told:
     """The same with snapshots."""
-    return train_parent(text_path, tmp_path_factory.mktemp("kept"), snapshot_every=7)
+    return train_parent(corpus_path, tmp_path_factory.mktemp("kept"), snapshot_every=7)
 
 
 def kinds(parent: Told) -> set[int]:
@@ -146,9 +146,9 @@ def test_durations_of_states_that_the_tape_does_not_have_are_drawn_and_said(peer
 
 
 @pytest.fixture(scope="module")
-def returned(text_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Told:
+def returned(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Told:
     """The same, lost with all its processes and gone back to a snapshot."""
-    return train_parent(text_path, tmp_path_factory.mktemp("returned"), losses=[(2.6, 0.2, True)], snapshot_every=7)
+    return train_parent(corpus_path, tmp_path_factory.mktemp("returned"), losses=[(2.6, 0.2, True)], snapshot_every=7)
 
 
 def went_back(parent: Told) -> int:
@@ -198,8 +198,8 @@ def test_a_run_that_went_back_is_simulated_again_from_its_start(returned: Told, 
     assert result.calibration.interval_error <= 0.1
 
 
-def test_a_run_that_was_lost_and_lost_nothing(text_path: Path, tmp_path: Path) -> None:
-    parent = train_parent(text_path, tmp_path, losses=[(2.6, 0.2, False)])
+def test_a_run_that_was_lost_and_lost_nothing(corpus_path: Path, tmp_path: Path) -> None:
+    parent = train_parent(corpus_path, tmp_path, losses=[(2.6, 0.2, False)])
     assert wb.what_if(parent.tape, out=tmp_path / "same").unlike == 0
     result = wb.what_if(parent.tape, without=["kill:0"], out=tmp_path / "child")
     assert sum(r.kind == Kind.SYNCER_STARTED for r in check(result, parent)) == 2

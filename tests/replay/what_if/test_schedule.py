@@ -50,10 +50,10 @@ def test_other_changes_of_schedule(quiet: Told, change: dict[str, Any], tmp_path
         check(result, quiet, replay="codec" in change)
 
 
-def test_a_branch_in_the_answer_to_a_learner_that_asks_to_take_part(text_path: Path, tmp_path: Path) -> None:
+def test_a_branch_in_the_answer_to_a_learner_that_asks_to_take_part(corpus_path: Path, tmp_path: Path) -> None:
     """Its welcome is still to be sent, and it asks no second time."""
     late = [Fault("late", 0, learner=m, for_ns=(2 + m) * SECOND) for m in range(3)]
-    parent = told(text_path, tmp_path / "parent", late, quorum=2, rounds=8, start_limit_s=1.0)
+    parent = told(corpus_path, tmp_path / "parent", late, quorum=2, rounds=8, start_limit_s=1.0)
     result = wb.what_if(parent.tape, quorum=3, out=tmp_path / "child")
     records = check(result, parent)
     assert records[result.shared_events].kind == Kind.QUORUM_LOST, "rounds begin, and the first learner is not enough"
@@ -143,11 +143,11 @@ def test_a_fault_that_is_moved_strikes_at_its_new_time(killed: Told, tmp_path: P
     result = wb.what_if(killed.tape, moved={1: 1.0}, out=tmp_path / "child")
     records = check(result, killed, replay=False)
     began = next(r.time_ns for r in killed.run.records if r.kind == Kind.ROUNDS_BEGAN)
-    strikes = [r.time_ns for r in records if r.kind == Kind.FAULT_INJECTED]
-    assert strikes == [began + SECOND]
+    injections = [r.time_ns for r in records if r.kind == Kind.FAULT_INJECTED]
+    assert injections == [began + SECOND]
     assert result.added == ("kill of L1 at 1.00 s",)
     lost = next(r.time_ns for r in records if r.kind == Kind.LEARNER_LOST)
-    assert strikes[0] < lost < strikes[0] + SECOND
+    assert injections[0] < lost < injections[0] + SECOND
 
 
 def test_a_change_from_a_round_on_is_asked_for_when_that_is_opened(quiet: Told, tmp_path: Path) -> None:
@@ -162,16 +162,18 @@ def test_a_change_from_a_round_on_is_asked_for_when_that_is_opened(quiet: Told, 
     assert opened.setting == change.setting
 
 
-def test_a_fault_tied_to_a_round_follows_it(text_path: Path, tmp_path: Path) -> None:
+def test_a_fault_tied_to_a_round_follows_it(corpus_path: Path, tmp_path: Path) -> None:
     """The scenario ties a kill to round 14: with a quorum of all, rounds come later, and so does the kill."""
     scenario = '[[fault]]\nkind = "kill"\nlearner = 0\nat_round = 14\nfor_s = 0.5\n'
-    parent = told(text_path, tmp_path / "run", [Fault("kill", 0, learner=0, for_ns=SECOND // 2, at_round=14)], quorum=1)
+    parent = told(
+        corpus_path, tmp_path / "run", [Fault("kill", 0, learner=0, for_ns=SECOND // 2, at_round=14)], quorum=1
+    )
     tape = with_attribute(parent.tape, "faults", {"chaos": "", "scenario": scenario})
     result = wb.what_if(tape, eligibility="step", grace="all", quorum=3, out=tmp_path / "child")
     for records in (parent.run.records, result.tape.wb.records()):
         opened = next(r.time_ns for r in records if r.kind == Kind.ROUND_OPENED and r.round >= 14)
-        strikes = [r.time_ns for r in records if r.kind == Kind.FAULT_INJECTED]
-        assert strikes == [opened]
+        injections = [r.time_ns for r in records if r.kind == Kind.FAULT_INJECTED]
+        assert injections == [opened]
 
 
 @pytest.mark.parametrize("trigger", [{"at_round": 20}, {"at_merge": 14}])
@@ -191,12 +193,12 @@ def test_a_fault_that_is_added_at_a_round_or_a_merge_shares_what_is_before(
 
 @pytest.mark.parametrize("trigger", [{"at_round": 20}, {"at_merge": 14}])
 def test_a_kill_that_a_round_or_a_merge_brought_can_be_left_out(
-    trigger: dict[str, Any], text_path: Path, tmp_path: Path
+    trigger: dict[str, Any], corpus_path: Path, tmp_path: Path
 ) -> None:
     key, number = next(iter(trigger.items()))
     scenario = f'[[fault]]\nkind = "kill"\nlearner = 1\n{key} = {number}\nfor_s = 1.5\n'
     kill = Fault("kill", 0, learner=1, for_ns=3 * SECOND // 2, **trigger)
-    parent = told(text_path, tmp_path / "run", [kill], quorum=2, rounds=36, eval_every=0)
+    parent = told(corpus_path, tmp_path / "run", [kill], quorum=2, rounds=36, eval_every=0)
     tape = with_attribute(parent.tape, "faults", {"chaos": "", "scenario": scenario})
     result = wb.what_if(tape, without=["kill"], out=tmp_path / "child")
     records = check(result, parent, replay=False)

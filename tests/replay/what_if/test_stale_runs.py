@@ -20,16 +20,18 @@ FAR = Fault("delay", SECOND, learner=2, for_ns=100 * SECOND, delay_ns=SECOND // 
 
 
 @pytest.fixture(scope="module")
-def far(text_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Told:
+def far(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Told:
     plain = {"merge": "mean", "outer": "sgd", "fold": "delay_corrected", "eval_every": 0}
-    return told(text_path, tmp_path_factory.mktemp("far") / "run", [FAR], rounds=40, max_staleness=4, **plain)
+    return told(corpus_path, tmp_path_factory.mktemp("far") / "run", [FAR], rounds=40, max_staleness=4, **plain)
 
 
 @pytest.mark.parametrize("pace", ["steps", "arrivals"])
-def test_kills_a_restart_a_resume_and_error_feedback_replay_exactly(pace: str, text_path: Path, tmp_path: Path) -> None:
+def test_kills_a_restart_a_resume_and_error_feedback_replay_exactly(
+    pace: str, corpus_path: Path, tmp_path: Path
+) -> None:
     parts = {"codec": "int4(feedback=True)", "correct": "heloco", "weights": "discounted"}
     config = config_of(
-        text_path, rounds=60 if pace == "steps" else 150, fragments=2, max_staleness=8, pace=pace, **parts
+        corpus_path, rounds=60 if pace == "steps" else 150, fragments=2, max_staleness=8, pace=pace, **parts
     )
     faults = [
         FAR,
@@ -54,8 +56,8 @@ def test_what_if_late_work_had_been_dropped(far: Told, tmp_path: Path) -> None:
     assert answer.tape.wb.merged_share() < far.tape.wb.merged_share() - 0.1
 
 
-def test_the_overview_names_the_bound_that_merges_a_starved_learner(text_path: Path, tmp_path: Path) -> None:
-    config = config_of(text_path, rounds=48, heartbeat_limit_s=30.0).set({"virtual.far_s": (0.0, 0.0, 0.45)})
+def test_the_overview_names_the_bound_that_merges_a_starved_learner(corpus_path: Path, tmp_path: Path) -> None:
+    config = config_of(corpus_path, rounds=48, heartbeat_limit_s=30.0).set({"virtual.far_s": (0.0, 0.0, 0.45)})
     (starved,) = overview(tape_of(live(config), tmp_path / "run"))["incidents"]["starved"]
     assert (starved["learner"], starved["settings"]) == (2, {"max_staleness": 3})
     merges = [r for r in live(config.set(starved["settings"])).records if r.kind == Kind.MERGED]

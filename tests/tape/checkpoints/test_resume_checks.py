@@ -16,7 +16,7 @@ from tests.tape.headers import rewrite_header
 from workbench.config import ConfigError, ModelConfig, to_toml
 from workbench.engine.resume import resume
 from workbench.protocol.records import Kind
-from workbench.tape.checkpoints.resume_point import look, resumable, snapshot_numbers
+from workbench.tape.checkpoints.resume_point import checkpoint_numbers, look, resumable
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoint_files import initial_path, save_initial
 from workbench.training.initial_weights import initial_weights
@@ -82,22 +82,22 @@ def all_of(folder: Path) -> dict[str, bytes | None]:
     }
 
 
-def no_slots_and_no_snapshot(run: Path, _: Path) -> None:
+def no_slots_and_no_checkpoint(run: Path, _: Path) -> None:
     RunFolder(run).slots.unlink()
-    for number in snapshot_numbers(resumable(run)):
+    for number in checkpoint_numbers(resumable(run)):
         shutil.rmtree(run / "snapshots" / str(number))
 
 
-def no_slots_and_a_snapshot_of_another_model(run: Path, other: Path) -> None:
+def no_slots_and_a_checkpoint_of_another_model(run: Path, other: Path) -> None:
     RunFolder(run).slots.unlink()
-    newest = snapshot_numbers(resumable(run))[-1]
+    newest = checkpoint_numbers(resumable(run))[-1]
     shutil.rmtree(run / "snapshots" / str(newest))
     shutil.copytree(other / "snapshots" / str(newest), run / "snapshots" / str(newest))
 
 
 def no_slots_and_a_damaged_part(run: Path, _: Path) -> None:
     RunFolder(run).slots.unlink()
-    newest = run / "snapshots" / str(snapshot_numbers(resumable(run))[-1])
+    newest = run / "snapshots" / str(checkpoint_numbers(resumable(run))[-1])
     shutil.rmtree(newest / "L1")  # a byte that is turned over may lie where nothing is read any more
     shutil.copytree(newest / "L0", newest / "L1")
 
@@ -112,7 +112,7 @@ def other_settings(run: Path, _: Path) -> None:
     (run / "config.toml").write_text(to_toml(changed), encoding="utf-8")
 
 
-def another_text(run: Path, _: Path) -> None:
+def another_corpus(run: Path, _: Path) -> None:
     manifest = [{"path": "counting.bin", "bytes": 3, "digest": "0" * 16}]
     rewrite_header_and_keep_the_tape(run, data_manifest=manifest)
 
@@ -130,15 +130,15 @@ def rewrite_header_and_keep_the_tape(run: Path, **facts: Any) -> None:
 
 
 REFUSED: dict[str, tuple[Damage, str]] = {
-    "no slots, no checkpoint": (no_slots_and_no_snapshot, "there is no checkpoint; start a new run"),
+    "no slots, no checkpoint": (no_slots_and_no_checkpoint, "there is no checkpoint; start a new run"),
     "another model's checkpoint": (
-        no_slots_and_a_snapshot_of_another_model,
+        no_slots_and_a_checkpoint_of_another_model,
         r"cannot go back to checkpoint .* the journal",
     ),
     "a damaged part": (no_slots_and_a_damaged_part, r"cannot go back to checkpoint .*; others: \d+ \(workbench resume"),
     "another configuration": (another_configuration, "rounds = 'many'"),
     "other settings": (other_settings, r"config.toml: period is 5, but .* made with 4 .* \(also changed: seed\)"),
-    "another text": (another_text, "the text is not that which"),
+    "another text": (another_corpus, "the text is not that which"),
     "all merges done": (all_merges_done, "nothing is left to do"),
 }
 
@@ -177,7 +177,7 @@ def test_slots_of_another_size_make_way_for_the_snapshot(virtual: Path, other: P
     shutil.copytree(virtual, run)
     shutil.copyfile(RunFolder(other).slots, RunFolder(run).slots)
     cut = look(resumable(run), None)
-    assert cut is not None and cut["snapshot"] == snapshot_numbers(resumable(run))[-1]
+    assert cut is not None and cut["snapshot"] == checkpoint_numbers(resumable(run))[-1]
     assert resume_virtual(run, say=messages.append).merges == ROUNDS
     assert len(messages) == 1 and "the journal was cut" in messages[0] and (run / "tape.ahead-1").is_dir()
 

@@ -13,9 +13,9 @@ from workbench.algorithms.codecs.f32 import F32
 from workbench.algorithms.context import EncodeContext, TensorContext, trial_context
 from workbench.algorithms.custom_codecs import (
     EncodedContribution,
-    decode_own,
-    encode_own,
-    load_own,
+    decode_custom,
+    encode_custom,
+    load_custom,
     names_codec,
     needed,
 )
@@ -31,7 +31,7 @@ __all__ = ["CODECS", "EncodedContribution", "code", "decode", "encode", "load_co
 def load_codec(value: Any) -> None:
     """Load a codec that is a plain function, as `own_codecs.load_own` does; accept the others."""
     if (name := complete("codecs", "codec", value)) not in CODECS:
-        load_own(name)
+        load_custom(name)
 
 
 def code(
@@ -49,7 +49,7 @@ def code(
     """
     if codec in CODECS or not names_codec(codec):
         return EncodedContribution(_coder(p, codec).encode(values, base))
-    return encode_own(codec, values, needed(base, codec), memory, ctx or trial_context(values.size))
+    return encode_custom(codec, values, needed(base, codec), memory, ctx or trial_context(values.size))
 
 
 def encode(p: int, host_copy: np.ndarray, base: np.ndarray | None, codec: str) -> np.ndarray:
@@ -62,7 +62,7 @@ def decode(p: int, payload: Any, base: np.ndarray | None, codec: str, ctx: Tenso
     if codec in CODECS or not names_codec(codec):
         return _coder(p, codec).decode(payload, base)
     base = needed(base, codec)
-    return decode_own(codec, payload, base, ctx or trial_context(base.size))
+    return decode_custom(codec, payload, base, ctx or trial_context(base.size))
 
 
 def _coder(p: int, codec: str) -> Codec:

@@ -35,7 +35,7 @@ from workbench.analysis.tables import (
     Array,
     RunLike,
     Tables,
-    on_one_yardstick,
+    on_one_validation_set,
     opened,
     or_none,
     tables_of,
@@ -175,7 +175,7 @@ def compare(
     given = [each for run in runs for each in _each(run)]
     if not RUNS_MIN <= len(given) <= RUNS_MAX:
         raise ConfigError(f"{len(given)} runs to compare; allowed: {RUNS_MIN} to {RUNS_MAX}")
-    tapes = on_one_yardstick([opened(run) for run in given])
+    tapes = on_one_validation_set([opened(run) for run in given])
     labels = _labels(given, tapes)
     settings, figures = [settings_of(tape) for tape in tapes], figures_of(tapes)
     seeds = [(run.get("seed"), run.get("what-if seed")) if run is not None else ("unknown",) for run in settings]

@@ -53,8 +53,8 @@ def during(
 
 def confounders(tables: Tables, at_ns: int, low_ns: int, high_ns: int) -> list[str]:
     """Return `during` for a tape."""
-    struck = faults(tables)
-    columns = (struck.process, struck.kind, struck.start_ns * NS, struck.end_ns * NS)
+    fault_spans = faults(tables)
+    columns = (fault_spans.process, fault_spans.kind, fault_spans.start_ns * NS, fault_spans.end_ns * NS)
     injected = map(Incident, *(column.tolist() for column in columns))
     events = tables.events_of(*map(Kind, MEMBERSHIP))
     rows = zip(

@@ -38,8 +38,8 @@ def _bytes_before(tables: Tables, ends: Array) -> Array:
     else:
         total = total_before(ends + 1, *link_bytes(tables))
     if config.trigger != ALWAYS:
-        events, measures = _by_event(tables, Kind.STEP_ENDED, "measures")
-        numbers = np.array([len(of_step.get(SUMMARY, ())) for of_step in measures], np.int64)
+        events, metrics = _by_event(tables, Kind.STEP_ENDED, "measures")
+        numbers = np.array([len(of_step.get(SUMMARY, ())) for of_step in metrics], np.int64)
         total = total + total_before(ends, events, NUMBER_BYTES * numbers)
     return total
 

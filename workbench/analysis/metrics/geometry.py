@@ -144,12 +144,12 @@ def router_load(source: TableSource) -> xr.Dataset:
     """Return the distribution of tokens over experts in each step; empty for a model without experts."""
     tables = tables_of(source)
     step_metrics = {event: detail.get("measures", {}) for event, detail in tables.details_of(Kind.STEP_ENDED).items()}
-    routed = {event: measures for event, measures in step_metrics.items() if "load" in measures}
+    routed = {event: metrics for event, metrics in step_metrics.items() if "load" in metrics}
     steps = tables["steps"]
     rows = np.flatnonzero(np.isin(steps["event"], list(routed)))
 
     def column(name: str, *dims: str) -> tuple[tuple[str, ...], Array]:
-        values: Any = [measures[name] for measures in routed.values()]
+        values: Any = [metrics[name] for metrics in routed.values()]
         return ("step", *dims), np.array(values, float) if routed else np.empty((0,) * (1 + len(dims)))
 
     return xr.Dataset(

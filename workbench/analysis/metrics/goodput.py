@@ -189,19 +189,23 @@ def _gap_causes(
     The steps of a process come after its WELCOME and before the next process's in the journal.
     """
     by_cause: dict[str, list[tuple[int, int]]] = {"starting": [], "recovering": [], "lost": []}
-    for life, following in zip_longest(presence.lives, presence.lives[1:]):
+    for incarnation, following in zip_longest(presence.incarnations, presence.incarnations[1:]):
         until = following.joined_event if following is not None and following.joined_event >= 0 else FOREVER
-        first, last = np.searchsorted(steps["event"], [life.joined_event, until]) if life.joined_event >= 0 else (0, 0)
-        end = life.ended_ns if life.ended_ns >= 0 else presence.close_ns
+        first, last = (
+            np.searchsorted(steps["event"], [incarnation.joined_event, until])
+            if incarnation.joined_event >= 0
+            else (0, 0)
+        )
+        end = incarnation.ended_ns if incarnation.ended_ns >= 0 else presence.close_ns
         ready = int(steps["start_ns"][first]) if first < last else end
-        joined = life.joined_ns if life.joined_ns >= 0 else end
+        joined = incarnation.joined_ns if incarnation.joined_ns >= 0 else end
         before_step = int(steps["event"][first]) if first < last else FOREVER
-        since = life.joined_event if life.joined_event >= 0 else FOREVER
+        since = incarnation.joined_event if incarnation.joined_event >= 0 else FOREVER
         mine = adoptions[(adoptions >= since) & (adoptions < before_step)]
         state = min(int(tables["events"]["time_ns"][mine[-1]]), ready) if len(mine) else joined
         by_cause["recovering"].append((joined, state))
-        by_cause["starting"] += [(life.started_ns, joined), (max(joined, state), ready)]
-        if life.died and first < last:
+        by_cause["starting"] += [(incarnation.started_ns, joined), (max(joined, state), ready)]
+        if incarnation.died and first < last:
             by_cause["lost"].append((int(steps["end_ns"][last - 1]), end))
     down = np.concatenate([spans.subtract(spans.union([(0, FOREVER)]), presence.alive), stopped])
     return {"down": spans.union(down), **{cause: spans.union(given) for cause, given in by_cause.items()}}
@@ -305,18 +309,22 @@ def report(source: TableSource) -> dict[str, Any]:
     began, closed = tables.span_ns
     return {
         "duration_s": (closed - began) * NS,
-        **_told(shares),
+        **_shares_row(shares),
         "uptime": or_none(uptime_of(tables)),
         "causes": list(CAUSES),
         "by_learner": [
-            {"learner": learner, **_told(TimeShares(useful[None], badput[None])), "over_time": course[learner].tolist()}
+            {
+                "learner": learner,
+                **_shares_row(TimeShares(useful[None], badput[None])),
+                "over_time": course[learner].tolist(),
+            }
             for learner, (useful, badput) in enumerate(zip(shares.useful_ns, shares.badput_ns, strict=True))
         ],
         "edges_s": tables.since_began(tables.edges_ns(BINS)).tolist(),
     }
 
 
-def _told(shares: TimeShares) -> dict[str, Any]:
+def _shares_row(shares: TimeShares) -> dict[str, Any]:
     """Return goodput and badput of all learners together, as shares and in seconds."""
     return {
         "allocated_s": float(shares.allocated_ns.sum()) * NS,

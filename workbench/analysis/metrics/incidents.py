@@ -132,13 +132,13 @@ def own_ends(tables: Tables) -> list[dict[str, Any]]:
 
     ``how`` is an exit code or a signal, ``line`` the last line of output, or empty.
     """
-    struck: dict[int, list[int]] = {}
+    injected: dict[int, list[int]] = {}
     for event in _events(tables, Kind.FAULT_INJECTED):
         if event.reason in DEADLY:
-            struck.setdefault(event.peer, []).append(event.time_ns)
+            injected.setdefault(event.peer, []).append(event.time_ns)
     closed, rows = tables.span_ns[1], []
     for event in _events(tables, Kind.PROCESS_ENDED):
-        by_fault = any(0 <= event.time_ns - at_ns < FAULT_SHOWS_NS for at_ns in struck.get(event.peer, ()))
+        by_fault = any(0 <= event.time_ns - at_ns < FAULT_SHOWS_NS for at_ns in injected.get(event.peer, ()))
         if event.reason != "exit 0" and event.time_ns < closed and not by_fault:
             line = str(event.detail.get("line", ""))
             rows.append({"time_s": event.time_s, "process": label_of(event.peer), "how": event.reason, "line": line})
@@ -301,7 +301,7 @@ def recoveries(tables: Tables) -> list[dict[str, Any]]:
     return rows
 
 
-def snapshots_taken(tables: Tables) -> dict[str, Any]:
+def checkpoints_taken(tables: Tables) -> dict[str, Any]:
     """Return how many snapshots are ``complete``, the newest and when it lay on disk, and those ``given_up``."""
     complete = _events(tables, Kind.SNAPSHOT_COMPLETED)
     newest = complete[-1] if complete else None

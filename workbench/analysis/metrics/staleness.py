@@ -27,7 +27,7 @@ from workbench.analysis.tables import (
 from workbench.protocol.records import FIRST_LEARNER, Kind, process_of
 from workbench.tape.schema import MERGED
 
-MEASURES = {
+METRICS = {
     "versions": "version merged into - 1 - base version",
     "steps": "local steps in the contribution",
     "rounds": "round - round of its base",
@@ -35,7 +35,7 @@ MEASURES = {
     "lag": "merge - capture [s]",
 }
 """Measures of staleness (docs/metrics.md)."""
-UNITS = {name: "s" if meaning.endswith("[s]") else "1" for name, meaning in MEASURES.items()}
+UNITS = {name: "s" if meaning.endswith("[s]") else "1" for name, meaning in METRICS.items()}
 UNUSUAL = (0.5, 1.5)
 """Effective periods below or above these multiples of H get a warning."""
 START = -1
@@ -135,7 +135,7 @@ def periods_of(tables: Tables, period: int) -> dict[str, Array]:
 def staleness(source: TableSource) -> xr.Dataset:
     """Return the staleness of every contribution: versions, steps, rounds, seconds and lag; NaN if it has none."""
     keys = ("round", "fragment", "learner", "merge", "fate")
-    return dataset("contribution", staleness_of(tables_of(source)), MEASURES).set_coords(keys)
+    return dataset("contribution", staleness_of(tables_of(source)), METRICS).set_coords(keys)
 
 
 def behind(source: TableSource, at: Array | None = None) -> xr.Dataset:
@@ -193,7 +193,7 @@ def staleness_over_time(source: TableSource, bins: int = 20) -> xr.Dataset:
 def _spreads(tables: Tables, group: Array, sizes: Mapping[str, int], coords: Mapping[str, Any]) -> xr.Dataset:
     """Return the spread of each measure in groups of merged contributions, numbered over dimensions of these sizes."""
     columns, rows, shape = staleness_of(tables), tables.merged_rows, tuple(sizes.values())
-    by_measure = {name: grouped_spread(columns[name][rows], group, math.prod(shape)) for name in MEASURES}
+    by_measure = {name: grouped_spread(columns[name][rows], group, math.prod(shape)) for name in METRICS}
     data = {}
     for measure, spreads in by_measure.items():
         meaning = "lag from capture to merge" if measure == "lag" else f"staleness in {measure}"
@@ -201,7 +201,7 @@ def _spreads(tables: Tables, group: Array, sizes: Mapping[str, int], coords: Map
         data[measure] = variable(("statistic", *sizes), values, f"{meaning} [{UNITS[measure]}]")
     counts = np.stack([spreads["count"].reshape(shape) for spreads in by_measure.values()])
     data["count"] = variable(("measure", *sizes), counts, "merged contributions with a value")
-    return xr.Dataset(data, coords={"measure": list(MEASURES), "statistic": list(STATISTICS), **coords})
+    return xr.Dataset(data, coords={"measure": list(METRICS), "statistic": list(STATISTICS), **coords})
 
 
 def report(source: TableSource) -> dict[str, Any]:
@@ -217,7 +217,7 @@ def report(source: TableSource) -> dict[str, Any]:
     late = np.where(participation_of(tables).reachable, behind_of(tables)[1], np.nan)
 
     def spreads(where: Array) -> dict[str, Any]:
-        return {name: spread(columns[name][where]) for name in MEASURES}
+        return {name: spread(columns[name][where]) for name in METRICS}
 
     return {
         "contributions": int(merged.sum()),

@@ -127,7 +127,7 @@ class _CompareView:
         self._show(whole=True)
         linked, session = self.linked, self.session
         self.curves.show(_by_short_name(session))
-        answer = style.verdict_html(verdict(linked.found, linked.titles), linked.found.unfairness)
+        answer = style.verdict_html(verdict(linked.comparison, linked.titles), linked.comparison.unfairness)
         return [
             session.header(f"{len(linked.names)} runs", "≡ compare", ("other runs", session.link(COMPARE))),
             style.card(html('{}<div class="dos">{}</div>', answer, SHARE)),
@@ -141,7 +141,7 @@ class _CompareView:
     def _answers(self) -> list[Any]:
         tables = [style.card(content(self.linked)) for content in (settings_html, figures_html)]
         figures = [style.card(words.plot, words.pane) for words in self.words.values()]
-        if len(self.linked.names) > BESIDE_MAX or len(self.linked.found.settings) > ROWS_BESIDE_MAX:
+        if len(self.linked.names) > BESIDE_MAX or len(self.linked.comparison.settings) > ROWS_BESIDE_MAX:
             return [style.beside(*map(style.column, figures)), tables[1], tables[0]]
         return [style.beside(style.column(*tables, share=5), style.column(*figures, share=7))]
 

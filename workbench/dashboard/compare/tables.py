@@ -40,17 +40,17 @@ class LinkedRuns:
     def __init__(self, names: Sequence[str], recordings: Sequence[Recording]) -> None:
         self.names, self.recordings = list(names), list(recordings)
         self.letters = [chr(ord("A") + number) for number in range(len(self.names))]
-        self.found: Comparison = compare(*(recording.tape for recording in recordings))
-        self.titles = names_of(self.found, self.names)
+        self.comparison: Comparison = compare(*(recording.tape for recording in recordings))
+        self.titles = names_of(self.comparison, self.names)
 
     @property
     def has_seeds(self) -> bool:
         """Whether some runs differ only in their seed; the figures then show groups."""
-        return any(group["n"] > 1 for group in self.found.groups)
+        return any(group["n"] > 1 for group in self.comparison.groups)
 
     def group_title(self, group: int) -> str:
-        runs = self.found.groups[group]["runs"]
-        return self.titles[runs[0]] if len(self.found.groups) > 1 else "all seeds"
+        runs = self.comparison.groups[group]["runs"]
+        return self.titles[runs[0]] if len(self.comparison.groups) > 1 else "all seeds"
 
     def timelines(self, axis: str) -> list[TimeAxis]:
         return [recording.timeline(axis) for recording in self.recordings]
@@ -108,7 +108,7 @@ def _parts_at(linked: LinkedRuns, session: Session, number: int) -> str:
     """Return where a run parts from the first, with links to that place in both tapes."""
     if not number:
         return html('<span class="quiet">what the others are compared with</span>')
-    divergence = linked.found.divergences[number]
+    divergence = linked.comparison.divergences[number]
     if divergence is None:
         return "nowhere: bit for bit the same"
     ways = Markup(" ").join(
@@ -121,7 +121,7 @@ def _parts_at(linked: LinkedRuns, session: Session, number: int) -> str:
 
 def settings_html(linked: LinkedRuns) -> str:
     head, rows = html("<h2>Settings that differ</h2>"), []
-    for key, values in linked.found.settings.items():
+    for key, values in linked.comparison.settings.items():
         texts = map(value_text, values)  # a long one may be broken anywhere, like a path
         cells = (table_cell(text, "long") if len(text) > WHOLE_MAX else text for text in texts)
         rows.append((setting_title(key), *cells))
@@ -133,19 +133,20 @@ def figures_html(linked: LinkedRuns) -> str:
     """Return the final numbers, each with its difference to the first run, and intervals over seeds."""
     rows = []
     for name, (title, form) in FIGURES.items():
-        values = ["–" if run.get(name) is None else figure_text(run[name], form) for run in linked.found.figures]
+        values = ["–" if run.get(name) is None else figure_text(run[name], form) for run in linked.comparison.figures]
         less = [
-            difference_text(difference, form) for difference in linked.found.differences.get(name, [None] * len(values))
+            difference_text(difference, form)
+            for difference in linked.comparison.differences.get(name, [None] * len(values))
         ]
         changes = ["", *(html("<br><span class='quiet'>{}</span>", text) if text else "" for text in less[1:])]
         rows.append((title, *map(join, zip(values, changes, strict=True))))
     table = style.table("numbers at the end", ("", *_heads(linked)), rows, "end")
-    return html("{}<h2>At the end</h2>{}{}", _intervals(linked), table, _yardsticks(linked))
+    return html("{}<h2>At the end</h2>{}{}", _intervals(linked), table, _validation_sets(linked))
 
 
-def _yardsticks(linked: LinkedRuns) -> str:
+def _validation_sets(linked: LinkedRuns) -> str:
     """Return a line for runs whose losses were measured on another validation set than those of the first."""
-    first, *rest = ((validation_set or {}).get("digest") for validation_set in linked.found.yardsticks)
+    first, *rest = ((validation_set or {}).get("digest") for validation_set in linked.comparison.yardsticks)
     others = [
         letter for letter, digest in zip(linked.letters[1:], rest, strict=True) if first is None or digest != first
     ]
@@ -168,7 +169,7 @@ def _heads(linked: LinkedRuns) -> list[str]:
 def _intervals(linked: LinkedRuns) -> str:
     """Return runs that differ only in their seed, as mean and interval."""
     rows = []
-    for index, group in enumerate(linked.found.groups):
+    for index, group in enumerate(linked.comparison.groups):
         stats = group["figures"].get("val_loss_last") or {}
         if len(group["runs"]) > 1 and stats.get("mean") is not None:
             letters = ", ".join(linked.letters[number] for number in group["runs"])
@@ -177,8 +178,8 @@ def _intervals(linked: LinkedRuns) -> str:
             runs = f"{letters}, n = {group['n']}"
             template = "<p><b>{}</b> ({}): validation loss {:.4f}{}</p>"
             rows.append(html(template, linked.group_title(index), runs, stats["mean"], interval))
-    if rows and linked.found.repeats:
-        repeats = ", ".join(linked.letters[number] for number in linked.found.repeats)
+    if rows and linked.comparison.repeats:
+        repeats = ", ".join(linked.letters[number] for number in linked.comparison.repeats)
         rows.append(html("<p class='quiet'>settings and seed of a run before, so no further seed: {}</p>", repeats))
     return html("<h2>Over seeds</h2>{}<br>", join(rows)) if rows else ""
 

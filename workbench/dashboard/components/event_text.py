@@ -113,7 +113,7 @@ SENTENCES: dict[int, Callable[[Record], str]] = {
     Kind.SETTING_REFUSED: lambda e: f"{asked_for(e.detail) or 'a change of settings'} was refused: {e.reason}",
     Kind.PROCESS_STARTED: lambda e: f"restart {e.value - 1:.0f} of its process" if e.value > 1 else "process started",
     Kind.PROCESS_ENDED: lambda e: f"process ended: {e.reason}",
-    Kind.FAULT_INJECTED: lambda e: f"fault: {_fault(e)}{_struck(e)}",
+    Kind.FAULT_INJECTED: lambda e: f"fault: {_fault(e)}{_injected(e)}",
     Kind.FAULT_ENDED: lambda e: f"fault over: {_fault(e)} after {e.value:.1f} s",
     Kind.EVALUATED: lambda e: f"validation loss {e.value:.3f} after {e.steps:,} merges",
 }  # fmt: skip
@@ -135,7 +135,7 @@ def _fault(record: Record) -> str:
     return fault_name(record.reason, record.peer if record.peer >= 0 else record.process)
 
 
-def _struck(record: Record) -> str:
+def _injected(record: Record) -> str:
     missed = missed_by(record.detail)
     return f": {missed}" if missed else f" for {record.value:g} s" if record.value > 0 else ""
 

@@ -47,7 +47,7 @@ class StormForm:
         stormer, rate = self._watcher.stormer, int(self._watcher.stormer.storm.rate)
         state = f"blows, {rate} a minute" if rate else "is calm"
         missed = f", {stormer.missed:,} found nobody" if stormer.missed else ""
-        hint = f"The storm {state}; {stormer.struck:,} struck{missed}. Each stands on the tape like any other fault."
+        hint = f"The storm {state}; {stormer.injected:,} struck{missed}. Each stands on the tape like any other fault."
         self._rate.param.update(text=str(rate), at=rate, hint=hint)
 
     def _dialled(self, message: dict[str, Any]) -> None:

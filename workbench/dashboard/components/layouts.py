@@ -182,7 +182,7 @@ class Panes:
 
     def __init__(self) -> None:
         self._cards: dict[str, Any] = {}
-        self._said = style.pane("")
+        self._summary = style.pane("")
 
     def card(self, name: str, *parts: Any) -> Any:
         return self.keep(name, style.card(*parts))
@@ -210,7 +210,7 @@ class Panes:
             self.hide({*self.hidden} ^ {name})
 
     def panel(self) -> Any:
-        return style.card(self._said)
+        return style.card(self._summary)
 
     def commands(self) -> list[list[Any]]:
         files = [["save the layout as a file", "", {"do": "layout"}], ["load a layout from a file", "", {"do": "load"}]]
@@ -225,6 +225,6 @@ class Panes:
             for name, title in self._titles()
         )
         files = do("layout", "save", "save: this layout as a file") + do("load", "load", "load: a layout from a file")
-        self._said.object = html(
+        self._summary.object = html(
             '<div class="dos"><b>Show</b>{}<span class="quiet">layout:</span>{}</div>', made, files
         )

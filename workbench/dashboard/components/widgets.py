@@ -232,13 +232,13 @@ class DescribedFigure:
 
     def __init__(self, which: str, width: int = 0, **options: Any) -> None:
         self._which, self._width, self.tabled = which, width, False
-        self._told: tuple[str, Any, Sequence[str]] = "", None, ()
+        self._shown: tuple[str, Any, Sequence[str]] = "", None, ()
         self.plot = pn.pane.Bokeh(None, sizing_mode="stretch_width", margin=0, **options)
         self.pane = style.pane("")
 
     def tell(self, sentence: str, figure: Any, lanes: Sequence[str] = ()) -> None:
         """Show a figure with its text; ``lanes`` names its rows from bottom to top, if it has any."""
-        self._told = sentence, figure, lanes
+        self._shown = sentence, figure, lanes
         if self.plot.object is not figure:
             self.plot.object = figure
         name, table = f"table: the numbers of the {self._which}", ""
@@ -252,4 +252,4 @@ class DescribedFigure:
 
     def turn(self) -> None:
         self.tabled = not self.tabled
-        self.tell(*self._told)
+        self.tell(*self._shown)

@@ -170,7 +170,7 @@ class ControlCommand:
         inverse: Callable[[], ControlCommand] | None = None,
     ) -> None:
         self.what, self.request, self.inverse = what, request, inverse
-        self._left, self.told, self.done = list(stages), list[str](), False
+        self._left, self.stage_texts, self.done = list(stages), list[str](), False
         self.number = self.syncers = -1
         self.requested = time.strftime("%H:%M:%S")
         self.acknowledged = self.refused = self._unseen = ""
@@ -186,17 +186,17 @@ class ControlCommand:
     @property
     def seen(self) -> str:
         """Effects seen so far, or the reason that none are expected."""
-        return "; ".join(self.told) or self._unseen
+        return "; ".join(self.stage_texts) or self._unseen
 
     @property
-    def struck(self) -> dict[str, Any]:
+    def injected(self) -> dict[str, Any]:
         """The requested fault; empty for other clicks."""
         return dict(self.request.get("fault", {}))
 
     @property
     def lasts(self) -> bool:
         """Whether it is a fault that acts on a learner for a time, or until it is healed."""
-        return self.struck.get("kind") in LASTING_KINDS and self.struck["learner"] >= 0
+        return self.injected.get("kind") in LASTING_KINDS and self.injected["learner"] >= 0
 
     @property
     def is_in_force(self) -> bool:
@@ -234,8 +234,8 @@ class ControlCommand:
         shown = self._stage(record, self._answer)
         if shown:
             at = "before training began" if origin_s is None else f"at {record.time_ns / 1e9 - origin_s:.2f} s"
-            place = f" (round {round_:,})" if round_ >= 0 and not self.told and "round" not in shown else ""
-            self.told.append(f"{shown} {at}{place}")
+            place = f" (round {round_:,})" if round_ >= 0 and not self.stage_texts and "round" not in shown else ""
+            self.stage_texts.append(f"{shown} {at}{place}")
 
     def _stage(self, record: Record, answer: ControlReply) -> str:
         for place, stage in enumerate(self._left):
@@ -249,7 +249,7 @@ class ControlCommand:
 
     def _end(self, text: str) -> None:
         self._left, self.done = [], True
-        self.told.append(text)
+        self.stage_texts.append(text)
 
     def look(self, status: Status, asked_s: float) -> None:
         """Check a status for effects without a record; ``asked_s`` is the time of its request [s, monotonic]."""
@@ -257,18 +257,18 @@ class ControlCommand:
             return
         if self.request["verb"] == "stop" and status["phase"] == "ending":
             self._end("the run is ending")
-        elif self.struck.get("kind") in SYNCER_KINDS and 0 <= self.syncers < _syncers(status):
+        elif self.injected.get("kind") in SYNCER_KINDS and 0 <= self.syncers < _syncers(status):
             self._end(f"started again (start {_syncers(status)})")  # the syncer could not report its own death
         elif self.is_in_force and self.answered_s < asked_s and not self._acts(status):
             self._missing_s = min(self._missing_s, asked_s)
             if asked_s - self._missing_s > RECORD_LIMIT_S:
                 self._end("over")
-        elif not self.told and asked_s - self.answered_s > SEEN_LIMIT_S:
+        elif not self.stage_texts and asked_s - self.answered_s > SEEN_LIMIT_S:
             self._unseen = f"nothing in {SEEN_LIMIT_S:.0f} s; what did not reach this page is on the tape"
 
     def _acts(self, status: Status) -> bool:
-        targets = [learner for learner in status.get("learners", ()) if learner["learner"] == self.struck["learner"]]
-        return not targets or self.struck["kind"] in targets[0].get("acting", ())
+        targets = [learner for learner in status.get("learners", ()) if learner["learner"] == self.injected["learner"]]
+        return not targets or self.injected["kind"] in targets[0].get("acting", ())
 
     def ended(self) -> None:
         if self.refused or self.done:
@@ -312,12 +312,12 @@ class CommandHistory:
 
     def why_not(self, command: ControlCommand) -> str:
         """Return the reason that a fault may not be requested twice, "" if it may."""
-        struck = command.struck
-        if not command.lasts or struck["kind"] in COUNTED_KINDS:  # a second one adds something, such as more messages
+        injected = command.injected
+        if not command.lasts or injected["kind"] in COUNTED_KINDS:  # a second one adds something, such as more messages
             return ""
         for earlier in self.kept:
-            if earlier.struck == struck and not earlier.refused and not earlier.done:
-                return f"L{struck['learner']} has this fault already, the same twice would add up; heal it first"
+            if earlier.injected == injected and not earlier.refused and not earlier.done:
+                return f"L{injected['learner']} has this fault already, the same twice would add up; heal it first"
         return ""
 
     def inverse(self, number: str) -> ControlCommand | None:
@@ -351,37 +351,37 @@ class CommandHistory:
 def fault(kind: str, learner: int, **values: Any) -> ControlCommand:
     """Return a fault that acts now. Raises ConfigError: one of its numbers is out of range."""
     table = {"kind": kind, "learner": learner, **values}
-    struck = fault_of(table, kind, learner + 1, now=True)
-    effect = _of_fault(kind, learner, for_good=kind in ENDING_KINDS and not struck.for_ns)
-    what, numbers = f"{kind} L{learner}" if learner >= 0 else kind.replace("_", " "), _numbers(struck)
+    injected = fault_of(table, kind, learner + 1, now=True)
+    effect = _of_fault(kind, learner, for_good=kind in ENDING_KINDS and not injected.for_ns)
+    what, numbers = f"{kind} L{learner}" if learner >= 0 else kind.replace("_", " "), _numbers(injected)
     made = ControlCommand(f"{what} ({numbers})" if numbers else what, {"verb": "fault", "fault": table}, effect)
     made.inverse = partial(heal, learner) if made.lasts else None
     return made
 
 
-def _numbers(struck: Fault) -> str:
+def _numbers(injected: Fault) -> str:
     """Return all numbers of a fault, defaults included.
 
     >>> _numbers(Fault("bandwidth", 0, 1, bytes_per_s=1e6)), _numbers(Fault("kill", 0, 1, for_ns=3_000_000_000))
     ('until healed, 1,000,000 bytes/s', 'down 3 s')
     """
-    keys, for_s = keys_of(struck.kind), struck.for_ns / 1e9
-    if struck.kind in ENDING_KINDS:
+    keys, for_s = keys_of(injected.kind), injected.for_ns / 1e9
+    if injected.kind in ENDING_KINDS:
         length = f"down {for_s:g} s" if for_s else "permanent"
     else:
         length = f"for {for_s:g} s" if for_s else "until healed"
     texts = {
         "for_s": length,
         "down_s": length,
-        "factor": f"factor {struck.factor:g}",
-        "delay_s": f"{struck.delay_ns / 1e9:g} s longer",
-        "jitter_s": f"give or take {struck.jitter_ns / 1e9:g} s" if struck.jitter_ns else "",
-        "share": f"share {struck.share:g}",
-        "bytes_per_s": f"{struck.bytes_per_s:,.0f} bytes/s",
-        "count": f"count {struck.count:,}",
-        "persistent": "persistent" if struck.persistent else "",
-        "part": f"on its {struck.part}" if struck.part != CONTRIBUTION else "",
-        "seed": f"seed {struck.seed}" if struck.seed >= 0 else "",
+        "factor": f"factor {injected.factor:g}",
+        "delay_s": f"{injected.delay_ns / 1e9:g} s longer",
+        "jitter_s": f"give or take {injected.jitter_ns / 1e9:g} s" if injected.jitter_ns else "",
+        "share": f"share {injected.share:g}",
+        "bytes_per_s": f"{injected.bytes_per_s:,.0f} bytes/s",
+        "count": f"count {injected.count:,}",
+        "persistent": "persistent" if injected.persistent else "",
+        "part": f"on its {injected.part}" if injected.part != CONTRIBUTION else "",
+        "seed": f"seed {injected.seed}" if injected.seed >= 0 else "",
     }
     return ", ".join(text for key, text in texts.items() if key in keys and text)
 

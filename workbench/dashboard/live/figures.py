@@ -319,10 +319,10 @@ class FigureSelector:
         self.choice = style.select("figure of the run so far", options, first, 200, self._choose, margin=5)
         self.choice.visible = len(given) > 1
         self.words = DescribedFigure(which)
-        self.said = style.pane(html('<p class="quiet">drawn from the tape, some seconds behind</p>'))
+        self.note = style.pane(html('<p class="quiet">drawn from the tape, some seconds behind</p>'))
 
     def parts(self) -> tuple[Any, ...]:
-        return self.choice, self.words.plot, self.words.pane, self.said
+        return self.choice, self.words.plot, self.words.pane, self.note
 
     def draw_with(self, **options: Any) -> None:
         self._options = options
@@ -359,7 +359,7 @@ class FigureSelector:
             self.words.tell(caption(name), figure)
             wait_s = max(EVERY_S, took_s / SHARE)
             note = f"drawn from the tape{': the run is over' if is_last else f', again every {wait_s:.0f} s'}"
-        self.said.object, self._busy = html('<p class="quiet">{}</p>', note), False
+        self.note.object, self._busy = html('<p class="quiet">{}</p>', note), False
         if self._due_s and not is_last:  # no other figure was chosen meanwhile
             self._due_s = time.monotonic() + wait_s
         elif self._over:  # no further tick will come
@@ -389,14 +389,14 @@ class LiveLanes:
         self._unfolded, self._told_s, self._late = False, 0.0, ""
         self._figure = LaneFigure(choice.rows(range(watcher.learners)), watcher.began_s)
         self._whole = FigureSelector(site, host, watcher.run.path, ("swimlanes",), "lanes")
-        self._words, self._said = DescribedFigure("lanes", 56), style.pane("", styles={"flex": "20 1 170px"})
+        self._words, self._summary = DescribedFigure("lanes", 56), style.pane("", styles={"flex": "20 1 170px"})
         self._ways = style.pane("", styles={"flex": "0 0 90px", "align-self": "end"})
         self._box = pn.Column(sizing_mode="stretch_width", margin=0)
 
     def parts(self) -> tuple[Any, ...]:
         self._show()
         self.arrange(self.choice)
-        return style.beside(self._said, self._words.pane, self._ways), self._box
+        return style.beside(self._summary, self._words.pane, self._ways), self._box
 
     def wear(self, theme: Theme) -> None:
         self._theme = theme
@@ -425,7 +425,7 @@ class LiveLanes:
             self._whole.draw_with(learners=self._figure.rows)
             self._show()
         colours = "" if self.is_whole else LAST_SAID
-        self._said.object = lanes_html(choice, learners, unfolded=self._unfolded, late=self._late, colours=colours)
+        self._summary.object = lanes_html(choice, learners, unfolded=self._unfolded, late=self._late, colours=colours)
 
     def turn(self) -> None:
         """Switch between the whole run so far and its last seconds."""

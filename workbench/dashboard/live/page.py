@@ -305,10 +305,10 @@ class LiveView:
         badges = [notice.phase, preset_words(config), f"seed {config.seed}",
                   "" if self.session.may_control else "view only"]  # fmt: skip
         self.header.object = style.header_html(name, badges, links)
-        if self._problem and not notice.said:
-            notice = notice._replace(said=self._problem, bad=True)
-        banner = style.banner_html(notice.said, notice.way_on, bad=notice.bad)
-        self.banner.param.update(object=banner, visible=bool(notice.said))
+        if self._problem and not notice.message:
+            notice = notice._replace(message=self._problem, bad=True)
+        banner = style.banner_html(notice.message, notice.way_on, bad=notice.bad)
+        self.banner.param.update(object=banner, visible=bool(notice.message))
         warnings = [style.banner_html(f"Warning: {warning}") for warning in self.watcher.warnings]
         self.warnings.param.update(object=join(warnings), visible=bool(warnings))
 

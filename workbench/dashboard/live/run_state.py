@@ -34,7 +34,7 @@ class RunBanner(NamedTuple):
 
     phase: str
     bad: bool = False
-    said: str = ""
+    message: str = ""
     way_on: str = ""
     has_tape: bool = True
 
@@ -47,7 +47,7 @@ def telling(watcher: RunWatcher, silent_s: float, tape: str, runs: str) -> RunBa
         next_step = way_on(watcher.run.path, watcher.whole, tape, runs)
         return RunBanner("○ over", over[0] != 0 or gone, sentence(over, watcher.whole), next_step, not gone)
     if status is None:
-        return RunBanner("… starting", said="The run is starting: its supervisor loads JAX, then the learners come.")
+        return RunBanner("… starting", message="The run is starting: its supervisor loads JAX, then the learners come.")
     if silent_s > STALE_S:
         message = f"The run has not answered for {silent_s:.0f} s; what you see is older than that."
         way = "It may be busy. If it was killed, this page says so within seconds."
@@ -57,7 +57,7 @@ def telling(watcher: RunWatcher, silent_s: float, tape: str, runs: str) -> RunBa
         return RunBanner("… standby", bool(mirror["error"]), mirror["error"] or message, has_tape=False)
     if status["phase"] != "running":
         starts = "The learners are starting; rounds begin when they are there." * (status["phase"] == "starting")
-        return RunBanner(f"… {word(status['phase'])}", said=str(status.get("storage_full") or starts))
+        return RunBanner(f"… {word(status['phase'])}", message=str(status.get("storage_full") or starts))
     if silence := syncer_silence(status):
         way = "Learners train on; one that has died is started again, one that is stopped goes on with SIGCONT."
         return RunBanner("◌ syncer silent", True, f"The syncer is {silence}.", way)

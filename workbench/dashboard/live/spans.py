@@ -194,7 +194,7 @@ class OpenSpans:
     def note(self, record: Record) -> None:
         at_s, process = record.time_ns / 1e9, record.peer
         if record.kind == Kind.FAULT_INJECTED and acted(record.detail):
-            self._struck(record, at_s)
+            self._injected(record, at_s)
         elif record.kind == Kind.FAULT_ENDED:
             known = self._faults.pop(record.detail.get("fault", -1), None)
             if known is None:  # a fault that counts messages, or one from before this page connected
@@ -210,7 +210,7 @@ class OpenSpans:
             self._close(lambda span: span.process == process, at_s)
             self._up(process, at_s)
 
-    def _struck(self, record: Record, at_s: float) -> None:
+    def _injected(self, record: Record, at_s: float) -> None:
         kind, until_ns = record.reason, int(record.detail.get("until_ns", record.time_ns + record.value * 1e9))
         if kind in ENDING_KINDS:
             self._up(record.peer, at_s)

@@ -45,8 +45,8 @@ class StormThread:
     """
 
     def __init__(self, storm: Storm, strike: Callable[[StormFault], bool], going: Callable[[], bool]) -> None:
-        self.storm, self._strike, self._going = storm, strike, going
-        self.struck = self.missed = 0
+        self.storm, self._inject, self._going = storm, strike, going
+        self.injected = self.missed = 0
         self._lock = threading.Lock()
         self._thread: threading.Thread | None = None
 
@@ -72,10 +72,10 @@ class StormThread:
                     self.storm.rate, self._thread = 0.0, None
                     return
                 now_s = time.monotonic()
-                strikes, last_s = self.storm.advance(now_s - last_s), now_s
-            for strike in strikes:
-                if self._strike(strike):
-                    self.struck += 1
+                injections, last_s = self.storm.advance(now_s - last_s), now_s
+            for strike in injections:
+                if self._inject(strike):
+                    self.injected += 1
                 else:
                     self.missed += 1
             time.sleep(TICK_S)
@@ -122,7 +122,7 @@ class RunWatcher:
         self.tokens: TokenCounts | None = None
         self.course, self.spans, self.commands = LossHistory(), ActivitySpans(), CommandHistory()
         self.settings: dict[str, Any] = settings_book_of(self.config).in_force()
-        self.stormer = StormThread(Storm(self.config.learners, self.config.seed), self._strike, lambda: self.going)
+        self.stormer = StormThread(Storm(self.config.learners, self.config.seed), self._inject, lambda: self.going)
         self.alerts: list[Alert] = []
         self.data_warnings = run._data_warnings()
         self._alerts, self._tell, self._why = AlertTracker(), tell, ""
@@ -184,7 +184,7 @@ class RunWatcher:
             else:
                 command.answered(answer)
 
-    def _strike(self, strike: StormFault) -> bool:
+    def _inject(self, strike: StormFault) -> bool:
         command = fault(strike.kind, strike.learner)
         command.what = f"storm: {command.what}"
         with self.lock:

@@ -25,7 +25,7 @@ FIRST = (
     "model.width", "model.layers", "period", "fragments", "data.path", "data.tokenizer",
 )  # fmt: skip
 """Settings that are always shown, in this order; the others on request."""
-OWN = "custom"
+CUSTOM = "custom"
 """Method of settings that no named one has."""
 NOTHING = "nothing"
 VARY = {"vary": "sweep parameter", "and vary": "second parameter"}
@@ -75,7 +75,7 @@ class Experiment(NamedTuple):
 
     def overridden(self, texts: FieldTexts) -> dict[str, str]:
         """Return a note for each field that shows another value than the chosen method gives its setting."""
-        method, values = texts.get(METHOD, OWN), flatten(self.config)
+        method, values = texts.get(METHOD, CUSTOM), flatten(self.config)
         if method not in METHODS:
             return {}
         shown = typed({key: texts[key] for key in (*METHODS[method].values, "rounds", "eval_every")})[0]
@@ -144,15 +144,19 @@ def form_of(base: RunConfig) -> tuple[list[dict[str, Any]], dict[str, str]]:
     """Return the fields of the form for an experiment with these settings, and their values."""
     values = flatten(base)
     texts = {key: text_of(value) for key, value in values.items()}
-    texts |= {"preset": base.preset if base.preset in PRESETS else OWN, METHOD: method_of(values) or OWN, "seeds": "1"}
+    texts |= {
+        "preset": base.preset if base.preset in PRESETS else CUSTOM,
+        METHOD: method_of(values) or CUSTOM,
+        "seeds": "1",
+    }
     texts |= dict.fromkeys(VARY, NOTHING) | {f"values of {name}": "" for name in VARY}
     texts |= {"name": "", OPTIONS: ""}
     order = [*FIRST, *(key for key in SETTINGS if key not in (*FIRST, "preset"))]
     names = {**form_fields.LABELS, CHAOS: "failure rate (MTBF)"}
     choices = [NOTHING, METHOD, CHAOS, *(key for key in SETTINGS if key not in NOT_VARIED)]
     fields: list[dict[str, Any]] = [
-        {"key": "preset", "choices": [OWN, *PRESETS], "about": "settings to begin with"},
-        {"key": METHOD, "choices": [OWN, *METHODS], "about": "what a method stands for"},
+        {"key": "preset", "choices": [CUSTOM, *PRESETS], "about": "settings to begin with"},
+        {"key": METHOD, "choices": [CUSTOM, *METHODS], "about": "what a method stands for"},
         *(field_of(key, texts[key], folded=key not in FIRST) | LABELS.get(key, {}) for key in order),
         {"key": "name", "wide": True, "hint": "automatic", "about": "name of the folder of the run or sweep"},
         {"key": OPTIONS, "wide": True, "folded": True, "group": "Merge and outer optimizer", "hint": "merge.trim=0.1"},
@@ -186,7 +190,7 @@ def read(texts: FieldTexts, base: RunConfig) -> tuple[Experiment | None, dict[st
     now = form_of(base)[1]
     changed = {key: text for key, text in texts.items() if key in SETTINGS and key != "preset" and text != now[key]}
     values, problems = typed(changed)
-    if texts.get(METHOD, OWN) not in (OWN, now[METHOD]):
+    if texts.get(METHOD, CUSTOM) not in (CUSTOM, now[METHOD]):
         values[METHOD] = texts[METHOD]
     try:
         values |= typed(assignments(texts.get(OPTIONS, "")))[0]

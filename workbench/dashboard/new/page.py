@@ -75,7 +75,7 @@ class _NewExperimentView:
         self.form.heard = self._typed
         self.upload = Upload(margin=(8, 0))
         self.upload.heard = self._take
-        self.struck = FaultForm(range(4), lambda _: self._add(self.struck.at_s), at_s="10")
+        self.fault_form = FaultForm(range(4), lambda _: self._add(self.fault_form.at_s), at_s="10")
         self.timeline = Timeline(margin=(8, 0, 0, 0))
         self.timeline.heard = self._pointed
         self.said, self.results = style.pane(""), SweepResults(session)
@@ -108,7 +108,7 @@ class _NewExperimentView:
             self.results.follow(self.session.site.swept(name))
         faults = html('<h2>Faults</h2><p class="quiet">For a single run: click into a row, or type.</p>')
         left = [style.card(html("<h2>Settings</h2>"), self.form, self.upload)]
-        left += [style.card(faults, self.struck.panel(), self.timeline)]
+        left += [style.card(faults, self.fault_form.panel(), self.timeline)]
         right = [self.answer, self.results.card, style.card(self.said)]
         return style.page(
             self.session.header("new experiment", f"begins as {name}" if name else ""),
@@ -148,7 +148,7 @@ class _NewExperimentView:
             swept = {name: notes[self.texts[name]] for name in VARY if self.texts[name] in notes}
             self.form.notes = self.experiment.overridden(self.texts) | notes | swept
             self.timeline.learners = min(self.experiment.config.learners, 64)
-            self.struck.offer(range(self.timeline.learners))
+            self.fault_form.offer(range(self.timeline.learners))
             self.form.action = f"start {formatting.plural(self.experiment.runs, 'run')}"
             self.said.object = said_html(self.experiment, self._like)
             self._document.add_next_tick_callback(self._compare)
@@ -175,7 +175,7 @@ class _NewExperimentView:
         name, at, size = str(message.get("name", "")), int(message.get("at", 0)), int(message.get("size", 0))
         try:
             data = base64.b64decode(str(message.get("data", "")), validate=True)
-            path = self.session.site.take_text(name, at, data)
+            path = self.session.site.take_corpus(name, at, data)
             if at + len(data) < size:
                 self.upload.said = f"{name}: {(at + len(data)) / size:.0%}"
                 return
@@ -193,7 +193,7 @@ class _NewExperimentView:
 
     def _pointed(self, message: dict[str, Any]) -> None:
         if "add" in message:
-            self.struck.choose(int(message["add"]))
+            self.fault_form.choose(int(message["add"]))
             self._add(f"{float(message['at_s']):.1f}")
         elif 0 <= int(message.get("remove", -1)) < len(self.faults):
             del self.faults[int(message["remove"])]
@@ -201,13 +201,13 @@ class _NewExperimentView:
 
     def _add(self, at_s: str) -> None:
         try:
-            table = dict(self.struck.asked().request["fault"]) | {"at_s": number_of("at_s", at_s or "0")}
+            table = dict(self.fault_form.asked().request["fault"]) | {"at_s": number_of("at_s", at_s or "0")}
             if table["kind"] in SYNCER_KINDS:
                 table.pop("learner")
             if self.experiment is not None:
                 Experiment(self.experiment.config, {}, faults=(table,)).plan()
         except ConfigError as error:
-            self.struck.refuse(str(error))
+            self.fault_form.refuse(str(error))
             return
         self.faults.append(table)
         self._draw()

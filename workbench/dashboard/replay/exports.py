@@ -170,11 +170,11 @@ class ShareCard:
 
     def __init__(self, session: Session, recording: Recording, browser: Browser) -> None:
         self._session, self._recording, self._browser = session, recording, browser
-        self._said = style.pane("", visible=False)
+        self._banner = style.pane("", visible=False)
 
     def panel(self) -> Any:
         offered = [name for name in TAKE if name != "link" or not self._session.embedded]
-        return style.card(html('<h2>Export</h2><div class="dos">{}</div>', take_html(*offered)), self._said)
+        return style.card(html('<h2>Export</h2><div class="dos">{}</div>', take_html(*offered)), self._banner)
 
     def take(self, what: str, at: PageAddress, theme: str, lanes: LaneOptions) -> None:
         if what == "code":
@@ -188,10 +188,10 @@ class ShareCard:
             asked = made, what, self._recording, *how
             name, kind, data = await wrap_future(self._session.site.drawing.submit(*asked))
         except (ConfigError, TapeError, OSError) as error:
-            style.say(self._said, str(error), bad=True)
+            style.say(self._banner, str(error), bad=True)
             return
         self._browser.offer_file(name, kind, data)
         self._say(f"{name}: {len(data):,} bytes, saved by your browser.")
 
     def _say(self, text: str) -> None:
-        self._said.param.update(object=html('<p class="quiet">{}</p>', text), visible=True)
+        self._banner.param.update(object=html('<p class="quiet">{}</p>', text), visible=True)

@@ -54,7 +54,7 @@ class CausalCone(NamedTuple):
 
     reaches: Sequence[tuple[int, float, float]] = ()
     arrows: Sequence[tuple[float, int, float, int, bool]] = ()
-    said: str = ""
+    explanation: str = ""
 
 
 def cone_of(recording: Recording, look: EventDetails, deep: int) -> CausalCone:
@@ -109,8 +109,8 @@ class ReplayFigures:
         self, site: Site, recording: Recording, host: CallbackHost, banner: Any, theme: str,
         chosen: Callable[[float, float], None], picked: Callable[[str, float, float], None],
     ) -> None:  # fmt: skip
-        self._site, self._recording, self._host, self._said = site, recording, host, banner
-        self.theme, self._told = theme, (chosen, picked)
+        self._site, self._recording, self._host, self._banner = site, recording, host, banner
+        self.theme, self._callbacks = theme, (chosen, picked)
         self._at: tuple[float, CausalCone, LaneView, tuple[float, float] | None] = 0.0, CausalCone(), LaneView(), None
         self._asked = "", -1, ""
         self._lanes: Any = None
@@ -137,7 +137,9 @@ class ReplayFigures:
     ) -> None:
         """Move the cursor; ``redraw`` the lanes if they do not reach that far, which takes half a second."""
         self._at = time_s, cone, view, span_s
-        self.arrows_said.object = html("{}<p class='quiet'>{}</p>", GROUNDS_SAID, cone.said) if cone.said else ""
+        self.arrows_said.object = (
+            html("{}<p class='quiet'>{}</p>", GROUNDS_SAID, cone.explanation) if cone.explanation else ""
+        )
         if self._course is not None:
             self._course.move(time_s, span_s)
         if self._lanes is not None and self._lanes.hold(time_s, view, self.theme):
@@ -149,13 +151,13 @@ class ReplayFigures:
     async def _redraw_lanes(self) -> None:
         try:
             while self._lanes is None or not self._lanes.hold(self._at[0], self._at[2], self.theme):
-                asked = self._recording, self._at[0], self._at[2], self.theme, *self._told
+                asked = self._recording, self._at[0], self._at[2], self.theme, *self._callbacks
                 self._lanes = await wrap_future(self._site.drawing.submit(_made, "ReplayLanes", *asked))
                 time_s, cone, _, span_s = self._at
                 self._lanes.move(time_s, cone, span_s)
                 self.words["lanes"].tell(LANES_SAID, self._lanes.figure, self._lanes.names)
         except (TapeError, ConfigError) as error:
-            self._said.object = style.banner_html(str(error), bad=True)
+            self._banner.object = style.banner_html(str(error), bad=True)
         finally:
             self._busy = False
 
@@ -168,11 +170,11 @@ class ReplayFigures:
         async def draw() -> None:
             try:
                 course = await wrap_future(
-                    self._site.drawing.submit(_made, "RunFigure", self._recording, *asked, *self._told)
+                    self._site.drawing.submit(_made, "RunFigure", self._recording, *asked, *self._callbacks)
                 )
             except (TapeError, ConfigError) as error:
                 self.words["figure"].plot.object = None
-                self._said.object = style.banner_html(str(error), bad=True)
+                self._banner.object = style.banner_html(str(error), bad=True)
                 return
             if asked == self._asked:  # else another was chosen
                 time_s, *_, span_s = self._at

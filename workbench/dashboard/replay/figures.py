@@ -224,14 +224,14 @@ def _losses(linked: LinkedRuns, x: str, theme: str) -> hv.Overlay:
 
 
 def _group_label(linked: LinkedRuns, group: int) -> str:
-    first_letter = linked.letters[linked.found.groups[group]["runs"][0]]
+    first_letter = linked.letters[linked.comparison.groups[group]["runs"][0]]
     return plain_name(f"{first_letter} {linked.group_title(group)}")
 
 
 def _group_losses(linked: LinkedRuns, x: str, theme: str) -> hv.Overlay:
     groups = {
         _group_label(linked, index): [linked.recordings[run].tape for run in group["runs"]]
-        for index, group in enumerate(linked.found.groups)
+        for index, group in enumerate(linked.comparison.groups)
     }
     (panel,) = views.training_curves(groups, x=x, metrics=["val_loss"], theme=theme)
     return panel
@@ -240,14 +240,14 @@ def _group_losses(linked: LinkedRuns, x: str, theme: str) -> hv.Overlay:
 def _group_differences(linked: LinkedRuns, x: str, theme: str) -> hv.Overlay:
     losses = curves([recording.tape for recording in linked.recordings], linked.letters, x)
     points, series = losses[x].values.astype(float), []
-    for group in range(1, len(linked.found.groups)) if len(points) else ():
-        pairs = seed_differences(linked.found, losses["loss"].values, group)
+    for group in range(1, len(linked.comparison.groups)) if len(points) else ():
+        pairs = seed_differences(linked.comparison, losses["loss"].values, group)
         series.append(Series(group, _group_label(linked, group), points, pairs.mean(0), pairs.min(0), pairs.max(0)))
     bounds = np.concatenate([[0.0], *(bound for entry in series for bound in (entry.low, entry.high))])
     axes = axis(x, X_LABELS[x], points, room=0.02), axis("difference", "loss minus that of A [nats]", bounds)
     look = FigureStyle.of(None, None, theme)
     layers = [layer for entry in series for layer in series_layers(entry, axes, look.theme)]
-    empty = NO_COMMON if len(linked.found.groups) > 1 else "the runs differ only in their seed"
+    empty = NO_COMMON if len(linked.comparison.groups) > 1 else "the runs differ only in their seed"
     return chart(layers, look, "Difference in validation loss", axes, empty=empty)
 
 

@@ -27,14 +27,14 @@ def overview(recording: Recording, axis: str) -> dict[str, Any]:
     along = recording.timeline(axis)
     bands, events = marks(recording.tape), recording.places("exclusion")
     marked = [_mark(recording, along, band) for band in bands]
-    struck = sum(band.kind != SETTING for band in bands)
+    injected = sum(band.kind != SETTING for band in bands)
     shown = events[:: max(1, -(-len(events) // MARKS_MAX))].tolist()
     marked += [{"x": along.part(e), "to": along.part(e), "kind": "exclusion", "name": f"event {e:,}"} for e in shown]
     left_out = len(events) - len(shown)
     line, low, high = _loss(recording, along)
     loss = f"line: training loss {high:.2f} to {low:.2f}" if line else "no loss recorded"
     more = f" (not shown: {left_out:,})" if left_out else ""
-    legend = f"{NAMES[axis]} · {loss} · bands: {struck:,} faults · ticks: incomplete merges{more}"
+    legend = f"{NAMES[axis]} · {loss} · bands: {injected:,} faults · ticks: incomplete merges{more}"
     ends = {"low": along.text(along.low), "high": along.text(along.high)}
     return {"marks": marked, "line": line, **ends, "legend": legend}
 

@@ -41,10 +41,10 @@ def telling_event(recording: Recording) -> int:
     merges = recording.places("merge")
     if not len(merges):
         return recording.count - 1
-    struck = [row for row in fault_effects(tables_of(recording.tape)) if row.get("merges_missed")]
-    if not struck:
+    injected = [row for row in fault_effects(tables_of(recording.tape)) if row.get("merges_missed")]
+    if not injected:
         return int(merges[len(merges) // 2])
-    worst = max(struck, key=lambda row: row["merges_missed"])
+    worst = max(injected, key=lambda row: row["merges_missed"])
     amidst_s = worst["time_s"] + (worst["for_s"] or 1.0) / 2
     following = int(np.searchsorted(merges, recording.at_time(amidst_s)))
     return int(merges[min(following, len(merges) - 1)])
@@ -148,9 +148,9 @@ def _costs(faults: list[Report], recording: Recording, asks: bool) -> str:
 
 
 def _cost(row: Report, reached: list[str], recording: Recording, asks: bool) -> list[str]:
-    struck = incident_text.struck_at(row)
-    go = style.do("go", struck, f"{struck}: go there", event=recording.at_time(row["time_s"]))
-    what = [go, incident_text.struck(row)]
+    injected = incident_text.injected_at(row)
+    go = style.do("go", injected, f"{injected}: go there", event=recording.at_time(row["time_s"]))
+    what = [go, incident_text.injected(row)]
     if not row["effect"] or row["learner"] is None:
         return [*what, html("<td colspan={}>{}</td>", len(reached) + 2, incident_text.effect(row))]
     after = (row["after_s"][key] for key in reached)

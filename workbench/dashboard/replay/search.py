@@ -78,14 +78,14 @@ class PatternSearch:
     def __init__(self, session: Session, recording: Recording, move: Callable[..., None], pattern: str) -> None:
         self._session, self._recording, self._move = session, recording, move
         self._pattern, self._event, self._wants_first = "", 0, False
-        self._found: xr.Dataset | None = None
+        self._matches: xr.Dataset | None = None
         self.pane = style.pane("", visible=bool(pattern))
 
     def show(self, pattern: str, event: int) -> bool:
         """Show the cursor's place and the pattern; return whether the caller must await `look`."""
         is_new, self._event = pattern != self._pattern, event
         if is_new:
-            self._pattern, self._found = pattern, None
+            self._pattern, self._matches = pattern, None
         self._say()
         return is_new and bool(pattern)
 
@@ -97,7 +97,7 @@ class PatternSearch:
             style.say(self.pane, str(error), bad=True)
             return
         if pattern == self._pattern:
-            self._found = matches
+            self._matches = matches
             self._say()
             if self._wants_first:
                 self._first()
@@ -105,7 +105,7 @@ class PatternSearch:
     def first_of(self, pattern: str) -> None:
         self._wants_first = True
         self._move(find=pattern)
-        if pattern == self._pattern and self._found is not None:
+        if pattern == self._pattern and self._matches is not None:
             self._first()
 
     def _first(self) -> None:
@@ -123,15 +123,15 @@ class PatternSearch:
             self._move(event=int(firsts[at]))
 
     def _firsts(self) -> np.ndarray[Any, Any]:
-        return np.zeros(0, np.int64) if self._found is None else np.unique(self._found["event"].values[:, 0])
+        return np.zeros(0, np.int64) if self._matches is None else np.unique(self._matches["event"].values[:, 0])
 
     def _say(self) -> None:
-        content = html('<p class="dos" role="status">{}</p>', self._told()) if self._pattern else ""
+        content = html('<p class="dos" role="status">{}</p>', self._status_html()) if self._pattern else ""
         self.pane.param.update(object=content, visible=bool(self._pattern))
 
-    def _told(self) -> str:
+    def _status_html(self) -> str:
         close = style.do("match", "close", "close: search for nothing", how="clear")
-        head, matches = html("<b>{}</b>", self._pattern.replace(", ", " → ")), self._found
+        head, matches = html("<b>{}</b>", self._pattern.replace(", ", " → ")), self._matches
         if matches is None:
             return html("{} <span class='quiet'>searching …</span> {}", head, close)
         count, events = int(matches.sizes["match"]), matches["event"].values

@@ -44,7 +44,7 @@ class ForkForm:
         self._event = 0
         self._callback: Any = None
         self.asked: list[WhatIfJob] = []
-        struck = sorted({self._name(event) for event in recording.places("fault").tolist()})
+        injected = sorted({self._name(event) for event in recording.places("fault").tolist()})
         self._made: list[dict[str, Any]] = [
             {"key": "change", "choices": [NOTHING, *KEYS], "names": LABELS, "about": "a setting"},
             {
@@ -54,13 +54,13 @@ class ForkForm:
             },
             {"key": "with", "wide": True, "hint": "quorum=3, outer_lr=0.5", "about": "further changes, for each value"},
             {"key": "from", "choices": [CURSOR, START], "about": "where the change begins to act"},
-            {"key": "without", "choices": [NOTHING, *struck], "about": "a fault that is left out of the whole run"},
+            {"key": "without", "choices": [NOTHING, *injected], "about": "a fault that is left out of the whole run"},
             {"key": "seeds", "choices": [str(n) for n in range(1, SEEDS_MAX + 1)], "about": "answers to each question"},
         ]
         self.texts = {"change": NOTHING, "to": "", "with": "", "from": CURSOR, "without": NOTHING, "seeds": "1"}
         self.fields = Fields(action="compute")
         self.fields.heard = self.heard
-        self._where, self._said = style.pane(""), style.pane("")
+        self._where, self._results = style.pane(""), style.pane("")
         self._show()
 
     def panel(self) -> Any:
@@ -68,7 +68,7 @@ class ForkForm:
         if not self._session.may_control:
             needs = "a tape that was opened from a run folder" if self._session.embedded else "the link with controls"
             return style.card(head, html('<p class="quiet">View only: a what-if needs {}.</p>', needs))
-        card = style.card(head, self.fields, self._where, self._said)
+        card = style.card(head, self.fields, self._where, self._results)
         card.tags = ["fork"]
         return card
 
@@ -105,7 +105,7 @@ class ForkForm:
             try:
                 self.asked += [site.fork(self._recording.path, question, self._answer) for question in questions]
             except ConfigError as error:
-                self._said.object = style.banner_html(str(error), bad=True)
+                self._results.object = style.banner_html(str(error), bad=True)
                 return
             if self._callback is None:
                 self._callback = self._session.host.every(self._look, LOOK_MS)
@@ -195,8 +195,8 @@ class ForkForm:
     def _look(self) -> None:
         """Show all answers, until the last one is there."""
         rows = [(fork.question.name, table_cell(fork.state, "long")) for fork in self.asked]
-        self._said.object = html('<div role="status">{}</div>{}', data_table((), rows), self._beside())
-        if self._callback is not None and all(fork.said for fork in self.asked):
+        self._results.object = html('<div role="status">{}</div>{}', data_table((), rows), self._beside())
+        if self._callback is not None and all(fork.answer for fork in self.asked):
             self._callback.stop()
             self._callback = None
 

@@ -118,11 +118,11 @@ class TrainingCard:
     def __init__(self, session: Session, browser: Browser) -> None:
         self._session, self._browser = session, browser
         self._asked: tuple[PlanningCase, int] | None = None
-        self._said, self._answer = style.pane(""), style.pane("", visible=False)
+        self._description, self._answer = style.pane(""), style.pane("", visible=False)
         self._button = style.button("Start", self._start, primary=True, margin=(6, 0), width=140, disabled=True)
 
     def panel(self) -> Any:
-        return style.card(self._said, *([self._button] if self._session.may_control else []), self._answer)
+        return style.card(self._description, *([self._button] if self._session.may_control else []), self._answer)
 
     def tell(self, case: PlanningCase, learners: int, codes: dict[str, str]) -> None:
         """Show the cluster that the button would use."""
@@ -134,7 +134,7 @@ class TrainingCard:
         if learners > STARTED_MAX:
             description += f" More than {STARTED_MAX} are for a terminal, where they share one process."
         rows = style.copied_html(codes, ("train_command", "in a terminal"), ("train_python", "in Python"))
-        self._said.object = html("<h2>Train under this</h2><p>{}</p>{}", description, rows)
+        self._description.object = html("<h2>Train under this</h2><p>{}</p>{}", description, rows)
         self._button.disabled = learners > STARTED_MAX
 
     async def _start(self, _: Any) -> None:

@@ -31,7 +31,7 @@ def make(session: Session) -> Any:
 def runs_card(session: Session, browser: Browser, names: list[str], ticked: Sequence[str] = ()) -> Any:
     """Return the table of runs, from which some can be chosen to be compared."""
     if not names:
-        where = session.site.folders.said
+        where = session.site.folders.description
         hint = f"No run lies below {where} yet. Start one on the first page, or type"
         code = html("<code>workbench train --preset tiny-4 --out runs/first</code>")
         return style.card(html("<h2>Runs</h2><p>{}<br>{}</p>", hint, code))

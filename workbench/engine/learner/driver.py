@@ -72,7 +72,7 @@ class LearnerDriver:
         wire: Any,
         arithmetic: LearnerArithmetic,
         origin_ns: int,
-        snapshots: Path | None = None,
+        checkpoint_dir: Path | None = None,
         step_cores: Sequence[int] = (),
     ) -> None:
         self.machine, self.wire, self.arithmetic, self.origin_ns = machine, wire, arithmetic, origin_ns
@@ -89,8 +89,8 @@ class LearnerDriver:
         self._copies: dict[int, np.ndarray | BlockDescriptor] = {}
         self._peers: dict[int, np.ndarray] = {}
         self._copier = StateCopier(arithmetic.fragmentation, arithmetic.is_sound, wire.stage, self._laid, self._failed)
-        self._giver = StateProvider(arithmetic, machine.state, snapshots)
-        self._snapshots = snapshots
+        self._giver = StateProvider(arithmetic, machine.state, checkpoint_dir)
+        self._checkpoints = checkpoint_dir
         self._next_copy = OWN_HANDLES
         self._error: BaseException | None = None
         self._trainer = threading.Thread(target=self._train, name="train", daemon=True)
@@ -179,14 +179,14 @@ class LearnerDriver:
         while self._out.released:
             self.wire.release(self._out.released.popleft())
 
-    def strike(self, acting: ActiveFault) -> None:
+    def inject(self, acting: ActiveFault) -> None:
         """Arm a numeric fault; one on gradients waits until the step that it needs is compiled."""
         if acting.fault.part == "gradient":
-            threading.Thread(target=self._strike_when_compiled, args=(acting,), name="compile", daemon=True).start()
+            threading.Thread(target=self._inject_when_compiled, args=(acting,), name="compile", daemon=True).start()
         else:
             self.poisons.add(acting)
 
-    def _strike_when_compiled(self, acting: ActiveFault) -> None:
+    def _inject_when_compiled(self, acting: ActiveFault) -> None:
         try:
             self.arithmetic.trainer.compile_poisoned_step()
             self.poisons.add(acting)
@@ -247,8 +247,8 @@ class LearnerDriver:
     def _capture(self, order: act.Capture) -> list[Any]:
         poisoning = self.poisons.on_capture(order.fragment, order.round)
         poison, faults = (poisoning[0], [poisoning[1]]) if poisoning is not None else (None, [])
-        if self._snapshots is not None:
-            find_text(order.codec, self._snapshots.parent)
+        if self._checkpoints is not None:
+            find_text(order.codec, self._checkpoints.parent)
         try:
             made = self.arithmetic.capture(order.fragment, order.step, order.codec, poison)
         except RuleFailed as error:

@@ -68,7 +68,7 @@ def identity() -> dict[str, Any]:
 def compiled_arithmetic(
     config: RunConfig,
     learner: int,
-    text: Corpus | None = None,
+    corpus: Corpus | None = None,
     faults: Sequence[Fault] = (),
     program_of: Callable[[RunConfig, Corpus], TrainingProgram] = TrainingProgram,
 ) -> LearnerArithmetic:
@@ -77,7 +77,7 @@ def compiled_arithmetic(
     Steps for the batch sizes that planned ``faults`` lead to are compiled too: the learner would stop for each new
     size.
     """
-    program = program_of(config, open_text(config.data) if text is None else text)
+    program = program_of(config, open_text(config.data) if corpus is None else corpus)
     batch = config.inner.batch
     others = set() if config.data.own else batches_under(faults, learner, batch) - {batch}
     for size in (batch, *sorted(others)):
@@ -116,23 +116,23 @@ class LearnerProcess:
         fixed = fixed_settings_of(self.config)
         number: int = arguments["number"]
         state = new_state(self.learner, number, fixed, learner_settings_of(self.config))
-        snapshots = self.run_folder / "snapshots"
+        checkpoint_dir = self.run_folder / "snapshots"
         if arguments["restore"] is not None:
-            manifest = read_manifest(snapshots, arguments["restore"])
+            manifest = read_manifest(checkpoint_dir, arguments["restore"])
             restore(state, manifest["learners"][str(self.learner)]["facts"], arguments["restore"])
         keys = None
         if "keys" in arguments:
             keys = client_keys(Path(arguments["keys"]), self.learner)
             state.identity = identity()
         machine = JournalledLearner(state)
-        text = open_text(self.config.data, self.run_folder)
+        corpus = open_text(self.config.data, self.run_folder)
         faults, program_of = read_plan(self.run_folder).faults, partial(TrainingProgram, run=self.run_folder)
-        arithmetic = compiled_arithmetic(self.config, self.learner, text, faults, program_of)
+        arithmetic = compiled_arithmetic(self.config, self.learner, corpus, faults, program_of)
         arithmetic.load(load_initial(self.run_folder, fragmentation_of(self.config).sizes))
         step_cores = child.move_aside(arguments["beside"])
         sizes = list(fragmentation_of(self.config).sizes)
         wire = LearnerWire(arguments["run_id"], sizes, self.learner, number, self.address, keys=keys)
-        self.driver = LearnerDriver(machine, wire, arithmetic, arguments["origin_ns"], snapshots, step_cores)
+        self.driver = LearnerDriver(machine, wire, arithmetic, arguments["origin_ns"], checkpoint_dir, step_cores)
         for table in arguments["acting"]:
             self.driver.links.take(table)
 
@@ -188,7 +188,7 @@ class LearnerProcess:
             self.driver.links.take(message["acting"])
         elif "poison" in message:
             for acting in acting_of(message["poison"]):
-                self.driver.strike(acting)
+                self.driver.inject(acting)
         elif "exit" in message:
             print(f"{self.label} ends itself, as fault {message['exit']} demands", flush=True)
             self.driver.wire.close(0)

@@ -81,8 +81,8 @@ class StateProvider:
     reach.
     """
 
-    def __init__(self, arithmetic: LearnerArithmetic, state: LearnerState, snapshots: Path | None) -> None:
-        self._arithmetic, self._state, self._snapshots = arithmetic, state, snapshots
+    def __init__(self, arithmetic: LearnerArithmetic, state: LearnerState, checkpoint_dir: Path | None) -> None:
+        self._arithmetic, self._state, self._checkpoints = arithmetic, state, checkpoint_dir
 
     def take(self, order: Adopt, data: np.ndarray | None) -> Adopted:
         """Take a state; ``data`` is a peer's bytes (nbytes,), None if they did not arrive whole."""
@@ -92,7 +92,7 @@ class StateProvider:
             self._arithmetic.renew()
             return Adopted(self._arithmetic.digest())
         try:
-            return self._from_peer(order, data) if order.source == "peer" else self._from_snapshot(order)
+            return self._from_peer(order, data) if order.source == "peer" else self._from_checkpoint(order)
         except (ValueError, CheckpointDamaged) as error:
             if order.source == "own":
                 raise  # the counters are not those of the first weights: another process begins
@@ -112,18 +112,18 @@ class StateProvider:
         self._arithmetic.adopt_peer(state, order.fragments)
         return Adopted(order.digest)
 
-    def _from_snapshot(self, order: Adopt) -> Adopted:
-        if self._snapshots is None:
+    def _from_checkpoint(self, order: Adopt) -> Adopted:
+        if self._checkpoints is None:
             return NOT_WHOLE
         state = self._read(order.snapshot)
         if order.source == "own":
             self._arithmetic.restore(state, self._state.n, self._state.base)
         elif self._arithmetic.is_sound(state):
-            self._arithmetic.load_moments(state.moments)
+            self._arithmetic.load_opt_state(state.moments)
         else:
             return NOT_WHOLE
         return Adopted(state_digest(state.to_bytes()))
 
     def _read(self, snapshot: int) -> StateArrays:
-        assert self._snapshots is not None
-        return learner_state(read_part(self._snapshots, snapshot, learner_part(self._state.learner)))
+        assert self._checkpoints is not None
+        return learner_state(read_part(self._checkpoints, snapshot, learner_part(self._state.learner)))

@@ -95,7 +95,7 @@ class MirrorProcess:
             number, last = settings.after, log.entry(settings.after) if settings.after >= 0 else None
             return Lease(settings.holders[-1], settings.lease_s, number, last, self._standby)
         lease = Lease(settings.holders[-1], settings.lease_s, number - 1, None)
-        lease.found(time.monotonic(), last)
+        lease.entry_read(time.monotonic(), last)
         return lease
 
     def _listen(self, timeout_s: float) -> None:
@@ -134,7 +134,7 @@ class MirrorProcess:
             return
         if self._standby:
             self._log.extend(self._folder.journal, *result)
-        lease.found(time.monotonic(), result[0])
+        lease.entry_read(time.monotonic(), result[0])
 
     # the holder
 

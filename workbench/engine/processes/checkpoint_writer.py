@@ -23,7 +23,7 @@ from workbench.engine.transport.blocks import BlockDescriptor, BlockError, Block
 from workbench.engine.transport.control_link import ProcessLink
 from workbench.protocol.actions import KeepCheckpointPart, TakeCheckpoint, WriteCheckpoint
 from workbench.protocol.events import CheckpointWritten
-from workbench.training.checkpoint_files import SYNCER, keep_newest, learner_part, sweep, write_snapshot
+from workbench.training.checkpoint_files import SYNCER, keep_newest, learner_part, sweep, write_checkpoint
 from workbench.training.states import StateArrays, SyncerArrays, from_bytes, learner_arrays
 
 PREFIX = "snapshot-"
@@ -162,7 +162,7 @@ def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
     folder, runtime = Path(arguments["run"]) / FOLDER, Path(arguments["runtime"])
     kept = read_config(folder.parent).snapshots_kept
     sweep(folder)
-    for message in child.told(link):
+    for message in child.orders(link):
         if "write_snapshot" in message:
             number, digest, reason = message["write_snapshot"], 0, ""
             try:
@@ -183,7 +183,7 @@ def write(folder: Path, number: int, manifest: dict[str, Any], parts: dict[str, 
     outers = [OuterState(rule, int(steps[0]), vectors, memory.tobytes()) for rule, steps, vectors, memory in rows]
     part = SyncerArrays(own.parameters, outers)
     learners = {name: learner_arrays(from_bytes(data)) for name, data in parts.items()}
-    write_snapshot(folder, number, manifest, {SYNCER: part.arrays(), **learners})
+    write_checkpoint(folder, number, manifest, {SYNCER: part.arrays(), **learners})
     return part.digest
 
 

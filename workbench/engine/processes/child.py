@@ -55,7 +55,7 @@ def fork(main: Callable[[], int], tied: bool = True, kept: int = -1) -> int:
     parent, pid = os.getpid(), os.fork()
     if pid == 0:
 
-        def life() -> int:
+        def entry_point() -> int:
             if tied:
                 die_with_parent(parent)
             if kept >= 0:
@@ -64,7 +64,7 @@ def fork(main: Callable[[], int], tied: bool = True, kept: int = -1) -> int:
                 os.closerange(kept + 1, os.sysconf("SC_OPEN_MAX"))
             return main()
 
-        run_and_leave(life)
+        run_and_leave(entry_point)
     return pid
 
 

@@ -30,7 +30,7 @@ def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
         link.send({"failed": str(error)})
         return 2
     link.send({"up": True})
-    for message in child.told(link):
+    for message in child.orders(link):
         if "evaluate" in message:
             link.send(evaluator.answer(message))
     return 0

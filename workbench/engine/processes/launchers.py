@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from workbench.config import RunConfig
-from workbench.datasets.corpus import keep_text, open_text
+from workbench.datasets.corpus import keep_corpus, open_text
 from workbench.engine.processes import child
 from workbench.engine.run_files import read_config
 from workbench.engine.transport.control_link import ProcessLink, pair
@@ -79,25 +79,25 @@ def preload() -> None:
     gc.freeze()
 
 
-def preload_with_text(run: Path) -> None:
+def preload_with_corpus(run: Path) -> None:
     """Import what the processes of a run need, and read its text meanwhile, which all of them share."""
     fork = multiprocessing.get_context("fork")
     receiver, sender = fork.Pipe(duplex=False)
-    reader = fork.Process(target=_read_text, args=(run, sender, os.getpid()))
+    reader = fork.Process(target=_read_corpus, args=(run, sender, os.getpid()))
     reader.start()
     sender.close()
     try:
         preload()
         with contextlib.suppress(EOFError):  # the text cannot be read, as the preparing process will report
             if receiver.poll(READING_S):
-                keep_text(*receiver.recv())
+                keep_corpus(*receiver.recv())
     finally:
         reader.kill()
         reader.join()
         receiver.close()
 
 
-def _read_text(run: Path, sender: Connection, parent: int) -> None:
+def _read_corpus(run: Path, sender: Connection, parent: int) -> None:
     """Send the text of a run, or nothing if it cannot be read."""
     child.die_with_parent(parent)
     with contextlib.suppress(ConfigError, OSError):
@@ -160,8 +160,8 @@ class LocalLauncher:
         log = str(self.logs / f"{managed.label}.log")
         order = ProcessSpec(managed.role, managed.label, log, cores, environment, arguments)
         with theirs:
-            life, orderly = partial(_live_on, theirs, order), ROLES[managed.role].orderly
-            managed.pid = child.fork(life, tied=not orderly, kept=theirs.fileno())
+            entry_point, orderly = partial(_live_on, theirs, order), ROLES[managed.role].orderly
+            managed.pid = child.fork(entry_point, tied=not orderly, kept=theirs.fileno())
         self._children[managed.pid] = managed
 
     def signal(self, managed: ManagedProcess, name: str) -> None:

@@ -72,7 +72,7 @@ def _await_takeover(link: ProcessLink) -> bool:
     """Wait until a standby has won the lease, with the slow imports done; return False if the supervisor is gone."""
     import orbax.checkpoint  # noqa: F401
 
-    return any("go" in message for message in child.told(link))
+    return any("go" in message for message in child.orders(link))
 
 
 def go_on(folder: RunFolder, wish: ResumeRequest) -> dict[str, Any]:
@@ -121,17 +121,17 @@ def prepare(folder: RunFolder) -> dict[str, Any]:
     """Write snapshot 0 and a journal with only its header."""
     config = read_config(folder.path)
     load_parts(flatten(config))
-    text = open_text(config.data, folder.path)
-    program = TrainingProgram(config, text)
+    corpus = open_text(config.data, folder.path)
+    program = TrainingProgram(config, corpus)
     enable_compile_cache(compiled())
     elsewhere = (folder.path / LISTENING_FILE).exists()
     weights = checked_weights(program, 0 if elsewhere else config.learners)
     check_buffer_fits(config.max_staleness, config.learners, sum(program.fragmentation.sizes))
     save_initial(folder.path, weights)
     save_frozen(folder.path, program.frozen)
-    header = run_header(config, text, program, REAL, facts_of(read_plan(folder.path), config, REAL))
+    header = run_header(config, corpus, program, REAL, facts_of(read_plan(folder.path), config, REAL))
     JournalWriter(folder.journal, header).close()
-    skipped = text.skipped_files(config.data.path) if config.data.source == "path" else ""
+    skipped = corpus.skipped_files(config.data.path) if config.data.source == "path" else ""
     return {
         "prepared": header["fingerprint"],
         "run_id": header["run_id"],

@@ -232,9 +232,9 @@ def claims_of(config: RunConfig) -> dict[str, str]:
     return {key: "none" if value is None else str(value) for key, value in flatten(config).items() if key not in free}
 
 
-def data_claim(text: Corpus) -> dict[str, str]:
+def data_claim(corpus: Corpus) -> dict[str, str]:
     """Return the digest of the data manifest (names, sizes, splits, digests of all files); this reads the text once."""
-    return {DATA: _manifest_digest(text.manifest)}
+    return {DATA: _manifest_digest(corpus.manifest)}
 
 
 def weights_claim(initial_digest: int) -> dict[str, str]:

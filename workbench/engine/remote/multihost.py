@@ -102,7 +102,7 @@ def lasting_way(host: str, port: int) -> int:
 
     JAX aborts a process whose connection ends, before it could say what has happened.
     """
-    door = socket.create_server(("127.0.0.1", 0))
+    listener = socket.create_server(("127.0.0.1", 0))
     open_ends = []
 
     def pass_on(source: socket.socket, sink: socket.socket) -> None:
@@ -112,7 +112,7 @@ def lasting_way(host: str, port: int) -> int:
 
     def serve() -> None:
         while True:
-            near = door.accept()[0]
+            near = listener.accept()[0]
             open_ends.append(near)
             with suppress(OSError):
                 far = socket.create_connection((host, port))
@@ -120,7 +120,7 @@ def lasting_way(host: str, port: int) -> int:
                     Thread(target=pass_on, args=way, daemon=True).start()
 
     Thread(target=serve, name="service", daemon=True).start()
-    return int(door.getsockname()[1])
+    return int(listener.getsockname()[1])
 
 
 def _sum_over(own_address: str) -> None:

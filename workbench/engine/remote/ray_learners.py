@@ -28,13 +28,13 @@ from workbench.engine.processes.launchers import ProcessSpec, begin
 from workbench.engine.remote.auth import KEYS, SYNCER_NAME, client_keys, learner_name
 from workbench.engine.remote.handshake import SyncerHandshake, data_claim, first_limit
 from workbench.engine.remote.ray_nodes import (
-    TEXT,
+    CORPUS,
     alive,
     connected,
     needs_of,
     options_of,
     refuse_others,
-    travelling_text,
+    travelling_corpus,
 )
 from workbench.engine.run_files import PLAN_FILE, read_config
 from workbench.engine.runtime_folder import RuntimeFolder
@@ -132,8 +132,8 @@ class NodeSlot:
         self.run = run = self.runtime.path / "run"
         self._write({**shared, **files})
         config = read_config(run)
-        if (run / TEXT).exists():
-            config = config.set({"data.path": str(run / TEXT / Path(config.data.path).name)})
+        if (run / CORPUS).exists():
+            config = config.set({"data.path": str(run / CORPUS / Path(config.data.path).name)})
             self._write({"config.toml": to_toml(config).encode()})
         claim = data_claim(open_text(config.data, run))  # first: tokenizing may outlast the limit
         limit = first_limit(config.connect_limit_s, config.connect_limit_s)
@@ -185,9 +185,9 @@ class NodeSlot:
         return text
 
 
-def state_files(run: Path, learner: int, snapshot: int | None) -> list[Path]:
+def state_files(run: Path, learner: int, checkpoint: int | None) -> list[Path]:
     """Return the paths, within the run's folder, of a learner's state in a snapshot, by default the newest."""
-    numbers = snapshots(run / "snapshots") if snapshot is None else [snapshot]
+    numbers = snapshots(run / "snapshots") if checkpoint is None else [checkpoint]
     place = run / "snapshots" / str(numbers[-1] if numbers else 0)
     files = [place / MANIFEST, *(place / learner_part(learner)).rglob("*")]
     return [path.relative_to(run) for path in files if path.is_file()]
@@ -198,7 +198,7 @@ class RayIncarnation:
 
     def __init__(self, actor: Any, answer: Any, log: Path, own: set[Path]) -> None:
         self.actor, self.answer, self.log, self.own = actor, answer, log, own
-        self.told: list[dict[str, Any]] = []
+        self.messages: list[dict[str, Any]] = []
         self.signals: list[int] = []
         self.placed = False
 
@@ -210,7 +210,7 @@ class RayLearners:
 
     def __init__(self, ray: Any, link: ProcessLink, elastic: bool) -> None:
         self.ray, self.link, self.elastic = ray, link, elastic
-        self.lives: dict[int, RayIncarnation] = {}
+        self.incarnations: dict[int, RayIncarnation] = {}
         self.nodes = alive(ray)
         self.run = Path()
 
@@ -219,8 +219,8 @@ class RayLearners:
             select.select([self.link], [], [], TURN_S / 2)
             for message in self.link.read():
                 self._take(message["learner"], message)
-            for learner, life in list(self.lives.items()):
-                self._turn(learner, life)
+            for learner, incarnation in list(self.incarnations.items()):
+                self._turn(learner, incarnation)
             if self.elastic:
                 self._look_for_nodes()
             self.link.flush()
@@ -229,28 +229,28 @@ class RayLearners:
     def _take(self, learner: int, message: dict[str, Any]) -> None:
         if "start" in message:
             self._start(learner, message["start"])
-        elif learner in self.lives and "signal" in message:
-            self.lives[learner].signals.append(message["signal"])
-        elif learner in self.lives:
-            self.lives[learner].told.append(message["told"])
+        elif learner in self.incarnations and "signal" in message:
+            self.incarnations[learner].signals.append(message["signal"])
+        elif learner in self.incarnations:
+            self.incarnations[learner].messages.append(message["told"])
 
     @cached_property
     def _shared(self) -> Any:
         """First weights, frozen tensors, the tokenizer, and the text if it travels."""
-        files = {str(initial_path(Path())): initial_path(self.run), **travelling_text(read_config(self.run))}
+        files = {str(initial_path(Path())): initial_path(self.run), **travelling_corpus(read_config(self.run))}
         files |= stored_data_files(self.run)
         if frozen_path(self.run).exists():
             files[str(frozen_path(Path()))] = frozen_path(self.run)
         return self.ray.put({name: path.read_bytes() for name, path in files.items()})
 
-    def _own_parts(self) -> set[Path]:
+    def _custom_parts(self) -> set[Path]:
         """Return the sources of own parts; a codec may be set while the run goes on."""
         return {path.relative_to(self.run) for path in (self.run / registry.FOLDER).glob("*.py")}
 
     def _start(self, learner: int, arguments: dict[str, Any]) -> None:
         self.run = Path(arguments["run"])
         keys = [Path(KEYS, f"{learner_name(learner)}.key"), Path(KEYS, f"{SYNCER_NAME}.public")]
-        own = self._own_parts()
+        own = self._custom_parts()
         files = self._contents([Path("config.toml"), Path(PLAN_FILE), *keys, *own])
         with suppress(FileNotFoundError):  # a newer snapshot has replaced this one; peers have the state too
             files |= self._contents(state_files(self.run, learner, arguments["restore"]))
@@ -259,42 +259,44 @@ class RayLearners:
         versions = fingerprint(device=False)  # of the workbench here, which may be newer than that which began the run
         answer = actor.begin.remote(files, self._shared, arguments, versions)
         log = RunFolder(self.run).logs / f"{label_of(process_of(learner))}.log"
-        self.lives[learner] = RayIncarnation(actor, answer, log, own)
+        self.incarnations[learner] = RayIncarnation(actor, answer, log, own)
 
     def _contents(self, paths: Iterable[Path]) -> dict[str, bytes]:
         return {str(path): (self.run / path).read_bytes() for path in paths}
 
-    def _turn(self, learner: int, life: RayIncarnation) -> None:
+    def _turn(self, learner: int, incarnation: RayIncarnation) -> None:
         """Pass on what has come from the node, and what is to go there."""
-        if not life.placed and signal.SIGKILL in life.signals:
-            self.ray.kill(life.actor)
-        if not self.ray.wait([life.answer], timeout=0)[0]:
+        if not incarnation.placed and signal.SIGKILL in incarnation.signals:
+            self.ray.kill(incarnation.actor)
+        if not self.ray.wait([incarnation.answer], timeout=0)[0]:
             return
         try:
-            news, text = self.ray.get(life.answer) or ([], b"")
+            news, text = self.ray.get(incarnation.answer) or ([], b"")
         except self.ray.exceptions.RayError as error:
             cause = getattr(error, "cause", None)
-            waited = not life.placed and signal.SIGKILL in life.signals
+            waited = not incarnation.placed and signal.SIGKILL in incarnation.signals
             line = str(cause or ("no place on the Ray cluster" if waited else "its node of the Ray cluster is gone"))
             news, text = [{"said": {"failed": line}}, {"ended": "exit 2" if cause else GONE}], b""
-        life.placed = True
-        with open(life.log, "ab") as log:
+        incarnation.placed = True
+        with open(incarnation.log, "ab") as log:
             log.write(text)
         for message in news:
             self.link.send({"learner": learner, **message})
         if news and "ended" in news[-1]:
-            self.ray.kill(life.actor)
-            del self.lives[learner]
+            self.ray.kill(incarnation.actor)
+            del self.incarnations[learner]
             return
-        new = self._own_parts() - life.own
-        life.own |= new
-        life.answer = life.actor.turn.remote(life.told, life.signals, self._contents(new))
-        life.told, life.signals = [], []
+        new = self._custom_parts() - incarnation.own
+        incarnation.own |= new
+        incarnation.answer = incarnation.actor.turn.remote(
+            incarnation.messages, incarnation.signals, self._contents(new)
+        )
+        incarnation.messages, incarnation.signals = [], []
 
     def _look_for_nodes(self) -> None:
         nodes = alive(self.ray)
         new, self.nodes = nodes.keys() - self.nodes, {**self.nodes, **nodes}
-        waiting = sum(not life.placed for life in self.lives.values())
+        waiting = sum(not incarnation.placed for incarnation in self.incarnations.values())
         for _ in range(len(new) - waiting):
             self.link.send({"joined": True})
 

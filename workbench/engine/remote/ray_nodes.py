@@ -35,7 +35,7 @@ MUST_MATCH = {
 """Facts that all nodes must share, and what to do where one differs."""
 TEXT_BYTES_MAX = 100_000_000
 """Largest text of the user's own that travels to the nodes [bytes]."""
-TEXT = "text"
+CORPUS = "text"
 """Folder for it in the run's folder on a node."""
 
 
@@ -143,14 +143,14 @@ def options_of(needs: Mapping[str, int]) -> dict[str, Any]:
     return {"num_cpus": needs["CPU"], "num_gpus": needs.get("GPU", 0), "resources": chips}
 
 
-def travelling_text(config: RunConfig) -> dict[str, Path]:
+def travelling_corpus(config: RunConfig) -> dict[str, Path]:
     """Return where the files of a text lie that travels, by their paths on a node; none if it must lie there."""
     if config.data.source != "path":
         return {}
     path, files = Path(config.data.path), source_files(config.data)
     if sum(file.stat().st_size for file in files.values()) > TEXT_BYTES_MAX:
         return {}
-    place = Path(TEXT) if os.path.isfile(path) else Path(TEXT, path.name)
+    place = Path(CORPUS) if os.path.isfile(path) else Path(CORPUS, path.name)
     return {str(place / name): file for name, file in files.items()}
 
 
@@ -208,7 +208,7 @@ def main() -> int:
     try:
         ray = connected()
         here, config = facts_here(toml, sources), from_toml(toml)
-        if travelling_text(config):
+        if travelling_corpus(config):
             del here[DATA]
         waiting = check_places(ray, config)
         on = ray.util.scheduling_strategies.NodeAffinitySchedulingStrategy

@@ -208,10 +208,10 @@ class StandaloneLearner:
             self.finding = self.follower.find(claims, self.limit)
         beside = beside_steps(self.config)
         child.settle(ROLES["learner"].nice, place_of(self.config, self.joining.learner))
-        text = open_text(self.config.data)
-        self.config = resolve(self.config, text)
-        self._agree(claims := claims | data_claim(text))
-        arithmetic, claim = self._arithmetic(text)
+        corpus = open_text(self.config.data)
+        self.config = resolve(self.config, corpus)
+        self._agree(claims := claims | data_claim(corpus))
+        arithmetic, claim = self._arithmetic(corpus)
         self._agree(claims := claims | claim)
         self.finding.look(fingerprint())
         step_cores = child.move_aside(beside)
@@ -225,7 +225,7 @@ class StandaloneLearner:
         else:
             self.finding = self.follower.find(claims, self.limit)
 
-    def _arithmetic(self, text: Corpus) -> tuple[LearnerArithmetic, dict[str, str]]:
+    def _arithmetic(self, corpus: Corpus) -> tuple[LearnerArithmetic, dict[str, str]]:
         """Return the learner with the run's initial weights, made here, and the claim of their digest."""
         from workbench.engine.learner.process import compiled_arithmetic
         from workbench.training.frozen_file import initial_digest
@@ -235,7 +235,7 @@ class StandaloneLearner:
 
         config, learner, hosts = self.config, self.joining.learner, self.hosts
         program: Any = TrainingProgram if hosts is None else partial(MultiHostProgram, tell=hosts.tell)
-        arithmetic, weights = compiled_arithmetic(config, learner, text, program_of=program), initial_weights(config)
+        arithmetic, weights = compiled_arithmetic(config, learner, corpus, program_of=program), initial_weights(config)
         arithmetic.load(weights)
         if self.follower is not None:
             import orbax.checkpoint  # noqa: F401  (seconds that a failover would otherwise wait for)
@@ -293,13 +293,13 @@ class StandaloneLearner:
         if self.driver is not None:
             state.identity["previous_step"] = self.step
             carry_over(self.driver.machine.state, state)
-        snapshots = scratch / "snapshots"
-        shutil.rmtree(snapshots, ignore_errors=True)
+        checkpoint_dir = scratch / "snapshots"
+        shutil.rmtree(checkpoint_dir, ignore_errors=True)
         if self.follower is not None and (part := self.follower.download_part(scratch)):
             restore(state, part[1], part[0])
         sizes = list(arithmetic.fragmentation.sizes)
         wire = LearnerWire(finding.facts.run_id, sizes, learner, number, finding.address, keys=self.keys)
-        machine, restored = JournalledLearner(state), snapshots if state.restored >= 0 else None
+        machine, restored = JournalledLearner(state), checkpoint_dir if state.restored >= 0 else None
         return LearnerDriver(machine, wire, arithmetic, finding.origin_ns, restored, step_cores)
 
     def _save(self, arithmetic: LearnerArithmetic) -> str:
@@ -336,9 +336,9 @@ class ForegroundLoop:
         self.state = driver.machine.state
         self.label = label_of(process_of(self.state.learner))
         self.signal = 0
-        self.told = False
+        self.signal_sent = False
         self.incarnation = 0
-        self.since = self.said = time.monotonic()
+        self.since = self.logged_at = time.monotonic()
         self.away = True
         self.moved = moved
         self.has_moved = self.orphaned = False
@@ -350,8 +350,8 @@ class ForegroundLoop:
         try:
             while not self.driver.left:
                 self.driver.turn()
-                if self.signal and not self.told:
-                    self.told = True
+                if self.signal and not self.signal_sent:
+                    self.signal_sent = True
                     does = "finishes its step" if self.signal == signal.SIGINT else "hands in what it has trained"
                     self._say(f"{does} and leaves; repeat the signal to end it at once")
                 if line := self.look():
@@ -387,7 +387,7 @@ class ForegroundLoop:
             self.away = False
             return ""
         if not self.away:
-            self.away, self.since, self.said = True, now, now - SAY_EVERY_S + AWAY_FOR_S
+            self.away, self.since, self.logged_at = True, now, now - SAY_EVERY_S + AWAY_FOR_S
         gone_s, why = now - self.since, self.driver.wire.refusal
         reason = f" ({why})" if why else ""
         if not self.incarnation and gone_s >= self.first_limit.seconds:
@@ -400,8 +400,8 @@ class ForegroundLoop:
                 f"has had no syncer at {self.address} for {gone_s:.0f} s{reason}, the limit is --patience "
                 f"{self.patience_s:g}; local steps up to {self.state.n} were made, the last are not merged"
             )
-        if now - self.said >= SAY_EVERY_S:
-            self.said = now
+        if now - self.logged_at >= SAY_EVERY_S:
+            self.logged_at = now
             doing = f"trains on, at local step {self.state.n}" if self.incarnation else "waits"
             self._say(f"has had no syncer at {self.address} for {gone_s:.0f} s{reason}: it {doing}")
         return ""

@@ -16,7 +16,7 @@ from workbench.supervisor.events import REMOVED, EvaluationStatus, ManagedProces
 if TYPE_CHECKING:
     from workbench.engine.supervisor.driver import SupervisorDriver
 
-KEEPERS_MAX = 2
+CHECKPOINT_WRITERS_MAX = 2
 """Keepers that may die with a snapshot before it is abandoned."""
 
 
@@ -84,14 +84,14 @@ class CheckpointCoordinator:
     """Link between the syncer's snapshots and the keeper process, which is started with the first."""
 
     def __init__(self, driver: SupervisorDriver) -> None:
-        self.driver, self.keeper = driver, driver.machine.keeper
+        self.driver, self.checkpoint_writer = driver, driver.machine.checkpoint_writer
         self._orders: dict[int, dict[str, Any]] = {}
         self._deaths: Counter[int] = Counter()
 
     def write(self, message: dict[str, Any]) -> None:
         self._orders[message["write_snapshot"]] = message
-        self.driver.start(self.keeper)  # unless it is there
-        self.keeper.send(message)
+        self.driver.start(self.checkpoint_writer)  # unless it is there
+        self.checkpoint_writer.send(message)
 
     def written(self, message: dict[str, Any]) -> None:
         """Tell the syncer that a snapshot is on disk, or why not."""
@@ -102,10 +102,10 @@ class CheckpointCoordinator:
         """Give the snapshots of a dead keeper to the next one, unless they ended several."""
         self._deaths.update(self._orders.keys())
         for number, message in list(self._orders.items()):
-            if self._deaths[number] < KEEPERS_MAX:
+            if self._deaths[number] < CHECKPOINT_WRITERS_MAX:
                 self.write(message)
             else:
-                reason = f"the process that writes checkpoints is gone ({self.keeper.how})"
+                reason = f"the process that writes checkpoints is gone ({self.checkpoint_writer.how})"
                 self.written({"snapshot_written": number, "digest": 0, "reason": reason})
 
 

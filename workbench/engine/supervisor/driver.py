@@ -87,7 +87,7 @@ class SupervisorDriver:
         self.learners = machine.learners
         self.seats = DeviceSlots(config, self.learners)
         self._unheard = {number: AuxiliaryProcess(number) for number in (SUPERVISOR, EVALUATOR)}
-        self.snapshots = CheckpointCoordinator(self)
+        self.checkpoints = CheckpointCoordinator(self)
         self.resumed: ResumeInfo | None = None
         self.resumes = False
         """Whether the next syncer begins the epoch of a resumed run."""
@@ -150,7 +150,7 @@ class SupervisorDriver:
                 self.tell_syncer({"stop": reason})
             case ev.CloseJournal():
                 self._report()
-                for managed in (self.syncer, self.evaluator, self.recorder, self.machine.keeper):
+                for managed in (self.syncer, self.evaluator, self.recorder, self.machine.checkpoint_writer):
                     managed.send({"close": True})
 
     def _away_for(self, managed: ManagedProcess) -> RayLauncher | None:
@@ -277,8 +277,8 @@ class SupervisorDriver:
             for answer in answers.values():
                 answer({"why_not": "the syncer ended before it answered; ask again"})
         self.tell(ev.ProcessEnded(managed, managed.number, how))
-        if managed is self.machine.keeper:
-            self.snapshots.ended()
+        if managed is self.machine.checkpoint_writer:
+            self.checkpoints.ended()
 
     def look_after_cluster(self) -> None:
         """End the run if the cluster of its learners is gone: their ends will not be reported."""
@@ -302,7 +302,7 @@ class SupervisorDriver:
             )
 
     def flush(self) -> None:
-        for managed in (self.syncer, self.recorder, self.evaluator, self.machine.keeper):
+        for managed in (self.syncer, self.recorder, self.evaluator, self.machine.checkpoint_writer):
             if managed.link is not None:
                 managed.link.flush()
         if self.away is not None:
@@ -338,8 +338,8 @@ class SupervisorDriver:
             self._syncer_said(message)
         elif managed is self.evaluator:
             self.evaluations.heard(message)
-        elif managed is self.machine.keeper:
-            self.snapshots.written(message)
+        elif managed is self.machine.checkpoint_writer:
+            self.checkpoints.written(message)
         elif managed is self.recorder and "recorded" in message:
             managed.state = "done"
         elif managed is self.recorder and "up" in message and self.machine.ending.closing:
@@ -358,7 +358,7 @@ class SupervisorDriver:
         elif "evaluate" in message:
             self.evaluations.asked(message)
         elif "write_snapshot" in message:
-            self.snapshots.write(message)
+            self.checkpoints.write(message)
         elif "answer" in message:
             self._follow(message)
             answer = self.answers.pop(message["answer"], None)

@@ -22,7 +22,7 @@ from workbench.config.derived import loss_unit
 from workbench.config.methods import planned_merges
 from workbench.engine.control import ControlServer
 from workbench.engine.processes import child
-from workbench.engine.processes.launchers import preload_with_text
+from workbench.engine.processes.launchers import preload_with_corpus
 from workbench.engine.run_files import read_config, read_plan, save
 from workbench.engine.runtime_folder import RuntimeFolder
 from workbench.engine.supervisor.driver import SupervisorDriver
@@ -49,7 +49,7 @@ def main() -> int:
     child.name_process("wb-supervisor")
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     try:
-        preload_with_text(run)
+        preload_with_corpus(run)
     except Exception as error:  # a broken installation; the log has the traceback
         advice = "`workbench doctor` prints the command that mends it"
         line = f"the libraries cannot be loaded: {child.last_line(error)}; {advice}"
@@ -66,7 +66,7 @@ def main() -> int:
     except (ConfigError, TapeError) as error:
         code, line = WRONG, str(error)
     except OSError as error:
-        code, line = LOST, _said(error, run)
+        code, line = LOST, _error_message(error, run)
     finally:
         save(run / OUTCOME_FILE, {"code": code, "line": line})
         lock.release()
@@ -75,7 +75,7 @@ def main() -> int:
     return code
 
 
-def _said(error: OSError, run: Path) -> str:
+def _error_message(error: OSError, run: Path) -> str:
     """Return the operating system's error, and where it happened."""
     if error.errno in FULL:
         return str(no_room(error.filename or run))
@@ -235,7 +235,7 @@ class RequestHandler:
             raise RequestRefused(
                 out_of_reach or f"{target.label} is {target.state}: there is no process for a {fault.kind}"
             )
-        return {"done": fault.kind, "target": target.label, "fault": strikes.struck}
+        return {"done": fault.kind, "target": target.label, "fault": strikes.injections}
 
     def _heal(self, request: dict[str, Any]) -> dict[str, Any]:
         target = self._target(request)

@@ -167,8 +167,8 @@ class MergeProcesses:
         for number in range(count):
             link, theirs = pair()
             self._links.append(link)
-            life = partial(_serve, number, theirs, merger, run, runtime)
-            self._pids.append(child.fork(life, kept=theirs.fileno()))
+            entry_point = partial(_serve, number, theirs, merger, run, runtime)
+            self._pids.append(child.fork(entry_point, kept=theirs.fileno()))
             theirs.close()
 
     def begin(self, wire: Any) -> None:
@@ -232,7 +232,7 @@ def _serve(number: int, sock: socket.socket, merger: Merger, run: Path, runtime:
     """Carry out what the syncer orders, in its order, until it closes the connection."""
     child.name_process(f"wb-merge-{number}")
     link = ProcessLink(sock)
-    for request in child.told(link):
+    for request in child.orders(link):
         if "look" in request:
             message = msgspec.convert(request["look"], Fragment)
             _trust(run, message.codec)

@@ -176,11 +176,11 @@ class SyncerProcess:
         self.evaluate_soon = False
         self.close_asked = False
         self.orphaned = False
-        self.told: tuple[int, int] | None = None
+        self.reported: tuple[int, int] | None = None
         self.status_at = 0.0
         self.known: dict[int, int] = {}
         self.asked_late: list[dict[str, Any]] = []
-        self.door = RefusalLog()
+        self.refusal_log = RefusalLog()
 
     def _open_wire(self, header: dict[str, Any], address: str, state: SyncerState) -> SyncerWire:
         """Open the wire for learners of this machine, or at an address for those started by hand."""
@@ -305,7 +305,7 @@ class SyncerProcess:
         elif "acting" in message:
             self.driver.links.take(message["acting"])
         elif "tell_progress" in message:
-            self.told = (0, 0)
+            self.reported = (0, 0)
         elif "evaluate_soon" in message:
             self.evaluate_soon = True
         elif "evaluate_now" in message:
@@ -335,8 +335,8 @@ class SyncerProcess:
         """Report what faults wait for: merges done, and the latest opened round."""
         state = self.driver.machine.state
         now = (state.merges, state.opened_t)
-        if self.told is not None and now != self.told:
-            self.told = now
+        if self.reported is not None and now != self.reported:
+            self.reported = now
             self.link.send({"progress": now})
 
     def _autosave(self) -> None:
@@ -389,7 +389,7 @@ class SyncerProcess:
         )
 
     def _report(self, last: bool = False) -> None:
-        line = self.door.line(self.wire.refused, self.wire.last_refusal, math.inf if last else None)
+        line = self.refusal_log.line(self.wire.refused, self.wire.last_refusal, math.inf if last else None)
         if line:
             print(f"syncer: {line}", flush=True)
         self.link.send({"status": self._status()})

@@ -55,7 +55,7 @@ class LinkUsage:
     def __init__(self) -> None:
         self.up, self.down = ThroughputMeter(), ThroughputMeter()
 
-    def told(self, now_s: float, needed: LinkUsage) -> dict[str, float]:
+    def to_status(self, now_s: float, needed: LinkUsage) -> dict[str, float]:
         """Return what passes, and what would pass if the learner were in every merge [B/s]."""
         return {
             "up_per_s": self.up.per_s(now_s),
@@ -84,7 +84,7 @@ class LearnerStatus:
     where: str = ""
 
 
-TOLD = ("starved", "loss", "tokens_per_s", "stepped", "starts", "where")
+STATUS_KEYS = ("starved", "loss", "tokens_per_s", "stepped", "starts", "where")
 """Notes that are part of the status."""
 
 
@@ -257,6 +257,6 @@ class StatusTracker:
             "step": member.n,
             "g": member.g,
             "behind": behind / total,
-            **{name: getattr(notes, name) for name in TOLD},
-            "link": notes.link.told(now / 1e9, self.needed),
+            **{name: getattr(notes, name) for name in STATUS_KEYS},
+            "link": notes.link.to_status(now / 1e9, self.needed),
         }

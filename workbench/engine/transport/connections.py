@@ -161,7 +161,7 @@ class Connections:
         self._committed = committed
         self._links: dict[bytes, OpenConnection] = {}
         self._last_number = 0
-        self._doorstep = PendingConnections()
+        self._pending_connections = PendingConnections()
         self._pool = BufferPool()
         self._retry_ms = RETRY_MS[0]
         self.numbers: dict[int, OpenConnection] = {}
@@ -233,7 +233,7 @@ class Connections:
         if objection:
             self._refuse(part.identity, channel, objection[1])
             raise FrameError(objection[0])
-        if self._doorstep.greet(part.identity, hello, channel):
+        if self._pending_connections.greet(part.identity, hello, channel):
             self._open(part.identity, hello)
 
     def _objection(self, hello: Hello) -> tuple[str, str] | None:

@@ -94,7 +94,7 @@ class LinkFilter:
         if not (self._held or self.faults.any):
             return came
         for connection, message in came:
-            self._one(now, connection, message)
+            self._filter_message(now, connection, message)
         passed = []
         while self._held and self._held[0].at <= now:
             held = heappop(self._held)
@@ -113,7 +113,7 @@ class LinkFilter:
         numbers, self.faults.used_up = self.faults.used_up, []
         return numbers
 
-    def _one(self, now: int, connection: int, message: Any) -> None:
+    def _filter_message(self, now: int, connection: int, message: Any) -> None:
         learner = self.learner if self.learner >= 0 else message.learner
         lost = self.faults.takes(learner, self.direction)
         if lost:

@@ -117,7 +117,7 @@ MEANINGS = {
 }
 """Explanations of the reasons for a refusal."""
 
-SAID = frozenset({"key", "differs", "run", "manifest", "learner", "hello", "many"})
+REASONS_WITH_DETAIL = frozenset({"key", "differs", "run", "manifest", "learner", "hello", "many"})
 """Reasons that are logged with a sentence about the latest case."""
 
 
@@ -164,7 +164,7 @@ class RefusalLog:
     """Log of refused connections: the first at once, then one line every `SAY_EVERY_S`."""
 
     def __init__(self) -> None:
-        self._said: Counter[str] = Counter()
+        self._logged: Counter[str] = Counter()
         self._next_at = 0.0
 
     def line(self, refused: Mapping[str, int], last: str = "", now: float | None = None) -> str:
@@ -172,13 +172,15 @@ class RefusalLog:
         now = time.monotonic() if now is None else now
         if now < self._next_at:
             return ""
-        new = {reason: count - self._said[reason] for reason, count in refused.items() if count > self._said[reason]}
+        new = {
+            reason: count - self._logged[reason] for reason, count in refused.items() if count > self._logged[reason]
+        }
         if not new:
             return ""
         self._next_at = now + SAY_EVERY_S
-        self._said = Counter(refused)
+        self._logged = Counter(refused)
         counts = ", ".join(f"{count} {MEANINGS.get(reason, reason)}" for reason, count in sorted(new.items()))
-        suffix = f"; the last: {last:.{LAST_CHARACTERS_MAX}}" if SAID & new.keys() and last else ""
+        suffix = f"; the last: {last:.{LAST_CHARACTERS_MAX}}" if REASONS_WITH_DETAIL & new.keys() and last else ""
         return f"refused: {counts}{suffix}"
 
 
@@ -251,7 +253,7 @@ class SyncerWire:
         if connections.closed or connections.handed:
             timeout_ms = 0
         readable = self._waits.wait(min(timeout_ms, self._probing.left_ms, connections.until_retry_ms))
-        self._watch_the_door(readable)
+        self._watch_handshakes(readable)
         for channel, sock in enumerate(self._sockets):
             if sock in readable:
                 connections.read(channel)
@@ -263,7 +265,7 @@ class SyncerWire:
         messages, connections.messages = connections.messages, []
         return messages
 
-    def _watch_the_door(self, readable: set[Any]) -> None:
+    def _watch_handshakes(self, readable: set[Any]) -> None:
         if self._gate is not None:
             self._gate.answer()
             if self._gate.refused > self.refused["key"]:

@@ -190,7 +190,7 @@ def _is_what_it_lacks(state: LearnerState, p: int) -> bool:
     return state.base[p] >= 0 and state.c_steps[p] == 0
 
 
-def begin_life(core: LearnerCore, message: Welcome) -> None:
+def begin_incarnation(core: LearnerCore, message: Welcome) -> None:
     """Set the numbers of own steps and records from the journal's end, then start with a state."""
     state = core.state
     own = message.source == "own" and state.restored == message.snapshot

@@ -26,7 +26,7 @@ InputRow = tuple[int, int, int, bytes]
 ALONE_MAX = 1 << 14
 """Largest number of inputs that wait for a record. If there are more, the later ones are not on the tape."""
 
-LIFE = 32
+INCARNATION = 32
 """Number of bits for the messages of one life of the syncer."""
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -52,7 +52,7 @@ stored = msgspec.msgpack.Decoder(StoredInput).decode
 
 def first_number(incarnation: int) -> int:
     """Return the number before that of the syncer's first message in a life; numbers increase over all lives."""
-    return (incarnation - 1) << LIFE
+    return (incarnation - 1) << INCARNATION
 
 
 class JournalledLearner(LearnerMachine):
@@ -117,8 +117,12 @@ def taken_out(event: Any) -> list[LoggedInput]:
 
 def rows_with(records: Sequence[Record], noted: Sequence[LoggedInput]) -> list[InputRow]:
     """Return the rows of the inputs that belong to these records."""
-    lives = {r.seq: r for r in records if r.process >= FIRST_LEARNER} if noted else {}
-    return [(lives[n.seq].process, lives[n.seq].incarnation, n.time_ns, n.data) for n in noted if n.seq in lives]
+    incarnations = {r.seq: r for r in records if r.process >= FIRST_LEARNER} if noted else {}
+    return [
+        (incarnations[n.seq].process, incarnations[n.seq].incarnation, n.time_ns, n.data)
+        for n in noted
+        if n.seq in incarnations
+    ]
 
 
 def read(entry: Any, following: Record, message: Callable[[int], tuple[int, Any]]) -> Any:

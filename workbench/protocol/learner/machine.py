@@ -134,7 +134,7 @@ def _received(core: LearnerCore, event: ev.Received) -> None:
         boundary.leave(core, message.reason)
         return
     if not state.welcomed or message.incarnation != state.incarnation:
-        _of_another_life(core, message)
+        _of_another_incarnation(core, message)
         return
     _note(core, message)
     _MESSAGES[type(message)](core, message)
@@ -142,7 +142,7 @@ def _received(core: LearnerCore, event: ev.Received) -> None:
         boundary.finish(core)
 
 
-def _of_another_life(core: LearnerCore, message: msg.SyncerMessage) -> None:
+def _of_another_incarnation(core: LearnerCore, message: msg.SyncerMessage) -> None:
     """Drop a message of another incarnation, except an early UPDATE of the next one, which waits for its WELCOME."""
     if not isinstance(message, msg.Update) or message.incarnation <= core.state.incarnation:
         _let_go(core, message)
@@ -205,7 +205,7 @@ def _welcomed(core: LearnerCore, message: msg.Welcome) -> None:
         state.asked_revision = message.revision
     _take_early(core)
     if not state.has_state:
-        boundary.begin_life(core, message)
+        boundary.begin_incarnation(core, message)
         return
     state.outbox.acknowledge(message.acked, core.now)
     state.outbox.rewind()

@@ -284,8 +284,8 @@ class LearnerCore:
     def tell(self, kind: Callable[..., Message], bulk: bool = False, **fields: Any) -> None:
         """Send the syncer a message of a kind, with the records that its channel has not carried yet."""
         s, channel = self.state, BULK if bulk else CONTROL
-        life = {} if kind is Join else {"incarnation": s.incarnation}
-        message = kind(learner=s.learner, clock=s.clock, records=s.outbox.take(channel), **life, **fields)
+        identity = {} if kind is Join else {"incarnation": s.incarnation}
+        message = kind(learner=s.learner, clock=s.clock, records=s.outbox.take(channel), **identity, **fields)
         self.out.append(Send(s.connection, channel, message))
 
     def _progress(self) -> dict[str, Any]:

@@ -14,7 +14,7 @@ from workbench.protocol.actions import DropCheckpoint, KeepCheckpointPart, Relea
 from workbench.protocol.events import CheckpointRequested, CheckpointWritten
 from workbench.protocol.messages import BULK, CONTROL, Fragment, Mark, Marker, Metadata, StateCopy
 from workbench.protocol.records import FOREVER, Kind, label_of, process_of
-from workbench.protocol.rules import SNAPSHOTS_WAIT
+from workbench.protocol.rules import CHECKPOINTS_WAIT
 from workbench.protocol.syncer import state_transfers
 from workbench.protocol.syncer.state import (
     CheckpointInProgress,
@@ -57,7 +57,7 @@ def start_when_due(core: SyncerCore) -> None:
 
 def _has_participants(state: SyncerState) -> bool:
     """Return whether a snapshot may start: at least one learner is connected."""
-    return state.rules < SNAPSHOTS_WAIT or any(member.connected for member in state.members.values())
+    return state.rules < CHECKPOINTS_WAIT or any(member.connected for member in state.members.values())
 
 
 def _start(core: SyncerCore) -> None:
@@ -162,7 +162,7 @@ def _write_when_whole(core: SyncerCore) -> None:
         return
     taking.writing = True
     core.out.append(WriteCheckpoint(taking.number, whole_manifest(core, taking)))
-    state_transfers.snapshot_over(core)
+    state_transfers.checkpoint_over(core)
 
 
 def inconsistency(taking: CheckpointInProgress) -> str:
@@ -242,7 +242,7 @@ def _over(core: SyncerCore, taking: CheckpointInProgress) -> None:
     for handle in taking.handles:
         core.out.append(Release(handle))
     core.state.snapshot = None
-    state_transfers.snapshot_over(core)
+    state_transfers.checkpoint_over(core)
 
 
 def expire(core: SyncerCore) -> None:

@@ -77,7 +77,7 @@ def restore(
     return RecoveredSyncer(state, list(restored.uncommitted.values()), sorted(state.rounds), restored.aborted)
 
 
-def cut_of(records: Iterable[Record], snapshot: int = -1) -> dict[str, Any] | None:
+def cut_of(records: Iterable[Record], checkpoint: int = -1) -> dict[str, Any] | None:
     """Return the cut of a snapshot that a resume can return to, by default the newest; None without such a snapshot.
 
     It has ``snapshot``, ``versions``, ``steps`` (own step of every learner), ``parts`` and ``open`` (own step, and
@@ -92,7 +92,7 @@ def cut_of(records: Iterable[Record], snapshot: int = -1) -> dict[str, Any] | No
         elif record.kind == Kind.SYNCER_STARTED and record.detail.get("cut"):
             back = record.detail["cut"]["snapshot"]
             cuts = {number: cut for number, cut in cuts.items() if number <= back}
-    return cuts.get(max(cuts, default=-1) if snapshot < 0 else snapshot)
+    return cuts.get(max(cuts, default=-1) if checkpoint < 0 else checkpoint)
 
 
 def _go_back(restoring: RecoveryState, cut: dict[str, Any], epoch: int) -> None:
@@ -130,8 +130,8 @@ def _learner_record(state: SyncerState, record: Record) -> None:
 
 def _apply(restoring: RecoveryState, record: Record) -> None:
     kind, state, uncommitted = record.kind, restoring.state, restoring.uncommitted
-    if kind in _SNAPSHOT_KINDS and record.process == SYNCER:
-        _apply_snapshot(restoring, record)
+    if kind in _CHECKPOINT_KINDS and record.process == SYNCER:
+        _apply_checkpoint(restoring, record)
     elif kind == Kind.ROUNDS_BEGAN:
         state.began = True
         if state.fixed.until_ns:
@@ -181,10 +181,10 @@ def _apply_buffer(state: SyncerState, record: Record) -> None:
         state.member(learner_of(record.peer)).reserved.pop(record.fragment, None)
 
 
-_SNAPSHOT_KINDS = (Kind.SNAPSHOT_RECORDED, Kind.SNAPSHOT_COMPLETED, Kind.SYNCER_STARTED)
+_CHECKPOINT_KINDS = (Kind.SNAPSHOT_RECORDED, Kind.SNAPSHOT_COMPLETED, Kind.SYNCER_STARTED)
 
 
-def _apply_snapshot(restoring: RecoveryState, record: Record) -> None:
+def _apply_checkpoint(restoring: RecoveryState, record: Record) -> None:
     """Handle records of started and complete snapshots, and of a return to one."""
     state = restoring.state
     if record.kind == Kind.SNAPSHOT_RECORDED:

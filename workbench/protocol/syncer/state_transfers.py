@@ -191,7 +191,7 @@ def gives_none(core: SyncerCore, learner: int) -> None:
             _ask_next(core, transfer)
 
 
-def snapshot_over(core: SyncerCore) -> None:
+def checkpoint_over(core: SyncerCore) -> None:
     """Start the transfers that waited for a snapshot."""
     for transfer in list(core.state.transfers.values()):
         if transfer.donor == UNSET:

@@ -11,11 +11,11 @@ from workbench.protocol.syncer.state import Member, Round, SyncerState
 
 def note_step(member: Member, record: Record) -> None:
     """Keep the summary in a step's record, as the learner's latest for its fragment."""
-    measures = record.detail.get("measures", {})
-    if SUMMARY_OF in measures:
-        fragment, base_version = measures[SUMMARY_OF]
-        member.summaries[fragment] = (base_version, measures.get(SUMMARY, []))
-        member.summary_error = measures.get(SUMMARY_ERROR, "")
+    metrics = record.detail.get("measures", {})
+    if SUMMARY_OF in metrics:
+        fragment, base_version = metrics[SUMMARY_OF]
+        member.summaries[fragment] = (base_version, metrics.get(SUMMARY, []))
+        member.summary_error = metrics.get(SUMMARY_ERROR, "")
 
 
 def declines(state: SyncerState, round_: Round, admitted: list[Member]) -> bool:

@@ -166,19 +166,19 @@ class _WhatIfQuery:
     drawn: Counter[str] = field(default_factory=Counter)
     present: dict[int, LearnerAtBranch] = field(default_factory=dict)  # learners at the branch
     unheard: bool = False
-    said: int = -1  # merges at the last call of ``progress``
+    reported_merges: int = -1  # merges at the last call of ``progress``
     whole: list[Path] = field(default_factory=list)  # finished children
 
     def answer(self, out: Path) -> WhatIf:
         """Make the children and compare them with the parent."""
         prepare_replay(self.parent.tape)
-        text = open_text(self.parent.config.data, folder_of(self.parent.tape))
-        check_data(self.parent.tape, text)
-        self.program = TrainingProgram(self.config, text)
+        corpus = open_text(self.parent.config.data, folder_of(self.parent.tape))
+        check_data(self.parent.tape, corpus)
+        self.program = TrainingProgram(self.config, corpus)
         check_frozen(self.program.frozen, self.parent.header)
         if self._is_new_from_start():
             return self._simulated(out)
-        replay, branch = self._retold()
+        replay, branch = self._recompute()
         if branch is None:
             self._keep(out, replay)
             return self._outcome(self._asked(), None)
@@ -194,7 +194,7 @@ class _WhatIfQuery:
         self._make_children(out, self._start_again)
         return self._outcome(SCHEDULE, None)
 
-    def _retold(self) -> tuple[ScheduleReplay, BranchPoint | None]:
+    def _recompute(self) -> tuple[ScheduleReplay, BranchPoint | None]:
         """Recompute the tape up to its branch; a change of arithmetic, or a numeric fault, may have none."""
         if self._asked() == ARITHMETIC and (self.faults.removed or self.turn is not None):
             put_in = None if self.turn is None else InsertedRecords(self.parent.records, self.turn, self.wanted.values)
@@ -230,8 +230,8 @@ class _WhatIfQuery:
         return is_asked or self.unheard or late or needs_simulation(self.parent.config)
 
     def _say(self, merges: int) -> None:
-        if self.progress is not None and merges != self.said:
-            self.said = merges
+        if self.progress is not None and merges != self.reported_merges:
+            self.reported_merges = merges
             self.progress(merges, self.wanted.config.rounds)
 
     # the children
@@ -256,8 +256,8 @@ class _WhatIfQuery:
         writer.take(replay.log)
         times = self._times(seed, replay)
         coming = plan_of(self.faults.kept, self.faults.added, branch.time_ns - 1, self.config.learners)
-        struck = [s for s in self.faults.kept if s.time_ns < branch.time_ns]
-        cut = BranchState(branch, self.present, struck, self.faults.ends, coming)
+        injected = [s for s in self.faults.kept if s.time_ns < branch.time_ns]
+        cut = BranchState(branch, self.present, injected, self.faults.ends, coming)
         world = assemble(self.parent, replay, cut, times, writer.append, alone=seed == self.seeds - 1)
         self._finish(world, writer, times)
 

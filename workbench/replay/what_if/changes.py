@@ -27,8 +27,8 @@ from workbench.faults.kinds import (
     NUMBER_KINDS,
     Fault,
     FaultPlan,
+    injected_fault,
     kind_and_target,
-    struck_fault,
 )
 from workbench.faults.scenario import fault_of
 from workbench.protocol.records import SYNCER, Kind, Record, same
@@ -262,7 +262,7 @@ def _end_of(records: Sequence[Record], event: int, number: int) -> Record | None
 
 
 def _fault(r: Record, number: int, ended: Record | None, parent: ParentRun) -> Fault:
-    fault = struck_fault(r)
+    fault = injected_fault(r)
     for_ns = fault.for_ns
     if r.reason in LASTING_KINDS and ended is not None:
         for_ns = ended.time_ns - r.time_ns
@@ -301,7 +301,7 @@ def _tied(fault: Fault, scripted: list[Fault]) -> Fault:
     return fault
 
 
-def chosen(struck: Sequence[RecordedFault], without: Sequence[int | str]) -> list[RecordedFault]:
+def chosen(injected: Sequence[RecordedFault], without: Sequence[int | str]) -> list[RecordedFault]:
     """Return the faults to remove: by number, by kind, or by kind and learner (``kill:2``); `ConfigError` if there are
     none.
 
@@ -311,29 +311,29 @@ def chosen(struck: Sequence[RecordedFault], without: Sequence[int | str]) -> lis
     for name in without:
         if str(name).partition(":")[0] == END:
             continue
-        mine = [s for s in struck if _is_called(s, str(name))]
+        mine = [s for s in injected if _is_called(s, str(name))]
         if not mine:
             raise ConfigError(
                 f"without = {name!r}: the tape has no such fault; allowed: its number, a kind (kill), or a "
-                f"kind at a learner (kill:2); {_known(struck)}"
+                f"kind at a learner (kill:2); {_known(injected)}"
             )
         by_number.update({s.number: s for s in mine})
     return list(by_number.values())
 
 
-def _known(struck: Sequence[RecordedFault]) -> str:
-    more = f" and {len(struck) - SHOWN} more" if len(struck) > SHOWN else ""
-    return f"the tape has {'; '.join(s.name for s in struck[:SHOWN]) or 'none'}{more}"
+def _known(injected: Sequence[RecordedFault]) -> str:
+    more = f" and {len(injected) - SHOWN} more" if len(injected) > SHOWN else ""
+    return f"the tape has {'; '.join(s.name for s in injected[:SHOWN]) or 'none'}{more}"
 
 
 def _check_moved(
-    parent: ParentRun, struck: Sequence[RecordedFault], removed: Sequence[RecordedFault], moved: Mapping[int, float]
+    parent: ParentRun, injected: Sequence[RecordedFault], removed: Sequence[RecordedFault], moved: Mapping[int, float]
 ) -> None:
     """Refuse unknown faults, and times at which nothing can strike (`ConfigError`)."""
     last = (parent.ended_ns - parent.began_ns) / SECOND
     for number, seconds in moved.items():
-        if all(s.number != number for s in struck):
-            raise ConfigError(f"moved: there is no fault {number}; {_known(struck)}")
+        if all(s.number != number for s in injected):
+            raise ConfigError(f"moved: there is no fault {number}; {_known(injected)}")
         if any(s.number == number for s in removed):
             raise ConfigError(f"fault {number} is both removed and moved; leave one of the two out")
         if not 0.0 <= seconds <= last:
@@ -343,11 +343,11 @@ def _check_moved(
             )
 
 
-def _is_called(struck: RecordedFault, name: str) -> bool:
+def _is_called(injected: RecordedFault, name: str) -> bool:
     kind, _, learner = name.partition(":")
     if name.isdecimal():
-        return struck.number == int(name)
-    return struck.fault.kind == kind and (not learner or learner.lstrip("L") == str(struck.fault.learner))
+        return injected.number == int(name)
+    return injected.fault.kind == kind and (not learner or learner.lstrip("L") == str(injected.fault.learner))
 
 
 def _from(began_ns: int, fault: Fault) -> Fault:
@@ -384,18 +384,18 @@ class ChildFaults:
         cls, parent: ParentRun, without: Sequence[int | str], moved: Mapping[int, float], added: Sequence[Fault]
     ) -> ChildFaults:
         """Sort the faults of a tape; times count from the start of training. `ConfigError` for impossible ones."""
-        struck, began = faults_of(parent), parent.began_ns
-        removed = chosen(struck, without)
-        _check_moved(parent, struck, removed, moved)
+        injected, began = faults_of(parent), parent.began_ns
+        removed = chosen(injected, without)
+        _check_moved(parent, injected, removed, moved)
         new = [_from(began, fault) for fault in added]
-        for s in struck:
+        for s in injected:
             if s.number in moved:
                 removed.append(s)
                 at_ns = began + int(moved[s.number] * SECOND)
                 new.append(replace(s.fault, at_ns=at_ns, at_round=-1, at_merge=-1))
         gone = {s.number for s in removed}
-        kept = [s for s in struck if s.number not in gone]
-        ends = ends_of(parent, {(s.fault.learner, s.time_ns) for s in struck if s.fault.kind in ENDING_KINDS})
+        kept = [s for s in injected if s.number not in gone]
+        ends = ends_of(parent, {(s.fault.learner, s.time_ns) for s in injected if s.fault.kind in ENDING_KINDS})
         spared = ends_without(ends, without)
         staying = [end for end in ends if end not in spared]
         return cls(kept, removed, new, staying, [_first_ns(parent, fault) for fault in new], spared)
@@ -429,9 +429,9 @@ class ChildFaults:
         return bool(self.removed) and not changed and all(s.fault.kind in NUMBER_KINDS for s in self.removed)
 
 
-def plan_of(struck: Iterable[RecordedFault], added: Sequence[Fault], after_ns: int, learners: int) -> FaultPlan:
+def plan_of(injected: Iterable[RecordedFault], added: Sequence[Fault], after_ns: int, learners: int) -> FaultPlan:
     """Return the faults after a time: the tape's own, which keep their time or round, and added ones."""
-    faults = [s.fault for s in struck if s.time_ns > after_ns and not s.skipped] + [
+    faults = [s.fault for s in injected if s.time_ns > after_ns and not s.skipped] + [
         f for f in added if f.is_tied or f.at_ns > after_ns
     ]
     kept = [f for f in faults if f.learner < learners]

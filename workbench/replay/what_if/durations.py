@@ -324,18 +324,18 @@ class MeasuredDurations:
 
     def _ends(self) -> None:
         """Keep the times from a kill to its end at the supervisor, and to the loss at the syncer."""
-        struck: dict[int, int] = {}
+        injected: dict[int, int] = {}
         number: dict[int, int] = {}
         for r in sorted(self._records, key=lambda r: r.time_ns):
             learner = learner_of(r.peer)
             if r.kind == Kind.PROCESS_STARTED:
                 number[learner] = int(r.value)
-                struck.pop(learner, None)
+                injected.pop(learner, None)
             elif r.kind == Kind.FAULT_INJECTED and r.reason in ENDING_KINDS:
-                struck.setdefault(learner, r.time_ns)
-            elif r.kind in (Kind.PROCESS_ENDED, Kind.LEARNER_LOST) and learner in struck:
+                injected.setdefault(learner, r.time_ns)
+            elif r.kind in (Kind.PROCESS_ENDED, Kind.LEARNER_LOST) and learner in injected:
                 kind = "ended" if r.kind == Kind.PROCESS_ENDED else "gone"
-                self.tables[kind].setdefault((learner, number.get(learner, 1)), r.time_ns - struck[learner])
+                self.tables[kind].setdefault((learner, number.get(learner, 1)), r.time_ns - injected[learner])
 
     def _starts(self, joins: dict[tuple[int, int], int]) -> None:
         """Keep start-up times, from a process's start to its JOIN, and from there to its first state."""

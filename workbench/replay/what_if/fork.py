@@ -66,9 +66,9 @@ class _WorldBuilder:
         machine: Any,
         journal: Journal,
     ) -> None:
-        self.parent, self.told, self.cut, self.times, self.numbers = parent, replay, cut, times, numbers
+        self.parent, self.replay, self.cut, self.times, self.numbers = parent, replay, cut, times, numbers
         self.branch, self.now, self.past = cut.branch, cut.branch.time_ns, cut.branch.past_ns
-        self.down = next((s for s in cut.struck if _is_down(s, self.now)), None)  # kill of the syncer that still acts
+        self.down = next((s for s in cut.injected if _is_down(s, self.now)), None)  # kill of the syncer that still acts
         self._cuts = spans_of(parent.records, CUTS)
         self._left: dict[Hashable, list[Any]] = defaultdict(list)  # messages of learners
         self.world = world_of(numbers, times, journal, parent.header.get("fingerprint", {}))
@@ -98,9 +98,9 @@ class _WorldBuilder:
 
     def _past(self) -> None:
         world = self.world
-        world.records = list(self.told.records)
+        world.records = list(self.replay.records)
         world.evaluations.begin_again(None)
-        self.times.epoch = self.told.machine.state.epoch
+        self.times.epoch = self.replay.machine.state.epoch
         for r in world.records:
             if r.kind == Kind.SYNCER_STARTED and r.detail.get("cut"):
                 self.times.sent.clear()
@@ -120,7 +120,7 @@ class _WorldBuilder:
                 continue
             asked, connection = event.message, event.connection
             network.opened = max(network.opened, connection)
-            if item.incarnation == self.told.lives:
+            if item.incarnation == self.replay.lives:
                 link = network.connections[connection] = Link(connection, asked.learner, asked.process_number)
                 member, present = members.get(asked.learner), self.cut.present.get(asked.learner)
                 known = (member and member.connection, present and present.machine.state.connection)
@@ -190,7 +190,7 @@ class _WorldBuilder:
 
     def _theta_handle(self, p: int, version: int) -> int:
         """Return the handle of a version in flight to a learner."""
-        return self.numbers.keep(self.told.versions.kept(p, version))
+        return self.numbers.keep(self.replay.versions.kept(p, version))
 
     def _held(self, state: LearnerState) -> None:
         """Give a learner the payloads of messages that it has received and not used."""
@@ -218,7 +218,7 @@ class _WorldBuilder:
         if link is None:
             return
         pending = {id(action) for action in self.branch.actions}
-        mine = [s for s in self.told.sent if s.send.connection == state.connection and id(s.send) not in pending]
+        mine = [s for s in self.replay.sent if s.send.connection == state.connection and id(s.send) not in pending]
         last = [UNSET, UNSET]
         for s in mine:
             if s.serial in self.parent.heard:
@@ -247,7 +247,7 @@ class _WorldBuilder:
         """Add copies of a learner's state: being made, or waiting to leave."""
         offset = self.times.measured.offsets[process.learner]
         for number, copied in process.machine.state.copies.items():
-            data = self.told.handed_on.left(process.process, copied.seq)
+            data = self.replay.handed_on.left(process.process, copied.seq)
             if data is None:
                 continue
             handle = self.numbers.keep(data)
@@ -295,7 +295,7 @@ class _WorldBuilder:
         world, whole = self.world, process.step_end - process.step_start
         factor = world.network.acting.slow_factor(process.learner)
         process.injected_ns = int(whole * (factor - 1.0)) if factor > 1.0 else 0
-        spans = [(s.time_ns, s.time_ns + s.fault.for_ns) for s in self.cut.struck if _stalls(s, process.learner)]
+        spans = [(s.time_ns, s.time_ns + s.fault.for_ns) for s in self.cut.injected if _stalls(s, process.learner)]
         run, stood = whole + process.injected_ns, overlap(spans, process.step_start, self.now)
         process.step_end = process.step_start + run + stood
         process.token += 1
@@ -309,11 +309,11 @@ class _WorldBuilder:
     def _foreign(self) -> None:
         world, state = self.world, self.world.syncer.machine.state
         for foreign, process in ((world.supervisor, SUPERVISOR), (world.evaluations.process, EVALUATOR)):
-            own = [r for r in self.told.records if r.process == process]
+            own = [r for r in self.replay.records if r.process == process]
             foreign.seq, foreign.epoch = state.known_seq.get(process, 0), state.epoch
             foreign.clock = own[-1].clock if own else ()
             foreign.life = own[-1].incarnation if own else 1
-        kept = {s.event for s in self.cut.struck}
+        kept = {s.event for s in self.cut.injected}
         for event, r in enumerate(self.parent.records):
             is_late = r.process == SUPERVISOR and r.seq > state.known_seq.get(SUPERVISOR, 0) and r.time_ns <= self.past
             if is_late and (r.kind != Kind.FAULT_INJECTED or event in kept):
@@ -325,7 +325,7 @@ class _WorldBuilder:
     def _faults(self) -> None:
         """Continue the faults that act, plan those to come, and end processes that end by themselves."""
         world = self.world
-        for s in self.cut.struck:
+        for s in self.cut.injected:
             world.tell(fleet.FaultRestored(s.fault, s.time_ns, s.effect, self._used(s)))
         world.tell(fleet.FaultsPlanned(self.cut.plan.faults))
         for process in world.learners.values():
@@ -338,7 +338,7 @@ class _WorldBuilder:
         """On how many contributions, or before how many steps, a numeric fault has acted."""
         if s.fault.kind not in NUMBER_KINDS:
             return 0
-        applied = (r for r in self.told.records if r.kind == Kind.FAULT_APPLIED and r.reason == s.fault.kind)
+        applied = (r for r in self.replay.records if r.kind == Kind.FAULT_APPLIED and r.reason == s.fault.kind)
         mine = (r for r in applied if r.process == process_of(s.fault.learner) and r.time_ns >= s.time_ns)
         return sum(min(r.detail["round"], 0) == OWN_PARTS.get(s.fault.part, 0) for r in mine)
 
@@ -353,7 +353,7 @@ class _WorldBuilder:
             return
         process.stops += 1
         self._merges()
-        self._snapshot()
+        self._checkpoint()
         self._inputs()
         self._handed()
         world.at(self.now, self._take_over)
@@ -375,19 +375,19 @@ class _WorldBuilder:
         for t, round_ in state.rounds.items():
             if t in begun:
                 continue
-            if round_.state == RoundState.MERGING and t in self.told.orders:
+            if round_.state == RoundState.MERGING and t in self.replay.orders:
                 at = round_.merge_at + self.times.merge_ns(round_.p, t)
-                self._later(at, virtual.merged, world, world.syncer, self.told.orders[t])
+                self._later(at, virtual.merged, world, world.syncer, self.replay.orders[t])
             elif round_.state == RoundState.COMMITTING:
-                made = [r.time_ns for r in self.told.records if r.kind == Kind.MERGED and r.round == t]
+                made = [r.time_ns for r in self.replay.records if r.kind == Kind.MERGED and r.round == t]
                 order = act.Commit(t, round_.p, state.versions[round_.p] + 1)
                 at = made[-1] + self.times.commit_ns(round_.p, t)
                 self._later(at, virtual.committed, world, world.syncer, order)
 
-    def _snapshot(self) -> None:
+    def _checkpoint(self) -> None:
         """Add a snapshot whose parts have arrived and that is not on disk yet."""
         begun = {a.snapshot for a in self.branch.actions if isinstance(a, act.WriteCheckpoint)}
-        for number, (since, order) in self.told.writing.items():
+        for number, (since, order) in self.replay.writing.items():
             if number not in begun:
                 at = since + self.times.write_ns(number)
                 self._later(at, virtual.written, self.world, self.world.syncer, order)
@@ -397,7 +397,7 @@ class _WorldBuilder:
         world = self.world
         for number in range(self.branch.number + (0 if self.branch.before else 1), len(self.parent.inputs)):
             item, event = self.parent.inputs[number], self.parent.decoded(number)
-            if item.incarnation != self.told.lives:
+            if item.incarnation != self.replay.lives:
                 break
             if isinstance(event, ev.Received):
                 left = self._left.get(_name(event.connection, event.message))
@@ -410,12 +410,12 @@ class _WorldBuilder:
     def _loaded(self, message: Any) -> Any:
         """Return a message with its new payload; None if that is gone."""
         if isinstance(message, Fragment):
-            return self.told.fragment_under_way(message)
+            return self.replay.fragment_under_way(message)
         if isinstance(message, StateCopy):
-            data = self.told.handed_on.left(process_of(message.learner), message.copied)
+            data = self.replay.handed_on.left(process_of(message.learner), message.copied)
             if data is None:
                 return None
-            changed = self.told.handed_on.message(message, process_of(message.learner))
+            changed = self.replay.handed_on.message(message, process_of(message.learner))
             return msgspec.structs.replace(changed, handle=self.numbers.keep(data))
         return message
 
@@ -434,7 +434,7 @@ class _WorldBuilder:
             p = member.in_hand
             if p == UNSET or (member.connection, p) in sending:
                 continue
-            mine = (s for s in reversed(self.told.sent) if s.send.connection == member.connection)
+            mine = (s for s in reversed(self.replay.sent) if s.send.connection == member.connection)
             sent = next((s for s in mine if _is_update(s.send) and s.send.message.fragment == p), None)  # type: ignore[union-attr]
             if sent is not None:
                 message: Any = sent.send.message

@@ -152,7 +152,7 @@ class ParentRun:
     @cached_property
     def lives(self) -> dict[int, list[RecordedIncarnation]]:
         """All processes of each learner in order."""
-        return lives_of(self)
+        return incarnations_of(self)
 
     def decoded(self, number: int) -> Any:
         """Return an input of the syncer's machine; raises `TapeError` if the tape is of another version."""
@@ -244,7 +244,7 @@ class RecordedIncarnation(NamedTuple):
         return 0 <= self.ended_ns <= now
 
 
-def lives_of(parent: ParentRun) -> dict[int, list[RecordedIncarnation]]:
+def incarnations_of(parent: ParentRun) -> dict[int, list[RecordedIncarnation]]:
     """Return all processes of each learner in order; a killed one ended at its kill, whenever that was noticed.
 
     A resume ends all earlier processes. If it returns to a snapshot, each learner's next process starts from there.
@@ -252,20 +252,22 @@ def lives_of(parent: ParentRun) -> dict[int, list[RecordedIncarnation]]:
     by_learner: dict[int, list[RecordedIncarnation]] = {}
     first, parts, snapshot = 0, set[int](), -1
     for loss in (*parent.losses, None):
-        made = _lives_in(parent.records[first : loss.event if loss is not None else None])
+        made = _incarnations_in(parent.records[first : loss.event if loss is not None else None])
         for learner, own in made.items():
             if learner in parts:
                 own[0] = own[0]._replace(snapshot=snapshot)
             by_learner.setdefault(learner, []).extend(own)
         if loss is not None:
             for own in by_learner.values():
-                own[:] = [_ended(life, loss.at_ns) if life.seen_ns < 0 else life for life in own]
+                own[:] = [
+                    _ended(incarnation, loss.at_ns) if incarnation.seen_ns < 0 else incarnation for incarnation in own
+                ]
             first, snapshot = loss.event, loss.snapshot
             parts = {int(m) for m in loss.cut["parts"]} if loss.cut is not None else set()
     return by_learner
 
 
-def _lives_in(records: Sequence[Record]) -> dict[int, list[RecordedIncarnation]]:
+def _incarnations_in(records: Sequence[Record]) -> dict[int, list[RecordedIncarnation]]:
     """Return the processes that were started between two resumes."""
     by_learner: dict[int, list[RecordedIncarnation]] = {}
     for r in sorted(records, key=lambda r: r.time_ns):
@@ -275,7 +277,10 @@ def _lives_in(records: Sequence[Record]) -> dict[int, list[RecordedIncarnation]]
             continue
         own = by_learner.get(learner, [])
         if r.kind == Kind.PROCESS_ENDED:
-            own[:] = [_ended(life, r.time_ns) if life.number == int(r.value) else life for life in own]
+            own[:] = [
+                _ended(incarnation, r.time_ns) if incarnation.number == int(r.value) else incarnation
+                for incarnation in own
+            ]
         elif own and own[-1].ended_ns < 0 and _kills(r):
             own[-1] = own[-1]._replace(ended_ns=r.time_ns)
     for p in by_hand(records):
@@ -289,8 +294,10 @@ def _kills(r: Record) -> bool:
     return r.kind == Kind.FAULT_INJECTED and r.reason in ("kill", "exit") and bool(r.detail.get("effect"))
 
 
-def _ended(life: RecordedIncarnation, seen_ns: int) -> RecordedIncarnation:
-    return life._replace(ended_ns=life.ended_ns if life.ended_ns >= 0 else seen_ns, seen_ns=seen_ns)
+def _ended(incarnation: RecordedIncarnation, seen_ns: int) -> RecordedIncarnation:
+    return incarnation._replace(
+        ended_ns=incarnation.ended_ns if incarnation.ended_ns >= 0 else seen_ns, seen_ns=seen_ns
+    )
 
 
 SHOWN = 8

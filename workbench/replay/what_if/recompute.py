@@ -120,7 +120,7 @@ class ScheduleReplay(SyncerRerun):
     def started(self, now: int, actions: list[Any]) -> None:
         self.done = actions
         self._journal([], self._note(now, actions))
-        self._snapshots(now, actions)
+        self._checkpoints(now, actions)
 
     def restored(self, event: int, cut: dict[str, Any] | None) -> tuple[dict[str, Any] | None, restart.RecoveredSyncer]:
         """Return a restarted syncer, from the new journal and the slots or a snapshot."""
@@ -186,7 +186,7 @@ class ScheduleReplay(SyncerRerun):
         if isinstance(event, ev.CommitDone):
             self.numbers.commit(event.fragment, event.version)
             self.versions.keep(event.fragment, event.version)
-        self._snapshots(item.time_ns, done)
+        self._checkpoints(item.time_ns, done)
         difference = _difference(start, recorded, made)
         if difference is None:
             self._release(done)
@@ -210,18 +210,18 @@ class ScheduleReplay(SyncerRerun):
                 self.versions.merged(record)
         return made
 
-    def _snapshots(self, now: int, done: list[Any]) -> None:
+    def _checkpoints(self, now: int, done: list[Any]) -> None:
         """Take and assemble snapshots when the machine orders it; write them when the tape did."""
         for action in done:
             kind = type(action)
             if kind is act.TakeCheckpoint:
-                self.numbers.take_snapshot(action.snapshot, action.versions)
+                self.numbers.take_checkpoint(action.snapshot, action.versions)
             elif kind is act.KeepCheckpointPart:
                 self.numbers.keep_part(action.snapshot, action.learner, action.handle)
             elif kind is act.WriteCheckpoint:
                 self.writing[action.snapshot] = now, action
             elif kind is act.DropCheckpoint:
-                self.numbers.drop_snapshot(action.snapshot)
+                self.numbers.drop_checkpoint(action.snapshot)
                 self.writing.pop(action.snapshot, None)
 
     def _release(self, done: list[Any]) -> None:
@@ -246,7 +246,7 @@ class ScheduleReplay(SyncerRerun):
             return self.numbers.merge(self.orders.pop(event.round))
         if isinstance(event, ev.CheckpointWritten) and not event.reason and event.snapshot in self.writing:
             _, order = self.writing.pop(event.snapshot)
-            return ev.CheckpointWritten(event.snapshot, *self.numbers.write_snapshot(order))
+            return ev.CheckpointWritten(event.snapshot, *self.numbers.write_checkpoint(order))
         return event
 
     def _received(self, event: ev.Received) -> ev.Received:
@@ -367,7 +367,7 @@ class BranchState(NamedTuple):
 
     branch: BranchPoint
     present: dict[int, LearnerAtBranch]  # by learner
-    struck: Sequence[RecordedFault]  # faults that struck before and stay
+    injected: Sequence[RecordedFault]  # faults that struck before and stay
     ends: Sequence[RecordedExit]  # of processes without a fault
     plan: FaultPlan  # faults that are still to come
 
@@ -381,7 +381,9 @@ def learners_at(
     """
     present = {}
     for learner in (*range(replay.config.learners), *replay.machine.state.added):
-        begun = [life for life in parent.lives.get(learner, ()) if life.started_ns <= branch.past_ns]
+        begun = [
+            incarnation for incarnation in parent.lives.get(learner, ()) if incarnation.started_ns <= branch.past_ns
+        ]
         process = present_at(parent, replay, begun[-1], branch.past_ns - offsets[learner]) if begun else None
         if process is not None:
             present[learner] = process
@@ -389,17 +391,17 @@ def learners_at(
 
 
 def present_at(
-    parent: ParentRun, replay: ScheduleReplay, life: RecordedIncarnation, past_ns: int
+    parent: ParentRun, replay: ScheduleReplay, incarnation: RecordedIncarnation, past_ns: int
 ) -> LearnerAtBranch | None:
     """Return a learner's process at a time of its own clock; None if it had not yet been given a state.
 
     Its arrays in ``told`` advance to the same point. Raises `MissingInputs` if the tape lacks the learner's inputs.
     """
-    process = process_of(life.learner)
-    member = replay.machine.state.members.get(life.learner)
-    joined = member is not None and member.process_number == life.number
+    process = process_of(incarnation.learner)
+    member = replay.machine.state.members.get(incarnation.learner)
+    joined = member is not None and member.process_number == incarnation.number
     own = parent.records_of[process]
-    inputs = parent.inputs_of(process, life.number)
+    inputs = parent.inputs_of(process, incarnation.number)
     if not inputs:
         if joined and any(r.incarnation == member.incarnation for r in own):  # type: ignore[union-attr]
             raise MissingInputs
@@ -412,7 +414,11 @@ def present_at(
         return sent[serial].connection, sent[serial].message
 
     rerun = LearnerRerun(
-        life.learner, replay.config, own, message, lambda snapshot: replay.numbers.facts(snapshot, life.learner)
+        incarnation.learner,
+        replay.config,
+        own,
+        message,
+        lambda snapshot: replay.numbers.facts(snapshot, incarnation.learner),
     )
     orders: dict[Any, tuple[int, Any]] = {}
     messages: list[Send] = []

@@ -13,7 +13,7 @@ from workbench.replay.what_if.durations import MeasuredDurations, RecordedDurati
 
 def at_recorded_times(faults: Sequence[RecordedFault]) -> list[RecordedFault]:
     """Return faults that are tied to no round or merge: another method reaches those at other times."""
-    return [struck._replace(fault=replace(struck.fault, at_round=-1, at_merge=-1)) for struck in faults]
+    return [injected._replace(fault=replace(injected.fault, at_round=-1, at_merge=-1)) for injected in faults]
 
 
 class TwinDurations(RecordedDurations):

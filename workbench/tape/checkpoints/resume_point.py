@@ -29,7 +29,7 @@ from workbench.protocol.syncer import restart
 from workbench.protocol.syncer.budget import BUDGETS
 from workbench.protocol.syncer.guards import expected_learners
 from workbench.tape.journal.file import read_journal
-from workbench.tape.run_files import check_unchanged, fragmentation_of_header, text_at, with_place_of
+from workbench.tape.run_files import check_unchanged, corpus_at, fragmentation_of_header, with_place_of
 from workbench.tape.run_folder import RunFolder, anew, being_written, held, holder, open_run_folder
 from workbench.training.checkpoint_files import SYNCER as SYNCER_PART
 from workbench.training.checkpoint_files import CheckpointDamaged, learner_part, read_manifest, read_part, snapshots
@@ -118,7 +118,7 @@ def replacements(run: ResumableRun, cut: dict[str, Any] | None, settings: Mappin
     return values
 
 
-def check_text(run: ResumableRun, text: Corpus) -> None:
+def check_corpus(run: ResumableRun, text: Corpus) -> None:
     """Refuse a text that is not the run's."""
     changed, added = differences(run.header["data_manifest"], text)
     if changed or added:
@@ -128,13 +128,13 @@ def check_text(run: ResumableRun, text: Corpus) -> None:
         )
 
 
-def move_text(run: str | Path, path: str | Path) -> None:
+def move_corpus(run: str | Path, path: str | Path) -> None:
     """Change the place of a run's text in its ``config.toml``, for a resume; refuse other bytes."""
     from workbench.datasets import open_text
 
     stored = resumable(run)
-    config = text_at(stored.config, path)
-    check_text(stored, open_text(config.data, stored.folder.path))
+    config = corpus_at(stored.config, path)
+    check_corpus(stored, open_text(config.data, stored.folder.path))
     write_private(stored.folder.config, to_toml(config).encode())
 
 
@@ -156,7 +156,7 @@ def set_tape_aside(run: ResumableRun) -> str:
     return f"the journal was cut: {tape} held {reach - run.offset} bytes of it more; it is {aside.name} now"
 
 
-def snapshot_numbers(run: ResumableRun) -> list[int]:
+def checkpoint_numbers(run: ResumableRun) -> list[int]:
     """Return the snapshots that a resume can return to, in ascending order: complete, on disk, of the present epoch."""
     there = snapshots(run.folder.snapshots)
     return [number for number in there if restart.cut_of(run.records, number) is not None]
@@ -167,7 +167,7 @@ def passed_over(run: ResumableRun, cut: dict[str, Any] | None) -> str:
 
     Everything returns to the snapshot of ``cut``; without it, only moments come from the newest snapshot.
     """
-    usable = snapshot_numbers(run)
+    usable = checkpoint_numbers(run)
     used = max(usable, default=0) if cut is None else cut["snapshot"]
     begun: set[int] = set()
     for r in run.records:
@@ -185,14 +185,14 @@ def passed_over(run: ResumableRun, cut: dict[str, Any] | None) -> str:
     return f"{which} {'were' if len(half) > 1 else 'was'} not written to the end; {instead}"
 
 
-def cut_for(run: ResumableRun, snapshot: int | None, intact: bool) -> dict[str, Any] | None:
+def cut_for(run: ResumableRun, checkpoint: int | None, intact: bool) -> dict[str, Any] | None:
     """Return the cut that a resume returns to, None if it continues from the committed fragments.
 
     These are ``intact`` if the journal names them. ``snapshot`` is the requested one, if any. A `ConfigError` says that
     it does not exist, that there is nothing to continue from, or nothing left to do.
     """
-    numbers = snapshot_numbers(run)
-    if snapshot is None and intact:
+    numbers = checkpoint_numbers(run)
+    if checkpoint is None and intact:
         spent = [r.reason for r in run.records if r.kind == Kind.RUN_ENDED and r.reason in BUDGETS]
         if spent:
             raise ConfigError(f"{run.folder.path} has reached its budget (until.{spent[-1]}): nothing is left to do")
@@ -201,15 +201,15 @@ def cut_for(run: ResumableRun, snapshot: int | None, intact: bool) -> dict[str, 
                 f"{run.folder.path} has done all of its {run.config.rounds} merges: nothing is left to do"
             )
         return None
-    if snapshot is not None and snapshot not in numbers:
+    if checkpoint is not None and checkpoint not in numbers:
         listed = ", ".join(map(str, numbers)) or "none"
-        raise ConfigError(f"there is no checkpoint {snapshot} in {run.folder.path}; there are: {listed}")
+        raise ConfigError(f"there is no checkpoint {checkpoint} in {run.folder.path}; there are: {listed}")
     if not numbers:
         raise ConfigError(
             f"{run.folder.path} cannot be resumed: its weights on disk do not match its journal, and there is no "
             "checkpoint; start a new run"
         )
-    return restart.cut_of(run.records, numbers[-1] if snapshot is None else snapshot)
+    return restart.cut_of(run.records, numbers[-1] if checkpoint is None else checkpoint)
 
 
 def rest_for(run: ResumableRun, faults: bool = True) -> RemainingPlan:
@@ -240,7 +240,7 @@ def merged_tokens(records: Iterable[Record], fragments: int, cut: dict[str, Any]
     return [sum(tokens for _, tokens in merges) for merges in merged]
 
 
-def look(run: ResumableRun, snapshot: int | None) -> dict[str, Any] | None:
+def look(run: ResumableRun, checkpoint: int | None) -> dict[str, Any] | None:
     """Return the snapshot that a resume returns to, None if nothing is lost; the folder stays unchanged.
 
     A `ConfigError` says why the run cannot be resumed.
@@ -252,10 +252,10 @@ def look(run: ResumableRun, snapshot: int | None) -> dict[str, Any] | None:
         )
     if not (os.access(folder.path, os.W_OK) and os.access(folder.journal, os.W_OK)):
         raise ConfigError(f"{folder.path} cannot be written; a resume needs to")
-    cut = cut_for(run, snapshot, slots_are_whole(run))
+    cut = cut_for(run, checkpoint, slots_are_whole(run))
     check_unchanged(folder, run.header["config"])
     if cut is not None:
-        check_snapshot(run, cut)
+        check_checkpoint(run, cut)
     return cut
 
 
@@ -296,12 +296,12 @@ def _holds(slots: FragmentSlots, version: int, expected: int) -> bool:
     return not expected or digest(slots.theta[slot]) == expected
 
 
-def check_snapshot(run: ResumableRun, cut: dict[str, Any]) -> None:
+def check_checkpoint(run: ResumableRun, cut: dict[str, Any]) -> None:
     """Refuse a snapshot that is damaged, or not the one that the journal names, and list the others."""
     try:
         _check_parts(run, cut)
     except (ValueError, KeyError) as error:
-        others = ", ".join(str(n) for n in snapshot_numbers(run) if n != cut["snapshot"])
+        others = ", ".join(str(n) for n in checkpoint_numbers(run) if n != cut["snapshot"])
         instead = f"; others: {others} (workbench resume {typed(run.folder.path)} --checkpoint N)" if others else ""
         raise ConfigError(
             f"{run.folder.path} cannot go back to checkpoint {cut['snapshot']}: {error}{instead}"

@@ -129,7 +129,7 @@ def stored_weights(run: str | Path, snapshot: int | None = None) -> RunWeights:
     if snapshot is None:
         flats, source = _read_current(folder, header, log), folder.slots
     else:
-        flats, source = _read_snapshot(folder, snapshot, log), folder.snapshots / str(snapshot)
+        flats, source = _read_checkpoint(folder, snapshot, log), folder.snapshots / str(snapshot)
     recorded = log.current if snapshot is None else log.snapshots[snapshot]
     try:
         frozen = recorded_frozen(folder.path, header)
@@ -182,7 +182,7 @@ def _read_current(folder: RunFolder, header: dict[str, Any], log: MergeLog) -> l
     raise TapeError(f"{folder.path} merges faster than its weights can be copied; export a checkpoint (--checkpoint N)")
 
 
-def _read_snapshot(folder: RunFolder, number: int, log: MergeLog) -> list[np.ndarray]:
+def _read_checkpoint(folder: RunFolder, number: int, log: MergeLog) -> list[np.ndarray]:
     try:
         arrays = read_part(folder.snapshots, number, SYNCER)
     except CheckpointDamaged as error:

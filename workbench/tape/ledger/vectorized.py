@@ -206,7 +206,7 @@ class _FoldCycles:
     """
 
     def __init__(self, movements: LedgerTables, fragments: int) -> None:
-        self.found, self.fragments, self.steps = movements, fragments, _StepIndex(movements)
+        self.movements, self.fragments, self.steps = movements, fragments, _StepIndex(movements)
         events, folds = movements.events, movements.of(Kind.UPDATE_FOLDED)
         learner, fragment = events["process"][folds].astype(np.int64) - FIRST_LEARNER, events["fragment"][folds]
         if not len(folds) or learner.min() < 0 or not 0 <= fragment.min() <= fragment.max() < fragments:
@@ -236,7 +236,7 @@ class _FoldCycles:
         return np.where(np.r_[self.book, -1][cycle] == book, cycle, len(self.book))
 
     def _only_of_whole_processes(self) -> None:
-        movements, events = self.found, self.found.events
+        movements, events = self.movements, self.movements.events
         for who, broken in (
             ("peer", movements.of(*OF_PEER)), ("process", movements.of(Kind.STATE_ADOPTED)), ("process", self.steps.jumps),
         ):  # fmt: skip
@@ -246,7 +246,7 @@ class _FoldCycles:
 
     def _only_with_one_contribution(self) -> None:
         """Leave those ordinary in which one contribution was merged; all that were captured begin at the last fold."""
-        rows, merges, events = self.found.contributions, self.found.merges, self.found.events
+        rows, merges, events = self.movements.contributions, self.movements.merges, self.movements.events
         mine = np.flatnonzero((rows["fate"] == MERGED) & (rows["merge"] >= 0))
         merge = rows["merge"][mine]
         if (np.bincount(merge, rows["c_tokens"][mine], len(merges)) != events["tokens"][merges]).any():
@@ -256,7 +256,7 @@ class _FoldCycles:
         self.ordinary[cycle[high > self.end[cycle]]] = False
         self.merged[cycle] = high
         self.taken = mine, cycle
-        captured = self.found.of(Kind.FRAGMENT_CAPTURED)
+        captured = self.movements.of(Kind.FRAGMENT_CAPTURED)
         self._captured(events["process"][captured] - FIRST_LEARNER, events, captured, "tokens", captured)
 
     def _captured(
@@ -274,7 +274,7 @@ class _FoldCycles:
 
     def outside(self, learners: int) -> Iterator[tuple[int, Record]]:
         """Yield what the ledger has to see one by one: all but steps and what lies in ordinary cycles."""
-        movements, events, merges = self.found, self.found.events, self.found.merges
+        movements, events, merges = self.movements, self.movements.events, self.movements.merges
         moving = np.zeros(len(events["kind"]), bool)
         apart = {Kind.STEP_ENDED, Kind.GRACE_ENDED, Kind.MERGED, *OF_CYCLE["peer"], *OF_CYCLE["process"]}
         moving[movements.of(*(MOVES.keys() - apart))] = True

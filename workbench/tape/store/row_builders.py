@@ -58,19 +58,19 @@ class IncarnationRows:
 
     def add(self, batch: RecordBatch) -> None:
         """Add a batch's records about lives, and lives that no record announced."""
-        life = batch.columns["process"].astype(np.int64) << 32 | (
+        incarnation = batch.columns["process"].astype(np.int64) << 32 | (
             batch.columns["incarnation"].astype(np.int64) & 0xFFFFFFFF
         )
-        firsts = set(np.unique(life, return_index=True)[1].tolist())
+        firsts = set(np.unique(incarnation, return_index=True)[1].tolist())
         is_lifecycle = np.isin(batch.columns["kind"], np.array(KINDS, np.int16))
         for index in sorted(firsts | set(np.flatnonzero(is_lifecycle).tolist())):
             record = batch.records[index]
             if record.kind in KINDS:
-                self._told(record, batch.first + index)
+                self._add_lifecycle_record(record, batch.first + index)
             if index in firsts and (record.process, record.incarnation) not in self._row:
                 self._begin(record.process, record.incarnation, record, batch.first + index)
 
-    def _told(self, record: Record, event: int) -> None:
+    def _add_lifecycle_record(self, record: Record, event: int) -> None:
         kind, peer = record.kind, record.peer
         if kind == Kind.SYNCER_STARTED:
             self._describe(self._begin(record.process, record.incarnation, record, event), record)
@@ -158,7 +158,7 @@ STEP_COLUMNS = ("batch", "accumulation", "start_ns", "end_ns", "injected_ns", "w
 FOLD_COLUMNS = ("reference", "included", "anew")
 EVAL_COLUMNS = ("seconds",)
 """Columns that hold the values of a detail with the same keys."""
-STEP_MEASURES = ("learning_rate", "grad_norm")
+STEP_METRICS = ("learning_rate", "grad_norm")
 """Columns of /steps that hold the values of a step's ``measures`` with the same keys."""
 FRAGMENTS_MAX = 65536
 
@@ -178,9 +178,9 @@ def add_steps(table: TableBuffer, batch: RecordBatch) -> Leftover:
         columns |= {"injected_ns": 0, "waited_ns": 0}
         rest = Leftover()
     else:
-        measures, details = _step_measures([batch.records[i].detail for i in where.tolist()])
+        metrics, details = _step_metrics([batch.records[i].detail for i in where.tolist()])
         columns, rest = _step_details(table, details)
-        columns |= measures
+        columns |= metrics
     table.append(
         {
             **take,
@@ -196,18 +196,18 @@ def add_steps(table: TableBuffer, batch: RecordBatch) -> Leftover:
     return {int(where[i]): left for i, left in rest.items()}
 
 
-def _step_measures(details: list[dict[str, Any]]) -> tuple[dict[str, Any], list[dict[str, Any]]]:
-    """Return the columns of `STEP_MEASURES`, and the details without those ``measures`` that the columns hold whole."""
-    columns = {name: np.full(len(details), np.nan) for name in STEP_MEASURES}
+def _step_metrics(details: list[dict[str, Any]]) -> tuple[dict[str, Any], list[dict[str, Any]]]:
+    """Return the columns of `STEP_METRICS`, and the details without those ``measures`` that the columns hold whole."""
+    columns = {name: np.full(len(details), np.nan) for name in STEP_METRICS}
     rest = list(details)
     for row, detail in enumerate(details):
-        measures = detail.get("measures")
-        if not measures or not isinstance(measures, dict):
+        metrics = detail.get("measures")
+        if not metrics or not isinstance(metrics, dict):
             continue
-        names = [name for name in STEP_MEASURES if isinstance(value := measures.get(name), float) and value == value]
+        names = [name for name in STEP_METRICS if isinstance(value := metrics.get(name), float) and value == value]
         for name in names:
-            columns[name][row] = measures[name]
-        if len(names) == len(measures):
+            columns[name][row] = metrics[name]
+        if len(names) == len(metrics):
             rest[row] = {key: value for key, value in detail.items() if key != "measures"}
     return columns, rest
 
@@ -315,13 +315,15 @@ def split(table: TableBuffer, detail: dict[str, Any], names: Collection[str]) ->
     return columns, {key: value for key, value in detail.items() if key not in columns}
 
 
-SNAPSHOT_KINDS = frozenset((Kind.SNAPSHOT_RECORDED, Kind.STATE_LEFT, Kind.SNAPSHOT_COMPLETED, Kind.SNAPSHOT_ABANDONED))
+CHECKPOINT_KINDS = frozenset(
+    (Kind.SNAPSHOT_RECORDED, Kind.STATE_LEFT, Kind.SNAPSHOT_COMPLETED, Kind.SNAPSHOT_ABANDONED)
+)
 """Kinds that start, complete or end the rows of a snapshot."""
 
 TAKEN, COMPLETE, ABANDONED = range(3)
 
 
-def add_snapshot(table: TableBuffer, record: Record, event: int, reason: int) -> None:
+def add_checkpoint(table: TableBuffer, record: Record, event: int, reason: int) -> None:
     """Start the row of a process in a snapshot, or set the snapshot's fate."""
     number = _whole(record.value)
     if record.kind == Kind.SNAPSHOT_RECORDED:

@@ -16,14 +16,14 @@ from workbench.tape.store.arrays import StoreItem, TableBuffer
 from workbench.tape.store.batches import RecordBatch, SeqIndex, StringTable, event_columns
 from workbench.tape.store.columns import read
 from workbench.tape.store.row_builders import (
+    CHECKPOINT_KINDS,
     SETTING_KINDS,
-    SNAPSHOT_KINDS,
     ExtraDetails,
     IncarnationRows,
+    add_checkpoint,
     add_eval,
     add_fold,
     add_setting,
-    add_snapshot,
     add_steps,
     fits,
     split,
@@ -191,9 +191,14 @@ class TapeTables:
         self.tables = {name: TableBuffer(group) for name, group in GROUPS.items()}
         if arrays is not None:
             self._load(arrays)
-        rounds, lives = RoundRows(self.tables["contributions"], self.tables["merges"]), self.tables["incarnations"]
-        self._lives = IncarnationRows(self.tables["processes"], lives)
-        for process, number in zip(lives.values("process").tolist(), lives.values("number").tolist(), strict=True):
+        rounds, incarnations = (
+            RoundRows(self.tables["contributions"], self.tables["merges"]),
+            self.tables["incarnations"],
+        )
+        self._incarnations = IncarnationRows(self.tables["processes"], incarnations)
+        for process, number in zip(
+            incarnations.values("process").tolist(), incarnations.values("number").tolist(), strict=True
+        ):
             if number >= 0:
                 rounds.incarnations[learner_of(process)] = number
         self._adders: dict[int, Callable[[Record, int, int], ExtraDetails | None]] = {
@@ -206,7 +211,7 @@ class TapeTables:
             Kind.UPDATE_FOLDED: partial(add_fold, self.tables["folds"]),
             Kind.EVALUATED: partial(add_eval, self.tables["evals"]),
             **dict.fromkeys(_ENDED, rounds.ended),
-            **dict.fromkeys(SNAPSHOT_KINDS, partial(add_snapshot, self.tables["snapshots"])),
+            **dict.fromkeys(CHECKPOINT_KINDS, partial(add_checkpoint, self.tables["snapshots"])),
             **dict.fromkeys(SETTING_KINDS, partial(add_setting, self.tables["settings"])),
         }
         """Functions of a record, its event and the code of its reason, by kind; None: its whole detail remains."""
@@ -248,11 +253,11 @@ class TapeTables:
     def _enter_records(self, contents: JournalContents) -> None:
         events = self.tables["events"]
         batch = event_columns(contents.records, events.rows, events.width, self.words, self._seqs)
-        processes = self._lives.count(batch)
+        processes = self._incarnations.count(batch)
         self.tables["merges"].widen(max(0, processes - FIRST_LEARNER))
         events.widen(processes)
         events.append(batch.columns, len(batch.records))
-        self._lives.add(batch)
+        self._incarnations.add(batch)
         self._enter_details(batch, self._enter_kinds(batch))
 
     def _enter_kinds(self, batch: RecordBatch) -> ExtraDetailsByEvent:

@@ -16,7 +16,7 @@ from workbench.tape.causality.queries import index_of
 from workbench.tape.errors import TapeError, first_line
 from workbench.tape.journal.file import Input
 from workbench.tape.schema import EVENTS, GROUPS, NO_WORD
-from workbench.tape.store.row_builders import EVAL_COLUMNS, FOLD_COLUMNS, STEP_COLUMNS, STEP_MEASURES
+from workbench.tape.store.row_builders import EVAL_COLUMNS, FOLD_COLUMNS, STEP_COLUMNS, STEP_METRICS
 from workbench.tape.store.tables import ARRIVAL_COLUMNS, LIST_COLUMNS, MERGE_COLUMNS
 
 DetailsByEvent = dict[int, dict[str, Any]]
@@ -94,7 +94,7 @@ class LazyDetails:
 
     def __init__(self, table: Any, data: bytes) -> None:
         self.events, self._slices = np.asarray(table["event"]), ByteSlices(table, data)
-        self._found, self._known = np.empty(len(self.events), object), np.zeros(len(self.events), bool)
+        self._decoded, self._known = np.empty(len(self.events), object), np.zeros(len(self.events), bool)
 
     def rows(self, rows: np.ndarray[Any, Any]) -> list[tuple[dict[str, Any], list[str], Any, Any]]:
         """Return detail, absent keys, cause and reason of some rows, as /details holds them."""
@@ -106,9 +106,9 @@ class LazyDetails:
         except msgspec.DecodeError as error:
             raise TapeError(f"the details of events are damaged: {first_line(error)}") from error
         decoded = dict(zip(distinct, whole, strict=True))
-        self._found[new] = np.fromiter(map(decoded.__getitem__, pieces), object, len(new))
+        self._decoded[new] = np.fromiter(map(decoded.__getitem__, pieces), object, len(new))
         self._known[new] = True
-        return list(self._found[rows])
+        return list(self._decoded[rows])
 
     def of(self, events: np.ndarray[Any, Any]) -> dict[int, dict[str, Any]]:
         """Return the details of some events, ascending, by event; without those that have none."""
@@ -136,10 +136,10 @@ def _details(tree: xr.DataTree, kinds: np.ndarray[Any, Any]) -> DetailsByEvent:
     kept = {"steps": STEP_COLUMNS, "folds": FOLD_COLUMNS, "evals": EVAL_COLUMNS, "merges": MERGE_COLUMNS}
     for name, names in kept.items():
         _from_table(tree, name, names, "event", slice(None), result)
-    measures: DetailsByEvent = {}
-    measured = [name for name in STEP_MEASURES if name in tree["steps"].dataset]  # older netCDF exports have none
-    _from_table(tree, "steps", measured, "event", slice(None), measures)
-    for event, values in measures.items():
+    metrics: DetailsByEvent = {}
+    measured = [name for name in STEP_METRICS if name in tree["steps"].dataset]  # older netCDF exports have none
+    _from_table(tree, "steps", measured, "event", slice(None), metrics)
+    for event, values in metrics.items():
         result.setdefault(event, {})["measures"] = values
     _eval_versions(tree["evals"].dataset, result)
     for key, kind in (("event", Kind.FRAGMENT_ARRIVED), ("fate_event", Kind.FRAGMENT_DROPPED)):

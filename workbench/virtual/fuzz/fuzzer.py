@@ -39,7 +39,7 @@ class ScheduleOutcome(msgspec.Struct):
     rounds: int
     records: int
     time_s: float
-    struck: list[tuple[str, tuple[int, ...]]]
+    injected: list[tuple[str, tuple[int, ...]]]
     gap: float
 
 
@@ -108,7 +108,7 @@ def run(schedule: Schedule) -> ScheduleOutcome:
         world.syncer.machine.state.opened_t,
         len(world.records),
         world.now / SECOND,
-        world.struck,
+        world.injected,
         watch.liveness.longest,
     )
 
@@ -303,9 +303,9 @@ def explore(
         events += outcome.events
         merges += outcome.merges
         rounds_min = min(rounds_min, outcome.merges)
-        faults_min = min(faults_min, len(outcome.struck))
+        faults_min = min(faults_min, len(outcome.injected))
         gap = max(gap, outcome.gap)
-        for kind, states in outcome.struck:
+        for kind, states in outcome.injected:
             for state in set(states):
                 coverage[kind][RoundState(state).name] += 1
         if outcome.failure:

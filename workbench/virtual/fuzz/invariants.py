@@ -34,7 +34,7 @@ class InvariantChecker:
         self.own_steps: dict[tuple[int, int], int] = {}
         self.touched: set[int] = set()
         self.merged_by: dict[tuple[int, int], list[tuple[int, tuple[int, ...]]]] = {}
-        self.snapshots: dict[int, tuple[list[int], dict[int, int]]] = {}
+        self.checkpoints: dict[int, tuple[list[int], dict[int, int]]] = {}
         self.kept_bases: dict[int, set[int]] = {}
         self.captured_on: dict[tuple[int, int, int], int] = {}  # base by (learner, fragment, own step)
         self.journal = JournalChecks(learners, ledger.fragments)
@@ -44,7 +44,7 @@ class InvariantChecker:
             act.Send: self._sends,
             act.Merge: self._merges,
             act.Commit: self._commits,
-            act.TakeCheckpoint: self._snapshot_begins,
+            act.TakeCheckpoint: self._checkpoint_begins,
             act.KeepCheckpointPart: self._part_comes,
             act.StartStep: self._starts,
             act.Capture: self._captures,
@@ -191,7 +191,7 @@ class InvariantChecker:
 
     # snapshots, and what follows from them
 
-    def _snapshot_begins(self, world: World, process: int, order: act.TakeCheckpoint) -> None:
+    def _checkpoint_begins(self, world: World, process: int, order: act.TakeCheckpoint) -> None:
         if order.versions != self.ledger.versions:
             broken("12: a snapshot of other versions than the slots hold", (order.versions, self.ledger.versions))
         inside = {
@@ -200,13 +200,13 @@ class InvariantChecker:
             )
             for learner in world.learners
         }
-        self.snapshots[order.snapshot] = (list(order.versions), inside)
+        self.checkpoints[order.snapshot] = (list(order.versions), inside)
 
     def _part_comes(self, world: World, process: int, order: act.KeepCheckpointPart) -> None:
         """Check a snapshot by what the learner's parameters contain, not by its counters."""
         held = self.ledger.payloads[order.handle]
         assert isinstance(held, SymbolicState)
-        versions, inside = self.snapshots[order.snapshot]
+        versions, inside = self.checkpoints[order.snapshot]
         if held.learner != order.learner:
             broken("12: another learner's part", (order.learner, held.learner))
         if any(base > version for base, version in zip(held.base, versions, strict=True)):

@@ -56,7 +56,7 @@ class JournalChecks:
         self.healed: dict[int, tuple[int, int]] = {}
         self.stamps: dict[int, list[int]] = {}
         self.epoch = 0
-        self.struck: set[int] = set()
+        self.injected: set[int] = set()
         self.asked: set[tuple[int, int, int]] = set()  # (learner, fragment, base) of all PULLs
         self.buffered: set[tuple[int, int]] = set()  # (learner, fragment)
         self.from_buffer: set[tuple[int, int]] = set()  # (round, learner)
@@ -111,21 +111,21 @@ class JournalChecks:
         if record.step != self.steps.get(learner, 0) + 1:
             broken("8: own steps are not consecutive", (learner, self.steps.get(learner, 0), record.step))
         self.steps[learner] = record.step
-        if record.value != record.value and record.process not in self.struck:
+        if record.value != record.value and record.process not in self.injected:
             broken("11 (section): a learner trains on another's spoilt numbers", (learner, record.step))
 
     def on_fault_applied(self, world: World, record: Record) -> None:
         if record.detail["round"] < 0:
-            self.struck.add(record.process)
+            self.injected.add(record.process)
 
     def on_state_adopted(self, world: World, record: Record) -> None:
         """Handle an adoption: the learner holds the run's first weights, or the syncer's versions."""
         if record.reason in ("initial", RENEWED):
-            self.struck.discard(record.process)
+            self.injected.discard(record.process)
 
     def on_restored(self, world: World, record: Record) -> None:
         """Expect faults in a restored learner: the snapshot may be from before it noticed them."""
-        self.struck.add(record.process)
+        self.injected.add(record.process)
 
     def on_learner_joined(self, world: World, record: Record) -> None:
         learner = learner_of(record.peer)
