@@ -28,7 +28,7 @@ help:
 	@echo "make quick   tests without processes and browser"
 	@echo "make check   format, lint, words, types, import order"
 	@echo "make bench   benchmarks, as ratios measured here"
-	@echo "make science train what docs/findings.md lacks, and write it anew; from nothing, about three hours"
+	@echo "make science train what docs/results/findings.md lacks, and write it anew; from nothing, about three hours"
 	@echo "make format  let ruff format the sources"
 	@echo "make docs    the manual as a site that needs no network: build/docs/index.html"
 	@echo "make reference  write the manual's reference pages anew, from the code"

@@ -1,4 +1,4 @@
-"""Runs behind ``docs/findings.md``: ``make science`` trains those that its results file lacks, then writes the page.
+"""Runs behind ``docs/results/findings.md``: ``make science`` trains those that its results file lacks, then writes the page.
 
 Settings x seeds are trained in virtual time with real gradients, by the engine of `workbench.sweep`.  A run that is in
 the file is never trained again; a stop loses the runs in hand.  ``python -m docs.make.science page`` trains nothing.

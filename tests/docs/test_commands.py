@@ -185,7 +185,7 @@ def workspace(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Workspace]:
 
 
 def _write_logs(folder: Path) -> None:
-    """Write the map of docs/importing.md, two replicas' logs that fit it, and a cluster's failures."""
+    """Write the map of docs/analyse/importing.md, two replicas' logs that fit it, and a cluster's failures."""
     (map_,) = (block.text for block in blocks(ROOT / "docs" / "importing.md") if block.kind == "toml")
     (folder / "map.toml").write_text(map_, encoding="utf-8")
     assert tomllib.loads(map_)["replica"] == "rank"

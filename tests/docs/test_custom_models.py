@@ -1,4 +1,4 @@
-"""The examples of docs/custom-models.md train from notebook cells, and replay without them."""
+"""The examples of docs/extend/custom-models.md train from notebook cells, and replay without them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The examples of docs/extending.md run: as written, in virtual time."""
+"""The examples of docs/extend/extending.md run: as written, in virtual time."""
 
 from __future__ import annotations
 

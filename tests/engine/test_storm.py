@@ -38,7 +38,7 @@ SHORT = (
     Fault("exit", 15 * SECOND, 2, SECOND),
 )
 HANG_FACTOR = 10
-"""Times the bound B between two merges (docs/protocol.md, "Liveness"); on a busy machine B itself may be exceeded."""
+"""Times the bound B between two merges (docs/design/protocol.md, "Liveness"); on a busy machine B itself may be exceeded."""
 STORM_S = 285.0
 PAIRS = 3
 

@@ -1,4 +1,4 @@
-"""Invariants of docs/protocol.md for the breadth-first search: each checks one step, or one world.
+"""Invariants of docs/design/protocol.md for the breadth-first search: each checks one step, or one world.
 
 They trust no counter of a machine. `SymbolicBackend` says what a learner's parameters hold, merge orders say which steps are
 merged, and records say what is journalled.

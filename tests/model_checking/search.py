@@ -2,7 +2,7 @@
 
 M = 2, P = 2, H = 2, one round in flight, K = 1 and K = 2. From a root, each possible next event is tried in each state.
 The head of a queue arrives or is lost. A step, merge or commit ends. Time passes to the next deadline. A process is
-killed or starts. The invariants of docs/protocol.md are checked in every state and on every move.
+killed or starts. The invariants of docs/design/protocol.md are checked in every state and on every move.
 
 States are remembered as 64-bit hashes. From states in which, faults apart, only time can pass, and from a sample of the
 others, a fair run without further faults has to merge every fragment again.

@@ -1,4 +1,4 @@
-"""Steps that a learner may run ahead of the oldest open round (docs/protocol.md, "Lead")."""
+"""Steps that a learner may run ahead of the oldest open round (docs/design/protocol.md, "Lead")."""
 
 from __future__ import annotations
 

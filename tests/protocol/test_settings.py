@@ -1,4 +1,4 @@
-"""Classes of live settings, their revisions, and when each acts (docs/protocol.md, "Live settings")."""
+"""Classes of live settings, their revisions, and when each acts (docs/design/protocol.md, "Live settings")."""
 
 from __future__ import annotations
 

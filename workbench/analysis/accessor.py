@@ -52,7 +52,7 @@ def _parameter_text(parameter: Parameter) -> str:
 
 
 class TapeAnalyses(TapeAccessor):
-    """Navigation and analyses of a tape, as in ``tape.wb.staleness()``; docs/tables.md lists them."""
+    """Navigation and analyses of a tape, as in ``tape.wb.staleness()``; docs/reference/tables.md lists them."""
 
     at = _method(state_at.at)
     weights = _method(weights)

@@ -1,4 +1,4 @@
-"""Label of a result whose method is partly emulated (docs/methods.md, "What is exact, emulated and left out")."""
+"""Label of a result whose method is partly emulated (docs/reference/methods.md, "What is exact, emulated and left out")."""
 
 from __future__ import annotations
 

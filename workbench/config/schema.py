@@ -2,7 +2,7 @@
 
 TOML files, ``--set KEY=VALUE``, arguments of `RunConfig`, live settings and the tape have the same keys. Keys of a
 nested group are written ``group.key`` (``model.width``). Ranges, choices, live settings, what-if classes, hints, forms,
-``workbench train --keys`` and ``docs/settings.md`` are made from the declarations.
+``workbench train --keys`` and ``docs/reference/settings.md`` are made from the declarations.
 """
 
 from __future__ import annotations

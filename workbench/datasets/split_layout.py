@@ -43,7 +43,7 @@ class NamePart(NamedTuple):
 
 
 def splits_by_layout(files: Sequence[SourceFile]) -> NamedSplits:
-    """Return the splits of a corpus; ``docs/data.md`` has the rules."""
+    """Return the splits of a corpus; ``docs/train/data.md`` has the rules."""
     data = _files_with_splits(files)
     if not any(ANY_SPLIT_WORD.search(file.name.lower()) for file in data):
         return NamedSplits(set(), set(), [])

@@ -99,7 +99,7 @@ def launch(
     detach : bool
         Whether the run continues when this process ends; otherwise it ends within seconds, its tape closed.
     faults : list of dict, path or FaultPlan, optional
-        Tables of a scenario (`docs/faults.md`), or its file; times count from the start of rounds.
+        Tables of a scenario (`docs/faults/faults.md`), or its file; times count from the start of rounds.
     listening : Listening, optional
         Start no learners: they come by hand, to this address.
     under : path, optional
@@ -112,7 +112,7 @@ def launch(
     elastic : bool
         A node that joins the cluster becomes one more learner.
     mirror : str or path, optional
-        URL or folder to which journal, checkpoints and tape are copied in the background (`docs/mirror.md`).
+        URL or folder to which journal, checkpoints and tape are copied in the background (`docs/deploy/mirror.md`).
     lease_s : float
         Silence of a mirrored run after which another host may take over [s].
     **settings

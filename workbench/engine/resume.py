@@ -91,7 +91,7 @@ def resume(
     Parameters
     ----------
     run : path or str
-        Its folder, or the URL of its mirror (`docs/mirror.md`).
+        Its folder, or the URL of its mirror (`docs/deploy/mirror.md`).
     snapshot : int, optional
         Go back to this one.
     detach : bool
@@ -169,7 +169,7 @@ def standby(
     trust: bool = False,
     data: str | Path | None = None,
 ) -> Run:
-    """Start a supervisor that follows a mirror, and resumes its run when the lease runs out (`docs/mirror.md`).
+    """Start a supervisor that follows a mirror, and resumes its run when the lease runs out (`docs/deploy/mirror.md`).
 
     Whatever could keep it from taking over is refused now (`ConfigError`, `TapeError`).
     """

@@ -1,7 +1,7 @@
 """Faults to inject: one table of their kinds, for real processes and for virtual time.
 
 They are not part of the protocol: the state machines of learner and syncer do not know them. The supervisor injects and
-records them. Scenarios, ``--chaos``, forms, storms and ``docs/fault-kinds.md`` are made from the table.
+records them. Scenarios, ``--chaos``, forms, storms and ``docs/faults/fault-kinds.md`` are made from the table.
 """
 
 from __future__ import annotations

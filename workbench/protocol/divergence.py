@@ -1,4 +1,4 @@
-"""Detection of a run that has diverged (docs/faults.md, "Runs that cannot go on").
+"""Detection of a run that has diverged (docs/faults/faults.md, "Runs that cannot go on").
 
 The detector reads the journal and owns no clock. Its driver ends the run with `StopAsked`, which is a recorded input,
 so the end replays under any revision of the rules.

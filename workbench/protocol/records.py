@@ -4,7 +4,7 @@ A record is one row of ``/events`` on the tape. All kinds have the same columns;
 ``detail`` has data of one kind only, which the recorder writes to a table for that kind.
 
 Every process numbers its records, keeps them until they are acknowledged, and sends them before or with every message
-(docs/protocol.md, "Log before effect").
+(docs/design/protocol.md, "Log before effect").
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Second run of the machines on their recorded inputs, which must make the same records.
 
-So every real run tests the machine: its decisions, not only the sums that follow from them (docs/protocol.md,
+So every real run tests the machine: its decisions, not only the sums that follow from them (docs/design/protocol.md,
 "Invariants").
 """
 

@@ -17,7 +17,7 @@ Sides = Mapping[Any, xr.Dataset]
 
 
 class Caveat(NamedTuple):
-    """A limit of a verdict; `docs/sweeps.md` lists the codes."""
+    """A limit of a verdict; `docs/analyse/sweeps.md` lists the codes."""
 
     code: str
     text: str

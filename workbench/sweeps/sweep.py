@@ -96,7 +96,7 @@ def sweep(
     ----------
     settings : mapping or path
         Lists of values by key, as in ``{"merge": ["rda", "mean"]}``; ``method`` and ``chaos`` are keys too.  Or a TOML
-        file (`docs/sweeps.md`).
+        file (`docs/analyse/sweeps.md`).
     seeds : int or sequence of int
         Number of seeds, starting with the run's own, or a list of them; 5 by default.
     config : RunConfig, optional
@@ -106,7 +106,7 @@ def sweep(
     chaos : str
         Random faults, as in ``mtbi=40s,kinds=kill,stall``; runs with the same seed have them at the same times.
     on : str
-        ``ray`` trains on a Ray cluster (`docs/sweeps.md`); by default the runs train on this machine.
+        ``ray`` trains on a Ray cluster (`docs/analyse/sweeps.md`); by default the runs train on this machine.
     progress : callable, optional
         Called with (merges done, merges, remark).
     tune : bool, list of str or mapping, optional

@@ -46,7 +46,7 @@ def open_tape(path: str | Path) -> Tape:
     Returns
     -------
     xarray.DataTree
-        Groups of the tape (docs/tape.md); ``tree.wb`` navigates.  ``attrs["torn_bytes"]`` counts the bytes of a torn
+        Groups of the tape (docs/reference/tape.md); ``tree.wb`` navigates.  ``attrs["torn_bytes"]`` counts the bytes of a torn
         record that were cut from the end of the journal.
 
     Raises

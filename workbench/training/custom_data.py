@@ -83,7 +83,7 @@ def _is_token_array(value: Any) -> bool:
 
 
 def count_tokens(batch: Any) -> int:
-    """Return the tokens in a micro-batch; without token ids in it, its examples (docs/custom-models.md).
+    """Return the tokens in a micro-batch; without token ids in it, its examples (docs/extend/custom-models.md).
 
     >>> ids = np.zeros((4, 9), np.int32)
     >>> count_tokens(ids), count_tokens((ids, ids)), count_tokens({"image": np.zeros((5, 8, 8))})

@@ -35,7 +35,7 @@ TENSORS = "tensors"
 
 
 class HostCopy:
-    """Tensors of each fragment at its last publication, with their local step (docs/protocol.md, "Pulls").
+    """Tensors of each fragment at its last publication, with their local step (docs/design/protocol.md, "Pulls").
 
     Publishing costs a reference for each tensor. Only a fragment that is pulled is copied, while the next step runs.
     """

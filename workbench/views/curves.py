@@ -304,7 +304,7 @@ def waits(
 ) -> hv.Overlay:
     """Time between merges, less pauses of the syncer, beside the bound B.
 
-    A wait above B (docs/protocol.md, "Liveness") is no error by itself: B holds while K learners can take part and a
+    A wait above B (docs/design/protocol.md, "Liveness") is no error by itself: B holds while K learners can take part and a
     merge is due.
 
     Parameters

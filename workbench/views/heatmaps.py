@@ -98,7 +98,7 @@ def staleness(
     ----------
     source : tape, run folder, run, or Dataset of ``tape.wb.staleness()``
     measure : str
-        ``lag`` [s], ``seconds`` [s], ``steps``, ``rounds`` or ``versions`` (docs/metrics.md).
+        ``lag`` [s], ``seconds`` [s], ``steps``, ``rounds`` or ``versions`` (docs/analyse/metrics.md).
     width, height, theme : optional
         Size [pixels]; ``light`` or ``dark``.
 

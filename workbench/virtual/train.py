@@ -187,7 +187,7 @@ def train_virtual(
     out : path, optional
         Folder of the run, refused if it holds anything; by default a new one under ``runs``.
     faults : list of dict, path or FaultPlan, optional
-        Tables of a scenario (`docs/faults.md`), or its file.
+        Tables of a scenario (`docs/faults/faults.md`), or its file.
     progress : callable, optional
         Called repeatedly.
     **settings

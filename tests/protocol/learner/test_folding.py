@@ -1,4 +1,4 @@
-"""Folds of updates at a learner (docs/protocol.md, "The learner's boundary")."""
+"""Folds of updates at a learner (docs/design/protocol.md, "The learner's boundary")."""
 
 from __future__ import annotations
 

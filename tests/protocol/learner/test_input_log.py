@@ -1,4 +1,4 @@
-"""A learner's inputs travel with the records that they led to (docs/protocol.md, "Log before effect")."""
+"""A learner's inputs travel with the records that they led to (docs/design/protocol.md, "Log before effect")."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Life, boundary, heartbeats and settings of a learner (docs/protocol.md)."""
+"""Life, boundary, heartbeats and settings of a learner (docs/design/protocol.md)."""
 
 from __future__ import annotations
 

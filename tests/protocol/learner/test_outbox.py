@@ -1,4 +1,4 @@
-"""Records are sent once per connection and kept until acknowledged (docs/protocol.md, "Log before effect")."""
+"""Records are sent once per connection and kept until acknowledged (docs/design/protocol.md, "Log before effect")."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Clean, ready and admitted learners, grace windows and pull limits (docs/protocol.md, "Who takes part")."""
+"""Clean, ready and admitted learners, grace windows and pull limits (docs/design/protocol.md, "Who takes part")."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Records before effects; fragments and refusals (docs/protocol.md, "Pulls")."""
+"""Records before effects; fragments and refusals (docs/design/protocol.md, "Pulls")."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Timeouts, suspension of the syncer, and its heartbeat (docs/protocol.md, "Membership")."""
+"""Timeouts, suspension of the syncer, and its heartbeat (docs/design/protocol.md, "Membership")."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Grace windows, their averages, and the pull limit (docs/protocol.md, "Pacing and grace")."""
+"""Grace windows, their averages, and the pull limit (docs/design/protocol.md, "Pacing and grace")."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Joins, incarnations, losses, suspension of the syncer, missing quorum (docs/protocol.md, "Membership")."""
+"""Joins, incarnations, losses, suspension of the syncer, missing quorum (docs/design/protocol.md, "Membership")."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""From contributions to a committed version, or to a skipped round (docs/protocol.md, "Rounds")."""
+"""From contributions to a committed version, or to a skipped round (docs/design/protocol.md, "Rounds")."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Opening of rounds, and skipping by whole periods (docs/protocol.md, "Pacing and grace")."""
+"""Opening of rounds, and skipping by whole periods (docs/design/protocol.md, "Pacing and grace")."""
 
 from __future__ import annotations
 

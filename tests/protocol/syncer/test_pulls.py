@@ -1,4 +1,4 @@
-"""A learner's answers to pulls, in the middle of a step (docs/protocol.md, "Pulls")."""
+"""A learner's answers to pulls, in the middle of a step (docs/design/protocol.md, "Pulls")."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rounds from OPEN to their end, and their pulls (docs/protocol.md, "Rounds")."""
+"""Rounds from OPEN to their end, and their pulls (docs/design/protocol.md, "Rounds")."""
 
 from __future__ import annotations
 

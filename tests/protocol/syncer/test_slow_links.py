@@ -1,4 +1,4 @@
-"""A round waits for no fragment that is far away (docs/protocol.md, "Rounds")."""
+"""A round waits for no fragment that is far away (docs/design/protocol.md, "Rounds")."""
 
 from __future__ import annotations
 

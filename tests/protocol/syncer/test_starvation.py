@@ -1,4 +1,4 @@
-"""Starved learners are reported with cause and remedy (docs/protocol.md, "Starved learners")."""
+"""Starved learners are reported with cause and remedy (docs/design/protocol.md, "Starved learners")."""
 
 from __future__ import annotations
 

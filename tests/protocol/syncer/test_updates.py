@@ -1,4 +1,4 @@
-"""One re-send rule, one waiting UPDATE for each fragment (docs/protocol.md, "Updates and re-sending")."""
+"""One re-send rule, one waiting UPDATE for each fragment (docs/design/protocol.md, "Updates and re-sending")."""
 
 from __future__ import annotations
 

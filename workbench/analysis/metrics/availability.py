@@ -1,4 +1,4 @@
-"""The bound B on the wait for a merge, and the time beyond it (docs/protocol.md, "Liveness").
+"""The bound B on the wait for a merge, and the time beyond it (docs/design/protocol.md, "Liveness").
 
 A merge comes within B of the moment at which K clean learners have g >= t - 1, t the oldest round in flight:
 

@@ -17,7 +17,7 @@ from workbench.protocol.records import Kind, learner_of
 from workbench.protocol.syncer.guards import REFUSED
 
 PHASES = ("noticed", "restarted", "state", "step", "merge")
-"""Phases of a recovery, each named by its end (docs/metrics.md, "Faults")."""
+"""Phases of a recovery, each named by its end (docs/analyse/metrics.md, "Faults")."""
 ENDLESS_NS = 2**62
 EARLY_NS = 20_000_000
 """Time by which an effect may precede the record of its fault, which is written after it struck."""

@@ -1,4 +1,4 @@
-"""Goodput, badput by cause and uptime (docs/metrics.md).
+"""Goodput, badput by cause and uptime (docs/analyse/metrics.md).
 
 Steps are timed on the learner's clock, membership on the syncer's and the supervisor's; all count from the start of the
 run. A step's ``waited_ns`` holds waiting inside the step and before it. The part that fits into the gap before the step

@@ -1,4 +1,4 @@
-"""Token ledger: the fate of every processed token, over the merges, by reason and by learner (docs/metrics.md)."""
+"""Token ledger: the fate of every processed token, over the merges, by reason and by learner (docs/analyse/metrics.md)."""
 
 from __future__ import annotations
 

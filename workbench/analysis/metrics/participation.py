@@ -1,4 +1,4 @@
-"""Participation: contributions merged over those expected, and the reasons for missing ones (docs/metrics.md)."""
+"""Participation: contributions merged over those expected, and the reasons for missing ones (docs/analyse/metrics.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Age, weight and direction of every merged contribution (docs/metrics.md)."""
+"""Age, weight and direction of every merged contribution (docs/analyse/metrics.md)."""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ NOT_INHERITED = ("model.pretrained", "model.from_scratch", "model.numerics", "mo
 LARGE_PARAMS = 50_000_000
 """Parameters in embedding and MLPs from which a checkpoint counts as large."""
 EXPORT_FORMAT = "1"
-"""Version of the metadata in a safetensors export (docs/pretraining.md)."""
+"""Version of the metadata in a safetensors export (docs/train/pretraining.md)."""
 
 
 def is_run(name: str) -> bool:

@@ -1,4 +1,4 @@
-"""Start of a learner, its boundary between two steps, and its end (docs/protocol.md, "The learner's boundary")."""
+"""Start of a learner, its boundary between two steps, and its end (docs/design/protocol.md, "The learner's boundary")."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Inputs of a learner's machine, for the journal (docs/protocol.md, "Log before effect").
+"""Inputs of a learner's machine, for the journal (docs/design/protocol.md, "Log before effect").
 
 The inputs that led to a record are sent with it, and are acknowledged, sent again and dropped with it. Data that the
 journal has already is not repeated: a message of the syncer is represented by its number, and the values of a finished

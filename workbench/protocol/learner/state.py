@@ -113,7 +113,7 @@ class PublishedCounters(msgspec.Struct, gc=False):
 
 
 class Outbox(msgspec.Struct):
-    """Records that the journal has not acknowledged yet (docs/protocol.md, "Log before effect").
+    """Records that the journal has not acknowledged yet (docs/design/protocol.md, "Log before effect").
 
     Each channel of a connection carries every one of them once. They are sent again on a new connection, or if no
     acknowledgement comes for a while. The journal recognises duplicates by their seq.

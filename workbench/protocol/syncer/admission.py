@@ -26,7 +26,7 @@ def base_fits(state: SyncerState, member: Member, p: int, base: int) -> bool:
 
 
 def is_clean(state: SyncerState, member: Member, p: int, now: int) -> bool:
-    """Return whether the learner is clean for fragment ``p`` (docs/protocol.md, "Who takes part")."""
+    """Return whether the learner is clean for fragment ``p`` (docs/design/protocol.md, "Who takes part")."""
     return (
         member.connected
         and member.healed

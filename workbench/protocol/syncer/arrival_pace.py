@@ -1,4 +1,4 @@
-"""Rounds of asynchronous methods: every K arrivals make a merge (docs/protocol.md, "Pace by arrivals")."""
+"""Rounds of asynchronous methods: every K arrivals make a merge (docs/design/protocol.md, "Pace by arrivals")."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Snapshots: a consistent cut of all processes by markers (docs/protocol.md, "Checkpoints and resume").
+"""Snapshots: a consistent cut of all processes by markers (docs/design/protocol.md, "Checkpoints and resume").
 
 The syncer records its own state and sends a MARKER on every channel. Each learner takes its state at its first boundary
 after the first MARKER, and sends its own MARKERs after its earlier messages (Chandy and Lamport, "Distributed

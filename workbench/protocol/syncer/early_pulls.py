@@ -1,4 +1,4 @@
-"""PULLs ahead of their round, for far and slow learners (docs/protocol.md, "Far and slow learners")."""
+"""PULLs ahead of their round, for far and slow learners (docs/design/protocol.md, "Far and slow learners")."""
 
 from __future__ import annotations
 

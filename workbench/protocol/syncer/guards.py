@@ -1,4 +1,4 @@
-"""Guards, which refuse contributions for their content; quarantine; the quorum (docs/protocol.md, "Guards").
+"""Guards, which refuse contributions for their content; quarantine; the quorum (docs/design/protocol.md, "Guards").
 
 A guard decides by measured numbers that are part of an input. So equal inputs lead to equal decisions.
 """

@@ -1,4 +1,4 @@
-"""Contributions that outlive a round (docs/protocol.md, "Late contributions").
+"""Contributions that outlive a round (docs/design/protocol.md, "Late contributions").
 
 A PULL that no round waits for is a `Reservation`. Its answer is buffered, and the next merge of the fragment takes it.
 Until then the learner gets no newer version of the fragment (`updates.is_withheld`). So every UPDATE still decides all

@@ -1,4 +1,4 @@
-"""Membership: joins, re-joins, losses and progress of learners (docs/protocol.md, "Membership")."""
+"""Membership: joins, re-joins, losses and progress of learners (docs/design/protocol.md, "Membership")."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""State of a restarted syncer, from its journal or a snapshot (docs/protocol.md, "Syncer restart")."""
+"""State of a restarted syncer, from its journal or a snapshot (docs/design/protocol.md, "Syncer restart")."""
 
 from __future__ import annotations
 

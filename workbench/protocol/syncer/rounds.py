@@ -1,4 +1,4 @@
-"""Rounds (t, p) from their opening to the PULLs (docs/protocol.md, "Rounds" and "Pacing and grace").
+"""Rounds (t, p) from their opening to the PULLs (docs/design/protocol.md, "Rounds" and "Pacing and grace").
 
 `merging` has the second half.
 """

@@ -17,7 +17,7 @@ from workbench.protocol.settings import FixedSettings, MergeSettings, VersionedS
 
 
 class RoundState(IntEnum):
-    """States of a round (docs/protocol.md, "Rounds"); closed rounds leave the table."""
+    """States of a round (docs/design/protocol.md, "Rounds"); closed rounds leave the table."""
 
     OPEN = 0
     READY = 1
@@ -336,7 +336,7 @@ def _sampled(average: float, sample: float, known: bool) -> float:
 
 
 def shift(state: SyncerState, gap: int, heard_least: int = NEVER) -> None:
-    """Shift all times by ``gap`` after this process was suspended (docs/protocol.md, "Suspended processes").
+    """Shift all times by ``gap`` after this process was suspended (docs/design/protocol.md, "Suspended processes").
 
     No learner counts as last heard of before ``heard_least``: messages that arrived meanwhile are handled before any
     timeout.
@@ -415,7 +415,7 @@ class CheckpointInProgress(msgspec.Struct):
 
 
 LATE_WAKE_NS = 500_000_000
-"""Delay of a wake-up above which the process counts as suspended (docs/protocol.md, "Suspended processes")."""
+"""Delay of a wake-up above which the process counts as suspended (docs/design/protocol.md, "Suspended processes")."""
 
 
 class SyncerCore:

@@ -1,4 +1,4 @@
-"""Transfer of a peer's state to a joining learner (docs/protocol.md, "State of a joining learner").
+"""Transfer of a peer's state to a joining learner (docs/design/protocol.md, "State of a joining learner").
 
 The syncer asks on behalf of the joiner, because it knows the healed learners. The state must have at least the syncer's
 versions. No snapshot starts during a transfer.

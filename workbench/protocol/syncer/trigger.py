@@ -1,4 +1,4 @@
-"""Rounds that the ``trigger`` declines (docs/protocol.md, "Topology, trigger and work")."""
+"""Rounds that the ``trigger`` declines (docs/design/protocol.md, "Topology, trigger and work")."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Local steps that reached no journal (docs/protocol.md, "Checkpoints and resume").
+"""Local steps that reached no journal (docs/design/protocol.md, "Checkpoints and resume").
 
 A learner that follows a failover begins a new life in the same process. The records of its last steps were lost with
 the former syncer, or never sent. So it reports totals over all lives of its process, and the syncer subtracts what the

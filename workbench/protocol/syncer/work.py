@@ -1,4 +1,4 @@
-"""Assignments of the ``work`` policy to the learners (docs/protocol.md, "Topology, trigger and work")."""
+"""Assignments of the ``work`` policy to the learners (docs/design/protocol.md, "Topology, trigger and work")."""
 
 from __future__ import annotations
 

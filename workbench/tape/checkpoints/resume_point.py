@@ -1,7 +1,7 @@
 """Starting point of a resume: the journal and the committed fragments if they are intact, else a snapshot.
 
 With intact slots nothing that was merged is lost.  Else, or when a snapshot is asked for, everything returns to that
-snapshot and the next epoch begins (docs/protocol.md, "Checkpoints and resume").
+snapshot and the next epoch begins (docs/design/protocol.md, "Checkpoints and resume").
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The append-only journal of a run (docs/protocol.md, "Log before effect"), and a reader that copes with any end of it.
+"""The append-only journal of a run (docs/design/protocol.md, "Log before effect"), and a reader that copes with any end of it.
 
 A frame is 16 bytes of head (length of the payload, kind, three zero bytes, xxh3-64 of the payload seeded with length
 and kind) and the payload in msgpack. The first frame of a file is its header.

@@ -1,4 +1,4 @@
-"""Invariants of docs/protocol.md, checked after every event of a virtual run.
+"""Invariants of docs/design/protocol.md, checked after every event of a virtual run.
 
 `InvariantChecker` sees every input, action and record. It has its own account of the truth (journalled records, open rounds, steps
 in each learner's parameters) and trusts no counter of a machine.

@@ -1,4 +1,4 @@
-"""Invariants of docs/protocol.md that the journal alone shows, and liveness."""
+"""Invariants of docs/design/protocol.md that the journal alone shows, and liveness."""
 
 from __future__ import annotations
 
