@@ -58,7 +58,7 @@ def _decoder_settings(config: dict[str, Any], path: Path) -> dict[str, Any]:
     if config.get("num_key_value_heads") is None:
         config["num_key_value_heads"] = config.get("num_attention_heads")
     _check_sizes(config, (LLAMA_KEYS[name] for name in ("layers", "width", "heads", "kv_heads", "mlp", "vocab")), path)
-    implemented = {
+    implemented: dict[str, tuple[Any, ...]] = {
         "hidden_act": ("silu", "swish"),
         # Qwen2 has its biases whatever this key says; elsewhere it would also give the output projection one.
         "attention_bias": (False, True) if family.qkv_bias else (False,),
