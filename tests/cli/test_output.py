@@ -7,7 +7,8 @@ import sys
 import numpy as np
 import pytest
 
-from workbench.cli import output, units
+from workbench.cli import output
+from workbench.utils import formatting
 from workbench.utils.progress import reporting
 
 
@@ -29,7 +30,7 @@ from workbench.utils.progress import reporting
     ],
 )
 def test_numbers_are_written_for_people(value: object, text: str) -> None:
-    assert output.number(value) == text
+    assert formatting.number(value) == text
 
 
 def test_json_is_standard_whatever_it_holds(capsys: pytest.CaptureFixture[str]) -> None:
@@ -113,14 +114,14 @@ def test_a_curve_of_equal_values_is_level() -> None:
     [(None, "none"), (0.0, "0 s"), (1e-4, "100 µs"), (0.0125, "12.5 ms"), (59.94, "59.9 s"), (605.0, "10 min 5 s")],
 )
 def test_times_have_the_unit_that_suits_them(value: float | None, text: str) -> None:
-    assert units.seconds(value) == text
+    assert formatting.seconds(value) == text
 
 
 def test_spreads_in_a_cell() -> None:
     spread = {"count": 3, "median": 0.0012, "p95": 0.5, "max": 2.0}
-    assert units.three(spread, units.seconds) == "1.2 ms / 500 ms / 2 s"
-    assert units.three(spread, units.milliseconds, "/") == "1.2/500/2,000"
-    assert units.three({"count": 0, "median": None, "p95": None, "max": None}) == "none"
+    assert formatting.median_p95_max(spread, formatting.seconds) == "1.2 ms / 500 ms / 2 s"
+    assert formatting.median_p95_max(spread, formatting.milliseconds, "/") == "1.2/500/2,000"
+    assert formatting.median_p95_max({"count": 0, "median": None, "p95": None, "max": None}) == "none"
 
 
 def test_what_a_function_prints_meanwhile_is_no_part_of_the_result(capsys: pytest.CaptureFixture[str]) -> None:

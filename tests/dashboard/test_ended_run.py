@@ -31,7 +31,7 @@ from workbench.protocol.divergence import ADVICE, DIVERGED
 from workbench.protocol.records import Kind, process_of
 from workbench.protocol.syncer.guards import HEALED
 from workbench.tape.run_folder import OUTCOME_FILE
-from workbench.views import formatting
+from workbench.utils import formatting
 from workbench.views.status import ended_cell
 
 pytestmark = pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")  # names that only Panel 2 knows

@@ -25,7 +25,7 @@ MOVED_MODULES: dict[str, str] = {
     "cli.by_hand": "cli.multihost",
     "cli.findings": "cli.doctor_report",
     "cli.formats": "cli.import_export",
-    "cli.words": "cli.units",
+    "cli.words": "utils.formatting",
     "cluster": "cluster_sim",
     "cluster.failure_logs": "cluster_sim.failure_logs",
     "cluster.failures": "cluster_sim.failures",
@@ -259,7 +259,7 @@ MOVED_MODULES: dict[str, str] = {
     "views.incident_words": "views.incident_text",
     "views.pictures": "views.animation",
     "views.states": "views.status",
-    "views.words": "views.formatting",
+    "views.words": "views.tape_text",
 }
 """Today's module by released module."""
 
@@ -294,7 +294,6 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
     "cli.live": {"Line": "HeadingLine"},
     "cli.output": {"Columns": "ColumnSpecs"},
     "cli.tables": {"MEASURES": "METRICS"},
-    "cli.units": {"yardstick": "validation_set_text"},
     "cluster_sim.failure_logs": {"Failures": "RawFailures"},
     "cluster_sim.hardware": {"Number": "ClusterParameter"},
     "cluster_sim.protocol_rounds": {"Slices": "SliceBackend"},

@@ -6,6 +6,7 @@ import os
 
 from workbench.config import RunConfig
 from workbench.errors import ConfigError
+from workbench.utils.formatting import byte_size
 
 
 def buffer_bytes(max_staleness: int, learners: int, params: int) -> int:
@@ -25,8 +26,8 @@ def check_buffer_fits(max_staleness: int, learners: int, params: int) -> None:
     needed, memory = buffer_bytes(max_staleness, learners, params), physical_memory()
     if max_staleness > RunConfig.max_staleness and needed > memory:
         raise ConfigError(
-            f"max_staleness = {max_staleness} needs up to {needed / 1e9:.3g} GB for the late contributions of "
-            f"{learners} learners and their bases; this machine has {memory / 1e9:.3g} GB (try a smaller "
+            f"max_staleness = {max_staleness} needs up to {byte_size(needed, 'GB', '.3g')} for the late contributions "
+            f"of {learners} learners and their bases; this machine has {byte_size(memory, 'GB', '.3g')} (try a smaller "
             "max_staleness, or fewer learners)",
             code="out_of_range",
             key="max_staleness",

@@ -9,11 +9,13 @@ from typing import TYPE_CHECKING, Any
 
 from rich.text import Text
 
-from workbench.cli import options, output, units
+from workbench.cli import options, output
 from workbench.cli.output import aligned
 from workbench.errors import ConfigError
+from workbench.utils import formatting
 from workbench.utils.files import typed
-from workbench.views.formatting import difference_text, figure_text
+from workbench.utils.formatting import difference_text, figure_text
+from workbench.views import tape_text
 
 if TYPE_CHECKING:
     from workbench.analysis.compare.comparison import Comparison
@@ -150,7 +152,7 @@ def _setting(value: Any) -> str:
 
 
 def _held(value: Any) -> str:
-    return "unknown" if value is None else value[:8] if isinstance(value, str) else output.number(value)
+    return "unknown" if value is None else value[:8] if isinstance(value, str) else formatting.number(value)
 
 
 def _divergences(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
@@ -170,7 +172,7 @@ def _divergences(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
 
 def titled(name: str, unit: str = "nats") -> str:
     """Return a figure in words, with its unit; ``unit`` is that of losses."""
-    return FIGURES[name][0].format(unit=units.unit(unit)) if name in FIGURES else units.word(name)
+    return FIGURES[name][0].format(unit=formatting.short_unit(unit)) if name in FIGURES else tape_text.word(name)
 
 
 def format_of(name: str) -> str:
@@ -178,17 +180,18 @@ def format_of(name: str) -> str:
 
 
 def _bracket(axis: str, bracket: Any) -> str:
-    return units.between(bracket, "{:.2f}".format if axis == "time_s" else units.count)
+    return formatting.between(bracket, "{:.2f}".format if axis == "time_s" else formatting.count)
 
 
 def _validation_sets(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
     """Yield the validation sets of the runs, and losses that cannot be compared."""
     first = comparison.yardsticks[0]
-    yield Text(f"losses of A were measured on {units.validation_set_text(first)}", style="dim")
+    yield Text(f"losses of A were measured on {tape_text.validation_set_text(first)}", style="dim")
     for letter, label, other in zip(letters[1:], comparison.labels[1:], comparison.yardsticks[1:], strict=True):
         if other is None or first is None or other["digest"] != first["digest"]:
             yield Text(
-                f"losses of {letter} do not compare with those of A: {units.validation_set_text(other)}", style="bold"
+                f"losses of {letter} do not compare with those of A: {tape_text.validation_set_text(other)}",
+                style="bold",
             )
             if other is not None and first is not None:
                 line = f"workbench evaluate {typed(label)} --like {typed(comparison.labels[0])}"
@@ -242,7 +245,7 @@ def _losses(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
     measured = (comparison.curves["least"] == comparison.curves["most"]).values
     rows = [
         (
-            units.count(int(points[i])) if comparison.axis != "time_s" else f"{points[i]:.2f}",
+            formatting.count(int(points[i])) if comparison.axis != "time_s" else f"{points[i]:.2f}",
             *(_loss(loss[:, i], measured[run, i], decisive[run, i], run) for run in range(len(letters))),
         )
         for i in output.spread_out(len(points), POINTS_MAX)

@@ -24,12 +24,12 @@ from workbench.cli import dependencies, options, output
 from workbench.cli.doctor_report import Diagnostic
 from workbench.cli.trial_step import NAME as TRAINING_STEP
 from workbench.cli.trial_step import training_step
-from workbench.cli.units import plural
 from workbench.config import RunConfig, load
 from workbench.errors import ConfigError
 from workbench.host.accelerators import INSTALL, has_plugin, plugin_versions, visible, why_unused
 from workbench.host.cores import free_memory, total_memory, usable_cores
 from workbench.tape.errors import first_line
+from workbench.utils.formatting import byte_size, plural
 
 if TYPE_CHECKING:
     from workbench.engine.microbenchmarks import StepThroughput
@@ -110,14 +110,14 @@ def memory(folder: Path) -> Iterator[Diagnostic]:
     free = free_memory()
     note = "little memory is free" if free < MEMORY_MIN else ""
     remedy = "workbench train --set learners=2" if note else ""
-    yield Diagnostic("memory", f"{free / GIB:.1f} GiB free of {total_memory() / GIB:.1f} GiB", note, remedy)
+    yield Diagnostic("memory", f"{byte_size(free, 'GiB')} free of {byte_size(total_memory(), 'GiB')}", note, remedy)
 
 
 def disk(folder: Path) -> Iterator[Diagnostic]:
     free = shutil.disk_usage(existing(folder)).free
     note = "little space is left for tapes" if free < DISK_MIN else ""
     remedy = "workbench train --out FOLDER (on another disk)" if note else ""
-    yield Diagnostic("disk", f"{free / GIB:.1f} GiB free at {existing(folder)}", note, remedy)
+    yield Diagnostic("disk", f"{byte_size(free, 'GiB')} free at {existing(folder)}", note, remedy)
 
 
 def existing(folder: Path) -> Path:
@@ -133,7 +133,7 @@ def tmpfs(folder: Path) -> Iterator[Diagnostic]:
         return
     usage = shutil.disk_usage(place)
     note = "little space is left on it" if usage.free < GIB else ""
-    yield Diagnostic("tmpfs", f"{usage.free / GIB:.1f} GiB free at {place}", note, f"ls -l {place}" if note else "")
+    yield Diagnostic("tmpfs", f"{byte_size(usage.free, 'GiB')} free at {place}", note, f"ls -l {place}" if note else "")
 
 
 def write_speed(folder: Path) -> Iterator[Diagnostic]:
@@ -228,7 +228,7 @@ def need(config: RunConfig) -> Diagnostic:
 
     batch = np.zeros((config.inner.batch, config.model.context + 1), np.uint8)
     taken = train_step(config.model, config.set({"inner.mesh": ""}).inner).memory(batch)
-    return Diagnostic("a learner needs", f"{taken / 1e9:.3g} GB on its device for a step of {config.preset}")
+    return Diagnostic("a learner needs", f"{byte_size(taken, 'GB', '.3g')} on its device for a step of {config.preset}")
 
 
 def _drawn(findings: list[Diagnostic]) -> Iterator[Any]:
@@ -343,13 +343,13 @@ def _speeds(benchmark: dict[str, Any]) -> Iterator[Any]:
         ("tokens/s, all", *(f"{row['tokens_per_s_all']:,.0f}" for row in reference)),
         ("step, median", *(f"{row['step_s'] * 1e3:.1f} ms" for row in reference)),
         ("step, 95th percentile", *(f"{row['step_p95_s'] * 1e3:.1f} ms" for row in reference)),
-        ("peak memory of a learner", *(f"{row['peak_bytes'] / 2**20:,.0f} MiB" for row in reference)),
+        ("peak memory of a learner", *(byte_size(row["peak_bytes"], "MiB", ",.0f") for row in reference)),
     ]
     heads = ["the step alone", *(f">{plural(row['learners'], 'learner')}" for row in reference)]
     yield output.aligned("", heads, rows)
     rule = f"merge, {benchmark['merge_rule']} + {benchmark['outer']}, {plural(benchmark['learners'], 'learner')}"
     speeds = [
-        (what, f"{speed['bytes_per_s'] / 1e9:.2f} GB/s", f"{speed['ratio']:.2f}")
+        (what, f"{byte_size(speed['bytes_per_s'], 'GB', '.2f')}/s", f"{speed['ratio']:.2f}")
         for what, speed in ((rule, merge), ("fragment, learner to syncer", wire))
     ]
     yield ""

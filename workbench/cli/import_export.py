@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any
 from rich.text import Text
 
 from workbench.cli import options, output
-from workbench.cli.units import plural
 from workbench.errors import ConfigError
 from workbench.utils.files import typed
+from workbench.utils.formatting import plural
 from workbench.utils.progress import reporting
 
 if TYPE_CHECKING:

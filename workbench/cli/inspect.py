@@ -9,9 +9,9 @@ from typing import Any
 
 from workbench.cli import options, output
 from workbench.cli.options import numbers_in
-from workbench.cli.units import count
 from workbench.errors import ConfigError
 from workbench.utils.files import typed
+from workbench.utils.formatting import count
 from workbench.utils.progress import reporting
 
 TABLES = ("ledger", "participation", "staleness", "goodput", "rounds", "validation")

@@ -20,7 +20,7 @@ from rich.console import Console, Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
-from workbench.views import formatting
+from workbench.utils import formatting
 
 if TYPE_CHECKING:
     import xarray as xr
@@ -112,23 +112,6 @@ def _plain(value: Any) -> Any:
     return value if isinstance(value, str | int | bool) or value is None else str(value)
 
 
-def number(value: Any) -> str:
-    """Return a value for people: thousands separated, four significant digits, none for NaN."""
-    if hasattr(value, "item"):
-        value = value.item()
-    if isinstance(value, bool) or value is None:
-        return {True: "yes", False: "no", None: "none"}[value]
-    if isinstance(value, int):
-        return f"{value:,}"
-    if not isinstance(value, float) or math.isinf(value):
-        return str(value)
-    if math.isnan(value):
-        return "none"
-    if value == int(value) and abs(value) < 1e15:
-        return f"{int(value):,}"
-    return f"{value:,.0f}" if abs(value) >= 1000 else f"{value:.4g}"
-
-
 def aligned(title: str, heads: Sequence[str], rows: Sequence[Sequence[str]]) -> RenderableType:
     """Return a table of texts; columns whose head begins with ``>`` are aligned right."""
     drawn = Table(box=None, pad_edge=False, header_style="dim", show_header=any(heads))
@@ -144,7 +127,7 @@ def pairs(title: str, rows: Sequence[tuple[str, Any]]) -> RenderableType:
     drawn.add_column(style="dim")
     drawn.add_column(overflow="fold")
     for label, value in rows:
-        drawn.add_row(label, number(value))
+        drawn.add_row(label, formatting.number(value))
     return _titled(title, drawn)
 
 
@@ -245,7 +228,11 @@ def raw(title: str, data: xr.Dataset, width: int) -> Iterator[RenderableType]:
     """Yield the rows of a Dataset in tables as wide as the terminal, variables of one leading dimension together."""
     import pandas as pd
 
-    whole = [(str(name), number(variable.values)) for name, variable in data.data_vars.items() if not variable.dims]
+    whole = [
+        (str(name), formatting.number(variable.values))
+        for name, variable in data.data_vars.items()
+        if not variable.dims
+    ]
     if whole:
         yield pairs(title, whole)
     for dim in {variable.dims[0]: None for variable in data.data_vars.values() if variable.dims}:
@@ -266,7 +253,7 @@ def _columns(data: xr.Dataset, dim: Any) -> Iterator[tuple[str, list[str]]]:
         unit = variable.attrs.get("units", "1")
         head = f"{name} [{unit}]" if unit not in ("", "1") and not str(name).endswith(f"_{unit}") else str(name)
         if variable.dims == (dim,):
-            yield head, [number(value) for value in variable.values.tolist()]
+            yield head, [formatting.number(value) for value in variable.values.tolist()]
         elif len(variable.dims) == 2 and variable.dims[0] == dim:
             for at, label in enumerate(_labels(data, variable.dims[1])):
-                yield f"{head} {label}", [number(value) for value in variable.values[:, at].tolist()]
+                yield f"{head} {label}", [formatting.number(value) for value in variable.values[:, at].tolist()]

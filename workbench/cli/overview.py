@@ -7,25 +7,24 @@ from typing import Any
 
 from rich.text import Text
 
-from workbench.cli import units
 from workbench.cli.output import REST, aligned, pairs, some, sparkline, table
 from workbench.cli.tables import fates, not_due, of_expected, of_possible, verdict
-from workbench.cli.units import (
+from workbench.config.validate import idle_beside
+from workbench.protocol.divergence import FAILED
+from workbench.utils import formatting
+from workbench.utils.formatting import (
     compact,
     count,
-    label,
+    median_p95_max,
     milliseconds,
     percent,
     plain,
     plural,
     seconds,
     tenths,
-    three,
-    word,
 )
-from workbench.config.validate import idle_beside
-from workbench.protocol.divergence import FAILED
 from workbench.views.incident_text import FAULTS_MAX, effect, heading, injected, injected_at, sentences, unstruck
+from workbench.views.tape_text import label, word
 
 Report = Mapping[str, Any]
 LEARNERS_MAX = 40
@@ -134,7 +133,7 @@ def vitals(report: Report) -> Iterator[tuple[str, str]]:
         trained = (losses[1:] if len(losses) > 2 else losses)[-SPARK_MAX:]
         spark = sparkline(trained, min(trained), max(trained)) if len(trained) > 1 else ""
         first = f"{losses[0]:.3f} → " if len(losses) > 1 else ""
-        yield "validation loss", f"{first}{losses[-1]:.3f} {units.unit(validation['unit'])}  {spark}"
+        yield "validation loss", f"{first}{losses[-1]:.3f} {formatting.short_unit(validation['unit'])}  {spark}"
     if validation["accuracy"] is not None:
         yield "accuracy", f"{validation['accuracy']:.1f} % of the validation images"
     if epochs := report.get("epochs"):
@@ -161,7 +160,7 @@ def _exchanges(report: Report) -> Iterator[tuple[str, str]]:
     if report["emulated"]:
         yield "emulated", "; ".join(report["emulated"])
     if report["emulated"] or report["declined_rounds"] is not None:
-        yield "sent by learners", f"{report['bytes_sent'] / 1e6:,.2f} MB"
+        yield "sent by learners", formatting.byte_size(report["bytes_sent"], "MB", ",.2f")
     if report["consensus_distance"] is not None:
         yield "consensus distance", f"{report['consensus_distance']:.3g} at the end; the loss is the mean model's"
     if report["declined_rounds"] is not None:
@@ -176,12 +175,12 @@ def _exchanges(report: Report) -> Iterator[tuple[str, str]]:
 def _staleness(report: Report) -> str:
     """Return staleness where it can vary, else how far learners were behind; with drift and lag."""
     stale = report["all"]
-    behind = f"behind {three(report['behind_all'], tenths, '/')} versions"
+    behind = f"behind {median_p95_max(report['behind_all'], tenths, '/')} versions"
     if report["varies"]:
-        behind = f"versions {three(stale['versions'], plain, '/')}"
+        behind = f"versions {median_p95_max(stale['versions'], plain, '/')}"
     return (
-        f"{behind}, local drift {three(stale['steps'], between='/')} steps, "
-        f"lag {three(stale['lag'], milliseconds, '/')} ms (median/p95/max)"
+        f"{behind}, local drift {median_p95_max(stale['steps'], between='/')} steps, "
+        f"lag {median_p95_max(stale['lag'], milliseconds, '/')} ms (median/p95/max)"
     )
 
 
@@ -252,12 +251,12 @@ def _imported_numbers(report: Report, about: Report) -> Iterator[tuple[str, str]
     yield "logs", f"{plural(len(about['files']), 'file')}, {plural(lines, 'line')}{skipped}{torn}"
     waits, stale = report["between_syncs_s"], report["staleness"]["versions"]
     timed = waits["count"] and "time_s" not in report["untold"]
-    between = f", {three(waits, seconds)} apart (median, p95, max)" if timed else ""
+    between = f", {median_p95_max(waits, seconds)} apart (median, p95, max)" if timed else ""
     yield "syncs", f"{report['syncs']:,}{between}"
     yield "participation", percent(report["participation"])
-    yield "steps in a contribution", f"{three(report['staleness']['steps'])} (median, p95, max)"
+    yield "steps in a contribution", f"{median_p95_max(report['staleness']['steps'])} (median, p95, max)"
     known = plural(stale["count"], "contribution")
-    yield "staleness in versions", f"{three(stale)}, of {known} with a known base"
+    yield "staleness in versions", f"{median_p95_max(stale)}, of {known} with a known base"
     if "time_s" not in report["untold"]:
         yield "counted over", f"{seconds(report['run']['duration_s'])}, from the first report of the log to its last"
     yield "goodput", "unknown" if report["goodput"] is None else percent(report["goodput"])

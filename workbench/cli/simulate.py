@@ -9,11 +9,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from workbench.cli import options, output
-from workbench.cli.units import count, percent, plural, tenths, word
 from workbench.config.aliases import each_setting
 from workbench.errors import ConfigError
+from workbench.utils import formatting
 from workbench.utils.files import typed
+from workbench.utils.formatting import count, percent, plural, tenths
 from workbench.utils.progress import reporting
+from workbench.views.tape_text import word
 
 if TYPE_CHECKING:
     from workbench.cluster_sim.failures import FailureLog
@@ -253,7 +255,7 @@ def _drawn(simulation: Simulation, rows: list[dict[str, Any]]) -> Iterator[Any]:
 
 
 def _value(value: Any) -> str:
-    return word(value) if isinstance(value, str) else output.number(value)
+    return word(value) if isinstance(value, str) else formatting.number(value)
 
 
 def _plan(cluster: Cluster, numbers: dict[str, Any], arguments: argparse.Namespace) -> int:

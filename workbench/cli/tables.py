@@ -8,10 +8,21 @@ from typing import Any
 
 from rich.text import Text
 
-from workbench.cli import units
 from workbench.cli.output import ColumnSpecs, aligned, bar, curve, some, sparkline, spread_out, table
-from workbench.cli.units import count, label, milliseconds, moment, percent, plain, plural, seconds, tenths, three, word
-from workbench.views.formatting import REASONS
+from workbench.utils import formatting
+from workbench.utils.formatting import (
+    count,
+    median_p95_max,
+    milliseconds,
+    moment,
+    percent,
+    plain,
+    plural,
+    seconds,
+    tenths,
+)
+from workbench.views import tape_text
+from workbench.views.tape_text import REASONS, label, word
 
 Report = Mapping[str, Any]
 LEDGER_COLUMNS_MAX = 8
@@ -154,7 +165,7 @@ def _why_not_in(report: Report) -> Any:
     for kind in ("left_out", "not_expected"):
         for reason, number in report[kind].items():
             who = [row["learner"] for row in report["by_learner"] if reason in row[kind]]
-            named = units.labels(who) if len(who) <= 4 else f"{len(who)} learners"
+            named = ", ".join(map(label, who)) if len(who) <= 4 else f"{len(who)} learners"
             rows.append((word(kind), word(reason), count(number), named, meaning(reason)))
     return aligned("why not in a merge", ("", "reason", ">times", "learners", "the learner"), rows)
 
@@ -189,8 +200,8 @@ def staleness(report: Report, width: int) -> Iterator[Any]:
     rows = [
         (
             label(row["learner"]),
-            *(three(row[name], milliseconds if name == "lag" else plain, "/") for name in METRICS),
-            three(report["behind"][row["learner"]], tenths, "/"),
+            *(median_p95_max(row[name], milliseconds if name == "lag" else plain, "/") for name in METRICS),
+            median_p95_max(report["behind"][row["learner"]], tenths, "/"),
         )
         for row in learners
     ]
@@ -336,7 +347,7 @@ def _bound(value: float) -> str:
 
 def waits(report: Report) -> Iterator[Any]:
     """Yield the waits between merges, and those while a merge was due."""
-    yield Text(f"between two merges: {three(report['between_merges_s'], seconds)}  (median / p95 / max)")
+    yield Text(f"between two merges: {median_p95_max(report['between_merges_s'], seconds)}  (median / p95 / max)")
     if why := not_due(report):
         yield Text(f"the longest, {seconds(report['between_merges_s']['max'])}: {why}")
     if report["self_stopped_s"]:
@@ -380,11 +391,11 @@ def validation(report: Report, width: int) -> Iterator[Any]:
         yield Text("no evaluations on this tape (eval_every = 0, or the run ended before the first)")
         return
     best = f", best {report['best']:.3f}" if report["best"] < report["last"] else ""
-    losses = f"{course['loss'][0]:.3f} → {report['last']:.3f} {units.unit(report['unit'])}"
+    losses = f"{course['loss'][0]:.3f} → {report['last']:.3f} {formatting.short_unit(report['unit'])}"
     yield Text(f"validation loss {losses}{best}", style="bold")
     if report["accuracy"] is not None:
         yield f"accuracy {report['accuracy']:.1f} % of the validation images"
-    yield Text(f"measured on {units.validation_set_text(report['yardstick'])}", style="dim")
+    yield Text(f"measured on {tape_text.validation_set_text(report['yardstick'])}", style="dim")
     first = 1 if report["first"] is not None else 0
     if report["evaluations"] > first + 1:
         merges = course["merges"][first:]
@@ -405,7 +416,7 @@ def _points(course: Report, unit: str) -> Iterator[Any]:
         "tokens_processed": (">tokens processed", count),
         "tokens": (">tokens merged", count),
         "time_s": (">time", seconds),
-        "loss": (f">loss [{units.unit(unit)}]", "{:.4f}".format),
+        "loss": (f">loss [{formatting.short_unit(unit)}]", "{:.4f}".format),
     }
     if "accuracy" in course:
         columns["accuracy"] = (">accuracy [%]", "{:.1f}".format)
@@ -420,7 +431,7 @@ def _reached(reaches: list[Report]) -> Any:
     """Return the cost of first reaching each loss."""
     formats = {"merges": count, "tokens_processed": count, "tokens": count, "time_s": seconds}
     rows = [
-        (f"{row['loss']:g}", *(units.between(row["brackets"][name], write) for name, write in formats.items()))
+        (f"{row['loss']:g}", *(formatting.between(row["brackets"][name], write) for name, write in formats.items()))
         if row["merges"] is not None
         else (f"{row['loss']:g}", "not reached", "", "", "")
         for row in reaches

@@ -252,7 +252,7 @@ def shown(tape: xr.DataTree, results: dict[str, Any]) -> Iterator[Any]:
     from workbench.analysis.reports import REPORTS
     from workbench.cli import overview
     from workbench.cli.tables import verdict
-    from workbench.cli.units import seconds
+    from workbench.utils.formatting import seconds
 
     report, path = REPORTS["overview"](tape), results["tape"]
     more = [("wall time", seconds(results["wall_s"])), ("weights", f"hash {results['digest']}")]

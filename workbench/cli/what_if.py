@@ -14,13 +14,12 @@ from rich.text import Text
 
 from workbench.cli import options, output
 from workbench.cli.compare import format_of, titled
-from workbench.cli.units import plural
 from workbench.config import from_toml
 from workbench.config.load import parse_sets
 from workbench.errors import ConfigError
 from workbench.utils.files import typed
+from workbench.utils.formatting import figure_text, plural
 from workbench.utils.progress import reporting
-from workbench.views.formatting import figure_text
 
 if TYPE_CHECKING:
     from workbench.replay.what_if.api import WhatIf

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from workbench.utils.environ import user_environment
+from workbench.utils.formatting import byte_size
 
 CUDA, ROCM, TPU = "cuda", "rocm", "tpu"
 SYSFS = Path("/sys")
@@ -69,7 +70,7 @@ class Accelerator(NamedTuple):
 
     @property
     def description(self) -> str:
-        return f"{self.name}, {self.memory / 1e9:.0f} GB" if self.memory else self.name
+        return f"{self.name}, {byte_size(self.memory, 'GB', '.0f')}" if self.memory else self.name
 
 
 @cache

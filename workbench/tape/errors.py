@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from workbench.utils.files import typed
+from workbench.utils.formatting import byte_size
 
 
 class TapeError(ValueError):
@@ -29,9 +30,9 @@ FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 def no_room(what: str | Path, remark: str = "") -> StorageFull:
     """Return the error for a full disk: ``what`` was being written, in a ``remark`` its state, and what to do."""
     if Path(what).is_relative_to(SHARED):
-        size = shutil.disk_usage(SHARED).total / 2**20 if SHARED.is_dir() else 0
+        capacity = byte_size(shutil.disk_usage(SHARED).total if SHARED.is_dir() else 0, "MiB", ",.0f")
         return StorageFull(
-            f"no room for {what}: {SHARED}, the memory that processes share, is full ({size:,.0f} MiB in all); end "
+            f"no room for {what}: {SHARED}, the memory that processes share, is full ({capacity} in all); end "
             "other runs, enlarge it (docker run --shm-size=4g), or take fewer learners (--set learners=2)"
         )
     return StorageFull(

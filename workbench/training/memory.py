@@ -10,6 +10,7 @@ from workbench.config.registry import read_part
 from workbench.errors import ConfigError
 from workbench.host.cores import size_of, total_memory
 from workbench.training.program import TrainingProgram
+from workbench.utils.formatting import byte_size
 
 REMEDIES = "model.remat=true, a smaller inner.batch with more inner.accumulation, fewer learners, or a smaller model"
 
@@ -43,8 +44,8 @@ def check_memory(program: TrainingProgram, learners: int, in_one_process: bool =
         model = config.model
         name = read_part(model.own).name if model.own else model.pretrained or f"the {model.kind}"
         raise ConfigError(
-            f"{name} with {params + frozen:,} parameters needs at least {needed(step) / 1e9:.1f} GB for "
-            f"learners = {learners}, and {'this machine' if on_cpu else 'the device'} has {limit / 1e9:.1f} GB; "
+            f"{name} with {params + frozen:,} parameters needs at least {byte_size(needed(step), 'GB')} for "
+            f"learners = {learners}, and {'this machine' if on_cpu else 'the device'} has {byte_size(limit, 'GB')}; "
             f"try {REMEDIES}",
             code="conflict",
             key="model",

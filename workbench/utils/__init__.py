@@ -1,1 +1,1 @@
-"""Helpers that know nothing of training: files, paths, environment variables, progress bars."""
+"""Helpers that know nothing of training: files, paths, environment variables, progress bars, number formats."""

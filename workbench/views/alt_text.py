@@ -18,11 +18,11 @@ from workbench import views
 from workbench.errors import ConfigError
 from workbench.exporters.api import AtomicOutput
 from workbench.utils.paths import local_path
-from workbench.views.formatting import word
 from workbench.views.lines import evenly
 from workbench.views.markup import data_table, details, html, join
 from workbench.views.palette import theme_of
 from workbench.views.sources import FigureSource
+from workbench.views.tape_text import word
 
 if TYPE_CHECKING:
     import panel as pn

@@ -20,8 +20,9 @@ from workbench.analysis.tables import Tables, tables_of
 from workbench.config import flatten
 from workbench.config.aliases import usual_name
 from workbench.config.emulation import emulated
-from workbench.views import formatting, incident_text, markup
-from workbench.views.formatting import difference_text, figure_text
+from workbench.utils import formatting
+from workbench.utils.formatting import difference_text, figure_text
+from workbench.views import incident_text, markup
 from workbench.views.palette import GREEN, ORANGE, SKY, VERMILLION
 
 if TYPE_CHECKING:  # these load JAX

@@ -8,10 +8,11 @@ from typing import Any
 
 from workbench.faults.kinds import COUNTED_KINDS, LASTING_KINDS
 from workbench.protocol.records import RENEWED
-from workbench.views import formatting
+from workbench.utils import formatting
+from workbench.views import tape_text
 
 FAULTS_MAX = 8
-LOSSES = formatting.REASONS | {
+LOSSES = tape_text.REASONS | {
     "socket": "its connection closed", "superseded": "another process took its place", "left": "it left on request",
 }  # fmt: skip
 
@@ -39,7 +40,7 @@ def injected_at(row: Mapping[str, Any]) -> str:
 
 def named(row: Mapping[str, Any]) -> str:
     """Return the kind of a fault with its target, as ``kill L1``."""
-    return f"{row['kind'].removesuffix('_syncer')} {formatting.label(row['learner'])}"
+    return f"{row['kind'].removesuffix('_syncer')} {tape_text.label(row['learner'])}"
 
 
 def injected(row: Mapping[str, Any]) -> str:
@@ -93,12 +94,12 @@ def sentences(incidents: Mapping[str, Any], rest: str = "") -> Iterator[tuple[st
     causes = dict.fromkeys(row["cause"] for row in incidents["starved"])
     for cause in causes:
         rows = [row for row in incidents["starved"] if row["cause"] == cause]
-        who = ", ".join(f"{formatting.label(row['learner'])} {row['rounds_missed']:,}" for row in rows)
+        who = ", ".join(f"{tape_text.label(row['learner'])} {row['rounds_missed']:,}" for row in rows)
         remedy = f"; try {rows[0]['remedy']}" if rows[0]["remedy"] else ""
-        because = f"{who} rounds, most often because: {formatting.word(cause)}{remedy}"
+        because = f"{who} rounds, most often because: {tape_text.word(cause)}{remedy}"
         yield "starved", f"in no merge for two periods or more: {because}"
     if incidents["stalled"]:
-        who = ", ".join(f"{formatting.label(row['learner'])} {times(row['reports'])}" for row in incidents["stalled"])
+        who = ", ".join(f"{tape_text.label(row['learner'])} {times(row['reports'])}" for row in incidents["stalled"])
         yield "stalled", f"made no step for so long that rounds stopped waiting for it: {who}"
     if incidents.get("quorum_awaited_s"):
         awaited = formatting.seconds(incidents["quorum_awaited_s"])
@@ -134,12 +135,12 @@ def _left(row: Mapping[str, Any]) -> str:
         "it never came back" if row["again_s"] is None else f"it came back {formatting.seconds(row['again_s'])} later"
     )
     how = LOSSES.get(row["reason"], row["reason"])
-    return f"{formatting.label(row['learner'])} {formatting.at(row['time_s'])}, {how}; {again}"
+    return f"{tape_text.label(row['learner'])} {formatting.at(row['time_s'])}, {how}; {again}"
 
 
 def _changed(row: Mapping[str, Any]) -> str:
     who = f", by {row['who']}" if row["who"] else ""
-    text = f"{formatting.change(row)}, changed {formatting.at(row['time_s'])} (revision {row['revision']}{who})"
+    text = f"{tape_text.change(row)}, changed {formatting.at(row['time_s'])} (revision {row['revision']}{who})"
     moved = pace_change(row.get("before"), row.get("after"), row.get("confounders", ()))
     return f"{text}; {moved}" if moved else text
 
@@ -185,14 +186,14 @@ def came_back(incidents: Mapping[str, Any], rest: str = "") -> Iterator[tuple[st
 
 def recovered(row: Mapping[str, Any]) -> str:
     """Return the state that a learner started with."""
-    who = f"{formatting.label(row['learner'])} {formatting.at(row['time_s'])}"
+    who = f"{tape_text.label(row['learner'])} {formatting.at(row['time_s'])}"
     if row["source"] == "own":
         return f"{who}: as it was in checkpoint {row['snapshot']}"
     if row["source"] == RENEWED:
         return f"{who}: its state was corrupt; reset to the last merged versions, with a new optimiser state"
     if row["source"] == "snapshot":
         return f"{who}: its optimiser state from checkpoint {row['snapshot']}"
-    size = "" if row["bytes"] is None else f", {row['bytes'] / 1e6:.3g} MB"
+    size = "" if row["bytes"] is None else f", {formatting.byte_size(row['bytes'], 'MB', '.3g')}"
     took = "" if row["took_s"] is None else f" in {formatting.seconds(row['took_s'])}"
     return f"{who}: the state of {row['donor']}{size}{took}"
 
@@ -207,17 +208,17 @@ def guarded(incidents: Mapping[str, Any], rest: str = "") -> Iterator[tuple[str,
             f"{directions['least_round']:,}",
         )
     for row in incidents.get("refused", ()):
-        parts = [f"{times(count)} {formatting.word(reason)}" for reason, count in row["reasons"].items()]
+        parts = [f"{times(count)} {tape_text.word(reason)}" for reason, count in row["reasons"].items()]
         parts += (
             [f"flagged in {formatting.plural(row['flagged'], 'merge')}: against the others"] if row["flagged"] else []
         )
-        yield "refused" if row["reasons"] else "flagged", f"{formatting.label(row['learner'])}: {', '.join(parts)}"
+        yield "refused" if row["reasons"] else "flagged", f"{tape_text.label(row['learner'])}: {', '.join(parts)}"
     yield from _some([_quarantine(row) for row in incidents.get("quarantines", ())], rest)
 
 
 def _quarantine(row: Mapping[str, Any]) -> tuple[str, str]:
     why = f": {row['why']}" if row["why"] else ""
-    said = f"{formatting.label(row['learner'])} at {formatting.seconds(row['time_s'])}, by {row['who']}{why}"
+    said = f"{tape_text.label(row['learner'])} at {formatting.seconds(row['time_s'])}, by {row['who']}{why}"
     return "quarantined" if row["quarantined"] else "released", said
 
 

@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Any
 from workbench.engine.launch import Run
 from workbench.engine.run_files import CONTROL_FILE
 from workbench.errors import ConfigError
-from workbench.views import formatting, markup
+from workbench.utils import formatting
+from workbench.views import markup
 from workbench.views import status as states
 from workbench.views.palette import GREEN, VERMILLION
 

@@ -17,7 +17,7 @@ from workbench.analysis.tables import NS, Array, Tables, tables_of
 from workbench.errors import ConfigError
 from workbench.protocol.records import SYNCER
 from workbench.tape import open_tape
-from workbench.views import formatting
+from workbench.views import tape_text
 from workbench.views.status import fault_name
 
 LoadedSource = xr.DataTree | xr.Dataset | Tables
@@ -137,7 +137,7 @@ def marks(source: LoadedSource) -> list[EventBand]:
     if isinstance(source, xr.Dataset):
         return []
     changes = [
-        EventBand(SYNCER, SETTING, formatting.change(row), row["time_s"], row["time_s"])
+        EventBand(SYNCER, SETTING, tape_text.change(row), row["time_s"], row["time_s"])
         for row in settings_changed(tables_of(source))
     ]
     return sorted([*bands(source), *changes], key=lambda band: band.start_s)

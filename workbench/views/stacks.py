@@ -11,11 +11,12 @@ from workbench.analysis.metrics.exchanges import link_bytes
 from workbench.analysis.tables import Array
 from workbench.config.combinations import STAR
 from workbench.tape.schema import MERGED
+from workbench.utils.formatting import speed_unit
 from workbench.views.figure_style import AxisSpec, FigureStyle, axis, chart, dims, time_axis
-from workbench.views.formatting import speed_unit, word
 from workbench.views.lines import evenly
 from workbench.views.palette import CAUSES, FATES, GREEN, ORANGE
 from workbench.views.sources import FigureSource, dataset, known, marks, span_s, tables
+from workbench.views.tape_text import word
 
 BINS = 60
 

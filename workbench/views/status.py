@@ -7,7 +7,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from workbench.protocol.records import label_of
-from workbench.views import formatting
+from workbench.utils import formatting
+from workbench.views import tape_text
 from workbench.views.palette import BLUE, GREEN, ORANGE, PURPLE, SKY, VERMILLION
 
 if TYPE_CHECKING:
@@ -88,7 +89,7 @@ def last_merge(status: dict[str, Any]) -> str:
     last = status.get("last_merge")
     if not last:
         return "none yet"
-    ago_s, who = max(0.0, status["elapsed_s"] - last["time_s"]), formatting.labels(last["learners"]) or "nobody"
+    ago_s, who = max(0.0, status["elapsed_s"] - last["time_s"]), tape_text.labels(last["learners"]) or "nobody"
     return f"{ago_s:4.1f} s ago, round {last['round']:,}, fragment {last['fragment']}, of {who}"
 
 
@@ -99,12 +100,12 @@ def quorum_of(status: dict[str, Any]) -> tuple[int, str]:
     (0, ', L0 ended, waiting for L1')
     """
     waited_for, gone = absent(status["learners"])
-    missing = "".join(f", {formatting.labels(learners)} {state}" for state, learners in gone.items())
+    missing = "".join(f", {tape_text.labels(learners)} {state}" for state, learners in gone.items())
     present = sum(bool(learner.get("counts")) for learner in status["learners"])
     waits = status.get("quorum_lost") or status.get("gathers") or present < status.get("quorum", 1)
     if waited_for:
         verb = "waiting for" if waits or not status.get("began", True) else "merging without"
-        missing += f", {verb} {formatting.labels(waited_for)}"
+        missing += f", {verb} {tape_text.labels(waited_for)}"
     return present, missing
 
 
@@ -135,7 +136,7 @@ def left_out(status: dict[str, Any]) -> str:
     'L2 (timed out; try overlap = 7)'
     """
     starved = {learner["learner"]: learner["starved"] for learner in status["learners"] if learner.get("starved")}
-    return ", ".join(f"L{m} ({formatting.word(one['cause'])}{_helps(one)})" for m, one in starved.items())
+    return ", ".join(f"L{m} ({tape_text.word(one['cause'])}{_helps(one)})" for m, one in starved.items())
 
 
 def _helps(starved: dict[str, Any]) -> str:
@@ -367,11 +368,11 @@ class AlertTracker:
             elif now_s - self._gone_s.setdefault(m, now_s) >= DEAD_S:
                 alerts.append(Alert("dead", m, f"L{m} is {state}"))
             if starved := learner.get("starved"):
-                under = f" under {', '.join(map(formatting.word, learner['acting']))}" if learner.get("acting") else ""
-                why = formatting.REASONS.get(starved["cause"], formatting.word(starved["cause"]))
+                under = f" under {', '.join(map(tape_text.word, learner['acting']))}" if learner.get("acting") else ""
+                why = tape_text.REASONS.get(starved["cause"], tape_text.word(starved["cause"]))
                 alerts.append(Alert("starved", m, f"L{m} is in no merge{under}: {why}{_helps(starved)}"))
         if free < FREE_LEAST or status.get("storage_full"):
-            alerts.append(Alert("disk", -1, f"{free / 1e9:.1f} GB are left on the disk of the run"))
+            alerts.append(Alert("disk", -1, f"{formatting.byte_size(free, 'GB')} are left on the disk of the run"))
         if (lag := mirror_lag(status)) and status["mirror"]["lag_s"] > MIRROR_LAG_S:  # not for one failed request
             alerts.append(Alert("mirror", -1, f"the mirror is {lag}"))
         return alerts

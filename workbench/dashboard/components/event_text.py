@@ -8,9 +8,9 @@ from typing import Any
 from workbench.analysis.presence import acted
 from workbench.config import PRESETS, RunConfig, diff, preset
 from workbench.protocol.records import Kind, Record, label_of
-from workbench.views import formatting
-from workbench.views.formatting import because
+from workbench.views import tape_text
 from workbench.views.status import fault_name
+from workbench.views.tape_text import because
 
 
 def asked_for(detail: dict[str, Any]) -> str:
@@ -27,7 +27,7 @@ def asked_for(detail: dict[str, Any]) -> str:
     for key, known in ROSTER_WORDS.items():
         if key in values:
             return known[bool(values[key])]
-    return formatting.change(detail)
+    return tape_text.change(detail)
 
 
 ROSTER_WORDS = {
@@ -65,7 +65,7 @@ def row_of(event: int, time_s: float, record: Record, rel: str = "", at: bool = 
 
 def sentence(record: Record) -> str:
     known = SENTENCES.get(record.kind)
-    return known(record) if known is not None else formatting.word(Kind(record.kind).name.lower()) + _where(record)
+    return known(record) if known is not None else tape_text.word(Kind(record.kind).name.lower()) + _where(record)
 
 
 def _where(record: Record) -> str:
@@ -99,7 +99,7 @@ SENTENCES: dict[int, Callable[[Record], str]] = {
     Kind.RUN_ENDED: lambda e: f"run ended: {e.reason}, {e.value:,.0f} merges",
     Kind.FRAGMENT_DROPPED: lambda e: f"outer gradient for round {e.round:,} not merged: {because(e.reason)}",
     Kind.MERGED: lambda e: (
-        f"merged fragment {e.fragment} of {formatting.labels(e.detail.get('learners', ())) or 'learners'}: "
+        f"merged fragment {e.fragment} of {tape_text.labels(e.detail.get('learners', ())) or 'learners'}: "
         f"version {e.version} (round {e.round:,})"
     ),
     Kind.ROUND_OPENED: lambda e: f"opened round {e.round:,} for fragment {e.fragment}",

@@ -11,7 +11,8 @@ from workbench.config.methods import NO_LIMIT
 from workbench.dashboard.components import style
 from workbench.dashboard.live.spans import UNHEARD_S, WINDOW_S, WindowGoodput, unheard_words
 from workbench.tape.causality.run_state import Moment
-from workbench.views import formatting
+from workbench.utils import formatting
+from workbench.views import tape_text
 from workbench.views.status import kept_out, losses, mirror_lag, quorum_of, remaining, state_of, troubled
 
 Status = dict[str, Any]
@@ -82,7 +83,7 @@ def live_html(status: Status, now: RecentMetrics, config: RunConfig | None = Non
     if status.get("val_merges") is not None:
         evaluated += f" at merge {status['val_merges']:,}"
     mean = sum(loss) / len(loss) if loss else math.nan
-    course = formatting.slope(now.trend, mean) if now.trend is not None else ""
+    course = tape_text.slope(now.trend, mean) if now.trend is not None else ""
     merged = f"{now.tokens.merged / now.tokens.processed:.0%}" if now.tokens and now.tokens.processed else "–"
     useful = "–" if goodput is None else f"{goodput:.0%}"
     participation = f"participation {pace['learners'] / len(learners):.0%}, " if pace and learners else ""
@@ -176,7 +177,7 @@ def _quorum(status: Status) -> str:
     number, note = f"{there} of {remaining(status['learners'])}", f"{status['quorum']} needed{missing}"
     if status.get("quorum_lost"):
         since_s = max(0.0, status["elapsed_s"] - status["quorum_lost_since_s"])
-        release = f"; release {formatting.labels(out)} to continue" if (out := kept_out(status)) else ""
+        release = f"; release {tape_text.labels(out)} to continue" if (out := kept_out(status)) else ""
         return style.vital("✕ quorum lost", number, f"{note}, {since_s:.1f} s{release}", QUORUM, bad=True)
     return style.vital("quorum", number, note, QUORUM)
 

@@ -19,7 +19,7 @@ from workbench.faults.kinds import (
 )
 from workbench.faults.scenario import fault_of, keys_of
 from workbench.protocol.records import SYNCER, Kind, Record, label_of, process_of
-from workbench.views.formatting import because, word
+from workbench.views.tape_text import because, word
 
 ControlReply = dict[str, Any]
 EffectMatcher = Callable[[Record, ControlReply], str]

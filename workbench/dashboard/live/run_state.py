@@ -13,9 +13,9 @@ from workbench.errors import ConfigError
 from workbench.protocol.divergence import DIVERGED
 from workbench.tape import TapeError, open_tape
 from workbench.tape.run_folder import RunFolder, read_outcome
-from workbench.views.formatting import word
 from workbench.views.markup import html
 from workbench.views.status import syncer_silence
+from workbench.views.tape_text import word
 
 if TYPE_CHECKING:
     from workbench.dashboard.live.watcher import RunWatcher

@@ -15,7 +15,8 @@ from workbench.analysis.presence import acted
 from workbench.analysis.tables import Columns, tables_of
 from workbench.faults.kinds import ENDING_KINDS, FOREVER_NS, LASTING_KINDS
 from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind, Record, process_of
-from workbench.views import formatting, incident_text
+from workbench.utils import formatting
+from workbench.views import incident_text, tape_text
 from workbench.views.palette import BLUE, GREEN, PURPLE, VERMILLION, YELLOW
 from workbench.views.sources import SETTING as CHANGE
 from workbench.views.sources import marks
@@ -337,7 +338,7 @@ class ActivitySpans(OpenSpans):
             self._moments.append(Span(SYNCER, at_s, at_s + 0.02, what, GREEN, 0.7))
         elif record.kind == Kind.SETTING_CHANGED and record.peer < 0 and "assignments" not in record.detail:
             self.changes.append(record)
-            name = formatting.values(record.detail.get("values") or {})
+            name = tape_text.values(record.detail.get("values") or {})
             self.marks.append(Span(SYNCER, at_s, at_s, f"set: {name}", SETTING, 0.95, name))
         elif record.kind == Kind.FRAGMENT_DROPPED:
             self._moments.append(Span(record.peer, at_s, at_s + 0.04, f"not merged: {record.reason}", PURPLE, 0.95))
@@ -420,7 +421,7 @@ class ActivitySpans(OpenSpans):
         ]
         found = incident_text.pace_change(*around(merges, *window), during(faults, self._membership, *window))
         at = formatting.at(newest.time_ns / 1e9 - (began_s or 0.0))
-        return (f"{formatting.values(newest.detail.get('values') or {})} {at}", found) if found else None
+        return (f"{tape_text.values(newest.detail.get('values') or {})} {at}", found) if found else None
 
     def merges(self) -> Columns:
         """Return the table of the last `MERGES_KEPT` merges, up to a second old."""

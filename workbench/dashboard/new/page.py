@@ -31,7 +31,8 @@ from workbench.host.cores import usable_cores
 from workbench.sweeps.sweep import planned
 from workbench.sweeps.training import read_sweep
 from workbench.tape.run_folder import RunFolder
-from workbench.views import formatting
+from workbench.utils import formatting
+from workbench.views import tape_text
 from workbench.views.markup import html
 
 LENGTH_S = 60.0
@@ -217,7 +218,7 @@ class _NewExperimentView:
         for table in self.faults:
             for_s = float(table.get("down_s", table.get("for_s", 0.0)) or 0.0)
             place = {"learner": table.get("learner", 0), "at_s": table["at_s"], "for_s": for_s}
-            rows.append({**place, "name": table["kind"], "said": formatting.values(table)})
+            rows.append({**place, "name": table["kind"], "said": tape_text.values(table)})
         last = max([LENGTH_S, *(1.2 * (row["at_s"] + row["for_s"]) for row in rows)])
         self.timeline.param.update(length=last, faults=rows)
         self._check()

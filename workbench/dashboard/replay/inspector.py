@@ -12,8 +12,8 @@ from workbench.analysis.run_summary import within
 from workbench.dashboard.components.event_text import sentence, who
 from workbench.dashboard.components.style import do, table
 from workbench.dashboard.replay.recording import EventDetails, Recording
-from workbench.views.formatting import word
 from workbench.views.markup import data_table, html, join, table_cell
+from workbench.views.tape_text import word
 
 MARKS = {
     "recorded": "✓ recorded: as it happened",

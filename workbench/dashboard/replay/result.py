@@ -21,7 +21,8 @@ from workbench.dashboard.session import Session
 from workbench.errors import ConfigError
 from workbench.protocol.divergence import DIVERGED, FAILED
 from workbench.tape import TapeError
-from workbench.views import formatting, incident_text
+from workbench.utils import formatting
+from workbench.views import incident_text, tape_text
 from workbench.views.markup import data_table, html, join, table_cell
 
 Report = Mapping[str, Any]
@@ -170,15 +171,15 @@ def _remedies(report: Report) -> Iterator[tuple[str, str, Report]]:
     for row in report["incidents"]["starved"]:
         if row["remedy"] and row["remedy"] not in seen:
             seen.add(row["remedy"])
-            who, rounds = formatting.label(row["learner"]), formatting.plural(row["rounds_missed"], "round")
-            why = formatting.REASONS.get(row["cause"], formatting.word(row["cause"]))
+            who, rounds = tape_text.label(row["learner"]), formatting.plural(row["rounds_missed"], "round")
+            why = tape_text.REASONS.get(row["cause"], tape_text.word(row["cause"]))
             yield f"{who} in no merge for {rounds}: {why}", row["remedy"], row["settings"]
     part = report["participation"]
     for reason, remedy in part["remedies"].items():
         if remedy not in seen:
             seen.add(remedy)
             times = formatting.plural(part["left_out"][reason], "outer gradient")
-            yield f"{times} excluded ({formatting.word(reason)})", remedy, part["remedy_settings"].get(reason, {})
+            yield f"{times} excluded ({tape_text.word(reason)})", remedy, part["remedy_settings"].get(reason, {})
 
 
 def _ask(settings: Report) -> str:

@@ -15,7 +15,7 @@ from workbench.cluster_sim.sweeps import Simulation
 from workbench.dashboard.components import style
 from workbench.dashboard.site import UNDER_S
 from workbench.errors import ConfigError
-from workbench.views.formatting import plural, seconds
+from workbench.utils.formatting import plural, seconds
 from workbench.views.markup import data_table, html, table_cell
 
 FAILURES_MAX, FAILURES_HARD = 40_000, 1_000_000

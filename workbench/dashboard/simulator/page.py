@@ -37,7 +37,7 @@ from workbench.dashboard.simulator.choice import (
 from workbench.dashboard.site import UNDER_S
 from workbench.dashboard.urls import COMPARE
 from workbench.errors import ConfigError
-from workbench.views import formatting
+from workbench.utils import formatting
 from workbench.views.markup import html
 from workbench.views.palette import dress, theme_of
 

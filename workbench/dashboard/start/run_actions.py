@@ -18,7 +18,7 @@ from workbench.dashboard.start.run_table import RunTable
 from workbench.dashboard.urls import COMPARE, LIVE
 from workbench.errors import ConfigError
 from workbench.tape import TapeError
-from workbench.views.formatting import plural
+from workbench.utils.formatting import plural
 from workbench.views.markup import html, join
 
 LETTERS_MAX = 6

@@ -33,7 +33,7 @@ from workbench.dashboard.start.run_list import (
 from workbench.dashboard.urls import LIVE, REPLAY
 from workbench.errors import ConfigError
 from workbench.exporters.api import guarded
-from workbench.views.formatting import plural
+from workbench.utils.formatting import plural
 from workbench.views.markup import html, join
 
 FIRST_S, PART_S = 0.15, 0.5

@@ -11,6 +11,7 @@ from workbench.config.derived import facts_of
 from workbench.errors import ConfigError
 from workbench.host.cores import APART, NOWHERE, apart, cores_of, free_memory, parse_cores, usable_cores
 from workbench.training.process_setup import threads_of
+from workbench.utils.formatting import byte_size
 
 LEARNER_BYTES = 110_000_000
 """Memory of a learner beside what it shares with the others and what grows with the model (measured, jaxlib 0.10)."""
@@ -106,8 +107,8 @@ def crowding(config: RunConfig, cores: int, free: float) -> str:
     full = needed > FILLED_MAX * free
     if slower < SLOWER_MAX and not full:
         return ""
-    memory = f"about {needed / 1e9:.1f} GB of memory" + (" beside the model" if config.model.own else "")
-    memory += f" of {free / 1e9:.1f} GB free" if free < math.inf else ""
+    memory = f"about {byte_size(needed, 'GB')} of memory" + (" beside the model" if config.model.own else "")
+    memory += f" of {byte_size(free, 'GB')} free" if free < math.inf else ""
     fits = max(1, 2 * cores)
     if full:
         fits = max(1, min(fits, int(FILLED_MAX * free / needed * config.learners)))

@@ -1,92 +1,10 @@
-"""Numbers with units, and names of the tape, as the terminal and the pages write them."""
+"""Words for the contents of a tape: reasons, learners, changes of settings, trends, validation sets."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
 from typing import Any
-
-from workbench.config.aliases import about  # noqa: F401  # with the other times
-
-SPEEDS = ((1e9, "GB/s"), (1e6, "MB/s"), (1e3, "kB/s"), (1.0, "B/s"))
-
-
-def percent(share: float | None) -> str:
-    """Return a share as percent; only 0 and 1 are written as 0 and 100 %.
-
-    >>> percent(0.9269), percent(1.0), percent(0.99999), percent(0.0003), percent(None)
-    ('92.7 %', '100 %', '>99.9 %', '<0.1 %', 'none')
-    """
-    if share is None:
-        return "none"
-    if share in (0.0, 1.0):
-        return f"{share * 100:.0f} %"
-    if 0.9995 <= share < 1.0:
-        return ">99.9 %"
-    if 0.0 < share < 0.0005:
-        return "<0.1 %"
-    return f"{share * 100:.1f} %"
-
-
-def figure_text(value: float | None, how: str) -> str:
-    """Return a number of a run in its format, ``.1%`` for a share.
-
-    >>> figure_text(0.85081, ".1%"), figure_text(4480.4, ",.0f"), figure_text(None, ".4f")
-    ('85.1 %', '4,480', 'none')
-    """
-    if value is None or how == ".1%":
-        return percent(value)
-    return format(value, how).replace("%", " %")
-
-
-def difference_text(less: float | None, how: str) -> str:
-    """Return a difference with as many digits as its figure, or a note that it is smaller; "" for none."""
-    if less is None:
-        return ""
-    if how.endswith("%"):
-        points = f"{less * 100:+.1f} points"
-        return points if abs(less) >= 0.0005 else "less than 0.1 points" if less else "the same"
-    text = format(less, "+" + how)
-    if text.strip("+-0.,"):
-        return text
-    return f"less than {10.0 ** -int(how.rstrip('f')[-1]):g}" if less else "the same"
-
-
-def seconds(value: float | None) -> str:
-    """Return a time with a suitable unit.
-
-    >>> seconds(0.0), seconds(0.003), seconds(1.05), seconds(89.76), seconds(7265.0), seconds(-0.5)
-    ('0 s', '3 ms', '1.05 s', '89.8 s', '2 h 1 min', '-500 ms')
-    """
-    if value is None:
-        return "none"
-    if value < 0:
-        return f"-{seconds(-value)}"
-    if value >= 3600:
-        return f"{int(value // 3600)} h {int(value % 3600 // 60)} min"
-    if value >= 600:
-        return f"{int(value // 60)} min {int(value % 60)} s"
-    unit, scale = ("s", 1.0) if value >= 1 or value == 0 else ("ms", 1e3) if value >= 1e-3 else ("µs", 1e6)
-    return f"{value * scale:.3g} {unit}"
-
-
-def moment(value: float | None) -> str:
-    """Return a time counted from the start of rounds, for a column of such times.
-
-    >>> moment(1.05), moment(-6.2)
-    ('1.05 s', '6.2 s before')
-    """
-    return f"{seconds(-value)} before" if value is not None and value < 0 else seconds(value)
-
-
-def at(value: float) -> str:
-    """Return a time counted from the start of rounds, for a sentence.
-
-    >>> at(1.05), at(-6.2)
-    ('at 1.05 s', '6.2 s before training began')
-    """
-    return f"{moment(value)} training began" if value < 0 else f"at {seconds(value)}"
-
 
 REASONS = {
     # why a contribution is not merged, or a learner is left out
@@ -202,7 +120,7 @@ def change(detail: Mapping[str, Any]) -> str:
 def slope(trend: Sequence[Any], loss: float = math.inf) -> str:
     """Return whether a loss still falls, from its trend; "" if that is unclear.
 
-    found: slope [1/s], with the ends of its interval, as of `workbench.analysis.statistics.trend`
+    trend: slope [1/s], with the ends of its interval, as of `workbench.analysis.statistics.trend`
     loss: its present value. A loss that would be gone within a minute falls by the second.
 
     >>> slope((-0.01, -0.02, -0.005), 2.0), slope((-0.1, -0.2, -0.05), 2.0), slope((0.0, -0.1, 0.1))
@@ -218,20 +136,8 @@ def slope(trend: Sequence[Any], loss: float = math.inf) -> str:
     return f"{'falling' if middle < 0 else 'rising'} {speed}"
 
 
-def speed_unit(most: float) -> tuple[float, str]:
-    """Return the unit for speeds up to this many bytes a second, and how many it is.
-
-    >>> speed_unit(2.5e6)
-    (1000000.0, 'MB/s')
-    """
-    return next((unit for unit in SPEEDS if most >= unit[0]), SPEEDS[-1])
-
-
-def plural(number: float, singular: str, many: str = "") -> str:
-    return f"{number:,} {singular if number == 1 else many or singular + 's'}"
-
-
-def some(rows: Sequence[Any], most: int, rest: str = "") -> tuple[Sequence[Any], str]:
-    """Return the first rows, and a line with the number of hidden ones ("" if none); ``rest`` says where they are."""
-    hidden = len(rows) - most
-    return (rows, "") if hidden <= 0 else (rows[:most], f"not shown: {hidden:,} more{rest}")
+def validation_set_text(validation_set: Mapping[str, Any] | None) -> str:
+    if validation_set is None:
+        return "an unknown validation set"
+    sequences, context, digest = (validation_set[key] for key in ("sequences", "context", "digest"))
+    return f"{sequences:,} validation sequences of {context} tokens (hash {digest[:8]})"
