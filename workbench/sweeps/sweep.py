@@ -153,8 +153,12 @@ class SweepPlan(NamedTuple):
                 f"the runs train on about {min(tokens):,} to {max(tokens):,} tokens; one until.tokens in place of "
                 "rounds makes them equal"
             )
-        corpora = dict.fromkeys(config.data for config in configs)
-        return [*notes, *dict.fromkeys(warning for data in corpora for warning in data_warnings(data))]
+        return [*notes, *self.corpus_warnings()]
+
+    def corpus_warnings(self) -> list[str]:
+        """Return the warnings about the runs' corpora, such as a leak. It tokenizes what the cache lacks."""
+        corpora = dict.fromkeys(cell.config.data for cell in self.cells if cell.place[-1] == 0)
+        return list(dict.fromkeys(warning for data in corpora for warning in data_warnings(data)))
 
     def run(self, out: str | Path, progress: ProgressCallback | None = None, on: str = "") -> xr.Dataset:
         """Tune and train as `sweep` does; report warnings and failed runs on stderr."""

@@ -119,13 +119,14 @@ class SweepResults:
         self._plan: SweepPlan | None = None
         self._timer: Timer | None = None
         self._drawn: list[str] = []
+        self._warnings: list[str] | None = None
         self._table = style.pane("")
         self._stop = style.button("stop the sweep", lambda _: self._cancel(), margin=0, width=130, visible=False)
         self.card, self.curves = style.card(self._table, self._stop), CurveGrid(session)
         self.card.visible = self.curves.card.visible = False
 
     def follow(self, folder: Path) -> None:
-        self._folder, self._plan = folder, None
+        self._folder, self._plan, self._warnings = folder, None, None
         self._timer = self._timer or self._session.host.every(self._refresh, LOOK_MS)
         self._session.host.soon(self._refresh)
 
@@ -141,13 +142,18 @@ class SweepResults:
             plan = self._plan
             assert plan is not None
             results = await wrap_future(site.reading.submit(plan.so_far, self._folder))
+            # Once training has begun the corpus is tokenized, so this only reads the cache.
+            if self._warnings is None and ((job is not None and job.progress) or recorded(results)):
+                self._warnings = await wrap_future(site.reading.submit(plan.corpus_warnings))
         except (ConfigError, TapeError, OSError) as error:
             style.say(self._table, str(error), bad=True)
             self._stop_polling()
             return
         progress = (job.progress or "the first runs are starting") if job and running else ""
         dataset = Path(plan.cells[0].config.data.path).name
-        self._table.object = result_html(results, progress, job.trouble if job else "", dataset, self._link)
+        warnings = [style.banner_html(f"Warning: {warning}") for warning in self._warnings or ()]
+        table = result_html(results, progress, job.trouble if job else "", dataset, self._link)
+        self._table.object = join([*warnings, table])
         if (runs := recorded(results)) != self._drawn:
             self._drawn, self.curves.card.visible = runs, bool(runs)
             groups = {", ".join(labels): recorded(seeds) for labels, seeds in combinations(results)}
