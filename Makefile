@@ -10,6 +10,11 @@ STAMP := $(VENV)/.stamp
 RUNTIME := $(VENV)/.stamp-runtime
 DEMO := runs/demo
 RAY_VERSION := 2.61.0
+# Each test target writes the duration and the tier of every test to a file of its own name in this folder.
+TEST_REPORTS ?= build/test-reports
+PYTEST = $(PY) -m pytest --junitxml="$(TEST_REPORTS)/$@.xml"
+INSTALL_TESTS := tests/test_plain_install.py
+RAY_TESTS := tests/engine/remote/test_on_ray.py tests/sweeps/test_on_ray.py tests/docs/test_claims_on_ray.py
 SIDE_BY_SIDE := --numprocesses auto --maxprocesses 4 --dist loadfile --no-loadscope-reorder
 LOCK_FLAGS := --universal --python-version 3.11 --no-emit-index-url --no-annotate --no-header
 LOCK_UPGRADE := $(if $(UPGRADE),$(addprefix --upgrade-package=,$(UPGRADE)),--upgrade)
@@ -18,14 +23,17 @@ LOCK_UPGRADE := $(if $(UPGRADE),$(addprefix --upgrade-package=,$(UPGRADE)),--upg
 export PYTHONDONTWRITEBYTECODE :=
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test test-install test-ray quick check bench science format docs reference pictures notebooks lock clean
+.PHONY: test quick test-rest test-slow test-all test-install test-ray
+.PHONY: help setup demo check bench science format docs reference pictures notebooks lock clean
 
 help:
 	@echo "make demo    train tiny-4 in real processes, kill two learners, replay the tape, report"
-	@echo "make test    all tests but the slow ones"
+	@echo "make test    the quick tests, one real kill-and-replay and one browser test; make quick is the same"
+	@echo "make test-rest  the other tests of CI: processes, browser, notebooks, long ones, the manual's commands"
+	@echo "make test-slow  soaks, storms, searches and downloads, which CI does not run"
+	@echo "make test-all   test, test-rest and test-slow"
 	@echo "make test-install  the main job after plain installs, with the newest and the lowest versions allowed"
 	@echo "make test-ray   tests on Ray clusters, in a network namespace with only loopback (Linux)"
-	@echo "make quick   tests without processes and browser"
 	@echo "make check   format, lint, words, types, import order"
 	@echo "make bench   benchmarks, as ratios measured here"
 	@echo "make science train what docs/results/findings.md lacks, and write it anew; from nothing, about three hours"
@@ -61,20 +69,26 @@ demo: $(RUNTIME)
 	$(PY) -m tests.benchmarks.bar $(DEMO)
 
 test: $(STAMP)
-	@code=0; \
-	PYTHONHASHSEED=0 $(PY) -m pytest $(SIDE_BY_SIDE) -m "not alone and not slow" || code=1; \
-	$(PY) -m pytest -m "alone and not slow" || code=1; \
-	exit $$code
+	PYTHONHASHSEED=0 $(PYTEST) $(SIDE_BY_SIDE) -m quick
+
+quick: test
+
+test-rest: $(STAMP)
+	PYTHONHASHSEED=0 $(PYTEST) $(SIDE_BY_SIDE) -m "not quick and not slow"
+
+# One at a time: soaks and storms need the cores for themselves.
+test-slow: $(STAMP)
+	$(PYTEST) -m slow $(addprefix --ignore=,$(INSTALL_TESTS) $(RAY_TESTS))
+
+test-all: $(STAMP)
+	@$(MAKE) --no-print-directory --keep-going --jobs=1 test test-rest test-slow
 
 test-install: $(STAMP)
-	$(PY) -m pytest --numprocesses auto --maxprocesses 3 --dist loadgroup -m slow tests/test_plain_install.py
+	$(PYTEST) --numprocesses auto --maxprocesses 3 --dist loadgroup -m slow $(INSTALL_TESTS)
 
 test-ray: $(STAMP)
 	$(PY) -m pip -qq --disable-pip-version-check install --constraint requirements.lock ray==$(RAY_VERSION)
-	.ci/on-loopback $(PY) -m pytest -m slow tests/engine/remote/test_on_ray.py tests/sweeps/test_on_ray.py tests/docs/test_claims_on_ray.py
-
-quick: $(STAMP)
-	PYTHONHASHSEED=0 $(PY) -m pytest tests $(SIDE_BY_SIDE) -m quick
+	.ci/on-loopback $(PYTEST) -m slow $(RAY_TESTS)
 
 check: $(STAMP)
 	$(PY) -m ruff format --check .

@@ -7,15 +7,18 @@ import os
 import signal
 from collections import Counter
 from collections.abc import Generator
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
 import pytest
 from hypothesis import settings
 
-from tests import process_cleanup
+from tests import process_cleanup, tiers
 
 ROOT = Path(__file__).parents[1]
+FILES_SHOWN = 25
+SHOWN_FROM_S = 5.0
 
 os.environ.setdefault("JAX_PLATFORMS", "cpu")
 # As learners that share cores have it: what a real run trained is replayed here in its own environment.
@@ -61,52 +64,46 @@ def pytest_collection() -> Generator[None, Any, Any]:
         gc.enable()
 
 
-SHOWN, SHOWN_FROM_S = 25, 5.0
-TESTS = Path(__file__).parent
-QUICK = (
-    "algorithms",
-    "analysis",
-    "cluster_sim",
-    "config",
-    "datasets",
-    "faults",
-    "models",
-    "protocol",
-    "tape",
-    "training",
-)
-"""Packages whose tests are quick unless they start processes."""
-ALONE = ("dashboard/test_live_in_browser.py",)
-"""Files with tests marked ``alone``: they measure how soon something happens, so no others may run beside them."""
+@pytest.fixture(scope="session")
+def real_processes() -> None:
+    """Put a test into the tier ``processes``, in which it may start real runs and other interpreters."""
 
 
-def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Import no package that the tier has no test of."""
-    place = collection_path.relative_to(TESTS).as_posix() if collection_path.is_relative_to(TESTS) else ""
-    if config.option.markexpr == "quick" and collection_path.parent == TESTS:
-        return place not in QUICK or None
-    if config.option.markexpr == "alone and not slow" and collection_path.is_file():
-        return place not in ALONE or None
-    return None
-
-
+@pytest.hookimpl(tryfirst=True)  # before -m selects by the markers
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark tiers; the long tests come first, so that workers end together."""
+    """Mark the tiers, and put expensive files first, so that the workers end together."""
+    rank_of_file: dict[Path, int] = {}
     for item in items:
-        place = item.path.relative_to(TESTS) if item.path.is_relative_to(TESTS) else item.path
-        starts_processes = hasattr(getattr(item, "module", None), "subprocess")
-        if place.parts[0] in QUICK and not starts_processes and item.get_closest_marker("slow") is None:
-            item.add_marker("quick")
-    items.sort(key=lambda item: item.get_closest_marker("quick") is not None)  # stable: all else keeps its order
+        tier = tiers.assign_tier(item)
+        item.user_properties.append(("tier", tier))
+        if tier != "slow":
+            rank = -1 if tiers.is_listed(item.nodeid, tiers.LONGEST_FILES) else tiers.TIERS.index(tier)
+            rank_of_file[item.path] = min(rank, rank_of_file.get(item.path, rank))
+    items.sort(key=lambda item: rank_of_file.get(item.path, 0))  # stable: a file's tests stay together and in order
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, Any, Any]:
+    """Keep a test of a cheap tier, and its fixtures, from starting anything expensive."""
+    if dict(item.user_properties).get("tier") not in ("quick", "long"):
+        return (yield)
+    with tiers.expensive_commands_forbidden():
+        return (yield)
 
 
 def pytest_terminal_summary(terminalreporter: Any) -> None:
-    """Say which files the time went to, so that what grows is seen."""
-    spent: Counter[str] = Counter()
-    for report in (entry for some in terminalreporter.stats.values() for entry in some if hasattr(entry, "duration")):
-        spent[report.nodeid.partition("::")[0]] += report.duration
-    slowest = [(file, seconds) for file, seconds in spent.most_common(SHOWN) if seconds >= SHOWN_FROM_S]
-    if slowest:
-        terminalreporter.section(f"{sum(spent.values()):.0f} s of tests; files that took longest")
-        for file, seconds in slowest:
-            terminalreporter.write_line(f"{seconds:7.1f} s  {file}")
+    """Print the time of each tier and of the slowest files, so that what grows is seen."""
+    seconds_of_tier: Counter[str] = Counter()
+    seconds_of_file: Counter[str] = Counter()
+    for report in chain.from_iterable(terminalreporter.stats.values()):
+        if isinstance(report, pytest.TestReport):
+            seconds_of_tier[dict(report.user_properties).get("tier", "unknown")] += report.duration
+            seconds_of_file[report.nodeid.partition("::")[0]] += report.duration
+    if seconds_of_tier.total() < SHOWN_FROM_S:
+        return
+    terminalreporter.section("time by tier and slowest files, summed over the workers")
+    for tier, seconds in seconds_of_tier.most_common():
+        terminalreporter.write_line(f"{seconds / 60:7.1f} min  {tier}")
+    for file, seconds in seconds_of_file.most_common(FILES_SHOWN):
+        if seconds >= SHOWN_FROM_S:
+            terminalreporter.write_line(f"{seconds:7.1f} s    {file}")

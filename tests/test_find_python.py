@@ -5,6 +5,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
+pytestmark = pytest.mark.usefixtures("real_processes")
+
 SCRIPT = Path(__file__).parent.parent / ".ci" / "find-python"
 VERSION = "{}.{}".format(*sys.version_info[:2])
 

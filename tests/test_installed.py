@@ -25,6 +25,7 @@ def locked_versions(name):
     return [Version(bound(pin, "==")) for pin in pins if pin.name == name]
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_the_wheel_holds_every_file_of_the_package(tmp_path):
     wheel = build_wheel(copy_source(tmp_path))
     expected = {

@@ -159,7 +159,7 @@ def cache_tokenizer(hub):
 
 
 @pytest.fixture(scope="module")
-def installation(request, tmp_path_factory):
+def installation(request, tmp_path_factory, real_processes):
     return Installation(tmp_path_factory.mktemp(request.param), VARIANTS[request.param])
 
 
@@ -195,7 +195,6 @@ def test_a_run_survives_a_kill_and_replays_bit_for_bit(installation, summary):
 
 
 @on(*VARIANTS)
-@pytest.mark.browser
 def test_panel_serve_shows_the_run_and_the_form_for_a_new_one(installation, summary, browser):  # noqa: F811
     installation.workbench("examples .")
     with installation.panel_serve() as (port, link):

@@ -32,7 +32,7 @@ JOBS = [
     pytest.param({"preset": "llama-20m", "model.context": 64}, id="llama-20m", marks=pytest.mark.slow),
 ]
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.usefixtures("real_processes"), pytest.mark.timeout(900)]
 
 
 @pytest.fixture(scope="module")

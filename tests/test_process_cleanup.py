@@ -7,6 +7,8 @@ import subprocess
 import sys
 import time
 
+import pytest
+
 from tests.process_cleanup import MARK, marked
 
 KILLED = """
@@ -20,6 +22,7 @@ os.kill(os.getpid(), signal.SIGKILL)
 """
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_what_a_killed_test_run_has_started_ends_with_it() -> None:
     run = subprocess.Popen(
         [sys.executable, "-c", KILLED.format(mark=MARK)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,

@@ -19,6 +19,8 @@ from tests.engine.real_runs import of_kind, records_of
 from workbench.cli.main import main
 from workbench.protocol.records import Kind, learner_of
 
+pytestmark = pytest.mark.usefixtures("real_processes")
+
 ROOT = Path(__file__).parents[1]
 ROUNDS = 450
 FAULTS = """

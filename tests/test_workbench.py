@@ -15,6 +15,7 @@ COMPILERS = ("jax", "flax", "numba", "scipy", "xarray", "zarr", "icechunk")
 PLOTTING = ("bokeh", "datashader", "holoviews", "hvplot", "matplotlib", "panel", "plotly")
 
 
+@pytest.mark.usefixtures("real_processes")
 @pytest.mark.parametrize(
     ("modules", "unwanted"),
     [
@@ -44,6 +45,7 @@ def test_an_unknown_name_is_refused_with_those_there_are() -> None:
         workbench.lunch  # noqa: B018
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_replay_can_be_called_before_and_after_its_modules_are_imported() -> None:
     code = (
         "import workbench as wb; a = wb.replay; import workbench.replay.exact; b = wb.replay; "

@@ -15,6 +15,7 @@ from workbench.algorithms.rng import sub_seed
 PARTS = st.lists(st.one_of(st.integers(-(2**70), 2**70), st.text(max_size=5)), max_size=4)
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_sub_seeds_do_not_change_between_versions_or_processes() -> None:
     expected = sub_seed(7, "data", 3)
     assert expected == 39276643505342449

@@ -265,6 +265,7 @@ def three_merges(merge: str, outer: str) -> tuple[int, int]:
     return infos[-1].digest, infos[-1].outer_digest
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_two_processes_give_the_same_bits() -> None:
     pairs = [("mean", "nesterov"), ("rda", "nesterov"), ("mean", "sgd"), ("rda", "sgd")]
     code = (
@@ -275,6 +276,7 @@ def test_two_processes_give_the_same_bits() -> None:
     assert run.stdout.strip() == str([three_merges(*pair) for pair in pairs])
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_no_model_code_is_loaded() -> None:
     code = (
         "import sys, workbench.algorithms.syncer_arithmetic; "

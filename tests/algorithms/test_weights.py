@@ -41,6 +41,7 @@ def test_uniform_counts_heads_and_tokens_counts_tokens() -> None:
     assert WEIGHTS["tokens"](3, 7, 5) == 7.0
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_plain_rules_load_no_array_library() -> None:
     code = (
         "import sys, workbench.algorithms.weights, workbench.algorithms.fragments; "

@@ -14,7 +14,7 @@ from workbench.engine import microbenchmarks
 
 
 @pytest.fixture
-def words(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
+def words(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, real_processes: None) -> list[str]:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     monkeypatch.setattr(microbenchmarks, "PARAMETERS", 1 << 18)
     (tmp_path / "tiny.toml").write_text(to_toml(tiny(learners=2)))

@@ -13,6 +13,7 @@ from workbench.engine.launch import RunEnded, launch
 from workbench.tape.run_folder import OUTCOME_FILE, read_outcome
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_inspect_tells_why_there_is_no_tape(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     config = tiny(**{"data.source": "path", "data.path": str(tmp_path / "nowhere")})  # type: ignore[arg-type]
     run = launch(config, tmp_path / "run")

@@ -92,6 +92,7 @@ def test_ctrl_c_closes_the_tape(small_words: list[str], tmp_path: Path, capsys: 
     assert "stopped (interrupted) after" in capsys.readouterr().out
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_kill_9_leaves_a_run_that_can_be_told(
     small_words: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -31,6 +31,7 @@ def test_no_verb_is_a_wrong_request() -> None:
     assert main([]) == 2
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_help_loads_neither_arrays_nor_tables() -> None:
     code = (
         "import sys; from workbench.cli.main import main; main(['--help']);"
@@ -113,6 +114,7 @@ def test_debug_shows_the_traceback(capsys: pytest.CaptureFixture[str], monkeypat
     assert err.endswith("workbench: no\n")
 
 
+@pytest.mark.usefixtures("real_processes")
 @pytest.mark.parametrize("shown", ["'x' * 10**6", "output.console().print('x' * 10**6)"])
 def test_a_reader_that_leaves_early_is_no_error(shown: str) -> None:
     """Neither of plain text nor of tables: exit code 1 would say that something was found against the run."""

@@ -56,6 +56,7 @@ def test_a_syncer_that_cannot_be_leaves_nothing(
     assert line in capsys.readouterr().err and not (tmp_path / "run").exists()
 
 
+@pytest.mark.usefixtures("real_processes")
 @pytest.mark.parametrize("offset", [0, 1])
 def test_a_port_in_use_is_named(offset: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     with socket.create_server(("127.0.0.1", 0)) as held:
@@ -109,6 +110,7 @@ def test_a_learner_needs_its_own_key_alone(tmp_path: Path, capsys: pytest.Captur
     assert "learner-1.key" in capsys.readouterr().err
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_without_a_syncer_the_first_line_comes_soon_and_the_exit_at_the_limit(tmp_path: Path) -> None:
     words = ["learner", "--connect", "tcp://127.0.0.1:9", "--learner", "0", "--set", "connect_limit_s=4", "--json"]
     with subprocess.Popen(

@@ -12,6 +12,8 @@ from workbench.cli.main import main
 from workbench.engine.processes.affinity import parameters_of
 from workbench.host.accelerators import Accelerator
 
+pytestmark = pytest.mark.usefixtures("real_processes")
+
 
 @pytest.fixture
 def report(monkeypatch, tmp_path, capsys):

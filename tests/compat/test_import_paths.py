@@ -34,6 +34,7 @@ def test_a_renamed_object_answers_to_its_old_name():
         assert [old for old, new in names.items() if getattr(module, old) is not vars(module)[new]] == []
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_every_form_of_import_works_in_a_new_process():
     program = """
 import workbench as wb

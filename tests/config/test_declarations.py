@@ -8,6 +8,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from workbench.config.keys import CHOICES, SETTINGS
 
 ROOT = Path(__file__).parents[2]
@@ -40,6 +42,7 @@ sys.exit(main(["train", "--set", "patience=4", "--keys"]))
 """
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_a_new_setting_is_one_declaration(tmp_path: Path) -> None:
     shutil.copytree(ROOT / "workbench", tmp_path / "workbench", ignore=shutil.ignore_patterns("__pycache__"))
     schema = tmp_path / "workbench/config/schema.py"

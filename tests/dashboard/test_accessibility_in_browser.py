@@ -13,8 +13,6 @@ from tests.dashboard.serving import Served
 from tests.dashboard.tabs import FIGURES, Tab
 from workbench.dashboard.folders import DEMO
 
-pytestmark = pytest.mark.browser
-
 FOCUSED = """() => {
   let at = document.activeElement;
   while (at && at.shadowRoot && at.shadowRoot.activeElement) at = at.shadowRoot.activeElement;

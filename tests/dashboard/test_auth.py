@@ -125,7 +125,7 @@ def test_a_single_run_may_be_given_and_new_ones_go_elsewhere(tmp_path: Path) -> 
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
+def site(tmp_path_factory: pytest.TempPathFactory, real_processes: None) -> Iterator[Served]:
     with served(tmp_path_factory.mktemp("runs")) as server:
         yield server
 
@@ -147,6 +147,7 @@ def code(url: str, **headers: str) -> int:
         connection.close()
 
 
+@pytest.mark.usefixtures("real_processes")
 @pytest.mark.parametrize("processes", [1, 2])
 def test_the_dashboard_behind_its_door_answers_as_the_server_does(processes: int, tmp_path: Path) -> None:
     command = [sys.executable, "-m", "panel", "serve", "apps/dashboard.py", "--auth-module", "apps/door.py",

@@ -16,8 +16,6 @@ from workbench.dashboard.folders import DEMO
 from workbench.protocol.records import EVALUATOR, SUPERVISOR
 from workbench.tape import open_tape
 
-pytestmark = pytest.mark.browser
-
 START = 700
 PATTERN = "sent, excluded, sent"
 ARROWS = (

@@ -22,8 +22,6 @@ from workbench.protocol.records import Kind
 from workbench.tape import open_tape
 from workbench.virtual.train import train_virtual
 
-pytestmark = pytest.mark.browser
-
 FORK_GUARD_MS = 240_000
 """A fork has a low priority, behind what trains on the machine."""
 

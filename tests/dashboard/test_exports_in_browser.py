@@ -29,8 +29,6 @@ from workbench.dashboard.replay.exports import REPORTED
 from workbench.dashboard.urls import PageAddress, address_in
 from workbench.tape import open_tape
 
-pytestmark = pytest.mark.browser
-
 AT = 2900
 COPY = "demo-copy"
 VISIBLE_FIGURES = """[...Bokeh.index.query(view => view.model.type === "Figure")]

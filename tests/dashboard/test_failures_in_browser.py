@@ -13,8 +13,6 @@ from tests.dashboard.tabs import Tab
 from tests.engine.real_runs import until
 from workbench.dashboard.folders import DEMO
 
-pytestmark = pytest.mark.browser
-
 CAUSE = "cannot import name '_registry' from <jax>"
 
 

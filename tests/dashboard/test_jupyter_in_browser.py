@@ -16,7 +16,6 @@ from workbench.dashboard.folders import DEMO
 from workbench.dashboard.replay.recording import Recording
 from workbench.protocol.records import Kind, process_of
 
-pytestmark = pytest.mark.browser
 CELLS = [
     f"import workbench as wb\ntape = wb.open_tape({str(DEMO)!r})",
     "wb.views.loss(tape)",

@@ -20,8 +20,6 @@ from workbench.dashboard.live.spans import WINDOW_S
 from workbench.engine.launch import Run, launch
 from workbench.protocol.records import Kind
 
-pytestmark = pytest.mark.browser
-
 LEARNERS = 3
 CLOSED_S = 4.0
 CURVE = """() => [...Bokeh.documents[0]._all_models.values()]

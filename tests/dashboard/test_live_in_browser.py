@@ -26,8 +26,6 @@ from workbench.faults.kinds import FAULT_KINDS
 from workbench.protocol.records import Kind, process_of
 from workbench.tape.reader import glance
 
-pytestmark = pytest.mark.browser
-
 TITLES = """() => Bokeh.documents.flatMap(one => [...one._all_models.values()])
   .filter(one => one.title?.text && one.x_range).map(one => [one.title.text, one.x_range.end])"""
 SHOWN = f"() => {FIGURES}.map(one => one.title.text)"
@@ -84,7 +82,6 @@ def inject(tab: Tab, kind: str, learner: int, **values: str) -> None:
     page.get_by_role("button", name="inject").click()
 
 
-@pytest.mark.alone
 def test_a_killed_learner_is_gone_and_shown_as_down(watched: tuple[Tab, Run]) -> None:
     """``tests/benchmarks/bench_pages.py`` measures how soon."""
     tab, run = watched

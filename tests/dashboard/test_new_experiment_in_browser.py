@@ -25,8 +25,6 @@ from workbench.dashboard.urls import address_in
 from workbench.tape import open_tape
 from workbench.views.training import METRICS
 
-pytestmark = pytest.mark.browser
-
 PREFIX = "/user/me/proxy"
 LIMIT_MS = 400_000
 

@@ -16,8 +16,6 @@ from workbench.dashboard.folders import DEMO
 from workbench.dashboard.replay.recording import Recording
 from workbench.tape import open_tape
 
-pytestmark = pytest.mark.browser
-
 START = 700
 BOX = """() => { const all = [...Bokeh.index.query(one => one.model.type === "Figure")];
   const lanes = all.find(view => view.model.title.text.startsWith("What each process did")).el;

@@ -6,13 +6,10 @@ import re
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from tests.dashboard.serving import Served, panel_served
 from tests.dashboard.tabs import Tab
 from workbench.dashboard.folders import DEMO
 
-pytestmark = pytest.mark.browser
 BACKGROUND = "element => getComputedStyle(element).backgroundColor"
 GROUNDS = {"light": "rgb(246, 248, 250)", "dark": "rgb(15, 18, 21)"}
 

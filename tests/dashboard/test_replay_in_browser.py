@@ -23,8 +23,6 @@ from workbench.dashboard.replay.recording import Recording
 from workbench.protocol.records import Kind
 from workbench.tape import open_tape
 
-pytestmark = pytest.mark.browser
-
 START = 700
 RELATIONS = "rows => rows.map(row => [Number(row.dataset.event), row.dataset.rel])"
 

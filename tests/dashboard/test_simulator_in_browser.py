@@ -14,8 +14,6 @@ from tests.dashboard.tabs import Tab
 from tests.engine.real_runs import until
 from workbench.cluster_sim.planning import plan
 
-pytestmark = pytest.mark.browser
-
 NUMBERS: dict[str, Any] = {"chips": 65_536, "slice_chips": 4096, "mtbi_years": 0.05}
 EXACT = "95 % interval"
 

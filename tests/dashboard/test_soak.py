@@ -18,7 +18,7 @@ from workbench.dashboard.folders import DEMO
 from workbench.dashboard.live.page import CALM_S
 from workbench.dashboard.replay.recording import Recording
 
-pytestmark = [pytest.mark.browser, pytest.mark.slow, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
 
 WATCHED_S, ALONE_S = 60.0, 15.0
 TICK_LIMIT_S = 0.020

@@ -5,13 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from tests.dashboard.serving import Served
 from tests.dashboard.tabs import Tab
 from workbench.dashboard.folders import DEMO
-
-pytestmark = pytest.mark.browser
 
 
 def test_the_first_page_offers_the_demo_a_tiny_run_and_what_goes_on(

@@ -11,6 +11,8 @@ from workbench.dashboard.live.page import LiveView
 from workbench.dashboard.live.watcher import RunWatcher
 from workbench.engine import launch as launching
 
+pytestmark = pytest.mark.usefixtures("real_processes")
+
 MODEL_NOTE = "not stored: <table>"
 
 

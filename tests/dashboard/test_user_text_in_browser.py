@@ -20,7 +20,6 @@ from workbench.cli.main import main
 from workbench.dashboard.start.run_list import write_note
 from workbench.virtual.train import RunLost, train_virtual
 
-pytestmark = pytest.mark.browser
 MARKUP = "'\"><img src=x class=injected>"
 FIRST, FORK, FAILED, IMPORTED = (f"{name}{MARKUP}" for name in ("first", "fork", "failed", "imported"))
 

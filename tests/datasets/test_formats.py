@@ -125,6 +125,7 @@ def test_tokens_without_a_header_are_read_only_in_their_width(vocab: int, paddin
         assert refusal.value.key == "data.format"
 
 
+@pytest.mark.usefixtures("real_processes")
 @pytest.mark.skipif(not shutil.which("zstd"), reason="zstd is not installed")
 def test_zstd_with_a_window_of_2_gb(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     packed = subprocess.check_output(["zstd", "--long=31"], input=JSONL)

@@ -115,6 +115,7 @@ def test_a_sweep_warns_once(overlap, tmp_path, words, capfd):
     assert len(leak_lines(capfd.readouterr().err)) == 1
 
 
+@pytest.mark.usefixtures("real_processes")
 @pytest.mark.parametrize("many_files", [prepare.MANY_FILES, 1])
 def test_a_launch_on_real_processes_warns_once(many_files, tmp_path, monkeypatch, capfd):
     monkeypatch.setattr(prepare, "MANY_FILES", many_files)

@@ -42,6 +42,7 @@ def documents_in(*streams):
     return bytes(tokens_in(*streams)).decode().split("\n\n")[:-1]
 
 
+@pytest.mark.usefixtures("real_processes")
 @needs_reference
 def test_rows_equal_those_of_load_from_disk(tmp_path):
     loaded = json.loads(subprocess.check_output([PYTHON, "-I", "-c", SAVE_AND_LOAD], cwd=tmp_path))

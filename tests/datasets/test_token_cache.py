@@ -107,6 +107,7 @@ open_text(DataConfig(source="path", path=sys.argv[1], tokenizer=sys.argv[2]))
 """
 
 
+@pytest.mark.usefixtures("real_processes")
 @pytest.mark.parametrize(("number", "left"), [(signal.SIGINT, {".lock"}), (signal.SIGKILL, {".lock", ".partial"})])
 def test_an_interrupted_tokenization_is_done_again(
     number: int, left: set[str], tmp_path: Path, tokenizer: Path, cache: Path

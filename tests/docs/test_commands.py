@@ -1,6 +1,6 @@
 """Every command and every code block of the README and the manual is checked, and runs as it stands there.
 
-The words of all commands are checked each time.  Pages that train or replay run only with the slow tests.
+`make test` checks the words of all commands; `make test-rest` runs them.
 Models and runs are made small, the text is not changed; runs that nothing acts on train in virtual time.  All pages
 share one folder with a few runs; a page that is tested alone makes those that it needs.  `PARSED` names the commands
 whose words are only checked, with the reason.
@@ -54,8 +54,6 @@ PARSED = {
 }
 LIVE = ("runs/live", "runs/real")
 """Runs that the reader has going in another terminal."""
-CHEAP = ("importing",)
-"""Pages whose commands take seconds; the others run with the slow tests."""
 ORDER = ("README", "tutorial", "runs", "faults", "python")
 """Pages that act on the runs of `LIVE`: they come first, and then these runs end."""
 MERGES = 64
@@ -163,7 +161,7 @@ def check(words: list[str]) -> None:
 
 
 @pytest.fixture(scope="module")
-def workspace(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Workspace]:
+def workspace(tmp_path_factory: pytest.TempPathFactory, real_processes: None) -> Iterator[Workspace]:
     """A folder with the repository's data, small texts and logs; it is the current one."""
     folder = tmp_path_factory.mktemp("reader")
     (folder / "data").symlink_to(ROOT / "data")
@@ -220,10 +218,7 @@ def test_every_command_and_code_block_is_understood(page: Path) -> None:
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize(
-    "page",
-    [pytest.param(page, id=page.stem, marks=[] if page.stem in CHEAP else pytest.mark.slow) for page in TESTED],
-)
+@pytest.mark.parametrize("page", TESTED, ids=lambda page: page.stem)
 def test_every_command_and_code_block_runs(page: Path, workspace: Workspace) -> None:
     if page.stem not in ORDER:
         workspace.close()

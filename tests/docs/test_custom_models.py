@@ -8,6 +8,7 @@ import subprocess
 import sys
 
 import numpy as np
+import pytest
 
 import workbench as wb
 from tests.docs.blocks import ROOT, blocks
@@ -21,6 +22,7 @@ for cell in json.load(sys.stdin):
 """
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_classes_of_other_cells_are_stored_with_the_run(tmp_path, monkeypatch):
     monkeypatch.setenv("IPYTHONDIR", str(tmp_path))
     texts = [block.text for block in blocks(ROOT / "docs" / "custom-models.md")]

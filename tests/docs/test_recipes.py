@@ -42,6 +42,7 @@ def commands(script: str) -> list[list[str]]:
     return invocations
 
 
+@pytest.mark.usefixtures("real_processes")
 @pytest.mark.parametrize("path", sorted(RECIPES.iterdir()), ids=lambda path: path.name)
 def test_a_recipe_can_be_read(path: Path) -> None:
     for script in scripts(path):
@@ -83,6 +84,7 @@ def submit(folder: Path, recipe: str, program: str) -> list[str]:
     return (folder / "requeued").read_text().split()
 
 
+@pytest.mark.usefixtures("real_processes")
 @pytest.mark.parametrize(
     ("program", "requeued"),
     [("exit 138", ["40_3"]), ("exit 3", ["40_3"]), ("exit 0", ["40_3"]), ("exit 2", []), ("touch run-is-over", [])],
@@ -91,6 +93,7 @@ def test_a_learner_requeues_only_itself(program: str, requeued: list[str], tmp_p
     assert submit(tmp_path, "learners.sbatch", program) == requeued
 
 
+@pytest.mark.usefixtures("real_processes")
 @pytest.mark.parametrize(("notice", "requeued"), [("USR1", ["40"]), ("TERM", []), ("", [])])
 def test_the_syncer_stops_in_order_at_a_notice(notice: str, requeued: list[str], tmp_path: Path) -> None:
     until_stopped = f"kill -{notice} $PPID; until [ -e stopped ]; do sleep 0.05; done" if notice else "true"

@@ -12,6 +12,8 @@ from workbench.engine.launch import launch
 from workbench.protocol.records import Kind, learner_of
 from workbench.replay.exact import replay
 
+pytestmark = pytest.mark.usefixtures("real_processes")
+
 
 @pytest.fixture(scope="module")
 def pair(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:

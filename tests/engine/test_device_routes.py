@@ -19,6 +19,8 @@ from workbench.engine.run_files import CONTROL_FILE
 from workbench.training.environment import DETERMINISTIC
 from workbench.training.process_setup import PREALLOCATE
 
+pytestmark = pytest.mark.usefixtures("real_processes")
+
 OWN_FLAG = "--xla_gpu_autotune_level=2"
 LIMIT_S = 240
 LEARNERS = [("wb-L0", 0, 0), ("wb-L1", 1, 1)]

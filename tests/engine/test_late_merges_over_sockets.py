@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 import workbench as wb
 from tests.engine.real_runs import GUARD_S, Journal, of_kind, tiny, until
 from workbench.protocol.records import Kind
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_stale_quantised_contributions_are_merged_and_replay(tmp_path: Path) -> None:
     with wb.launch(tiny(2, codec="int4", max_staleness=0, heartbeat_limit_s=20.0), tmp_path / "run") as run:
         run.wait(rounds=6, timeout_s=GUARD_S)

@@ -50,6 +50,7 @@ def assert_none_lost_and_all_merged(folder, first_merge=0):
     assert len(shares) == 2 and shares.min() >= 0.95
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_steps_and_a_compilation_longer_than_the_heartbeat_limit(tmp_path):
     # Round 1 is merged after step 2, folded after step 3, and reported after step 4. With H = 3 its fragment would be
     # due again at that very step, and the syncer would not wait for the learner that reports second.
@@ -64,6 +65,7 @@ def test_steps_and_a_compilation_longer_than_the_heartbeat_limit(tmp_path):
     assert_none_lost_and_all_merged(tmp_path / "run", first_merge=2)
 
 
+@pytest.mark.usefixtures("real_processes")
 @pytest.mark.slow
 @pytest.mark.timeout(1800)
 def test_a_model_of_20m_parameters_with_default_settings(tmp_path):

@@ -31,6 +31,8 @@ from workbench.tape.journal.file import read_journal
 from workbench.tape.run_folder import RunFolder, held
 from workbench.training.checkpoint_files import read_manifest, read_part
 
+pytestmark = pytest.mark.usefixtures("real_processes")
+
 
 def further(run: Run, merges: int) -> None:
     """Wait for so many further merges."""

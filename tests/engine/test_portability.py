@@ -43,6 +43,7 @@ def test_a_run_of_another_host_is_named_as_such(tmp_path):
         control.address_of(tmp_path)
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_an_import_that_fails_is_the_runs_last_line(monkeypatch, tmp_path):
     (tmp_path / "flax.py").write_text("raise ImportError('flax is broken')")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))

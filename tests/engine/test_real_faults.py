@@ -19,6 +19,8 @@ from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
 from workbench.tape import open_tape
 
+pytestmark = pytest.mark.usefixtures("real_processes")
+
 CUT_S = 3.0
 SLOW_FACTOR, SLOW_STEPS = 3.0, 10
 PLAN = FaultPlan((Fault("lose_up", 0, 1, at_merge=10, count=3), Fault("delay", 0, 0, at_round=1, delay_ns=10**6)))

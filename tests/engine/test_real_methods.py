@@ -20,6 +20,8 @@ from workbench.training.initial_weights import all_tensors, initial_weights
 from workbench.training.program import TrainingProgram, compiled_loss
 from workbench.virtual.train import train_virtual
 
+pytestmark = pytest.mark.usefixtures("real_processes")
+
 QUICK = {
     "gossip, trigger and work": {"method": "adloco", "work.eta": 10.0, "trigger": "variance(threshold=1e-6)"},
     "deadlines": {"method": "salf"},

@@ -20,6 +20,8 @@ from workbench.tape.checkpoints.resume_point import checkpoint_numbers, resumabl
 from workbench.training.checkpoint_files import read_manifest
 from workbench.views.incident_text import sentences
 
+pytestmark = pytest.mark.usefixtures("real_processes")
+
 
 def adopted(journal: Journal, learner: int, source: str) -> list[Record]:
     """Records of a learner's adoptions from a source."""

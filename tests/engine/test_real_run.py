@@ -26,6 +26,8 @@ from workbench.tape.errors import TapeError
 from workbench.tape.journal.file import JournalWriter
 from workbench.views.status import SILENT_S, syncer_silence
 
+pytestmark = pytest.mark.usefixtures("real_processes")
+
 SWITCHED = {"merge": "median", "quorum": 3, "codec": "two_bit", "outer": "delayed_nesterov", "grace_gamma": 0.5}
 
 

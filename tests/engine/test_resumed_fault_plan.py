@@ -17,6 +17,8 @@ from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
 from workbench.tape.checkpoints.resume_point import rest_for, resumable
 
+pytestmark = pytest.mark.usefixtures("real_processes")
+
 MS, SECOND = 10**6, 10**9
 FAR_NS = 3_000 * SECOND
 PLAN = (

@@ -36,6 +36,7 @@ def test_a_folder_is_private_and_short() -> None:
     assert not folder.path.exists()
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_whether_a_process_is_stopped_is_seen_whoever_stopped_it() -> None:
     with subprocess.Popen([sys.executable, "-c", SLEEPER], stdin=subprocess.PIPE) as process:
         for number, stopped in ((signal.SIGSTOP, True), (signal.SIGCONT, False)):
@@ -56,6 +57,7 @@ sys.stdin.read()
 """
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_the_folder_of_a_process_that_ended_is_swept() -> None:
     (root,) = runtime_folder.roots()
     words = [sys.executable, "-c", OWNER, str(root)]
@@ -70,6 +72,7 @@ def test_the_folder_of_a_process_that_ended_is_swept() -> None:
     assert not path.exists()
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_a_process_in_another_container_sweeps_only_what_is_dead() -> None:
     apart = ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child"]
     if not shutil.which("unshare") or subprocess.run([*apart, "true"], capture_output=True).returncode:

@@ -27,6 +27,8 @@ from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
 from workbench.tape import open_tape
 
+pytestmark = pytest.mark.usefixtures("real_processes")
+
 SECOND = storm_checks.SECOND
 SHORT = (
     Fault("kill", 1 * SECOND, 0, 2 * SECOND),

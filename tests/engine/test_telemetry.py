@@ -188,6 +188,7 @@ def test_who_sleeps_is_told_how_much_it_missed(folder: Path, sender: TelemetrySe
         assert sum(batch.missed for batch in received) == telemetry.missed
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_a_stopped_subscriber_costs_neither_time_nor_memory(
     folder: Path, sender: TelemetrySender, clock: Clock
 ) -> None:
@@ -278,6 +279,7 @@ def test_frames_that_are_no_batch_are_counted_not_raised(folder: Path) -> None:
     context.destroy(0)
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_a_subscriber_of_a_real_run_sees_the_journal_and_outlives_the_syncer(tmp_path: Path) -> None:
     with launch(tiny(learners=2), tmp_path / "run") as run:
         telemetry = run.telemetry()

@@ -53,7 +53,7 @@ def test_who_reads_the_wall_clock_is_known() -> None:
 
 
 @pytest.fixture
-def clock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+def clock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, real_processes: None) -> Path:
     """File of the seconds by which the wall clock of processes that start from now on is off."""
     compiler = shutil.which("cc") or shutil.which("gcc")
     if compiler is None:

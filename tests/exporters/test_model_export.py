@@ -150,6 +150,7 @@ def test_sampling_follows_its_seed_beyond_the_context(run: TrainedRun, capsys: A
         assert main(["sample", str(run.path), *flags]) == 2
 
 
+@pytest.mark.usefixtures("real_processes")
 @needs_reference
 def test_transformers_agrees_on_logits_and_greedy_text(run: TrainedRun, tmp_path: Path) -> None:
     llama, gpt2 = tiny_llama.make(tmp_path / "llama"), tiny_gpt2.make(tmp_path / "gpt2")
@@ -170,6 +171,7 @@ def test_transformers_agrees_on_logits_and_greedy_text(run: TrainedRun, tmp_path
         assert wb.sample(trained.path, PROMPT, max_new_tokens=8, temperature=0) == expected["greedy"]
 
 
+@pytest.mark.usefixtures("real_processes")
 @needs_reference
 def test_tensorboard_reads_the_numbers_of_the_tape(run: TrainedRun, tmp_path: Path) -> None:
     live, exported = tensorboard_scalars(run.path / "tensorboard", wb.export(run.path, "tensorboard", tmp_path / "tb"))

@@ -30,6 +30,7 @@ print(json.dumps({"losses": losses, "bit_exact": wb.replay(f"{sys.argv[1]}/shard
 """
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_a_mesh_scan_remat_and_bf16_give_the_losses_of_the_plain_step(tmp_path):
     env = {**os.environ, "XLA_FLAGS": "--xla_backend_optimization_level=0"}  # compiles sooner
     process = subprocess.run([sys.executable, "-c", SCRIPT, str(tmp_path)], capture_output=True, text=True, env=env)

@@ -155,6 +155,7 @@ def test_tokens_are_drawn_from_the_tempered_top_k() -> None:
     np.testing.assert_allclose(np.bincount(draws) / 4000, [0, 0.8, 0.2], rtol=0.1)
 
 
+@pytest.mark.usefixtures("real_processes")
 @pytest.mark.slow  # downloads 270 MB
 @needs_reference
 def test_smollm2_has_the_logits_of_transformers() -> None:

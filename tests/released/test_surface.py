@@ -99,6 +99,7 @@ def test_released_json_keys_stay(injected: dict[str, Any], among_runs: Path, tmp
     assert missing(OLD["answers"], surface.answers_of_verbs(tmp_path)) == []
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_a_stored_run_of_processes_goes_on_and_verbs_answer_with_their_keys(among_runs: Path, tmp_path: Path) -> None:
     run = shutil.copytree("stopped", tmp_path / "run")
     before = wb.open_tape(run)["merges"].sizes["merge"]

@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 import msgspec
+import pytest
 
 from tests.replay.runs import FAULTS, SECOND, config_of
 from workbench.config import to_toml
@@ -27,6 +28,7 @@ train_virtual(from_toml(Path(sys.argv[1]).read_text()), sys.argv[2], FaultPlan(F
 """
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_two_processes_with_different_hash_seeds_make_equal_tapes(corpus_path: Path, tmp_path: Path) -> None:
     config = config_of(corpus_path, seed=11, eval_every=8)
     (tmp_path / "config.toml").write_text(to_toml(config))

@@ -9,6 +9,8 @@ import sys
 import time
 from pathlib import Path
 
+import pytest
+
 from workbench.protocol.records import Kind
 from workbench.tape import open_tape, read_journal
 
@@ -32,6 +34,7 @@ with JournalWriter(folder + "/journal", {"run_id": "r"}) as journal:
 TRIES = 4
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_kill_in_mid_commit_loses_and_doubles_nothing(tmp_path: Path) -> None:
     chance = random.Random(3)
     for _ in range(TRIES):

@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 SCRIPT = """
 import multiprocessing, sys
 from workbench import import_logs, open_tape
@@ -33,6 +35,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_a_forked_child_is_told_how_to_start_and_does_not_wait_for_ever(closed: Path, tmp_path: Path) -> None:
     script = tmp_path / "reads.py"
     script.write_text(SCRIPT, encoding="utf-8")

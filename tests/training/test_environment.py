@@ -37,6 +37,7 @@ def test_fingerprint_names_what_bits_depend_on(monkeypatch: pytest.MonkeyPatch) 
     assert fingerprint() == facts
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_fingerprint_without_device_does_not_load_jax() -> None:
     code = (
         "import importlib.util as u, sys; s = u.spec_from_file_location('e', sys.argv[1]); "
@@ -57,6 +58,7 @@ jax.jit(lambda x: x * 3 + 1)(2.0).block_until_ready()
 """
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_compiled_programs_are_kept_in_a_private_folder(tmp_path: Path) -> None:
     folder = tmp_path / "deep" / "cache"
     environment = os.environ | {"PYTHONPATH": str(REPOSITORY)}

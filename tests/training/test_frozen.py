@@ -213,6 +213,7 @@ def test_a_custom_model_declares_frozen_tensors_and_its_constants_are_named(payl
     assert wb.replay(tmp_path / "run", trust=normed).bit_exact
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_real_processes_with_a_kill_and_a_resume_replay_bit_for_bit(config, tmp_path):
     path, initial = tmp_path / "run", initial_model(config)
     run = wb.launch(config.set(rounds=10**6, lead=6), path, faults=KILL)
@@ -235,6 +236,7 @@ def test_real_processes_with_a_kill_and_a_resume_replay_bit_for_bit(config, tmp_
     assert first_loss == pytest.approx(program.scores(initial_weights(config)).loss, rel=1e-5)
 
 
+@pytest.mark.usefixtures("real_processes")
 @pytest.mark.slow
 def test_a_learner_started_by_hand_over_two_hosts_has_the_frozen_tensors(port, tmp_path):  # noqa: F811
     hand = ByHand(tmp_path, learners=1, lead=12, **{"inner.mesh": "data=2", "model.frozen": SETTINGS["model.frozen"]})

@@ -183,6 +183,7 @@ def test_an_accelerator_without_its_plugin_is_named(host, kind, options, extra):
     assert placement_line(tiny().set({"machine.accelerator": "cpu"})) == ""
 
 
+@pytest.mark.usefixtures("real_processes")
 @pytest.mark.parametrize(
     ("kind", "changes", "key"),
     [

@@ -86,6 +86,7 @@ print(learner.digest())
 """
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_a_fresh_process_gives_the_same_bits(arithmetic: LearnerArithmetic, config: RunConfig) -> None:
     for n in (1, 2, 3):
         arithmetic.step(n, n)

@@ -44,6 +44,7 @@ def command(*words: str, code: str = "from workbench.cli.main import main; raise
 AFTER_USE = "import sys, jax; jax.devices(); import workbench as wb; print(wb.replay(sys.argv[1]).verdict)"
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_a_replay_takes_the_threads_of_the_run_or_names_that_it_could_not(tmp_path: Path) -> None:
     out = str(tmp_path / "run")
     sets = [word for key in (*SMALL, "machine.threads=3") for word in ("--set", key)]

@@ -200,6 +200,7 @@ def test_without_a_loop_a_live_pane_shows_the_run_as_it_is(tmp_path: Path) -> No
     assert "84 of 200" in Told(tmp_path / "run", STATUS).live().object
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_cards_and_states_load_no_plotting_library() -> None:
     code = (
         "import sys, workbench as wb; wb.views; import workbench.views.run_card, workbench.views.cards;"

@@ -59,6 +59,7 @@ def test_a_diverged_run_exits_with_1_and_replays(config: RunConfig, tmp_path: Pa
     assert replay(out).bit_exact
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_real_processes_diverge_too(config: RunConfig, tmp_path: Path) -> None:
     with wb.launch(config.set(TOO_FAST, rounds=10**6), tmp_path / "run") as run, pytest.raises(RunEnded):
         run.wait(timeout_s=300)

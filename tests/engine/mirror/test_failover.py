@@ -21,6 +21,8 @@ from workbench.tape.ledger.vectorized import totals_at
 from workbench.tape.mirror.copies import open_mirror
 from workbench.views.status import troubles
 
+pytestmark = pytest.mark.usefixtures("real_processes")
+
 LEASE_S = 8.0
 CHECKPOINT_EVERY = 30
 

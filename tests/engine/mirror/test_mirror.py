@@ -33,7 +33,7 @@ ALIVE = {"alive": True, "address": "", "instance": ""}
 
 
 @pytest.fixture(scope="module")
-def store(tmp_path_factory):
+def store(tmp_path_factory, real_processes):
     with object_store(tmp_path_factory.mktemp("store")) as store:
         yield store
 
@@ -102,6 +102,7 @@ def test_open_tape_and_inspect_read_a_mirror(store, stopped, final, capsys):
     assert [{**report, "path": "", "run": ""} for report in reports[1:]] == [{**reports[0], "path": "", "run": ""}]
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_a_partly_uploaded_checkpoint_is_not_resumed_from_and_a_failed_upload_is_repeated(
     stopped, tmp_path, monkeypatch
 ):
@@ -219,6 +220,7 @@ class WithoutConditions(BaseHTTPRequestHandler):
         pass
 
 
+@pytest.mark.usefixtures("real_processes")
 @pytest.mark.parametrize("put_status", [200, 501], ids=["ignores the condition", "refuses it"])
 def test_a_store_without_conditional_writes(tmp_path, capsys, put_status):
     handler = type("Handler", (WithoutConditions,), {"put_status": put_status})
@@ -230,6 +232,7 @@ def test_a_store_without_conditional_writes(tmp_path, capsys, put_status):
     assert "conditional writes" in line
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_invalid_mirror_arguments_are_refused(lost, stopped, tmp_path, capsys):
     listen = ("--listen", "tcp://127.0.0.1:0")
     (tmp_path / "empty").mkdir()

@@ -17,6 +17,8 @@ from workbench.protocol.records import Kind
 from workbench.replay.machines import rerun_machines
 from workbench.tape.mirror.copies import open_mirror
 
+pytestmark = pytest.mark.usefixtures("real_processes")
+
 RULE = """
 import os
 

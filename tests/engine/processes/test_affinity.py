@@ -41,6 +41,7 @@ def test_learners_share_the_cores_unless_something_else_is_said(monkeypatch: pyt
     assert threads_of(tiny(4)) is None
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_cores_that_are_not_there_are_refused_before_anything_is_written(tmp_path: Path) -> None:
     config = tiny(2).set({"machine.cores": "0 60000"})
     with pytest.raises(ConfigError, match="core 60000 cannot be used here; allowed: "):
@@ -56,6 +57,7 @@ def threads_named(pid: int, name: str) -> int:
     return count
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_processes_have_the_threads_and_cores_that_they_were_given(tmp_path: Path) -> None:
     cores = sorted(os.sched_getaffinity(0))
     config = tiny(2).set({"machine.threads": 3, "machine.cores": "spread"})
@@ -96,6 +98,7 @@ def test_apart_leaves_cores_to_all_that_is_no_step(monkeypatch: pytest.MonkeyPat
         check_cores(tiny(8).set({"machine.cores": "apart"}))
 
 
+@pytest.mark.usefixtures("real_processes")
 @pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="one core cannot be kept apart")
 def test_steps_have_cores_that_nothing_else_uses(tmp_path: Path) -> None:
     config = tiny(1).set({"machine.threads": 1, "machine.cores": "apart"})
@@ -123,6 +126,7 @@ def cores_by_thread(pid: int) -> list[tuple[str, int, set[int]]]:
     ]
 
 
+@pytest.mark.usefixtures("real_processes")
 @pytest.mark.skipif(not usable(), reason="there is no accelerator here that JAX uses")
 def test_a_run_on_accelerators_replays_bit_for_bit(tmp_path: Path) -> None:
     config = tiny(2, rounds=12)

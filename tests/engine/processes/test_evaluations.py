@@ -83,7 +83,7 @@ class Slow(NamedTuple):
 
 
 @pytest.fixture(scope="module")
-def slow(tmp_path_factory: pytest.TempPathFactory) -> Slow:
+def slow(tmp_path_factory: pytest.TempPathFactory, real_processes: None) -> Slow:
     """A run whose evaluations take longer than many merges; settings changed on the way, then stopped."""
     path = tmp_path_factory.mktemp("runs") / "slow"
     config = tiny(2, eval_every=EVERY, eval_batches=4000)

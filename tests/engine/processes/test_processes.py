@@ -57,6 +57,7 @@ def test_another_interpreter_gets_good_memory_settings_unless_there_are_some(mon
     assert env["MALLOC_ARENA_MAX"] == "7" and env["MALLOC_TOP_PAD_"] == MALLOC_ADVICE["MALLOC_TOP_PAD_"]
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_how_a_process_ended_has_a_name() -> None:
     for code, name in ((0, "exit 0"), (3, "exit 3")):
         assert how_ended(subprocess.Popen(["sh", "-c", f"exit {code}"]).wait()) == name

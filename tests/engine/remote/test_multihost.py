@@ -40,6 +40,8 @@ from workbench.tape import open_tape
 from workbench.tape.journal.file import read_header
 from workbench.training.initial_weights import fragmentation_of
 
+pytestmark = pytest.mark.usefixtures("real_processes")
+
 RSS_GROWTH_MAX = 10 << 20
 FLOOD = 100
 REFUSALS = {

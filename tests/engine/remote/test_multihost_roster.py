@@ -18,6 +18,8 @@ from workbench.protocol.records import Kind, process_of
 from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
 
+pytestmark = pytest.mark.usefixtures("real_processes")
+
 
 @pytest.fixture(scope="module")
 def changed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]:

@@ -17,7 +17,7 @@ from workbench.protocol.records import Kind, learner_of, process_of
 from workbench.replay.exact import replay
 from workbench.tape import open_tape
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.usefixtures("real_processes"), pytest.mark.slow]
 
 LONG_S = 3 * GUARD_S
 """Nodes and their workers take their time on a busy machine."""

@@ -28,7 +28,7 @@ def ip(*words: str) -> None:
 
 
 @pytest.fixture
-def hosts() -> Iterator[tuple[str, str]]:
+def hosts(real_processes: None) -> Iterator[tuple[str, str]]:
     """Names of two network namespaces with a cable between them."""
     near, far = (f"wb-{os.getpid()}-{side}" for side in ("near", "far"))
     try:

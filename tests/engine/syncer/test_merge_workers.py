@@ -103,6 +103,7 @@ def merged(folder: Path, count: int) -> tuple[list[Any], list[int]]:
     return results, [digest(arithmetic.theta(p)) for p in range(FRAGMENTS)]
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_no_bit_depends_on_the_number_of_processes(tmp_path: Path) -> None:
     # A new process: merge processes are forked, which a process with other tests' threads must not do.
     with ProcessPoolExecutor(1, get_context("spawn")) as new:

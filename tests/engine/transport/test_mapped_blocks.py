@@ -117,6 +117,7 @@ def test_a_new_file_leaves_the_readers_of_the_old_one_alone(tmp_path: Path) -> N
     assert view is not None and (view.view(np.float32) == 3).all() and reader.holds(descriptor)
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_a_writer_killed_in_mid_write_never_shows_torn_data(tmp_path: Path) -> None:
     size = 1 << 20
     process = subprocess.Popen(

@@ -210,6 +210,7 @@ def test_memory_does_not_grow_under_garbage() -> None:
         still_works(both)
 
 
+@pytest.mark.usefixtures("real_processes")
 @pytest.mark.parametrize("transport", ["mapped", "tcp"])
 def test_a_learner_killed_with_its_payload_in_use(transport: str) -> None:
     with pair(transport) as both:

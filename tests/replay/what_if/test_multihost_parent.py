@@ -16,6 +16,8 @@ from workbench.replay.machines import rerun_machines
 from workbench.replay.what_if.parent import by_hand
 from workbench.tape import open_tape
 
+pytestmark = pytest.mark.usefixtures("real_processes")
+
 LEARNERS, VICTIM = 2, 1
 SLACK_NS = 50_000_000
 """Tolerance for delays of messages on a busy machine, which the tape does not record."""

@@ -16,7 +16,7 @@ from workbench.tape import open_tape
 
 
 @pytest.fixture(scope="module")
-def parent(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> xr.DataTree:
+def parent(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory, real_processes: None) -> xr.DataTree:
     folder = tmp_path_factory.mktemp("real") / "run"
     train(folder, corpus_path)
     return open_tape(folder)

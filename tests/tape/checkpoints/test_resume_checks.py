@@ -143,6 +143,7 @@ REFUSED: dict[str, tuple[Damage, str]] = {
 }
 
 
+@pytest.mark.usefixtures("real_processes")
 @pytest.mark.parametrize("clock", ["virtual", "real"])
 @pytest.mark.parametrize("case", REFUSED)
 def test_what_cannot_go_on_stays_as_it_was(
@@ -159,6 +160,7 @@ def test_what_cannot_go_on_stays_as_it_was(
     assert all_of(run) == before
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_a_snapshot_that_is_asked_for_and_is_not_there_changes_nothing(real: Path, tmp_path: Path) -> None:
     run = tmp_path / "run"
     shutil.copytree(real, run)
