@@ -1,11 +1,7 @@
-"""Access check of the dashboard's pages: ``panel serve apps/dashboard.py --auth-module apps/door.py``.
+"""The earlier name of ``auth.py``, for commands that give it as ``--auth-module``."""
 
-With it a request without a token, or under a name that is not this server's, gets 403 before anything is made of it.
-"""
+import runpy
+from pathlib import Path
 
-from workbench.dashboard.auth import AuthProvider
-from workbench.dashboard.site import access_of_environment
-
-_auth = AuthProvider(access_of_environment())
-get_user = _auth.get_user
-get_login_url = _auth.get_login_url
+_auth = runpy.run_path(str(Path(__file__).with_name("auth.py")))  # Panel loads this file by path, not as a package
+get_user, get_login_url = _auth["get_user"], _auth["get_login_url"]

@@ -72,7 +72,7 @@ def panel_flags(argv: Sequence[str]) -> argparse.Namespace:
 def app_url(flags: argparse.Namespace, host: str) -> str:
     """Return the address of the app, without a token.
 
-    >>> app_url(panel_flags("panel serve bench.py --auth-module door.py --port=80 --prefix /lab".split()), "127.0.0.1")
+    >>> app_url(panel_flags("panel serve bench.py --auth-module auth.py --port=80 --prefix /lab".split()), "127.0.0.1")
     'http://localhost:80/lab/bench'
     """
     scheme = "https" if flags.ssl_certfile else "http"
