@@ -50,7 +50,7 @@ def train_alone(program: TrainingProgram, learner: int, steps: int, every: int) 
         spent += time.perf_counter() - begin
         if n % every == 0 or n == steps:
             curve.append((n, program.scores(arithmetic.weights()).loss))
-    wide = heldout(program.text, WIDE_BATCHES, config.inner.batch, config.model.context)
+    wide = heldout(program.corpus, WIDE_BATCHES, config.inner.batch, config.model.context)
     parameters = all_tensors(arithmetic.weights(), program.fragmentation)
     return {
         "learner": learner,

@@ -143,7 +143,7 @@ def tape_of(run: Live, folder: Path) -> xr.DataTree:
     folder.mkdir()
     (folder / "config.toml").write_text(to_toml(run.config), encoding="utf-8")
     faults = {"chaos": run.plan.chaos, "scenario": run.plan.scenario}
-    header = run_header(run.config, run.program.text, run.program, "virtual", faults)
+    header = run_header(run.config, run.program.corpus, run.program, "virtual", faults)
     with JournalWriter(folder / "journal", header) as journal:
         for inputs, records in run.log:
             journal.append([*inputs, *records])

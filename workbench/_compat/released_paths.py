@@ -686,7 +686,11 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "Slices": "ByteSlices",
     },
     "trackers.tensorboard": {"LiveLog": "TensorBoardFollower"},
-    "training.checkpoint_files": {"SnapshotDamaged": "CheckpointDamaged", "write_snapshot": "write_checkpoint"},
+    "training.checkpoint_files": {
+        "snapshots": "list_checkpoints",
+        "SnapshotDamaged": "CheckpointDamaged",
+        "write_snapshot": "write_checkpoint",
+    },
     "training.learner_arithmetic": {"Captured": "CapturedPayload", "Incoming": "IncomingFragment"},
     "training.multihost": {
         "Gather": "GatherOptState",

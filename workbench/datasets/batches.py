@@ -63,7 +63,7 @@ def tokenizer(name: str) -> Any:
 
 
 def batch(
-    text: Corpus,
+    corpus: Corpus,
     seed: int,
     learner: int,
     n: int,
@@ -83,7 +83,7 @@ def batch(
     any batch can be drawn without the previous ones (Salmon et al., "Parallel random numbers: as easy as 1, 2, 3",
     2011).
     """
-    stream = text.train if shards == "iid" else text.shard(learner, learners)
+    stream = corpus.train if shards == "iid" else corpus.shard(learner, learners)
     generator = np.random.Philox(key=sub_seed(seed, "data", learner), counter=[0, n, 0, 0])
     choices = np.uint64(stream.choices(context))
     positions = (generator.random_raw(accumulation * batch) % choices).astype(np.int64)
@@ -91,15 +91,15 @@ def batch(
     return windows if accumulation == 1 else windows.reshape(accumulation, batch, -1)
 
 
-def heldout(text: Corpus, batches: int, batch: int, context: int) -> np.ndarray:
+def heldout(corpus: Corpus, batches: int, batch: int, context: int) -> np.ndarray:
     """Return held-out sequences (batches, batch, context + 1), spread evenly over the held-out text.
 
     They overlap only if that text is shorter than all of them together.
     """
     count = batches * batch
-    last = text.heldout.choices(context) - 1
+    last = corpus.heldout.choices(context) - 1
     positions = np.arange(count, dtype=np.int64) * last // max(1, count - 1)
-    return text.heldout.windows(positions, context + 1).reshape(batches, batch, -1)
+    return corpus.heldout.windows(positions, context + 1).reshape(batches, batch, -1)
 
 
 class ValidationSet(NamedTuple):
@@ -117,61 +117,63 @@ class ValidationSet(NamedTuple):
 
 def yardstick_of(config: RunConfig, manifest: Iterable[Mapping[str, Any]]) -> ValidationSet:
     """Return the validation set of a run without reading its text, from the data manifest in the run's header."""
-    held = [(int(row["bytes"]), str(row["digest"])) for row in manifest if row["split"] == "heldout"]
+    files = [(int(row["bytes"]), str(row["digest"])) for row in manifest if row["split"] == "heldout"]
     sequences, context = config.eval_batches * config.eval_batch, config.model.context
     tokenizer = config.model.pretrained if tokenizes_in_step(config) else ""
-    own = [named for named in (config.data.own, tokenizer) if named]
-    named = msgspec.msgpack.encode([held, sequences, context, *own])
-    return ValidationSet(f"{xxhash.xxh3_64_intdigest(named):016x}", sequences, context, sum(size for size, _ in held))
+    custom = [name for name in (config.data.own, tokenizer) if name]
+    identity = msgspec.msgpack.encode([files, sequences, context, *custom])
+    return ValidationSet(
+        f"{xxhash.xxh3_64_intdigest(identity):016x}", sequences, context, sum(size for size, _ in files)
+    )
 
 
-def check_text(text: Corpus, config: RunConfig) -> None:
+def check_text(corpus: Corpus, config: RunConfig) -> None:
     """Refuse a text that is too small for the run.
 
     Each learner needs a sequence of training text, with ``data.shards = "file"`` in files of its own, and validation
     needs one of held-out text.
     """
-    if isinstance(text, Images):
-        _check_images(text, config)
+    if isinstance(corpus, Images):
+        _check_images(corpus, config)
         return
-    _check_vocab(text, config)
+    _check_vocab(corpus, config)
     length = window_context(config) + 1
     need = config.learners * length
-    if text.train.size < need:
+    if corpus.train.size < need:
         raise ConfigError(
-            f"the training text has {text.train.size} {text.unit}; expected at least {need}, one sequence of "
+            f"the training text has {corpus.train.size} {corpus.unit}; expected at least {need}, one sequence of "
             f"{length} for each of {config.learners} learners; give a longer text (--data PATH) or shorter sequences "
             f"(--set model.context=N)"
         )
-    if text.heldout.size < length:
+    if corpus.heldout.size < length:
         raise ConfigError(
-            f"the held-out text has {text.heldout.size} {text.unit}; expected at least {length}, one sequence; "
+            f"the held-out text has {corpus.heldout.size} {corpus.unit}; expected at least {length}, one sequence; "
             f"hold out more (--set data.holdout_every={max(2, config.data.holdout_every // 2)}) or give a longer text"
         )
     if config.data.shards == "file":
-        _check_shards(text, config.learners * config.data.streams, length)
+        _check_shards(corpus, config.learners * config.data.streams, length)
 
 
-def largest_id(text: Corpus) -> tuple[int, str]:
+def largest_id(corpus: Corpus) -> tuple[int, str]:
     """Return the largest token id of a tokenized corpus, and the name of a file that holds it."""
     return max(
         pair
-        for stream in (text.train, text.heldout)
+        for stream in (corpus.train, corpus.heldout)
         for pair in zip(stream.largest_ids.tolist(), stream.files.names, strict=True)
     )
 
 
-def _check_vocab(text: Corpus, config: RunConfig) -> None:
+def _check_vocab(corpus: Corpus, config: RunConfig) -> None:
     """Refuse ids that the embedding has no row for: JAX would look them up without an error."""
     vocab = config.model.vocab
     if tokenizes_in_step(config) or (config.model.own and vocab == ModelConfig.vocab):  # the size is unknown
         return
-    if not text.tokenized:
+    if not corpus.tokenized:
         if vocab < 256:
             line = f"model.vocab = {vocab} is too small for text as bytes; allowed: from 256, or a --tokenizer"
             raise ConfigError(line, code="conflict", key="model.vocab")
         return
-    largest, name = largest_id(text)
+    largest, name = largest_id(corpus)
     if largest >= vocab:
         raise ConfigError(
             f"{name} holds the token id {largest}, beyond model.vocab = {vocab}; name the tokenizer that made it "
@@ -181,31 +183,31 @@ def _check_vocab(text: Corpus, config: RunConfig) -> None:
         )
 
 
-def _check_images(pictures: Images, config: RunConfig) -> None:
-    if len(pictures.classes) != config.model.classes and not config.model.own:
+def _check_images(images: Images, config: RunConfig) -> None:
+    if len(images.classes) != config.model.classes and not config.model.own:
         raise ConfigError(
-            f"the images have {len(pictures.classes)} classes, and model.classes = {config.model.classes}; type "
-            f"--set model.classes={len(pictures.classes)}"
+            f"the images have {len(images.classes)} classes, and model.classes = {config.model.classes}; type "
+            f"--set model.classes={len(images.classes)}"
         )
-    if not pictures.heldout.choices(0) or pictures.train.choices(0) < config.learners:
+    if not images.heldout.choices(0) or images.train.choices(0) < config.learners:
         raise ConfigError(
-            f"{pictures.train.choices(0)} images to train on and {pictures.heldout.choices(0)} held out are too few; "
+            f"{images.train.choices(0)} images to train on and {images.heldout.choices(0)} held out are too few; "
             f"expected one for each of {config.learners} learners and one held out; give more images (--data FOLDER)"
         )
     if config.data.shards == "file":
-        _check_shards(pictures, config.learners, 1)
+        _check_shards(images, config.learners, 1)
 
 
-def _check_shards(text: Corpus, learners: int, length: int) -> None:
-    files = len(text.train.files)
+def _check_shards(corpus: Corpus, learners: int, length: int) -> None:
+    files = len(corpus.train.files)
     if files < learners:
         raise ConfigError(
             f"data.shards = 'file' finds {files} training files for {learners} learners; expected at least one each; "
             f"give more files or fewer learners (--set learners={max(1, files)}), or type --set data.shards=iid"
         )
-    least, size = min(((m, text.shard(m, learners).size) for m in range(learners)), key=lambda pair: pair[1])
+    least, size = min(((m, corpus.shard(m, learners).size) for m in range(learners)), key=lambda pair: pair[1])
     if size < length:
         raise ConfigError(
-            f"data.shards = 'file' leaves learner {least} with {size} {text.unit}; expected at least {length}, one "
+            f"data.shards = 'file' leaves learner {least} with {size} {corpus.unit}; expected at least {length}, one "
             "sequence; give more text or type --set data.shards=iid"
         )

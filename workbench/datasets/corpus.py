@@ -61,13 +61,13 @@ class Corpus:
         """
         if learners not in self._shards:
             files, sizes = self.train.files, self.train.files.sizes.tolist()
-            hands: list[list[int]] = [[] for _ in range(learners)]
-            dealt = [0] * learners
+            assigned: list[list[int]] = [[] for _ in range(learners)]
+            totals = [0] * learners
             for index in sorted(range(len(files)), key=lambda i: (-sizes[i], *_by_hash(files.names[i]))):
-                least = dealt.index(min(dealt))
-                hands[least].append(index)
-                dealt[least] += sizes[index]
-            self._shards[learners] = tuple(self.stream(files.chosen(hand)) for hand in hands)
+                least = totals.index(min(totals))
+                assigned[least].append(index)
+                totals[least] += sizes[index]
+            self._shards[learners] = tuple(self.stream(files.chosen(indices)) for indices in assigned)
         return self._shards[learners][learner % learners]
 
     @property
@@ -226,8 +226,8 @@ def split_tails(files: FileSet, holdout_every: int) -> tuple[FileSet, FileSet]:
     if not tails.any():
         return split_files(files, holdout_every)
     starts = files.sizes - tails
-    heldout = replace(files, starts=starts, sizes=tails)
-    return replace(files, sizes=starts), heldout.chosen(np.flatnonzero(tails).tolist())
+    validation = replace(files, starts=starts, sizes=tails)
+    return replace(files, sizes=starts), validation.chosen(np.flatnonzero(tails).tolist())
 
 
 def split_files(files: FileSet, holdout_every: int) -> tuple[FileSet, FileSet]:

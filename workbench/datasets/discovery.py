@@ -111,7 +111,7 @@ def list_files(path: str, warnings: list[str]) -> dict[str, str]:
     for entry in split_paths(path):
         for match in map(absolute, matches(entry)):
             if os.path.isdir(match):
-                folder = _snapshot_of(match)
+                folder = _current_revision(match)
                 roots.add(folder)
                 locations.update(_visible_files(folder, warnings))
             else:
@@ -129,17 +129,17 @@ def _data_file(location: str) -> str:
     return location
 
 
-def _snapshot_of(folder: str) -> str:
+def _current_revision(folder: str) -> str:
     """Return the current snapshot of a repository in a Hugging Face cache; any other folder as it is."""
-    snapshots, main = Path(folder, "snapshots"), Path(folder, "refs", "main")
-    if not (os.path.isdir(snapshots) and os.path.isdir(Path(folder, "blobs"))):
+    revisions, main = Path(folder, "snapshots"), Path(folder, "refs", "main")
+    if not (os.path.isdir(revisions) and os.path.isdir(Path(folder, "blobs"))):
         return folder
-    commits = sorted(os.listdir(snapshots))
+    commits = sorted(os.listdir(revisions))
     if main.is_file() and (current := main.read_text(errors="replace").strip()) in commits:
         commits = [current]
     if len(commits) != 1:
-        raise ConfigError(f"{snapshots} holds {len(commits)} revisions; name one of them (--data PATH)")
-    return str(snapshots / commits[0])
+        raise ConfigError(f"{revisions} holds {len(commits)} revisions; name one of them (--data PATH)")
+    return str(revisions / commits[0])
 
 
 def _visible_files(folder: str, warnings: list[str]) -> Iterable[str]:

@@ -49,12 +49,12 @@ class Leak(NamedTuple):
     training_files: list[str]
 
 
-def leak_note(text: Corpus, config: DataConfig) -> str:
+def leak_note(corpus: Corpus, config: DataConfig) -> str:
     """Return a warning about validation text that is also trained on; "" if there is little or none."""
-    leak = find_leak(text, config)
+    leak = find_leak(corpus, config)
     if leak.share < SHARE_MIN:
         return ""
-    ends = "the end of " if text.heldout.files.starts.any() else ""
+    ends = "the end of " if corpus.heldout.files.starts.any() else ""
     return (
         f"{leak.share:.0%} of the validation set ({ends}{_listed(leak.validation_files)}) is also in the training set "
         f"({_listed(leak.training_files)}), so the validation loss will be too low; remove the duplicates, or hold out "
@@ -67,21 +67,21 @@ def _listed(names: Sequence[str]) -> str:
     return ", ".join(names[:3]) + more
 
 
-def find_leak(text: Corpus, config: DataConfig) -> Leak:
+def find_leak(corpus: Corpus, config: DataConfig) -> Leak:
     """Search the training set for a sample of the validation set, unless the cache has the result for these tokens."""
-    contents = [(stream.files.names, stream.digests.tolist()) for stream in (text.train, text.heldout)]
+    contents = [(stream.files.names, stream.digests.tolist()) for stream in (corpus.train, corpus.heldout)]
     path = cache_path(["leak", REVISION, contents, config.tokenizer, config.eos_token], ".json")
     if (cached := read_json(path)) is not None:
         return Leak(*cached)
-    leak = _search(text.train, text.heldout, _separators(text, config))
+    leak = _search(corpus.train, corpus.heldout, _separators(corpus, config))
     with contextlib.suppress(OSError):  # a read-only home costs only time
         write_entry(path, json.dumps(leak).encode())
     return leak
 
 
-def _separators(text: Corpus, config: DataConfig) -> list[int]:
+def _separators(corpus: Corpus, config: DataConfig) -> list[int]:
     """Return the tokens that end a document or a line, as far as they are known."""
-    if not text.tokenized:
+    if not corpus.tokenized:
         return [ord("\n")]
     if not config.tokenizer:
         return []

@@ -13,10 +13,10 @@ from workbench.datasets.sampling import EpochSampler, split_evenly
 class DataLoader:
     """Batches by index, int32 ids or uint8 bytes; raises `ConfigError` if the dataset does not suit the run."""
 
-    def __init__(self, config: RunConfig, text: Corpus) -> None:
-        check_text(text, config)
+    def __init__(self, config: RunConfig, corpus: Corpus) -> None:
+        check_text(corpus, config)
         self._config = config
-        self._corpus = text
+        self._corpus = corpus
         self._context = window_context(config)
         self._sampler = EpochSampler(config)
 
@@ -39,11 +39,11 @@ class DataLoader:
         return self._encoded(heldout(self._corpus, config.eval_batches, config.eval_batch, self._context))
 
     def _draw(self, stream: int, n: int, rows: int, accumulation: int) -> np.ndarray:
-        config, text, context = self._config, self._corpus, self._context
+        config, corpus, context = self._config, self._corpus, self._context
         streams = config.learners * config.data.streams
         if not config.data.shuffled:
-            return batch(text, config.seed, stream, n, rows, context, config.data.shards, streams, accumulation)
-        source = text.train if config.data.shards == "iid" else text.shard(stream, streams)
+            return batch(corpus, config.seed, stream, n, rows, context, config.data.shards, streams, accumulation)
+        source = corpus.train if config.data.shards == "iid" else corpus.shard(stream, streams)
         stride = source.stride(context)
         indices = self._sampler.indices(stream, n, accumulation * rows, -(-source.choices(context) // stride))
         windows = source.windows(indices * stride, context + 1)

@@ -38,40 +38,40 @@ def prepare_data(config: RunConfig) -> tuple[RunConfig, str]:
         names = list_files(data.path, [])
         if len(names) > MANY_FILES and all(name.endswith((".txt", ".md", ".py")) for name in names):
             return config, ""
-    text = open_text(data)
-    config = resolve(config, text)
+    corpus = open_text(data)
+    config = resolve(config, corpus)
     if data.own:
         return config, ""
-    check_text(text, config)
-    return config, "\n".join([text.describe(), *data_warnings(config.data, text)])
+    check_text(corpus, config)
+    return config, "\n".join([corpus.describe(), *data_warnings(config.data, corpus)])
 
 
-def data_warnings(config: DataConfig, text: Corpus | None = None) -> list[str]:
+def data_warnings(config: DataConfig, corpus: Corpus | None = None) -> list[str]:
     """Return what the user must know about their corpus before training: doubtful files, padding, and leaks.
 
-    Without ``text`` the corpus is opened. One that cannot be read has no warnings, since the run's start refuses it.
+    Without ``corpus`` it is opened here. One that cannot be read has no warnings, since the run's start refuses it.
     """
     if config.source != "path" or config.own or config.files == "pictures":
         return []
     try:
-        text = open_text(config) if text is None else text
-        return [note for note in (*text.notes, padding_note(text.train), leak_note(text, config)) if note]
+        corpus = open_text(config) if corpus is None else corpus
+        return [note for note in (*corpus.notes, padding_note(corpus.train), leak_note(corpus, config)) if note]
     except ConfigError:
         return []
 
 
-def resolve(config: RunConfig, text: Corpus) -> RunConfig:
+def resolve(config: RunConfig, corpus: Corpus) -> RunConfig:
     """Return the configuration with what only the data can tell: epochs as tokens, and whether it is tokenized."""
     data = config.data
     if data.tokenizer:
         bos_id(data)  # refuses an unknown token, also where the corpus is token ids already
         data = replace(data, tokenizer=pinned_tokenizer(data.tokenizer), eos_token=eos_token(data))
-    elif text.tokenized and not data.tokenized:
+    elif corpus.tokenized and not data.tokenized:
         data = replace(data, format="tokens")
     config = config if data == config.data else replace(config, data=data)
     if not config.until.epochs:
         return config
-    per_epoch = epoch_tokens(config, text.manifest)
+    per_epoch = epoch_tokens(config, corpus.manifest)
     if per_epoch is None:
         line = "until.epochs needs the size of the training set, which is unknown here; type --until tokens=N"
         raise ConfigError(line, code="conflict", key="until.epochs")
@@ -102,8 +102,8 @@ def source_files(config: DataConfig) -> dict[str, Path]:
     if config.source != "path":
         return {}
     if config.format == "raw" or config.files == "pictures":
-        text = open_text(config)
-        return {file.name: Path(file.location) for file in (*text.train.files, *text.heldout.files)}
+        corpus = open_text(config)
+        return {file.name: Path(file.location) for file in (*corpus.train.files, *corpus.heldout.files)}
     return {name: Path(location) for name, location in find_corpus(config).locations.items()}
 
 

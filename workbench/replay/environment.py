@@ -110,10 +110,10 @@ def _fingerprints(tape: xr.DataTree) -> tuple[list[Mapping[str, str]], list[Mapp
     return hosts, learners or hosts
 
 
-def check_data(tape: xr.DataTree, text: Corpus) -> None:
+def check_data(tape: xr.DataTree, corpus: Corpus) -> None:
     """Refuse a text that differs from the run's, with the files that differ (`ConfigError`); this reads it once."""
     recorded = tape.attrs.get("data_manifest", ())
-    changed, added = differences(recorded, text)
+    changed, added = differences(recorded, corpus)
     if changed or added:
         files = len({entry["path"] for entry in recorded})
         named = ", ".join([*changed, *added][:NAMED_MAX])

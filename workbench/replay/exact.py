@@ -354,9 +354,9 @@ def opened(
     prepare_replay(tape)
     config = from_toml(tape.attrs["config"])
     config = config if data is None else corpus_at(config, data)
-    text = open_text(config.data, folder_of(tape))
-    check_data(tape, text)
-    return tape, config, text, read_programs(tape.wb.records())
+    corpus = open_text(config.data, folder_of(tape))
+    check_data(tape, corpus)
+    return tape, config, corpus, read_programs(tape.wb.records())
 
 
 def merge_table_differences(tape: xr.DataTree, merges: Sequence[ProgramStep]) -> list[Difference]:

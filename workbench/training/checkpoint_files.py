@@ -77,7 +77,7 @@ def sweep(folder: Path) -> None:
         shutil.rmtree(stale, ignore_errors=True)
 
 
-def snapshots(folder: Path) -> list[int]:
+def list_checkpoints(folder: Path) -> list[int]:
     """Return the numbers of the existing snapshots in ascending order, without the first weights (0)."""
     numbers = [int(path.parent.name) for path in folder.glob(f"*/{MANIFEST}") if path.parent.name.isdigit()]
     return sorted(number for number in numbers if number > 0)
@@ -85,7 +85,7 @@ def snapshots(folder: Path) -> list[int]:
 
 def keep_newest(folder: Path, count: int) -> None:
     """Remove all but the newest ``count`` snapshots; 0 keeps all."""
-    for number in snapshots(folder)[: -count if count else 0]:
+    for number in list_checkpoints(folder)[: -count if count else 0]:
         shutil.rmtree(folder / str(number), ignore_errors=True)
 
 
@@ -97,7 +97,7 @@ def read_manifest(folder: Path, number: int) -> dict[str, Any]:
             raise CheckpointDamaged(f"{path} has {path.stat().st_size} bytes; allowed: up to {MANIFEST_BYTES_MAX}")
         manifest = msgspec.json.decode(path.read_bytes(), type=dict[str, Any])
     except FileNotFoundError as error:
-        there = ", ".join(map(str, snapshots(folder))) or "none"
+        there = ", ".join(map(str, list_checkpoints(folder))) or "none"
         raise CheckpointDamaged(f"there is no checkpoint {number} in {folder}; there are: {there}") from error
     except (OSError, msgspec.MsgspecError) as error:
         raise CheckpointDamaged(f"{path} cannot be read: {error}") from error

@@ -87,9 +87,9 @@ def _check_loss(program: TrainingProgram, weights: list[np.ndarray]) -> None:
         )
     if model.own:
         check_constants(model, params, program.heldout[0])
-    if model.own and program.text.tokenized and not program.config.data.own:
+    if model.own and program.corpus.tokenized and not program.config.data.own:
         # A custom model does not state its vocabulary, but Flax and optax give NaN for an id beyond it.
-        largest, file = largest_id(program.text)
+        largest, file = largest_id(program.corpus)
         batches = program.heldout[:1].copy()
         batches[0, 0, 1] = largest
         if not math.isfinite(scores(model, params, batches).loss):

@@ -113,11 +113,11 @@ class TrainingProgram:
     text is not enough for the run. Frozen tensors are read from the folder ``run``; without one they are made anew.
     """
 
-    def __init__(self, config: RunConfig, text: Corpus, run: Path | None = None) -> None:
+    def __init__(self, config: RunConfig, corpus: Corpus, run: Path | None = None) -> None:
         reserve(config.inner.mesh)
-        self._loader = CustomLoader(config) if config.data.own else DataLoader(config, text)
+        self._loader = CustomLoader(config) if config.data.own else DataLoader(config, corpus)
         self.config = config
-        self.text = text
+        self.corpus = corpus
         self.fragmentation = fragmentation_of(config)
         self._run = run
 
@@ -230,7 +230,7 @@ def compiling(folder: Path, program: Any) -> Iterator[None]:
 
 
 def run_header(
-    config: RunConfig, text: Corpus, program: TrainingProgram, clock: str, faults: Mapping[str, Any]
+    config: RunConfig, corpus: Corpus, program: TrainingProgram, clock: str, faults: Mapping[str, Any]
 ) -> dict[str, Any]:
     """Return the facts of a run for the head of its journal and the root of its tape.
 
@@ -240,7 +240,7 @@ def run_header(
     initial = initial_digest(initial_weights(config), program.frozen)
     toml = to_toml(config)
     identity = toml + faults["chaos"] + faults["scenario"] + faults.get("under", "")
-    data_manifest, tensors = text.manifest, program.fragmentation.tensors
+    data_manifest, tensors = corpus.manifest, program.fragmentation.tensors
     return {
         "run_id": f"{digest(identity.encode()):016x}-{initial & 0xFFFFFFFF:08x}",
         "clock": clock,

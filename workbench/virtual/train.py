@@ -211,7 +211,7 @@ def train_virtual(
     began = time.monotonic()
     config = load(**settings) if config is None else config.set(asked(settings))
     program = checked_program(config)
-    for warning in data_warnings(program.config.data, program.text):
+    for warning in data_warnings(program.config.data, program.corpus):
         print(f"workbench: {warning}", file=sys.stderr, flush=True)
     return train_program(program, out, faults, progress, began)
 
@@ -226,7 +226,7 @@ def train_program(
     """Train a `checked_program` as `train_virtual` does; ``began`` is the `time.monotonic` of the start [s]."""
     config = program.config
     plan = plan_of(faults, config)
-    header = run_header(config, program.text, program, "virtual", facts_of(plan, config, "virtual"))
+    header = run_header(config, program.corpus, program, "virtual", facts_of(plan, config, "virtual"))
     folder = create_run_folder(folder_for(config) if out is None else out, to_toml(config))
     store_data_files(config.data, folder.path)
     save_frozen(folder.path, program.frozen)
@@ -241,9 +241,9 @@ def checked_program(config: RunConfig) -> TrainingProgram:
     prepare_process(config, VIRTUAL)
     load_parts(flatten(config))
     config = resolve_pretrained(config)
-    text = open_text(config.data)
-    config = resolve(config, text)
-    program = TrainingProgram(config, text)
+    corpus = open_text(config.data)
+    config = resolve(config, corpus)
+    program = TrainingProgram(config, corpus)
     checked_weights(program, config.learners, in_one_process=True)
     check_buffer_fits(config.max_staleness, config.learners, sum(program.fragmentation.sizes))
     if note := constants_note(config.model):
@@ -448,10 +448,10 @@ def resume_virtual(
     config = stored.config
     rest = rest_for(stored, faults)
     prepare_process(config, VIRTUAL, recorded=[stored.header.get("fingerprint") or {}])
-    text = open_text(config.data, stored.folder.path)
-    check_corpus(stored, text)
+    corpus = open_text(config.data, stored.folder.path)
+    check_corpus(stored, corpus)
     recorded_frozen(stored.folder.path, stored.header)
-    program = TrainingProgram(config, text, stored.folder.path)
+    program = TrainingProgram(config, corpus, stored.folder.path)
     cut = look(stored, snapshot)
     replaced = replacements(stored, cut, settings or {})
     registry.store(stored.folder.path, map(str, replaced.values()))

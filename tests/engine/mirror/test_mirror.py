@@ -26,7 +26,7 @@ from workbench.tape.checkpoints.resume_point import look, resumable
 from workbench.tape.mirror import uploads
 from workbench.tape.mirror.bucket import Bucket, StoreError, mirror_url
 from workbench.tape.mirror.copies import open_mirror
-from workbench.training.checkpoint_files import snapshots
+from workbench.training.checkpoint_files import list_checkpoints
 
 RELEASED = Path(__file__).parents[2] / "released" / "runs.tar.xz"
 ALIVE = {"alive": True, "address": "", "instance": ""}
@@ -146,7 +146,7 @@ def test_a_damaged_checkpoint_is_not_downloaded(lost, tmp_path, damage, capsys):
     mirror = shutil.copytree(lost, tmp_path / "mirror")
     damage(next(mirror.glob("bundles/checkpoint-1.*/snapshots/1/syncer/manifest.ocdbt")))
     with restored_folder(mirror, tmp_path / "run") as (folder, _):
-        assert snapshots(folder.snapshots) == [] and not list(folder.path.glob(".download-*"))
+        assert list_checkpoints(folder.snapshots) == [] and not list(folder.path.glob(".download-*"))
     assert "checkpoint 1 is not used" in capsys.readouterr().err
 
 

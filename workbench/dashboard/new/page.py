@@ -182,12 +182,12 @@ class _NewExperimentView:
                 return
             base = self.experiment.config if self.experiment is not None else self.base
             config = base.set({"data.source": "path", "data.path": str(path)})
-            text = open_text(config.data)
-            check_text(text, config)
+            corpus = open_text(config.data)
+            check_text(corpus, config)
         except (ConfigError, OSError, ValueError) as error:
             self.upload.said = f"{name} is not accepted: {error}"
             return
-        self.upload.said = f"{name}: {text.describe()}"
+        self.upload.said = f"{name}: {corpus.describe()}"
         self.texts["data.path"] = str(path)
         self.form.values = {**self.form.values, "data.path": str(path)}
         self._check()

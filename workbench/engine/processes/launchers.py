@@ -102,10 +102,10 @@ def _read_corpus(run: Path, sender: Connection, parent: int) -> None:
     child.die_with_parent(parent)
     with contextlib.suppress(ConfigError, OSError):
         data = read_config(run).data
-        text = open_text(data, run)
-        if text.train.size + text.heldout.size <= DIGESTED_BYTES_MAX:
-            _ = text.train.digests, text.heldout.digests
-        sender.send((data, text))
+        corpus = open_text(data, run)
+        if corpus.train.size + corpus.heldout.size <= DIGESTED_BYTES_MAX:
+            _ = corpus.train.digests, corpus.heldout.digests
+        sender.send((data, corpus))
 
 
 def load_programs(config: RunConfig, run: Path | None = None) -> None:

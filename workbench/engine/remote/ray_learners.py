@@ -43,7 +43,7 @@ from workbench.errors import ConfigError
 from workbench.protocol.records import label_of, process_of
 from workbench.supervisor.events import ManagedProcess
 from workbench.tape.run_folder import RunFolder
-from workbench.training.checkpoint_files import MANIFEST, initial_path, learner_part, snapshots
+from workbench.training.checkpoint_files import MANIFEST, initial_path, learner_part, list_checkpoints
 from workbench.training.environment import fingerprint
 from workbench.training.frozen_file import frozen_path
 from workbench.training.placement import check_accelerator
@@ -187,7 +187,7 @@ class NodeSlot:
 
 def state_files(run: Path, learner: int, checkpoint: int | None) -> list[Path]:
     """Return the paths, within the run's folder, of a learner's state in a snapshot, by default the newest."""
-    numbers = snapshots(run / "snapshots") if checkpoint is None else [checkpoint]
+    numbers = list_checkpoints(run / "snapshots") if checkpoint is None else [checkpoint]
     place = run / "snapshots" / str(numbers[-1] if numbers else 0)
     files = [place / MANIFEST, *(place / learner_part(learner)).rglob("*")]
     return [path.relative_to(run) for path in files if path.is_file()]

@@ -270,7 +270,7 @@ def header_of(
     parent: ParentRun, config: RunConfig, program: TrainingProgram, clock: str, lineage: Mapping[str, Any]
 ) -> dict[str, Any]:
     """Return the header of a counterfactual; ``lineage`` names its parent, and is part of its identity."""
-    made = run_header(config, program.text, program, clock, parent.header["faults"])
+    made = run_header(config, program.corpus, program, clock, parent.header["faults"])
     own = f"{made['run_id']} {sorted(lineage.items())!r}"
     return {**made, "run_id": f"{digest(own.encode()):016x}-{made['run_id'][-8:]}", "parent": dict(lineage)}
 

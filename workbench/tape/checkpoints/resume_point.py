@@ -32,7 +32,13 @@ from workbench.tape.journal.file import read_journal
 from workbench.tape.run_files import check_unchanged, corpus_at, fragmentation_of_header, with_place_of
 from workbench.tape.run_folder import RunFolder, anew, being_written, held, holder, open_run_folder
 from workbench.training.checkpoint_files import SYNCER as SYNCER_PART
-from workbench.training.checkpoint_files import CheckpointDamaged, learner_part, read_manifest, read_part, snapshots
+from workbench.training.checkpoint_files import (
+    CheckpointDamaged,
+    learner_part,
+    list_checkpoints,
+    read_manifest,
+    read_part,
+)
 from workbench.utils.files import typed, write_private
 
 if TYPE_CHECKING:
@@ -118,9 +124,9 @@ def replacements(run: ResumableRun, cut: dict[str, Any] | None, settings: Mappin
     return values
 
 
-def check_corpus(run: ResumableRun, text: Corpus) -> None:
+def check_corpus(run: ResumableRun, corpus: Corpus) -> None:
     """Refuse a text that is not the run's."""
-    changed, added = differences(run.header["data_manifest"], text)
+    changed, added = differences(run.header["data_manifest"], corpus)
     if changed or added:
         raise ConfigError(
             f"the text is not that which {run.folder.path} was trained on ({', '.join([*changed, *added][:3])}); "
@@ -158,7 +164,7 @@ def set_tape_aside(run: ResumableRun) -> str:
 
 def checkpoint_numbers(run: ResumableRun) -> list[int]:
     """Return the snapshots that a resume can return to, in ascending order: complete, on disk, of the present epoch."""
-    there = snapshots(run.folder.snapshots)
+    there = list_checkpoints(run.folder.snapshots)
     return [number for number in there if restart.cut_of(run.records, number) is not None]
 
 

@@ -94,7 +94,7 @@ class MergeLog:
         self._tail = JournalTail(journal)
         self._digests: list[dict[int, int]] = [{0: 0} for _ in range(fragments)]
         self.current = [(0, 0)] * fragments  # (version, digest); version 0 has no digest of its own
-        self.snapshots: dict[int, list[tuple[int, int]]] = {}
+        self.checkpoints: dict[int, list[tuple[int, int]]] = {}
         self.catch_up()
 
     def catch_up(self) -> bool:
@@ -105,7 +105,7 @@ class MergeLog:
                 self._digests[record.fragment][record.version] = record.digest
                 self.current[record.fragment] = (record.version, record.digest)
             elif record.kind == Kind.SNAPSHOT_COMPLETED:
-                self.snapshots[int(record.value)] = self._with_digests(record.detail["versions"])
+                self.checkpoints[int(record.value)] = self._with_digests(record.detail["versions"])
             elif record.kind == Kind.SYNCER_STARTED and record.detail.get("cut"):
                 self.current = self._with_digests(record.detail["cut"]["versions"])
         return self._tail.offset > start
@@ -130,7 +130,7 @@ def stored_weights(run: str | Path, snapshot: int | None = None) -> RunWeights:
         flats, source = _read_current(folder, header, log), folder.slots
     else:
         flats, source = _read_checkpoint(folder, snapshot, log), folder.snapshots / str(snapshot)
-    recorded = log.current if snapshot is None else log.snapshots[snapshot]
+    recorded = log.current if snapshot is None else log.checkpoints[snapshot]
     try:
         frozen = recorded_frozen(folder.path, header)
     except ConfigError as error:
@@ -187,7 +187,7 @@ def _read_checkpoint(folder: RunFolder, number: int, log: MergeLog) -> list[np.n
         arrays = read_part(folder.snapshots, number, SYNCER)
     except CheckpointDamaged as error:
         raise TapeError(str(error)) from error
-    if number not in log.snapshots:
+    if number not in log.checkpoints:
         raise TapeError(f"checkpoint {number} of {folder.path} is not recorded as complete")
     return [arrays[f"theta/{fragment}"] for fragment in range(len(log.current))]
 

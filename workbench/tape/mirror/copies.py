@@ -18,7 +18,7 @@ from workbench.tape.mirror import bundles
 from workbench.tape.mirror.bucket import Bucket
 from workbench.tape.mirror.log import LOG, MirrorDamaged, MirrorLog
 from workbench.tape.run_folder import RunFolder
-from workbench.training.checkpoint_files import snapshots
+from workbench.training.checkpoint_files import list_checkpoints
 
 
 class Mirror(NamedTuple):
@@ -74,7 +74,7 @@ def download_checkpoint(
     notes = []
     for candidate in reversed(contents.checkpoints) if number is None else [number]:
         try:
-            if candidate not in snapshots(folder.snapshots):
+            if candidate not in list_checkpoints(folder.snapshots):
                 bundles.download(bucket, contents.bundles[f"{CHECKPOINT}{candidate}"], folder.path)
             break
         except MirrorDamaged as error:

@@ -15,7 +15,7 @@ from workbench.tape.journal.file import read_journal
 from workbench.tape.mirror import bundles
 from workbench.tape.mirror.bucket import Bucket
 from workbench.tape.run_folder import RunFolder
-from workbench.training.checkpoint_files import snapshots
+from workbench.training.checkpoint_files import list_checkpoints
 
 SEGMENT_BYTES = 1 << 20
 SLICES_A_SCAN = 16
@@ -125,7 +125,7 @@ class Uploader:
         if SETUP not in names:
             return lambda: self._upload(SETUP, self._folder.path, bundles.SETUP_FILES)
         newest = max(self._completed.keys() - self._rolled_back, default=0) if self.caught_up else 0
-        if newest and f"{CHECKPOINT}{newest}" not in names and newest in snapshots(self._folder.snapshots):
+        if newest and f"{CHECKPOINT}{newest}" not in names and newest in list_checkpoints(self._folder.snapshots):
             return lambda: self._upload_checkpoint(newest)
         if final and self.caught_up and FINAL not in self._uploaded:
             return lambda: self._upload(FINAL, self._folder.path, bundles.FINAL_FILES)
@@ -151,7 +151,7 @@ class Uploader:
             for path in bundles.files_in(self._folder.path, [name]):
                 (staging / path).parent.mkdir(parents=True, exist_ok=True)
                 link_or_copy(self._folder.path / path, staging / path)
-            if number in snapshots(self._folder.snapshots)[-self._kept :]:  # else its deletion may have begun
+            if number in list_checkpoints(self._folder.snapshots)[-self._kept :]:  # else its deletion may have begun
                 self._upload(f"{CHECKPOINT}{number}", staging, (name,))
         finally:
             shutil.rmtree(staging, ignore_errors=True)
