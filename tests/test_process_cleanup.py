@@ -25,9 +25,12 @@ os.kill(os.getpid(), signal.SIGKILL)
 @pytest.mark.usefixtures("real_processes")
 def test_what_a_killed_test_run_has_started_ends_with_it() -> None:
     run = subprocess.Popen(
-        [sys.executable, "-c", KILLED.format(mark=MARK)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
+        [sys.executable, "-c", KILLED.format(mark=MARK)],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
         env={**os.environ, "PYTHONPATH": os.getcwd()},
-    )  # fmt: skip
+    )
     assert run.stdin is not None and run.stdout is not None
     with run.stdin, run.stdout:
         mark = run.stdout.readline().strip()

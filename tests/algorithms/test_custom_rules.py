@@ -169,7 +169,7 @@ def stops(theta: Any, delta: Any, state: Any) -> Any:
 
 
 @pytest.mark.parametrize("own", [momentum, by_optax])
-def test_an_outer_optimizer_of_ones_own_steps_as_the_engines(own: Any) -> None:
+def test_a_custom_outer_optimizer_steps_as_the_engines(own: Any) -> None:
     zero = [np.zeros(40, np.float32)]
     here, there = syncer(zero), syncer(zero)
     value = str(custom_part(own))

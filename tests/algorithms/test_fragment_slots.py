@@ -59,7 +59,7 @@ def test_a_merge_cut_off_half_way_leaves_the_current_slot_whole(monkeypatch: pyt
     assert again.restore(0, 1, info.digest)
 
 
-def test_snapshot_and_install_give_the_same_next_merge() -> None:
+def test_checkpoint_and_install_give_the_same_next_merge() -> None:
     arithmetic = syncer([np.ones(30)])
     for seed in range(3):
         advance(arithmetic, 0, vectors(seed, 2, 30))

@@ -15,18 +15,26 @@ from workbench.virtual.world import World
 SECOND = 10**9
 
 CONFIG = RunConfig(
-    learners=3, rounds=60, period=6, fragments=3, overlap=2, eval_every=20, quorum=1,
+    learners=3,
+    rounds=60,
+    period=6,
+    fragments=3,
+    overlap=2,
+    eval_every=20,
+    quorum=1,
     virtual=VirtualConfig(step_s=0.1, start_s=0.2),
-)  # fmt: skip
+)
 FAULTS = (
     Fault("kill", 2 * SECOND, learner=1, for_ns=SECOND),
     Fault("stall", 5 * SECOND, learner=2, for_ns=SECOND),
     Fault("slow", 7 * SECOND, learner=0, for_ns=SECOND, factor=2.0),
 )
 EVERY_FAULT = (
-    *FAULTS, Fault("nan", 4 * SECOND, learner=0), Fault("cut", 6 * SECOND, learner=1, for_ns=3 * SECOND),
+    *FAULTS,
+    Fault("nan", 4 * SECOND, learner=0),
+    Fault("cut", 6 * SECOND, learner=1, for_ns=3 * SECOND),
     Fault("kill_syncer", 9 * SECOND, for_ns=SECOND),
-)  # fmt: skip
+)
 """`FAULTS`, and a NaN, a cut link and a killed syncer."""
 
 
@@ -114,17 +122,29 @@ def ledger_vector() -> list[Record]:
 
     def folded(fragment: int, n: int, tokens: int) -> Record:
         return rec(
-            Kind.UPDATE_FOLDED, n, learner, fragment=fragment, version=1, base_version=0, step=n, tokens=tokens,
+            Kind.UPDATE_FOLDED,
+            n,
+            learner,
+            fragment=fragment,
+            version=1,
+            base_version=0,
+            step=n,
+            tokens=tokens,
             reason="overwrite",
-        )  # fmt: skip
+        )
 
     detail = {"learners": [0], "steps_captured": [3], "c_steps": [3], "c_tokens": [300]}
     return [
-        rec(Kind.LEARNER_JOINED, peer=learner, value=1, reason="process", version=1), *map(stepped, (1, 2, 3)),
+        rec(Kind.LEARNER_JOINED, peer=learner, value=1, reason="process", version=1),
+        *map(stepped, (1, 2, 3)),
         rec(Kind.FRAGMENT_CAPTURED, 3, learner, fragment=0, round=1, **of),
         rec(Kind.FRAGMENT_CAPTURED, 3, learner, fragment=1, round=2, **of),
         rec(Kind.FRAGMENT_DROPPED, 3, peer=learner, fragment=1, round=2, reason="late", **of),
         rec(Kind.MERGED, 3, fragment=0, round=1, version=1, base_version=0, tokens=300, detail=detail),
-        stepped(4), folded(0, 4, 400), stepped(5), folded(1, 5, 500), stepped(6),
+        stepped(4),
+        folded(0, 4, 400),
+        stepped(5),
+        folded(1, 5, 500),
+        stepped(6),
         rec(Kind.MERGED, 6, fragment=0, round=3, version=2, base_version=1, detail={"learners": []}),
-    ]  # fmt: skip
+    ]

@@ -38,9 +38,10 @@ def test_tables_from_records_are_those_of_the_tape(tape: xr.DataTree) -> None:
 def test_every_accessor_gives_the_same_from_tape_and_tables(tape: xr.DataTree) -> None:
     made = tables_of_records(records())
     given: dict[str, dict[str, Any]] = {
-        "merge_availability": {"config": CONFIG}, "summary": {"config": CONFIG, "sizes": [2, 4, 6]},
+        "merge_availability": {"config": CONFIG},
+        "summary": {"config": CONFIG, "sizes": [2, 4, 6]},
         "effective_period": {"period": CONFIG.period},
-    }  # fmt: skip
+    }
     assert tables_of(tape).sizes == [2, 4, 6]
     for name, function in ACCESSORS.items():
         actual, wanted = getattr(tape.wb, name)(), function(made, **given.get(name, {}))
@@ -65,12 +66,27 @@ def test_datasets_carry_units_and_names(tape: xr.DataTree) -> None:
 def test_summary_has_the_keys_of_train(tape: xr.DataTree) -> None:
     metrics = summary(tape)
     assert list(metrics) == [
-        "rounds", "merges", "tokens_processed", "tokens_merged", "tokens_overwritten", "tokens_not_merged",
-        "tokens_blended", "tokens_lost", "tokens_rolled_back", "tokens_local", "epochs",
-        "val_loss_first", "val_loss_last",
-        "merged_share", "goodput", "participation_of_possible", "uptime", "merge_availability", "participation",
+        "rounds",
+        "merges",
+        "tokens_processed",
+        "tokens_merged",
+        "tokens_overwritten",
+        "tokens_not_merged",
+        "tokens_blended",
+        "tokens_lost",
+        "tokens_rolled_back",
+        "tokens_local",
+        "epochs",
+        "val_loss_first",
+        "val_loss_last",
+        "merged_share",
+        "goodput",
+        "participation_of_possible",
+        "uptime",
+        "merge_availability",
+        "participation",
         "time_s",
-    ]  # fmt: skip
+    ]
     assert metrics["merges"] == CONFIG.rounds and metrics["rounds"] >= CONFIG.rounds
     parts = sum(v for k, v in metrics.items() if k.startswith("tokens_") and k != "tokens_processed")
     assert parts == pytest.approx(metrics["tokens_processed"])

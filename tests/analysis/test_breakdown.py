@@ -12,13 +12,21 @@ from workbench.protocol.records import Kind, process_of
 def test_states_of_a_round_by_hand() -> None:
     of = {"round": 4, "fragment": 0}
     times = {"first_ready_ns": 2, "quorum_ns": 3, "grace_ns": 5, "pull_ns": 9, "merge_ns": 14}
-    phases = breakdown(tables_of_records([
-        rec(Kind.ROUND_OPENED, 1.0, **of), rec(Kind.ROUND_READY, 2.0, peer=process_of(0), **of),
-        rec(Kind.QUORUM_REACHED, 3.0, **of), rec(Kind.GRACE_ENDED, 5.0, **of),
-        rec(Kind.MERGED, 14.0, version=1, detail={name: value * 10**9 for name, value in times.items()}, **of),
-        rec(Kind.MERGE_COMMITTED, 14.5, version=1, **of), rec(Kind.UPDATE_SENT, 14.6, version=1, **of),
-        rec(Kind.ROUND_OPENED, 15.0, round=5, fragment=1), rec(Kind.ROUND_READY, 16.0, round=5, fragment=1),
-    ]))  # fmt: skip
+    phases = breakdown(
+        tables_of_records(
+            [
+                rec(Kind.ROUND_OPENED, 1.0, **of),
+                rec(Kind.ROUND_READY, 2.0, peer=process_of(0), **of),
+                rec(Kind.QUORUM_REACHED, 3.0, **of),
+                rec(Kind.GRACE_ENDED, 5.0, **of),
+                rec(Kind.MERGED, 14.0, version=1, detail={name: value * 10**9 for name, value in times.items()}, **of),
+                rec(Kind.MERGE_COMMITTED, 14.5, version=1, **of),
+                rec(Kind.UPDATE_SENT, 14.6, version=1, **of),
+                rec(Kind.ROUND_OPENED, 15.0, round=5, fragment=1),
+                rec(Kind.ROUND_READY, 16.0, round=5, fragment=1),
+            ]
+        )
+    )
     merged, pending = phases["state_s"].values
     assert merged.tolist() == pytest.approx([1, 2, 4, 5, 0.5, 0.1]) and np.isnan(pending).all()
     assert phases["open_s"].values.tolist() == [1, 1] and phases["total_s"].values[0] == pytest.approx(12.6)

@@ -8,14 +8,24 @@ from workbench.protocol.records import Kind, process_of
 
 def test_who_dropped_out_is_named_once_with_the_first_reason() -> None:
     records = [
-        joined(0), joined(1), joined(2), joined(3), began(1.0),
-        lost(1, 5.0, "heartbeat"), joined(1, 6.0, 2), lost(1, 7.0, "exit"),
-        lost(3, 8.0, "removed"), lost(0, 20.0, "ended"), lost(2, 20.0, "ended"), ended(20.0),
-    ]  # fmt: skip
+        joined(0),
+        joined(1),
+        joined(2),
+        joined(3),
+        began(1.0),
+        lost(1, 5.0, "heartbeat"),
+        joined(1, 6.0, 2),
+        lost(1, 7.0, "exit"),
+        lost(3, 8.0, "removed"),
+        lost(0, 20.0, "ended"),
+        lost(2, 20.0, "ended"),
+        ended(20.0),
+    ]
     rows = dropouts(tables_of_records(records), 5)
     assert [(row["learner"], row["time_s"], row["reason"]) for row in rows] == [
-        ("L1", 4.0, "heartbeat"), ("L4", None, "never joined"),
-    ]  # fmt: skip
+        ("L1", 4.0, "heartbeat"),
+        ("L4", None, "never joined"),
+    ]
     assert dropouts_text(rows) == "dropped out: L1 at 4.0 s (heartbeat), L4 never joined"
 
 

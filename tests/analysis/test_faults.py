@@ -13,18 +13,26 @@ from workbench.protocol.records import SUPERVISOR, SYNCER, Kind, Record, process
 def test_what_came_of_each_fault_by_hand() -> None:
     merges = [merged(t, t, t, (0, 1) if t in (1, 2, 6) else (0,)) for t in range(1, 9)]
     injected = [
-        fault(1, 2.5, "kill", 4.0, effect=1), fault(0, 3.5, "stall", 4.5, effect=1),
-        fault(1, 3.6, "kill", 3.6, effect=0), fault(1, 6.5, "cut", 7.0, effect=1),
+        fault(1, 2.5, "kill", 4.0, effect=1),
+        fault(0, 3.5, "stall", 4.5, effect=1),
+        fault(1, 3.6, "kill", 3.6, effect=0),
+        fault(1, 6.5, "cut", 7.0, effect=1),
         fault(0, 6.6, "kill", 2.0**62 / SECOND, effect=1),
         rec(Kind.FAULT_INJECTED, 6.7, SUPERVISOR, peer=SYNCER, reason="kill_syncer", detail={"until_ns": 7 * SECOND}),
-    ]  # fmt: skip
+    ]
     records = sorted([began(0), joined(0), joined(1), *merges, *injected, ended(9)], key=lambda r: r.time_ns)
     kill, stall, nothing, cut, last, syncer = fault_effects(tables_of_records(records))
     assert kill == {
-        "time_s": 2.5, "kind": "kill", "learner": 1, "for_s": 1.5, "effect": True, "skipped": False, "merges_missed": 3,
+        "time_s": 2.5,
+        "kind": "kill",
+        "learner": 1,
+        "for_s": 1.5,
+        "effect": True,
+        "skipped": False,
+        "merges_missed": 3,
         "merged_again_s": 6.0,
         "after_s": {"noticed": None, "restarted": None, "state": None, "step": None, "merge": 3.5},
-    }  # fmt: skip
+    }
     assert (stall["merges_missed"], stall["merged_again_s"]) == (0, 5.0)
     assert nothing["effect"] is False and "merges_missed" not in nothing
     assert (cut["merges_missed"], cut["merged_again_s"]) == (2, None)
@@ -74,19 +82,32 @@ def test_what_the_syncer_reports_by_hand() -> None:
         steps, peer = sum(causes.values()), process_of(learner)
         return rec(Kind.LEARNER_STARVED, time_s, peer=peer, reason=cause, steps=steps, detail=detail)
 
-    tables = tables_of_records([
-        began(0), joined(0), joined(1), starved(1, 2, {"late": 4}), starved(1, 3, {"not_fresh": 9, "late": 1}),
-        starved(0, 3, {"late": 5}), rec(Kind.LEARNER_STALLED, 4, peer=process_of(1), value=1.0),
-        rec(Kind.QUORUM_LOST, 5, value=1, steps=2, detail={"missing": ["L1"]}),
-        rec(Kind.QUORUM_REGAINED, 6, value=2, steps=2),
-        rec(Kind.QUORUM_LOST, 8, value=0, steps=2), rec(Kind.SELF_STOPPED, 8.5, value=0.7), ended(9),
-    ])  # fmt: skip
+    tables = tables_of_records(
+        [
+            began(0),
+            joined(0),
+            joined(1),
+            starved(1, 2, {"late": 4}),
+            starved(1, 3, {"not_fresh": 9, "late": 1}),
+            starved(0, 3, {"late": 5}),
+            rec(Kind.LEARNER_STALLED, 4, peer=process_of(1), value=1.0),
+            rec(Kind.QUORUM_LOST, 5, value=1, steps=2, detail={"missing": ["L1"]}),
+            rec(Kind.QUORUM_REGAINED, 6, value=2, steps=2),
+            rec(Kind.QUORUM_LOST, 8, value=0, steps=2),
+            rec(Kind.SELF_STOPPED, 8.5, value=0.7),
+            ended(9),
+        ]
+    )
     first, second = incidents.starved(tables)
     assert (first["learner"], first["rounds_missed"], first["cause"], first["remedy"]) == (0, 5, "late", "against late")
     assert second == {
-        "learner": 1, "reports": 2, "rounds_missed": 14, "first_s": 2.0, "cause": "not_fresh",
+        "learner": 1,
+        "reports": 2,
+        "rounds_missed": 14,
+        "first_s": 2.0,
+        "cause": "not_fresh",
         "remedy": "against not_fresh",
-    }  # fmt: skip
+    }
     assert incidents.stalled(tables) == [{"learner": 1, "reports": 1, "first_s": 4.0}]
     lost = incidents.quorums_lost(tables)
     assert [(row["start_s"], row["for_s"], row["regained"]) for row in lost] == [(5.0, 1.0, True), (8.0, 1.0, False)]

@@ -25,9 +25,16 @@ def seconds(shares: TimeShares, learner: int) -> dict[str, float]:
 def test_vector_of_the_definition() -> None:
     """L0 covers 9.0 s without a gap over 0.1 s, L1 3.6 s, dies at 4, steps again from 7, 2.5 s covered."""
     records = [
-        joined(0), joined(1), began(), *steps(0, 0, 10, 0.9, 0.1), *steps(1, 0, 4, 0.9, 0.1),
-        lost(1, 4.0), joined(1, 6.5, number=2), *steps(1, 7, 10, 2.5, 0.5, first=5), ended(10),
-    ]  # fmt: skip
+        joined(0),
+        joined(1),
+        began(),
+        *steps(0, 0, 10, 0.9, 0.1),
+        *steps(1, 0, 4, 0.9, 0.1),
+        lost(1, 4.0),
+        joined(1, 6.5, number=2),
+        *steps(1, 7, 10, 2.5, 0.5, first=5),
+        ended(10),
+    ]
     shares = time_shares(tables_of_records(records))
     assert shares.goodput == pytest.approx(0.755) and uptime_of(tables_of_records(records)) == 1.0
     assert shares.allocated_ns.tolist() == [10e9, 10e9]
@@ -55,9 +62,16 @@ def test_a_stopped_process_is_down_in_the_middle_of_a_step() -> None:
 
 def test_rolled_back_steps_are_lost_and_removal_ends_the_allocation() -> None:
     records = [
-        joined(0), joined(1), began(), step(0, 0, 1, 1), step(0, 1, 2, 2), step(0, 2, 3, 2, epoch=1),
-        step(1, 0, 2, 1), lost(1, 2, "removed"), ended(3),
-    ]  # fmt: skip
+        joined(0),
+        joined(1),
+        began(),
+        step(0, 0, 1, 1),
+        step(0, 1, 2, 2),
+        step(0, 2, 3, 2, epoch=1),
+        step(1, 0, 2, 1),
+        lost(1, 2, "removed"),
+        ended(3),
+    ]
     shares = time_shares(tables_of_records(records))
     assert shares.allocated_ns.tolist() == [3e9, 2e9]
     assert seconds(shares, 0) == {"lost": 1.0} and shares.useful_ns.tolist() == [2e9, 2e9]
@@ -79,9 +93,7 @@ def test_start_and_state_transfer_have_names() -> None:
     started = rec(Kind.PROCESS_STARTED, 2, SUPERVISOR, peer=process_of(0), value=2)
     dead = rec(Kind.PROCESS_ENDED, 1.5, SUPERVISOR, peer=process_of(0), value=1, reason="SIGKILL")
     adopted = rec(Kind.STATE_ADOPTED, 4.5, process_of(0), reason="peer")
-    records = [
-        joined(0), began(1), step(0, 0, 1), dead, started, joined(0, 3, 2), adopted, step(0, 5, 6, 2), ended(6),
-    ]  # fmt: skip
+    records = [joined(0), began(1), step(0, 0, 1), dead, started, joined(0, 3, 2), adopted, step(0, 5, 6, 2), ended(6)]
     assert seconds(time_shares(tables_of_records(records)), 0) == {
         "down": 0.5,
         "starting": 1.5,

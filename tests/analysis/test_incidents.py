@@ -19,9 +19,14 @@ NOTHING: dict[str, list[object]] = {name: [] for name in ("starved", "stalled", 
 
 def end(time_s: float, process: int, how: str, line: str = "") -> Record:
     return rec(
-        Kind.PROCESS_ENDED, time_s, SUPERVISOR, peer=process, value=1.0, reason=how,
+        Kind.PROCESS_ENDED,
+        time_s,
+        SUPERVISOR,
+        peer=process,
+        value=1.0,
+        reason=how,
         detail={"line": line} if line else {},
-    )  # fmt: skip
+    )
 
 
 def run(*more: Record) -> list[Record]:
@@ -29,7 +34,7 @@ def run(*more: Record) -> list[Record]:
     return sorted(records, key=lambda record: record.time_ns)
 
 
-def test_only_ends_that_no_fault_explains_are_told_with_the_last_line() -> None:
+def test_only_ends_that_no_fault_explains_are_reported_with_the_last_line() -> None:
     rows = own_ends(
         tables_of_records(
             run(
@@ -50,7 +55,7 @@ def test_only_ends_that_no_fault_explains_are_told_with_the_last_line() -> None:
     assert lines == {"ended by itself": "L1 at 7 s, exit 3: RuntimeError: no more text"}
 
 
-def test_processes_that_nobody_watched_are_told_with_what_came_after() -> None:
+def test_processes_that_nobody_watched_are_reported_with_what_came_after() -> None:
     started = rec(Kind.PROCESS_STARTED, 0, SUPERVISOR, peer=process_of(1), value=1.0)
     rows = left_by_hand(
         tables_of_records(
@@ -66,15 +71,20 @@ def test_processes_that_nobody_watched_are_told_with_what_came_after() -> None:
         )
     )
     assert [(row["learner"], row["time_s"], row["again_s"]) for row in rows] == [(0, 7.0, 2.5), (0, 12.0, None)]
-    lines = [line for name, line in sentences({**NOTHING, "syncer_restarts": 0, "own_ends": [], "left_by_hand": rows,
-                                              "settings_changed": []}) if name == "left"]  # fmt: skip
+    lines = [
+        line
+        for name, line in sentences(
+            {**NOTHING, "syncer_restarts": 0, "own_ends": [], "left_by_hand": rows, "settings_changed": []}
+        )
+        if name == "left"
+    ]
     assert lines == [
         "L0 at 7 s, its connection closed; it came back 2.5 s later",
         "L0 at 12 s, it left on request; it never came back",
     ]
 
 
-def test_settings_that_changed_are_told_with_who_and_when() -> None:
+def test_settings_that_changed_are_reported_with_who_and_when() -> None:
     change = rec(Kind.SETTING_CHANGED, 4, SYNCER, setting=2, detail={"values": {"grace": "fixed"}, "who": "cli"})
     rows = settings_changed(tables_of_records(run(change)))
     expected = {"time_s": 4.0, "revision": 2, "who": "cli", "values": {"grace": "fixed"}}
@@ -86,7 +96,7 @@ def test_who_left_for_good_is_never_merged_again() -> None:
     assert (effect["for_s"], effect["merged_again_s"]) == (None, None)
 
 
-def test_refusals_flags_and_quarantines_are_told_by_learner() -> None:
+def test_refusals_flags_and_quarantines_are_reported_by_learner() -> None:
     def dropped(time_s: float, learner: int, reason: str) -> Record:
         return rec(
             Kind.FRAGMENT_DROPPED,
@@ -104,10 +114,14 @@ def test_refusals_flags_and_quarantines_are_told_by_learner() -> None:
 
     tables = tables_of_records(
         run(
-            dropped(2, 1, "nonfinite"), dropped(3, 1, "guard"), dropped(4, 1, "nonfinite"), dropped(5, 0, "late"),
-            quarantine(6, True, "guard", "3 in a row"), quarantine(8, False, "cli", ""),
+            dropped(2, 1, "nonfinite"),
+            dropped(3, 1, "guard"),
+            dropped(4, 1, "nonfinite"),
+            dropped(5, 0, "late"),
+            quarantine(6, True, "guard", "3 in a row"),
+            quarantine(8, False, "cli", ""),
         )
-    )  # fmt: skip
+    )
     assert refused(tables) == [{"learner": 1, "reasons": {"nonfinite": 2, "guard": 1}, "flagged": 0}]
     assert settings_changed(tables) == []
     report = {"refused": refused(tables), "quarantines": quarantines(tables)}
@@ -119,7 +133,7 @@ def test_refusals_flags_and_quarantines_are_told_by_learner() -> None:
     }
 
 
-def test_failed_functions_are_told_by_place() -> None:
+def test_failed_functions_are_reported_by_place() -> None:
     def failed(time_s: float, line: str, kind: Kind = Kind.ROUND_SKIPPED, reason: str = "rule") -> Record:
         return rec(kind, time_s, SYNCER, round=1, fragment=0, reason=reason, detail={"line": line} if line else {})
 
@@ -130,8 +144,12 @@ def test_failed_functions_are_told_by_place() -> None:
         failed(6, "", reason="guard"),
     ]
     rows = functions_failed(tables_of_records(run(*skipped, refused_)))
-    lines = [line for _, line in sentences({**NOTHING, "syncer_restarts": 0, "own_ends": [], "functions_failed": rows,
-                                           "settings_changed": []})]  # fmt: skip
+    lines = [
+        line
+        for _, line in sentences(
+            {**NOTHING, "syncer_restarts": 0, "own_ends": [], "functions_failed": rows, "settings_changed": []}
+        )
+    ]
     assert lines == [
         "mine, line 3, 2 times from 3 s on: IndexError: 8",
         "coarse, once from 4 s on: its bound is 4",

@@ -47,9 +47,12 @@ def test_ordinary_cycles_are_booked_together(fold: str, monkeypatch: pytest.Monk
 @pytest.mark.parametrize("anchor", ["current", "base"])
 def test_every_book_of_a_run_in_virtual_time_balances_after_every_record(fold: str, anchor: str) -> None:
     faults = (
-        *FAULTS, Fault("kill", 3 * SECOND, learner=0, for_ns=SECOND // 2), Fault("nan", 4 * SECOND, learner=0),
-        Fault("cut", 6 * SECOND, learner=1, for_ns=3 * SECOND), Fault("kill_syncer", 9 * SECOND, for_ns=SECOND),
-    )  # fmt: skip
+        *FAULTS,
+        Fault("kill", 3 * SECOND, learner=0, for_ns=SECOND // 2),
+        Fault("nan", 4 * SECOND, learner=0),
+        Fault("cut", 6 * SECOND, learner=1, for_ns=3 * SECOND),
+        Fault("kill_syncer", 9 * SECOND, for_ns=SECOND),
+    )
     ledger = Ledger(CONFIG.learners, [1, 2, 3])
     for record in simulated(faults, CONFIG.set(fold=fold, anchor=anchor)):
         ledger.apply(record)

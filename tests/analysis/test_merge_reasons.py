@@ -46,8 +46,10 @@ def test_who_was_taken_is_what_the_merge_recorded(run: Taped, explained: list[Wh
         for t in why.taken:
             captured = run.records[t.captured]
             assert (captured.kind, captured.process, captured.step) == (
-                Kind.FRAGMENT_CAPTURED, process_of(t.learner), t.step,
-            )  # fmt: skip
+                Kind.FRAGMENT_CAPTURED,
+                process_of(t.learner),
+                t.step,
+            )
             assert captured.seq <= t.heard == r.clock[process_of(t.learner)]
             assert t.lag_s == pytest.approx((r.time_ns - captured.time_ns) * 1e-9, abs=1e-6)
 
@@ -104,7 +106,7 @@ def tape_of(records: list[Record], folder: Path) -> xr.DataTree:
     return open_tape(folder)
 
 
-def by_hand() -> list[Record]:
+def example_journal() -> list[Record]:
     """L0 and L1 are asked at 1.00 s; grace ended at 1.00, L1's fragment leaves at 1.21; L2 has no new step before 1.05;
     L3 dies at 0.9 s and is back at 1.5."""
     script, records = Script(), list[Record]()
@@ -132,18 +134,57 @@ def by_hand() -> list[Record]:
     ]
     counts: dict[str, Any] = {"base_version": 0, "steps": 2, "tokens": 16, **where}
     sent = at(1002, Kind.FRAGMENT_CAPTURED, process_of(0), pulls[0], step=412, reason="f32", **counts)
-    at(1004, Kind.FRAGMENT_ARRIVED, SYNCER, sent, peer=process_of(0), step=412, reason="f32",
-       detail={"bytes": 4, "captured_ns": sent.time_ns}, **counts)  # fmt: skip
+    at(
+        1004,
+        Kind.FRAGMENT_ARRIVED,
+        SYNCER,
+        sent,
+        peer=process_of(0),
+        step=412,
+        reason="f32",
+        detail={"bytes": 4, "captured_ns": sent.time_ns},
+        **counts,
+    )
     at(1050, Kind.STEP_ENDED, process_of(2), step=412, global_step=52, tokens=8, value=5.0)
-    at(1200, Kind.MERGED, SYNCER, version=1, base_version=0, tokens=16, **where, detail={
-        "learners": [0], "steps_captured": [412], "c_steps": [2], "c_tokens": [16], "weights": [3.0],
-        "base_versions": [0], "norms": [1.0], "cosines": [1.0], "digests": [7], "norm": 1.0, "outer_digest": 8,
-        "first_ready_ns": 510 * MS, "quorum_ns": 510 * MS, "grace_ns": 1000 * MS, "pull_ns": 1190 * MS,
-        "merge_ns": 1200 * MS,
-    })  # fmt: skip
+    at(
+        1200,
+        Kind.MERGED,
+        SYNCER,
+        version=1,
+        base_version=0,
+        tokens=16,
+        **where,
+        detail={
+            "learners": [0],
+            "steps_captured": [412],
+            "c_steps": [2],
+            "c_tokens": [16],
+            "weights": [3.0],
+            "base_versions": [0],
+            "norms": [1.0],
+            "cosines": [1.0],
+            "digests": [7],
+            "norm": 1.0,
+            "outer_digest": 8,
+            "first_ready_ns": 510 * MS,
+            "quorum_ns": 510 * MS,
+            "grace_ns": 1000 * MS,
+            "pull_ns": 1190 * MS,
+            "merge_ns": 1200 * MS,
+        },
+    )
     late = at(1210, Kind.FRAGMENT_CAPTURED, process_of(1), pulls[1], step=411, reason="f32", **counts)
-    at(1220, Kind.FRAGMENT_DROPPED, SYNCER, late, peer=process_of(1), step=411, reason="pull_limit",
-       detail={"bytes": 4, "captured_ns": late.time_ns}, **counts)  # fmt: skip
+    at(
+        1220,
+        Kind.FRAGMENT_DROPPED,
+        SYNCER,
+        late,
+        peer=process_of(1),
+        step=411,
+        reason="pull_limit",
+        detail={"bytes": 4, "captured_ns": late.time_ns},
+        **counts,
+    )
     at(1230, Kind.MERGE_COMMITTED, SYNCER, version=1, **where)
     at(1240, Kind.UPDATE_SENT, SYNCER, peer=process_of(0), version=1, **where)
     at(1500, Kind.LEARNER_JOINED, SYNCER, peer=process_of(3), value=2.0, version=2, step=412, reason="process")
@@ -151,7 +192,7 @@ def by_hand() -> list[Record]:
 
 
 def test_the_sentence_says_who_what_why_and_by_how_much(tmp_path: Path) -> None:
-    tape = tape_of(by_hand(), tmp_path / "run")
+    tape = tape_of(example_journal(), tmp_path / "run")
     why = tape.wb.why(0)
     assert str(why) == (
         "L1 missed merge 0: its fragment left 0.21 s after the grace window closed. "
@@ -167,7 +208,7 @@ def test_the_sentence_says_who_what_why_and_by_how_much(tmp_path: Path) -> None:
 
 
 def test_critical_path_of_a_merge_lists_its_stages(tmp_path: Path) -> None:
-    tape = tape_of(by_hand(), tmp_path / "run")
+    tape = tape_of(example_journal(), tmp_path / "run")
     path = tape.wb.critical_path(-1)
     stages = [(stage.name, round(stage.seconds, 3), stage.waited_for) for stage in path.stages]
     assert stages == [
@@ -188,8 +229,10 @@ def test_critical_path_of_a_merge_lists_its_stages(tmp_path: Path) -> None:
     kinds = tape["events"].dataset["kind"].values
     because = {stage.name: kinds[stage.because] for stage in path.stages if stage.because >= 0}
     assert because == {
-        "first_ready": Kind.STEP_ENDED, "quorum": Kind.STEP_ENDED, "last_fragment": Kind.FRAGMENT_CAPTURED,
-    }  # fmt: skip
+        "first_ready": Kind.STEP_ENDED,
+        "quorum": Kind.STEP_ENDED,
+        "last_fragment": Kind.FRAGMENT_CAPTURED,
+    }
 
 
 def test_critical_paths_of_random_runs_are_whole_and_causal(run: Taped) -> None:
@@ -225,7 +268,7 @@ def test_critical_paths_of_random_runs_are_whole_and_causal(run: Taped) -> None:
 
 @pytest.mark.parametrize("ask", ["why", "critical_path"])
 def test_a_merge_that_does_not_exist_is_refused(tmp_path: Path, ask: str) -> None:
-    tape = tape_of(by_hand(), tmp_path / "run")
+    tape = tape_of(example_journal(), tmp_path / "run")
     with pytest.raises(TapeError, match="there is no merge 1; the tape has 1 merges, 0 to 0"):
         getattr(tape.wb, ask)(1)
     assert np.isfinite(tape.wb.critical_path(0).seconds)

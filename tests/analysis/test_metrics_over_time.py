@@ -18,9 +18,9 @@ def test_a_percentile_is_a_value_that_occurred() -> None:
 
 
 def test_useful_time_by_hand() -> None:
-    tables = tables_of_records([
-        began(0), joined(0), joined(1), step(0, 0, 1), step(0, 1, 3, 2, injected_s=1), step(1, 2, 3), ended(4),
-    ])  # fmt: skip
+    tables = tables_of_records(
+        [began(0), joined(0), joined(1), step(0, 0, 1), step(0, 1, 3, 2, injected_s=1), step(1, 2, 3), ended(4)]
+    )
     assert tables.edges_ns(4).tolist() == [0, 1e9, 2e9, 3e9, 4e9]
     assert useful_course(tables, 4).tolist() == [[1, 0.5, 0.5, 0], [0, 0, 1, 0]]
 
@@ -58,9 +58,9 @@ def test_badput_over_the_run_adds_up_to_that_of_goodput() -> None:
 
 
 def test_badput_over_time_by_hand() -> None:
-    tables = tables_of_records([
-        began(0), joined(0), joined(1), step(0, 0, 1), step(0, 1, 3, 2, injected_s=1), step(1, 2, 3), ended(4),
-    ])  # fmt: skip
+    tables = tables_of_records(
+        [began(0), joined(0), joined(1), step(0, 0, 1), step(0, 1, 3, 2, injected_s=1), step(1, 2, 3), ended(4)]
+    )
     curve = goodput_over_time(tables, bins=4)
     assert curve["allocated_s"].values.tolist() == [2, 2, 2, 2]
     assert curve["goodput"].values.tolist() == [0.5, 0.25, 0.75, 0]

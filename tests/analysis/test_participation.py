@@ -13,14 +13,34 @@ def opened(round_: int, time_s: float) -> Record:
 
 
 def test_expected_is_healed_connected_and_without_a_fault_during_the_round() -> None:
-    participation = participation_of(tables_of_records([
-        joined(0), joined(1), joined(2), healed(0), healed(1), began(),
-        opened(1, 1), healed(2, 1.5), merged(1, 2, 1, (0, 1)),  # L2 healed too late
-        opened(2, 3), fault(1, 3.5, "slow", 6), merged(2, 4, 2, (0,)),  # L1 under a fault
-        opened(3, 5), merged(3, 7, 3, (0, 1)),  # L1 under a fault in its first second, and yet included
-        opened(4, 8), lost(0, 8.5, "heartbeat"), joined(0, 8.6, reason="rejoin"), merged(4, 9, 4, (1,)),
-        opened(5, 10), lost(2, 10.5), merged(5, 11, 5, (1,)), ended(12),
-    ]))  # fmt: skip
+    participation = participation_of(
+        tables_of_records(
+            [
+                joined(0),
+                joined(1),
+                joined(2),
+                healed(0),
+                healed(1),
+                began(),
+                opened(1, 1),
+                healed(2, 1.5),
+                merged(1, 2, 1, (0, 1)),  # L2 healed too late
+                opened(2, 3),
+                fault(1, 3.5, "slow", 6),
+                merged(2, 4, 2, (0,)),  # L1 under a fault
+                opened(3, 5),
+                merged(3, 7, 3, (0, 1)),  # L1 under a fault in its first second, and yet included
+                opened(4, 8),
+                lost(0, 8.5, "heartbeat"),
+                joined(0, 8.6, reason="rejoin"),
+                merged(4, 9, 4, (1,)),
+                opened(5, 10),
+                lost(2, 10.5),
+                merged(5, 11, 5, (1,)),
+                ended(12),
+            ]
+        )
+    )
     expected = [[True, True, False], [True, False, True], [True, False, True], [False, True, True], [True, True, False]]
     assert participation.expected.tolist() == expected
     assert participation.share == (2 + 1 + 1 + 1 + 1) / (2 + 2 + 2 + 2 + 2)
@@ -69,9 +89,13 @@ def test_a_run_in_virtual_time_against_a_walk_over_its_records() -> None:
             opened_ns.setdefault(record.round, record.time_ns)
         elif record.kind == Kind.MERGE_COMMITTED:
             first = opened_ns[record.round]
-            merges.append([
-                m in connected and m in ready and since[m] <= first
-                and not any(p == process_of(m) and a <= record.time_ns and b >= first for p, a, b in faulty)
-                for m in range(CONFIG.learners)
-            ])  # fmt: skip
+            merges.append(
+                [
+                    m in connected
+                    and m in ready
+                    and since[m] <= first
+                    and not any(p == process_of(m) and a <= record.time_ns and b >= first for p, a, b in faulty)
+                    for m in range(CONFIG.learners)
+                ]
+            )
     assert participation.expected.tolist() == merges

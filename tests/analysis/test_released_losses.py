@@ -39,8 +39,8 @@ def test_figures_that_were_right_are_the_same(run: Path) -> None:
         assert summary[name] == pytest.approx(released["summary"][name]), name
     for name in ("loss", "tokens_processed", "tokens_merged", "merges", "rounds"):
         assert efficiency[name].values.tolist() == released["efficiency"][name], name
-    yardstick = tape.wb.yardstick()
-    assert (yardstick.sequences, yardstick.context, yardstick.text_bytes) == (BATCH * BATCHES, 16, 1000)
+    validation_set = tape.wb.yardstick()
+    assert (validation_set.sequences, validation_set.context, validation_set.text_bytes) == (BATCH * BATCHES, 16, 1000)
 
 
 def test_more_points_are_measured_on_the_set_that_the_run_had(run: Path) -> None:

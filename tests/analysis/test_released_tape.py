@@ -14,15 +14,27 @@ from workbench.tape import open_tape
 
 STORED = Path(__file__).parent / "old-demo.tar.xz"
 SUMMARY = {
-    "rounds": 86, "merges": 86, "tokens_processed": 502784.0, "tokens_merged": 386174.08268424205,
-    "tokens_overwritten": 55552.15338526064, "val_loss_last": 2.3557326048612595, "goodput": 0.9467570148633152,
-    "uptime": 0.9997420111263685, "merge_availability": 1.0, "participation": 0.9755244755244755,
+    "rounds": 86,
+    "merges": 86,
+    "tokens_processed": 502784.0,
+    "tokens_merged": 386174.08268424205,
+    "tokens_overwritten": 55552.15338526064,
+    "val_loss_last": 2.3557326048612595,
+    "goodput": 0.9467570148633152,
+    "uptime": 0.9997420111263685,
+    "merge_availability": 1.0,
+    "participation": 0.9755244755244755,
     "time_s": 38.761361524,
-}  # fmt: skip
+}
 BADPUT = {
-    "down": 0.026198271108749404, "starting": 0.0034183525756173332, "recovering": 0.00032248609203937105,
-    "waiting": 0.0, "overhead": 0.0, "injected": 0.019377859238379213, "lost": 0.003926016121899526,
-}  # fmt: skip
+    "down": 0.026198271108749404,
+    "starting": 0.0034183525756173332,
+    "recovering": 0.00032248609203937105,
+    "waiting": 0.0,
+    "overhead": 0.0,
+    "injected": 0.019377859238379213,
+    "lost": 0.003926016121899526,
+}
 
 
 @pytest.fixture(scope="module")
@@ -50,9 +62,12 @@ def test_summary_and_badput_are_those_of_the_release(tape: xr.DataTree) -> None:
 def test_faults_and_staleness_are_those_of_the_release(report: dict[str, Any]) -> None:
     faults = [(row["kind"], row["merges_missed"], round(row["merged_again_s"], 6)) for row in report["faults"]]
     assert faults == [
-        ("kill", 10, 10.395762), ("slow", 9, 19.386939), ("nan", 1, 21.138967), ("cut", 10, 29.297554),
+        ("kill", 10, 10.395762),
+        ("slow", 9, 19.386939),
+        ("nan", 1, 21.138967),
+        ("cut", 10, 29.297554),
         ("delay", 7, 35.980982),
-    ]  # fmt: skip
+    ]
     kill, slow, nan, cut, _ = (row["after_s"] for row in report["faults"])
     assert (kill["restarted"], round(kill["state"], 3), round(kill["step"], 3)) == (4.0, 4.54, 4.679)
     assert slow["noticed"] is None and cut["restarted"] is None and 0.2 < nan["noticed"] < 0.3

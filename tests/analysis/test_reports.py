@@ -17,13 +17,16 @@ from workbench.protocol.records import Kind
 def test_the_reports_say_what_the_summary_says() -> None:
     tables = tables_of_records(with_evals(simulated()), CONFIG)
     whole, short = REPORTS["overview"](tables), summary(tables)
-    assert {f"tokens_{fate}": tokens for fate, tokens in whole["ledger"]["fates"].items()} == pytest.approx({
-        name: value for name, value in short.items() if name.startswith("tokens_") and name != "tokens_processed"
-    })  # fmt: skip
+    assert {f"tokens_{fate}": tokens for fate, tokens in whole["ledger"]["fates"].items()} == pytest.approx(
+        {name: value for name, value in short.items() if name.startswith("tokens_") and name != "tokens_processed"}
+    )
     assert whole["ledger"]["processed"] == short["tokens_processed"]
     for name, part in {
-        "goodput": "goodput", "uptime": "goodput", "participation": "participation", "merge_availability": "rounds",
-    }.items():  # fmt: skip
+        "goodput": "goodput",
+        "uptime": "goodput",
+        "participation": "participation",
+        "merge_availability": "rounds",
+    }.items():
         assert whole[part][name] == pytest.approx(short[name])
     assert (whole["validation"]["first"], whole["validation"]["last"]) == (5.5, 2.5)
     assert [row["learner"] for row in whole["learners"]] == [0, 1, 2]
@@ -66,7 +69,7 @@ def test_staleness_of_a_slow_learner_is_warned_of() -> None:
     assert report["behind"][0]["median"] < 1
 
 
-def test_a_ledger_that_does_not_balance_is_told_with_its_numbers() -> None:
+def test_a_ledger_that_does_not_balance_is_reported_with_its_numbers() -> None:
     records = simulated()
     whole = REPORTS["ledger"](tables_of_records(records, CONFIG))
     assert whole["balanced"] and whole["fault"] == "" and abs(whole["difference"]) < 1e-6

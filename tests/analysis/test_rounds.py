@@ -17,12 +17,26 @@ def test_round_durations_match_worked_example() -> None:
 
     merge = merged(1, 9, 1, (0, 2))
     merge.detail["pull_ns"] = 8 * 10**9
-    rounds = rounds_of(tables_of_records([
-        at(Kind.ROUND_OPENED, 1), at(Kind.ROUND_READY, 2), at(Kind.QUORUM_REACHED, 3), at(Kind.QUORUM_REACHED, 4),
-        at(Kind.GRACE_ENDED, 6), merge, at(Kind.MERGE_COMMITTED, 9.5, version=1), at(Kind.UPDATE_SENT, 9.75, version=1),
-        at(Kind.ROUND_OPENED, 10, 2), at(Kind.ROUND_READY, 11, 2), at(Kind.ROUND_SKIPPED, 12, 2),
-        at(Kind.ROUND_OPENED, 13, 3), at(Kind.ROUND_ABORTED, 14, 3), at(Kind.ROUND_OPENED, 15, 4),
-    ]))  # fmt: skip
+    rounds = rounds_of(
+        tables_of_records(
+            [
+                at(Kind.ROUND_OPENED, 1),
+                at(Kind.ROUND_READY, 2),
+                at(Kind.QUORUM_REACHED, 3),
+                at(Kind.QUORUM_REACHED, 4),
+                at(Kind.GRACE_ENDED, 6),
+                merge,
+                at(Kind.MERGE_COMMITTED, 9.5, version=1),
+                at(Kind.UPDATE_SENT, 9.75, version=1),
+                at(Kind.ROUND_OPENED, 10, 2),
+                at(Kind.ROUND_READY, 11, 2),
+                at(Kind.ROUND_SKIPPED, 12, 2),
+                at(Kind.ROUND_OPENED, 13, 3),
+                at(Kind.ROUND_ABORTED, 14, 3),
+                at(Kind.ROUND_OPENED, 15, 4),
+            ]
+        )
+    )
     assert [OUTCOMES[i] for i in rounds["outcome"]] == ["merged", "skipped", "aborted", "open"]
     assert [rounds[name][0] for name in DURATIONS] == pytest.approx([1, 2, 2, 2, 1, 0.5, 0.25])
     assert rounds["included"].tolist() == [2, 0, 0, 0] and rounds["version"].tolist() == [1, -1, -1, -1]

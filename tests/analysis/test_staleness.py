@@ -23,9 +23,17 @@ def folded(version: int, time_ns: int, base: int, step: int = 0) -> Record:
 
 def arrived(round_: int, base: int, captured: int, time_ns: int) -> Record:
     return rec(
-        Kind.FRAGMENT_ARRIVED, time_ns, peer=process_of(0), fragment=0, round=round_, base_version=base, step=3,
-        steps=2, tokens=9, detail={"captured_ns": captured},
-    )  # fmt: skip
+        Kind.FRAGMENT_ARRIVED,
+        time_ns,
+        peer=process_of(0),
+        fragment=0,
+        round=round_,
+        base_version=base,
+        step=3,
+        steps=2,
+        tokens=9,
+        detail={"captured_ns": captured},
+    )
 
 
 def merged(round_: int, version: int, time_ns: int, base: int) -> Record:
@@ -34,13 +42,22 @@ def merged(round_: int, version: int, time_ns: int, base: int) -> Record:
 
 
 def test_staleness_of_a_contribution_by_hand() -> None:
-    staleness = staleness_of(tables_of_records([
-        folded(0, 1_000, -1), arrived(4, 0, 3_000, 3_500), merged(4, 1, 4_000, 0),
-        folded(1, 5_000, 0), rec(Kind.MERGED, 5_500, fragment=0, round=10, version=2),
-        arrived(16, 1, 7_000, 7_500), folded(1, 7_200, 1), merged(16, 3, 9_000, 1),
-        arrived(22, 3, 9_500, 9_600),
-        rec(Kind.FRAGMENT_DROPPED, 9_700, peer=process_of(0), fragment=0, round=22, step=3, reason="late"),
-    ]))  # fmt: skip
+    staleness = staleness_of(
+        tables_of_records(
+            [
+                folded(0, 1_000, -1),
+                arrived(4, 0, 3_000, 3_500),
+                merged(4, 1, 4_000, 0),
+                folded(1, 5_000, 0),
+                rec(Kind.MERGED, 5_500, fragment=0, round=10, version=2),
+                arrived(16, 1, 7_000, 7_500),
+                folded(1, 7_200, 1),
+                merged(16, 3, 9_000, 1),
+                arrived(22, 3, 9_500, 9_600),
+                rec(Kind.FRAGMENT_DROPPED, 9_700, peer=process_of(0), fragment=0, round=22, step=3, reason="late"),
+            ]
+        )
+    )
     assert staleness["versions"].tolist() == pytest.approx([0, 1, np.nan], nan_ok=True)
     assert staleness["rounds"].tolist() == pytest.approx([np.nan, 12, 6], nan_ok=True)
     assert staleness["seconds"].tolist() == pytest.approx(
@@ -121,19 +138,24 @@ def test_many_contributions_take_less_than_a_second() -> None:
     count, rng = 200_000, np.random.default_rng(0)
     contributions = {v.name: np.full(count, v.fill, v.numpy) for v in CONTRIBUTIONS.variables if v.dtype != "string"}
     contributions |= {
-        "event": np.arange(count) * 2 + 1, "fragment": rng.integers(0, 24, count),
+        "event": np.arange(count) * 2 + 1,
+        "fragment": rng.integers(0, 24, count),
         "learner": rng.integers(0, 16, count),
-        "base_version": rng.integers(0, 5000, count), "merge": rng.integers(0, count // 8, count),
-        "fate": np.full(count, MERGED), "captured_ns": np.arange(count) * 2000,
-    }  # fmt: skip
+        "base_version": rng.integers(0, 5000, count),
+        "merge": rng.integers(0, count // 8, count),
+        "fate": np.full(count, MERGED),
+        "captured_ns": np.arange(count) * 2000,
+    }
     merges = {v.name: np.full(count // 8, v.fill, v.numpy) for v in MERGES.variables if v.name != "included"}
     merges |= {"event": np.arange(count // 8) * 16, "fragment": rng.integers(0, 24, count // 8)}
     merges["version"] = np.arange(count // 8) // 24
     events = {
         "kind": np.where(np.arange(2 * count) % 2 == 0, Kind.UPDATE_FOLDED, Kind.FRAGMENT_ARRIVED),
-        "process": FIRST_LEARNER + rng.integers(0, 16, 2 * count), "fragment": rng.integers(0, 24, 2 * count),
-        "version": rng.integers(0, 5000, 2 * count), "time_ns": np.arange(2 * count) * 1000,
-    }  # fmt: skip
+        "process": FIRST_LEARNER + rng.integers(0, 16, 2 * count),
+        "fragment": rng.integers(0, 24, 2 * count),
+        "version": rng.integers(0, 5000, 2 * count),
+        "time_ns": np.arange(2 * count) * 1000,
+    }
     began = time.process_time()
     staleness = staleness_of(Tables({"contributions": contributions, "merges": merges, "events": events}))
     assert len(staleness["seconds"]) == count and np.isfinite(staleness["seconds"]).any()

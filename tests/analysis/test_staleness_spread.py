@@ -23,13 +23,13 @@ def test_spread_by_learner_and_fragment_against_one_pair_at_a_time() -> None:
                 mine = merged & (rows["learner"] == learner) & (rows["fragment"] == fragment)
                 wanted = spread(rows[measure][mine])
                 cell = stats.sel(learner=learner, fragment=fragment)
-                assert told_of(cell, measure) == pytest.approx(wanted)
+                assert statistics_at(cell, measure) == pytest.approx(wanted)
     units = {measure: stats[measure].attrs["units"] for measure in stats["measure"].values}
     assert units == {"versions": "1", "steps": "1", "rounds": "1", "seconds": "s", "lag": "s"}
     assert int(stats["count"].sel(measure="steps").sum()) == merged.sum()
 
 
-def told_of(cell: xr.Dataset, measure: str) -> dict[str, float]:
+def statistics_at(cell: xr.Dataset, measure: str) -> dict[str, float]:
     """Count and statistics of a measure at one place."""
     statistics = {str(name): cell[measure].sel(statistic=name).item() for name in cell["statistic"].values}
     return {"count": cell["count"].sel(measure=measure).item(), **statistics}
@@ -45,7 +45,7 @@ def test_spread_over_time_against_one_part_at_a_time() -> None:
         mine = (rows["fate"] == MERGED) & (part == at)
         for measure in ("versions", "steps", "lag"):
             wanted = spread(rows[measure][mine])
-            assert told_of(stats.isel(bin=at), measure) == pytest.approx(wanted)
+            assert statistics_at(stats.isel(bin=at), measure) == pytest.approx(wanted)
     assert stats["start_s"].values[0] == 0 and stats["end_s"].values[-1] == pytest.approx((closed - began) * 1e-9)
     assert int(stats["count"].sel(measure="steps").sum()) == (rows["fate"] == MERGED).sum()
 

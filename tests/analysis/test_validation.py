@@ -14,16 +14,26 @@ from workbench.protocol.records import Kind
 
 def test_tokens_are_those_before_the_newest_merge_in_the_weights() -> None:
     records = [
-        evaluated(0, 0, 5.0), step(0, 0, 1), step(1, 0, 1), merged(1, 1.1, 1, (0, 1)), step(0, 1, 2, 2),
-        merged(2, 2.1, 1, (0,), fragment=1), step(1, 1, 3, 2), evaluated(3, 1, 4.0), evaluated(4, 2, 3.0),
-    ]  # fmt: skip
+        evaluated(0, 0, 5.0),
+        step(0, 0, 1),
+        step(1, 0, 1),
+        merged(1, 1.1, 1, (0, 1)),
+        step(0, 1, 2, 2),
+        merged(2, 2.1, 1, (0,), fragment=1),
+        step(1, 1, 3, 2),
+        evaluated(3, 1, 4.0),
+        evaluated(4, 2, 3.0),
+    ]
     tables = tables_of_records(records)
     assert processed_at_merges(tables).tolist() == [20, 30]
     curve = curve_of(tables)
     assert {name: values.tolist() for name, values in curve.items()} == {
-        "loss": [5.0, 4.0, 3.0], "merges": [0, 1, 2], "tokens": [0, 100, 200], "tokens_processed": [0, 20, 30],
+        "loss": [5.0, 4.0, 3.0],
+        "merges": [0, 1, 2],
+        "tokens": [0, 100, 200],
+        "tokens_processed": [0, 20, 30],
         "time_s": [0.0, pytest.approx(1.1), pytest.approx(2.1)],
-    }  # fmt: skip
+    }
     assert validation.validation_curve(tables)["time_s"].values.tolist() == [0.0, 3.0, 4.0]
 
 

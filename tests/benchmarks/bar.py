@@ -26,7 +26,7 @@ BELOW = 2.0
 BETTER_BY = 0.1
 
 
-class Found(NamedTuple):
+class RunResult(NamedTuple):
     """Result of a run.
 
     Attributes
@@ -52,14 +52,14 @@ class Found(NamedTuple):
         return self.loss < BELOW and self.loss <= self.alone - BETTER_BY and all(self.returned.values())
 
 
-def look(run: Path) -> Found:
+def look(run: Path) -> RunResult:
     """Read a run that is over."""
     from workbench.tape import open_tape
 
     records = read_journal(run / "journal").records
     steps = max((record.step for record in records if record.kind == Kind.STEP_ENDED), default=0)
     loss: Any = summary(open_tape(run))["val_loss_last"]
-    return Found(float("inf") if loss is None else loss, steps, alone(steps), _returned(records))
+    return RunResult(float("inf") if loss is None else loss, steps, alone(steps), _returned(records))
 
 
 def alone(steps: int) -> float:

@@ -27,9 +27,14 @@ ADDED_MAX = 1.0
 """Most that a learner may add to a step [%]."""
 TURNS, STEPS = 9, 10
 LARGE = {
-    "model.layers": 12, "model.width": 768, "model.heads": 12, "model.kv_heads": 12, "model.mlp": 2048,
-    "model.context": 1024, "inner.batch": 8,
-}  # fmt: skip
+    "model.layers": 12,
+    "model.width": 768,
+    "model.heads": 12,
+    "model.kv_heads": 12,
+    "model.mlp": 2048,
+    "model.context": 1024,
+    "inner.batch": 8,
+}
 """Model for a GPU or TPU; a CPU gets that of ``tiny-4``."""
 
 

@@ -31,9 +31,14 @@ BUDGET = 0.97
 PAIRS, WINDOW_S, SETTLE_S = 20, 2.0, 0.5
 START_S = 120.0
 TINY_MODEL = {
-    "model.layers": 1, "model.width": 16, "model.heads": 2, "model.kv_heads": 1, "model.mlp": 32, "model.context": 16,
+    "model.layers": 1,
+    "model.width": 16,
+    "model.heads": 2,
+    "model.kv_heads": 1,
+    "model.mlp": 32,
+    "model.context": 16,
     "inner.batch": 2,
-}  # fmt: skip
+}
 
 
 class Place(NamedTuple):

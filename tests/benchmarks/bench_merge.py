@@ -128,7 +128,8 @@ def main() -> int:
     """Print the table; 1 if a budget is missed."""
     rows = run()
     for row in rows:
-        budget = "" if row.budget is None else f">= {row.budget:g}  {'met' if row.met else 'MISSED'}"
+        verdict = "met" if row.met else "MISSED"
+        budget = "" if row.budget is None else f">= {row.budget:g}  {verdict}"
         print(f"{row.name:36} {row.value:8.3f} {row.unit:6} {budget}".rstrip())
     return int(any(row.met is False for row in rows))
 

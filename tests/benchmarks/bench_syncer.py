@@ -127,10 +127,21 @@ class _Syncer:
         for m, payload in enumerate(self.payloads):
             handle = p * LEARNERS + m
             sent = Fragment(
-                learner=m, incarnation=1, round=version, fragment=p, base_version=version - 1, step=1, steps=1,
-                tokens=1, codec="f32", digest=self.digests[m], nbytes=payload.nbytes, captured_ns=0, origin=1,
+                learner=m,
+                incarnation=1,
+                round=version,
+                fragment=p,
+                base_version=version - 1,
+                step=1,
+                steps=1,
+                tokens=1,
+                codec="f32",
+                digest=self.digests[m],
+                nbytes=payload.nbytes,
+                captured_ns=0,
+                origin=1,
                 handle=handle,
-            )  # fmt: skip
+            )
             look = self.mergers.look(sent, payload)
             if look is not None:
                 self._looked(handle, look)

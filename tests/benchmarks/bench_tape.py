@@ -160,7 +160,8 @@ def main(arguments: list[str]) -> int:
     """Print the figures; exit 1 if a budget is missed."""
     rows = run(int(arguments[0]) if arguments else 1_000_000)
     for row in rows:
-        budget = "" if row.budget is None else f"   budget {row.budget:g}: {'met' if row.met else 'MISSED'}"
+        verdict = "met" if row.met else "MISSED"
+        budget = "" if row.budget is None else f"   budget {row.budget:g}: {verdict}"
         print(f"{row.name:32} {row.value:14,.2f} {row.unit}{budget}")
     return 0 if all(row.met for row in rows) else 1
 

@@ -29,5 +29,6 @@ class Row(NamedTuple):
 def print_rows(rows: Iterable[Any]) -> None:
     """Print the figures, each beside its budget."""
     for name, value, unit, budget, met in rows:
-        beside = "" if budget is None else f"budget {budget:g}: {'met' if met else 'MISSED'}"
+        verdict = "met" if met else "MISSED"
+        beside = "" if budget is None else f"budget {budget:g}: {verdict}"
         print(f"{name:<58} {value:>14,.4g} {unit:<14} {beside}".rstrip())

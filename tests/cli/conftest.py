@@ -15,9 +15,19 @@ import pytest
 from workbench.cli.main import main
 
 SMALL = (
-    "model.layers=1", "model.width=16", "model.heads=2", "model.kv_heads=1", "model.mlp=32", "model.context=16",
-    "inner.batch=2", "period=6", "fragments=6", "eval_every=10", "eval_batches=1", "data.files=all",
-)  # fmt: skip
+    "model.layers=1",
+    "model.width=16",
+    "model.heads=2",
+    "model.kv_heads=1",
+    "model.mlp=32",
+    "model.context=16",
+    "inner.batch=2",
+    "period=6",
+    "fragments=6",
+    "eval_every=10",
+    "eval_batches=1",
+    "data.files=all",
+)
 SCENARIO = """
 fault = [
     { kind = "kill", learner = 1, at_s = 1.5, down_s = 1.0 },

@@ -40,15 +40,28 @@ def test_bench_prints_units_and_what_the_figures_are_for(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     rates = {
-        "learners": 1, "tokens_per_s": 26_687.0, "tokens_per_s_all": 26_687.0, "step_s": 0.0188, "step_p95_s": 0.024,
+        "learners": 1,
+        "tokens_per_s": 26_687.0,
+        "tokens_per_s_all": 26_687.0,
+        "step_s": 0.0188,
+        "step_p95_s": 0.024,
         "peak_bytes": 275 << 20,
-    }  # fmt: skip
+    }
     speed = {"bytes_per_s": 9.4e9, "copy_bytes_per_s": 1e10, "seconds": 0.1, "ratio": 0.94}
     report = {
-        "preset": "tiny-4", "parameters": 434_816, "tokens_a_step": 512, "learners": 4, "cores": 2, "load_before": 3.0,
-        "threads": None, "merge_rule": "rda", "outer": "nesterov", "merge": speed, "wire": speed,
+        "preset": "tiny-4",
+        "parameters": 434_816,
+        "tokens_a_step": 512,
+        "learners": 4,
+        "cores": 2,
+        "load_before": 3.0,
+        "threads": None,
+        "merge_rule": "rda",
+        "outer": "nesterov",
+        "merge": speed,
+        "wire": speed,
         "reference": [rates, rates | {"learners": 4}],
-    }  # fmt: skip
+    }
     monkeypatch.setattr("workbench.cli.doctor.measure", lambda config, seconds: report)
     assert main(["bench", "--preset", "tiny-4"]) == 0
     text = capsys.readouterr().out

@@ -37,8 +37,13 @@ def test_an_outcome_that_is_none_is_none(text: str, tmp_path: Path, capsys: pyte
 
 
 @pytest.mark.parametrize(("reason", "expected"), [("stopped", "stopped after"), ("SIGTERM", "stopped (SIGTERM) after")])
-def test_the_end_of_a_run_is_said_once(reason: str, expected: str) -> None:
+def test_the_end_of_a_run_is_reported_once(reason: str, expected: str) -> None:
     run = {
-        "state": "stopped", "state_reason": reason, "merges": 3, "merges_wanted": 9, "duration_s": 1.0, "clock": "real"
-    }  # fmt: skip
+        "state": "stopped",
+        "state_reason": reason,
+        "merges": 3,
+        "merges_wanted": 9,
+        "duration_s": 1.0,
+        "clock": "real",
+    }
     assert overview.state(run | {"imported": False})[0].startswith(expected)

@@ -74,12 +74,20 @@ def test_the_overview_tells_the_story(small_run: Path, terminal: Callable[..., s
     report = REPORTS["overview"](open_tape(small_run))
     kill = report["faults"][0]
     texts = [
-        "finished: 60 merges in", "3 learners, K 2, fresh, grace adaptive", "changed from the defaults: rounds 60",
-        f"{report['validation']['last']:.3f} nats/byte", "token accounting: balanced",
+        "finished: 60 merges in",
+        "3 learners, K 2, fresh, grace adaptive",
+        "changed from the defaults: rounds 60",
+        f"{report['validation']['last']:.3f} nats/byte",
+        "token accounting: balanced",
         "faults that struck: 2 kill, 1 stall, 1 nan (1 without a target)",
-        f"kill L1 for 1 s missed {kill['merges_missed']} merges", "none: its target was gone", "kill syncer for 500 ms",
-        "syncer started again once", "staleness behind 0.", "merged again", "TABLE is ledger",
-    ]  # fmt: skip
+        f"kill L1 for 1 s missed {kill['merges_missed']} merges",
+        "none: its target was gone",
+        "kill syncer for 500 ms",
+        "syncer started again once",
+        "staleness behind 0.",
+        "merged again",
+        "TABLE is ledger",
+    ]
     assert [text for text in texts if text not in out] == []
     assert [f"L{learner}" for learner in range(3) if f" L{learner} " not in out] == []
 
@@ -113,7 +121,7 @@ def test_a_wait_in_which_no_merge_was_due_is_explained_beside_the_availability()
         (3, "", "ended with exit code 3: no word"),
     ],
 )
-def test_however_a_run_ended_its_outcome_is_told(
+def test_however_a_run_ended_its_outcome_is_reported(
     code: int, line: str, message: str, small_run: Path, tmp_path: Path, terminal: Callable[..., str], run_json: Tell
 ) -> None:
     run = journaled(tmp_path / "run", small_run, lambda i, r: r.kind == Kind.RUN_ENDED)
@@ -233,7 +241,7 @@ def test_a_ledger_that_does_not_balance_is_code_1(
     assert run_json("inspect", str(run), "ledger", code=1)["balanced"] is False
 
 
-def test_a_run_that_was_cut_off_is_told_up_to_there(
+def test_a_run_that_was_cut_off_is_reported_up_to_there(
     small_run: Path, tmp_path: Path, terminal: Callable[..., str]
 ) -> None:
     count = len(read_journal(small_run / "journal").records)
@@ -242,13 +250,13 @@ def test_a_run_that_was_cut_off_is_told_up_to_there(
         assert "cut off after" in terminal(str(run), *words)
 
 
-def test_a_run_that_has_just_begun_is_told(small_run: Path, tmp_path: Path, terminal: Callable[..., str]) -> None:
+def test_a_run_that_has_just_begun_is_reported(small_run: Path, tmp_path: Path, terminal: Callable[..., str]) -> None:
     run = journaled(tmp_path / "run", small_run, lambda i, record: i > 3)
     for words in ((), *((table,) for table in TABLES)):
         assert "0 of 60 merges" in terminal(str(run), *words)
 
 
-def test_a_copied_tape_alone_is_told(small_run: Path, tmp_path: Path, terminal: Callable[..., str]) -> None:
+def test_a_copied_tape_alone_is_reported(small_run: Path, tmp_path: Path, terminal: Callable[..., str]) -> None:
     shutil.copytree(small_run / "tape", tmp_path / "copy")
     assert "finished: 60 merges" in terminal(str(tmp_path / "copy"))
 

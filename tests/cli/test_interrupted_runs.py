@@ -93,7 +93,7 @@ def test_ctrl_c_closes_the_tape(small_words: list[str], tmp_path: Path, capsys: 
 
 
 @pytest.mark.usefixtures("real_processes")
-def test_kill_9_leaves_a_run_that_can_be_told(
+def test_kill_9_leaves_a_run_that_can_be_reported(
     small_words: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     run = tmp_path / "run"

@@ -12,7 +12,7 @@ from workbench.config import from_toml, preset
 from workbench.config.keys import SETTINGS
 
 
-def test_all_keys_are_told_and_no_run_begins(
+def test_all_keys_are_reported_and_no_run_begins(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)

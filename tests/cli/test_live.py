@@ -65,7 +65,7 @@ def test_without_a_terminal_lines_come_with_changes_and_failures_once(capsys: py
 
 
 @pytest.mark.parametrize("width", [80, 120])
-def test_on_a_terminal_the_picture_redraws_itself_in_place(width: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_on_a_terminal_the_display_redraws_itself_in_place(width: int, monkeypatch: pytest.MonkeyPatch) -> None:
     main, other = os.openpty()
     fcntl.ioctl(main, termios.TIOCSWINSZ, struct.pack("HHHH", 24, width, 0, 0))
     seen = bytearray()
@@ -126,9 +126,13 @@ def test_a_learner_that_raises_is_shown_with_its_log_and_the_run_goes_on(tmp_pat
     words = ["train", "--clock", "real", "--config", str(tmp_path / "config.toml"), "--out", str(run), "--json"]
     log = run / "logs" / "L1.log"
     with subprocess.Popen(
-        [sys.executable, "-m", "workbench.cli.main", *words], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
-        env=environment, cwd=root,
-    ) as process:  # fmt: skip
+        [sys.executable, "-m", "workbench.cli.main", *words],
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+        env=environment,
+        cwd=root,
+    ) as process:
         assert process.stderr is not None
         line = next(line.strip() for line in process.stderr if "L1 failed" in line)  # while the endless run goes on
         running = attach(run)

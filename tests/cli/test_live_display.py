@@ -13,21 +13,47 @@ Status = dict[str, Any]
 
 def learner(m: int, /, **facts: Any) -> Status:
     return {
-        "learner": m, "label": f"L{m}", "state": "running", "pid": 100 + m, "number": 1, "line": "",
-        "line_of": 0, "how": "", "log": f"runs/x/logs/L{m}.log", "acting": [], "connected": True, "healed": True,
-        "counts": True, "stalled": False, "step": 120, "loss": 2.3456, "behind": 0.25, "tokens_per_s": 1234.5,
+        "learner": m,
+        "label": f"L{m}",
+        "state": "running",
+        "pid": 100 + m,
+        "number": 1,
+        "line": "",
+        "line_of": 0,
+        "how": "",
+        "log": f"runs/x/logs/L{m}.log",
+        "acting": [],
+        "connected": True,
+        "healed": True,
+        "counts": True,
+        "stalled": False,
+        "step": 120,
+        "loss": 2.3456,
+        "behind": 0.25,
+        "tokens_per_s": 1234.5,
         **facts,
-    }  # fmt: skip
+    }
 
 
 def status(learners: int = 3, **facts: Any) -> Status:
     return {
-        "phase": "running", "merges": 40, "rounds": 900, "round": 42, "elapsed_s": 14.34, "began_s": 2.0,
-        "val_loss": 2.5, "quorum": 2, "quorum_lost": False, "quorum_lost_since_s": None, "grace": "adaptive",
-        "window_s": 0.0423, "storage_full": "",
+        "phase": "running",
+        "merges": 40,
+        "rounds": 900,
+        "round": 42,
+        "elapsed_s": 14.34,
+        "began_s": 2.0,
+        "val_loss": 2.5,
+        "quorum": 2,
+        "quorum_lost": False,
+        "quorum_lost_since_s": None,
+        "grace": "adaptive",
+        "window_s": 0.0423,
+        "storage_full": "",
         "last_merge": {"round": 40, "fragment": 4, "learners": [0, 2], "time_s": 14.1},
-        "learners": [learner(m) for m in range(learners)], **facts,
-    }  # fmt: skip
+        "learners": [learner(m) for m in range(learners)],
+        **facts,
+    }
 
 
 def drawn(run_status: Status, width: int = 80, height: int = 24, encoding: str = "utf-8") -> list[str]:
@@ -41,7 +67,7 @@ def drawn(run_status: Status, width: int = 80, height: int = 24, encoding: str =
     return raw.getvalue().decode(encoding).splitlines()
 
 
-def test_picture_says_what_goes_on() -> None:
+def test_display_says_what_goes_on() -> None:
     assert drawn(status()) == [
         "running        12.3 s of training, merges  40 of 900, round 42",
         "loss        2.500 nats (validation)",
@@ -132,7 +158,7 @@ def test_nobody_waits_for_who_has_ended_for_good() -> None:
     assert drawn(run_status)[3] == "quorum      LOST: 2 of 3 there, L0 ended, waiting for L1 since 0.0 s"
 
 
-def test_who_is_started_by_hand_is_shown_with_its_place() -> None:
+def test_a_standalone_learner_is_shown_with_its_place() -> None:
     run_status = status()
     run_status["learners"] = [
         learner(0, state="connected", where="far, pid 7", starts=2),
@@ -169,7 +195,7 @@ def test_a_quarantine_that_takes_the_quorum_says_what_to_type() -> None:
     assert not remedy(run_status | {"quorum_lost": False}), "with a smaller quorum nobody has to be released"
 
 
-def test_planned_faults_that_were_skipped_are_told_once() -> None:
+def test_planned_faults_that_were_skipped_are_reported_once() -> None:
     run_status = status(skipped=["kill of L1 at 3 s"])
     assert news(run_status) == {("skipped", 1): "skipped, since nothing ran when they were due: kill of L1 at 3 s"}
     assert news(status()) == {}
@@ -192,14 +218,14 @@ def test_a_terminal_without_the_signs_gets_plain_ones() -> None:
     assert lines[8].startswith("L1       x failed")
 
 
-def test_failures_are_told_by_start_with_the_log() -> None:
+def test_failures_are_reported_by_start_with_the_log() -> None:
     run_status = status()
     run_status["learners"][2] = learner(2, line="ValueError: seven", line_of=3)
     assert failures(run_status) == {("L2", 3): "L2 failed (start 3): ValueError: seven; runs/x/logs/L2.log"}
     assert failures(status()) == {}
 
 
-def test_a_syncer_that_says_nothing_is_said_to_be_silent() -> None:
+def test_a_syncer_that_says_nothing_is_reported_silent() -> None:
     stopped = {"state": "stopped", "pid": 1, "number": 1, "silent_s": 12.3}
     lines = {row.label: row for row in heading(status(syncer=stopped))}
     assert lines["syncer"].text == "stopped, silent for 12 s: merges and learners are shown as of then"

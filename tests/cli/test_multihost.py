@@ -32,7 +32,7 @@ def parsed(*words: str) -> argparse.Namespace:
     return parser.parse_args(["--listen", "tcp://127.0.0.1:0", *words])
 
 
-def test_keys_are_made_and_said_where_they_go(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_keys_are_made_and_reported_where_they_go(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     folder = tmp_path / "keys"
     assert main(["keys", str(folder), "--learners", "2"]) == 0
     assert "learner-M.key" in capsys.readouterr().out
@@ -114,9 +114,12 @@ def test_a_learner_needs_its_own_key_alone(tmp_path: Path, capsys: pytest.Captur
 def test_without_a_syncer_the_first_line_comes_soon_and_the_exit_at_the_limit(tmp_path: Path) -> None:
     words = ["learner", "--connect", "tcp://127.0.0.1:9", "--learner", "0", "--set", "connect_limit_s=4", "--json"]
     with subprocess.Popen(
-        [sys.executable, "-m", "workbench", *words], cwd=tmp_path, stderr=subprocess.PIPE, stdout=subprocess.PIPE,
+        [sys.executable, "-m", "workbench", *words],
+        cwd=tmp_path,
+        stderr=subprocess.PIPE,
+        stdout=subprocess.PIPE,
         text=True,
-    ) as process:  # fmt: skip
+    ) as process:
         assert process.stderr is not None and process.stdout is not None
         began = time.monotonic()
         first = process.stderr.readline()

@@ -55,7 +55,7 @@ def test_a_terminal_without_block_characters_shows_plain_ones(monkeypatch: pytes
     assert raw.getvalue() == b"5.6 > 1.6 #.# ?\n"
 
 
-def test_what_is_cut_is_said() -> None:
+def test_what_is_cut_is_reported() -> None:
     assert output.some([1, 2, 3], 3) == ([1, 2, 3], "")
     assert output.some(list(range(1003)), 2) == ([0, 1], "not shown: 1,001 more (--json has all)")
 

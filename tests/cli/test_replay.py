@@ -144,7 +144,7 @@ def test_machines_that_differ_are_code_1_unless_left_out(
     assert run_json("replay", "run", "--weights-only")["machine_records"] is None
 
 
-def test_nothing_to_compare_is_said_and_is_code_0(
+def test_nothing_to_compare_is_reported_and_is_code_0(
     outcome: Choose, capsys: pytest.CaptureFixture[str], run_json: Callable[..., dict[str, Any]]
 ) -> None:
     outcome(None, Machines(records=0, compared=0)).bit_exact = None
@@ -172,7 +172,7 @@ def test_nothing_to_compare_is_said_and_is_code_0(
         ("weights.npy", "--out weights.npy: an .npz archive is written; type --out weights.npz"),
     ],
 )
-def test_where_weights_cannot_go_is_said_before_the_work(
+def test_where_weights_cannot_go_is_reported_before_the_work(
     name: str, part: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)

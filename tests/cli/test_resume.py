@@ -29,19 +29,19 @@ def test_a_run_that_has_done_all_its_merges_has_nothing_to_go_on_with(
     assert (small_run / "journal").read_bytes() == before
 
 
-def test_a_snapshot_that_is_not_there_is_named_with_those_that_are(
+def test_a_checkpoint_that_is_not_there_is_named_with_those_that_are(
     small_run: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert "there is no checkpoint 7" in refused(capsys, "resume", str(small_run), "--snapshot", "7")
     assert "allowed: the number of a checkpoint, from 1" in refused(capsys, "resume", str(small_run), "--snapshot", "0")
 
 
-def test_what_is_no_run_is_said(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_what_is_no_run_is_reported(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     for verb in ("resume", "snapshot"):
         assert str(tmp_path / "none") in refused(capsys, verb, str(tmp_path / "none"))
 
 
-def test_a_run_that_is_over_takes_no_snapshot(small_run: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_run_that_is_over_takes_no_checkpoint(small_run: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert "is not running" in refused(capsys, "snapshot", str(small_run))
 
 

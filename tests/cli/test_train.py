@@ -73,7 +73,7 @@ def test_a_strict_run_that_lost_a_learner_is_code_1_and_names_it(
     assert main(["train", *VIRTUAL, "--strict", "--out", str(tmp_path / "c")]) == 0
 
 
-def test_settings_without_effect_are_told_beside_the_result(
+def test_settings_without_effect_are_reported_beside_the_result(
     calls: list[dict[str, Any]], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["train", *VIRTUAL, "--set", "grace_s=1", "--out", str(tmp_path / "run"), "--json"]) == 0

@@ -36,20 +36,22 @@ def test_an_arithmetic_question_is_answered_exactly(
     assert "merge mean" in capsys.readouterr().out
 
 
-def test_live_changes_of_what_is_asked_about_are_told() -> None:
-    class Found:
+def test_live_changes_of_what_is_asked_about_are_reported() -> None:
+    class FakeAnswer:
         changes: ClassVar = {"merge": "mean"}
         tape: ClassVar = {
             "settings": xr.DataTree(
-                xr.Dataset({
-                    "key": ("n", ["merge", "merge", "quorum", "merge"]),
-                    "value": ("n", ['"rda"', '"mean"', "2", '"median"']),
-                    "who": ("n", ["python", "what-if", "python", "python"]),
-                })
+                xr.Dataset(
+                    {
+                        "key": ("n", ["merge", "merge", "quorum", "merge"]),
+                        "value": ("n", ['"rda"', '"mean"', "2", '"median"']),
+                        "who": ("n", ["python", "what-if", "python", "python"]),
+                    }
+                )
             )
-        }  # fmt: skip
+        }
 
-    result: Any = Found
+    result: Any = FakeAnswer
     assert list(_changed_again(result)) == ["merge = median"]
 
 

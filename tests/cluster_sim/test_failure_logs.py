@@ -42,14 +42,22 @@ WRITERS = {
 
 @pytest.mark.parametrize("name", WRITERS)
 def test_every_format_gives_the_same_failures(name, tmp_path) -> None:
-    WRITERS[name](pd.DataFrame(EVENTS, columns=["Host Name", "Timestamp", "State"]).rename(
-        columns={"Host Name": "hostname"}), tmp_path / name)  # fmt: skip
+    WRITERS[name](
+        pd.DataFrame(EVENTS, columns=["Host Name", "Timestamp", "State"]).rename(columns={"Host Name": "hostname"}),
+        tmp_path / name,
+    )
     log = wb.read_failures(tmp_path / name, nodes=10, days=5)
     assert log.start_s.tolist() == [0.0, 24 * HOUR, 48 * HOUR]
     assert log.end_s.tolist() == [2 * HOUR, np.inf, 52 * HOUR]
     assert log.counts == {
-        "rows": 9, "unsorted": 1, "repeated": 3, "overlapping": 0, "without_end": 1, "without_start": 0, "ignored": 1,
-    }  # fmt: skip
+        "rows": 9,
+        "unsorted": 1,
+        "repeated": 3,
+        "overlapping": 0,
+        "without_end": 1,
+        "without_start": 0,
+        "ignored": 1,
+    }
     assert log.per_node_day == pytest.approx(3 / 50)
 
 
@@ -74,17 +82,29 @@ def test_times_in_days_are_known_of_the_trace_that_has_them(tmp_path) -> None:
 @pytest.mark.parametrize(
     ("text", "starts_h", "ends_h"),
     [
-        ("time,node,state\n2026-06-01 09:00,a,IDLE\n2026-06-01 10:00,a,DOWN*\n2026-06-01 10:05,a,DOWN+DRAIN\n"
-         "2026-06-01 12:00,a,ALLOCATED\n2026-06-01 12:05,a,IDLE\n", [1.0], [3.0]),
-        ('{"node": "a", "ts": "2026-06-01T10:00:00Z", "event": "NodeNotReady"}\n'
-         '{"node": "a", "ts": "2026-06-01T11:00:00Z", "event": "NodeReady"}\n', [0.0], [1.0]),
-        ("host\tdown at\tup at\na\tJun 1, 2026 1:05 PM\tJun 1, 2026 3:05 PM\n"
-         "b\tJun 2, 2026 1:05 PM\tJun 2, 2026 2:05 PM\n", [0.0, 24.0], [2.0, 25.0]),
+        (
+            "time,node,state\n2026-06-01 09:00,a,IDLE\n2026-06-01 10:00,a,DOWN*\n2026-06-01 10:05,a,DOWN+DRAIN\n"
+            "2026-06-01 12:00,a,ALLOCATED\n2026-06-01 12:05,a,IDLE\n",
+            [1.0],
+            [3.0],
+        ),
+        (
+            '{"node": "a", "ts": "2026-06-01T10:00:00Z", "event": "NodeNotReady"}\n'
+            '{"node": "a", "ts": "2026-06-01T11:00:00Z", "event": "NodeReady"}\n',
+            [0.0],
+            [1.0],
+        ),
+        (
+            "host\tdown at\tup at\na\tJun 1, 2026 1:05 PM\tJun 1, 2026 3:05 PM\n"
+            "b\tJun 2, 2026 1:05 PM\tJun 2, 2026 2:05 PM\n",
+            [0.0, 24.0],
+            [2.0, 25.0],
+        ),
         ("node,start,Downtime (min)\na,2026-06-01 10:00,90\n", [0.0], [1.5]),
         ("Node;Start;End\r\na;01.06.2026 10:00;02.06.2026 10:00\r\n", [0.0], [24.0]),
     ],
     ids=["polled states", "Kubernetes", "commas between tabs", "durations", "dates with dots"],
-)  # fmt: skip
+)
 def test_spellings_of_clusters_are_understood(text, starts_h, ends_h, tmp_path) -> None:
     (tmp_path / "log.csv").write_text(text, newline="")
     log = wb.read_failures(tmp_path / "log.csv")

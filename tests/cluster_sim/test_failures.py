@@ -16,9 +16,16 @@ from workbench.faults.plan import facts_of, numbered, plan_of
 from workbench.faults.scenario import is_scenario
 
 ROWS = [
-    ("a", 0, "down"), ("a", 10, "up"), ("b", 40, "down"), ("b", 45, "down"), ("b", 50, "up"), ("b", 60, "up"),
-    ("a", 80, "down"), ("c", 90, "down"), ("c", 100, "up"),
-]  # fmt: skip
+    ("a", 0, "down"),
+    ("a", 10, "up"),
+    ("b", 40, "down"),
+    ("b", 45, "down"),
+    ("b", 50, "up"),
+    ("b", 60, "up"),
+    ("a", 80, "down"),
+    ("c", 90, "down"),
+    ("c", 100, "up"),
+]
 """Days; two failures of b overlap, and a never comes back."""
 KILLS = [(0, 0.0, 1.0), (1, 4.0, 2.0), (0, 8.0, 0.0), (2, 9.0, 1.0)]
 """Learner, time and length away of the kills if all of it happens in 10 s."""

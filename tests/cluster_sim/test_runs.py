@@ -11,10 +11,21 @@ from workbench.cluster_sim.protocol_rounds import simulate_rounds
 from workbench.cluster_sim.runs import DAY_S, EVENT_KINDS, METHODS, simulate_run
 
 HARD = Cluster(
-    chips=1_024_000, learners=4, slice_chips=1024, repair="weibull 2.7 0.28 4 h", rack_chips=8192, rack_mtbi_years=5,
-    sites=2, site_mtbi_years=0.02, site_repair_h=1, spare_slices=2, detect_s=5, checkpoint_s=600, preempt_every_d=2,
+    chips=1_024_000,
+    learners=4,
+    slice_chips=1024,
+    repair="weibull 2.7 0.28 4 h",
+    rack_chips=8192,
+    rack_mtbi_years=5,
+    sites=2,
+    site_mtbi_years=0.02,
+    site_repair_h=1,
+    spare_slices=2,
+    detect_s=5,
+    checkpoint_s=600,
+    preempt_every_d=2,
     preempt_share=0.25,
-)  # fmt: skip
+)
 """A cluster that has everything that may befall one."""
 
 

@@ -26,8 +26,12 @@ HARD = wb.Cluster(chips=300_000, learners=3, slice_chips=50_000, mtbi_years=0.05
 STEPS = 24
 TINY: dict[str, Any] = {
     "model": {"layers": 1, "width": 16, "heads": 2, "kv_heads": 1, "mlp": 32, "context": 16},
-    "period": 6, "fragments": 6, "eval_every": 12, "eval_batches": 1, "inner": {"batch": 2},
-}  # fmt: skip
+    "period": 6,
+    "fragments": 6,
+    "eval_every": 12,
+    "eval_batches": 1,
+    "inner": {"batch": 2},
+}
 
 
 @pytest.fixture(scope="module")

@@ -58,13 +58,32 @@ class Seeming(Run):
         """As a supervisor tells it."""
         now_s = self.now_s()
         learners = [
-            {"learner": m, "label": f"L{m}", "state": "running", "number": 1, "connected": True, "healed": True,
-             "step": int(now_s * STEPS_HZ), "loss": 2.0 + m / 100 + 1 / (1 + now_s), "behind": (m + now_s) % 3,
-             "tokens_per_s": 5120.0, "stepped": True, "counts": True, "pid": 1}
+            {
+                "learner": m,
+                "label": f"L{m}",
+                "state": "running",
+                "number": 1,
+                "connected": True,
+                "healed": True,
+                "step": int(now_s * STEPS_HZ),
+                "loss": 2.0 + m / 100 + 1 / (1 + now_s),
+                "behind": (m + now_s) % 3,
+                "tokens_per_s": 5120.0,
+                "stepped": True,
+                "counts": True,
+                "pid": 1,
+            }
             for m in range(LEARNERS)
-        ]  # fmt: skip
-        return {"phase": "running", "elapsed_s": now_s, "merges": int(now_s * MERGES_HZ), "rounds": 10**6, "quorum": 1,
-                "learners": learners, "val_loss": None}  # fmt: skip
+        ]
+        return {
+            "phase": "running",
+            "elapsed_s": now_s,
+            "merges": int(now_s * MERGES_HZ),
+            "rounds": 10**6,
+            "quorum": 1,
+            "learners": learners,
+            "val_loss": None,
+        }
 
     def telemetry(self) -> Any:
         """Itself: it is its own subscriber."""
@@ -95,8 +114,12 @@ def _steps(since_s: float, until_s: float) -> Iterator[Record]:
     length = 10**9 // STEPS_HZ
     for n in _times(since_s, until_s, STEPS_HZ):
         for m in range(LEARNERS):
-            detail = {"start_ns": n * length, "end_ns": (n + 1) * length - 3_000_000 - (m == n % 7) * 40_000_000,
-                      "injected_ns": 0, "waited_ns": 0}  # fmt: skip
+            detail = {
+                "start_ns": n * length,
+                "end_ns": (n + 1) * length - 3_000_000 - (m == n % 7) * 40_000_000,
+                "injected_ns": 0,
+                "waited_ns": 0,
+            }
             yield Record(Kind.STEP_ENDED, process_of(m), 0, n, detail["end_ns"], step=n, value=2.0, detail=detail)
 
 
@@ -111,8 +134,9 @@ def _merges(since_s: float, until_s: float) -> Iterator[Record]:
         if t % 20 == 7:
             late = process_of(t % LEARNERS)
             yield Record(Kind.FRAGMENT_DROPPED, SYNCER, 0, t, at, peer=late, round=t, reason="late")
-        yield Record(Kind.MERGED, SYNCER, 0, t, at, round=t, fragment=0, version=t,
-                     detail={"learners": list(range(LEARNERS))})  # fmt: skip
+        yield Record(
+            Kind.MERGED, SYNCER, 0, t, at, round=t, fragment=0, version=t, detail={"learners": list(range(LEARNERS))}
+        )
 
 
 class Measured(NamedTuple):
@@ -148,8 +172,11 @@ def measured(root: Path) -> Iterator[Measured]:
     with (root / "pages.log").open("w", encoding="utf-8") as errors:
         server = subprocess.Popen(
             [sys.executable, "-m", "tests.dashboard.soak_server", str(root)],
-            stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors, text=True,
-        )  # fmt: skip
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=errors,
+            text=True,
+        )
         assert server.stdin is not None and server.stdout is not None
         try:
             port, control, view = server.stdout.readline().split()
@@ -211,14 +238,20 @@ def _answer(site: _Site, pages: Any, ticks: list[float], looks: list[float], sho
         gc.collect()
         used, names = me.cpu_times(), [type(obj).__name__ for obj in gc.get_objects()]
         metrics = {
-            "cpu_s": used.user + used.system - time.thread_time(), "rss": me.memory_info().rss,
+            "cpu_s": used.user + used.system - time.thread_time(),
+            "rss": me.memory_info().rss,
             "blocks": sys.getallocatedblocks(),
             "pages": sum(name in ("LiveView", "ReplayView", "_CompareView") for name in names),
-            "documents": names.count("Document"), "figures": names.count("figure"),
+            "documents": names.count("Document"),
+            "figures": names.count("figure"),
             "sessions": len(pages._server.get_sessions("/")),
-            "events": 0 if site.seeming is None else site.seeming.made, "ticks": ticks[0], "tick_s": ticks[1],
-            "looks": looks[0], "look_most_s": looks[2], "show_most_s": shows[2],
-        }  # fmt: skip
+            "events": 0 if site.seeming is None else site.seeming.made,
+            "ticks": ticks[0],
+            "tick_s": ticks[1],
+            "looks": looks[0],
+            "look_most_s": looks[2],
+            "show_most_s": shows[2],
+        }
         looks[2] = shows[2] = 0.0
         print(json.dumps(metrics), flush=True)
 

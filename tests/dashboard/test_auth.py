@@ -73,8 +73,13 @@ def test_a_server_of_the_same_folders_has_the_same_address_again(
 def test_host_names_are_normalized_and_loopback_is_recognized() -> None:
     assert [host_name(h) for h in ("A.b:80", "[::1]:80", "::1", "a")] == ["a.b", "::1", "::1", "a"]
     assert [is_loopback(a) for a in ("localhost", "127.0.0.9", "::1", "0.0.0.0", "10.0.0.1", "x")] == [
-        True, True, True, False, False, False,
-    ]  # fmt: skip
+        True,
+        True,
+        True,
+        False,
+        False,
+        False,
+    ]
 
 
 def test_an_address_says_where_and_never_what_to_do() -> None:
@@ -131,9 +136,11 @@ def site(tmp_path_factory: pytest.TempPathFactory, real_processes: None) -> Iter
 
 
 UPGRADE = {
-    "Connection": "Upgrade", "Upgrade": "websocket", "Sec-WebSocket-Version": "13",
+    "Connection": "Upgrade",
+    "Upgrade": "websocket",
+    "Sec-WebSocket-Version": "13",
     "Sec-WebSocket-Key": "AAAAAAAAAAAAAAAAAAAAAA==",
-}  # fmt: skip
+}
 
 
 def code(url: str, **headers: str) -> int:
@@ -150,12 +157,26 @@ def code(url: str, **headers: str) -> int:
 @pytest.mark.usefixtures("real_processes")
 @pytest.mark.parametrize("processes", [1, 2])
 def test_the_dashboard_behind_its_door_answers_as_the_server_does(processes: int, tmp_path: Path) -> None:
-    command = [sys.executable, "-m", "panel", "serve", "apps/dashboard.py", "--auth-module", "apps/door.py",
-               "--address", "127.0.0.1", "--port", "0", "--num-procs", str(processes)]  # fmt: skip
+    command = [
+        sys.executable,
+        "-m",
+        "panel",
+        "serve",
+        "apps/dashboard.py",
+        "--auth-module",
+        "apps/door.py",
+        "--address",
+        "127.0.0.1",
+        "--port",
+        "0",
+        "--num-procs",
+        str(processes),
+    ]
     tokens = {"WORKBENCH_RUNS": str(tmp_path), "WORKBENCH_VIEW_TOKEN": VIEW, "WORKBENCH_CONTROL_TOKEN": CONTROL}
     with (tmp_path / "log").open("w+", encoding="utf-8") as log:
-        server = subprocess.Popen(command, env={**os.environ, **tokens}, cwd=ROOT, stdout=log, stderr=log,
-                                  start_new_session=True)  # fmt: skip
+        server = subprocess.Popen(
+            command, env={**os.environ, **tokens}, cwd=ROOT, stdout=log, stderr=log, start_new_session=True
+        )
         try:
             until(lambda: "running at" in (tmp_path / "log").read_text(encoding="utf-8"), "it listens")
             port = re.findall(r"127.0.0.1:(\d+)", (tmp_path / "log").read_text(encoding="utf-8"))[0]

@@ -20,7 +20,7 @@ from workbench.protocol.records import SUPERVISOR, SYNCER, Kind, process_of
 EVIL = "<script>alert('x')</script>"
 
 
-def test_a_click_goes_through_its_three_moments_even_if_its_effect_is_told_first() -> None:
+def test_a_click_goes_through_its_three_moments_even_if_its_effect_is_reported_first() -> None:
     click = commands.fault("kill", 1, down_s=3.0)
     assert (click.what, click.acknowledged, click.seen) == ("kill L1 (down 3 s)", "", "")
     other = rec(Kind.FAULT_INJECTED, 1.0, SUPERVISOR, peer=process_of(1), reason="kill", detail={"fault": 6})
@@ -55,7 +55,7 @@ def test_a_click_that_goes_wrong_on_its_way_is_refused_and_waits_for_nothing(
     assert "✕ refused: the request failed" in clicks_html([click])
 
 
-def test_what_was_clicked_is_told_newest_first_and_escaped() -> None:
+def test_what_was_clicked_is_reported_newest_first_and_escaped() -> None:
     first, second = commands.stop(), commands.change({"merge": EVIL})
     second.refused = EVIL
     html = clicks_html([first, second])
@@ -69,9 +69,16 @@ def test_who_may_only_look_sends_nothing() -> None:
     site = SimpleNamespace(asking=SimpleNamespace(submit=lambda *call: sent.append(call)))
     clicks = CommandHistory()
     watched: Any = SimpleNamespace(
-        settings={}, lock=threading.Lock(), commands=clicks, config=RunConfig(learners=2), send=None,
-        stormer=SimpleNamespace(storm=Storm(2), missed=0, injected=0), targets=(0, 1), status=None, going=True,
-    )  # fmt: skip
+        settings={},
+        lock=threading.Lock(),
+        commands=clicks,
+        config=RunConfig(learners=2),
+        send=None,
+        stormer=SimpleNamespace(storm=Storm(2), missed=0, injected=0),
+        targets=(0, 1),
+        status=None,
+        going=True,
+    )
     for may, count in ((False, 0), (True, 1)):
         session: Any = SimpleNamespace(may_control=may, site=site)
         Controls(session, watched).act("kill", 0)
@@ -82,10 +89,18 @@ def test_who_may_only_look_sends_nothing() -> None:
 def test_buttons_and_form_have_one_target_and_what_makes_no_sense_for_it_is_off() -> None:
     learners = [{"learner": m, "state": state, "connected": True, "healed": True} for m, state in enumerate(STATES)]
     watched: Any = SimpleNamespace(
-        settings={}, lock=threading.Lock(), commands=CommandHistory(), send=None, going=True, config=RunConfig(learners=3),
-        spans=ActivitySpans(), began_s=None,
-        stormer=SimpleNamespace(storm=Storm(3), missed=0, injected=0), targets=(0,), status={"learners": learners},
-    )  # fmt: skip
+        settings={},
+        lock=threading.Lock(),
+        commands=CommandHistory(),
+        send=None,
+        going=True,
+        config=RunConfig(learners=3),
+        spans=ActivitySpans(),
+        began_s=None,
+        stormer=SimpleNamespace(storm=Storm(3), missed=0, injected=0),
+        targets=(0,),
+        status={"learners": learners},
+    )
     session: Any = SimpleNamespace(may_control=True, site=None)
     controls = Controls(session, watched)
     heard: list[int] = []
@@ -131,7 +146,7 @@ def test_every_kind_of_event_has_words(kind: Kind) -> None:
         (Kind.ROUND_SKIPPED, "backlog", "skipped round 9: merging had fallen behind the learners (backlog)"),
     ],
 )
-def test_reasons_are_said_in_words_with_the_tapes_own_behind_them(kind: Kind, reason: str, words: str) -> None:
+def test_reasons_are_reported_in_words_with_the_tapes_own_behind_them(kind: Kind, reason: str, words: str) -> None:
     assert words in sentence(rec(kind, 1.0, SYNCER, peer=process_of(2), round=9, reason=reason))
 
 

@@ -125,7 +125,7 @@ def test_what_is_typed_while_the_fields_are_made_anew_is_sent(browser: Any) -> N
     page.close()
 
 
-def test_runs_are_chosen_from_a_list_and_one_that_is_gone_is_said(pages: Served, browser: Any, root: Path) -> None:
+def test_runs_are_chosen_from_a_list_and_one_that_is_gone_is_reported(pages: Served, browser: Any, root: Path) -> None:
     tab = Tab(browser)
     page = tab.page
     page.goto(pages.url(pages.view, "compare", DEMO.name))

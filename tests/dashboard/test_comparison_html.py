@@ -41,11 +41,11 @@ def test_a_difference_has_the_digits_of_its_figure(less: float, name: str, expec
     assert difference_text(less, FIGURES[name][1]) == expected
 
 
-def said_of(linked: Any) -> str:
+def verdict_of(linked: Any) -> str:
     return verdict(linked.comparison, linked.titles)
 
 
-def test_settings_of_every_run_are_told_in_words(tmp_path: Path) -> None:
+def test_settings_of_every_run_are_reported_in_words(tmp_path: Path) -> None:
     lineage = {"run_id": "a", "event": 6, "class": "schedule", "changes": {"quorum": 2}, "seed": 0}
     a, b = run(tmp_path / "a", 2.0), run(tmp_path / "b", 2.5, CONFIG.set(quorum=2), digest=5)
     c = run(tmp_path / "c", 2.5, digest=6, parent={**lineage, "without": ["kill:1"], "from_round": 3})
@@ -54,7 +54,7 @@ def test_settings_of_every_run_are_told_in_words(tmp_path: Path) -> None:
     assert ["quorum", "1", "2", "1"] in cells and ["faults left out (what-if)", "–", "–", "kill:1"] in cells
     assert "from_round" not in html and ">live<" not in html
     assert linked(a, b).titles == ["quorum 1", "quorum 2"] and linked(a, c).titles == ["a", "without kill:1"]
-    assert said_of(linked(a, b)).startswith("quorum 1 (A) has a lower loss than quorum 2 (B) by 0.500 nats per byte")
+    assert verdict_of(linked(a, b)).startswith("quorum 1 (A) has a lower loss than quorum 2 (B) by 0.500 nats per byte")
 
 
 def test_over_seeds_leaves_out_a_run_of_the_same_seed(tmp_path: Path) -> None:
@@ -63,9 +63,9 @@ def test_over_seeds_leaves_out_a_run_of_the_same_seed(tmp_path: Path) -> None:
     c = run(tmp_path / "c", 2.2, CONFIG.set(seed=9), digest=6)
     html = figures_html(linked(a, b, c))
     assert "A, C, n = 2" in html and "so no further seed: B" in html
-    assert said_of(linked(a, a)) == "No difference: bit for bit the same run."
+    assert verdict_of(linked(a, a)) == "No difference: bit for bit the same run."
     d, e = (run(tmp_path / f"d{seed}", 3.0, CONFIG.set(seed=seed, quorum=2), digest=7 + seed) for seed in (0, 9))
-    headline = said_of(linked(a, c, d, e))
+    headline = verdict_of(linked(a, c, d, e))
     assert (
         "quorum 1 (A, B)" in headline
         and "quorum 2 (C, D)" in headline
@@ -81,10 +81,10 @@ def test_eight_runs_are_two_groups_whose_differences_are_paired_by_seed(tmp_path
         for seed, effect in reversed(effects.items())
     ]
     runs = linked(*rda, *mean)
-    assert "by 0.020 nats" in said_of(runs) and "4 seeds against 4" in said_of(runs)
-    assert "tokens" not in said_of(runs)
+    assert "by 0.020 nats" in verdict_of(runs) and "4 seeds against 4" in verdict_of(runs)
+    assert "tokens" not in verdict_of(runs)
     runs.comparison.groups[1]["figures"]["tokens_processed"]["mean"] = 12_345
-    assert "against 12,345" in said_of(runs)
+    assert "against 12,345" in verdict_of(runs)
     figure = _group_differences(runs, "merges", "light")
     (curve,), (band,) = ([layer for layer in figure if type(layer) is kind] for kind in (hv.Curve, hv.Area))
     last = curve.dimension_values(1)[-1], band.dimension_values(1)[-1], band.dimension_values(2)[-1]
@@ -95,9 +95,9 @@ def test_a_difference_is_attributed_to_a_what_if_only_if_its_faults_are_the_pare
     lineage = {"run_id": "a", "event": 0, "class": "arithmetic", "seed": 0}
     changed = CONFIG.set(outer_lr=0.25)
     runs = linked(run(tmp_path / "a", 2.0), run(tmp_path / "b", 2.5, changed, digest=5, parent=lineage))
-    assert said_of(runs).startswith("Setting outer_lr to 0.25 raises the validation loss by 0.500")
+    assert verdict_of(runs).startswith("Setting outer_lr to 0.25 raises the validation loss by 0.500")
     runs.comparison.runs[1]["faults"].append({"process": "L0", "time_s": 1.0})
-    assert "raises" not in said_of(runs)
+    assert "raises" not in verdict_of(runs)
 
 
 def test_a_run_that_diverged_wins_no_comparison_and_its_quarantines_are_no_settings(tmp_path: Path) -> None:
@@ -108,4 +108,4 @@ def test_a_run_that_diverged_wins_no_comparison_and_its_quarantines_are_no_setti
     assert list(pair.comparison.settings) == ["inner.rate"]
     assert list(pair.comparison.failed) == [1]
     assert pair.comparison.unfairness == []
-    assert said_of(pair).startswith(f"No winner. {pair.titles[1]} (B) diverged")
+    assert verdict_of(pair).startswith(f"No winner. {pair.titles[1]} (B) diverged")

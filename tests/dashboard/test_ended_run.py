@@ -38,7 +38,7 @@ pytestmark = pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")  # 
 TAPE, RUNS = "?page=replay", "?page=start"
 
 
-def test_the_numbers_are_of_the_whole_run_and_what_is_gone_is_said(tmp_path: Path) -> None:
+def test_the_numbers_are_of_the_whole_run_and_what_is_gone_is_reported(tmp_path: Path) -> None:
     run = tmp_path / "a run"
     taped(run, simulated())
     whole = whole_run(run)
@@ -53,7 +53,7 @@ def test_the_numbers_are_of_the_whole_run_and_what_is_gone_is_said(tmp_path: Pat
     assert TAPE not in links and RUNS in links and not gone.report
 
 
-def test_who_stopped_a_run_and_how_to_go_on_are_said() -> None:
+def test_who_stopped_a_run_and_how_to_go_on_are_reported() -> None:
     cut = FinalResults("cut_off", "", 7, 20)
     assert sentence((3, "the supervisor is gone"), cut) == (
         "The run is over: the supervisor is gone (exit code 3), after 7 of 20 merges."
@@ -102,9 +102,16 @@ def test_nothing_can_be_pressed_or_sent_when_the_run_is_over() -> None:
         may_control=True, site=SimpleNamespace(asking=SimpleNamespace(submit=lambda *call: sent.append(call)))
     )
     watcher: Any = SimpleNamespace(
-        settings={}, lock=threading.Lock(), commands=CommandHistory(), config=RunConfig(learners=2), send=None,
-        stormer=SimpleNamespace(storm=Storm(2), injected=0, missed=0), targets=(0, 1), going=False, status=None,
-    )  # fmt: skip
+        settings={},
+        lock=threading.Lock(),
+        commands=CommandHistory(),
+        config=RunConfig(learners=2),
+        send=None,
+        stormer=SimpleNamespace(storm=Storm(2), injected=0, missed=0),
+        targets=(0, 1),
+        going=False,
+        status=None,
+    )
     controls = Controls(session, watcher)
     card = controls.panel()
     controls.end()

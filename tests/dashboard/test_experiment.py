@@ -55,13 +55,14 @@ def test_every_method_can_be_chosen(method: str) -> None:
     assert read(form_of(config)[1], config)[0] == Experiment(config, {})
 
 
-def test_what_is_wrong_is_said_at_its_field() -> None:
+def test_what_is_wrong_is_reported_at_its_field() -> None:
     for texts, at, message in (
-        ({"quorum": "many"}, "quorum", "allowed: 1 to 4096"), ({"quorum": "9"}, "quorum", "(try quorum = 4)"),
+        ({"quorum": "many"}, "quorum", "allowed: 1 to 4096"),
+        ({"quorum": "9"}, "quorum", "(try quorum = 4)"),
         ({"seeds": "0"}, "seeds", "allowed: 1 to 100"),
         ({"vary": "merge", "values of vary": "rda"}, "values of vary", "two"),
         ({"vary": "merge", "values of vary": "rda, meen"}, "values of vary", "meen"),
-    ):  # fmt: skip
+    ):
         experiment, problems = read({**TEXTS, **texts}, BASE)
         assert experiment is None and list(problems) == [at] and message in problems[at]
 

@@ -103,8 +103,12 @@ def test_settings_read_as_they_are_typed() -> None:
 def test_a_question_is_asked_as_on_the_command_line() -> None:
     asked = WhatIfRequest((("quorum", "3"), ("grace", "none")), 216, ("kill:2",), 4)
     assert asked.arguments() == [
-        "--set=quorum=3", "--set=grace=none", "--without=kill:2", "--from-round=216", "--seeds=4",
-    ]  # fmt: skip
+        "--set=quorum=3",
+        "--set=grace=none",
+        "--without=kill:2",
+        "--from-round=216",
+        "--seeds=4",
+    ]
     assert WhatIfRequest(without=("nan",), from_round=7).arguments() == ["--without=nan", "--seeds=1"]
 
 

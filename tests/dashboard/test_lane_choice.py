@@ -60,8 +60,10 @@ def test_a_learner_that_is_added_gets_a_lane_below_the_others() -> None:
 
 def test_every_button_of_the_lanes_is_a_command() -> None:
     messages = [command[2] for command in lane_commands(range(3))]
-    assert all(lanes_html(LaneChoice(), range(3)).count(f'data-how="{how}"') == n
-               for how, n in (("pinned", 3), ("hidden", 3), ("late", 1)))  # fmt: skip
+    assert all(
+        lanes_html(LaneChoice(), range(3)).count(f'data-how="{how}"') == n
+        for how, n in (("pinned", 3), ("hidden", 3), ("late", 1))
+    )
     assert len(messages) == 3 + 2 * 3 and {message["do"] for message in messages} == {"lanes"}
 
 

@@ -67,7 +67,7 @@ def watched(records: list[Record]) -> Iterator[tuple[ActivitySpans, float, list[
             yield spans, record.time_ns / SECOND, learners
 
 
-def test_work_counts_when_it_was_done_and_what_is_not_reported_yet_is_said() -> None:
+def test_work_counts_when_it_was_done_and_what_is_not_reported_yet_is_reported() -> None:
     records = simulated(CUT, CONFIG.set({"rounds": 150}))
     tables, began_s = (
         tables_of_records(records),
@@ -106,7 +106,7 @@ def test_a_mirrored_run_shows_the_lag_and_the_newest_checkpoint(lag_s: float, er
     assert f">{round(lag_s)} s<" in html and "checkpoint 12" in html and ("vital bad" in html) == is_bad
 
 
-def test_a_learner_that_was_started_by_hand_is_alive_while_it_is_connected() -> None:
+def test_a_standalone_learner_is_alive_while_it_is_connected() -> None:
     learners = [{"learner": 0, "state": "connected", "connected": True, "pid": 0}, {"learner": 1, "state": "lost"}]
     assert ">1 / 1 / 0<" in live_html(
         {"learners": learners, "merges": 3, "rounds": 9}, RecentMetrics(WindowGoodput(None, None, {}))
@@ -162,9 +162,11 @@ def test_what_lasts_reaches_from_its_start_or_the_windows_to_now() -> None:
     spans.note(rec(Kind.PROCESS_ENDED, 4.1, SUPERVISOR, peer=process_of(1), value=1, reason="SIGKILL"))
     seen = {span.name or span.what: (span.process, span.start_s, span.end_s) for span in spans.lasting(6.0, {0: 2.5})}
     assert seen == {
-        "slow": (process_of(0), 2.0, 6.0), "cut": (process_of(0), 3.0, 6.0), "down: kill": (process_of(1), 4.0, 6.0),
+        "slow": (process_of(0), 2.0, 6.0),
+        "cut": (process_of(0), 3.0, 6.0),
+        "down: kill": (process_of(1), 4.0, 6.0),
         "nothing heard yet": (process_of(0), 3.5, 6.0),
-    }  # fmt: skip
+    }
     assert {span.start_s for span in spans.lasting(60.0, {})} == {50.0}
     assert not spans.marks
     spans.note(joined(1, 60.0, 2))
@@ -178,9 +180,7 @@ def test_what_lasts_reaches_from_its_start_or_the_windows_to_now() -> None:
 
 def test_what_lasted_before_the_page_came_is_drawn_from_its_left_edge() -> None:
     spans = ActivitySpans()
-    learners = [
-        {"learner": 0, "state": "running", "acting": ["slow"]}, {"learner": 1, "state": "failed", "acting": []}
-    ]  # fmt: skip
+    learners = [{"learner": 0, "state": "running", "acting": ["slow"]}, {"learner": 1, "state": "failed", "acting": []}]
     spans.look(learners, 30.0)
     assert [(span.name, span.start_s) for span in spans.lasting(31.0, {})] == [("slow", 21.0), ("down", 21.0)]
     spans.look([{**learner, "state": "running", "connected": True, "acting": []} for learner in learners], 33.0)

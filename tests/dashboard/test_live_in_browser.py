@@ -234,7 +234,7 @@ def test_a_lasting_fault_is_undone_by_healing(watched: tuple[Tab, Run]) -> None:
     clicks(tab, "heal L0").get_by_text("its fault is over").wait_for()
 
 
-def test_a_storm_strikes_at_the_rate_of_its_slider_and_calms_down(watched: tuple[Tab, Run]) -> None:
+def test_a_storm_injects_faults_at_the_rate_of_its_slider_and_calms_down(watched: tuple[Tab, Run]) -> None:
     tab, run = watched
     page = tab.page
     run.set(quarantine_after=0)  # on a busy machine strikes come so close together that nobody is left
@@ -323,7 +323,7 @@ def test_a_run_is_stopped_by_two_clicks_and_its_tape_looked_through(
     page.locator(".why", has_text="took L").wait_for()
 
 
-def test_a_run_that_is_killed_while_watched_is_said_to_be_gone_with_a_way_on(
+def test_a_run_that_is_killed_while_watched_is_reported_gone_with_a_way_on(
     pages: Served, browser: Any, root: Path
 ) -> None:
     tab, run = started(pages, browser, root)

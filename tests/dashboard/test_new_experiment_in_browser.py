@@ -101,7 +101,7 @@ def proxied(pages: Served) -> Iterator[str]:
 
 
 @pytest.mark.timeout(500)
-def test_two_merge_rules_are_compared_on_a_text_of_ones_own(
+def test_two_merge_rules_are_compared_on_a_custom_corpus(
     pages: Served, browser: Any, root: Path, proxied: str, pictures: Path | None, tmp_path: Path
 ) -> None:
     (root / "begin").mkdir()

@@ -89,7 +89,7 @@ def test_lanes_are_sorted_pinned_and_hidden(tab: Tab) -> None:
     until(lambda: page.evaluate(LANES) == ["syncer", "L0", "L1", "L2", "L3"], "all are back")
 
 
-def test_a_part_of_the_run_is_chosen_by_keys_and_by_dragging_and_told_with_units(
+def test_a_part_of_the_run_is_chosen_by_keys_and_by_dragging_and_reported_with_units(
     tab: Tab, pages: Served, browser: Any
 ) -> None:
     page, recording = tab.page, Recording(DEMO)

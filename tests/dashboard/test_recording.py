@@ -127,9 +127,13 @@ def test_a_long_course_is_thinned_but_keeps_its_extremes(recording: Recording, m
 
 def step_record(start_ms: int, end_ms: int, injected_ms: int = 0) -> object:
     detail = {
-        "start_ns": start_ms * 10**6, "end_ns": end_ms * 10**6, "injected_ns": injected_ms * 10**6, "waited_ns": 0,
-        "batch": 1, "accumulation": 1,
-    }  # fmt: skip
+        "start_ns": start_ms * 10**6,
+        "end_ns": end_ms * 10**6,
+        "injected_ns": injected_ms * 10**6,
+        "waited_ns": 0,
+        "batch": 1,
+        "accumulation": 1,
+    }
     return rec(Kind.STEP_ENDED, end_ms / 1e3, process_of(0), step=1, value=2.0, detail=detail)
 
 
@@ -152,7 +156,7 @@ def test_goodput_is_useful_over_allocated_time() -> None:
     assert spans.shares(2.0, 0.0, []) == spans.shares(2.0, None, [learner]) == WindowGoodput(None, None, {})
 
 
-def test_tokens_are_told_when_they_have_been_counted(recording: Recording) -> None:
+def test_tokens_are_reported_when_they_have_been_counted(recording: Recording) -> None:
     fresh = Recording(recording.path)
     middle = fresh.count // 2
     assert fresh.tokens(middle) is None and "counting tokens" in then_vitals(fresh.look(middle).moment, None)
@@ -168,11 +172,9 @@ def test_past_and_future_of_a_look_are_those_of_the_tape(recording: Recording, p
     look, wb = recording.look(event, show="everything"), recording.tape.wb
     past, future = wb.past(event).mask(), wb.future(event).mask()
     assert look.counts == (past.sum(), future.sum(), recording.count - 1 - past.sum() - future.sum())
-    words = {
-        row_event: "past" if past[row_event] else "future" if future[row_event] else "beside"
-        for row_event, _ in look.rows
-    }
-    assert dict(look.rows) == words | {event: "now"}
+    relations = np.select([past, future], ["past", "future"], "beside")
+    expected = {row_event: str(relations[row_event]) for row_event, _ in look.rows}
+    assert dict(look.rows) == expected | {event: "now"}
     process = recording.column("process")
     assert [q for q, *_ in look.lanes] == np.unique(process).tolist()
     for q, until_s, from_s in look.lanes:

@@ -74,7 +74,7 @@ def expected_after(tape: xr.DataTree, key: str, event: int) -> int:
         "p": (places(tape, Kind.FAULT_INJECTED), False),
         "e": (excluded, True),
         "Shift+E": (excluded, False),
-    }  # fmt: skip
+    }
     plain = {"ArrowRight": event + 1, "ArrowLeft": event - 1, "Home": 0, "End": last}
     if key in plain:
         return plain[key]
@@ -88,9 +88,23 @@ def test_replay_page_fits_a_narrow_window(tab: Tab, pictures: Path | None) -> No
 
 
 KEYS = (
-    "ArrowRight", "ArrowLeft", "Shift+ArrowRight", "]", "n", "e", "Shift+E", "p", "[", "Shift+ArrowLeft", "Home",
-    "n", "n", "n", "n", "End",
-)  # fmt: skip
+    "ArrowRight",
+    "ArrowLeft",
+    "Shift+ArrowRight",
+    "]",
+    "n",
+    "e",
+    "Shift+E",
+    "p",
+    "[",
+    "Shift+ArrowLeft",
+    "Home",
+    "n",
+    "n",
+    "n",
+    "n",
+    "End",
+)
 
 
 def test_keys_move_the_cursor_and_the_state_is_that_of_the_tape(tab: Tab, tape: xr.DataTree) -> None:
@@ -164,9 +178,9 @@ def test_the_past_of_a_merge_is_what_comparing_all_clocks_says(tab: Tab, tape: x
         rows = dict(tab.page.locator(".row.can").evaluate_all(RELATIONS))
         assert len(rows) >= 30
         beside = rows.keys() - past - future - {merge}
-        assert rows == {
-            i: "now" if i == merge else "beside" if i in beside else "past" if i in past else "future" for i in rows
-        }
+        expected = dict.fromkeys(future, "future") | dict.fromkeys(past, "past") | dict.fromkeys(beside, "beside")
+        expected[merge] = "now"
+        assert rows == {i: expected[i] for i in rows}
         counts = tab.page.get_by_text("events happened before it").inner_text()
         numbers = [int(number.replace(",", "")) for number in re.findall(r"(\d[\d,]*) (?:events|after|are)", counts)]
         assert numbers == [len(past), len(future), len(seq) - len(past) - len(future) - 1]

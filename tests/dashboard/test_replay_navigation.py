@@ -43,9 +43,12 @@ def test_places_are_found_as_people_type_them(recording: Recording) -> None:
 
 def test_the_table_of_a_part_says_what_the_tape_holds(recording: Recording) -> None:
     stats = recording.tape.wb.within(5.0, 12.0)
-    rows = {name: (count, mean, total) for name, count, mean, total in zip(
-        *(stats[name].values.tolist() for name in ("quantity", "count", "mean", "total")), strict=True
-    )}  # fmt: skip
+    rows = {
+        name: (count, mean, total)
+        for name, count, mean, total in zip(
+            *(stats[name].values.tolist() for name in ("quantity", "count", "mean", "total")), strict=True
+        )
+    }
     events, steps = recording.tape["events"].dataset, recording.tape["steps"].dataset
     inside = (recording.time_s >= 5.0) & (recording.time_s < 12.0)
     kinds = events["kind"].values
@@ -64,7 +67,7 @@ def test_the_table_of_a_part_says_what_the_tape_holds(recording: Recording) -> N
 
 
 @pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")  # Panel 2's names, which Panel 1.9 does not know
-def test_every_command_is_said_once(recording: Recording) -> None:
+def test_every_command_is_reported_once(recording: Recording) -> None:
     panes = Panes()
     panes.card("events")
     entries = commands(recording, panes)

@@ -33,7 +33,7 @@ def test_an_address_keeps_a_choice(choice: SimulatorInputs) -> None:
     assert choice_in(address_in(address.query("t")).sim) == (choice, [])
 
 
-def test_what_an_address_says_beyond_is_told() -> None:
+def test_what_an_address_says_beyond_is_reported() -> None:
     assert choice_in("preset=gone;chips=8;x") == (SimulatorInputs(chips="8"), ["preset=gone", "x"])
 
 
@@ -80,12 +80,22 @@ def test_a_training_is_under_the_same_cluster_with_its_learners(choice: Simulato
 @pytest.mark.parametrize(
     ("field", "text"),
     [
-        ("chips", "abc"), ("chips", "0"), ("chips", "inf"), ("chips", "1,2M"), ("chips", "100.5"), ("chips", "4096"),
-        ("mtbi_years", "-1"), ("mtbi_years", "nan"), ("slice_chips", "2M"), ("repair", "soon"), ("repair", "-4 h"),
-        ("learners", "7"), ("learners", "1e9"),
+        ("chips", "abc"),
+        ("chips", "0"),
+        ("chips", "inf"),
+        ("chips", "1,2M"),
+        ("chips", "100.5"),
+        ("chips", "4096"),
+        ("mtbi_years", "-1"),
+        ("mtbi_years", "nan"),
+        ("slice_chips", "2M"),
+        ("repair", "soon"),
+        ("repair", "-4 h"),
+        ("learners", "7"),
+        ("learners", "1e9"),
     ],
-)  # fmt: skip
-def test_what_cannot_be_is_told_at_its_field(field: str, text: str) -> None:
+)
+def test_what_cannot_be_is_reported_at_its_field(field: str, text: str) -> None:
     case, problems = case_of(SimulatorInputs()._replace(**{field: text}))
     assert case is None and list(problems) == [field]
     assert 0 < len(problems[field]) < 90

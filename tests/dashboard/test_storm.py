@@ -17,11 +17,11 @@ def test_a_storm_ends_with_its_rate_and_with_its_run() -> None:
     going = threading.Event()
     going.set()
 
-    def strike(strike: StormFault) -> bool:
-        injected.append(strike)
+    def inject(fault: StormFault) -> bool:
+        injected.append(fault)
         return len(injected) > 1
 
-    stormer = StormThread(Storm(2), strike, going.is_set)
+    stormer = StormThread(Storm(2), inject, going.is_set)
     stormer.storm.advance(0.0)
     stormer.turn(1e9, ("kill", "no such kind"))
     assert stormer.storm.rate == RATE_MAX and stormer.storm.kinds == ("kill",)

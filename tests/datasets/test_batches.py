@@ -46,7 +46,7 @@ def test_steps_learners_and_seeds_draw_different_windows(text: Corpus) -> None:
     assert len(drawn) == 3 * 4 * 49
 
 
-def test_training_batches_never_hold_heldout_text(text: Corpus) -> None:
+def test_training_batches_never_hold_validation_data(text: Corpus) -> None:
     held = text.heldout.windows(np.array([0]), text.heldout.size)[0].tobytes()
     train = text.train.windows(np.array([0]), text.train.size)[0].tobytes()
     for n in range(1, 100):
@@ -82,7 +82,7 @@ def test_the_last_window_of_the_text_can_be_drawn(tmp_path: Path) -> None:
     assert starts == {0, 1, 2}  # 10 bytes, windows of 8
 
 
-def test_heldout_batches_are_fixed_and_spread_over_all_heldout_text(text: Corpus) -> None:
+def test_validation_batches_are_fixed_and_spread_over_all_validation_data(text: Corpus) -> None:
     first = heldout(text, batches=3, batch=4, context=16)
     assert first.shape == (3, 4, 17)
     assert np.array_equal(first, heldout(text, batches=3, batch=4, context=16))

@@ -211,12 +211,14 @@ def test_path_with_nothing_to_train_on_is_refused_in_one_line(tmp_path: Path, pr
 def test_the_end_of_each_file_is_held_out(tmp_path: Path) -> None:
     text = open_path(write_folder(tmp_path, files=3, size=199), holdout_every=10, holdout="tails")
     assert [(file.name, file.start, file.size) for file in text.heldout.files] == [
-        ("part000.txt", 180, 19), ("part001.txt", 180, 20), ("part002.txt", 181, 20),
-    ]  # fmt: skip
+        ("part000.txt", 180, 19),
+        ("part001.txt", 180, 20),
+        ("part002.txt", 181, 20),
+    ]
     assert text.train.size + text.heldout.size == 199 + 200 + 201
 
 
-def test_pictures_archives_and_utf_16_are_passed_over_by_name(tmp_path: Path) -> None:
+def test_images_archives_and_utf_16_are_passed_over_by_name(tmp_path: Path) -> None:
     (tmp_path / "book.txt").write_text("tale " * 100)
     (tmp_path / "old.txt").write_bytes("señor ".encode("cp1252") * 100)  # any bytes of one character each will do
     (tmp_path / "notes.txt").write_text("tale " * 100, encoding="utf-16")

@@ -38,7 +38,7 @@ def test_training_text_below_one_sequence_per_learner(tmp_path: Path) -> None:
     check_text(open_text(config.data), config)
 
 
-def test_heldout_text_below_one_sequence(tmp_path: Path) -> None:
+def test_validation_data_below_one_sequence(tmp_path: Path) -> None:
     (tmp_path / "text").write_bytes(bytes(200))
     message = refusal(run_config(tmp_path / "text", holdout_every=20))
     assert "held-out text has 10 bytes; expected at least 17" in message

@@ -22,8 +22,8 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     for label, colour in {"red": (200, 0, 0), "green": (0, 200, 0), "blue": (0, 0, 200)}.items():
         (root / label).mkdir()
         for number in range(10):
-            picture = Image.new("RGB", (20 + number, 30), colour)
-            picture.save(root / label / f"{number}.{('png', 'jpg', 'gif')[number % 3]}")
+            image = Image.new("RGB", (20 + number, 30), colour)
+            image.save(root / label / f"{number}.{('png', 'jpg', 'gif')[number % 3]}")
     whole = (root / "red" / "0.png").read_bytes()
     (root / "red" / "cut.png").write_bytes(whole[: len(whole) // 2])
     (root / "green" / "notes.txt").write_text("no picture")
@@ -37,23 +37,23 @@ def opened(config: RunConfig) -> Images:
     return text
 
 
-def test_a_folder_gives_each_picture_with_its_class(folder: Path) -> None:
+def test_a_folder_gives_each_image_with_its_class(folder: Path) -> None:
     config = build(asked({"model": "vit", "data.source": "path", "data.path": str(folder), "data.holdout_every": 5}))
     assert (config.model.classes, config.model.context, config.data.files) == (3, 64, "pictures")
-    pictures = opened(config)
-    check_text(pictures, config)
-    assert pictures.classes == ("blue", "green", "red")
-    drawn = batch(pictures, 0, 0, 1, 12, 64)
+    images = opened(config)
+    check_text(images, config)
+    assert images.classes == ("blue", "green", "red")
+    drawn = batch(images, 0, 0, 1, 12, 64)
     assert drawn.shape == (12, 32 * 32 * 3 + 2) and drawn.dtype == np.uint8
     for row in drawn:
         strongest = row[:-2].reshape(-1, 3).mean(0).argmax()
-        assert ("red", "green", "blue")[strongest] == pictures.classes[row[-2]]
-    assert batch(pictures, 0, 0, 1, 2, 64, accumulation=3).shape == (3, 2, 3074)
-    assert heldout(pictures, 3, 2, 64).shape == (3, 2, 3074)
-    assert sorted(row["split"] for row in pictures.manifest).count("heldout") == 6
+        assert ("red", "green", "blue")[strongest] == images.classes[row[-2]]
+    assert batch(images, 0, 0, 1, 2, 64, accumulation=3).shape == (3, 2, 3074)
+    assert heldout(images, 3, 2, 64).shape == (3, 2, 3074)
+    assert sorted(row["split"] for row in images.manifest).count("heldout") == 6
 
 
-def test_what_is_no_whole_picture_is_passed_over_by_name(folder: Path) -> None:
+def test_what_is_no_whole_image_is_passed_over_by_name(folder: Path) -> None:
     warnings = "\n".join(
         opened(build(asked({"model": "vit", "data.source": "path", "data.path": str(folder)}))).warnings
     )
@@ -85,7 +85,7 @@ def test_digits_are_held_out_at_the_end() -> None:
     assert rows.shape == (10, 8 * 8 * 3 + 2) and rows[:, -2].tolist() == list(range(10))
 
 
-def test_pictures_and_text_go_to_their_own_models() -> None:
+def test_images_and_text_go_to_their_own_models() -> None:
     with pytest.raises(ConfigError, match="'decoder' cannot learn from pictures; try --model vit"):
         build(asked({"data": "digits"}))
     with pytest.raises(ConfigError, match="'vit' cannot learn from text"):

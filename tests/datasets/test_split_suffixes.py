@@ -28,13 +28,13 @@ def test_any_suffix_has_splits_if_the_whole_corpus_has(names, validation, test):
 
 
 @pytest.mark.parametrize("name", ["valset.txt", "testData.txt", "holdout.txt", "held-out/a.txt", "evaluation.txt"])
-def test_unusual_name_of_a_held_out_file_gets_a_note(name):
+def test_unusual_name_of_a_validation_file_gets_a_note(name):
     splits = splits_of(f"trainset.txt {name}")
     assert not splits.validation
     assert [note.split()[0] for note in splits.notes] == [name]
 
 
-def test_numbered_shards_of_a_held_out_folder_get_a_note():
+def test_numbered_shards_of_a_validation_folder_get_a_note():
     held_out = "heldout-monolingual/news.en.heldout-00000-of-00050"
     splits = splits_of(f"training-monolingual/news.en-00001-of-00100 {held_out}")
     assert [note.split()[0] for note in splits.notes] == [held_out]

@@ -26,8 +26,11 @@ class Command:
         with open(self.out, "wb") as out, open(self.err, "wb") as err:
             self.process = subprocess.Popen(
                 [*within, sys.executable, "-m", "workbench", *words],
-                stdout=out, stderr=err, cwd=place, env={**os.environ, "STEP_S": STEP_S},
-            )  # fmt: skip
+                stdout=out,
+                stderr=err,
+                cwd=place,
+                env={**os.environ, "STEP_S": STEP_S},
+            )
 
     @property
     def output(self) -> str:

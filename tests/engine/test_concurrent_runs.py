@@ -39,7 +39,7 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
     return injected.path, calm.path
 
 
-def test_what_strikes_one_run_leaves_the_other_alone(pair: tuple[Path, Path]) -> None:
+def test_a_fault_in_one_run_leaves_the_other_alone(pair: tuple[Path, Path]) -> None:
     records = records_of(pair[1])
     assert of_kind(records, Kind.FAULT_INJECTED) == []
     assert len(of_kind(records, Kind.SYNCER_STARTED)) == 1

@@ -62,12 +62,20 @@ def test_what_no_message_can_carry_is_refused_in_a_line(run: Run, act: Callable[
 @pytest.mark.parametrize(
     "words",
     [
-        ["set", f"quorum={HUGE}"], ["set", f"lead={HUGE}"], ["set", "grace_s=1e400"], ["set", "merge=\udcff"],
-        ["kill", str(HUGE)], ["kill", "1", "--down", "inf"], ["poison", "1", "--count", str(HUGE)],
-        ["poison", "1", "--kind", "scale", "--factor", "nan"], ["add", "--who", "\udcff"], ["heal", f"L{HUGE}"],
-        ["release", str(HUGE)], ["remove", "1", "--who", "x" * 2000],
+        ["set", f"quorum={HUGE}"],
+        ["set", f"lead={HUGE}"],
+        ["set", "grace_s=1e400"],
+        ["set", "merge=\udcff"],
+        ["kill", str(HUGE)],
+        ["kill", "1", "--down", "inf"],
+        ["poison", "1", "--count", str(HUGE)],
+        ["poison", "1", "--kind", "scale", "--factor", "nan"],
+        ["add", "--who", "\udcff"],
+        ["heal", f"L{HUGE}"],
+        ["release", str(HUGE)],
+        ["remove", "1", "--who", "x" * 2000],
     ],
-)  # fmt: skip
+)
 def test_control_refuses_invalid_requests_with_exit_code_2(
     run: Run, words: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:

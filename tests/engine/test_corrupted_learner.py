@@ -45,9 +45,14 @@ def has_come_back(records: list[Record]) -> bool:
 @pytest.fixture(scope="module")
 def poisoned(tmp_path_factory: pytest.TempPathFactory) -> Path:
     config = tiny(
-        learners=4, quorum=3, grace="all", eligibility="paced", lead=4, quarantine_after=3,
+        learners=4,
+        quorum=3,
+        grace="all",
+        eligibility="paced",
+        lead=4,
+        quarantine_after=3,
         **{"inner.batch": 8, "model.width": 32, "fragments": 2, "period": 8},
-    )  # fmt: skip
+    )
     with launch(config, tmp_path_factory.mktemp("runs") / "poisoned") as run:
         run.wait(rounds=1, timeout_s=GUARD_S)
         happens(run, "all have been merged ten times", lambda records: merges_of_all(records) >= 10)

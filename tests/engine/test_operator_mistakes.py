@@ -132,7 +132,7 @@ def resumed(killed: Path, tmp_path_factory: pytest.TempPathFactory) -> dict[str,
     return facts
 
 
-def test_a_journal_that_was_cut_goes_on_from_a_snapshot_and_its_tape_is_laid_anew(resumed: dict[str, Any]) -> None:
+def test_a_journal_that_was_cut_goes_on_from_a_checkpoint_and_its_tape_is_laid_anew(resumed: dict[str, Any]) -> None:
     assert (resumed["path"] / "tape.ahead-1").is_dir()
     assert resumed["lost"] > resumed["cut"]
 
@@ -145,7 +145,7 @@ def journal_length(path: Path, seq: int) -> int:
     return journal.offset
 
 
-def test_a_live_setting_that_was_edited_in_the_file_is_put_back_and_said(resumed: dict[str, Any]) -> None:
+def test_a_live_setting_that_was_edited_in_the_file_is_put_back_and_reported(resumed: dict[str, Any]) -> None:
     assert "outer_rate is 0.25, on the tape 0.5; the configuration on the tape counts" in resumed["said"]
     assert (resumed["path"] / "config.toml").read_text() == resumed["recorded"]
 
@@ -204,7 +204,9 @@ def outcome_of(run: Run) -> int | str:
         return str(error)
 
 
-def test_a_snapshot_without_room_is_given_up_with_the_reason_and_the_next_succeeds(ill_treated: dict[str, Any]) -> None:
+def test_a_checkpoint_without_room_is_given_up_with_the_reason_and_the_next_succeeds(
+    ill_treated: dict[str, Any],
+) -> None:
     assert "could not be written" in ill_treated["full"] and "\n" not in ill_treated["full"]
     folder = ill_treated["path"] / "snapshots"
     for name in ("first", "second", "third"):
@@ -214,7 +216,7 @@ def test_a_snapshot_without_room_is_given_up_with_the_reason_and_the_next_succee
     assert not list(folder.glob(".draft-*"))
 
 
-def test_snapshots_in_a_storm_are_whole_or_given_up_in_a_line(ill_treated: dict[str, Any]) -> None:
+def test_checkpoints_in_a_storm_are_whole_or_given_up_in_a_line(ill_treated: dict[str, Any]) -> None:
     print(*ill_treated["stormy"], sep="\n")
     there = checkpoint_numbers(resumable(ill_treated["path"]))
     for fate in ill_treated["stormy"]:

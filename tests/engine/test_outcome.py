@@ -85,7 +85,7 @@ def test_waiting_says_once_that_a_rule_fails(folder: RunFolder, capsys: pytest.C
     assert capsys.readouterr().err == expected
 
 
-def test_a_full_disk_is_said_with_its_place() -> None:
+def test_a_full_disk_is_reported_with_its_place() -> None:
     full = OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
     assert _error_message(full, Path("r")).startswith("no room for r: the disk is full; free space there, or ")
     gone = OSError(errno.EIO, os.strerror(errno.EIO), "r/slots")

@@ -75,7 +75,7 @@ def only_record(records: list[Record], kind: Kind, reason: str) -> Record:
     return record
 
 
-def test_struck_run_replays_bit_for_bit_and_its_machine_decides_again(injected: Path) -> None:
+def test_faulty_run_replays_bit_for_bit_and_its_machine_decides_again(injected: Path) -> None:
     report = replay(injected)
     assert report.bit_exact, report.first_difference
     again = rerun_machines(injected)

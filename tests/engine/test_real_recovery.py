@@ -91,7 +91,7 @@ def test_a_peers_state_is_the_donors_own_to_the_last_bit(records: list[Record]) 
         assert left.digest == record.digest
 
 
-def test_snapshots_hold_every_learner_and_what_was_in_flight(
+def test_checkpoints_hold_every_learner_and_what_was_in_flight(
     recovered_run: dict[str, Any], records: list[Record]
 ) -> None:
     number = recovered_run["snapshot"]
@@ -122,7 +122,7 @@ def test_a_resume_after_everything_was_killed_loses_no_merge(
     assert started.time_ns > max(r.time_ns for r in before)
 
 
-def test_a_resume_from_a_snapshot_begins_an_epoch_with_its_state(
+def test_a_resume_from_a_checkpoint_begins_an_epoch_with_its_state(
     recovered_run: dict[str, Any], records: list[Record]
 ) -> None:
     after = records[recovered_run["stopped_at"] :]
@@ -135,7 +135,7 @@ def test_a_resume_from_a_snapshot_begins_an_epoch_with_its_state(
     assert all(version == complete.detail["versions"][p] + 1 for p, version in first.items())
 
 
-def test_a_snapshot_that_is_not_there_is_refused_in_one_line(recovered_run: dict[str, Any]) -> None:
+def test_a_checkpoint_that_is_not_there_is_refused_in_one_line(recovered_run: dict[str, Any]) -> None:
     with pytest.raises(ConfigError, match=r"there is no checkpoint 99 in .*; there are: "):
         resume(recovered_run["path"], snapshot=99)
     assert recovered_run["snapshot"] in checkpoint_numbers(resumable(recovered_run["path"]))

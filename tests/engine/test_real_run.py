@@ -31,7 +31,7 @@ pytestmark = pytest.mark.usefixtures("real_processes")
 SWITCHED = {"merge": "median", "quorum": 3, "codec": "two_bit", "outer": "delayed_nesterov", "grace_gamma": 0.5}
 
 
-class Struck(NamedTuple):
+class FaultyRun(NamedTuple):
     """A run that was struck and then stopped, with what was seen of it while it went on."""
 
     path: Path
@@ -54,7 +54,7 @@ def merged(run: Run, more: int) -> None:
 
 
 @pytest.fixture(scope="module")
-def injected(tmp_path_factory: pytest.TempPathFactory) -> Struck:
+def injected(tmp_path_factory: pytest.TempPathFactory) -> FaultyRun:
     """Three learners; two of them killed, one stalled, the syncer killed; then stopped in order."""
     path = tmp_path_factory.mktemp("runs") / "struck"
     with launch(tiny(eval_every=100), path) as run:
@@ -84,7 +84,7 @@ def injected(tmp_path_factory: pytest.TempPathFactory) -> Struck:
         runtime = control.address_of(path).runtime
         run.stop()
         assert run.outcome() == (0, "")
-    return Struck(path, pids, runtime, (before, after), refused, silence)
+    return FaultyRun(path, pids, runtime, (before, after), refused, silence)
 
 
 def seconds_refused(run: Run) -> str:
@@ -93,8 +93,12 @@ def seconds_refused(run: Run) -> str:
         JournalWriter(run.path / "journal")  # what every syncer opens first
     second = subprocess.run(
         [sys.executable, "-m", "workbench.engine.supervisor.process", str(run.path)],
-        capture_output=True, text=True, timeout=GUARD_S, check=False, stdin=subprocess.DEVNULL,
-    )  # fmt: skip
+        capture_output=True,
+        text=True,
+        timeout=GUARD_S,
+        check=False,
+        stdin=subprocess.DEVNULL,
+    )
     assert second.returncode == 2
     assert run.status()["phase"] == "running"
     return second.stderr
@@ -119,7 +123,7 @@ def silence_of_a_stalled_syncer(run: Run) -> str:
     return syncer_silence(status)
 
 
-def test_nothing_is_left_of_a_run_that_was_stopped(injected: Struck) -> None:
+def test_nothing_is_left_of_a_run_that_was_stopped(injected: FaultyRun) -> None:
     until(lambda: not any(lives(pid) for pid in injected.pids), "all processes are gone")
     assert not Path(injected.runtime).exists()
     assert not (injected.path / "control.json").exists()
@@ -127,15 +131,15 @@ def test_nothing_is_left_of_a_run_that_was_stopped(injected: Struck) -> None:
         attach(injected.path)
 
 
-def test_a_second_supervisor_is_refused_with_the_first_ones_pid(injected: Struck) -> None:
+def test_a_second_supervisor_is_refused_with_the_first_ones_pid(injected: FaultyRun) -> None:
     assert str(injected.pids[0]) in injected.refused
 
 
-def test_a_stalled_syncer_is_said_to_be_silent(injected: Struck) -> None:
+def test_a_stalled_syncer_is_reported_silent(injected: FaultyRun) -> None:
     assert injected.silence.startswith("stopped, silent for ")
 
 
-def test_killed_learners_come_back_and_are_merged(injected: Struck) -> None:
+def test_killed_learners_come_back_and_are_merged(injected: FaultyRun) -> None:
     records = records_of(injected.path)
     for learner in (1, 2):
         joins = [i for i, r in enumerate(records) if r.kind == Kind.LEARNER_JOINED and learner_of(r.peer) == learner]
@@ -145,7 +149,7 @@ def test_killed_learners_come_back_and_are_merged(injected: Struck) -> None:
         assert steps == list(range(1, len(steps) + 1)), "own steps are consecutive over both processes"
 
 
-def test_a_learner_that_is_told_to_go_hands_in_its_work_and_the_tape_says_why(injected: Struck) -> None:
+def test_a_learner_that_is_preempted_hands_in_its_work_and_the_tape_says_why(injected: FaultyRun) -> None:
     records = records_of(injected.path)
     (left,) = [r for r in of_kind(records, Kind.LEARNER_LOST) if r.reason == "left"]
     (ended,) = [r for r in of_kind(records, Kind.PROCESS_ENDED) if r.reason == "exit 143"]
@@ -155,7 +159,7 @@ def test_a_learner_that_is_told_to_go_hands_in_its_work_and_the_tape_says_why(in
     assert {r.fragment for r in merged[-3:]} == {0, 1, 2}
 
 
-def test_a_killed_syncer_loses_no_merge(injected: Struck) -> None:
+def test_a_killed_syncer_loses_no_merge(injected: FaultyRun) -> None:
     records = records_of(injected.path)
     versions: dict[int, int] = {}
     for record in of_kind(records, Kind.MERGED):
@@ -167,7 +171,7 @@ def test_a_killed_syncer_loses_no_merge(injected: Struck) -> None:
     assert exits == {"exit 0"}, "the learner that nobody killed lived through it"
 
 
-def test_supervisor_records_every_start_and_end(injected: Struck) -> None:
+def test_supervisor_records_every_start_and_end(injected: FaultyRun) -> None:
     records = records_of(injected.path)
     starts = of_kind(records, Kind.PROCESS_STARTED)
     assert all(r.detail["pid"] > 0 and r.detail["host"] and r.detail["fingerprint"]["jaxlib"] for r in starts)
@@ -176,30 +180,34 @@ def test_supervisor_records_every_start_and_end(injected: Struck) -> None:
     assert sorted(killed) == [SYNCER, 4, 5]
     faults = of_kind(records, Kind.FAULT_INJECTED)
     assert [(r.reason, r.detail["effect"]) for r in faults] == [
-        ("kill", 1), ("kill", 1), ("stall", 1), ("kill_syncer", 1), ("stall_syncer", 1),
-    ]  # fmt: skip
+        ("kill", 1),
+        ("kill", 1),
+        ("stall", 1),
+        ("kill_syncer", 1),
+        ("stall_syncer", 1),
+    ]
 
 
-def test_evaluations_are_of_committed_versions(injected: Struck) -> None:
+def test_evaluations_are_of_committed_versions(injected: FaultyRun) -> None:
     evals = of_kind(records_of(injected.path), Kind.EVALUATED)
     assert evals[0].steps == 0
     assert all(sum(r.detail["versions"]) == r.steps for r in evals)
     assert evals[-1].value < evals[0].value
 
 
-def test_ledger_of_a_struck_run_balances(injected: Struck) -> None:
+def test_ledger_of_a_faulty_run_balances(injected: FaultyRun) -> None:
     tape = open_tape(injected.path)
     assert tape.attrs["closed"]
     assert is_balanced(summary(tape))
 
 
-def test_machine_makes_its_decisions_again(injected: Struck) -> None:
+def test_machine_makes_its_decisions_again(injected: FaultyRun) -> None:
     report = rerun_machines(injected.path)
     assert report.equal, report.first_difference
     assert report.lives == 2
 
 
-def test_struck_run_replays_bit_for_bit(injected: Struck) -> None:
+def test_faulty_run_replays_bit_for_bit(injected: FaultyRun) -> None:
     report = replay(injected.path)
     assert report.bit_exact, report.first_difference
     merges = of_kind(records_of(injected.path), Kind.MERGED)

@@ -62,7 +62,7 @@ def resumed_run(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
     return {"path": path, "rest": rest, "skipped": skipped, "records": journal.records()}
 
 
-def test_every_planned_fault_struck_as_often_as_was_planned(resumed_run: dict[str, Any]) -> None:
+def test_every_planned_fault_was_injected_as_often_as_was_planned(resumed_run: dict[str, Any]) -> None:
     counts = [len(planned(resumed_run["records"], number)) for number in range(1, len(PLAN) + 1)]
     assert counts == [1, 1, 1, 6, 0], "the last lies behind the end"
     numbers = [r.detail["fault"] for r in of_kind(resumed_run["records"], Kind.FAULT_INJECTED)]
@@ -75,7 +75,7 @@ def test_the_rest_is_what_the_journal_did_not_show(resumed_run: dict[str, Any]) 
     assert [hand.fault.kind for hand in resumed_run["rest"].acting if hand.fault.kind == "slow"] == ["slow"]
 
 
-def test_what_was_due_while_nothing_ran_is_skipped_recorded_and_said(resumed_run: dict[str, Any]) -> None:
+def test_what_was_due_while_nothing_ran_is_skipped_recorded_and_reported(resumed_run: dict[str, Any]) -> None:
     (record,) = planned(resumed_run["records"], DURING_THE_START)
     assert record.detail["skipped"] and not record.detail["effect"]
     skipped = [r for r in of_kind(resumed_run["records"], Kind.FAULT_INJECTED) if r.detail.get("skipped")]

@@ -58,8 +58,9 @@ def changed(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def test_the_tape_says_who_came_and_who_went(changed: Path) -> None:
     records = records_of(changed)
     assert [(r.peer, r.detail["who"]) for r in of_kind(records, Kind.LEARNER_ADDED)] == [
-        (process_of(2), "scenario"), (process_of(3), "python")
-    ]  # fmt: skip
+        (process_of(2), "scenario"),
+        (process_of(3), "python"),
+    ]
     removed = {r.peer: r for r in of_kind(records, Kind.LEARNER_LOST) if r.reason == "removed"}
     assert {peer: r.detail["who"] for peer, r in removed.items()} == {process_of(1): "scenario", process_of(0): "cli"}
     for peer, lost in removed.items():

@@ -103,8 +103,12 @@ def test_a_folder_that_cannot_be_written_is_one_line(tmp_path: Path) -> None:
     out = locked / "run" if os.geteuid() else Path("/sys/kernel/run")  # where the superuser may not write either
     done = subprocess.run(
         [sys.executable, "-m", "workbench", "train", "--set", "rounds=5", "--out", str(out)],
-        capture_output=True, text=True, timeout=GUARD_S, cwd=ROOT, check=False,
-    )  # fmt: skip
+        capture_output=True,
+        text=True,
+        timeout=GUARD_S,
+        cwd=ROOT,
+        check=False,
+    )
     assert done.returncode == 2
     assert done.stderr.count("\n") == 1 and str(out) in done.stderr and "--out" in done.stderr
 

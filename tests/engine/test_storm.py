@@ -40,7 +40,7 @@ SHORT = (
     Fault("exit", 15 * SECOND, 2, SECOND),
 )
 HANG_FACTOR = 10
-"""Times the bound B between two merges (docs/design/protocol.md, "Liveness"); on a busy machine B itself may be exceeded."""
+"""Times the bound B between two merges (docs/design/protocol.md, "Liveness"), which a busy machine may exceed."""
 STORM_S = 285.0
 PAIRS = 3
 
@@ -92,14 +92,15 @@ def shows_what_it_must(stormed: Stormed) -> None:
     medians = {name: round(seconds, 3) for name, seconds in storm_checks.after_kills(stormed.records).items()}
     print(f"medians after a kill [s]: {medians}")
     tables = tables_of(open_tape(stormed.path))
-    print(
-        f"participation {storm_checks.shares(tables)}, beyond B {storm_checks.excesses(stormed.records, tables, stormed.config)}"
-    )
+    excesses = storm_checks.excesses(stormed.records, tables, stormed.config)
+    print(f"participation {storm_checks.shares(tables)}, beyond B {excesses}")
 
 
 def test_a_short_storm_loses_nothing(short: Stormed) -> None:
-    found = storm_checks.injected(short.records, long_s=3.0)
-    assert found.keys() >= {"kill", "stall", "cut", "kill_syncer", "exit"} and storm_checks.two_down(short.records) >= 1
+    counts = storm_checks.injected(short.records, long_s=3.0)
+    assert (
+        counts.keys() >= {"kill", "stall", "cut", "kill_syncer", "exit"} and storm_checks.two_down(short.records) >= 1
+    )
     shows_what_it_must(short)
 
 
@@ -149,10 +150,10 @@ def five_minutes(path: Path, seed: int, plan: FaultPlan) -> Stormed:
 @pytest.mark.timeout(5400)
 def test_five_minutes_of_storm_lose_nothing(pairs: list[Pair]) -> None:
     storm = pairs[0].storm
-    found = storm_checks.injected(storm.records, long_s=3.0)
-    print(f"{found.total()} faults: {dict(found)}; two down at once {storm_checks.two_down(storm.records)} times")
-    assert found.total() >= 60 and min(found[kind] for kind in ("kill", "stall", "cut")) >= 12
-    assert found["kill_syncer"] == 1 and storm_checks.two_down(storm.records) >= 4
+    counts = storm_checks.injected(storm.records, long_s=3.0)
+    print(f"{counts.total()} faults: {dict(counts)}; two down at once {storm_checks.two_down(storm.records)} times")
+    assert counts.total() >= 60 and min(counts[kind] for kind in ("kill", "stall", "cut")) >= 12
+    assert counts["kill_syncer"] == 1 and storm_checks.two_down(storm.records) >= 4
     assert storm_checks.recoveries(storm.records)
     assert storm_checks.excesses(storm.records, tables_of(open_tape(storm.path)), storm.config) == []
     shows_what_it_must(storm)
@@ -170,8 +171,8 @@ def test_who_is_there_takes_part_in_a_storm_as_without_one(pairs: list[Pair]) ->
 @pytest.mark.slow
 @pytest.mark.timeout(5400)
 def test_at_equal_merged_tokens_a_storm_costs_no_more_loss_than_another_seed(pairs: list[Pair]) -> None:
-    found = storm_checks.losses_at_equal_tokens(
+    loss_gap = storm_checks.losses_at_equal_tokens(
         [pair.calm.records for pair in pairs], [pair.storm.records for pair in pairs]
     )
-    print(found)
-    assert found.difference <= found.spread
+    print(loss_gap)
+    assert loss_gap.difference <= loss_gap.spread

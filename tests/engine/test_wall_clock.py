@@ -25,8 +25,20 @@ from workbench.tape import open_tape
 
 HOUR_S = 3600
 PACKAGE = Path(workbench.__file__).parent
-WALL = {"time.time", "time.time_ns", "time.ctime", "time.localtime", "time.gmtime", "time.strftime", "datetime.now",
-        "datetime.utcnow", "datetime.today", "date.today", "time.clock_gettime", "time.CLOCK_REALTIME"}  # fmt: skip
+WALL = {
+    "time.time",
+    "time.time_ns",
+    "time.ctime",
+    "time.localtime",
+    "time.gmtime",
+    "time.strftime",
+    "datetime.now",
+    "datetime.utcnow",
+    "datetime.today",
+    "date.today",
+    "time.clock_gettime",
+    "time.CLOCK_REALTIME",
+}
 READERS = {
     "engine/remote/standalone_learner.py": "a process number that rises, above what the syncer knows anyhow",
     "engine/runtime_folder.py": "whether a folder without an owner's name was left long ago",

@@ -61,9 +61,9 @@ def copy(run: TrainedRun, tmp_path: Path) -> Path:
 def test_stored_weights_are_those_of_a_replay(run: TrainedRun) -> None:
     weights, session = wb.load_weights(run.tape), wb.replay(run.path)
     assert (weights.digest, weights.merges) == (f"{run.digest:016x}", 12)
-    snapshot = wb.load_weights(run.path, snapshot=1)
-    assert snapshot.merges == 5
-    np.testing.assert_equal(snapshot.params, session.weights(4))
+    checkpoint = wb.load_weights(run.path, snapshot=1)
+    assert checkpoint.merges == 5
+    np.testing.assert_equal(checkpoint.params, session.weights(4))
     np.testing.assert_equal(weights.params, session.weights())
 
 

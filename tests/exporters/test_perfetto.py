@@ -18,10 +18,14 @@ from workbench.tape.schema import MERGED
 
 Event = dict[str, Any]
 PHASES = {
-    "M": {"name", "args"}, "X": {"name", "ts", "dur"}, "i": {"name", "ts", "s"},
-    "b": {"name", "ts", "id", "cat"}, "e": {"name", "ts", "id", "cat"},
-    "s": {"name", "ts", "id", "cat"}, "f": {"name", "ts", "id", "cat", "bp"},
-}  # fmt: skip
+    "M": {"name", "args"},
+    "X": {"name", "ts", "dur"},
+    "i": {"name", "ts", "s"},
+    "b": {"name", "ts", "id", "cat"},
+    "e": {"name", "ts", "id", "cat"},
+    "s": {"name", "ts", "id", "cat"},
+    "f": {"name", "ts", "id", "cat", "bp"},
+}
 """Fields that the format asks for, by phase."""
 
 

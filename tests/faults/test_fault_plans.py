@@ -54,7 +54,7 @@ def test_every_kind_can_be_scripted(scenario: Path, kind: str) -> None:
     assert fault.kind == kind and fault.learner == (-1 if kind in (*SYNCER_KINDS, "add") else 0)
 
 
-def test_what_a_kind_has_of_its_own_and_when_it_strikes(scenario: Path) -> None:
+def test_what_a_kind_has_of_its_own_and_when_it_is_injected(scenario: Path) -> None:
     scenario.write_text(
         '[[fault]]\nkind = "delay"\nat_s = 1\nlearner = 0\ndelay_s = 0.25\njitter_s = 0.1\nseed = 7\n'
         '[[fault]]\nkind = "loss"\nat_round = 40\nlearner = 0\nshare = 0.5\nevery_s = 10\n'
@@ -216,8 +216,10 @@ def test_a_storm_depends_on_its_seed_alone() -> None:
 def test_kinds_and_their_lengths() -> None:
     plan = parse_chaos("mtbi=2s, kinds=kill,stall,slow, down=4s, stall=1s, cut=2, factor=5", CONFIG, 500.0)
     assert {(f.kind, f.for_ns // SECOND, f.factor) for f in plan.faults} == {
-        ("kill", 4, 1.0), ("stall", 1, 1.0), ("slow", 2, 5.0)
-    }  # fmt: skip
+        ("kill", 4, 1.0),
+        ("stall", 1, 1.0),
+        ("slow", 2, 5.0),
+    }
     shares = [np.mean([f.kind == kind for f in plan.faults]) for kind in ("kill", "stall", "slow")]
     assert shares == pytest.approx([1 / 3] * 3, abs=0.05)
     assert {f.kind for f in parse_chaos("mtbi=2", CONFIG, 500.0).faults} == {"kill", "stall", "cut"}

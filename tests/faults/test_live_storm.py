@@ -7,7 +7,7 @@ from workbench.faults.scenario import RATE_MAX, STORM_KINDS, Storm, fault_of
 STEP_S = 0.05
 
 
-def test_a_storm_strikes_as_often_as_its_rate_says_whoever_and_whatever_is_allowed() -> None:
+def test_a_storm_injects_faults_as_often_as_its_rate_says_whoever_and_whatever_is_allowed() -> None:
     storm = Storm(learners=3, seed=1)
     storm.rate, storm.kinds = 30.0, ("nan", "stall")
     injected = [injection for _ in range(40_000) for injection in storm.advance(STEP_S)]
@@ -39,13 +39,13 @@ def test_every_kind_of_a_storm_is_a_fault_with_usual_numbers() -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_storm_of_any_seed_waits_before_it_strikes(seed: int) -> None:
+def test_a_storm_of_any_seed_waits_before_its_first_fault(seed: int) -> None:
     storm = Storm(2, seed)
     storm.rate = 1.0
     assert len(storm.advance(1e-6)) == 0
 
 
-def test_a_storm_strikes_whoever_is_there_now() -> None:
+def test_a_storm_targets_whoever_is_there_now() -> None:
     storm = Storm(2)
     storm.rate = RATE_MAX
     storm.learners = (1, 4)

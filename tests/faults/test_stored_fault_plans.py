@@ -72,7 +72,7 @@ def test_a_header_that_tells_no_plan_is_refused_in_a_line(facts: dict[str, Any])
         plan_of(facts, CONFIG, "real")
 
 
-def test_what_struck_is_done_and_the_rest_keeps_its_time() -> None:
+def test_what_was_injected_is_done_and_the_rest_keeps_its_time() -> None:
     plan = numbered(FaultPlan((Fault("kill", SECOND, 0, SECOND), Fault("stall", 9 * SECOND, 1, SECOND))))
     rest = rest_of(plan, [began(0.5), injections(plan.faults[0], 4, 1.5)], CONFIG, "real")
     assert (rest.injections, rest.to_come, rest.acting, rest.began_ns) == (4, [plan.faults[1]], [], SECOND // 2)

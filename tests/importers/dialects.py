@@ -56,12 +56,30 @@ def commit(t: float, who: str, number: int, members: Sequence[str], ok: bool = T
 def events() -> list[dict[str, Any]]:
     """Three replicas, three syncs: c is killed behind its second step and starts again from step 1."""
     return [
-        {"t": 0.2, "event": "hello"}, step(1.0, "a", 0), step(1.1, "b", 0), step(1.2, "c", 0), step(2.0, "a", 1),
-        step(2.1, "b", 1), step(2.2, "c", 1), commit(2.3, "a", 10, "abc"), commit(2.8, "a", 15, "abc", ok=False),
-        step(3.0, "a", 2), step(3.1, "b", 2), step(4.0, "a", 3), step(4.1, "b", 3), commit(4.2, "b", 20, "ab"),
-        step(4.9, "c", 1), step(5.0, "a", 4), step(5.1, "b", 4), step(5.9, "c", 2), step(6.0, "a", 5),
-        commit(6.2, "c", 30, "ac"), step(7.0, "a", 6), step(7.1, "b", 5), step(7.2, "c", 3),
-    ]  # fmt: skip
+        {"t": 0.2, "event": "hello"},
+        step(1.0, "a", 0),
+        step(1.1, "b", 0),
+        step(1.2, "c", 0),
+        step(2.0, "a", 1),
+        step(2.1, "b", 1),
+        step(2.2, "c", 1),
+        commit(2.3, "a", 10, "abc"),
+        commit(2.8, "a", 15, "abc", ok=False),
+        step(3.0, "a", 2),
+        step(3.1, "b", 2),
+        step(4.0, "a", 3),
+        step(4.1, "b", 3),
+        commit(4.2, "b", 20, "ab"),
+        step(4.9, "c", 1),
+        step(5.0, "a", 4),
+        step(5.1, "b", 4),
+        step(5.9, "c", 2),
+        step(6.0, "a", 5),
+        commit(6.2, "c", 30, "ac"),
+        step(7.0, "a", 6),
+        step(7.1, "b", 5),
+        step(7.2, "c", 3),
+    ]
 
 
 def ranks(count: int = 3, steps: int = 6, every: int = 2) -> dict[str, list[dict[str, Any]]]:

@@ -49,7 +49,7 @@ def merges_of(tape: xr.DataTree) -> list[int]:
     return [int(e) for e in tape["merges"].dataset["event"]]
 
 
-def test_a_tape_of_events_holds_steps_syncs_and_lives(tape: xr.DataTree) -> None:
+def test_a_tape_of_events_holds_steps_syncs_and_incarnations(tape: xr.DataTree) -> None:
     about = tape.attrs["imported"]
     assert about["replicas"] == ["a", "b", "c"] and (about["steps"], about["syncs"]) == (18, 3)
     assert about["skipped_lines"] == 2 and about["placed_by_time"] == 4  # hello, a sync that was not committed
@@ -64,9 +64,14 @@ def test_a_tape_of_events_holds_steps_syncs_and_lives(tape: xr.DataTree) -> None
         )
     }
     assert contributions == {
-        (10, 0): (1, 2, 0), (10, 1): (1, 2, 0), (10, 2): (1, 2, 0), (20, 0): (3, 2, 1), (20, 1): (3, 2, 1),
-        (30, 0): (5, 2, 2), (30, 2): (2, 2, -1),  # what c started again from is not in the log
-    }  # fmt: skip
+        (10, 0): (1, 2, 0),
+        (10, 1): (1, 2, 0),
+        (10, 2): (1, 2, 0),
+        (20, 0): (3, 2, 1),
+        (20, 1): (3, 2, 1),
+        (30, 0): (5, 2, 2),
+        (30, 2): (2, 2, -1),  # what c started again from is not in the log
+    }
     incarnations = tape["incarnations"].dataset
     of_c = incarnations.isel(incarnation=np.flatnonzero(incarnations["process"].values == process_of(2)))
     assert of_c["number"].values.tolist() == [1, 2] and of_c["why_ended"].values.tolist() == ["exit", ""]
@@ -161,7 +166,9 @@ def test_clocks_an_hour_apart_order_nothing(of_ranks: xr.DataTree) -> None:
     assert of_ranks.attrs["imported"]["first_time"] == "2026-01-31T12:00:00+00:00"
 
 
-def test_what_suffices_is_told_and_the_rest_refused_with_the_reason(tape: xr.DataTree, of_ranks: xr.DataTree) -> None:
+def test_what_suffices_is_reported_and_the_rest_refused_with_the_reason(
+    tape: xr.DataTree, of_ranks: xr.DataTree
+) -> None:
     part = tape.wb.participation()
     assert part["included"].values.tolist() == [[True, True, True], [True, True, False], [True, False, True]]
     assert part["expected"].values.tolist() == [[True] * 3, [True, True, False], [True] * 3]  # c was dead at the second
@@ -268,7 +275,7 @@ BAD = [
     (json.dumps(commit(1, "a", 1, [])).encode(), r"line 2: members is \[\]", "a list of replicas"),
     (json.dumps(commit(1, "a", 1, "aa")).encode(), r"line 2: members is \['a', 'a'\]", "each replica once"),
     (json.dumps(commit(1, "a", 1, "ad")).encode(), "line 2: sync 1 names d", r"lines of their own \(a\)"),
-]  # fmt: skip
+]
 
 
 @pytest.mark.parametrize(("line", "problem", "expected"), BAD)

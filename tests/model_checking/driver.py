@@ -44,10 +44,22 @@ class Draft:
     def node(self) -> Node:
         """Return the present node."""
         return Node(
-            self.syncer, tuple(self.incarnations), tuple(self.processes), self.journal, tuple(sorted(self.queues.items())),
-            tuple(self.opened), tuple(self.links), tuple(sorted(self.news)), self.work, tuple(self.committed),
-            tuple(sorted(self.pulled)), tuple(self.merged), self.crashes, self.losses, self.ticks,
-        )  # fmt: skip
+            self.syncer,
+            tuple(self.incarnations),
+            tuple(self.processes),
+            self.journal,
+            tuple(sorted(self.queues.items())),
+            tuple(self.opened),
+            tuple(self.links),
+            tuple(sorted(self.news)),
+            self.work,
+            tuple(self.committed),
+            tuple(sorted(self.pulled)),
+            tuple(self.merged),
+            self.crashes,
+            self.losses,
+            self.ticks,
+        )
 
     # moves
 

@@ -1,7 +1,7 @@
 """Invariants of docs/design/protocol.md for the breadth-first search: each checks one step, or one world.
 
-They trust no counter of a machine. `SymbolicBackend` says what a learner's parameters hold, merge orders say which steps are
-merged, and records say what is journalled.
+They trust no counter of a machine. `SymbolicBackend` says what a learner's parameters hold, merge orders say which
+steps are merged, and records say what is journalled.
 """
 
 from __future__ import annotations

@@ -21,9 +21,18 @@ from workbench.protocol.syncer.state import SyncerState
 from workbench.virtual.backend import SymbolicContribution
 
 _PASSED_OVER = (
-    Kind.ROUND_READY, Kind.QUORUM_REACHED, Kind.GRACE_ENDED, Kind.PULL_SENT, Kind.UPDATE_SENT, Kind.FRAGMENT_ARRIVED,
-    Kind.FRAGMENT_DROPPED, Kind.REFUSAL_ARRIVED, Kind.LEARNER_HEALED, Kind.LEARNER_LOST, Kind.LEARNER_STALLED,
-)  # fmt: skip
+    Kind.ROUND_READY,
+    Kind.QUORUM_REACHED,
+    Kind.GRACE_ENDED,
+    Kind.PULL_SENT,
+    Kind.UPDATE_SENT,
+    Kind.FRAGMENT_ARRIVED,
+    Kind.FRAGMENT_DROPPED,
+    Kind.REFUSAL_ARRIVED,
+    Kind.LEARNER_HEALED,
+    Kind.LEARNER_LOST,
+    Kind.LEARNER_STALLED,
+)
 
 
 class Journals:
@@ -89,7 +98,7 @@ Event = tuple[Any, ...]
 """Event of a process: a word, and its numbers."""
 
 
-class Life(msgspec.Struct):
+class IncarnationState(msgspec.Struct):
     """A learner process: its machine, what its parameters hold (see `Ledgered`), and the own step in progress."""
 
     number: int
@@ -145,7 +154,7 @@ class Tables:
 
     def __init__(self) -> None:
         self.syncers = Table(SyncerState)
-        self.incarnations = Table(Life)
+        self.incarnations = Table(IncarnationState)
         self.journals = Table(Restored)
         self.up = Table(LearnerMessage)
         self.down = Table(SyncerMessage)

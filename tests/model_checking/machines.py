@@ -13,7 +13,7 @@ from typing import Any
 
 from tests.model_checking import canonical_forms, invariants
 from tests.model_checking.canonical_forms import NOW
-from tests.model_checking.journals import TOKENS, Event, Journals, Life, Outcome, Tables
+from tests.model_checking.journals import TOKENS, Event, IncarnationState, Journals, Outcome, Tables
 from workbench.config import RunConfig
 from workbench.protocol import actions as act
 from workbench.protocol import events as ev
@@ -89,11 +89,11 @@ class Machines:
         return self.once(("append", journal, batch), self.journals.append, journal, batch)
 
 
-def new_incarnation(learner: int, number: int, fixed: FixedSettings, settings: LearnerSettings) -> Life:
+def new_incarnation(learner: int, number: int, fixed: FixedSettings, settings: LearnerSettings) -> IncarnationState:
     """Return a process that has not started."""
     places = range(fixed.fragments)
     state = learner_state.new_state(learner, number, fixed, settings)
-    return Life(number, state, [[] for _ in places], [-1 for _ in places], [[] for _ in places])
+    return IncarnationState(number, state, [[] for _ in places], [-1 for _ in places], [[] for _ in places])
 
 
 class LearnerRun:
@@ -103,11 +103,11 @@ class LearnerRun:
     ----------
     tables : Tables
         Where messages and contributions get their numbers.
-    incarnation : Life
+    incarnation : IncarnationState
         The process, changed in place.
     """
 
-    def __init__(self, tables: Tables, incarnation: Life) -> None:
+    def __init__(self, tables: Tables, incarnation: IncarnationState) -> None:
         self.tables = tables
         self.incarnation = incarnation
         self.learner = incarnation.state.learner

@@ -53,10 +53,22 @@ class Small:
     def config(self) -> RunConfig:
         """Return the configuration: M = 2, P = 2, H = 2, one round in flight, and no end."""
         return RunConfig(
-            learners=LEARNERS, period=2, fragments=2, overlap=1, quorum=self.quorum, grace="fixed", lead=self.lead,
-            grace_s=self.grace_s, heartbeat_s=1.0, heartbeat_limit_s=2.0, rounds=10**6, eval_every=0, recovery="fresh",
-            max_staleness=0, early_pull=False,  # who lags follows from durations, which the search levels
-        )  # fmt: skip
+            learners=LEARNERS,
+            period=2,
+            fragments=2,
+            overlap=1,
+            quorum=self.quorum,
+            grace="fixed",
+            lead=self.lead,
+            grace_s=self.grace_s,
+            heartbeat_s=1.0,
+            heartbeat_limit_s=2.0,
+            rounds=10**6,
+            eval_every=0,
+            recovery="fresh",
+            max_staleness=0,
+            early_pull=False,  # who lags follows from durations, which the search levels
+        )
 
 
 class Node(NamedTuple):

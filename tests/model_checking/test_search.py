@@ -161,9 +161,9 @@ def test_two_searches_visit_the_same() -> None:
 
 def test_the_syncer_comes_back() -> None:
     _, moves = RESTARTED.reach(SmallWorld(RESTARTED.small))
-    found = search.replay(path_text(RESTARTED.small, moves))
-    assert found.node.crashes == 0
-    assert {news[0] for news in found.node.news} == {"connected"}
+    replayed = search.replay(path_text(RESTARTED.small, moves))
+    assert replayed.node.crashes == 0
+    assert {news[0] for news in replayed.node.news} == {"connected"}
 
 
 @pytest.mark.parametrize(

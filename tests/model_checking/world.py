@@ -101,9 +101,22 @@ class SmallWorld:
         """Return the start of the run: the syncer is up, the learners' processes are not yet."""
         small, zero = self.small, (0,) * LEARNERS
         node = Node(
-            DEAD, (DEAD,) * LEARNERS, zero, self.machines.first_journal, (), zero, (NO_LINK,) * LEARNERS, (), (),
-            (0,) * self.fragments, (), (0,) * (LEARNERS * self.fragments), small.crashes, small.losses, small.ticks,
-        )  # fmt: skip
+            DEAD,
+            (DEAD,) * LEARNERS,
+            zero,
+            self.machines.first_journal,
+            (),
+            zero,
+            (NO_LINK,) * LEARNERS,
+            (),
+            (),
+            (0,) * self.fragments,
+            (),
+            (0,) * (LEARNERS * self.fragments),
+            small.crashes,
+            small.losses,
+            small.ticks,
+        )
         draft = Draft(self, node)
         draft.syncer_does(self.machines.first_syncer())
         return draft.node()

@@ -84,19 +84,37 @@ class Puppet:
     def join(self) -> msg.Join:
         """Ask to take part."""
         return msg.Join(
-            learner=self.learner, process_number=self.number, n=self.n, g=self.g, c_steps=list(self.c_steps),
-            c_tokens=[c * TOKENS for c in self.c_steps], base=list(self.base), has_state=self.has_state,
-            healed=self.healed, clock=self.clock, records=self.attach(),
-        )  # fmt: skip
+            learner=self.learner,
+            process_number=self.number,
+            n=self.n,
+            g=self.g,
+            c_steps=list(self.c_steps),
+            c_tokens=[c * TOKENS for c in self.c_steps],
+            base=list(self.base),
+            has_state=self.has_state,
+            healed=self.healed,
+            clock=self.clock,
+            records=self.attach(),
+        )
 
     def metadata(self, **changes: Any) -> msg.Metadata:
         """Progress."""
         fields: dict[str, Any] = {
-            "learner": self.learner, "incarnation": self.incarnation, "n": self.n, "g": self.g,
-            "c_steps": list(self.c_steps), "c_tokens": [c * TOKENS for c in self.c_steps], "base": list(self.base),
-            "step_ns": self.step_ns, "healed": self.healed, "waiting": False, "origin": self.seq, "clock": self.clock,
-            "records": self.attach(), "revision": self.revision,
-        }  # fmt: skip
+            "learner": self.learner,
+            "incarnation": self.incarnation,
+            "n": self.n,
+            "g": self.g,
+            "c_steps": list(self.c_steps),
+            "c_tokens": [c * TOKENS for c in self.c_steps],
+            "base": list(self.base),
+            "step_ns": self.step_ns,
+            "healed": self.healed,
+            "waiting": False,
+            "origin": self.seq,
+            "clock": self.clock,
+            "records": self.attach(),
+            "revision": self.revision,
+        }
         return msg.Metadata(**{**fields, **changes})
 
     def fragment(self, t: int, p: int = 0, **changes: Any) -> msg.Fragment:
@@ -105,20 +123,38 @@ class Puppet:
         captured = {"fragment": p, "round": t, "base_version": self.base[p], "step": self.n, "reason": "f32"}
         self.record(Kind.FRAGMENT_CAPTURED, steps=steps, tokens=steps * TOKENS, **captured)
         fields: dict[str, Any] = {
-            "learner": self.learner, "incarnation": self.incarnation, "round": t, "fragment": p,
-            "base_version": self.base[p], "step": self.n, "steps": steps, "tokens": steps * TOKENS, "codec": "f32",
-            "digest": 7, "nbytes": 400, "captured_ns": 0, "origin": self.seq, "clock": self.clock,
-            "records": self.attach(), "handle": 1000 * (self.learner + 1) + t,
-        }  # fmt: skip
+            "learner": self.learner,
+            "incarnation": self.incarnation,
+            "round": t,
+            "fragment": p,
+            "base_version": self.base[p],
+            "step": self.n,
+            "steps": steps,
+            "tokens": steps * TOKENS,
+            "codec": "f32",
+            "digest": 7,
+            "nbytes": 400,
+            "captured_ns": 0,
+            "origin": self.seq,
+            "clock": self.clock,
+            "records": self.attach(),
+            "handle": 1000 * (self.learner + 1) + t,
+        }
         return msg.Fragment(**{**fields, **changes})
 
     def refusal(self, t: int, p: int = 0, reason: str = "no_steps") -> msg.Refused:
         """Another answer to a PULL."""
         self.record(Kind.PULL_REFUSED, fragment=p, round=t, base_version=self.base[p], reason=reason)
         return msg.Refused(
-            t, p, reason, self.seq, learner=self.learner, incarnation=self.incarnation, clock=self.clock,
+            t,
+            p,
+            reason,
+            self.seq,
+            learner=self.learner,
+            incarnation=self.incarnation,
+            clock=self.clock,
             records=self.attach(),
-        )  # fmt: skip
+        )
 
     def heartbeat(self) -> msg.Heartbeat:
         """It lives."""

@@ -74,10 +74,21 @@ class Alone:
     def welcome(self, incarnation: int = 1, **changes: Any) -> msg.Welcome:
         """A WELCOME of this run."""
         fields: dict[str, Any] = {
-            "incarnation": incarnation, "epoch": 0, "versions": [0] * self.config.fragments, "t": 1, "revision": 0,
-            "settings": {}, "first_step": 1, "first_seq": 1, "rejoin": False, "acked": 0, "closed_below": 1,
-            "origin": self.syncer_seq, "clock": self.clock, "rules": NEWEST,
-        }  # fmt: skip
+            "incarnation": incarnation,
+            "epoch": 0,
+            "versions": [0] * self.config.fragments,
+            "t": 1,
+            "revision": 0,
+            "settings": {},
+            "first_step": 1,
+            "first_seq": 1,
+            "rejoin": False,
+            "acked": 0,
+            "closed_below": 1,
+            "origin": self.syncer_seq,
+            "clock": self.clock,
+            "rules": NEWEST,
+        }
         return msg.Welcome(**{**fields, **changes})
 
     def live(self) -> Alone:
@@ -95,10 +106,19 @@ class Alone:
     def update(self, version: int, p: int = 0, t: int = 0, **changes: Any) -> msg.Update:
         """An UPDATE."""
         fields: dict[str, Any] = {
-            "incarnation": self.state.incarnation, "fragment": p, "version": version, "round": t, "last_merged": -1,
-            "last_merged_step": -1, "anew": 0, "acked": 0, "closed_below": 1, "origin": self.syncer_seq,
-            "clock": self.clock, "handle": 100 + version,
-        }  # fmt: skip
+            "incarnation": self.state.incarnation,
+            "fragment": p,
+            "version": version,
+            "round": t,
+            "last_merged": -1,
+            "last_merged_step": -1,
+            "anew": 0,
+            "acked": 0,
+            "closed_below": 1,
+            "origin": self.syncer_seq,
+            "clock": self.clock,
+            "handle": 100 + version,
+        }
         return msg.Update(**{**fields, **changes})
 
     def healed(self, steps: int = 1) -> Alone:
@@ -115,9 +135,16 @@ class Alone:
     def pull(self, t: int, p: int = 0, base: int = 0, **changes: Any) -> msg.Pull:
         """A PULL."""
         fields: dict[str, Any] = {
-            "incarnation": self.state.incarnation, "round": t, "fragment": p, "base_version": base, "codec": "f32",
-            "acked": 0, "closed_below": 1, "origin": self.syncer_seq, "clock": self.clock,
-        }  # fmt: skip
+            "incarnation": self.state.incarnation,
+            "round": t,
+            "fragment": p,
+            "base_version": base,
+            "codec": "f32",
+            "acked": 0,
+            "closed_below": 1,
+            "origin": self.syncer_seq,
+            "clock": self.clock,
+        }
         return msg.Pull(**{**fields, **changes})
 
     def contribute(self, t: int, p: int = 0) -> msg.Fragment:

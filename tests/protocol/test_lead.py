@@ -29,9 +29,10 @@ def test_without_a_lead_nobody_waits() -> None:
     assert not must_wait(alone.state)
 
 
-@pytest.mark.parametrize(("g", "lead", "waits"), [
-    (1, 0, True), (1, 1, False), (2, 1, True), (3, 1, True), (5, 4, True), (4, 4, False), (0, 0, False),
-])  # fmt: skip
+@pytest.mark.parametrize(
+    ("g", "lead", "waits"),
+    [(1, 0, True), (1, 1, False), (2, 1, True), (3, 1, True), (5, 4, True), (4, 4, False), (0, 0, False)],
+)
 def test_after_step_g_every_round_up_to_g_minus_l_has_to_be_closed(g: int, lead: int, waits: bool) -> None:
     assert must_wait(at(g, lead).state) is waits
 

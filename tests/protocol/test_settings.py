@@ -17,19 +17,40 @@ from workbench.protocol.settings import LEARNER_KEYS, MERGE_KEYS, POLICY_KEYS
 T = 2
 CLASSES: dict[str, dict[str, Any]] = {
     "policy": {
-        "quorum": 2, "eligibility": "paced", "grace": "all", "grace_s": 1.0, "grace_gamma": 0.1,
-        "grace_cap_steps": 2.0, "pull_limit_min_s": 0.5, "guard_nonfinite": False,
-        "guard_norm": 4.0, "guard_cosine": True, "quarantine_after": 2,
-        "global_batch": 8, "accumulation_max": 2, "max_staleness": 3, "early_pull": False,
+        "quorum": 2,
+        "eligibility": "paced",
+        "grace": "all",
+        "grace_s": 1.0,
+        "grace_gamma": 0.1,
+        "grace_cap_steps": 2.0,
+        "pull_limit_min_s": 0.5,
+        "guard_nonfinite": False,
+        "guard_norm": 4.0,
+        "guard_cosine": True,
+        "quarantine_after": 2,
+        "global_batch": 8,
+        "accumulation_max": 2,
+        "max_staleness": 3,
+        "early_pull": False,
     },
     "arithmetic": {
-        "merge": "mean", "weights": "uniform", "outer": "sgd", "outer_rate": 0.1, "outer_momentum": 0.2,
-        "codec": "bf16", "correct": "mixing",
+        "merge": "mean",
+        "weights": "uniform",
+        "outer": "sgd",
+        "outer_rate": 0.1,
+        "outer_momentum": 0.2,
+        "codec": "bf16",
+        "correct": "mixing",
     },
     "learner": {
-        "fold": "blend", "fold_alpha": 0.25, "lead": 3, "inner.rate": 1e-4, "inner.batch": 4, "inner.accumulation": 2,
+        "fold": "blend",
+        "fold_alpha": 0.25,
+        "lead": 3,
+        "inner.rate": 1e-4,
+        "inner.batch": 4,
+        "inner.accumulation": 2,
     },
-}  # fmt: skip
+}
 
 
 def test_every_live_setting_is_of_a_class_and_every_other_is_fixed() -> None:
@@ -57,11 +78,26 @@ def test_each_setting_lands_in_its_class(name: str) -> None:
     assert book.in_force().keys() == {*POLICY_KEYS, *MERGE_KEYS, *LEARNER_KEYS}
 
 
-@pytest.mark.parametrize("values", [
-    {"quorum": 0}, {"quorum": 3}, {"quorum": 1.5}, {"quorum": True}, {"grace": "some"}, {"grace_gamma": 1.5},
-    {"grace_s": float("nan")}, {"guard_nonfinite": "yes"}, {"lead": -1}, {"lead": 1.5}, {"inner.batch": 2.5},
-    {"merge": "geomedian"}, {"nothing": 1}, {"pull_limit_min_s": 3.0}, {"quorum": 1, "merge": "none"},
-])  # fmt: skip
+@pytest.mark.parametrize(
+    "values",
+    [
+        {"quorum": 0},
+        {"quorum": 3},
+        {"quorum": 1.5},
+        {"quorum": True},
+        {"grace": "some"},
+        {"grace_gamma": 1.5},
+        {"grace_s": float("nan")},
+        {"guard_nonfinite": "yes"},
+        {"lead": -1},
+        {"lead": 1.5},
+        {"inner.batch": 2.5},
+        {"merge": "geomedian"},
+        {"nothing": 1},
+        {"pull_limit_min_s": 3.0},
+        {"quorum": 1, "merge": "none"},
+    ],
+)
 def test_what_is_not_possible_is_refused_whole(values: dict[str, Any]) -> None:
     config = config_of()
     book, before = settings_book_of(config), settings_book_of(config)

@@ -29,10 +29,21 @@ def asked(talk: Talk) -> list[tuple[int, int]]:
 def state_of(puppet: Puppet, number: int, snapshot: bool = False, handle: int = 77) -> msg.StateCopy:
     facts = {"c_tokens": [0]} if snapshot else {}
     return msg.StateCopy(
-        learner=puppet.learner, incarnation=puppet.incarnation, number=number, snapshot=snapshot, copied=puppet.seq,
-        step=puppet.n, base=list(puppet.base), digest=5, nbytes=400, origin=puppet.seq, clock=puppet.clock,
-        records=puppet.attach(), facts=facts, handle=handle,
-    )  # fmt: skip
+        learner=puppet.learner,
+        incarnation=puppet.incarnation,
+        number=number,
+        snapshot=snapshot,
+        copied=puppet.seq,
+        step=puppet.n,
+        base=list(puppet.base),
+        digest=5,
+        nbytes=400,
+        origin=puppet.seq,
+        clock=puppet.clock,
+        records=puppet.attach(),
+        facts=facts,
+        handle=handle,
+    )
 
 
 def marks(talk: Talk, learner: int, snapshot: int) -> None:
@@ -64,7 +75,7 @@ def test_a_state_that_does_not_come_whole_is_asked_of_the_next_peer() -> None:
     assert passed.handle == 77 and passed.number == again
 
 
-def test_a_part_that_does_not_come_whole_gives_the_snapshot_up() -> None:
+def test_a_part_that_does_not_come_whole_gives_the_checkpoint_up() -> None:
     talk = begun()
     talk.give(ev.CheckpointRequested("test"))
     marks(talk, 0, 1)
@@ -75,7 +86,7 @@ def test_a_part_that_does_not_come_whole_gives_the_snapshot_up() -> None:
     assert not [o for o in talk.orders if isinstance(o, KeepCheckpointPart)]
 
 
-def test_a_snapshot_of_which_every_learner_is_gone_is_given_up() -> None:
+def test_a_checkpoint_of_which_every_learner_is_gone_is_given_up() -> None:
     talk = begun()
     talk.give(ev.CheckpointRequested("test"))
     for learner in range(2):
@@ -85,7 +96,7 @@ def test_a_snapshot_of_which_every_learner_is_gone_is_given_up() -> None:
     assert talk.state.snapshot is None
 
 
-def test_a_joiner_waits_for_the_cut_of_a_snapshot_and_not_for_the_disk() -> None:
+def test_a_joiner_waits_for_the_cut_of_a_checkpoint_and_not_for_the_disk() -> None:
     talk = begun(learners=3, recovery="peer")
     talk.state.merges = 1
     talk.give(ev.CheckpointRequested("test"), SECOND // 10)

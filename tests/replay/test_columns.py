@@ -33,7 +33,9 @@ class Mutation(NamedTuple):
 
 def more(value: Any) -> Any:
     """Another number or truth value."""
-    return not value if isinstance(value, bool) else value + 1 if isinstance(value, int) else value * 1.5
+    if isinstance(value, bool):
+        return not value
+    return value + 1 if isinstance(value, int) else value * 1.5
 
 
 def word(*pairs: str) -> Change:
@@ -105,9 +107,16 @@ CASES = [(kind, column) for kind, columns in COLUMNS_READ.items() for column in 
 def run(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Live:
     """Few steps, but every rule that a column could matter for."""
     config = config_of(
-        corpus_path, learners=2, rounds=24, period=3, fragments=2, fold="blend", quorum=2,
-        virtual=VirtualConfig(merge_s=0.05), recovery="peer",
-    )  # fmt: skip
+        corpus_path,
+        learners=2,
+        rounds=24,
+        period=3,
+        fragments=2,
+        fold="blend",
+        quorum=2,
+        virtual=VirtualConfig(merge_s=0.05),
+        recovery="peer",
+    )
     changes: Changes = [(0.9, {"inner.rate": 5e-3}), (1.3, {"fold": "delay_corrected"})]
     faults = [
         Fault("nan", int(0.95 * SECOND), learner=0, count=1),
@@ -209,8 +218,12 @@ def _scrubbed(record: Record) -> Record:
     read = COLUMNS_READ[Kind(record.kind)] if belongs else ()
     columns = dict(msgspec.structs.asdict(record))
     for name, value in columns.items():
-        if name not in (*ALWAYS_READ, "detail", *read):
-            columns[name] = "something else" if isinstance(value, str) else -77 if isinstance(value, int) else None
+        if name in (*ALWAYS_READ, "detail", *read):
+            continue
+        if isinstance(value, str):
+            columns[name] = "something else"
+        else:
+            columns[name] = -77 if isinstance(value, int) else None
     keys = {column.split(".")[1] for column in read if column.startswith("detail.")} | {"measures"}
     detail = {key: value if key in keys else "something else" for key, value in record.detail.items()}
     if record.kind == Kind.SETTING_APPLIED and belongs:

@@ -8,7 +8,7 @@ import pytest
 
 import workbench as wb
 from tests.replay.runs import SECOND, config_of, live, replayed
-from tests.replay.what_if.conftest import check, told
+from tests.replay.what_if.conftest import check, train_parent
 from tests.virtual.worlds import finished, of_kind, world_of
 from workbench.config import ConfigError, InnerConfig, RunConfig
 from workbench.faults.kinds import Fault
@@ -17,7 +17,7 @@ from workbench.protocol.records import Kind, process_of
 
 def test_the_others_take_the_share_of_a_killed_learner(corpus_path: Path, tmp_path: Path) -> None:
     kill = Fault("kill", int(1.5 * SECOND), learner=1, for_ns=2 * SECOND)
-    parent = told(
+    parent = train_parent(
         corpus_path, tmp_path / "run", [kill], rounds=48, global_batch=3, inner=InnerConfig(batch=1, rate=1e-2)
     )
     records = parent.run.records

@@ -10,7 +10,7 @@ import pytest
 
 import workbench as wb
 from tests.replay.runs import FAULTS, SECOND, config_of, live, replayed, tape_of
-from tests.replay.what_if.conftest import Told, check
+from tests.replay.what_if.conftest import ParentRun, check
 from tests.virtual.worlds import contributors, finished, of_kind, world_of
 from workbench.algorithms.flat_tensors import flatten, unflatten
 from workbench.config import ConfigError, RunConfig
@@ -99,7 +99,7 @@ def test_faults_and_live_changes_replay_and_take_a_what_if(elastic, tmp_path):
     assert replayed(run).bit_exact
     assert {r.detail.get("rate_scale", 1.0) for r in run.records if r.kind == Kind.MERGED} == {1.0, 0.5}
     assert [r.detail["values"] for r in run.records if r.kind == Kind.SETTING_REFUSED] == [{"lead": None}]
-    parent = Told(run, tmp_path / "run", tape_of(run, tmp_path / "run"))
+    parent = ParentRun(run, tmp_path / "run", tape_of(run, tmp_path / "run"))
     check(wb.what_if(parent.tape, weights="uniform", codec="bf16", out=tmp_path / "child"), parent)
 
 

@@ -36,8 +36,11 @@ def test_the_machine_makes_the_same_journal_again_from_the_tape(run: Live, tmp_p
     report = rerun_machines(tape)
     assert report.equal, report.first_difference
     assert (report.records, report.compared, report.inputs, report.lives) == (
-        len(run.records), len(run.records), len(run.inputs), 2,
-    )  # fmt: skip
+        len(run.records),
+        len(run.records),
+        len(run.inputs),
+        2,
+    )
     assert rerun_machines(tmp_path / "run") == report
     kinds = {Kind(record.kind) for record in run.records}
     assert kinds >= {Kind.ROUND_RESTARTED, Kind.SELF_STOPPED, Kind.LEARNER_LOST, Kind.SETTING_CHANGED}
@@ -105,7 +108,7 @@ def killed_in_mid_input(run: Live) -> tuple[list[Record], list[Input], int]:
     return [*records, *msgspec.convert(msgspec.to_builtins(appended), list[Record])], inputs, first
 
 
-def test_a_life_that_ended_between_two_writes_of_one_input_is_whole(run: Live) -> None:
+def test_an_incarnation_that_ended_between_two_writes_of_one_input_is_whole(run: Live) -> None:
     run = run._replace(log=[(i, r) for i, r in run.log if not any(x.kind == Kind.SYNCER_STARTED for x in r[1:])])
     starts = [i for i, (_, records) in enumerate(run.log) if any(r.kind == Kind.SYNCER_STARTED for r in records)]
     run = run._replace(log=run.log[: starts[1]])

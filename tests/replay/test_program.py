@@ -25,8 +25,16 @@ def step(seq: int, n: int) -> Record:
 
 def fold(seq: int, n: int, version: int) -> Record:
     detail = {"reference": -1}
-    return record(Kind.UPDATE_FOLDED, seq, fragment=0, version=version, base_version=version - 1, step=n,
-                  reason="overwrite", detail=detail)  # fmt: skip
+    return record(
+        Kind.UPDATE_FOLDED,
+        seq,
+        fragment=0,
+        version=version,
+        base_version=version - 1,
+        step=n,
+        reason="overwrite",
+        detail=detail,
+    )
 
 
 def capture(seq: int, n: int, base: int, round_: int = 1) -> Record:
@@ -105,9 +113,10 @@ def _captures_late(run: Live) -> tuple[list[Record], int]:
     for merge in [r for r in run.records if r.kind == Kind.MERGED]:
         for learner, n in zip(merge.detail["learners"], merge.detail["steps_captured"], strict=True):
             at = next(
-                i for i, r in enumerate(records)
+                i
+                for i, r in enumerate(records)
                 if (r.kind, r.process, r.round, r.step) == (Kind.FRAGMENT_CAPTURED, process_of(learner), merge.round, n)
-            )  # fmt: skip
+            )
             target = next(i for i, r in enumerate(records) if r.kind == Kind.MERGED and r.round == merge.round)
             between = records[at + 1 : target]
             moved += any(r.kind == Kind.STEP_ENDED and r.process == process_of(learner) for r in between)

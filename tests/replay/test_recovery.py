@@ -36,7 +36,7 @@ def test_a_state_from_a_peer_is_adopted_and_replayed(corpus_path: Path) -> None:
 
 
 @pytest.mark.parametrize("fold", ["overwrite", "delay_corrected"])
-def test_a_run_that_goes_back_to_a_snapshot_replays(corpus_path: Path, tmp_path: Path, fold: str) -> None:
+def test_a_run_that_goes_back_to_a_checkpoint_replays(corpus_path: Path, tmp_path: Path, fold: str) -> None:
     config = config_of(corpus_path, rounds=40, recovery="peer", fold=fold, snapshot_every=10, codec="bf16")
     run = live(config, KILLS, snapshots=tmp_path / "snapshots", losses=[(2.6, 0.2, True), (3.4, 0.1, False)])
     assert count(run, Kind.RESTORED) >= 3, "the syncer, and the learners that lived when it was taken"

@@ -16,17 +16,26 @@ RULES: dict[str, dict[str, Any]] = {
     "mean": {"merge": "mean", "quorum": 2},
     "rda_sgd_bf16": {"outer": "sgd", "codec": "bf16", "eligibility": "paced"},
     # everybody is needed, so nobody may be quarantined
-    "blend_lock_step": {"fold": "blend", "lead": 0, "quorum": 3, "eligibility": "step", "grace": "all",
-                        "quarantine_after": 0},
+    "blend_lock_step": {
+        "fold": "blend",
+        "lead": 0,
+        "quorum": 3,
+        "eligibility": "step",
+        "grace": "all",
+        "quarantine_after": 0,
+    },
     "delay_corrected": {"fold": "delay_corrected", "grace": "fixed", "grace_s": 0.05},
     "delay_corrected_base": {"fold": "delay_corrected", "anchor": "base", "codec": "bf16", "merge": "mean"},
     "base_due": {"anchor": "base", "fold_at": "due", "fold": "blend", "fold_alpha": 0.25},
     "due_uniform": {"fold_at": "due", "weights": "uniform", "grace": "none", "overlap": 3},
     "whole_model": {"fragments": 1, "period": 3, "overlap": 0, "weights": "tokens", "outer_momentum": 0.0},
     "unguarded": {"guard_nonfinite": False, "fold": "delay_corrected", "fold_at": "due"},
-    "accumulated": {"inner": InnerConfig(optimizer="sgd", batch=1, accumulation=2, rate=0.1), "fragmentation": "layer",
-                    "fragments": 3},
-}  # fmt: skip
+    "accumulated": {
+        "inner": InnerConfig(optimizer="sgd", batch=1, accumulation=2, rate=0.1),
+        "fragmentation": "layer",
+        "fragments": 3,
+    },
+}
 
 
 @pytest.mark.parametrize("name", RULES)
@@ -54,8 +63,10 @@ def test_live_settings_replay_also_for_a_process_that_starts_after_the_change(co
     ]
     run = live(config_of(corpus_path, rounds=30), FAULTS, changes)
     applied = [r for r in run.records if r.kind == Kind.SETTING_APPLIED and r.process == 4]
-    lives = [r.incarnation for r in run.records if r.kind == Kind.STATE_ADOPTED and r.process == 4]
-    assert any(r.incarnation == lives[-1] for r in applied), "the restarted learner began with the old learning rate"
+    incarnations = [r.incarnation for r in run.records if r.kind == Kind.STATE_ADOPTED and r.process == 4]
+    assert any(r.incarnation == incarnations[-1] for r in applied), (
+        "the restarted learner began with the old learning rate"
+    )
     merges = [r for r in run.records if r.kind == Kind.MERGED]
     assert any(r.detail["fresh_outer"] and r.detail["outer"] == "nesterov" for r in merges)
     for order in ("journal", 3):

@@ -42,8 +42,9 @@ def tape(run: Live, folder: Path) -> xr.DataTree:
 def merges(tape: xr.DataTree) -> Iterator[tuple[int, int, int]]:
     """(merge, fragment, digest) of every merge."""
     table = tape["merges"].dataset
-    yield from zip(range(table.sizes["merge"]), table["fragment"].values.tolist(), table["digest"].values.tolist(),
-                   strict=True)  # fmt: skip
+    yield from zip(
+        range(table.sizes["merge"]), table["fragment"].values.tolist(), table["digest"].values.tolist(), strict=True
+    )
 
 
 def test_weights_as_of_every_merge_have_the_digests_of_the_tape(tape: xr.DataTree) -> None:

@@ -15,9 +15,14 @@ from tests.ray_cluster import cluster_of_two
 pytestmark = pytest.mark.slow
 
 SMALL: dict[str, Any] = {
-    "learners": 2, "rounds": 8, "period": 4, "fragments": 4, "eval_batches": 1, "inner.batch": 2,
+    "learners": 2,
+    "rounds": 8,
+    "period": 4,
+    "fragments": 4,
+    "eval_batches": 1,
+    "inner.batch": 2,
     "model": {"layers": 1, "width": 16, "heads": 2, "kv_heads": 1, "mlp": 32, "context": 16},
-}  # fmt: skip
+}
 
 
 @pytest.mark.timeout(1200)

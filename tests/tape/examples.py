@@ -24,10 +24,16 @@ class Script:
         clock[process] = clock.get(process, 0) + 1
         self.now += 1000
         return Record(
-            kind=int(kind), process=process, incarnation=fields.pop("incarnation", 0), seq=clock[process],
-            time_ns=self.now, clock=tuple(clock.get(i, 0) for i in range(max(clock) + 1)),
-            cause=None if cause is None else (cause.process, cause.seq), epoch=self.epoch, **fields,
-        )  # fmt: skip
+            kind=int(kind),
+            process=process,
+            incarnation=fields.pop("incarnation", 0),
+            seq=clock[process],
+            time_ns=self.now,
+            clock=tuple(clock.get(i, 0) for i in range(max(clock) + 1)),
+            cause=None if cause is None else (cause.process, cause.seq),
+            epoch=self.epoch,
+            **fields,
+        )
 
 
 def run_records(rounds: int = 3, learners: int = 2, fragments: int = 2, epoch: int = 0) -> list[Record]:
@@ -71,10 +77,22 @@ def _round(script: Script, t: int, p: int, version: int, learners: int) -> Itera
     for m in range(learners):
         stamp = script.now
         yield script(
-            Kind.STEP_ENDED, process_of(m), step=t, global_step=t, steps=1, tokens=512, value=5.0 - t,
-            detail={"batch": 8, "accumulation": 1, "start_ns": stamp,
-                    "end_ns": stamp + 9, "injected_ns": 7, "waited_ns": 3},
-        )  # fmt: skip
+            Kind.STEP_ENDED,
+            process_of(m),
+            step=t,
+            global_step=t,
+            steps=1,
+            tokens=512,
+            value=5.0 - t,
+            detail={
+                "batch": 8,
+                "accumulation": 1,
+                "start_ns": stamp,
+                "end_ns": stamp + 9,
+                "injected_ns": 7,
+                "waited_ns": 3,
+            },
+        )
     yield script(Kind.ROUND_OPENED, SYNCER, **names, version=version - 1, setting=1)
     used: list[int] = []
     for m in range(learners):
@@ -90,22 +108,51 @@ def _round(script: Script, t: int, p: int, version: int, learners: int) -> Itera
         used += [] if late else [m]
     n = len(used)
     yield script(
-        Kind.MERGED, SYNCER, **names, version=version, base_version=version - 1, tokens=512 * n, digest=77, setting=1,
+        Kind.MERGED,
+        SYNCER,
+        **names,
+        version=version,
+        base_version=version - 1,
+        tokens=512 * n,
+        digest=77,
+        setting=1,
         detail={
-            "learners": used, "steps_captured": [t] * n, "c_steps": [1] * n, "c_tokens": [512] * n,
-            "weights": [0.5] * n, "base_versions": [version - 1] * n, "norms": [0.25] * n, "cosines": [0.9] * n,
-            "digests": [900 + m for m in used], "norm": 0.3, "outer_digest": 88,
-            "first_ready_ns": 1, "quorum_ns": 2, "grace_ns": 3, "pull_ns": 4, "merge_ns": 5,
+            "learners": used,
+            "steps_captured": [t] * n,
+            "c_steps": [1] * n,
+            "c_tokens": [512] * n,
+            "weights": [0.5] * n,
+            "base_versions": [version - 1] * n,
+            "norms": [0.25] * n,
+            "cosines": [0.9] * n,
+            "digests": [900 + m for m in used],
+            "norm": 0.3,
+            "outer_digest": 88,
+            "first_ready_ns": 1,
+            "quorum_ns": 2,
+            "grace_ns": 3,
+            "pull_ns": 4,
+            "merge_ns": 5,
         },
-    )  # fmt: skip
+    )
     yield script(Kind.MERGE_COMMITTED, SYNCER, **names, version=version)
     for m in range(learners):
         sent = script(Kind.UPDATE_SENT, SYNCER, peer=process_of(m), version=version, **names)
         yield sent
         yield script(
-            Kind.UPDATE_FOLDED, process_of(m), cause=sent, **names, version=version, base_version=version - 1, step=t,
-            global_step=t, steps=1, tokens=512, reason="overwrite", detail={"reference": -1, "included": 1, "anew": 0},
-        )  # fmt: skip
+            Kind.UPDATE_FOLDED,
+            process_of(m),
+            cause=sent,
+            **names,
+            version=version,
+            base_version=version - 1,
+            step=t,
+            global_step=t,
+            steps=1,
+            tokens=512,
+            reason="overwrite",
+            detail={"reference": -1, "included": 1, "anew": 0},
+        )
 
 
 def checkpoint_records(epoch: int = 0) -> list[Record]:

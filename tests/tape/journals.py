@@ -164,14 +164,19 @@ class Fleet:
         self.version[p] += 1
         self.round += 1
         self.emit(
-            Kind.MERGED, SYNCER, fragment=p, round=self.round, version=self.version[p], tokens=sum(tokens),
+            Kind.MERGED,
+            SYNCER,
+            fragment=p,
+            round=self.round,
+            version=self.version[p],
+            tokens=sum(tokens),
             detail={
                 "learners": [c.learner for c in used],
                 "steps_captured": [c.step for c in used],
                 "c_steps": [len(c.held) for c in used],
                 "c_tokens": tokens,
             },
-        )  # fmt: skip
+        )
 
     def fold(self, m: int, p: int) -> None:
         rule = self.random.choice(("overwrite", "blend", "delay_corrected"))
@@ -181,9 +186,18 @@ class Fleet:
         last = merged[-1] if rule == "delay_corrected" and merged else -1
         tokens = sum(reference.tokens[m][n] for n in held)
         self.emit(
-            Kind.UPDATE_FOLDED, process_of(m), fragment=p, version=self.version[p], base_version=self.base[m][p],
-            step=self.n[m], steps=len(held), tokens=tokens, value=alpha, reason=rule, detail={"reference": last},
-        )  # fmt: skip
+            Kind.UPDATE_FOLDED,
+            process_of(m),
+            fragment=p,
+            version=self.version[p],
+            base_version=self.base[m][p],
+            step=self.n[m],
+            steps=len(held),
+            tokens=tokens,
+            value=alpha,
+            reason=rule,
+            detail={"reference": last},
+        )
         healing, self.base[m][p] = self.base[m][p] < 0, self.version[p]
         end = self.n[m]
         if healing:

@@ -120,10 +120,15 @@ class _Shift:
 
     def _detail(self, detail: dict[str, Any], lap: int) -> dict[str, Any]:
         by = {
-            "incarnation": self.incarnations, "fault": self.faults, "round": self.steps, "reference": self.steps,
-            "steps_captured": self.steps, "base_versions": self.versions, "base": self.versions,
+            "incarnation": self.incarnations,
+            "fault": self.faults,
+            "round": self.steps,
+            "reference": self.steps,
+            "steps_captured": self.steps,
+            "base_versions": self.versions,
+            "base": self.versions,
             "stamp": self.versions,
-        }  # fmt: skip
+        }
         by |= dict.fromkeys((key for key in detail if key.endswith("_ns") and key not in DURATIONS), self.time_ns)
         return {key: _later(value, lap * by[key]) if key in by else value for key, value in detail.items()}
 

@@ -85,14 +85,30 @@ def journals(draw: st.DrawFn, max_records: int = 25) -> list[Record]:
             cause = (sender.process, sender.seq)
         result.append(
             Record(
-                kind=int(kind), process=process, incarnation=draw(st.integers(0, 3)), seq=seqs[process],
-                time_ns=draw(INT64), clock=tuple(draw(st.lists(st.integers(0, 2**62), max_size=9))), cause=cause,
-                peer=draw(st.integers(-1, 8)), fragment=draw(SMALL), round=draw(SMALL), version=draw(SMALL),
-                base_version=draw(INT64), step=draw(SMALL), global_step=draw(INT64), steps=draw(SMALL),
-                tokens=draw(INT64), value=draw(FLOATS), reason=draw(WORDS), digest=draw(DIGEST), setting=draw(SMALL),
-                epoch=draw(st.integers(0, 2)), detail=draw(_TYPED.get(kind, LOOSE_DETAILS) | LOOSE_DETAILS),
+                kind=int(kind),
+                process=process,
+                incarnation=draw(st.integers(0, 3)),
+                seq=seqs[process],
+                time_ns=draw(INT64),
+                clock=tuple(draw(st.lists(st.integers(0, 2**62), max_size=9))),
+                cause=cause,
+                peer=draw(st.integers(-1, 8)),
+                fragment=draw(SMALL),
+                round=draw(SMALL),
+                version=draw(SMALL),
+                base_version=draw(INT64),
+                step=draw(SMALL),
+                global_step=draw(INT64),
+                steps=draw(SMALL),
+                tokens=draw(INT64),
+                value=draw(FLOATS),
+                reason=draw(WORDS),
+                digest=draw(DIGEST),
+                setting=draw(SMALL),
+                epoch=draw(st.integers(0, 2)),
+                detail=draw(_TYPED.get(kind, LOOSE_DETAILS) | LOOSE_DETAILS),
             )
-        )  # fmt: skip
+        )
     return result
 
 

@@ -41,8 +41,8 @@ def one_line(path: Path, match: str) -> None:
 
 
 def test_damage_says_what_to_type(closed: Path, tape: Path, tmp_path: Path) -> None:
-    snapshot = max((tape / "snapshots").iterdir(), key=lambda path: path.stat().st_size)
-    snapshot.unlink()
+    checkpoint = max((tape / "snapshots").iterdir(), key=lambda path: path.stat().st_size)
+    checkpoint.unlink()
     message = "is damaged, .*: a file of it is missing; .*, "
     one_line(tape, f"{message}restore a copy of it: there is no journal beside it from which it could be rebuilt$")
     shutil.copy(closed / "journal", tmp_path / "journal")

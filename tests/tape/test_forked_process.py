@@ -42,8 +42,12 @@ def test_a_forked_child_is_told_how_to_start_and_does_not_wait_for_ever(closed: 
     environment = {**os.environ, "PYTHONPATH": str(Path(__file__).parents[2])}
     done = subprocess.run(
         [sys.executable, "-W", "ignore", str(script), str(closed)],
-        capture_output=True, text=True, timeout=200, check=True, env=environment,
-    )  # fmt: skip
+        capture_output=True,
+        text=True,
+        timeout=200,
+        check=True,
+        env=environment,
+    )
     forked_early, forked_after_import, first, forked, spawned = done.stdout.splitlines()
     assert first == spawned == forked_early
     assert forked_after_import == forked

@@ -90,7 +90,7 @@ def test_every_column_is_filled_by_some_kind(tmp_path: Path) -> None:
     assert unfilled == []
 
 
-def test_snapshots_have_a_row_for_each_process_and_their_fate(tmp_path: Path) -> None:
+def test_checkpoints_have_a_row_for_each_process_and_their_fate(tmp_path: Path) -> None:
     rows = open_tape(written(tmp_path / "run", checkpoint_records()))["snapshots"].dataset
     columns = ("snapshot", "learner", "step", "seq", "digest", "bytes", "fate")
     actual = list(zip(*(rows[name].values.tolist() for name in columns), strict=True))

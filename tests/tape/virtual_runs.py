@@ -65,10 +65,13 @@ class Looks:
         whole = {
             m: msgspec.convert(msgspec.to_builtins(process.machine.state), LearnerState)
             for m, process in world.learners.items()
-            if alive and process.alive and process.machine.state.has_state
+            if alive
+            and process.alive
+            and process.machine.state.has_state
             and process.machine.state.adopting is None
-            and m in state.members and state.members[m].known_seq == process.machine.state.seq
-        }  # fmt: skip
+            and m in state.members
+            and state.members[m].known_seq == process.machine.state.seq
+        }
         syncer = _copied(state) if alive else None
         self.taken.append(Look(len(world.records), syncer, whole))
 

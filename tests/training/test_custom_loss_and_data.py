@@ -58,7 +58,7 @@ def config_of(**settings: Any) -> RunConfig:
     return build(asked({**small, **settings}))
 
 
-def test_a_model_of_ones_own_learns_and_replays_bit_for_bit(corpus_path: Path) -> None:
+def test_a_custom_model_learns_and_replays_bit_for_bit(corpus_path: Path) -> None:
     config = config_of(model=net, data=waves, **{"model.own.width": 16})
     assert [(t.name, t.shape) for t in manifest(config.model)] == [
         ("hidden.b", (16,)),

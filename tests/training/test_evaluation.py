@@ -14,7 +14,7 @@ from workbench.training.initial_weights import initial_weights
 from workbench.training.program import TrainingProgram, compiled_loss, run_header
 
 
-def test_validation_loss_is_the_mean_over_the_heldout_batches(config: RunConfig, program: TrainingProgram) -> None:
+def test_validation_loss_is_the_mean_over_the_validation_batches(config: RunConfig, program: TrainingProgram) -> None:
     from workbench.algorithms.rng import sub_seed
 
     model = build(config.model, sub_seed(config.seed, "weights"))

@@ -238,7 +238,7 @@ def test_real_processes_with_a_kill_and_a_resume_replay_bit_for_bit(config, tmp_
 
 @pytest.mark.usefixtures("real_processes")
 @pytest.mark.slow
-def test_a_learner_started_by_hand_over_two_hosts_has_the_frozen_tensors(port, tmp_path):  # noqa: F811
+def test_a_standalone_learner_over_two_hosts_has_the_frozen_tensors(port, tmp_path):  # noqa: F811
     hand = ByHand(tmp_path, learners=1, lead=12, **{"inner.mesh": "data=2", "model.frozen": SETTINGS["model.frozen"]})
     try:
         over = ("--coordinator", f"tcp://127.0.0.1:{port}", "--host")

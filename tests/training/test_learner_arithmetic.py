@@ -195,7 +195,7 @@ def test_fault_acts_on_what_is_sent_and_not_on_the_learner(arithmetic: LearnerAr
     assert arithmetic.capture(0, 1, "f32").digest == digest(before)
 
 
-def test_moments_are_kept_across_folds_and_forgotten_on_request(
+def test_opt_state_is_kept_across_folds_and_forgotten_on_request(
     arithmetic: LearnerArithmetic, config: RunConfig
 ) -> None:
     arithmetic.step(1, 1)
@@ -220,7 +220,7 @@ def test_state_of_a_peer_continues_like_the_peer(
     assert joiner.digest() == arithmetic.digest()
 
 
-def test_moments_of_another_optimizer_are_refused(arithmetic: LearnerArithmetic) -> None:
+def test_opt_state_of_another_optimizer_is_refused(arithmetic: LearnerArithmetic) -> None:
     with pytest.raises(ValueError, match=r"moments with 1 arrays came; expected .* 'adamw'"):
         arithmetic.load_opt_state([np.zeros(3, np.float32)])
 
@@ -259,7 +259,7 @@ def test_update_that_was_prepared_folds_like_one_that_was_not(config: RunConfig,
     assert len(digests) == 1
 
 
-def test_a_renewed_learner_has_what_it_last_folded_and_fresh_moments(
+def test_a_renewed_learner_has_what_it_last_folded_and_a_fresh_opt_state(
     arithmetic: LearnerArithmetic, config: RunConfig
 ) -> None:
     theta, first = fragment_like(config, 0, 0.3), initial_weights(config)

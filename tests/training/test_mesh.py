@@ -27,7 +27,7 @@ from workbench.training.program import TrainingProgram
 small = {"model.layers": 1, "model.width": 16, "model.heads": 2, "model.kv_heads": 2, "model.mlp": 32,
          "model.context": 16, "inner.batch": 4, "fragments": 2, "period": 4, "learners": 2, "rounds": 6,
          "eval_every": 0}
-told = {}
+report = {}
 for mesh in ("data=4", "", "data=2,model=2"):  # the first makes four devices
     config = wb.RunConfig().set({**small, "inner.mesh": mesh})
     program = TrainingProgram(config, open_text(config.data))
@@ -37,26 +37,29 @@ for mesh in ("data=4", "", "data=2,model=2"):  # the first makes four devices
     learner.fold(0, learner.weights()[0], 1, "blend", 0.5, None)
     losses += [learner.step(n, n).loss for n in range(5, 9)]
     parts = max(leaf.size // leaf.addressable_shards[0].data.size for leaf in learner.trainer.opt_state())
-    told[mesh] = {"losses": losses, "parts": parts}
+    report[mesh] = {"losses": losses, "parts": parts}
 run = train_virtual(config, sys.argv[1])
-told["replay"] = wb.replay(sys.argv[1]).bit_exact
+report["replay"] = wb.replay(sys.argv[1]).bit_exact
 from tests.training.test_custom_models import config_of, learner_of, points
-told["custom"] = []
+report["custom"] = []
 for mesh in ("", "data=4"):
     settings = {"inner.mesh": mesh, "inner.accumulation": 2, "inner.donate": "always"}
     learner, program = learner_of(config_of("with_nnx", data=points, **settings))
     shard = program.put_batch(program.batch(0, 1)).data["x"].addressable_shards[0].data.shape
-    told["custom"].append({"shard": shard, "losses": [learner.step(n, n).loss for n in range(1, 4)]})
-print(json.dumps(told))
+    report["custom"].append({"shard": shard, "losses": [learner.step(n, n).loss for n in range(1, 4)]})
+print(json.dumps(report))
 """
 
 
 @pytest.mark.usefixtures("real_processes")
 def test_one_and_four_devices_agree_and_a_run_on_a_mesh_replays_bit_for_bit(tmp_path: Path) -> None:
     done = subprocess.run(
-        [sys.executable, "-c", SCRIPT, str(tmp_path / "run")], capture_output=True, text=True, check=False,
+        [sys.executable, "-c", SCRIPT, str(tmp_path / "run")],
+        capture_output=True,
+        text=True,
+        check=False,
         env={**os.environ, "XLA_FLAGS": SOON},
-    )  # fmt: skip
+    )
     assert done.returncode == 0, done.stderr[-2000:]
     report = json.loads(done.stdout.splitlines()[-1])
     assert report["replay"] is True

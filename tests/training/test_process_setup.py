@@ -91,7 +91,7 @@ def test_learners_split_the_memory_of_the_gpu_that_they_share(host):
     assert placement_line(tiny(3)).startswith("L0 on GPU 0, L1 on GPU 1, L2 on GPU 0 (NVIDIA H100 80GB HBM3)")
 
 
-def test_learners_by_hand_take_vacant_gpus_first(host):
+def test_standalone_learners_take_vacant_gpus_first(host):
     host("cuda", 2)
     seen = [process_variables(tiny(8), "learner", m, remote=True)["CUDA_VISIBLE_DEVICES"] for m in (0, 2, 5)]
     assert seen == ["GPU-0abc", "GPU-1abc", "GPU-1abc"]

@@ -16,9 +16,19 @@ from workbench.training.environment import VARIABLE, device_used, use_threads
 
 REPOSITORY = Path(__file__).parents[2]
 SMALL = (
-    "learners=2", "rounds=6", "period=6", "fragments=3", "eval_every=0", "model.layers=1", "model.width=16",
-    "model.heads=2", "model.kv_heads=1", "model.mlp=32", "model.context=16", "inner.batch=2",
-)  # fmt: skip
+    "learners=2",
+    "rounds=6",
+    "period=6",
+    "fragments=3",
+    "eval_every=0",
+    "model.layers=1",
+    "model.width=16",
+    "model.heads=2",
+    "model.kv_heads=1",
+    "model.mlp=32",
+    "model.context=16",
+    "inner.batch=2",
+)
 
 
 def test_a_used_device_keeps_its_threads() -> None:

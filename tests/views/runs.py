@@ -28,9 +28,9 @@ def nothing() -> Tables:
 
 def one_of_each() -> Tables:
     """One learner, one step, one merge, one evaluation."""
-    return tables_of_records([
-        began(0.0), joined(0, 0.0), step(0, 0.0, 0.5), arrived(0, 1, 0.6), merged(1, 0.7, 1, (0,)), ended(0.7),
-    ])  # fmt: skip
+    return tables_of_records(
+        [began(0.0), joined(0, 0.0), step(0, 0.0, 0.5), arrived(0, 1, 0.6), merged(1, 0.7, 1, (0,)), ended(0.7)]
+    )
 
 
 def arrived(learner: int, round_: int, time_s: float) -> Record:

@@ -27,7 +27,12 @@ from workbench.views.status import COLOURS, STATES, state_of
 EVIL = "<script>alert('x')</script>"
 GOING = {"state": "running", "number": 1, "connected": True, "healed": True, "counts": True, "step": 120, "loss": 3.25}
 STATUS: dict[str, Any] = {
-    "merges": 84, "rounds": 200, "phase": "running", "elapsed_s": 20.4, "val_loss": 3.21, "quorum": 1,
+    "merges": 84,
+    "rounds": 200,
+    "phase": "running",
+    "elapsed_s": 20.4,
+    "val_loss": 3.21,
+    "quorum": 1,
     "last_merge": {"round": 160, "fragment": 3, "time_s": 20.1, "learners": [0, 2]},
     "learners": [
         {"label": "L0", "learner": 0, **GOING, "behind": 0.2, "tokens_per_s": 1320.0},
@@ -35,7 +40,7 @@ STATUS: dict[str, Any] = {
         {"label": "L2", "learner": 2, **GOING, "number": 2, "acting": ["slow"]},
         {"label": "L3", "learner": 3, **GOING, "healed": False},
     ],
-}  # fmt: skip
+}
 
 
 def write_outcome(run: Path, code: int, line: str) -> None:
@@ -43,8 +48,8 @@ def write_outcome(run: Path, code: int, line: str) -> None:
     (run / OUTCOME_FILE).write_text(json.dumps({"code": code, "line": line}), encoding="utf-8")
 
 
-class Told(Run):
-    """A run that says what it is told to say."""
+class FakeRun(Run):
+    """A run with a given status."""
 
     def __init__(self, folder: Path, status: dict[str, Any] | None = None) -> None:
         super().__init__(create_run_folder(folder, to_toml(RunConfig())), None)
@@ -64,7 +69,7 @@ class Told(Run):
 
 
 def test_a_run_that_goes_on_has_a_row_for_each_learner_with_sign_word_and_colour(tmp_path: Path) -> None:
-    page = run_card(Told(tmp_path / "run", STATUS))
+    page = run_card(FakeRun(tmp_path / "run", STATUS))
     for state in ("training", "down", "slow", "syncing"):
         assert f">{STATES[state]}</span>{state}" in page and COLOURS[state] in page
     for words in ("84 of 200 merges", "3.210 nats", "round 160, fragment 3, of L0, L2", "1 restart", "1,320"):
@@ -79,10 +84,10 @@ def test_a_lost_quorum_says_who_is_missing() -> None:
 
 
 def test_a_run_that_starts_and_one_that_is_over_have_a_card_too(tmp_path: Path) -> None:
-    starting = Told(tmp_path / "a", STATUS)
+    starting = FakeRun(tmp_path / "a", STATUS)
     (starting.path / "control.json").unlink()
     assert "starting" in run_card(starting) and starting.looks == 0
-    over = Told(tmp_path / "b")
+    over = FakeRun(tmp_path / "b")
     write_outcome(over.path, 3, f"the disk is full {EVIL}")
     page = over._repr_html_()
     assert "✕" in page and "exit code 3" in page and "the disk is full &lt;script" in page
@@ -176,7 +181,7 @@ def test_a_bar_shows_that_there_is_something() -> None:
 
 
 def test_a_live_pane_looks_at_the_run_until_it_is_over(tmp_path: Path) -> None:
-    run = Told(tmp_path / "run", STATUS)
+    run = FakeRun(tmp_path / "run", STATUS)
 
     async def watch() -> tuple[str, str, int, int]:
         pane = run.live(every_s=0.1)
@@ -197,7 +202,7 @@ def test_a_live_pane_looks_at_the_run_until_it_is_over(tmp_path: Path) -> None:
 
 
 def test_without_a_loop_a_live_pane_shows_the_run_as_it_is(tmp_path: Path) -> None:
-    assert "84 of 200" in Told(tmp_path / "run", STATUS).live().object
+    assert "84 of 200" in FakeRun(tmp_path / "run", STATUS).live().object
 
 
 @pytest.mark.usefixtures("real_processes")

@@ -20,10 +20,20 @@ from workbench.views.palette import LIGHT
 @pytest.fixture(scope="module")
 def idle() -> Tables:
     """Two learners that step from 0 to 1 s and from 4 to 5 s; one of them alone at 2 s."""
-    return tables_of_records([
-        began(0.0), joined(0, 0.0), joined(1, 0.0), step(0, 0.0, 1.0, 1), step(1, 0.0, 1.0, 1), step(1, 2.0, 2.2, 2),
-        step(0, 4.0, 5.0, 2), step(1, 4.0, 5.0, 3), merged(1, 5.0, 1, (0, 1)), ended(5.0),
-    ])  # fmt: skip
+    return tables_of_records(
+        [
+            began(0.0),
+            joined(0, 0.0),
+            joined(1, 0.0),
+            step(0, 0.0, 1.0, 1),
+            step(1, 0.0, 1.0, 1),
+            step(1, 2.0, 2.2, 2),
+            step(0, 4.0, 5.0, 2),
+            step(1, 4.0, 5.0, 3),
+            merged(1, 5.0, 1, (0, 1)),
+            ended(5.0),
+        ]
+    )
 
 
 def window(low: float, high: float, *learners: int) -> LaneWindow:

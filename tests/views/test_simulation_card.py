@@ -12,10 +12,15 @@ from workbench.views.simulation_card import goodput_figure
 
 @pytest.mark.parametrize(
     "varied",
-    [{}, {"learners": [1, 8]}, {"learners": [1, 2], "mtbi_years": [1, 2], "method": ["decoupled", "data_parallel"]},
-     {"repair": ["10 s", "exponential 1 h"]}, {"mtbi_years": [0.5 + k for k in range(12)]}],
+    [
+        {},
+        {"learners": [1, 8]},
+        {"learners": [1, 2], "mtbi_years": [1, 2], "method": ["decoupled", "data_parallel"]},
+        {"repair": ["10 s", "exponential 1 h"]},
+        {"mtbi_years": [0.5 + k for k in range(12)]},
+    ],
     ids=lambda varied: "x".join(varied) or "none",
-)  # fmt: skip
+)
 def test_a_simulation_draws_itself(varied) -> None:
     results = wb.simulate(days=0.2, seeds=2, **varied)
     card = results._repr_html_()

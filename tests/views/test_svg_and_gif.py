@@ -46,9 +46,11 @@ def texts(svg: str) -> list[str]:
 def test_shapes_are_the_same_as_svg_and_as_pixels() -> None:
     evil = "<script>&"
     shapes: list[CanvasShape] = [
-        Box(10, 10, 20, 10, "#0072B2", tooltip=evil), Box(40, 10, 20, 20, "#ffffff", hatched=True),
-        Stroke(((0, 45), (100, 45)), "#D55E00", width=4), TextShape(10, 40, evil, "#000000"),
-    ]  # fmt: skip
+        Box(10, 10, 20, 10, "#0072B2", tooltip=evil),
+        Box(40, 10, 20, 20, "#ffffff", hatched=True),
+        Stroke(((0, 45), (100, 45)), "#D55E00", width=4),
+        TextShape(10, 40, evil, "#000000"),
+    ]
     picture = Canvas(100, 50, "#e7eaee", shapes, evil)
     svg = to_svg(picture)
     assert "<script" not in svg and texts(svg) == [evil]

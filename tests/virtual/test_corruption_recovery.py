@@ -23,18 +23,28 @@ def drawn(seed: int) -> Schedule:
     rng = random.Random(f"healing {seed}")
     learners, fragments = rng.randint(2, 4), rng.randint(1, 3)
     config: dict[str, Any] = {
-        "learners": learners, "rounds": ROUNDS, "period": fragments + rng.randint(0, 1), "fragments": fragments,
-        "overlap": 0, "lead": None, "quorum": rng.randint(1, learners - 1),
-        "fold": rng.choice(("overwrite", "delay_corrected")), "recovery": rng.choice(("peer", "peer", "fresh")),
-    }  # fmt: skip
+        "learners": learners,
+        "rounds": ROUNDS,
+        "period": fragments + rng.randint(0, 1),
+        "fragments": fragments,
+        "overlap": 0,
+        "lead": None,
+        "quorum": rng.randint(1, learners - 1),
+        "fold": rng.choice(("overwrite", "delay_corrected")),
+        "recovery": rng.choice(("peer", "peer", "fresh")),
+    }
     length = ROUNDS * config["period"] // fragments * 80 * MS
     faults = [
         Fault(
-            rng.choice(PART_KINDS), rng.randrange(300 * MS, length), rng.randrange(learners),
-            count=rng.choice((1, 1, 3)), part=rng.choice(PARTS), seed=rng.randrange(1000),
+            rng.choice(PART_KINDS),
+            rng.randrange(300 * MS, length),
+            rng.randrange(learners),
+            count=rng.choice((1, 1, 3)),
+            part=rng.choice(PARTS),
+            seed=rng.randrange(1000),
         )
         for _ in range(rng.randint(2, 5))
-    ]  # fmt: skip
+    ]
     faults += [
         Fault("kill", rng.randrange(300 * MS, length), rng.randrange(learners), rng.randrange(20 * MS, SECOND))
         for _ in range(rng.randint(1, 3))

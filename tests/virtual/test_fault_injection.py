@@ -103,7 +103,10 @@ def test_wrong_shapes_and_corrupt_bytes_are_dropped_and_scaled_updates_are_not()
     applied = {(r.detail["round"], r.reason) for r in of_kind(world, Kind.FAULT_APPLIED)}
     dropped = {r.round: r.reason for r in of_kind(world, Kind.FRAGMENT_DROPPED)}
     assert {kind: dropped.get(t) for t, kind in applied} == {
-        "shape": "shape", "corrupt": "shape", "inf": "nonfinite", "scale": None
-    }  # fmt: skip
+        "shape": "shape",
+        "corrupt": "shape",
+        "inf": "nonfinite",
+        "scale": None,
+    }
     assert len(applied) == 8
     assert ends(world) == [(kind, "used_up") for kind in ("shape", "corrupt", "scale", "inf")]

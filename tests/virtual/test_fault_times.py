@@ -26,7 +26,7 @@ FAULTS = [
 ]
 
 
-def test_faults_strike_on_time_and_explain_missed_merges(tmp_path: Path) -> None:
+def test_faults_are_injected_on_time_and_explain_missed_merges(tmp_path: Path) -> None:
     tape = wb.train_virtual(out=tmp_path / "run", faults=FAULTS, **SETTINGS).tape
     np.testing.assert_allclose(tape.wb.fault_costs()["time_s"], [0.0, 1.2, 3.5], atol=1e-6)
     why = tape.wb.why(tape.wb.at(time_s=1.5).merges)

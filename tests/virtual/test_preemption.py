@@ -15,7 +15,7 @@ PLAIN: dict[str, Any] = {"learners": 3, "rounds": 16, "period": 8, "fragments": 
 CONFIG = config_of({"step_model": "fixed", "start_s": 0.2, "delay_s": 0.001}, **PLAIN)
 
 
-def told_to_go(notice_s: float, **changes: Any) -> tuple[World, dict[int, int]]:
+def preempted_world(notice_s: float, **changes: Any) -> tuple[World, dict[int, int]]:
     """A run in which a learner gets notice after two seconds, and the last step of each fragment to hand in then."""
     world = world_of(CONFIG.set(changes))
     world.run(until_ns=2 * SECOND)
@@ -27,7 +27,7 @@ def told_to_go(notice_s: float, **changes: Any) -> tuple[World, dict[int, int]]:
 
 @pytest.mark.parametrize("changes", [{"fold_at": "due"}, {"lead": 0, "quorum": 3}])
 def test_a_preempted_learner_leaves_once_its_work_is_merged(changes: dict[str, Any]) -> None:
-    world, had = told_to_go(30.0, **changes)
+    world, had = preempted_world(30.0, **changes)
     (left,) = [r for r in of_kind(world, Kind.LEARNER_LOST) if r.reason == "left"]
     assert (left.peer, left.detail) == (process_of(1), {"who": "SIGTERM"})
     before = [r for r in of_kind(world, Kind.MERGED) if 1 in r.detail["learners"] and r.time_ns < left.time_ns]
@@ -38,7 +38,7 @@ def test_a_preempted_learner_leaves_once_its_work_is_merged(changes: dict[str, A
 
 
 def test_a_preempted_learner_on_short_notice_leaves_before_the_deadline() -> None:
-    world, _ = told_to_go(0.25)
+    world, _ = preempted_world(0.25)
     (left,) = [r for r in of_kind(world, Kind.LEARNER_LOST) if r.reason == "left"]
     assert 2.15 * SECOND < left.time_ns < 2.25 * SECOND
 

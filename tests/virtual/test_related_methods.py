@@ -173,8 +173,13 @@ def test_adloco_matches_its_formula():
             x[members] = shares @ x[members] - 0.5 * (mean + 0.5 * momenta[members[0]])
             variance = batch / (count - 1) * count * shares @ np.square(deltas[members] - mean).sum(axis=1)
             request = max(batch, math.ceil(variance / (count * eta**2 * (mean @ mean))))
-            size = (batch_max, min(math.ceil(request / batch_max), 4)) if request > 2 * batch_max else (batch_max, 1)
-            sizes = [(size if request > BATCH else (BATCH, 1)) if m in members else sizes[m] for m in range(LEARNERS)]
+            if request <= BATCH:
+                size = (BATCH, 1)
+            elif request <= 2 * batch_max:
+                size = (batch_max, 1)
+            else:
+                size = (batch_max, min(math.ceil(request / batch_max), 4))
+            sizes = [size if m in members else sizes[m] for m in range(LEARNERS)]
         if phase + 1 == merge_every:
             instances = [list(range(LEARNERS))]
     assert run.params == close(x.mean(axis=0))

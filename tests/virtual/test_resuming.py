@@ -156,7 +156,7 @@ def test_a_run_that_was_ended_in_order_goes_on(text: Path, tmp_path: Path) -> No
     assert check(tmp_path / "run") == [0]
 
 
-def test_damaged_slots_go_back_to_the_newest_snapshot(lost: Path) -> None:
+def test_damaged_slots_go_back_to_the_newest_checkpoint(lost: Path) -> None:
     run = lost
     newest = checkpoint_numbers(resumable(run))[-1]
     RunFolder(run).slots.unlink()
@@ -166,7 +166,7 @@ def test_damaged_slots_go_back_to_the_newest_snapshot(lost: Path) -> None:
     assert {r.value for r in restored} == {float(newest)}
 
 
-def test_a_snapshot_that_is_asked_for_rolls_tokens_back(lost: Path) -> None:
+def test_a_checkpoint_that_is_asked_for_rolls_tokens_back(lost: Path) -> None:
     run = lost
     first = checkpoint_numbers(resumable(run))[0]
     with pytest.raises(ConfigError, match=r"there is no checkpoint 99 .*there are: 1, 2"):
@@ -180,7 +180,7 @@ def test_a_snapshot_that_is_asked_for_rolls_tokens_back(lost: Path) -> None:
     assert ledger.totals()["tokens_rolled_back"] > 0
 
 
-def test_without_slots_and_without_a_snapshot_nothing_can_go_on(text: Path, tmp_path: Path) -> None:
+def test_without_slots_and_without_a_checkpoint_nothing_can_go_on(text: Path, tmp_path: Path) -> None:
     run = lost_run(text, tmp_path / "run", merges=4)
     RunFolder(run).slots.unlink()
     with pytest.raises(ConfigError, match="no checkpoint; start a new run"):
@@ -233,7 +233,7 @@ def test_planned_faults_go_on_where_the_run_was_lost(faulty_run: Path) -> None:
     assert cut.time_ns > 0
 
 
-def test_back_at_a_snapshot_the_rest_of_the_plan_goes_on_too(text: Path, tmp_path: Path) -> None:
+def test_back_at_a_checkpoint_the_rest_of_the_plan_goes_on_too(text: Path, tmp_path: Path) -> None:
     run = lost_run(text, tmp_path / "run", 42, PLANNED, snapshot_every=10, snapshots_kept=0)
     resume_virtual(run, checkpoint_numbers(resumable(run))[0])
     assert check(run) == [0, 1]
@@ -250,7 +250,7 @@ def test_a_resume_can_leave_the_plan_out(faulty_run: Path) -> None:
     assert 2 not in merged[29] and 2 in merged[-1], "its link is whole again"
 
 
-def test_what_came_due_while_nothing_ran_is_skipped_and_said(lost: Path) -> None:
+def test_what_came_due_while_nothing_ran_is_skipped_and_reported(lost: Path) -> None:
     run = lost
     stored = resumable(run)
     due = FaultPlan((Fault("kill", 0, 1, 300 * MS, at_merge=stored.merges), Fault("kill", 0, 2, 300 * MS, at_merge=40)))

@@ -50,9 +50,10 @@ def test_by_the_first_rules_it_held_them_up(near: Course) -> None:
     assert run(config_of(), "200 ms", FIRST).merges_per_s < 0.9 * near.merges_per_s
 
 
-@pytest.mark.parametrize(("link", "step_s", "keys"), [
-    ("50 ms", 0.1, {"overlap": 4}), ("200 ms", 0.1, {"overlap": 9}), ("1 MB/s", 0.1, {"period": 24, "overlap": 9}),
-])  # fmt: skip
+@pytest.mark.parametrize(
+    ("link", "step_s", "keys"),
+    [("50 ms", 0.1, {"overlap": 4}), ("200 ms", 0.1, {"overlap": 9}), ("1 MB/s", 0.1, {"period": 24, "overlap": 9})],
+)
 def test_a_learner_on_a_slow_link_is_merged_where_the_overlap_has_room(
     link: str, step_s: float, keys: dict[str, int]
 ) -> None:

@@ -84,8 +84,10 @@ def test_a_syncer_that_is_down_hears_of_the_stop_when_it_is_back() -> None:
         short(0),
         config={**short(0).config, "recovery": "peer", "snapshot_every": 0, "snapshot_every_s": 0.0},
         faults=tuple(Fault("kill_syncer", int(at_s * SECOND), for_ns=SECOND // 2) for at_s in (0.5, 1.06)),
-        changes=(), losses=(ScheduledOutage(SECOND * 6 // 10, SECOND, False, True),), wanted_ns=(),
-    )  # fmt: skip
+        changes=(),
+        losses=(ScheduledOutage(SECOND * 6 // 10, SECOND, False, True),),
+        wanted_ns=(),
+    )
     world, _ = fuzzer.build(plain)
     world.run(until_ns=60 * SECOND)
     reasons = [r.reason for r in world.records if r.kind == Kind.SYNCER_STARTED]

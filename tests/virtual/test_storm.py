@@ -39,9 +39,9 @@ def storm() -> list[Record]:
 
 
 def test_storm_injects_the_promised_faults(storm: list[Record]) -> None:
-    found = storm_checks.injected(storm, long_s=3.0)
-    assert found.total() >= 60 and min(found[kind] for kind in ("kill", "stall", "cut")) >= 12
-    assert found["kill_syncer"] == 1 and storm_checks.two_down(storm) >= 4
+    counts = storm_checks.injected(storm, long_s=3.0)
+    assert counts.total() >= 60 and min(counts[kind] for kind in ("kill", "stall", "cut")) >= 12
+    assert counts["kill_syncer"] == 1 and storm_checks.two_down(storm) >= 4
 
 
 def test_no_gap_between_merges_is_longer_than_its_bound(storm: list[Record]) -> None:
@@ -50,9 +50,9 @@ def test_no_gap_between_merges_is_longer_than_its_bound(storm: list[Record]) -> 
 
 def test_the_books_balance_and_every_state_is_the_donors(storm: list[Record]) -> None:
     storm_checks.ledger_of(storm, CONFIG)
-    found = storm_checks.recoveries(storm)
-    assert len(found) >= 12
-    assert all(adopted.digest == left.digest for adopted, left in found)
+    recoveries = storm_checks.recoveries(storm)
+    assert len(recoveries) >= 12
+    assert all(adopted.digest == left.digest for adopted, left in recoveries)
 
 
 def test_participation_is_that_of_a_run_without_faults(storm: list[Record]) -> None:
@@ -63,10 +63,10 @@ def test_participation_is_that_of_a_run_without_faults(storm: list[Record]) -> N
 
 
 def test_after_a_kill_the_others_go_on_at_once(storm: list[Record]) -> None:
-    found = storm_checks.after_kills(storm)
-    print({name: round(seconds, 3) for name, seconds in found.items()})
+    delays_s = storm_checks.after_kills(storm)
+    print({name: round(seconds, 3) for name, seconds in delays_s.items()})
     steps = [r.detail["end_ns"] - r.detail["start_ns"] for r in storm_checks.of_kind(storm, Kind.STEP_ENDED)]
     step_s = sorted(steps)[len(steps) // 2] / storm_checks.SECOND
-    assert found["others merge"] < step_s * (1 + CONFIG.grace_cap_steps)
-    assert found["victim trains"] < DOWN_S + CONFIG.virtual.start_s + 1.0
-    assert found["victim is merged"] < found["victim trains"] + CONFIG.period * step_s
+    assert delays_s["others merge"] < step_s * (1 + CONFIG.grace_cap_steps)
+    assert delays_s["victim trains"] < DOWN_S + CONFIG.virtual.start_s + 1.0
+    assert delays_s["victim is merged"] < delays_s["victim trains"] + CONFIG.period * step_s

@@ -17,9 +17,16 @@ from workbench.virtual.train import train_virtual
 
 PAIRS = 3
 SHORT = {
-    "model.layers": 1, "model.width": 32, "model.mlp": 64, "model.context": 32, "inner.batch": 4,
-    "virtual.step_s": 0.6, "rounds": 450, "eval_every": 25, "snapshot_every_s": 0.0,
-}  # fmt: skip
+    "model.layers": 1,
+    "model.width": 32,
+    "model.mlp": 64,
+    "model.context": 32,
+    "inner.batch": 4,
+    "virtual.step_s": 0.6,
+    "rounds": 450,
+    "eval_every": 25,
+    "snapshot_every_s": 0.0,
+}
 """So that the five minutes of the storm are some 500 steps of each learner."""
 
 
@@ -35,6 +42,6 @@ def test_at_equal_merged_tokens_the_loss_is_within_the_spread_of_runs_without_fa
         config = wb.preset("storm").set({**SHORT, "seed": seed})
         calm.append(trained(tmp_path / f"calm-{seed}", config, NO_FAULTS))
         stormy.append(trained(tmp_path / f"storm-{seed}", config, load_faults(storm_checks.STORM, config)))
-    found = storm_checks.losses_at_equal_tokens(calm, stormy)
-    print(found)
-    assert found.difference <= found.spread
+    loss_gap = storm_checks.losses_at_equal_tokens(calm, stormy)
+    print(loss_gap)
+    assert loss_gap.difference <= loss_gap.spread

@@ -45,11 +45,14 @@ def runs(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
     return folder / "run", folder / "baseline"
 
 
-def test_a_baseline_has_the_joint_batch_the_tokens_and_the_yardstick_of_its_run(runs: tuple[Path, Path]) -> None:
+def test_a_baseline_has_the_joint_batch_the_tokens_and_the_validation_set_of_its_run(runs: tuple[Path, Path]) -> None:
     comparison = wb.compare(*runs)
     assert {name: row["equal"] for name, row in comparison.held.items() if name != "time_s"} == {
-        "tokens": True, "joint_batch": True, "steps": True, "yardstick": True,
-    }  # fmt: skip
+        "tokens": True,
+        "joint_batch": True,
+        "steps": True,
+        "yardstick": True,
+    }
     assert comparison.held["joint_batch"]["values"] == [STEP_TOKENS, STEP_TOKENS]
     assert comparison.cautions == []
     assert comparison.figures[0]["val_loss_first"] == comparison.figures[1]["val_loss_first"]

@@ -27,9 +27,17 @@ def records(last: float, digest: int = 0) -> list[Record]:
     fields = {name: getattr(two, name) for name in Record.__struct_fields__}
     two = Record(**{**fields, "digest": digest})
     return [
-        joined(0), began(), evaluated(0.1, 0, 6.0, 1), step(0, 0, 1), first_merge, evaluated(1.8, 1, 4.0, 2), step(0, 1, 2, 2),
-        two, evaluated(3.0, 2, last, 3), ended(4.0),
-    ]  # fmt: skip
+        joined(0),
+        began(),
+        evaluated(0.1, 0, 6.0, 1),
+        step(0, 0, 1),
+        first_merge,
+        evaluated(1.8, 1, 4.0, 2),
+        step(0, 1, 2, 2),
+        two,
+        evaluated(3.0, 2, last, 3),
+        ended(4.0),
+    ]
 
 
 def run(folder: Path, last: float, config: RunConfig = CONFIG, digest: int = 0, **header: object) -> Path:

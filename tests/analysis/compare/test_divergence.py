@@ -88,7 +88,7 @@ def test_a_run_that_ends_before_diverges_at_its_end(tape: xr.DataTree, tmp_path:
     assert divergence.event == read[0]
 
 
-def test_where_the_next_event_is_another_both_are_told(tape: xr.DataTree, tmp_path: Path) -> None:
+def test_where_the_next_event_is_another_both_are_reported(tape: xr.DataTree, tmp_path: Path) -> None:
     at = next(i for i, r in enumerate(RECORDS) if i > 200 and r.kind == Kind.UPDATE_FOLDED)
     learner = label_of(RECORDS[at].process)
     other = altered(RECORDS[at], kind=Kind.SETTING_APPLIED)

@@ -148,7 +148,7 @@ def test_the_parameters_are_those_of_the_model(model: ModelConfig) -> None:
     assert parameters_of(model) == sum(prod(tensor.shape) for tensor in manifest(model))
 
 
-def test_64_learners_on_2_cores_are_told_with_what_to_choose() -> None:
+def test_64_learners_on_2_cores_are_reported_with_what_to_choose() -> None:
     config = preset("tiny-4").set(learners=64)
     note = crowding(config, 2, 20 * GB)
     assert f"{memory_needed(config) / GB:.1f} GB" in note and "32 times" in note
@@ -161,6 +161,6 @@ def test_a_run_that_fits_is_not_commented(learners: int, cores: int) -> None:
     assert crowding(RunConfig(learners=learners), cores, 64 * GB) == ""
 
 
-def test_too_little_memory_is_told_on_many_cores() -> None:
+def test_too_little_memory_is_reported_on_many_cores() -> None:
     large = RunConfig(learners=8, model=ModelConfig(layers=12, width=1024, heads=16, kv_heads=16, mlp=4096))
     assert "GB free" in crowding(large, 64, 16 * GB)

@@ -1,4 +1,4 @@
-"""The syncer's hand in snapshots: one may begin with the news that the former lies on disk."""
+"""The syncer's part in checkpoints: one may begin with the news that the former lies on disk."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from workbench.supervisor import machine as machines
 from workbench.supervisor.events import ManagedProcess
 
 
-def test_the_end_of_one_snapshot_leaves_the_next_alone(tmp_path: Path) -> None:
+def test_the_end_of_one_checkpoint_leaves_the_next_alone(tmp_path: Path) -> None:
     fragmentation = Fragmentation((TensorSpec("weight", (4,), "float32", "vector"),), (0,), 1)
     arithmetic = SyncerArithmetic(fragmentation, [np.zeros(4, np.float32)])
     woken = threading.Event()
@@ -69,15 +69,15 @@ class Supervisor:
         self.messages.append(message)
 
 
-def test_a_snapshot_whose_keeper_died_is_written_by_the_next_one() -> None:
+def test_a_checkpoint_whose_writer_died_is_written_by_the_next_one() -> None:
     supervisor = Supervisor()
-    snapshots = CheckpointCoordinator(supervisor)
-    snapshots.write({"write_snapshot": 7})
+    coordinator = CheckpointCoordinator(supervisor)
+    coordinator.write({"write_snapshot": 7})
     assert supervisor.lines[0].sent == [{"write_snapshot": 7}]
-    snapshots.checkpoint_writer.alive = False
-    snapshots.ended()
+    coordinator.checkpoint_writer.alive = False
+    coordinator.ended()
     assert supervisor.lines[1].sent == [{"write_snapshot": 7}] and supervisor.messages == []
-    snapshots.checkpoint_writer.alive = False
-    snapshots.ended()
+    coordinator.checkpoint_writer.alive = False
+    coordinator.ended()
     assert [message["snapshot_written"] for message in supervisor.messages] == [7], "it ended two of them"
     assert len(supervisor.lines) == 2

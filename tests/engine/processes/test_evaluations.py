@@ -79,7 +79,7 @@ class Slow(NamedTuple):
     """A run, and what was printed while its settings changed."""
 
     path: Path
-    said: list[str]
+    stderr_lines: list[str]
 
 
 @pytest.fixture(scope="module")
@@ -120,4 +120,4 @@ def test_changes_say_who_asked_and_what_has_no_effect(slow: Slow) -> None:
         ("python", {"grace_s": 0.1}),
         ("night shift", {"quorum": 2}),
     ]
-    assert slow.said == ["workbench: grace_s has no effect with grace = adaptive"]
+    assert slow.stderr_lines == ["workbench: grace_s has no effect with grace = adaptive"]

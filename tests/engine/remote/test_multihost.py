@@ -170,9 +170,20 @@ def frames_of_one_with_a_key(hand: ByHand, times: int) -> None:
     run_id = f"{read_header(hand.run_path / 'journal')['run_id']}.{listening.instance}"
     hello = Hello(run_id, 1, 1, sizes_digest(sizes), False)
     good = Fragment(
-        learner=1, incarnation=1, round=6, fragment=0, base_version=1, step=5, steps=5, tokens=100, codec="f32",
-        digest=7, nbytes=4 * sizes[0], captured_ns=5, origin=1,
-    )  # fmt: skip
+        learner=1,
+        incarnation=1,
+        round=6,
+        fragment=0,
+        base_version=1,
+        step=5,
+        steps=5,
+        tokens=100,
+        codec="f32",
+        digest=7,
+        nbytes=4 * sizes[0],
+        captured_ns=5,
+        origin=1,
+    )
     before = hand.run.status()["refused"].get("size", 0)
     identity = b"S" + os.urandom(8)
     context: zmq.Context[Any] = zmq.Context()
@@ -231,9 +242,10 @@ def test_status_tells_who_was_seen_and_where(played: Played) -> None:
     before, during = played.statuses
     assert [learner["state"] for learner in before["learners"]] == ["never seen", "never seen"]
     assert [learner["state"] for learner in during["learners"]] == ["connected", "connected"]
-    assert all(learner["where"] == f"{socket.gethostname()}, pid {pid}" for learner, pid in zip(
-        during["learners"], (member.process.pid for member in played.members[:2]), strict=True
-    ))  # fmt: skip
+    assert all(
+        learner["where"] == f"{socket.gethostname()}, pid {pid}"
+        for learner, pid in zip(during["learners"], (member.process.pid for member in played.members[:2]), strict=True)
+    )
 
 
 def test_the_command_line_of_each_learner_is_printed(played: Played) -> None:
@@ -283,14 +295,14 @@ def test_keys_are_in_no_config_log_or_tape(played: Played) -> None:
 # the tape
 
 
-def test_lives_on_the_tape_hold_host_pid_and_fingerprint(played: Played) -> None:
-    lives = open_tape(played.run)["incarnations"].to_dataset()
+def test_incarnations_on_the_tape_hold_host_pid_and_fingerprint(played: Played) -> None:
+    incarnations = open_tape(played.run)["incarnations"].to_dataset()
     pids = {command.process.pid for command in played.members}
-    rows = [i for i, process in enumerate(lives["process"].values.tolist()) if learner_of(process) >= 0]
-    assert {int(lives["pid"].values[i]) for i in rows} == pids
-    assert {str(lives["host"].values[i]) for i in rows} == {socket.gethostname()}
-    assert all(json.loads(lives["fingerprint"].values[i])["jaxlib"] for i in rows)
-    starts = {int(lives["pid"].values[i]): int(lives["start_number"].values[i]) for i in rows}
+    rows = [i for i, process in enumerate(incarnations["process"].values.tolist()) if learner_of(process) >= 0]
+    assert {int(incarnations["pid"].values[i]) for i in rows} == pids
+    assert {str(incarnations["host"].values[i]) for i in rows} == {socket.gethostname()}
+    assert all(json.loads(incarnations["fingerprint"].values[i])["jaxlib"] for i in rows)
+    starts = {int(incarnations["pid"].values[i]): int(incarnations["start_number"].values[i]) for i in rows}
     first, killed, again, second = (command.process.pid for command in played.members)
     assert starts[first] < starts[second] and starts[killed] < starts[again], "process numbers rise over starts"
 

@@ -32,7 +32,7 @@ JOINED = TRAINS | {"stepped": 0}
     ids=["absent", "died before a step", "added in vain", "removed", "dropped out", "just joined", "sent home"],
 )
 def test_only_a_learner_that_never_trained_and_is_still_expected_counts(second, facts, code, tmp_path):
-    driver = by_hand(tmp_path)
+    driver = multihost_driver(tmp_path)
     driver._status(status({"0": TRAINS}))
     driver._status(status({"0": TRAINS} | ({"1": second} if second else {}), **facts))
     assert driver.machine.ending.outcome()[0] == code
@@ -40,14 +40,14 @@ def test_only_a_learner_that_never_trained_and_is_still_expected_counts(second, 
 
 @pytest.mark.parametrize(("waited_s", "code"), [(1.0, DONE), (31.0, AGAINST)])
 def test_a_run_that_nobody_joined_may_be_stopped_within_the_start_limit(waited_s, code, tmp_path):
-    driver = by_hand(tmp_path)
+    driver = multihost_driver(tmp_path)
     driver._syncer_is_up("tcp://127.0.0.1:1")
     driver._listens_since_s -= waited_s
     driver._status(status({}, began=False))
     assert driver.machine.ending.outcome()[0] == code
 
 
-def by_hand(place):
+def multihost_driver(place):
     """Return the driver of a run of two learners, without any process."""
     config = tiny(2, start_limit_s=30.0)
     folder = create_run_folder(place / "run", to_toml(config))

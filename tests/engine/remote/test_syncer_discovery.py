@@ -136,7 +136,7 @@ def test_handshakes_that_come_to_nothing_are_no_matter_of_waiting(script: Script
     assert len(script.questions) == 2 + HANDSHAKES_MAX
 
 
-def test_what_differs_between_the_machines_and_whose_place_is_taken_is_said(
+def test_what_differs_between_the_machines_and_whose_place_is_taken_is_reported(
     script: Script, capsys: pytest.CaptureFixture[str]
 ) -> None:
     script.answers = [HandshakeReply(FACTS, 5)]

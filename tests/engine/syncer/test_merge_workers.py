@@ -75,9 +75,21 @@ def merged(folder: Path, count: int) -> tuple[list[Any], list[int]]:
             if m == 0:
                 wire.places[handle] = wire.block.write(theta, p)
             sent = Fragment(
-                learner=m, incarnation=1, round=version, fragment=p, base_version=version, step=1, steps=1, tokens=10,
-                codec="f32", digest=digest(theta), nbytes=theta.nbytes, captured_ns=0, origin=1, handle=handle,
-            )  # fmt: skip
+                learner=m,
+                incarnation=1,
+                round=version,
+                fragment=p,
+                base_version=version,
+                step=1,
+                steps=1,
+                tokens=10,
+                codec="f32",
+                digest=digest(theta),
+                nbytes=theta.nbytes,
+                captured_ns=0,
+                origin=1,
+                handle=handle,
+            )
             look = mergers.look(sent, theta)
             if look is not None:
                 looked[handle] = look

@@ -73,7 +73,7 @@ def test_learners_that_do_not_come_are_a_lost_quorum() -> None:
     assert since is not None and began <= since < began + 1.0
 
 
-def test_a_starved_learner_is_told_until_a_merge_takes_it() -> None:
+def test_a_starved_learner_is_reported_until_a_merge_takes_it() -> None:
     far = Fault("delay", 1, 2, 8 * SECOND, delay_ns=SECOND // 5)
     world = world_of(
         config_of({"step_s": 0.035}, learners=3, quorum=2, rounds=600, max_staleness=0, early_pull=False), [far]

@@ -147,7 +147,7 @@ def test_an_update_is_handed_over_once_it_has_left_a_narrow_link(wire: Payloads)
     assert (pacer.left(105 * MS), pacer.next_at) == ([(1, 0, 7)], -1)
 
 
-def test_the_end_of_a_count_is_told_once(wire: Payloads) -> None:
+def test_the_end_of_a_count_is_reported_once(wire: Payloads) -> None:
     end = up(wire, of("lose_up", count=2))
     passed = end.passing(0, [(1, metadata(n)) for n in range(4)])
     assert [m.n for _, m in passed] == [2, 3]

@@ -9,7 +9,7 @@ import zmq
 from workbench.engine.transport.syncer_end import SAY_EVERY_S, FailedHandshakeCounter, RefusalLog
 
 
-def test_the_first_refusal_is_said_at_once_the_next_later_and_together() -> None:
+def test_the_first_refusal_is_reported_at_once_the_next_later_and_together() -> None:
     log, refused = RefusalLog(), Counter({"key": 1})
     assert (
         log.line(refused, "a key, from 10.0.0.7", 0.0)

@@ -77,7 +77,7 @@ def test_many_who_greet_by_half_are_forgotten() -> None:
 
 
 @pytest.mark.parametrize("place", ["folder", "tcp"])
-def test_nobody_there_is_told_and_never_raised(place: str) -> None:
+def test_nobody_there_is_reported_and_never_raised(place: str) -> None:
     folder = RuntimeFolder.create()
     with socket.create_server(("127.0.0.1", 0)) as closed_soon:
         port = closed_soon.getsockname()[1]

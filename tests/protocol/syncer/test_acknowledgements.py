@@ -1,4 +1,4 @@
-"""Acknowledgements of contributions, and the copies kept for them (docs/design/protocol.md, "Updates and re-sending")."""
+"""Acknowledgements of contributions, and their kept copies (docs/design/protocol.md, "Updates and re-sending")."""
 
 from __future__ import annotations
 

@@ -169,9 +169,16 @@ def test_ready_is_clean_and_far_enough_and_only_ready_makes_a_quorum() -> None:
     assert talk.state_of(T) == "READY"
 
 
-@pytest.mark.parametrize(("rule", "heard", "expected"), [
-    ("fresh", True, [0, 1]), ("fresh", False, [0]), ("step", True, [0]), ("step", False, [0]), ("paced", False, [0, 1]),
-])  # fmt: skip
+@pytest.mark.parametrize(
+    ("rule", "heard", "expected"),
+    [
+        ("fresh", True, [0, 1]),
+        ("fresh", False, [0]),
+        ("step", True, [0]),
+        ("step", False, [0]),
+        ("paced", False, [0, 1]),
+    ],
+)
 def test_who_is_admitted(rule: str, heard: bool, expected: list[int]) -> None:
     """Learner 1 is clean and behind, heard of before or after learner 0 became ready."""
     talk = begun(eligibility=rule, grace="fixed", grace_s=0.2)

@@ -115,16 +115,19 @@ def test_a_fragment_that_fits_is_used() -> None:
     assert arrived.detail["bytes"] == 400 and list(talk.round(T).here) == [0]
 
 
-@pytest.mark.parametrize(("changes", "seen", "reason"), [
-    ({"base_version": 1}, {}, "stale"),
-    ({}, {"fits": False}, "shape"),
-    ({"codec": "bf16"}, {}, "shape"),
-    ({}, {"finite": False}, "nonfinite"),
-    ({"round": 4}, {}, "late"),
-    ({"fragment": 1}, {}, "late"),
-    ({"incarnation": 0}, {}, "incarnation"),
-    ({"clock": (0, 0, 0, 99)}, {}, "records"),
-])  # fmt: skip
+@pytest.mark.parametrize(
+    ("changes", "seen", "reason"),
+    [
+        ({"base_version": 1}, {}, "stale"),
+        ({}, {"fits": False}, "shape"),
+        ({"codec": "bf16"}, {}, "shape"),
+        ({}, {"finite": False}, "nonfinite"),
+        ({"round": 4}, {}, "late"),
+        ({"fragment": 1}, {}, "late"),
+        ({"incarnation": 0}, {}, "incarnation"),
+        ({"clock": (0, 0, 0, 99)}, {}, "records"),
+    ],
+)
 def test_what_does_not_fit_is_dropped_with_the_reason(
     changes: dict[str, Any], seen: dict[str, Any], reason: str
 ) -> None:

@@ -19,7 +19,7 @@ def left_alone(**keys: object) -> Talk:
 
 
 @pytest.mark.parametrize(("rules", "waits"), [(NEWEST, True), (FIRST, False)])
-def test_a_snapshot_that_is_asked_for_waits_for_a_learner(rules: int, waits: bool) -> None:
+def test_a_checkpoint_that_is_asked_for_waits_for_a_learner(rules: int, waits: bool) -> None:
     talk = left_alone(rules=rules)
     talk.give(CheckpointRequested("test"))
     assert len(talk.of(Kind.SNAPSHOT_RECORDED)) == (not waits)
@@ -28,7 +28,7 @@ def test_a_snapshot_that_is_asked_for_waits_for_a_learner(rules: int, waits: boo
     assert list(talk.state.snapshot.parts) == ([0] if waits else [])
 
 
-def test_a_snapshot_that_is_due_by_the_clock_waits_too() -> None:
+def test_a_checkpoint_that_is_due_by_the_clock_waits_too() -> None:
     talk = left_alone(snapshot_every_s=1.0)
     began = talk.machine.wake_at
     talk.pass_time(5.0)

@@ -14,9 +14,10 @@ from workbench.protocol.syncer.state import RECENT_STEPS
 T = 2
 
 
-@pytest.mark.parametrize(("step", "quorum", "sync", "cap", "window"), [
-    (1.0, 0.1, 0.4, 1.0, 1.0), (1.0, 0.1, 0.4, 9.0, 1.2), (1.0, 1.5, 0.6, 1.0, 0.0),
-])  # fmt: skip
+@pytest.mark.parametrize(
+    ("step", "quorum", "sync", "cap", "window"),
+    [(1.0, 0.1, 0.4, 1.0, 1.0), (1.0, 0.1, 0.4, 9.0, 1.2), (1.0, 1.5, 0.6, 1.0, 0.0)],
+)
 def test_adaptive_window_of_the_published_rule(
     step: float, quorum: float, sync: float, cap: float, window: float
 ) -> None:

@@ -47,12 +47,18 @@ def through(talk: Talk, cosines: dict[int, float] | None = None, norms: dict[int
     order = orders(talk)[-1]
     talk.give(
         ev.MergeDone(
-            order.round, order.fragment, True, 1, 2, 1.0,
+            order.round,
+            order.fragment,
+            True,
+            1,
+            2,
+            1.0,
             [(norms or {}).get(m, 1.0) for m in order.learners],
-            [(cosines or {}).get(m, 0.5) for m in order.learners], [1] * len(order.learners),
+            [(cosines or {}).get(m, 0.5) for m in order.learners],
+            [1] * len(order.learners),
         ),
         MS,
-    )  # fmt: skip
+    )
     return order.learners
 
 
@@ -85,9 +91,7 @@ def test_a_norm_far_above_the_others_and_its_own_is_refused_and_its_learner_heal
         whole_round(talk, (1.0, 2.0, 3.0, 1.0))
     t = arrive(talk, (1.0, 2.0, 3.0, 20.5))
     (refused,) = talk.of(Kind.FRAGMENT_DROPPED)
-    assert (refused.peer, refused.round, refused.reason, refused.step) == (
-        process_of(3), t, "guard", talk.puppets[3].n
-    )  # fmt: skip
+    assert (refused.peer, refused.round, refused.reason, refused.step) == (process_of(3), t, "guard", talk.puppets[3].n)
     assert refused.detail == {"guard": "norm", "norm": 20.5, "others": 2.0, "own": 1.0}
     assert through(talk) == [0, 1, 2], "the others alone"
     assert talk.to(3, msg.Update)[-1].anew == talk.member(3).anew[0] == 1
@@ -95,11 +99,14 @@ def test_a_norm_far_above_the_others_and_its_own_is_refused_and_its_learner_heal
     assert merged.detail["learners"] == [0, 1, 2]
 
 
-@pytest.mark.parametrize(("norms", "why"), [
-    ((1.0, 1.0, 1.0, 9.9), "less than ten times the others'"),
-    ((20.0, 20.0, 20.0, 20.0), "all of them are larger"),
-    ((1.0, 30.0, 30.0, 30.0), "most of the others are larger"),
-])  # fmt: skip
+@pytest.mark.parametrize(
+    ("norms", "why"),
+    [
+        ((1.0, 1.0, 1.0, 9.9), "less than ten times the others'"),
+        ((20.0, 20.0, 20.0, 20.0), "all of them are larger"),
+        ((1.0, 30.0, 30.0, 30.0), "most of the others are larger"),
+    ],
+)
 def test_a_norm_that_is_large_in_one_respect_alone_is_merged(norms: tuple[float, ...], why: str) -> None:
     talk = guarded()
     for _ in range(3):

@@ -28,7 +28,7 @@ def spoilt(**keys: Any) -> Alone:
 # the learner
 
 
-def test_a_spoilt_learner_replaces_all_fragments_and_its_moments_before_another_step() -> None:
+def test_a_spoilt_learner_replaces_all_fragments_and_its_opt_state_before_another_step() -> None:
     alone = spoilt(recovery="fresh")
     steps = len(alone.did(act.StartStep))
     assert alone.did(act.Adopt)[-1] == act.Adopt(RENEWED)
@@ -44,7 +44,7 @@ def test_a_spoilt_learner_replaces_all_fragments_and_its_moments_before_another_
     assert alone.of(msg.Metadata)[-1].healed
 
 
-def test_with_recovery_from_peers_it_waits_for_the_moments_of_one() -> None:
+def test_with_recovery_from_peers_it_waits_for_the_opt_state_of_one() -> None:
     alone = spoilt(recovery="peer")
     steps = len(alone.did(act.StartStep))
     alone.give(ev.Adopted(11))
@@ -153,7 +153,7 @@ def test_a_giver_that_finds_itself_spoilt_is_passed_over_at_once() -> None:
     assert talk.of(Kind.STATE_UNAVAILABLE), "the other one says that it is not healed any more"
 
 
-def test_a_renewed_learner_gets_the_moments_of_a_peer() -> None:
+def test_a_renewed_learner_gets_the_opt_state_of_a_peer() -> None:
     talk = begun(learners=3, recovery="peer")
     talk.state.merges = 1
     sick = talk.puppets[1]

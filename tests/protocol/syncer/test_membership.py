@@ -211,7 +211,7 @@ def test_quorum_lost_at_once_naming_who_is_missing_and_regained() -> None:
     assert [(r.value, r.steps) for r in talk.of(Kind.QUORUM_REGAINED)] == [(3.0, 3)], "a healing learner counts"
 
 
-def test_before_rounds_begin_a_quorum_that_is_not_there_is_said_within_a_second() -> None:
+def test_before_rounds_begin_a_quorum_that_is_not_there_is_reported_within_a_second() -> None:
     talk = Talk(learners=3, quorum=2, start_limit_s=60.0).start()
     talk.pass_time(5.0)
     assert not talk.of(Kind.QUORUM_LOST), "nobody has come yet: the run is starting"

@@ -236,7 +236,7 @@ def test_fresh_outer_state_is_made_once_over_a_restart_too() -> None:
     assert not talk.round(6).fresh_outer
 
 
-def test_a_lost_quorum_is_said_again_only_if_it_was_not_lost_before() -> None:
+def test_a_lost_quorum_is_reported_again_only_if_it_was_not_lost_before() -> None:
     before = begun(quorum=2)
     talk = before.restarted()
     assert [r.detail["missing"] for r in talk.of(Kind.QUORUM_LOST)] == [["L0", "L1"]]

@@ -27,8 +27,9 @@ def test_an_added_learner_gets_the_next_id_and_is_merged() -> None:
     talk.give(ev.AddRequested("cli"))
     talk.give(ev.AddRequested("cli"))
     assert [(r.peer, r.detail) for r in talk.of(Kind.LEARNER_ADDED)] == [
-        (process_of(2), {"who": "cli"}), (process_of(3), {"who": "cli"})
-    ]  # fmt: skip
+        (process_of(2), {"who": "cli"}),
+        (process_of(3), {"who": "cli"}),
+    ]
     assert guards.expected_learners(talk.state) == [0, 1, 2, 3]
     talk.join(2)
     talk.heal(2)
@@ -80,10 +81,13 @@ def test_what_it_had_sent_is_merged_and_what_it_was_asked_for_is_not_waited_for(
     assert merged.detail["learners"] == [0, 1]
 
 
-@pytest.mark.parametrize(("learner", "why"), [
-    (1, "without L1 1 learners are left for quorum = 2; set quorum=1 first, or add one"),
-    (7, "there is no L7; there are L0, L1"),
-])  # fmt: skip
+@pytest.mark.parametrize(
+    ("learner", "why"),
+    [
+        (1, "without L1 1 learners are left for quorum = 2; set quorum=1 first, or add one"),
+        (7, "there is no L7; there are L0, L1"),
+    ],
+)
 def test_what_cannot_be_is_refused_in_one_line(learner: int, why: str) -> None:
     talk = begun(quorum=2)
     talk.give(ev.RemoveRequested(learner, "cli"))
@@ -95,9 +99,7 @@ def test_the_last_one_stays_and_nobody_is_removed_twice() -> None:
     talk.give(ev.RemoveRequested(1, "cli"))
     talk.give(ev.RemoveRequested(1, "cli"))
     talk.give(ev.RemoveRequested(0, "cli"))
-    assert refusals(talk) == [
-        "L1 was removed already", "without L0 0 learners are left for quorum = 1; add one first"
-    ]  # fmt: skip
+    assert refusals(talk) == ["L1 was removed already", "without L0 0 learners are left for quorum = 1; add one first"]
 
 
 def test_rounds_begin_when_those_have_joined_that_are_still_expected() -> None:

@@ -112,9 +112,9 @@ def test_who_is_lost_healing_or_quarantined_is_not_starved() -> None:
     assert not talk.of(Kind.LEARNER_STARVED)
 
 
-@pytest.mark.parametrize(("reason", "cause"), [
-    ("base_differs", "base_behind"), ("update_unfolded", "base_behind"), ("no_steps", "no_steps"),
-])  # fmt: skip
+@pytest.mark.parametrize(
+    ("reason", "cause"), [("base_differs", "base_behind"), ("update_unfolded", "base_behind"), ("no_steps", "no_steps")]
+)
 def test_a_refusal_counts_under_its_cause(reason: str, cause: str) -> None:
     talk = begun(period=PERIOD, quorum=1)
     for _ in range(LIMIT):

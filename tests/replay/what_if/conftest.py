@@ -18,7 +18,7 @@ from workbench.replay.machines import rerun_machines
 from workbench.replay.what_if.result import WhatIf
 
 
-class Told(NamedTuple):
+class ParentRun(NamedTuple):
     """A run and its tape."""
 
     run: Live
@@ -26,40 +26,40 @@ class Told(NamedTuple):
     tape: xr.DataTree
 
 
-def train_parent(text: Path, folder: Path, faults: Sequence[Fault] = (), changes: Any = (), **keys: Any) -> Told:
+def train_parent(text: Path, folder: Path, faults: Sequence[Fault] = (), changes: Any = (), **keys: Any) -> ParentRun:
     """Train, and lay the tape."""
     run = live(config_of(text, **{"seed": 5, "eval_every": 6, **keys}), faults, changes)
-    return Told(run, folder, tape_of(run, folder))
+    return ParentRun(run, folder, tape_of(run, folder))
 
 
 @pytest.fixture(scope="session")
-def quiet(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Told:
+def quiet(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> ParentRun:
     """No faults."""
     return train_parent(corpus_path, tmp_path_factory.mktemp("quiet") / "run", quorum=2, rounds=36)
 
 
 @pytest.fixture(scope="session")
-def one_slow(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Told:
+def one_slow(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> ParentRun:
     """The last learner takes a third longer; the grace window lets it take part."""
     virtual = VirtualConfig(slow=(1.0, 1.0, 1.3))
     return train_parent(corpus_path, tmp_path_factory.mktemp("slow") / "run", rounds=60, virtual=virtual, eval_every=0)
 
 
 @pytest.fixture(scope="session")
-def faulty(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Told:
+def faulty(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> ParentRun:
     """Faults of a process, a link and numbers, a syncer that dies, live changes."""
     changes = [(0.9, {"quorum": 1}), (1.1, {"rounds": 3})]
     return train_parent(corpus_path, tmp_path_factory.mktemp("faulty") / "run", FAULTS, changes, quorum=2, rounds=36)
 
 
 @pytest.fixture(scope="session")
-def killed(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Told:
+def killed(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> ParentRun:
     """One learner is killed in the middle and comes back much later."""
     fault = Fault("kill", int(1.5 * SECOND), learner=1, for_ns=2 * SECOND)
     return train_parent(corpus_path, tmp_path_factory.mktemp("killed") / "run", [fault], quorum=2, rounds=36)
 
 
-def check(result: WhatIf, parent: Told, replay: bool = True) -> list[Record]:
+def check(result: WhatIf, parent: ParentRun, replay: bool = True) -> list[Record]:
     """The child shares what is before its branch, and is a run like any other."""
     records = result.tape.wb.records()
     shared = result.shared_events

@@ -10,7 +10,7 @@ import pytest
 
 import workbench as wb
 from tests.replay.runs import SECOND, live
-from tests.replay.what_if.conftest import Told, check, told
+from tests.replay.what_if.conftest import ParentRun, check, train_parent
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind, Record
 from workbench.replay.machines import rerun_machines
@@ -26,7 +26,7 @@ def losses(records: list[Record]) -> list[float]:
     return [r.value for r in records if r.kind == Kind.EVALUATED]
 
 
-def test_without_a_change_the_parent_comes_out_bit_for_bit(faulty: Told, tmp_path: Path) -> None:
+def test_without_a_change_the_parent_comes_out_bit_for_bit(faulty: ParentRun, tmp_path: Path) -> None:
     parent = faulty
     result = wb.what_if(parent.path, out=tmp_path / "same")
     assert (result.kind, result.branch_event, result.seeds) == ("arithmetic", None, 1)
@@ -40,7 +40,9 @@ def test_without_a_change_the_parent_comes_out_bit_for_bit(faulty: Told, tmp_pat
     assert result.tape.attrs["parent"]["path"] == str(parent.path)
 
 
-def test_another_merge_rule_gives_what_a_run_with_it_gives_on_the_same_schedule(quiet: Told, tmp_path: Path) -> None:
+def test_another_merge_rule_gives_what_a_run_with_it_gives_on_the_same_schedule(
+    quiet: ParentRun, tmp_path: Path
+) -> None:
     result = wb.what_if(quiet.tape, merge="mean", seeds=3, out=tmp_path / "mean")
     trained = live(quiet.run.config.set(merge="mean"))
     assert result.tape.wb.records() == trained.records, "virtual time does not depend on what is computed"
@@ -53,7 +55,9 @@ def test_another_merge_rule_gives_what_a_run_with_it_gives_on_the_same_schedule(
 
 
 @pytest.mark.parametrize("change", CHANGES, ids=lambda change: " ".join(change))
-def test_every_arithmetic_change_is_exact_and_replays(faulty: Told, change: dict[str, Any], tmp_path: Path) -> None:
+def test_every_arithmetic_change_is_exact_and_replays(
+    faulty: ParentRun, change: dict[str, Any], tmp_path: Path
+) -> None:
     result = wb.what_if(faulty.tape, change, out=tmp_path / "child")
     assert (result.kind, result.branch_event) == ("arithmetic", None)
     records = result.tape.wb.records()
@@ -65,14 +69,14 @@ def test_every_arithmetic_change_is_exact_and_replays(faulty: Told, change: dict
     assert wb.replay(result.tape).verify().bit_exact
 
 
-def test_a_fold_that_keeps_more_counts_more(quiet: Told, tmp_path: Path) -> None:
+def test_a_fold_that_keeps_more_counts_more(quiet: ParentRun, tmp_path: Path) -> None:
     result = wb.what_if(quiet.tape, fold="delay_corrected", out=tmp_path / "child")
     assert result.children[0]["tokens_merged"] > result.parent["tokens_merged"]
     weights = result.tape.wb.merge_learner()["weight"].values
     assert np.nanmax(weights) > np.nanmax(quiet.tape.wb.merge_learner()["weight"].values)
 
 
-def test_a_decision_that_depends_on_values_is_taken_again(faulty: Told, tmp_path: Path) -> None:
+def test_a_decision_that_depends_on_values_is_taken_again(faulty: ParentRun, tmp_path: Path) -> None:
     """With the guard off, the poisoned contribution is taken, where it was refused: from there the schedule is new."""
     dropped = [
         i for i, r in enumerate(faulty.run.records) if r.kind == Kind.FRAGMENT_DROPPED and r.reason == "nonfinite"
@@ -92,12 +96,12 @@ NUMERIC = (
 
 
 @pytest.fixture(scope="module")
-def poisoned(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Told:
+def poisoned(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> ParentRun:
     """Numeric faults that no guard refuses, and one that the guard does."""
-    return told(corpus_path, tmp_path_factory.mktemp("poisoned") / "run", NUMERIC, quorum=2, rounds=30)
+    return train_parent(corpus_path, tmp_path_factory.mktemp("poisoned") / "run", NUMERIC, quorum=2, rounds=30)
 
 
-def test_numeric_faults_that_are_gone_leave_what_a_run_without_them_gives(poisoned: Told, tmp_path: Path) -> None:
+def test_numeric_faults_that_are_gone_leave_what_a_run_without_them_gives(poisoned: ParentRun, tmp_path: Path) -> None:
     result = wb.what_if(poisoned.tape, without=["scale", "flip"], out=tmp_path / "child")
     assert (result.kind, result.branch_event) == ("arithmetic", None)
     clean = live(poisoned.run.config, NUMERIC[2:])
@@ -112,7 +116,7 @@ def test_numeric_faults_that_are_gone_leave_what_a_run_without_them_gives(poison
     assert wb.replay(result.tape).verify().bit_exact
 
 
-def test_a_numeric_fault_that_was_refused_was_a_decision(poisoned: Told, tmp_path: Path) -> None:
+def test_a_numeric_fault_that_was_refused_was_a_decision(poisoned: ParentRun, tmp_path: Path) -> None:
     """Without it the guard refuses nothing: another schedule, from the fault on."""
     result = wb.what_if(poisoned.tape, without=["nan"], out=tmp_path / "child")
     assert (result.kind, result.asked) == ("schedule", "arithmetic")
@@ -144,7 +148,7 @@ FROM: dict[str, dict[str, Any]] = {
 
 @pytest.mark.parametrize("name", FROM)
 def test_arithmetic_from_a_round_on_shares_what_is_before_and_keeps_the_schedule(
-    name: str, faulty: Told, tmp_path: Path
+    name: str, faulty: ParentRun, tmp_path: Path
 ) -> None:
     result = wb.what_if(faulty.tape, FROM[name], from_round=16, out=tmp_path / "child")
     there, here = faulty.run.records, result.tape.wb.records()
@@ -182,7 +186,7 @@ def test_arithmetic_from_a_round_on_shares_what_is_before_and_keeps_the_schedule
 
 
 def test_learners_apply_a_change_at_the_first_boundary_at_which_they_have_heard_of_it(
-    faulty: Told, tmp_path: Path
+    faulty: ParentRun, tmp_path: Path
 ) -> None:
     """A learner that starts later begins with the new setting; all learners fold by the new rule."""
     result = wb.what_if(faulty.tape, fold="blend", from_round=8, out=tmp_path / "child")
@@ -198,7 +202,7 @@ def test_learners_apply_a_change_at_the_first_boundary_at_which_they_have_heard_
 
 
 def test_a_decision_that_arithmetic_from_a_round_on_takes_otherwise_changes_the_schedule(
-    quiet: Told, tmp_path: Path
+    quiet: ParentRun, tmp_path: Path
 ) -> None:
     """Outer steps that make a model diverge give updates that are not finite: refused, where nothing was before."""
     result = wb.what_if(quiet.tape, {"outer_rate": 100.0, "inner.rate": 1000.0}, from_round=12, out=tmp_path / "child")
@@ -207,7 +211,7 @@ def test_a_decision_that_arithmetic_from_a_round_on_takes_otherwise_changes_the_
     assert change.round >= 12 and result.branch_event is not None
 
 
-def test_a_question_of_a_question_is_answered_like_any_other(quiet: Told, tmp_path: Path) -> None:
+def test_a_question_of_a_question_is_answered_like_any_other(quiet: ParentRun, tmp_path: Path) -> None:
     child = wb.what_if(quiet.tape, {"merge": "mean", "fold": "blend"}, from_round=12, out=tmp_path / "child")
     assert wb.what_if(child.path, out=tmp_path / "same").unlike == 0
     grandchild = wb.what_if(child.path, from_round=30, quorum=3, out=tmp_path / "grandchild")

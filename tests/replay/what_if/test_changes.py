@@ -8,20 +8,32 @@ from typing import Any
 import pytest
 
 import workbench as wb
-from tests.replay.what_if.conftest import Told
+from tests.replay.what_if.conftest import ParentRun
 from workbench.config import ConfigError, RunConfig
 from workbench.faults.kinds import Fault
 from workbench.replay.what_if.changes import changes_of
 
 REFUSED: dict[str, Any] = {
-    "model.width": 32, "data.holdout_every": 10, "seed": 1, "inner.batch": 4, "inner.optimizer": "sgd", "fragments": 2,
-    "fragmentation": "layer", "period": 8, "overlap": 1, "virtual.step_s": 0.2, "eval_every": 3, "learners": 8,
-    "no_such_key": 1, "quorum": 9, "merge": "median",
-}  # fmt: skip
+    "model.width": 32,
+    "data.holdout_every": 10,
+    "seed": 1,
+    "inner.batch": 4,
+    "inner.optimizer": "sgd",
+    "fragments": 2,
+    "fragmentation": "layer",
+    "period": 8,
+    "overlap": 1,
+    "virtual.step_s": 0.2,
+    "eval_every": 3,
+    "learners": 8,
+    "no_such_key": 1,
+    "quorum": 9,
+    "merge": "median",
+}
 
 
 @pytest.mark.parametrize("key", REFUSED)
-def test_what_no_tape_can_answer_for_is_refused_in_one_line(key: str, quiet: Told, tmp_path: Path) -> None:
+def test_what_no_tape_can_answer_for_is_refused_in_one_line(key: str, quiet: ParentRun, tmp_path: Path) -> None:
     with pytest.raises(ConfigError) as refused:
         wb.what_if(quiet.tape, {key: REFUSED[key]}, out=tmp_path / "child")
     assert "\n" not in str(refused.value)
@@ -46,38 +58,50 @@ def test_what_no_tape_can_answer_for_is_refused_in_one_line(key: str, quiet: Tol
     ],
 )
 def test_other_impossible_questions_are_refused_too(
-    arguments: dict[str, Any], message: str, quiet: Told, tmp_path: Path
+    arguments: dict[str, Any], message: str, quiet: ParentRun, tmp_path: Path
 ) -> None:
     with pytest.raises(ConfigError, match=message):
         wb.what_if(quiet.tape, out=tmp_path / "child", **arguments)
 
 
 @pytest.mark.parametrize("seconds", [float("nan"), float("inf"), -1.0, 1e30, 1e4])
-def test_a_fault_cannot_be_moved_to_where_nothing_strikes(seconds: float, killed: Told, tmp_path: Path) -> None:
+def test_a_fault_cannot_be_moved_to_a_time_outside_the_run(seconds: float, killed: ParentRun, tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="seconds from the start of training to the end of the tape") as refused:
         wb.what_if(killed.tape, moved={1: seconds}, out=tmp_path / "child")
     assert "\n" not in str(refused.value)
 
 
-def test_a_fault_is_not_removed_and_moved(killed: Told, tmp_path: Path) -> None:
+def test_a_fault_is_not_removed_and_moved(killed: ParentRun, tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="leave one of the two out"):
         wb.what_if(killed.tape, without=["kill"], moved={1: 1.0}, out=tmp_path / "child")
 
 
-def test_a_folder_that_holds_something_is_refused_before_anything_is_computed(quiet: Told) -> None:
+def test_a_folder_that_holds_something_is_refused_before_anything_is_computed(quiet: ParentRun) -> None:
     with pytest.raises(ConfigError, match="already holds a run; give a new folder"):
         wb.what_if(quiet.path, merge="mean", out=quiet.path)
 
 
 def test_changes_are_classed_as_arithmetic_or_schedule() -> None:
     config = RunConfig()
-    kinds = {key: changes_of(config, {key: value}) for key, value in (
-        ("merge", "mean"), ("outer_rate", 0.1), ("quorum", 2), ("lead", 3), ("codec", "bf16"), ("rounds", 100),
-    )}  # fmt: skip
+    kinds = {
+        key: changes_of(config, {key: value})
+        for key, value in (
+            ("merge", "mean"),
+            ("outer_rate", 0.1),
+            ("quorum", 2),
+            ("lead", 3),
+            ("codec", "bf16"),
+            ("rounds", 100),
+        )
+    }
     assert {key: made.kind for key, made in kinds.items()} == {
-        "merge": "arithmetic", "outer_rate": "arithmetic", "quorum": "schedule", "lead": "schedule",
-        "codec": "schedule", "rounds": "schedule",
-    }  # fmt: skip
+        "merge": "arithmetic",
+        "outer_rate": "arithmetic",
+        "quorum": "schedule",
+        "lead": "schedule",
+        "codec": "schedule",
+        "rounds": "schedule",
+    }
     assert [key for key, made in kinds.items() if made.from_start] == ["lead"]
     assert kinds["codec"].bytes_ratio == 0.5
     assert changes_of(config, {"merge": "mean", "quorum": 2}).kind == "schedule"

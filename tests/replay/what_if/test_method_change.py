@@ -4,7 +4,7 @@ import pytest
 
 import workbench as wb
 from tests.replay.runs import SECOND, live
-from tests.replay.what_if.conftest import told
+from tests.replay.what_if.conftest import train_parent
 from workbench.config import VirtualConfig
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind
@@ -17,7 +17,9 @@ KILL = Fault("kill", int(1.25 * SECOND), learner=1, for_ns=SECOND)
 def parent(corpus_path, tmp_path_factory):
     virtual = VirtualConfig(step_model="fixed", slow=(1.0, 1.1, 1.3), bandwidth=2e6, merge_s=0.0)
     folder = tmp_path_factory.mktemp("parent") / "run"
-    return told(corpus_path, folder, [KILL], [(0.9, {"merge": "median"})], rounds=24, virtual=virtual, eval_every=0)
+    return train_parent(
+        corpus_path, folder, [KILL], [(0.9, {"merge": "median"})], rounds=24, virtual=virtual, eval_every=0
+    )
 
 
 def merges_of(records):

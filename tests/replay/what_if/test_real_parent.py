@@ -50,10 +50,10 @@ def test_another_merge_rule_keeps_the_schedule(parent: xr.DataTree, tmp_path: Pa
 
 
 def test_simulated_again_the_victim_takes_a_peers_state(parent: xr.DataTree, tmp_path: Path) -> None:
-    found = wb.what_if(parent, resimulate=True, out=tmp_path / "child")
-    assert found.calibration is not None
-    print(f"{found.calibration.text()}; merges {found.calibration.merges}; drawn {found.drawn}")
-    assert has_adopted(found.tape.wb.records())
+    answer = wb.what_if(parent, resimulate=True, out=tmp_path / "child")
+    assert answer.calibration is not None
+    print(f"{answer.calibration.text()}; merges {answer.calibration.merges}; drawn {answer.drawn}")
+    assert has_adopted(answer.tape.wb.records())
 
 
 def test_the_timing_model_gives_the_merges_of_a_stored_real_run(
@@ -86,7 +86,7 @@ def test_without_the_kill_more_is_merged(parent: xr.DataTree, tmp_path: Path) ->
     assert wb.replay(result.tape).verify().bit_exact
 
 
-def test_a_branch_behind_snapshots_and_the_state_that_a_peer_gave(parent: xr.DataTree, tmp_path: Path) -> None:
+def test_a_branch_behind_checkpoints_and_the_state_that_a_peer_gave(parent: xr.DataTree, tmp_path: Path) -> None:
     records = parent.wb.records()
     taken = next(i for i, r in enumerate(records) if r.kind == Kind.STATE_ADOPTED and r.reason == "peer")
     assert any(r.kind == Kind.SNAPSHOT_COMPLETED for r in records)

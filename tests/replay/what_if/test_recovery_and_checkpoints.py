@@ -9,7 +9,7 @@ import pytest
 
 import workbench as wb
 from tests.replay.runs import SECOND, config_of, live, tape_of
-from tests.replay.what_if.conftest import Told, check
+from tests.replay.what_if.conftest import ParentRun, check
 from workbench.cli.what_if import drawn
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import SYNCER, Kind, process_of
@@ -23,29 +23,29 @@ KILLS = (
 )
 
 
-def train_parent(text: Path, folder: Path, losses: Any = (), **keys: Any) -> Told:
+def train_parent(text: Path, folder: Path, losses: Any = (), **keys: Any) -> ParentRun:
     config = config_of(text, rounds=40, recovery="peer", codec="bf16", eval_every=12, **keys)
     run = live(config, KILLS, snapshots=folder / "snapshots", losses=losses)
-    return Told(run, folder / "run", tape_of(run, folder / "run"))
+    return ParentRun(run, folder / "run", tape_of(run, folder / "run"))
 
 
 @pytest.fixture(scope="module")
-def peers(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Told:
+def peers(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> ParentRun:
     """Two learners are killed, and take the states of others."""
     return train_parent(corpus_path, tmp_path_factory.mktemp("peers"))
 
 
 @pytest.fixture(scope="module")
-def kept(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Told:
+def kept(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> ParentRun:
     """The same with snapshots."""
     return train_parent(corpus_path, tmp_path_factory.mktemp("kept"), snapshot_every=7)
 
 
-def kinds(parent: Told) -> set[int]:
+def kinds(parent: ParentRun) -> set[int]:
     return {r.kind for r in parent.run.records}
 
 
-def test_without_a_change_the_parent_comes_out_bit_for_bit(kept: Told, tmp_path: Path) -> None:
+def test_without_a_change_the_parent_comes_out_bit_for_bit(kept: ParentRun, tmp_path: Path) -> None:
     assert any(r.kind == Kind.STATE_ADOPTED and r.reason == "peer" for r in kept.run.records)
     assert {Kind.SNAPSHOT_RECORDED, Kind.SNAPSHOT_COMPLETED} <= kinds(kept)
     result = wb.what_if(kept.tape, out=tmp_path / "same")
@@ -56,7 +56,7 @@ def test_without_a_change_the_parent_comes_out_bit_for_bit(kept: Told, tmp_path:
 CHANGE = {"merge": "mean", "fold": "delay_corrected", "inner.rate": 5e-3}
 
 
-def test_an_arithmetic_change_is_exact_through_states_that_were_handed_on(kept: Told, tmp_path: Path) -> None:
+def test_an_arithmetic_change_is_exact_through_states_that_were_handed_on(kept: ParentRun, tmp_path: Path) -> None:
     result = wb.what_if(kept.tape, CHANGE, out=tmp_path / "child")
     assert (result.kind, result.branch_event) == ("arithmetic", None)
     assert result.children[0]["val_loss_last"] != result.parent["val_loss_last"]
@@ -69,14 +69,14 @@ def test_an_arithmetic_change_is_exact_through_states_that_were_handed_on(kept: 
     assert wb.replay(result.tape).verify().bit_exact
 
 
-def test_numeric_faults_that_are_gone_renumber_what_copies_name(peers: Told, tmp_path: Path) -> None:
+def test_numeric_faults_that_are_gone_renumber_what_copies_name(peers: ParentRun, tmp_path: Path) -> None:
     result = wb.what_if(peers.tape, without=["scale"], out=tmp_path / "child")
     assert (result.kind, result.branch_event) == ("arithmetic", None)
     assert rerun_machines(result.tape).equal
     assert wb.replay(result.tape).verify().bit_exact
 
 
-def test_a_kill_before_any_state_was_taken_can_be_left_out(peers: Told, tmp_path: Path) -> None:
+def test_a_kill_before_any_state_was_taken_can_be_left_out(peers: ParentRun, tmp_path: Path) -> None:
     result = wb.what_if(peers.tape, without=["kill:1"], out=tmp_path / "child")
     assert result.kind == "schedule"
     assert result.children[0]["tokens_processed"] > 0
@@ -84,14 +84,14 @@ def test_a_kill_before_any_state_was_taken_can_be_left_out(peers: Told, tmp_path
     assert wb.replay(result.tape).verify().bit_exact
 
 
-def test_a_run_with_peers_is_simulated_again_from_its_start(peers: Told, tmp_path: Path) -> None:
+def test_a_run_with_peers_is_simulated_again_from_its_start(peers: ParentRun, tmp_path: Path) -> None:
     result = wb.what_if(peers.tape, resimulate=True, out=tmp_path / "child")
     assert result.calibration is not None
     assert result.calibration.same_set >= 0.9
     assert result.calibration.interval_error <= 0.1
 
 
-def test_a_branch_behind_a_state_that_was_taken(kept: Told, tmp_path: Path) -> None:
+def test_a_branch_behind_a_state_that_was_taken(kept: ParentRun, tmp_path: Path) -> None:
     result = wb.what_if(kept.tape, without=["kill:0"], seeds=2, out=tmp_path / "child")
     records = check(result, kept)
     taken = [r for r in records if r.kind == Kind.STATE_ADOPTED and r.reason == "peer"]
@@ -113,7 +113,7 @@ PLACES = {
 
 
 @pytest.mark.parametrize("place", PLACES)
-def test_a_branch_in_the_middle_of_a_state_or_snapshot(place: str, kept: Told, tmp_path: Path) -> None:
+def test_a_branch_in_the_middle_of_a_state_or_checkpoint(place: str, kept: ParentRun, tmp_path: Path) -> None:
     """Nothing that is under way is lost: whoever waits for a state gets it, snapshots are completed."""
     kind, process = PLACES[place]
     mine = [r for r in kept.run.records if r.kind == kind and process in (-1, r.process)]
@@ -129,13 +129,15 @@ def test_a_branch_in_the_middle_of_a_state_or_snapshot(place: str, kept: Told, t
     assert peers == [process_of(1), process_of(0)]
 
 
-def stall_at(parent: Told, time_ns: int) -> Fault:
+def stall_at(parent: ParentRun, time_ns: int) -> Fault:
     """A short stall of the learner that is never killed, at a time of the tape."""
     began = next(r.time_ns for r in parent.run.records if r.kind == Kind.ROUNDS_BEGAN)
     return Fault("stall", time_ns - began, learner=2, for_ns=SECOND // 50)
 
 
-def test_durations_of_states_that_the_tape_does_not_have_are_drawn_and_said(peers: Told, tmp_path: Path) -> None:
+def test_durations_of_states_that_the_tape_does_not_have_are_drawn_and_reported(
+    peers: ParentRun, tmp_path: Path
+) -> None:
     began = next(r.time_ns for r in peers.run.records if r.kind == Kind.ROUNDS_BEGAN)
     more = Fault("kill", 5 * SECOND // 2 - began, learner=1, for_ns=SECOND // 3)
     result = wb.what_if(peers.tape, added=[more], out=tmp_path / "child")
@@ -146,23 +148,23 @@ def test_durations_of_states_that_the_tape_does_not_have_are_drawn_and_said(peer
 
 
 @pytest.fixture(scope="module")
-def returned(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Told:
+def returned(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> ParentRun:
     """The same, lost with all its processes and gone back to a snapshot."""
     return train_parent(corpus_path, tmp_path_factory.mktemp("returned"), losses=[(2.6, 0.2, True)], snapshot_every=7)
 
 
-def went_back(parent: Told) -> int:
+def went_back(parent: ParentRun) -> int:
     """Event at which it did."""
     return next(i for i, r in enumerate(parent.run.records) if r.epoch > 0)
 
 
-def test_a_run_that_went_back_comes_out_bit_for_bit(returned: Told, tmp_path: Path) -> None:
+def test_a_run_that_went_back_comes_out_bit_for_bit(returned: ParentRun, tmp_path: Path) -> None:
     result = wb.what_if(returned.tape, out=tmp_path / "same")
     assert (result.kind, result.branch_event, result.unlike) == ("arithmetic", None, 0)
     assert result.tape.wb.inputs() == returned.tape.wb.inputs()
 
 
-def test_an_arithmetic_change_is_exact_through_a_return(returned: Told, tmp_path: Path) -> None:
+def test_an_arithmetic_change_is_exact_through_a_return(returned: ParentRun, tmp_path: Path) -> None:
     result = wb.what_if(returned.tape, CHANGE, out=tmp_path / "child")
     assert (result.kind, result.branch_event) == ("arithmetic", None)
     assert result.children[0]["val_loss_last"] != result.parent["val_loss_last"]
@@ -170,7 +172,7 @@ def test_an_arithmetic_change_is_exact_through_a_return(returned: Told, tmp_path
     assert wb.replay(result.tape).verify().bit_exact
 
 
-def test_a_branch_behind_a_return(returned: Told, tmp_path: Path) -> None:
+def test_a_branch_behind_a_return(returned: ParentRun, tmp_path: Path) -> None:
     """The last rounds were opened behind it, those before it were opened twice: there the second time counts."""
     last = max(r.round for r in returned.run.records if r.kind == Kind.ROUND_OPENED)
     result = wb.what_if(returned.tape, from_round=last - 4, quorum=3, out=tmp_path / "child")
@@ -179,7 +181,7 @@ def test_a_branch_behind_a_return(returned: Told, tmp_path: Path) -> None:
     assert result.differing == 0
 
 
-def test_a_branch_before_a_return_goes_back_as_well(returned: Told, tmp_path: Path) -> None:
+def test_a_branch_before_a_return_goes_back_as_well(returned: ParentRun, tmp_path: Path) -> None:
     """Losing everything is nobody's decision: it comes again at its time, and the run goes back to what it has."""
     result = wb.what_if(returned.tape, without=["kill:0"], out=tmp_path / "child")
     records = check(result, returned)
@@ -191,7 +193,7 @@ def test_a_branch_before_a_return_goes_back_as_well(returned: Told, tmp_path: Pa
     assert sum(result.tape.wb.at(-1).versions) == 40, "merges that were not taken back"
 
 
-def test_a_run_that_went_back_is_simulated_again_from_its_start(returned: Told, tmp_path: Path) -> None:
+def test_a_run_that_went_back_is_simulated_again_from_its_start(returned: ParentRun, tmp_path: Path) -> None:
     result = wb.what_if(returned.tape, resimulate=True, out=tmp_path / "child")
     assert result.calibration is not None
     assert result.calibration.same_set >= 0.9

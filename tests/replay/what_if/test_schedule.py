@@ -11,7 +11,7 @@ import pytest
 import workbench as wb
 from tests.replay.runs import SECOND
 from tests.replay.tapes import with_attribute
-from tests.replay.what_if.conftest import Told, check, told
+from tests.replay.what_if.conftest import ParentRun, check, train_parent
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind, Record
 from workbench.tape import open_tape
@@ -26,7 +26,7 @@ def included(records: list[Record], learner: int) -> float:
     return sum(learner in r.detail["learners"] for r in made) / len(made)
 
 
-def test_without_the_grace_window_a_slow_learner_takes_part_less(one_slow: Told, tmp_path: Path) -> None:
+def test_without_the_grace_window_a_slow_learner_takes_part_less(one_slow: ParentRun, tmp_path: Path) -> None:
     result = wb.what_if(one_slow.tape, grace="none", out=tmp_path / "child")
     records = check(result, one_slow)
     at = result.branch_event
@@ -40,7 +40,7 @@ def test_without_the_grace_window_a_slow_learner_takes_part_less(one_slow: Told,
 @pytest.mark.parametrize(
     "change", [{"quorum": 3}, {"codec": "bf16"}, {"eligibility": "paced"}, {"merge": "mean", "quorum": 1}]
 )
-def test_other_changes_of_schedule(quiet: Told, change: dict[str, Any], tmp_path: Path) -> None:
+def test_other_changes_of_schedule(quiet: ParentRun, change: dict[str, Any], tmp_path: Path) -> None:
     result = wb.what_if(quiet.tape, change, out=tmp_path / "child")
     assert result.kind == "schedule"
     if "merge" in change:  # the parent's part is computed anew: only its schedule is shared
@@ -53,7 +53,7 @@ def test_other_changes_of_schedule(quiet: Told, change: dict[str, Any], tmp_path
 def test_a_branch_in_the_answer_to_a_learner_that_asks_to_take_part(corpus_path: Path, tmp_path: Path) -> None:
     """Its welcome is still to be sent, and it asks no second time."""
     late = [Fault("late", 0, learner=m, for_ns=(2 + m) * SECOND) for m in range(3)]
-    parent = told(corpus_path, tmp_path / "parent", late, quorum=2, rounds=8, start_limit_s=1.0)
+    parent = train_parent(corpus_path, tmp_path / "parent", late, quorum=2, rounds=8, start_limit_s=1.0)
     result = wb.what_if(parent.tape, quorum=3, out=tmp_path / "child")
     records = check(result, parent)
     assert records[result.shared_events].kind == Kind.QUORUM_LOST, "rounds begin, and the first learner is not enough"
@@ -62,13 +62,15 @@ def test_a_branch_in_the_answer_to_a_learner_that_asks_to_take_part(corpus_path:
 
 
 @pytest.mark.parametrize("change", [{"lead": 1}, {"learners": 2, "quorum": 1}])
-def test_what_learners_do_makes_another_run_from_the_start(quiet: Told, change: dict[str, Any], tmp_path: Path) -> None:
+def test_what_learners_do_makes_another_run_from_the_start(
+    quiet: ParentRun, change: dict[str, Any], tmp_path: Path
+) -> None:
     result = wb.what_if(quiet.tape, change, out=tmp_path / "child")
     assert (result.kind, result.branch_event, result.shared_events) == ("schedule", 0, 0)
     check(result, quiet)
 
 
-def test_a_change_that_changes_no_decision_leaves_the_parent(quiet: Told, tmp_path: Path) -> None:
+def test_a_change_that_changes_no_decision_leaves_the_parent(quiet: ParentRun, tmp_path: Path) -> None:
     result = wb.what_if(quiet.tape, start_limit_s=60.0, out=tmp_path / "limit")
     assert result.children[0] == result.parent
     result = wb.what_if(quiet.tape, pull_limit_min_s=0.5, out=tmp_path / "pull")
@@ -76,7 +78,7 @@ def test_a_change_that_changes_no_decision_leaves_the_parent(quiet: Told, tmp_pa
     assert result.tape.wb.records() == quiet.run.records
 
 
-def test_a_branch_at_which_nothing_changes_goes_on_as_the_parent_did(quiet: Told, tmp_path: Path) -> None:
+def test_a_branch_at_which_nothing_changes_goes_on_as_the_parent_did(quiet: ParentRun, tmp_path: Path) -> None:
     """A fault on nobody cuts the tape: every machine is found again, and virtual time with keyed durations agrees."""
     end = quiet.run.records[-1].time_ns
     fault = Fault("slow", int(end * 0.3), learner=0, for_ns=1, factor=1.0)
@@ -94,7 +96,7 @@ def test_a_branch_at_which_nothing_changes_goes_on_as_the_parent_did(quiet: Told
 def test_resimulation_gives_the_merges_of_a_virtual_parent(
     name: str, request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
-    parent: Told = request.getfixturevalue(name)
+    parent: ParentRun = request.getfixturevalue(name)
     result = wb.what_if(parent.tape, resimulate=True, out=tmp_path / "child")
     there, here = merges_of(parent.run.records), merges_of(result.tape.wb.records())
     assert len(there) == len(here)
@@ -110,7 +112,7 @@ def test_resimulation_gives_the_merges_of_a_virtual_parent(
     assert name != "faulty" or wb.replay(result.tape).verify().bit_exact
 
 
-def test_without_a_kill_more_is_merged_and_what_was_drawn_is_said(killed: Told, tmp_path: Path) -> None:
+def test_without_a_kill_more_is_merged_and_what_was_drawn_is_reported(killed: ParentRun, tmp_path: Path) -> None:
     result = wb.what_if(killed.tape, without=["kill:1"], out=tmp_path / "child")
     check(result, killed, replay=False)
     assert result.branch_event is not None
@@ -122,7 +124,7 @@ def test_without_a_kill_more_is_merged_and_what_was_drawn_is_said(killed: Told, 
     assert not any(r.kind == Kind.FAULT_INJECTED for r in result.tape.wb.records())
 
 
-def test_several_seeds_give_an_interval(killed: Told, tmp_path: Path) -> None:
+def test_several_seeds_give_an_interval(killed: ParentRun, tmp_path: Path) -> None:
     result = wb.what_if(killed.tape, without=[1], seeds=3, out=tmp_path / "children")
     assert [path.name for path in result.runs] == ["seed-0", "seed-1", "seed-2"]
     report = result.to_json()
@@ -139,7 +141,7 @@ def test_several_seeds_give_an_interval(killed: Told, tmp_path: Path) -> None:
     assert single.children[0] == result.children[0], "a copy of what comes before the branch is as good as the original"
 
 
-def test_a_fault_that_is_moved_strikes_at_its_new_time(killed: Told, tmp_path: Path) -> None:
+def test_a_fault_that_is_moved_is_injected_at_its_new_time(killed: ParentRun, tmp_path: Path) -> None:
     result = wb.what_if(killed.tape, moved={1: 1.0}, out=tmp_path / "child")
     records = check(result, killed, replay=False)
     began = next(r.time_ns for r in killed.run.records if r.kind == Kind.ROUNDS_BEGAN)
@@ -150,7 +152,7 @@ def test_a_fault_that_is_moved_strikes_at_its_new_time(killed: Told, tmp_path: P
     assert injections[0] < lost < injections[0] + SECOND
 
 
-def test_a_change_from_a_round_on_is_asked_for_when_that_is_opened(quiet: Told, tmp_path: Path) -> None:
+def test_a_change_from_a_round_on_is_asked_for_when_that_is_opened(quiet: ParentRun, tmp_path: Path) -> None:
     """Before it is opened, at the same time: what acts on rounds that are opened later acts on it, too."""
     result = wb.what_if(quiet.tape, from_round=12, quorum=3, merge="mean", out=tmp_path / "child")
     records = check(result, quiet, replay=False)
@@ -165,7 +167,7 @@ def test_a_change_from_a_round_on_is_asked_for_when_that_is_opened(quiet: Told, 
 def test_a_fault_tied_to_a_round_follows_it(corpus_path: Path, tmp_path: Path) -> None:
     """The scenario ties a kill to round 14: with a quorum of all, rounds come later, and so does the kill."""
     scenario = '[[fault]]\nkind = "kill"\nlearner = 0\nat_round = 14\nfor_s = 0.5\n'
-    parent = told(
+    parent = train_parent(
         corpus_path, tmp_path / "run", [Fault("kill", 0, learner=0, for_ns=SECOND // 2, at_round=14)], quorum=1
     )
     tape = with_attribute(parent.tape, "faults", {"chaos": "", "scenario": scenario})
@@ -178,7 +180,7 @@ def test_a_fault_tied_to_a_round_follows_it(corpus_path: Path, tmp_path: Path) -
 
 @pytest.mark.parametrize("trigger", [{"at_round": 20}, {"at_merge": 14}])
 def test_a_fault_that_is_added_at_a_round_or_a_merge_shares_what_is_before(
-    trigger: dict[str, Any], quiet: Told, tmp_path: Path
+    trigger: dict[str, Any], quiet: ParentRun, tmp_path: Path
 ) -> None:
     added = Fault("kill", 0, learner=1, for_ns=SECOND // 2, **trigger)
     result = wb.what_if(quiet.tape, added=[added], out=tmp_path / "child")
@@ -198,7 +200,7 @@ def test_a_kill_that_a_round_or_a_merge_brought_can_be_left_out(
     key, number = next(iter(trigger.items()))
     scenario = f'[[fault]]\nkind = "kill"\nlearner = 1\n{key} = {number}\nfor_s = 1.5\n'
     kill = Fault("kill", 0, learner=1, for_ns=3 * SECOND // 2, **trigger)
-    parent = told(corpus_path, tmp_path / "run", [kill], quorum=2, rounds=36, eval_every=0)
+    parent = train_parent(corpus_path, tmp_path / "run", [kill], quorum=2, rounds=36, eval_every=0)
     tape = with_attribute(parent.tape, "faults", {"chaos": "", "scenario": scenario})
     result = wb.what_if(tape, without=["kill"], out=tmp_path / "child")
     records = check(result, parent, replay=False)
@@ -206,7 +208,7 @@ def test_a_kill_that_a_round_or_a_merge_brought_can_be_left_out(
     assert result.children[0]["tokens_merged"] > result.parent["tokens_merged"]
 
 
-def test_settings_that_wait_for_ever_end_the_run_and_say_so(killed: Told, tmp_path: Path) -> None:
+def test_settings_that_wait_for_ever_end_the_run_and_say_so(killed: ParentRun, tmp_path: Path) -> None:
     """With fewer learners than the quorum for good, the run ends instead of hanging."""
     gone = Fault("kill", SECOND, learner=0)
     result = wb.what_if(killed.tape, quorum=3, added=[gone], out=tmp_path / "child")
@@ -216,7 +218,7 @@ def test_settings_that_wait_for_ever_end_the_run_and_say_so(killed: Told, tmp_pa
     assert wb.replay(result.tape).verify().bit_exact
 
 
-def test_a_question_is_about_the_settings_in_force_at_its_round(faulty: Told, tmp_path: Path) -> None:
+def test_a_question_is_about_the_settings_in_force_at_its_round(faulty: ParentRun, tmp_path: Path) -> None:
     """The quorum of this run was 2, and was changed to 1 long before round 30."""
     result = wb.what_if(faulty.tape, quorum=2, from_round=30, out=tmp_path / "child")
     assert result.changes == {"quorum": 2} and result.branch_event is not None

@@ -9,7 +9,7 @@ import pytest
 
 import workbench as wb
 from tests.replay.runs import SECOND, config_of, live, tape_of
-from tests.replay.what_if.conftest import Told, check, told
+from tests.replay.what_if.conftest import ParentRun, check, train_parent
 from workbench.analysis.reports import overview
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind
@@ -20,9 +20,9 @@ FAR = Fault("delay", SECOND, learner=2, for_ns=100 * SECOND, delay_ns=SECOND // 
 
 
 @pytest.fixture(scope="module")
-def far(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Told:
+def far(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> ParentRun:
     plain = {"merge": "mean", "outer": "sgd", "fold": "delay_corrected", "eval_every": 0}
-    return told(corpus_path, tmp_path_factory.mktemp("far") / "run", [FAR], rounds=40, max_staleness=4, **plain)
+    return train_parent(corpus_path, tmp_path_factory.mktemp("far") / "run", [FAR], rounds=40, max_staleness=4, **plain)
 
 
 @pytest.mark.parametrize("pace", ["steps", "arrivals"])
@@ -50,7 +50,7 @@ def test_kills_a_restart_a_resume_and_error_feedback_replay_exactly(
     assert rerun_machines(tape).equal
 
 
-def test_what_if_late_work_had_been_dropped(far: Told, tmp_path: Path) -> None:
+def test_what_if_late_work_had_been_dropped(far: ParentRun, tmp_path: Path) -> None:
     answer = wb.what_if(far.path, max_staleness=0, out=tmp_path / "child", seeds=1)
     assert answer.tape.wb.usefulness()["age"].max() == 0
     assert answer.tape.wb.merged_share() < far.tape.wb.merged_share() - 0.1
@@ -64,18 +64,18 @@ def test_the_overview_names_the_bound_that_merges_a_starved_learner(corpus_path:
     assert sum(2 in r.detail["learners"] for r in merges) > 4
 
 
-def test_what_if_stale_work_had_been_corrected(far: Told, tmp_path: Path) -> None:
+def test_what_if_stale_work_had_been_corrected(far: ParentRun, tmp_path: Path) -> None:
     child = wb.what_if(far.path, correct="mixing", out=tmp_path / "child").tape
     assert child.wb.usefulness()["age"].equals(far.tape.wb.usefulness()["age"])
     report = wb.replay(child).verify()
     assert report.bit_exact and report.final_digest != far.run.digest
 
 
-def test_a_branch_with_a_buffer_in_use_is_a_run_like_any_other(far: Told, tmp_path: Path) -> None:
+def test_a_branch_with_a_buffer_in_use_is_a_run_like_any_other(far: ParentRun, tmp_path: Path) -> None:
     check(wb.what_if(far.path, out=tmp_path / "child", seeds=1, max_staleness=0, from_round=25), far)
 
 
-def test_ages_weights_and_cosines_agree_with_a_recomputation(far: Told) -> None:
+def test_ages_weights_and_cosines_agree_with_a_recomputation(far: ParentRun) -> None:
     recorded, recomputed = far.tape.wb.usefulness(), wb.geometry(far.path)
     cells = recorded["merge"].values, recorded["learner"].values
     assert recorded["age"].groupby("learner").median().values.tolist() == [0, 0, 1]
@@ -88,7 +88,7 @@ def test_ages_weights_and_cosines_agree_with_a_recomputation(far: Told) -> None:
     assert rendered(bars) and rendered(wb.views.usefulness(far.tape))
 
 
-def test_usefulness_of_contributions_that_were_merged_alone(far: Told) -> None:
+def test_usefulness_of_contributions_that_were_merged_alone(far: ParentRun) -> None:
     alone = far.tape.wb.usefulness().assign(cosine=lambda data: data["cosine"] * np.nan)
     (message,) = wb.views.usefulness(alone).Labels.I.dimension_values("text")
     assert "wb.geometry" in message
@@ -98,5 +98,5 @@ def test_usefulness_of_contributions_that_were_merged_alone(far: Told) -> None:
     assert medians[0] == pytest.approx(float(fresh.median()))
 
 
-def test_why_names_a_contribution_that_was_kept_for_later(far: Told) -> None:
+def test_why_names_a_contribution_that_was_kept_for_later(far: ParentRun) -> None:
     assert any("kept for a later merge" in str(far.tape.wb.why(merge)) for merge in range(15, 25))

@@ -158,7 +158,7 @@ def test_the_tape_answers_in_events_masks_and_words(tape: xr.DataTree) -> None:
     assert tape.wb.past(-1).events().tolist() == tape.wb.past(total - 1).events().tolist()
 
 
-def test_a_chain_is_told_in_lines(tape: xr.DataTree) -> None:
+def test_a_chain_is_reported_in_lines(tape: xr.DataTree) -> None:
     captured = first(tape, Kind.FRAGMENT_CAPTURED, round=0, process=3)
     folded = first(tape, Kind.UPDATE_FOLDED, round=0, process=4)
     chain = tape.wb.path(captured, folded)

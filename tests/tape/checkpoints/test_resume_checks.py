@@ -161,7 +161,7 @@ def test_what_cannot_go_on_stays_as_it_was(
 
 
 @pytest.mark.usefixtures("real_processes")
-def test_a_snapshot_that_is_asked_for_and_is_not_there_changes_nothing(real: Path, tmp_path: Path) -> None:
+def test_a_checkpoint_that_is_asked_for_and_is_not_there_changes_nothing(real: Path, tmp_path: Path) -> None:
     run = tmp_path / "run"
     shutil.copytree(real, run)
     before = all_of(run)
@@ -174,7 +174,7 @@ def test_a_snapshot_that_is_asked_for_and_is_not_there_changes_nothing(real: Pat
     assert all_of(run) == before
 
 
-def test_slots_of_another_size_make_way_for_the_snapshot(virtual: Path, other: Path, tmp_path: Path) -> None:
+def test_slots_of_another_size_make_way_for_the_checkpoint(virtual: Path, other: Path, tmp_path: Path) -> None:
     run, messages = tmp_path / "run", list[str]()
     shutil.copytree(virtual, run)
     shutil.copyfile(RunFolder(other).slots, RunFolder(run).slots)

@@ -60,17 +60,32 @@ def held(ledger: Ledger, fragment: int = 0, learner: int = 0) -> dict[str, int]:
 
 def test_vector_of_the_definition() -> None:
     ledger = run(
-        joined(1), steps(1, 3), captured(3, 300), captured(3, 300, fragment=1, round_=2),
-        rec(Kind.FRAGMENT_DROPPED, peer=L0, fragment=1, round=2, step=3, reason="late"), merged(3, 300),
-        steps(4, 4), folded(400), steps(5, 5), folded(500, fragment=1), steps(6, 6), sizes=(10, 10),
-    )  # fmt: skip
+        joined(1),
+        steps(1, 3),
+        captured(3, 300),
+        captured(3, 300, fragment=1, round_=2),
+        rec(Kind.FRAGMENT_DROPPED, peer=L0, fragment=1, round=2, step=3, reason="late"),
+        merged(3, 300),
+        steps(4, 4),
+        folded(400),
+        steps(5, 5),
+        folded(500, fragment=1),
+        steps(6, 6),
+        sizes=(10, 10),
+    )
     assert held(ledger, 0) == {"merged": 300, "overwritten": 100, "local": 200}
     assert held(ledger, 1) == {"not_merged": 500, "local": 100}
     assert ledger.by_reason()["not_merged"] == {"late": 250}
     assert ledger.totals() == {
-        "tokens_processed": 600, "tokens_merged": 150, "tokens_overwritten": 50, "tokens_not_merged": 250,
-        "tokens_blended": 0, "tokens_lost": 0, "tokens_rolled_back": 0, "tokens_local": 150,
-    }  # fmt: skip
+        "tokens_processed": 600,
+        "tokens_merged": 150,
+        "tokens_overwritten": 50,
+        "tokens_not_merged": 250,
+        "tokens_blended": 0,
+        "tokens_lost": 0,
+        "tokens_rolled_back": 0,
+        "tokens_local": 150,
+    }
 
 
 def test_fragments_weigh_by_size() -> None:
@@ -93,9 +108,16 @@ def test_delay_corrected_without_a_contribution_carries_the_whole_interval() -> 
 
 def test_blend_takes_the_tail_or_the_interval() -> None:
     ledger = run(
-        steps(1, 2), captured(2, 200), merged(2, 200), steps(3, 3), folded(300, rule="blend", value=0.5),
-        steps(4, 4), folded(100, rule="blend", value=0.25), steps(5, 5), folded(100, rule="blend", value=0.0),
-    )  # fmt: skip
+        steps(1, 2),
+        captured(2, 200),
+        merged(2, 200),
+        steps(3, 3),
+        folded(300, rule="blend", value=0.5),
+        steps(4, 4),
+        folded(100, rule="blend", value=0.25),
+        steps(5, 5),
+        folded(100, rule="blend", value=0.0),
+    )
     assert held(ledger) == {"merged": 200, "blended": 200, "not_merged": 100}
     assert ledger.by_reason()["blended"] == {"0.25": 100, "0.5": 100}
 
@@ -166,9 +188,17 @@ def test_reasons_of_one_round_yield_to_the_closer_and_to_later_rounds() -> None:
 
 def test_roll_back_undoes_what_lies_behind_the_cut() -> None:
     ledger = run(
-        steps(1, 2), captured(2, 200), merged(2, 200), folded(200), steps(3, 4),
-        captured(4, 200, round_=2), merged(4, 200, round_=2, version=2), steps(5, 5), folded(300), steps(6, 6),
-    )  # fmt: skip
+        steps(1, 2),
+        captured(2, 200),
+        merged(2, 200),
+        folded(200),
+        steps(3, 4),
+        captured(4, 200, round_=2),
+        merged(4, 200, round_=2, version=2),
+        steps(5, 5),
+        folded(300),
+        steps(6, 6),
+    )
     cut = rec(Kind.SYNCER_STARTED, reason="restart", detail={"cut": {"steps": {"0": 3}, "versions": [1]}})
     ledger.apply(cut)
     ledger.check()

@@ -17,9 +17,19 @@ from workbench.tape.store.repository import _put
 
 ROWS, WIDTH = 2500, 11
 KEYS: list[Any] = [
-    slice(None), slice(5, 5), slice(1020, 1030), slice(3, 2400, 700), slice(None, None, -1), slice(2499, 9999), 0, -1,
-    1024, np.array([2100, 3, 1024, 3]), np.array([-1, 0]), np.array([], int),
-]  # fmt: skip
+    slice(None),
+    slice(5, 5),
+    slice(1020, 1030),
+    slice(3, 2400, 700),
+    slice(None, None, -1),
+    slice(2499, 9999),
+    0,
+    -1,
+    1024,
+    np.array([2100, 3, 1024, 3]),
+    np.array([-1, 0]),
+    np.array([], int),
+]
 
 
 @pytest.fixture(scope="module")

@@ -33,8 +33,8 @@ def played(seed):
     def step_with_summary(learner, order):
         p = order.global_step % world.fixed.fragments
         summary = [7e-5 * rng.uniform(seed, learner, order.step)]
-        measures = {SUMMARY_OF: [p, world.learners[learner].machine.state.base[p]], SUMMARY: summary}
-        return step(learner, order)._replace(measures=measures)
+        metrics = {SUMMARY_OF: [p, world.learners[learner].machine.state.base[p]], SUMMARY: summary}
+        return step(learner, order)._replace(measures=metrics)
 
     world.arithmetic.step = step_with_summary
     return world, fuzzer.play(world, schedule)

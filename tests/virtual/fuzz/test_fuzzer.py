@@ -53,8 +53,8 @@ def test_every_invariant_holds_at_every_event(report: fuzzer.ExploreReport) -> N
 
 @pytest.mark.slow
 def test_every_invariant_holds_in_many_more_schedules() -> None:
-    found = fuzzer.explore(MANY, SCHEDULES, processes=os.cpu_count() or 1)
-    assert found.failures == [], "\n".join(f"{f.seed}: {f.message}\n  {f.command}" for f in found.failures[:5])
+    report = fuzzer.explore(MANY, SCHEDULES, processes=os.cpu_count() or 1)
+    assert report.failures == [], "\n".join(f"{f.seed}: {f.message}\n  {f.command}" for f in report.failures[:5])
 
 
 def test_schedules_are_as_wide_as_promised() -> None:

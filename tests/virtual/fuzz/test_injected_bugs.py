@@ -18,7 +18,7 @@ from workbench.virtual.fuzz.random_schedules import draw
 SEEDS = 2000
 """Number of seeds that the default tests of the explorer try."""
 
-FOUND_AT = {
+FIRST_FAILING_SEED = {
     "fragment of an old incarnation taken": 162,
     "unhealed joiner counted in K": 39,
     "peer answers before the stamp": 37,
@@ -157,7 +157,7 @@ def run_seed(seed: int) -> fuzzer.ScheduleOutcome:
 
 def first_seed_that_fails(name: str) -> tuple[int, str]:
     """The first default seed whose schedule breaks a rule or a machine; -1 if none does."""
-    for seed in chain([FOUND_AT.get(name, 0)], range(SEEDS)):
+    for seed in chain([FIRST_FAILING_SEED.get(name, 0)], range(SEEDS)):
         outcome = run_seed(seed)
         if outcome.failure:
             return seed, outcome.failure
