@@ -6,7 +6,6 @@ The navigation is made from the lists of links in ``index.md``; a page that is n
 from __future__ import annotations
 
 import re
-from pathlib import Path
 
 from sphinx.application import Sphinx
 
@@ -27,10 +26,10 @@ def add_navigation(app: Sphinx, name: str, source: list[str]) -> None:
     """Add hidden tables of contents to the first page, one for each of its sections."""
     if name != root_doc:
         return
-    pages = {path.stem for path in Path(__file__).parent.glob("*.md")} - {root_doc}
+    pages = set(app.env.found_docs) - {root_doc}
     parts = []
     for section in re.split(r"^## ", source[0], flags=re.MULTILINE)[1:]:
-        linked = re.findall(r"^- \[[^]]+\]\(([\w-]+)\.md\)", section, flags=re.MULTILINE)
+        linked = re.findall(r"^- \[[^]]+\]\(([\w/-]+)\.md\)", section, flags=re.MULTILINE)
         parts.append((section.splitlines()[0], linked))
         pages -= set(linked)
     parts.append(("More", sorted(pages)))

@@ -79,5 +79,10 @@ def test_every_imported_package_is_declared():
 def test_nothing_advises_installing_by_name():
     """The name on PyPI belongs to another project."""
     advice = re.compile(r"""pip install (-\S+ )*['"]?workbench(?![-/\w])""")
-    paths = [*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), *ROOT.glob("docs/recipes/*"), *ROOT.glob("workbench/**/*.py")]
+    paths = [
+        *ROOT.glob("*.md"),
+        *ROOT.glob("docs/**/*.md"),
+        *ROOT.glob("docs/recipes/*"),
+        *ROOT.glob("workbench/**/*.py"),
+    ]
     assert [path for path in paths if advice.search(path.read_text(encoding="utf-8"))] == []

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -121,20 +120,13 @@ def write_page(results: Results, folder: Path = DOCS) -> None:
     """Write the page and its figures from what is on file."""
     rates = tuned(results)
     text = "\n\n".join(part.strip() for part in _parts(results, rates, folder / "pictures"))
-    (folder / "findings.md").write_text(text + "\n", encoding="utf-8")
-
-
-def quoted_in(readme: str) -> str:
-    """Return the README with the current table of the gap to data parallel."""
-    study = Study()
-    table = claims_page.gap_table(study, study.size.batches[0])
-    return re.sub(r"^\| validation loss.*(\n\|.*)*", lambda match: table, readme, count=1, flags=re.MULTILINE)
+    (folder / "results" / "findings.md").write_text(text + "\n", encoding="utf-8")
 
 
 def _parts(results: Results, rates: Rates, pictures: Path) -> Iterator[str]:
     def figure(name: str, lines: Mapping[str, Sequence[tuple[float, float]]], across: str, up: str) -> str:
         (pictures / f"findings-{name}.svg").write_text(to_svg(curves(lines, across, up)), encoding="utf-8")
-        return f"![{up} over {across}]({pictures.name}/findings-{name}.svg)"
+        return f"![{up} over {across}](../{pictures.name}/findings-{name}.svg)"
 
     study = Study()
     yield """# Findings
@@ -202,7 +194,7 @@ def _answer(question: Question, results: xr.Dataset, pictures: Path) -> Iterator
     }
     file = f"findings-{question.study}.svg"
     (pictures / file).write_text(to_svg(dots(rows, heads, f"validation loss [{question.unit}]")), encoding="utf-8")
-    yield f"![Validation loss of each]({pictures.name}/{file})"
+    yield f"![Validation loss of each](../{pictures.name}/{file})"
     more = [f"{name} [{unit}]" if (unit := results[name].attrs["units"]) != "1" else name for name in question.more]
     lines = [
         [
@@ -244,7 +236,7 @@ def _staleness(pictures: Path) -> Iterator[str]:
     if points := staleness_page.loss_over_age("iid"):
         picture = curves(points, "age [versions]", "validation loss [nats per byte]")
         (pictures / "findings-staleness.svg").write_text(to_svg(picture), encoding="utf-8")
-        yield f"![Loss over age on IID shards: a line for each treatment]({pictures.name}/findings-staleness.svg)"
+        yield f"![Loss over age on IID shards: a line for each treatment](../{pictures.name}/findings-staleness.svg)"
 
 
 def _rates(rates: Rates, results: Results) -> Iterator[str]:

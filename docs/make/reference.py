@@ -56,7 +56,7 @@ def commands() -> Iterator[str]:
     yield f"# Commands\n\n{MADE} Every verb also has `--help`, `--json` and `--debug`.\n"
     yield "| verb | |\n|---|---|"
     yield from (f"| [`{verb}`](#workbench-{verb}) | {line} |" for verb, line in VERBS.items())
-    yield "\n[Runs](runs.md#exit-codes) explains the exit codes."
+    yield "\n[Runs](../train/runs.md#exit-codes) explains the exit codes."
     for name in VERBS:
         yield f"\n## workbench {name}\n\n```text\n{parser_of(name).format_help().strip()}\n```"
 
@@ -119,7 +119,7 @@ def tables() -> Iterator[str]:
     yield f"""# Tables
 
 {MADE} These are methods of `tape.wb`, for example `wb.open_tape("runs/first").wb.staleness()`.
-[Metrics](metrics.md) defines the numbers."""
+[Metrics](../analyse/metrics.md) defines the numbers."""
     rest = []
     for name in dir(accessor):
         method = getattr(accessor, name)
@@ -227,7 +227,7 @@ def methods() -> Iterator[str]:
 {MADE}
 
 A method is a set of settings with a name: `workbench train --method diloco`, `wb.launch(method="diloco")`.
-[Sweeps](sweeps.md) compare several.
+[Sweeps](../analyse/sweeps.md) compare several.
 
 | method | | paper |
 |---|---|---|"""
@@ -250,16 +250,20 @@ A method leaves other settings as they are, except that it resets topology, trig
   Under an asynchronous method the others make up for a slow or dead learner, past the end of their learning rate
   schedule, and a later change of `learners` or `quorum` changes the steps. Compare those with `--until tokens=N`.
 - `data_parallel` is one process. `learners` says how many batches its global batch has. In virtual time its syncer
-  costs nothing. A real process without planned faults hands its params over every 10 steps (a fifth of `eval_every`,
+  costs nothing. A real process without planned faults sends its params to the syncer every 10 steps
+  (a fifth of `eval_every`,
   at most 50), and ends with the same weights up to rounding. It merges after every step if you set
   `period`, `rounds`, `eval_every` or `checkpoint_every` above 0, or launch a finished `RunConfig` without `method=`.
-- `elastic_data_parallel` [sends gradients](protocol.md#gradient-payloads). Without faults it equals `data_parallel` up
-  to rounding. A lost learner's batch is left out, unless `global_batch` hands it to the others.
+- `elastic_data_parallel` [sends gradients](../design/protocol.md#gradient-payloads). Without faults it equals
+  `data_parallel` up to rounding. A lost learner's batch is left out, unless `global_batch`
+  hands it to the others.
 - `local_adam` equals them only with `inner.optimizer=sgd` and no clipping.
-- The [cluster simulator](clusters.md) has four of these methods. Both accept `synchronous_diloco` for `diloco`.
+- The [cluster simulator](../analyse/clusters.md) has four of these methods.
+  Both accept `synchronous_diloco` for `diloco`.
 - Published outer rates (0.7 with a momentum of 0.9) are for large models. The defaults are tuned for the built-in one.
 - Without overlap `streaming_diloco` overwrites, since there are no steps that a blend could keep.
-- The asynchronous methods have a [pace by arrivals](protocol.md#pace-by-arrivals). `quorum` is FedBuff's buffer size,
+- The asynchronous methods have a [pace by arrivals](../design/protocol.md#pace-by-arrivals).
+  `quorum` is FedBuff's buffer size,
   and `outer_rate` FedAsync's mixing rate. Their outer learning rates are not tuned.
 - The rows are for M = 4 learners. For another number set `outer.every` of `async_local_sgd` to M, and `correct.rho` of
   `heloco` to 1 / sqrt(M). Ages are about M / K, so `max_staleness` must be well above that.
@@ -272,7 +276,7 @@ def parts() -> Iterator[str]:
     """Members of the slots, with their options."""
     yield f"""# Built-in parts
 
-{MADE} [Your own parts](extending.md) go into the same settings.
+{MADE} [Custom parts](../extend/extending.md) go into the same settings.
 
 An option is a setting: `--set merge=trimmed_mean --set merge.trim=0.1`. All but the last three can change in a run."""
     for key, title in SLOTS.items():
@@ -314,14 +318,14 @@ def _cell(value: Any) -> str:
 
 
 PAGES = {
-    "methods": methods,
-    "parts": parts,
-    "commands": commands,
-    "settings": settings,
-    "fault-kinds": fault_kinds,
-    "tape": tape,
-    "tables": tables,
-    "api": api,
+    "reference/methods": methods,
+    "reference/parts": parts,
+    "reference/commands": commands,
+    "reference/settings": settings,
+    "faults/fault-kinds": fault_kinds,
+    "reference/tape": tape,
+    "reference/tables": tables,
+    "reference/api": api,
 }
 """Page of ``docs/`` and the function that makes it."""
 

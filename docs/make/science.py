@@ -1,4 +1,4 @@
-"""Runs behind ``docs/results/findings.md``: ``make science`` trains those that its results file lacks, then writes the page.
+"""Runs behind ``docs/results/findings.md``: ``make science`` trains the missing ones, then writes the page.
 
 Settings x seeds are trained in virtual time with real gradients, by the engine of `workbench.sweep`.  A run that is in
 the file is never trained again; a stop loses the runs in hand.  ``python -m docs.make.science page`` trains nothing.
@@ -21,8 +21,7 @@ from workbench.config.load import asked, load
 from workbench.sweeps.sweep import labelled, train_all
 from workbench.sweeps.training import RunSpec, SweepAxis, SweepCell, axis_of, cells_of
 
-RESULTS = Path(__file__).parents[1] / "findings.json"
-README = Path(__file__).parents[2] / "README.md"
+RESULTS = Path(__file__).parents[1] / "results" / "findings.json"
 RUNS = Path("runs/science")
 TUNING_SEED = 100
 """Seed of the runs that choose rates; no other run has it."""
@@ -228,7 +227,7 @@ def main() -> int:
     """Train what is missing, unless the word ``page`` is given, and write the page."""
     from docs.make.claims.study import Study as Claims
     from docs.make.claims.training import train_here
-    from docs.make.findings import quoted_in, write_page
+    from docs.make.findings import write_page
     from docs.make.neighbours.__main__ import main as train_neighbours
     from docs.make.staleness import train_missing
 
@@ -248,7 +247,6 @@ def main() -> int:
         return 130
     finally:
         write_page(results)
-        README.write_text(quoted_in(README.read_text(encoding="utf-8")), encoding="utf-8")
     return 0
 
 

@@ -21,7 +21,7 @@ from workbench.protocol.records import Kind
 from workbench.protocol.settings import SECOND
 from workbench.tape.ledger.incremental import Ledger
 
-RESULTS = Path(__file__).parents[1] / "findings-staleness.json"
+RESULTS = Path(__file__).parents[1] / "results" / "findings-staleness.json"
 FAR_LEARNERS = (2, 3)
 COMMON: Mapping[str, Any] = {**SMALL, "inner.rate": 0.012, "heartbeat_limit_s": 30.0, "eval_every": 0}
 DROP: Mapping[str, Any] = {"max_staleness": 0, "early_pull": False}

@@ -1,4 +1,4 @@
-"""The command with presets that take seconds: ``python -m tests.docs.short_presets FILE ROUNDS train --preset tiny-4``."""
+"""The command with tiny presets: ``python -m tests.docs.short_presets FILE ROUNDS train --preset tiny-4``."""
 
 from __future__ import annotations
 

@@ -45,7 +45,7 @@ PARSED = {
     "workbench train --data 'c4": "needs C4; tests/datasets/test_runs.py trains on files like its own",
     "workbench doctor --selftest": "takes a minute; tests/cli/test_selftest.py runs it",
     "workbench bench": "measures for half a minute; tests/cli/test_bench.py runs it",
-    "workbench control runs/real release": "needs a quarantined learner; tests/virtual/test_corruption_recovery.py has some",
+    "workbench control runs/real release": "needs a quarantined learner, as in tests/virtual/test_corruption_recovery.py",
     "panel serve": "serves until Ctrl-C",
     "python -m tests.benchmarks": "takes minutes",
     "pip install": "is for a shell",
@@ -170,7 +170,7 @@ def workspace(tmp_path_factory: pytest.TempPathFactory, real_processes: None) ->
     (folder / "my-texts" / "sums.txt").write_text(text, encoding="utf-8")
     _write_logs(folder)
     (folder / "small.toml").write_text(write_toml(SMALL), encoding="utf-8")
-    rule = next(block.text for block in blocks(ROOT / "docs" / "extending.md") if block.kind == "python")
+    rule = next(block.text for block in blocks(ROOT / "docs" / "extend" / "extending.md") if block.kind == "python")
     (folder / "rules.py").write_text(rule, encoding="utf-8")
     kept = {name: dict(values) for name, values in PRESETS.items()}
     with pytest.MonkeyPatch.context() as patch:
@@ -184,7 +184,7 @@ def workspace(tmp_path_factory: pytest.TempPathFactory, real_processes: None) ->
 
 def _write_logs(folder: Path) -> None:
     """Write the map of docs/analyse/importing.md, two replicas' logs that fit it, and a cluster's failures."""
-    (map_,) = (block.text for block in blocks(ROOT / "docs" / "importing.md") if block.kind == "toml")
+    (map_,) = (block.text for block in blocks(ROOT / "docs" / "analyse" / "importing.md") if block.kind == "toml")
     (folder / "map.toml").write_text(map_, encoding="utf-8")
     assert tomllib.loads(map_)["replica"] == "rank"
     for rank, name in enumerate(("a", "b")):

@@ -14,7 +14,7 @@ from workbench.config.load import asked, build
 from workbench.protocol.records import Kind
 from workbench.tape.reader import open_tape
 
-PAGE = ROOT / "docs" / "extending.md"
+PAGE = ROOT / "docs" / "extend" / "extending.md"
 
 
 @pytest.fixture(scope="module")

@@ -45,7 +45,7 @@ def test_links_and_pictures_lead_somewhere(page: Path) -> None:
 def test_code_cites_pages_and_headings_that_exist() -> None:
     for path in (ROOT / "workbench").rglob("*.py"):
         text = " ".join(path.read_text(encoding="utf-8").split())
-        for name, heading in re.findall(r'docs/([\w-]+)\.md(?:, "([^"]+)")?', text):
+        for name, heading in re.findall(r'docs/([\w/-]+)\.md(?:, "([^"]+)")?', text):
             page = ROOT / "docs" / f"{name}.md"
             assert page.is_file(), f"{path.name} cites docs/{name}.md"
             titles = re.findall(r"^#+ (.+)$", page.read_text(encoding="utf-8"), flags=re.MULTILINE)
@@ -53,7 +53,7 @@ def test_code_cites_pages_and_headings_that_exist() -> None:
 
 
 def test_the_architecture_names_files_that_exist() -> None:
-    text = (ROOT / "docs" / "architecture.md").read_text(encoding="utf-8")
+    text = (ROOT / "docs" / "design" / "architecture.md").read_text(encoding="utf-8")
     names = re.findall(r"`(\w[\w/]*/(?:\w+\.py)?)`", text)
     assert len(names) > 50
     assert [name for name in names if not any((root / name).exists() for root in (ROOT, ROOT / "workbench"))] == []

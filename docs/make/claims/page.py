@@ -181,7 +181,8 @@ def _failures(study: Study, figure: Figure) -> Iterator[str]:
     steps = steps_of(side, study.size)
     yield f"""## What do the failures of 1.2M chips cost?
 
-The outages are those of the paper's [cluster](clusters.md), drawn anew for each seed: {side.learners} learners with
+The outages are those of the paper's [cluster](../analyse/clusters.md), drawn anew for each seed:
+{side.learners} learners with
 batch {side.batch}, for the wall time of {steps:,} steps of {STEP_S:g} s. A learner stands still while it resizes, and
 has a smaller batch while it lacks slices. Elastic data parallel averages gradients and has one optimiser state, so
 every failure of the same chips stops all of it. Each learning rate schedule ends with the steps that its run gets to
@@ -247,8 +248,8 @@ def _method(study: Study) -> Iterator[str]:
 
 `python -m docs.make.claims` trains the runs that [{study.path.name}]({study.path.name}) lacks; after Ctrl-C it goes on.
 The {len(study.results)} runs in it took {minutes:.0f} CPU minutes on x86-64. With `--large` the same study runs on
-[Ray](sweeps.md#on-several-machines), with 4 layers of width 128, 8 learners, H = P = 24 and up to 34M tokens. That size
-has not been run; Ray has run only a tiny one.
+[Ray](../analyse/sweeps.md#on-several-machines), with 4 layers of width 128, 8 learners, H = P = 24 and
+up to 34M tokens. That size has not been run; Ray has run only a tiny one.
 
 The model reads Python's standard library as bytes: `{settings}`.
 AdamW warms up for a tenth of the steps and decays by a cosine. Rounds follow the paper's rules, without late merges.

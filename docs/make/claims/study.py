@@ -11,7 +11,7 @@ from typing import Any
 from docs.make.claims.runs import DECOUPLED, METHODS, SMALL, Run, Side, Size, steps_of
 from docs.make.claims.tuning import Point, Search, search
 
-RESULTS = Path(__file__).parents[2] / "findings-claims.json"
+RESULTS = Path(__file__).parents[2] / "results" / "findings-claims.json"
 TUNING_SEED = 100
 FIRST_SEEDS = 3
 """Seeds that every claim gets before any gets more, so that a study that is cut short has intervals."""

@@ -84,13 +84,15 @@ def section(study: Study, pictures: Path, curves_path: Path | None = CURVES) -> 
     kilobytes_per_s = LINKS[SLOW_LINKS]["virtual.bandwidth"] / 1e3
     yield f"""## How do the neighbouring methods compare?
 
-Every [method](methods.md) gets {SECONDS:g} s, 4 learners with batch 4, and a model of 35,000 parameters in two layers.
+Every [method](../reference/methods.md) gets {SECONDS:g} s, 4 learners with batch 4, and a model of 35,000
+parameters in two layers.
 A step takes 0.1 s with 10 % jitter, and H = 12 where a method has a period. Slow links carry {kilobytes_per_s:g} kB/s,
 so the model takes 5.6 steps to send. Under failures each learner is killed, and separately slowed
 {SLOW_FACTOR:g} times, for {FAULT_S:g} s after {MTBF_S:g} s on average."""
-    yield f"![Validation loss of each method against time and bytes, in three scenarios]({pictures.name}/{CHART})"
-    yield f"""A star marks what is partly [emulated](methods.md#what-is-exact-emulated-and-left-out). Bytes are those
-that learners send: what a syncer sends back takes time, but is not counted. The table has the final loss of
+    yield f"![Validation loss of each method against time and bytes, in three scenarios](../{pictures.name}/{CHART})"
+    yield f"""A star marks what is partly [emulated](../reference/methods.md#what-is-exact-emulated-and-left-out).
+Bytes are those that learners send: what a syncer sends back takes time, but is not counted. The table has
+the final loss of
 `{REFERENCE}`, and each method's difference to it over {seeds} seeds, in bold where the interval excludes 0."""
     names = {method: f"`{method}`" + "\\*" * label_of(method).endswith("*") for method in SECOND_KNOBS}
     cells = {method: [cell for scenario in LINKS for cell in _cells(study, scenario, method)] for method in names}

@@ -10,7 +10,7 @@ from typing import Any
 
 from docs.make.neighbours.runs import CALM, LINKS, SETTINGS, Run
 
-RESULTS = Path(__file__).parents[2] / "findings-neighbours.json"
+RESULTS = Path(__file__).parents[2] / "results" / "findings-neighbours.json"
 TUNING_SEED, SEEDS = 100, 5
 Point = tuple[int, int]
 """Grid indices of the inner learning rate and of the method's second hyperparameter."""
