@@ -1,52 +1,121 @@
-"""Revisions of the protocol's rules: a run keeps its initial rules.
+"""Revisions of the protocol's rules, and the flags that follow from them: a run keeps the revision it began with.
 
 The syncer records the number in SYNCER_STARTED and sends it in WELCOME. So a tape with older rules replays with equal
-records, and an older run continues after a resume with its own rules. A machine checks ``state.rules >= NAME``. To
-change a rule, add a constant with the next number and make it `NEWEST`.
+records, and an older run continues after a resume with its own rules.
+
+The machines store the number as ``state.rules``, and read only its flags, such as ``state.flags.detects_slow_links``.
+To change a rule, add the next number, make it `NEWEST`, and add a flag to `RuleFlags` for each thing that changes.
 """
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Iterable
+from typing import Any, Final
 
 from workbench.protocol.records import SYNCER, Kind, Record
 
 FIRST = 0
-"""Rules of runs without a recorded number."""
+"""Revision of runs without a recorded number."""
 FAR_LINKS = 1
-"""A round with K fragments waits for the others only within the overlap."""
 CHECKPOINTS_WAIT = 2
-"""A snapshot waits until at least one learner is connected."""
 STATES_HEAL = 3
-"""A learner whose state holds NaN or infinity replaces it, never passes it on, and leaves quarantine by itself."""
 BUSY_MACHINES = 4
-"""A learner with a slower link than the others delays no round, even if all pulls take long."""
 FAR_PACE = 5
-"""Learners that cannot be merged, for example because of a slow link, count for the pace; slower ones replace them."""
 LATE_MERGES = 6
-"""Far and slow learners are pulled early, and late contributions wait for the next merge. A staleness discount scales
-the outer gradient, and optax optimisers get shaped tensors."""
 EQUAL_SHARES = 7
-"""The remainder of a global batch goes round the learners. With ``grace = all`` and ``lead = 0`` a round also waits for
-learners that are still in their first step on its base."""
 LATE_REMEDIES = 8
-"""A starved learner's report names late merges in place of ``anchor = base``, unless their bound has room to spare."""
 LEAD_AWAITS_UPDATE = 9
-"""A learner with a lead waits for the UPDATE of a merged round, not only for the news that the round is closed."""
 NEAR_PACE = 10
-"""Learners that are pulled early, or whose late answer is awaited, cannot set the pace of rounds alone."""
 DRAINED_LINKS = 11
-"""A lagging learner gets no early PULL while several answers that are already too old are on their way."""
 NEWEST = DRAINED_LINKS
-"""Rules of new runs."""
+"""Revision of new runs."""
+
+
+class RuleFlags:
+    """Behaviour of the machines under one revision. All flags are true in a new run."""
+
+    def __init__(self, revision: int) -> None:
+        self.limits_wait_for_stragglers: Final = revision >= FAR_LINKS
+        """A round with K fragments waits for the others only within the overlap."""
+        self.pulls_after_grace: Final = revision >= FAR_LINKS
+        """A round with fewer than K fragments also pulls learners that became ready after its grace window."""
+        self.times_from_last_pull: Final = revision >= FAR_LINKS
+        """The pull limit counts from a round's latest PULL, not from the end of grace."""
+        self.remedies_measure_link: Final = revision >= FAR_LINKS
+        """A starved learner's report names the overlap and period that its link needs."""
+
+        self.checkpoint_needs_learner: Final = revision >= CHECKPOINTS_WAIT
+        """A checkpoint waits until at least one learner is connected."""
+
+        self.renews_corrupt_state: Final = revision >= STATES_HEAL
+        """A learner replaces a state that holds NaN or infinity, or that the syncer asks it to replace."""
+        self.withholds_corrupt_state: Final = revision >= STATES_HEAL
+        """A learner never passes a state with NaN or infinity on to a peer."""
+        self.skips_suspect_donors: Final = revision >= STATES_HEAL
+        """A learner whose contribution was refused since its last merge is not asked for its state."""
+        self.quarantine_renews_state: Final = revision >= STATES_HEAL
+        """A learner that a guard quarantines must replace its state, and then leaves quarantine by itself."""
+
+        self.detects_slow_links: Final = revision >= BUSY_MACHINES
+        """A learner with a slower link than the others delays no round, even if all pulls take long."""
+
+        self.quorum_counts_admitted: Final = revision >= FAR_PACE
+        """Once any K learners have reached a round, clean or not, every admitted learner counts toward its quorum."""
+
+        self.merges_late_contributions: Final = revision >= LATE_MERGES
+        """Far and slow learners are pulled early, and late contributions wait for the next merge."""
+        self.records_age_of_drops: Final = revision >= LATE_MERGES
+        """The record of a late or stale fragment has its age."""
+        self.passes_merge_options: Final = revision >= LATE_MERGES
+        """A merge gets options besides ``correct``, such as a staleness discount, shaped tensors or a mixing."""
+        self.adapts_fold_to_reference: Final = revision >= LATE_MERGES
+        """A fold keeps the steps after a buffered contribution, and never applies an outer step twice."""
+
+        self.rotates_batch_remainder: Final = revision >= EQUAL_SHARES
+        """The remainder of a global batch goes round the learners."""
+        self.awaits_lock_step_learners: Final = revision >= EQUAL_SHARES
+        """With ``grace = all`` and ``lead = 0`` a round also waits for learners in their first step on its base."""
+
+        self.remedies_name_late_merges: Final = revision >= LATE_REMEDIES
+        """A starved learner's report names late merges in place of ``anchor = base``, unless their bound has room."""
+
+        self.lead_awaits_update: Final = revision >= LEAD_AWAITS_UPDATE
+        """A learner with a lead waits for the UPDATE of a merged round, not only for the news that it is closed."""
+
+        self.near_learners_bound_pace: Final = revision >= NEAR_PACE
+        """Learners that are pulled early, or whose late answer is awaited, cannot set the pace of rounds alone."""
+
+        self.drains_link_backlog: Final = revision >= DRAINED_LINKS
+        """A lagging learner gets no early PULL while several answers that are already too old are on their way."""
+
+
+@functools.cache
+def flags_of(revision: int) -> RuleFlags:
+    """Return the flags of a revision; cached, because the machines read them for every input.
+
+    >>> flags_of(FIRST).detects_slow_links, flags_of(NEWEST).detects_slow_links
+    (False, True)
+    """
+    return RuleFlags(revision)
+
+
+def with_late_merges(revision: int) -> int:
+    """Return the oldest revision from this one on that merges late contributions."""
+    return max(revision, LATE_MERGES)
+
+
+def detail_of(revision: int) -> dict[str, Any]:
+    """Return the detail of a SYNCER_STARTED record. It lacks `FIRST`, as the tapes of that revision do."""
+    return {} if revision == FIRST else {"rules": revision}
 
 
 def rules_of(record: Record) -> int:
-    """Return the rules in a SYNCER_STARTED record."""
+    """Return the revision in a SYNCER_STARTED record."""
     return int(record.detail.get("rules", FIRST))
 
 
 def recorded_rules(records: Iterable[Record]) -> int:
-    """Return the initial rules of a run with these records."""
+    """Return the revision with which the run of these records began."""
     started = (r for r in records if r.kind == Kind.SYNCER_STARTED and r.process == SYNCER)
     return next((rules_of(record) for record in started), FIRST)

@@ -11,7 +11,6 @@ from workbench.protocol.learner.state import CapturedCopy, LearnerCore, PendingU
 from workbench.protocol.learner.state_copy import is_behind, note_in_flight
 from workbench.protocol.messages import BULK, Fragment, Pull, Refused, Update
 from workbench.protocol.records import CODEC, SYNCER, Kind
-from workbench.protocol.rules import LATE_MERGES
 from workbench.protocol.settings import LearnerSettings
 
 
@@ -155,7 +154,7 @@ def _fold(core: LearnerCore, p: int, update: PendingUpdate) -> None:
 
 def _marks(core: LearnerCore, p: int, update: PendingUpdate, reference: CapturedCopy | None) -> dict[str, int]:
     """Return the facts about a fold's reference that change its rule, as its record has them."""
-    if reference is None or core.state.rules < LATE_MERGES:
+    if reference is None or not core.state.flags.adapts_fold_to_reference:
         return {}
     if reference.base_version != core.state.base[p]:
         return {"rebased": 1}

@@ -21,6 +21,7 @@ from workbench.protocol.messages import (
     Update,
 )
 from workbench.protocol.records import NEVER, UNSET, Kind, Record, merged, process_of, ticked
+from workbench.protocol.rules import RuleFlags, flags_of
 from workbench.protocol.settings import FixedSettings, LearnerSettings
 
 
@@ -221,6 +222,11 @@ class LearnerState(msgspec.Struct):
     deferred: dict[int, tuple[Pull, int]] = {}  # early PULLs that wait for steps, with their arrival [ns], by fragment
     steps_made: int = 0  # by this process in all its lives, like the next; no return to a snapshot lowers them
     tokens_made: int = 0
+
+    @property
+    def flags(self) -> RuleFlags:
+        """Behaviour under the run's revision of the rules."""
+        return flags_of(self.rules)
 
 
 def new_state(learner: int, process_number: int, fixed: FixedSettings, settings: LearnerSettings) -> LearnerState:

@@ -22,7 +22,6 @@ from workbench.protocol.learner.state import (
 )
 from workbench.protocol.messages import BULK, CONTROL, CopyAsked, Mark, Marker, StateCopy, StateUnusable
 from workbench.protocol.records import RENEWED, SYNCER, UNSET, Kind, process_of
-from workbench.protocol.rules import STATES_HEAL
 
 RESTORED_FIELDS = ("n", "g", "c_steps", "c_tokens", "base", "anew_seen", "total_tokens", "healed", "step_ns")
 """Counters of a learner that a snapshot stores unchanged."""
@@ -158,7 +157,8 @@ def state_copied(core: LearnerCore, event: StateCopied) -> None:
         core.out.append(Release(event.handle))
         state.copies.pop(event.number, None)
         return
-    if not event.sound and event.number >= 0 and state.rules >= STATES_HEAL:
+    is_for_peer = event.number >= 0
+    if not event.sound and is_for_peer and state.flags.withholds_corrupt_state:
         del state.copies[event.number]
         core.out.append(Release(event.handle))
         core.tell(StateUnusable, number=event.number)
@@ -223,7 +223,7 @@ def _give_up(core: LearnerCore) -> None:
 def note_unsound(core: LearnerCore, sound: bool) -> None:
     """Mark an unsound state (NaN or infinity), which the learner replaces at its next boundary."""
     state = core.state
-    if not sound and state.rules >= STATES_HEAL and state.has_state:
+    if not sound and state.flags.renews_corrupt_state and state.has_state:
         state.spoilt = True
 
 

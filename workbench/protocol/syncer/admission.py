@@ -8,7 +8,6 @@ from statistics import median
 from typing import Any
 
 from workbench.protocol.records import FOREVER, UNSET, Kind, process_of
-from workbench.protocol.rules import EQUAL_SHARES, FAR_LINKS, LATE_REMEDIES, NEAR_PACE
 from workbench.protocol.settings import SECOND, Policy
 from workbench.protocol.syncer.state import Member, Round, SyncerCore, SyncerState
 
@@ -46,9 +45,12 @@ def is_awaited(state: SyncerState, member: Member) -> bool:
     With a period of 1 a learner is clean only at the end of its step, so the first one would be merged alone. Nobody
     waits for a joiner before its first step, except at the start of the run.
     """
-    in_lock_step = state.book.policy.grace == "all" and state.book.learner.lead == 0 and state.rules >= EQUAL_SHARES
-    steps = (member.healed and not member.stalled) or (not state.rounds_done and not member.n)
-    return in_lock_step and member.connected and steps and not member.quarantined
+    in_lock_step = state.book.policy.grace == "all" and state.book.learner.lead == 0
+    if not in_lock_step or not state.flags.awaits_lock_step_learners:
+        return False
+    is_training = member.healed and not member.stalled
+    is_starting = not state.rounds_done and not member.n
+    return member.connected and (is_training or is_starting) and not member.quarantined
 
 
 def why_not(state: SyncerState, member: Member, round_: Round, now: int) -> str:
@@ -101,7 +103,9 @@ def pace_step(state: SyncerState) -> int:
     pace = sorted(member.g for member in members)[-policy.quorum]
     near = sorted(member.g for member in members if not member.lagging and not member.reserved)
     needed = policy.quorum if policy.eligibility == "step" else 1
-    return min(pace, near[-needed]) if state.rules >= NEAR_PACE and len(near) >= needed else pace
+    if len(near) < needed or not state.flags.near_learners_bound_pace:
+        return pace
+    return min(pace, near[-needed])
 
 
 def xi_step_ns(state: SyncerState) -> float:
@@ -177,7 +181,7 @@ REMEDIES = {
 
 EARLIER_REMEDIES = {**REMEDIES, "base_behind": "anchor = base, or a larger period"}
 FIRST_REMEDIES = {**EARLIER_REMEDIES, "pull_limit": "a smaller fragment or codec, or a larger pull_limit_min_s"}
-"""Remedies before `LATE_REMEDIES` and under the first rules, so that old runs replay with equal records."""
+"""Remedies under older rules. A remedy is part of a record, and old runs must replay with equal records."""
 
 
 def remedy_of(cause: str, policy: Policy, lead: int | None) -> tuple[str, dict[str, Any]]:
@@ -231,10 +235,10 @@ def _cause(core: SyncerCore, round_: Round, learner: int) -> str:
 def _remedy(core: SyncerCore, member: Member, cause: str) -> str:
     """Return the settings that would help a learner; for a slow link, a suitable overlap and period."""
     state, policy = core.state, core.state.book.policy
-    if state.rules < FAR_LINKS:
+    if not state.flags.remedies_measure_link:
         return FIRST_REMEDIES.get(cause, "")
     known = EARLIER_REMEDIES.get(cause, "")
-    if state.rules >= LATE_REMEDIES:
+    if state.flags.remedies_name_late_merges:
         known, _ = remedy_of(cause, policy, state.book.learner.lead)
     if cause not in ("pull_limit", "base_behind"):
         return known
@@ -244,7 +248,7 @@ def _remedy(core: SyncerCore, member: Member, cause: str) -> str:
     if member.lagging:
         age = math.ceil(there_and_back / state.fixed.period)
         bound = f"max_staleness = {max(age, policy.max_staleness + 1)}"
-        if state.rules >= LATE_REMEDIES and policy.max_staleness > age:
+        if state.flags.remedies_name_late_merges and policy.max_staleness > age:
             bound = "a larger period, or a smaller codec"
         return f"{bound}; its link takes {there_and_back:.1f} steps or more there and back"
     overlap = math.ceil((1.5 * there_and_back + 1.0) / (policy.grace_gamma or 1.0))

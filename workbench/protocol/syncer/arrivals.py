@@ -8,7 +8,6 @@ from workbench.protocol import messages as msg
 from workbench.protocol.actions import Release
 from workbench.protocol.events import Received
 from workbench.protocol.records import CODEC, RENEWED, SYNCER, UNSET, Kind, Record, entry, process_of
-from workbench.protocol.rules import LATE_MERGES
 from workbench.protocol.syncer import (
     admission,
     budget,
@@ -306,7 +305,7 @@ def _note_arrival(
     member, process = core.state.members.get(message.learner), process_of(message.learner)
     in_journal = not refused and member is not None and message.origin <= member.known_seq
     detail = _arrival_detail(message)
-    if kind == Kind.FRAGMENT_DROPPED and reason in ("late", "stale") and core.state.rules >= LATE_MERGES:
+    if kind == Kind.FRAGMENT_DROPPED and reason in ("late", "stale") and core.state.flags.records_age_of_drops:
         detail["age"] = core.state.versions[message.fragment] - message.base_version
     core.record(
         kind,

@@ -14,7 +14,6 @@ from workbench.protocol.actions import DropCheckpoint, KeepCheckpointPart, Relea
 from workbench.protocol.events import CheckpointRequested, CheckpointWritten
 from workbench.protocol.messages import BULK, CONTROL, Fragment, Mark, Marker, Metadata, StateCopy
 from workbench.protocol.records import FOREVER, Kind, label_of, process_of
-from workbench.protocol.rules import CHECKPOINTS_WAIT
 from workbench.protocol.syncer import state_transfers
 from workbench.protocol.syncer.state import (
     CheckpointInProgress,
@@ -57,7 +56,7 @@ def start_when_due(core: SyncerCore) -> None:
 
 def _has_participants(state: SyncerState) -> bool:
     """Return whether a snapshot may start: at least one learner is connected."""
-    return state.rules < CHECKPOINTS_WAIT or any(member.connected for member in state.members.values())
+    return any(member.connected for member in state.members.values()) or not state.flags.checkpoint_needs_learner
 
 
 def _start(core: SyncerCore) -> None:

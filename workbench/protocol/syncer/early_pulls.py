@@ -7,7 +7,6 @@ from statistics import median_low
 
 from workbench.protocol.messages import Pull
 from workbench.protocol.records import UNSET, Kind, process_of
-from workbench.protocol.rules import DRAINED_LINKS
 from workbench.protocol.syncer import admission, late_contributions
 from workbench.protocol.syncer.state import Member, Reservation, Round, RoundState, SyncerCore, SyncerState
 
@@ -86,7 +85,7 @@ def send_due(core: SyncerCore) -> None:
     room_steps = admission.ROOM[state.book.policy.grace](state) / step_ns
     overrun_steps = min(OVERRUN_STEPS, room_steps - MARGIN_STEPS)
     for member in lagging:
-        if state.rules >= DRAINED_LINKS and _has_backlog(core, member):
+        if state.flags.drains_link_backlog and _has_backlog(core, member):
             continue
         round_trip_steps = max(member.recent_pulls, default=math.inf) / step_ns
         ahead_steps = _steps_ahead(state, round_trip_steps - overrun_steps)

@@ -14,7 +14,6 @@ from workbench.protocol.actions import Release
 from workbench.protocol.events import MergeDone, QuarantineRequested
 from workbench.protocol.messages import Join, Message, Metadata
 from workbench.protocol.records import CODEC, UNSET, Kind, label_of, process_of
-from workbench.protocol.rules import STATES_HEAL
 from workbench.protocol.settings import SECOND
 from workbench.protocol.syncer import updates
 from workbench.protocol.syncer.state import Member, PullState, Round, SyncerCore, SyncerState, counted
@@ -194,7 +193,7 @@ def judge_refusals(core: SyncerCore, member: Member, p: int, reason: str) -> Non
         if member.relapses:
             why = f"refused as {reason} after its return"
         seq = _quarantine(core, member, True, GUARD, why, p)
-        if core.state.rules >= STATES_HEAL:
+        if core.state.flags.quarantine_renews_state:
             keep_out(core.state, member, p, member.n, seq)
             updates.enqueue(core, member, p)
 
@@ -250,7 +249,8 @@ def set_quarantined(member: Member, quarantined: bool, who: str) -> None:
 
 def _quarantine(core: SyncerCore, member: Member, quarantined: bool, who: str, why: str = "", p: int = -1) -> int:
     set_quarantined(member, quarantined, who)
-    by_guard = who == GUARD and core.state.rules >= STATES_HEAL
+    # Fragment and step are recorded so that a restarted syncer can repeat `keep_out`.
+    by_guard = who == GUARD and core.state.flags.quarantine_renews_state
     seq = core.record(
         Kind.SETTING_CHANGED,
         setting=core.state.book.revision,

@@ -12,13 +12,12 @@ from typing import Any
 from workbench.protocol.actions import Release
 from workbench.protocol.messages import Fragment
 from workbench.protocol.records import Kind, process_of
-from workbench.protocol.rules import LATE_MERGES
 from workbench.protocol.syncer.state import Member, Reservation, Round, SyncerCore, SyncerState, counted
 
 
 def is_enabled(state: SyncerState) -> bool:
     """Return whether reservations are made; with a lead, learners wait for rounds instead."""
-    return state.rules >= LATE_MERGES and state.book.learner.lead is None
+    return state.flags.merges_late_contributions and state.book.learner.lead is None
 
 
 def max_age(state: SyncerState) -> int:

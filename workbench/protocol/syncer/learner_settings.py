@@ -6,14 +6,13 @@ from typing import Any
 
 from workbench.algorithms.assignments import Assignment
 from workbench.protocol.messages import Change
-from workbench.protocol.rules import EQUAL_SHARES
 from workbench.protocol.settings import SECOND
 from workbench.protocol.syncer.state import Member, SyncerCore, SyncerState
 
 
 def takes_turns(state: SyncerState) -> bool:
     """Return whether the present shares have a remainder that goes round the learners."""
-    return state.rules >= EQUAL_SHARES and len(set(state.shares.values())) > 1
+    return state.flags.rotates_batch_remainder and len(set(state.shares.values())) > 1
 
 
 def assignment_of(state: SyncerState, learner: int) -> Assignment:

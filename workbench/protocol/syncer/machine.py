@@ -15,7 +15,7 @@ from workbench.protocol import events as ev
 from workbench.protocol.actions import Action, Finish
 from workbench.protocol.messages import Beat, End
 from workbench.protocol.records import NEVER, UNSET, Kind, process_of
-from workbench.protocol.rules import LATE_MERGES, NEWEST
+from workbench.protocol.rules import NEWEST, detail_of
 from workbench.protocol.settings import SECOND, FixedSettings, VersionedSettings
 from workbench.protocol.syncer import (
     admission,
@@ -97,8 +97,10 @@ class SyncerMachine:
         core = self._begin(now)
         state = core.state
         state.incarnation += 1
-        detail: dict[str, Any] = {"rules": state.rules} if state.rules else {}
-        core.record(Kind.SYNCER_STARTED, reason=reason, detail=detail if cut is None else detail | {"cut": cut})
+        detail = detail_of(state.rules)
+        if cut is not None:
+            detail["cut"] = cut
+        core.record(Kind.SYNCER_STARTED, reason=reason, detail=detail)
         if reason == "resume":
             state.finished = False  # it may have been ended in order
             state.resumed_from = -1 if cut is None else state.resumed_from
@@ -324,7 +326,7 @@ def _settings_asked(core: SyncerCore, event: ev.SettingsRequested) -> None:
 def _check_rules(state: SyncerState, values: dict[str, Any]) -> None:
     """Refuse settings that would have no effect under the rules with which the run began."""
     for key in ("max_staleness", "early_pull"):
-        if values.get(key) and state.rules < LATE_MERGES:
+        if values.get(key) and not state.flags.merges_late_contributions:
             raise ConfigError(f"{key} cannot change: this run began under rules without late merges; start a new run")
 
 

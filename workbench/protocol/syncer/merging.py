@@ -12,7 +12,6 @@ from workbench.config.schema import WITH_MOMENTUM
 from workbench.protocol.actions import Commit, Merge, Release
 from workbench.protocol.events import CommitDone, MergeDone
 from workbench.protocol.records import CODEC, DECLINED, RULE, UNSET, Kind
-from workbench.protocol.rules import LATE_MERGES
 from workbench.protocol.syncer import admission, early_pulls, guards, late_contributions, updates, work
 from workbench.protocol.syncer.learner_settings import assignment_of
 from workbench.protocol.syncer.state import Contribution, Round, RoundState, SyncerCore
@@ -80,7 +79,7 @@ def _options(core: SyncerCore, round_: Round, used: list[Contribution]) -> dict[
     """Return the settings of a merge that its record has only where they act."""
     state, settings = core.state, round_.settings
     options: dict[str, Any] = {} if settings.correct == "none" else {"correct": settings.correct}
-    if state.rules < LATE_MERGES:
+    if not state.flags.passes_merge_options:
         return options
     if any(c.base_version < state.versions[round_.p] for c in used):
         options["anchor"] = "base"

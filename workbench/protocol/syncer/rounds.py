@@ -12,7 +12,6 @@ from statistics import median_low
 from workbench.algorithms.custom_parts import RuleFailed
 from workbench.protocol.messages import Pull
 from workbench.protocol.records import RULE, UNSET, Kind, process_of
-from workbench.protocol.rules import BUSY_MACHINES, FAR_LINKS, FAR_PACE
 from workbench.protocol.syncer import admission, early_pulls, late_contributions, merging, trigger, updates
 from workbench.protocol.syncer.state import Contribution, Member, PullRecord, PullState, Round, RoundState, SyncerCore
 
@@ -45,7 +44,8 @@ def candidates(core: SyncerCore, round_: Round) -> tuple[int, list[Member], list
         if eligible(state, member, round_):
             admitted.append(member)
     behind = sum(member.g < t for member in admitted)
-    if behind and (state.rules < FAR_PACE or admission.pace_step(state) < t):
+    # A learner that keeps the pace but cannot be merged, such as one on a slow link, is replaced by a slower one.
+    if behind and not (state.flags.quorum_counts_admitted and admission.pace_step(state) >= t):
         count -= behind
     return count + len(admitted), clean, admitted
 
@@ -208,12 +208,13 @@ def is_outstanding(round_: Round, member: Member) -> bool:
 
 def _from_pulling(core: SyncerCore, round_: Round) -> bool:
     enough = len(round_.here) + len(round_.guarded) >= core.state.book.policy.quorum
-    if core.state.rules >= FAR_LINKS:
-        if enough != (round_.enough_at != UNSET):  # from now on, the others have less time, or more again
-            round_.enough_at = core.now if enough else UNSET
-            renew_limits(core, round_)
-        if not enough:
-            _pull_more(core, round_)
+    had_enough = round_.enough_at != UNSET
+    if enough != had_enough and core.state.flags.limits_wait_for_stragglers:
+        # With K fragments the others have less time; if the quorum is raised live, they have more again.
+        round_.enough_at = core.now if enough else UNSET
+        renew_limits(core, round_)
+    if not enough and core.state.flags.pulls_after_grace:
+        _pull_more(core, round_)
     outstanding = [m for m in core.state.members.values() if is_outstanding(round_, m)]
     if core.now < round_.pull_until and _waits(core, round_, outstanding):
         return False
@@ -255,8 +256,11 @@ def _pull_more(core: SyncerCore, round_: Round) -> None:
 
 def _slow_link_ns(core: SyncerCore) -> float:
     """Return the average pull time above which a link is slow compared to the other connected learners' links."""
-    known = [m.pull_ema for m in core.state.members.values() if m.connected and m.pull_ema >= 0]
-    return SLOW_LINK * median_low(known) if known and core.state.rules >= BUSY_MACHINES else math.inf
+    pull_times_ns = [m.pull_ema for m in core.state.members.values() if m.connected and m.pull_ema >= 0]
+    if not pull_times_ns or not core.state.flags.detects_slow_links:
+        return math.inf
+    # Relative to the median, so that a busy host does not make every link slow.
+    return SLOW_LINK * median_low(pull_times_ns)
 
 
 def _waits(core: SyncerCore, round_: Round, outstanding: list[Member]) -> bool:
@@ -286,7 +290,7 @@ def renew_limits(core: SyncerCore, round_: Round) -> None:
     elif round_.state == RoundState.PULLING:
         outstanding = [m for m in state.members.values() if is_outstanding(round_, m)]
         since = round_.grace_ended_at
-        if state.rules >= FAR_LINKS:
+        if state.flags.times_from_last_pull:  # a learner that was pulled after the grace window needs its time too
             since = max([since, *(round_.pulls[m.learner].sent_at for m in outstanding)])
         round_.pull_until = since + admission.pull_limit_ns(state, outstanding)
         if round_.enough_at != UNSET:

@@ -12,7 +12,7 @@ from workbench.algorithms.assignments import Assignment
 from workbench.protocol.actions import Action, Append, Send
 from workbench.protocol.messages import BULK, CONTROL, End, Message
 from workbench.protocol.records import EMA_FACTOR, NEVER, SYNCER, UNSET, Kind, Record, ema, merged, ticked
-from workbench.protocol.rules import LEAD_AWAITS_UPDATE
+from workbench.protocol.rules import RuleFlags, flags_of
 from workbench.protocol.settings import FixedSettings, MergeSettings, VersionedSettings
 
 
@@ -287,6 +287,11 @@ class SyncerState(msgspec.Struct):
     work_error: str = ""  # its last recorded error
 
     @property
+    def flags(self) -> RuleFlags:
+        """Behaviour under the run's revision of the rules."""
+        return flags_of(self.rules)
+
+    @property
     def rounds_done(self) -> int:
         """Rounds that count towards ``rounds``."""
         return self.merges + self.declined
@@ -319,7 +324,7 @@ class SyncerState(msgspec.Struct):
         A heartbeat overtakes an UPDATE on a slow link. The learner would step on, and the fold overwrite those steps.
         """
         lead = self.book.learner.lead
-        if lead is None or self.rules < LEAD_AWAITS_UPDATE:
+        if lead is None or not self.flags.lead_awaits_update:
             return self.closed_below
         if self.fixed.fold_at == "due" and lead < self.fixed.overlap:  # the fold needs steps beyond the lead
             return self.closed_below

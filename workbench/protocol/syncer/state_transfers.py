@@ -9,7 +9,6 @@ from __future__ import annotations
 from workbench.protocol.actions import Release
 from workbench.protocol.messages import Beat, Begin, CopyAsked, Join, PeerState, StateCopy, StateUnusable
 from workbench.protocol.records import FOREVER, UNSET, Kind, process_of
-from workbench.protocol.rules import STATES_HEAL
 from workbench.protocol.syncer.state import Member, StateTransfer, SyncerCore
 
 
@@ -48,15 +47,13 @@ def _donors(core: SyncerCore, joiner: int, tried: list[int]) -> list[Member]:
     A learner with a refused contribution since its last merge is left out, because its whole state may be bad.
     """
     state = core.state
-    suspects = [m.learner for m in state.members.values() if m.suspect] if state.rules >= STATES_HEAL else []
+    excluded = {joiner, *tried}
+    if state.flags.skips_suspect_donors:
+        excluded.update(m.learner for m in state.members.values() if m.suspect)
     able = [
         m
         for m in state.members.values()
-        if m.connected
-        and m.healed
-        and not m.stalled
-        and not m.quarantined
-        and m.learner not in (joiner, *tried, *suspects)
+        if m.connected and m.healed and not m.stalled and not m.quarantined and m.learner not in excluded
     ]
 
     def rank(member: Member) -> tuple[bool, bool, float, int]:

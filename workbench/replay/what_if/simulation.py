@@ -15,7 +15,7 @@ from workbench.protocol import events as ev
 from workbench.protocol.divergence import FAILED
 from workbench.protocol.events import StopRequested
 from workbench.protocol.records import Kind
-from workbench.protocol.rules import LATE_MERGES, NEWEST, recorded_rules
+from workbench.protocol.rules import NEWEST, recorded_rules, with_late_merges
 from workbench.protocol.settings import SECOND
 from workbench.protocol.syncer import restart
 from workbench.protocol.syncer.budget import REACHED
@@ -130,7 +130,7 @@ def from_start(
     world = world_of(numbers, times, journal, fingerprint(), replace(plan, faults=late))
     rules, config = recorded_rules(parent.records), numbers.config
     if (config.max_staleness, config.early_pull) != (parent.config.max_staleness, parent.config.early_pull):
-        rules = max(rules, LATE_MERGES)  # under older rules the change would have no effect
+        rules = with_late_merges(rules)  # under older rules the change would have no effect
     world.syncer.machine.state.rules = NEWEST if is_twin else rules
     come_again(world, parent, times, -1, settings=not is_twin)
     for end in ends:

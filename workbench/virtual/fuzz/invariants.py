@@ -13,7 +13,6 @@ from workbench.algorithms.custom_parts import weight_rule
 from workbench.protocol import actions as act
 from workbench.protocol.messages import Fragment, Metadata, StateCopy, Update
 from workbench.protocol.records import SYNCER, Kind, Record, label_of, learner_of
-from workbench.protocol.rules import LATE_MERGES
 from workbench.protocol.syncer.state import RoundState, SyncerState
 from workbench.virtual.backend import SymbolicBackend, SymbolicContribution, SymbolicState
 from workbench.virtual.fuzz.journal_checks import JournalChecks, LivenessChecker, broken
@@ -273,7 +272,7 @@ class InvariantChecker:
     def _folds(self, world: World, process: int, order: act.Fold) -> None:
         """Check that what a fold keeps, the change since its reference, holds no earlier fold."""
         learner, p = learner_of(process), order.fragment
-        if order.rule != "delay_corrected" or world.learners[learner].machine.state.rules < LATE_MERGES:
+        if order.rule != "delay_corrected" or not world.learners[learner].machine.state.flags.adapts_fold_to_reference:
             return
         base = self.ledger.base[learner][p]
         if self.captured_on.get((learner, p, order.reference), base) != base:

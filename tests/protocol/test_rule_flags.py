@@ -1,0 +1,59 @@
+"""Flags of the protocol's rules: each stored revision number keeps its meaning."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import msgspec
+import pytest
+
+import workbench
+from tests.protocol.syncer_harness import config_of, fixed_of, settings_book_of
+from workbench.protocol import rules
+from workbench.protocol.syncer.machine import new_state
+from workbench.protocol.syncer.state import SyncerState
+
+INTRODUCED = {
+    1: {"limits_wait_for_stragglers", "pulls_after_grace", "times_from_last_pull", "remedies_measure_link"},
+    2: {"checkpoint_needs_learner"},
+    3: {"renews_corrupt_state", "withholds_corrupt_state", "skips_suspect_donors", "quarantine_renews_state"},
+    4: {"detects_slow_links"},
+    5: {"quorum_counts_admitted"},
+    6: {"merges_late_contributions", "records_age_of_drops", "passes_merge_options", "adapts_fold_to_reference"},
+    7: {"rotates_batch_remainder", "awaits_lock_step_learners"},
+    8: {"remedies_name_late_merges"},
+    9: {"lead_awaits_update"},
+    10: {"near_learners_bound_pace"},
+    11: {"drains_link_backlog"},
+}
+"""Flags by the revision that sets them. Journals store these numbers, so a row never changes."""
+
+
+def flags_set(revision):
+    return {name for name, is_set in vars(rules.flags_of(revision)).items() if is_set}
+
+
+@pytest.mark.parametrize("revision", range(rules.NEWEST + 1))
+def test_a_revision_sets_its_flags_and_all_earlier_ones(revision):
+    assert flags_set(revision) == {name for since in range(1, revision + 1) for name in INTRODUCED[since]}
+
+
+def test_a_new_run_has_every_flag():
+    assert flags_set(rules.NEWEST) == set(vars(rules.flags_of(rules.FIRST)))
+
+
+def test_a_state_stores_the_number_and_derives_the_flags():
+    config = config_of()
+    stored = msgspec.msgpack.encode(new_state(fixed_of(config), settings_book_of(config), 4))
+    fields = msgspec.msgpack.decode(stored)
+    assert fields["rules"] == 4 and "flags" not in fields
+    state = msgspec.msgpack.decode(stored, type=SyncerState)
+    assert state.flags.detects_slow_links and not state.flags.quorum_counts_admitted
+
+
+def test_the_source_reads_every_flag_and_compares_no_revision():
+    files = Path(workbench.__file__).parent.rglob("*.py")
+    source = "\n".join(path.read_text(encoding="utf-8") for path in files if path != Path(rules.__file__))
+    assert flags_set(rules.NEWEST) <= set(re.findall(r"\.flags\.(\w+)", source))
+    assert re.findall(r"state\.rules *(?:[<>]|[=!]=).*", source) == []
