@@ -210,7 +210,7 @@ class ShutdownSequence:
         """Handle the syncer's end of the run: learners leave, the last evaluation runs, then the journal closes."""
         self.finished = reason
         for learner in self._core.learners:
-            if learner.state == "starting" or learner.stops or self._core.strikes.acting.is_cut(learner.learner):
+            if learner.state == "starting" or learner.stops or self._core.injector.acting.is_cut(learner.learner):
                 self._core.do(ev.SignalProcess(learner, "SIGKILL"))  # it has not joined, or cannot hear that it is over
         self._limit(LEARNERS_LIMIT_S, "learners")
         self._limit(self._limit_s(), "run")
@@ -316,19 +316,30 @@ class Supervisor:
         self.checkpoint_writer = ManagedProcess("keeper", "keeper")
         self.learners: list[ManagedProcess] = []
         self.expect(learners - 1)
-        self.strikes, self.starts, self.ending = strikes, starts, ending = (
-            FaultInjector(self),
-            RestartPolicy(self),
-            ShutdownSequence(self),
-        )
+        self.injector = injector = FaultInjector(self)
+        self.starts = starts = RestartPolicy(self)
+        self.ending = ending = ShutdownSequence(self)
         self._handlers: dict[type, Callable[..., Any]] = {
-            ev.FaultsPlanned: strikes.plan, ev.PlanBegan: strikes.begin, ev.RunResumed: strikes.go_on, ev.FaultDue: strikes.due,
-            ev.FaultRestored: strikes.take_up, ev.SyncerProgressed: strikes.progress, ev.FaultEnded: strikes.over, ev.HealRequested: strikes.heal,
-            ev.FirstStartDue: strikes.first_start, ev.StartDue: starts.due, ev.ProcessStarted: starts.started,
-            ev.ProcessHealthy: ManagedProcess.got_somewhere, ev.ProcessEnded: starts.ended, ev.RosterChanged: starts.follow,
-            ev.EvaluationStatus: ending.evaluates, ev.ShutdownRequested: ending.stop, ev.SyncerFinished: ending.finish,
-            ev.RunAborted: ending.lose, ev.LimitReached: ending.limit_reached,
-        }  # fmt: skip
+            ev.FaultsPlanned: injector.plan,
+            ev.PlanBegan: injector.begin,
+            ev.RunResumed: injector.go_on,
+            ev.FaultDue: injector.due,
+            ev.FaultRestored: injector.take_up,
+            ev.SyncerProgressed: injector.progress,
+            ev.FaultEnded: injector.over,
+            ev.HealRequested: injector.heal,
+            ev.FirstStartDue: injector.first_start,
+            ev.StartDue: starts.due,
+            ev.ProcessStarted: starts.started,
+            ev.ProcessHealthy: ManagedProcess.got_somewhere,
+            ev.ProcessEnded: starts.ended,
+            ev.RosterChanged: starts.follow,
+            ev.EvaluationStatus: ending.evaluates,
+            ev.ShutdownRequested: ending.stop,
+            ev.SyncerFinished: ending.finish,
+            ev.RunAborted: ending.lose,
+            ev.LimitReached: ending.limit_reached,
+        }
 
     def handle(self, now: int, event: Any) -> list[Any]:
         """Take an event at a time [ns]; return the actions, which are to be carried out in order."""

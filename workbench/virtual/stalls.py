@@ -53,7 +53,7 @@ class StallDetector:
         world, config = self._world, self._world.config
         virtual = config.virtual
         step_ns = max((process.step_end - process.step_start for process in world.learners.values()), default=0)
-        faults = [acting.fault for learner in world.learners for acting in world.fleet.strikes.acting.of(learner)]
+        faults = [acting.fault for learner in world.learners for acting in world.fleet.injector.acting.of(learner)]
         bandwidths = [virtual.bandwidth, *(fault.bytes_per_s for fault in faults)]
         transfer_s = max((self._model_bytes / bandwidth for bandwidth in bandwidths if bandwidth), default=0.0)
         delay_s = virtual.delay_s + max((fault.delay_ns for fault in faults), default=0) / SECOND

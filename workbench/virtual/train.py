@@ -473,8 +473,8 @@ def resume_virtual(
         resume_run(world, None if cut is None else cut["snapshot"], rest)
         if replaced:
             world.ask(SettingsRequested(replaced, "resume", abort_rounds=True))
-        if world.fleet.strikes.skipped:
-            say(skipped_line(world.fleet.strikes.skipped))
+        if world.fleet.injector.skipped:
+            say(skipped_line(world.fleet.injector.skipped))
         return world
 
     return finish(make, numbers.digest, writer, progress, began)

@@ -116,7 +116,7 @@ class World:
         """Start every process of a new run."""
         self.at(self.times.begin_ns(SYNCER), start_syncer, (self, "new", ()))
         for managed in self.fleet.learners:
-            at = 0 if managed.learner in self.fleet.strikes.late else self.times.begin_ns(managed.process)
+            at = 0 if managed.learner in self.fleet.injector.late else self.times.begin_ns(managed.process)
             self.at(at, self.tell, (fleet.FirstStartDue(managed),))
 
     # the heap
@@ -147,7 +147,7 @@ class World:
         self.now, _, what, arguments = heappop(self.heap)
         self.events += 1
         what(*arguments)
-        if self.fleet.strikes.waiting and self.syncer.alive:
+        if self.fleet.injector.waiting and self.syncer.alive:
             state = self.syncer.machine.state
             states = frozenset(r.state for r in state.rounds.values())
             self.tell(fleet.SyncerProgressed(state.merges, state.opened_t, states))

@@ -42,7 +42,7 @@ def test_the_first_learners_wait_for_each_other_but_for_none_that_is_late_or_ove
     for m, state in states.items():
         driver.learners[m].state = state
     driver.machine = Supervisor(3, 0)
-    driver.machine.strikes.late = {m: Fault("late", 0, m) for m in late}
+    driver.machine.injector.late = {m: Fault("late", 0, m) for m in late}
     driver.config, driver.timers = RunConfig(learners=3), scheduler()
     line = StartBarrier(driver)
     line.ready(driver.learners[2])

@@ -131,7 +131,7 @@ class StartBarrier:
 
     def _awaited(self, learner: ManagedProcess) -> bool:
         """Return whether a learner is one of the first and not ready yet; late and ended ones are not waited for."""
-        late = learner.learner in self._driver.machine.strikes.late
+        late = learner.learner in self._driver.machine.injector.late
         return not (learner.ready or late or learner.state in ("ended", "failed", REMOVED) or not learner.number)
 
     def _go(self, learners: Sequence[ManagedProcess]) -> None:

@@ -203,7 +203,7 @@ class SupervisorDriver:
         return process_variables(self.config, managed.role, seat, remote=self.listening is not None)
 
     def _arguments(self, managed: ManagedProcess) -> dict[str, Any]:
-        acting, resumed = self.machine.strikes.acting, self.resumed
+        acting, resumed = self.machine.injector.acting, self.resumed
         known = acting.learners if managed is self.syncer else [managed.learner]
         return {
             "run": str(self.folder.path),
@@ -384,7 +384,7 @@ class SupervisorDriver:
         self.after(STEADY_AFTER_S, self._steady, self.syncer.number)
         self._report()
         self.evaluations.again()
-        if self.machine.strikes.waiting:
+        if self.machine.injector.waiting:
             self.tell_syncer({"tell_progress": True})
         if self.machine.ending.stopping:
             self.tell_syncer({"stop": self.machine.ending.stopping})

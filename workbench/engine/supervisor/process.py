@@ -229,19 +229,19 @@ class RequestHandler:
         if fault.kind == "late":
             raise RequestRefused("late works in scenarios only: this learner has already started")
         out_of_reach = self.driver.why_not(target) if fault.learner >= 0 else ""
-        strikes = self.driver.machine.strikes
+        injector = self.driver.machine.injector
         self.driver.tell(ev.FaultDue(fault))
-        if not strikes.effect:
+        if not injector.effect:
             raise RequestRefused(
                 out_of_reach or f"{target.label} is {target.state}: there is no process for a {fault.kind}"
             )
-        return {"done": fault.kind, "target": target.label, "fault": strikes.injections}
+        return {"done": fault.kind, "target": target.label, "fault": injector.injections}
 
     def _heal(self, request: dict[str, Any]) -> dict[str, Any]:
         target = self._target(request)
         if target.learner < 0:
             raise RequestRefused("target = 'syncer'; allowed: a learner, whose link and whose steps are healed")
-        healed = len(self.driver.machine.strikes.acting.of(target.learner))
+        healed = len(self.driver.machine.injector.acting.of(target.learner))
         self.driver.tell(ev.HealRequested(target.learner))
         return {"done": "heal", "target": target.label, "healed": healed}
 
@@ -333,7 +333,7 @@ def status_of(driver: SupervisorDriver) -> dict[str, Any]:
     for managed in driver.learners:
         facts = seen.get(str(managed.learner), {})
         halted = managed.alive and (managed.stops or child.is_stopped(managed.pid))
-        acting = [active.fault.kind for active in driver.machine.strikes.acting.of(managed.learner)]
+        acting = [active.fault.kind for active in driver.machine.injector.acting.of(managed.learner)]
         learners.append(
             {
                 **facts,
@@ -361,7 +361,7 @@ def status_of(driver: SupervisorDriver) -> dict[str, Any]:
         "address": driver.address,
         "mirror": None if driver.mirror is None else driver.mirror.status(),
         "elapsed_s": driver.now() / 1e9,
-        "skipped": list(driver.machine.strikes.skipped),
+        "skipped": list(driver.machine.injector.skipped),
         "skipped_files": driver.skipped_files,
         "model_note": driver.model_note,
         "val_loss": driver.evaluations.last.get("loss"),
