@@ -15,6 +15,7 @@ import importlib
 from typing import TYPE_CHECKING, Any
 
 from workbench import _compat
+from workbench.utils.logs import install_handler as _install_log_handler
 
 if TYPE_CHECKING:
     from workbench import views
@@ -45,6 +46,7 @@ if TYPE_CHECKING:
     from workbench.virtual.train import train_virtual
 
 _compat.install()
+_install_log_handler()
 
 __version__ = "0.1.0"
 

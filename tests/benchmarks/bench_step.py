@@ -22,9 +22,9 @@ from tests.benchmarks.rows import Row, print_rows
 from tests.benchmarks.windows import spread_of
 from workbench.engine.learner.process import compiled_arithmetic
 from workbench.engine.microbenchmarks import ReferenceWorkers, peak_bytes
-from workbench.engine.processes import child
 from workbench.training.initial_weights import fragmentation_of, initial_weights
 from workbench.training.step import train_step
+from workbench.utils.environ import child_environment
 
 WIDE = {"layers": 6, "width": 512, "heads": 8, "kv_heads": 4, "mlp": 1600}
 MODELS = {
@@ -42,7 +42,7 @@ def speed():
     """Let a learner's step and PyTorch's take turns, with one thread and the same settings of malloc."""
     python = os.environ.get("WORKBENCH_REFERENCE_PYTHON")
     options = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-    options["env"] = child.environment() | {"PJRT_NPROC": "1"}
+    options["env"] = child_environment() | {"PJRT_NPROC": "1"}
     for name, config in MODELS.items() if python else ():
         ours = [sys.executable, "-m", "tests.benchmarks.bench_step", "--serve", name]
         script = Path(__file__).with_name("torch_llama.py")

@@ -12,9 +12,9 @@ import xarray as xr
 
 import workbench as wb
 from workbench.cli.main import main
-from workbench.cluster_sim.worker_pool import WorkerPool
 from workbench.config import ConfigError, RunConfig, from_toml, load
 from workbench.config.methods import METHODS, NO_LIMIT, horizon_of, planned_merges, step_tokens
+from workbench.host.worker_pool import WorkerPool
 from workbench.sweeps.sweep import orders_of, planned
 from workbench.sweeps.training import RESULT, RunSpec, train
 

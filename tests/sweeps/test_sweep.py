@@ -13,8 +13,8 @@ import xarray as xr
 
 import workbench as wb
 from workbench.cli.main import main
-from workbench.cluster_sim.worker_pool import WorkerPool, on_all_cores
 from workbench.config import ConfigError, RunConfig
+from workbench.host.worker_pool import WorkerPool, on_all_cores
 from workbench.sweeps.training import RunSpec, SweepCell, axis_of, cells_of, order_of, train
 
 FILE = """

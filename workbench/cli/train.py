@@ -13,12 +13,12 @@ from workbench.config import RunConfig, flatten, presets, to_toml
 from workbench.config.keys import SETTINGS, allowed
 from workbench.config.load import given_keys, origins, parse_sets, typed_keys
 from workbench.config.methods import planned_merges
-from workbench.config.sync_interval import with_rare_hand_overs
 from workbench.config.validate import idle_in
 from workbench.datasets.discovery import check_exists
 from workbench.errors import ConfigError
 from workbench.protocol.settings import require_live
-from workbench.tape.outages import SimulatedCluster, as_long, outages, read_simulated, settings_under
+from workbench.run_plan import plan_run
+from workbench.tape.outages import SimulatedCluster, as_long, read_simulated, settings_under
 from workbench.utils.files import typed
 from workbench.utils.progress import reporting
 
@@ -75,13 +75,13 @@ def run_train(arguments: argparse.Namespace) -> int:
         return _tell_keys(arguments, config)
     out = options.out_of(arguments, config)
     faults = options.faults_of(arguments, config)
-    if under is not None:
-        faults += outages(under, config, arguments.clock, keep_batch=arguments.keep_batch, like=like)
-    notes = idle_in(config, "virtual") if arguments.clock == "virtual" else []
-    if arguments.clock == "real" and not faults.faults:
-        config, note = with_rare_hand_overs(config, typed_keys(arguments.config, options.sets_of(arguments)))
-        notes.append(note)
-    for note in filter(None, (*faults.notes, *notes, *_alone(config))):
+    given = typed_keys(arguments.config, options.sets_of(arguments))
+    plan = plan_run(
+        config, arguments.clock, faults, cluster=under, keep_batch=arguments.keep_batch, like=like, given_keys=given
+    )
+    config = plan.config
+    idle = idle_in(config, "virtual") if arguments.clock == "virtual" else []  # `launch` reports its own
+    for note in filter(None, (*faults.notes, *plan.notes, *idle, *_alone(config))):
         print(f"workbench: {note}", file=sys.stderr)
     if (arguments.clock == "virtual" and arguments.on) or (arguments.elastic and not arguments.on):
         raise ConfigError("--elastic goes with --on ray, and both with --clock real")
@@ -93,10 +93,10 @@ def run_train(arguments: argparse.Namespace) -> int:
         from workbench.cli.live import see_through
         from workbench.engine.launch import launch
 
-        run = launch(config, out, detach=True, faults=faults, on=arguments.on, elastic=arguments.elastic, **mirror)
+        run = launch(config, out, detach=True, faults=plan.faults, on=arguments.on, elastic=arguments.elastic, **mirror)
         code, more = see_through(run)
     else:
-        code, more = _virtual(config, out, faults)
+        code, more = _virtual(config, out, plan.faults)
     return tell(out, code, more, arguments.json, arguments.strict) if more else code
 
 

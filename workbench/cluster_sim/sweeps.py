@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import dataclasses
 import itertools
+import logging
 import math
-import sys
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -17,10 +17,13 @@ from workbench.analysis.statistics import mean_interval
 from workbench.cluster_sim.hardware import Cluster, bandwidth_gbit_s, cluster_of
 from workbench.cluster_sim.protocol_rounds import RoundRules, Rounds, simulate_rounds
 from workbench.cluster_sim.runs import DAY_S, ClusterRun, failures_expected, learner_cluster, simulate_run
-from workbench.cluster_sim.worker_pool import WorkerPool, on_all_cores
 from workbench.errors import ConfigError
 from workbench.host.cores import usable_cores
+from workbench.host.worker_pool import WorkerPool, on_all_cores
+from workbench.utils.logs import NO_PREFIX
 from workbench.utils.progress import QUIET_S, ProgressCallback, reporting
+
+logger = logging.getLogger(__name__)
 
 FAILURE_S = 1e-6
 """Approximate time to simulate a failure [s]."""
@@ -147,7 +150,7 @@ def simulate(
     ]
     in_turn = [task for row in zip(*tasks, strict=True) for task in row]  # an early end leaves some seeds of each
     if progress is None and effort > ANNOUNCED_S:
-        print(f"this takes about {effort / 60:.1f} min; Ctrl-C keeps what is done", file=sys.stderr, flush=True)
+        logger.info("this takes about %.1f min; Ctrl-C keeps what is done", effort / 60, extra=NO_PREFIX)
     with reporting("runs", progress, QUIET_S) as report:
         all_runs = len(set(in_turn))
         done, interrupted = on_all_cores(in_turn, _run_task, lambda count: report(count, all_runs, ""))

@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
+import logging
 import re
 import subprocess
-import sys
 import time
 from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from workbench import display
-from workbench.config import RunConfig, load, registry, to_toml
+from workbench.config import RunConfig, registry
 from workbench.config.keys import METHOD, flatten, resolve_options
 from workbench.config.load import asked, from_toml, typed_keys
-from workbench.config.sync_interval import with_rare_hand_overs
 from workbench.config.validate import idle_in
+from workbench.datasets.prepare import data_warnings, prepare_data
 from workbench.engine import control
 from workbench.engine.mirror.supervision import LEASE_S, MIRROR_FILE, check_apart, new_mirror
 from workbench.engine.processes import child
@@ -25,17 +25,20 @@ from workbench.engine.run_files import CONTROL_FILE, PLAN_FILE, save
 from workbench.errors import ConfigError
 from workbench.faults.kinds import CONTRIBUTION, NO_FAULTS, NUMBER_KINDS
 from workbench.faults.plan import REAL, numbered
-from workbench.faults.scenario import FaultPlanLike, plan_of
+from workbench.faults.scenario import FaultPlanLike
 from workbench.protocol.settings import live_value
+from workbench.run_plan import plan_run, requested_config
 from workbench.tape.checkpoints.warm_start import resolve_pretrained
-from workbench.tape.outages import config_under, outages, read_simulated
-from workbench.tape.run_folder import RunFolder, check_free, create_run_folder, folder_for, held, read_outcome
+from workbench.tape.outages import read_simulated
+from workbench.tape.run_folder import RunFolder, check_free, folder_for, held, read_outcome
 from workbench.training.placement import placement_line
+from workbench.utils.logs import log_notes
 from workbench.utils.paths import local_path
 
 if TYPE_CHECKING:
     from workbench.engine.telemetry import Telemetry
 
+logger = logging.getLogger(__name__)
 
 LOOK_EVERY_S = 0.1
 END_LIMIT_S = 120.0
@@ -136,24 +139,17 @@ def launch(
     ...     run.kill(2)
     ...     run.wait()
     """
-    from workbench.datasets.prepare import data_warnings, prepare_data, store_data_files
-
     cluster = None if under is None else read_simulated(under)
-    if config is not None:
-        config = config.set(asked(settings))
-    else:
-        config = load(**settings) if cluster is None else config_under(cluster, REAL, **settings)
+    config = requested_config(config, settings, REAL, cluster)
     if out is not None:
         check_free(Path(out))  # before hours of tokenization
     if mirror is not None:
         check_apart(mirror, folder_for(config) if out is None else Path(out))
     mirrored = None if mirror is None else new_mirror(mirror, lease_s)
     config, data_note = prepare_data(resolve_pretrained(config))
-    injected = NO_FAULTS if cluster is None else outages(cluster, config, REAL, keep_batch=keep_batch)
-    planned = plan_of(faults, config) + injected
-    hand_over_note = ""
-    if METHOD in settings and not planned.faults:
-        config, hand_over_note = with_rare_hand_overs(config, _given(settings))
+    given_keys = _given(settings) if METHOD in settings else None
+    plan = plan_run(config, REAL, faults, cluster=cluster, keep_batch=keep_batch, given_keys=given_keys)
+    config = plan.config
     if on not in ("", "ray") or (elastic and not on):
         raise ConfigError(f"on = {on!r}, elastic = {elastic}; allowed: on='ray', with or without elastic=True")
     check_cores(config)
@@ -166,10 +162,12 @@ def launch(
         host, accelerator, waiting = check_nodes(config)
         config = config.set({"machine.accelerator": accelerator})
     here = [placement_line(config), crowding_here(config)] if listening is None and not on else [waiting]
-    tell([*data_note.splitlines(), hand_over_note, *injected.notes, *idle_in(config, "real"), *here])
-    folder = create_run_folder(folder_for(config) if out is None else out, to_toml(config))
-    store_data_files(config.data, folder.path)
-    save(folder.path / PLAN_FILE, numbered(planned))
+    data_lines = data_note.splitlines()  # a description of the corpus, then warnings about it
+    log_notes(logger, data_lines[:1])
+    log_notes(logger, data_lines[1:], logging.WARNING)
+    log_notes(logger, [*plan.notes, *idle_in(config, REAL), *here])
+    folder = plan._replace(config=config).create_folder(out)
+    save(folder.path / PLAN_FILE, numbered(plan.faults))
     if on:
         make_key_folder(folder.path / KEYS, config.learners)
         listening = new_listening(f"tcp://{host}:0", folder.path / KEYS, on=on, elastic=elastic)
@@ -177,19 +175,19 @@ def launch(
         save(folder.path / LISTENING_FILE, listening)
     if mirrored is not None:
         save(folder.path / MIRROR_FILE, mirrored)
-    _log_warnings(folder, data_note.splitlines()[1:])  # the first line describes the corpus
+    _store_warnings(folder, data_lines[1:])
     run = Run(folder, start_supervisor(folder, detach))
     if not data_note:  # very many files: they are searched while the supervisor imports JAX
         with ExitStack() as on_interrupt:
             on_interrupt.enter_context(run)
             warnings = data_warnings(config.data)
-            tell(warnings)
-            _log_warnings(folder, warnings)
+            log_notes(logger, warnings, logging.WARNING)
+            _store_warnings(folder, warnings)
             on_interrupt.pop_all()
     return run
 
 
-def _log_warnings(folder: RunFolder, warnings: list[str]) -> None:
+def _store_warnings(folder: RunFolder, warnings: list[str]) -> None:
     """Keep warnings with the run, for users who do not see the stderr of the process that started it."""
     if warnings:
         folder.logs.mkdir(exist_ok=True)
@@ -200,12 +198,6 @@ def _given(settings: dict[str, Any]) -> set[str]:
     """Return the keys that the arguments of `load` set, without those of a method."""
     named = {key: value for key, value in settings.items() if key not in ("toml", "sets")}
     return {*asked(named), *typed_keys(settings.get("toml"), settings.get("sets", ()))}
-
-
-def tell(notes: list[str]) -> None:
-    """Print lines for the user, without empty ones."""
-    for note in filter(None, notes):
-        print(f"workbench: {note}", file=sys.stderr, flush=True)
 
 
 def attach(run: str | Path) -> Run:
@@ -224,8 +216,9 @@ def attach(run: str | Path) -> Run:
 class Run:
     """A run of real processes.
 
-    Times of its actions are in seconds, learners as in `ProcessTarget`. The supervisor records every fault and its end. All
-    actions raise `ConfigError` if the request cannot work, or if the target is gone (which is recorded too).
+    Times of its actions are in seconds, learners as in `ProcessTarget`.
+    The supervisor records every fault and its end.
+    All actions raise `ConfigError` if the request cannot work, or if the target is gone (which is recorded too).
 
     Attributes
     ----------
@@ -312,7 +305,7 @@ class Run:
         wanted = {key: live_value(key, value) for key, value in given.items()}
         registry.store(self.path, map(str, wanted.values()))
         answer = self._ask({"verb": "set", "values": wanted, "who": who})
-        tell(answer.get("notes", []))
+        log_notes(logger, answer.get("notes", []))
         return int(answer["revision"])
 
     def _part(self, slot: str) -> str:
@@ -494,12 +487,12 @@ class Run:
             merges, failed, model_note = self._progress()
             if model_note and model_note != self._printed_model_note:  # known only once the run has built the model
                 self._printed_model_note = model_note
-                tell([model_note])
+                logger.info("%s", model_note)
             if rounds is not None and merges >= rounds:
                 return merges
             if (place := failed.partition(": ")[0]) not in reported:
                 reported.add(place)
-                tell([f"{failed}; the run goes on with the last merged weights"])
+                logger.warning("%s; the run goes on with the last merged weights", failed)
             if until is not None and time.monotonic() > until:
                 raise TimeoutError(f"{self.path} did not get there within {timeout_s:g} s; see {self.folder.logs}")
             time.sleep(LOOK_EVERY_S)

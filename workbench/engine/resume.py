@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import secrets
 from pathlib import Path
 from typing import Any
@@ -10,7 +11,7 @@ import msgspec
 
 from workbench.config import registry
 from workbench.datasets import open_text
-from workbench.engine.launch import Run, start_supervisor, tell
+from workbench.engine.launch import Run, start_supervisor
 from workbench.engine.mirror.supervision import MIRROR_FILE, MirrorSettings, continued_mirror
 from workbench.engine.mirror.takeover import restored_folder
 from workbench.engine.processes.affinity import check_cores
@@ -37,6 +38,9 @@ from workbench.training.checkpoint_files import load_initial
 from workbench.training.frozen_file import recorded_frozen
 from workbench.training.placement import placement_line
 from workbench.utils.files import typed
+from workbench.utils.logs import log_notes
+
+logger = logging.getLogger(__name__)
 
 RESUME_FILE = "resume.json"
 
@@ -154,7 +158,7 @@ def _resume(
         wish = msgspec.structs.replace(wish, settings=replacements(stored, cut, settings))
         mirrored = mirrored or continued_mirror(folder, stored.offset)
         here = "" if read_listening(folder.path) else placement_line(stored.config)
-        tell([passed_over(stored, cut) if wish.snapshot is None else "", here])
+        log_notes(logger, [passed_over(stored, cut) if wish.snapshot is None else "", here])
         if mirrored is not None and cut is not None and (listening := read_listening(folder.path)):
             # Learners that are still there hold newer weights. Another instance tells them to go back too.
             save(folder.path / LISTENING_FILE, msgspec.structs.replace(listening, instance=secrets.token_hex(4)))
@@ -196,7 +200,7 @@ def _state_of(folder: RunFolder) -> tuple[int, int]:
 def _begin(stored: ResumableRun, wish: ResumeRequest, detach: bool, mirrored: MirrorSettings | None) -> Run:
     """Write the instructions for the supervisor of a resumed run, start it, and wait until it listens."""
     folder = RunFolder(stored.folder.path.resolve())
-    tell([set_tape_aside(stored), put_back(folder, stored.header["config"])])
+    log_notes(logger, [set_tape_aside(stored), put_back(folder, stored.header["config"])])
     for left in (OUTCOME_FILE, CONTROL_FILE):
         (folder.path / left).unlink(missing_ok=True)
     save(folder.path / PLAN_FILE, NO_FAULTS)

@@ -1,1 +1,1 @@
-"""Probing of this machine: accelerators, cores and memory limits."""
+"""Accelerators, cores and memory limits of this machine, and a pool of worker processes."""

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import json
+import logging
 import platform
-import sys
 from collections.abc import Mapping
 from typing import Any
 
@@ -20,6 +20,8 @@ from workbench.tape.outages import SIMULATED
 from workbench.training.environment import DEVICE_ENTRIES, fingerprint, is_deterministic
 from workbench.training.process_setup import REPLAY, prepare_process
 from workbench.utils.files import typed
+
+logger = logging.getLogger(__name__)
 
 NAMED_MAX = 3
 """Most files that an error names."""
@@ -53,7 +55,7 @@ def admit_parts(tape: xr.DataTree, trust: Any) -> None:
     texts = [str(tape.attrs["config"]), *map(str, tape["settings"].dataset["value"].values.tolist())]
     registry.admit(trust, tape.attrs.get("parts") or {}, texts)
     for note in registry.changed_files(texts):
-        print(f"workbench: {note}", file=sys.stderr)
+        logger.warning("%s", note)
 
 
 def environment_differences(tape: xr.DataTree) -> list[str]:

@@ -2,6 +2,9 @@
 
 This process decides what each worker executes next, and sends along what that takes from others. The bits are those of
 one process. Each worker runs this module, and talks to this process alone, over an inherited socket.
+
+`workbench.host.worker_pool` does not fit here: these workers keep their learners' state between orders, send
+contributions in the middle of one, and must inherit this process's set-up of JAX to compute the same bits.
 """
 
 from __future__ import annotations
@@ -32,6 +35,7 @@ from workbench.training.initial_weights import initial_weights
 from workbench.training.placement import AcceleratorGroup, groups_of
 from workbench.training.process_setup import restricted_to
 from workbench.training.program import TrainingProgram
+from workbench.utils.environ import python_path
 
 END_LIMIT_S = 10.0
 """Time after which workers that have not ended are killed [s]."""
@@ -178,14 +182,12 @@ class _WorkerHandle:
 
     def __init__(self, task: WorkerSetup, devices: AcceleratorGroup) -> None:
         here, there = socket.socketpair()
-        root = str(Path(__file__).resolve().parents[2])
-        paths = dict.fromkeys([root, *filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))])
         self.process = subprocess.Popen(
             [sys.executable, "-m", "workbench.replay.parallel", str(there.fileno())],
             pass_fds=[there.fileno()],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
-            env={**os.environ, **restricted_to(devices), "PYTHONPATH": os.pathsep.join(paths)},
+            env={**os.environ, **restricted_to(devices), "PYTHONPATH": python_path()},
             start_new_session=True,
         )
         there.close()

@@ -15,7 +15,7 @@ from workbench.errors import ConfigError
 from workbench.sweeps.inputs import identities_of
 from workbench.sweeps.training import RunSpec, clear, store_crash, train
 from workbench.sweeps.workers import setup_of
-from workbench.virtual.train import first_interrupt
+from workbench.utils.interrupts import first_interrupt
 
 LOOK_S = 0.5
 RETRIES = 3

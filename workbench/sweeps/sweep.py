@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import itertools
-import sys
+import logging
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
@@ -16,7 +16,6 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis.compare.settings import WITHIN
-from workbench.cluster_sim.worker_pool import WorkerDied, WorkerPool, on_all_cores
 from workbench.config import RunConfig, flatten, from_toml, to_toml
 from workbench.config.aliases import about, with_known_keys
 from workbench.config.emulation import emulated
@@ -27,6 +26,7 @@ from workbench.config.validate import idle_notes
 from workbench.datasets.prepare import data_warnings
 from workbench.errors import ConfigError
 from workbench.host.cores import usable_cores
+from workbench.host.worker_pool import WorkerDied, WorkerPool, on_all_cores
 from workbench.protocol.divergence import DIVERGED
 from workbench.sweeps.inputs import identities_of
 from workbench.sweeps.on_ray import on_ray
@@ -65,8 +65,11 @@ from workbench.sweeps.tuning import (
     with_tuned_values,
 )
 from workbench.sweeps.workers import SweepWorkers
+from workbench.utils.logs import NO_PREFIX
 from workbench.utils.paths import local_path
 from workbench.utils.progress import QUIET_S, ProgressCallback, reporting
+
+logger = logging.getLogger(__name__)
 
 FOLDER = "runs/sweep"
 TUNING = "tuning"
@@ -163,7 +166,7 @@ class SweepPlan(NamedTuple):
     def run(self, out: str | Path, progress: ProgressCallback | None = None, on: str = "") -> xr.Dataset:
         """Tune and train as `sweep` does; report warnings and failed runs on stderr."""
         for warning in self.warnings():
-            print(f"workbench: {warning}", file=sys.stderr, flush=True)
+            logger.warning("%s", warning)
 
         def train_trials(cells: list[SweepCell]) -> dict[SweepCell, float] | None:
             trials, _ = train_all(cells, Path(out, TUNING), progress, on=on)
@@ -187,7 +190,7 @@ class SweepPlan(NamedTuple):
 def _report_failures(runs: TrainedCells, expected: str = "") -> None:
     for cell, (_, result) in runs.items():
         if result and "lost" in result and outcome_of(result) != expected:
-            print(f"{cell.name}, seed {cell.config.seed}: {result['lost']}", file=sys.stderr, flush=True)
+            logger.warning("%s, seed %s: %s", cell.name, cell.config.seed, result["lost"], extra=NO_PREFIX)
 
 
 def _stored(cells: Sequence[SweepCell], out: Path) -> TrainedCells:

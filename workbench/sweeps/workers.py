@@ -7,8 +7,8 @@ from collections.abc import Callable, Hashable, Iterable
 from concurrent.futures import CancelledError
 from typing import Any
 
-from workbench.cluster_sim.worker_pool import WorkerPool
 from workbench.config import RunConfig
+from workbench.host.worker_pool import WorkerPool
 from workbench.training.placement import AcceleratorGroup, available, groups_of
 from workbench.training.process_setup import restricted_to
 

@@ -16,19 +16,6 @@ from workbench.errors import ConfigError
 from workbench.host.accelerators import plugin_versions
 from workbench.host.cores import visible_cores
 
-MALLOC_ADVICE = {
-    "MALLOC_ARENA_MAX": "1",  # each further arena keeps free blocks of its own
-    # In the heap, small blocks split the hole of a large step's temporaries, and it grows by their size each time.
-    "MALLOC_MMAP_THRESHOLD_": "33554432",
-    "GLIBC_TUNABLES": "glibc.malloc.hugetlb=1",  # with huge pages a block that is mapped anew costs few page faults
-    "MALLOC_TRIM_THRESHOLD_": "4000000000",
-    "MALLOC_TOP_PAD_": "67108864",
-}
-"""glibc settings that keep freed blocks up to 32 MB instead of returning them and faulting them in again.
-
-They only act if they are set before the process, and before a forkserver, starts.
-"""
-
 DETERMINISTIC = "--xla_gpu_deterministic_ops=true"
 """Flag of XLA without which sums on a GPU differ in their last bits from one time to the next."""
 

@@ -7,6 +7,7 @@ child. A variable or an XLA flag that the user has set wins.
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 import sys
@@ -35,6 +36,8 @@ from workbench.training.placement import (
     unused_line,
 )
 from workbench.utils.environ import override, user_environment
+
+logger = logging.getLogger(__name__)
 
 LEARNER, PREPARE, EVALUATOR = "learner", "prepare", "evaluator"
 VIRTUAL, REPLAY = "virtual", "replay"
@@ -255,4 +258,4 @@ def _too_late(config: RunConfig) -> str:
 @cache
 def _say_once(line: str) -> None:
     if line:
-        print(f"workbench: {line}", file=sys.stderr, flush=True)
+        logger.warning("%s", line)

@@ -8,6 +8,20 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
+from pathlib import Path
+
+MALLOC_ADVICE = {
+    "MALLOC_ARENA_MAX": "1",  # each further arena keeps free blocks of its own
+    # In the heap, small blocks split the hole of a large step's temporaries, and it grows by their size each time.
+    "MALLOC_MMAP_THRESHOLD_": "33554432",
+    "GLIBC_TUNABLES": "glibc.malloc.hugetlb=1",  # with huge pages a block that is mapped anew costs few page faults
+    "MALLOC_TRIM_THRESHOLD_": "4000000000",
+    "MALLOC_TOP_PAD_": "67108864",
+}
+"""glibc settings that keep freed blocks up to 32 MB instead of returning them and faulting them in again.
+
+They only act if they are set before the process starts.
+"""
 
 _overridden: dict[str, tuple[str | None, str]] = {}
 """The user's value and ours, by name."""
@@ -29,3 +43,15 @@ def user_environment() -> dict[str, str]:
             if original is not None:
                 environment[name] = original
     return environment
+
+
+def python_path() -> str:
+    """Return a ``PYTHONPATH`` with which a new interpreter imports this very package, even if it is not installed."""
+    package_root = str(Path(__file__).resolve().parents[2])
+    paths = [package_root, *filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))]
+    return os.pathsep.join(dict.fromkeys(paths))
+
+
+def child_environment() -> dict[str, str]:
+    """Return the environment for a new interpreter: the user's, with `python_path` and `MALLOC_ADVICE`."""
+    return {**MALLOC_ADVICE, **user_environment(), "PYTHONPATH": python_path()}

@@ -2,34 +2,31 @@
 
 from __future__ import annotations
 
+import logging
 import os
-import signal
 import socket
-import sys
-import threading
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
-from types import FrameType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from workbench.algorithms.buffer_size import check_buffer_fits
 from workbench.algorithms.syncer_arithmetic import load_parts
-from workbench.config import RunConfig, flatten, load, registry, to_toml
-from workbench.config.load import asked
+from workbench.config import RunConfig, flatten, registry
 from workbench.datasets import open_text
-from workbench.datasets.prepare import data_warnings, resolve, store_data_files
+from workbench.datasets.prepare import data_warnings, resolve
 from workbench.errors import ConfigError
 from workbench.faults.kinds import NO_FAULTS, FaultPlan
 from workbench.faults.plan import REAL, facts_of, numbered, plan_clock, skipped_line
-from workbench.faults.scenario import FaultPlanLike, plan_of
+from workbench.faults.scenario import FaultPlanLike
 from workbench.models.custom import constants_note
 from workbench.protocol.divergence import ADVICE, DIVERGED, FAILED, STALLED, DivergenceDetector
 from workbench.protocol.events import SettingsRequested, StopRequested
 from workbench.protocol.learner.input_log import InputRow
 from workbench.protocol.records import Kind, Record, failure_of
 from workbench.protocol.syncer import guards
+from workbench.run_plan import plan_run, requested_config
 from workbench.tape.checkpoints.resume_point import (
     admit_parts,
     check_corpus,
@@ -43,16 +40,18 @@ from workbench.tape.checkpoints.resume_point import (
 )
 from workbench.tape.checkpoints.warm_start import resolve_pretrained
 from workbench.tape.journal.file import Input, JournalWriter
-from workbench.tape.outages import config_under, outages, read_simulated
+from workbench.tape.outages import read_simulated
 from workbench.tape.recorder import Recorder
 from workbench.tape.run_files import put_back
-from workbench.tape.run_folder import RunFolder, create_run_folder, folder_for
+from workbench.tape.run_folder import RunFolder
 from workbench.trackers.tensorboard import TensorBoardFollower
 from workbench.training.checks import checked_weights
 from workbench.training.environment import fingerprint
 from workbench.training.frozen_file import recorded_frozen, save_frozen
 from workbench.training.process_setup import VIRTUAL, prepare_process
 from workbench.training.program import TrainingProgram, run_header
+from workbench.utils.interrupts import first_interrupt
+from workbench.utils.logs import log_notes
 from workbench.virtual.jax_backend import JaxBackend
 from workbench.virtual.lifecycle import resume_run
 from workbench.virtual.stalls import StallDetector
@@ -61,6 +60,7 @@ from workbench.virtual.world import World
 if TYPE_CHECKING:
     from xarray import DataTree
 
+logger = logging.getLogger(__name__)
 
 EVENTS_PER_LOOK = 200
 FAILURES_MAX = 30
@@ -209,10 +209,8 @@ def train_virtual(
     >>> run.tape.wb.summary()["tokens_lost"]  # doctest: +SKIP
     """
     began = time.monotonic()
-    config = load(**settings) if config is None else config.set(asked(settings))
-    program = checked_program(config)
-    for warning in data_warnings(program.config.data, program.corpus):
-        print(f"workbench: {warning}", file=sys.stderr, flush=True)
+    program = checked_program(requested_config(config, settings, "virtual"))
+    log_notes(logger, data_warnings(program.config.data, program.corpus), logging.WARNING)
     return train_program(program, out, faults, progress, began)
 
 
@@ -225,15 +223,14 @@ def train_program(
 ) -> TrainedRun:
     """Train a `checked_program` as `train_virtual` does; ``began`` is the `time.monotonic` of the start [s]."""
     config = program.config
-    plan = plan_of(faults, config)
-    header = run_header(config, program.corpus, program, "virtual", facts_of(plan, config, "virtual"))
-    folder = create_run_folder(folder_for(config) if out is None else out, to_toml(config))
-    store_data_files(config.data, folder.path)
+    plan = plan_run(config, "virtual", faults)
+    header = run_header(config, program.corpus, program, "virtual", facts_of(plan.faults, config, "virtual"))
+    folder = plan.create_folder(out)
     save_frozen(folder.path, program.frozen)
     numbers = JaxBackend(config, program, folder.snapshots, folder.slots)
     writer = TapeWriter(folder, header)
-
-    return finish(lambda: _world(numbers, writer, header, numbered(plan)), numbers.digest, writer, progress, began)
+    make_world = partial(_world, numbers, writer, header, numbered(plan.faults))
+    return finish(make_world, numbers.digest, writer, progress, began)
 
 
 def checked_program(config: RunConfig) -> TrainingProgram:
@@ -246,8 +243,7 @@ def checked_program(config: RunConfig) -> TrainingProgram:
     program = TrainingProgram(config, corpus)
     checked_weights(program, config.learners, in_one_process=True)
     check_buffer_fits(config.max_staleness, config.learners, sum(program.fragmentation.sizes))
-    if note := constants_note(config.model):
-        print(f"workbench: {note}", file=sys.stderr, flush=True)
+    log_notes(logger, [constants_note(config.model)])
     return program
 
 
@@ -303,8 +299,9 @@ def train_under(
         Settings by name, over those of ``config``.
     """
     simulated = read_simulated(cluster)
-    config = config_under(simulated, **settings) if config is None else config.set(asked(settings))
-    return train_virtual(config, out, outages(simulated, config, keep_batch=keep_batch, like=like), progress)
+    config = requested_config(config, settings, "virtual", simulated)
+    plan = plan_run(config, "virtual", cluster=simulated, keep_batch=keep_batch, like=like)
+    return train_virtual(plan.config, out, plan.faults, progress)
 
 
 def finish(
@@ -398,29 +395,6 @@ def _what_is_missing(world: World) -> str:
     kept_out = ", ".join(f"L{m}" for m in guards.quarantined_learners(state))
     why = f"; {kept_out} quarantined by a guard until its state is sound" if kept_out else ""
     return f"no quorum: {len(present)} of {state.book.policy.quorum} needed, missing {missing}{why}"
-
-
-@contextmanager
-def first_interrupt() -> Iterator[Callable[[], bool]]:
-    """Yield a function that returns whether Ctrl-C was pressed; a second Ctrl-C raises `KeyboardInterrupt`.
-
-    With another handler installed, or outside the main thread, signals stay as they are.
-    """
-    pressed = threading.Event()
-
-    def note(number: int, frame: FrameType | None) -> None:
-        signal.signal(signal.SIGINT, signal.default_int_handler)
-        pressed.set()
-
-    ours = threading.current_thread() is threading.main_thread()
-    if not ours or signal.getsignal(signal.SIGINT) is not signal.default_int_handler:
-        yield pressed.is_set
-        return
-    signal.signal(signal.SIGINT, note)
-    try:
-        yield pressed.is_set
-    finally:
-        signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def resume_virtual(

@@ -12,9 +12,9 @@ from typing import Any, Protocol, TypeVar
 
 from docs.make.claims.runs import train
 from docs.make.claims.study import Study
-from workbench.cluster_sim.worker_pool import WorkerPool
 from workbench.engine.remote.ray_nodes import load_ray
 from workbench.host.cores import usable_cores
+from workbench.host.worker_pool import WorkerPool
 
 
 class Keyed(Protocol):

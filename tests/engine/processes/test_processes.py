@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 from workbench.config import ConfigError, RunConfig
-from workbench.engine.processes.child import environment, how_ended
+from workbench.engine.processes.child import how_ended
 from workbench.engine.run_files import PLAN_FILE, read_plan
 from workbench.engine.supervisor.coordinators import StartBarrier
 from workbench.engine.supervisor.driver import SupervisorDriver
@@ -20,7 +20,7 @@ from workbench.faults.kinds import NO_FAULTS, Fault, FaultPlan
 from workbench.supervisor.events import ManagedProcess
 from workbench.supervisor.machine import Supervisor
 from workbench.training.checkpoint_files import load_initial, save_initial
-from workbench.training.environment import MALLOC_ADVICE
+from workbench.utils.environ import MALLOC_ADVICE, child_environment
 from workbench.utils.files import write_private
 
 
@@ -53,7 +53,7 @@ def test_the_first_learners_wait_for_each_other_but_for_none_that_is_late_or_ove
 def test_another_interpreter_gets_good_memory_settings_unless_there_are_some(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("MALLOC_ARENA_MAX", "7")
     monkeypatch.delenv("MALLOC_TOP_PAD_", raising=False)
-    env = environment()
+    env = child_environment()
     assert env["MALLOC_ARENA_MAX"] == "7" and env["MALLOC_TOP_PAD_"] == MALLOC_ADVICE["MALLOC_TOP_PAD_"]
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import signal
 import socket
@@ -41,6 +42,9 @@ from workbench.training.environment import fingerprint
 from workbench.training.initial_weights import fragmentation_of
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.program import TrainingProgram, compiling
+from workbench.utils.logs import NO_PREFIX
+
+logger = logging.getLogger(__name__)
 
 WAITS_EVERY_S = 5.0
 EXIT_CODE = 1
@@ -53,7 +57,7 @@ def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
         return LearnerProcess(link, arguments).run()
     except ConfigError as error:
         link.send({"failed": str(error)})
-        print(error, flush=True)
+        logger.error("%s", error, extra=NO_PREFIX)
         return 2
     except Exception as error:
         link.send({"failed": child.last_line(error)})
@@ -153,7 +157,14 @@ class LearnerProcess:
             why = f" ({driver.wire.refusal})" if driver.wire.refusal else ""
             if now - reported_at >= WAITS_EVERY_S:
                 reported_at = now
-                print(f"{self.label} waits for the syncer at {self.address}, {now - began:.0f} s{why}", flush=True)
+                logger.info(
+                    "%s waits for the syncer at %s, %.0f s%s",
+                    self.label,
+                    self.address,
+                    now - began,
+                    why,
+                    extra=NO_PREFIX,
+                )
             if now - began >= self.config.connect_limit_s:
                 return self._give_up(why)
         return self._leave()
@@ -190,7 +201,7 @@ class LearnerProcess:
             for acting in acting_of(message["poison"]):
                 self.driver.inject(acting)
         elif "exit" in message:
-            print(f"{self.label} ends itself, as fault {message['exit']} demands", flush=True)
+            logger.info("%s ends itself, as fault %s demands", self.label, message["exit"], extra=NO_PREFIX)
             self.driver.wire.close(0)
             raise SystemExit(EXIT_CODE)
 
@@ -199,7 +210,7 @@ class LearnerProcess:
             f"{self.label} found no syncer at {self.address} within connect_limit_s = {self.config.connect_limit_s:g}"
             f"{why}; start the syncer first, or give its address with --connect"
         )
-        print(line, flush=True)
+        logger.error("%s", line, extra=NO_PREFIX)
         self.link.send({"failed": line})
         return 3
 

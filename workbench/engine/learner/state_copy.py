@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import queue
 import threading
 from collections.abc import Callable
@@ -19,6 +20,9 @@ from workbench.protocol.records import RENEWED
 from workbench.training.checkpoint_files import CheckpointDamaged, learner_part, read_part
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.states import StateArrays, StateReferences, from_bytes, learner_state, state_digest
+from workbench.utils.logs import NO_PREFIX
+
+logger = logging.getLogger(__name__)
 
 NOT_WHOLE = Adopted(0, whole=False)
 
@@ -96,7 +100,7 @@ class StateProvider:
         except (ValueError, CheckpointDamaged) as error:
             if order.source == "own":
                 raise  # the counters are not those of the first weights: another process begins
-            print(f"the state from a {order.source} cannot be used: {error}", flush=True)
+            logger.warning("the state from a %s cannot be used: %s", order.source, error, extra=NO_PREFIX)
             return NOT_WHOLE
 
     def _from_peer(self, order: Adopt, data: np.ndarray | None) -> Adopted:

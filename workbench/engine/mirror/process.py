@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from collections import deque
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -26,6 +27,9 @@ from workbench.tape.mirror.uploads import SEGMENT_BYTES, Uploader
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoint_files import keep_newest
 from workbench.utils.files import typed
+from workbench.utils.logs import NO_PREFIX
+
+logger = logging.getLogger(__name__)
 
 TURN_S = 0.1
 SCAN_EVERY_S = 1.0
@@ -210,7 +214,7 @@ class MirrorProcess:
         if PARTS in contents.bundles:
             bundles.download(bucket, contents.bundles[PARTS], folder.path, self._is_new_part)
         for note in (download_weights if won else download_checkpoint)(bucket, contents, folder):
-            print(note, flush=True)
+            logger.info("%s", note, extra=NO_PREFIX)
         keep_newest(folder.snapshots, 1)
 
     def _is_new_part(self, path: str) -> bool:
@@ -227,7 +231,7 @@ class MirrorProcess:
     def _note(self, kind: str, error: Exception | None) -> None:
         line = "" if error is None else str(error)
         if line != self._errors[kind]:
-            print(line or f"the mirror works again ({kind})", flush=True)
+            logger.warning("%s", line or f"the mirror works again ({kind})", extra=NO_PREFIX)
         if not any(self._errors.values()):
             self._failing_since = time.monotonic()
         self._errors[kind] = line

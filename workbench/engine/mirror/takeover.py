@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import shutil
 import time
@@ -9,13 +10,15 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from workbench.engine.launch import tell
 from workbench.engine.mirror.supervision import MirrorSettings, check_apart, check_lease
 from workbench.errors import ConfigError
 from workbench.supervisor.lease import Lease
 from workbench.tape.mirror.copies import Mirror, download_records, download_weights, open_mirror
 from workbench.tape.run_folder import RunFolder, check_free, clear, create_run_folder, next_folder
 from workbench.utils.files import typed
+from workbench.utils.logs import log_notes
+
+logger = logging.getLogger(__name__)
 
 POLL_S = 0.5
 
@@ -47,7 +50,7 @@ def restored_folder(
     try:
         download_records(mirror, folder)
         if not standby:
-            tell(download_weights(mirror.log.bucket, mirror.entry.contents, folder, checkpoint))
+            log_notes(logger, download_weights(mirror.log.bucket, mirror.entry.contents, folder, checkpoint))
         settings = MirrorSettings(mirror.url, lease_s or mirror.entry.lease_s, standby=standby, trust=trust)
         yield folder, settings.for_next_term(mirror.number)
     except BaseException:
@@ -58,7 +61,7 @@ def restored_folder(
 def _once_resumable(mirror: Mirror) -> Mirror:
     """Wait for a run's first checkpoint; refuse a run that is over."""
     if mirror.entry.contents.state == "held" and not mirror.entry.contents.resumable:
-        tell([f"waiting for the first checkpoint in {mirror.url}"])
+        logger.info("waiting for the first checkpoint in %s", mirror.url)
     while mirror.entry.contents.state == "held" and not mirror.entry.contents.resumable:
         time.sleep(POLL_S)
         mirror = mirror.refreshed()
@@ -73,7 +76,7 @@ def _once_resumable(mirror: Mirror) -> Mirror:
 def _once_abandoned(mirror: Mirror) -> Mirror:
     """Wait until the lease has run out; refuse a run whose syncer renews it."""
     if mirror.entry.contents.state == "held":
-        tell([f"waiting {mirror.entry.lease_s:g} s for the lease of {mirror.url} to run out"])
+        logger.info("waiting %g s for the lease of %s to run out", mirror.entry.lease_s, mirror.url)
         lease = Lease("", mirror.entry.lease_s, mirror.number, mirror.entry, standby=True)
         while not lease.expired:
             time.sleep(lease.poll_s)

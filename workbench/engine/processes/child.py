@@ -20,8 +20,7 @@ from typing import Any
 import psutil
 
 from workbench.engine.transport.control_link import ProcessLink
-from workbench.training.environment import MALLOC_ADVICE
-from workbench.utils.environ import user_environment
+from workbench.utils.environ import child_environment
 from workbench.utils.files import private
 
 PR_SET_PDEATHSIG = 1
@@ -32,18 +31,11 @@ NOTICES = (signal.SIGTERM, signal.SIGUSR1)
 """Signals of a machine that is about to be taken away: SLURM, Kubernetes and spot machines send them."""
 
 
-def environment() -> dict[str, str]:
-    """Return the environment for a new interpreter: with this very package on its path, and good memory settings."""
-    package_root = str(Path(__file__).resolve().parents[3])
-    paths = [package_root, *filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))]
-    return {**MALLOC_ADVICE, **user_environment(), "PYTHONPATH": os.pathsep.join(dict.fromkeys(paths))}
-
-
 def start(module: str, *words: str, log: Path, **options: Any) -> subprocess.Popen[bytes]:
     """Run a module in an interpreter of its own; what it prints is appended to a log (0600)."""
     with open(log, "ab", opener=private) as file:
         command = [sys.executable, "-m", module, *words]
-        return subprocess.Popen(command, stdout=file, stderr=file, env=environment(), **options)
+        return subprocess.Popen(command, stdout=file, stderr=file, env=child_environment(), **options)
 
 
 def fork(main: Callable[[], int], tied: bool = True, kept: int = -1) -> int:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import threading
 import time
@@ -13,6 +14,9 @@ from workbench.engine.transport.control_link import ProcessLink
 from workbench.tape.errors import StorageFull, TapeError
 from workbench.tape.run_folder import RunFolder, held
 from workbench.trackers.tensorboard import TensorBoardFollower
+from workbench.utils.logs import NO_PREFIX
+
+logger = logging.getLogger(__name__)
 
 WRITER_LIMIT_S = 10.0
 ORPHAN_LIMIT_S = 8.0
@@ -59,7 +63,7 @@ def close(link: ProcessLink, recorder: Any, folder: RunFolder, tensorboard: Tens
         tensorboard.close()
     except TapeError as error:
         link.send({"failed": str(error)})
-        print(f"recorder: {error}", flush=True)
+        logger.error("recorder: %s", error, extra=NO_PREFIX)
         return 3
     link.send({"recorded": recorder.events})
     return 0

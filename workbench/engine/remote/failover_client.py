@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import sys
+import logging
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -20,6 +20,9 @@ from workbench.tape.mirror import bundles
 from workbench.tape.mirror.bucket import Bucket, StoreError
 from workbench.tape.mirror.log import MirrorLog
 from workbench.training.checkpoint_files import MANIFEST, learner_part, read_manifest
+from workbench.utils.logs import NO_PREFIX
+
+logger = logging.getLogger(__name__)
 
 POLL_S, POLL_ORPHANED_S = 5.0, 0.5
 """Interval between looks at the log with a syncer, and without [s]. One that still answers may have been fenced."""
@@ -129,7 +132,7 @@ class MirrorFollower:
             prefix = contents.bundles[f"{CHECKPOINT}{number}"]
             bundles.download(self._log.bucket, prefix, root, lambda path: path.startswith(wanted))
         except (TapeError, OSError) as error:
-            print(f"L{self._learner} goes on without checkpoint {number}: {error}", file=sys.stderr, flush=True)
+            logger.warning("L%d goes on without checkpoint %d: %s", self._learner, number, error, extra=NO_PREFIX)
             return None
         part = read_manifest(root / "snapshots", number)["learners"].get(str(self._learner))
         return None if part is None else (number, part["facts"])

@@ -6,8 +6,8 @@ between machines are left out: the path of the text, the syncer's own decisions,
 
 from __future__ import annotations
 
+import logging
 import secrets
-import sys
 import time
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
@@ -45,6 +45,9 @@ from workbench.errors import ConfigError
 from workbench.protocol.messages import CONTROL
 from workbench.protocol.records import label_of, process_of
 from workbench.training.environment import DEVICE_ENTRIES
+from workbench.utils.logs import NO_PREFIX
+
+logger = logging.getLogger(__name__)
 
 ANSWER_LIMIT_S = 2.0
 ANSWER_LEAST_S = 0.2
@@ -198,7 +201,7 @@ class SyncerHandshake:
                 )
             if now - logged_at >= SAY_EVERY_S:
                 logged_at = now
-                self._say(f"waits for the syncer at {self.address}, {now - began:.0f} s ({answer.trouble})")
+                self._log(f"waits for the syncer at {self.address}, {now - began:.0f} s ({answer.trouble})")
             time.sleep(pause)
             pause = min(2 * pause, BACKOFF_MAX_S)
 
@@ -211,12 +214,12 @@ class SyncerHandshake:
             if there.get(name, "") != fingerprint.get(name, "")
         ]
         if differing:
-            self._say(f"no single machine can replay this run bit for bit: {'; '.join(differing)}")
+            self._log(f"no single machine can replay this run bit for bit: {'; '.join(differing)}", logging.WARNING)
         if self.facts.present:
-            self._say(f"replaces the process that is {self.label} now ({self.facts.present})")
+            self._log(f"replaces the process that is {self.label} now ({self.facts.present})")
 
-    def _say(self, what: str) -> None:
-        print(f"{self.label} {what}", file=sys.stderr, flush=True)
+    def _log(self, message: str, level: int = logging.INFO) -> None:
+        logger.log(level, "%s %s", self.label, message, extra=NO_PREFIX)
 
 
 FREE = frozenset(key for key, setting in SETTINGS.items() if setting.per_machine or setting.live in ("policy", "merge"))

@@ -7,6 +7,7 @@ JAX's own service, which joins the devices, has the next port.
 
 from __future__ import annotations
 
+import logging
 import os
 import queue
 import signal
@@ -44,6 +45,9 @@ from workbench.protocol.records import label_of, process_of
 from workbench.training.environment import fingerprint
 from workbench.training.multihost import GatherOptState, HostCommand, HostWorker, InitHosts, StepInputs
 from workbench.training.program import enable_compile_cache
+from workbench.utils.logs import NO_PREFIX
+
+logger = logging.getLogger(__name__)
 
 TRY_EVERY_S = 0.25
 VERSIONS = ("jaxlib", "code")
@@ -261,7 +265,7 @@ class LeaderHost:
                 )
             if now - logged_at >= SAY_EVERY_S:
                 logged_at = now
-                _say(f"L{self._claims['--learner']} waits for {waiting} at {self.address}")
+                _log(f"L{self._claims['--learner']} waits for {waiting} at {self.address}")
             poller.poll(POLL_MS)
             if self._gate is not None:
                 self._gate.answer()
@@ -391,7 +395,7 @@ class FollowerHost:
                 )
             if now - logged_at >= SAY_EVERY_S:
                 logged_at = now
-                _say(f"{self.label} waits for the others at {self.address}")
+                _log(f"{self.label} waits for the others at {self.address}")
         if answer.refusal:
             raise ConfigError(f"refused by host 0 at {self.address}: {answer.refusal}")
 
@@ -405,7 +409,7 @@ class FollowerHost:
             if self._signal and not sent_signal:
                 sent_signal = self._signal
                 self._socket.send(_encode(HostSignal(sent_signal)))
-                _say(f"{self.label} asks host 0 to leave; once more ends it at once")
+                _log(f"{self.label} asks host 0 to leave; once more ends it at once")
             message = self._heard()
             if isinstance(message, HostExit):
                 return message.code, f"host 0 has ended: {message.line}"
@@ -451,5 +455,5 @@ def _socket(context: zmq.Context[Any], kind: int) -> Socket:
     return made
 
 
-def _say(what: str) -> None:
-    print(what, file=sys.stderr, flush=True)
+def _log(message: str) -> None:
+    logger.info("%s", message, extra=NO_PREFIX)

@@ -8,6 +8,7 @@ syncer does not.
 
 from __future__ import annotations
 
+import logging
 import os
 import select
 import signal
@@ -52,6 +53,8 @@ from workbench.utils.files import write_private
 
 if TYPE_CHECKING:
     from workbench.engine.supervisor.driver import SupervisorDriver
+
+logger = logging.getLogger(__name__)
 
 TURN_S = 0.1
 """Longest wait for something to pass on, here and on the node [s]."""
@@ -309,7 +312,7 @@ def main() -> int:
     try:
         return RayLearners(connected(), link, "--elastic" in sys.argv).serve()
     except ConfigError as error:
-        print(f"workbench: {error}", file=sys.stderr)
+        logger.error("%s", error)
         return 2
 
 

@@ -24,6 +24,7 @@ from workbench.engine.remote.handshake import DATA
 from workbench.errors import ConfigError
 from workbench.host.cores import size_of
 from workbench.training.environment import fingerprint
+from workbench.utils.environ import child_environment
 
 ANSWER_LIMIT_S = 120.0
 REACH_LIMIT_S = 10.0
@@ -56,7 +57,7 @@ def check_nodes(config: RunConfig) -> RayClusterInfo:
     asked = json.dumps([to_toml(config), registry.trusted()]).encode()
     try:
         done = subprocess.run(
-            words, input=asked, env=child.environment(), capture_output=True, timeout=ANSWER_LIMIT_S, check=False
+            words, input=asked, env=child_environment(), capture_output=True, timeout=ANSWER_LIMIT_S, check=False
         )
     except subprocess.TimeoutExpired as error:
         raise ConfigError("the Ray cluster does not answer; type ray status") from error

@@ -1,12 +1,14 @@
 """Learner that was started by hand: one foreground process without a supervisor and without a run folder.
 
-The command is ``python -m workbench.engine.remote.standalone_learner FD``, where the file FD holds a `JoinSettings`. ``workbench
-learner`` turns into this process, so that environment settings which only act at the start of a process do act. JAX is
-loaded once the syncer has agreed to the configuration. First weights and text are made here and compared by digest.
+The command is ``python -m workbench.engine.remote.standalone_learner FD``, where the file FD holds a `JoinSettings`.
+``workbench learner`` turns into this process, so that environment settings which only act at the start of a process do
+act. JAX is loaded once the syncer has agreed to the configuration. Initial weights and corpus are made here and
+compared by digest.
 """
 
 from __future__ import annotations
 
+import logging
 import os
 import shutil
 import signal
@@ -51,12 +53,15 @@ from workbench.protocol.syncer.membership import REMOVED
 from workbench.protocol.syncer.unrecorded_steps import carry_over
 from workbench.training.environment import fingerprint
 from workbench.training.process_setup import LEARNER, prepare_process
+from workbench.utils.environ import child_environment
+from workbench.utils.logs import NO_PREFIX
 
 if TYPE_CHECKING:
     from workbench.engine.learner.driver import LearnerDriver
     from workbench.engine.remote.multihost import LeaderHost
     from workbench.training.learner_arithmetic import LearnerArithmetic
 
+logger = logging.getLogger("workbench.engine.remote.standalone_learner")  # with python -m, __name__ is __main__
 
 SAY_EVERY_S = 10.0
 AWAY_FOR_S = 2.0
@@ -98,7 +103,7 @@ def become(joining: JoinSettings) -> NoReturn:
         file.write(msgspec.json.encode(joining))
         file.seek(0)
         os.set_inheritable(file.fileno(), True)
-        environment = child.environment()
+        environment = child_environment()
         sys.stdout.flush()
         sys.stderr.flush()
         os.execve(
@@ -133,7 +138,7 @@ def main() -> int:
         if joining.debug:
             traceback.print_exc()
         left = f"unexpected {type(error).__name__}: {error} (--debug shows the traceback)"
-    print(f"workbench: {label}: {left}", file=sys.stderr, flush=True)
+    logger.log(logging.INFO if code == DONE else logging.ERROR, "%s: %s", label, left)
     if joining.as_json:
         print(msgspec.json.encode({"learner": joining.learner, "code": code, "line": left, "step": step}).decode())
     return code
@@ -259,7 +264,7 @@ class StandaloneLearner:
             if follower is None or not self._expects_successor(staying, follower):
                 break
             driver.halt()
-            print(f"{staying.label} looks for the next syncer through {follower.url}", file=sys.stderr, flush=True)
+            logger.info("%s looks for the next syncer through %s", staying.label, follower.url, extra=NO_PREFIX)
             staying.orphaned, follower.watched = True, None
             try:
                 self.finding = follower.find(claims, patience, staying.is_interrupted, successor=True)
@@ -353,7 +358,7 @@ class ForegroundLoop:
                 if self.signal and not self.signal_sent:
                     self.signal_sent = True
                     does = "finishes its step" if self.signal == signal.SIGINT else "hands in what it has trained"
-                    self._say(f"{does} and leaves; repeat the signal to end it at once")
+                    self._log(f"{does} and leaves; repeat the signal to end it at once")
                 if line := self.look():
                     return LOST, line
                 self.has_moved = self.moved()
@@ -383,7 +388,7 @@ class ForegroundLoop:
             if self.state.incarnation != self.incarnation:
                 again = " again" if self.incarnation else ""
                 self.incarnation = self.state.incarnation
-                self._say(f"takes part{again}: incarnation {self.incarnation}, after local step {self.state.n}")
+                self._log(f"takes part{again}: incarnation {self.incarnation}, after local step {self.state.n}")
             self.away = False
             return ""
         if not self.away:
@@ -403,7 +408,7 @@ class ForegroundLoop:
         if now - self.logged_at >= SAY_EVERY_S:
             self.logged_at = now
             doing = f"trains on, at local step {self.state.n}" if self.incarnation else "waits"
-            self._say(f"has had no syncer at {self.address} for {gone_s:.0f} s{reason}: it {doing}")
+            self._log(f"has had no syncer at {self.address} for {gone_s:.0f} s{reason}: it {doing}")
         return ""
 
     def _outcome(self) -> tuple[int, str]:
@@ -416,8 +421,8 @@ class ForegroundLoop:
             return LOST, f"another process, started later, is {self.label} now; this one has left the run"
         return DONE, f"the run is over ({self.driver.left}), after local step {self.state.n}"
 
-    def _say(self, what: str) -> None:
-        print(f"{self.label} {what}", file=sys.stderr, flush=True)
+    def _log(self, message: str) -> None:
+        logger.info("%s %s", self.label, message, extra=NO_PREFIX)
 
 
 if __name__ == "__main__":

@@ -6,6 +6,7 @@ does, which happens when the launching process is gone.
 
 from __future__ import annotations
 
+import logging
 import os
 import selectors
 import signal
@@ -37,6 +38,9 @@ from workbench.supervisor.machine import LOST, WRONG
 from workbench.tape.errors import FULL, TapeError, no_room
 from workbench.tape.run_folder import OUTCOME_FILE, FileLock, RunFolder
 from workbench.utils.files import typed
+from workbench.utils.logs import NO_PREFIX
+
+logger = logging.getLogger("workbench.engine.supervisor.process")  # with python -m, __name__ is __main__
 
 TURN_S = 0.5
 VERBS = ("status", "fault", "heal", "set", "add", "remove", "release", "revive", "snapshot", "stop")
@@ -58,7 +62,7 @@ def main() -> int:
     try:
         lock = FileLock(RunFolder(run).supervisor_lock, f"the run {run}")
     except (TapeError, OSError) as error:
-        print(f"workbench: {error}", file=sys.stderr)
+        logger.error("%s", error)
         return WRONG
     code, line = LOST, "the supervisor ended without a message"
     try:
@@ -71,7 +75,7 @@ def main() -> int:
         save(run / OUTCOME_FILE, {"code": code, "line": line})
         lock.release()
     if line:
-        print(line, flush=True)
+        logger.info("%s", line, extra=NO_PREFIX)
     return code
 
 

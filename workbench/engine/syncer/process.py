@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import os
 import shutil
@@ -45,6 +46,9 @@ from workbench.tape.errors import StorageFull, TapeError, is_full, no_room
 from workbench.tape.journal.file import JournalWriter, read_journal
 from workbench.tape.run_files import fragmentation_of_header
 from workbench.tape.run_folder import RunFolder
+from workbench.utils.logs import NO_PREFIX
+
+logger = logging.getLogger(__name__)
 
 
 class HandshakeResponder:
@@ -121,7 +125,7 @@ def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
     except (ConfigError, FatalSyncerError, TapeError, OSError) as error:
         line = str(no_room(getattr(error, "filename", None) or arguments["run"])) if is_full(error) else str(error)
         link.send({"failed": line})
-        print(f"syncer: {line}", flush=True)
+        logger.error("syncer: %s", line, extra=NO_PREFIX)
         return 2 if isinstance(error, ConfigError | TapeError) and not isinstance(error, StorageFull) else 3
 
 
@@ -391,7 +395,7 @@ class SyncerProcess:
     def _report(self, last: bool = False) -> None:
         line = self.refusal_log.line(self.wire.refused, self.wire.last_refusal, math.inf if last else None)
         if line:
-            print(f"syncer: {line}", flush=True)
+            logger.warning("syncer: %s", line, extra=NO_PREFIX)
         self.link.send({"status": self._status()})
 
     def _status(self) -> dict[str, Any]:

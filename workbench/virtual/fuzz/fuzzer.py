@@ -6,15 +6,14 @@ A failing schedule is shrunk, and the report holds one command that runs the sma
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ProcessPoolExecutor
+from collections.abc import Callable, Sequence
 from dataclasses import replace
-from multiprocessing import get_context
 from typing import NamedTuple
 
 import msgspec
 
 from workbench.faults.kinds import FAULT_KINDS, LOSING_KINDS, FaultPlan
+from workbench.host.worker_pool import parallel_map
 from workbench.protocol.events import CheckpointRequested, QuarantineRequested, SettingsRequested, StopRequested
 from workbench.protocol.records import Kind, Record, label_of
 from workbench.protocol.syncer.restart import cut_of
@@ -281,14 +280,6 @@ def run_seed(seed: int) -> ScheduleOutcome:
     return run(draw(seed))
 
 
-def _outcomes(seeds: range, processes: int) -> Iterator[ScheduleOutcome]:
-    if processes <= 1:
-        yield from map(run_seed, seeds)
-        return
-    with ProcessPoolExecutor(processes, mp_context=get_context("forkserver")) as pool:
-        yield from pool.map(run_seed, seeds, chunksize=CHUNK)
-
-
 def explore(
     seeds: int, first_seed: int = 0, processes: int = 1, progress: Callable[[int, int], None] | None = None
 ) -> ExploreReport:
@@ -298,7 +289,7 @@ def explore(
     events = merges = count = 0
     rounds_min = faults_min = 2**31
     gap = 0.0
-    for outcome in _outcomes(range(first_seed, first_seed + seeds), processes):
+    for outcome in parallel_map(run_seed, range(first_seed, first_seed + seeds), processes, CHUNK):
         count += 1
         events += outcome.events
         merges += outcome.merges

@@ -1,6 +1,7 @@
-"""Many tasks on all cores, until they are done or Ctrl-C comes.
+"""Pool of worker processes for independent calls: the runs of a sweep, cluster simulations, the fuzzer's schedules.
 
-Work that holds the interpreter lock goes to worker processes; the caller's script needs no ``__main__`` guard.
+Workers are new interpreters that run this module. Unlike with `concurrent.futures.ProcessPoolExecutor`, the caller's
+script needs no ``__main__`` guard, workers can differ in their environment, and one that dies fails only its own call.
 """
 
 from __future__ import annotations
@@ -12,13 +13,14 @@ import queue
 import signal
 import subprocess
 import sys
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from functools import partial
 from typing import Any, TypeVar
 
-from workbench.engine.processes import child
 from workbench.host.cores import usable_cores
-from workbench.virtual.train import first_interrupt
+from workbench.utils.environ import child_environment
+from workbench.utils.interrupts import first_interrupt
 
 
 class WorkerDied(RuntimeError):
@@ -63,9 +65,11 @@ class WorkerPool:
 
     def _start(self) -> subprocess.Popen[bytes]:
         process = subprocess.Popen(
-            [sys.executable, "-m", "workbench.cluster_sim.worker_pool"],
-            stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=child.environment() | self.variables,
-        )  # fmt: skip
+            [sys.executable, "-m", "workbench.host.worker_pool"],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            env=child_environment() | self.variables,
+        )
         self.all.append(process)
         return process
 
@@ -100,6 +104,40 @@ def serve() -> None:
 
 Task = TypeVar("Task", bound=Hashable)
 Result = TypeVar("Result")
+
+
+def parallel_map(
+    function: Callable[[Task], Result], tasks: Sequence[Task], processes: int, chunk_size: int = 1
+) -> Iterator[Result]:
+    """Yield ``function(task)`` for all tasks, in their order.
+
+    Parameters
+    ----------
+    function : callable
+        Function of a module, which the workers import by name.
+    tasks : sequence
+        Its arguments; they and the results must be picklable.
+    processes : int
+        Number of workers. With 1 the calls are made in this process.
+    chunk_size : int
+        Tasks that a worker gets at a time.
+    """
+    if processes <= 1:
+        yield from map(function, tasks)
+        return
+    chunks = [tasks[start : start + chunk_size] for start in range(0, len(tasks), chunk_size)]
+    workers = WorkerPool()
+    with ThreadPoolExecutor(processes) as threads:
+        try:
+            for results in threads.map(partial(workers.run, _map_chunk, function), chunks):
+                yield from results
+        finally:
+            threads.shutdown(wait=False, cancel_futures=True)
+            workers.close()  # before the threads are joined: each waits for its worker
+
+
+def _map_chunk(function: Callable[[Task], Result], chunk: Sequence[Task]) -> list[Result]:
+    return [function(task) for task in chunk]
 
 
 def on_all_cores(

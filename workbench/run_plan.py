@@ -1,0 +1,89 @@
+"""Plan of a new run: what the command line, `launch` and `train_virtual` decide in the same way before it starts."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from workbench.config import RunConfig, load, to_toml
+from workbench.config.load import asked
+from workbench.config.sync_interval import with_rare_hand_overs
+from workbench.datasets.prepare import store_data_files
+from workbench.faults.kinds import NO_FAULTS, FaultPlan
+from workbench.faults.plan import REAL
+from workbench.faults.scenario import FaultPlanLike, plan_of
+from workbench.tape.outages import SimulatedCluster, config_under, outages
+from workbench.tape.run_folder import RunFolder, create_run_folder, folder_for
+
+
+class RunPlan(NamedTuple):
+    """Final config and faults of a new run, and ``notes`` for the user on what `plan_run` added or changed."""
+
+    config: RunConfig
+    faults: FaultPlan
+    notes: tuple[str, ...]
+
+    def create_folder(self, out: str | Path | None) -> RunFolder:
+        """Create the run's folder with its config and data files; by default a new one under ``runs``."""
+        folder = create_run_folder(folder_for(self.config) if out is None else out, to_toml(self.config))
+        store_data_files(self.config.data, folder.path)
+        return folder
+
+
+def requested_config(
+    config: RunConfig | None, settings: Mapping[str, Any], clock: str, cluster: SimulatedCluster | None = None
+) -> RunConfig:
+    """Return ``settings`` applied to ``config``; without one, to the settings of ``cluster`` or to the defaults."""
+    if config is not None:
+        return config.set(asked(settings))
+    if cluster is not None:
+        return config_under(cluster, clock, **settings)
+    return load(**settings)
+
+
+def plan_run(
+    config: RunConfig,
+    clock: str,
+    faults: FaultPlanLike = NO_FAULTS,
+    *,
+    cluster: SimulatedCluster | None = None,
+    keep_batch: bool = False,
+    like: RunConfig | None = None,
+    given_keys: Collection[str] | None = None,
+) -> RunPlan:
+    """Decide the faults and the sync interval of a new run; nothing is written, printed or started.
+
+    Parameters
+    ----------
+    config : RunConfig
+        Requested settings.
+    clock : str
+        ``real`` or ``virtual``.
+    faults : list of dict, path or FaultPlan, optional
+        Tables of a scenario, or its file.
+    cluster : SimulatedCluster, optional
+        Simulated cluster whose outages are added to the faults.
+    keep_batch : bool
+        Whether a learner that has lost slices makes longer steps, instead of smaller batches.
+    like : RunConfig, optional
+        The run of which ``config`` is a baseline: the outages are stretched as for that run.
+    given_keys : collection of str, optional
+        Keys that the user set. With them, a real data-parallel run without faults may sync less often than every
+        step (`workbench.config.sync_interval`). Without them ``config`` stays as it is.
+
+    Raises
+    ------
+    ConfigError
+        A fault is impossible in this run, or the cluster does not fit it.
+    """
+    outage_plan = NO_FAULTS if cluster is None else outages(cluster, config, clock, keep_batch=keep_batch, like=like)
+    fault_plan = plan_of(faults, config)
+    # Adding also sorts by time, and so decides the faults' numbers. Virtual runs number a given plan in its own order.
+    if clock == REAL or cluster is not None:
+        fault_plan += outage_plan
+    sync_note = ""
+    # With a longer interval a killed learner would lose more steps, and a fault at merge N would come at another step.
+    if clock == REAL and given_keys is not None and not fault_plan.faults:
+        config, sync_note = with_rare_hand_overs(config, given_keys)
+    return RunPlan(config, fault_plan, tuple(filter(None, (*outage_plan.notes, sync_note))))
