@@ -49,7 +49,9 @@ class Access(NamedTuple):
         given = token.encode()
         may_control = hmac.compare_digest(given, self.control.encode())
         may_view = hmac.compare_digest(given, self.view.encode())
-        return "control" if may_control else "view" if may_view else None
+        if may_control:
+            return "control"
+        return "view" if may_view else None
 
 
 def new_access(view: str = "", control: str = "", hosts: tuple[str, ...] = LOOPBACK) -> Access:

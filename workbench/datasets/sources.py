@@ -163,4 +163,6 @@ def no_text(head: bytes) -> str:
     if not encoding.startswith("utf-8"):
         return f"is {encoding[:6].upper()} text (save it as UTF-8)"
     kind = next((name for mark, name in MARKS if head.startswith(mark)), "")
-    return f"is {kind}, not text" if kind else "is not text" if b"\0" in head else ""
+    if kind:
+        return f"is {kind}, not text"
+    return "is not text" if b"\0" in head else ""

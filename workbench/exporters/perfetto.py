@@ -129,7 +129,12 @@ def process_names(tape: xr.DataTree) -> Iterator[TraceEvent]:
     of_syncer = {MERGES: "merges", INCIDENTS: "incidents", **{ROUNDS + p: f"rounds of p{p}" for p in range(fragments)}}
     of_learner = {STEPS: "steps", CONTRIBUTIONS: "contributions", FOLDS: "folds"}
     for process, label in enumerate(tape.wb.labels):
-        tracks = of_learner if process >= FIRST_LEARNER else of_syncer if process == SYNCER else {}
+        if process == SYNCER:
+            tracks = of_syncer
+        elif process >= FIRST_LEARNER:
+            tracks = of_learner
+        else:
+            tracks = {}
         threads = [("thread", track, name, track) for track, name in tracks.items()]
         for what, track, name, place in [("process", 0, label, process), *threads]:
             same = {"ph": "M", "pid": pid(process), "tid": track}
@@ -157,9 +162,19 @@ def steps(tape: xr.DataTree) -> Iterator[TraceEvent]:
 def contributions(tape: xr.DataTree, merges: list[tuple[int, int]]) -> Iterator[TraceEvent]:
     """Yield a thin slice at each contribution's capture, and an arrow to its merge."""
     names = (
-        "fragment", "round", "step", "c_steps", "c_tokens", "bytes", "base_version", "norm", "cosine", "arrival_ns",
-        "fate", "reason",
-    )  # fmt: skip
+        "fragment",
+        "round",
+        "step",
+        "c_steps",
+        "c_tokens",
+        "bytes",
+        "base_version",
+        "norm",
+        "cosine",
+        "arrival_ns",
+        "fate",
+        "reason",
+    )
     words, track = [*tape.attrs["words"], ""], _TrackAllocator()
     rows = rows_of(tape["contributions"].dataset, "contribution", ("learner", "captured_ns", "merge", *names))
     for row, (learner, captured, merge, *values) in enumerate(rows):
@@ -188,9 +203,18 @@ def folds(tape: xr.DataTree, merges: list[tuple[int, int]]) -> Iterator[TraceEve
         ):
             start, end = track.place(process, time)
             yield slice_of(
-                process, FOLDS, f"p{p} v{version}", start, end, fragment=p, version=version, base_version=base,
-                step=step, alpha=alpha, rule=words[rule],
-            )  # fmt: skip
+                process,
+                FOLDS,
+                f"p{p} v{version}",
+                start,
+                end,
+                fragment=p,
+                version=version,
+                base_version=base,
+                step=step,
+                alpha=alpha,
+                rule=words[rule],
+            )
             if (epoch, p, version) in end_of:
                 number += 1
                 source = (SYNCER, MERGES, end_of[epoch, p, version] - 1)
@@ -261,10 +285,22 @@ def evaluations(tape: xr.DataTree) -> Iterator[TraceEvent]:
 
 
 TOLD = (
-    Kind.SYNCER_STARTED, Kind.ROUNDS_BEGAN, Kind.LEARNER_JOINED, Kind.LEARNER_HEALED, Kind.LEARNER_LOST,
-    Kind.LEARNER_STARVED, Kind.LEARNER_STALLED, Kind.QUORUM_LOST, Kind.QUORUM_REGAINED, Kind.SELF_STOPPED,
-    Kind.RUN_ENDED, Kind.ROUND_SKIPPED, Kind.ROUND_RESTARTED, Kind.ROUND_ABORTED, Kind.SETTING_CHANGED,
-)  # fmt: skip
+    Kind.SYNCER_STARTED,
+    Kind.ROUNDS_BEGAN,
+    Kind.LEARNER_JOINED,
+    Kind.LEARNER_HEALED,
+    Kind.LEARNER_LOST,
+    Kind.LEARNER_STARVED,
+    Kind.LEARNER_STALLED,
+    Kind.QUORUM_LOST,
+    Kind.QUORUM_REGAINED,
+    Kind.SELF_STOPPED,
+    Kind.RUN_ENDED,
+    Kind.ROUND_SKIPPED,
+    Kind.ROUND_RESTARTED,
+    Kind.ROUND_ABORTED,
+    Kind.SETTING_CHANGED,
+)
 """Kinds of event on the syncer's track of incidents."""
 
 

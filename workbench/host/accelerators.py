@@ -66,7 +66,9 @@ class Accelerator(NamedTuple):
 
     @property
     def kind(self) -> str:
-        return "TPU chip" if self.platform == TPU else "MIG instance" if self.id.startswith("MIG-") else "GPU"
+        if self.platform == TPU:
+            return "TPU chip"
+        return "MIG instance" if self.id.startswith("MIG-") else "GPU"
 
     @property
     def description(self) -> str:

@@ -154,11 +154,21 @@ def import_logs(
     events = _write(Path(out), header, history, report)
     about = header["imported"]
     return Imported(
-        Path(out), tuple(about["replicas"]), about["steps"], about["syncs"], events,
-        sum(source.counts.lines for source in sources), about["skipped_lines"], about["torn_lines"],
-        about["placed_by_time"], header["untold"], about["damaged_lines"], about["evaluations"],
-        tuple(about["recognised"]), tuple(about["remarks"]),
-    )  # fmt: skip
+        path=Path(out),
+        replicas=tuple(about["replicas"]),
+        steps=about["steps"],
+        syncs=about["syncs"],
+        events=events,
+        lines=sum(source.counts.lines for source in sources),
+        skipped=about["skipped_lines"],
+        torn=about["torn_lines"],
+        placed_by_time=about["placed_by_time"],
+        untold=header["untold"],
+        damaged=about["damaged_lines"],
+        evaluations=about["evaluations"],
+        recognised=tuple(about["recognised"]),
+        remarks=tuple(about["remarks"]),
+    )
 
 
 def _ticker(progress: ImportProgress, before: int, total: int, name: str) -> Callable[[int], None]:
@@ -223,7 +233,8 @@ def _recognised(sources: list[_LogSource]) -> list[str]:
         log_map = source.detected.log_map
         fields = ", ".join(f"{name} = {value}" for name, value in vars(log_map).items() if name in MEANINGS and value)
         left = source.detected.left_out
-        rest = f"; left out: {', '.join(left[:8])}{', …' if len(left) > 8 else ''}" if left else ""
+        more = ", …" if len(left) > 8 else ""
+        rest = f"; left out: {', '.join(left[:8])}{more}" if left else ""
         lines.append(f"{source.log.shape}: {fields}{rest}")
     return list(dict.fromkeys(lines))
 

@@ -29,47 +29,115 @@ OF_VALIDATION = "loss of validation"
 _MARKS = ("split", "mode", "phase", "stage", "event", "type")
 _VALIDATION = ("val", "valid", "validation", "eval", "evaluation")
 _TOTALS = (
-    "tokens seen", "n tokens seen", "num input tokens seen", "train num input tokens seen",
-    "consumed tokens", "tokens total", "trained tokens",
-)  # fmt: skip
+    "tokens seen",
+    "n tokens seen",
+    "num input tokens seen",
+    "train num input tokens seen",
+    "consumed tokens",
+    "tokens total",
+    "trained tokens",
+)
 """Names of a running total of tokens."""
 _LLM_C = {"step": "s", "loss": "trl", "val_loss": "tel"}
 
 # The first name that a log has is taken.  Names are compared in lower case, with one space for each run of other signs.
 _USUAL: dict[str, tuple[str, ...]] = {
     "step": (
-        "global step", "trainer global step", "train global step", "step", "completed step", "iteration", "iter",
-        "steps", "current steps", "n",
+        "global step",
+        "trainer global step",
+        "train global step",
+        "step",
+        "completed step",
+        "iteration",
+        "iter",
+        "steps",
+        "current steps",
+        "n",
     ),
     "time": (
-        "timestamp", "time", "ts", "wall time", "time us", "time ms", "created at", "date", "datetime", "t",
+        "timestamp",
+        "time",
+        "ts",
+        "wall time",
+        "time us",
+        "time ms",
+        "created at",
+        "date",
+        "datetime",
+        "t",
         "elapsed time",
     ),
     "replica": (
-        "replica id", "replica", "replica rank", "worker id", "worker", "learner", "global rank", "rank", "node",
+        "replica id",
+        "replica",
+        "replica rank",
+        "worker id",
+        "worker",
+        "learner",
+        "global rank",
+        "rank",
+        "node",
         "process",
     ),
     "loss": (
-        "loss", "train loss", "training loss", "lm loss", "reduced train loss", "train loss step", "loss out",
-        "loss metrics global avg loss", "perplexity loss", "learning loss", "loss train",
+        "loss",
+        "train loss",
+        "training loss",
+        "lm loss",
+        "reduced train loss",
+        "train loss step",
+        "loss out",
+        "loss metrics global avg loss",
+        "perplexity loss",
+        "learning loss",
+        "loss train",
     ),
     "val_loss": (
-        "val loss", "eval loss", "validation loss", "valid loss", "test loss", "validation metrics loss",
-        "val loss epoch", "loss val", "loss validation", OF_VALIDATION, AFTER_LAST_STEP,
+        "val loss",
+        "eval loss",
+        "validation loss",
+        "valid loss",
+        "test loss",
+        "validation metrics loss",
+        "val loss epoch",
+        "loss val",
+        "loss validation",
+        OF_VALIDATION,
+        AFTER_LAST_STEP,
     ),
     "tokens": (
-        "tokens", "num tokens", "batch tokens", "total weights", "ntokens", "train num tokens", "total tokens",
+        "tokens",
+        "num tokens",
+        "batch tokens",
+        "total weights",
+        "ntokens",
+        "train num tokens",
+        "total tokens",
         *_TOTALS,
     ),
     "duration": (
-        "seconds", "step time", "elapsed time per iteration (ms)", "train step timing in s", "duration", "duration ms",
-        "step time seconds", "took", "time per step", "step time ms", "step time s", "dt ms",
-        "dt (ms)", "dt (s)", "iter dt (ms)", "time (ms)", "time (s)",
+        "seconds",
+        "step time",
+        "elapsed time per iteration (ms)",
+        "train step timing in s",
+        "duration",
+        "duration ms",
+        "step time seconds",
+        "took",
+        "time per step",
+        "step time ms",
+        "step time s",
+        "dt ms",
+        "dt (ms)",
+        "dt (s)",
+        "iter dt (ms)",
+        "time (ms)",
+        "time (s)",
     ),
     "sync": ("outer step", "sync", "outer round", "outer", "commit", "sync step", "round"),
     "committed": ("commit result", "committed", "ok"),
     "participants": ("participants", "members", "quorum"),
-}  # fmt: skip
+}
 _NAME_KEYS, _VALUE_KEYS = ("name", "key", "tag", "metric"), ("value", "Value")
 _NAMED = frozenset(_NAME_KEYS)
 
@@ -303,4 +371,7 @@ def _time_unit(name: str, value: Any) -> str:
     is_time_of_day = elapsed_as_seconds(value) is not value and "elapsed" not in name.lower()
     if isinstance(value, str) and (np.isnan(size) or is_time_of_day):
         return ISO
-    return "ns" if size > 1e17 else "us" if size > 1e14 else "ms" if size > 1e11 else _unit_in(name)
+    for unit, threshold in (("ns", 1e17), ("us", 1e14), ("ms", 1e11)):
+        if size > threshold:
+            return unit
+    return _unit_in(name)

@@ -27,10 +27,19 @@ NUMBER_MAX = 2**53
 TIME_NS_MAX = 2**62
 """Largest step, sync or number of tokens, and largest time [ns]."""
 _DTYPES = {
-    "file": np.int32, "number": np.int64, "replica": np.int32, "time_ns": np.int64, "step": np.int64,
-    "tokens": np.int64, "loss": np.float64, "duration_ns": np.int64, "sync": np.int64, "val_loss": np.float64,
-    "has_loss": np.bool_, "evaluated": np.bool_,
-}  # fmt: skip
+    "file": np.int32,
+    "number": np.int64,
+    "replica": np.int32,
+    "time_ns": np.int64,
+    "step": np.int64,
+    "tokens": np.int64,
+    "loss": np.float64,
+    "duration_ns": np.int64,
+    "sync": np.int64,
+    "val_loss": np.float64,
+    "has_loss": np.bool_,
+    "evaluated": np.bool_,
+}
 
 
 class LogLine(NamedTuple):
@@ -111,8 +120,9 @@ CELLS_MAX = 1 << 28
 class ReplicaSteps:
     """Steps of one replica in its own order.
 
-    ``rows`` are the places of the logged steps in `LogLines`. ``columns`` has their time_ns, step and loss, and the count,
-    tokens and duration_ns of the steps that each stands for; ``notes`` say what was assumed for these. ``lives`` holds
+    ``rows`` are the places of the logged steps in `LogLines`. ``columns`` has their time_ns, step and loss, and the
+    count, tokens and duration_ns of the steps that each stands for; ``notes`` say what was assumed for these. ``lives``
+    holds
     the life of each, from 0: a smaller step number than before begins another. Each of ``evals``, on held-out data, has
     the number of rows before it.
     """

@@ -149,10 +149,15 @@ class _RecordBuilder:
         process = process_of(place)
         done = self.clocks[process][process]
         return {
-            "process": process, "incarnation": self.incarnation[place] + 1, "seq": np.arange(done + 1, done + 1 + count),
-            "time_ns": ends, "step": columns["step"], "tokens": columns["tokens"], "value": columns["loss"],
+            "process": process,
+            "incarnation": self.incarnation[place] + 1,
+            "seq": np.arange(done + 1, done + 1 + count),
+            "time_ns": ends,
+            "step": columns["step"],
+            "tokens": columns["tokens"],
+            "value": columns["loss"],
             "start_ns": starts,
-        }  # fmt: skip
+        }
 
     def _step(self, place: int, at: int) -> Iterator[Record | StepColumns]:
         """Write one step, with what comes before and after it."""
@@ -175,10 +180,16 @@ class _RecordBuilder:
             self.evaluated[place] += 1
             self._hear(EVALUATOR, process_of(place))
             yield self._record(
-                Kind.EVALUATED, EVALUATOR, max(self.ends_ns[place], line.time_ns - self.origin), value=line.val_loss,
-                peer=process_of(place), step=line.step, steps=self.merges, tokens=self.merged_tokens,
+                Kind.EVALUATED,
+                EVALUATOR,
+                max(self.ends_ns[place], line.time_ns - self.origin),
+                value=line.val_loss,
+                peer=process_of(place),
+                step=line.step,
+                steps=self.merges,
+                tokens=self.merged_tokens,
                 detail={"versions": [self.merges], "seconds": 0.0},
-            )  # fmt: skip
+            )
 
     def _begin_incarnation(self, place: int, time_ns: int, step: int) -> Iterator[Record]:
         peer = process_of(place)
@@ -193,9 +204,15 @@ class _RecordBuilder:
         self.known[place] = 0 if self.incarnation[place] == 0 else -1
         number = self.incarnation[place] + 1
         yield self._record(
-            Kind.LEARNER_JOINED, SUPERVISOR, time_ns, peer=peer, value=float(number), reason="process", version=number,
+            Kind.LEARNER_JOINED,
+            SUPERVISOR,
+            time_ns,
+            peer=peer,
+            value=float(number),
+            reason="process",
+            version=number,
             step=step,
-        )  # fmt: skip
+        )
         yield self._record(Kind.LEARNER_HEALED, SUPERVISOR, time_ns, peer=peer, step=step)
 
     def _counted(self, place: int) -> tuple[int, int]:
@@ -219,9 +236,16 @@ class _RecordBuilder:
             "base_versions": [version - 1 if self.known[place] == version - 1 else -1 for place in mine],
         }
         yield self._record(
-            Kind.MERGED, SYNCER, self.merged_ns, round=sync.number, fragment=0, version=version,
-            base_version=version - 1, tokens=sum(tokens for _, tokens in counted), detail=detail,
-        )  # fmt: skip
+            Kind.MERGED,
+            SYNCER,
+            self.merged_ns,
+            round=sync.number,
+            fragment=0,
+            version=version,
+            base_version=version - 1,
+            tokens=sum(tokens for _, tokens in counted),
+            detail=detail,
+        )
         self.merges = version
         self.merged_tokens += sum(tokens for _, tokens in counted)
         number = self.clocks[SYNCER][SYNCER]
@@ -239,10 +263,20 @@ class _RecordBuilder:
         self._hear(process, SYNCER)
         self.ends_ns[place] = max(self.ends_ns[place], self.merged_ns)
         return self._record(
-            Kind.UPDATE_FOLDED, process, self.ends_ns[place], cause=(SYNCER, number), fragment=0, round=sync.number,
-            version=version, base_version=before, step=self._last_step(place), steps=steps, tokens=tokens,
-            reason="overwrite", detail={"included": 1},
-        )  # fmt: skip
+            Kind.UPDATE_FOLDED,
+            process,
+            self.ends_ns[place],
+            cause=(SYNCER, number),
+            fragment=0,
+            round=sync.number,
+            version=version,
+            base_version=before,
+            step=self._last_step(place),
+            steps=steps,
+            tokens=tokens,
+            reason="overwrite",
+            detail={"included": 1},
+        )
 
     def _ends(self) -> Iterator[Record]:
         close = max([self.merged_ns, *self.ends_ns])

@@ -19,9 +19,18 @@ SIMULATED = "simulated"
 ``one_learner``, the faults of one elastic learner of all chips while the same chips fail."""
 
 _ROUNDS = (
-    "learners", "overlap", "quorum", "eligibility", "grace", "grace_s", "grace_gamma", "grace_cap_steps", "lead",
-    "max_staleness", "early_pull",
-)  # fmt: skip
+    "learners",
+    "overlap",
+    "quorum",
+    "eligibility",
+    "grace",
+    "grace_s",
+    "grace_gamma",
+    "grace_cap_steps",
+    "lead",
+    "max_staleness",
+    "early_pull",
+)
 _TIMES = ("heartbeat_s", "heartbeat_limit_s", "pull_limit_min_s")
 
 
@@ -73,7 +82,9 @@ def settings_under(simulated: SimulatedCluster, clock: str, given: Collection[st
 
 def _typed(value: Any) -> str:
     """Return a value as it is typed behind ``--set KEY=``."""
-    return "none" if value is None else str(list(value)) if isinstance(value, tuple) else str(value)
+    if value is None:
+        return "none"
+    return str(list(value)) if isinstance(value, tuple) else str(value)
 
 
 def outages(
@@ -106,8 +117,8 @@ def outages(
     faults = tuple(_stretched(fault, factor, keep_batch) for fault in (simulated.alone if as_one else simulated.faults))
     coming = [fault for fault in faults if fault.kind == "stall" and fault.at_ns < length_s * SECOND]
     note = (
-        f"under {simulated.name}: {len(coming)} outages in {length_s:.4g} s; 1 s of the cluster is {factor:.4g} s of the "
-        "training"
+        f"under {simulated.name}: {len(coming)} outages in {length_s:.4g} s; 1 s of the cluster is {factor:.4g} s of "
+        "the training"
     )
     if as_one:
         note += "; all chips stop and resize at each outage, as the simulator's elastic_data_parallel"

@@ -46,8 +46,8 @@ def open_tape(path: str | Path) -> Tape:
     Returns
     -------
     xarray.DataTree
-        Groups of the tape (docs/reference/tape.md); ``tree.wb`` navigates.  ``attrs["torn_bytes"]`` counts the bytes of a torn
-        record that were cut from the end of the journal.
+        Groups of the tape (docs/reference/tape.md); ``tree.wb`` navigates.  ``attrs["torn_bytes"]`` counts the bytes of
+        a torn record that were cut from the end of the journal.
 
     Raises
     ------
@@ -248,7 +248,11 @@ def glance(path: Path) -> TapeSummary:
         evals = open_columns(zarr_store, attrs["rows"], inner, ["evals"])
         losses, tokens = (column.tolist() for column in read([evals["evals/loss"], evals["evals/tokens"]]))
         return TapeSummary(
-            int(attrs["rows"]["merges"]), losses[-1] if losses else None, bool(attrs["closed"]),
-            bool(attrs.get("imported")), tuple(losses), tokens[-1] if tokens else None,
+            merges=int(attrs["rows"]["merges"]),
+            val_loss=losses[-1] if losses else None,
+            closed=bool(attrs["closed"]),
+            imported=bool(attrs.get("imported")),
+            losses=tuple(losses),
+            tokens=tokens[-1] if tokens else None,
             changed=bool(attrs["rows"]["settings"] or attrs.get("parent")),
-        )  # fmt: skip
+        )

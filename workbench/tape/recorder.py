@@ -181,9 +181,12 @@ class Recorder:
 
     def _commit(self, message: str) -> None:
         attrs = root_attributes(
-            self._attributes, words=self._tables.words.words, journal_offset=self.offset, rows=self._tables.rows,
+            self._attributes,
+            words=self._tables.words.words,
+            journal_offset=self.offset,
+            rows=self._tables.rows,
             closed=self.closed,
-        )  # fmt: skip
+        )
         self._link = extended(self.folder.journal, self._link, self.offset)
         attrs["journal_head"] = self._link.head
         metadata = [("zarr.json", group_metadata(attrs)), *self._tables.metadata()]

@@ -245,9 +245,24 @@ def _wanted(header: Any) -> str:
 
 
 _MADE = {
-    "config.toml", "journal", "tape", "snapshots", "logs", "slots", "memory", "parts", "outcome.json", "plan.json",
-    "control.json", "resume.json", "listening.json", "tensorboard", "tokenizer.json", "stdlib.zip", "mirror.json",
-}  # fmt: skip
+    "config.toml",
+    "journal",
+    "tape",
+    "snapshots",
+    "logs",
+    "slots",
+    "memory",
+    "parts",
+    "outcome.json",
+    "plan.json",
+    "control.json",
+    "resume.json",
+    "listening.json",
+    "tensorboard",
+    "tokenizer.json",
+    "stdlib.zip",
+    "mirror.json",
+}
 """Files in the folder of a run, except its locks."""
 
 

@@ -319,8 +319,14 @@ CHECKPOINTS = GroupSpec(
         _int("step", "local step n, -1 for the syncer"),
         _int("seq", "number of the record, among those of its process"),
         _int("time_ns", "when it was taken, on the process's clock", "ns"),
-        VariableSpec("versions", "int64", "version of each fragment: the syncer's, or those a learner holds", "1", -1,
-                 axis="fragment"),
+        VariableSpec(
+            "versions",
+            "int64",
+            "version of each fragment: the syncer's, or those a learner holds",
+            "1",
+            -1,
+            axis="fragment",
+        ),
         _digest("digest", "xxh3-64 of the state, 0 if it was not kept"),
         _int("bytes", "size of a learner's state", "bytes"),
         VariableSpec("fate", "int16", "what became of it", "1", -1, flags=tuple(enumerate(CHECKPOINT_FATES))),
@@ -330,7 +336,7 @@ CHECKPOINTS = GroupSpec(
     mutable=True,
     chunk=1024,
     added=True,
-)  # fmt: skip
+)
 
 DETAILS = GroupSpec(
     "details",
@@ -366,10 +372,22 @@ INPUT_BYTES = _bytes("input_bytes", "inputs", "one byte of the encoded inputs th
 GROUPS: dict[str, GroupSpec] = {
     group.name: group
     for group in (
-        PROCESSES, INCARNATIONS, EVENTS, STEPS, FOLDS, CONTRIBUTIONS, MERGES, SETTINGS, EVALS, CHECKPOINTS,
-        DETAILS, DETAIL_BYTES, INPUTS, INPUT_BYTES,
+        PROCESSES,
+        INCARNATIONS,
+        EVENTS,
+        STEPS,
+        FOLDS,
+        CONTRIBUTIONS,
+        MERGES,
+        SETTINGS,
+        EVALS,
+        CHECKPOINTS,
+        DETAILS,
+        DETAIL_BYTES,
+        INPUTS,
+        INPUT_BYTES,
     )
-}  # fmt: skip
+}
 """All tables of a tape, by name."""
 
 

@@ -67,7 +67,7 @@ def places(mesh: Mesh, parameters: Any, state: Any) -> tuple[Any, Any]:
 
 
 def spread(mesh: Mesh, batch: Any) -> Any:
-    """Return a batch (…, batch, context + 1), or each array of a `CustomBatch`, sharded by examples where those divide."""
+    """Return a batch (…, batch, context + 1), or each array of a `CustomBatch`, sharded by examples if divisible."""
     if not isinstance(batch, CustomBatch):
         return _sharded(mesh, batch, batch.ndim - 2)
     everywhere = NamedSharding(mesh, PartitionSpec())

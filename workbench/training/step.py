@@ -115,9 +115,9 @@ class TrainStep:
     def step(self) -> Callable[..., StepOutput]:
         """The inner step: a `StepFn` that also takes ``frozen``, the frozen tensors of a model that has some.
 
-        It takes a batch (batch, context + 1), or (accumulation, batch, context + 1), or a `CustomBatch`. The gradient is the
-        mean over the micro-batches, summed in their order. The learning rate is an argument, so neither the schedule
-        nor a live change compiles again. Never map or vectorise this function: that changes the last bits.
+        It takes a batch (batch, context + 1), or (accumulation, batch, context + 1), or a `CustomBatch`. The gradient
+        is the mean over the micro-batches, summed in their order. The learning rate is an argument, so neither the
+        schedule nor a live change compiles again. Never map or vectorise this function: that changes the last bits.
         """
         sharded = mesh_of(self._inner.mesh) is not None
 

@@ -64,7 +64,8 @@ BESIDE_MAX, ROWS_BESIDE_MAX = 3, 10
 """Most runs, and most differing settings, for which the tables stand beside the figures."""
 SHARE = take_html("link", "code", "png", "svg")
 COMMANDS = [
-    ["all cursors back", "←", {"do": "move", "by": -10}], ["all cursors forth", "→", {"do": "move", "by": 10}],
+    ["all cursors back", "←", {"do": "move", "by": -10}],
+    ["all cursors forth", "→", {"do": "move", "by": 10}],
     ["all cursors back by a tenth", "Shift ←", {"do": "move", "by": -100}],
     ["all cursors forth by a tenth", "Shift →", {"do": "move", "by": 100}],
     ["all cursors to the start", "Home", {"do": "move", "by": -1000}],
@@ -72,7 +73,7 @@ COMMANDS = [
     *([f"common axis: {NAMES[name]}", "", {"do": "axis", "axis": name}] for name in AXES),
     *take_commands("link", "code", "png", "svg"),
     *map(list, COMMON),
-]  # fmt: skip
+]
 """Commands of the page; cursors move by thousandths of the axis."""
 SHEET = (("← →", "move all cursors by a hundredth"), ("Shift ← →", "by a tenth"), ("Home End", "to the start, the end"))
 
@@ -87,10 +88,12 @@ def make(session: Session) -> Any:
     names, site, document = asked[:RUNS_MAX], session.site, pn.state.curdoc
     paths = [site.folders.path(name) for name in names]
     return opening(
-        session, f"{len(names)} runs", f"Opening the tapes of {', '.join(names)}.",
+        session,
+        f"{len(names)} runs",
+        f"Opening the tapes of {', '.join(names)}.",
         lambda: LinkedRuns(names, [site.recording(path) for path in paths]),
         lambda linked, theme: [*left_out(asked), *_CompareView(session, linked, document, theme).parts()],
-    )  # fmt: skip
+    )
 
 
 SENTENCES = {

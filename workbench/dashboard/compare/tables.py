@@ -195,13 +195,17 @@ def then_html(linked: LinkedRuns, session: Session, axis: str, value: float) -> 
             html("<span class='mark'>{} {} {}</span>", cell["label"], cell["sign"], cell["word"])
             for cell in then_cells(moment)
         )
-        rows.append(table_row(
-            html('<b>{}</b>', letter), f"{event:,}{' (over)' if value > line.high else ''}",
-            html('{:.2f}&nbsp;s', recording.time_s[event]), f"{moment.merges:,}",
+        cells = (
+            html("<b>{}</b>", letter),
+            f"{event:,}{' (over)' if value > line.high else ''}",
+            html("{:.2f}&nbsp;s", recording.time_s[event]),
+            f"{moment.merges:,}",
             f"{sum(loss) / len(loss):.3f}" if loss else "–",
-            f"{moment.validation[1]:.3f}" if moment.validation else "–", learners,
-            html("<a href='{}'>open here</a>", session.link(REPLAY, name, event)), event=event,
-        ))  # fmt: skip
+            f"{moment.validation[1]:.3f}" if moment.validation else "–",
+            learners,
+            html("<a href='{}'>open here</a>", session.link(REPLAY, name, event)),
+        )
+        rows.append(table_row(*cells, event=event))
     heads = ("", "event", "time", "merges", "loss", "validation", "learners", "")
     where = html("<p class='where'>all cursors at {}</p>", linked.text(axis, value))
     return where + style.table("the runs at the cursor", heads, rows, "then")

@@ -31,8 +31,10 @@ def asked_for(detail: dict[str, Any]) -> str:
 
 
 ROSTER_WORDS = {
-    "quarantined": ("a release", "a quarantine"), "add": ("an addition",) * 2, "remove": ("a removal",) * 2,
-}  # fmt: skip
+    "quarantined": ("a release", "a quarantine"),
+    "add": ("an addition",) * 2,
+    "remove": ("a removal",) * 2,
+}
 """Words for requests that are stored with the settings but change none, for false and true."""
 
 
@@ -73,10 +75,20 @@ def _where(record: Record) -> str:
     return f" ({', '.join(places)})" if places else ""
 
 
-ABOUT_PEER = frozenset({
-    Kind.LEARNER_JOINED, Kind.LEARNER_HEALED, Kind.LEARNER_LOST, Kind.LEARNER_STARVED, Kind.LEARNER_STALLED,
-    Kind.PROCESS_STARTED, Kind.PROCESS_ENDED, Kind.FAULT_INJECTED, Kind.FAULT_ENDED, Kind.FRAGMENT_DROPPED,
-})  # fmt: skip
+ABOUT_PEER = frozenset(
+    {
+        Kind.LEARNER_JOINED,
+        Kind.LEARNER_HEALED,
+        Kind.LEARNER_LOST,
+        Kind.LEARNER_STARVED,
+        Kind.LEARNER_STALLED,
+        Kind.PROCESS_STARTED,
+        Kind.PROCESS_ENDED,
+        Kind.FAULT_INJECTED,
+        Kind.FAULT_ENDED,
+        Kind.FRAGMENT_DROPPED,
+    }
+)
 
 SENTENCES: dict[int, Callable[[Record], str]] = {
     Kind.STEP_ENDED: lambda e: f"ended step {e.step:,}, loss {e.value:.3f}",
@@ -116,18 +128,37 @@ SENTENCES: dict[int, Callable[[Record], str]] = {
     Kind.FAULT_INJECTED: lambda e: f"fault: {_fault(e)}{_injected(e)}",
     Kind.FAULT_ENDED: lambda e: f"fault over: {_fault(e)} after {e.value:.1f} s",
     Kind.EVALUATED: lambda e: f"validation loss {e.value:.3f} after {e.steps:,} merges",
-}  # fmt: skip
+}
 
 GONE: tuple[str, ...] = ("left", "ended", "removed")
 """Reasons of a planned departure, as opposed to a loss."""
-NOTABLE = frozenset({
-    Kind.SYNCER_STARTED, Kind.ROUNDS_BEGAN, Kind.LEARNER_ADDED, Kind.LEARNER_JOINED, Kind.LEARNER_HEALED,
-    Kind.LEARNER_LOST,
-    Kind.LEARNER_STARVED, Kind.LEARNER_STALLED, Kind.QUORUM_LOST, Kind.QUORUM_REGAINED, Kind.SELF_STOPPED,
-    Kind.RUN_ENDED, Kind.FRAGMENT_DROPPED, Kind.MERGED, Kind.ROUND_SKIPPED, Kind.ROUND_ABORTED, Kind.SETTING_CHANGED,
-    Kind.SETTING_REFUSED, Kind.PROCESS_STARTED, Kind.PROCESS_ENDED, Kind.FAULT_INJECTED, Kind.FAULT_ENDED,
-    Kind.EVALUATED,
-})  # fmt: skip
+NOTABLE = frozenset(
+    {
+        Kind.SYNCER_STARTED,
+        Kind.ROUNDS_BEGAN,
+        Kind.LEARNER_ADDED,
+        Kind.LEARNER_JOINED,
+        Kind.LEARNER_HEALED,
+        Kind.LEARNER_LOST,
+        Kind.LEARNER_STARVED,
+        Kind.LEARNER_STALLED,
+        Kind.QUORUM_LOST,
+        Kind.QUORUM_REGAINED,
+        Kind.SELF_STOPPED,
+        Kind.RUN_ENDED,
+        Kind.FRAGMENT_DROPPED,
+        Kind.MERGED,
+        Kind.ROUND_SKIPPED,
+        Kind.ROUND_ABORTED,
+        Kind.SETTING_CHANGED,
+        Kind.SETTING_REFUSED,
+        Kind.PROCESS_STARTED,
+        Kind.PROCESS_ENDED,
+        Kind.FAULT_INJECTED,
+        Kind.FAULT_ENDED,
+        Kind.EVALUATED,
+    }
+)
 """Kinds of event that a list shows; the others are routine."""
 
 
@@ -137,7 +168,9 @@ def _fault(record: Record) -> str:
 
 def _injected(record: Record) -> str:
     missed = missed_by(record.detail)
-    return f": {missed}" if missed else f" for {record.value:g} s" if record.value > 0 else ""
+    if missed:
+        return f": {missed}"
+    return f" for {record.value:g} s" if record.value > 0 else ""
 
 
 def _quarantine(record: Record) -> str:

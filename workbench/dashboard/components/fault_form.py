@@ -63,8 +63,10 @@ class StormForm:
 
 
 OF_FIELDS: dict[str, dict[str, Any]] = {
-    "persistent": {"choices": ["false", "true"]}, "part": {"choices": list(PARTS)}, SEED.key: {"hint": "drawn"},
-}  # fmt: skip
+    "persistent": {"choices": ["false", "true"]},
+    "part": {"choices": list(PARTS)},
+    SEED.key: {"hint": "drawn"},
+}
 KINDS = tuple(kind for kind in FAULT_KINDS if kind != "late")
 """Kinds of fault in the form. ``late`` is missing: a running learner cannot start late."""
 
@@ -81,9 +83,12 @@ class FaultForm:
     """
 
     def __init__(
-        self, learners: Sequence[int], send: Callable[[ControlCommand], None], aimed: Callable[[int], None] = lambda _: None,
+        self,
+        learners: Sequence[int],
+        send: Callable[[ControlCommand], None],
+        aimed: Callable[[int], None] = lambda _: None,
         at_s: str = "",
-    ) -> None:  # fmt: skip
+    ) -> None:
         self._send, self._learners, self._aimed = send, tuple(learners), aimed
         self._kind, self._target, self._off = "kill", min(learners, default=-1), ""
         self._texts, self.at_s, self._is_planned = dict[str, str](), at_s, bool(at_s)

@@ -50,9 +50,11 @@ class LaneChoice(msgspec.Struct, frozen=True):
             turned = tuple(n for n in chosen if n != m) if m in chosen else (*chosen, m)
             return msgspec.structs.replace(self, **{what: turned})
         ways: dict[str, dict[str, Any]] = {
-            "late": {"order": tuple(sorted(behind, key=lambda m: (-behind[m], m)))}, "number": {"order": ()},
-            "all": {"pinned": (), "hidden": ()}, "idle": {"collapsed": not self.collapsed},
-        }  # fmt: skip
+            "late": {"order": tuple(sorted(behind, key=lambda m: (-behind[m], m)))},
+            "number": {"order": ()},
+            "all": {"pinned": (), "hidden": ()},
+            "idle": {"collapsed": not self.collapsed},
+        }
         return msgspec.structs.replace(self, **ways.get(what, {}))
 
 
@@ -74,9 +76,10 @@ def choice_in(text: str) -> LaneChoice:
 
 
 WAYS = (
-    ("number", "by number", "lanes by number"), ("late", "by lateness", "lanes by lateness, the latest first"),
+    ("number", "by number", "lanes by number"),
+    ("late", "by lateness", "lanes by lateness, the latest first"),
     ("all", "show all", "show all lanes, pin none"),
-)  # fmt: skip
+)
 """Buttons for all lanes: message, text, meaning."""
 LATE_MAX = 12
 """Most learners whose lateness is named."""
@@ -98,9 +101,14 @@ def lateness(message: Mapping[str, Any], before: str, behind: Mapping[int, float
 
 
 def lanes_html(
-    choice: LaneChoice, learners: Sequence[int], *, unfolded: bool = False, can_collapse: bool = False, late: str = "",
+    choice: LaneChoice,
+    learners: Sequence[int],
+    *,
+    unfolded: bool = False,
+    can_collapse: bool = False,
+    late: str = "",
     colours: str = "",
-) -> str:  # fmt: skip
+) -> str:
     """Return the buttons, folded at first.
 
     ``late`` says how late learners are, if that sorted them; ``colours`` says what the lanes' colours are.

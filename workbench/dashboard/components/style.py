@@ -15,12 +15,22 @@ from workbench.views.markup import data_table, html, join
 from workbench.views.palette import BLUE, DARK, GREEN, LIGHT, PURPLE, QUIET, SKY, VERMILLION
 
 COLOURS = {
-    "text": (LIGHT.text, DARK.text), "quiet": (QUIET["light"], QUIET["dark"]), "line": ("#d0d7de", "#3a424c"),
-    "hair": ("#eaeef2", "#272d34"), "ground": ("#f6f8fa", "#0f1215"), "card": (LIGHT.ground, DARK.ground),
-    "link": ("#0550ae", "#79b8ff"), "now": ("#fff4d6", "#40351a"), "hover": ("#f0f4f8", "#22282f"),
-    "past": (BLUE, SKY), "future": (GREEN, DARK.lines[2]), "bad": (VERMILLION, DARK.lines[4]),
-    "press": ("#f6f8fa", "#22282f"), "fault": (VERMILLION, VERMILLION), "exclusion": (PURPLE, PURPLE),
-}  # fmt: skip
+    "text": (LIGHT.text, DARK.text),
+    "quiet": (QUIET["light"], QUIET["dark"]),
+    "line": ("#d0d7de", "#3a424c"),
+    "hair": ("#eaeef2", "#272d34"),
+    "ground": ("#f6f8fa", "#0f1215"),
+    "card": (LIGHT.ground, DARK.ground),
+    "link": ("#0550ae", "#79b8ff"),
+    "now": ("#fff4d6", "#40351a"),
+    "hover": ("#f0f4f8", "#22282f"),
+    "past": (BLUE, SKY),
+    "future": (GREEN, DARK.lines[2]),
+    "bad": (VERMILLION, DARK.lines[4]),
+    "press": ("#f6f8fa", "#22282f"),
+    "fault": (VERMILLION, VERMILLION),
+    "exclusion": (PURPLE, PURPLE),
+}
 """Colours of a light and of a dark page; style sheets name them ``var(--wb-text)``, …"""
 
 TEXT, LINE, CARD, PAST, FUTURE = (f"var(--wb-{name})" for name in ("text", "line", "card", "past", "future"))
@@ -60,9 +70,12 @@ SHEET_OF_CELL = f"""
 SHEET = sheet("pane")
 
 CARD_STYLE = {
-    "background": CARD, "border": f"1px solid {LINE}", "border-radius": "6px", "padding": "10px 14px",
+    "background": CARD,
+    "border": f"1px solid {LINE}",
+    "border-radius": "6px",
+    "padding": "10px 14px",
     "min-width": "0",
-}  # fmt: skip
+}
 SPACE = 8
 NO_GAP = ".scroll-button { display: none; }"
 """Panel's hidden button of a column would have a gap beside it."""

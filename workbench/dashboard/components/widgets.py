@@ -115,9 +115,12 @@ class Dial(Component):
 
 
 SHEET = (
-    ("?", "these keys"), ("Ctrl+K", "all commands"), ("T", "dark or light"), ("Tab", "next control"),
+    ("?", "these keys"),
+    ("Ctrl+K", "all commands"),
+    ("T", "dark or light"),
+    ("Tab", "next control"),
     ("Esc", "close what lies on top"),
-)  # fmt: skip
+)
 """Keys of every page, with their meanings."""
 
 PaletteCommand = list[Any]

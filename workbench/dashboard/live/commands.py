@@ -25,11 +25,25 @@ ControlReply = dict[str, Any]
 EffectMatcher = Callable[[Record, ControlReply], str]
 """Function that returns the text of a record that shows a stage, "" for other records."""
 
-SHOWING = frozenset({
-    Kind.LEARNER_ADDED, Kind.LEARNER_JOINED, Kind.LEARNER_LOST, Kind.SYNCER_STARTED, Kind.FAULT_INJECTED,
-    Kind.FAULT_ENDED, Kind.FAULT_APPLIED, Kind.FRAGMENT_DROPPED, Kind.ROUND_SKIPPED, Kind.MERGED, Kind.PROCESS_STARTED,
-    Kind.PROCESS_ENDED, Kind.SETTING_CHANGED, Kind.SETTING_APPLIED, Kind.RUN_ENDED,
-})  # fmt: skip
+SHOWING = frozenset(
+    {
+        Kind.LEARNER_ADDED,
+        Kind.LEARNER_JOINED,
+        Kind.LEARNER_LOST,
+        Kind.SYNCER_STARTED,
+        Kind.FAULT_INJECTED,
+        Kind.FAULT_ENDED,
+        Kind.FAULT_APPLIED,
+        Kind.FRAGMENT_DROPPED,
+        Kind.ROUND_SKIPPED,
+        Kind.MERGED,
+        Kind.PROCESS_STARTED,
+        Kind.PROCESS_ENDED,
+        Kind.SETTING_CHANGED,
+        Kind.SETTING_APPLIED,
+        Kind.RUN_ENDED,
+    }
+)
 """Kinds of record that a stage may wait for."""
 NO_MORE = "\0"
 """Sentinel at the end of a stage's text: the later stages will not come."""

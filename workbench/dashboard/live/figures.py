@@ -110,13 +110,26 @@ class LossFigure:
         """Make the figure; its axis cannot change in place."""
         plot = _plot("Training and validation loss", LOSS_HEIGHT, "loss [nats]", "log" if self._log else "linear")
         plot.vstrip(
-            x0="start", x1="end", source=self._marks, fill_color="colour", fill_alpha=0.15, line_color="colour",
-            line_alpha="edge", line_dash="dashed",
-        )  # fmt: skip
+            x0="start",
+            x1="end",
+            source=self._marks,
+            fill_color="colour",
+            fill_alpha=0.15,
+            line_color="colour",
+            line_alpha="edge",
+            line_dash="dashed",
+        )
         self._names = LabelSet(
-            x="start", y="line", y_units="screen", x_offset=3, text="name", text_align="align", source=self._marks,
-            text_font_size="11px", text_color=self._theme.text,
-        )  # fmt: skip
+            x="start",
+            y="line",
+            y_units="screen",
+            x_offset=3,
+            text="name",
+            text_align="align",
+            source=self._marks,
+            text_font_size="11px",
+            text_color=self._theme.text,
+        )
         plot.add_layout(self._names)
         plot.varea("time", "least", "most", source=self._line, fill_color=BLUE, fill_alpha=0.18)
         raw = plot.line("time", "loss", source=self._line, color=BLUE, line_width=2, legend_label="training, mean")
@@ -238,16 +251,29 @@ class LaneFigure:
             plot.add_layout(ground)
         for source in (self._bands, self._boxes):
             plot.quad(
-                left="left", right="right", bottom="low", top="high", source=source, fill_color="colour",
-                line_color="colour", fill_alpha="alpha", line_alpha="alpha",
-            )  # fmt: skip
-        self._around, self._written = (
-            plot.text(
-                x="left", y="middle", text="name", source=self._bands, text_baseline="middle", x_offset=3,
-                text_font_size="11px", text_font_style="bold", text_outline_width=width,
+                left="left",
+                right="right",
+                bottom="low",
+                top="high",
+                source=source,
+                fill_color="colour",
+                line_color="colour",
+                fill_alpha="alpha",
+                line_alpha="alpha",
             )
-            for width in (4, 0)  # an outline is drawn over its letters, so they follow once more
-        )  # fmt: skip
+        label_style: dict[str, Any] = {
+            "x": "left",
+            "y": "middle",
+            "text": "name",
+            "source": self._bands,
+            "text_baseline": "middle",
+            "x_offset": 3,
+            "text_font_size": "11px",
+            "text_font_style": "bold",
+        }
+        # Bokeh draws an outline over its letters, so they follow once more without one.
+        self._around = plot.text(**label_style, text_outline_width=4)
+        self._written = plot.text(**label_style, text_outline_width=0)
         plot.add_tools(HoverTool(tooltips="@what, @left{0.00} to @right{0.00} s"))
         self.plot = plot
         self.wear(LIGHT)
@@ -272,19 +298,29 @@ class LaneFigure:
         return {
             "left": [span.start_s - self._origin_s for _, span in shown],
             "right": [span.end_s - self._origin_s for _, span in shown],
-            "low": [row - span.height / 2 for row, span in shown], "high": [row + span.height / 2 for row, span in shown],
-            "middle": [row for row, _ in shown], "what": [span.what for _, span in shown],
-            "colour": [span.colour for _, span in shown], "alpha": [0.4 if span.is_band else 0.85 for _, span in shown],
+            "low": [row - span.height / 2 for row, span in shown],
+            "high": [row + span.height / 2 for row, span in shown],
+            "middle": [row for row, _ in shown],
+            "what": [span.what for _, span in shown],
+            "colour": [span.colour for _, span in shown],
+            "alpha": [0.4 if span.is_band else 0.85 for _, span in shown],
             "name": [span.name for _, span in shown],
-        }  # fmt: skip
+        }
 
 
 def _plot(title: str, height: int, unit: str, scale: Literal["linear", "log"] = "linear") -> Any:
     plot = figure(
-        title=title, height=height, sizing_mode="stretch_width", x_axis_label=time_label(None), y_axis_label=unit,
-        tools="xpan,xwheel_zoom,box_zoom,reset,save", active_drag=None, min_border_left=58, y_axis_type=scale,
+        title=title,
+        height=height,
+        sizing_mode="stretch_width",
+        x_axis_label=time_label(None),
+        y_axis_label=unit,
+        tools="xpan,xwheel_zoom,box_zoom,reset,save",
+        active_drag=None,
+        min_border_left=58,
+        y_axis_type=scale,
         output_backend="canvas",
-    )  # fmt: skip
+    )
     plot.toolbar.logo, plot.toolbar.autohide = None, True
     heading: Any = plot.title
     heading.text_font_style, heading.text_font_size = "bold", "13px"

@@ -29,8 +29,11 @@ from workbench.views.markup import html, join
 from workbench.views.palette import LIGHT, THEMES
 from workbench.views.status import ended_cell, live_cell
 
-SHEET = (("1 … 9", "choose L0 … L8"), ("K", "kill the chosen learner, or revive it"),
-         ("F", "lanes: the whole run so far, or its last seconds"))  # fmt: skip
+SHEET = (
+    ("1 … 9", "choose L0 … L8"),
+    ("K", "kill the chosen learner, or revive it"),
+    ("F", "lanes: the whole run so far, or its last seconds"),
+)
 WORDED = ("lanes", "loss", "figure")
 """Figures of the page that have a text and a table."""
 
@@ -43,8 +46,9 @@ def commands(learners: Sequence[int], panes: Panes, *, may: bool) -> list[list[A
             [f"{name}, the chosen learner: {meaning}", "", {"do": "act", "name": name}]
             for name, (_, meaning) in ACTIONS.items()
         ),
-        ["add a learner", "", {"do": "add"}], ["stop the run (asks once more)", "", {"do": "stop"}],
-    ]  # fmt: skip
+        ["add a learner", "", {"do": "add"}],
+        ["stop the run (asks once more)", "", {"do": "stop"}],
+    ]
     return [
         *(acts if may else ()),
         *([f"choose L{m}", str(m + 1) if m < 9 else "", {"do": "learner", "learner": str(m)}] for m in learners),
@@ -302,8 +306,12 @@ class LiveView:
             links = []
             if self.watcher.over:
                 notice = notice._replace(way_on=EXPLORE if notice.has_tape else "")
-        badges = [notice.phase, preset_words(config), f"seed {config.seed}",
-                  "" if self.session.may_control else "view only"]  # fmt: skip
+        badges = [
+            notice.phase,
+            preset_words(config),
+            f"seed {config.seed}",
+            "" if self.session.may_control else "view only",
+        ]
         self.header.object = style.header_html(name, badges, links)
         if self._problem and not notice.message:
             notice = notice._replace(message=self._problem, bad=True)

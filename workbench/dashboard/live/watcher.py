@@ -1,7 +1,7 @@
 """Watcher of one running run for all tabs: a thread that reads telemetry and status.
 
-Telemetry is lossy and bounded, and the run never waits for it. Tabs read a `RunWatcher` at any time, under a lock that is
-held for microseconds.
+Telemetry is lossy and bounded, and the run never waits for it. Tabs read a `RunWatcher` at any time, under a lock that
+is held for microseconds.
 """
 
 from __future__ import annotations

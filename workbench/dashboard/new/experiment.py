@@ -21,9 +21,22 @@ from workbench.sweeps.training import CHAOS, axis_of, faults_of
 from workbench.utils.files import value_text
 
 FIRST = (
-    "learners", "rounds", "merge", "quorum", "grace", "grace_s", "inner.rate", "outer_rate", "model.kind",
-    "model.width", "model.layers", "period", "fragments", "data.path", "data.tokenizer",
-)  # fmt: skip
+    "learners",
+    "rounds",
+    "merge",
+    "quorum",
+    "grace",
+    "grace_s",
+    "inner.rate",
+    "outer_rate",
+    "model.kind",
+    "model.width",
+    "model.layers",
+    "period",
+    "fragments",
+    "data.path",
+    "data.tokenizer",
+)
 """Settings that are always shown, in this order; the others on request."""
 CUSTOM = "custom"
 """Method of settings that no named one has."""
@@ -230,6 +243,13 @@ def _varied(texts: FieldTexts, problems: dict[str, str]) -> dict[str, list[Any]]
     return varied
 
 
+def _chaos_spec(word: str) -> str:
+    """Return the value of ``--chaos`` for ``none``, for a whole specification, or for a mean time between kills."""
+    if word.lower() == "none":
+        return ""
+    return word if "=" in word else f"mtbi={word},kinds=kill"
+
+
 def _values(key: str, text: str) -> list[Any]:
     """Return the values of a sweep parameter; semicolons separate values that have commas."""
     words = [word.strip() for word in text.split(";" if ";" in text else ",") if word.strip()]
@@ -237,7 +257,7 @@ def _values(key: str, text: str) -> list[Any]:
         examples = {**CHOICES, METHOD: METHODS, CHAOS: ("none", "60s", "15s")}.get(key, ())
         raise ConfigError(f"two values or more, separated by commas{': ' if examples else ''}{', '.join(examples)}")
     if key == CHAOS:
-        words = ["" if word.lower() == "none" else word if "=" in word else f"mtbi={word},kinds=kill" for word in words]
+        words = [_chaos_spec(word) for word in words]
     values = words if key in (METHOD, CHAOS) else [parse(key, word) for word in words]
     axis_of(key, values)
     return values

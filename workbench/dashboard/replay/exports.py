@@ -99,9 +99,13 @@ def film(recording: Recording, at: PageAddress, theme: str, lanes: LaneOptions) 
 
 
 FILES: dict[str, tuple[Callable[[Recording, PageAddress, str, LaneOptions], DownloadFile], str]] = {
-    "perfetto": (trace, "perfetto"), "csv": (tables, "csv"), "report": (report, "csv"), "grid": (grid, "svg"),
-    "lanes_svg": (lanes_svg, "svg"), "gif": (film, "gif"),
-}  # fmt: skip
+    "perfetto": (trace, "perfetto"),
+    "csv": (tables, "csv"),
+    "report": (report, "csv"),
+    "grid": (grid, "svg"),
+    "lanes_svg": (lanes_svg, "svg"),
+    "gif": (film, "gif"),
+}
 """Files that a page offers, and the format of ``workbench export`` that takes the place of one that is too large."""
 OF_ALL_EVENTS = ("perfetto", "csv", "report")
 

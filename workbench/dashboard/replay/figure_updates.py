@@ -20,10 +20,18 @@ from workbench.views.alt_text import caption
 from workbench.views.markup import html
 
 COURSES: dict[str, dict[str, Any]] = {
-    "loss": {"x": "time_s"}, "goodput": {}, "participation": {}, "contributions": {},
-    "staleness": {"measure": "seconds"}, "step_times": {}, "behind": {}, "waits": {}, "tokens": {}, "traffic": {},
+    "loss": {"x": "time_s"},
+    "goodput": {},
+    "participation": {},
+    "contributions": {},
+    "staleness": {"measure": "seconds"},
+    "step_times": {},
+    "behind": {},
+    "waits": {},
+    "tokens": {},
+    "traffic": {},
     "norms": {},
-}  # fmt: skip
+}
 """Figures of the whole run, with their options."""
 OVER_TIME = {"loss", "goodput", "participation", "step_times", "behind", "waits", "tokens", "traffic", "norms"}
 """Figures with time from the start of rounds on their x axis, where the cursor is shown."""
@@ -62,11 +70,11 @@ def cone_of(recording: Recording, look: EventDetails, deep: int) -> CausalCone:
     if deep == 0:
         return CausalCone()
     times, processes = recording.time_s, recording.column("process")
-    ends = [
-        (float(times[arrow.cause]), int(processes[arrow.cause]), float(times[arrow.effect]), int(processes[arrow.effect]),
-         arrow.depth > 0)
-        for arrow in look.arrows
-    ]  # fmt: skip
+
+    def point(event: int) -> tuple[float, int]:
+        return float(times[event]), int(processes[event])
+
+    ends = [(*point(arrow.cause), *point(arrow.effect), arrow.depth > 0) for arrow in look.arrows]
     more = f" The nearest {len(ends)}; there are more." if len(ends) >= ARROWS_MAX else ""
     far = "directly" if deep == 1 else f"in up to {deep} steps"
     return CausalCone(look.lanes, ends, f"Arrows: what it follows from, and what follows from it, {far}.{more}")
@@ -106,9 +114,15 @@ class ReplayFigures:
     """
 
     def __init__(
-        self, site: Site, recording: Recording, host: CallbackHost, banner: Any, theme: str,
-        chosen: Callable[[float, float], None], picked: Callable[[str, float, float], None],
-    ) -> None:  # fmt: skip
+        self,
+        site: Site,
+        recording: Recording,
+        host: CallbackHost,
+        banner: Any,
+        theme: str,
+        chosen: Callable[[float, float], None],
+        picked: Callable[[str, float, float], None],
+    ) -> None:
         self._site, self._recording, self._host, self._banner = site, recording, host, banner
         self.theme, self._callbacks = theme, (chosen, picked)
         self._at: tuple[float, CausalCone, LaneView, tuple[float, float] | None] = 0.0, CausalCone(), LaneView(), None

@@ -53,8 +53,14 @@ class TimeFigure:
     def __init__(self, figure: Any, theme: str, chosen: RangeCallback) -> None:
         self._cursor = cursor(figure, theme)
         self._range = BoxAnnotation(
-            left=0.0, right=0.0, fill_color=YELLOW, fill_alpha=0.18, line_color=YELLOW, level="underlay", visible=False,
-        )  # fmt: skip
+            left=0.0,
+            right=0.0,
+            fill_color=YELLOW,
+            fill_alpha=0.18,
+            line_color=YELLOW,
+            level="underlay",
+            visible=False,
+        )
         figure.add_layout(self._range)
         select = BoxSelectTool(dimensions="width", renderers=[], description="select a time range")
         figure.add_tools(select)
@@ -133,9 +139,16 @@ class ReplayLanes:
         self.figure = figure_style.rendered(lanes)
         self._ground = ColumnDataSource(_columns(GROUND))
         self.figure.quad(
-            left="left", right="right", bottom="low", top="high", source=self._ground, fill_color="colour",
-            fill_alpha=0.16, line_alpha=0, level="underlay",
-        )  # fmt: skip
+            left="left",
+            right="right",
+            bottom="low",
+            top="high",
+            source=self._ground,
+            fill_color="colour",
+            fill_alpha=0.16,
+            line_alpha=0,
+            level="underlay",
+        )
         self._arrows = [_arrows_on(self.figure, colour) for colour in (theme_of(theme).text, GREEN)]
         self._processes = [*(FIRST_LEARNER + m for m in reversed(self._rows)), SYNCER]
         self.names, meant = [label_of(process) for process in self._processes], self._gaps.meant

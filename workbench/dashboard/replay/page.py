@@ -110,9 +110,12 @@ def make(session: Session) -> Any:
     name = session.address.run
     path = session.site.folders.path(name)
     return opening(
-        session, name, f"Opening the tape of {name}.", lambda: session.site.recording(path),
+        session,
+        name,
+        f"Opening the tape of {name}.",
+        lambda: session.site.recording(path),
         lambda recording, theme: ReplayView(session, recording, being_written(path), theme).parts(),
-    )  # fmt: skip
+    )
 
 
 USUAL = LaneView()

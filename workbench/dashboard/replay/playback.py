@@ -68,9 +68,13 @@ TICK_MS = 250
 NARROW = ".bk-btn { padding: 6px 8px; }"
 SPEEDS = (0.1, 0.25, 0.5, 1.0, 2.0, 5.0, 10.0, 100.0, 1000.0)
 KEYS = {
-    "event": ("←", "→"), "round": ("Shift ←", "Shift →"), "merge": ("[", "]"), "fault": ("P", "N"),
-    "exclusion": ("Shift+E", "E"), "lane": (",", "."),
-}  # fmt: skip
+    "event": ("←", "→"),
+    "round": ("Shift ←", "Shift →"),
+    "merge": ("[", "]"),
+    "fault": ("P", "N"),
+    "exclusion": ("Shift+E", "E"),
+    "lane": (",", "."),
+}
 """Keys of the steps back and forth."""
 LANE = "event on the lane of the chosen learner"
 COMMANDS: list[PaletteCommand] = [
@@ -94,15 +98,25 @@ COMMANDS: list[PaletteCommand] = [
 ]
 """Commands of every tape."""
 SHEET = (
-    ("Space", "play, pause"), ("← →", "previous, next event"), ("Shift ← →", "previous, next round"),
-    ("[ ]", "previous, next merge"), ("P N", "previous, next fault"), ("Shift+E E", "previous, next exclusion"),
-    (", .", "previous, next event on the lane of the chosen learner"), ("Home End", "first, last event"),
+    ("Space", "play, pause"),
+    ("← →", "previous, next event"),
+    ("Shift ← →", "previous, next round"),
+    ("[ ]", "previous, next merge"),
+    ("P N", "previous, next fault"),
+    ("Shift+E E", "previous, next exclusion"),
+    (", .", "previous, next event on the lane of the chosen learner"),
+    ("Home End", "first, last event"),
     ("C", "past and future of the event: show, or hide"),
-    ("/", "a place, a pattern as sent, excluded, sent, or a command"), ("Shift+X X", "previous, next match"),
-    ("M", "hold the event's past and future, or follow the cursor"), ("1 … 9", "choose L0 … L8; 0: none"),
-    ("W S", "lanes: closer, further away"), ("A D", "lanes: back, forth"), ("F", "lanes: the whole run, or as usual"),
-    ("R", "begin a selection at the cursor, end it there"), ("G", "go to an event, a time, a round, a merge"),
-)  # fmt: skip
+    ("/", "a place, a pattern as sent, excluded, sent, or a command"),
+    ("Shift+X X", "previous, next match"),
+    ("M", "hold the event's past and future, or follow the cursor"),
+    ("1 … 9", "choose L0 … L8; 0: none"),
+    ("W S", "lanes: closer, further away"),
+    ("A D", "lanes: back, forth"),
+    ("F", "lanes: the whole run, or as usual"),
+    ("R", "begin a selection at the cursor, end it there"),
+    ("G", "go to an event, a time, a round, a merge"),
+)
 
 
 class PlaybackControls:
@@ -149,9 +163,15 @@ class PlaybackControls:
                 buttons.append(style.button(name, press, margin=2, disabled=none))
                 buttons[-1].stylesheets += [NARROW]
         row = pn.FlexBox(
-            self._play, self._speed, self._line, *buttons, gap="2px", margin=0, align_items="end",
+            self._play,
+            self._speed,
+            self._line,
+            *buttons,
+            gap="2px",
+            margin=0,
+            align_items="end",
             sizing_mode="stretch_width",
-        )  # fmt: skip
+        )
         return style.card(row, self.strip, self._where)
 
     def show_axis(self, axis: str) -> None:

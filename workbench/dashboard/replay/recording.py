@@ -26,9 +26,20 @@ AROUND = 16
 LINKS_MAX = 6
 """Most direct causes, and most direct effects, that are named."""
 COLUMNS = (
-    "kind", "process", "incarnation", "seq", "time_ns", "peer", "fragment", "round", "version", "step", "steps",
-    "value", "setting",
-)  # fmt: skip
+    "kind",
+    "process",
+    "incarnation",
+    "seq",
+    "time_ns",
+    "peer",
+    "fragment",
+    "round",
+    "version",
+    "step",
+    "steps",
+    "value",
+    "setting",
+)
 """Columns of the tape that a record of `Recording.record` has."""
 STEPS = ("event", "round", "merge", "fault", "exclusion")
 """Steps of the cursor. An exclusion is a merge without some learner, or a dropped contribution."""
@@ -231,9 +242,11 @@ class Recording:
 
     def _relation(self, other: int, event: int, past: Ints, future: Ints) -> str:
         process, rank = self._index.process[other], self._index.rank[other]
-        return (
-            NOW if other == event else PAST if rank < past[process] else FUTURE if rank >= future[process] else BESIDE
-        )
+        if other == event:
+            return NOW
+        if rank < past[process]:
+            return PAST
+        return FUTURE if rank >= future[process] else BESIDE
 
     def _reach(self, process: int, past: int, future: int) -> tuple[int, float, float]:
         reached, ahead = self._reached[process], self._ahead[process]

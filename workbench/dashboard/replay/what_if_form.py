@@ -22,9 +22,25 @@ from workbench.views.cards import names_of, verdict
 from workbench.views.markup import data_table, html, table_cell
 
 KEYS = (
-    "quorum", "grace", "grace_s", "grace_gamma", "eligibility", "merge", "weights", "outer", "outer_rate",
-    "outer_momentum", "fold", "fold_alpha", "inner.rate", "lead", "codec", "max_staleness", "early_pull", "correct",
-)  # fmt: skip
+    "quorum",
+    "grace",
+    "grace_s",
+    "grace_gamma",
+    "eligibility",
+    "merge",
+    "weights",
+    "outer",
+    "outer_rate",
+    "outer_momentum",
+    "fold",
+    "fold_alpha",
+    "inner.rate",
+    "lead",
+    "codec",
+    "max_staleness",
+    "early_pull",
+    "correct",
+)
 """Keys that may change; their values are checked when the question is answered."""
 NOTHING = "nothing"
 CURSOR, START = "the cursor", "the start"
@@ -88,7 +104,8 @@ class ForkForm:
         key = self.texts["change"]
         now = text_of(self._recording.tape.wb.at(self._event).settings.get(key, ""))
         others = [choice for choice in CHOICES.get(key, ()) if choice != now]
-        hint = f"now {now}" + (f"; {', '.join(others)}" if others else "") if now else ""
+        alternatives = f"; {', '.join(others)}" if others else ""
+        hint = f"now {now}{alternatives}" if now else ""
         fields = [{**field, "hint": hint} if field["key"] == "to" else field for field in self._made]
         self.fields.param.update(values=dict(self.texts), fields=fields)
         self._check()
@@ -117,7 +134,9 @@ class ForkForm:
         try:
             questions, problems = self.questions(), {}
         except ConfigError as error:
-            field = "with" if error.key == "with" else "to" if self.texts["to"] else "change"
+            field = "to" if self.texts["to"] else "change"
+            if error.key == "with":
+                field = "with"
             questions, problems = [], {field: page_words(str(error))}
         incomplete = self.texts["change"] != NOTHING and not self.texts["to"].strip()
         self.fields.problems = {} if incomplete else problems

@@ -25,9 +25,11 @@ REPAIRS = 3.0
 METHODS = {"one learner (quorum 1)": "decoupled", "all learners": "synchronous_diloco"}
 """Methods, by the learners that a merge waits for."""
 CLUSTERS = {
-    "1.2M chips, as published": "paper", "Llama 3, 16,384 GPUs": "llama3", "Meta RSC, 16,384 GPUs": "rsc",
+    "1.2M chips, as published": "paper",
+    "Llama 3, 16,384 GPUs": "llama3",
+    "Meta RSC, 16,384 GPUs": "rsc",
     "FT-HSDP, 98,304 GPUs": "ft-hsdp",
-}  # fmt: skip
+}
 TEXT_MAX = 60
 """Longest text of a field [characters]."""
 
@@ -151,9 +153,34 @@ def _octaves(low: int, high: int, parts: int) -> list[str]:
 CHIPS, SLICES = _octaves(8, 24, 8), _octaves(0, 17, 2)
 YEARS = [f"{10 ** (k / 20):.2g}" for k in range(-20, 27)]
 TIMES = [
-    "10 s", "15 s", "20 s", "30 s", "45 s", "1 min", "1.5 min", "2 min", "3 min", "5 min", "8 min", "12 min", "20 min",
-    "30 min", "45 min", "1 h", "1.5 h", "2 h", "3 h", "4 h", "6 h", "8 h", "12 h", "16 h", "20 h", "1 d", "2 d",
-]  # fmt: skip
+    "10 s",
+    "15 s",
+    "20 s",
+    "30 s",
+    "45 s",
+    "1 min",
+    "1.5 min",
+    "2 min",
+    "3 min",
+    "5 min",
+    "8 min",
+    "12 min",
+    "20 min",
+    "30 min",
+    "45 min",
+    "1 h",
+    "1.5 h",
+    "2 h",
+    "3 h",
+    "4 h",
+    "6 h",
+    "8 h",
+    "12 h",
+    "16 h",
+    "20 h",
+    "1 d",
+    "2 d",
+]
 
 
 class FieldState(NamedTuple):
@@ -245,9 +272,14 @@ def codes(choice: SimulatorInputs, case: PlanningCase, learners: int) -> dict[st
 
 
 LOSSES = {
-    "away": "slices under repair", "detect": "failures not noticed yet", "resize": "resizing", "restart": "restarting",
-    "redo": "steps done again", "repair_wait": "waiting for repairs", "sync_wait": "waiting for other learners",
-}  # fmt: skip
+    "away": "slices under repair",
+    "detect": "failures not noticed yet",
+    "resize": "resizing",
+    "restart": "restarting",
+    "redo": "steps done again",
+    "repair_wait": "waiting for repairs",
+    "sync_wait": "waiting for other learners",
+}
 """Causes of lost time."""
 SHOWN_FROM = 0.0005
 
@@ -276,7 +308,8 @@ def table_html(curve: Simulation, knee: int, own: int) -> str:
         "doubling adds": [f"{gain[m]:+.1f}" if m in gain else "" for m in learners],
         "Gbit/s for each": [two_digits(value) if value else "–" for value in curve.bandwidth.values.tolist()],
     }
-    looks = ["num knee" if m == knee else "num own" if m == own else "num" for m in learners]
+    marked = {own: "num own", knee: "num knee"}  # the recommendation wins where both are the same
+    looks = [marked.get(m, "num") for m in learners]
     heads = [html('<th scope="col" class="{}">{}</th>', look, m) for m, look in zip(learners, looks, strict=True)]
     body = [(html('<th scope="row">{}</th>', name), *map(table_cell, cells, looks)) for name, cells in rows.items()]
     return style.table("goodput by learners", [html('<th scope="row">learners</th>'), *heads], body, "sizes")
@@ -289,7 +322,8 @@ def lost_html(curve: Simulation, learners: int, knee: int) -> str:
     lost = sorted(((float(cell[name]), label) for name, label in LOSSES.items() if name in cell), reverse=True)
     parts = ", ".join(f"{share:.1%} {label}" for share, label in lost if share >= SHOWN_FROM)
     less = 100 * (goodput - float(curve.goodput.sel(learners=knee)))
-    beside = f", {abs(less):.1f} points {'more' if less > 0 else 'less'} than with {knee}" if learners != knee else ""
+    direction = "more" if less > 0 else "less"
+    beside = f", {abs(less):.1f} points {direction} than with {knee}" if learners != knee else ""
     trains = f"With {plural(learners, 'learner')} goodput is {goodput:.1%}{beside}"
     return html("<p>{}. The rest: {}.</p>", trains, parts or "nothing to speak of")
 

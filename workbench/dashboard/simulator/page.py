@@ -53,10 +53,17 @@ class GoodputFigure:
     def __init__(self, theme: str) -> None:
         tried = 2 ** np.arange(LEARNERS_MAX.bit_length())
         made: Any = figure(
-            sizing_mode="scale_width", aspect_ratio=WIDE, min_height=280, title=TITLE, toolbar_location=None, tools="",
-            x_range=Range1d(start=-0.3, end=len(tried) - 0.7), y_range=Range1d(start=0.0, end=1.06),
-            x_axis_label="learners", tags=["the table below"],
-        )  # fmt: skip
+            sizing_mode="scale_width",
+            aspect_ratio=WIDE,
+            min_height=280,
+            title=TITLE,
+            toolbar_location=None,
+            tools="",
+            x_range=Range1d(start=-0.3, end=len(tried) - 0.7),
+            y_range=Range1d(start=0.0, end=1.06),
+            x_axis_label="learners",
+            tags=["the table below"],
+        )
         made.xaxis.ticker = FixedTicker(ticks=list(range(len(tried))))
         made.xaxis.major_label_overrides = {k: str(m) for k, m in enumerate(tried.tolist())}
         made.yaxis.ticker = FixedTicker(ticks=[0, 0.25, 0.5, 0.75, 1])
@@ -92,11 +99,11 @@ class GoodputFigure:
         learners, goodput = curve.learners.values, curve.goodput.values
         low, high = np.clip(curve.goodput_interval.transpose("limit", "learners").values, 0.0, 1.0)
         x = np.log2(learners)
-        self._points.data = dict(zip(COLUMNS, (
-            x, goodput, low, high, learners,
-            [f"{value:.1%} ± {50 * (b - a):.1f} points" for value, a, b in zip(goodput, low, high, strict=True)],
-            [f"{two_digits(value)} Gbit/s" for value in curve.bandwidth.values],
-        ), strict=True))  # fmt: skip
+        intervals = zip(goodput, low, high, strict=True)
+        goodput_labels = [f"{value:.1%} ± {50 * (b - a):.1f} points" for value, a, b in intervals]
+        bandwidth_labels = [f"{two_digits(value)} Gbit/s" for value in curve.bandwidth.values]
+        columns = x, goodput, low, high, learners, goodput_labels, bandwidth_labels
+        self._points.data = dict(zip(COLUMNS, columns, strict=True))
         at = float(np.log2(knee))
         self._knee.update(location=at, visible=True)
         align, offset = ("right", -7) if at > x.max() - 0.5 else ("left", 7)
@@ -148,9 +155,12 @@ class TrainingCard:
 
 
 DIALS = {
-    "chips": ("chips", ""), "mtbi_years": ("chip MTBF", "years"), "slice_chips": ("slice size", "chips"),
-    "repair": ("MTTR", ""), "learners": ("learners", ""),
-}  # fmt: skip
+    "chips": ("chips", ""),
+    "mtbi_years": ("chip MTBF", "years"),
+    "slice_chips": ("slice size", "chips"),
+    "repair": ("MTTR", ""),
+    "learners": ("learners", ""),
+}
 """Label and unit of each field."""
 COMMANDS = [
     *take_commands("link", "png", "svg"),
@@ -158,7 +168,7 @@ COMMANDS = [
     ["copy as a command", "", {"do": "copy", "which": "command"}],
     ["copy the commands that train under this", "", {"do": "copy", "which": "train_command"}],
     *map(list, COMMON),
-]  # fmt: skip
+]
 SHARE = take_html("link", "png", "svg")
 
 
@@ -210,17 +220,15 @@ class _SimulatorView:
             self.dials[key].heard = partial(self._turned, key)
 
     def parts(self) -> list[Any]:
-        selects = pn.FlexBox(
-            style.select(
-                "start from", CLUSTERS, self.choice.preset, 210,
-                lambda preset: self._choose(SimulatorInputs(preset=preset, method=self.choice.method)), margin=2,
-            ),
-            style.select(
-                "a merge waits for", METHODS, self.choice.method, 210,
-                lambda method: self._choose(self.choice._replace(method=method)), margin=2,
-            ),
-            gap="8px", margin=0, sizing_mode="stretch_width",
-        )  # fmt: skip
+        def choose_preset(preset: str) -> None:
+            self._choose(SimulatorInputs(preset=preset, method=self.choice.method))
+
+        def choose_method(method: str) -> None:
+            self._choose(self.choice._replace(method=method))
+
+        presets = style.select("start from", CLUSTERS, self.choice.preset, 210, choose_preset, margin=2)
+        methods = style.select("a merge waits for", METHODS, self.choice.method, 210, choose_method, margin=2)
+        selects = pn.FlexBox(presets, methods, gap="8px", margin=0, sizing_mode="stretch_width")
         fields = style.card(
             html("<h2>Cluster</h2>"), selects, *self.dials.values(), self.every, self.numbers, gap="3px"
         )
@@ -300,9 +308,14 @@ class _SimulatorView:
                 raise _Superseded
 
         exactly = partial(
-            simulate, case.cluster, method=case.method, learners=case.learners, days=case.days, seeds=SEEDS,
+            simulate,
+            case.cluster,
+            method=case.method,
+            learners=case.learners,
+            days=case.days,
+            seeds=SEEDS,
             progress=check,
-        )  # fmt: skip
+        )
         try:
             exact_plan = await wrap_future(site.simulating.submit(exactly))
         except _Superseded:

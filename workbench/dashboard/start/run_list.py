@@ -239,7 +239,9 @@ def differing(settings: Sequence[Mapping[str, Any]]) -> list[str]:
 
 
 def _text(value: Any) -> str:
-    return "none" if value in (None, "") else value if isinstance(value, str) else shown(value)
+    if value in (None, ""):
+        return "none"
+    return value if isinstance(value, str) else shown(value)
 
 
 def matches(query: str, name: str, run: RunSummary) -> bool:

@@ -48,18 +48,18 @@ DIFFERS_MAX = 120
 UNREAD = RunSummary("…")
 TEXT, MARKUP = {"type": "plaintext"}, {"type": "html"}
 COLUMNS: dict[str, tuple[str, dict[str, Any], int]] = {
-    "tick":    ("✓",               MARKUP, 34),
-    "run":     ("run",             {"type": "link", "urlField": "url"}, 150),
-    "state":   ("state",           {"type": "textarea"}, 105),
-    "differs": ("what differs",    {"type": "textarea"}, 150),
-    "curve":   ("loss curve",      MARKUP, 104),
-    "loss":    ("validation loss", {"type": "money", "precision": 3}, 130),
-    "goodput": ("goodput",         {"type": "money", "precision": 1, "symbol": " %", "symbolAfter": True}, 90),
-    "tokens":  ("tokens merged",   {"type": "money", "precision": 0}, 138),
-    "merges":  ("merges",          {"type": "money", "precision": 0}, 85),
-    "note":    ("note",            MARKUP, 90),
-    "written": ("last written",    TEXT, 130),
-}  # fmt: skip
+    "tick": ("✓", MARKUP, 34),
+    "run": ("run", {"type": "link", "urlField": "url"}, 150),
+    "state": ("state", {"type": "textarea"}, 105),
+    "differs": ("what differs", {"type": "textarea"}, 150),
+    "curve": ("loss curve", MARKUP, 104),
+    "loss": ("validation loss", {"type": "money", "precision": 3}, 130),
+    "goodput": ("goodput", {"type": "money", "precision": 1, "symbol": " %", "symbolAfter": True}, 90),
+    "tokens": ("tokens merged", {"type": "money", "precision": 0}, 138),
+    "merges": ("merges", {"type": "money", "precision": 0}, 85),
+    "note": ("note", MARKUP, 90),
+    "written": ("last written", TEXT, 130),
+}
 """Title, formatter and least width [pixels]. Tabulator escapes all cells but those of `MARKUP`."""
 GROWTH = {"run": 3, "differs": 4, "note": 2}
 NUMBERS = ("loss", "goodput", "tokens", "merges")

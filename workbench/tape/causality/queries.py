@@ -187,9 +187,16 @@ RECORDED, RE_SIMULATED, RECOMPUTED = range(3)
 MEANINGS = ("recorded", "re_simulated", "recomputed")
 
 COMPUTED = (
-    Kind.STATE_ADOPTED, Kind.STEP_ENDED, Kind.UPDATE_FOLDED, Kind.FRAGMENT_CAPTURED, Kind.SETTING_APPLIED,
-    Kind.FRAGMENT_ARRIVED, Kind.FRAGMENT_DROPPED, Kind.MERGED, Kind.EVALUATED,
-)  # fmt: skip
+    Kind.STATE_ADOPTED,
+    Kind.STEP_ENDED,
+    Kind.UPDATE_FOLDED,
+    Kind.FRAGMENT_CAPTURED,
+    Kind.SETTING_APPLIED,
+    Kind.FRAGMENT_ARRIVED,
+    Kind.FRAGMENT_DROPPED,
+    Kind.MERGED,
+    Kind.EVALUATED,
+)
 """Kinds of event with results of arithmetic; the others belong to the schedule."""
 
 

@@ -108,7 +108,12 @@ class Moment:
         return {**own, "ledger": self.ledger}
 
     def __repr__(self) -> str:
-        state = f"ended ({self.ended})" if self.ended else "rounds open" if self.began else "waits for learners"
+        if self.ended:
+            state = f"ended ({self.ended})"
+        elif self.began:
+            state = "rounds open"
+        else:
+            state = "waits for learners"
         when = f"{self.time_s:.3f} s from the start of training" if self.time_s >= 0 else "before training began"
         lines = [
             f"event {self.event:,}, {when}: {self.merges:,} merges, {state}, revision {self.revision} of the settings",

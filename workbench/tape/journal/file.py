@@ -1,4 +1,6 @@
-"""The append-only journal of a run (docs/design/protocol.md, "Log before effect"), and a reader that copes with any end of it.
+"""The append-only journal of a run, and a reader that copes with any end of it.
+
+See docs/design/protocol.md, "Log before effect".
 
 A frame is 16 bytes of head (length of the payload, kind, three zero bytes, xxh3-64 of the payload seeded with length
 and kind) and the payload in msgpack. The first frame of a file is its header.
@@ -206,8 +208,8 @@ def check_torn(file: Any, path: Path, at: int, size: int) -> None:
         return
     evidence = f"a sound frame stands at byte {at + behind}" if behind is not None else f"its frame ends at byte {end}"
     raise TapeError(
-        f"{path} is damaged at byte {at}: no sound frame there, but {evidence} and {size - at} bytes follow, so that this "
-        f"is no write that a crash cut; put back a copy of the file, or keep what stands before the damage: "
+        f"{path} is damaged at byte {at}: no sound frame there, but {evidence} and {size - at} bytes follow, so that "
+        f"this is no write that a crash cut; put back a copy of the file, or keep what stands before the damage: "
         f"truncate -s {at} {path}"
     )
 
@@ -381,9 +383,25 @@ def _check(item: Record | Input) -> None:
     r = item
     try:
         _COLUMNS.pack(
-            r.kind, r.process, r.incarnation, r.seq, r.time_ns, r.peer, r.fragment, r.round, r.version, r.base_version,
-            r.step, r.global_step, r.steps, r.tokens, r.value, r.digest, r.setting, r.epoch,
-        )  # fmt: skip
+            r.kind,
+            r.process,
+            r.incarnation,
+            r.seq,
+            r.time_ns,
+            r.peer,
+            r.fragment,
+            r.round,
+            r.version,
+            r.base_version,
+            r.step,
+            r.global_step,
+            r.steps,
+            r.tokens,
+            r.value,
+            r.digest,
+            r.setting,
+            r.epoch,
+        )
         if r.cause is not None:
             _COLUMNS.pack(0, r.cause[0], 0, r.cause[1], *(0,) * 14)
         _clock(len(r.clock)).pack(*r.clock)

@@ -71,9 +71,18 @@ class FragmentAccount:
     """Fates of the tokens of one learner in one fragment; ``run`` moves along, weighted by the fragment's size."""
 
     __slots__ = (
-        "fates", "folded", "history", "parts", "reason", "reason_rank", "reason_round", "redone", "run", "size",
+        "fates",
+        "folded",
+        "history",
+        "parts",
+        "reason",
+        "reason_rank",
+        "reason_round",
+        "redone",
+        "run",
+        "size",
         "start",
-    )  # fmt: skip
+    )
 
     def __init__(self, size: int, run: RunTotals) -> None:
         self.size = size

@@ -26,9 +26,17 @@ from workbench.tape.schema import MERGED
 from workbench.tape.store.to_records import own_events
 
 FATED = (
-    Kind.STEP_ENDED, Kind.UPDATE_FOLDED, Kind.MERGED, Kind.STATE_ADOPTED, Kind.LEARNER_JOINED, Kind.LEARNER_LOST,
-    Kind.PROCESS_ENDED, Kind.SYNCER_STARTED, Kind.RUN_ENDED, Kind.ROUND_ABORTED,
-)  # fmt: skip
+    Kind.STEP_ENDED,
+    Kind.UPDATE_FOLDED,
+    Kind.MERGED,
+    Kind.STATE_ADOPTED,
+    Kind.LEARNER_JOINED,
+    Kind.LEARNER_LOST,
+    Kind.PROCESS_ENDED,
+    Kind.SYNCER_STARTED,
+    Kind.RUN_ENDED,
+    Kind.ROUND_ABORTED,
+)
 """Kinds that process tokens or decide their fate; the others in `MOVES` give reasons, or check."""
 _DETAILED = (Kind.STATE_ADOPTED, Kind.SYNCER_STARTED)
 
@@ -124,8 +132,18 @@ def fragment_sizes(tree: xr.DataTree) -> list[int] | None:
 
 _OF_CONTRIBUTIONS = ("fate", "merge", "learner", "step", "c_tokens")
 _FIELDS = (
-    "kind", "process", "peer", "fragment", "round", "version", "base_version", "step", "tokens", "value", "reason",
-)  # fmt: skip
+    "kind",
+    "process",
+    "peer",
+    "fragment",
+    "round",
+    "version",
+    "base_version",
+    "step",
+    "tokens",
+    "value",
+    "reason",
+)
 _LISTS = {"learners": "learner", "steps_captured": "step", "c_tokens": "c_tokens"}
 
 
@@ -143,10 +161,24 @@ def moving_records(movements: LedgerTables, wanted: Array) -> Iterator[tuple[int
     nothing: dict[str, Any] = {}
     for event, kind, process, *rest in zip(wanted.tolist(), *columns, strict=True):
         peer, fragment, round_, version, base, step, tokens, value, reason = rest
-        yield event, Record(
-            kind, process, 0, 0, 0, peer=peer, fragment=fragment, round=round_, version=version, base_version=base,
-            step=step, tokens=tokens, value=value, reason=reason, detail=known.get(event, nothing),
-        )  # fmt: skip
+        record = Record(
+            kind,
+            process,
+            incarnation=0,
+            seq=0,
+            time_ns=0,
+            peer=peer,
+            fragment=fragment,
+            round=round_,
+            version=version,
+            base_version=base,
+            step=step,
+            tokens=tokens,
+            value=value,
+            reason=reason,
+            detail=known.get(event, nothing),
+        )
+        yield event, record
 
 
 def _merge_details(contributions: Columns, merges: Array, wanted: Array) -> dict[int, dict[str, Any]]:
@@ -237,9 +269,12 @@ class _FoldCycles:
 
     def _only_of_whole_processes(self) -> None:
         movements, events = self.movements, self.movements.events
-        for who, broken in (
-            ("peer", movements.of(*OF_PEER)), ("process", movements.of(Kind.STATE_ADOPTED)), ("process", self.steps.jumps),
-        ):  # fmt: skip
+        interruptions = (
+            ("peer", movements.of(*OF_PEER)),
+            ("process", movements.of(Kind.STATE_ADOPTED)),
+            ("process", self.steps.jumps),
+        )
+        for who, broken in interruptions:
             learner = events[who][broken].astype(np.int64) - FIRST_LEARNER
             for p in range(self.fragments):
                 self.ordinary[self.of(learner * self.fragments + p, broken)] = False

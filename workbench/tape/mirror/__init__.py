@@ -1,1 +1,4 @@
-"""Copy of a run in an object store or a folder (docs/deploy/mirror.md): a log with the journal, and bundles of files."""
+"""Copy of a run in an object store or a folder: a log with the journal, and bundles of files.
+
+See docs/deploy/mirror.md. `uploads` writes a mirror, `copies` downloads one, and `bucket` is the store under both.
+"""

@@ -73,14 +73,30 @@ class StepColumns(NamedTuple):
             yield Record(int(Kind.STEP_ENDED), **fields, clock=tuple(clock), steps=1, detail=detail)
 
     def encoded(self) -> bytes:
-        c, none, width = self.columns, b"\xff", self.clock.shape[1].to_bytes(2, "big")
+        """Return the records in msgpack, each an array of the 22 fields of `Record`."""
+        columns = self.columns
+        minus_one, processes = b"\xff", self.clock.shape[1].to_bytes(2, "big")
         return _side_by_side(
             len(self),
-            b"\xdc\x00\x16" + bytes([Kind.STEP_ENDED]), c["process"], c["incarnation"], c["seq"], c["time_ns"],
-            b"\xdc" + width, self.clock.astype(np.uint32), b"\xc0" + 5 * none, c["step"], none + b"\x01", c["tokens"],
-            c["value"], b"\xa0\x00" + none + b"\x00\x84\xa8start_ns", c["start_ns"], b"\xa6end_ns", c["time_ns"],
+            b"\xdc\x00\x16" + bytes([Kind.STEP_ENDED]),
+            columns["process"],
+            columns["incarnation"],
+            columns["seq"],
+            columns["time_ns"],
+            b"\xdc" + processes,  # the clock is an array
+            self.clock.astype(np.uint32),
+            b"\xc0" + 5 * minus_one,  # cause; peer, fragment, round, version, base_version
+            columns["step"],
+            minus_one + b"\x01",  # global_step, steps
+            columns["tokens"],
+            columns["value"],
+            b"\xa0\x00" + minus_one + b"\x00",  # reason, digest, setting, epoch
+            b"\x84\xa8start_ns",  # the detail is a map of four keys
+            columns["start_ns"],
+            b"\xa6end_ns",
+            columns["time_ns"],
             b"\xabinjected_ns\x00\xa9waited_ns\x00",
-        )  # fmt: skip
+        )
 
 
 _MARKS = {"int64": 0xD3, "uint32": 0xCE, "float64": 0xCB}

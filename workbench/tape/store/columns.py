@@ -1,7 +1,7 @@
 """Stored columns of a tape, and the attributes of its root.
 
-Columns are Zarr v3 arrays as `workbench.tape.store.arrays` writes them, opened and read without zarr. A tape has some 140 of
-them. zarr's own array objects cost ten times as much to open, and five times as much to read.
+Columns are Zarr v3 arrays as `workbench.tape.store.arrays` writes them, opened and read without zarr. A tape has some
+140 of them. zarr's own array objects cost ten times as much to open, and five times as much to read.
 """
 
 from __future__ import annotations
@@ -137,7 +137,8 @@ def open_columns(store: Any, rows: Any, path: Path, tables: Iterable[str] = tupl
     """
     wanted: list[tuple[str, GroupSpec, VariableSpec, int]] = []
     for group in map(GROUPS.__getitem__, tables):
-        claimed = rows.get(group.name, 0 if group.added else None) if isinstance(rows, dict) else None
+        default = 0 if group.added else None  # older tapes lack the tables that were added since
+        claimed = rows.get(group.name, default) if isinstance(rows, dict) else None
         if not isinstance(claimed, int) or claimed < 0:
             raise damaged(path, f"its root does not say how many rows /{group.where} has")
         wanted += [(f"{group.where}/{variable.name}", group, variable, claimed) for variable in group.variables]

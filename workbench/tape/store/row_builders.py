@@ -280,9 +280,14 @@ def add_setting(table: TableBuffer, record: Record, event: int, reason: int) -> 
     values = record.detail.get("values")
     for key, value in (values if isinstance(values, dict) else {}).items():
         table.append_row(
-            revision=record.setting, key=str(key), value=as_json(value), who=str(record.detail.get("who", "")),
-            event=event, time_ns=record.time_ns, epoch=record.epoch,
-        )  # fmt: skip
+            revision=record.setting,
+            key=str(key),
+            value=as_json(value),
+            who=str(record.detail.get("who", "")),
+            event=event,
+            time_ns=record.time_ns,
+            epoch=record.epoch,
+        )
 
 
 def _applied(table: TableBuffer, record: Record) -> None:
@@ -350,9 +355,16 @@ def add_checkpoint(table: TableBuffer, record: Record, event: int, reason: int) 
 def _recorded(table: TableBuffer, record: Record, event: int, number: int) -> None:
     learner = learner_of(record.process) if record.process >= FIRST_LEARNER else -1
     row = table.append_row(
-        event=event, snapshot=number, process=record.process, learner=learner, step=record.step, seq=record.seq,
-        time_ns=record.time_ns, epoch=record.epoch, fate=TAKEN,
-    )  # fmt: skip
+        event=event,
+        snapshot=number,
+        process=record.process,
+        learner=learner,
+        step=record.step,
+        seq=record.seq,
+        time_ns=record.time_ns,
+        epoch=record.epoch,
+        fate=TAKEN,
+    )
     _put_versions(table, row, record.detail.get("versions" if record.process == SYNCER else "base"))
 
 

@@ -76,11 +76,21 @@ class RoundRows:
         learner = learner_of(record.peer)
         arrival_ns = record.detail.get("buffered_ns", record.time_ns)
         row = self.contributions.append_row(
-            event=event, round=record.round, fragment=record.fragment, learner=learner,
-            incarnation=self.incarnations.get(learner, -1), base_version=record.base_version, step=record.step,
-            c_steps=record.steps, c_tokens=record.tokens, arrival_ns=arrival_ns, digest=record.digest, fate=OPEN,
-            epoch=record.epoch, **columns,
-        )  # fmt: skip
+            event=event,
+            round=record.round,
+            fragment=record.fragment,
+            learner=learner,
+            incarnation=self.incarnations.get(learner, -1),
+            base_version=record.base_version,
+            step=record.step,
+            c_steps=record.steps,
+            c_tokens=record.tokens,
+            arrival_ns=arrival_ns,
+            digest=record.digest,
+            fate=OPEN,
+            epoch=record.epoch,
+            **columns,
+        )
         return row, rest
 
     def arrived(self, record: Record, event: int, codec: int) -> ExtraDetails:
@@ -113,10 +123,17 @@ class RoundRows:
     def merged(self, record: Record, event: int, reason: int) -> ExtraDetails:
         columns, rest = split(self.merges, record.detail, MERGE_COLUMNS)
         merge = self.merges.append_row(
-            event=event, round=record.round, fragment=record.fragment, version=record.version,
-            base_version=record.base_version, setting=record.setting, tokens=record.tokens, digest=record.digest,
-            epoch=record.epoch, **columns,
-        )  # fmt: skip
+            event=event,
+            round=record.round,
+            fragment=record.fragment,
+            version=record.version,
+            base_version=record.base_version,
+            setting=record.setting,
+            tokens=record.tokens,
+            digest=record.digest,
+            epoch=record.epoch,
+            **columns,
+        )
         self._newest[record.fragment] = merge
         learners = _learner_list(record.detail.get("learners"))
         if not learners:
@@ -135,9 +152,13 @@ class RoundRows:
         row = self._open.get((record.round, record.fragment), {}).pop(learner, -1)
         if row < 0:
             row = self.contributions.append_row(
-                event=event, round=record.round, fragment=record.fragment, learner=learner, epoch=record.epoch,
+                event=event,
+                round=record.round,
+                fragment=record.fragment,
+                learner=learner,
+                epoch=record.epoch,
                 incarnation=self.incarnations.get(learner, -1),
-            )  # fmt: skip
+            )
         self._settle(row, MERGED, event, 0)
         self.contributions.put(row, "merge", merge)
         self.merges.widen(learner + 1)
