@@ -131,7 +131,7 @@ def test_a_compressed_upload_is_accepted_and_a_binary_is_not(tmp_path: Path, mon
     text = " ".join(map(str, range(50_000))).encode()
     for name, data, accepted in (("noise.bin", bytes(range(256)) * 99, False), ("a.txt.gz", gzip.compress(text), True)):
         page._take({"name": name, "size": len(data), "data": base64.b64encode(data).decode()})
-        assert ("data.path" in page.texts) == accepted, page.upload.said
+        assert ("data.path" in page.texts) == accepted, page.upload.status
 
 
 def test_fields_that_a_chosen_method_overrides_have_a_note() -> None:

@@ -313,7 +313,7 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
     "dashboard.components.layouts": {"Layout": "PageLayout", "Learners": "LearnerIds", "Name": "ShortName"},
     "dashboard.components.metrics": {"Now": "RecentMetrics", "Tokens": "TokenCounts"},
     "dashboard.components.widgets": {"Command": "PaletteCommand", "FigureWords": "DescribedFigure"},
-    "dashboard.folders": {"Folders": "RunDirectories", "Kept": "BoundedCache"},
+    "dashboard.folders": {"FOUND_MAX": "LISTED_RUNS_MAX", "Folders": "RunDirectories", "Kept": "BoundedCache"},
     "dashboard.jobs": {"Fork": "WhatIfJob", "Question": "WhatIfRequest"},
     "dashboard.live.commands": {
         "Answer": "ControlReply",
@@ -322,7 +322,12 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "Shows": "EffectMatcher",
         "Stage": "EffectStage",
     },
-    "dashboard.live.figures": {"Following": "AutoRange", "SoFar": "FigureSelector"},
+    "dashboard.live.figures": {
+        "LAST_SAID": "LANES_LEGEND",
+        "LOSS_SAID": "LOSS_CAPTION",
+        "Following": "AutoRange",
+        "SoFar": "FigureSelector",
+    },
     "dashboard.live.loss_curve": {"Course": "LossHistory", "Point": "LossPoint"},
     "dashboard.live.run_state": {"Telling": "RunBanner", "Whole": "FinalResults"},
     "dashboard.live.spans": {
@@ -333,9 +338,15 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
     },
     "dashboard.live.watcher": {"Stormer": "StormThread", "Watcher": "RunWatcher"},
     "dashboard.new.experiment": {"OWN": "CUSTOM"},
+    "dashboard.new.page": {"said_html": "preview_html"},
     "dashboard.new.sweep_results": {"Link": "LinkBuilder"},
     "dashboard.replay.exports": {"File": "DownloadFile", "Lanes": "LaneOptions", "Share": "ShareCard"},
-    "dashboard.replay.figure_updates": {"Cone": "CausalCone", "Drawing": "ReplayFigures"},
+    "dashboard.replay.figure_updates": {
+        "GROUNDS_SAID": "BACKGROUND_LEGEND",
+        "LANES_SAID": "LANES_CAPTION",
+        "Cone": "CausalCone",
+        "Drawing": "ReplayFigures",
+    },
     "dashboard.replay.figures": {
         "Chosen": "RangeCallback",
         "Course": "RunFigure",
@@ -470,7 +481,7 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "Waiting": "QueuedFrame",
     },
     "exporters.api": {"Cell": "CellConverter", "Target": "AtomicOutput"},
-    "exporters.perfetto": {"Event": "TraceEvent", "lives": "incarnations"},
+    "exporters.perfetto": {"TOLD": "INCIDENT_KINDS", "Event": "TraceEvent", "lives": "incarnations"},
     "faults.active": {
         "Acting": "ActiveFault",
         "ActingFaults": "ActiveFaults",

@@ -16,7 +16,7 @@ from workbench.utils.files import write_private
 
 DEPTH_MAX = 2
 """Levels below a given folder that are searched for runs."""
-FOUND_MAX = 1000
+LISTED_RUNS_MAX = 1000
 LOOKED_MAX = 5000
 NAME_MAX = 500
 
@@ -47,7 +47,7 @@ class RunDirectories:
         return next((root for root in self._roots.values() if not _is_run(root)), None)
 
     def names(self) -> list[str]:
-        """Return the names of at most `FOUND_MAX` runs, the newest first."""
+        """Return the names of at most `LISTED_RUNS_MAX` runs, the newest first."""
         changed_at: dict[str, float] = {}
         looked = 0
         for label, root in self._roots.items():
@@ -60,8 +60,8 @@ class RunDirectories:
                 elif depth < DEPTH_MAX:
                     waiting += [(child, f"{name}/{child.name}", depth + 1) for child in _children(path)]
         ordered = sorted(changed_at, key=lambda name: (-changed_at[name], name))
-        self.left_out = max(0, len(ordered) - FOUND_MAX)
-        return ordered[:FOUND_MAX]
+        self.left_out = max(0, len(ordered) - LISTED_RUNS_MAX)
+        return ordered[:LISTED_RUNS_MAX]
 
     def path(self, name: str) -> Path:
         """Return the folder of a run. Raises ConfigError: no run of that name lies below the given folders; links that

@@ -284,7 +284,7 @@ def evaluations(tape: xr.DataTree) -> Iterator[TraceEvent]:
         yield slice_of(EVALUATOR, STEPS, f"evaluation after {merges} merges", *span, merges=merges, loss=loss)
 
 
-TOLD = (
+INCIDENT_KINDS = (
     Kind.SYNCER_STARTED,
     Kind.ROUNDS_BEGAN,
     Kind.LEARNER_JOINED,
@@ -306,7 +306,7 @@ TOLD = (
 
 def incidents(tape: xr.DataTree) -> Iterator[TraceEvent]:
     tables, labels = tables_of(tape), tape.wb.labels
-    at = tables.events_of(*TOLD)
+    at = tables.events_of(*INCIDENT_KINDS)
     columns = (tables["events"][name][at].tolist() for name in ("kind", "time_ns", "peer", "round", "reason", "value"))
     for kind, time, peer, round_, reason, value in zip(*columns, strict=True):
         who = labels[peer] if 0 <= peer < len(labels) else ""

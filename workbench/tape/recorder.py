@@ -99,8 +99,8 @@ class Recorder:
     def _load(self) -> None:
         """Restore the state from the tape's newest commit."""
         with reading(self.folder.tape):
-            found = repository.read_store(self.repository)
-            attrs = check_root(attributes_of(found, [""])[0], self.folder.tape)
+            store = repository.read_store(self.repository)
+            attrs = check_root(attributes_of(store, [""])[0], self.folder.tape)
             if attrs["run_id"] != self.header.get("run_id", ""):
                 raise TapeError(
                     f"{self.folder.tape} is the tape of run {attrs['run_id']!r}, but the journal beside it is of "
@@ -108,7 +108,7 @@ class Recorder:
                 )
             self.offset, self.closed = int(attrs["journal_offset"]), bool(attrs["closed"])
             self._link = ChainHead(attrs["journal_head"], self.offset) if "journal_head" in attrs else ChainHead()
-            self._tables = TapeTables(attrs["words"], open_columns(found, attrs["rows"], self.folder.tape))
+            self._tables = TapeTables(attrs["words"], open_columns(store, attrs["rows"], self.folder.tape))
 
     @property
     def events(self) -> int:

@@ -117,7 +117,7 @@ class _CompareView:
         self.curves = CurveGrid(session, theme)
         self._drawn: Any = None
         self.browser = Browser(
-            sheet=sheet_of(*SHEET), commands=COMMANDS, picture="comparison", share_token=session.share_token
+            sheet=sheet_of(*SHEET), commands=COMMANDS, image_name="comparison", share_token=session.share_token
         )
         self.browser.heard = self._heard
         self.strip = Scrubber(margin=(4, 6), label="cursor on all runs")
@@ -196,7 +196,7 @@ class _CompareView:
             self._document.add_next_tick_callback(self._draw)
         value = linked.value(axis, self._part)
         label = linked.text(axis, value)
-        self.strip.param.update(at=self._part, now=round(self._part * 1000), most=1000, said=label)
+        self.strip.param.update(at=self._part, now=round(self._part * 1000), most=1000, value_text=label)
         self.then.object = then_html(linked, self.session, axis, value)
         if self._drawn is not None:
             self._drawn.move(value)
@@ -214,4 +214,4 @@ class _CompareView:
             drawn.move(self.linked.value(self.at.axis, self._part))
             self._drawn = drawn
             for name, words in self.words.items():
-                words.tell((SEED_SENTENCES if self.linked.has_seeds else SENTENCES)[name], getattr(drawn, name))
+                words.show((SEED_SENTENCES if self.linked.has_seeds else SENTENCES)[name], getattr(drawn, name))

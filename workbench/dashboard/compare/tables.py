@@ -91,7 +91,7 @@ def story_html(linked: LinkedRuns, session: Session) -> str:
         zip(linked.letters, linked.names, linked.recordings, strict=True)
     ):
         link = html('<a href="{}">{}</a>', session.link(REPLAY, name), name)
-        parts = table_cell(_parts_at(linked, session, number), "told")
+        parts = table_cell(_parts_at(linked, session, number), "prose")
         rows.append((html("<b>{}</b>", letter), table_cell(link, "long"), badges_html(recording), parts))
     return html("<h2>Runs</h2>") + style.table("runs", ("", "run", "its events", "diverges from A"), rows, "story")
 

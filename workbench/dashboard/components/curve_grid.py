@@ -119,5 +119,5 @@ class CurveGrid:
             with self._session.host.batch():
                 self._status.object = _take_legend(figures)
                 for place, figure in zip(self._figures.values(), figures, strict=True):
-                    place.tell("", figure)
+                    place.show("", figure)
         self._draw()

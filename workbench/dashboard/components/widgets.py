@@ -77,7 +77,8 @@ class Scrubber(Component):
     line: the loss: 0 to 1 along and up
     low, high, legend: texts at the ends, and between them
     at: the handle, 0 to 1
-    said, label: the same for screen readers: number, greatest number, description; name of the strip
+    now, most, value_text: the handle for screen readers: its number, the greatest number, and a description
+    label: name of the strip
     """
 
     scripts = ("scrubber",)
@@ -89,7 +90,7 @@ class Scrubber(Component):
     at = param.Number(default=0.0)
     now = param.Integer(default=0)
     most = param.Integer(default=1)
-    said = param.String(default="")
+    value_text = param.String(default="")
     label = param.String(default="cursor")
 
 
@@ -173,7 +174,7 @@ class Browser(Component):
     places: example of a place that may be typed there; it comes as ``{"do": "find", "text": …}``. "" on other pages.
     wear, seen: theme to switch to; tag of the part to scroll to
     text, file: text to copy (``title``, ``text``); file to save (``name``, ``type``, ``data`` in base64)
-    picture: name of the pictures that are saved
+    image_name: name of the images that are saved
     share_token: token that "copy link" puts in the place of the address's own; "": the link has none
     embedded: the view is a pane in a notebook or in another app: it handles only its own keys and clicks, leaves the
       address alone, and sends ``{"ping": True}`` every few seconds
@@ -191,7 +192,7 @@ class Browser(Component):
     seen = param.String(default="")
     text = param.Dict(default={})
     file = param.Dict(default={})
-    picture = param.String(default="workbench")
+    image_name = param.String(default="workbench")
     notice = param.String(default="")
     share_token = param.String(default="")
     embedded = param.Boolean(default=False)
@@ -227,7 +228,7 @@ def sheet_of(*more: tuple[str, str]) -> list[Any]:
 class DescribedFigure:
     """A figure, a sentence about it, and on request its numbers as a table.
 
-    which: name of the figure's place on its page, said by the button: ``{"do": "table", "which": …}``
+    which: name of the figure's place on its page, sent by the button: ``{"do": "table", "which": …}``
     width: least width of the text if it stands beside something [pixels]; a table has a row of its own
     plot, pane: panes of the figure, and of its text
     tabled: whether the table is shown
@@ -239,7 +240,7 @@ class DescribedFigure:
         self.plot = pn.pane.Bokeh(None, sizing_mode="stretch_width", margin=0, **options)
         self.pane = style.pane("")
 
-    def tell(self, sentence: str, figure: Any, lanes: Sequence[str] = ()) -> None:
+    def show(self, sentence: str, figure: Any, lanes: Sequence[str] = ()) -> None:
         """Show a figure with its text; ``lanes`` names its rows from bottom to top, if it has any."""
         self._shown = sentence, figure, lanes
         if self.plot.object is not figure:
@@ -255,4 +256,4 @@ class DescribedFigure:
 
     def turn(self) -> None:
         self.tabled = not self.tabled
-        self.tell(*self._shown)
+        self.show(*self._shown)

@@ -171,7 +171,7 @@ class ControlCommand:
     inverse: returns the click that undoes this one
     requested, acknowledged, refused: text for each of these moments, empty before it
     number: among all clicks on the run
-    told: texts of the stages seen so far
+    stage_texts: texts of the stages seen so far
     done: no further stage is expected
     syncers: starts of the syncer before the click; -1 if unknown
     """

@@ -31,7 +31,7 @@ from workbench.views.lines import FAINT, smoothed
 from workbench.views.markup import html
 from workbench.views.palette import BLUE, LIGHT, ORANGE, VERMILLION, Theme, dress
 
-LOSS_SAID = "Line: mean training loss; band: lowest to highest learner; dots: validation."
+LOSS_CAPTION = "Line: mean training loss; band: lowest to highest learner; dots: validation."
 LANES_HEIGHT, LANE_HEIGHT, LANE_LEAST, AROUND = 165, 24, 5, 70
 """Height of all lanes, greatest and least height of one, height of axis and title [pixels]."""
 LOSS_HEIGHT = 250
@@ -143,7 +143,7 @@ class LossFigure:
         plot.xaxis.axis_label = time_label(self._shown[2])
         self._show_mean()
         dress(plot, self._theme)
-        self.words.tell(LOSS_SAID, plot)
+        self.words.show(LOSS_CAPTION, plot)
 
     def parts(self) -> tuple[Any, ...]:
         return style.beside(self._last, self._scale, self.smoothing, self.words.pane), self.words.plot
@@ -392,7 +392,7 @@ class FigureSelector:
         except (TapeError, ConfigError, OSError) as error:  # the tape has no data yet
             note = "the run is over, and its tape cannot be read" if is_last else str(error)
         else:
-            self.words.tell(caption(name), figure)
+            self.words.show(caption(name), figure)
             wait_s = max(EVERY_S, took_s / SHARE)
             note = f"drawn from the tape{': the run is over' if is_last else f', again every {wait_s:.0f} s'}"
         self.note.object, self._busy = html('<p class="quiet">{}</p>', note), False
@@ -409,7 +409,7 @@ def _drawn(path: Path, name: str, theme: str, options: dict[str, Any]) -> tuple[
     return rendered(open_tape(path), name, theme, **options), time.thread_time() - began
 
 
-LAST_SAID = "blue: training, yellow: waiting, pink: slowed or excluded, red: fault, green: merge, grey: no report"
+LANES_LEGEND = "blue: training, yellow: waiting, pink: slowed or excluded, red: fault, green: merge, grey: no report"
 
 
 class LiveLanes:
@@ -422,7 +422,7 @@ class LiveLanes:
     def __init__(self, site: Site, host: CallbackHost, watcher: RunWatcher, choice: LaneChoice) -> None:
         self._watcher, self.choice, self.is_whole = watcher, choice, False
         self._theme: Theme = LIGHT
-        self._unfolded, self._told_s, self._late = False, 0.0, ""
+        self._unfolded, self._tabled_s, self._late = False, 0.0, ""
         self._figure = LaneFigure(choice.rows(range(watcher.learners)), watcher.began_s)
         self._whole = FigureSelector(site, host, watcher.run.path, ("swimlanes",), "lanes")
         self._words, self._summary = DescribedFigure("lanes", 56), style.pane("", styles={"flex": "20 1 170px"})
@@ -460,7 +460,7 @@ class LiveLanes:
             self._figure.wear(self._theme)
             self._whole.draw_with(learners=self._figure.rows)
             self._show()
-        colours = "" if self.is_whole else LAST_SAID
+        colours = "" if self.is_whole else LANES_LEGEND
         self._summary.object = lanes_html(choice, learners, unfolded=self._unfolded, late=self._late, colours=colours)
 
     def turn(self) -> None:
@@ -479,8 +479,8 @@ class LiveLanes:
         """Add what is new; ``unheard`` holds silent learners and their silence [s]."""
         self._figure.update(self._watcher.spans, now_s, unheard)
         self._whole.tick(shown=shown and self.is_whole)
-        if self._words.tabled and now_s - self._told_s >= TABLE_EVERY_S:
-            self._told_s = now_s
+        if self._words.tabled and now_s - self._tabled_s >= TABLE_EVERY_S:
+            self._tabled_s = now_s
             self._tell()
 
     def end(self, *, shown: bool) -> None:
@@ -488,7 +488,7 @@ class LiveLanes:
         self._whole.tick(shown=shown and self.is_whole, over=True)
 
     def _tell(self) -> None:
-        self._words.tell("", self._figure.plot, self._figure.names)
+        self._words.show("", self._figure.plot, self._figure.names)
 
     def _show(self) -> None:
         meaning = "whole run: all of it so far, or its last seconds"

@@ -109,7 +109,7 @@ class LiveView:
         self.curves, self._tape_reads = CurveGrid(session, several=False), 0
         self.panes, self._theme = Panes(), LIGHT
         self.events = EventList(label="events, the newest first")
-        self.browser = Browser(sheet=sheet_of(*SHEET), picture=session.address.run, share_token=session.share_token)
+        self.browser = Browser(sheet=sheet_of(*SHEET), image_name=session.address.run, share_token=session.share_token)
         self.browser.heard = self._heard
         self.not_shown, self.notices = style.pane(""), style.pane(notices_html(None))
         self._listed: tuple[list[Record], float | None] = [], None

@@ -27,7 +27,7 @@ class RunBanner(NamedTuple):
     """State of a run, for its badge and its banner.
 
     phase: for a badge
-    said: text of the banner, empty for none
+    message: text of the banner, empty for none
     way_on: next step, as HTML
     has_tape: whether there is a tape to go to
     """

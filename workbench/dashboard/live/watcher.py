@@ -39,13 +39,13 @@ TICK_S = 0.05
 class StormThread:
     """Source of random faults at a given rate, in a thread that ends when the rate is 0.
 
-    strike: function that sends a fault and returns whether it had a target
+    inject: function that sends a fault and returns whether it had a target
     going: whether the run goes on
-    struck, missed: faults so far, and those without a target
+    injected, missed: faults so far, and those without a target
     """
 
-    def __init__(self, storm: Storm, strike: Callable[[StormFault], bool], going: Callable[[], bool]) -> None:
-        self.storm, self._inject, self._going = storm, strike, going
+    def __init__(self, storm: Storm, inject: Callable[[StormFault], bool], going: Callable[[], bool]) -> None:
+        self.storm, self._inject, self._going = storm, inject, going
         self.injected = self.missed = 0
         self._lock = threading.Lock()
         self._thread: threading.Thread | None = None
@@ -73,8 +73,8 @@ class StormThread:
                     return
                 now_s = time.monotonic()
                 injections, last_s = self.storm.advance(now_s - last_s), now_s
-            for strike in injections:
-                if self._inject(strike):
+            for injection in injections:
+                if self._inject(injection):
                     self.injected += 1
                 else:
                     self.missed += 1

@@ -40,16 +40,16 @@ LENGTH_S = 60.0
 
 
 class Upload(Component):
-    """A button that sends a file in parts: ``{"name", "size", "at", "data"}``; ``said`` stands beside it."""
+    """A button that sends a file in parts: ``{"name", "size", "at", "data"}``; ``status`` stands beside it."""
 
     scripts = ("upload",)
-    said = param.String(default="")
+    status = param.String(default="")
 
 
 class Timeline(Component):
     """Faults over time, a row for each learner; its messages are ``{"add": learner, "at_s": …}`` and ``{"remove": n}``.
 
-    faults: ``learner``, ``at_s``, ``for_s``, ``name``, ``said``
+    faults: ``learner``, ``at_s``, ``for_s``, ``name``, ``description``
     length: of the time shown [s]
     """
 
@@ -79,7 +79,7 @@ class _NewExperimentView:
         self.fault_form = FaultForm(range(4), lambda _: self._add(self.fault_form.at_s), at_s="10")
         self.timeline = Timeline(margin=(8, 0, 0, 0))
         self.timeline.heard = self._pointed
-        self.said, self.results = style.pane(""), SweepResults(session)
+        self.preview, self.results = style.pane(""), SweepResults(session)
         self.answer = style.pane("", visible=False)
         self.begun: dict[str, str] = {}
         self.base, self.texts = self._begin(), dict[str, str]()
@@ -110,7 +110,7 @@ class _NewExperimentView:
         faults = html('<h2>Faults</h2><p class="quiet">For a single run: click into a row, or type.</p>')
         left = [style.card(html("<h2>Settings</h2>"), self.form, self.upload)]
         left += [style.card(faults, self.fault_form.panel(), self.timeline)]
-        right = [self.answer, self.results.card, style.card(self.said)]
+        right = [self.answer, self.results.card, style.card(self.preview)]
         return style.page(
             self.session.header("new experiment", f"begins as {name}" if name else ""),
             style.beside(style.column(*left, share=6), style.column(*right, share=5)),
@@ -151,7 +151,7 @@ class _NewExperimentView:
             self.timeline.learners = min(self.experiment.config.learners, 64)
             self.fault_form.offer(range(self.timeline.learners))
             self.form.action = f"start {formatting.plural(self.experiment.runs, 'run')}"
-            self.said.object = said_html(self.experiment, self._like)
+            self.preview.object = preview_html(self.experiment, self._like)
             self._document.add_next_tick_callback(self._compare)
         self.form.problems = problems
 
@@ -162,8 +162,8 @@ class _NewExperimentView:
             return
         paths = map(site.folders.path, await wrap_future(site.reading.submit(site.folders.names)))
         self._like = await wrap_future(site.reading.submit(pace_like, asked.config, paths))
-        if asked is self.experiment and (content := said_html(asked, self._like)) != self.said.object:
-            self.said.object = content
+        if asked is self.experiment and (content := preview_html(asked, self._like)) != self.preview.object:
+            self.preview.object = content
 
     def _heard(self, message: dict[str, Any]) -> None:
         self.results.curves.heard(message)
@@ -178,16 +178,16 @@ class _NewExperimentView:
             data = base64.b64decode(str(message.get("data", "")), validate=True)
             path = self.session.site.take_corpus(name, at, data)
             if at + len(data) < size:
-                self.upload.said = f"{name}: {(at + len(data)) / size:.0%}"
+                self.upload.status = f"{name}: {(at + len(data)) / size:.0%}"
                 return
             base = self.experiment.config if self.experiment is not None else self.base
             config = base.set({"data.source": "path", "data.path": str(path)})
             corpus = open_text(config.data)
             check_text(corpus, config)
         except (ConfigError, OSError, ValueError) as error:
-            self.upload.said = f"{name} is not accepted: {error}"
+            self.upload.status = f"{name} is not accepted: {error}"
             return
-        self.upload.said = f"{name}: {corpus.describe()}"
+        self.upload.status = f"{name}: {corpus.describe()}"
         self.texts["data.path"] = str(path)
         self.form.values = {**self.form.values, "data.path": str(path)}
         self._check()
@@ -218,7 +218,7 @@ class _NewExperimentView:
         for table in self.faults:
             for_s = float(table.get("down_s", table.get("for_s", 0.0)) or 0.0)
             place = {"learner": table.get("learner", 0), "at_s": table["at_s"], "for_s": for_s}
-            rows.append({**place, "name": table["kind"], "said": tape_text.values(table)})
+            rows.append({**place, "name": table["kind"], "description": tape_text.values(table)})
         last = max([LENGTH_S, *(1.2 * (row["at_s"] + row["for_s"]) for row in rows)])
         self.timeline.param.update(length=last, faults=rows)
         self._check()
@@ -245,7 +245,7 @@ class _NewExperimentView:
             self._busy = False
 
 
-def said_html(experiment: Experiment, like: tuple[Path, float] | None = None) -> str:
+def preview_html(experiment: Experiment, like: tuple[Path, float] | None = None) -> str:
     """Return what an experiment will do on this machine, and the same as code.
 
     ``like`` is a run that merged at the same pace, and its merges a second.

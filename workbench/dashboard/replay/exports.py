@@ -113,12 +113,12 @@ OF_ALL_EVENTS = ("perfetto", "csv", "report")
 def made(what: str, recording: Recording, at: PageAddress, theme: str, lanes: LaneOptions) -> DownloadFile:
     """Return one of `FILES` with its whole name. Raises ConfigError: the tape or the file is too large for a page."""
     make, form = FILES[what]
-    by_hand = f"are too much for a page; type workbench export {typed(recording.path)} --format {form}"
+    too_large = f"are too much for a page; type workbench export {typed(recording.path)} --format {form}"
     if what in OF_ALL_EVENTS and recording.count > EVENTS_MAX:
-        raise ConfigError(f"{recording.count:,} events {by_hand}")
+        raise ConfigError(f"{recording.count:,} events {too_large}")
     end, kind, data = make(recording, at, theme, lanes)
     if len(data) > BYTES_MAX:
-        raise ConfigError(f"{len(data):,} bytes {by_hand}")
+        raise ConfigError(f"{len(data):,} bytes {too_large}")
     return f"{recording.path.name}{end}", kind, data
 
 

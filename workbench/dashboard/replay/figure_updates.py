@@ -49,7 +49,7 @@ WORDED = ("lanes", "figure")
 """Figures of the page that have a text and a table."""
 DEPTHS = {"past and future hidden": 0, "direct": -1, "2 deep": 2, "3 deep": 3, "4 deep": 4, "6 deep": 6}
 """Depths of the arrows, in words and as in an address."""
-LANES_SAID = "What each process did around the cursor: boxes are inner steps, gaps are idle, hatched was not merged."
+LANES_CAPTION = "What each process did around the cursor: boxes are inner steps, gaps are idle, hatched was not merged."
 
 
 class CausalCone(NamedTuple):
@@ -57,7 +57,7 @@ class CausalCone(NamedTuple):
 
     reaches: by process: time of its last event in the past, and of its first event in the future [s]
     arrows: from time [s] and process to time and process, whether it is in the future
-    said: explanation of the arrows
+    explanation: caption of the arrows
     """
 
     reaches: Sequence[tuple[int, float, float]] = ()
@@ -94,7 +94,7 @@ def window_s(recording: Recording, time_s: float, wide_s: float) -> tuple[float,
     return low, min(low + wide_s, max(last, low + 1.0))
 
 
-GROUNDS_SAID = html(
+BACKGROUND_LEGEND = html(
     '<p class="quiet">Background: <span style="border-left:12px solid {}">&nbsp;past</span> of '
     'the event (happened before), <span style="border-left:12px solid {}">&nbsp;future</span> '
     "(happened after); where neither is, it is concurrent.</p>",
@@ -106,11 +106,11 @@ GROUNDS_SAID = html(
 class ReplayFigures:
     """Figures of one tab.
 
-    said: pane for errors of drawing
+    banner: pane for errors of drawing
     chosen: called with the part of the run that was selected in a figure
     picked: called with a clicked place in a figure
     words: the figures with their texts, by name
-    arrows_said: explanation of the arrows in the lanes
+    arrows_caption: explanation of the arrows in the lanes
     """
 
     def __init__(
@@ -131,7 +131,7 @@ class ReplayFigures:
         self._course: Any = None
         self._busy = False
         self.words = {"lanes": DescribedFigure("lanes"), "figure": DescribedFigure("figure", min_height=COURSE_HEIGHT)}
-        self.arrows_said = style.pane("")
+        self.arrows_caption = style.pane("")
 
     def wear(self, theme: str) -> None:
         if theme in THEMES and theme != self.theme:
@@ -151,8 +151,8 @@ class ReplayFigures:
     ) -> None:
         """Move the cursor; ``redraw`` the lanes if they do not reach that far, which takes half a second."""
         self._at = time_s, cone, view, span_s
-        self.arrows_said.object = (
-            html("{}<p class='quiet'>{}</p>", GROUNDS_SAID, cone.explanation) if cone.explanation else ""
+        self.arrows_caption.object = (
+            html("{}<p class='quiet'>{}</p>", BACKGROUND_LEGEND, cone.explanation) if cone.explanation else ""
         )
         if self._course is not None:
             self._course.move(time_s, span_s)
@@ -169,7 +169,7 @@ class ReplayFigures:
                 self._lanes = await wrap_future(self._site.drawing.submit(_made, "ReplayLanes", *asked))
                 time_s, cone, _, span_s = self._at
                 self._lanes.move(time_s, cone, span_s)
-                self.words["lanes"].tell(LANES_SAID, self._lanes.figure, self._lanes.names)
+                self.words["lanes"].show(LANES_CAPTION, self._lanes.figure, self._lanes.names)
         except (TapeError, ConfigError) as error:
             self._banner.object = style.banner_html(str(error), bad=True)
         finally:
@@ -194,7 +194,7 @@ class ReplayFigures:
                 time_s, *_, span_s = self._at
                 course.move(time_s, span_s)
                 self._course = course
-                self.words["figure"].tell(caption(name), course.figure)
+                self.words["figure"].show(caption(name), course.figure)
 
         self._host.soon(draw)
 

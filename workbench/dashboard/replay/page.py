@@ -136,7 +136,7 @@ class ReplayView:
         self._shown, self._busy = PageAddress(), False
         self._begun_s: float | None = None
         name = session.address.run.rpartition("/")[2]
-        self.browser = Browser(sheet=sheet_of(*SHEET), places=EXAMPLE, picture=name, share_token=session.share_token)
+        self.browser = Browser(sheet=sheet_of(*SHEET), places=EXAMPLE, image_name=name, share_token=session.share_token)
         self.browser.heard = self._heard
         self._unfolded, self._late, at = False, "", self.at
         self._ranged: tuple[float, float] | None = None
@@ -422,7 +422,7 @@ class ReplayView:
 
     def _lanes_card(self) -> Any:
         lanes, arrows = self.drawing.words["lanes"], self.selects["depth"]
-        return self.panes.card("lanes", self._lane_box, lanes.plot, lanes.pane, arrows, self.drawing.arrows_said)
+        return self.panes.card("lanes", self._lane_box, lanes.plot, lanes.pane, arrows, self.drawing.arrows_caption)
 
     def _events_card(self) -> Any:
         heading = html("<h2>Events around the cursor</h2>")

@@ -185,7 +185,7 @@ class PlaybackControls:
             self._event, self._part = event, along.part(event)
         last = self._recording.count - 1
         position = f"event {event:,} (of 0 to {last:,}), {time_s:.2f} s of training time"
-        self.strip.param.update(at=along.part(event), now=event, most=last, said=position)
+        self.strip.param.update(at=along.part(event), now=event, most=last, value_text=position)
         there = "" if self._axis == "wall" else f", at {along.text(float(along.values[event]))}"
         self._where.object = html('<p class="where">{}{}</p>', position, there)
 

@@ -128,16 +128,16 @@ class Recording:
         self._marks = self.tape.wb.marks().values
         self._index = index_of(self.tape)
         self._reached, self._ahead = _extremes(self.time_s, self._index.rows)
-        self._totals_told = False
+        self._totals_counted = False
 
     def count_tokens(self) -> None:
         """Count the tokens by fate, for `tokens`, in about a second for some hundred thousand events."""
         totals_at(self.tape, self.count - 1)
-        self._totals_told = True
+        self._totals_counted = True
 
     def tokens(self, event: int) -> dict[str, float] | None:
         """Return the totals ``tokens_*`` just after an event; None before they are counted."""
-        return totals_at(self.tape, event) if self._totals_told else None
+        return totals_at(self.tape, event) if self._totals_counted else None
 
     def badges(self) -> list[str]:
         text = str(self.tape.attrs.get("config") or "")

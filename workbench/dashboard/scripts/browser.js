@@ -64,17 +64,17 @@ function connect(model, cell) {
     for (const [keys, what] of model.sheet) {
       const row = table.insertRow(), cell = row.insertCell();
       for (const key of keys.split(" ")) {
-        const one = document.createElement("kbd");
-        one.textContent = key; cell.append(one, " ");
+        const kbd = document.createElement("kbd");
+        kbd.textContent = key; cell.append(kbd, " ");
       }
       row.insertCell().textContent = what;
     }
     const head = document.createElement("h2"), signs = document.createElement("div");
     head.textContent = "Signs of learners"; signs.className = "signs";
     for (const [sign, words] of model.signs) {
-      const one = document.createElement("span"), mark = document.createElement("b");
+      const entry = document.createElement("span"), mark = document.createElement("b");
       mark.textContent = sign; mark.setAttribute("aria-hidden", "true");
-      one.append(mark, " " + words); signs.append(one);
+      entry.append(mark, " " + words); signs.append(entry);
     }
     box.append(table, head, signs);
   });
@@ -83,24 +83,24 @@ function connect(model, cell) {
     let done = false;
     try { await navigator.clipboard.writeText(text); done = true; } catch { }
     dialog(done ? what + ": copied" : what + ": copy it from here", box => {
-      const one = document.createElement("pre");
-      one.textContent = text; one.tabIndex = 0; box.append(one);
+      const pre = document.createElement("pre");
+      pre.textContent = text; pre.tabIndex = 0; box.append(pre);
     });
   };
   const save = (name, href) => {
     const link = document.createElement("a");
     link.download = name; link.href = href; document.body.append(link); link.click(); link.remove();
   };
-  const picture = async type => {
-    const found = [];
-    for (const view of viewsOf(one => one.model.type === "Figure")) {
-      if (view.el.getClientRects().length) found.push(view);
+  const saveImages = async type => {
+    const figures = [];
+    for (const view of viewsOf(each => each.model.type === "Figure")) {
+      if (view.el.getClientRects().length) figures.push(view);
     }
-    found.sort((a, b) => a.el.getBoundingClientRect().top - b.el.getBoundingClientRect().top);
+    figures.sort((a, b) => a.el.getBoundingClientRect().top - b.el.getBoundingClientRect().top);
     let number = 0;
-    for (const view of found) {
+    for (const view of figures) {
       const link = URL.createObjectURL(await view.export(type).to_blob());
-      save(model.picture + (found.length > 1 ? "-" + ++number : "") + "." + type, link);
+      save(model.image_name + (figures.length > 1 ? "-" + ++number : "") + "." + type, link);
       setTimeout(() => URL.revokeObjectURL(link), 10000);
     }
   };
@@ -116,7 +116,7 @@ function connect(model, cell) {
   };
 
   const name = () => {  // what figures are, for those who hear the page
-    for (const view of viewsOf(one => one.model.type === "Figure")) {
+    for (const view of viewsOf(each => each.model.type === "Figure")) {
       const layer = view.canvas_view && view.canvas_view.events_el, title = view.model.title;
       const text = "figure: " + ((title && title.text) || "") + ", its numbers stand in " + (view.model.tags[0] || "the table that its button shows");
       if (layer && layer.getAttribute("aria-label") !== text) {
@@ -125,14 +125,14 @@ function connect(model, cell) {
     }
   };
   const label = () => {  // Panel draws the words of a check box beside it without saying that they are its name
-    for (const view of viewsOf(one => one.model.type === "Checkbox")) {
+    for (const view of viewsOf(each => each.model.type === "Checkbox")) {
       const box = view.shadow_el.querySelector("input");
       if (box && box.getAttribute("aria-label") !== view.model.label) box.setAttribute("aria-label", view.model.label);
     }
   };
   // Bokeh takes a button that is held still for 300 ms as a press, and ignores the drag that follows.
   const allowSlowDrags = () => {
-    for (const view of viewsOf(one => one.model.type === "Figure")) {
+    for (const view of viewsOf(each => each.model.type === "Figure")) {
       const gestures = view.canvas_view?.ui_event_bus?.ui_gestures;
       if (gestures) gestures._start_timeout = () => {};
     }
@@ -155,17 +155,17 @@ function connect(model, cell) {
   };
   const lost = () => { window.workbenchLost = true; if (!asking && !("stale" in root.dataset)) asking = setInterval(ask, ASK_MS); };
   const answered = () => { clearInterval(asking); asking = there = 0; };
-  for (const one of cell ? [] : Bokeh.documents) {
-    one.on_event("connection_lost", lost);
-    one.on_event("client_reconnected", () => { answered(); setTimeout(() => { window.workbenchLost = false; }, 3000); });
+  for (const doc of cell ? [] : Bokeh.documents) {
+    doc.on_event("connection_lost", lost);
+    doc.on_event("client_reconnected", () => { answered(); setTimeout(() => { window.workbenchLost = false; }, 3000); });
   }
 
   const path0 = e => e.composedPath();
-  const typing = e => path0(e).some(one => one.tagName && (
-    /^(TEXTAREA|SELECT)$/.test(one.tagName) || one.isContentEditable
-    || (one.tagName === "INPUT" && !/^(checkbox|radio|button)$/.test(one.type))
-    || ((one.tagName === "BUTTON" || one.tagName === "A" || one.tagName === "INPUT" || one.tagName === "SUMMARY"
-         || one.getAttribute("role") === "button") && (e.key === " " || e.key === "Enter"))));
+  const typing = e => path0(e).some(node => node.tagName && (
+    /^(TEXTAREA|SELECT)$/.test(node.tagName) || node.isContentEditable
+    || (node.tagName === "INPUT" && !/^(checkbox|radio|button)$/.test(node.type))
+    || ((node.tagName === "BUTTON" || node.tagName === "A" || node.tagName === "INPUT" || node.tagName === "SUMMARY"
+         || node.getAttribute("role") === "button") && (e.key === " " || e.key === "Enter"))));
   const NAMES = { ArrowLeft: "←", ArrowRight: "→", " ": "Space" };  // as commands write them
   const key = e => {
     if (e.altKey || typing(e) || dialogs.querySelector("dialog.wb[open]")) return;
@@ -175,8 +175,8 @@ function connect(model, cell) {
     if (e.ctrlKey || e.metaKey) return;
     if (e.key === "/" || (model.places && e.key.toLowerCase() === "g")) { e.preventDefault(); openPalette(dialog, model.commands, act, model.places); return; }
     const name = NAMES[e.key] || (e.key.length === 1 ? e.key.toUpperCase() : e.key);
-    const of = keys => model.commands.find(one => one[1].replace(" ", "+") === keys);
-    const command = (e.shiftKey && of("Shift+" + name)) || of(name);
+    const commandOf = keys => model.commands.find(entry => entry[1].replace(" ", "+") === keys);
+    const command = (e.shiftKey && commandOf("Shift+" + name)) || commandOf(name);
     if (!command) return;
     e.preventDefault();
     act(command[2]);
@@ -188,20 +188,20 @@ function connect(model, cell) {
   };
   model.on("notice", () => {
     if (model.notice && localStorage.getItem("workbench-notices") === "on" && Notification.permission === "granted")
-      new Notification("workbench: " + model.picture, { body: model.notice });
+      new Notification("workbench: " + model.image_name, { body: model.notice });
   });
   const copyLink = () => {  // the token of this tab may be the control token
     const link = new URL(window.location.href);
     if (model.share_token) link.searchParams.set("token", model.share_token); else link.searchParams.delete("token");
     copied("Read-only link to this view", link.href);
   };
-  const own = {
+  const localActions = {
     notify,
-    theme: turn, sheet, png: () => picture("png"), svg: () => picture("svg"), load,
+    theme: turn, sheet, png: () => saveImages("png"), svg: () => saveImages("svg"), load,
     link: copyLink,
     commands: () => openPalette(dialog, model.commands, act, model.places),
   };
-  const act = said => { if (Object.hasOwn(own, said.do || "")) own[said.do](); else model.send_msg(said); };
+  const act = message => { if (Object.hasOwn(localActions, message.do || "")) localActions[message.do](); else model.send_msg(message); };
   const buttonOf = e => path0(e).find(node => node.dataset && node.dataset.do);
   let pressed;
   const press = e => { pressed = e.button === 0 ? buttonOf(e) : undefined; };
@@ -218,7 +218,7 @@ function connect(model, cell) {
     setTimeout(() => {
       // Ask the document: a shadow root does not know of a field outside it in which the user types by now.
       if (hit.isConnected || document.activeElement !== document.body) return;
-      const now = [...root.querySelectorAll("[data-do]")].find(one => JSON.stringify({ ...one.dataset }) === same);
+      const now = [...root.querySelectorAll("[data-do]")].find(button => JSON.stringify({ ...button.dataset }) === same);
       if (now) now.focus();
     }, 400);
   };
@@ -233,19 +233,19 @@ function connect(model, cell) {
     if (replace) history.replaceState(null, "", address); else history.pushState(null, "", address);
   };
   model.on("place", placed);
-  placed();  // what was said before this page could hear it
+  placed();  // what was set before this page could listen
   model.on("wear", () => { if (model.wear) { keep(model.wear); wear(); } });
   model.on("seen", () => {
     const tag = model.seen;
     if (tag) setTimeout(() => {  // it may only just be shown
-      for (const view of viewsOf(one => one.model.tags.includes(tag))) view.el.scrollIntoView({ block: "nearest" });
+      for (const view of viewsOf(each => each.model.tags.includes(tag))) view.el.scrollIntoView({ block: "nearest" });
     }, 100);
   });
   model.on("to", () => { if (model.to) window.location.assign(model.to); });
   model.on("text", () => { if (model.text.text) copied(model.text.title, model.text.text); });
   model.on("file", () => {
     if (!model.file.data) return;
-    const bytes = Uint8Array.from(atob(model.file.data), one => one.charCodeAt(0));
+    const bytes = Uint8Array.from(atob(model.file.data), char => char.charCodeAt(0));
     const link = URL.createObjectURL(new Blob([bytes], { type: model.file.type }));
     save(model.file.name, link);
     setTimeout(() => URL.revokeObjectURL(link), 10000);

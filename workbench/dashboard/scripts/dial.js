@@ -3,9 +3,9 @@ export function render({ model, el }) {
   const box = make("div", { className: "row" }), name = make("label", { htmlFor: "typed" });
   const range = make("input", { type: "range", min: 0, step: 1 });
   const typed = make("input", { type: "text", id: "typed", autocomplete: "off", spellcheck: false });
-  const unit = make("span", { className: "unit" }), said = make("p", { id: "said" });
-  typed.setAttribute("aria-describedby", "said");
-  box.append(name, range, typed, unit, said);
+  const unit = make("span", { className: "unit" }), note = make("p", { id: "note" });
+  typed.setAttribute("aria-describedby", "note");
+  box.append(name, range, typed, unit, note);
   el.append(box);
 
   let held = false, waiting = 0, last = null;
@@ -25,8 +25,8 @@ export function render({ model, el }) {
       range.value = model.at;
       if (typed.getRootNode().activeElement !== typed || !typed.dataset.dirty) typed.value = model.text;
     }
-    said.textContent = model.problem || model.hint;
-    said.className = model.problem ? "problem" : "";
+    note.textContent = model.problem || model.hint;
+    note.className = model.problem ? "problem" : "";
     typed.setAttribute("aria-invalid", String(Boolean(model.problem)));
     voice();
   };

@@ -3,8 +3,8 @@ const MEANINGS = {
   past: "in the past of the event", future: "in its future", beside: "neither in its past nor in its future",
   now: "the event itself",
 };
-const scroller = one => {  // the nearest box around it that scrolls by itself: the page stays where it is
-  for (let at = one; at; at = at.parentElement || (at.getRootNode() || {}).host) {
+const scroller = element => {  // the nearest box around it that scrolls by itself: the page stays where it is
+  for (let at = element; at; at = at.parentElement || (at.getRootNode() || {}).host) {
     if (at !== document.documentElement && /(auto|scroll)/.test(getComputedStyle(at).overflowY)) return at;
   }
   return null;

@@ -8,7 +8,7 @@ export function render({ model, el }) {
   fold.append(head, search, hits, rest); form.append(main, fold); el.append(form);
   const made = new Map(), shown = {}, known = {};  // by key: what the server said last; what it knows of
   let waiting = 0;
-  const values = () => Object.fromEntries([...made].map(([key, one]) => [key, one.input.value]));
+  const values = () => Object.fromEntries([...made].map(([key, control]) => [key, control.input.value]));
   const say = pressed => {
     clearTimeout(waiting);
     const now = values();
@@ -17,24 +17,24 @@ export function render({ model, el }) {
     Object.assign(known, now);
   };
   const mark = () => {
-    for (const [key, one] of made) {
+    for (const [key, control] of made) {
       const problem = model.problems[key] || "", note = problem || model.notes[key] || "";
-      one.note.textContent = note; one.note.classList.toggle("problem", !!problem);
-      one.input.setAttribute("aria-invalid", !!problem);
-      one.box.classList.toggle("changed", one.input.value !== shown[key]);
-      one.box.classList.toggle("idle", !problem && !!model.notes[key]);
+      control.note.textContent = note; control.note.classList.toggle("problem", !!problem);
+      control.input.setAttribute("aria-invalid", !!problem);
+      control.box.classList.toggle("changed", control.input.value !== shown[key]);
+      control.box.classList.toggle("idle", !problem && !!model.notes[key]);
     }
     filter();
     if (rest.querySelector("[aria-invalid=true]")) fold.open = true;
     go.disabled = Object.keys(model.problems).length > 0;
   };
   const fill = again => {
-    for (const [key, one] of made) {
+    for (const [key, control] of made) {
       const text = model.values[key] ?? "";
-      const typed = one.input.value !== known[key];  // the server said this before it heard of that
+      const typed = control.input.value !== known[key];  // the server said this before it heard of that
       if (again || (shown[key] !== text && !typed)) {
-        one.input.value = text;
-        known[key] = one.input.value;
+        control.input.value = text;
+        known[key] = control.input.value;
       }
       shown[key] = text;
     }
@@ -51,7 +51,8 @@ export function render({ model, el }) {
     }
     for (const group of rest.children) group.hidden = !group.querySelector(".field:not([hidden])");
     const none = !rest.querySelector("fieldset:not([hidden])");
-    hits.textContent = above.length ? "above: " + above.join(", ") : none ? "no setting matches" : "";
+    if (above.length) hits.textContent = "above: " + above.join(", ");
+    else hits.textContent = none ? "no setting matches" : "";
   };
   search.addEventListener("input", filter);
   search.addEventListener("keydown", e => { if (e.key === "Enter") e.preventDefault(); });  // it would start the run

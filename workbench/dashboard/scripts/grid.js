@@ -2,7 +2,7 @@ export function render({ model, el }) {
   const grid = document.createElement("div");
   grid.className = "grid";
   el.append(grid);
-  const part = (name, tag) => { const one = document.createElement(tag || "div"); one.className = name; return one; };
+  const part = (name, tag) => { const element = document.createElement(tag || "div"); element.className = name; return element; };
   const make = number => {
     const cell = part("cell");
     cell.setAttribute("role", "group");
@@ -28,18 +28,18 @@ export function render({ model, el }) {
     set(more, many && chosen ? [chosen.label + " " + chosen.word, chosen.numbers, chosen.note].filter(Boolean).join(" · ") : "");
     while (made.length > cells.length) made.pop().cell.remove();
     cells.forEach((data, number) => {
-      if (number === made.length) { const one = make(number); made.push(one); grid.append(one.cell); }
-      const one = made[number], word = data.label + " " + data.word;
-      set(one.label, data.label); set(one.state, data.sign + " " + data.word);
-      set(one.numbers, data.numbers); set(one.note, data.note); one.note.title = data.note;
-      set(one.button, data.button); one.button.hidden = !data.button;
-      one.button.setAttribute("aria-label", data.button + " " + data.label);
-      one.cell.style.borderLeftColor = data.colour;
-      one.cell.dataset.state = data.word; one.cell.dataset.learner = number;
-      one.cell.setAttribute("aria-label", word);
-      one.label.setAttribute("aria-label", "choose " + data.label);
-      one.label.setAttribute("aria-pressed", number === model.chosen);
-      one.cell.classList.toggle("chosen", number === model.chosen);
+      if (number === made.length) { const nodes = make(number); made.push(nodes); grid.append(nodes.cell); }
+      const nodes = made[number], word = data.label + " " + data.word;
+      set(nodes.label, data.label); set(nodes.state, data.sign + " " + data.word);
+      set(nodes.numbers, data.numbers); set(nodes.note, data.note); nodes.note.title = data.note;
+      set(nodes.button, data.button); nodes.button.hidden = !data.button;
+      nodes.button.setAttribute("aria-label", data.button + " " + data.label);
+      nodes.cell.style.borderLeftColor = data.colour;
+      nodes.cell.dataset.state = data.word; nodes.cell.dataset.learner = number;
+      nodes.cell.setAttribute("aria-label", word);
+      nodes.label.setAttribute("aria-label", "choose " + data.label);
+      nodes.label.setAttribute("aria-pressed", number === model.chosen);
+      nodes.cell.classList.toggle("chosen", number === model.chosen);
     });
   };
   model.on("cells", draw); model.on("chosen", draw);

@@ -10,10 +10,10 @@ const openPalette = (dialog, commands, act, places) => dialog("Commands", box =>
     "aria-autocomplete": "list",
   })) input.setAttribute(key, value);
   let shown = [], at = 0;
-  const run = said => { box.close(); box.remove(); act(said); };
+  const run = message => { box.close(); box.remove(); act(message); };
   const mark = to => {
     at = shown.length ? (to + shown.length) % shown.length : 0;
-    [...list.children].forEach((one, number) => one.setAttribute("aria-selected", number === at));
+    [...list.children].forEach((row, number) => row.setAttribute("aria-selected", number === at));
     const here = list.children[at];
     if (here) { input.setAttribute("aria-activedescendant", here.id); here.scrollIntoView({ block: "nearest" }); }
     else input.removeAttribute("aria-activedescendant");
@@ -22,15 +22,15 @@ const openPalette = (dialog, commands, act, places) => dialog("Commands", box =>
     const words = input.value.toLowerCase().split(/\s+/).filter(Boolean);
     shown = commands.filter(([text]) => words.every(word => text.toLowerCase().includes(word)));
     if (places && input.value.trim()) shown = [...shown, ["go to " + input.value.trim(), "", { do: "find", text: input.value.trim() }]];
-    list.replaceChildren(...shown.map(([text, keys, said], number) => {
+    list.replaceChildren(...shown.map(([text, keys, message], number) => {
       const row = document.createElement("li"), name = document.createElement("span");
       row.id = "wb-command-" + number; row.setAttribute("role", "option");
       name.textContent = text; row.append(name);
       for (const key of keys.split(" ").filter(Boolean)) {
-        const one = document.createElement("kbd");
-        one.textContent = key; row.append(" ", one);
+        const kbd = document.createElement("kbd");
+        kbd.textContent = key; row.append(" ", kbd);
       }
-      row.addEventListener("click", () => run(said));
+      row.addEventListener("click", () => run(message));
       return row;
     }));
     mark(0);

@@ -13,13 +13,13 @@ export function render({ model, el }) {
       });
       model.faults.forEach((fault, number) => {
         if (fault.learner !== learner) return;
-        const one = make("button", "fault", fault.name);
-        one.type = "button"; one.title = fault.said + "; click to remove it";
-        one.setAttribute("aria-label", "remove: " + fault.said);
-        one.style.left = 100 * fault.at_s / model.length + "%";
-        one.style.width = "max(14px, " + 100 * fault.for_s / model.length + "%)";
-        one.addEventListener("click", () => model.send_msg({ remove: number }));
-        lane.append(one);
+        const button = make("button", "fault", fault.name);
+        button.type = "button"; button.title = fault.description + "; click to remove it";
+        button.setAttribute("aria-label", "remove: " + fault.description);
+        button.style.left = 100 * fault.at_s / model.length + "%";
+        button.style.width = "max(14px, " + 100 * fault.for_s / model.length + "%)";
+        button.addEventListener("click", () => model.send_msg({ remove: number }));
+        lane.append(button);
       });
       rows.push(row);
     }

@@ -1,12 +1,12 @@
 const PART = 262144;  // bytes of one message
 export function render({ model, el }) {
   const button = document.createElement("button"), input = document.createElement("input");
-  const said = document.createElement("span");
+  const status = document.createElement("span");
   button.type = "button"; button.textContent = "upload dataset";
-  said.setAttribute("role", "status");
+  status.setAttribute("role", "status");
   input.type = "file"; input.hidden = true;
   button.addEventListener("click", () => input.click());
-  const tell = () => { said.textContent = model.said; };
+  const show = () => { status.textContent = model.status; };
   input.addEventListener("change", async () => {
     const file = input.files[0];
     if (!file) return;
@@ -18,7 +18,7 @@ export function render({ model, el }) {
       model.send_msg({ name: file.name, size: file.size, at, data: btoa(text) });
     }
   });
-  model.on("said", tell);
-  el.append(button, input, said);
-  tell();
+  model.on("status", show);
+  el.append(button, input, status);
+  show();
 }

@@ -131,7 +131,7 @@ class TrainingCard:
     def panel(self) -> Any:
         return style.card(self._description, *([self._button] if self._session.may_control else []), self._answer)
 
-    def tell(self, case: PlanningCase, learners: int, codes: dict[str, str]) -> None:
+    def show(self, case: PlanningCase, learners: int, codes: dict[str, str]) -> None:
         """Show the cluster that the button would use."""
         self._asked = case, learners
         who = formatting.plural(learners, "learner")
@@ -203,7 +203,7 @@ class _SimulatorView:
         self._recommended, self._problems = 1, dict[str, str]()
         self._codes: dict[str, str] = {}
         self._shown: tuple[Plan, PlanningCase, bool] | None = None
-        self.browser = Browser(commands=COMMANDS, picture="simulator", share_token=session.share_token)
+        self.browser = Browser(commands=COMMANDS, image_name="simulator", share_token=session.share_token)
         self.browser.heard = self._heard
         self.trainer = TrainingCard(session, self.browser)
         self.answer = style.pane(
@@ -354,7 +354,7 @@ class _SimulatorView:
         self._codes = codes(self.choice, case, learners)
         rows = style.copied_html(self._codes, ("command", "in a terminal"), ("python", "in Python"))
         self.code.object = html("<h2>The same answer</h2>{}", rows)
-        self.trainer.tell(case, learners, self._codes)
+        self.trainer.show(case, learners, self._codes)
         self._list()
 
     def _list(self) -> None:

@@ -167,7 +167,7 @@ def _glance(path: Path, changed_s: float) -> TapeSummary | None:
 
 
 def goodput_of(path: Path, changed_s: float) -> float | None:
-    """Return the goodput of a whole run, in about a second; None if it cannot be told."""
+    """Return the goodput of a whole run, in about a second; None if it is unknown."""
 
     def read() -> float | None:
         tape = open_tape(path)

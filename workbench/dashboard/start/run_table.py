@@ -16,7 +16,7 @@ import pandas as pd  # type: ignore[import-untyped]
 import panel as pn
 
 from workbench.dashboard.components import style
-from workbench.dashboard.folders import FOUND_MAX, changed_s
+from workbench.dashboard.folders import LISTED_RUNS_MAX, changed_s
 from workbench.dashboard.session import Session
 from workbench.dashboard.start.run_list import (
     FINISHED,
@@ -65,7 +65,7 @@ GROWTH = {"run": 3, "differs": 4, "note": 2}
 NUMBERS = ("loss", "goodput", "tokens", "merges")
 
 
-@lru_cache(FOUND_MAX)
+@lru_cache(LISTED_RUNS_MAX)
 def sparkline(losses: tuple[float, ...]) -> str:
     finite = [(index, loss) for index, loss in enumerate(losses) if math.isfinite(loss)]
     if len(finite) < 2:
