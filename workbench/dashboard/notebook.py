@@ -1,4 +1,4 @@
-"""The replay page and the live page as Panel objects, for a notebook cell or an app of your own."""
+"""The replay page and the live page as Panel objects, for a notebook cell or a custom app."""
 
 from __future__ import annotations
 

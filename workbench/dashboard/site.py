@@ -128,7 +128,7 @@ class Site:
         return run.path.resolve()
 
     def launch_under(self, cluster: Cluster, method: str) -> Path:
-        """Start a tiny run with the learners of a cluster while its outages strike; return the run's folder. Raises
+        """Start a tiny run with the learners of a cluster under its outages; return the run's folder. Raises
         ConfigError: there is no folder for it, or the cluster hardly trains.
         """
         from workbench.cluster_sim.protocol_rounds import simulate_tape

@@ -1,4 +1,4 @@
-"""Batches by index, as bytes or a published model's tokens; the validation set; and checks of the size of a text."""
+"""Batches by index, as bytes or a published model's tokens; the validation set; and checks of the size of a corpus."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def batch(
     """Return a batch drawn with replacement: a pure function of (seed, learner, own step n).
 
     It is (batch, context + 1), or (accumulation, batch, context + 1) with several micro-batches. Positions are in
-    all training text, or with ``shards = "file"`` in the learner's own files, which depend on the number of
+    the whole training set, or with ``shards = "file"`` in the learner's own files, which depend on the number of
     ``learners``.
 
     Positions come from Philox, a counter-based generator. Its key depends on seed and learner, and its counter is n, so
@@ -92,9 +92,9 @@ def batch(
 
 
 def heldout(corpus: Corpus, batches: int, batch: int, context: int) -> np.ndarray:
-    """Return held-out sequences (batches, batch, context + 1), spread evenly over the held-out text.
+    """Return validation sequences (batches, batch, context + 1), spread evenly over the validation set.
 
-    They overlap only if that text is shorter than all of them together.
+    They overlap only if that set is shorter than all of them together.
     """
     count = batches * batch
     last = corpus.heldout.choices(context) - 1
@@ -104,7 +104,7 @@ def heldout(corpus: Corpus, batches: int, batch: int, context: int) -> np.ndarra
 
 class ValidationSet(NamedTuple):
     """A validation set: its digest (hexadecimal), number of sequences, bytes that each predicts, and size of the
-    held-out text.
+    split that they are drawn from [bytes].
 
     Two runs with the same digest were evaluated on the same bytes, whatever their batch sizes, learners or methods.
     """
@@ -116,7 +116,7 @@ class ValidationSet(NamedTuple):
 
 
 def yardstick_of(config: RunConfig, manifest: Iterable[Mapping[str, Any]]) -> ValidationSet:
-    """Return the validation set of a run without reading its text, from the data manifest in the run's header."""
+    """Return the validation set of a run without reading its corpus, from the data manifest in the run's header."""
     files = [(int(row["bytes"]), str(row["digest"])) for row in manifest if row["split"] == "heldout"]
     sequences, context = config.eval_batches * config.eval_batch, config.model.context
     tokenizer = config.model.pretrained if tokenizes_in_step(config) else ""
@@ -128,10 +128,10 @@ def yardstick_of(config: RunConfig, manifest: Iterable[Mapping[str, Any]]) -> Va
 
 
 def check_text(corpus: Corpus, config: RunConfig) -> None:
-    """Refuse a text that is too small for the run.
+    """Refuse a corpus that is too small for the run.
 
-    Each learner needs a sequence of training text, with ``data.shards = "file"`` in files of its own, and validation
-    needs one of held-out text.
+    Each learner needs a sequence of the training set, with ``data.shards = "file"`` in files of its own, and
+    validation needs one of the validation set.
     """
     if isinstance(corpus, Images):
         _check_images(corpus, config)

@@ -1,4 +1,4 @@
-"""Text of a run: training files, held-out files, and their manifest."""
+"""Corpus of a run: training files, validation files, and their manifest."""
 
 from __future__ import annotations
 
@@ -31,9 +31,10 @@ _kept: dict[DataConfig, Corpus] = {}
 
 
 class Corpus:
-    """Files of a source, split into training and held-out text; ``warnings`` are the skipped ones, with reasons.
+    """Files of a source, split into ``train`` and ``heldout``, the validation set.
 
-    ``tokenized``: its tokens are ids of a vocabulary, not bytes. ``notes``: lines for the user about doubtful files.
+    ``warnings`` are the skipped files, with reasons. ``tokenized``: its tokens are ids of a vocabulary, not bytes.
+    ``notes``: lines for the user about doubtful files.
     """
 
     def __init__(
@@ -116,10 +117,9 @@ class Corpus:
 
 
 def differences(recorded: Sequence[Mapping[str, Any]], corpus: Corpus) -> tuple[list[str], list[str]]:
-    """Compare a text with a recorded manifest by its bytes; return recorded files that are missing or differ, and new
-    files.
+    """Compare a corpus with a recorded manifest by its bytes.
 
-    A single file may have another name.
+    Return the recorded files that are missing or differ, and the new ones. A single file may have another name.
     """
     before = {tuple(entry.get(key) for key in _ENTRY) for entry in recorded}
     now = {tuple(entry[key] for key in _ENTRY) for entry in corpus.manifest}
@@ -136,13 +136,13 @@ def _by_hash(name: str) -> tuple[int, str]:
 
 
 def keep_corpus(config: DataConfig, corpus: Corpus) -> None:
-    """Keep an open text for this process and its forks, so that they need not search many files again."""
+    """Keep an open corpus for this process and its forks, so that they need not search many files again."""
     _kept[config] = corpus
 
 
 @contextmanager
 def kept_corpus(config: DataConfig) -> Iterator[Corpus]:
-    """Open a text, which this process keeps until the end of the context."""
+    """Open a corpus, which this process keeps until the end of the context."""
     _kept[config] = open_text(config)
     try:
         yield _kept[config]

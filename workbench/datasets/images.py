@@ -1,4 +1,4 @@
-"""Pictures with their classes: the digits in this repository, or a folder with a subfolder for each class."""
+"""Images with their classes: the digits in this repository, or a folder with a subfolder for each class."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ CLASSES_SHOWN = 10
 
 
 class Images(Corpus):
-    """Pictures instead of text: each is a row of bytes with its pixels (y, x, colour) and its class (2 bytes).
+    """Images instead of text: each is a row of bytes with its pixels (y, x, colour) and its class (2 bytes).
 
-    ``rows`` are the pictures of each file, uint8 (picture, side * side * 3 + 2), by its name and first byte.
+    ``rows`` are the images of each file, uint8 (image, side * side * 3 + 2), by its name and first byte.
     ``classes`` are names by number.
     """
 
@@ -58,7 +58,7 @@ class Images(Corpus):
 
 
 class ImageStream(TokenStream):
-    """Pictures by number."""
+    """Images by number."""
 
     def __init__(self, files: FileSet, rows: np.ndarray) -> None:
         super().__init__(files)
@@ -75,7 +75,7 @@ class ImageStream(TokenStream):
 
 
 def open_images(config: DataConfig) -> Images:
-    """Open the pictures of a configuration, scaled to ``pixels`` x ``pixels``; they must be of two classes or more.
+    """Open the images of a configuration, scaled to ``pixels`` x ``pixels``; they must be of two classes or more.
 
     Without a validation folder one in ``holdout_every`` is held out: the last digits, or files by their names' hashes.
     """

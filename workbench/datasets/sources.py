@@ -59,7 +59,7 @@ def path_files(path: str, only_text: bool = False) -> tuple[FileSet, list[str]]:
     """Return the files for ``data.format = raw``: one file, or those of a folder and its subfolders.
 
     Hidden files and folders are skipped, also unreadable, irregular and empty files, and links to places outside the
-    folder. Each has a line in the list. With ``only_text``, pictures, archives and similar files are skipped,
+    folder. Each has a line in the list. With ``only_text``, images, archives and similar files are skipped,
     unless there is no text at all. A path without any file to use is refused.
     """
     root = Path(path).expanduser()

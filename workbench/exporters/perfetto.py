@@ -2,8 +2,8 @@
 
 There is one process for each process of the run. A learner has tracks for steps, contributions and folds. The syncer
 has one for its merges, and one for each fragment with its rounds and their states. Arrows lead from a contribution to
-its merge, and from a merge to its folds. Faults and lives are slices of their own. The trace is written event by event,
-so only the merges must fit into memory.
+its merge, and from a merge to its folds. Faults and incarnations are separate slices. The trace is written event by
+event, so only the merges must fit into memory.
 """
 
 from __future__ import annotations

@@ -177,7 +177,7 @@ def jax_settings(folder: Path) -> dict[str, Any]:
 
 
 def keep_compiled() -> None:
-    """Let JAX, if this process or one that it starts loads it, keep compiled programs; an own choice stays in force."""
+    """Let JAX cache compiled programs, in this process and its children; a user's choice stays in force."""
     if "JAX_COMPILATION_CACHE_DIR" not in os.environ:
         settings = jax_settings(made_private(compiled()))
         os.environ.update({name.upper(): str(value) for name, value in settings.items()})

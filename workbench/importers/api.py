@@ -76,7 +76,7 @@ class Imported(NamedTuple):
     Of the ``lines`` read, those ``skipped`` report neither step nor sync, those ``torn`` were cut off by a crash at the
     end of a file, those ``damaged`` are no JSON and were passed over. ``placed_by_time`` counts participants of syncs
     that do not report them themselves: their time stamps placed them. ``untold`` names tables that the tape cannot
-    support, with the reason. ``evaluations`` counts losses on held-out data. ``recognised`` tells the shape of the
+    support, with the reason. ``evaluations`` counts validation losses. ``recognised`` tells the shape of the
     logs, and their fields by meaning; ``remarks`` are for readers of the tape.
     """
 

@@ -1,7 +1,7 @@
 """Steps, tokens and time that each logged line of a replica stands for.
 
 Trainers log every n-th step and write running totals, so a line's values are not those of one step. All arrays are
-(line,), in the replica's order; ``first`` marks the first line of each of its lives.
+(line,), in the replica's order; ``first`` marks the first line of each of its incarnations.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ def steps_per_line(step: Array, first: Array, interval: int, *, may_catch_up: bo
 
 
 def _steps_before_first_line(step: int, interval: int, last_step: int) -> int:
-    """Return the steps of a life up to its first line; checkpoints are taken to lie on multiples of the interval.
+    """Return the steps of an incarnation up to its first line; checkpoints are assumed at multiples of the interval.
 
     >>> [_steps_before_first_line(step, 50, 2000) for step in (0, 1, 49, 50, 1001, 1050)]
     [1, 1, 50, 50, 1, 50]
@@ -98,7 +98,7 @@ def tokens_per_line(tokens: Array, step: Array, counts: Array, incarnation: Arra
 
 
 def _rates(totals: Array, steps: Array, incarnation: Array) -> Array:
-    """Return the rise for each step since the line before; NaN at the first line of a life."""
+    """Return the rise for each step since the line before; NaN at the first line of an incarnation."""
     rates = np.diff(totals, prepend=0) / np.maximum(1, np.diff(steps, prepend=0))
     return np.where(np.diff(incarnation, prepend=-1) == 0, rates, np.nan)
 

@@ -46,7 +46,7 @@ class LogLine(NamedTuple):
     """Content of a line of a log.
 
     ``time_ns`` is on the writer's clock. Where the log has none, ``step``, ``sync`` and ``participants`` are None,
-    ``tokens`` is 0, ``duration_ns`` -1, and ``loss`` and ``val_loss`` (on held-out data) are NaN. ``has_loss`` and
+    ``tokens`` is 0, ``duration_ns`` -1, and ``loss`` and ``val_loss`` are NaN. ``has_loss`` and
     ``evaluated`` tell a logged NaN from none.
     """
 
@@ -123,7 +123,7 @@ class ReplicaSteps:
     ``rows`` are the places of the logged steps in `LogLines`. ``columns`` has their time_ns, step and loss, and the
     count, tokens and duration_ns of the steps that each stands for; ``notes`` say what was assumed for these. ``lives``
     holds
-    the life of each, from 0: a smaller step number than before begins another. Each of ``evals``, on held-out data, has
+    the incarnation of each, from 0: a smaller step number than before begins another. Each of ``evals`` has
     the number of rows before it.
     """
 
@@ -157,7 +157,7 @@ class ReplicaSteps:
             self.notes += amounts.notes
 
     def add(self, rows: np.ndarray[Any, Any], incarnations: int) -> None:
-        """Add steps of its last life, or of the ``lives``-th after it."""
+        """Add steps of its last incarnation, or of the ``lives``-th after it."""
         incarnation = (self.incarnations[-1] if self.incarnations else 0) + incarnations
         self.rows.frombytes(rows.astype(np.int64).tobytes())
         self.incarnations.extend([incarnation] * len(rows))
@@ -378,7 +378,7 @@ class _HistoryBuilder:
         """Enter a step.
 
         Trainers log some values of a step on lines of their own, so a line with the last step's number adds to that
-        step. A smaller number begins another life.
+        step. A smaller number begins another incarnation.
         """
         last_step = self.lines.columns["step"][program.rows[-1]] if program.rows else -1
         if self.reports_step[row]:

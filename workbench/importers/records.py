@@ -114,7 +114,7 @@ class _RecordBuilder:
             begin = at + 1
 
     def _eventful(self, program: ReplicaSteps) -> Array:
-        """Return whether each step begins a life, or an evaluation follows it."""
+        """Return whether each step begins an incarnation, or an evaluation follows it."""
         eventful = np.diff(np.array(program.incarnations), prepend=-1) > 0
         eventful[[steps - 1 for steps, _ in program.evals if steps]] = True
         return eventful

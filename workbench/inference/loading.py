@@ -44,7 +44,7 @@ def load_weights(
     run : path or xarray.DataTree
         A run, finished or not.
     snapshot : int, optional
-        Number of a snapshot; by default the weights after the last merge.
+        Number of a checkpoint; by default the weights after the last merge.
     recompute : bool
         Replay the tape instead, for a run that stores no weights, such as a what-if. This needs the corpus.
     trust : bool, function or list of functions

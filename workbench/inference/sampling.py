@@ -51,7 +51,7 @@ def sample(
         Number of most probable tokens to draw from; 0 for all.
     seed : int
     snapshot : int, optional
-        Number of a snapshot; by default the weights after the last merge.
+        Number of a checkpoint; by default the weights after the last merge.
     tokenizer : str, optional
         ``hf:NAME`` or a ``tokenizer.json``, for a run on token ids that recorded none.
     progress : callable, optional

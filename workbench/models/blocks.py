@@ -16,7 +16,7 @@ UNROLLED_MAX = 12
 
 
 def apply_blocks(blocks: Sequence[Any], x: jax.Array, config: ModelConfig) -> tuple[jax.Array, Metrics]:
-    """Pass activations (batch, position, width) through the blocks; also return their measures, each (layer, …)."""
+    """Pass activations (batch, position, width) through the blocks; also return their metrics, each (layer, …)."""
     deep = len(blocks) > UNROLLED_MAX and config.numerics > 1
     scanned = config.scan == "always" or (config.scan == "auto" and deep)
     apply = jax.checkpoint(_apply, prevent_cse=not scanned) if config.remat else _apply

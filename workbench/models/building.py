@@ -36,7 +36,7 @@ class CustomBatch(NamedTuple):
 
 
 class ModelKind(NamedTuple):
-    """A kind of model: its module, and a function for the loss [nat] and the measures of one batch."""
+    """A kind of model: its module, and a function for the loss [nat] and the metrics of one batch."""
 
     module: Callable[[ModelConfig], Any]
     loss: Callable[[Any, Any], tuple[jax.Array, Metrics]]
@@ -96,7 +96,7 @@ Parameters = dict[str, jax.Array]
 
 
 def measured_loss(config: ModelConfig) -> Callable[..., tuple[jax.Array, Metrics]]:
-    """Return a pure function of params, one batch and, in training, a dropout key for the loss [nat] and measures."""
+    """Return a pure function of params, one batch and, in training, a dropout key for the loss [nat] and metrics."""
     if config.own:
         return custom_loss(config)
     kind = KINDS[config.kind]

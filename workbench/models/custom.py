@@ -24,7 +24,7 @@ from workbench.models.layers import DTYPES, declared_values
 from workbench.models.recognition import KINDS, LAYER, kind_of, layer_of
 
 STATISTICS, TOKENS = "statistics", "tokens"
-"""Names among the measures of a loss: new batch statistics by name, and the tokens that the loss has counted."""
+"""Names among the metrics of a loss: new batch statistics by name, and the tokens that the loss has counted."""
 
 
 @dataclass(frozen=True)

@@ -96,11 +96,11 @@ def linear(x: jax.Array, weight: Any, config: ModelConfig) -> jax.Array:
 
 
 Metrics = dict[str, jax.Array]
-"""Measures of a model in addition to its loss: arrays by name, such as the load of each expert; usually empty."""
+"""Metrics of a model in addition to its loss: arrays by name, such as the load of each expert; usually empty."""
 
 
 def as_numbers(metrics: Metrics) -> dict[str, Any]:
-    """Return measures as numbers and lists of numbers, for records."""
+    """Return metrics as numbers and lists of numbers, for records."""
     return {name: np.asarray(value).tolist() for name, value in metrics.items()}
 
 

@@ -28,11 +28,11 @@ HEAD_GAIN = 0.5
 """Gain of the head: logits of an untrained model have variance 1/4, close to uniform but not flat."""
 COLOURS = 3
 LABEL_BYTES = 2
-"""A picture is a row of bytes: its pixels (y, x, colour), then its class, little-endian."""
+"""An image is a row of bytes: its pixels (y, x, colour), then its class, little-endian."""
 
 
 class GatedMLP(nnx.Module):
-    """Two-branch MLP ``(silu(x gate) * (x up)) down`` (SwiGLU, Shazeer, arXiv 2002.05202), without measures."""
+    """Two-branch MLP ``(silu(x gate) * (x up)) down`` (SwiGLU, Shazeer, arXiv 2002.05202), without metrics."""
 
     def __init__(self, config: ModelConfig) -> None:
         self.config = config
@@ -55,7 +55,7 @@ class Block(nnx.Module):
         self.mlp = Experts(config) if config.kind == "moe" else GatedMLP(config)
 
     def __call__(self, x: jax.Array) -> tuple[jax.Array, Metrics]:
-        """Map activations (batch, position, width) to the same shape; also return the measures of the MLP."""
+        """Map activations (batch, position, width) to the same shape; also return the metrics of the MLP."""
         x = x + self.attention(self.attention_norm(x))
         mixed, measured = self.mlp(self.mlp_norm(x))
         return x + mixed, measured
@@ -79,12 +79,12 @@ class Decoder(nnx.Module):
         return self.measured(tokens)[0]
 
     def measured(self, tokens: jax.Array) -> tuple[jax.Array, Metrics]:
-        """Return the logits, and the measures of all layers: arrays (layer, …) by name."""
+        """Return the logits, and the metrics of all layers: arrays (layer, …) by name."""
         hidden, metrics = self.hidden_states(tokens)
         return linear(hidden, self.head_matrix(), self.config).astype(jnp.float32), metrics
 
     def hidden_states(self, tokens: jax.Array) -> tuple[jax.Array, Metrics]:
-        """Return the input of the head (batch, position, width), and the measures of all layers."""
+        """Return the input of the head (batch, position, width), and the metrics of all layers."""
         x = embed(self.embedding[...], tokens).astype(DTYPES[self.config.dtype])
         x, metrics = apply_blocks(self.layers, x, self.config)
         return self.norm(x), metrics
@@ -95,7 +95,7 @@ class Decoder(nnx.Module):
 
 
 def decoder_loss(model: Decoder, batch: jax.Array) -> tuple[jax.Array, Metrics]:
-    """Return the mean negative log-likelihood of the next token [nat], and the measures of the layers.
+    """Return the mean negative log-likelihood of the next token [nat], and the metrics of the layers.
 
     In a batch (batch, context + 1) position i predicts position i + 1.
 
@@ -128,7 +128,7 @@ class VisionTransformer(nnx.Module):
         self.head = matrix(config.width, config.classes, gain=HEAD_GAIN, kind="head")
 
     def __call__(self, images: jax.Array) -> jax.Array:
-        """Return the logits (batch, classes) of pictures (batch, side, side, 3), uint8."""
+        """Return the logits (batch, classes) of images (batch, side, side, 3), uint8."""
         batch, side = images.shape[:2]
         across, patch = side // self.config.patch, self.config.patch
         cut = images.reshape(batch, across, patch, across, patch, COLOURS).transpose(0, 1, 3, 2, 4, 5)
@@ -140,7 +140,7 @@ class VisionTransformer(nnx.Module):
 def image_loss(model: VisionTransformer, batch: jax.Array) -> tuple[jax.Array, Metrics]:
     """Return the mean cross entropy of the classes [nats per image], and the ``accuracy`` [%].
 
-    A batch (batch, side * side * 3 + 2), uint8, has pictures with their classes.
+    A batch (batch, side * side * 3 + 2), uint8, has images with their classes.
     """
     side = math.isqrt((batch.shape[1] - LABEL_BYTES) // COLOURS)
     logits = model(batch[:, :-LABEL_BYTES].reshape(-1, side, side, COLOURS))

@@ -1,6 +1,6 @@
-"""Snapshots on disk: arrays by Orbax, everything else as JSON; complete or absent.
+"""Checkpoints on disk: arrays by Orbax, everything else as JSON; complete or absent.
 
-A snapshot is the folder ``snapshots/N`` with ``manifest.json`` and a folder of arrays for the syncer and for each
+A checkpoint is the folder ``snapshots/N`` with ``manifest.json`` and a folder of arrays for the syncer and for each
 learner. It is written under another name, synced, and renamed. Remains of a crash under other names are removed.
 """
 
@@ -28,7 +28,7 @@ SYNCER = "syncer"
 
 
 class CheckpointDamaged(ValueError):
-    """A snapshot that is missing, or that differs from its manifest."""
+    """A checkpoint that is missing, or that differs from its manifest."""
 
 
 def learner_part(learner: int) -> str:
@@ -45,10 +45,10 @@ def arrays_digest(arrays: Mapping[str, np.ndarray]) -> int:
 def write_checkpoint(
     folder: Path, number: int, manifest: Mapping[str, Any], parts: Mapping[str, Mapping[str, np.ndarray]]
 ) -> None:
-    """Write a snapshot, whole or not at all, below ``folder`` (the run's ``snapshots``).
+    """Write a checkpoint, whole or not at all, below ``folder`` (the run's ``snapshots``).
 
     The machines' description, plain values, becomes the manifest; ``parts`` are arrays by part and name. `OSError` if
-    there is no room; the snapshots that are there stay.
+    there is no room; the checkpoints that are there stay.
     """
     sweep(folder)
     draft = folder / f"{DRAFT}{number}-{os.getpid()}"
@@ -78,19 +78,19 @@ def sweep(folder: Path) -> None:
 
 
 def list_checkpoints(folder: Path) -> list[int]:
-    """Return the numbers of the existing snapshots in ascending order, without the first weights (0)."""
+    """Return the numbers of the existing checkpoints in ascending order, without the first weights (0)."""
     numbers = [int(path.parent.name) for path in folder.glob(f"*/{MANIFEST}") if path.parent.name.isdigit()]
     return sorted(number for number in numbers if number > 0)
 
 
 def keep_newest(folder: Path, count: int) -> None:
-    """Remove all but the newest ``count`` snapshots; 0 keeps all."""
+    """Remove all but the newest ``count`` checkpoints; 0 keeps all."""
     for number in list_checkpoints(folder)[: -count if count else 0]:
         shutil.rmtree(folder / str(number), ignore_errors=True)
 
 
 def read_manifest(folder: Path, number: int) -> dict[str, Any]:
-    """Return the manifest of a snapshot; `CheckpointDamaged` if there is none, or it cannot be read."""
+    """Return the manifest of a checkpoint; `CheckpointDamaged` if there is none, or it cannot be read."""
     path = folder / str(number) / MANIFEST
     try:
         if path.stat().st_size > MANIFEST_BYTES_MAX:
@@ -119,7 +119,7 @@ def read_part(folder: Path, number: int, part: str) -> dict[str, np.ndarray]:
 
 
 def _save(folder: Path, parts: Mapping[str, Mapping[str, np.ndarray]]) -> None:
-    import orbax.checkpoint as ocp  # loaded where snapshots are written, not by every process
+    import orbax.checkpoint as ocp  # loaded where checkpoints are written, not by every process
 
     with ocp.PyTreeCheckpointer() as checkpointer:
         for part, arrays in parts.items():
@@ -153,7 +153,7 @@ def _sync_one(path: Path) -> None:
 
 
 def initial_path(run: Path) -> Path:
-    """Return the file of the run's first weights: snapshot 0."""
+    """Return the file of the run's first weights: checkpoint 0."""
     return run / "snapshots" / "0" / "weights.npz"
 
 

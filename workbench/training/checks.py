@@ -1,4 +1,4 @@
-"""Checks of what a user brings, before training: model, data, inner optimiser and schedule."""
+"""Checks of custom parts before training: model, data, inner optimiser and schedule."""
 
 from __future__ import annotations
 

@@ -115,7 +115,7 @@ class JaxTrainer:
         )
 
     def poison_opt_state(self, layout: FragmentLayout, poison: Corruption) -> None:
-        """Let a fault act on the moments of a fragment's tensors, as one vector in the order of the leaves."""
+        """Let a fault act on the opt_state of a fragment's tensors, as one vector in the order of the leaves."""
         names = set(map(whole_name, layout.names))
         paths, _ = jax.tree_util.tree_flatten_with_path(self._opt_state)
         injected = [

@@ -31,7 +31,7 @@ from workbench.training.trainer import StepResult, Trainer
 
 NO_STEP = -1
 TENSORS = "tensors"
-"""Name of the digests of a learner's tensors among the measures of a step."""
+"""Name of the digests of a learner's tensors among the metrics of a step."""
 
 
 class HostCopy:
@@ -163,8 +163,8 @@ class LearnerArithmetic:
     def hold(self, captured: Iterable[tuple[int, int]] | None = None) -> StateReferences:
         """Keep references to the learner's present state.
 
-        For a snapshot ``captured`` names the copies that belong to it, by fragment and own step; the bases are kept too
-        then. `LookupError` if one of them is not kept.
+        For a checkpoint ``captured`` names the copies that belong to it, by fragment and own step; the bases are kept
+        too then. `LookupError` if one of them is not kept.
         """
         moments = self.trainer.opt_state()
         if captured is None:
@@ -177,7 +177,7 @@ class LearnerArithmetic:
         return StateReferences(dict(self.trainer.params), moments, bases, copies, coded)
 
     def adopt_peer(self, state: StateArrays, fragments: list[int]) -> None:
-        """Take a peer's moments, and its parameters of these fragments, which then have no base.
+        """Take a peer's opt_state, and its parameters of these fragments, which then have no base.
 
         `ValueError` if the state is that of another model or optimiser.
         """

@@ -1,7 +1,7 @@
 """A learner on several devices: axes of its mesh, and which part of which array lies where.
 
-Sequences are split over the axis ``data``, and every matrix over the axis ``model``. Moments are split over both. XLA
-adds the exchange between the devices. A fragment is gathered on the host, piece by piece.
+Sequences are split over the axis ``data``, and every matrix over the axis ``model``. The opt_state is split over both.
+XLA adds the exchange between the devices. A fragment is gathered on the host, piece by piece.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """A learner over several hosts: the same compiled step runs on each, and the first host tells the others its inputs.
 
 Batches are split over the hosts, so each holds all parameters. What a step returned stays on the devices; only arrays
-that came from elsewhere, as a fold, travel again. Moments are split over all devices, and gathered when someone reads
-them.
+that came from elsewhere, as a fold, travel again. The opt_state is split over all devices, and gathered when someone
+reads it.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class StepInputs(msgspec.Struct, frozen=True, tag="step"):
 
 
 class GatherOptState(msgspec.Struct, frozen=True, tag="gather"):
-    """Order to give the first host all moments."""
+    """Order to give the first host the whole opt_state."""
 
 
 class InitHosts(msgspec.Struct, frozen=True, tag="meet"):
@@ -89,7 +89,7 @@ class HostWorker:
         return loss, metrics
 
     def gather(self) -> list[Any]:
-        """Return all moments, whole on each host."""
+        """Return the opt_state, whole on each host."""
         return jax.block_until_ready(self._gather(self.moments))
 
     def do(self, order: StepInputs | GatherOptState) -> None:

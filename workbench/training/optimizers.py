@@ -1,4 +1,4 @@
-"""Inner optimisers: the built-in ones, those of optax, and a user's own."""
+"""Inner optimisers: the built-in ones, those of optax, and custom ones."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Optimizer(NamedTuple):
 
 
 def adamw(inner: InnerConfig, kinds: TensorKinds) -> optax.GradientTransformation:
-    """Adam's direction with weight decay on matrices; the step is ``p -= rate (m^ / (sqrt(v^) + eps) + decay p)``.
+    """Adam's direction with weight decay on matrices; the step is ``p -= lr (m^ / (sqrt(v^) + eps) + decay p)``.
 
     Loshchilov and Hutter, "Decoupled Weight Decay Regularization", arXiv 1711.05101.
     """
@@ -47,7 +47,7 @@ def adamw(inner: InnerConfig, kinds: TensorKinds) -> optax.GradientTransformatio
 
 
 def sgd(inner: InnerConfig, kinds: TensorKinds) -> optax.GradientTransformation:
-    """Plain gradient descent, ``p -= rate * gradient``: no momentum, no weight decay."""
+    """Plain gradient descent, ``p -= lr * gradient``: no momentum, no weight decay."""
     return _clip(inner)
 
 

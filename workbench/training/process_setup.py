@@ -106,7 +106,7 @@ def process_variables(
     seat : int
         Of a learner; see `group_of`.
     remote : bool
-        Whether the run's learners are started by hand or on Ray, so that their number on this host is unknown.
+        Whether the run's learners are started standalone or on Ray, so that their number on this host is unknown.
     hosts : int
         Hosts over which this learner's mesh is laid.
     recorded : sequence of dict

@@ -1,4 +1,4 @@
-"""Compiled functions and text that all learners of one process share, and the cache of compiled programs."""
+"""Compiled functions and the corpus, which all learners of one process share, and the cache of compiled programs."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ SEED_NAMES = ("weights", "data", "virtual", "chaos")
 
 
 class ValidationScores(NamedTuple):
-    """Mean over the held-out batches: loss [nat], and for a model with classes the share of correct ones [%]."""
+    """Mean over the validation batches: loss [nat], and for a model with classes the share of correct ones [%]."""
 
     loss: float
     accuracy: float | None = None
@@ -54,12 +54,12 @@ class ValidationScores(NamedTuple):
 
 @lru_cache(maxsize=16)
 def compiled_loss(model: ModelConfig) -> Callable[[Parameters, np.ndarray], tuple[jax.Array, Metrics]]:
-    """Return the jitted loss of one batch (batch, context + 1) [nat] with its measures, without a gradient."""
+    """Return the jitted loss of one batch (batch, context + 1) [nat] with its metrics, without a gradient."""
     return jax.jit(measured_loss(model))
 
 
 def scores(model: ModelConfig, parameters: Parameters, batches: Any) -> ValidationScores:
-    """Measure parameters on held-out batches (batches, batch, context + 1), summed in their order.
+    """Measure parameters on validation batches (batches, batch, context + 1), summed in their order.
 
     All batches are of one size, so that one compiled form serves any number of them.
     """
@@ -110,7 +110,7 @@ class TrainingProgram:
     """Shared parts of all learners: step, evaluation, batches and schedule.
 
     All programs of a process with the same model and optimiser share their compiled functions. `ConfigError` if the
-    text is not enough for the run. Frozen tensors are read from the folder ``run``; without one they are made anew.
+    corpus is too small for the run. Frozen tensors are read from the folder ``run``; without one they are made anew.
     """
 
     def __init__(self, config: RunConfig, corpus: Corpus, run: Path | None = None) -> None:

@@ -1,7 +1,7 @@
 """State of a learner at a boundary: held by reference, written as bytes later, and read back.
 
 The bytes begin with the length of a header (8 bytes, little-endian) and the header in msgpack, which lists the rest:
-parameters by fragment, moments, and for a snapshot the bases of folds and codecs and the captured copies.
+parameters by fragment, opt_state, and for a checkpoint the bases of folds and codecs and the captured copies.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class StateHeader(msgspec.Struct, frozen=True):
 
     @property
     def shapes(self) -> dict[str, tuple[tuple[int, ...], str]]:
-        """Shape and type of every following array, by its name in a snapshot."""
+        """Shape and type of every following array, by its name in a checkpoint."""
         shapes: dict[str, tuple[tuple[int, ...], str]]
         shapes = {f"parameters/{p}": ((size,), "float32") for p, size in enumerate(self.sizes)}
         shapes |= {f"moments/{index}": (tuple(shape), dtype) for index, (shape, dtype) in enumerate(self.moments)}
@@ -131,7 +131,7 @@ def from_bytes(data: np.ndarray) -> StateArrays:
 class StateReferences(NamedTuple):
     """References to a learner's arrays at a boundary, which are never written.
 
-    Parameters by name and moments are on the device. The rest is as in `StateArrays`, and empty for a peer.
+    Parameters by name and the opt_state are on the device. The rest is as in `StateArrays`, and empty for a peer.
     """
 
     tensors: Mapping[str, Any]

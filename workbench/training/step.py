@@ -24,7 +24,7 @@ from workbench.training.optimizers import delayed, optimizer_of
 
 StepOutput = tuple[Parameters, Any, jax.Array, Metrics]
 StepFn = Callable[[Parameters, Any, Any, np.float32], StepOutput]
-"""Function from (params, opt_state, batch, learning rate) to (params, opt_state, loss, measures)."""
+"""Function from (params, opt_state, batch, learning rate) to (params, opt_state, loss, metrics)."""
 
 GRAD_NORM = "grad_norm"
 CPU_DONATES_FROM = 1 << 22
@@ -139,8 +139,8 @@ class TrainStep:
     def halves(self) -> tuple[Callable[..., Any], Callable[..., Any]]:
         """The step in two jitted halves, for a fault on the gradient between them; last bits may differ from `step`.
 
-        The first takes (params, batch, frozen) to ((loss, measures), grads), the second (params, opt_state, grads,
-        learning rate, measures) to (params, opt_state, measures). Grads are whole tensors.
+        The first takes (params, batch, frozen) to ((loss, metrics), grads), the second (params, opt_state, grads,
+        learning rate, metrics) to (params, opt_state, metrics). Grads are whole tensors.
         """
         return jax.jit(self._gradient), jax.jit(self._update, out_shardings=(*self.shardings, None))
 

@@ -79,7 +79,7 @@ class FaultForm:
 
     learners: possible targets of a fault
     aimed: called with the chosen learner
-    at_s: time at which a planned fault strikes; "" in a form whose faults strike now
+    at_s: time at which a planned fault is injected; "" in a form that injects its faults now
     """
 
     def __init__(

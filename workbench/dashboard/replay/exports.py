@@ -1,4 +1,4 @@
-"""Copies and downloads of a view: trace, tables, pictures, a report that needs no server, code."""
+"""Copies and downloads of a view: trace, tables, images, a report that needs no server, code."""
 
 from __future__ import annotations
 

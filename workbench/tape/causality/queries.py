@@ -35,7 +35,7 @@ class Chain(NamedTuple):
 
     Attributes
     ----------
-    links : tuple of Link
+    links : tuple of CausalLink
         Events from the first to the last, each with its relation to the previous one.
     lines : tuple of str
         The same as text.
@@ -132,7 +132,7 @@ def direct_causes(tree: xr.DataTree, event: int) -> list[CausalLink]:
 
     Returns
     -------
-    list of Link
+    list of CausalLink
         (event, how), ascending: the predecessor on its own process; the send that its record names; and of the other
         events known to its process, the latest ones.
     """

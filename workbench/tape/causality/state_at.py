@@ -116,7 +116,7 @@ class LearnerStateIndex:
         return steps + made - first, tokens + int(course.tokens[made] - course.tokens[first])
 
     def _first_complete(self, q: int, adopted: int, stop: int) -> int:
-        """Return the place of the fold that completed all fragments for the first time in this life."""
+        """Return the place of the fold that completed all fragments for the first time in this incarnation."""
         own = self.events
         firsts = []
         for p in range(self.fragments):

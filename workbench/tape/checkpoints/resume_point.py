@@ -1,7 +1,7 @@
-"""Starting point of a resume: the journal and the committed fragments if they are intact, else a snapshot.
+"""Starting point of a resume: the journal and the committed fragments if they are intact, else a checkpoint.
 
-With intact slots nothing that was merged is lost.  Else, or when a snapshot is asked for, everything returns to that
-snapshot and the next epoch begins (docs/design/protocol.md, "Checkpoints and resume").
+With intact slots nothing that was merged is lost.  Else, or when a checkpoint is asked for, everything returns to that
+checkpoint and the next epoch begins (docs/design/protocol.md, "Checkpoints and resume").
 """
 
 from __future__ import annotations
@@ -125,7 +125,7 @@ def replacements(run: ResumableRun, cut: dict[str, Any] | None, settings: Mappin
 
 
 def check_corpus(run: ResumableRun, corpus: Corpus) -> None:
-    """Refuse a text that is not the run's."""
+    """Refuse a corpus that is not the run's."""
     changed, added = differences(run.header["data_manifest"], corpus)
     if changed or added:
         raise ConfigError(
@@ -135,7 +135,7 @@ def check_corpus(run: ResumableRun, corpus: Corpus) -> None:
 
 
 def move_corpus(run: str | Path, path: str | Path) -> None:
-    """Change the place of a run's text in its ``config.toml``, for a resume; refuse other bytes."""
+    """Change the place of a run's corpus in its ``config.toml``, for a resume; refuse other bytes."""
     from workbench.datasets import open_text
 
     stored = resumable(run)
@@ -145,7 +145,7 @@ def move_corpus(run: str | Path, path: str | Path) -> None:
 
 
 def set_tape_aside(run: ResumableRun) -> str:
-    """Move a tape away that holds more than the journal, which was cut by hand or by a loss of power.
+    """Move a tape away that holds more than the journal, which was cut by a user or by a loss of power.
 
     The next tape is built from the journal. Return a line about it, empty if there was nothing to do.
     """
@@ -163,15 +163,15 @@ def set_tape_aside(run: ResumableRun) -> str:
 
 
 def checkpoint_numbers(run: ResumableRun) -> list[int]:
-    """Return the snapshots that a resume can return to, in ascending order: complete, on disk, of the present epoch."""
+    """Return the checkpoints that a resume can return to, ascending: complete, on disk, of the present epoch."""
     there = list_checkpoints(run.folder.snapshots)
     return [number for number in there if restart.cut_of(run.records, number) is not None]
 
 
 def passed_over(run: ResumableRun, cut: dict[str, Any] | None) -> str:
-    """Name the snapshots that are newer than the one that a resume begins with, and cannot be used; "" for none.
+    """Name the checkpoints that are newer than the one that a resume begins with, and cannot be used; "" for none.
 
-    Everything returns to the snapshot of ``cut``; without it, only moments come from the newest snapshot.
+    Everything returns to the checkpoint of ``cut``; without it, only the opt_state comes from the newest checkpoint.
     """
     usable = checkpoint_numbers(run)
     used = max(usable, default=0) if cut is None else cut["snapshot"]
@@ -247,7 +247,7 @@ def merged_tokens(records: Iterable[Record], fragments: int, cut: dict[str, Any]
 
 
 def look(run: ResumableRun, checkpoint: int | None) -> dict[str, Any] | None:
-    """Return the snapshot that a resume returns to, None if nothing is lost; the folder stays unchanged.
+    """Return the checkpoint that a resume returns to, None if nothing is lost; the folder stays unchanged.
 
     A `ConfigError` says why the run cannot be resumed.
     """
@@ -303,7 +303,7 @@ def _holds(slots: FragmentSlots, version: int, expected: int) -> bool:
 
 
 def check_checkpoint(run: ResumableRun, cut: dict[str, Any]) -> None:
-    """Refuse a snapshot that is damaged, or not the one that the journal names, and list the others."""
+    """Refuse a checkpoint that is damaged, or not the one that the journal names, and list the others."""
     try:
         _check_parts(run, cut)
     except (ValueError, KeyError) as error:

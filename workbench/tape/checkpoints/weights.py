@@ -88,7 +88,7 @@ def _digest_of(flats: Sequence[np.ndarray]) -> str:
 
 
 class MergeLog:
-    """Version and digest of each fragment according to a journal: now, and in each snapshot."""
+    """Version and digest of each fragment according to a journal: now, and in each checkpoint."""
 
     def __init__(self, journal: Path, fragments: int) -> None:
         self._tail = JournalTail(journal)
@@ -115,7 +115,7 @@ class MergeLog:
 
 
 def stored_weights(run: str | Path, snapshot: int | None = None) -> RunWeights:
-    """Return the weights after the last merge, or those of a snapshot. The run may be running.
+    """Return the weights after the last merge, or those of a checkpoint. The run may be running.
 
     `TapeError` if they are not stored, or differ from the recorded digests.
     """

@@ -130,9 +130,9 @@ class Ledger:
         versions: Sequence[int],
         open_tokens: Mapping[int, Sequence[int]] | None = None,
     ) -> None:
-        """Return to a snapshot: later tokens become rolled_back, later merges and folds are undone.
+        """Return to a checkpoint: later tokens become rolled_back, later merges and folds are undone.
 
-        ``steps`` holds the last own step of every learner that the snapshot knows; the others roll back whole.
+        ``steps`` holds the last own step of every learner that the checkpoint knows; the others roll back whole.
         ``open_tokens`` has the length of each fragment's open interval, by learner.
         """
         self.touched = []
@@ -443,7 +443,7 @@ def run_ended(ledger: Ledger, record: Record) -> None:
 
 
 def syncer_started(ledger: Ledger, record: Record) -> None:
-    """Start with no connected learner, and at a snapshot if the detail ``cut`` (``steps``, ``versions``) names one."""
+    """Start with no connected learner, at a checkpoint if the detail ``cut`` (``steps``, ``versions``) names one."""
     ledger.ended = False
     for account in ledger.accounts:
         account.connected = False

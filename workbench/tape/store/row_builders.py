@@ -1,4 +1,4 @@
-"""Rows that come from a single record: processes and their lives, steps, folds, evaluations, settings, snapshots."""
+"""Rows that come from a single record: processes, incarnations, steps, folds, evaluations, settings, checkpoints."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ KINDS = (
     Kind.PROCESS_STARTED,
     Kind.PROCESS_ENDED,
 )
-"""Kinds of record that start, describe or end a life."""
+"""Kinds of record that start, describe or end an incarnation."""
 
 
 class IncarnationRows:
@@ -57,7 +57,7 @@ class IncarnationRows:
         return self.processes.rows
 
     def add(self, batch: RecordBatch) -> None:
-        """Add a batch's records about lives, and lives that no record announced."""
+        """Add a batch's records about incarnations, and incarnations that no record announced."""
         incarnation = batch.columns["process"].astype(np.int64) << 32 | (
             batch.columns["incarnation"].astype(np.int64) & 0xFFFFFFFF
         )
@@ -323,13 +323,13 @@ def split(table: TableBuffer, detail: dict[str, Any], names: Collection[str]) ->
 CHECKPOINT_KINDS = frozenset(
     (Kind.SNAPSHOT_RECORDED, Kind.STATE_LEFT, Kind.SNAPSHOT_COMPLETED, Kind.SNAPSHOT_ABANDONED)
 )
-"""Kinds that start, complete or end the rows of a snapshot."""
+"""Kinds that start, complete or end the rows of a checkpoint."""
 
 TAKEN, COMPLETE, ABANDONED = range(3)
 
 
 def add_checkpoint(table: TableBuffer, record: Record, event: int, reason: int) -> None:
-    """Start the row of a process in a snapshot, or set the snapshot's fate."""
+    """Start the row of a process in a checkpoint, or set the checkpoint's fate."""
     number = _whole(record.value)
     if record.kind == Kind.SNAPSHOT_RECORDED:
         _recorded(table, record, event, number)
