@@ -6,13 +6,15 @@ from __future__ import annotations
 class ConfigError(ValueError):
     """Request that cannot work; the message is one line with the problem, the values, and what is allowed.
 
-    Attributes
+    Parameters
     ----------
+    line : str
+        The message.
     code : str
         For programs: ``unknown_key``, ``wrong_type``, ``unknown_word``, ``out_of_range`` or ``conflict`` (with another
-        setting); empty if the error is not about a setting.
+        setting); empty if the error is not about a setting. Also an attribute.
     key : str
-        Dotted key of the setting, or empty.
+        Dotted key of the setting, or empty. Also an attribute.
     """
 
     def __init__(self, line: str = "", *, code: str = "", key: str = "") -> None:

@@ -60,7 +60,7 @@ RECORDINGS_MAX = 4
 GUARD_EVERY_S = 10.0
 """Interval between checks for new runs whose alerts are sent [s]."""
 FORKS_MAX = 2
-"""Most counterfactuals that are computed at once."""
+"""Most what-ifs that are computed at once."""
 SWEEP = "sweep.toml"
 """File of a sweep in its folder."""
 TEXT_MAX = 256 << 20
@@ -75,7 +75,7 @@ class Site:
 
     tiny: what "start a tiny run here" starts
     asking: threads that start runs and send clicks to them. They have normal priority, which a started run inherits.
-    forking: computes counterfactuals, and compares them with their parents
+    forking: computes what-ifs, and compares them with their parents
     reading, drawing, counting: read tapes, draw figures of them, and count their tokens: one at a time each
     sketching, simulating: simulate clusters, roughly and exactly
     live_pages: pages of running runs, of all tabs
@@ -128,8 +128,9 @@ class Site:
         return run.path.resolve()
 
     def launch_under(self, cluster: Cluster, method: str) -> Path:
-        """Start a tiny run with the learners of a cluster under its outages; return the run's folder. Raises
-        ConfigError: there is no folder for it, or the cluster hardly trains.
+        """Start a tiny run with the learners of a cluster under its outages; return the run's folder.
+
+        Raises ConfigError: there is no folder for it, or the cluster hardly trains.
         """
         from workbench.cluster_sim.protocol_rounds import simulate_tape
         from workbench.config.load import parse_set
@@ -203,8 +204,9 @@ class Site:
         return parent
 
     def fork(self, parent: Path, question: WhatIfRequest, tell: Callable[[WhatIfJob], str]) -> WhatIfJob:
-        """Have a counterfactual computed in a process of its own, `FORKS_MAX` at once; ``tell`` then puts the answer
-        into words. Raises ConfigError: there is no folder for it.
+        """Compute a what-if in a separate process, at most `FORKS_MAX` at once.
+
+        ``tell`` then puts the answer into words. Raises ConfigError: there is no folder for it.
         """
         target = self._new_runs()
         with self._lock:

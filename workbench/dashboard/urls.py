@@ -45,7 +45,7 @@ class PageAddress(NamedTuple):
     smooth: smoothing of the figure's lines [percent]; -1: none
     depth: length of the chains of causes and effects that arrows show in the lanes; 0: no past and future there; -1: 1
     find: the searched pattern, empty for none
-    sim: the simulator's cluster, written by `workbench.dashboard.simulator.choice.Choice.text`; "": the published one
+    sim: the simulator's cluster, written by `SimulatorInputs.text`; "": the published one
     """
 
     page: str = START

@@ -1,4 +1,10 @@
-"""Text, its split into training and held-out files, and batches by index."""
+"""The corpus of a run, its split into training and validation set, and batches by index.
+
+From files to a batch: `discovery`, `sources`, `formats` and `split_layout` find the files; `documents` and `records`
+read them; `encoding` and `token_cache` tokenize them, unless they are token `shards`; `streams` joins them; `corpus`
+splits them; `sampling`, `batches` and `loader` draw from them. `stdlib` is the default corpus, `saved` reads the
+folders of ``datasets.save_to_disk``, and `prepare` checks the data of a new run, with `leaks` and `padding`.
+"""
 
 from workbench.datasets.batches import ValidationSet, batch, check_text, heldout, yardstick_of
 from workbench.datasets.corpus import Corpus, open_text

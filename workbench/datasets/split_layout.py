@@ -23,7 +23,7 @@ ANY_SPLIT_WORD = re.compile("|".join(SPLITS))
 DATA_SUFFIX = re.compile(rf"^\.({'|'.join(SPLITS)})$|-\d+-of-\d+$")
 """Suffixes that no source code has: a split, as in ``ptb.train``, or the number of a shard."""
 HELD_OUT_HINT = re.compile(r"(?<![a-z])((val|valid|validation|dev|eval|test)(set|data)|evaluation|h[eo]ld[-_]?out)")
-"""Other names of held-out files. They are too loose to decide a split, so they only get a note."""
+"""Other names of validation files. They are too loose to decide a split, so they only get a note."""
 
 
 class NamedSplits(NamedTuple):

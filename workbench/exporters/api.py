@@ -289,8 +289,12 @@ def export(
         File or folder.
     force : bool
         Replace an existing file, or a folder of the same format.
-    snapshot, recompute, trust
-        For a model: see `workbench.load_weights`.
+    snapshot : int, optional
+        For a model: number of a checkpoint; by default the weights after the last merge.
+    recompute : bool
+        For a model: replay the tape to get its weights, as `workbench.load_weights` does.
+    trust : bool, function or list of functions
+        With ``recompute``: see `workbench.replay`.
     tokenizer : str, optional
         For ``hf``: ``hf:NAME`` or a ``tokenizer.json``, if the run read token ids and recorded no tokenizer.
 

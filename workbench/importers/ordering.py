@@ -121,10 +121,9 @@ class ReplicaSteps:
     """Steps of one replica in its own order.
 
     ``rows`` are the places of the logged steps in `LogLines`. ``columns`` has their time_ns, step and loss, and the
-    count, tokens and duration_ns of the steps that each stands for; ``notes`` say what was assumed for these. ``lives``
-    holds
-    the incarnation of each, from 0: a smaller step number than before begins another. Each of ``evals`` has
-    the number of rows before it.
+    count, tokens and duration_ns of the steps that each stands for; ``notes`` say what was assumed for these.
+    ``incarnations`` holds the incarnation of each, from 0: a smaller step number than before begins another. Each of
+    ``evals`` has the number of rows before it.
     """
 
     name: str
@@ -157,7 +156,7 @@ class ReplicaSteps:
             self.notes += amounts.notes
 
     def add(self, rows: np.ndarray[Any, Any], incarnations: int) -> None:
-        """Add steps of its last incarnation, or of the ``lives``-th after it."""
+        """Add steps of its last incarnation, or of the one that comes ``incarnations`` after it."""
         incarnation = (self.incarnations[-1] if self.incarnations else 0) + incarnations
         self.rows.frombytes(rows.astype(np.int64).tobytes())
         self.incarnations.extend([incarnation] * len(rows))

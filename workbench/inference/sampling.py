@@ -44,12 +44,14 @@ def sample(
     prompt : str
         An empty one starts a new document.
     max_new_tokens : int
-        Sampling also stops at the end-of-document token, and wherever the published model stops that was fine-tuned.
+        Most tokens to sample. Sampling also stops at the end-of-document token, and at the stop tokens of the published
+        model that was fine-tuned.
     temperature : float
         0 is greedy decoding.
     top_k : int
         Number of most probable tokens to draw from; 0 for all.
     seed : int
+        Seed of the draws.
     snapshot : int, optional
         Number of a checkpoint; by default the weights after the last merge.
     tokenizer : str, optional

@@ -1,5 +1,8 @@
 """Event tape: journal, recorder, store and the xarray accessor ``.wb``.
 
+A run appends records to the `journal`; the `recorder` turns them into the tables of `schema` in the `store`; `reader`
+opens those, and `accessor` navigates them. `run_folder` has the layout of a run on disk.
+
 Names load their module at first use, so a process that only appends to a journal loads no store.
 """
 

@@ -107,7 +107,13 @@ class TapeAccessor:
         return selected
 
     def reasons(self, dataset: xr.Dataset | xr.DataArray | None = None) -> np.ndarray[Any, Any]:
-        """Return reasons as texts: of all events, or for the codes in ``dataset`` (its ``reason`` if it has one)."""
+        """Return the texts for codes of reasons.
+
+        Parameters
+        ----------
+        dataset : xarray.Dataset or xarray.DataArray, optional
+            Codes of any shape, or a table with the variable ``reason``. By default those of all events, (event,).
+        """
         codes = self._tree["events"].dataset["reason"] if dataset is None else dataset
         if isinstance(codes, xr.Dataset):
             codes = codes["reason"]
@@ -149,7 +155,13 @@ class TapeAccessor:
         return to_records.inputs(self._tree)
 
     def kept(self, make: Callable[[xr.DataTree], Any]) -> Any:
-        """Return the cached result of a function of the tree, such as an index that many questions share."""
+        """Return the cached result of a function of the tree, such as an index that many questions share.
+
+        Parameters
+        ----------
+        make : callable
+            Called once with the tree; it is also the key of the cache.
+        """
         if make not in self._kept:
             self._kept[make] = make(self._tree)
         return self._kept[make]

@@ -67,7 +67,7 @@ class CapturedPayload(NamedTuple):
     """A contribution as it leaves the learner: payload of the codec, its xxh3-64 and its bytes.
 
     ``sound`` says whether the learner's own values are finite; a fault may have changed the encoded ones. ``error`` is
-    the codec's (`workbench.algorithms.custom_codecs.Coded`).
+    the codec's (`workbench.algorithms.custom_codecs.EncodedContribution`).
     """
 
     payload: Any
@@ -302,7 +302,7 @@ class LearnerArithmetic:
     def poison(self, p: int, poison: Corruption, part: int = WEIGHTS) -> None:
         """Let a numeric fault act on the learner itself, in fragment p; its host copy stays as it was published.
 
-        ``part`` says on what: WEIGHTS, MOMENTS, or the GRADIENT or the RESULT of the next step.
+        ``part`` says on what: WEIGHTS, OPT_STATE, or the GRADIENT or the RESULT of the next step.
         """
         layout = self._layouts[p]
         if part == GRADIENT:

@@ -127,7 +127,7 @@ class MultiHostProgram(TrainingProgram):
         self.step = self._together
 
     def _together(self, parameters: Parameters, state: Any, batch: Any, rate: np.float32) -> Any:
-        """Make a step on all hosts (`workbench.training.step.Step`)."""
+        """Make a step on all hosts (`workbench.training.step.TrainStep.step`)."""
         part, moments = self._part, jax.tree.leaves(state)
         new = StepInputs(
             {name: np.asarray(value) for name, value in parameters.items() if value is not part.parameters.get(name)},

@@ -1,4 +1,4 @@
-"""Live page: vitals, grid of learners, controls, loss, lanes of the last seconds, events."""
+"""Live page: metrics, grid of learners, controls, loss, lanes of the last seconds, events."""
 
 from __future__ import annotations
 

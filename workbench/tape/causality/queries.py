@@ -66,7 +66,13 @@ def _build(tree: xr.DataTree) -> CausalIndex:
 
 
 def past(tree: xr.DataTree, event: int) -> EventSet:
-    """Return the events that happened before an event: a prefix of every process."""
+    """Return the events that happened before an event: a prefix of every process.
+
+    Parameters
+    ----------
+    event : int
+        Index in /events.
+    """
     index = index_of(tree)
     event = index.checked(event)
     stops = index.past(event)
@@ -74,14 +80,26 @@ def past(tree: xr.DataTree, event: int) -> EventSet:
 
 
 def future(tree: xr.DataTree, event: int) -> EventSet:
-    """Return the events that an event happened before: a suffix of every process."""
+    """Return the events that an event happened before: a suffix of every process.
+
+    Parameters
+    ----------
+    event : int
+        Index in /events.
+    """
     index = index_of(tree)
     event = index.checked(event)
     return index.event_set(f"future of event {event}", index.future(event), index.lengths)
 
 
 def concurrent(tree: xr.DataTree, event: int) -> EventSet:
-    """Return the events that happened neither before nor after an event; none is of its own process."""
+    """Return the events that happened neither before nor after an event; none is of its own process.
+
+    Parameters
+    ----------
+    event : int
+        Index in /events.
+    """
     index = index_of(tree)
     event = index.checked(event)
     starts, stops = index.past(event), index.future(event)
@@ -90,8 +108,14 @@ def concurrent(tree: xr.DataTree, event: int) -> EventSet:
 
 
 def before(tree: xr.DataTree, a: int, b: int) -> bool:
-    """Return whether event a happened before event b. If neither happened before the other, they are concurrent, or the
-    same.
+    """Return whether event a happened before event b.
+
+    If neither happened before the other, they are concurrent, or the same.
+
+    Parameters
+    ----------
+    a, b : int
+        Indices in /events.
     """
     index = index_of(tree)
     return index.before(index.checked(a), index.checked(b))
@@ -130,6 +154,11 @@ def cut(tree: xr.DataTree, event: int | None = None, time_ns: int | None = None)
 def direct_causes(tree: xr.DataTree, event: int) -> list[CausalLink]:
     """Return the direct causes of an event.
 
+    Parameters
+    ----------
+    event : int
+        Index in /events.
+
     Returns
     -------
     list of CausalLink
@@ -141,7 +170,13 @@ def direct_causes(tree: xr.DataTree, event: int) -> list[CausalLink]:
 
 
 def direct_effects(tree: xr.DataTree, event: int) -> list[CausalLink]:
-    """Return the direct effects of an event: those that have it among their `direct_causes`."""
+    """Return the direct effects of an event: those that have it among their `direct_causes`.
+
+    Parameters
+    ----------
+    event : int
+        Index in /events.
+    """
     index = index_of(tree)
     return index.direct_effects(index.checked(event))
 
@@ -151,7 +186,8 @@ def arrows(tree: xr.DataTree, event: int, depth: int = 1, most: int = ARROWS_MAX
 
     Parameters
     ----------
-    tree : xarray.DataTree
+    event : int
+        Index in /events.
     depth : int
         1: only direct causes and effects of the event; 2: also those of these; …
     most : int
@@ -168,6 +204,11 @@ def arrows(tree: xr.DataTree, event: int, depth: int = 1, most: int = ARROWS_MAX
 
 def path(tree: xr.DataTree, a: int, b: int) -> Chain:
     """Return one causal chain from event a to event b.
+
+    Parameters
+    ----------
+    a, b : int
+        Indices in /events.
 
     Raises
     ------

@@ -203,7 +203,6 @@ def at(tree: xr.DataTree, event: int | None = None, time_s: float | None = None)
 
     Parameters
     ----------
-    tree : xarray.DataTree
     event : int, optional
         Index in /events; negative counts from the end.
     time_s : float, optional
