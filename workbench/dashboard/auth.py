@@ -77,12 +77,12 @@ class LastServerState:
     """
 
     def __init__(self, folders: Sequence[Path]) -> None:
-        self._kept, self._key = (
-            BoundedCache("served.json", SERVED_MAX),
-            os.pathsep.join(str(folder.resolve()) for folder in folders),
-        )
+        self._kept = BoundedCache("served.json", SERVED_MAX)
+        self._key = os.pathsep.join(str(folder.resolve()) for folder in folders)
         last = dict(self._kept.get(self._key) or {})
-        self.view, self.control, self.port = last.get("view", ""), last.get("control", ""), int(last.get("port", 0))
+        self.view = last.get("view", "")
+        self.control = last.get("control", "")
+        self.port = int(last.get("port", 0))
 
     def keep(self, access: Access, port: int) -> None:
         self._kept.put(self._key, {"view": access.view, "control": access.control, "port": port})

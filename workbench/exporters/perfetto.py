@@ -179,7 +179,8 @@ def contributions(tape: xr.DataTree, merges: list[tuple[int, int]]) -> Iterator[
     rows = rows_of(tape["contributions"].dataset, "contribution", ("learner", "captured_ns", "merge", *names))
     for row, (learner, captured, merge, *values) in enumerate(rows):
         fields = dict(zip(names, values, strict=True))
-        captured, process = captured if captured >= 0 else fields["arrival_ns"], process_of(learner)
+        captured = captured if captured >= 0 else fields["arrival_ns"]
+        process = process_of(learner)
         if captured < 0:
             continue
         fields |= {"fate": FATES[fields["fate"]], "reason": words[fields["reason"]]}

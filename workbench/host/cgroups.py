@@ -55,7 +55,8 @@ def _groups(controller: str) -> Iterator[Path]:
         for line in MEMBERSHIP.read_text(encoding="utf-8", errors="replace").splitlines():
             _, controllers, path = line.split(":", 2)
             if not controllers or controller in controllers.split(","):
-                top, group = MOUNT / controller if controllers else MOUNT, Path(path.lstrip("/"))
+                top = MOUNT / controller if controllers else MOUNT
+                group = Path(path.lstrip("/"))
                 yield from (top / folder for folder in (group, *group.parents))
 
 

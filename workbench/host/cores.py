@@ -58,7 +58,8 @@ def _one_list(words: str) -> tuple[int, ...]:
     cores: set[int] = set()
     for word in words.split(","):
         first, dash, last = word.partition("-")
-        low, high = int(first), int(last) if dash else int(first)
+        low = int(first)
+        high = int(last) if dash else int(first)
         if not (first + last).isdecimal() or not 0 <= low <= high < CORE_MAX:
             raise ValueError(words)
         cores.update(range(low, high + 1))

@@ -97,7 +97,9 @@ class _RecordBuilder:
 
     def _free_until(self, place: int, time_ns: int) -> int:
         """Return the end of the steps up to a time that are not behind a later sync."""
-        times, most, at = self.programs[place].columns["time_ns"], self.bounds[place][-1], self.done[place]
+        times = self.programs[place].columns["time_ns"]
+        most = self.bounds[place][-1]
+        at = self.done[place]
         return at + int(np.searchsorted(times[at:most], time_ns, "right")) if most > at else at
 
     def _in_turn(self, places: Array, numbers: Array, times: Array, eventful: Array) -> Iterator[Record | StepColumns]:

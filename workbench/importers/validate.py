@@ -128,7 +128,11 @@ class _RowReader:
     """Reader of one file's rows, many at a time; ``numbers`` are the lines that are being read."""
 
     def __init__(self, path: Path, file: int, log_map: LogMap, replica: str, lines: LogLines) -> None:
-        self.path, self.file, self.map, self.replica, self.lines = path, file, log_map, replica, lines
+        self.path = path
+        self.file = file
+        self.map = log_map
+        self.replica = replica
+        self.lines = lines
         self.numbers: Sequence[int] = ()
         self.clock_ns, self.clock_step = 0, NUMBER_MAX
         self.first_date: tuple[str, int] | None = None

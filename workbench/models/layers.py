@@ -236,7 +236,9 @@ class Experts(nnx.Module):
     """
 
     def __init__(self, config: ModelConfig) -> None:
-        self.experts, self.chosen, self.capacity = config.experts, config.chosen, config.capacity
+        self.experts = config.experts
+        self.chosen = config.chosen
+        self.capacity = config.capacity
         self.router = matrix(config.width, config.experts)
         self.gate = stack(config.experts, config.width, config.mlp)
         self.up = stack(config.experts, config.width, config.mlp)

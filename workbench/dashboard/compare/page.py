@@ -163,10 +163,8 @@ class _CompareView:
             return
         if "search" in message:
             address = address_in(str(message["search"]))
-            before, self.at = (
-                self.at,
-                self.at._replace(axis=address.axis if address.axis in AXES else AXES[0], at=address.at),
-            )
+            before = self.at
+            self.at = self.at._replace(axis=address.axis if address.axis in AXES else AXES[0], at=address.at)
             self.browser.place = {}
             self._show(whole=before.axis != self.at.axis)
         elif message.get("theme") in ("light", "dark"):

@@ -122,7 +122,8 @@ def lanes_html(
     summary = html("<b>Lanes</b>: {} of {} learners", len(shown), len(learners))
     pinned = ", ".join(f"L{m}" for m in choice.pinned if m in shown)
     sorted_by = html('<p class="quiet">{}</p>', late) if late and choice.order else ""
-    note, state = html(", {} pinned", pinned) if pinned else "", " open" if unfolded else ""
+    note = html(", {} pinned", pinned) if pinned else ""
+    state = " open" if unfolded else ""
     note += html(' <span class="quiet small">· {}</span>', colours) if colours else ""
     return html(
         '<details class="lanes"{state}><summary>{summary}</summary><div class="dos">{buttons}</div>{order}'

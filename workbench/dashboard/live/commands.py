@@ -367,7 +367,8 @@ def fault(kind: str, learner: int, **values: Any) -> ControlCommand:
     table = {"kind": kind, "learner": learner, **values}
     injected = fault_of(table, kind, learner + 1, now=True)
     effect = _of_fault(kind, learner, for_good=kind in ENDING_KINDS and not injected.for_ns)
-    what, numbers = f"{kind} L{learner}" if learner >= 0 else kind.replace("_", " "), _numbers(injected)
+    what = f"{kind} L{learner}" if learner >= 0 else kind.replace("_", " ")
+    numbers = _numbers(injected)
     made = ControlCommand(f"{what} ({numbers})" if numbers else what, {"verb": "fault", "fault": table}, effect)
     made.inverse = partial(heal, learner) if made.lasts else None
     return made

@@ -34,7 +34,9 @@ class SettingsForm:
     def __init__(
         self, settings: dict[str, Any], send: Callable[[ControlCommand], None], config: Mapping[str, Any] | None = None
     ) -> None:
-        self._send, self._in_force, self._all = send, dict(settings), {**(config or {}), **settings}
+        self._send = send
+        self._in_force = dict(settings)
+        self._all = {**(config or {}), **settings}
         order = [key for key in FIRST if key in settings] + [key for key in settings if key not in FIRST]
         texts = {key: text_of(settings[key]) for key in order}
         made = [field_of(key, texts[key], folded=key not in FIRST) for key in order]

@@ -159,7 +159,8 @@ class LossFigure:
         self._fill()
 
     def _show_mean(self) -> None:
-        self._mean.visible, self._raw.glyph.line_alpha = self._smooth > 0, FAINT if self._smooth else 1.0
+        self._mean.visible = self._smooth > 0
+        self._raw.glyph.line_alpha = FAINT if self._smooth else 1.0
 
     def mark(self, spans: Sequence[Span], now_s: float) -> None:
         """Show faults as bands, and changes of settings as dashed lines; the newest have names."""

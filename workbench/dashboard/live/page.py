@@ -98,7 +98,9 @@ class LiveView:
 
     def __init__(self, session: Session, watcher: RunWatcher) -> None:
         self.session, self.watcher = session, watcher
-        self.header, self.banner, self.vitals = style.pane(""), style.pane("", visible=False), style.pane("")
+        self.header = style.pane("")
+        self.banner = style.pane("", visible=False)
+        self.vitals = style.pane("")
         self.warnings = style.pane("", visible=False)
         self.grid = LearnerGrid()
         self.grid.heard = self.clicked
@@ -321,7 +323,8 @@ class LiveView:
         self.warnings.param.update(object=join(warnings), visible=bool(warnings))
 
     def _list(self) -> None:
-        watcher, merges = self.watcher, self.watcher.merges if self.with_merges.value else ()
+        watcher = self.watcher
+        merges = self.watcher.merges if self.with_merges.value else ()
         newest = sorted([*watcher.events, *merges], key=lambda record: -record.time_ns)[:EVENTS_KEPT]
         if (newest, watcher.began_s) != self._listed:
             self._listed = newest, watcher.began_s

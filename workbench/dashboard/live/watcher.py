@@ -120,7 +120,9 @@ class RunWatcher:
         self.merges: deque[Record] = deque(maxlen=EVENTS_KEPT)
         self.heard = self.missed = self.tape_reads = 0
         self.tokens: TokenCounts | None = None
-        self.course, self.spans, self.commands = LossHistory(), ActivitySpans(), CommandHistory()
+        self.course = LossHistory()
+        self.spans = ActivitySpans()
+        self.commands = CommandHistory()
         self.settings: dict[str, Any] = settings_book_of(self.config).in_force()
         self.stormer = StormThread(Storm(self.config.learners, self.config.seed), self._inject, lambda: self.going)
         self.alerts: list[Alert] = []

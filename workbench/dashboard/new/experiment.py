@@ -82,7 +82,8 @@ class Experiment(NamedTuple):
 
     def ignored(self) -> dict[str, str]:
         """Return the shown, changed or swept settings that have no effect in any run, with the reasons."""
-        keys, clock = {*FIRST, *self.changed, *self.varied}, "virtual" if self.is_sweep else "real"
+        keys = {*FIRST, *self.changed, *self.varied}
+        clock = "virtual" if self.is_sweep else "real"
         first, *others = (without_effect(keys, flatten(config), clock) for config in self.configs())
         return {key: reason for key, reason in first.items() if all(key in notes for notes in others)}
 

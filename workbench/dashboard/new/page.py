@@ -173,7 +173,9 @@ class _NewExperimentView:
 
     def _take(self, message: dict[str, Any]) -> None:
         """Receive a part of a file; after the last one, put its path into the form if it is text."""
-        name, at, size = str(message.get("name", "")), int(message.get("at", 0)), int(message.get("size", 0))
+        name = str(message.get("name", ""))
+        at = int(message.get("at", 0))
+        size = int(message.get("size", 0))
         try:
             data = base64.b64decode(str(message.get("data", "")), validate=True)
             path = self.session.site.take_corpus(name, at, data)

@@ -140,7 +140,9 @@ def _at_cursor(recording: Recording, at: PageAddress) -> str:
 
 
 def code(recording: Recording, at: PageAddress) -> str:
-    held, time_s, figure = at.event if at.held < 0 else at.held, recording.time_s[at.event], at.figure or "loss"
+    held = at.event if at.held < 0 else at.held
+    time_s = recording.time_s[at.event]
+    figure = at.figure or "loss"
     merge = recording.merge_of(held)
     can_tell_why = merge >= 0 and "why" not in recording.tape.wb.untold
     more = ', x="time_s"' if figure == "loss" else ""

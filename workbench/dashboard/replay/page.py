@@ -129,7 +129,10 @@ class ReplayView:
     """
 
     def __init__(self, session: Session, recording: Recording, going: bool, theme: str) -> None:
-        self.session, self.recording, self._host, self.going = session, recording, session.host, going
+        self.session = session
+        self.recording = recording
+        self._host = session.host
+        self.going = going
         self.moved: Callable[[], None] = lambda: None
         self._opening = recording.count - 1 if going else telling_event(recording)
         self.at = self._checked(session.address)
@@ -143,7 +146,9 @@ class ReplayView:
         self._seen: EventDetails | None = None
         self._counting = False
         self.panes, self.result = Panes(), ResultPanel(session, recording, going)
-        self.vitals, self.inspector, self._chosen = style.pane(""), style.pane(""), style.pane(NOTHING)
+        self.vitals = style.pane("")
+        self.inspector = style.pane("")
+        self._chosen = style.pane(NOTHING)
         self._note, self._lane_box = style.pane("", visible=False), style.pane("")
         self.grid = LearnerGrid(chosen=at.learner)
         self.grid.heard = lambda message: self.choose(message.get("choose", -1))

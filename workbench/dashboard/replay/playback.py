@@ -159,7 +159,8 @@ class PlaybackControls:
         for by in STEPS:
             none = by in numbers and not numbers[by]
             for forward in (False, True):
-                name, press = f"{by} ▸" if forward else f"◂ {by}", partial(self._step, by, forward)
+                name = f"{by} ▸" if forward else f"◂ {by}"
+                press = partial(self._step, by, forward)
                 buttons.append(style.button(name, press, margin=2, disabled=none))
                 buttons[-1].stylesheets += [NARROW]
         row = pn.FlexBox(

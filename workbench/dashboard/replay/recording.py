@@ -168,7 +168,7 @@ class Recording:
         if by == "event" or (by == "lane" and learner < 0):
             return min(max(event + (1 if forward else -1), 0), self.count - 1)
         places = self._lane(process_of(learner)) if by == "lane" else self._places[by]
-        at = int(np.searchsorted(places, event, "right" if forward else "left")) - (0 if forward else 1)
+        at = int(np.searchsorted(places, event, "right") if forward else np.searchsorted(places, event, "left") - 1)
         return int(places[at]) if 0 <= at < len(places) else event
 
     def _lane(self, process: int) -> Ints:

@@ -118,7 +118,7 @@ class PatternSearch:
 
     def step(self, event: int, *, forward: bool) -> None:
         firsts = self._firsts()
-        at = int(np.searchsorted(firsts, event, "right" if forward else "left")) - (0 if forward else 1)
+        at = int(np.searchsorted(firsts, event, "right") if forward else np.searchsorted(firsts, event, "left") - 1)
         if 0 <= at < len(firsts):
             self._move(event=int(firsts[at]))
 
@@ -139,7 +139,8 @@ class PatternSearch:
             return html("{} <span>is nowhere on this tape</span> {}", head, close)
         ways = style.do("match", "◂ match", "previous match", how="previous")
         ways += style.do("match", "match ▸", "next match", how="next")
-        place, parts = f"{count:,} {'match' if count == 1 else 'matches'}", ""
+        place = f"{count:,} {'match' if count == 1 else 'matches'}"
+        parts = ""
         rows, at = np.nonzero(events == self._event)
         if len(rows):  # the cursor stands in a match: its events have buttons
             row = int(rows[at.argmin()])

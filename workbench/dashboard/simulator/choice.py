@@ -246,7 +246,9 @@ def codes(choice: SimulatorInputs, case: PlanningCase, learners: int) -> dict[st
         name: getattr(case.cluster, name) for name in names if getattr(case.cluster, name) != getattr(usual, name)
     }
     numbers |= {"repair": choice.repair.strip()} if case.cluster.repair != usual.repair else {}
-    preset, way, tape = choice.preset != "paper", case.method != "decoupled", f"runs/cluster-{learners}"
+    preset = choice.preset != "paper"
+    way = case.method != "decoupled"
+    tape = f"runs/cluster-{learners}"
 
     flags = ["--preset", choice.preset] if preset else []
     for name, value in numbers.items():
@@ -347,10 +349,8 @@ def numbers_html(case: PlanningCase) -> str:
     for number in case.cluster.numbers():
         value, unit = str(number.value), ""
         if isinstance(number.value, int | float):
-            value, unit = (
-                f"{number.value:,g}" if number.value < 1e6 else f"{number.value:,.0f}",
-                "" if number.unit == "1" else number.unit,
-            )
+            value = f"{number.value:,g}" if number.value < 1e6 else f"{number.value:,.0f}"
+            unit = "" if number.unit == "1" else number.unit
         if number.name != "learners":
             rows.append((number.about, table_cell(value), unit, number.source))
     return style.region("the numbers", data_table((), rows), "scrolled")

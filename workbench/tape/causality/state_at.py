@@ -182,7 +182,9 @@ def _merged_versions(tree: xr.DataTree) -> Merged:
     versions = merges["version"].values[merge[inside]]
     learners, fragments = rows["learner"].values[inside], rows["fragment"].values[inside]
     order = np.lexsort((versions, fragments, learners))
-    learners, fragments, versions = learners[order], fragments[order], versions[order].astype(np.int64)
+    learners = learners[order]
+    fragments = fragments[order]
+    versions = versions[order].astype(np.int64)
     firsts = np.flatnonzero(np.r_[True, (np.diff(learners) != 0) | (np.diff(fragments) != 0)][: len(order)])
     keys = zip(learners[firsts].tolist(), fragments[firsts].tolist(), strict=True)
     return dict(zip(keys, np.split(versions, firsts[1:]), strict=True)) if len(order) else {}

@@ -238,7 +238,9 @@ class _FoldCycles:
     """
 
     def __init__(self, movements: LedgerTables, fragments: int) -> None:
-        self.movements, self.fragments, self.steps = movements, fragments, _StepIndex(movements)
+        self.movements = movements
+        self.fragments = fragments
+        self.steps = _StepIndex(movements)
         events, folds = movements.events, movements.of(Kind.UPDATE_FOLDED)
         learner, fragment = events["process"][folds].astype(np.int64) - FIRST_LEARNER, events["fragment"][folds]
         if not len(folds) or learner.min() < 0 or not 0 <= fragment.min() <= fragment.max() < fragments:
@@ -252,7 +254,9 @@ class _FoldCycles:
         total = self.steps.total_after(learner, step, self.event)
         end = np.where(corrected, self.steps.total_after(learner, reference, self.event), total)
         start = np.where(np.diff(self.book, prepend=-1) == 0, np.r_[0, end[:-1]], 0)
-        self.start, self.end, self.merged = np.r_[start, 0], np.r_[end, 0], np.zeros(len(end) + 1, np.int64)
+        self.start = np.r_[start, 0]
+        self.end = np.r_[end, 0]
+        self.merged = np.zeros(len(end) + 1, np.int64)
         self.alpha = np.r_[np.where(corrected, 0.0, value), 0.0]
         self.ordinary = np.r_[(base >= 0) & (end > start) & (tokens == total - start), False]
         self._only_of_whole_processes()
@@ -281,7 +285,9 @@ class _FoldCycles:
 
     def _only_with_one_contribution(self) -> None:
         """Leave those ordinary in which one contribution was merged; all that were captured begin at the last fold."""
-        rows, merges, events = self.movements.contributions, self.movements.merges, self.movements.events
+        rows = self.movements.contributions
+        merges = self.movements.merges
+        events = self.movements.events
         mine = np.flatnonzero((rows["fate"] == MERGED) & (rows["merge"] >= 0))
         merge = rows["merge"][mine]
         if (np.bincount(merge, rows["c_tokens"][mine], len(merges)) != events["tokens"][merges]).any():
@@ -309,7 +315,9 @@ class _FoldCycles:
 
     def outside(self, learners: int) -> Iterator[tuple[int, Record]]:
         """Yield what the ledger has to see one by one: all but steps and what lies in ordinary cycles."""
-        movements, events, merges = self.movements, self.movements.events, self.movements.merges
+        movements = self.movements
+        events = self.movements.events
+        merges = self.movements.merges
         moving = np.zeros(len(events["kind"]), bool)
         apart = {Kind.STEP_ENDED, Kind.GRACE_ENDED, Kind.MERGED, *OF_CYCLE["peer"], *OF_CYCLE["process"]}
         moving[movements.of(*(MOVES.keys() - apart))] = True

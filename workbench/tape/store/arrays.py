@@ -209,7 +209,9 @@ class TableBuffer:
         shape, chunks = [self.rows], [self.chunk]
         names = [self.group.dim]
         if variable.axis:
-            shape, chunks, names = [*shape, self.width], [*chunks, self.chunk_width], [*names, variable.axis]
+            shape = [*shape, self.width]
+            chunks = [*chunks, self.chunk_width]
+            names = [*names, variable.axis]
         return array_metadata(variable, shape, chunks, names, words)
 
 

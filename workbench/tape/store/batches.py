@@ -172,7 +172,8 @@ class ColumnarRecords:
         parts, count, size = list[bytes](), 0, 0
         for part in self.parts:
             parts.append(part.encoded() if isinstance(part, StepColumns) else encode(part))
-            count, size = count + (len(part) if isinstance(part, StepColumns) else 1), size + len(parts[-1])
+            count += len(part) if isinstance(part, StepColumns) else 1
+            size += len(parts[-1])
             if size >= FRAME_BYTES:
                 yield b"\xdd" + count.to_bytes(4, "big") + b"".join(parts)
                 parts, count, size = [], 0, 0

@@ -212,10 +212,8 @@ class TapeTables:
         self.tables = {name: TableBuffer(group) for name, group in GROUPS.items()}
         if arrays is not None:
             self._load(arrays)
-        rounds, incarnations = (
-            RoundRows(self.tables["contributions"], self.tables["merges"]),
-            self.tables["incarnations"],
-        )
+        rounds = RoundRows(self.tables["contributions"], self.tables["merges"])
+        incarnations = self.tables["incarnations"]
         self._incarnations = IncarnationRows(self.tables["processes"], incarnations)
         for process, number in zip(
             incarnations.values("process").tolist(), incarnations.values("number").tolist(), strict=True
