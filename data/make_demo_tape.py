@@ -17,11 +17,24 @@ from workbench.virtual.train import train_virtual
 HERE = Path(__file__).parent
 TAPE = HERE / "demo-tape"
 SETTINGS = {
-    "rounds": 86, "period": 12, "fragments": 4, "quorum": 2, "eval_every": 4, "seed": 7, "grace_gamma": 0.5,
-    "heartbeat_limit_s": 1.5, "virtual.step_s": 0.15, "virtual.delay_s": 0.01, "virtual.merge_s": 0.02,
-    "model.width": 64, "model.mlp": 128, "model.context": 64, "data.source": "workbench_manual",
-    "max_staleness": 0, "early_pull": False,  # the demo explains why learners miss merges
-}  # fmt: skip
+    "rounds": 86,
+    "period": 12,
+    "fragments": 4,
+    "quorum": 2,
+    "eval_every": 4,
+    "seed": 7,
+    "grace_gamma": 0.5,
+    "heartbeat_limit_s": 1.5,
+    "virtual.step_s": 0.15,
+    "virtual.delay_s": 0.01,
+    "virtual.merge_s": 0.02,
+    "model.width": 64,
+    "model.mlp": 128,
+    "model.context": 64,
+    "data.source": "workbench_manual",
+    "max_staleness": 0,
+    "early_pull": False,  # the demo explains why learners miss merges
+}
 KEPT = ("config.toml", "tape")
 
 

@@ -15,10 +15,10 @@ from sklearn.datasets import load_digits  # type: ignore[import-not-found]
 
 def main() -> None:
     """Write the records in the order of scikit-learn, that of the people who wrote the digits."""
-    found = load_digits()
-    grey = np.round(found.data * 255 / 16).astype(np.uint8)
+    digits = load_digits()
+    grey = np.round(digits.data * 255 / 16).astype(np.uint8)
     path = Path(__file__).parents[1] / "workbench" / "datasets" / "digits.bin"
-    np.concatenate([grey, found.target.astype(np.uint8)[:, None]], axis=1).tofile(path)
+    np.concatenate([grey, digits.target.astype(np.uint8)[:, None]], axis=1).tofile(path)
     print(f"{path}: {len(grey):,} digits, {path.stat().st_size:,} bytes")
 
 

@@ -258,12 +258,16 @@ def _table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
 
 def _plus_minus(interval: tuple[float, float, float]) -> str:
     middle, low, _ = interval
-    return "" if middle != middle else f"{middle:.3f}" + (f" ± {middle - low:.3f}" if low == low else "")
+    if math.isnan(middle):
+        return ""
+    return f"{middle:.3f}" if math.isnan(low) else f"{middle:.3f} ± {middle - low:.3f}"
 
 
 def _short(values: Sequence[float]) -> str:
     mean = float(np.mean(values)) if values else math.nan
-    return "" if mean != mean else f"{mean:,.0f}" if mean >= 100 else f"{mean:.3g}"
+    if math.isnan(mean):
+        return ""
+    return f"{mean:,.0f}" if mean >= 100 else f"{mean:.3g}"
 
 
 def dots(rows: Mapping[str, Sequence[tuple[float, float, float]]], heads: Sequence[str], name: str) -> Canvas:

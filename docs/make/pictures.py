@@ -135,8 +135,12 @@ def simulator(page: Any, address: str, runs: Path) -> None:
 
 
 PICTURES: dict[str, Callable[[Any, str, Path], None]] = {
-    "live": live, "new": new, "replay": replay, "what-if": what_if, "simulator": simulator,
-}  # fmt: skip
+    "live": live,
+    "new": new,
+    "replay": replay,
+    "what-if": what_if,
+    "simulator": simulator,
+}
 
 
 def main(names: list[str]) -> int:

@@ -170,7 +170,9 @@ def words(usual: RunConfig, config: RunConfig) -> str:
 
 
 def _word(value: Any) -> str:
-    return ",".join(map(_word, value)) if isinstance(value, tuple) else "none" if value is None else f"{value}".lower()
+    if isinstance(value, tuple):
+        return ",".join(map(_word, value))
+    return f"{value}".lower()
 
 
 def key_of(cell: SweepCell) -> Key:

@@ -9,9 +9,17 @@ from workbench.config.methods import PRESETS
 
 ENDLESS = 10**6
 SMALL = {
-    "rounds": 64, "eval_every": 20, "eval_batches": 1, "inner.batch": 4, "machine.threads": 1,
-    "model.layers": 1, "model.width": 32, "model.heads": 2, "model.kv_heads": 1, "model.mlp": 64,
-}  # fmt: skip
+    "rounds": 64,
+    "eval_every": 20,
+    "eval_batches": 1,
+    "inner.batch": 4,
+    "machine.threads": 1,
+    "model.layers": 1,
+    "model.width": 32,
+    "model.heads": 2,
+    "model.kv_heads": 1,
+    "model.mlp": 64,
+}
 """Settings of a model of which a step takes a millisecond."""
 
 

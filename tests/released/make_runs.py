@@ -21,10 +21,25 @@ from workbench.cli.main import main
 HERE = Path(__file__).parent
 ARCHIVE = HERE / "runs.tar.xz"
 SMALL = {
-    "data.source": "path", "data.path": "counting.bin", "model.layers": 1, "model.width": 8, "model.heads": 2,
-    "model.kv_heads": 1, "model.mlp": 8, "model.context": 8, "inner.batch": 2, "inner.warmup": 5, "inner.rate": 0.01,
-    "learners": 3, "quorum": 2, "period": 4, "fragments": 2, "eval_every": 8, "eval_batches": 1, "machine.threads": 1,
-}  # fmt: skip
+    "data.source": "path",
+    "data.path": "counting.bin",
+    "model.layers": 1,
+    "model.width": 8,
+    "model.heads": 2,
+    "model.kv_heads": 1,
+    "model.mlp": 8,
+    "model.context": 8,
+    "inner.batch": 2,
+    "inner.warmup": 5,
+    "inner.rate": 0.01,
+    "learners": 3,
+    "quorum": 2,
+    "period": 4,
+    "fragments": 2,
+    "eval_every": 8,
+    "eval_batches": 1,
+    "machine.threads": 1,
+}
 KILLS = """
 fault = [
     { kind = "kill", learner = 1, at_s = 1.0, down_s = 0.5 },
@@ -95,9 +110,19 @@ def make() -> None:
 
 
 LEFT_OUT = (
-    "*/logs/*", "*/*.lock", "plain/slots", "plain/snapshots", "live/journal", "live/slots", "live/snapshots",
-    "live/plan.json", "child/journal", "child/snapshots", "kills/snapshots/2", "kills/snapshots/3",
-)  # fmt: skip
+    "*/logs/*",
+    "*/*.lock",
+    "plain/slots",
+    "plain/snapshots",
+    "live/journal",
+    "live/slots",
+    "live/snapshots",
+    "live/plan.json",
+    "child/journal",
+    "child/snapshots",
+    "kills/snapshots/2",
+    "kills/snapshots/3",
+)
 """Files that no test reads."""
 
 

@@ -30,29 +30,63 @@ HERE = Path(__file__).parent
 FILE = HERE / "surface.json"
 PLAIN = (bool, int, float, str, type(None), tuple)
 BESIDE: tuple[dict[str, Any], ...] = (
-    {}, {"data.path": "x"}, {"virtual.trace": "x"}, {"learners": 4096}, {"fragments": 1, "overlap": 0},
-    {"period": 10**6}, {"heartbeat_s": 0.01, "pull_limit_min_s": 0.001}, {"heartbeat_limit_s": 3600.0},
-    {"model.kv_heads": 1}, {"model.heads": 1, "model.kv_heads": 1}, {"model.width": 2048},
+    {},
+    {"data.path": "x"},
+    {"virtual.trace": "x"},
+    {"learners": 4096},
+    {"fragments": 1, "overlap": 0},
+    {"period": 10**6},
+    {"heartbeat_s": 0.01, "pull_limit_min_s": 0.001},
+    {"heartbeat_limit_s": 3600.0},
+    {"model.kv_heads": 1},
+    {"model.heads": 1, "model.kv_heads": 1},
+    {"model.width": 2048},
     {"model.width": 2048, "model.heads": 1024},
-)  # fmt: skip
+)
 """Each setting may have each of its values beside one of these."""
 ALSO = {
-    "lead": [None, 0, 100], "machine.threads": [None, 1, 1024],
+    "lead": [None, 0, 100],
+    "machine.threads": [None, 1, 1024],
     "machine.cores": ["none", "spread", "apart", "0 1 0,1 0-1"],
-    "virtual.slow": [[], [1.0, 1.3]], "guard_nonfinite": [False, True], "guard_cosine": [False, True],
-}  # fmt: skip
+    "virtual.slow": [[], [1.0, 1.3]],
+    "guard_nonfinite": [False, True],
+    "guard_cosine": [False, True],
+}
 """Allowed values of settings that have neither a range nor a list of words."""
 FAULT_VALUES = {
-    "for_s": 1.5, "down_s": 1.5, "start_s": 0.2, "factor": 2.0, "delay_s": 0.1, "jitter_s": 0.01, "share": 0.5,
-    "bytes_per_s": 1e5, "count": 2, "persistent": True, "seed": 7,
-}  # fmt: skip
+    "for_s": 1.5,
+    "down_s": 1.5,
+    "start_s": 0.2,
+    "factor": 2.0,
+    "delay_s": 0.1,
+    "jitter_s": 0.01,
+    "share": 0.5,
+    "bytes_per_s": 1e5,
+    "count": 2,
+    "persistent": True,
+    "seed": 7,
+}
 NEVER_S = 1e6
 SMALL = {
-    "data.source": "path", "data.path": "counting.bin", "model.layers": 1, "model.width": 8, "model.heads": 2,
-    "model.kv_heads": 1, "model.mlp": 8, "model.context": 8, "inner.batch": 2, "period": 2, "fragments": 2,
-    "overlap": 1, "rounds": 6, "eval_every": 4, "eval_batches": 1, "heartbeat_limit_s": 60.0, "virtual.step_s": 0.3,
+    "data.source": "path",
+    "data.path": "counting.bin",
+    "model.layers": 1,
+    "model.width": 8,
+    "model.heads": 2,
+    "model.kv_heads": 1,
+    "model.mlp": 8,
+    "model.context": 8,
+    "inner.batch": 2,
+    "period": 2,
+    "fragments": 2,
+    "overlap": 1,
+    "rounds": 6,
+    "eval_every": 4,
+    "eval_batches": 1,
+    "heartbeat_limit_s": 60.0,
+    "virtual.step_s": 0.3,
     "data.files": "all",
-}  # fmt: skip
+}
 
 
 def missing(old: Any, new: Any, where: str = "") -> list[str]:
@@ -288,8 +322,11 @@ def schema(tape: Any) -> dict[str, Any]:
     for group in tape.subtree:
         variables: dict[str, Any] = {}
         for name, variable in group.dataset.variables.items():
-            codes = zip(np.atleast_1d(variable.attrs.get("flag_values", [])).tolist(),
-                        str(variable.attrs.get("flag_meanings", "")).split(), strict=False)  # fmt: skip
+            codes = zip(
+                np.atleast_1d(variable.attrs.get("flag_values", [])).tolist(),
+                str(variable.attrs.get("flag_meanings", "")).split(),
+                strict=False,
+            )
             variables[str(name)] = {
                 "type": str(variable.dtype),
                 "dimensions": " ".join(map(str, variable.dims)),

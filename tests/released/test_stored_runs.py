@@ -22,7 +22,7 @@ from workbench.replay.machines import rerun_machines
 from workbench.training.environment import fingerprint
 from workbench.virtual.train import resume_virtual
 
-TOLD = json.loads((make_runs.HERE / "told.json").read_text(encoding="utf-8"))
+RELEASED_ANSWERS = json.loads((make_runs.HERE / "told.json").read_text(encoding="utf-8"))
 BITS = ("bit_exact", "final_digest", "first_difference", "difference", "match", "largest_relative_difference")
 """Keys of answers that hang off the environment."""
 CORRECTED = ("eval_batches", "merged_again_s", "merges_missed", "time_s", "reached", "curves")
@@ -71,9 +71,9 @@ def unlike(old: Any, new: Any, bits: bool, where: str = "") -> Iterator[str]:
         yield f"{where}: {old!r} has become {new!r}"
 
 
-@pytest.mark.parametrize("question", TOLD)
+@pytest.mark.parametrize("question", RELEASED_ANSWERS)
 def test_an_answer_is_what_it_was(question: str, among_runs: Path, tmp_path: Path, same_bits: bool) -> None:
-    old = json.loads(json.dumps(TOLD[question]).replace("answer-", f"{tmp_path}/answer-"))
+    old = json.loads(json.dumps(RELEASED_ANSWERS[question]).replace("answer-", f"{tmp_path}/answer-"))
     if question.startswith("replay") and not same_bits:
         del old["code"]  # 1 where bits differ
     words = [str(tmp_path / word) if word.startswith("answer-") else word for word in make_runs.READ[question]]
@@ -97,7 +97,7 @@ def test_a_journal_gives_the_tape_that_was_stored(among_runs: Path, tmp_path: Pa
     assert made.wb.records() == stored.wb.records() and made.wb.inputs() == stored.wb.inputs()
 
 
-def test_a_run_that_was_cut_off_goes_on_from_its_snapshot(among_runs: Path, tmp_path: Path, same_bits: bool) -> None:
+def test_a_run_that_was_cut_off_goes_on_from_its_checkpoint(among_runs: Path, tmp_path: Path, same_bits: bool) -> None:
     run = shutil.copytree("kills", tmp_path / "run")
     shutil.rmtree(run / "tape")
     os.truncate(run / "journal", (run / "journal").stat().st_size * 3 // 4)

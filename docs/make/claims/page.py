@@ -36,7 +36,9 @@ class Estimate(NamedTuple):
         """1 or -1 if the interval excludes 0, else 0; None without an interval."""
         if math.isnan(self.half):
             return None
-        return 0 if abs(self.mean) <= self.half else 1 if self.mean > 0 else -1
+        if abs(self.mean) <= self.half:
+            return 0
+        return 1 if self.mean > 0 else -1
 
     def __format__(self, sign: str) -> str:
         if self.diverged:
@@ -96,7 +98,9 @@ def verdict(estimates: Iterable[Estimate], *, lower: str, undecided: str, higher
     signs = {estimate.sign for estimate in estimates}
     if None in signs or not signs:
         return "no verdict"
-    return lower if signs == {-1} else higher if signs == {1} else undecided
+    if signs == {-1}:
+        return lower
+    return higher if signs == {1} else undecided
 
 
 def claims(study: Study) -> Iterator[list[str]]:

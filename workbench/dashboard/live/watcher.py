@@ -186,8 +186,8 @@ class RunWatcher:
             else:
                 command.answered(answer)
 
-    def _inject(self, strike: StormFault) -> bool:
-        command = fault(strike.kind, strike.learner)
+    def _inject(self, injection: StormFault) -> bool:
+        command = fault(injection.kind, injection.learner)
         command.what = f"storm: {command.what}"
         with self.lock:
             self.commands.add(command)
