@@ -8,7 +8,29 @@ from inspect import Parameter, signature
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 
-from workbench import analysis, display
+from workbench import display
+from workbench.analysis.merge_reasons import why
+from workbench.analysis.merge_round import critical_path
+from workbench.analysis.metrics.availability import merge_availability
+from workbench.analysis.metrics.exchanges import consensus
+from workbench.analysis.metrics.faults import fault_costs
+from workbench.analysis.metrics.geometry import geometry, router_load
+from workbench.analysis.metrics.goodput import goodput, goodput_over_time, uptime
+from workbench.analysis.metrics.ledger import ledger, merged_share, token_fates, token_fates_by_round, tokens_by_reason
+from workbench.analysis.metrics.participation import participation
+from workbench.analysis.metrics.rounds import breakdown, rounds
+from workbench.analysis.metrics.staleness import (
+    behind,
+    effective_period,
+    staleness,
+    staleness_by_learner_and_fragment,
+    staleness_over_time,
+)
+from workbench.analysis.metrics.usefulness import usefulness
+from workbench.analysis.metrics.validation import efficiency, tokens_to, validation_curve
+from workbench.analysis.patterns import find
+from workbench.analysis.run_summary import summary, within
+from workbench.analysis.tables import yardstick
 from workbench.replay import weights
 from workbench.tape.accessor import TapeAccessor, described
 from workbench.tape.causality import queries, state_at
@@ -17,6 +39,8 @@ from workbench.tape.errors import TapeError
 P = ParamSpec("P")
 R = TypeVar("R")
 
+ACCESSORS: dict[str, Callable[..., Any]] = {}
+"""Metrics by name: functions that need only a tape or its tables. `TapeAnalyses` declares them."""
 _INTERNAL = ("records", "inputs", "kept", "words", "arrows")
 """Names that ``dir(tape.wb)`` leaves out."""
 
@@ -47,6 +71,12 @@ def _method(function: Callable[Concatenate[Any, P], R], needs: str = "") -> Call
     return method
 
 
+def _metric(function: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Any, P], R]:
+    """Enter a metric in `ACCESSORS`, and return it as a method."""
+    ACCESSORS[function.__name__] = function
+    return _method(function)
+
+
 def _parameter_text(parameter: Parameter) -> str:
     return parameter.name if parameter.default is parameter.empty else f"{parameter.name}={parameter.default!r}"
 
@@ -68,37 +98,39 @@ class TapeAnalyses(TapeAccessor):
     past = _method(queries.past)
     path = _method(queries.path)
 
-    behind = _method(analysis.behind)
-    breakdown = _method(analysis.breakdown)
-    consensus = _method(analysis.consensus)
-    critical_path = _method(analysis.critical_path, needs="rounds")
-    effective_period = _method(analysis.effective_period)
-    efficiency = _method(analysis.efficiency)
-    fault_costs = _method(analysis.fault_costs)
-    find = _method(analysis.find)
-    geometry = _method(analysis.geometry)
-    goodput = _method(analysis.goodput)
-    goodput_over_time = _method(analysis.goodput_over_time)
-    ledger = _method(analysis.ledger)
-    merge_availability = _method(analysis.merge_availability)
-    merged_share = _method(analysis.merged_share)
-    participation = _method(analysis.participation)
-    rounds = _method(analysis.rounds)
-    router_load = _method(analysis.router_load)
-    staleness = _method(analysis.staleness)
-    staleness_by_learner_and_fragment = _method(analysis.staleness_by_learner_and_fragment)
-    staleness_over_time = _method(analysis.staleness_over_time)
-    summary = _method(analysis.summary)
-    token_fates = _method(analysis.token_fates)
-    token_fates_by_round = _method(analysis.token_fates_by_round)
-    tokens_by_reason = _method(analysis.tokens_by_reason)
-    tokens_to = _method(analysis.tokens_to)
-    uptime = _method(analysis.uptime)
-    usefulness = _method(analysis.usefulness)
-    validation_curve = _method(analysis.validation_curve)
-    why = _method(analysis.why)
-    within = _method(analysis.within)
-    yardstick = _method(analysis.yardstick)
+    critical_path = _method(critical_path, needs="rounds")
+    find = _method(find)
+    tokens_to = _method(tokens_to)
+    why = _method(why)
+    within = _method(within)
+    yardstick = _method(yardstick)
+
+    # The one list of metrics. A line here makes the method, the row of ACCESSORS and the entry in docs/tables.md.
+    behind = _metric(behind)
+    breakdown = _metric(breakdown)
+    consensus = _metric(consensus)
+    effective_period = _metric(effective_period)
+    efficiency = _metric(efficiency)
+    fault_costs = _metric(fault_costs)
+    geometry = _metric(geometry)
+    goodput = _metric(goodput)
+    goodput_over_time = _metric(goodput_over_time)
+    ledger = _metric(ledger)
+    merge_availability = _metric(merge_availability)
+    merged_share = _metric(merged_share)
+    participation = _metric(participation)
+    rounds = _metric(rounds)
+    router_load = _metric(router_load)
+    staleness = _metric(staleness)
+    staleness_by_learner_and_fragment = _metric(staleness_by_learner_and_fragment)
+    staleness_over_time = _metric(staleness_over_time)
+    summary = _metric(summary)
+    token_fates = _metric(token_fates)
+    token_fates_by_round = _metric(token_fates_by_round)
+    tokens_by_reason = _metric(tokens_by_reason)
+    uptime = _metric(uptime)
+    usefulness = _metric(usefulness)
+    validation_curve = _metric(validation_curve)
 
     def explore(self, cursor: int | None = None, out: str | Path | None = None) -> Any:
         """Return the replay scrubber with lanes, curves, "why this merge" and what-if, for a notebook cell.

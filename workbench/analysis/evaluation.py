@@ -67,6 +67,7 @@ def evaluate(
     like : path, optional
         Another run whose validation set is used, to make both comparable; by default the run's own set.
     progress : callable, optional
+        Called as ``progress(done, total, note)`` during the replay.
 
     Returns
     -------
@@ -76,7 +77,7 @@ def evaluate(
     Raises
     ------
     ConfigError
-        There are no such merges, the text is not that of the run, or ``like`` was measured on another text.
+        There are no such merges, the corpus is not that of the run, or ``like`` was measured on another corpus.
     TapeError
         There is no tape of a training run, or its folder cannot be written.
     ReplayDiffers
@@ -218,6 +219,7 @@ def geometry(run: RunLike, progress: Progress | None = None) -> xr.Dataset:
     run : path or xarray.DataTree
         A training run. It is replayed exactly, which takes about as long as its arithmetic.
     progress : callable, optional
+        Called as ``progress(done, total, note)`` during the replay.
 
     Returns
     -------
@@ -233,7 +235,7 @@ def geometry(run: RunLike, progress: Progress | None = None) -> xr.Dataset:
     TapeError
         No tape of a training run, or too many learners and merges for one table.
     ConfigError
-        The data is not that of the run, or a part of its own is not trusted.
+        The data is not that of the run, or a custom part is not trusted.
     ReplayDiffers
         The replay differs from the run.
     """

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import xarray as xr
@@ -36,15 +36,33 @@ from workbench.analysis.tables import NS, Tables, TableSource, or_none, tables_o
 from workbench.faults.plan import plan_clock
 from workbench.protocol.syncer.admission import EARLIER_REMEDIES, cause_of, remedy_of
 
-PARTS: dict[str, Callable[..., dict[str, Any]]] = {
-    "ledger": ledger.report,
-    "participation": participation.report,
-    "staleness": staleness.report,
-    "goodput": goodput.report,
-    "rounds": rounds.report,
-    "validation": validation.report,
+
+class MetricReport(NamedTuple):
+    """A table of ``workbench inspect``.
+
+    Attributes
+    ----------
+    report : callable
+        Returns the report of a tape, or of its tables.
+    rows : str
+        Method of ``tape.wb`` with the rows behind the report.
+    needs : str
+        Method that an imported tape must support for the report (``tape.wb.untold``); by default ``rows``.
+    """
+
+    report: Callable[..., dict[str, Any]]
+    rows: str
+    needs: str = ""
+
+
+METRIC_REPORTS = {
+    "ledger": MetricReport(ledger.report, rows="token_fates_by_round"),
+    "participation": MetricReport(participation.report, rows="participation"),
+    "staleness": MetricReport(staleness.report, rows="staleness", needs="behind"),
+    "goodput": MetricReport(goodput.report, rows="goodput"),
+    "rounds": MetricReport(rounds.report, rows="rounds"),
+    "validation": MetricReport(validation.report, rows="validation_curve"),
 }
-"""Report of each metric; it takes a tape, or tables."""
 _COLUMNS = (
     *(("events", name) for name in (
         "kind", "process", "peer", "time_ns", "round", "fragment", "version", "base_version", "step", "global_step",
@@ -67,7 +85,7 @@ def overview(source: TableSource, *, written: bool = False) -> dict[str, Any]:
     """
     tables = tables_of(source)
     tables.read(*_COLUMNS)
-    parts = {name: report(source) for name, report in PARTS.items()}
+    parts = {name: metric.report(source) for name, metric in METRIC_REPORTS.items()}
     lost = incidents.quorums_lost(tables)
     run = facts(source, written=written)
     clock = plan_clock(run["faults_planned"], run["clock"])
@@ -190,17 +208,10 @@ def imported(source: xr.DataTree) -> dict[str, Any]:
     }
 
 
-REPORTS = {"overview": overview, **PARTS}
-"""Reports by name."""
-ROWS = {
-    "ledger": "token_fates_by_round",
-    "participation": "participation",
-    "staleness": "staleness",
-    "goodput": "goodput",
-    "rounds": "rounds",
-    "validation": "validation_curve",
+REPORTS: dict[str, Callable[..., dict[str, Any]]] = {
+    "overview": overview,
+    **{name: metric.report for name, metric in METRIC_REPORTS.items()},
 }
-"""Accessor with the rows behind each report, a key of `workbench.analysis.ACCESSORS`."""
-NEEDS = {**ROWS, "staleness": "behind"}
-"""Accessor that a report needs: see ``tape.wb.untold``."""
+ROWS = {name: metric.rows for name, metric in METRIC_REPORTS.items()}
+NEEDS = {name: metric.needs or metric.rows for name, metric in METRIC_REPORTS.items()}
 __all__ = ["NEEDS", "REPORTS", "ROWS"]

@@ -181,8 +181,10 @@ def within(source: TableSource, start_s: float, end_s: float) -> xr.Dataset:
 
     Parameters
     ----------
+    source : tape or tables
+        Left out in a call of ``tape.wb``.
     start_s, end_s : float
-        [s from the start of rounds]
+        Start and end of the part [s from the start of rounds]
 
     Returns
     -------

@@ -201,6 +201,7 @@ def to_html(
     ----------
     figures : figure, or mapping of heading to figure
     title : str
+        Of the page.
     theme : str
         Of the page; that of the figures is their own.
     before : str
@@ -232,6 +233,7 @@ def save(figures: FigureLike, path: str | PathLike[str], title: str = "workbench
     figures : figure, layout, or mapping of heading to figure
         An image has the ``width`` and ``height`` of its figures, at 96 pixels per inch.
     path : path
+        Ends in .pdf, .png, .svg or .html.
     title, theme : str
         Of an HTML page (`to_html`); figures keep their own.
 

@@ -31,6 +31,8 @@ def loss_against_costs(
     curves : pandas.DataFrame
         Columns ``scenario``, ``method``, ``seed``, ``time_s``, ``bytes_sent`` and ``val_loss``; all seeds of a method
         have the same times. A bar at the end of a line is the 95 % interval of the mean.
+    width, height, theme : optional
+        Size of a panel [pixels]; ``light`` or ``dark``.
     """
     if missing := [name for name in COLUMNS if name not in curves]:
         raise ConfigError(f"the curves lack the columns {', '.join(missing)}; expected {', '.join(COLUMNS)}")

@@ -291,6 +291,13 @@ def fault_waits(tables: Tables) -> list[dict[str, Any]]:
 def merge_availability(source: TableSource, config: RunConfig | None = None) -> xr.Dataset:
     """Return merge availability, and the gaps longer than the shortest possible bound.
 
+    Parameters
+    ----------
+    source : tape or tables
+        Left out in a call of ``tape.wb``.
+    config : RunConfig, optional
+        Configuration at the start of the run, from which the bound follows; by default the tape's.
+
     Returns
     -------
     xarray.Dataset

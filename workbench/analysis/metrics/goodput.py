@@ -273,6 +273,13 @@ def uptime(source: TableSource) -> xr.DataArray:
 def goodput_over_time(source: TableSource, bins: int = 60) -> xr.Dataset:
     """Return goodput and badput by cause in parts of equal length of the run.
 
+    Parameters
+    ----------
+    source : tape or tables
+        Left out in a call of ``tape.wb``.
+    bins : int
+        Number of parts.
+
     Returns
     -------
     xarray.Dataset

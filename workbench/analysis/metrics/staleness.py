@@ -139,7 +139,15 @@ def staleness(source: TableSource) -> xr.Dataset:
 
 
 def behind(source: TableSource, at: Array | None = None) -> xr.Dataset:
-    """Return how many versions each learner is behind after the given events (all merges by default)."""
+    """Return how many versions each learner is behind after the given events (all merges by default).
+
+    Parameters
+    ----------
+    source : tape or tables
+        Left out in a call of ``tape.wb``.
+    at : array of int, optional
+        (event,): numbers of events on the tape.
+    """
     tables = tables_of(source)
     at, versions_behind = behind_of(tables, at)
     return xr.Dataset(
@@ -153,7 +161,15 @@ def behind(source: TableSource, at: Array | None = None) -> xr.Dataset:
 
 
 def effective_period(source: TableSource, period: int | None = None) -> xr.Dataset:
-    """Return the steps between two folds of one fragment; ``unusual`` marks those below 0.5 x or above 1.5 x H."""
+    """Return the steps between two folds of one fragment; ``unusual`` marks those below 0.5 x or above 1.5 x H.
+
+    Parameters
+    ----------
+    source : tape or tables
+        Left out in a call of ``tape.wb``.
+    period : int, optional
+        H [steps]; by default that of the run.
+    """
     tables = tables_of(source)
     return dataset("fold", periods_of(tables, tables.config.period if period is None else period), {})
 
@@ -179,6 +195,13 @@ def staleness_by_learner_and_fragment(source: TableSource) -> xr.Dataset:
 
 def staleness_over_time(source: TableSource, bins: int = 20) -> xr.Dataset:
     """Return the staleness of merged contributions in parts of equal length of the run.
+
+    Parameters
+    ----------
+    source : tape or tables
+        Left out in a call of ``tape.wb``.
+    bins : int
+        Number of parts.
 
     Returns
     -------

@@ -272,8 +272,10 @@ def tokens_to(source: TableSource, loss: float, of: str = "tokens_processed") ->
 
     Parameters
     ----------
+    source : tape or tables
+        Left out in a call of ``tape.wb``.
     loss : float
-        [nat]
+        Validation loss to reach [nats].
     of : str
         ``tokens_processed``, ``tokens_merged``, ``time_s`` [s], ``merges``, ``rounds`` or ``bytes_sent``.
 
@@ -395,7 +397,7 @@ def efficiency_ratio(
     runs_a, runs_b : run or sequence of runs
         Run folders or open tapes that differ in their seeds.
     loss : float
-        [nat]
+        Validation loss to reach [nats].
     of : str
         See `tokens_to`.
     level : float
