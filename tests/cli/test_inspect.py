@@ -25,6 +25,7 @@ from workbench.tape import JournalWriter, open_tape, read_header, read_journal
 from workbench.tape.run_folder import OUTCOME_FILE
 from workbench.utils.files import write_private
 from workbench.views.incident_text import heading
+from workbench.views.summary_table import availability
 
 Tell = Callable[..., dict[str, Any]]
 
@@ -102,11 +103,11 @@ def test_a_wait_in_which_no_merge_was_due_is_explained_beside_the_availability()
     def lines(quorum: int) -> list[str]:
         return [str(line) for line in tables.waits(report(quorum)) if isinstance(line, Text)]
 
-    assert re.fullmatch(r"100 %, longest wait for a merge \d+ ms", overview.availability(report(2)))
+    assert re.fullmatch(r"100 %, longest wait for a merge \d+ ms", availability(report(2)))
     wait = r"100 %, longest wait for a merge (2\d\.\d s)"
     why = "fewer learners than a quorum could contribute then; a merge was due for at most {} at a stretch"
     asked = why.format(r"(\S+) (ms|s)")
-    waited = re.fullmatch(rf"{wait} \({asked}\)", overview.availability(report(3)))
+    waited = re.fullmatch(rf"{wait} \({asked}\)", availability(report(3)))
     assert waited and float(waited[2]) / (1e3 if waited[3] == "ms" else 1) < 5.0
     assert f"the longest, {waited[1]}: {why.format(f'{waited[2]} {waited[3]}')}" in lines(3)
     assert not any("the longest, " in line for line in lines(2))

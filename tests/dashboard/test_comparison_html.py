@@ -15,7 +15,8 @@ from workbench.dashboard.compare.tables import LinkedRuns, figures_html, setting
 from workbench.dashboard.replay.figures import _group_differences
 from workbench.protocol.records import Kind
 from workbench.tape import open_tape
-from workbench.views.cards import FIGURES, difference_text, verdict
+from workbench.views.cards import verdict
+from workbench.views.summary_table import quantity
 
 
 def linked(*paths: Path) -> Any:
@@ -38,7 +39,7 @@ def linked(*paths: Path) -> Any:
     ],
 )
 def test_a_difference_has_the_digits_of_its_figure(less: float, name: str, expected: str) -> None:
-    assert difference_text(less, FIGURES[name][1]) == expected
+    assert quantity(name).difference_text(less) == expected
 
 
 def verdict_of(linked: Any) -> str:

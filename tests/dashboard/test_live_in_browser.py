@@ -307,7 +307,7 @@ def test_a_run_is_stopped_by_two_clicks_and_its_tape_looked_through(
     page.get_by_role("button", name="stop the run").click()
     page.get_by_role("button", name="really stop it?").click()
     page.locator(".banner", has_text=re.compile(r"stopped by hand after [\d,]+ of [\d,]+ merges")).wait_for()
-    page.locator(".vital", has_text="learners in merges").wait_for()
+    page.locator(".sums .vital", has_text="participation").wait_for()
     assert page.get_by_role("button", name="inject").count() == 0
     tab.cell(LEARNERS, "removed")
     tab.cell(0, "ended")

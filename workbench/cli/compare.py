@@ -14,8 +14,9 @@ from workbench.cli.output import aligned
 from workbench.errors import ConfigError
 from workbench.utils import formatting
 from workbench.utils.files import typed
-from workbench.utils.formatting import difference_text, figure_text
+from workbench.utils.formatting import figure_text
 from workbench.views import tape_text
+from workbench.views.summary_table import comparison_row, quantity
 
 if TYPE_CHECKING:
     from workbench.analysis.compare.comparison import Comparison
@@ -32,20 +33,6 @@ AXES = {
 POINTS_MAX = 12
 VALUE_MAX = 28
 """Most points of the axis, and longest setting [characters], that are shown."""
-FIGURES = {
-    "val_loss_first": ("validation loss, first [{unit}]", ".4f"),
-    "val_loss_last": ("validation loss, last [{unit}]", ".4f"),
-    "accuracy": ("accuracy on validation images [%]", ".1f"),
-    "epochs": ("epochs", ",.3f"),
-    "merged_share": ("share of tokens merged", ".1%"),
-    "goodput": ("goodput", ".1%"),
-    "uptime": ("uptime", ".1%"),
-    "merge_availability": ("merge availability", ".1%"),
-    "participation": ("participation, of the expected", ".1%"),
-    "participation_of_possible": ("participation, of all possible", ".1%"),
-    "time_s": ("training time [s]", ",.2f"),
-}
-"""Figures in words with units, and their format; others are counts."""
 HELD = {
     "tokens": "tokens processed",
     "joint_batch": "global batch [tokens]",
@@ -96,13 +83,7 @@ def shown(comparison: Comparison) -> Iterator[Any]:
     yield ""
     yield from _divergences(comparison, letters)
     yield ""
-    rows = []
-    for name, less in comparison.differences.items():
-        how = format_of(name)
-        first, *others = (figure_text(run[name], how) for run in comparison.figures)
-        differences = (difference_text(value, how) for value in less[1:])
-        apart = (f"{value} ({more})" if more else value for value, more in zip(others, differences, strict=True))
-        rows.append((titled(name, comparison.unit), first, *apart))
+    rows = [comparison_row(comparison, name) for name in comparison.differences]
     yield aligned("at the end (difference to A)", heads, rows)
     yield from _validation_sets(comparison, letters)
     for row in comparison.reached:
@@ -170,15 +151,6 @@ def _divergences(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
         yield Text("times count from the start of training", style="dim")
 
 
-def titled(name: str, unit: str = "nats") -> str:
-    """Return a figure in words, with its unit; ``unit`` is that of losses."""
-    return FIGURES[name][0].format(unit=formatting.short_unit(unit)) if name in FIGURES else tape_text.word(name)
-
-
-def format_of(name: str) -> str:
-    return FIGURES[name][1] if name in FIGURES else ",.0f"
-
-
 def _bracket(axis: str, bracket: Any) -> str:
     return formatting.between(bracket, "{:.2f}".format if axis == "time_s" else formatting.count)
 
@@ -204,7 +176,10 @@ def _groups(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
     names = ["".join(letters[i] for i in row["runs"]) for row in comparison.groups]
     heads = [f">{name} (n = {row['n']})" for name, row in zip(names, comparison.groups, strict=True)]
     rows = [
-        (titled(name, comparison.unit), *(_cell(name, row["figures"][name], row is first) for row in comparison.groups))
+        (
+            quantity(name).title(comparison.unit),
+            *(_cell(name, row["figures"][name], row is first) for row in comparison.groups),
+        )
         for name in comparison.differences
     ]
     title = f"mean over seeds, {first['level']:.0%} t-interval [difference to {names[0]}]"
@@ -228,9 +203,9 @@ def _cell(name: str, stats: dict[str, Any], first: bool) -> str:
 
 
 def _interval(name: str, three: dict[str, Any], sign: str = "") -> str:
-    how = format_of(name)
-    middle = figure_text(three["mean"], sign + how)
-    return middle if three["low"] is None else f"{middle} ± {figure_text(three['high'] - three['mean'], how)}"
+    spec = quantity(name).spec
+    middle = figure_text(three["mean"], sign + spec)
+    return middle if three["low"] is None else f"{middle} ± {figure_text(three['high'] - three['mean'], spec)}"
 
 
 def _losses(comparison: Comparison, letters: list[str]) -> Iterator[Any]:

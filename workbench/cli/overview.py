@@ -8,29 +8,26 @@ from typing import Any
 from rich.text import Text
 
 from workbench.cli.output import REST, aligned, pairs, some, sparkline, table
-from workbench.cli.tables import fates, not_due, of_expected, of_possible, verdict
+from workbench.cli.tables import fates, verdict
 from workbench.config.validate import idle_beside
 from workbench.protocol.divergence import FAILED
-from workbench.utils import formatting
 from workbench.utils.formatting import (
     compact,
     count,
     median_p95_max,
-    milliseconds,
     percent,
-    plain,
     plural,
     seconds,
-    tenths,
 )
 from workbench.views.incident_text import FAULTS_MAX, effect, heading, injected, injected_at, sentences, unstruck
+from workbench.views.summary_table import summary_rows
 from workbench.views.tape_text import label, word
 
 Report = Mapping[str, Any]
 LEARNERS_MAX = 40
 SPARK_MAX = 40
-TOLD = 0.001
-"""Smallest share that the overview mentions; the table of goodput has all."""
+SHOWN_ELSEWHERE = ("merges", "sync_latency")
+"""Rows of the summary that the header and the table of rounds have."""
 ENDS = {"tokens": ", its tokens are spent", "seconds": ", its time is spent", "loss": ", its loss is reached"}
 """Ends of a run with a budget."""
 
@@ -127,68 +124,14 @@ def settings(config: Report) -> str:
 
 
 def vitals(report: Report) -> Iterator[tuple[str, str]]:
-    validation, goodput, part = report["validation"], report["goodput"], report["participation"]
-    losses = validation["curve"]["loss"]
-    if losses:
+    """Yield the summary of a run as labels and lines; the loss has a sparkline."""
+    rows = summary_rows(report)
+    loss_row = rows.pop("val_loss")
+    if losses := report["validation"]["curve"]["loss"]:
         trained = (losses[1:] if len(losses) > 2 else losses)[-SPARK_MAX:]
         spark = sparkline(trained, min(trained), max(trained)) if len(trained) > 1 else ""
-        first = f"{losses[0]:.3f} → " if len(losses) > 1 else ""
-        yield "validation loss", f"{first}{losses[-1]:.3f} {formatting.short_unit(validation['unit'])}  {spark}"
-    if validation["accuracy"] is not None:
-        yield "accuracy", f"{validation['accuracy']:.1f} % of the validation images"
-    if epochs := report.get("epochs"):
-        yield "epochs", f"{epochs:,.0f}" if epochs >= 100 else f"{epochs:.3g}"
-    causes = sorted(((share, cause) for cause, share in goodput["badput"].items() if share), reverse=True)
-    badput = ", ".join(f"{cause} {percent(share)}" for share, cause in causes if share >= TOLD)
-    yield "tokens merged", f"{percent(report['ledger']['shares']['merged'])} of those processed"
-    yield "goodput", f"{percent(goodput['goodput'])}{'; badput: ' if badput else ''}{badput}"
-    yield "uptime", f"{percent(goodput['uptime'])} of the time some learner made progress"
-    ending = report["run"]["state_reason"]
-    if ending in FAILED:
-        yield "merge availability", f"nothing merged after merge {report['run']['merges']:,}: the run {ending}"
-    else:
-        yield "merge availability", availability(report["rounds"])
-    left_out = ", ".join(f"{word(reason)} {number:,}" for reason, number in part["left_out"].items())
-    also = f"; excluded: {left_out}" if left_out else ""
-    yield "participation", f"{of_possible(part)}; {of_expected(part)}{also}"
-    yield "staleness", _staleness(report["staleness"])
-    yield from _exchanges(report["exchanges"])
-
-
-def _exchanges(report: Report) -> Iterator[tuple[str, str]]:
-    """Yield what a topology, a trigger or a work policy did; nothing for a run without."""
-    if report["emulated"]:
-        yield "emulated", "; ".join(report["emulated"])
-    if report["emulated"] or report["declined_rounds"] is not None:
-        yield "sent by learners", formatting.byte_size(report["bytes_sent"], "MB", ",.2f")
-    if report["consensus_distance"] is not None:
-        yield "consensus distance", f"{report['consensus_distance']:.3g} at the end; the loss is the mean model's"
-    if report["declined_rounds"] is not None:
-        yield "trigger", f"declined {plural(report['declined_rounds'], 'round')}"
-    if report["sequences"] and len(set(report["sequences"])) > 1:
-        yield "batch", "{} to {} sequences a step".format(*report["sequences"])
-    if report["steps_cut_off"]:
-        done = f"{percent(report['mean_progress'])} of all steps' work was done by them"
-        yield "deadlines", f"cut off {plural(report['steps_cut_off'], 'step')}; {done}"
-
-
-def _staleness(report: Report) -> str:
-    """Return staleness where it can vary, else how far learners were behind; with drift and lag."""
-    stale = report["all"]
-    behind = f"behind {median_p95_max(report['behind_all'], tenths, '/')} versions"
-    if report["varies"]:
-        behind = f"versions {median_p95_max(stale['versions'], plain, '/')}"
-    return (
-        f"{behind}, local drift {median_p95_max(stale['steps'], between='/')} steps, "
-        f"lag {median_p95_max(stale['lag'], milliseconds, '/')} ms (median/p95/max)"
-    )
-
-
-def availability(rounds: Report) -> str:
-    waits, why = rounds["between_merges_s"], not_due(rounds)
-    longest = f", longest wait for a merge {seconds(waits['max'])}" if waits["count"] else ""
-    late = f"; {seconds(rounds['late_s'])} beyond the bound" if rounds["late_s"] else ""
-    return f"{percent(rounds['merge_availability'])}{longest}{f' ({why})' if why else ''}{late}"
+        yield loss_row.label, f"{loss_row.line}  {spark}"
+    yield from ((row.label, row.line) for key, row in rows.items() if key not in SHOWN_ELSEWHERE)
 
 
 def incidents(report: Report) -> Iterator[Any]:

@@ -22,6 +22,7 @@ from workbench.utils.formatting import (
     tenths,
 )
 from workbench.views import tape_text
+from workbench.views.summary_table import not_due, of_expected, participation_row
 from workbench.views.tape_text import REASONS, label, word
 
 Report = Mapping[str, Any]
@@ -108,7 +109,8 @@ def fates(report: Report, width: int) -> Any:
 
 
 def participation(report: Report, width: int) -> Iterator[Any]:
-    yield Text(f"participation {of_possible(report)}", style="bold")
+    headline = participation_row(report)
+    yield Text(f"{headline.label} {headline.value} {headline.unit}", style="bold")
     yield Text(of_expected(report))
     yield Text(
         "possible: merges x learners; expected: in sync, connected, and under no injected fault from the opening of "
@@ -136,16 +138,6 @@ def participation(report: Report, width: int) -> Iterator[Any]:
         yield _why_not_in(report)
         for reason, remedy in report["remedies"].items():
             yield Text(f"excluded ({word(reason)})? Try {remedy}", style="yellow")
-
-
-def of_possible(report: Report) -> str:
-    counts = f"{report['contributed']:,} of {report['possible']:,}"
-    return f"{percent(report['of_possible'])} of all possible contributions ({counts})"
-
-
-def of_expected(report: Report) -> str:
-    counts = f"{report['included']:,} of {report['expected']:,}"
-    return f"{percent(report['participation'])} of the expected contributions ({counts})"
 
 
 def _participation_over_time(report: Report) -> Any:
@@ -293,8 +285,6 @@ STATES = {
 }
 """States of a round."""
 FAULTS_SHOWN = 20
-UNLIKE = 1.5
-"""A wait is explained if it is at least this many times the longest stretch in which a merge was due."""
 
 
 def rounds(report: Report, width: int) -> Iterator[Any]:
@@ -367,16 +357,6 @@ def waits(report: Report) -> Iterator[Any]:
     hidden = report["gaps_found"] - len(report["gaps"])
     if hidden > 0:
         yield f"not shown: {plural(hidden, 'shorter one')}"
-
-
-def not_due(report: Report) -> str:
-    """Return why the longest wait does not count against availability; "" if it does, or if none was long."""
-    waited = report["between_merges_s"]
-    due_s = max([report["gaps_from_s"], *(row["gap_s"] for row in report["gaps"])])
-    if not waited["count"] or waited["max"] <= UNLIKE * due_s:
-        return ""
-    due = seconds(due_s)
-    return f"fewer learners than a quorum could contribute then; a merge was due for at most {due} at a stretch"
 
 
 POINTS_MAX = 20

@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Any
 from rich.text import Text
 
 from workbench.cli import options, output
-from workbench.cli.compare import format_of, titled
 from workbench.config import from_toml
 from workbench.config.load import parse_sets
 from workbench.errors import ConfigError
 from workbench.utils.files import typed
-from workbench.utils.formatting import figure_text, plural
+from workbench.utils.formatting import plural
 from workbench.utils.progress import reporting
+from workbench.views.summary_table import quantity
 
 if TYPE_CHECKING:
     from workbench.replay.what_if.api import WhatIf
@@ -139,7 +139,7 @@ def shown(answer: WhatIf, run: str) -> Iterator[Any]:
     yield output.pairs(f"what if: {run}", list(_facts(answer)))
     yield Text("times count from the start of training", style="dim")
     heads = ["", ">parent", ">what if", *([">least", ">most"] if answer.seeds > 1 else [])]
-    yield output.aligned("", heads, [[titled(name), *_cells(answer, name)] for name in ROWS])
+    yield output.aligned("", heads, [[quantity(name).title(), *_cells(answer, name)] for name in ROWS])
     if answer.kind == "schedule" and answer.calibration is None:
         yield Text(
             "the parent was recorded, the answer is modelled from the branch on: a part of the differences may be the "
@@ -160,7 +160,7 @@ def shown(answer: WhatIf, run: str) -> Iterator[Any]:
 def _cells(answer: WhatIf, name: str) -> list[str]:
     spread = answer.interval[name] or (None, None, None)
     values = answer.parent[name], *spread[: 3 if answer.seeds > 1 else 1]
-    return [figure_text(value, format_of(name)) for value in values]
+    return [quantity(name).text(value) for value in values]
 
 
 def _facts(answer: WhatIf) -> Iterator[tuple[str, Any]]:

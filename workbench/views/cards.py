@@ -21,27 +21,14 @@ from workbench.config import flatten
 from workbench.config.aliases import usual_name
 from workbench.config.emulation import emulated
 from workbench.utils import formatting
-from workbench.utils.formatting import difference_text, figure_text
 from workbench.views import incident_text, markup
 from workbench.views.palette import GREEN, ORANGE, SKY, VERMILLION
+from workbench.views.summary_table import HEADLINE_KEYS, Quantity, comparison_row, quantity
 
 if TYPE_CHECKING:  # these load JAX
     from workbench.replay.report import ReplayReport
     from workbench.replay.what_if.result import WhatIf
 
-FIGURES = {
-    "val_loss_last": ("validation loss [nats]", ".4f"),
-    "merges": ("merges", ",.0f"),
-    "rounds": ("rounds", ",.0f"),
-    "tokens_processed": ("tokens processed", ",.0f"),
-    "tokens_merged": ("tokens merged", ",.0f"),
-    "merged_share": ("share of tokens merged", ".1%"),
-    "goodput": ("goodput", ".1%"),
-    "uptime": ("uptime", ".1%"),
-    "participation_of_possible": ("participation", ".1%"),
-    "time_s": ("time [s]", ",.2f"),
-}
-"""Numbers by which runs are compared, with title and format."""
 VALUE_MAX = 60
 """Longest text of a setting [characters]."""
 CLASSES = {
@@ -67,8 +54,8 @@ def what_if_card(answer: WhatIf) -> str:
     ]
     intervals = answer.interval
     rows = [
-        (name, figure_text(answer.parent[key], how), _spread(intervals[key], how))
-        for key, (name, how) in FIGURES.items()
+        (quantity(key).title(), quantity(key).text(answer.parent[key]), _spread(intervals[key], quantity(key)))
+        for key in HEADLINE_KEYS
         if key in answer.parent and key in intervals
     ]
     heads = ("", "as it was", "what if")
@@ -77,12 +64,12 @@ def what_if_card(answer: WhatIf) -> str:
     )
 
 
-def _spread(interval: tuple[float, float, float] | None, how: str) -> str:
+def _spread(interval: tuple[float, float, float] | None, compared: Quantity) -> str:
     """Return the median, with the smallest and largest value where seeds differ."""
     if interval is None:
         return "none"
     middle, low, high = interval
-    return figure_text(middle, how) + (f" ({figure_text(low, how)} to {figure_text(high, how)})" if low < high else "")
+    return compared.text(middle) + (f" ({compared.text(low)} to {compared.text(high)})" if low < high else "")
 
 
 def value_text(value: Any) -> str:
@@ -103,7 +90,8 @@ def comparison_card(comparison: Comparison) -> str:
     else:
         parts.append(markup.note("no setting that is known differs"))
     heads = ("at the end (difference to A)", *letters)
-    parts.append(markup.table(heads, _figures(comparison), right=(False, *(True for _ in letters))))
+    rows = [comparison_row(comparison, key) for key in HEADLINE_KEYS if key in comparison.differences]
+    parts.append(markup.table(heads, rows, right=(False, *(True for _ in letters))))
     return markup.card(f"{len(letters)} runs", "compare", parts)
 
 
@@ -124,14 +112,6 @@ def _divergences(comparison: Comparison, letters: list[str]) -> Iterator[tuple[s
     ):
         nothing = why or "nothing that programs read, and no merge, differs"
         yield f"{letter} diverges from A", divergence.text(("A", letter)) if divergence is not None else nothing
-
-
-def _figures(comparison: Comparison) -> Iterator[list[str]]:
-    for name, (title, how) in FIGURES.items():
-        if name in comparison.differences:
-            pairs = zip(comparison.figures, comparison.differences[name], strict=True)
-            cells = [(figure_text(run[name], how), difference_text(less, how)) for run, less in pairs]
-            yield [title, cells[0][0], *(f"{value} ({less})" if less else value for value, less in cells[1:])]
 
 
 def replay_card(report: ReplayReport) -> str:

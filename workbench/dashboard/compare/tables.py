@@ -17,9 +17,10 @@ from workbench.dashboard.replay.recording import Recording
 from workbench.dashboard.session import Session
 from workbench.dashboard.urls import REPLAY
 from workbench.tape.causality.queries import MEANINGS
-from workbench.views.cards import FIGURES, difference_text, figure_text, names_of, value_text
+from workbench.views.cards import names_of, value_text
 from workbench.views.markup import html, join, table_cell, table_row
 from workbench.views.status import then_cells
+from workbench.views.summary_table import HEADLINE_KEYS, quantity
 
 AXES = ("wall", "tokens", "rounds")
 """Axes on which unrelated runs can be compared."""
@@ -132,14 +133,15 @@ def settings_html(linked: LinkedRuns) -> str:
 def figures_html(linked: LinkedRuns) -> str:
     """Return the final numbers, each with its difference to the first run, and intervals over seeds."""
     rows = []
-    for name, (title, form) in FIGURES.items():
-        values = ["–" if run.get(name) is None else figure_text(run[name], form) for run in linked.comparison.figures]
+    for name in HEADLINE_KEYS:
+        compared = quantity(name)
+        values = ["–" if run.get(name) is None else compared.text(run[name]) for run in linked.comparison.figures]
         less = [
-            difference_text(difference, form)
+            compared.difference_text(difference)
             for difference in linked.comparison.differences.get(name, [None] * len(values))
         ]
         changes = ["", *(html("<br><span class='quiet'>{}</span>", text) if text else "" for text in less[1:])]
-        rows.append((title, *map(join, zip(values, changes, strict=True))))
+        rows.append((compared.title(linked.comparison.unit), *map(join, zip(values, changes, strict=True))))
     table = style.table("numbers at the end", ("", *_heads(linked)), rows, "end")
     return html("{}<h2>At the end</h2>{}{}", _intervals(linked), table, _validation_sets(linked))
 

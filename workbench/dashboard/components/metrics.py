@@ -14,6 +14,7 @@ from workbench.tape.causality.run_state import Moment
 from workbench.utils import formatting
 from workbench.views import tape_text
 from workbench.views.status import kept_out, losses, mirror_lag, quorum_of, remaining, state_of, troubled
+from workbench.views.summary_table import quantity
 
 Status = dict[str, Any]
 
@@ -35,10 +36,7 @@ PARTICIPATION = (
 )
 QUORUM = "Learners that count, of all, and how many are needed (quorum K) for a round to close."
 TOKENS = f"Tokens trained per second in the last {WINDOW_S:.0f} s, summed over the learners [1/s]. {WHEN}"
-WAITS = (
-    "Median time of a merge from its first ready learner to the sending of its update. In the grace window it waits "
-    "for more learners than the quorum."
-)
+SYNC_LATENCY, MERGED_SHARE = quantity("sync_latency"), quantity("merged_share")
 LOST_FROM = 0.01
 """Smallest share of lost time for which a learner is named."""
 MERGES = "Merges done, of those that the run will do; each makes one fragment's next version."
@@ -92,7 +90,7 @@ def live_html(status: Status, now: RecentMetrics, config: RunConfig | None = Non
         style.vital("merges", f"{status['merges']:,}", _left(status, now, config), MERGES),
         _cost(pace, status.get("quorum")),
         style.vital(
-            "tokens merged / goodput", f"{merged} / {useful}", without or _lost(status, shares), f"{SHARE} {GOODPUT}"
+            f"{MERGED_SHARE.label} / goodput", f"{merged} / {useful}", without or _lost(status, shares), f"{SHARE} {GOODPUT}"
         ),
         style.vital(
             "alive / connected / merged", f"{alive} / {reachable} / {len(now.contributed)}",
@@ -155,11 +153,11 @@ def _left(status: Status, now: RecentMetrics, config: RunConfig | None) -> str:
 def _cost(pace: Mapping[str, Any] | None, quorum: int | None) -> str:
     """Return the duration of a merge, the grace window's part in it, and how many learners that part brings."""
     if pace is None:
-        return style.vital("sync latency", "–", "no merges yet", WAITS)
+        return style.vital(SYNC_LATENCY.label, "–", "no merges yet", SYNC_LATENCY.help)
     more = pace["learners"] - quorum if quorum else 0.0
     brings = f", for {formatting.plural(round(more, 1), 'more learner')}" if more >= 0.05 else ""
     said = f"grace window {formatting.seconds(pace['grace_s'])} of it{brings}"
-    return style.vital("sync latency", formatting.seconds(pace["total_s"]), said, WAITS)
+    return style.vital(SYNC_LATENCY.label, formatting.seconds(pace["total_s"]), said, SYNC_LATENCY.help)
 
 
 def _lost(status: Status, shares: WindowGoodput) -> str:
@@ -208,6 +206,8 @@ def then_vitals(moment: Moment, tokens: dict[str, float] | None) -> str:
 
 def _share(tokens: dict[str, float] | None) -> str:
     if tokens is None:
-        return style.vital("tokens merged", "…", "counting tokens", COUNTING)
+        return style.vital(MERGED_SHARE.label, "…", "counting tokens", COUNTING)
     processed, merged = tokens.get("tokens_processed", 0.0), tokens.get("tokens_merged", 0.0)
-    return style.vital("tokens merged", f"{merged / processed:.0%}" if processed else "–", "of tokens processed", SHARE)
+    return style.vital(
+        MERGED_SHARE.label, f"{merged / processed:.0%}" if processed else "–", "of tokens processed", SHARE
+    )

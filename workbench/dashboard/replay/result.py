@@ -10,29 +10,24 @@ import numpy as np
 
 from workbench.analysis.metrics.faults import fault_effects
 from workbench.analysis.reports import imported, overview
-from workbench.analysis.run_summary import CUT_OFF, RUNNING
 from workbench.analysis.tables import tables_of
 from workbench.dashboard.components import style
 from workbench.dashboard.components.layouts import Panes
-from workbench.dashboard.components.metrics import WAITS
 from workbench.dashboard.replay.recording import Recording
 from workbench.dashboard.replay.what_if_form import KEYS
 from workbench.dashboard.session import Session
 from workbench.errors import ConfigError
-from workbench.protocol.divergence import DIVERGED, FAILED
+from workbench.protocol.divergence import DIVERGED
 from workbench.tape import TapeError
 from workbench.utils import formatting
 from workbench.views import incident_text, tape_text
 from workbench.views.markup import data_table, html, join, table_cell
+from workbench.views.summary_table import quantity, summary_rows
 
 Report = Mapping[str, Any]
 FAULTS_MAX, FAULTS_FEW = 12, 2
-SMALL = 0.001
-"""Smallest share of lost time that is shown."""
-LOSS = "Loss on the validation set: of the untrained model, and at the last evaluation."
-GOODPUT = "Useful time over allocated time of all learners, from the start of training to the close of the run."
-PARTICIPATION = "Outer gradients that were merged, of all that merges and learners would have allowed."
-TOKENS = "Tokens processed by all learners, and the share of them that entered a merge."
+CARDS = ("val_loss", "merges", "merged_share", "goodput", "participation_of_possible", "sync_latency")
+"""Rows of the summary that the page shows."""
 PHASES = {"noticed": "noticed", "restarted": "restarted", "step": "caught up", "merge": "merged again"}
 """Phases of the recovery from a fault, keys of `fault_effects`; caught up: the first step after it."""
 
@@ -59,7 +54,7 @@ class ResultPanel:
 
     def __init__(self, session: Session, recording: Recording, going: bool) -> None:
         self._session, self._recording, self._going = session, recording, going
-        waiting = [style.vital(name, "…", "", "") for name in ("validation loss", "merges", "goodput")]
+        waiting = [style.vital(quantity(key).label, "…", "", "") for key in ("val_loss", "merges", "goodput")]
         self.sums = style.pane(style.vitals(waiting, "sums"))
         self.story = style.pane(html('<h2>What happened</h2><p class="quiet">Reading the whole run …</p>'))
 
@@ -87,33 +82,10 @@ class ResultPanel:
 
 
 def sums_html(report: Report) -> str:
-    run, goodput, part = report["run"], report["goodput"], report["participation"]
-    losses, ledger = report["validation"]["curve"]["loss"], report["ledger"]
-    first = f"{losses[0]:.3f} → " if len(losses) > 1 else ""
-    unit, right = report["validation"]["unit"], report["validation"]["accuracy"]
-    unit += "" if right is None else f", accuracy {right:.1f} %"
-    lost = sorted(((share or 0.0, cause) for cause, share in goodput["badput"].items()), reverse=True)
-    causes = [f"{cause} {formatting.percent(share)}" for share, cause in lost if share >= SMALL]
-    length = f"in {formatting.seconds(run['duration_s'])}{' of virtual time' if run['clock'] == 'virtual' else ''}"
-    state = {RUNNING: "so far, ", CUT_OFF: "cut off, "}.get(run["state"], "")
-    if run["state_reason"] in FAILED:
-        state = f"✕ {run['state_reason']}, "
-    of = f" of {run['merges_wanted']:,}" if run["merges_wanted"] > run["merges"] else ""
-    total, grace = (report["rounds"]["durations_s"][state]["median"] for state in ("total", "grace"))
-    of_it = "no merge" if total is None else f"grace window: {formatting.seconds(grace)} of it"
-    merged = formatting.percent(ledger["shares"]["merged"])
-    possible = f"{part['contributed']:,} of {part['possible']:,} possible"
-    cards = [
-        style.vital("validation loss", f"{first}{losses[-1]:.3f}" if losses else "–", unit, LOSS),
-        style.vital("merges", f"{run['merges']:,}{of}", f"{state}{length}", "Merges done, and the length of the run."),
-        style.vital("tokens merged", merged, f"of {ledger['processed']:,.0f} processed", TOKENS),
-        style.vital(
-            "goodput", formatting.percent(goodput["goodput"]), ", ".join(causes[:2]) or "no time lost", GOODPUT
-        ),
-        style.vital("learners in merges", formatting.percent(part["of_possible"]), possible, PARTICIPATION),
-        style.vital("sync latency", formatting.seconds(total), of_it, WAITS),
-    ]
-    return style.vitals(cards, "sums")
+    """Return the summary of a run as cards."""
+    rows = summary_rows(report)
+    shown = (rows[key] for key in CARDS)
+    return style.vitals([style.vital(row.label, row.value, row.caption, row.help) for row in shown], "sums")
 
 
 def story_html(report: Report, recording: Recording, *, asks: bool) -> str:
@@ -193,12 +165,12 @@ def _ask(settings: Report) -> str:
 
 def imported_html(report: Report) -> tuple[str, str]:
     between = report["between_syncs_s"]["median"]
+    participation, goodput = quantity("participation_of_possible"), quantity("goodput")
+    share_in_syncs = formatting.percent(report["participation"])
     cards = [
         style.vital("syncs", f"{report['syncs']:,}", "", "Syncs in the logs."),
-        style.vital(
-            "participation", formatting.percent(report["participation"]), "of the replicas in syncs", PARTICIPATION
-        ),
-        style.vital("goodput", formatting.percent(report["goodput"]), "", GOODPUT),
+        style.vital(participation.label, share_in_syncs, "of the replicas in syncs", participation.help),
+        style.vital(goodput.label, goodput.text(report["goodput"]), "", goodput.help),
         style.vital("between syncs", formatting.seconds(between), "median", "Time from one sync to the next."),
     ]
     untold = join(html("<li>{}: {}</li>", name, str(why)) for name, why in report["untold"].items())

@@ -1,0 +1,18 @@
+from tests.analysis.runs import CONFIG, simulated, with_evals
+from workbench.analysis import summary
+from workbench.analysis.reports import overview
+from workbench.analysis.tables import tables_of_records
+from workbench.cli.overview import vitals
+from workbench.dashboard.replay.result import CARDS, sums_html
+from workbench.views.summary_table import quantity, summary_rows
+
+
+def test_terminal_and_page_show_the_labels_and_values_of_the_summary():
+    tables = tables_of_records(with_evals(simulated()), CONFIG)
+    report, numbers = overview(tables), summary(tables)
+    lines, page = dict(vitals(report)), sums_html(report)
+    for key in ("merged_share", "goodput", "participation_of_possible"):
+        label, value = quantity(key).label, f"{numbers[key] * 100:.1f} %"
+        assert lines[label].startswith(value)
+        assert f'>{label}</div><div class="number">{value}<' in page
+    assert all(summary_rows(report)[key].help for key in CARDS)

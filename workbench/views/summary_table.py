@@ -1,0 +1,296 @@
+"""A run's summary: the label, unit and help of each quantity, and its rows for the terminal and for pages."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from workbench.protocol.divergence import FAILED
+from workbench.utils import formatting
+from workbench.utils.formatting import median_p95_max, percent, plural, seconds
+from workbench.views.tape_text import word
+
+if TYPE_CHECKING:
+    from workbench.analysis.compare.comparison import Comparison
+
+Report = Mapping[str, Any]
+
+
+class Quantity(NamedTuple):
+    """A quantity of a run, as every summary and comparison names it.
+
+    Attributes
+    ----------
+    label : str
+    help : str
+        Definition, which pages show on hover.
+    spec : str
+        Format of its number in a comparison; ``.1%`` for a share.
+    unit : str
+        ``{loss}`` stands for the unit of the run's losses.
+    """
+
+    label: str
+    help: str = ""
+    spec: str = ",.0f"
+    unit: str = ""
+
+    def title(self, loss_unit: str = "nats") -> str:
+        """Return the label with the unit, for a table of bare numbers."""
+        unit = self.unit.format(loss=formatting.short_unit(loss_unit))
+        return f"{self.label} [{unit}]" if unit else self.label
+
+    def text(self, value: float | None) -> str:
+        return formatting.figure_text(value, self.spec)
+
+    def difference_text(self, difference: float | None) -> str:
+        return formatting.difference_text(difference, self.spec)
+
+
+QUANTITIES = {
+    "val_loss": Quantity(
+        "validation loss", "Loss on the validation set: of the untrained model, and at the last evaluation."
+    ),
+    "val_loss_first": Quantity("validation loss, first", spec=".4f", unit="{loss}"),
+    "val_loss_last": Quantity("validation loss, last", spec=".4f", unit="{loss}"),
+    "accuracy": Quantity("accuracy", spec=".1f", unit="%"),
+    "epochs": Quantity("epochs", spec=",.3f"),
+    "merges": Quantity("merges", "Merges done, and the length of the run."),
+    "merged_share": Quantity(
+        "merged share", "Tokens processed by all learners, and the share of them that entered a merge.", ".1%"
+    ),
+    "goodput": Quantity(
+        "goodput",
+        "Useful time over allocated time of all learners, from the start of training to the close of the run.",
+        ".1%",
+    ),
+    "uptime": Quantity("uptime", spec=".1%"),
+    "merge_availability": Quantity("merge availability", spec=".1%"),
+    "participation_of_possible": Quantity(
+        "participation", "Outer gradients that were merged, of all that merges and learners would have allowed.", ".1%"
+    ),
+    "participation": Quantity("participation, of the expected", spec=".1%"),
+    "sync_latency": Quantity(
+        "sync latency",
+        "Median time of a merge from its first ready learner to the sending of its update. In the grace window it "
+        "waits for more learners than the quorum.",
+    ),
+    "time_s": Quantity("training time", spec=",.2f", unit="s"),
+}
+"""Quantities by their key, which for most is that in ``tape.wb.summary()``."""
+HEADLINE_KEYS = (
+    "val_loss_last",
+    "merges",
+    "rounds",
+    "tokens_processed",
+    "tokens_merged",
+    "merged_share",
+    "goodput",
+    "uptime",
+    "participation_of_possible",
+    "time_s",
+)
+"""Keys of ``tape.wb.summary()`` by which cards and pages compare runs."""
+BADPUT_MIN = 0.001
+"""Smallest share of badput that a summary names; the table of goodput has all."""
+UNLIKE = 1.5
+"""A wait is explained if it is at least this many times the longest stretch in which a merge was due."""
+
+
+def quantity(key: str) -> Quantity:
+    """Return the quantity of a key; one that `QUANTITIES` lacks is a count, named as its key.
+
+    >>> quantity("time_s").title(), quantity("tokens_merged").title(), quantity("goodput").text(0.85081)
+    ('training time [s]', 'tokens merged', '85.1 %')
+    """
+    return QUANTITIES.get(key) or Quantity(word(key))
+
+
+def comparison_row(comparison: Comparison, key: str) -> list[str]:
+    """Return the title of a quantity and its final value in each run, with the difference to the first run."""
+    compared = quantity(key)
+    first, *others = (compared.text(run[key]) for run in comparison.figures)
+    differences = map(compared.difference_text, comparison.differences[key][1:])
+    cells = [f"{value} ({change})" if change else value for value, change in zip(others, differences, strict=True)]
+    return [compared.title(comparison.unit), first, *cells]
+
+
+class SummaryRow(NamedTuple):
+    """A quantity with its value in one run.
+
+    Attributes
+    ----------
+    key : str
+        Of `quantity`.
+    value : str
+    unit : str
+        Words that follow the value in a line of the terminal.
+    details : tuple of str
+        Further clauses of that line.
+    caption : str
+        Short text under the value on a page's card, in place of unit and details.
+    """
+
+    key: str
+    value: str
+    unit: str = ""
+    details: tuple[str, ...] = ()
+    caption: str = ""
+
+    @property
+    def label(self) -> str:
+        return quantity(self.key).label
+
+    @property
+    def help(self) -> str:
+        return quantity(self.key).help
+
+    @property
+    def line(self) -> str:
+        """Value, unit and details as one line of text."""
+        return "; ".join([f"{self.value} {self.unit}".rstrip(), *self.details])
+
+
+def summary_rows(report: Report) -> dict[str, SummaryRow]:
+    """Return the summary of a run by key, in the order of the terminal.
+
+    Parameters
+    ----------
+    report : mapping
+        Result of `workbench.analysis.reports.overview`.
+    """
+    rows = [
+        *_training(report),
+        _merges(report["run"]),
+        _merged_share(report["ledger"]),
+        _goodput(report["goodput"]),
+        SummaryRow("uptime", percent(report["goodput"]["uptime"]), "of the time some learner made progress"),
+        _merge_availability(report),
+        participation_row(report["participation"]),
+        _sync_latency(report["rounds"]),
+        _staleness(report["staleness"]),
+        *_exchanges(report["exchanges"]),
+    ]
+    return {row.key: row for row in rows}
+
+
+def _training(report: Report) -> Iterator[SummaryRow]:
+    validation = report["validation"]
+    losses, accuracy = validation["curve"]["loss"], validation["accuracy"]
+    caption = validation["unit"] if accuracy is None else f"{validation['unit']}, accuracy {accuracy:.1f} %"
+    first = f"{losses[0]:.3f} → " if len(losses) > 1 else ""
+    value = f"{first}{losses[-1]:.3f}" if losses else "–"
+    yield SummaryRow("val_loss", value, formatting.short_unit(validation["unit"]), caption=caption)
+    if accuracy is not None:
+        yield SummaryRow("accuracy", f"{accuracy:.1f} %", "of the validation images")
+    if epochs := report.get("epochs"):
+        yield SummaryRow("epochs", f"{epochs:,.0f}" if epochs >= 100 else f"{epochs:.3g}")
+
+
+def _merges(run: Report) -> SummaryRow:
+    value = f"{run['merges']:,}"
+    if run["merges_wanted"] > run["merges"]:
+        value += f" of {run['merges_wanted']:,}"
+    state = {"running": "so far, ", "cut_off": "cut off, "}.get(run["state"], "")
+    if run["state_reason"] in FAILED:
+        state = f"✕ {run['state_reason']}, "
+    clock = " of virtual time" if run["clock"] == "virtual" else ""
+    return SummaryRow("merges", value, caption=f"{state}in {seconds(run['duration_s'])}{clock}")
+
+
+def _merged_share(ledger: Report) -> SummaryRow:
+    caption = f"of {ledger['processed']:,.0f} tokens processed"
+    return SummaryRow("merged_share", percent(ledger["shares"]["merged"]), "of the tokens processed", caption=caption)
+
+
+def _goodput(goodput: Report) -> SummaryRow:
+    by_share = sorted(((share or 0.0, cause) for cause, share in goodput["badput"].items()), reverse=True)
+    causes = [f"{cause} {percent(share)}" for share, cause in by_share if share >= BADPUT_MIN]
+    details = (f"badput: {', '.join(causes)}",) if causes else ()
+    caption = ", ".join(causes[:2]) or "no time lost"
+    return SummaryRow("goodput", percent(goodput["goodput"]), details=details, caption=caption)
+
+
+def _merge_availability(report: Report) -> SummaryRow:
+    run = report["run"]
+    if run["state_reason"] in FAILED:
+        value = f"nothing merged after merge {run['merges']:,}: the run {run['state_reason']}"
+    else:
+        value = availability(report["rounds"])
+    return SummaryRow("merge_availability", value)
+
+
+def availability(rounds: Report) -> str:
+    """Return merge availability with the longest wait for a merge, from the report of rounds."""
+    text, waits = percent(rounds["merge_availability"]), rounds["between_merges_s"]
+    if waits["count"]:
+        text += f", longest wait for a merge {seconds(waits['max'])}"
+    if reason := not_due(rounds):
+        text += f" ({reason})"
+    if rounds["late_s"]:
+        text += f"; {seconds(rounds['late_s'])} beyond the bound"
+    return text
+
+
+def not_due(report: Report) -> str:
+    """Return why the longest wait does not count against availability; "" if it does, or if none was long."""
+    waited = report["between_merges_s"]
+    due_s = max([report["gaps_from_s"], *(row["gap_s"] for row in report["gaps"])])
+    if not waited["count"] or waited["max"] <= UNLIKE * due_s:
+        return ""
+    due = seconds(due_s)
+    return f"fewer learners than a quorum could contribute then; a merge was due for at most {due} at a stretch"
+
+
+def participation_row(participation: Report) -> SummaryRow:
+    counts = f"{participation['contributed']:,} of {participation['possible']:,}"
+    details = [of_expected(participation)]
+    if excluded := [f"{word(reason)} {number:,}" for reason, number in participation["left_out"].items()]:
+        details.append(f"excluded: {', '.join(excluded)}")
+    return SummaryRow(
+        "participation_of_possible",
+        percent(participation["of_possible"]),
+        f"of all possible contributions ({counts})",
+        tuple(details),
+        caption=f"{counts} possible",
+    )
+
+
+def of_expected(report: Report) -> str:
+    counts = f"{report['included']:,} of {report['expected']:,}"
+    return f"{percent(report['participation'])} of the expected contributions ({counts})"
+
+
+def _sync_latency(rounds: Report) -> SummaryRow:
+    total_s, grace_s = (rounds["durations_s"][state]["median"] for state in ("total", "grace"))
+    caption = "no merge" if total_s is None else f"grace window: {seconds(grace_s)} of it"
+    return SummaryRow("sync_latency", seconds(total_s), caption=caption)
+
+
+def _staleness(staleness: Report) -> SummaryRow:
+    """Return staleness where it can vary, else how far learners were behind; with drift and lag."""
+    spreads = staleness["all"]
+    if staleness["varies"]:
+        versions = f"versions {median_p95_max(spreads['versions'], between='/')}"
+    else:
+        versions = f"behind {median_p95_max(staleness['behind_all'], formatting.tenths, '/')} versions"
+    drift = median_p95_max(spreads["steps"], between="/")
+    lag = median_p95_max(spreads["lag"], formatting.milliseconds, "/")
+    return SummaryRow("staleness", f"{versions}, local drift {drift} steps, lag {lag} ms", "(median/p95/max)")
+
+
+def _exchanges(exchanges: Report) -> Iterator[SummaryRow]:
+    """Yield what a topology, a trigger or a work policy did; nothing for a run without."""
+    if exchanges["emulated"]:
+        yield SummaryRow("emulated", "; ".join(exchanges["emulated"]))
+    if exchanges["emulated"] or exchanges["declined_rounds"] is not None:
+        yield SummaryRow("sent_by_learners", formatting.byte_size(exchanges["bytes_sent"], "MB", ",.2f"))
+    if (distance := exchanges["consensus_distance"]) is not None:
+        yield SummaryRow("consensus_distance", f"{distance:.3g}", "at the end", ("the loss is the mean model's",))
+    if exchanges["declined_rounds"] is not None:
+        yield SummaryRow("trigger", f"declined {plural(exchanges['declined_rounds'], 'round')}")
+    if exchanges["sequences"] and len(set(exchanges["sequences"])) > 1:
+        yield SummaryRow("batch", "{} to {}".format(*exchanges["sequences"]), "sequences a step")
+    if exchanges["steps_cut_off"]:
+        done = f"{percent(exchanges['mean_progress'])} of all steps' work was done by them"
+        yield SummaryRow("deadlines", f"cut off {plural(exchanges['steps_cut_off'], 'step')}", details=(done,))
