@@ -6,10 +6,11 @@ import math
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from workbench.analysis.metrics.live_goodput import UNHEARD_S, WINDOW_S, WindowGoodput
 from workbench.config import RunConfig
 from workbench.config.methods import NO_LIMIT
 from workbench.dashboard.components import style
-from workbench.dashboard.live.spans import UNHEARD_S, WINDOW_S, WindowGoodput, unheard_words
+from workbench.dashboard.live.spans import unheard_words
 from workbench.tape.causality.run_state import Moment
 from workbench.utils import formatting
 from workbench.views import tape_text

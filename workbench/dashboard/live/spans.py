@@ -1,123 +1,27 @@
-"""Data of a running run's last minutes: steps, merges, faults and changes for the lanes; goodput and pace."""
+"""Data of a running run's last minutes: steps, merges, faults and changes for the lanes; pace of merging."""
 
 from __future__ import annotations
 
-import math
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 import xarray as xr
 
 from workbench.analysis.metrics.confounders import MEMBERSHIP, Incident, during, membership_change
+from workbench.analysis.metrics.live_goodput import WINDOW_S, GoodputTracker, StepSpan, WindowGoodput
 from workbench.analysis.metrics.rounds import around, merges_of, pace
 from workbench.analysis.presence import acted
 from workbench.analysis.tables import Columns, tables_of
 from workbench.faults.kinds import ENDING_KINDS, FOREVER_NS, LASTING_KINDS
-from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind, Record, process_of
+from workbench.protocol.records import SYNCER, Kind, Record, process_of
 from workbench.utils import formatting
 from workbench.views import incident_text, tape_text
 from workbench.views.palette import BLUE, GREEN, PURPLE, VERMILLION, YELLOW
 from workbench.views.sources import SETTING as CHANGE
 from workbench.views.sources import marks
 
-WINDOW_S = 10.0
-UNHEARD_S = 2.0
-"""Silence after which a learner is left out of the window, with a note [s]."""
-
 Status = dict[str, Any]
-
-
-class WindowGoodput(NamedTuple):
-    """Goodput and tokens within a window of time.
-
-    goodput: useful over allocated time in the window; None without allocated time
-    tokens_per_s: summed over the learners [1/s]
-    unheard: silent learners, which are left out, with the time since their last report [s]
-    lost: the learner that lost most time, and its share of all allocated time; (-1, 0) for none
-    """
-
-    goodput: float | None
-    tokens_per_s: float | None
-    unheard: dict[int, float]
-    lost: tuple[int, float] = (-1, 0.0)
-
-
-class StepSpan(NamedTuple):
-    """An inner step [s]: it waits first, then trains, and then sleeps as long as a fault says."""
-
-    start_s: float
-    end_s: float
-    waited_s: float
-    injected_s: float
-    useful_s: float
-    tokens: int
-
-
-class GoodputTracker:
-    """Useful time and tokens of the last `WINDOW_S` seconds, by learner.
-
-    A learner's work is known up to its newest record. The time after that counts only if the run knows that it makes no
-    step: its process is gone or stopped, or the syncer hears it and it has stalled.
-
-    steps: of each learner, those of twice that time
-    began_s: time of the first record
-    """
-
-    def __init__(self) -> None:
-        self.steps: dict[int, deque[StepSpan]] = defaultdict(deque)
-        self._heard_s: dict[int, float] = {}
-        self._joined_s: dict[int, float] = {}
-        self.began_s = float("inf")
-
-    def note(self, record: Record) -> None:
-        at_s, learner = record.time_ns / 1e9, record.process - FIRST_LEARNER
-        self.began_s = min(self.began_s, at_s)
-        if learner >= 0:
-            self._heard_s[learner] = max(self._heard_s.get(learner, 0.0), at_s)
-        if record.kind == Kind.LEARNER_JOINED:
-            self._joined_s.setdefault(record.peer - FIRST_LEARNER, at_s)
-        elif record.kind == Kind.STEP_ENDED:
-            steps = self.steps[learner]
-            steps.append(_step(record, steps[-1].end_s if steps else math.inf))
-            while steps[0].end_s < steps[-1].end_s - 2 * WINDOW_S:
-                steps.popleft()
-
-    def shares(self, now_s: float, began_s: float | None, learners: Sequence[Status]) -> WindowGoodput:
-        """Return the shares of the window that ends now; ``began_s`` is the start of rounds, None before it."""
-        since = max(now_s - WINDOW_S, self.began_s, now_s if began_s is None else began_s)
-        allocated = useful = rate = 0.0
-        lost = (0.0, -1)
-        unheard: dict[int, float] = {}
-        for status in learners:
-            learner = status["learner"]
-            if not (status.get("stepped") or status.get("connected")):
-                continue
-            until = min(now_s, self._heard_s.get(learner, self.began_s)) if _only_reports_tell(status) else now_s
-            low = max(since, self._joined_s.get(learner, 0.0))
-            if now_s - until > UNHEARD_S:
-                if _runs(status):
-                    unheard[learner] = now_s - until
-            elif until > low:
-                done = tokens = 0.0  # those of a step are spread evenly over its time
-                for step in self.steps[learner]:
-                    inside = max(0.0, min(step.end_s, until) - max(step.start_s, low))
-                    part = inside / max(step.end_s - step.start_s, 1e-9)
-                    done, tokens = done + step.useful_s * part, tokens + step.tokens * part
-                allocated, useful, rate = allocated + until - low, useful + done, rate + tokens / (until - low)
-                lost = max(lost, (until - low - done, learner))
-        if not allocated:
-            return WindowGoodput(None, None, unheard)
-        return WindowGoodput(min(1.0, useful / allocated), rate, unheard, (lost[1], lost[0] / allocated))
-
-
-def _step(record: Record, before_s: float) -> StepSpan:
-    """Return a step; ``before_s`` is the end of the one before it, and waiting fills the gap between them."""
-    start_s, end_s = record.detail["start_ns"] / 1e9, record.detail["end_ns"] / 1e9
-    injected_s, waited_s = (max(0, int(record.detail.get(name, 0))) / 1e9 for name in ("injected_ns", "waited_ns"))
-    waited_s = max(0.0, waited_s - max(0.0, start_s - before_s))
-    useful_s = max(0.0, end_s - start_s - injected_s - waited_s) if math.isfinite(record.value) else 0.0
-    return StepSpan(start_s, end_s, waited_s, injected_s, useful_s, record.tokens)
 
 
 def unheard_words(unheard: dict[int, float]) -> str:
@@ -130,18 +34,6 @@ def unheard_words(unheard: dict[int, float]) -> str:
         return ""
     who = ", ".join(f"L{m}" for m in unheard) if len(unheard) < 4 else f"{len(unheard)} learners"
     return f"without {who}: nothing heard for {max(unheard.values()):.0f} s"
-
-
-def _runs(learner: Status) -> bool:
-    return learner["state"] in ("running", "silent")
-
-
-def _only_reports_tell(learner: Status) -> bool:
-    """Return whether a learner's work is known from its own reports only: it is not gone, stopped or stalled."""
-    left = learner["state"] in ("left", "ended", "removed")
-    return left or (
-        _runs(learner) and not (learner.get("connected") and (learner.get("stalled") or not learner.get("healed")))
-    )
 
 
 MARKS_KEPT = 400
