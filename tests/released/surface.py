@@ -212,8 +212,7 @@ def verbs() -> list[str]:
     printed = io.StringIO()
     with contextlib.redirect_stdout(printed):
         main(["--help"])
-    block = printed.getvalue().split("verbs:\n")[1].split("\n\n")[0]
-    return [line.split()[0] for line in block.splitlines()]
+    return [line.split()[0] for line in printed.getvalue().splitlines() if line.startswith("  ")]
 
 
 def settings_of(config: Any) -> dict[str, Any]:

@@ -24,33 +24,48 @@ if TYPE_CHECKING:
 DONE, AGAINST, WRONG, LOST, INTERRUPTED = 0, 1, 2, 3, 130
 """Exit codes: done; finished, but a check failed; wrong request; run lost; Ctrl-C."""
 
-VERBS = {
-    "train": "train a run and record its tape",
-    "replay": "recompute a run from its tape and compare every hash",
-    "audit": "recompute a run's steps, to find hardware that computed wrongly",
-    "what-if": "ask how a recorded run would have gone with a change",
-    "sweep": "train settings x seeds in virtual time, and say which is better",
-    "serve": "show runs in a browser: live, with controls, and recorded",
-    "control": "act on a running run: inject a fault, change a setting, show its status",
-    "checkpoint": "save a checkpoint of a running run",
-    "snapshot": "another name for checkpoint",
-    "resume": "continue a run that was stopped or crashed",
-    "stop": "end a running run cleanly",
-    "inspect": "print what happened in a run, as tables",
-    "evaluate": "measure the validation loss of a recorded run at more merges",
-    "compare": "compare several runs: settings, first difference, figures",
-    "import": "make a tape from the logs of another trainer",
-    "export": "write a run's model (hf, safetensors, Orbax) or tape (TensorBoard, Perfetto, NetCDF, CSV, GIF, SVG)",
-    "sample": "continue a prompt with a run's model",
-    "syncer": "start a run whose learners you start by hand, on any machine",
-    "learner": "start one learner of such a run",
-    "keys": "make the keys of a run across machines",
-    "simulate": "goodput of a cluster of any size under failures, and how many learners it should have",
-    "explore": "run random fault schedules and check the protocol's invariants after every event",
-    "bench": "measure this machine's speed: training step, merge, transfer",
-    "examples": "write the notebooks, the Panel app and an example tape into a folder",
-    "doctor": "check this machine, and show how to fix problems",
+VERBS_BY_TASK = {
+    "train": {
+        "train": "train a run and record its tape",
+        "resume": "continue a run that was stopped or crashed",
+        "sweep": "train settings x seeds in virtual time, and say which is better",
+    },
+    "watch and control a run": {
+        "serve": "show runs in a browser: live, with controls, and recorded",
+        "control": "act on a running run: inject a fault, change a setting, show its status",
+        "checkpoint": "save a checkpoint of a running run",
+        "snapshot": "another name for checkpoint",
+        "stop": "end a running run cleanly",
+    },
+    "analyse a recorded run": {
+        "inspect": "print what happened in a run, as tables",
+        "compare": "compare several runs: settings, first difference, figures",
+        "evaluate": "measure the validation loss of a recorded run at more merges",
+        "what-if": "ask how a recorded run would have gone with a change",
+        "replay": "recompute a run from its tape and compare every hash",
+        "audit": "recompute a run's steps, to find hardware that computed wrongly",
+    },
+    "import, export and sample": {
+        "import": "make a tape from the logs of another trainer",
+        "export": "write a run's model (hf, safetensors, Orbax) or tape (TensorBoard, Perfetto, NetCDF, CSV, GIF, SVG)",
+        "sample": "continue a prompt with a run's model",
+    },
+    "train on several machines": {
+        "syncer": "start a run whose learners you start by hand, on any machine",
+        "learner": "start one learner of such a run",
+        "keys": "make the keys of a run across machines",
+    },
+    "simulate without training": {
+        "simulate": "goodput of a cluster of any size under failures, and how many learners it should have",
+        "explore": "run random fault schedules and check the protocol's invariants after every event",
+    },
+    "set up this machine": {
+        "doctor": "check this machine, and show how to fix problems",
+        "bench": "measure this machine's speed: training step, merge, transfer",
+        "examples": "write the notebooks, the Panel app and an example tape into a folder",
+    },
 }
+VERBS = {name: line for verbs in VERBS_BY_TASK.values() for name, line in verbs.items()}
 """Verbs with their line of help.
 
 For each, a module of `workbench.cli` has ``add_VERB``, which adds its flags to a parser, and ``run_VERB``, which
@@ -146,11 +161,14 @@ def parser_of(name: str) -> Parser:
 
 def overview() -> str:
     """Return the help of the command as a whole."""
-    verbs = "\n".join(f"  {name:<10} {line}" for name, line in VERBS.items())
+    groups = ""
+    for task, verbs in VERBS_BY_TASK.items():
+        lines = "".join(f"  {name:<10} {line}\n" for name, line in verbs.items())
+        groups += f"{task}:\n{lines}\n"
     return (
         "usage: workbench VERB [options]\n\n"
         "Research workbench for Decoupled DiLoCo.\n\n"
-        f"verbs:\n{verbs}\n\n"
+        f"{groups}"
         "workbench VERB --help lists the options of a verb; --version prints the version.\n"
         "exit codes: 0 done, 1 finished but a check failed, 2 wrong request, 3 run lost, 130 interrupted"
     )
