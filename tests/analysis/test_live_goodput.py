@@ -8,15 +8,19 @@ from workbench.analysis.metrics.goodput import shares_within
 from workbench.analysis.metrics.live_goodput import WINDOW_S, GoodputTracker
 from workbench.analysis.tables import tables_of_records
 
+
+def with_loss(record, loss):
+    """Without a batch, a step counts as imported, and NaN as a loss that was not logged."""
+    return msgspec.structs.replace(record, value=loss, detail=record.detail | {"batch": 4})
+
+
 STEADY = [step(0, second, second + 1, second + 1) for second in range(16)]
 UNEVEN = {
     "gaps": [step(1, 2 * n + 0.5, 2 * n + 2, n + 1) for n in range(8)],
     "injected": [step(1, 2 * n, 2 * n + 2, n + 1, injected_s=0.5) for n in range(8)],
     "waited inside": [step(1, 2 * n, 2 * n + 2, n + 1, waited_s=0.5) for n in range(8)],
     "waited before": [step(1, 2 * n + 0.5, 2 * n + 2, n + 1, waited_s=0.5) for n in range(8)],
-    "nonfinite": [
-        msgspec.structs.replace(step(1, 2 * n, 2 * n + 2, n + 1), value=math.nan if n == 5 else 2.0) for n in range(8)
-    ],
+    "nonfinite": [with_loss(step(1, 2 * n, 2 * n + 2, n + 1), math.nan if n == 5 else 2.0) for n in range(8)],
 }
 
 

@@ -1,4 +1,4 @@
-"""Staleness, goodput, participation and token fates: tapes or tables in, Datasets out (docs/metrics.md).
+"""Staleness, goodput, participation and token fates: tapes or tables in, Datasets out (docs/analyse/metrics.md).
 
 Each file of `metrics` holds one metric: its numbers, the labelled Dataset, and the report of ``workbench inspect``.
 They read the tables of a tape (`workbench.analysis.tables`). `accessor` lists them, as methods of ``tape.wb``.

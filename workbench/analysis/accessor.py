@@ -82,7 +82,10 @@ def _parameter_text(parameter: Parameter) -> str:
 
 
 class TapeAnalyses(TapeAccessor):
-    """Navigation and analyses of a tape, as in ``tape.wb.staleness()``; docs/reference/tables.md lists them."""
+    """Navigation and analyses of a tape, as in ``tape.wb.staleness()``; docs/reference/tables.md lists them.
+
+    The methods are written out, not added in a loop, so that editors and type checkers see them.
+    """
 
     at = _method(state_at.at)
     weights = _method(weights)
@@ -105,7 +108,7 @@ class TapeAnalyses(TapeAccessor):
     within = _method(within)
     yardstick = _method(yardstick)
 
-    # The one list of metrics. A line here makes the method, the row of ACCESSORS and the entry in docs/tables.md.
+    # The one list of metrics. A line here makes the method, its row of ACCESSORS and its reference entry.
     behind = _metric(behind)
     breakdown = _metric(breakdown)
     consensus = _metric(consensus)

@@ -300,9 +300,14 @@ def why(tape: xr.DataTree, merge: int) -> Why:
     there = (then.learners[m] for m in tape.wb.learners if m not in inside)
     others = [state.learner for state in there if state.expected and not state.removed]
     return Why(
-        merged.merge, merged.event, merged.round, merged.fragment, merged.version, taken,
+        merged.merge,
+        merged.event,
+        merged.round,
+        merged.fragment,
+        merged.version,
+        taken,
         tuple(missed(merged, m, then)._replace(cause=_cause(tape, merged, m)) for m in others),
-    )  # fmt: skip
+    )
 
 
 def _taken(tape: xr.DataTree, merged: MergeRound) -> tuple[Taken, ...]:
@@ -315,14 +320,20 @@ def _taken(tape: xr.DataTree, merged: MergeRound) -> tuple[Taken, ...]:
     merged_ns, causes = merged.time_ns(merged.event), merged.own["cause"]
     return tuple(
         Taken(
-            learner, step, steps, tokens, base, weight / whole,
+            learner,
+            step,
+            steps,
+            tokens,
+            base,
+            weight / whole,
             (merged_ns - captured_ns) * NS if captured_ns >= 0 else float("nan"),
-            merged.heard(merged.event, learner), int(causes[event]) if event != merged.event else -1,
+            merged.heard(merged.event, learner),
+            int(causes[event]) if event != merged.event else -1,
         )
         for learner, step, steps, tokens, base, weight, event, captured_ns in zip(
             *(column.tolist() for column in columns), strict=True
         )
-    )  # fmt: skip
+    )
 
 
 def _cause(tape: xr.DataTree, merged: MergeRound, learner: int) -> str:

@@ -95,9 +95,17 @@ def merge_round(tape: xr.DataTree, merge: int) -> MergeRound:
     rows = own.of_round(row["round"])
     mine = (own["fragment"][rows] == row["fragment"]) & (own["epoch"][rows] == row["epoch"])
     return MergeRound(
-        merge, row["event"], row["round"], row["fragment"], row["version"], rows[mine],
-        row["quorum_ns"], row["grace_ns"], row["pull_ns"], own,
-    )  # fmt: skip
+        merge,
+        row["event"],
+        row["round"],
+        row["fragment"],
+        row["version"],
+        rows[mine],
+        row["quorum_ns"],
+        row["grace_ns"],
+        row["pull_ns"],
+        own,
+    )
 
 
 NOT_YET = ("not_fresh", "not_ready")

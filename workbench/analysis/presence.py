@@ -17,9 +17,13 @@ DEATHS = ("exit", "superseded")
 STOPS, CONTINUE = ("stall", "stop"), "cont"
 """Fault kinds that suspend a process, and the one that continues it."""
 _KINDS = (
-    Kind.SYNCER_STARTED, Kind.LEARNER_JOINED, Kind.LEARNER_HEALED, Kind.LEARNER_LOST, Kind.PROCESS_STARTED,
+    Kind.SYNCER_STARTED,
+    Kind.LEARNER_JOINED,
+    Kind.LEARNER_HEALED,
+    Kind.LEARNER_LOST,
+    Kind.PROCESS_STARTED,
     Kind.PROCESS_ENDED,
-)  # fmt: skip
+)
 
 
 @dataclass
@@ -45,7 +49,7 @@ class IncarnationSpan:
 
 @dataclass
 class Presence:
-    """Lives of one learner in order of start, and its connections.
+    """Incarnations of one learner in order of start, and its connections.
 
     It is ``connected`` between WELCOME or REJOIN and the loss of the connection, (span, 2) [ns]. ``removed_ns`` is the
     time of a planned removal, -1 if none. Open spans end at ``close_ns``, the end of the run.

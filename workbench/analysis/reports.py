@@ -63,16 +63,38 @@ METRIC_REPORTS = {
     "rounds": MetricReport(rounds.report, rows="rounds"),
     "validation": MetricReport(validation.report, rows="validation_curve"),
 }
-_COLUMNS = (
-    *(("events", name) for name in (
-        "kind", "process", "peer", "time_ns", "round", "fragment", "version", "base_version", "step", "global_step",
-        "steps", "tokens", "value", "reason", "epoch",
-    )),
-    *(("steps", name) for name in (
-        "event", "process", "learner", "n", "batch", "tokens", "loss", "start_ns", "end_ns", "injected_ns",
-        "waited_ns", "epoch",
-    )),
-)  # fmt: skip
+_EVENT_COLUMNS = (
+    "kind",
+    "process",
+    "peer",
+    "time_ns",
+    "round",
+    "fragment",
+    "version",
+    "base_version",
+    "step",
+    "global_step",
+    "steps",
+    "tokens",
+    "value",
+    "reason",
+    "epoch",
+)
+_STEP_COLUMNS = (
+    "event",
+    "process",
+    "learner",
+    "n",
+    "batch",
+    "tokens",
+    "loss",
+    "start_ns",
+    "end_ns",
+    "injected_ns",
+    "waited_ns",
+    "epoch",
+)
+_COLUMNS = (*(("events", name) for name in _EVENT_COLUMNS), *(("steps", name) for name in _STEP_COLUMNS))
 """Columns of the largest tables that an overview reads."""
 
 

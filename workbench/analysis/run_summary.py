@@ -38,10 +38,27 @@ FINISHED, STOPPED, RUNNING, CUT_OFF = "finished", "stopped", "running", "cut_off
 """States of a run: all merges done; ended before; being written; without an end and a writer (killed, or the disk was
 full)."""
 SHOWN = (
-    "learners", "quorum", "fragments", "period", "overlap", "grace", "grace_s", "grace_gamma", "grace_cap_steps",
-    "eligibility", "lead", "anchor", "merge", "weights", "outer", "outer_rate", "outer_momentum", "fold", "codec",
+    "learners",
+    "quorum",
+    "fragments",
+    "period",
+    "overlap",
+    "grace",
+    "grace_s",
+    "grace_gamma",
+    "grace_cap_steps",
+    "eligibility",
+    "lead",
+    "anchor",
+    "merge",
+    "weights",
+    "outer",
+    "outer_rate",
+    "outer_momentum",
+    "fold",
+    "codec",
     "seed",
-)  # fmt: skip
+)
 """Most important keys of the configuration."""
 
 
@@ -59,15 +76,25 @@ def facts(source: TableSource, *, written: bool = False) -> dict[str, Any]:
     began, ended = tables.span_ns
     closed, imported = bool(attrs.get("closed")), bool(attrs.get("imported"))
     reasons = tables["events"]["reason"][tables.events_of(Kind.RUN_ENDED)].tolist()
-    state = STOPPED if reasons or closed else RUNNING if written else CUT_OFF
-    base = config if imported else preset(config.preset) if config.preset in PRESETS else RunConfig()
+    if reasons and reasons[-1] in REACHED:
+        state = FINISHED
+    elif reasons or closed:
+        state = STOPPED
+    else:
+        state = RUNNING if written else CUT_OFF
+    if imported:
+        base = config
+    elif config.preset in PRESETS:
+        base = preset(config.preset)
+    else:
+        base = RunConfig()
     merges = len(tables["merges"]["event"])
     return {
         **{name: str(attrs.get(name, "")) for name in ("run_id", "clock", "code_version", "journal_head")},
         "preset": config.preset,
         "config": {key: None if imported else getattr(config, key) for key in SHOWN},
         "changed": {key: list(values) for key, values in diff(base, config).items()},
-        "state": FINISHED if reasons and reasons[-1] in REACHED else state,
+        "state": state,
         "state_reason": str(reasons[-1]) if reasons else "",
         "closed": closed,
         "merges": merges,
@@ -206,9 +233,12 @@ def within(source: TableSource, start_s: float, end_s: float) -> xr.Dataset:
         rows = [row for row in rows if row.quantity != "inner steps"]
     quantities, *columns = zip(*rows, strict=True)
     meanings = {
-        "count": "how many", "mean": "mean [as in mean_unit]", "mean_unit": "unit of the mean",
-        "total": "total, where it means something [as in total_unit]", "total_unit": "unit of the total",
-    }  # fmt: skip
+        "count": "how many",
+        "mean": "mean [as in mean_unit]",
+        "mean_unit": "unit of the mean",
+        "total": "total, where it means something [as in total_unit]",
+        "total_unit": "unit of the total",
+    }
     return xr.Dataset(
         {name: variable("quantity", list(x), text) for (name, text), x in zip(meanings.items(), columns, strict=True)},
         {"quantity": list(quantities)},

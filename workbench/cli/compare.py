@@ -127,13 +127,17 @@ def _settings(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
 
 
 def _setting(value: Any) -> str:
-    text = "–" if value is None else (", ".join(map(str, value)) or "none") if isinstance(value, list) else str(value)
+    if value is None:
+        return "–"
+    text = ", ".join(map(str, value)) if isinstance(value, list) else str(value)
     text = " ".join(text.split()) or "none"
     return text if len(text) <= VALUE_MAX else f"{text[: VALUE_MAX - 1]}…"
 
 
 def _held(value: Any) -> str:
-    return "unknown" if value is None else value[:8] if isinstance(value, str) else formatting.number(value)
+    if value is None:
+        return "unknown"
+    return value[:8] if isinstance(value, str) else formatting.number(value)
 
 
 def _divergences(comparison: Comparison, letters: list[str]) -> Iterator[Any]:

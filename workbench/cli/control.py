@@ -13,9 +13,26 @@ if TYPE_CHECKING:
     from workbench.engine.launch import Run
 
 ACTIONS = (
-    "status", "kill", "exit", "stall", "slow", "cut", "lose", "delay", "loss", "bandwidth", "poison", "heal", "add",
-    "remove", "release", "revive", "set", "stop", "packet_loss",
-)  # fmt: skip
+    "status",
+    "kill",
+    "exit",
+    "stall",
+    "slow",
+    "cut",
+    "lose",
+    "delay",
+    "loss",
+    "bandwidth",
+    "poison",
+    "heal",
+    "add",
+    "remove",
+    "release",
+    "revive",
+    "set",
+    "stop",
+    "packet_loss",
+)
 POISON_KIND = "nan"
 """Default kind of a poison, that of `Run.poison`."""
 FLAGS = {
@@ -117,7 +134,7 @@ def act(run: Run, arguments: argparse.Namespace) -> dict[str, Any]:
 
 
 def added(run: Run, learners: list[int]) -> dict[str, Any]:
-    """Return the result of an addition: the new learners, and the lines that start them if that is done by hand."""
+    """Return the result of an addition: the new learners, and the lines that start them if they are standalone."""
     from workbench.engine.remote.auth import joining_line, read_listening
 
     done = {"done": "add", "learners": learners}

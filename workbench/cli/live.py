@@ -52,8 +52,13 @@ LEGEND = ("loss: nats, of its last batch", "behind: versions, mean over fragment
 STEPPING = ("training", "slow", "stalled", "syncing", "quarantined")
 BAD, DIM = "red", "dim"
 COLOURS = {
-    "training": "green", "slow": "yellow", "syncing": "cyan", "starting": "cyan", "waiting": "cyan", "left": "dim",
-}  # fmt: skip
+    "training": "green",
+    "slow": "yellow",
+    "syncing": "cyan",
+    "starting": "cyan",
+    "waiting": "cyan",
+    "left": "dim",
+}
 
 Status = dict[str, Any]
 
@@ -157,9 +162,11 @@ def _learner_line(learner: Status, labels: int, now_s: float) -> Text:
     text.append(f"{STATES[state]} {state:<{STATE_WIDTH}}", style=style)
     seen = learner if state in STEPPING else {"step": learner.get("step")}
     values = (
-        (seen.get("step"), ",.0f"), (seen.get("loss"), ".3f"), (seen.get("behind"), ".2f"),
+        (seen.get("step"), ",.0f"),
+        (seen.get("loss"), ".3f"),
+        (seen.get("behind"), ".2f"),
         (seen.get("tokens_per_s"), ",.0f"),
-    )  # fmt: skip
+    )
     for (_, cells), (value, how) in zip(COLUMNS, values, strict=True):
         text.append(f"{'' if value is None else format(value, how):>{cells}}")
     note = note_of(learner, state)

@@ -73,10 +73,19 @@ carries it out and whose docstring is its help.
 """
 
 HOMES = {
-    "audit": "replay", "snapshot": "control", "resume": "train", "stop": "control", "evaluate": "inspect",
-    "import": "import_export", "export": "import_export", "syncer": "multihost", "learner": "multihost", "keys": "multihost",
-    "bench": "doctor", "checkpoint": "control",
-}  # fmt: skip
+    "audit": "replay",
+    "snapshot": "control",
+    "resume": "train",
+    "stop": "control",
+    "evaluate": "inspect",
+    "import": "import_export",
+    "export": "import_export",
+    "syncer": "multihost",
+    "learner": "multihost",
+    "keys": "multihost",
+    "bench": "doctor",
+    "checkpoint": "control",
+}
 """Modules of verbs that share one; the others have one of their name."""
 
 WRONG_PATHS = (FileNotFoundError, FileExistsError, NotADirectoryError, IsADirectoryError, PermissionError)

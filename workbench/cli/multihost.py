@@ -1,4 +1,4 @@
-"""Verbs of a run whose learners are started by hand, on any machine: ``syncer``, ``learner`` and ``keys``."""
+"""Verbs of a run with standalone learners, on any machine: ``syncer``, ``learner`` and ``keys``."""
 
 from __future__ import annotations
 

@@ -38,9 +38,14 @@ SHARED: dict[str, tuple[Any, ...]] = {
 """Flags that mean the same in several verbs, as arguments of `Parser.flag`."""
 
 FOR_A_SETTING = {
-    "method": "method", "model": "model", "devices": "machine.devices", "mesh": "inner.mesh",
-    "syncers": "machine.syncers", "seed": "seed", "tokenizer": "data.tokenizer",
-}  # fmt: skip
+    "method": "method",
+    "model": "model",
+    "devices": "machine.devices",
+    "mesh": "inner.mesh",
+    "syncers": "machine.syncers",
+    "seed": "seed",
+    "tokenizer": "data.tokenizer",
+}
 """Settings that have a flag of their own, by its name."""
 
 

@@ -29,10 +29,21 @@ REST = " (--json has all)"
 """Place of the rows that a report leaves out."""
 
 PLAIN = {
-    **dict(zip("▁▂▃▄▅▆▇█", ".:-=+*%#", strict=True)), **dict.fromkeys("▏▎▍▌▋▊▉", "#"),
-    "·": ".", "┤": "|", "└": "+", "─": "-", "→": ">", "µ": "u", "…": ".",
-    "▸": ">", "↻": "@", "‖": "=", "⇎": "/", "✕": "x",
-}  # fmt: skip
+    **dict(zip("▁▂▃▄▅▆▇█", ".:-=+*%#", strict=True)),
+    **dict.fromkeys("▏▎▍▌▋▊▉", "#"),
+    "·": ".",
+    "┤": "|",
+    "└": "+",
+    "─": "-",
+    "→": ">",
+    "µ": "u",
+    "…": ".",
+    "▸": ">",
+    "↻": "@",
+    "‖": "=",
+    "⇎": "/",
+    "✕": "x",
+}
 """Replacements of block characters and signs on a terminal that lacks them."""
 
 
@@ -219,7 +230,7 @@ LONG = ("merge", "contribution", "row", "eval")
 
 def limited(data: xr.Dataset, rows: int) -> xr.Dataset:
     """Return the first rows of a Dataset; the last for a negative number, all for 0."""
-    part = slice(None) if rows == 0 else slice(rows, None) if rows < 0 else slice(rows)
+    part = slice(rows) if rows > 0 else slice(rows, None)
     long = [dim for dim in data.dims if dim in LONG]
     return data.assign_coords({dim: range(data.sizes[dim]) for dim in long}).isel(dict.fromkeys(long, part))
 

@@ -42,7 +42,8 @@ ON_ACCELERATOR = {
 def selftest_config(preset: str | None) -> RunConfig:
     """Return a run without an end, of two learners, or of one on a single TPU chip."""
     devices = usable()
-    config = load(preset) if preset else load("tiny-4").set(ON_ACCELERATOR if devices else {})
+    overrides = ON_ACCELERATOR if devices else {}
+    config = load(preset) if preset else load("tiny-4").set(overrides)
     learners = 1 if len(devices) == 1 and devices[0].platform == TPU else 2
     return config.set(learners=learners, quorum=1, rounds=10**6)
 
@@ -147,7 +148,12 @@ def _outcome(run: Run) -> Diagnostic:
     value = f"{facts['merges']:,} merges"
     if first is None or last is None:
         return Diagnostic("training", value, line or "the evaluator gave no validation loss", broken=True)
-    trouble = line if code else "" if last < first else "the validation loss did not fall"
+    if code:
+        trouble = line
+    elif last < first:
+        trouble = ""
+    else:
+        trouble = "the validation loss did not fall"
     trouble = trouble or ("" if is_balanced(facts) else "the token ledger does not balance")
     return Diagnostic("training", f"{value}, validation loss {first:.3f} to {last:.3f}", trouble, broken=bool(trouble))
 

@@ -169,9 +169,14 @@ def _write_tape(cluster: Cluster, numbers: dict[str, Any], arguments: argparse.N
     rounds, rules = arguments.rounds or ROUNDS, RoundRules(1 if arguments.quorum is None else arguments.quorum)
     with reporting("merges") as report:
         path = simulate_tape(
-            cluster.set(**numbers), arguments.out, method=arguments.method.strip(), rounds=rounds, seed=arguments.seed,
-            rules=rules, progress=lambda now: report(now.merges, rounds, remark(now)),
-        )  # fmt: skip
+            cluster.set(**numbers),
+            arguments.out,
+            method=arguments.method.strip(),
+            rounds=rounds,
+            seed=arguments.seed,
+            rules=rules,
+            progress=lambda now: report(now.merges, rounds, remark(now)),
+        )
     tape = open_tape(path)
     overview_report = REPORTS["overview"](tape)
     parts = [
@@ -196,10 +201,15 @@ def _simulate(
         every = chips if isinstance(chips, list) else [chips]
         numbers["learners"] = [m for m in (1, 2, 4, 8, 16) if not any(n % m for n in every)]
     simulation = simulate(
-        cluster.set(learners=1), method=ways if len(ways) > 1 else (ways or [""])[0], days=arguments.days,
-        seeds=arguments.seeds, rounds=arguments.rounds, quorum=arguments.quorum,
-        tokens=number_in("tokens", arguments.tokens) if arguments.tokens else 0.0, **numbers,
-    )  # fmt: skip
+        cluster.set(learners=1),
+        method=ways if len(ways) > 1 else (ways or [""])[0],
+        days=arguments.days,
+        seeds=arguments.seeds,
+        rounds=arguments.rounds,
+        quorum=arguments.quorum,
+        tokens=number_in("tokens", arguments.tokens) if arguments.tokens else 0.0,
+        **numbers,
+    )
     if not int(simulation.seeds.sum()):
         raise KeyboardInterrupt("interrupted before the first run was done")
     rows = _cells(simulation)
@@ -304,7 +314,12 @@ def _list_numbers(cluster: Cluster, as_json: bool) -> int:
     rows = []
     for number in numbers:
         value, (low, high) = number.value, number.limits
-        amount = value if isinstance(value, str) else f"{value:,g}" if value < 1e6 else f"{value:.4g}"
+        if isinstance(value, str):
+            amount = value
+        elif value < 1e6:
+            amount = f"{value:,g}"
+        else:
+            amount = f"{value:.4g}"
         limits = f"{low:g} to {high:g}" if high < math.inf else "a law of repair times"
         rows.append([number.name, amount, number.unit, f"{number.about} ({limits}). Source: {number.source}"])
     heads = ["number", ">value", "unit", "what it is (range) and where it comes from"]

@@ -169,7 +169,7 @@ METRICS = {
     "seconds": ("capture - fold of the base", seconds),
     "lag": ("merge - capture", seconds),
 }
-"""Measures of staleness, with their meaning and their format."""
+"""Metrics of staleness, with their meaning and their format."""
 SPREAD = ("median", "p95", "max")
 
 

@@ -295,9 +295,9 @@ def run_resume(arguments: argparse.Namespace) -> int:
     from workbench.training.process_setup import stay_on_cpu
 
     stay_on_cpu()
-    path, snapshot, trust = arguments.run, arguments.snapshot, arguments.trust
-    if snapshot is not None and snapshot < 1:
-        raise ConfigError(f"--checkpoint {snapshot}; allowed: the number of a checkpoint, from 1")
+    path, checkpoint, trust = arguments.run, arguments.snapshot, arguments.trust
+    if checkpoint is not None and checkpoint < 1:
+        raise ConfigError(f"--checkpoint {checkpoint}; allowed: the number of a checkpoint, from 1")
     settings, faults = parse_sets(arguments.sets), not arguments.no_faults
     for key in settings:
         require_live(key)
@@ -305,7 +305,7 @@ def run_resume(arguments: argparse.Namespace) -> int:
         raise ConfigError("--keys goes with --listen ADDRESS")
     if is_mirror(path) or arguments.out or arguments.listen:
         listening = listening_of(arguments) if arguments.listen else None
-        run = resume(path, snapshot, True, faults, trust, arguments.data, arguments.out, listening, **settings)
+        run = resume(path, checkpoint, True, faults, trust, arguments.data, arguments.out, listening, **settings)
         code, more = see_through(run, lambda: print_joining(run, listening, 0) if listening else None)
         return tell(run.path, code, more, arguments.json, arguments.strict) if more else code
     path = Path(path)
@@ -314,14 +314,14 @@ def run_resume(arguments: argparse.Namespace) -> int:
     stored = resumable(path)
     _say(rest_line(rest_for(stored, faults)) if faults else "")
     if stored.header.get("clock") == "real":
-        code, more = see_through(resume(path, snapshot, detach=True, faults=faults, trust=trust, **settings))
+        code, more = see_through(resume(path, checkpoint, detach=True, faults=faults, trust=trust, **settings))
     else:
         from workbench.virtual.train import resume_virtual
 
         code, more = virtual_outcome(
             path,
             planned_merges(stored.config),
-            lambda progress: resume_virtual(path, snapshot, progress, faults, _say, trust, settings),
+            lambda progress: resume_virtual(path, checkpoint, progress, faults, _say, trust, settings),
         )
     return tell(path, code, more, arguments.json, arguments.strict) if more else code
 

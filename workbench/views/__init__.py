@@ -22,10 +22,19 @@ if TYPE_CHECKING:
     from workbench.views.training import training_curves
 
 FIGURES = {
-    "swimlanes": "lanes", "loss": "curves", "goodput": "stacks", "participation": "curves",
-    "contributions": "heatmaps", "staleness": "heatmaps", "behind": "curves", "step_times": "curves",
-    "waits": "curves", "tokens": "stacks", "traffic": "stacks", "norms": "curves",
-}  # fmt: skip
+    "swimlanes": "lanes",
+    "loss": "curves",
+    "goodput": "stacks",
+    "participation": "curves",
+    "contributions": "heatmaps",
+    "staleness": "heatmaps",
+    "behind": "curves",
+    "step_times": "curves",
+    "waits": "curves",
+    "tokens": "stacks",
+    "traffic": "stacks",
+    "norms": "curves",
+}
 """Module of each figure, in the order of a page."""
 
 __all__ = [
@@ -55,10 +64,17 @@ __all__ = [
 ]
 
 _HOMES = FIGURES | {
-    "described": "alt_text", "save": "alt_text", "to_html": "alt_text", "gif": "animation", "svg": "animation",
-    "ages": "by_age", "usefulness": "by_age",
-    "extension": "jupyter", "training_curves": "training", "loss_against_costs": "costs",
-}  # fmt: skip
+    "described": "alt_text",
+    "save": "alt_text",
+    "to_html": "alt_text",
+    "gif": "animation",
+    "svg": "animation",
+    "ages": "by_age",
+    "usefulness": "by_age",
+    "extension": "jupyter",
+    "training_curves": "training",
+    "loss_against_costs": "costs",
+}
 
 
 def __getattr__(name: str) -> Any:

@@ -84,9 +84,15 @@ class GridAnimation:
     """
 
     def __init__(
-        self, source: FigureSource, start_s: float | None = None, end_s: float | None = None, speed: float | None = None,
-        per_second: float = PER_SECOND, theme: str = "light", width: int = WIDTH,
-    ) -> None:  # fmt: skip
+        self,
+        source: FigureSource,
+        start_s: float | None = None,
+        end_s: float | None = None,
+        speed: float | None = None,
+        per_second: float = PER_SECOND,
+        theme: str = "light",
+        width: int = WIDTH,
+    ) -> None:
         self._tape, self._theme, self._width = _tape(source), theme_of(theme), width
         self.start_s, self.end_s = _span(self._tape, start_s, end_s)
         length_s = self.end_s - self.start_s

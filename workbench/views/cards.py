@@ -310,12 +310,16 @@ def _learners(tape: xr.DataTree, tables: Tables) -> str:
     shares, took_part = goodput.report(tape)["by_learner"], participation.report(tape)["by_learner"]
     rows = [
         (
-            f"L{time['learner']}", f"{steps['count']:,}", formatting.percent(time["goodput"]),
-            formatting.percent(part["of_possible"]), f"{part['contributed']:,}", f"{starts:,}",
+            f"L{time['learner']}",
+            f"{steps['count']:,}",
+            formatting.percent(time["goodput"]),
+            formatting.percent(part["of_possible"]),
+            f"{part['contributed']:,}",
+            f"{starts:,}",
         )
         for time, part, steps, starts in zip(
             shares, took_part, step_times(tables), processes_started(tables), strict=True
         )
-    ]  # fmt: skip
+    ]
     heads = ("learner", "steps", "goodput", "participation", "in merges", "processes")
     return markup.table(heads, rows, right=(False, True, True, True, True, True)) if rows else ""

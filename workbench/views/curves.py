@@ -92,9 +92,16 @@ def loss(
 
 
 def _with_mean(
-    at: Array, values: Array, axes: tuple[AxisSpec, AxisSpec], label: str, theme: Theme, number: int, smooth: float,
-    width: float = 1.5, stairs: str = "linear",
-) -> list[hv.Element]:  # fmt: skip
+    at: Array,
+    values: Array,
+    axes: tuple[AxisSpec, AxisSpec],
+    label: str,
+    theme: Theme,
+    number: int,
+    smooth: float,
+    width: float = 1.5,
+    stairs: str = "linear",
+) -> list[hv.Element]:
     """Return a line in the colour of its number, and its moving average if it is smoothed."""
     look: dict[str, Any] = {"line_dash": line_dash(theme, number), "width": width}
     colour = line_colour(theme, number)
@@ -304,8 +311,8 @@ def waits(
 ) -> hv.Overlay:
     """Time between merges, less pauses of the syncer, beside the bound B.
 
-    A wait above B (docs/design/protocol.md, "Liveness") is no error by itself: B holds while K learners can take part and a
-    merge is due.
+    A wait above B (docs/design/protocol.md, "Liveness") is no error by itself: B holds while K learners can take part
+    and a merge is due.
 
     Parameters
     ----------

@@ -319,13 +319,17 @@ def shaded(image: hv.Image, theme: Theme, high: float) -> hv.Image:
         colorbar=True,
         clabel=" ",
         colorbar_opts={
-            "width": 10, "padding": 4, "major_label_text_color": theme.text, "background_fill_color": theme.ground,
-            "major_tick_line_color": theme.faint, "formatter": NumeralTickFormatter(format="0,0.[000]"),
+            "width": 10,
+            "padding": 4,
+            "major_label_text_color": theme.text,
+            "background_fill_color": theme.ground,
+            "major_tick_line_color": theme.faint,
+            "formatter": NumeralTickFormatter(format="0,0.[000]"),
             "ticker": BasicTicker(desired_num_ticks=4),
         },
         tools=["hover"],
         backend="bokeh",
-    )  # fmt: skip
+    )
 
 
 @dataclass(frozen=True)

@@ -13,8 +13,10 @@ from workbench.views import tape_text
 
 FAULTS_MAX = 8
 LOSSES = tape_text.REASONS | {
-    "socket": "its connection closed", "superseded": "another process took its place", "left": "it left on request",
-}  # fmt: skip
+    "socket": "its connection closed",
+    "superseded": "another process took its place",
+    "left": "it left on request",
+}
 
 
 def heading(rows: list[Mapping[str, Any]]) -> str:
@@ -69,9 +71,12 @@ def effect(row: Mapping[str, Any]) -> str:
 
 
 PHASES = {
-    "noticed": "noticed", "restarted": "restarted", "state": "state received", "step": "first step",
+    "noticed": "noticed",
+    "restarted": "restarted",
+    "state": "state received",
+    "step": "first step",
     "merge": "merged again",
-}  # fmt: skip
+}
 
 
 def phases(row: Mapping[str, Any]) -> str:
@@ -150,8 +155,8 @@ def pace_change(
 ) -> str:
     """Return the pace of merging around a change, with whatever else happened then; "" if one side is too short.
 
-    >>> one = {"merges_per_s": 5.3, "learners": 3.1, "grace_s": 0.285}
-    >>> pace_change(one, {"merges_per_s": 3.6, "learners": 4.0, "grace_s": 0.525})
+    >>> before = {"merges_per_s": 5.3, "learners": 3.1, "grace_s": 0.285}
+    >>> pace_change(before, {"merges_per_s": 3.6, "learners": 4.0, "grace_s": 0.525})
     'merges a second 5.3 → 3.6, learners in a merge 3.1 → 4.0, grace window 285 ms → 525 ms'
     """
     if before is None or after is None:
@@ -166,7 +171,7 @@ def pace_change(
 
 
 def came_back(incidents: Mapping[str, Any], rest: str = "") -> Iterator[tuple[str, str]]:
-    """Yield how learners and the run recovered, and the snapshots."""
+    """Yield how learners and the run recovered, and the checkpoints."""
     yield from _some([("recovered", recovered(row)) for row in incidents.get("recoveries", ())], rest)
     taken = incidents.get("snapshots", {})
     if taken.get("complete"):
@@ -218,8 +223,8 @@ def guarded(incidents: Mapping[str, Any], rest: str = "") -> Iterator[tuple[str,
 
 def _quarantine(row: Mapping[str, Any]) -> tuple[str, str]:
     why = f": {row['why']}" if row["why"] else ""
-    said = f"{tape_text.label(row['learner'])} at {formatting.seconds(row['time_s'])}, by {row['who']}{why}"
-    return "quarantined" if row["quarantined"] else "released", said
+    text = f"{tape_text.label(row['learner'])} at {formatting.seconds(row['time_s'])}, by {row['who']}{why}"
+    return "quarantined" if row["quarantined"] else "released", text
 
 
 def times(number: int) -> str:

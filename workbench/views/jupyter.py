@@ -70,7 +70,7 @@ def ensure_scripts() -> None:
 
 
 def extension() -> None:
-    """Load Bokeh and Panel into a notebook, offline, for plots of your own; built-in figures do it themselves."""
+    """Load Bokeh and Panel into a notebook, offline, for custom plots; built-in figures do it themselves."""
     if scripts := _scripts():
         scripts.ensure(force=True)
     else:

@@ -158,10 +158,18 @@ def fault_layers(injected: Sequence[EventBand], window: LaneWindow) -> tuple[lis
         above.append(box.opts(color=theme.ground, line_alpha=0, hooks=[HatchHook(theme)], backend="bokeh"))
     kinds = [name.rpartition(" ")[0] for name in names]
     labels = hv.Labels((np.maximum(low, window.low), lane, kinds), ["time_s", "rows"], "fault")
-    above.append(labels.opts(
-        text_color=theme.text, text_font_size="8pt", text_align="left", text_font_style="bold", xoffset=0,
-        background_fill_color=theme.ground, background_fill_alpha=0.75, backend="bokeh",
-    ))  # fmt: skip
+    above.append(
+        labels.opts(
+            text_color=theme.text,
+            text_font_size="8pt",
+            text_align="left",
+            text_font_style="bold",
+            xoffset=0,
+            background_fill_color=theme.ground,
+            background_fill_alpha=0.75,
+            backend="bokeh",
+        )
+    )
     return [bands.opts(**look, backend="bokeh")], above
 
 
@@ -177,10 +185,16 @@ def late_layers(run_tables: Tables, window: LaneWindow) -> list[hv.Element]:
     lane, reasons = window.lanes_of(rows["learner"][mine]), rows["reason"][mine].astype(str)
     ends = start, lane - HALF, np.maximum(stop, start + window.least_s), lane, reasons
     box = hv.Rectangles(ends, KEYS, ["reason"], label="not merged")
-    return [box.opts(
-        color=ORANGE, line_color=window.theme.text, line_width=0.5, tools=["hover"], hooks=[HatchHook(window.theme)],
-        backend="bokeh",
-    )]  # fmt: skip
+    return [
+        box.opts(
+            color=ORANGE,
+            line_color=window.theme.text,
+            line_width=0.5,
+            tools=["hover"],
+            hooks=[HatchHook(window.theme)],
+            backend="bokeh",
+        )
+    ]
 
 
 ARROWS_MAX = 500
@@ -273,10 +287,9 @@ def idle_gaps(run_tables: Tables, window: LaneWindow, least_s: float) -> IdleGap
     mine = window.touches(run_tables, steps["start_ns"], steps["end_ns"]) & window.shows(steps["learner"])
     marks = events["time_ns"][run_tables.events_of(Kind.MERGED, Kind.FAULT_INJECTED)]
     edges = began + np.round(np.array([window.low, window.high]) / NS).astype(np.int64)
-    busy = union(np.concatenate([
-        np.stack([steps["start_ns"][mine], steps["end_ns"][mine]], 1), np.stack([marks, marks + 1], 1),
-        np.stack([edges, edges + 1], 1),
-    ]))  # fmt: skip
+    in_steps = np.stack([steps["start_ns"][mine], steps["end_ns"][mine]], 1)
+    instants = np.concatenate([marks, edges])
+    busy = union(np.concatenate([in_steps, np.stack([instants, instants + 1], 1)]))
     busy = np.clip(busy, edges[0], edges[1])
     start, end = (busy[:-1, 1] - began) * NS, (busy[1:, 0] - began) * NS
     long = end - start >= least_s

@@ -9,9 +9,14 @@ from typing import Any, NamedTuple
 
 from workbench.errors import ConfigError
 
-BLACK, ORANGE, SKY, GREEN, YELLOW, BLUE, VERMILLION, PURPLE = (
-    "#000000", "#E69F00", "#56B4E9", "#009E73", "#F0E442", "#0072B2", "#D55E00", "#CC79A7",
-)  # fmt: skip
+BLACK = "#000000"
+ORANGE = "#E69F00"
+SKY = "#56B4E9"
+GREEN = "#009E73"
+YELLOW = "#F0E442"
+BLUE = "#0072B2"
+VERMILLION = "#D55E00"
+PURPLE = "#CC79A7"
 """Okabe and Ito (2008), Color Universal Design."""
 
 
@@ -33,27 +38,46 @@ class Theme(NamedTuple):
 
 
 LIGHT = Theme(
-    "light", "#ffffff", "#24292f", "#e7eaee", "#9aa4af",
+    "light",
+    "#ffffff",
+    "#24292f",
+    "#e7eaee",
+    "#9aa4af",
     (BLUE, ORANGE, GREEN, PURPLE, VERMILLION, SKY, "#6e7781"),
     ("#e8f2fa", "#b9d9ee", "#7fbbe0", "#3f94c8", "#0072B2", "#004a78"),
-)  # fmt: skip
+)
 DARK = Theme(
-    "dark", "#16191d", "#dfe4ea", "#2b3138", "#7d8792",
+    "dark",
+    "#16191d",
+    "#dfe4ea",
+    "#2b3138",
+    "#7d8792",
     (SKY, ORANGE, "#2bbd93", PURPLE, "#f07a2a", YELLOW, "#b4bcc6"),
     ("#1b3243", "#1f5375", "#2478a8", "#3d9bd1", "#7cc4ee", "#cdeaff"),
-)  # fmt: skip
+)
 THEMES = {theme.name: theme for theme in (LIGHT, DARK)}
 QUIET = {"light": "#57606a", "dark": "#a3adb8"}
 """Colour of less important text, by theme; its contrast with the background is at least 4.5 to 1."""
 CAUSES = {
-    "down": VERMILLION, "starting": ORANGE, "recovering": YELLOW, "waiting": SKY, "overhead": "#999999",
-    "injected": PURPLE, "lost": "#5c5c5c", "nonfinite": BLUE,
-}  # fmt: skip
+    "down": VERMILLION,
+    "starting": ORANGE,
+    "recovering": YELLOW,
+    "waiting": SKY,
+    "overhead": "#999999",
+    "injected": PURPLE,
+    "lost": "#5c5c5c",
+    "nonfinite": BLUE,
+}
 """Colours of badput by cause; goodput is `GREEN`."""
 FATES = {
-    "merged": GREEN, "overwritten": SKY, "not_merged": ORANGE, "blended": BLUE, "lost": VERMILLION,
-    "rolled_back": PURPLE, "local": "#999999",
-}  # fmt: skip
+    "merged": GREEN,
+    "overwritten": SKY,
+    "not_merged": ORANGE,
+    "blended": BLUE,
+    "lost": VERMILLION,
+    "rolled_back": PURPLE,
+    "local": "#999999",
+}
 """Colours of token fates."""
 
 

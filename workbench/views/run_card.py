@@ -76,8 +76,12 @@ def _quorum(status: Status) -> str:
 def _learner(learner: Status) -> markup.TableRow:
     state = states.state_of(learner)
     seen = learner if state in STEPPING else {"step": learner.get("step")}
-    numbers = ((seen.get("step"), ",.0f"), (seen.get("loss"), ".3f"), (seen.get("behind"), ".2f"),
-               (seen.get("tokens_per_s"), ",.0f"))  # fmt: skip
+    numbers = (
+        (seen.get("step"), ",.0f"),
+        (seen.get("loss"), ".3f"),
+        (seen.get("behind"), ".2f"),
+        (seen.get("tokens_per_s"), ",.0f"),
+    )
     starts = max(learner.get("number") or 0, learner.get("starts") or 0)
     note = str(learner.get("how") or "") if state in ("down", "failed", "ended") else ""
     note = states.silence(learner) if state == "silent" else note

@@ -87,7 +87,9 @@ def goodput_figure(simulation: xr.Dataset, marked: Any = None) -> Any:
 
 
 def _label(value: Any) -> str:
-    return str(value) if isinstance(value, str) else f"{value:,}" if value == int(value) else f"{value:g}"
+    if isinstance(value, str):
+        return str(value)
+    return f"{value:,}" if value == int(value) else f"{value:g}"
 
 
 def _name(dimension: str, simulation: xr.Dataset) -> str:

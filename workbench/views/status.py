@@ -15,11 +15,23 @@ if TYPE_CHECKING:
     from workbench.tape.causality.run_state import LearnerAtMoment, Moment
 
 LOOKS = {
-    "training": ("▸", GREEN), "starting": ("…", SKY), "waiting": ("…", SKY), "syncing": ("↻", BLUE),
-    "quarantined": ("⊘", PURPLE), "slow": ("~", ORANGE), "stalled": ("‖", ORANGE), "stopped": ("‖", ORANGE),
-    "partitioned": ("⇎", PURPLE), "silent": ("✕", VERMILLION), "down": ("✕", VERMILLION), "lost": ("✕", VERMILLION),
-    "failed": ("✕", VERMILLION), "left": ("·", "#808080"), "ended": ("·", "#808080"), "removed": ("·", "#808080"),
-}  # fmt: skip
+    "training": ("▸", GREEN),
+    "starting": ("…", SKY),
+    "waiting": ("…", SKY),
+    "syncing": ("↻", BLUE),
+    "quarantined": ("⊘", PURPLE),
+    "slow": ("~", ORANGE),
+    "stalled": ("‖", ORANGE),
+    "stopped": ("‖", ORANGE),
+    "partitioned": ("⇎", PURPLE),
+    "silent": ("✕", VERMILLION),
+    "down": ("✕", VERMILLION),
+    "lost": ("✕", VERMILLION),
+    "failed": ("✕", VERMILLION),
+    "left": ("·", "#808080"),
+    "ended": ("·", "#808080"),
+    "removed": ("·", "#808080"),
+}
 """Sign and colour of each state; the word always stands beside them."""
 STATES = {word: sign for word, (sign, _) in LOOKS.items()}
 
@@ -136,7 +148,7 @@ def left_out(status: dict[str, Any]) -> str:
     'L2 (timed out; try overlap = 7)'
     """
     starved = {learner["learner"]: learner["starved"] for learner in status["learners"] if learner.get("starved")}
-    return ", ".join(f"L{m} ({tape_text.word(one['cause'])}{_helps(one)})" for m, one in starved.items())
+    return ", ".join(f"L{m} ({tape_text.word(row['cause'])}{_helps(row)})" for m, row in starved.items())
 
 
 def _helps(starved: dict[str, Any]) -> str:
@@ -237,7 +249,11 @@ def live_cell(learner: dict[str, Any], *, may_control: bool) -> LearnerCell:
     state = state_of(learner)
     starts = max(learner.get("number") or 0, learner.get("starts") or 0)
     acting = [kind.replace("_", " ") for kind in learner.get("acting", ())]
-    reason = silence(learner) if state == "silent" else str(learner.get("how") or "") if state in GONE else ""
+    reason = ""
+    if state == "silent":
+        reason = silence(learner)
+    elif state in GONE:
+        reason = str(learner.get("how") or "")
     notes = [
         reason,
         formatting.plural(starts - 1, "restart") if starts > 1 else "",
@@ -246,8 +262,9 @@ def live_cell(learner: dict[str, Any], *, may_control: bool) -> LearnerCell:
     link = learner.get("link")
     if link and ("rtt_s" in link or not {*acting}.isdisjoint(("delay", "bandwidth", "loss"))):
         notes.append(link_words(link))
-    acts = may_control and state not in ("ended", "removed", "lost", "left")
-    button = "" if not acts else "revive" if state in GONE else "kill"
+    button = ""
+    if may_control and state not in ("ended", "removed", "lost", "left"):
+        button = "revive" if state in GONE else "kill"
     return cell(
         str(learner["label"]), state, learner.get("step"), learner.get("behind"), learner.get("loss"), notes, button
     )
@@ -303,10 +320,17 @@ def state_then(then: LearnerAtMoment, moment: Moment) -> str:
         process = "stopped"
     elif not then.connected and not any(kind.startswith("cut") for kind in then.faults):
         process = "lost" if then.incarnation else "starting"
-    return state_of({
-        "state": process, "number": then.n >= 0 or then.incarnation, "acting": then.faults, "connected": True,
-        "stalled": then.stalled, "healed": then.healed, "quarantined": then.quarantined,
-    })  # fmt: skip
+    return state_of(
+        {
+            "state": process,
+            "number": then.n >= 0 or then.incarnation,
+            "acting": then.faults,
+            "connected": True,
+            "stalled": then.stalled,
+            "healed": then.healed,
+            "quarantined": then.quarantined,
+        }
+    )
 
 
 def cell(label: str, state: str, step: Any, behind: Any, loss: Any, notes: list[str], button: str) -> LearnerCell:
@@ -316,9 +340,14 @@ def cell(label: str, state: str, step: Any, behind: Any, loss: Any, notes: list[
     ]
     late = [f"{behind:.1f} versions behind" if behind is not None and state not in GONE else ""]
     return {
-        "label": label, "word": state, "sign": STATES[state], "colour": COLOURS[state], "button": button,
-        "numbers": " · ".join(filter(None, numbers)), "note": " · ".join(filter(None, late + notes)),
-    }  # fmt: skip
+        "label": label,
+        "word": state,
+        "sign": STATES[state],
+        "colour": COLOURS[state],
+        "button": button,
+        "numbers": " · ".join(filter(None, numbers)),
+        "note": " · ".join(filter(None, late + notes)),
+    }
 
 
 DEAD = ("down", "failed", "lost", "silent")

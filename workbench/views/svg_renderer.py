@@ -23,7 +23,7 @@ class Box(NamedTuple):
     x, y, width, height: from the upper left corner
     fill, line: colours, "" for none
     hatched: with slanted lines
-    said: text shown on hover
+    tooltip: text shown on hover
     """
 
     x: float
@@ -149,11 +149,13 @@ DRAWN: dict[str, Polylines] = {
     "~": (_WAVE,),
     "‖": (((-0.35, -0.9), (-0.35, 0.9)), ((0.35, -0.9), (0.35, 0.9))),
     "⇎": (
-        ((-1.0, 0.0), (1.0, 0.0)), ((-0.5, -0.5), (-1.0, 0.0), (-0.5, 0.5)), ((0.5, -0.5), (1.0, 0.0), (0.5, 0.5)),
+        ((-1.0, 0.0), (1.0, 0.0)),
+        ((-0.5, -0.5), (-1.0, 0.0), (-0.5, 0.5)),
+        ((0.5, -0.5), (1.0, 0.0), (0.5, 0.5)),
         ((-0.35, 0.9), (0.35, -0.9)),
     ),
     "✕": (((-0.75, -0.75), (0.75, 0.75)), ((-0.75, 0.75), (0.75, -0.75))),
-}  # fmt: skip
+}
 
 
 def sign(which: str, x: float, y: float, size: float, colour: str) -> list[CanvasShape]:
@@ -205,17 +207,24 @@ def film(pictures: Iterable[Canvas], colours: Canvas, every_s: float, path: Path
     palette = to_image(colours).quantize(COLOURS)
     drawn = [to_image(picture).quantize(palette=palette, dither=Image.Dither.NONE) for picture in pictures]
     drawn[0].save(
-        path, format="GIF", save_all=True, append_images=drawn[1:], duration=round(every_s * 1e3), loop=0,
+        path,
+        format="GIF",
+        save_all=True,
+        append_images=drawn[1:],
+        duration=round(every_s * 1e3),
+        loop=0,
         optimize=False,
-    )  # fmt: skip
+    )
     return len(drawn)
 
 
 def _box(pen: Any, box: Box) -> None:
     corners = [
-        box.x * FINER, box.y * FINER,
-        max((box.x + box.width) * FINER - 1, box.x * FINER), max((box.y + box.height) * FINER - 1, box.y * FINER),
-    ]  # fmt: skip
+        box.x * FINER,
+        box.y * FINER,
+        max((box.x + box.width) * FINER - 1, box.x * FINER),
+        max((box.y + box.height) * FINER - 1, box.y * FINER),
+    ]
     fill, line = (_colour(name, box.opacity) for name in (box.fill, box.line))
     pen.rectangle(corners, fill=fill, outline=line, width=FINER if line else 0)
     if box.hatched:

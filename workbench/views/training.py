@@ -84,7 +84,10 @@ def training_curves(
     ConfigError
         For an unknown axis or metric, or without a run.
     """
-    metrics = list(METRICS) if metrics is None else [metrics] if isinstance(metrics, str) else metrics
+    if metrics is None:
+        metrics = list(METRICS)
+    elif isinstance(metrics, str):
+        metrics = [metrics]
     if not metrics or not set(metrics) <= METRICS.keys():
         raise ConfigError(f"metrics = {metrics!r}; allowed: some of {', '.join(METRICS)}")
     if x not in (None, *X_AXES):

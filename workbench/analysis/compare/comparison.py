@@ -51,9 +51,19 @@ RUNS_MIN, RUNS_MAX = 2, 26
 REACHED = ("tokens_processed", "tokens_merged", "time_s", "merges")
 """Costs of reaching a loss."""
 _PLAIN = (
-    "runs", "settings", "held", "cautions", "figures", "differences", "groups", "copies", "repeats", "reached",
-    "yardsticks", "axis",
-)  # fmt: skip
+    "runs",
+    "settings",
+    "held",
+    "cautions",
+    "figures",
+    "differences",
+    "groups",
+    "copies",
+    "repeats",
+    "reached",
+    "yardsticks",
+    "axis",
+)
 """Attributes of a comparison that are plain data."""
 
 
@@ -117,7 +127,13 @@ class Comparison:
 
     def _earliest(self) -> int:
         """Return the number of the run that left the first one earliest."""
-        places = [math.inf if d is None else 1e18 if d.event is None else d.event for d in self.divergences]
+
+        def place(divergence: Divergence | None) -> float:
+            if divergence is None:
+                return math.inf
+            return 1e18 if divergence.event is None else divergence.event  # without an event: after all others
+
+        places = [place(divergence) for divergence in self.divergences]
         return places.index(min(places))
 
     def to_json(self) -> dict[str, Any]:

@@ -78,7 +78,10 @@ def _did(kind: Any) -> str:
 
 
 def _value_text(value: Any) -> str:
-    text = f"{value:016x}" if isinstance(value, int) and value > 2**40 else "none" if value is None else str(value)
+    if value is None:
+        return "none"
+    is_hash = isinstance(value, int) and value > 2**40
+    text = f"{value:016x}" if is_hash else str(value)
     return text if len(text) <= 60 else f"{text[:57]}…"
 
 
@@ -169,7 +172,8 @@ def incomparable(a: xr.DataTree, b: xr.DataTree) -> str:
     ours = [bool(tree.attrs.get("imported")) for tree in (a, b)]
     if not any(ours) or related(a, b):
         return ""
-    which = "both runs are imports" if all(ours) else f"the {'first' if ours[0] else 'second'} run is an import"
+    ordinal = "first" if ours[0] else "second"
+    which = "both runs are imports" if all(ours) else f"the {ordinal} run is an import"
     return f"{which}: logs of another trainer hold no hashes of what was merged, so that no merge can be compared"
 
 
@@ -192,10 +196,19 @@ def _of_programs(a: list[Record], b: list[Record]) -> Divergence | None:
     record = a[event] if event is not None else b[other_event or 0]
     before = a[: event if event is not None else len(a)]
     return Divergence(
-        "programs", event, other_event, Kind(record.kind).name.lower(), label_of(record.process), column,
-        _value(a, event, column), _value(b, other_event, column), record.round, record.fragment,
-        merge=sum(r.kind == Kind.MERGED for r in before), time_s=record.time_ns * NS,
-    )  # fmt: skip
+        "programs",
+        event,
+        other_event,
+        Kind(record.kind).name.lower(),
+        label_of(record.process),
+        column,
+        _value(a, event, column),
+        _value(b, other_event, column),
+        record.round,
+        record.fragment,
+        merge=sum(r.kind == Kind.MERGED for r in before),
+        time_s=record.time_ns * NS,
+    )
 
 
 def _programs(records: list[Record]) -> dict[int, list[int]]:
@@ -262,6 +275,16 @@ def _of_merges(a: xr.DataTree, b: xr.DataTree) -> Divergence | None:
     tree, mine = (a, merges) if event is not None else (b, other)
     time_s = int(tree["events"].dataset["time_ns"][int(mine["event"][at])]) * NS
     return Divergence(
-        "merges", event, other_event, "merged", label_of(SYNCER), column, value, other_value,
-        int(mine["round"][at]), int(mine["fragment"][at]), at, time_s,
-    )  # fmt: skip
+        "merges",
+        event,
+        other_event,
+        "merged",
+        label_of(SYNCER),
+        column,
+        value,
+        other_value,
+        int(mine["round"][at]),
+        int(mine["fragment"][at]),
+        at,
+        time_s,
+    )

@@ -32,7 +32,7 @@ LEVEL = 0.95
 
 
 def figures_of(tapes: Sequence[xr.DataTree]) -> list[RunStatistics]:
-    """Return the same keys of `workbench.analysis.run_summary.summary` for all tapes; None if one has no such number."""
+    """Return the same keys of ``tape.wb.summary()`` for all tapes; None if one has no such number."""
     summaries = [summary(tape) for tape in tapes]
     names = dict.fromkeys(name for run in summaries for name in run)
     return [{name: run.get(name) for name in names} for run in summaries]
@@ -136,7 +136,9 @@ def _in_force(asked: dict[str, Any], tape: xr.DataTree) -> dict[str, Any]:
 
 def _plain(value: Any) -> str:
     """Return a value as it is written in a configuration."""
-    return str(value).lower() if isinstance(value, bool) else "none" if value is None else str(value)
+    if value is None:
+        return "none"
+    return str(value).lower() if isinstance(value, bool) else str(value)
 
 
 def differing(settings: Sequence[dict[str, Any] | None]) -> dict[str, list[Any]]:
@@ -253,7 +255,7 @@ def cautions(settings: Sequence[dict[str, Any] | None], held_equal: dict[str, di
     several = [run for run in runs if run["learners"] > 1]
     for run in several:
         if idle_beside("outer_rate", run, ""):
-            continue  # another optimiser, with a rate of its own
+            continue  # another optimiser, with its own learning rate
         rates.setdefault(str(run["merge"]), set()).add(str(run["outer_rate"]))
     if len(rates) > 1 and min(map(len, rates.values())) < 2:
         tried = "; ".join(f"{rule}: {', '.join(sorted(own))}" for rule, own in sorted(rates.items()))

@@ -1,1 +1,4 @@
-"""Metrics of a run, one file each: numbers from columns, the labelled Dataset, and the report (docs/analyse/metrics.md)."""
+"""Metrics of a run, one file each: numbers from columns, the labelled Dataset, and the report.
+
+See docs/analyse/metrics.md.
+"""

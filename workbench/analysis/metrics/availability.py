@@ -277,14 +277,16 @@ def fault_waits(tables: Tables) -> list[dict[str, Any]]:
         first, last = int(np.searchsorted(merged, start, "right")) - 1, int(np.searchsorted(merged, end))
         edges = merged[max(first, 0) : last + 1]
         between = np.diff(edges) - spans.covered(stopped, edges[:-1], edges[1:])
-        rows.append({
-            "kind": str(injected.kind[i]),
-            "learner": max(learner_of(int(injected.process[i])), -1),
-            "start_s": tables.since_began(start),
-            "for_s": (end - start) * NS,
-            "longest_s": float(between.max()) * NS if len(between) else None,
-            "bound_s": fleet.bound(start),
-        })  # fmt: skip
+        rows.append(
+            {
+                "kind": str(injected.kind[i]),
+                "learner": max(learner_of(int(injected.process[i])), -1),
+                "start_s": tables.since_began(start),
+                "for_s": (end - start) * NS,
+                "longest_s": float(between.max()) * NS if len(between) else None,
+                "bound_s": fleet.bound(start),
+            }
+        )
     return rows
 
 

@@ -1,4 +1,4 @@
-"""Faults: the merges that each one's target missed, how long its recovery took, and those that never struck."""
+"""Faults: the merges that each one's target missed, how long its recovery took, and those never injected."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ PHASES = ("noticed", "restarted", "state", "step", "merge")
 """Phases of a recovery, each named by its end (docs/analyse/metrics.md, "Faults")."""
 ENDLESS_NS = 2**62
 EARLY_NS = 20_000_000
-"""Time by which an effect may precede the record of its fault, which is written after it struck."""
+"""Time by which an effect may precede the record of its fault, which is written after the injection."""
 LEFT = "exit 0"
 """Reason in the record of a process that ended in order."""
 _SIGNS = (Kind.PROCESS_ENDED, Kind.LEARNER_LOST, Kind.LEARNER_STALLED, Kind.FRAGMENT_DROPPED)
@@ -229,7 +229,7 @@ def _since(start: int, phases: dict[str, int | None]) -> dict[str, float | None]
 
 
 def unstruck(tables: Tables, scenario: str, clock: str) -> list[dict[str, Any]]:
-    """Return the faults of a scenario (TOML) that would have struck after the end of the run, in its order.
+    """Return the faults of a scenario (TOML) that were due after the end of the run, in its order.
 
     Seconds count from the start of rounds if ``clock`` is ``real``, else from launch (`fleet.plans.plan_clock`).
     ``at`` is in seconds, the global step of a round, or merges, as ``trigger`` says.

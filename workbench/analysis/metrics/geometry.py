@@ -1,4 +1,4 @@
-"""Measures of the arithmetic: norms of contributions and merges, cosines of outer gradients, load of experts."""
+"""Metrics of the arithmetic: norms of contributions and merges, cosines of outer gradients, load of experts."""
 
 from __future__ import annotations
 

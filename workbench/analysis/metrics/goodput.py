@@ -160,9 +160,13 @@ def _in_steps(window: tuple[Any, Any], steps: dict[str, Array], stopped: Array) 
     net = inside - injected - waited - frozen
     lost, spoilt = net * steps["gone_back"], net * steps["nonfinite"]
     return {
-        "useful": net - lost - spoilt, "injected": injected, "waiting": waited, "down": frozen, "lost": lost,
+        "useful": net - lost - spoilt,
+        "injected": injected,
+        "waiting": waited,
+        "down": frozen,
+        "lost": lost,
         "nonfinite": spoilt,
-    }  # fmt: skip
+    }
 
 
 def _of_learner(

@@ -74,14 +74,16 @@ def starved(tables: Tables) -> list[dict[str, Any]]:
             causes.update(event.detail.get("causes") or {event.reason: event.steps})
         cause = causes.most_common(1)[0][0]
         remedies_for_link = {event.reason: str(event.detail.get("remedy", "")) for event in mine}
-        rows.append({
-            "learner": learner,
-            "reports": len(mine),
-            "rounds_missed": sum(event.steps for event in mine),
-            "first_s": mine[0].time_s,
-            "cause": cause,
-            "remedy": (remedies | remedies_for_link).get(cause, ""),
-        })  # fmt: skip
+        rows.append(
+            {
+                "learner": learner,
+                "reports": len(mine),
+                "rounds_missed": sum(event.steps for event in mine),
+                "first_s": mine[0].time_s,
+                "cause": cause,
+                "remedy": (remedies | remedies_for_link).get(cause, ""),
+            }
+        )
     return rows
 
 
@@ -104,16 +106,18 @@ def quorums_lost(tables: Tables) -> list[dict[str, Any]]:
     for lost in _events(tables, Kind.QUORUM_LOST):
         at = bisect(regained, lost.event, key=lambda other: other.event)
         again = regained[at] if at < len(regained) else None
-        result.append({
-            "start_s": lost.time_s,
-            "for_s": ((closed if again is None else again.time_ns) - lost.time_ns) * NS,
-            "regained": again is not None,
-            "possible": int(lost.value),
-            "quorum": lost.steps,
-            "missing": list(lost.detail.get("missing", ())),
-            "quarantined": list(lost.detail.get("quarantined", ())),
-            "awaited": not len(first) or lost.event < int(first[0]),
-        })  # fmt: skip
+        result.append(
+            {
+                "start_s": lost.time_s,
+                "for_s": ((closed if again is None else again.time_ns) - lost.time_ns) * NS,
+                "regained": again is not None,
+                "possible": int(lost.value),
+                "quorum": lost.steps,
+                "missing": list(lost.detail.get("missing", ())),
+                "quarantined": list(lost.detail.get("quarantined", ())),
+                "awaited": not len(first) or lost.event < int(first[0]),
+            }
+        )
     return result
 
 
@@ -191,16 +195,18 @@ def settings_changed(tables: Tables) -> list[dict[str, Any]]:
     for change, low, high in zip(changed, [tables.span_ns[0], *times], [*times[1:], tables.span_ns[1]], strict=False):
         before, after = around(tables["merges"], change.time_ns, low, high)
         shares: dict[str, Any] = {key: change.detail[key] for key in ("shares", "in_turn") if key in change.detail}
-        rows.append({
-            "time_s": change.time_s,
-            "revision": change.setting,
-            "who": str(change.detail.get("who", "")),
-            "values": dict(change.detail.get("values", {})),
-            **shares,
-            "before": before,
-            "after": after,
-            **({"confounders": confounders(tables, change.time_ns, low, high)} if before and after else {}),
-        })  # fmt: skip
+        rows.append(
+            {
+                "time_s": change.time_s,
+                "revision": change.setting,
+                "who": str(change.detail.get("who", "")),
+                "values": dict(change.detail.get("values", {})),
+                **shares,
+                "before": before,
+                "after": after,
+                **({"confounders": confounders(tables, change.time_ns, low, high)} if before and after else {}),
+            }
+        )
     return rows
 
 
@@ -269,7 +275,7 @@ def dropouts_text(rows: list[dict[str, Any]]) -> str:
 def recoveries(tables: Tables) -> list[dict[str, Any]]:
     """Return the states that learners started with, other than the first weights, in order.
 
-    ``source`` is ``peer``, ``snapshot`` (moments alone), ``own`` (all of itself, after a resume) or ``renewed`` (the
+    ``source`` is ``peer``, ``snapshot`` (opt_state alone), ``own`` (all of itself, after a resume) or ``renewed`` (the
     versions that it held, since its own numbers were spoilt). ``donor``, ``bytes`` and ``snapshot`` are None where the
     source has none. ``took_s`` counts since the process took part, or was renewed.
     """
@@ -289,20 +295,22 @@ def recoveries(tables: Tables) -> list[dict[str, Any]]:
             continue
         source = "own" if event.kind == Kind.RESTORED else event.reason
         timed = source not in ("own", RENEWED) and event.process in since
-        rows.append({
-            "time_s": event.time_s,
-            "learner": learner,
-            "source": source,
-            "donor": label_of(event.peer) if source == "peer" else None,
-            "snapshot": None if source in ("peer", RENEWED) else int(event.value),
-            "took_s": (event.time_ns - since[event.process]) * NS if timed else None,
-            "bytes": sent.get((event.peer, event.version)) if source == "peer" else None,
-        })  # fmt: skip
+        rows.append(
+            {
+                "time_s": event.time_s,
+                "learner": learner,
+                "source": source,
+                "donor": label_of(event.peer) if source == "peer" else None,
+                "snapshot": None if source in ("peer", RENEWED) else int(event.value),
+                "took_s": (event.time_ns - since[event.process]) * NS if timed else None,
+                "bytes": sent.get((event.peer, event.version)) if source == "peer" else None,
+            }
+        )
     return rows
 
 
 def checkpoints_taken(tables: Tables) -> dict[str, Any]:
-    """Return how many snapshots are ``complete``, the newest and when it lay on disk, and those ``given_up``."""
+    """Return how many checkpoints are ``complete``, the newest and when it lay on disk, and those ``given_up``."""
     complete = _events(tables, Kind.SNAPSHOT_COMPLETED)
     newest = complete[-1] if complete else None
     return {
@@ -317,7 +325,7 @@ def checkpoints_taken(tables: Tables) -> dict[str, Any]:
 
 
 def resumes(tables: Tables) -> list[dict[str, Any]]:
-    """Return the resumes of the run in order, and the snapshot that each returned to (None: nothing lost)."""
+    """Return the resumes of the run in order, and the checkpoint that each returned to (None: nothing lost)."""
     return [
         {"time_s": event.time_s, "epoch": event.epoch, "snapshot": (event.detail.get("cut") or {}).get("snapshot")}
         for event in _events(tables, Kind.SYNCER_STARTED)

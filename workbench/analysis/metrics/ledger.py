@@ -1,4 +1,7 @@
-"""Token ledger: the fate of every processed token, over the merges, by reason and by learner (docs/analyse/metrics.md)."""
+"""Token ledger: the fate of every processed token, over the merges, by reason and by learner.
+
+See docs/analyse/metrics.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Participation: contributions merged over those expected, and the reasons for missing ones (docs/analyse/metrics.md)."""
+"""Participation: contributions merged over those expected, and the reasons for missing ones.
+
+See docs/analyse/metrics.md.
+"""
 
 from __future__ import annotations
 

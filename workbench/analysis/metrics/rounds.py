@@ -71,10 +71,15 @@ def rounds_of(tables: Tables) -> dict[str, Array]:
         return np.where(values >= 0, values, np.nan)
 
     chain = [
-        events["time_ns"][opened], time(Kind.ROUND_READY), time(Kind.QUORUM_REACHED), time(Kind.GRACE_ENDED),
-        of_merge(merges["pull_ns"]), of_merge(tables.merged_ns), time(Kind.MERGE_COMMITTED),
+        events["time_ns"][opened],
+        time(Kind.ROUND_READY),
+        time(Kind.QUORUM_REACHED),
+        time(Kind.GRACE_ENDED),
+        of_merge(merges["pull_ns"]),
+        of_merge(tables.merged_ns),
+        time(Kind.MERGE_COMMITTED),
         of_merge(merges["send_ns"]),
-    ]  # fmt: skip
+    ]
     gone = [merged >= 0, last(Kind.ROUND_SKIPPED) >= 0, last(Kind.ROUND_ABORTED) >= 0]
     return {
         **{name: events[name][opened] for name in ("round", "fragment", "epoch")},

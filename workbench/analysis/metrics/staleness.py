@@ -1,4 +1,4 @@
-"""Staleness of merged contributions, versions that learners are behind, and effective period (docs/analyse/metrics.md)."""
+"""Staleness of merged contributions, versions behind, and effective period (docs/analyse/metrics.md)."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ METRICS = {
     "seconds": "capture - fold of its base [s]",
     "lag": "merge - capture [s]",
 }
-"""Measures of staleness (docs/analyse/metrics.md)."""
+"""Metrics of staleness (docs/analyse/metrics.md)."""
 UNITS = {name: "s" if meaning.endswith("[s]") else "1" for name, meaning in METRICS.items()}
 UNUSUAL = (0.5, 1.5)
 """Effective periods below or above these multiples of H get a warning."""

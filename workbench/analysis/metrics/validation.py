@@ -53,7 +53,7 @@ def processed_at_merges(tables: Tables) -> Array:
 def merges_done(tables: Tables) -> Array:
     """Return the number of merges in the weights after each row of /merges, (merge,).
 
-    That is the number of the row from 1, unless a resume returned to a snapshot: dropped merges keep their rows.
+    That is the number of the row from 1, unless a resume returned to a checkpoint: dropped merges keep their rows.
     """
     merges = tables["merges"]
     done = np.arange(1, len(merges["event"]) + 1)
@@ -313,7 +313,7 @@ def report(source: TableSource, *, losses: Sequence[float] = ()) -> dict[str, An
     By default these are the lowest `ASKED_MAX` of `LADDER` that the run passed. ``first`` is the loss of the untrained
     model (None without that), ``accuracy`` that of the last weights [%], None of a model that tells no classes.
     ``time_s`` counts to the newest merge in the evaluated weights. ``yardstick`` is the validation set
-    (`workbench.datasets.Yardstick`), None if it is not known.
+    (`workbench.datasets.ValidationSet`), None if it is not known.
     """
     tables, measured_on = tables_of(source), yardstick(source)
     curve = curve_of(tables)

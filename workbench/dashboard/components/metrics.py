@@ -76,7 +76,7 @@ def live_html(status: Status, now: RecentMetrics, config: RunConfig | None = Non
     loss = losses(learners)
     alive = sum(map(_is_alive, learners))
     reachable = sum(bool(learner.get("connected")) for learner in learners)
-    goodput, rate, without = shares.goodput, shares.tokens_per_s, unheard_words(shares.unheard)
+    goodput, tokens_per_s, without = shares.goodput, shares.tokens_per_s, unheard_words(shares.unheard)
     validation = status.get("val_loss")
     evaluated = "nothing evaluated yet" if validation is None else f"validation {validation:.3f}"
     if status.get("val_merges") is not None:
@@ -91,22 +91,29 @@ def live_html(status: Status, now: RecentMetrics, config: RunConfig | None = Non
         style.vital("merges", f"{status['merges']:,}", _left(status, now, config), MERGES),
         _cost(pace, status.get("quorum")),
         style.vital(
-            f"{MERGED_SHARE.label} / goodput", f"{merged} / {useful}", without or _lost(status, shares), f"{SHARE} {GOODPUT}"
+            f"{MERGED_SHARE.label} / goodput",
+            f"{merged} / {useful}",
+            without or _lost(status, shares),
+            f"{SHARE} {GOODPUT}",
         ),
         style.vital(
-            "alive / connected / merged", f"{alive} / {reachable} / {len(now.contributed)}",
-            participation + (troubled(learners) or "nobody is behind"), PARTICIPATION,
+            "alive / connected / merged",
+            f"{alive} / {reachable} / {len(now.contributed)}",
+            participation + (troubled(learners) or "nobody is behind"),
+            PARTICIPATION,
         ),
         _quorum(status),
-        style.vital("tokens per second", "–" if rate is None else f"{rate:,.0f}", without or LAST, TOKENS),
-    ]  # fmt: skip
+        style.vital(
+            "tokens per second", "–" if tokens_per_s is None else f"{tokens_per_s:,.0f}", without or LAST, TOKENS
+        ),
+    ]
     if status.get("mirror"):
         cards.append(_mirror(status))
     return style.vitals(cards)
 
 
 def _is_alive(learner: Status) -> bool:
-    """Return whether a learner's process runs; of one that was started by hand only the connection tells."""
+    """Return whether a learner's process runs; of one that was started standalone only the connection tells."""
     return bool(learner["state"] == "connected" or (learner.get("pid") and learner["state"] == "running"))
 
 
@@ -157,8 +164,8 @@ def _cost(pace: Mapping[str, Any] | None, quorum: int | None) -> str:
         return style.vital(SYNC_LATENCY.label, "–", "no merges yet", SYNC_LATENCY.help)
     more = pace["learners"] - quorum if quorum else 0.0
     brings = f", for {formatting.plural(round(more, 1), 'more learner')}" if more >= 0.05 else ""
-    said = f"grace window {formatting.seconds(pace['grace_s'])} of it{brings}"
-    return style.vital(SYNC_LATENCY.label, formatting.seconds(pace["total_s"]), said, SYNC_LATENCY.help)
+    caption = f"grace window {formatting.seconds(pace['grace_s'])} of it{brings}"
+    return style.vital(SYNC_LATENCY.label, formatting.seconds(pace["total_s"]), caption, SYNC_LATENCY.help)
 
 
 def _lost(status: Status, shares: WindowGoodput) -> str:
@@ -190,18 +197,23 @@ def then_vitals(moment: Moment, tokens: dict[str, float] | None) -> str:
     quorum = moment.settings.get("quorum")
     cards = [
         style.vital(
-            "loss", f"{sum(loss) / len(loss):.3f}" if loss else "–",
-            "nothing evaluated yet" if validation is None else f"validation {validation[1]:.3f}", LOSS,
+            "loss",
+            f"{sum(loss) / len(loss):.3f}" if loss else "–",
+            "nothing evaluated yet" if validation is None else f"validation {validation[1]:.3f}",
+            LOSS,
         ),
         style.vital("merges", f"{moment.merges:,}", f"{len(moment.rounds)} rounds in flight", MERGES),
         style.vital("alive / connected", f"{alive} / {reachable}", f"of {len(learners)} learners", PARTICIPATION),
         style.vital(
-            "✕ quorum lost" if moment.quorum_lost else "quorum", f"{reachable} of {len(learners)}",
-            f"{quorum} needed" if quorum is not None else "", QUORUM, bad=moment.quorum_lost,
+            "✕ quorum lost" if moment.quorum_lost else "quorum",
+            f"{reachable} of {len(learners)}",
+            f"{quorum} needed" if quorum is not None else "",
+            QUORUM,
+            bad=moment.quorum_lost,
         ),
         _share(tokens),
         style.vital("settings", f"revision {moment.revision}", moment.settings.get("merge", ""), SETTINGS),
-    ]  # fmt: skip
+    ]
     return style.vitals(cards)
 
 

@@ -196,9 +196,10 @@ def _box(process: int, steps: Sequence[StepSpan]) -> list[Span]:
     low = min(start_s + sum(step.waited_s for step in steps), end_s)
     high = max(low, end_s - sum(step.injected_s for step in steps))
     parts = (
-        (start_s, low, f"waited, before {what}", YELLOW), (low, high, what, BLUE),
+        (start_s, low, f"waited, before {what}", YELLOW),
+        (low, high, what, BLUE),
         (high, end_s, f"injected into {what}", PURPLE),
-    )  # fmt: skip
+    )
     return [Span(process, a, b, what, colour, 0.6) for a, b, what, colour in parts if b > a]
 
 
@@ -311,9 +312,9 @@ class ActivitySpans(OpenSpans):
             for span in (*self.marks, *self.lasting(last_ns / 1e9, {}, 0.0))
             if span.colour == VERMILLION
         ]
-        found = incident_text.pace_change(*around(merges, *window), during(faults, self._membership, *window))
+        effect = incident_text.pace_change(*around(merges, *window), during(faults, self._membership, *window))
         at = formatting.at(newest.time_ns / 1e9 - (began_s or 0.0))
-        return (f"{tape_text.values(newest.detail.get('values') or {})} {at}", found) if found else None
+        return (f"{tape_text.values(newest.detail.get('values') or {})} {at}", effect) if effect else None
 
     def merges(self) -> Columns:
         """Return the table of the last `MERGES_KEPT` merges, up to a second old."""
