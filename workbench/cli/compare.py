@@ -83,8 +83,8 @@ def shown(comparison: Comparison) -> Iterator[Any]:
     yield ""
     yield from _divergences(comparison, letters)
     yield ""
-    rows = [comparison_row(comparison, name) for name in comparison.differences]
-    yield aligned("at the end (difference to A)", heads, rows)
+    final_rows = [comparison_row(comparison, name) for name in comparison.differences]
+    yield aligned("at the end (difference to A)", heads, final_rows)
     yield from _validation_sets(comparison, letters)
     for row in comparison.reached:
         yield ""

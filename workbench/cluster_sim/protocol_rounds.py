@@ -16,9 +16,11 @@ from typing import Any
 
 import numpy as np
 
-from workbench import analysis
 from workbench.algorithms.digest import digest
 from workbench.algorithms.rng import sub_seed
+from workbench.analysis import run_summary
+from workbench.analysis.metrics.participation import participation
+from workbench.analysis.metrics.staleness import staleness
 from workbench.analysis.tables import tables_of_records
 from workbench.cluster_sim.hardware import Cluster, cluster_of
 from workbench.cluster_sim.runs import DAY_S, ClusterRun, is_diloco, learner_cluster, simulate_run
@@ -130,10 +132,10 @@ def stalls_of(run: ClusterRun) -> tuple[Fault, ...]:
 
 def _measured(run: ClusterRun, config: RunConfig, world: World) -> Rounds:
     tables = tables_of_records(world.records, config)
-    summary = analysis.summary(tables)
-    stale = analysis.staleness(tables)
+    summary = run_summary.summary(tables)
+    stale = staleness(tables)
     merged = stale["merge"].values >= 0
-    sizes: Any = analysis.participation(tables)["contributed"].values
+    sizes: Any = participation(tables)["contributed"].values
     stepping = run.shares["goodput"] + run.shares["away"]
     whole = run.shares["goodput"] / stepping if stepping else 0.0
 

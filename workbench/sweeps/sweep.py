@@ -17,7 +17,7 @@ import xarray as xr
 
 from workbench.analysis.compare.settings import WITHIN
 from workbench.config import RunConfig, flatten, from_toml, to_toml
-from workbench.config.aliases import about, with_known_keys
+from workbench.config.aliases import with_known_keys
 from workbench.config.emulation import emulated
 from workbench.config.keys import METHOD, resolve_options, slot_of
 from workbench.config.load import TYPED
@@ -65,6 +65,7 @@ from workbench.sweeps.tuning import (
     with_tuned_values,
 )
 from workbench.sweeps.workers import SweepWorkers
+from workbench.utils.formatting import about
 from workbench.utils.logs import NO_PREFIX
 from workbench.utils.paths import local_path
 from workbench.utils.progress import QUIET_S, ProgressCallback, reporting
