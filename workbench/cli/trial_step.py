@@ -11,6 +11,7 @@ from workbench.cli import dependencies
 from workbench.cli.doctor_report import Diagnostic
 from workbench.config import RunConfig
 from workbench.host.accelerators import usable
+from workbench.utils.environ import child_environment
 
 NAME = "training step"
 MODEL = {"layers": 1, "width": 16, "heads": 2, "kv_heads": 1, "mlp": 32, "context": 16}
@@ -26,7 +27,7 @@ def training_step() -> Diagnostic:
     """Return the losses before and after one step, or why it failed and the command that mends it."""
     from workbench.engine.processes import child
 
-    environment = child.environment()
+    environment = child_environment()
     process = _run(environment)
     if process.returncode == 0:
         return Diagnostic(NAME, process.stdout.splitlines()[-1])
