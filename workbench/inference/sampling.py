@@ -121,5 +121,5 @@ def _encode(prompt: str, tokenizer: Any, window: int) -> tuple[list[int], list[i
     if len(encoded.ids) > window:
         raise ConfigError(f"the prompt has {len(encoded.ids):,} tokens; the model's context has {window:,}")
     # Tokens of the template belong to no sequence. An EOS token among them would end the prompt's document.
-    own = [index for index, sequence in enumerate(encoded.sequence_ids) if sequence is not None]
-    return encoded.ids[: own[0] if own else 1], [encoded.ids[index] for index in own]
+    text_positions = [index for index, sequence in enumerate(encoded.sequence_ids) if sequence is not None]
+    return encoded.ids[: text_positions[0] if text_positions else 1], [encoded.ids[index] for index in text_positions]

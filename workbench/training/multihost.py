@@ -56,7 +56,7 @@ HostCommand = StepInputs | GatherOptState | InitHosts
 class HostWorker:
     """One host's part in the steps of a learner; ``config`` is the same on all hosts.
 
-    After a step ``parameters`` and ``moments``, the leaves of the optimiser's state, are spread over all hosts.
+    After a step ``parameters`` and ``opt_state``, the leaves of the optimiser's state, are spread over all hosts.
     """
 
     def __init__(self, config: RunConfig) -> None:
@@ -66,31 +66,31 @@ class HostWorker:
         self._step = compiled.step
         self._parameter_places, moment_places = compiled.shardings
         self._frozen_places = compiled.frozen_shardings
-        self._moment_places, self.structure = jax.tree.flatten(moment_places)
+        self._opt_state_shardings, self.structure = jax.tree.flatten(moment_places)
         data = CustomLoader(config).batch(0, 1) if config.data.own else 0
         self._batch = jax.tree.structure(step_input(config, data, 0, 1, 1))
         everywhere = NamedSharding(mesh, PartitionSpec())
-        self._gather = jax.jit(lambda moments: jax.tree.map(jnp.copy, moments), out_shardings=everywhere)
+        self._gather = jax.jit(lambda opt_state: jax.tree.map(jnp.copy, opt_state), out_shardings=everywhere)
         self.parameters: Parameters = {}
         self.frozen: Parameters = {}
-        self.moments: list[Any] = [None] * len(self._moment_places)
+        self.opt_state: list[Any] = [None] * len(self._opt_state_shardings)
         _meet(mesh)
 
     def step(self, new: StepInputs) -> tuple[jax.Array, Metrics]:
         self.parameters |= {name: put(value, self._parameter_places[name]) for name, value in new.parameters.items()}
         self.frozen |= {name: put(value, self._frozen_places[name]) for name, value in new.frozen.items()}
         for at, value in new.moments.items():
-            self.moments[at] = put(value, self._moment_places[at])
-        state, batch = jax.tree.unflatten(self.structure, self.moments), jax.tree.unflatten(self._batch, new.batch)
+            self.opt_state[at] = put(value, self._opt_state_shardings[at])
+        state, batch = jax.tree.unflatten(self.structure, self.opt_state), jax.tree.unflatten(self._batch, new.batch)
         self.parameters, state, loss, metrics = self._step(
             self.parameters, state, batch, np.float32(new.rate), self.frozen
         )
-        self.moments = jax.tree.leaves(state)
+        self.opt_state = jax.tree.leaves(state)
         return loss, metrics
 
     def gather(self) -> list[Any]:
         """Return the opt_state, whole on each host."""
-        return jax.block_until_ready(self._gather(self.moments))
+        return jax.block_until_ready(self._gather(self.opt_state))
 
     def do(self, order: StepInputs | GatherOptState) -> None:
         if isinstance(order, GatherOptState):
@@ -126,19 +126,19 @@ class MultiHostProgram(TrainingProgram):
         self._part = HostWorker(config)
         self.step = self._together
 
-    def _together(self, parameters: Parameters, state: Any, batch: Any, rate: np.float32) -> Any:
+    def _together(self, parameters: Parameters, state: Any, batch: Any, learning_rate: np.float32) -> Any:
         """Make a step on all hosts (`workbench.training.step.TrainStep.step`)."""
-        part, moments = self._part, jax.tree.leaves(state)
+        part, opt_state = self._part, jax.tree.leaves(state)
         new = StepInputs(
             {name: np.asarray(value) for name, value in parameters.items() if value is not part.parameters.get(name)},
-            {at: np.asarray(leaf) for at, leaf in enumerate(moments) if leaf is not part.moments[at]},
+            {at: np.asarray(leaf) for at, leaf in enumerate(opt_state) if leaf is not part.opt_state[at]},
             [np.asarray(leaf) for leaf in jax.tree.leaves(batch)],
-            float(rate),
+            float(learning_rate),
             {} if part.frozen else self.frozen,
         )
         self._tell(new)
         loss, metrics = part.step(new)
-        return dict(part.parameters), jax.tree.unflatten(part.structure, part.moments), loss, metrics
+        return dict(part.parameters), jax.tree.unflatten(part.structure, part.opt_state), loss, metrics
 
     def fresh_state(self, parameters: Parameters) -> Any:
         """See `TrainingProgram.fresh_state`; the next step takes it to the other hosts."""
@@ -157,9 +157,9 @@ class MultiHostProgram(TrainingProgram):
         """Return opt_state itself, since `whole` has gathered a copy."""
         return opt_state
 
-    def whole(self, moments: list[Any]) -> list[Any]:
+    def whole(self, opt_state: list[Any]) -> list[Any]:
         """See `TrainingProgram.whole`; those of the last step are gathered from all hosts."""
-        if not moments or moments[0] is not self._part.moments[0]:
-            return moments
+        if not opt_state or opt_state[0] is not self._part.opt_state[0]:
+            return opt_state
         self._tell(GatherOptState())
         return self._part.gather()

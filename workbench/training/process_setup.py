@@ -218,10 +218,10 @@ def _on_cpu() -> dict[str, str]:
 
 def _with_flags(flags: Sequence[str]) -> dict[str, str]:
     """Return ``XLA_FLAGS`` with those of the flags that the user has not set either way."""
-    own = user_environment().get("XLA_FLAGS", "")
-    names = {flag.partition("=")[0] for flag in own.split()}
+    user_flags = user_environment().get("XLA_FLAGS", "")
+    names = {flag.partition("=")[0] for flag in user_flags.split()}
     added = [flag for flag in flags if flag.partition("=")[0] not in names]
-    return {"XLA_FLAGS": " ".join([own, *added]).strip()} if added else {}
+    return {"XLA_FLAGS": " ".join([user_flags, *added]).strip()} if added else {}
 
 
 def _recorded_flags(recorded: Fingerprints) -> list[str]:

@@ -21,13 +21,13 @@ LINE_S = 5.0
 
 
 @contextmanager
-def reporting(what: str, own: ProgressCallback | None = None, quiet_s: float = 0.0) -> Iterator[ProgressCallback]:
-    """Return a function that shows progress, or the caller's ``own``; in the first ``quiet_s`` [s] nothing is shown.
+def reporting(what: str, callback: ProgressCallback | None = None, quiet_s: float = 0.0) -> Iterator[ProgressCallback]:
+    """Return ``callback``, or a function that shows progress; in the first ``quiet_s`` [s] nothing is shown.
 
     What a user's function prints during a command goes to stderr, too, so that stdout holds the result alone.
     """
-    if own is not None:
-        yield own
+    if callback is not None:
+        yield callback
         return
     columns = (
         TextColumn("{task.description}"),

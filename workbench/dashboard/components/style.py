@@ -39,13 +39,13 @@ TEXT, LINE, CARD, PAST, FUTURE = (f"var(--wb-{name})" for name in ("text", "line
 
 def _variables(scheme: str) -> str:
     colours = {name: pair[scheme == "dark"] for name, pair in COLOURS.items()}
-    own = "; ".join(f"--wb-{name}: {colour}" for name, colour in colours.items())
+    declarations = "; ".join(f"--wb-{name}: {colour}" for name, colour in colours.items())
     widgets = (
         f"--design-background-color: {colours['card']}; --design-background-text-color: {colours['text']}; "
         f"--design-surface-color: {colours['press']}; --design-surface-text-color: {colours['text']}; "
         f"--text-color: {colours['text']}; --background-color: {colours['card']}"
     )
-    return f"{own}; {widgets}; color-scheme: {scheme};"
+    return f"{declarations}; {widgets}; color-scheme: {scheme};"
 
 
 SCRIPTS = Path(__file__).parents[1] / "scripts"

@@ -103,9 +103,9 @@ def case_of(choice: SimulatorInputs) -> tuple[PlanningCase | None, dict[str, str
         repair = parse_repair(choice.repair) if choice.repair.strip() else repair
     except ConfigError:
         problems["repair"] = "write 65 s, 2 min, 4 h, 1 d, or exponential 20 h"
-    own = _read("learners", choice.learners, 0, problems)
-    if "chips" not in problems and own and chips % own:
-        problems["learners"] = f"the shares would not be equal; take {divisors_near(chips, own)}"
+    chosen = _read("learners", choice.learners, 0, problems)
+    if "chips" not in problems and chosen and chips % chosen:
+        problems["learners"] = f"the shares would not be equal; take {divisors_near(chips, chosen)}"
     if problems:
         return None, problems
     cluster = cluster.set(chips=chips, slice_chips=size, mtbi_years=mtbi_years, repair=repair)
@@ -113,7 +113,7 @@ def case_of(choice: SimulatorInputs) -> tuple[PlanningCase | None, dict[str, str
     if failures_expected(cluster, days) > FAILURES_HARD:
         daily = failures_expected(cluster, 1.0)
         return None, {"mtbi_years": f"{daily:,.0f} failures a day, with such repairs, take minutes to simulate"}
-    return PlanningCase(cluster, choice.method, own, days), {}
+    return PlanningCase(cluster, choice.method, chosen, days), {}
 
 
 def _days(cluster: Cluster) -> float:
@@ -299,7 +299,7 @@ def answer_html(plan: Plan, case: PlanningCase, *, exact: bool, wrong: bool) -> 
     )
 
 
-def table_html(curve: Simulation, knee: int, own: int) -> str:
+def table_html(curve: Simulation, knee: int, chosen: int) -> str:
     learners, values = curve.learners.values.tolist(), curve.goodput.values.tolist()
     goodput = dict(zip(learners, values, strict=True))
     half = [50 * float(high - low) for low, high in curve.goodput_interval.transpose("learners", "limit").values]
@@ -310,7 +310,7 @@ def table_html(curve: Simulation, knee: int, own: int) -> str:
         "doubling adds": [f"{gain[m]:+.1f}" if m in gain else "" for m in learners],
         "Gbit/s for each": [two_digits(value) if value else "–" for value in curve.bandwidth.values.tolist()],
     }
-    marked = {own: "num own", knee: "num knee"}  # the recommendation wins where both are the same
+    marked = {chosen: "num own", knee: "num knee"}  # the recommendation wins where both are the same
     looks = [marked.get(m, "num") for m in learners]
     heads = [html('<th scope="col" class="{}">{}</th>', look, m) for m, look in zip(learners, looks, strict=True)]
     body = [(html('<th scope="row">{}</th>', name), *map(table_cell, cells, looks)) for name, cells in rows.items()]

@@ -68,5 +68,7 @@ def _starter(session: Session, browser: Browser, names: list[str]) -> Any:
             button.disabled, button.name = False, "Start a tiny run"
 
     button = style.button("Start a tiny run", start, margin=0, width=140)
-    own = style.button("New experiment", lambda _: browser.go(session.link(NEW)), primary=True, margin=0, width=140)
-    return style.card(style.beside(own, button, words), answer)
+    new_experiment = style.button(
+        "New experiment", lambda _: browser.go(session.link(NEW)), primary=True, margin=0, width=140
+    )
+    return style.card(style.beside(new_experiment, button, words), answer)
