@@ -19,7 +19,7 @@ import workbench as wb
 from workbench.cli.main import VERBS, parser_of
 from workbench.cluster_sim.sweeps import simulate
 from workbench.config import RunConfig, flatten, keys
-from workbench.config.aliases import ALIASES
+from workbench.config.aliases import documented_key
 from workbench.config.keys import SETTINGS, allowed
 from workbench.config.methods import COORDINATION, METHODS, SameAs
 from workbench.config.registry import PACKAGE, least_quorum, members
@@ -187,7 +187,9 @@ def settings() -> Iterator[str]:
 
 {MADE} Use a key in `--set KEY=VALUE`, in a TOML file (`--config`), or as an argument: `wb.launch(learners=8)`.
 `workbench train --keys` prints the values in force and where each comes from.
-An alias works wherever its key does; tapes, output and the dimensions of a sweep use the key.
+The key is also the attribute: `config.inner.learning_rate`. An alias works wherever its key does. Some settings are
+*stored* under an older key, which works too: `config.toml`, tapes, `--json`, error messages and the dimensions of a
+sweep use that one.
 
 *Live* says when a change acts in a run that is under way (`workbench control RUN set KEY=VALUE`, `run.set`).
 *What-if* says how `workbench what-if` answers: *exact* keeps the recorded schedule and computes anew; otherwise the
@@ -201,16 +203,19 @@ protocol runs again in virtual time, from the first difference or from the start
 
 def _setting(key: str, value: Any) -> str:
     setting = SETTINGS[key]
-    default = "none" if value is None else str(value).lower() if isinstance(value, bool) else str(value)
+    default = str(value).lower() if value is None or isinstance(value, bool) else str(value)
     meaning = setting.help
-    if key in ALIASES:
-        meaning += "; alias " + ", ".join(f"`{alias}`" for alias in ALIASES[key])
+    if setting.name:
+        meaning += f"; stored as `{key}`"
+    if setting.aliases:
+        meaning += "; alias " + ", ".join(f"`{alias}`" for alias in setting.aliases)
     if setting.acts_with:
         other, *acting = setting.acts_with
+        other = documented_key(other)
         acting = ["none" if value is None else value for value in acting]
         meaning += f"; only with {other} = {' or '.join(acting)}" if acting else f"; only with {other} above 0"
     cells = [
-        f"`{key}`",
+        f"`{documented_key(key)}`",
         f"`{default}`" if default else "",
         allowed(key),
         meaning,
@@ -237,13 +242,16 @@ A method is a set of settings with a name: `workbench train --method diloco`, `w
     yield """
 ## Settings
 
-A method leaves other settings as they are, except that it resets topology, trigger, work and gradient delay.
+A method leaves other settings as they are, except that it resets topology, trigger, work and gradient delay. A
+configuration stores its method (`config.method`) and your values that the method replaced, so a switch to another
+method and back changes nothing. Naming the current method again resets its settings.
 
 | method | settings |
 |---|---|"""
     for name, method in METHODS.items():
-        own = {key: value for key, value in method.values.items() if (key, value) not in COORDINATION.items()}
-        yield f"| `{name}` | {', '.join(f'`{key}` {_cell(value)}' for key, value in own.items())} |"
+        defining = {key: value for key, value in method.values.items() if (key, value) not in COORDINATION.items()}
+        cells = (f"`{documented_key(key)}` {_cell(value)}" for key, value in defining.items())
+        yield f"| `{name}` | {', '.join(cells)} |"
     yield """
 - What you set beside a method goes before it: `--method diloco --set merge=rda`.
 - A learner makes as many steps with every method, unless you set `rounds`, which counts merges.
@@ -253,7 +261,7 @@ A method leaves other settings as they are, except that it resets topology, trig
   costs nothing. A real process without planned faults sends its params to the syncer every 10 steps
   (a fifth of `eval_every`,
   at most 50), and ends with the same weights up to rounding. It merges after every step if you set
-  `period`, `rounds`, `eval_every` or `checkpoint_every` above 0, or launch a finished `RunConfig` without `method=`.
+  `sync_interval`, `rounds`, `eval_every` or `checkpoint_every` above 0, with the method or after it.
 - `elastic_data_parallel` [sends gradients](../design/protocol.md#gradient-payloads). Without faults it equals
   `data_parallel` up to rounding. A lost learner's batch is left out, unless `global_batch`
   hands it to the others.
@@ -269,7 +277,40 @@ A method leaves other settings as they are, except that it resets topology, trig
   `heloco` to 1 / sqrt(M). Ages are about M / K, so `max_staleness` must be well above that.
 - With `heloco` the syncer holds and evaluates the look-ahead point from which the learners start.
 """
-    yield Path(__file__).with_name("methods_fidelity.txt").read_text(encoding="utf-8").rstrip()
+    yield from _fidelity()
+
+
+def _fidelity() -> Iterator[str]:
+    """Distance of each method from its paper, from the method's file."""
+    described = {name: method.fidelity for name, method in METHODS.items() if method.fidelity is not None}
+    yield """## What is exact, emulated and left out
+
+All methods run on [one protocol](../design/protocol.md#topology-trigger-and-work), and
+[Findings](../results/findings.md#how-do-the-neighbouring-methods-compare) compares them. *Exact* means equal to a numpy
+version of the formulas over 20 rounds. `inspect`, a tape's card and the caveats of a verdict name what a run emulates.
+
+Gossip, rings and all-gathers are relayed by the syncer. Their bytes, and in virtual time their duration, are counted
+per logical link; a ring's latency counts once. A dropped contribution leaves its codec's residual as it was.
+
+| method | exact | emulated | left out |
+|---|---|---|---|"""
+    for name, fidelity in described.items():
+        yield f"| `{name}` | {fidelity.exact} | {fidelity.emulated} | {fidelity.left_out} |"
+    yield """
+A learner that misses a gossip round continues from the mean model. With an odd number of learners one group has three.
+Pipelines are given as `work.devices="1,0.5:2 1,1"`: for each learner its devices' speeds, relative to the device that
+it really has, and after a colon the layers that fit. Real processes are only ever slowed down.
+
+### Our reading
+
+NoLoCo's update and AdLoCo's merge of instances were checked against the authors' code. For Factored Gossip, SALF,
+ADEL-FL and CollaPipe only abstracts and summaries were at hand. These choices are ours:
+"""
+    yield from (f"- `{name}`: {fidelity.reading}" for name, fidelity in described.items() if fidelity.reading)
+    yield """
+The notebook `12_convex_methods` has LoCoDL and API-BCD. Of the digital-twin paper
+([2411.02323](https://arxiv.org/abs/2411.02323)) there are the journal's hash chain and the
+[virtual twin](../analyse/replay.md#another-method-on-the-same-run); its radio and consensus protocol are left out."""
 
 
 def parts() -> Iterator[str]:

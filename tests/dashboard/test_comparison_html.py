@@ -96,7 +96,7 @@ def test_a_difference_is_attributed_to_a_what_if_only_if_its_faults_are_the_pare
     lineage = {"run_id": "a", "event": 0, "class": "arithmetic", "seed": 0}
     changed = CONFIG.set(outer_lr=0.25)
     runs = linked(run(tmp_path / "a", 2.0), run(tmp_path / "b", 2.5, changed, digest=5, parent=lineage))
-    assert verdict_of(runs).startswith("Setting outer_lr to 0.25 raises the validation loss by 0.500")
+    assert verdict_of(runs).startswith("Setting outer_learning_rate to 0.25 raises the validation loss by 0.500")
     runs.comparison.runs[1]["faults"].append({"process": "L0", "time_s": 1.0})
     assert "raises" not in verdict_of(runs)
 

@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from workbench.cli import options, output
-from workbench.config import RunConfig, flatten, presets, to_toml
+from workbench.config import RunConfig, flatten, presets
+from workbench.config.aliases import documented_key
 from workbench.config.keys import SETTINGS, allowed
 from workbench.config.load import given_keys, origins, parse_sets, typed_keys
 from workbench.config.methods import planned_merges
@@ -19,7 +20,7 @@ from workbench.errors import ConfigError
 from workbench.protocol.settings import require_live
 from workbench.run_plan import plan_run
 from workbench.tape.outages import SimulatedCluster, as_long, read_simulated, settings_under
-from workbench.utils.files import typed
+from workbench.utils.files import typed, write_toml
 from workbench.utils.progress import reporting
 
 if TYPE_CHECKING:
@@ -108,6 +109,7 @@ def _tell_keys(arguments: argparse.Namespace, config: RunConfig) -> int:
         output.print_json(
             {
                 key: {
+                    "documented_key": documented_key(key),
                     "value": value,
                     "from": sources.get(key, "default"),
                     "allowed": allowed(key),
@@ -119,12 +121,13 @@ def _tell_keys(arguments: argparse.Namespace, config: RunConfig) -> int:
             }
         )
         return 0
+    stored_keys = {documented_key(key): key for key in SETTINGS}
     group = ""
-    for line in to_toml(config).splitlines():
+    for line in write_toml({documented_key(key): value for key, value in flatten(config).items()}).splitlines():
         if line.startswith("["):
             group = f"{line.strip('[]')}."
         name, is_value, _ = line.partition(" = ")
-        key = group + name
+        key = stored_keys.get(group + name, "")
         origin = f"; from {sources[key]}" if key in sources else ""
         print(f"{line:<{KEY_WIDTH}} # {allowed(key)}{origin}" if is_value else line)
     return 0

@@ -2,7 +2,7 @@
 
 from workbench.config.keys import flatten
 from workbench.config.load import diff, from_toml, load, preset, presets, to_toml
-from workbench.config.methods import PRESETS
+from workbench.config.presets import PRESETS
 from workbench.config.schema import (
     DataConfig,
     InnerConfig,

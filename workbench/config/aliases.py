@@ -9,43 +9,29 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from workbench.config.data_paths import missing_paths
-from workbench.config.schema import RunConfig, declared
+from workbench.config.schema import RunConfig, Setting
 from workbench.errors import ConfigError
 
-SLOT_KEYS = frozenset(
-    field.name for field in dataclasses.fields(RunConfig) if field.type == "str" and declared(field, str).slot
-)
+
+def _declarations() -> Iterator[tuple[str, Setting]]:
+    """Yield each stored key with its declaration."""
+    for field in dataclasses.fields(RunConfig):
+        if "setting" in field.metadata:
+            yield field.name, field.metadata["setting"]
+        elif "shared" in field.metadata:
+            for member in dataclasses.fields(field.default_factory):  # type: ignore[arg-type]
+                yield f"{field.name}.{member.name}", member.metadata["setting"]
+
+
+_DECLARATIONS = dict(_declarations())
+
+SLOT_KEYS = frozenset(key for key, setting in _DECLARATIONS.items() if setting.slot and "." not in key)
 """Settings that choose a part, which has options of its own."""
 
 ALIASES: Mapping[str, tuple[str, ...]] = {
-    "inner.rate": ("lr", "learning_rate"),
-    "outer_rate": ("outer_lr", "outer_learning_rate"),
-    "inner.decay": ("weight_decay",),
-    "inner.warmup": ("warmup_steps",),
-    "inner.horizon": ("decay_steps",),
-    "inner.final_fraction": ("min_lr_ratio",),
-    "inner.schedule": ("lr_schedule",),
-    "inner.optimizer": ("optimizer",),
-    "inner.payload": ("payload",),
-    "inner.clip": ("max_grad_norm", "grad_clip"),
-    "inner.batch": ("batch_size", "micro_batch_size"),
-    "inner.accumulation": ("gradient_accumulation_steps",),
-    "model.context": ("seq_len",),
-    "model.chosen": ("moe_top_k",),
-    "model.balance": ("aux_loss_weight",),
-    "learners": ("m", "workers", "replicas"),
-    "period": ("h", "sync_every", "sync_interval"),
-    "quorum": ("k",),
-    "fragments": ("p",),
-    "overlap": ("tau",),
-    "grace_gamma": ("gamma",),
-    "weights": ("merge_weighting",),
-    "codec": ("compression",),
-    "snapshot_every": ("checkpoint_every",),
-    "snapshot_every_s": ("checkpoint_every_s",),
-    "snapshots_kept": ("checkpoints_kept",),
-    "data.pixels": ("image_size",),
-    "virtual.loss": ("packet_loss",),
+    key: names
+    for key, setting in _DECLARATIONS.items()
+    if (names := tuple(filter(None, (setting.name, *setting.aliases))))
 }
 """Names of settings in the paper and in other trainers. Each also works with its key's group, as in ``inner.lr``."""
 
@@ -76,15 +62,19 @@ _FACTORS = {"": 1, "k": 1_000, "K": 1_000, "M": 1_000_000}
 _THOUSANDS = re.compile(r"[+-]?\d{1,3}(,\d{3})+")
 
 
-def usual_name(key: str) -> str:
-    """Return the name of a setting in the field; it also works in place of the key.
+def documented_key(key: str) -> str:
+    """Return the documented spelling of a stored key; any other text is returned as it is.
 
-    >>> [usual_name(key) for key in ("outer_rate", "period", "quorum")]
-    ['outer_lr', 'sync_interval', 'quorum']
+    >>> [documented_key(key) for key in ("inner.rate", "snapshot_every", "quorum")]
+    ['inner.learning_rate', 'checkpoint_every', 'quorum']
     """
-    if key in ("learners", "quorum", "fragments", "overlap", "grace_gamma"):  # their aliases are the paper's symbols
+    if key not in _DECLARATIONS or not _DECLARATIONS[key].name:
         return key
-    return "sync_interval" if key == "period" else ALIASES.get(key, (key,))[0]
+    group, dot, _ = key.rpartition(".")
+    return group + dot + _DECLARATIONS[key].name
+
+
+usual_name = documented_key  # released name
 
 
 def known_key(name: str, keys: Collection[str]) -> str:
@@ -207,8 +197,9 @@ def number_of(key: str, text: str, kind: type) -> float | int:
         try:
             return int(text)
         except ValueError:
-            match = re.fullmatch(r"(.*?)\s*([kKM]?)", text.replace(",", "") if _THOUSANDS.fullmatch(text) else text)
-            number = float(match[1] if match else text) * _FACTORS[match[2] if match else ""]
+            digits = text.replace(",", "") if _THOUSANDS.fullmatch(text) else text
+            match = re.fullmatch(r"(.*?)\s*([kKM]?)", digits)
+            number = float(match[1]) * _FACTORS[match[2]] if match else float(text)
             if not number.is_integer():
                 raise
             return int(number)
@@ -225,10 +216,14 @@ def number_of(key: str, text: str, kind: type) -> float | int:
 
 
 SECONDS = {
-    "ns": 1e-9, "us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1.0, "sec": 1.0, "secs": 1.0, "second": 1.0, "seconds": 1.0,
-    "m": 60.0, "min": 60.0, "mins": 60.0, "minute": 60.0, "minutes": 60.0, "h": 3600.0, "hour": 3600.0, "hours": 3600.0,
-    "d": 86400.0, "day": 86400.0, "days": 86400.0,
-}  # fmt: skip
+    "ns": 1e-9,
+    **dict.fromkeys(("us", "µs"), 1e-6),
+    "ms": 1e-3,
+    **dict.fromkeys(("s", "sec", "secs", "second", "seconds"), 1.0),
+    **dict.fromkeys(("m", "min", "mins", "minute", "minutes"), 60.0),
+    **dict.fromkeys(("h", "hour", "hours"), 3600.0),
+    **dict.fromkeys(("d", "day", "days"), 86400.0),
+}
 """Seconds in a unit of time."""
 
 

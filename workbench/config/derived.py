@@ -15,9 +15,9 @@ from workbench.config.hf.tokenizer import NO_EOS, published_bos, with_tokenizer
 from workbench.config.splits import count_classes
 
 DIGITS_SIDE = 8
-"""Side of the pictures of ``data.source = digits`` [pixels]."""
+"""Side of the images of ``data.source = digits`` [pixels]."""
 SCALED, PATCH = 32, 4
-"""Side to which pictures of a folder are scaled, and side of a patch [pixels]."""
+"""Side to which images of a folder are scaled, and side of a patch [pixels]."""
 
 SOURCES = ("model.pretrained", "model.from_scratch", "data.tokenizer")
 """Settings from which others follow."""
@@ -26,10 +26,12 @@ LOSS_UNITS = {"decoder": "nats per byte", "moe": "nats per byte", "vit": "nats p
 
 
 def loss_unit(model: Any, data: Any) -> str:
-    """Return the unit of a run's losses, from its groups of settings; "nats" for a user's own batches."""
-    if data.tokenized and not data.own:
+    """Return the unit of a run's losses, from its groups of settings; "nats" for custom batches."""
+    if data.own:
+        return "nats"
+    if data.tokenized:
         return "nats per token"
-    return "nats" if data.own else LOSS_UNITS["decoder" if model.own else model.kind]
+    return LOSS_UNITS["decoder" if model.own else model.kind]
 
 
 def completed(given: Mapping[str, Any]) -> dict[str, Any]:

@@ -1,12 +1,13 @@
-"""Label of a result whose method is partly emulated (docs/reference/methods.md, "What is exact, emulated and left out")."""
+"""Labels of a result whose method is partly emulated (docs/reference/methods.md)."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any
 
-from workbench.config.combinations import STAR, has_rows
+from workbench.config.methods import METHODS
 from workbench.config.registry import read_part
+from workbench.config.requirements import STAR, has_rows
 
 
 def emulated(values: Mapping[str, Any]) -> list[str]:
@@ -15,12 +16,9 @@ def emulated(values: Mapping[str, Any]) -> list[str]:
     >>> emulated({"topology": "ring", "merge": "mean", "work": "fixed"})
     ['ring relayed by the syncer']
     """
-    topology, work = read_part(values["topology"]), read_part(values["work"])
     labels = []
     if values["topology"] != STAR:
-        labels.append(f"{'gossip' if has_rows(values['topology']) else topology.name} relayed by the syncer")
-    if read_part(values["merge"]).name == "layerwise" and values["work"] != "fixed":
-        labels.append("layers past the deadline masked after the step")
-    if work.name == "pipeline":
-        labels.append("pipelines modelled by their step time")
-    return labels
+        exchange = "gossip" if has_rows(values["topology"]) else read_part(values["topology"]).name
+        labels.append(f"{exchange} relayed by the syncer")
+    labels += [method.emulation_label(values) for method in METHODS.values() if method.emulation_label is not None]
+    return [label for label in dict.fromkeys(labels) if label]  # methods that share a part share its label

@@ -20,6 +20,8 @@ from workbench.errors import ConfigError
 
 METHOD = "method"
 """Name that a configuration accepts in addition to its keys; it sets several of them (`workbench.config.methods`)."""
+CHOSEN_METHOD = "chosen_method"
+"""The one field of `RunConfig` that is no setting, and its table in TOML."""
 
 _TYPES = get_type_hints(RunConfig)
 GROUPS: Mapping[str, Any] = types.MappingProxyType(
@@ -34,7 +36,7 @@ def _settings() -> dict[str, Setting]:
         if group := GROUPS.get(field.name):
             hints = get_type_hints(group)
             table |= {f"{field.name}.{f.name}": declared(f, hints[f.name], field) for f in dataclasses.fields(group)}
-        else:
+        elif field.name != CHOSEN_METHOD:
             table[field.name] = declared(field, _TYPES[field.name])
     return table
 

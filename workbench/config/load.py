@@ -25,9 +25,19 @@ from workbench.config.keys import (
     value_of,
     with_options,
 )
-from workbench.config.methods import METHODS, PRESETS, changed, method_name
+from workbench.config.methods import (
+    METHODS,
+    apply_changes,
+    chosen_method_toml,
+    current_method,
+    is_stored_key,
+    method_name,
+    note_given,
+    split_chosen_method,
+)
+from workbench.config.presets import PRESETS
 from workbench.config.registry import from_file
-from workbench.config.schema import RunConfig
+from workbench.config.schema import ChosenMethod, RunConfig
 from workbench.errors import ConfigError
 from workbench.utils.files import dotted, read_text, read_toml, write_toml
 from workbench.utils.paths import local_path
@@ -42,10 +52,18 @@ NAMED_BY = {"model": "model.kind", "data": "data.source"}
 def load(
     preset: str | None = None, toml: str | Path | None = None, sets: Iterable[str] = (), **overrides: Any
 ) -> RunConfig:
-    """Build a configuration from a preset, a TOML file, ``KEY=VALUE`` texts and named values; a later one overrides
-    others.
+    """Build a configuration from several sources; a later one overrides an earlier one.
 
-    Without ``preset``, that of the file counts. Nested keys are ``**{"model.width": 64}`` or ``model={"width": 64}``.
+    Parameters
+    ----------
+    preset : str, optional
+        Name of a preset; without it, that of the file counts.
+    toml : path, optional
+        TOML file of settings.
+    sets : iterable of str
+        ``KEY=VALUE`` texts, as after ``--set``.
+    **overrides
+        Values by key. Nested keys are ``**{"model.width": 64}`` or ``model={"width": 64}``.
 
     Examples
     --------
@@ -55,7 +73,10 @@ def load(
     sources = _resolved(toml, {"preset": preset} if preset else {}, parse_sets(sets), _as_asked(overrides))
     changes = completed({key: value for source in sources for key, value in source.items()})
     base = preset_values(changes.get("preset", ""))
-    return replace(build(base), changes) if METHOD in changes else build({**base, **changes})
+    if METHOD in changes:
+        return replace(build(base), changes)
+    given, chosen = split_chosen_method(changes)
+    return _build({**base, **given}, note_given(chosen or ChosenMethod(), given))
 
 
 def _resolved(toml: str | Path | None, *later: dict[str, Any]) -> list[dict[str, Any]]:
@@ -106,11 +127,16 @@ def method_keys(name: str) -> frozenset[str]:
 
 def build(flat: Mapping[str, Any]) -> RunConfig:
     """Return the configuration with these dotted keys and the defaults for the rest."""
+    settings, chosen = split_chosen_method(flat)
+    return _build(settings, chosen or ChosenMethod())
+
+
+def _build(flat: Mapping[str, Any], chosen: ChosenMethod | None) -> RunConfig:
     flat = with_options(flat, lambda slot: convert(slot, SETTINGS[slot].default))
     values: dict[str, Any] = {key: value for key, value in flat.items() if "." not in key}
     for group, kind in GROUPS.items():
         values[group] = kind(**{k.split(".", 1)[1]: v for k, v in flat.items() if k.startswith(f"{group}.")})
-    return RunConfig(**values)
+    return RunConfig(**values, chosen_method=chosen)
 
 
 def parse_set(text: str) -> tuple[str, Any]:
@@ -157,8 +183,12 @@ def parse_sets(texts: Iterable[str]) -> dict[str, Any]:
 
 def replace(config: RunConfig, changes: Mapping[str, Any]) -> RunConfig:
     """Return a copy of ``config`` with changed keys or another method, after the usual checks."""
-    before, changes = flatten(config), _typed(changes)
-    return build(changed(before, resolve_options(changes, _parts_in(before, changes))))
+    before = flatten(config)
+    changes, chosen = split_chosen_method(_typed(changes))
+    changes = resolve_options(changes, _parts_in(before, changes))
+    if chosen is not None and METHOD not in changes:  # the values of a stored configuration, with their method
+        return _build({**before, **changes}, note_given(chosen, changes))
+    return _build(*apply_changes(before, config.chosen_method, changes))
 
 
 def updated(config: RunConfig, changes: Mapping[str, Any]) -> RunConfig:
@@ -177,14 +207,21 @@ def diff(a: RunConfig, b: RunConfig) -> dict[str, tuple[Any, Any]]:
 
 
 def to_toml(config: RunConfig) -> str:
-    """Return the whole configuration as TOML text for `from_toml`."""
+    """Return the whole configuration as TOML text for `from_toml`: its settings, then its method."""
+    if config.chosen_method is None:
+        return settings_toml(config)
+    return settings_toml(config) + chosen_method_toml(current_method(flatten(config), config.chosen_method))
+
+
+def settings_toml(config: RunConfig) -> str:
+    """Return the settings alone as TOML text, which is the same for equal configurations."""
     return write_toml(flatten(config))
 
 
 def from_toml(text: str) -> RunConfig:
     """Return the configuration in ``text``; a preset in it is only recorded, not looked up."""
     flat = _with_added_keys(_typed(read_toml(text)))
-    return replace(RunConfig(), flat) if METHOD in flat else build(flat)
+    return replace(RunConfig(), flat) if METHOD in flat else _build(*split_chosen_method(flat))
 
 
 def _with_added_keys(flat: dict[str, Any]) -> dict[str, Any]:
@@ -211,6 +248,11 @@ def _with_added_keys(flat: dict[str, Any]) -> dict[str, Any]:
 
 def preset(name: str) -> RunConfig:
     """Return the configuration of a preset.
+
+    Parameters
+    ----------
+    name : str
+        One of the names of `presets`, such as ``"tiny-4"``.
 
     Raises
     ------
@@ -260,10 +302,12 @@ def _by_key(values: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _typed(values: Mapping[str, Any]) -> dict[str, Any]:
-    tree = {key: vars(value) if isinstance(value, tuple(GROUPS.values())) else value for key, value in values.items()}
+    tables = (*GROUPS.values(), ChosenMethod)
+    tree = {key: vars(value) if isinstance(value, tables) else value for key, value in values.items()}
     flat = with_known_keys(dotted(tree), TYPED)
     name = {METHOD: method_name(flat.pop(METHOD))} if METHOD in flat else {}
-    return name | {key: convert(key, value) for key, value in flat.items() if not (key in GROUPS and value == {})}
+    flat = {key: value for key, value in flat.items() if not (key in GROUPS and value == {})}
+    return name | {key: value if is_stored_key(key) else convert(key, value) for key, value in flat.items()}
 
 
 def _read_file(path: Path) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""Parts of a method that are chosen by a setting: a built-in function with its options, or a user's own function.
+"""Parts of a method that are chosen by a setting: a built-in function with its options, or a custom function.
 
 The value of the setting is text: ``rda``, ``trimmed(trim=0.25)``, and for an own part also the digest of its source,
 ``trimmed(trim=0.25)@3f2a90bc12345678``. The source is in the run's folder as ``parts/trimmed-3f2a90bc12345678.py``.
@@ -31,7 +31,7 @@ from workbench.utils.files import write_private
 from workbench.utils.paths import local_path
 
 FOLDER = "parts"
-"""Folder in a run's folder with the sources of its own parts."""
+"""Folder in a run's folder with the sources of its custom parts."""
 SOURCE_BYTES_MAX = 4 << 20
 ERROR_MAX = 300
 PACKAGE = "workbench.algorithms"
@@ -67,7 +67,8 @@ class PartSpec(NamedTuple):
 
     def __str__(self) -> str:
         options = ", ".join(f"{name}={_literal(value)}" for name, value in self.options.items())
-        return self.name + (f"({options})" if options else "") + (f"@{self.digest}" if self.digest else "")
+        call = f"{self.name}({options})" if options else self.name
+        return f"{call}@{self.digest}" if self.digest else call
 
     def changed(self, options: Mapping[str, Any]) -> PartSpec:
         """Return the part with other options, each of the type of its present value."""
@@ -281,7 +282,7 @@ def _reach_beside(file: Path) -> None:
 
 
 def store(run: Path, texts: Iterable[str]) -> None:
-    """Write the sources of own parts in some texts, such as configurations, to the folder of a run."""
+    """Write the sources of custom parts in some texts, such as configurations, to the folder of a run."""
     for text in texts:
         for digest in _DIGEST.findall(text):
             source = _sources.get(digest)
@@ -294,7 +295,7 @@ def store(run: Path, texts: Iterable[str]) -> None:
 
 
 def own_names(text: str) -> list[str]:
-    """Return the names of the own parts in a text, each once.
+    """Return the names of the custom parts in a text, each once.
 
     >>> own_names("merge = 'trimmed(trim=0.25)@3f2a90bc12345678', outer = 'sgd'")
     ['trimmed']
@@ -308,7 +309,7 @@ def _name(text: str, digest: str) -> str:
 
 
 def stored(run: Path) -> dict[str, str]:
-    """Return the sources of a run's own parts by digest, without executing them."""
+    """Return the sources of a run's custom parts by digest, without executing them."""
     return {
         path.stem.rpartition("-")[2]: path.read_text(encoding="utf-8")
         for path in sorted((run / FOLDER).glob("*.py"))
@@ -317,7 +318,7 @@ def stored(run: Path) -> dict[str, str]:
 
 
 def trust(sources: Mapping[str, str]) -> None:
-    """Allow this process to execute own parts; refuse a source that does not match its digest."""
+    """Allow this process to execute custom parts; refuse a source that does not match its digest."""
     for digest, source in sources.items():
         if _keep(source) != digest:
             raise ConfigError(f"the source {digest} in {FOLDER}/ was changed since the run; put the old text back")
@@ -329,12 +330,12 @@ def trusted() -> dict[str, str]:
 
 
 def known(value: str) -> bool:
-    """Return whether this process has the sources of all own parts in a setting's value."""
+    """Return whether this process has the sources of all custom parts in a setting's value."""
     return all(digest in _sources for digest in _DIGEST.findall(value))
 
 
 def admit(trusted: Any, sources: Mapping[str, str], texts: Iterable[str]) -> None:
-    """Allow this process to execute the own parts in some texts, if the caller trusts them or has the same functions.
+    """Allow this process to execute the custom parts in some texts, if the caller trusts or has their functions.
 
     ``trusted`` is True for all of the run's ``sources`` (by digest), or a function or several that trust their own
     source, if the run has the same one. A part that is not trusted is refused by name.
@@ -357,7 +358,7 @@ def admit(trusted: Any, sources: Mapping[str, str], texts: Iterable[str]) -> Non
 
 
 def function_of(folder: str, part: PartSpec) -> Callable[..., Any]:
-    """Return the function of a part; the source of an own part is executed once in a process, if that has it."""
+    """Return the function of a part; the source of a custom part is executed once in a process, if that has it."""
     if not part.digest:
         own = f".{part.name}" if _place(folder).is_dir() else ""
         return getattr(importlib.import_module(f"{PACKAGE}.{folder}{own}"), part.name)  # type: ignore[no-any-return]
@@ -408,10 +409,10 @@ def where(folder: str, part: PartSpec, error: BaseException | None = None) -> st
     """Return a part's name, and the line of its error or of its start, in the original file or notebook cell."""
     if not part.digest:
         return part.name
-    own = [frame for frame in traceback.extract_tb(error.__traceback__ if error else None)
-           if frame.filename == place_of(part.name, part.digest)]  # fmt: skip
-    if own:
-        return f"{part.name}, line {line_of(part.digest, own[-1].lineno or 0)}"
+    frames = traceback.extract_tb(error.__traceback__ if error else None)
+    frames_in_part = [frame for frame in frames if frame.filename == place_of(part.name, part.digest)]
+    if frames_in_part:
+        return f"{part.name}, line {line_of(part.digest, frames_in_part[-1].lineno or 0)}"
     if error is not None:
         return part.name
     function = inspect.unwrap(function_of(folder, part))
@@ -437,7 +438,7 @@ def line_of(digest: str, number: int) -> int:
 
 
 def changed_files(texts: Iterable[str]) -> list[str]:
-    """Return a line for each own function whose file has changed since the run, or is gone."""
+    """Return a line for each custom function whose file has changed since the run, or is gone."""
     notes = []
     for digest in sorted({digest for text in texts for digest in _DIGEST.findall(text)}):
         blocks = re.split(rf"^{capture.ORIGIN}", _sources.get(digest, ""), flags=re.MULTILINE)[1:]

@@ -8,25 +8,27 @@ nested group are written ``group.key`` (``model.width``). Ranges, choices, live 
 from __future__ import annotations
 
 import dataclasses
+import functools
 import math
+import operator
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from types import NoneType
-from typing import Any, Literal, get_args
+from typing import Any, Literal, NamedTuple, TypeVar, get_args
 
 from workbench.errors import ConfigError as ConfigError  # released under this path
 
 
 @dataclass(frozen=True)
 class Setting:
-    """Declaration of a setting, except its name."""
+    """Declaration of a setting, except its stored key."""
 
     default: Any
     help: str  # description in one line, with the unit
     low: float = -math.inf  # range of a number, ends included
     high: float = math.inf
     choices: tuple[str, ...] = ()  # allowed words
-    slot: str = ""  # folder of ``workbench/algorithms`` whose files are the choices, beside a user's own function
+    slot: str = ""  # folder of ``workbench/algorithms`` whose files are the choices, beside a custom function
     # When a change during a run takes effect: ``policy`` at once, also on waiting rounds; ``merge`` on rounds opened
     # later; ``learner`` at each learner's next step. Empty: it cannot change.
     live: Literal["", "policy", "merge", "learner"] = ""
@@ -37,6 +39,10 @@ class Setting:
     acts_with: tuple[Any, ...] = ()  # another key, and its values that this one needs for an effect; none: any but 0
     clock: str = ""  # ``real`` or ``virtual`` if it only has an effect with that clock
     per_machine: bool = False  # a learner that was started by hand may have its own value
+    # Documented spelling within its group, if that is not the field's name, which is what runs store. It is a key,
+    # an argument and an attribute too.
+    name: str = ""
+    aliases: tuple[str, ...] = ()  # further keys, from the paper and from other trainers
     kind: type = str  # type of the value; this and the next two follow from the annotation
     optional: bool = False  # the value may be none
     several: bool = False  # the value is a list
@@ -54,11 +60,37 @@ def shared(**known: Any) -> dict[str, Any]:
 
 def declared(spec: dataclasses.Field[Any], annotation: Any, of: dataclasses.Field[Any] | None = None) -> Setting:
     """Return the declaration of a field, with its type and the attributes of its group."""
-    own: Setting = spec.metadata["setting"]
+    declaration: Setting = spec.metadata["setting"]
     common = {} if of is None else of.metadata["shared"]
-    common = {name: value for name, value in common.items() if not getattr(own, name)}
+    common = {name: value for name, value in common.items() if not getattr(declaration, name)}
     kind, *rest = get_args(annotation) or (annotation,)
-    return dataclasses.replace(own, kind=kind, optional=NoneType in rest, several=Ellipsis in rest, **common)
+    return dataclasses.replace(declaration, kind=kind, optional=NoneType in rest, several=Ellipsis in rest, **common)
+
+
+ConfigT = TypeVar("ConfigT")
+
+
+def with_documented_names(cls: type[ConfigT]) -> type[ConfigT]:
+    """Make each `Setting.name` of a configuration class an attribute and an argument, beside the field's name."""
+    stored_names: dict[str, str] = {}
+    for spec in dataclasses.fields(cls):  # type: ignore[arg-type]
+        declaration = spec.metadata.get("setting")
+        if declaration is not None and declaration.name:
+            stored_names[declaration.name] = spec.name
+            setattr(cls, declaration.name, property(operator.attrgetter(spec.name), doc=declaration.help))
+    init = cls.__init__
+
+    @functools.wraps(init)
+    def init_with_documented_names(self: ConfigT, /, *args: Any, **values: Any) -> None:
+        for name in stored_names.keys() & values.keys():
+            if stored_names[name] in values:
+                line = f"{stored_names[name]} and {name} are the same setting; give one"
+                raise ConfigError(line, code="conflict", key=stored_names[name])
+            values[stored_names[name]] = values.pop(name)
+        init(self, *args, **values)
+
+    cls.__init__ = init_with_documented_names  # type: ignore[method-assign, assignment]
+    return cls
 
 
 POLICY: dict[str, Any] = {"live": "policy", "what_if": "schedule"}
@@ -83,6 +115,7 @@ EVALUATED = ("eval_every",)
 """Settings with which others have an effect (`Setting.acts_with`)."""
 
 
+@with_documented_names
 @dataclass(frozen=True)
 class ModelConfig:
     """Kind of model, and its sizes."""
@@ -92,7 +125,7 @@ class ModelConfig:
     heads: int = setting(4, "query heads", 1, 1024)
     kv_heads: int = setting(2, "key and value heads", 1, 1024)
     mlp: int = setting(352, "hidden size of the gated MLP", 1, 10**6)
-    context: int = setting(64, "tokens per sequence", 2, 10**6)
+    context: int = setting(64, "tokens per sequence", 2, 10**6, name="seq_len")
     vocab: int = setting(256, "tokens in the vocabulary; 256 for bytes", 2, 2**24)
     kind: str = setting(
         "decoder",
@@ -101,7 +134,9 @@ class ModelConfig:
         choices=("decoder", "moe", "vit", "gpt2"),
     )
     experts: int = setting(8, "mixture of experts: experts in each layer", 1, 65536, acts_with=EXPERTS)
-    chosen: int = setting(2, "mixture of experts: experts that see a token", 1, 65536, acts_with=EXPERTS)
+    chosen: int = setting(
+        2, "mixture of experts: experts that see a token", 1, 65536, name="moe_top_k", acts_with=EXPERTS
+    )
     capacity: float = setting(
         1.25,
         "mixture of experts: tokens that an expert takes, as a multiple of an equal share; the rest skip it",
@@ -110,7 +145,12 @@ class ModelConfig:
         acts_with=EXPERTS,
     )
     balance: float = setting(
-        0.01, "mixture of experts: weight of the balance loss in the gradient", 0, 100, acts_with=EXPERTS
+        0.01,
+        "mixture of experts: weight of the balance loss in the gradient",
+        0,
+        100,
+        name="aux_loss_weight",
+        acts_with=EXPERTS,
     )
     patch: int = setting(2, "vision transformer: side of a patch [pixels]", 1, 4096, acts_with=VISION)
     classes: int = setting(10, "vision transformer: classes of images", 2, 65536, acts_with=VISION)
@@ -201,6 +241,7 @@ class ModelConfig:
         return self.head_dim or self.width // self.heads
 
 
+@with_documented_names
 @dataclass(frozen=True)
 class DataConfig:
     """Training text or images, and their distribution among learners."""
@@ -233,7 +274,9 @@ class DataConfig:
         choices=("text", "all", "pictures"),
         acts_with=CUSTOM_DATA,
     )
-    pixels: int = setting(8, "side to which images are scaled [pixels]", 1, 4096, acts_with=("data.files", "pictures"))
+    pixels: int = setting(
+        8, "side to which images are scaled [pixels]", 1, 4096, name="image_size", acts_with=("data.files", "pictures")
+    )
     streams: int = setting(
         1, "learners whose sequences make up one batch; above 1 for a data-parallel baseline", 1, 4096
     )
@@ -298,6 +341,7 @@ class DataConfig:
         return self.sampling == "shuffle" or (self.sampling == "auto" and self.source == "path")
 
 
+@with_documented_names
 @dataclass(frozen=True)
 class InnerConfig:
     """Inner optimiser of a learner; its schedule follows the global step."""
@@ -306,28 +350,43 @@ class InnerConfig:
         "adamw",
         "inner optimiser: adamw; sgd; muon for matrices with adamw for the rest; any of optax, as lion(b1=0.95); or "
         "FILE.py:NAME",
+        aliases=("optimizer",),
         choices=("adamw", "sgd", "muon"),
         slot="optimizers",
     )
-    rate: float = setting(3e-3, "peak learning rate", 0, 1e3, **LEARNER)
-    final_fraction: float = setting(0.1, "min LR ratio: final over peak learning rate", 0, 1, acts_with=DECAYS)
+    rate: float = setting(3e-3, "peak learning rate", 0, 1e3, name="learning_rate", aliases=("lr",), **LEARNER)
+    final_fraction: float = setting(
+        0.1, "min LR ratio: final over peak learning rate", 0, 1, name="min_lr_ratio", acts_with=DECAYS
+    )
     schedule: str = setting(
         "cosine",
         "learning rate schedule: cosine with warmup; constant; wsd (warmup-stable-decay); or FILE.py:NAME",
+        name="lr_schedule",
         choices=("cosine", "constant", "wsd"),
         slot="schedules",
     )
-    warmup: int = setting(30, "warmup [global steps]", 0, 10**9, acts_with=DECAYS)
+    warmup: int = setting(30, "warmup [global steps]", 0, 10**9, name="warmup_steps", acts_with=DECAYS)
     horizon: int = setting(
-        0, "length of the schedule [global steps]; 0: the run's own length", 0, 10**9, acts_with=DECAYS
+        0,
+        "length of the schedule [global steps]; 0: the run's own length",
+        0,
+        10**9,
+        name="decay_steps",
+        acts_with=DECAYS,
     )
     beta1: float = setting(0.9, "AdamW: decay of the mean gradient", 0, 0.9999999, acts_with=ADAMW)
     beta2: float = setting(0.95, "AdamW: decay of the mean square", 0, 0.9999999, acts_with=ADAMW)
     eps: float = setting(1e-8, "AdamW: epsilon", 0, 1, acts_with=ADAMW)
-    decay: float = setting(0.1, "AdamW: weight decay of matrices", 0, 100, acts_with=ADAMW)
-    clip: float = setting(1.0, "largest global norm of a gradient; 0: no clipping", 0, 1e9)
-    batch: int = setting(8, "sequences per micro-batch", 1, 10**6, live="learner")
-    accumulation: int = setting(1, "micro-batches per step", 1, 10**6, live="learner")
+    decay: float = setting(0.1, "AdamW: weight decay of matrices", 0, 100, name="weight_decay", acts_with=ADAMW)
+    clip: float = setting(
+        1.0, "largest global norm of a gradient; 0: no clipping", 0, 1e9, name="max_grad_norm", aliases=("grad_clip",)
+    )
+    batch: int = setting(
+        8, "sequences per micro-batch", 1, 10**6, name="batch_size", aliases=("micro_batch_size",), live="learner"
+    )
+    accumulation: int = setting(
+        1, "micro-batches per step", 1, 10**6, name="gradient_accumulation_steps", live="learner"
+    )
     mesh: str = setting(
         "",
         "devices of each learner by axis, as in data=4 or data=2,model=2: sequences are split over data, matrices over "
@@ -345,6 +404,7 @@ class InnerConfig:
         "params",
         "what a learner sends: params, after steps of its own optimiser; or its gradient, and the syncer runs the "
         "inner optimiser in place of the outer one",
+        aliases=("payload",),
         choices=("params", "gradient"),
     )
     gradient_delay: int = setting(
@@ -366,6 +426,7 @@ class UntilConfig:
     epochs: float = setting(0.0, "passes over the training set; a run stores them as until.tokens; 0: no limit", 0, 1e6)
 
 
+@with_documented_names
 @dataclass(frozen=True)
 class VirtualConfig:
     """Model of time and network for runs in virtual time."""
@@ -389,7 +450,7 @@ class VirtualConfig:
     trace: str = setting("", "file with a duration [s] or learner,duration a line; repeated when it ends")
     delay_s: float = setting(0.001, "one-way delay of a message [s]", 0, 1e4)
     delay_jitter: float = setting(0.0, "coefficient of variation of the delay", 0, 10, acts_with=("virtual.delay_s",))
-    loss: float = setting(0.0, "share of messages that are lost", 0, 0.9)
+    loss: float = setting(0.0, "share of messages that are lost", 0, 0.9, name="packet_loss")
     bandwidth: float = setting(0.0, "bytes per second of each link and direction; 0: unlimited", 0, 1e15)
     start_s: float = setting(0.5, "time from the start of a process to its first message [s]", 0, 1e5)
     merge_s: float = setting(0.002, "duration of a merge [s]", 0, 1e5)
@@ -456,29 +517,59 @@ class MachineConfig:
     )
 
 
+DEFAULT_METHOD = "decoupled"
+"""Method whose settings are the defaults of `RunConfig`."""
+
+
+class MergeCount(NamedTuple):
+    """A number of merges, with the pace at which it was given: ``merges_in_period`` in ``period`` steps."""
+
+    merges: float
+    merges_in_period: float
+    period: int
+
+
+@dataclass(frozen=True)
+class ChosenMethod:
+    """Method of a configuration, and the user's values that a switch of the method puts back; keys are dotted."""
+
+    name: str = DEFAULT_METHOD
+    replaced: Mapping[str, Any] = field(default_factory=dict)  # the user's values where the method has others
+    # By method, its settings that the user had overridden when switching away from it.
+    overrides: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
+    counts: Mapping[str, MergeCount] = field(default_factory=dict)  # rounds and intervals, as the user gave them
+    fixed_period: bool = False  # data_parallel: the user counts on the period, so a launch must not lengthen it
+
+
+@with_documented_names
 @dataclass(frozen=True)
 class RunConfig:
     """Everything that defines a run; ``workbench train --keys`` lists the settings with their allowed values."""
 
     preset: str = setting("", "preset that the run began from", per_machine=True)
-    learners: int = setting(4, "learners (M)", 1, 4096, what_if="start")
+    learners: int = setting(4, "learners (M)", 1, 4096, aliases=("m", "workers", "replicas"), what_if="start")
     rounds: int = setting(200, "merges until the run is over", 1, 10**9, what_if="schedule")
     period: int = setting(
         12,
         "steps between two rounds of the same fragment (H)",
         1,
         10**6,
+        name="sync_interval",
+        aliases=("h", "sync_every"),
         why_not="the rounds of the tape would be due at other steps",
     )
-    fragments: int = setting(12, "parts of the model that are merged in turn (P)", 1, 10**6, why_not=OTHER_FRAGMENTS)
+    fragments: int = setting(
+        12, "parts of the model that are merged in turn (P)", 1, 10**6, aliases=("p",), why_not=OTHER_FRAGMENTS
+    )
     overlap: int = setting(
         2,
         "steps that an exchange may take without delaying anybody (tau)",
         0,
         10**6,
+        aliases=("tau",),
         why_not="the rounds of the tape would be in flight differently",
     )
-    quorum: int = setting(1, "learners that must be ready before a round closes (K)", 1, 4096, **POLICY)
+    quorum: int = setting(1, "learners that must be ready before a round closes (K)", 1, 4096, aliases=("k",), **POLICY)
     eligibility: str = setting(
         "fresh",
         "clean learners that a round admits: step (those at its step), fresh (also those heard of since the first was "
@@ -494,7 +585,13 @@ class RunConfig:
     )
     grace_s: float = setting(0.0, "fixed grace [s]", 0, 3600, acts_with=("grace", "fixed"), **POLICY)
     grace_gamma: float = setting(
-        0.8, "adaptive grace: share of the time left by the overlap that is used", 0, 1, acts_with=ADAPTIVE, **POLICY
+        0.8,
+        "adaptive grace: share of the time left by the overlap that is used",
+        0,
+        1,
+        aliases=("gamma",),
+        acts_with=ADAPTIVE,
+        **POLICY,
     )
     grace_cap_steps: float = setting(1.5, "adaptive grace: longest wait [steps]", 0, 1000, acts_with=ADAPTIVE, **POLICY)
     lead: int | None = setting(
@@ -523,12 +620,20 @@ class RunConfig:
     weights: str = setting(
         "tokens2_per_step",
         "weight of a contribution: tokens squared over steps, tokens, uniform, or less the older it is (discounted)",
+        aliases=("merge_weighting",),
         slot="weights",
         **MERGE,
     )
     outer: str = setting("nesterov", "outer optimiser", slot="outer", **MERGE)
     outer_rate: float = setting(
-        0.5, "learning rate of the outer optimiser", 0, 100, acts_with=("outer", *WITH_MOMENTUM, "sgd"), **MERGE
+        0.5,
+        "learning rate of the outer optimiser",
+        0,
+        100,
+        name="outer_learning_rate",
+        aliases=("outer_lr",),
+        acts_with=("outer", *WITH_MOMENTUM, "sgd"),
+        **MERGE,
     )
     outer_momentum: float = setting(
         0.5, "momentum of the outer optimiser", 0, 0.9999, acts_with=("outer", *WITH_MOMENTUM), **MERGE
@@ -549,6 +654,7 @@ class RunConfig:
         "f32",
         "how contributions travel: f32 whole, the others as differences to the base version, in 2 bytes a parameter "
         "(bf16), in 8 to 1 bits, or only the largest (topk)",
+        aliases=("compression",),
         slot="codecs",
         live="merge",
         what_if="schedule",
@@ -605,9 +711,13 @@ class RunConfig:
     state_limit_s: float = setting(
         30.0, "time that a peer has to hand over its state, and learners theirs to a checkpoint [s]", 0.1, 86400
     )
-    snapshot_every: int = setting(0, "merges between two checkpoints; 0: none by count", 0, 10**9)
-    snapshot_every_s: float = setting(0.0, "time between two checkpoints [s]; 0: none by time", 0, 10**7)
-    snapshots_kept: int = setting(3, "newest checkpoints that are kept; 0: all", 0, 10**9)
+    snapshot_every: int = setting(
+        0, "merges between two checkpoints; 0: none by count", 0, 10**9, name="checkpoint_every"
+    )
+    snapshot_every_s: float = setting(
+        0.0, "time between two checkpoints [s]; 0: none by time", 0, 10**7, name="checkpoint_every_s"
+    )
+    snapshots_kept: int = setting(3, "newest checkpoints that are kept; 0: all", 0, 10**9, name="checkpoints_kept")
     eval_every: int = setting(
         50, "merges between two evaluations, fewer where the loss falls fast; 0: never", 0, 10**9, per_machine=True
     )
@@ -689,6 +799,8 @@ class RunConfig:
         "always", "whether a round that is due merges; rounds counts the others too", slot="triggers", what_if="start"
     )
     work: str = setting("fixed", "batch, deadline and step time of each learner", slot="work", what_if="start")
+    # No setting: it changes no result, so configurations are equal without it. None: stored by an earlier release.
+    chosen_method: ChosenMethod | None = field(default_factory=ChosenMethod, compare=False, repr=False)
 
     def __post_init__(self) -> None:
         from workbench.config.keys import SETTINGS, convert
@@ -700,8 +812,24 @@ class RunConfig:
             object.__setattr__(owner, name, convert(key, getattr(owner, name)))
         check(self)
 
+    @property
+    def method(self) -> str:
+        """Name of the training method, also if some of its settings are overridden; change it with `set`."""
+        from workbench.config.keys import flatten
+        from workbench.config.methods import current_method
+
+        return current_method(flatten(self), self.chosen_method).name
+
     def set(self, changes: Mapping[str, Any] | None = None, /, **values: Any) -> RunConfig:
         """Return a copy with other values, after the usual checks; nested keys are dotted.
+
+        Parameters
+        ----------
+        changes : mapping, optional
+            New values by key, such as ``{"model.width": 64}``.
+        **values
+            New values as keywords. ``method=NAME`` switches the method: its settings replace yours, which return when
+            you switch back, and values given with it override its own. A learner makes as many steps as before.
 
         Raises
         ------
@@ -739,7 +867,7 @@ class RunConfig:
         >>> RunConfig(learners=4).ending_at(tokens=1e6).until.tokens
         1000000
         """
-        from workbench.config.methods import changes_for
+        from workbench.config.budgets import changes_for
 
         budget = {"tokens": tokens, "seconds": seconds, "loss": loss, "epochs": epochs}
         return self.set(changes_for(self, {name: value for name, value in budget.items() if value}))

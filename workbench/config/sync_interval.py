@@ -5,16 +5,22 @@ from __future__ import annotations
 import math
 from collections.abc import Collection
 
+from workbench.config.budgets import NO_LIMIT, horizon_of, step_tokens
 from workbench.config.keys import flatten
-from workbench.config.methods import METHODS, NO_LIMIT, horizon_of, resolved, step_tokens
+from workbench.config.methods import METHODS, current_method, resolved
+from workbench.config.methods.data_parallel import COUNTS, DATA_PARALLEL
 from workbench.config.schema import RunConfig
 
 PERIOD_MAX = 50
 """Most steps between two hand-overs, and so the most that a killed process loses."""
 EVALUATION_PARTS = 5
 """Hand-overs between two evaluations at least: the first evaluations of a run come this much more often."""
-COUNTS = ("period", "rounds", "first_round", "eval_every", "snapshot_every")
-"""Keys that count in merges. Whoever gives one of them counts on a merge for each step."""
+
+
+def allows_rare_hand_overs(config: RunConfig) -> bool:
+    """Return whether the user chose data_parallel by name, and gave none of `COUNTS` with it or since."""
+    chosen = current_method(flatten(config), config.chosen_method)
+    return chosen.name == DATA_PARALLEL and not chosen.fixed_period
 
 
 def with_rare_hand_overs(config: RunConfig, given: Collection[str]) -> tuple[RunConfig, str]:
@@ -24,7 +30,7 @@ def with_rare_hand_overs(config: RunConfig, given: Collection[str]) -> tuple[Run
     that the user has set.
     """
     values = flatten(config)
-    is_data_parallel = resolved(METHODS["data_parallel"].values, values).items() <= values.items()
+    is_data_parallel = resolved(METHODS[DATA_PARALLEL].values, values).items() <= values.items()
     # Any other codec or correction changes the params at each merge.
     copies_params = config.codec == "f32" and config.correct == "none"
     if not is_data_parallel or not copies_params or any(key in given and values[key] for key in COUNTS):

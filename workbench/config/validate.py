@@ -11,9 +11,11 @@ from workbench.config.derived import DIGITS_SIDE
 from workbench.config.inner_optimizers import has_own_learning_rate
 from workbench.config.keys import SETTINGS, flatten
 from workbench.config.load import diff, preset
-from workbench.config.methods import PRESETS, is_joint
+from workbench.config.methods import is_joint
+from workbench.config.methods.demo import check_chunks as check_chunks
+from workbench.config.presets import PRESETS
 from workbench.config.registry import least_quorum, read_part
-from workbench.config.schema import WITH_MOMENTUM, ModelConfig, RunConfig
+from workbench.config.schema import ModelConfig, RunConfig
 from workbench.errors import ConfigError
 from workbench.host.cores import DATA, MODEL, parse_cores, parse_mesh
 
@@ -59,14 +61,6 @@ def _source_of_staleness(values: Mapping[str, Any]) -> str:
     return "anchor = base merges them (try anchor=current)" if values["anchor"] == "base" else ""
 
 
-def check_chunks(merge: str, codec: str) -> None:
-    """Raise `ConfigError` if the mean over senders would look for them in other chunks than the codec's."""
-    rule, coder = read_part(merge), read_part(codec)
-    if (rule.name, coder.name) == ("sender_mean", "dct_topk") and rule.options["chunk"] != coder.options["chunk"]:
-        sides = rule.options["chunk"], coder.options["chunk"]
-        raise _conflict("merge", "merge.chunk = {}, but codec.chunk = {}; set both to the same".format(*sides))
-
-
 def check_staleness(values: Mapping[str, Any]) -> None:
     """Raise `ConfigError` if settings, by key, cannot work with stale contributions."""
     source = _source_of_staleness(values)
@@ -75,10 +69,6 @@ def check_staleness(values: Mapping[str, Any]) -> None:
         if source and not part.options.get("accepts_stale", True):
             line = f"{key} = {part.name} cannot take stale contributions (accepts_stale=False), but {source}"
             raise _conflict(key, line)
-    correction = read_part(values["correct"])
-    if correction.name == "heloco" and not correction.digest and values["outer"] not in WITH_MOMENTUM:
-        outer, allowed = read_part(values["outer"]).name, " or ".join(WITH_MOMENTUM)
-        raise _conflict("correct", f"correct = heloco needs the momentum of outer = {allowed}, not {outer}")
     if values["pace"] != "arrivals":
         return
     for key, needed in (("lead", None), ("fold_at", "receipt")):
@@ -111,7 +101,6 @@ def _check_protocol(c: RunConfig) -> None:
         check_gradient_payload(vars(c))
     check_staleness(vars(c))
     check_merge(c.merge, c.quorum, c.learners)
-    check_chunks(c.merge, c.codec)
     check_combinations(flatten(c), c.learners)
     if c.quorum > c.learners:
         raise _conflict(
@@ -219,7 +208,7 @@ def _check_attention(m: ModelConfig) -> None:
 
 
 def _check_task(config: RunConfig) -> None:
-    """Refuse pictures for a model of text, text for a model of pictures, and patches that do not fill a picture."""
+    """Refuse images for a model of text, text for a model of images, and patches that do not fill an image."""
     m, data = config.model, config.data
     if m.kind == "gpt2" and not m.pretrained:
         raise _conflict(

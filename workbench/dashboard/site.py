@@ -121,6 +121,7 @@ class Site:
         from workbench.engine.launch import launch
 
         parent, stem = self._new_runs(), stem or f"tiny-{config.learners}"
+        config = config.set(period=config.period)  # as the form shows it: data_parallel would else merge more rarely
         with self._lock:
             folder = check_name(parent, name) if name else _free(parent, stem)
             run = launch(config, folder, detach=True, faults=faults, under=under)

@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Any
 
 from workbench import display
 from workbench.config import RunConfig, registry
-from workbench.config.keys import METHOD, flatten, resolve_options
-from workbench.config.load import asked, from_toml, typed_keys
+from workbench.config.keys import flatten, resolve_options
+from workbench.config.load import asked, from_toml
+from workbench.config.sync_interval import allows_rare_hand_overs
 from workbench.config.validate import idle_in
 from workbench.datasets.prepare import data_warnings, prepare_data
 from workbench.engine import control
@@ -147,7 +148,8 @@ def launch(
         check_apart(mirror, folder_for(config) if out is None else Path(out))
     mirrored = None if mirror is None else new_mirror(mirror, lease_s)
     config, data_note = prepare_data(resolve_pretrained(config))
-    given_keys = _given(settings) if METHOD in settings else None
+    # Standalone learners compare their config with the syncer's, so that one must stay as it was typed.
+    given_keys = () if allows_rare_hand_overs(config) and listening is None else None
     plan = plan_run(config, REAL, faults, cluster=cluster, keep_batch=keep_batch, given_keys=given_keys)
     config = plan.config
     if on not in ("", "ray") or (elastic and not on):
@@ -192,12 +194,6 @@ def _store_warnings(folder: RunFolder, warnings: list[str]) -> None:
     if warnings:
         folder.logs.mkdir(exist_ok=True)
         (folder.logs / WARNINGS_LOG).write_text("\n".join(warnings) + "\n", encoding="utf-8", errors="replace")
-
-
-def _given(settings: dict[str, Any]) -> set[str]:
-    """Return the keys that the arguments of `load` set, without those of a method."""
-    named = {key: value for key, value in settings.items() if key not in ("toml", "sets")}
-    return {*asked(named), *typed_keys(settings.get("toml"), settings.get("sets", ()))}
 
 
 def attach(run: str | Path) -> Run:

@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import numpy as np
 
 from workbench.algorithms.digest import digest
-from workbench.config import RunConfig, flatten, from_toml, load, registry, to_toml
+from workbench.config import RunConfig, flatten, from_toml, load, registry
 from workbench.config.aliases import known_key
 from workbench.config.keys import GROUPS, METHOD, SETTINGS, options_of, slot_of
-from workbench.config.load import TYPED, asked
+from workbench.config.load import TYPED, asked, settings_toml
 from workbench.config.methods import METHODS, NO_LIMIT, method_of
 from workbench.config.registry import without_options
 from workbench.datasets.prepare import resolve_epochs
@@ -242,7 +242,7 @@ class RunSpec(NamedTuple):
 def order_of(cell: SweepCell, out: Path, identity: str) -> RunSpec:
     """Return a run with its folder in ``out``, whose name ends in a digest of everything that determines the result."""
     config = cell.config if cell.config.machine.threads else cell.config.set({"machine.threads": 1})
-    toml = to_toml(config)
+    toml = settings_toml(config)  # a cached run serves all equal configurations, however they came about
     mark = f"{digest((toml + identity + cell.chaos).encode()):016x}"
     known = sorted(out.glob(f"*_{mark}"))
     folder = known[0] if known else out / f"{file_name(cell)}_{mark}"

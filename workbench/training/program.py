@@ -19,6 +19,7 @@ import numpy as np
 from workbench.algorithms.digest import digest
 from workbench.algorithms.rng import sub_seed
 from workbench.config import ModelConfig, RunConfig, to_toml
+from workbench.config.load import settings_toml
 from workbench.config.methods import horizon_of, step_tokens
 from workbench.datasets import Corpus, DataLoader, yardstick_of
 from workbench.host.cores import jax_settings, made_private
@@ -239,7 +240,7 @@ def run_header(
     """
     initial = initial_digest(initial_weights(config), program.frozen)
     toml = to_toml(config)
-    identity = toml + faults["chaos"] + faults["scenario"] + faults.get("under", "")
+    identity = settings_toml(config) + faults["chaos"] + faults["scenario"] + faults.get("under", "")
     data_manifest, tensors = corpus.manifest, program.fragmentation.tensors
     return {
         "run_id": f"{digest(identity.encode()):016x}-{initial & 0xFFFFFFFF:08x}",

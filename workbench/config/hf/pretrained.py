@@ -10,7 +10,7 @@ from typing import Any
 from workbench.config import registry
 from workbench.config.hf.architectures import architecture_settings, gpt2_sizes
 from workbench.config.hf.hub import CONFIG, HUB, TOKENIZER, file_of, open_safetensors, pinned
-from workbench.config.methods import LARGE_MODEL_TIMEOUTS
+from workbench.config.presets import LARGE_MODEL_TIMEOUTS
 from workbench.errors import ConfigError
 from workbench.utils.files import read_text, read_toml
 

@@ -1,0 +1,81 @@
+"""Length of a run: its budgets, and the conversions between tokens, steps and merges."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from workbench.config.keys import SETTINGS
+from workbench.config.schema import RunConfig
+from workbench.errors import ConfigError
+
+ENDS = ("tokens", "seconds", "loss", "epochs")
+"""Quantities that a budget may limit."""
+NO_LIMIT = int(SETTINGS["rounds"].high)
+"""``rounds`` of a run that only its budget ends."""
+
+
+def parse_until(texts: Iterable[str]) -> dict[str, float]:
+    """Return the budgets in texts such as ``tokens=1e6``; each has a name of `ENDS` and a number above 0."""
+    budgets = {}
+    for text in texts:
+        name, _, number = text.partition("=")
+        try:
+            value = float(number)
+        except ValueError:
+            value = math.nan
+        if name not in ENDS or not 0 < value < math.inf:
+            raise ConfigError(
+                f"--until {text!r} is not a budget; allowed: epochs=1, tokens=1e6, seconds=60 or loss=2.0, above 0"
+            )
+        budgets[name] = value
+    return budgets
+
+
+def step_tokens(config: RunConfig) -> int:
+    """Return the tokens of one step of all learners together: the joint batch."""
+    joint_batch = config.learners * config.inner.batch * config.inner.accumulation
+    return (config.global_batch or joint_batch) * config.model.context
+
+
+def merges_per_period(pace: str, learners: int, quorum: int) -> float:
+    """Return how often a fragment is merged while a learner makes H steps."""
+    return learners / quorum if pace == "arrivals" else 1.0
+
+
+def merges_in_period(values: Mapping[str, Any]) -> float:
+    """Return the merges of all fragments in H steps."""
+    return float(values["fragments"] * merges_per_period(values["pace"], values["learners"], values["quorum"]))
+
+
+def planned_merges(config: RunConfig) -> int:
+    """Return the expected number of merges: ``rounds``, or fewer if the budget ends the run earlier."""
+    steps = config.inner.horizon if config.rounds == NO_LIMIT else 0
+    if config.until.tokens:
+        steps = math.ceil(config.until.tokens / step_tokens(config))
+    merges = math.ceil(steps * merges_in_period(vars(config)) / config.period)
+    return min(config.rounds, merges) if steps else config.rounds
+
+
+def horizon_of(config: RunConfig) -> int:
+    """Return the global steps over which the learning rate falls: ``inner.horizon``, or if that is 0 the whole run.
+
+    ``rounds`` merges, ``fragments`` of them in every ``period`` steps, take ``rounds * period / fragments`` steps.
+    """
+    return config.inner.horizon or math.ceil(config.rounds * config.period / merges_in_period(vars(config)))
+
+
+def changes_for(config: RunConfig, budget: dict[str, float]) -> dict[str, Any]:
+    """Return the changes of `RunConfig.ending_at`, by dotted key."""
+    changes: dict[str, Any] = {f"until.{name}": value for name, value in budget.items()}
+    if "tokens" in budget:
+        changes["until.tokens"] = math.ceil(budget["tokens"])
+    if not config.inner.horizon and "epochs" not in budget:  # the length of an epoch is known at the start
+        steps = horizon_of(config)
+        if "tokens" in budget:
+            steps = max(1, math.ceil(budget["tokens"] / step_tokens(config)))
+        changes["inner.horizon"] = steps
+    if budget.keys() & {"tokens", "seconds", "epochs"}:
+        changes["rounds"] = NO_LIMIT
+    return changes

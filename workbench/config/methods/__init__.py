@@ -1,0 +1,59 @@
+"""Training methods: each is a file of this folder that defines ``METHOD``, and stands for several settings.
+
+A new file is a new method. Files with a leading underscore are shared: `_base` has the `Method` type and common
+settings, `_catalog` scans the folder, `_switch` changes a configuration's method, `_stored` writes it to TOML, and
+`_infer` recognises the method of a configuration that stores none.
+"""
+
+from workbench.config.budgets import (
+    ENDS,
+    NO_LIMIT,
+    changes_for,
+    horizon_of,
+    merges_per_period,
+    parse_until,
+    planned_merges,
+    step_tokens,
+)
+from workbench.config.keys import METHOD
+from workbench.config.methods._base import COORDINATION, Fidelity, Method, SameAs
+from workbench.config.methods._catalog import METHODS, SYNONYMS, method_name, resolved
+from workbench.config.methods._infer import method_of
+from workbench.config.methods._stored import chosen_method_toml, is_stored_key, split_chosen_method
+from workbench.config.methods._switch import apply_changes, changed, current_method, note_given
+from workbench.config.methods.data_parallel import is_joint, joint_settings
+from workbench.config.presets import LARGE_MODEL_TIMEOUTS, PRESETS
+
+__all__ = [
+    "COORDINATION",
+    "METHOD",
+    "METHODS",
+    "SYNONYMS",
+    "Fidelity",
+    "Method",
+    "SameAs",
+    "apply_changes",
+    "changed",
+    "chosen_method_toml",
+    "current_method",
+    "is_joint",
+    "is_stored_key",
+    "joint_settings",
+    "method_name",
+    "method_of",
+    "note_given",
+    "resolved",
+    "split_chosen_method",
+]
+__all__ += [  # of `budgets` and `presets`, released under this path
+    "ENDS",
+    "LARGE_MODEL_TIMEOUTS",
+    "NO_LIMIT",
+    "PRESETS",
+    "changes_for",
+    "horizon_of",
+    "merges_per_period",
+    "parse_until",
+    "planned_merges",
+    "step_tokens",
+]

@@ -1,0 +1,90 @@
+"""The `Method` type, and groups of settings that several methods share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
+
+
+class SameAs(str):
+    """Reference to another key: the setting has that key's value, also after a change."""
+
+
+class Fidelity(NamedTuple):
+    """Distance of a method from its paper, in Markdown for the manual."""
+
+    exact: str  # what equals a numpy version of the paper's formulas
+    emulated: str = ""
+    left_out: str = ""
+    reading: str = ""  # our choices where the paper leaves room
+
+
+class Method(NamedTuple):
+    """Training method, such as DiLoCo.
+
+    Attributes
+    ----------
+    about : str
+        Description in one line.
+    paper : str
+        arXiv number; may be empty.
+    values : mapping
+        Settings that define the method, by stored key; a part is written with all its options. Other settings keep
+        the user's values.
+    usual : tuple of str
+        Keys of ``values`` that are only defaults: with other values it is still this method.
+    order : int
+        Place in lists of methods; equal ones are sorted by name.
+    fidelity : Fidelity or None
+        What is exact, emulated and left out.
+    check : callable or None
+        ``check(values, learners)`` raises `ConfigError` for settings with which the method's parts cannot work. It is
+        called for every configuration, since those parts can be chosen without the method.
+    emulation_label : callable or None
+        ``emulation_label(values)`` says what the method's parts emulate in a run; "" if the run does not use them.
+    """
+
+    about: str
+    paper: str
+    values: Mapping[str, Any]
+    usual: tuple[str, ...] = ()
+    order: int = 1000
+    fidelity: Fidelity | None = None
+    check: Callable[[Mapping[str, Any], int], None] | None = None
+    emulation_label: Callable[[Mapping[str, Any]], str] | None = None
+
+
+Settings = Mapping[str, Any]
+
+COORDINATION: Settings = {"topology": "star", "trigger": "always", "work": "fixed", "inner.gradient_delay": 0}
+"""Settings of every method that names no others."""
+
+WAIT_FOR_ALL: Settings = {"quorum": SameAs("learners"), "grace": "none"}
+WAIT_FOR_SURVIVORS: Settings = {"quorum": 1, "grace": "all", "eligibility": "step"}
+UNIFORM_MEAN: Settings = {"inner.payload": "params", "merge": "mean", "weights": "uniform"}
+AVERAGE_PARAMS: Settings = {**UNIFORM_MEAN, "outer": "sgd", "outer_rate": 1.0}
+BLOCKING: Settings = {"overlap": 0, "lead": 0, "fold": "overwrite", "fold_at": "receipt", "pace": "steps"}
+EVERY_STEP: Settings = {"quorum": 1, "grace": "all", "period": 1, "fragments": 1, **BLOCKING}
+
+LOCAL_SGD: Settings = {**WAIT_FOR_ALL, "fragments": 1, **AVERAGE_PARAMS, **BLOCKING}
+DILOCO: Settings = {**WAIT_FOR_ALL, "fragments": 1, **UNIFORM_MEAN, "outer": "nesterov", **BLOCKING}
+GOSSIP: Settings = {**DILOCO, **WAIT_FOR_SURVIVORS, "codec": "f32", "correct": "none", "anchor": "current"}
+ASYNCHRONOUS: Settings = {
+    **UNIFORM_MEAN,
+    "pace": "arrivals",
+    "quorum": 1,
+    "fragments": 1,
+    "lead": None,
+    "fold": "overwrite",
+    "fold_at": "receipt",
+    "max_staleness": 64,
+    "correct": "none",
+    "dynamic_steps": False,
+}
+DISCOUNT_BY_AGE: Settings = {"weights": "discounted(of='uniform', power=0.5)", "outer": "sgd"}
+LAYERWISE: Settings = {
+    **EVERY_STEP,
+    "inner.payload": "gradient",
+    "merge": "layerwise(correction='salf')",
+    "weights": "uniform",
+}

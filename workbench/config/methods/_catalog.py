@@ -1,0 +1,50 @@
+"""All methods by name, from the files of this folder."""
+
+from __future__ import annotations
+
+import pkgutil
+from collections.abc import Mapping
+from importlib import import_module  # noqa: TID251 (it loads the files of this folder only)
+from typing import Any
+
+from workbench.config.aliases import nearest
+from workbench.config.keys import METHOD
+from workbench.config.methods._base import COORDINATION, Method, SameAs
+from workbench.errors import ConfigError
+
+_PACKAGE = "workbench.config.methods"
+
+
+def scan_methods() -> dict[str, Method]:
+    """Return the ``METHOD`` of each file whose name has no leading underscore."""
+    methods: dict[str, Method] = {}
+    for module in pkgutil.iter_modules(import_module(_PACKAGE).__path__):
+        if not module.name.startswith("_"):
+            method = import_module(f"{_PACKAGE}.{module.name}").METHOD
+            methods[module.name] = method._replace(values={**COORDINATION, **method.values})
+    return {name: methods[name] for name in sorted(methods, key=lambda name: (methods[name].order, name))}
+
+
+METHODS = scan_methods()
+"""Methods by name."""
+
+SYNONYMS = {"synchronous_diloco": "diloco"}
+"""Other names of methods, in training and in the cluster simulator."""
+
+
+def method_name(value: Any) -> str:
+    """Return the name of a method as it is in `METHODS`."""
+    plain = value.strip().strip("\"'").lower().replace("-", "_") if isinstance(value, str) else ""
+    plain = SYNONYMS.get(plain, plain)
+    if plain not in METHODS:
+        line = f"method = {value!r:.60} is unknown{nearest(plain, METHODS)}; allowed: {', '.join(METHODS)}"
+        raise ConfigError(line, code="unknown_word", key=METHOD)
+    return plain
+
+
+def resolved(row: Mapping[str, Any], values: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings of a method, with the values of other keys in place of references to them."""
+    settings = {key: values[value] if isinstance(value, SameAs) else value for key, value in row.items()}
+    if settings.get("fold") == "blend" and not values["overlap"]:
+        settings["fold"] = "overwrite"  # without overlap there are no steps that a blend could keep
+    return settings

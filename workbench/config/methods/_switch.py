@@ -1,0 +1,161 @@
+"""Change of a configuration's method that loses none of the user's values.
+
+A method is a layer over the user's values. `ChosenMethod` stores what that layer covers. A switch takes the old layer
+off (`_without_method`) and puts the new one on (`_with_method`). What the user changed under a method is found by
+comparing with what the method gives, so an edited ``config.toml`` or `dataclasses.replace` counts too.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import math
+from collections.abc import Mapping
+from typing import Any
+
+from workbench.config.budgets import NO_LIMIT, merges_in_period
+from workbench.config.keys import METHOD, SETTINGS
+from workbench.config.methods._base import SameAs
+from workbench.config.methods._catalog import METHODS, resolved
+from workbench.config.methods._infer import infer_method, method_of, same_part
+from workbench.config.methods.data_parallel import (
+    DATA_PARALLEL,
+    JOINT_KEYS,
+    counts_on_each_merge,
+    is_joint,
+    joint_settings,
+    separate_settings,
+)
+from workbench.config.schema import DEFAULT_METHOD, ChosenMethod, MergeCount
+
+COUNTED_KEYS = ("rounds", "eval_every", "snapshot_every")
+"""Keys that count merges; a change of the method adapts them to the same number of steps."""
+
+
+def current_method(values: Mapping[str, Any], stored: ChosenMethod | None) -> ChosenMethod:
+    """Return the method of settings, by dotted key: the stored one, unless it is missing or cannot be theirs."""
+    if stored is None:
+        return infer_method(values)
+    is_contradicted = values["learners"] > 1 if stored.name == DATA_PARALLEL else is_joint(values)
+    # No method was ever named, but all settings of one were given, as in the commands that the form writes.
+    is_spelled_out = stored == ChosenMethod() and method_of(values) not in ("", DEFAULT_METHOD)
+    return infer_method(values) if is_contradicted or is_spelled_out else stored
+
+
+def apply_changes(
+    before: Mapping[str, Any], stored: ChosenMethod | None, changes: Mapping[str, Any]
+) -> tuple[dict[str, Any], ChosenMethod | None]:
+    """Return all settings and the method to store after some changes, which may include ``method``.
+
+    Settings in ``changes`` override those of the method. Each learner makes as many steps as before, so the number of
+    merges may change. A reference to another key (`SameAs`) is resolved after the changes.
+
+    Parameters
+    ----------
+    before : mapping
+        All settings, by dotted key.
+    stored : ChosenMethod or None
+        Their method; None for a configuration of an earlier release.
+    changes : mapping
+        New values, by dotted key.
+    """
+    given = {key: value for key, value in changes.items() if key != METHOD}
+    old = current_method(before, stored)
+    if not changes.get(METHOD) and not _must_apply_again(old.name, before, given):
+        return {**before, **given}, note_given(stored, given)
+
+    name = changes.get(METHOD) or old.name
+    user_values, old_overrides = _without_method(before, old)
+    overrides = {**old.overrides, old.name: old_overrides}
+    if METHOD in changes and name == old.name:
+        del overrides[name]  # naming the current method asks for its plain settings
+
+    # The user's value of a setting that the method defines is an override. It is told apart at the next switch.
+    defined = METHODS[name].values.keys() - {"learners"}
+    user_values |= {key: value for key, value in given.items() if key not in defined}
+    after = _with_method(name, user_values, {**overrides.get(name, {}), **given})
+    replaced = {key: value for key, value in user_values.items() if value != after[key]}
+
+    counts = {key: _user_count(key, before, old) for key in COUNTED_KEYS if key not in given}
+    counts = {key: count for key, count in counts.items() if 0 < before[key] < NO_LIMIT}
+    after |= {key: _merges_for(key, count, after) for key, count in counts.items()}
+
+    chosen = ChosenMethod(
+        name,
+        replaced,
+        overrides={method: values for method, values in overrides.items() if values},
+        counts=counts,
+        fixed_period=old.fixed_period and METHOD not in changes,
+    )
+    return after, note_given(chosen, given)
+
+
+def changed(before: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings of `apply_changes`, for bare values without a stored method."""
+    return apply_changes(before, None, changes)[0]
+
+
+def note_given(chosen: ChosenMethod | None, given: Mapping[str, Any]) -> ChosenMethod | None:
+    """Return the method to store after the user gave some values: they may fix the period of data_parallel."""
+    if chosen is not None and chosen.name == DATA_PARALLEL and counts_on_each_merge(given):
+        return dataclasses.replace(chosen, fixed_period=True)
+    return chosen
+
+
+def _must_apply_again(name: str, before: Mapping[str, Any], given: Mapping[str, Any]) -> bool:
+    """Return whether a setting of the method follows from one that is given, as DiLoCo's quorum from ``learners``."""
+    if name == DATA_PARALLEL:
+        return "learners" in given and not {"data.streams", "inner.batch"} & given.keys()
+    references = {key: value for key, value in METHODS[name].values.items() if isinstance(value, SameAs)}
+    return any(other in given and before[key] == before[other] for key, other in references.items())
+
+
+def _with_method(name: str, user_values: Mapping[str, Any], overrides: Mapping[str, Any]) -> dict[str, Any]:
+    """Return all settings: the user's, those of a method over them, and ``overrides`` on top."""
+    values = {**user_values, "first_round": 0, **overrides}  # a first round belongs to the method that it was set for
+    values["fragments"] = min(values["fragments"], values["period"])
+    values["overlap"] = min(values["overlap"], values["period"] - 1)
+    joint = joint_settings(values) if name == DATA_PARALLEL else {}
+    row = {key: value for key, value in METHODS[name].values.items() if key not in overrides}
+    values |= resolved(row, {**values, "overlap": row.get("overlap", values["overlap"])})
+    return {**values, **overrides, **joint}
+
+
+def _without_method(values: Mapping[str, Any], chosen: ChosenMethod) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return all of the user's values, and the settings of the method that the user has overridden."""
+    user_values = {**values, **chosen.replaced}
+    plain = _with_method(chosen.name, user_values, {})
+    edited = {key: value for key, value in values.items() if value != plain[key]}
+    if chosen.name == DATA_PARALLEL and edited.keys() & JOINT_KEYS:
+        user_values |= separate_settings(values)
+        edited = {key: value for key, value in edited.items() if key not in JOINT_KEYS}
+
+    user_values |= {key: value for key, value in edited.items() if _outlasts(chosen, key, value, plain[key])}
+    defined = {*METHODS[chosen.name].values, "first_round"}
+    return user_values, {key: value for key, value in edited.items() if key in defined}
+
+
+def _outlasts(chosen: ChosenMethod, key: str, value: Any, plain: Any) -> bool:
+    """Return whether a value that differs from the method's ``plain`` one also holds under the next method."""
+    was_restored = (key, value) in chosen.overrides.get(chosen.name, {}).items()  # older than the user's value
+    is_option = bool(SETTINGS[key].slot) and same_part(value, plain)  # tunes a part that the method brought
+    is_hand_over = (chosen.name, key) == (DATA_PARALLEL, "period")  # changes no weights, unlike H
+    return not (was_restored or is_option or is_hand_over)
+
+
+def _user_count(key: str, values: Mapping[str, Any], chosen: ChosenMethod) -> MergeCount:
+    """Return a number of merges as the user gave it, so that rounding errors do not add up over switches."""
+    stored = chosen.counts.get(key)
+    if stored is not None and _merges_for(key, stored, values) == values[key]:
+        return stored
+    merges = values[key]
+    if key == "rounds" and values["first_round"]:  # its first period is short
+        merges += values["first_round"] / values["period"] - 1
+    return MergeCount(merges, merges_in_period(values), values["period"])
+
+
+def _merges_for(key: str, count: MergeCount, values: Mapping[str, Any]) -> int:
+    """Return the number of merges that takes as many of a learner's steps under ``values`` as ``count`` did."""
+    factor = count.period * merges_in_period(values) / (count.merges_in_period * values["period"])
+    if key == "rounds":
+        return max(1, math.ceil(round(count.merges * factor, 6)))
+    return max(1, round(count.merges * factor))

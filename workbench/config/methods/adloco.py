@@ -1,0 +1,49 @@
+"""AdLoCo."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from workbench.config.methods._base import GOSSIP, Fidelity, Method
+from workbench.config.registry import read_part
+from workbench.config.requirements import has_rows, is_built_in, refusal, require
+
+
+def _check(values: Mapping[str, Any], learners: int) -> None:
+    if not is_built_in(values["work"], "norm_test"):
+        return
+    require(values, "work", {"merge": (("mean",), "the test needs the norm of the mean")})
+    if values["topology"] == "instances":
+        return
+    if read_part(values["work"]).options["instances"] > 1:
+        needed = "topology=instances or work.instances=1"
+        raise refusal(values, "work", "topology", needed, "its instances need models of their own")
+    if has_rows(values["topology"]):
+        raise refusal(values, "work", "topology", "topology=star", "the test needs the norm of the mean")
+
+
+METHOD = Method(
+    about="DiLoCo in several instances that unite over time, with batches that grow by the norm test",
+    paper="2508.18182",
+    values={
+        **GOSSIP,
+        "weights": "tokens",
+        "topology": "instances",
+        "work": "norm_test(eta=0.5, batch_max=16, accumulation_max=4, instances=2, merge_every=2)",
+    },
+    usual=("work", "outer"),
+    order=180,
+    fidelity=Fidelity(
+        exact="norm test, switch to accumulation, weighted average of instances",
+        emulated="instances, as gossip",
+        left_out="inner-product test; instances that share a device",
+        reading=(
+            "the test reads outer gradients, not single ones, and `eta` is 0.5; the authors' code has 0.1. "
+            "Micro-batches grow by powers of two. United instances keep all their learners, and average their "
+            "momentum. The learning rate schedule counts steps, so `--until tokens=N` ends a run with grown "
+            "batches before its decay; set `inner.decay_steps`."
+        ),
+    ),
+    check=_check,
+)

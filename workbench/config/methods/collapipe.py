@@ -1,0 +1,22 @@
+"""CollaPipe."""
+
+from workbench.config.methods._base import LOCAL_SGD, WAIT_FOR_SURVIVORS, Fidelity, Method
+from workbench.config.methods.ravnest import pipeline_label
+
+METHOD = Method(
+    about="each learner is a synchronous pipeline of unequal devices; they average after H steps",
+    paper="2509.19855",
+    values={
+        **LOCAL_SGD,
+        **WAIT_FOR_SURVIVORS,
+        "work": "pipeline(devices='0.5,0.5 0.6,0.4', micro_batches=4, transfer=0.0)",
+    },
+    usual=("work",),
+    order=220,
+    fidelity=Fidelity(
+        exact="federated averaging; the best partition of equal layers",
+        emulated="step time",
+        left_out="real stages; radio, energy, the Lyapunov scheduler",
+    ),
+    emulation_label=pipeline_label,
+)

@@ -1,0 +1,65 @@
+"""Data parallel: one process that trains on the batches of all learners."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from typing import Any
+
+from workbench.config.budgets import NO_LIMIT
+from workbench.config.methods._base import AVERAGE_PARAMS, BLOCKING, Method
+from workbench.errors import ConfigError
+
+DATA_PARALLEL = "data_parallel"
+JOINT_KEYS = frozenset({"learners", "data.streams", "inner.batch", "virtual.step_s"})
+"""Keys that `joint_settings` computes from those of the separate learners."""
+COUNTS = ("period", "rounds", "first_round", "eval_every", "snapshot_every")
+"""Keys that count in merges. Whoever gives one of them counts on a merge for each step."""
+
+
+def is_joint(values: Mapping[str, Any]) -> bool:
+    """Return whether settings, by dotted key, are those of one process that stands for several learners."""
+    return bool(values["learners"] == 1 and values["data.streams"] > 1)
+
+
+def joint_settings(values: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings of one process that trains on the sequences of all learners."""
+    learners, global_batch = values["learners"], values["global_batch"]
+    batch = learners * values["inner.batch"]
+    joint = {"learners": 1, "data.streams": learners * values["data.streams"], "inner.batch": batch}
+    if global_batch % batch and global_batch > batch:
+        if values["data.own"]:
+            raise ConfigError(
+                f"data_parallel takes as many batches of data.own from each learner, but global_batch = {global_batch} "
+                f"leaves a remainder; allowed: multiples of {batch}, or method = elastic_data_parallel",
+                code="conflict",
+                key="global_batch",
+            )
+        # one micro-batch holds the whole global batch, and takes longer in proportion
+        joint |= {"inner.batch": global_batch, "virtual.step_s": values["virtual.step_s"] * global_batch / batch}
+    return joint
+
+
+def separate_settings(values: Mapping[str, Any]) -> dict[str, Any]:
+    """Undo `joint_settings`: return settings with a learner for each stream of the joint batch."""
+    streams, joint_batch, global_batch = values["data.streams"], values["inner.batch"], values["global_batch"]
+    batch = next(rows for rows in range(max(1, joint_batch // streams), 0, -1) if not global_batch % rows)
+    separate = {"learners": streams, "data.streams": 1, "inner.batch": batch}
+    separate["virtual.step_s"] = values["virtual.step_s"]
+    if global_batch and batch * streams != joint_batch:
+        separate["virtual.step_s"] = values["virtual.step_s"] * batch * streams / joint_batch
+        separate["accumulation_max"] = max(values["accumulation_max"], math.ceil(global_batch / (batch * streams)))
+    return separate
+
+
+def counts_on_each_merge(given: Mapping[str, Any]) -> bool:
+    """Return whether values that a user gave rule out rare merges (`workbench.config.sync_interval`)."""
+    return any(0 < given.get(key, 0) < NO_LIMIT for key in COUNTS)
+
+
+METHOD = Method(
+    about="one process makes each step on the global batch of all learners",
+    paper="1706.02677",
+    values={"learners": 1, "quorum": 1, "grace": "none", "period": 1, "fragments": 1, **AVERAGE_PARAMS, **BLOCKING},
+    order=10,
+)

@@ -1,0 +1,22 @@
+"""Decoupled DiLoCo; its settings are the defaults of `RunConfig`."""
+
+from workbench.config.methods._base import Method
+
+METHOD = Method(
+    about="learners never wait; a round takes those that are ready",
+    paper="2604.21428",
+    values={
+        "inner.payload": "params",
+        "quorum": 1,
+        "grace": "adaptive",
+        "merge": "rda",
+        "weights": "tokens2_per_step",
+        "outer": "nesterov",
+        "lead": None,
+        "fold": "overwrite",
+        "fold_at": "receipt",
+        "pace": "steps",
+    },
+    usual=("quorum", "grace", "merge", "weights", "outer", "fold", "fold_at"),
+    order=70,
+)

@@ -1,0 +1,11 @@
+"""DiLoCo: distributed low-communication training."""
+
+from workbench.config.methods._base import DILOCO, Method
+
+METHOD = Method(
+    about="local SGD with an outer optimiser",
+    paper="2311.08105",
+    values=DILOCO,
+    usual=("outer",),
+    order=50,
+)

@@ -1,0 +1,23 @@
+"""FDA: federated dynamic averaging."""
+
+from workbench.config.methods._base import AVERAGE_PARAMS, EVERY_STEP, Fidelity, Method
+
+METHOD = Method(
+    about="learners average their params whenever their estimated variance reaches a threshold",
+    paper="2405.20988",
+    values={
+        **EVERY_STEP,
+        **AVERAGE_PARAMS,
+        "trigger": "variance(threshold=4e-05, estimator='linear', depth=5, width=250)",
+    },
+    usual=("trigger", "period"),
+    order=170,
+    fidelity=Fidelity(
+        exact="the variance threshold; linear and naive estimators",
+        left_out="FDA-Opt's moving threshold; a threshold for each layer",
+        reading=(
+            "the threshold is per parameter. Before the first merge the linear estimator is the naive one. With "
+            "`sync_interval` above 1, slow learners are waited for only with `eligibility=step`."
+        ),
+    ),
+)

@@ -1,0 +1,59 @@
+"""SALF: straggler-aware layer-wise federated learning."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from workbench.config.methods._base import LAYERWISE, Fidelity, Method
+from workbench.config.registry import read_part
+from workbench.config.requirements import FIXED, Requirements, is_built_in, refusal, require
+
+
+def allows_deadlines(period: int, merge: str) -> bool:
+    """Return whether steps may be cut off; a user's merge rule finds out by ``ctx.progress``."""
+    rule = read_part(merge)
+    return period == 1 and (rule.name == "layerwise" or bool(rule.digest))
+
+
+def check_deadlines(values: Mapping[str, Any], needs: Requirements) -> None:
+    """Refuse settings under which a work policy, which also has ``needs``, cannot cut steps off."""
+    single_step: Requirements = {
+        "period": ((1,), "a deadline cuts off the backward pass of one step"),
+        "lead": ((0,), "a contribution must be of that one step"),
+    }
+    require(values, "work", {**single_step, **needs})
+    if not allows_deadlines(1, values["merge"]):
+        raise refusal(values, "work", "merge", "merge=layerwise", "it would merge layers that were not reached")
+
+
+def _check(values: Mapping[str, Any], learners: int) -> None:
+    if is_built_in(values["work"], "deadline"):
+        check_deadlines(values, {})
+
+
+def _emulation_label(values: Mapping[str, Any]) -> str:
+    is_masked = read_part(values["merge"]).name == "layerwise" and values["work"] != FIXED
+    return "layers past the deadline masked after the step" if is_masked else ""
+
+
+METHOD = Method(
+    about="steps end at a deadline; each layer is averaged over the learners that reached it",
+    paper="2403.18375",
+    values={**LAYERWISE, "work": "deadline(factor=1.2, seconds=0.0)"},
+    usual=("work", "merge"),
+    order=190,
+    fidelity=Fidelity(
+        exact="layer-wise mean, with its bias correction or inverse probabilities",
+        emulated="the deadline: a whole gradient is masked",
+        left_out="savings in bytes; a cut-off step counts with all its tokens",
+        reading=(
+            "the forward pass is a third of a step, and all layers take equally long. Probabilities come from "
+            "each learner's history, not from a model. The syncer runs the inner optimiser; with "
+            "`inner.optimizer=sgd` that is the paper's update. Its correction is unbiased only for equal "
+            "learners; with a steady straggler set `merge.correction=inverse`."
+        ),
+    ),
+    check=_check,
+    emulation_label=_emulation_label,
+)

@@ -1,0 +1,19 @@
+"""Streaming DiLoCo."""
+
+from workbench.config.methods._base import UNIFORM_MEAN, WAIT_FOR_ALL, Method, SameAs
+
+METHOD = Method(
+    about="DiLoCo by fragments, each on its way while the learners step on",
+    paper="2501.18512",
+    values={
+        **WAIT_FOR_ALL,
+        **UNIFORM_MEAN,
+        "outer": "nesterov",
+        "lead": SameAs("overlap"),
+        "fold": "blend",
+        "fold_at": "due",
+        "pace": "steps",
+    },
+    usual=("outer",),
+    order=60,
+)

@@ -1,0 +1,63 @@
+"""Presets: named starting points for a configuration."""
+
+from __future__ import annotations
+
+from typing import Any
+
+_LLAMA: dict[str, Any] = {"model.vocab": 49152, "model.tie_embeddings": True, "model.norm_eps": 1e-5}
+LARGE_MODEL_TIMEOUTS = {
+    "heartbeat_limit_s": 10.0,
+    "pull_limit_min_s": 2.0,
+    "start_limit_s": 600.0,
+    "state_limit_s": 600.0,
+}
+"""Limits for a model whose fragments and states take seconds to copy, and whose step takes minutes to compile."""
+_ACCELERATED: dict[str, Any] = {
+    "model.dtype": "bf16",
+    "model.remat": True,
+    "period": 24,
+    "fragments": 24,
+    "eval_every": 1000,
+    "eval_batches": 32,
+    "snapshot_every_s": 1800.0,
+    **LARGE_MODEL_TIMEOUTS,
+}
+
+PRESETS: dict[str, dict[str, Any]] = {
+    "tiny-4": {"learners": 4, "rounds": 900},
+    "small-8": {"learners": 8, "rounds": 600},
+    "storm": {
+        "learners": 8,
+        "rounds": 5000,
+        "grace_cap_steps": 1.5,
+        "eligibility": "paced",
+        "snapshot_every_s": 60.0,
+        "eval_every": 100,
+        "inner": {"batch": 8, "schedule": "constant"},
+        "model": {"layers": 2, "width": 64, "heads": 2, "kv_heads": 1, "mlp": 128, "context": 64},
+    },
+    "llama-20m": {
+        **_LLAMA,
+        "learners": 2,
+        "rounds": 2000,
+        "eval_every": 100,
+        "eval_batches": 8,
+        "inner": {"batch": 4, "rate": 2e-3},
+        "model": {"layers": 8, "width": 256, "heads": 4, "kv_heads": 2, "mlp": 1024, "context": 256},
+    },
+    "llama-150m": {
+        **_LLAMA,
+        **_ACCELERATED,
+        "rounds": 24_000,
+        "inner": {"batch": 8, "accumulation": 4, "rate": 6e-4, "warmup": 1000},
+        "model": {"layers": 12, "width": 896, "heads": 14, "kv_heads": 14, "mlp": 2176, "context": 1024},
+    },
+    "llama-1b": {
+        **_LLAMA,
+        **_ACCELERATED,
+        "rounds": 40_000,
+        "inner": {"batch": 4, "accumulation": 16, "rate": 3e-4, "warmup": 2000},
+        "model": {"layers": 16, "width": 2048, "heads": 32, "kv_heads": 8, "mlp": 8192, "context": 2048},
+    },
+}
+"""Keys that differ from `RunConfig`'s defaults, by preset."""

@@ -1,0 +1,43 @@
+"""Values that a part requires of other settings, and the error if one of them differs."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from workbench.config.registry import read_part
+from workbench.errors import ConfigError
+
+STAR, ALWAYS, FIXED = "star", "always", "fixed"
+"""Topology, trigger and work policy that leave the protocol as it is."""
+ONE_MODEL = (STAR, "ring", "all_gather")
+"""Topologies under which all learners get the same version."""
+
+Requirements = Mapping[str, tuple[tuple[Any, ...], str]]
+"""Allowed values by key, and the reason."""
+
+
+def has_rows(topology: str) -> bool:
+    """Return whether each learner has params and an outer state of its own."""
+    return topology not in ONE_MODEL
+
+
+def is_built_in(value: str, name: str) -> bool:
+    """Return whether the value of a slot is the built-in part ``name``, and no custom one of that name."""
+    part = read_part(value)
+    return part.name == name and not part.digest
+
+
+def refusal(values: Mapping[str, Any], slot: str, key: str, needed: str, why: str) -> ConfigError:
+    """Return the error for a part in ``slot`` that cannot work with the value of ``key``."""
+    value = str(values[key]).partition("(")[0].lower()
+    line = f"{slot} = {read_part(values[slot]).name} cannot work with {key} = {value}: {why} (try {needed})"
+    return ConfigError(line, code="conflict", key=key)
+
+
+def require(values: Mapping[str, Any], slot: str, needs: Requirements) -> None:
+    """Raise `ConfigError` for the first setting that lacks a value which the part in ``slot`` needs."""
+    for key, (allowed, why) in needs.items():
+        if values[key] not in allowed:
+            needed = "built-in data" if allowed[0] == "" else f"{key}={allowed[0]}"
+            raise refusal(values, slot, key, needed, why)
