@@ -3,7 +3,8 @@
 A test's tier follows from the fixtures that it requests, directly or through other fixtures.  Tests that start nothing
 are quick, unless `LONG` lists them or they are marked ``slow``.
 
-An entry of a table is a folder, a file, a test or one case of a test, written as pytest prints it.
+An entry of a table is a folder, a file, a test or one case of a test, written as pytest prints it.  To tune
+the tables, read the durations that each target of the Makefile writes to ``build/test-reports``.
 """
 
 from __future__ import annotations
@@ -20,14 +21,66 @@ TIERS = ("slow", "notebook", "browser", "processes", "long", "quick")
 MARKER_OF_FIXTURE = {"kernel": "notebook", "browser": "browser", "real_processes": "processes"}
 
 LONG = (
-    "tests/released/test_frozen.py",
+    # Every frozen run, method and built-in part
+    "tests/released/test_frozen.py::test_a_run_replays_as_recorded",
+    "tests/released/test_frozen.py::test_a_run_that_was_cut_off_resumes",
+    "tests/released/test_pinned.py::test_a_method_under_faults_keeps_its_schedule_and_weights",
+    "tests/released/test_stored_runs.py",
+    "tests/replay/test_async_methods.py",
+    "tests/replay/test_coordination.py",
     "tests/replay/test_every_algorithm.py",
+    "tests/virtual/test_compressed_methods.py",
+    "tests/virtual/test_related_methods.py",
+    # Several trained runs in each test
+    "tests/docs/test_extending.py",
+    "tests/docs/test_related_methods.py",
+    "tests/replay/test_audit.py",
+    "tests/replay/test_custom_parts.py",
+    "tests/replay/test_global_batch.py",
+    "tests/replay/test_gradient_payload.py",
+    "tests/replay/test_random_runs.py",
+    "tests/replay/test_rules.py",
+    "tests/replay/what_if/test_method_change.py",
+    "tests/replay/what_if/test_recovery_and_checkpoints.py",
+    "tests/replay/what_if/test_schedule.py",
+    "tests/replay/what_if/test_stale_runs.py",
+    "tests/sweeps/test_failed_cells.py",
+    "tests/sweeps/test_sweep.py",
+    "tests/virtual/test_data_parallel_equivalence.py",
+    "tests/virtual/test_resuming.py",
+    # Models and optimisers that XLA compiles for these tests alone
+    "tests/datasets/test_runs.py",
+    "tests/exporters/test_model_export.py",
+    "tests/models/test_pretrained.py",
+    "tests/training/test_accelerated_step.py",
+    "tests/training/test_custom_loss_and_data.py",
+    "tests/training/test_custom_models.py",
+    "tests/training/test_flax_idioms.py",
+    "tests/training/test_frozen.py",
+    "tests/training/test_model_kinds.py",
+    "tests/training/test_optax_inner.py",
+    # Many schedules, states or events
+    "tests/cluster_sim/test_tapes.py",
+    "tests/model_checking/test_search.py",
+    "tests/virtual/fuzz/test_coordinated_schedules.py",
+    "tests/virtual/fuzz/test_fuzzer.py",
+    "tests/virtual/fuzz/test_injected_bugs.py",
+    "tests/virtual/test_paper_goodput.py",
+    "tests/virtual/test_stops.py",
 )
 """Tests that start nothing, but compute too long for `make test`."""
 
 REPRESENTATIVES = (
+    # The real kill-and-replay, and the browser test
     "tests/test_real_run.py",
     "tests/dashboard/test_live_in_browser.py::test_a_killed_learner_is_gone_and_shown_as_down",
+    # Samples of LONG
+    "tests/released/test_frozen.py::test_a_run_replays_as_recorded[b06c32c-faults]",
+    "tests/released/test_frozen.py::test_a_run_that_was_cut_off_resumes[b06c32c-faults]",
+    "tests/released/test_pinned.py::test_a_method_under_faults_keeps_its_schedule_and_weights[decoupled]",
+    "tests/replay/test_every_algorithm.py::test_a_method_goes_on_after_a_loss_and_replays[decoupled]",
+    "tests/replay/test_random_runs.py::test_a_random_run_replays_in_journal_order_and_in_another[1]",
+    "tests/virtual/fuzz/test_fuzzer.py::test_a_seed_that_failed_once",
 )
 """Tests that `make test` runs although their tier is an expensive one."""
 

@@ -10,7 +10,7 @@ import pytest
 
 from tests.engine.transport import transport_helpers
 from tests.engine.transport.transport_helpers import LEARNER, fragment, metadata, pair, update, values
-from workbench.engine.transport.link_faults import HELD_MAX, LinkFilter, SendPacer, told
+from workbench.engine.transport.link_faults import HELD_MAX, LinkFilter, SendPacer, fault_table
 from workbench.faults.active import TO_LEARNER, TO_SYNCER, ActiveFault
 from workbench.faults.kinds import Fault
 from workbench.protocol.messages import BULK, Beat, Heartbeat
@@ -47,7 +47,7 @@ def down(wire: Payloads, *faults: Fault) -> LinkFilter:
 
 
 def tell(end: LinkFilter, *faults: Fault) -> LinkFilter:
-    end.take(told(LEARNER, [ActiveFault(number, fault) for number, fault in enumerate(faults, 1)]))
+    end.take(fault_table(LEARNER, [ActiveFault(number, fault) for number, fault in enumerate(faults, 1)]))
     return end
 
 

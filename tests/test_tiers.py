@@ -1,0 +1,68 @@
+"""Fixtures and tables decide a test's tier, and a quick test cannot start anything expensive."""
+
+import subprocess
+import sys
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from jupyter_client import KernelManager
+
+from tests import tiers
+from tests.engine.real_runs import tiny
+from workbench.engine.launch import launch
+
+ROOT = Path(__file__).parents[1]
+
+
+@pytest.mark.parametrize("entry", [*tiers.LONG, *tiers.REPRESENTATIVES, *tiers.LONGEST_FILES])
+def test_an_entry_of_a_table_exists(entry):
+    path, _, test = entry.partition("::")
+    assert (ROOT / path).exists()
+    if test:
+        assert f"def {test.partition('[')[0]}(" in (ROOT / path).read_text(encoding="utf-8")
+
+
+@pytest.mark.parametrize(
+    ("node_id", "fixtures", "tier", "markers"),
+    [
+        ("a/test_short.py::test_x", ["tmp_path"], "quick", {"quick"}),
+        ("a/test_short.py::test_x", ["real_processes"], "processes", {"processes"}),
+        ("a/test_short.py::test_x", ["real_processes", "browser"], "browser", {"processes", "browser"}),
+        ("a/test_short.py::test_x", ["kernel"], "notebook", {"notebook"}),
+        ("a/test_long.py::test_x[10]", [], "long", {"long"}),
+        ("a/test_long.py::test_x[1]", [], "long", {"long", "quick"}),
+        ("a/test_long.py::test_x[1]", ["browser"], "browser", {"browser", "quick"}),
+        ("a/test_long.py::test_x_and_y", [], "quick", {"quick"}),
+        ("b/test_any.py::test_x", [], "long", {"long"}),
+        ("b/test_slow.py::test_x", [], "slow", {"slow"}),
+    ],
+)
+def test_fixtures_and_tables_set_the_markers(node_id, fixtures, tier, markers, monkeypatch):
+    monkeypatch.setattr(tiers, "LONG", ("a/test_long.py::test_x", "b"))
+    monkeypatch.setattr(tiers, "REPRESENTATIVES", ("a/test_long.py::test_x[1]", "b/test_slow.py"))
+    added = set()
+    item = SimpleNamespace(
+        nodeid=node_id, fixturenames=fixtures, add_marker=added.add, get_closest_marker=lambda name: name in node_id
+    )
+    assert tiers.assign_tier(item) == tier
+    assert added == markers
+
+
+def test_a_quick_test_cannot_launch_a_run(tmp_path):
+    with pytest.raises(pytest.fail.Exception, match=r'usefixtures\("real_processes"\)'):
+        launch(tiny(rounds=1), tmp_path / "run")
+
+
+def test_a_quick_test_cannot_run_the_command():
+    with pytest.raises(pytest.fail.Exception, match=r'usefixtures\("real_processes"\)'):
+        subprocess.run([sys.executable, "-m", "workbench", "--version"], check=True)
+
+
+def test_a_quick_test_cannot_run_the_command_of_a_kernel():
+    with pytest.raises(pytest.fail.Exception, match=r'usefixtures\("kernel"\)'):
+        subprocess.run([*KernelManager(kernel_name="python3").kernel_spec.argv, "--version"], check=True)
+
+
+def test_a_quick_test_may_run_other_commands():
+    assert subprocess.check_output([sys.executable, "-S", "-c", "print(1)"], text=True) == "1\n"
