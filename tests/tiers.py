@@ -1,6 +1,6 @@
 """Tiers of the tests: which tests `make test` runs, and which ones `make test-rest`.
 
-A test's tier follows from the fixtures that it requests, directly or through other fixtures.  Tests that start nothing
+A test's tier follows from the fixtures that it requests, directly or through other fixtures.  All other tests
 are quick, unless `LONG` lists them or they are marked ``slow``.
 
 An entry of a table is a folder, a file, a test or one case of a test, written as pytest prints it.  To tune
@@ -68,7 +68,7 @@ LONG = (
     "tests/virtual/test_paper_goodput.py",
     "tests/virtual/test_stops.py",
 )
-"""Tests that start nothing, but compute too long for `make test`."""
+"""Tests that start no real run, but compute too long for `make test`."""
 
 REPRESENTATIVES = (
     # The real kill-and-replay, and the browser test

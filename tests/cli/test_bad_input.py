@@ -40,6 +40,7 @@ def refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Refused:
     return ask
 
 
+@pytest.mark.usefixtures("real_processes")
 @pytest.mark.parametrize(
     ("keys", "parts"),
     [
@@ -153,6 +154,7 @@ def test_a_storm_of_too_many_faults_in_virtual_time(refused: Refused, tmp_path: 
     assert "allowed: up to 100000" in refused(*words)
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_a_folder_that_holds_something_is_left_alone(small_run: Path, refused: Refused, tmp_path: Path) -> None:
     run = Path(shutil.copytree(small_run, tmp_path / "run"))
     assert f"already holds a run; give a new folder, for example --out {tmp_path / 'run-2'}" in refused(

@@ -19,6 +19,8 @@ from workbench.cli.doctor import CHECKS, Diagnostic
 from workbench.cli.main import explain, main
 from workbench.config import load
 
+pytestmark = pytest.mark.usefixtures("real_processes")  # the doctor makes its trial step in another interpreter
+
 
 @pytest.fixture
 def few_checks(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -145,7 +147,6 @@ def test_a_variable_that_aborts_xla_is_named(tmp_path, monkeypatch):
     assert finding.type_this == "unset XLA_FLAGS"
 
 
-@pytest.mark.usefixtures("real_processes")
 def test_a_doctor_that_cannot_be_imported_still_prints_a_command(tmp_path, monkeypatch):
     shadow_package("rich", "raise ImportError('a truncated file')", tmp_path, monkeypatch)
     process = subprocess.run([sys.executable, "-m", "workbench", "doctor"], capture_output=True, text=True)
@@ -153,7 +154,6 @@ def test_a_doctor_that_cannot_be_imported_still_prints_a_command(tmp_path, monke
     assert "rich" in installs(process.stderr)
 
 
-@pytest.mark.usefixtures("real_processes")
 @pytest.mark.parametrize("words", [("train", "--preset", "tiny-4"), ("replay", ROOT / "data" / "demo-tape")])
 def test_verbs_point_to_the_doctor_if_a_library_does_not_load(words, tmp_path, monkeypatch):
     shadow_package("flax", "raise ImportError('no _registry')", tmp_path, monkeypatch)

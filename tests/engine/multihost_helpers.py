@@ -1,4 +1,4 @@
-"""Helpers for runs started by hand: the commands as people type them, each in a process of its own."""
+"""Helpers for multihost runs: the commands as people type them, each in a process of its own."""
 
 from __future__ import annotations
 

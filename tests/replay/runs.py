@@ -49,7 +49,7 @@ Changes = Sequence[tuple[float, dict[str, Any]]]
 
 
 Losses = Sequence[tuple[float, float, bool]]
-"""(time [s], time until the run is resumed [s], whether it goes back to its newest snapshot)."""
+"""(time [s], time until the run is resumed [s], whether it goes back to its newest checkpoint)."""
 
 
 class Live(NamedTuple):
@@ -100,8 +100,8 @@ def live(
 ) -> Live:
     """Train to the end; the journal stays in memory, as it would be read from a file.
 
-    Snapshots lie in a folder, and are ``wanted`` at times [s]; at a loss every process is killed, and after another
-    time [s] the run is resumed, back at its newest snapshot or as it was.  Who is quarantined is released so often.
+    Checkpoints lie in a folder, and are ``wanted`` at times [s]; at a loss every process is killed, and after another
+    time [s] the run is resumed, back at its newest checkpoint or as it was.  Who is quarantined is released so often.
     """
     program = TrainingProgram(config, open_text(config.data))
     numbers, plan = JaxBackend(config, program, snapshots), FaultPlan(tuple(faults))

@@ -156,7 +156,7 @@ def _round(script: Script, t: int, p: int, version: int, learners: int) -> Itera
 
 
 def checkpoint_records(epoch: int = 0) -> list[Record]:
-    """Records of a snapshot that is complete, with one learner, and of one that is abandoned."""
+    """Records of a checkpoint that is complete, with one learner, and of one that is abandoned."""
     script = Script(epoch)
     taken = [
         script(Kind.SNAPSHOT_RECORDED, SYNCER, value=float(n), detail={"versions": [3, 2], "merges": 5, "steps": {}})

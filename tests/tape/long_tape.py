@@ -48,7 +48,7 @@ def write_long(folder: Path, events: int, config: RunConfig = CONFIG) -> Path:
 
 
 def run_with_faults(events: int, config: RunConfig = CONFIG) -> list[Record]:
-    """Records of a run in virtual time that faults strike now and then: at least so many, but of `LAP_S` at most."""
+    """Records of a run in virtual time with a fault now and then: at least so many, but of `LAP_S` at most."""
     injections = [
         Fault(KINDS[n % len(KINDS)], at * SECOND, learner=n % config.learners, for_ns=2 * SECOND, factor=2.0)
         for n, at in enumerate(range(5, LAP_S, INJECTED_EVERY_S))

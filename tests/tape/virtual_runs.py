@@ -91,7 +91,7 @@ class Taped(NamedTuple):
 
 def taped(seed: int, folder: Path, every: int = 25) -> Taped:
     """The run of a seed of the explorer, to its end or its time limit, laid onto a tape."""
-    schedule = draw(seed, without=("more", "recovery", "stale"))  # no peer states, snapshots or resumes
+    schedule = draw(seed, without=("more", "recovery", "stale"))  # no peer states, checkpoints or resumes
     config = schedule.run_config()
     looks = Looks(every)
     world = World(
