@@ -127,6 +127,7 @@ def test_a_damaged_table_is_refused(line):
         from_toml(f"{to_toml(RunConfig())}{line}\n")
 
 
+@pytest.mark.usefixtures("real_processes")
 @pytest.mark.parametrize(
     ("values", "period"), [({}, 10), ({"eval_every": 0}, 50), ({"period": 1}, 1), ({"rounds": 99}, 1)]
 )
