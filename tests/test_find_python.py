@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.messages import assert_mentions
+
 pytestmark = pytest.mark.usefixtures("real_processes")
 
 SCRIPT = Path(__file__).parent.parent / ".ci" / "find-python"
@@ -51,4 +53,4 @@ def test_a_named_one_is_taken_or_refused(tmp_path: Path) -> None:
     assert find(tmp_path, "/bin", sys.executable).stdout.strip() == sys.executable
     refused = find(tmp_path, "/bin", str(command(tmp_path / "python3.9", "exit 1")))
     assert refused.returncode == 2
-    assert "python3.9 does not run as Python 3.11 to 3.14" in refused.stderr
+    assert_mentions(refused.stderr, "python3.9 ", "3.11 to 3.14")

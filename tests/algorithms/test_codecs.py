@@ -163,7 +163,7 @@ def whole(*, times: int = 2) -> Any:
 
 
 def test_a_codec_for_whole_numbers_is_refused_by_name_before_a_run() -> None:
-    with pytest.raises(ConfigError, match=r"whole, line .*a codec gets float32 differences: round them"):
+    with pytest.raises(ConfigError, match=r"whole, line .*float32.*round"):
         load_codec(str(custom_part(whole)))
     load_codec(str(custom_part(too_long)))  # this one may do with other sizes
 

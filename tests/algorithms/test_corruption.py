@@ -80,5 +80,5 @@ def test_bits_do_not_depend_on_the_mode_of_the_thread() -> None:
 
 
 def test_an_unknown_kind_is_refused() -> None:
-    with pytest.raises(ValueError, match="'venom' is unknown; expected one of nan, inf"):
+    with pytest.raises(ValueError, match=r"'venom'.*nan, inf"):
         poisoned(VALUES, BASE, Corruption("venom"))

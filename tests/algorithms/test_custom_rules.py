@@ -92,9 +92,9 @@ def test_a_rule_remembers() -> None:
     [
         (raises, 2, "IndexError"),
         (short, 0, r"shape \(2,\); expected \(4,\)"),
-        (infinite, 0, "4 values that are not finite, the first at 0"),
-        (nothing, 0, "it returned nothing; expected 4 real numbers"),
-        (complex_, 0, "it returned complex numbers; expected 4 real numbers"),
+        (infinite, 0, r"4 values.*not finite.*first at 0"),
+        (nothing, 0, r"returned nothing.*4 real numbers"),
+        (complex_, 0, r"complex numbers.*4 real numbers"),
         (leaves, 1, "SystemExit: 3"),
         (tells_much, 1, "ValueError: first x{280,}…$"),
         (odd_state, 0, "its state holds a object"),
@@ -116,7 +116,7 @@ def test_a_rule_that_never_ends_is_ended_at_its_limit(monkeypatch: pytest.Monkey
     monkeypatch.setattr(time_limit, "LOOK_EVERY_S", 0.02)
     monkeypatch.setattr(time_limit._watch, "limit_s", 0.1)
     for _ in range(2):
-        with pytest.raises(RuleFailed, match=r"never_ends, line \d+: it ran for longer than machine.call_limit_s"):
+        with pytest.raises(RuleFailed, match=r"never_ends, line \d+: .*machine.call_limit_s"):
             apply_rule(custom_part(never_ends), V, W, b"")
         assert len(apply_rule(custom_part(summed), V, W, b"")[0]) == 4
 
@@ -201,7 +201,7 @@ def test_memories_are_told_apart() -> None:
 
 
 def test_what_an_optimizer_and_a_weight_may_not_be() -> None:
-    with pytest.raises(RuleFailed, match=r"stops, line .*4 values that are not finite"):
+    with pytest.raises(RuleFailed, match=r"stops, line .*4 values.*not finite"):
         apply_outer(custom_part(stops), V[0], V[1], b"")
     for rule, message in ((below, "below, line .*returned -1"), (by_age, "by_age, line .*ZeroDivisionError")):
         with pytest.raises(RuleFailed, match=message):

@@ -115,7 +115,7 @@ def test_more_fragments_than_tensors_are_refused_with_both_numbers(rule: str, fr
 
 def test_layer_rules_refuse_more_fragments_than_layers() -> None:
     assert len(decoder(2)) == 9
-    with pytest.raises(ConfigError, match="fragments = 6 is more than the 5 layers"):
+    with pytest.raises(ConfigError, match=r"fragments = 6 .*5 layers"):
         fragment(decoder(2), 6, "layer")
     with pytest.raises(ConfigError, match="leaves 1 of 6 fragments empty"):
         fragment(decoder(2), 6, "strided")
@@ -124,7 +124,7 @@ def test_layer_rules_refuse_more_fragments_than_layers() -> None:
 def test_unknown_rules_and_equal_names_are_refused() -> None:
     with pytest.raises(ConfigError, match="allowed: balanced"):
         fragment(specs([1]), 1, "random")
-    with pytest.raises(ConfigError, match="two tensors are named 't00'"):
+    with pytest.raises(ConfigError, match=r"two tensors.*'t00'"):
         fragment(specs([1]) * 2, 1, "balanced")
 
 

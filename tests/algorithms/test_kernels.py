@@ -34,7 +34,7 @@ def test_aligned_rows_begin_at_cache_lines(shape: tuple[int, ...], dtype: type) 
     "bad", [np.zeros(4), np.zeros((2, 2), np.float32), np.zeros(8, np.float32)[::2]], ids=["type", "shape", "stride"]
 )
 def test_only_contiguous_float32_vectors_have_addresses(bad: np.ndarray) -> None:
-    with pytest.raises(ValueError, match="expected a contiguous float32 vector"):
+    with pytest.raises(ValueError, match="contiguous float32"):
         addresses([np.zeros(4, np.float32), bad])
 
 

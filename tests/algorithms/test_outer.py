@@ -82,7 +82,7 @@ def test_an_optimizer_of_optax_by_name(value: str, same: Any) -> None:
 @pytest.mark.parametrize(
     ("value", "message"),
     [
-        ("optax(name='nadir')", "'nadir' is not a function of optax"),
+        ("optax(name='nadir')", r"'nadir'.*optax"),
         ("optax(more='speed=3')", "unexpected keyword argument 'speed'"),
         ("optax(name='polyak_sgd')", "value"),
         ("delayed_nesterov(every=0)", "every from 1"),

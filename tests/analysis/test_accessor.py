@@ -116,7 +116,6 @@ def test_what_a_tape_is_asked_wrongly_is_one_line_that_says_what_it_takes(tape: 
     with pytest.raises(TypeError, match=r"it takes \(bins=60\)$"):
         tape.wb.goodput_over_time(parts=3)
     names = dir(tape.wb)
-    assert {"why", "at", "events", "staleness", "closed"} <= set(names) and all(
-        hasattr(tape.wb, name) for name in names
-    )
+    assert {"why", "at", "events", "staleness", "closed"} <= set(names)
+    assert all(hasattr(tape.wb, name) for name in names)
     assert not {"records", "inputs", "kept", "words", "arrows"} & set(names)

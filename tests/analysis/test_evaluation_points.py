@@ -34,9 +34,8 @@ def test_runs_that_differ_in_eval_every_alone_are_not_shown_apart(runs: list[Pat
     target = float(fine["loss"][12])
     comparison = wb.compare(*runs[:2], axis="merges", reach=[target])
     assert comparison.settings == {"eval_every": [1, 20]} and np.array_equal(comparison.curves["loss"][0], fine["loss"])
-    assert (comparison.curves["difference"] == 0).all() and (
-        comparison.curves["least"] == comparison.curves["most"]
-    ).all()
+    assert (comparison.curves["difference"] == 0).all()
+    assert (comparison.curves["least"] == comparison.curves["most"]).all()
     bracket, other = comparison.reached[0]["brackets"]["merges"]
     assert bracket == other and bracket[1] - bracket[0] == 1
     ratio = wb.efficiency_ratio(runs[0], runs[1], target)

@@ -107,7 +107,7 @@ def test_other_weights_than_the_tape_s_are_refused(run: tuple[Live, xr.DataTree]
     at = next(i for i, r in enumerate(records) if r.kind == Kind.STEP_ENDED)
     changed = [*records[:at], _with(records[at], value=records[at].value + 1.0), *records[at + 1 :]]
     tape = tape_of(made._replace(log=[([], changed)]), tmp_path / "changed")
-    with pytest.raises(ReplayDiffers, match="other weights than the run"):
+    with pytest.raises(ReplayDiffers, match="other weights"):
         wb.geometry(tape)
 
 

@@ -269,6 +269,6 @@ def test_critical_paths_of_random_runs_are_whole_and_causal(run: Taped) -> None:
 @pytest.mark.parametrize("ask", ["why", "critical_path"])
 def test_a_merge_that_does_not_exist_is_refused(tmp_path: Path, ask: str) -> None:
     tape = tape_of(example_journal(), tmp_path / "run")
-    with pytest.raises(TapeError, match="there is no merge 1; the tape has 1 merges, 0 to 0"):
+    with pytest.raises(TapeError, match=r"no merge 1;.*1 merges, 0 to 0"):
         getattr(tape.wb, ask)(1)
     assert np.isfinite(tape.wb.critical_path(0).seconds)

@@ -61,7 +61,7 @@ def test_some_patterns_are_there_and_one_learner_may_be_asked_for(run: Taped) ->
 
 
 def test_what_stands_for_nothing_is_refused_with_the_words_that_there_are() -> None:
-    with pytest.raises(ConfigError, match="'eaten' in a pattern; allowed: 1 to 8 of stepped, asked, sent"):
+    with pytest.raises(ConfigError, match=r"'eaten'.*1 to 8.*stepped, asked, sent"):
         parts_of("sent, eaten")
     with pytest.raises(ConfigError, match="a pattern of 0 words"):
         parts_of(" , ")

@@ -122,7 +122,8 @@ def test_behind_against_a_walk_over_the_records() -> None:
 def test_effective_period_and_its_warning() -> None:
     folds = [folded(v, v, v - 1, step) for v, step in ((0, 2), (1, 8), (2, 11), (3, 23), (4, 28))]
     periods = periods_of(tables_of_records([*folds, folded(5, 9, -1, 30), folded(6, 10, 5, 36)]), 8)
-    assert periods["steps"].tolist() == [6, 3, 12, 5, 6] and periods["unusual"].tolist() == [
+    assert periods["steps"].tolist() == [6, 3, 12, 5, 6]
+    assert periods["unusual"].tolist() == [
         False,
         True,
         False,

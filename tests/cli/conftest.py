@@ -73,10 +73,10 @@ def small_run(small_words: list[str], tmp_path_factory: pytest.TempPathFactory) 
 def run_json(capsys: pytest.CaptureFixture[str]) -> Callable[..., dict[str, Any]]:
     """Run a verb with --json and return what it printed; its exit code must be as expected."""
 
-    def tell(*words: str, code: int = 0) -> dict[str, Any]:
+    def run(*words: str, code: int = 0) -> dict[str, Any]:
         capsys.readouterr()
         assert main([*words, "--json"]) == code
         report: dict[str, Any] = json.loads(capsys.readouterr().out)
         return report
 
-    return tell
+    return run

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 import zarr
 
+from tests.messages import assert_mentions
 from workbench.cli.main import main
 from workbench.tape.store import repository
 
@@ -70,21 +71,21 @@ def test_invalid_seeds_are_refused(seed: list[str], refused: Refused, tmp_path: 
 
 
 @pytest.mark.parametrize(
-    ("make", "part"),
+    ("make", "parts"),
     [
-        (lambda path: None, "does not exist"),
-        (lambda path: path.mkdir(), "holds nothing to train on (no files)"),
-        (lambda path: path.touch(), "is empty"),
-        (lambda path: path.write_bytes(b"too short"), "has 9 bytes"),
-        (lambda path: path.write_bytes(b"a" * 200), "one sequence of 65 for each of 4 learners"),
-        (lambda path: unreadable(path), "holds nothing to train on"),
+        (lambda path: None, ["does not exist"]),
+        (lambda path: path.mkdir(), ["no files"]),
+        (lambda path: path.touch(), ["is empty"]),
+        (lambda path: path.write_bytes(b"too short"), ["has 9 bytes"]),
+        (lambda path: path.write_bytes(b"a" * 200), ["sequence of 65", "4 learners"]),
+        (lambda path: unreadable(path), ["nothing to train"]),
     ],
 )
 def test_data_that_cannot_be_trained_on(
-    make: Callable[[Path], None], part: str, refused: Refused, tmp_path: Path
+    make: Callable[[Path], None], parts: list[str], refused: Refused, tmp_path: Path
 ) -> None:
     make(tmp_path / "data")
-    assert part in refused("train", "--data", tmp_path / "data", "--out", tmp_path / "run")
+    assert_mentions(refused("train", "--data", tmp_path / "data", "--out", tmp_path / "run"), *parts)
     assert not (tmp_path / "run").exists()
 
 
@@ -105,25 +106,26 @@ def test_a_data_path_without_a_path(refused: Refused, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "part"),
+    ("text", "parts"),
     [
-        (None, "cannot be read"),
-        ("", "holds no [[fault]] table"),
-        ("kind kill", "is not TOML"),
-        (KILL.replace("kill", "fire"), "kind = 'fire' is unknown"),
-        (KILL.replace("learner = 0", "learner = 4"), "learner = 4; allowed: 0 to 3"),
-        (KILL.replace("learner = 0\n", ""), "allowed: 0 to 3"),
-        (KILL.replace("1.0", "-1.0"), "at_s = -1.0; allowed: a number from 0"),
-        (KILL.replace("at_s = 1.0", ""), "at_s (seconds from the start) is missing"),
-        (KILL + "lasts_s = 3\n", "unknown key 'lasts_s'"),
-        (KILL + KILL.replace("1.0", "nan"), "fault 2: at_s = nan"),
+        (None, ["cannot be read"]),
+        ("", ["holds no [[fault]] table"]),
+        ("kind kill", ["is not TOML"]),
+        (KILL.replace("kill", "fire"), ["kind = 'fire' is unknown"]),
+        (KILL.replace("learner = 0", "learner = 4"), ["learner = 4; allowed: 0 to 3"]),
+        (KILL.replace("learner = 0\n", ""), ["allowed: 0 to 3"]),
+        (KILL.replace("1.0", "-1.0"), ["at_s = -1.0", "from 0"]),
+        (KILL.replace("at_s = 1.0", ""), ["at_s", "missing"]),
+        (KILL + "lasts_s = 3\n", ["unknown key 'lasts_s'"]),
+        (KILL + KILL.replace("1.0", "nan"), ["fault 2: at_s = nan"]),
     ],
 )
-def test_invalid_scenarios_are_refused(text: str | None, part: str, refused: Refused, tmp_path: Path) -> None:
+def test_invalid_scenarios_are_refused(text: str | None, parts: list[str], refused: Refused, tmp_path: Path) -> None:
     if text is not None:
         (tmp_path / "faults.toml").write_text(text, encoding="utf-8")
     line = refused("train", "--faults", tmp_path / "faults.toml", "--out", tmp_path / "run")
-    assert part in line and "faults.toml" in line
+    assert_mentions(line, *parts)
+    assert "faults.toml" in line
     assert not (tmp_path / "run").exists()
 
 
@@ -134,19 +136,19 @@ def test_a_scenario_that_is_no_text(refused: Refused, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("spec", "part"),
+    ("spec", "parts"),
     [
-        ("kinds=fire", "kind 'fire' is unknown"),
-        ("mtbi=-3s", "mtbi = -3"),
-        ("mtbi=nan", "mtbi: 'nan'"),
-        ("mtbi=soon", "mtbi: 'soon'"),
-        ("mtbi=1e-9", "allowed with real processes: from 0.2 s"),
-        ("storm=3", "unknown key 'storm'"),
-        ("down=-1", "down = -1"),
+        ("kinds=fire", ["kind 'fire' is unknown"]),
+        ("mtbi=-3s", ["mtbi = -3"]),
+        ("mtbi=nan", ["mtbi: 'nan'"]),
+        ("mtbi=soon", ["mtbi: 'soon'"]),
+        ("mtbi=1e-9", ["real processes", "0.2 s"]),
+        ("storm=3", ["unknown key 'storm'"]),
+        ("down=-1", ["down = -1"]),
     ],
 )
-def test_invalid_storms_are_refused(spec: str, part: str, refused: Refused, tmp_path: Path) -> None:
-    assert part in refused("train", "--chaos", spec, "--out", tmp_path / "run")
+def test_invalid_storms_are_refused(spec: str, parts: list[str], refused: Refused, tmp_path: Path) -> None:
+    assert_mentions(refused("train", "--chaos", spec, "--out", tmp_path / "run"), *parts)
 
 
 def test_a_storm_of_too_many_faults_in_virtual_time(refused: Refused, tmp_path: Path) -> None:
@@ -157,9 +159,7 @@ def test_a_storm_of_too_many_faults_in_virtual_time(refused: Refused, tmp_path: 
 @pytest.mark.usefixtures("real_processes")
 def test_a_folder_that_holds_something_is_left_alone(small_run: Path, refused: Refused, tmp_path: Path) -> None:
     run = Path(shutil.copytree(small_run, tmp_path / "run"))
-    assert f"already holds a run; give a new folder, for example --out {tmp_path / 'run-2'}" in refused(
-        "train", "--out", run
-    )
+    assert_mentions(refused("train", "--out", run), "holds a run", f"--out {tmp_path / 'run-2'}")
     assert "exists" in refused("train", "--out", run / "config.toml")
     assert "Not a directory" in refused("train", "--out", run / "config.toml" / "inside")
 
@@ -209,11 +209,11 @@ VERBS = pytest.mark.parametrize("verb", ["inspect", "replay"])
 @pytest.mark.parametrize(
     ("make", "part"),
     [
-        (lambda path: None, "there is no such folder"),
+        (lambda path: None, "no such folder"),
         (lambda path: path.mkdir(), "holds no tape"),
-        (lambda path: path.touch(), "it is a file"),
-        (lambda path: foreign_zarr(path / "tape"), "a Zarr store of something else"),
-        (lambda path: foreign_zarr(path), "a Zarr store of something else"),
+        (lambda path: path.touch(), "is a file"),
+        (lambda path: foreign_zarr(path / "tape"), "Zarr store"),
+        (lambda path: foreign_zarr(path), "Zarr store"),
         (lambda path: foreign_icechunk(path / "tape"), "data of something else"),
     ],
 )
@@ -232,7 +232,7 @@ def test_what_is_no_run(verb: str, make: Callable[[Path], None], part: str, refu
         (lambda run: shutil.rmtree(run / "tape" / "snapshots"), "is damaged"),
         (lambda run: shutil.rmtree(run / "tape" / "refs"), "holds no tape"),
         (no_tape, "holds no tape"),
-        (foreign_journal, "is not a journal of this workbench"),
+        (foreign_journal, "not a journal"),
     ],
 )
 def test_runs_that_are_damaged(

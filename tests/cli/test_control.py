@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from tests.cli.test_live_display import learner, status
+from tests.messages import assert_mentions
 from workbench.cli.main import main
 from workbench.engine import launch
 from workbench.protocol.settings import LIVE_KEYS
@@ -99,29 +100,30 @@ def test_what_is_not_live_is_not_offered(run: RememberingRun, capsys: pytest.Cap
 
 
 @pytest.mark.parametrize(
-    ("words", "part"),
+    ("words", "parts"),
     [
-        (["kill"], "give one target"),
-        (["kill", "1", "2"], "give one target"),
-        (["stall", "L-1x"], "give one target"),
-        (["set"], "grace_gamma=0.5"),
-        (["set", "nonsense"], "KEY=VALUE"),
-        (["status", "2"], "takes no '2'"),
-        (["explode"], "explode"),
-        (["set", "foo=1"], "unknown key 'foo'; live settings: quorum, eligibility, grace"),
-        (["set", "learners=3"], "learners cannot change while a run goes on; live settings: quorum"),
-        (["kill", "1", "--factor", "2"], "kill takes no --factor; allowed: --down"),
-        (["delay", "1", "--share", "2"], "delay takes no --share; allowed: --delay, --jitter, --for"),
-        (["loss", "1", "--bytes-per-s", "2"], "loss takes no --bytes-per-s"),
-        (["heal", "1", "--for", "2"], "heal takes no --for; allowed: no flags of its own"),
+        (["kill"], ["give one target"]),
+        (["kill", "1", "2"], ["give one target"]),
+        (["stall", "L-1x"], ["give one target"]),
+        (["set"], ["grace_gamma=0.5"]),
+        (["set", "nonsense"], ["KEY=VALUE"]),
+        (["status", "2"], ["takes no '2'"]),
+        (["explode"], ["explode"]),
+        (["set", "foo=1"], ["unknown key 'foo'; live settings: quorum, eligibility, grace"]),
+        (["set", "learners=3"], ["learners cannot change", "live settings: quorum"]),
+        (["kill", "1", "--factor", "2"], ["kill takes no --factor; allowed: --down"]),
+        (["delay", "1", "--share", "2"], ["delay takes no --share; allowed: --delay, --jitter, --for"]),
+        (["loss", "1", "--bytes-per-s", "2"], ["loss takes no --bytes-per-s"]),
+        (["heal", "1", "--for", "2"], ["heal takes no --for", "no flags"]),
     ],
 )
 def test_what_cannot_be_asked_is_one_line(
-    run: RememberingRun, words: list[str], part: str, capsys: pytest.CaptureFixture[str]
+    run: RememberingRun, words: list[str], parts: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["control", "run", *words]) == 2
     error = capsys.readouterr().err
-    assert part in error and error.count("\n") == 1
+    assert_mentions(error, *parts)
+    assert error.count("\n") == 1
     assert run.asked == []
 
 

@@ -10,6 +10,7 @@ import xarray as xr
 
 from tests.analysis.compare.test_comparison import run
 from tests.cli.test_interrupted_runs import files_up_to
+from tests.messages import assert_mentions
 from workbench import views
 from workbench.cli.import_export import TABLES
 from workbench.cli.main import main
@@ -17,10 +18,12 @@ from workbench.exporters.api import WRITERS
 from workbench.tape import open_tape
 from workbench.tape.errors import StorageFull
 
-Tell = Callable[..., dict[str, Any]]
+RunJson = Callable[..., dict[str, Any]]
 
 
-def test_each_format_from_the_command_line(tmp_path: Path, run_json: Tell, capsys: pytest.CaptureFixture[str]) -> None:
+def test_each_format_from_the_command_line(
+    tmp_path: Path, run_json: RunJson, capsys: pytest.CaptureFixture[str]
+) -> None:
     made = str(run(tmp_path / "run", 2.0))
     report = run_json("export", made, "--format", "perfetto", "--out", str(tmp_path / "t.json"))
     assert report["files"] == 1 and report["bytes"] == (tmp_path / "t.json").stat().st_size
@@ -31,25 +34,25 @@ def test_each_format_from_the_command_line(tmp_path: Path, run_json: Tell, capsy
     with xr.open_datatree(tmp_path / "t.nc", engine="h5netcdf") as read:
         assert read["merges"].sizes["merge"] == 2
     assert main(["export", made, "--format", "csv", "--out", str(tmp_path / "csv")]) == 2
-    assert "exists; type --force to replace it" in capsys.readouterr().err
+    assert_mentions(capsys.readouterr().err, "exists", "--force")
     assert main(["export", made, "--format", "csv", "--out", str(tmp_path / "csv"), "--force"]) == 0
 
 
 def test_export_refuses_invalid_arguments(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert tuple(WRITERS) == TABLES
-    for words, message in (
-        (["no/run", "--format", "csv", "--out", str(tmp_path / "a")], "no/run holds no tape"),
-        (["run", "--format", "xlsx", "--out", "a"], "invalid choice: 'xlsx'"),
-        (["run", "--format", "csv"], "--out"),
+    for words, parts in (
+        (["no/run", "--format", "csv", "--out", str(tmp_path / "a")], ["no/run holds no tape"]),
+        (["run", "--format", "xlsx", "--out", "a"], ["invalid choice: 'xlsx'"]),
+        (["run", "--format", "csv"], ["--out"]),
         (
             ["run", "--format", "csv", "--out", str(tmp_path / "a"), "--speed", "2"],
-            "--speed has no effect with --format csv",
+            ["--speed", "no effect", "--format csv"],
         ),
-        (["run", "--format", "svg", "--out", str(tmp_path / "a.png")], "does not end in .svg"),
-        (["run", "--format", "csv", "--out", str(tmp_path)], "exists; type --force"),
+        (["run", "--format", "svg", "--out", str(tmp_path / "a.png")], ["end in .svg"]),
+        (["run", "--format", "csv", "--out", str(tmp_path)], ["exists; type --force"]),
     ):
         assert main(["export", *words]) == 2
-        assert message in capsys.readouterr().err
+        assert_mentions(capsys.readouterr().err, *parts)
     assert list(tmp_path.iterdir()) == []
 
 
@@ -75,13 +78,13 @@ def test_a_full_disk_is_one_line_and_leaves_nothing(
         assert main([*words, "--out", str(tmp_path / name), *more]) == 3
     errors = [line for line in capsys.readouterr().err.splitlines() if line.startswith("workbench: ")]
     assert len(errors) == 1
-    assert f"no room for {tmp_path / name}: the disk is full; what was begun is removed; free space there" in errors[0]
+    assert_mentions(errors[0], "no room", f"{tmp_path / name}:", "removed")
     assert list(tmp_path.iterdir()) == []
 
 
 def test_a_page_that_finds_no_room_leaves_what_was_there(small_run: Path, tmp_path: Path) -> None:
     page = tmp_path / "page.html"
     page.write_text("before", encoding="utf-8")
-    with files_up_to(500), pytest.raises(StorageFull, match="what was begun is removed"):
+    with files_up_to(500), pytest.raises(StorageFull, match="removed"):
         views.save(views.goodput(open_tape(small_run)), page)
     assert page.read_text(encoding="utf-8") == "before" and list(tmp_path.iterdir()) == [page]

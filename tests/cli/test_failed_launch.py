@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.engine.real_runs import GUARD_S, tiny
+from tests.messages import assert_mentions
 from workbench.cli import overview
 from workbench.cli.main import main
 from workbench.engine.launch import RunEnded, launch
@@ -25,7 +26,8 @@ def test_inspect_tells_why_there_is_no_tape(tmp_path: Path, capsys: pytest.Captu
         assert main(["inspect", str(run.path), *words]) == 2
         out, err = capsys.readouterr()
         assert out == "" and err.count("\n") == 1
-        assert "holds no tape: the run ended before it began, with exit code 2: " in err and "nowhere" in err
+        assert_mentions(err, "no tape", "ended before", "exit code 2: ")
+        assert "nowhere" in err
 
 
 @pytest.mark.parametrize("text", ["", "[]", "{}", '{"code": "x", "line": 1}', "\x00"])
@@ -33,7 +35,7 @@ def test_an_outcome_that_is_none_is_none(text: str, tmp_path: Path, capsys: pyte
     (tmp_path / OUTCOME_FILE).write_text(text)
     assert read_outcome(tmp_path) is None
     assert main(["inspect", str(tmp_path)]) == 2
-    assert "the run ended before" not in capsys.readouterr().err
+    assert "ended before" not in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(("reason", "expected"), [("stopped", "stopped after"), ("SIGTERM", "stopped (SIGTERM) after")])

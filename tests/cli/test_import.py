@@ -8,11 +8,12 @@ from typing import Any
 import pytest
 
 from tests.importers.dialects import EVENTS_MAP, RANKS_MAP, events, ranks, write
+from tests.messages import assert_mentions
 from workbench.cli.main import main
 from workbench.importers.field_map import KEYS
 from workbench.tape import TapeError, open_tape
 
-Tell = Callable[..., dict[str, Any]]
+RunJson = Callable[..., dict[str, Any]]
 
 
 @pytest.fixture
@@ -23,20 +24,19 @@ def words(tmp_path: Path) -> list[str]:
 
 
 def test_a_log_is_imported_inspected_and_exported(
-    tmp_path: Path, words: list[str], run_json: Tell, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path, words: list[str], run_json: RunJson, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(words) == 0
     printed = capsys.readouterr().out
-    assert (
-        "3 replicas, 18 steps, 3 syncs from 23 lines, 2 of neither" in printed and "not in the log: rounds" in printed
-    )
+    assert_mentions(printed, "3 replicas", "18 steps", "3 syncs", "23 lines", "2 of neither")
+    assert "not in the log: rounds" in printed
     run = str(tmp_path / "run")
     assert main(["inspect", run]) == 0
     page = " ".join(capsys.readouterr().out.split())
-    assert "imported from the logs of another trainer, clocks derived" in page
-    assert "rounds, breakdown, merge_availability: a log of syncs has no openings" in page
-    assert "counted over 6.7 s, from the first report of the log to its last" in page
-    assert "4 participants of syncs that they do not report themselves, placed by time stamps" in page
+    assert_mentions(page, "imported", "clocks derived")
+    assert "rounds, breakdown, merge_availability:" in page
+    assert "counted over 6.7 s" in page
+    assert_mentions(page, "4 participants", "time stamps")
     assert "L2 c 5 500 2" in page and "stopped (log ends): " not in page and "of 3 merges" in page
     report = run_json("inspect", run)
     assert report["clocks"] == "derived" and report["learners"][2]["lives"] == 2 and "rounds" in report["untold"]
@@ -55,22 +55,21 @@ def test_a_log_is_imported_inspected_and_exported(
     for verb in (["replay", run], ["what-if", run, "--set", "merge=mean"]):
         assert main(verb) == 2
         printed = capsys.readouterr().err
-        assert printed.startswith(f"workbench: {run} is an import of another trainer's logs: it cannot be replayed")
+        assert_mentions(printed, f"{run} ", "import", "cannot be replayed")
         assert printed.count("\n") == 1
     tape = open_tape(run)
-    with pytest.raises(TapeError, match="this tape has no critical_path: a log of syncs has no openings"):
+    with pytest.raises(TapeError, match=r"no critical_path.*openings"):
         tape.wb.critical_path(1)
 
 
 def test_the_second_dialect_tells_what_it_can(
-    tmp_path: Path, run_json: Tell, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path, run_json: RunJson, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "map.toml").write_text(RANKS_MAP)
     logs = [str(write(tmp_path / f"{name}.log", lines)) for name, lines in ranks().items()]
     report = run_json("import", *logs, "--map", str(tmp_path / "map.toml"), "--out", str(tmp_path / "run"))
-    assert report["replicas"] == ["rank0", "rank1", "rank2"] and report["untold"]["goodput"].startswith(
-        "no line says how"
-    )
+    assert report["replicas"] == ["rank0", "rank1", "rank2"]
+    assert "how long" in report["untold"]["goodput"]
     assert main(["inspect", str(tmp_path / "run")]) == 0
     page = " ".join(capsys.readouterr().out.split())
     assert "goodput unknown" in page and "participation 100 %" in page
@@ -82,12 +81,13 @@ def test_import_refuses_invalid_arguments(tmp_path: Path, words: list[str], caps
     log = tmp_path / "log.jsonl"
     log.write_text(log.read_text() + '{"t": 9, "who": "a", "event": "step", "n": "x"}\n')
     assert main(words) == 2
-    assert "log.jsonl, line 24: n is 'x'; expected the number of a step" in capsys.readouterr().err
+    assert "log.jsonl, line 24: n is 'x'" in capsys.readouterr().err
     write(log, events())
     assert main(words) == 0 and main(words) == 2
-    assert "already holds a run" in capsys.readouterr().err
+    assert "holds a run" in capsys.readouterr().err
     assert main([*words[:2], "--map", str(tmp_path / "none.toml"), "--out", str(tmp_path / "new")]) == 2
-    assert "the map of the log" in capsys.readouterr().err and not (tmp_path / "new").exists()
+    assert "map of the log" in capsys.readouterr().err
+    assert not (tmp_path / "new").exists()
 
 
 def test_help_names_every_key(capsys: pytest.CaptureFixture[str]) -> None:

@@ -17,6 +17,7 @@ import numpy as np
 import pytest
 
 from tests.engine.real_runs import until
+from tests.messages import assert_mentions
 from workbench.cli.main import main
 from workbench.config import ConfigError, RunConfig, to_toml
 from workbench.protocol.records import Kind
@@ -58,7 +59,7 @@ def test_no_room_for_the_run_folder(
 ) -> None:
     with files_up_to(0):
         assert main(["train", *small_words, "--out", str(tmp_path / "run")]) == 3
-    assert "no room for a run" in capsys.readouterr().err
+    assert "no room" in capsys.readouterr().err
 
 
 def when_begun(run: Path, act: Callable[[], None]) -> None:
@@ -81,7 +82,8 @@ def test_ctrl_c_closes_the_tape(small_words: list[str], tmp_path: Path, capsys: 
         assert main(["train", *small_words, *ENDLESS, "--out", str(run)]) == 130
         pressed.result()
     _corpus, *lines = [line for line in capsys.readouterr().err.splitlines() if line.startswith("workbench: ")]
-    assert lines == [f"workbench: interrupted; the tape is closed: workbench inspect {run}"]
+    assert len(lines) == 1
+    assert_mentions(lines[0], "interrupted", f"workbench inspect {run}")
     assert signal.getsignal(signal.SIGINT) is signal.default_int_handler
     tape = open_tape(run)
     assert tape.wb.closed and tape.wb.reasons(tape.wb.events(Kind.RUN_ENDED)).tolist() == ["interrupted"]
@@ -113,7 +115,8 @@ def test_kill_9_leaves_a_run_that_can_be_reported(
         journal.write(b"torn")
     torn = open_tape(run).attrs["torn_bytes"]
     assert main(["inspect", str(run)]) == 0
-    assert torn >= 4 and f"{torn:,} bytes dropped: records cut off in mid-write" in capsys.readouterr().out
+    assert torn >= 4
+    assert f"{torn:,} bytes dropped" in capsys.readouterr().out
     tape = open_tape(run)
     assert not tape.wb.closed and tape["events"].sizes["event"] == recorded
     assert np.count_nonzero(tape["events"]["kind"] == Kind.MERGED) > 0

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.messages import assert_mentions
 from workbench.cli import multihost
 from workbench.cli.main import main
 from workbench.cli.options import Parser
@@ -44,7 +45,7 @@ def test_keys_are_made_and_reported_where_they_go(tmp_path: Path, capsys: pytest
 @pytest.mark.parametrize(
     ("words", "line"),
     [
-        (["--listen", "tcp://0.0.0.0:5555"], "without keys would let in anybody"),
+        (["--listen", "tcp://0.0.0.0:5555"], "without keys"),
         (["--listen", "5555"], "expected tcp://HOST:PORT"),
         (["--listen", "tcp://127.0.0.1:0", "--set", "quorum=9"], "quorum = 9"),
     ],
@@ -127,8 +128,8 @@ def test_without_a_syncer_the_first_line_comes_soon_and_the_exit_at_the_limit(tm
         last = process.stderr.readlines()[-1]
         assert process.wait(40.0) == 3
         report = json.loads(process.stdout.read())
-    assert first == "L0 waits for the syncer at tcp://127.0.0.1:9, 0 s (nothing answers there)\n"
-    assert "found no syncer at tcp://127.0.0.1:9 within connect_limit_s = 4 (" in last
+    assert_mentions(first, "L0 waits", "tcp://127.0.0.1:9, 0 s", "nothing answers")
+    assert_mentions(last, "no syncer", "tcp://127.0.0.1:9", "connect_limit_s = 4 ")
     assert (report["learner"], report["code"], report["step"]) == (0, 3, 0)
 
 

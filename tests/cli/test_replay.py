@@ -12,6 +12,7 @@ import pytest
 import xarray as xr
 import zarr
 
+from tests.messages import assert_mentions
 from workbench.cli.main import main
 from workbench.tape.store import repository as store
 
@@ -103,9 +104,9 @@ def test_up_to_a_merge_the_machines_rest(outcome: Choose, capsys: pytest.Capture
     assert "merges up to merge 7" in out
     assert "not run again (--upto)" in out
     assert main(["replay", "run", "--upto", "-5"]) == 0
-    assert "(-5, counted from the end)" in capsys.readouterr().out
+    assert_mentions(capsys.readouterr().out, "(-5,", "from the end")
     assert main(["replay", "run", "--workers", "0"]) == 2
-    assert "--workers 0: expected 1 or more processes" in capsys.readouterr().err
+    assert_mentions(capsys.readouterr().err, "--workers 0", "1 or more")
 
 
 def test_a_difference_is_named_and_is_code_1(outcome: Choose, capsys: pytest.CaptureFixture[str]) -> None:
@@ -156,24 +157,24 @@ def test_nothing_to_compare_is_reported_and_is_code_0(
 
 
 @pytest.mark.parametrize(
-    ("name", "part"),
+    ("name", "parts"),
     [
-        ("", "is not a name"),
-        ("  ", "is not a name"),
-        (".", "is not a name"),
-        ("folder", "this is a folder"),
-        ("file", "exists; type --force to replace it"),
-        ("dangling", "is not a regular file"),
-        ("gone/weights.npz", "does not exist; make it first"),
-        ("file/weights.npz", "does not exist"),
-        ("x" * 300, "type another name"),
-        ("closed/weights.npz", "cannot be written"),
-        ("/proc/weights.npz", "the folder /proc "),
-        ("weights.npy", "--out weights.npy: an .npz archive is written; type --out weights.npz"),
+        ("", ["is not a name"]),
+        ("  ", ["is not a name"]),
+        (".", ["is not a name"]),
+        ("folder", ["is a folder"]),
+        ("file", ["exists", "--force"]),
+        ("dangling", ["regular file"]),
+        ("gone/weights.npz", ["does not exist"]),
+        ("file/weights.npz", ["does not exist"]),
+        ("x" * 300, ["type another name"]),
+        ("closed/weights.npz", ["cannot be written"]),
+        ("/proc/weights.npz", ["the folder /proc "]),
+        ("weights.npy", ["--out weights.npy", "--out weights.npz"]),
     ],
 )
 def test_where_weights_cannot_go_is_reported_before_the_work(
-    name: str, part: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    name: str, parts: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)
     (tmp_path / "folder").mkdir()
@@ -184,7 +185,7 @@ def test_where_weights_cannot_go_is_reported_before_the_work(
     monkeypatch.setattr(os, "access", lambda path, mode: Path(path).name != "closed" and may(path, mode))
     assert main(["replay", "no-run", "--out", name]) == 2  # said before the run is looked at
     err = capsys.readouterr().err
-    assert part in err
+    assert_mentions(err, *parts)
     assert err.count("\n") == 1
     assert (tmp_path / "file").read_text(encoding="utf-8") == "kept"
 

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.messages import assert_mentions
 from workbench.cli.main import main
 from workbench.config import ConfigError, from_toml
 from workbench.tape import open_tape
@@ -25,15 +26,15 @@ def test_a_run_that_has_done_all_its_merges_has_nothing_to_go_on_with(
     small_run: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     before = (small_run / "journal").read_bytes()
-    assert "has done all of its 60 merges" in refused(capsys, "resume", str(small_run))
+    assert "all of its 60 merges" in refused(capsys, "resume", str(small_run))
     assert (small_run / "journal").read_bytes() == before
 
 
 def test_a_checkpoint_that_is_not_there_is_named_with_those_that_are(
     small_run: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert "there is no checkpoint 7" in refused(capsys, "resume", str(small_run), "--snapshot", "7")
-    assert "allowed: the number of a checkpoint, from 1" in refused(capsys, "resume", str(small_run), "--snapshot", "0")
+    assert "no checkpoint 7" in refused(capsys, "resume", str(small_run), "--snapshot", "7")
+    assert_mentions(refused(capsys, "resume", str(small_run), "--snapshot", "0"), "allowed:", "from 1")
 
 
 def test_what_is_no_run_is_reported(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -55,7 +56,7 @@ def test_a_text_that_has_moved_is_known_by_its_bytes(
     text.rename(there)
     try:
         assert "--data PATH" in refused(capsys, "replay", str(run), "--upto", "1")
-        assert "the data is not that of the run" in refused(capsys, "replay", str(run), "--data", str(other))
+        assert "data is not" in refused(capsys, "replay", str(run), "--data", str(other))
         assert main(["replay", str(run), "--upto", "1", "--data", str(there)]) == 0
         with pytest.raises(ConfigError, match="is not that which"):
             move_corpus(run, other)

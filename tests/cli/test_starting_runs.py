@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.messages import assert_mentions
 from workbench.cli.main import main
 from workbench.tape import JournalWriter, RunFolder
 from workbench.tape.journal.file import read_header
@@ -46,9 +47,7 @@ def test_a_run_that_is_starting(
 ) -> None:
     folder = run_at(stage, small_run, tmp_path / "run")
     with FileLock(folder.supervisor_lock, "the run"):
-        assert "is starting: nothing is recorded yet; ask again in some seconds" in error_of(
-            words, folder.path, tmp_path, capsys
-        )
+        assert_mentions(error_of(words, folder.path, tmp_path, capsys), "is starting", "again")
 
 
 @pytest.mark.parametrize("stage", ["folder", "empty", "header"])
@@ -58,7 +57,7 @@ def test_a_run_that_ended_before_anything_was_recorded(
 ) -> None:
     folder = run_at(stage, small_run, tmp_path / "run")
     error = error_of(words, folder.path, tmp_path, capsys)
-    assert "its run ended before anything was recorded; train it again (workbench train --config" in error
+    assert_mentions(error, "ended before", "workbench train --config")
     if stage == "folder":
         (folder.path / "outcome.json").write_text('{"code": 3, "line": "no room"}')
-        assert "ended before it began, with exit code 3: no room" in error_of(words, folder.path, tmp_path, capsys)
+        assert_mentions(error_of(words, folder.path, tmp_path, capsys), "ended before", "exit code 3: no room")

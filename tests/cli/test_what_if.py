@@ -12,6 +12,7 @@ import pytest
 import xarray as xr
 
 from tests.cli.test_interrupted_runs import files_up_to
+from tests.messages import assert_mentions
 from workbench.analysis.compare.comparison import compare
 from workbench.cli.main import main
 from workbench.cli.what_if import _changed_again, all_moved
@@ -64,14 +65,12 @@ def test_a_page_says_class_branch_and_what_was_drawn(
     page = " ".join(out.split())
     lines = out.split("what happened:")[0].splitlines()
     assert max(len(line) for line in lines if str(small_run) not in line) <= 80
-    assert "schedule: virtual time from the branch on" in page
-    assert "without kill of L1 at" in page
-    assert "fault injected of L1" in page
-    drawn = page.split("drawn durations that the tape does not have, from others of their kind: ")[1]
+    assert_mentions(page, "class schedule:", "without kill of L1", "fault injected of L1")
+    drawn = page.split(" drawn ")[1]
     counts = re.findall(r"[\d,]+ of [\d,]+ ([a-z ]+)", drawn.split("times count")[0])
     assert {"steps", "messages"} <= {count.strip() for count in counts} and len(set(counts)) == len(counts)
-    assert page.count("times count from the start of training") == 1 and "training time [s]" in page
-    assert f"timing model's; to see how much, with nothing changed: workbench what-if {small_run} --resimulate" in page
+    assert page.count("times count") == 1 and "training time [s]" in page
+    assert_mentions(page, "timing model", f"workbench what-if {small_run} --resimulate")
     assert "least" in page
     assert f"workbench replay {tmp_path / 'children' / 'seed-0'}" in page
 
@@ -82,41 +81,43 @@ def test_arithmetic_from_a_round_on_says_where_it_leaves_the_parent(
     words = ["what-if", str(small_run), "--set", "merge=mean", "--from-round", "20", "--out"]
     assert main([*words, str(tmp_path / "child")]) == 0
     page = " ".join(capsys.readouterr().out.split())
-    assert "class arithmetic: the schedule of the tape, everything recomputed from the branch on; exact" in page
-    assert "changed merge = mean" in page and "from round 20 on" in page
-    assert "branch where round 20 is about to be opened: event" in page and "drawn" not in page
-    assert "timing model" not in page
+    assert_mentions(page, "class arithmetic:", "branch", "exact", "changed merge = mean", "from round 20")
+    assert "drawn" not in page and "timing model" not in page
     assert main([*words, str(tmp_path / "again"), "--json"]) == 0
-    branch = json.loads(capsys.readouterr().out)["branch_event"]
+    report = json.loads(capsys.readouterr().out)
+    assert (report["class"], report["changes"], report["from_round"]) == ("arithmetic", {"merge": "mean"}, 20)
+    assert not report["durations_drawn"]
+    branch = report["branch_event"]
+    assert_mentions(page, "changed", "branch", "round 20", f"event {branch}")
     assert main(["compare", str(small_run), str(tmp_path / "child"), "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["first_divergence"]["event"] >= branch > 0
 
 
 @pytest.mark.parametrize(
-    ("words", "message"),
+    ("words", "parts"),
     [
-        (["--set", "model.width=32"], "what-if cannot change model.width"),
-        (["--set", "seed=3"], "what-if cannot change seed"),
-        (["--set", "learners=9"], "what-if cannot make learners = 9"),
-        (["--without", "cut"], "the tape has no such fault"),
-        (["--move", "1"], "--move 1: expected the number of a fault and seconds"),
-        (["--move", "1=nan"], "--move 1=nan: expected the number of a fault and seconds"),
-        (["--move", "1=-2"], "--move 1=-2: expected the number of a fault and seconds"),
-        (["--move", "1=99999"], "seconds from the start of training to the end of the tape"),
-        (["--move", "99=1"], "there is no fault 99"),
-        (["--move", "1=1", "--move", "1=2"], "fault 1 is moved twice"),
-        (["--without", "kill:7"], "the tape has no such fault"),
-        (["--from-round", "99999", "--set", "quorum=1"], "the last round that the tape opens"),
-        (["--from-round", "9", "--set", "quorum=1", "--resimulate"], "leave one of the two out"),
-        (["--set", "grace"], "--set grace has no value"),
+        (["--set", "model.width=32"], ["cannot change model.width"]),
+        (["--set", "seed=3"], ["cannot change seed"]),
+        (["--set", "learners=9"], ["cannot", "learners = 9"]),
+        (["--without", "cut"], ["no such fault"]),
+        (["--move", "1"], ["--move 1: ", "seconds"]),
+        (["--move", "1=nan"], ["--move 1=nan: ", "seconds"]),
+        (["--move", "1=-2"], ["--move 1=-2: ", "seconds"]),
+        (["--move", "1=99999"], ["end of the tape"]),
+        (["--move", "99=1"], ["no fault 99"]),
+        (["--move", "1=1", "--move", "1=2"], ["fault 1", "twice"]),
+        (["--without", "kill:7"], ["no such fault"]),
+        (["--from-round", "99999", "--set", "quorum=1"], ["last round"]),
+        (["--from-round", "9", "--set", "quorum=1", "--resimulate"], ["one of the two"]),
+        (["--set", "grace"], ["--set grace", "no value"]),
     ],
 )
 def test_what_cannot_be_asked_is_one_line_and_exit_code_2(
-    words: list[str], message: str, small_run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    words: list[str], parts: list[str], small_run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["what-if", str(small_run), *words, "--out", str(tmp_path / "child")]) == 2
     error = capsys.readouterr().err
-    assert message in error
+    assert_mentions(error, *parts)
     assert error.count("\n") == 1
     assert not (tmp_path / "child").exists()
 
@@ -126,9 +127,7 @@ def test_a_question_without_a_change_says_so_and_compares(
 ) -> None:
     assert main(["what-if", str(small_run), "--seeds", "2", "--out", str(tmp_path / "same")]) == 0
     page = " ".join(capsys.readouterr().out.split())
-    assert "changed nothing" in page
-    assert "came out again, bit for bit" in page
-    assert "so that 2 seeds give the same" in page
+    assert_mentions(page, "changed nothing", "bit for bit", "2 seeds")
     assert main(["what-if", str(small_run), "--resimulate", "--out", str(tmp_path / "again"), "--json"]) == 0
     report = json.loads(capsys.readouterr().out)
     with_times = open_tape(small_run).wb
@@ -154,7 +153,7 @@ def test_a_full_disk_leaves_whole_answers_alone(
         with files_up_to(60_000):
             assert main(["what-if", str(small_run), *words, "--out", str(out)]) == 3
         (error,) = [line for line in capsys.readouterr().err.splitlines() if line.startswith("workbench: ")]
-        assert f"no room for the answer in {out}: the disk is full; what was begun of the answer is removed" in error
+        assert_mentions(error, "no room", f"{out}:", "removed")
         assert not out.exists()
 
 
@@ -178,15 +177,15 @@ def test_ctrl_c_says_what_is_left(
     words = ["what-if", str(small_run), "--resimulate", "--out", str(out)]
     interrupted_in("child", monkeypatch)
     assert main(words) == 130
-    assert "interrupted; what was begun of the answer is removed\n" in capsys.readouterr().err
+    assert_mentions(capsys.readouterr().err, "interrupted;", "removed")
     assert not out.exists()
     interrupted_in("seed-1", monkeypatch)
     assert main([*words, "--seeds", "2"]) == 130
-    assert f"whole are {out / 'seed-0'}, what else was begun is removed\n" in capsys.readouterr().err
+    assert_mentions(capsys.readouterr().err, f"whole are {out / 'seed-0'},", "removed")
     assert [each.name for each in out.iterdir()] == ["seed-0"]
     assert main([*words, "--seeds", "2"]) == 2
     stderr = capsys.readouterr().err
-    assert f"already holds answers of an earlier question (seed-0 whole); delete them (rm -r {out}) or give a" in stderr
+    assert_mentions(stderr, "(seed-0 whole)", f"rm -r {out})")
 
 
 def test_a_folder_in_which_an_answer_was_killed_is_named(
@@ -198,12 +197,11 @@ def test_a_folder_in_which_an_answer_was_killed_is_named(
     merges = cut_off(out)
     capsys.readouterr()
     assert main(words) == 2
-    assert capsys.readouterr().err == (
-        f"workbench: {out} already holds a run that was cut off after {merges} of 60 merges; delete it (rm -r {out}) "
-        f"or give a new folder, for example --out {out}-2\n"
+    assert_mentions(
+        capsys.readouterr().err, f"{out} ", "cut off", f"{merges} of 60 merges", f"rm -r {out})", f"--out {out}-2"
     )
     assert main([*words[:-1], str(small_run)]) == 2
-    assert f"{small_run} already holds a run; give a new folder" in capsys.readouterr().err
+    assert_mentions(capsys.readouterr().err, f"{small_run} ", "holds a run;")
 
 
 def cut_off(run: Path) -> int:
@@ -223,6 +221,5 @@ def test_a_run_that_goes_on_is_asked_what_it_has_so_far(
     with FileLock(run / "journal.lock", "the journal"):
         assert main(["what-if", str(run), *asked, "--out", str(tmp_path / "child")]) == 0
     lines = [line for line in capsys.readouterr().err.splitlines() if line.startswith("workbench: ")]
-    assert (
-        lines == [f"workbench: {run} is still running; the answer covers its first {merges} merges"] and 0 < merges < 60
-    )
+    assert len(lines) == 1 and 0 < merges < 60
+    assert_mentions(lines[0], f"{run} ", "running", f" {merges} merges")

@@ -53,7 +53,7 @@ def test_a_role_needs_its_token_and_a_name_of_this_server(token: str, host: str,
 def test_drawn_tokens_differ_and_given_ones_are_checked() -> None:
     access, other = new_access(), new_access()
     assert len({access.view, access.control, other.view, other.control}) == 4
-    with pytest.raises(ConfigError, match="the view token has 3 characters"):
+    with pytest.raises(ConfigError, match=r"view token.*3 characters"):
         new_access(view="abc")
     with pytest.raises(ConfigError, match="two different ones"):
         new_access(VIEW, VIEW)

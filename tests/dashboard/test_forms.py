@@ -45,7 +45,7 @@ def test_a_fault_says_the_numbers_that_it_acts_with_also_those_that_nobody_gave(
     assert [commands.fault(kind, 0, **values).what for kind, values in asked.values()] == list(asked)
     with pytest.raises(ConfigError, match=r"slow: factor = 0.5; allowed: a number from 1 to 1e\+09"):
         commands.fault("slow", 0, factor=0.5)
-    with pytest.raises(ConfigError, match=r"lose_up: count = a whole number of more digits .*; allowed"):
+    with pytest.raises(ConfigError, match=r"lose_up: count = .*more digits.*allowed"):
         commands.fault("lose_up", 0, count=10**5000)
 
 

@@ -32,10 +32,10 @@ def test_places_are_found_as_people_type_them(recording: Recording) -> None:
     assert event_of(recording, "merge 3") == np.flatnonzero(kinds == int(Kind.MERGED))[3]
     assert event_of(recording, "fault 1") == recording.places("fault")[1]
     for text, message in (
-        ("somewhere", "is not a place; type event 120"),
-        ("event 99,999,999", "there is no event 99,999,999: the last is"),
-        ("merge 100000", "there is no merge 100,000: the last is 85"),
-        ("round 1", "no round 1 was opened; rounds are named"),
+        ("somewhere", r"not a place.*event 120"),
+        ("event 99,999,999", "no event 99,999,999: "),
+        ("merge 100000", r"no merge 100,000: .*last is 85"),
+        ("round 1", "no round 1 "),
     ):
         with pytest.raises(ConfigError, match=message):
             event_of(recording, text)

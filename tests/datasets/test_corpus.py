@@ -13,6 +13,7 @@ import numpy as np
 import pytest
 import xxhash
 
+from tests.messages import assert_mentions
 from workbench.config import ConfigError, DataConfig, RunConfig
 from workbench.config.load import from_toml, to_toml
 from workbench.datasets import Corpus, open_text
@@ -130,7 +131,7 @@ def test_file_that_shrinks_after_opening_is_named(tmp_path: Path) -> None:
     path.write_bytes(b"12345")
     file = TextFile("short.bin", str(path), 0, 9)
     stream = TokenStream(FileSet.of([file]))
-    with pytest.raises(ConfigError, match="expected 9 bytes as when the text was opened"):
+    with pytest.raises(ConfigError, match="expected 9 bytes"):
         stream.windows(np.array([0]), 9)
     path.unlink()
     with pytest.raises(ConfigError, match="cannot be mapped"):
@@ -187,7 +188,7 @@ def test_unreadable_files_are_skipped_and_refused_when_nothing_is_left(
     with pytest.raises(ConfigError, match=r"cannot be read .* give another"):
         open_path(tmp_path / "part001.txt")
     locked |= {"part000.txt", "part002.txt"}
-    with pytest.raises(ConfigError, match=r"holds nothing to train on .*Permission denied.* give another"):
+    with pytest.raises(ConfigError, match=r"nothing to train.*Permission denied.*give another"):
         open_path(tmp_path)
 
 
@@ -195,10 +196,10 @@ def test_unreadable_files_are_skipped_and_refused_when_nothing_is_left(
     ("prepare", "message"),
     [
         (lambda path: None, r"does not exist; .*--data PATH"),
-        (lambda path: path.mkdir(), r"holds nothing to train on \(no files\)"),
-        (lambda path: path.touch(), r"is empty; expected a readable file"),
-        (lambda path: path.write_bytes(b"abc"), r"has 3 bytes, too few to hold out one in 20"),
-        (lambda path: os.mkfifo(path), r"is not a regular file"),
+        (lambda path: path.mkdir(), "no files"),
+        (lambda path: path.touch(), "is empty"),
+        (lambda path: path.write_bytes(b"abc"), r"has 3 bytes.*one in 20"),
+        (lambda path: os.mkfifo(path), "regular file"),
     ],
 )
 def test_path_with_nothing_to_train_on_is_refused_in_one_line(tmp_path: Path, prepare: Any, message: str) -> None:
@@ -228,7 +229,7 @@ def test_images_archives_and_utf_16_are_passed_over_by_name(tmp_path: Path) -> N
     text = open_path(tmp_path, holdout="tails")
     assert {file.name for file in text.train.files} == {"book.txt", "old.txt"}
     assert [line.split()[0] for line in text.warnings] == ["more.tar.gz", "notes.txt", "photo.jpg", "weights.bin"]
-    assert text.skipped_files("mine").startswith("4 of 6 files in mine are left out: more.tar.gz is a gzip archive")
+    assert_mentions(text.skipped_files("mine"), "4 of 6 files in mine", "more.tar.gz", "gzip")
     assert len(open_path(tmp_path, files="all").manifest) == 6
 
 

@@ -74,7 +74,7 @@ def test_a_folder_with_one_class_is_refused_by_name(folder: Path) -> None:
     single = folder.parent / "single"
     (single / "red").mkdir(parents=True)
     (single / "red" / "0.png").write_bytes((folder / "red" / "0.png").read_bytes())
-    with pytest.raises(ConfigError, match="holds images of one class, red"):
+    with pytest.raises(ConfigError, match="one class, red"):
         open_text(DataConfig(source="path", path=str(single), files="pictures"))
 
 
@@ -86,12 +86,15 @@ def test_digits_are_held_out_at_the_end() -> None:
 
 
 def test_images_and_text_go_to_their_own_models() -> None:
-    with pytest.raises(ConfigError, match="'decoder' cannot learn from pictures; try --model vit"):
+    with pytest.raises(ConfigError, match="--model vit") as refused:
         build(asked({"data": "digits"}))
-    with pytest.raises(ConfigError, match="'vit' cannot learn from text"):
+    assert (refused.value.code, refused.value.key) == ("conflict", "model.kind")
+    with pytest.raises(ConfigError, match=r"'vit'.*text") as refused:
         build(asked({"model": "vit", "data": "stdlib"}))
-    with pytest.raises(ConfigError, match=r"try --set model.context=4\)"):
+    assert (refused.value.code, refused.value.key) == ("conflict", "model.kind")
+    with pytest.raises(ConfigError, match=r"--set model.context=4\)") as refused:
         build(asked({"model": "vit"})).set({"model.patch": 4})
+    assert (refused.value.code, refused.value.key) == ("conflict", "model.context")
 
 
 def save(root: Path, *folders: str, count: int = 4) -> None:

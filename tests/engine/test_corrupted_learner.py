@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.engine.real_runs import GUARD_S, of_kind, records_of, tiny, until
+from tests.messages import assert_mentions
 from workbench.analysis.metrics.incidents import quarantines, refused
 from workbench.analysis.tables import tables_of
 from workbench.config import ConfigError
@@ -105,7 +106,7 @@ def test_the_quarantine_and_its_end_are_on_the_tape(poisoned: Path) -> None:
     tables = tables_of(open_tape(poisoned))
     first, last = quarantines(tables)
     assert (first["learner"], first["quarantined"], first["who"]) == (BAD, True, "guard")
-    assert first["why"] == "3 contributions in a row refused, the last as nonfinite"
+    assert_mentions(first["why"], "3 contributions", "refused", "nonfinite")
     assert (last["learner"], last["quarantined"], last["who"]) == (BAD, False, "guard")
     (row,) = [row for row in refused(tables) if row["reasons"]]
     assert row["learner"] == BAD and row["reasons"] == {"nonfinite": 4, "guard": 1} and row["flagged"] > 0

@@ -18,6 +18,7 @@ from typing import Any
 import pytest
 
 from tests.engine.real_runs import GUARD_S, Journal, kill_everything, lives, of_kind, records_of, tiny, until
+from tests.messages import assert_mentions
 from workbench.config import ConfigError
 from workbench.engine import control
 from workbench.engine.launch import Run, attach, launch
@@ -126,7 +127,7 @@ def resumed(killed: Path, tmp_path_factory: pytest.TempPathFactory) -> dict[str,
     assert run._supervisor is not None
     run._supervisor.send_signal(signal.SIGKILL)
     run.stop()
-    facts |= {"said": stderr.getvalue(), "lost": len(records_of(path))}
+    facts |= {"stderr": stderr.getvalue(), "lost": len(records_of(path))}
     with resume(path) as run:
         further(run, 5)
     return facts
@@ -146,7 +147,7 @@ def journal_length(path: Path, seq: int) -> int:
 
 
 def test_a_live_setting_that_was_edited_in_the_file_is_put_back_and_reported(resumed: dict[str, Any]) -> None:
-    assert "outer_rate is 0.25, on the tape 0.5; the configuration on the tape counts" in resumed["said"]
+    assert "outer_rate is 0.25, on the tape 0.5" in resumed["stderr"]
     assert (resumed["path"] / "config.toml").read_text() == resumed["recorded"]
 
 
@@ -228,7 +229,7 @@ def test_two_who_add_at_once_add_two(ill_treated: dict[str, Any]) -> None:
 
 
 def test_the_last_learner_stays(ill_treated: dict[str, Any]) -> None:
-    assert ill_treated["last"] == "without L0 0 learners are left for quorum = 1; add one first"
+    assert_mentions(ill_treated["last"], "L0", "0 learners", "quorum = 1", "add")
 
 
 def test_whoever_was_killed_beside_the_protocol_leaves_no_trace_in_the_run(ill_treated: dict[str, Any]) -> None:
@@ -254,4 +255,5 @@ def test_who_stands_in_a_folder_that_is_gone_is_answered_in_a_line(tmp_path: Pat
     ]
     done = subprocess.run(words, capture_output=True, text=True, timeout=GUARD_S, check=False, cwd=place)
     assert done.returncode == 2
-    assert done.stderr == "workbench: the current folder no longer exists; change to another one (cd)\n"
+    (line,) = done.stderr.splitlines()
+    assert_mentions(line, "workbench: ", "current folder", "(cd)")

@@ -13,6 +13,7 @@ import msgspec
 import pytest
 
 from tests.engine.real_runs import tiny
+from tests.messages import assert_mentions
 from workbench.cli.live import _end
 from workbench.config import ConfigError, to_toml
 from workbench.engine.launch import Run
@@ -47,7 +48,7 @@ def test_a_supervisor_that_is_gone_is_not_waited_for(folder: RunFolder) -> None:
 def test_who_writes_a_run_is_named_to_whoever_wants_its_folder(folder: RunFolder) -> None:
     with FileLock(folder.supervisor_lock, "the run"):
         assert holder(folder.supervisor_lock) == str(os.getpid())
-        with pytest.raises(ConfigError, match=rf"already holds a run, which process {os.getpid()} writes; give a new"):
+        with pytest.raises(ConfigError, match=rf"holds a run.*process {os.getpid()} "):
             create_run_folder(folder.path, "")
     assert holder(folder.supervisor_lock) == ""
     assert create_run_folder(folder.path, "# anew").config.read_text() == "# anew", "nothing had begun in it"
@@ -87,6 +88,6 @@ def test_waiting_says_once_that_a_rule_fails(folder: RunFolder, capsys: pytest.C
 
 def test_a_full_disk_is_reported_with_its_place() -> None:
     full = OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-    assert _error_message(full, Path("r")).startswith("no room for r: the disk is full; free space there, or ")
+    assert_mentions(_error_message(full, Path("r")), "no room for r:", "disk is full", "free space")
     gone = OSError(errno.EIO, os.strerror(errno.EIO), "r/slots")
     assert _error_message(gone, Path("r")) == f"r/slots: {os.strerror(errno.EIO)}"

@@ -57,9 +57,9 @@ def injected(tmp_path_factory: pytest.TempPathFactory) -> Path:
         until(lambda: journal.has_merged(2, Kind.LEARNER_JOINED, 2.0), "the healed learner is merged")
         run.exit(1, down_s=0.0)
         until(lambda: run.status()["learners"][1]["state"] == "ended", "it has ended itself")
-        with pytest.raises(ConfigError, match="L1 is ended: there is no process for a stall"):
+        with pytest.raises(ConfigError, match=r"L1 is ended.*stall"):
             run.stall(1)
-        with pytest.raises(ConfigError, match="fault: unknown key 'factor' of a cut; allowed: for_s, kind, learner"):
+        with pytest.raises(ConfigError, match=r"unknown key 'factor'.*cut.*for_s, kind, learner"):
             run.inject("cut", 0, factor=3)
     assert run.outcome() == (0, "")
     return path

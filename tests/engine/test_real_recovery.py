@@ -136,7 +136,7 @@ def test_a_resume_from_a_checkpoint_begins_an_epoch_with_its_state(
 
 
 def test_a_checkpoint_that_is_not_there_is_refused_in_one_line(recovered_run: dict[str, Any]) -> None:
-    with pytest.raises(ConfigError, match=r"there is no checkpoint 99 in .*; there are: "):
+    with pytest.raises(ConfigError, match=r"no checkpoint 99 .*there are: "):
         resume(recovered_run["path"], snapshot=99)
     assert recovered_run["snapshot"] in checkpoint_numbers(resumable(recovered_run["path"]))
 

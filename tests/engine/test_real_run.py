@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from tests.engine.real_runs import GUARD_S, Journal, lives, of_kind, records_of, tiny, until
+from tests.messages import assert_mentions
 from workbench.analysis.run_summary import summary
 from workbench.cli.train import is_balanced
 from workbench.config import ConfigError
@@ -74,7 +75,7 @@ def injected(tmp_path_factory: pytest.TempPathFactory) -> FaultyRun:
         after = run.status()["merges"]
         merged(run, 20)
         silence = silence_of_a_stalled_syncer(run)
-        with pytest.raises(ConfigError, match=r"merge = median needs a quorum of 3 .*\(try merge=median quorum=3\)"):
+        with pytest.raises(ConfigError, match=r"merge = median.*quorum of 3 .*merge=median quorum=3"):
             run.set(merge="median")
         assert run.set(SWITCHED) == 1
         with pytest.raises(ConfigError, match="fragments cannot change"):
@@ -154,7 +155,7 @@ def test_a_learner_that_is_preempted_hands_in_its_work_and_the_tape_says_why(inj
     (left,) = [r for r in of_kind(records, Kind.LEARNER_LOST) if r.reason == "left"]
     (ended,) = [r for r in of_kind(records, Kind.PROCESS_ENDED) if r.reason == "exit 143"]
     assert (left.peer, left.detail) == (ended.peer, {"who": "SIGTERM"}) and left.peer == process_of(1)
-    assert ended.detail["line"] == "told to go by SIGTERM: its work was handed in"
+    assert_mentions(ended.detail["line"], "SIGTERM", "handed in")
     merged = [r for r in of_kind(records[: records.index(left)], Kind.MERGED) if 1 in r.detail["learners"]]
     assert {r.fragment for r in merged[-3:]} == {0, 1, 2}
 

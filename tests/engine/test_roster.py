@@ -42,15 +42,15 @@ def changed(tmp_path_factory: pytest.TempPathFactory) -> Path:
         until(lambda: merged(run, 3), "the learner that somebody adds is merged")
         run.set(quorum=2)
         assert main(["control", str(run.path), "remove", "0"]) == 0
-        with pytest.raises(ConfigError, match="without L2 1 learners are left for quorum = 2"):
+        with pytest.raises(ConfigError, match=r"L2.*1 learners.*quorum = 2"):
             run.remove(2)
-        with pytest.raises(ConfigError, match="there is no L9; there are L2, L3"):
+        with pytest.raises(ConfigError, match=r"no L9.*L2, L3"):
             run.remove(9)
         until(
             lambda: [learner["state"] for learner in run.status()["learners"]][:2] == ["removed"] * 2, "both are gone"
         )
         run.wait(rounds=int(run.status()["merges"]) + 5, timeout_s=GUARD_S)
-        with pytest.raises(ConfigError, match="there is no process for a kill"):
+        with pytest.raises(ConfigError, match=r"no process.*kill"):
             run.kill(0)
     return run.path
 

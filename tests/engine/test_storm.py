@@ -98,9 +98,8 @@ def shows_what_it_must(stormed: Stormed) -> None:
 
 def test_a_short_storm_loses_nothing(short: Stormed) -> None:
     counts = storm_checks.injected(short.records, long_s=3.0)
-    assert (
-        counts.keys() >= {"kill", "stall", "cut", "kill_syncer", "exit"} and storm_checks.two_down(short.records) >= 1
-    )
+    assert counts.keys() >= {"kill", "stall", "cut", "kill_syncer", "exit"}
+    assert storm_checks.two_down(short.records) >= 1
     shows_what_it_must(short)
 
 

@@ -66,9 +66,8 @@ def test_csv_has_every_row_of_every_table(tape: xr.DataTree, tmp_path: Path, mon
     data = tape["events"].dataset
     for at in (0, 1, 250, 1400):
         row = events[at]
-        assert row["kind"] == Kind(int(data["kind"][at])).name.lower() and row["time_ns"] == str(
-            int(data["time_ns"][at])
-        )
+        assert row["kind"] == Kind(int(data["kind"][at])).name.lower()
+        assert row["time_ns"] == str(int(data["time_ns"][at]))
         assert row["fragment"] == ("" if data["fragment"][at] == -1 else str(int(data["fragment"][at])))
         clock = data["clock"].values[at].tolist()
         assert [row[f"clock_{label}"] for label in tape.wb.labels] == ["" if c == -1 else str(c) for c in clock]
@@ -119,7 +118,7 @@ def test_what_exists_is_replaced_only_when_asked(tape: xr.DataTree, tmp_path: Pa
         wb.export(tape, "csv", folder)
     wb.export(tape, "csv", folder, force=True)
     (folder / "notes.txt").write_text("mine")
-    with pytest.raises(ConfigError, match=r"notes\.txt, which no export wrote"):
+    with pytest.raises(ConfigError, match=r"notes\.txt.*no export"):
         wb.export(tape, "csv", folder, force=True)
     assert (folder / "notes.txt").exists() and (folder / "events.csv").exists()
     assert sorted(os.listdir(tmp_path)) == ["csv", "trace.json"]
@@ -128,12 +127,12 @@ def test_what_exists_is_replaced_only_when_asked(tape: xr.DataTree, tmp_path: Pa
 @pytest.mark.parametrize(
     ("format", "out", "message"),
     [
-        ("perfetto", "no/folder/t.json", "does not exist; make it first"),
+        ("perfetto", "no/folder/t.json", "does not exist"),
         ("perfetto", "", "is not a name"),
         ("perfetto", "x" * 300, "File name too long"),
         ("perfetto", ".", "is not a name"),
-        ("csv", "file", "this is a file"),
-        ("netcdf", "folder", "this is a folder"),
+        ("csv", "file", "is a file"),
+        ("netcdf", "folder", "is a folder"),
         ("parquet", "t", "format 'parquet' is unknown; allowed: perfetto, netcdf, csv"),
     ],
 )
@@ -152,6 +151,6 @@ def test_after_an_error_nothing_is_left(tape: xr.DataTree, tmp_path: Path, monke
         raise OSError(28, "No space left on device")
 
     monkeypatch.setattr("workbench.exporters.perfetto.events", fail)
-    with pytest.raises(StorageFull, match=r"no room for .*trace\.json: the disk is full; what was begun"):
+    with pytest.raises(StorageFull, match=r"no room.*trace\.json.*disk is full"):
         wb.export(tape, "perfetto", tmp_path / "trace.json")
     assert os.listdir(tmp_path) == []

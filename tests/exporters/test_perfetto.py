@@ -121,9 +121,8 @@ def test_steps_rounds_and_merges_are_the_tape_s(tape: xr.DataTree, events: list[
     assert outcomes["merged"] == 60
     assert {e["name"] for e in rounds if not e["name"].startswith("round")} >= {"open", "pull", "grace"}
     merges = slices(events, SYNCER, MERGES)
-    assert len(merges) == 60 and sum(e["args"]["contributions"] for e in merges) == int(
-        tape["merges"].dataset["included"].sum()
-    )
+    assert len(merges) == 60
+    assert sum(e["args"]["contributions"] for e in merges) == int(tape["merges"].dataset["included"].sum())
     assert sum(e["ph"] == "X" and e["name"].startswith("evaluation after") for e in events) == 2
 
 

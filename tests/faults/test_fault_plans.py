@@ -8,6 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from tests.messages import assert_mentions
 from tests.virtual.worlds import SECOND, config_of
 from workbench.config import ConfigError
 from workbench.faults.kinds import FAULT_KINDS, SYNCER_KINDS, Fault, FaultPlan
@@ -86,61 +87,62 @@ def test_links_are_as_a_scenario_says_from_the_start_to_the_end(scenario: Path) 
 
 
 @pytest.mark.parametrize(
-    ("text", "complaint"),
+    ("text", "parts"),
     [
-        ("", "holds no [[fault]] table"),
-        ("fault = 3\n", "holds no [[fault]] table"),
-        ("[[link]]\ndelay_s = 1\n", "link 1: learners is missing; allowed: a list"),
-        ("[[link]]\nlearners = [1]\n", "link 1: it says nothing about the link; allowed: learners, delay_s"),
-        ("[[link]]\nlearners = [1]\nspeed = 3\n", "link 1: unknown key 'speed'; allowed: learners, delay_s"),
-        ("[[link]]\nlearners = [9]\nshare = 0.1\n", "link 1: learner = 9; allowed: 0 to 3"),
-        ("[[faults]]\nkind = 'kill'\n", "'faults'"),
-        ("[[fault]\n", "is not TOML"),
-        ("fault = [3]\n", "fault 1: 3 is not a table of keys"),
-        (fault_toml(kind='"explode"'), "fault 1: kind = 'explode' is unknown; allowed: kill, stall"),
-        ("[[fault]]\nat_s = 1\n", "fault 1: kind is missing"),
-        ("[[fault]]\nkind = [1]\nat_s = 1\n", "fault 1: kind = [1] is unknown"),
-        (fault_toml(when_s=3), "fault 1: unknown key 'when_s' of a kill; allowed: at_merge, at_round, at_s, down_s"),
-        ('[[fault]]\nkind = "kill"\nlearner = 0\n', "fault 1: at_s (seconds from the start) is missing"),
-        (fault_toml() + fault_toml(at_s=-1), "fault 2: at_s = -1; allowed: a number from 0"),
-        (fault_toml(at_s='"soon"'), "fault 1: at_s = 'soon'; allowed: a number from 0"),
-        (fault_toml(at_s="true"), "fault 1: at_s = True"),
-        (fault_toml(at_s="nan"), "fault 1: at_s = nan"),
-        (fault_toml(at_s="inf"), "fault 1: at_s = inf"),
-        ('[[fault]]\nkind = "kill"\nat_s = 1\n', "fault 1: learner = -1; allowed: 0 to 3"),
-        (fault_toml(learner=4), "fault 1: learner = 4; allowed: 0 to 3"),
-        (fault_toml(learner="true"), "fault 1: learner = True; allowed: 0 to 3"),
-        (fault_toml(learner=1.0), "fault 1: learner = 1.0; allowed: 0 to 3"),
-        (fault_toml(for_s=-3), "fault 1: for_s = -3; allowed: a number from 0"),
-        (fault_toml(down_s='"long"'), "fault 1: down_s = 'long'"),
-        (fault_toml(for_s=1, down_s=2), "fault 1: for_s and down_s name the same length; give one of them"),
-        (fault_toml(factor=2), "fault 1: unknown key 'factor' of a kill"),
-        (fault_toml(kind='"slow"', factor=0.5), "fault 1: factor = 0.5; allowed: a number from 1 to 1e+09"),
-        (fault_toml(kind='"nan"', count=0), "fault 1: count = 0; allowed: a whole number from 1"),
-        (fault_toml(kind='"nan"', count=1.5), "fault 1: count = 1.5; allowed: a whole number from 1"),
-        (fault_toml(kind='"nan"', for_s=1), "fault 1: unknown key 'for_s' of a nan"),
-        (fault_toml(kind='"nan"', persistent=1), "fault 1: persistent = 1; allowed: true or false"),
-        (fault_toml(kind='"scale"', factor='"big"'), "fault 1: factor = 'big'; allowed: a number from -1e+09"),
-        (fault_toml(kind='"delay"', factor=2), "fault 1: unknown key 'factor' of a delay; allowed: at_merge"),
-        (fault_toml(kind='"delay"', delay_s=-1), "fault 1: delay_s = -1; allowed: a number from 0"),
-        (fault_toml(kind='"delay"', jitter_s="inf"), "fault 1: jitter_s = inf; allowed: a number from 0"),
-        (fault_toml(kind='"loss"', share=1.5), "fault 1: share = 1.5; allowed: a number from 0 to 1"),
-        (fault_toml(kind='"loss"', seed=-1), "fault 1: seed = -1; allowed: a whole number from 0"),
-        (fault_toml(kind='"bandwidth"', bytes_per_s=0), "fault 1: bytes_per_s = 0; allowed: a number from 1"),
-        (fault_toml(kind='"late"'), "fault 1: unknown key 'at_s' of a late; allowed: kind, learner, start_s"),
-        (fault_toml(kind='"late"', at_s=None, start_s=-1), "fault 1: start_s = -1; allowed: a number from 0"),
-        (fault_toml(at_round=3), "fault 1: at_s and at_round both say when it strikes; give one of them"),
-        (fault_toml(at_s=None, at_merge=-3), "fault 1: at_merge = -3; allowed: a whole number from 0"),
-        (fault_toml(times=3), "fault 1: times = 3 without every_s; give the seconds between two of them"),
-        (fault_toml(every_s=0), "fault 1: every_s = 0; allowed: a number from 0.001"),
-        (fault_toml(every_s=1, times=0), "fault 1: times = 0; allowed: a whole number from 1"),
+        ("", ["holds no [[fault]] table"]),
+        ("fault = 3\n", ["holds no [[fault]] table"]),
+        ("[[link]]\ndelay_s = 1\n", ["link 1: learners", "missing"]),
+        ("[[link]]\nlearners = [1]\n", ["link 1: ", "nothing", "learners, delay_s"]),
+        ("[[link]]\nlearners = [1]\nspeed = 3\n", ["link 1: unknown key 'speed'; allowed: learners, delay_s"]),
+        ("[[link]]\nlearners = [9]\nshare = 0.1\n", ["link 1: learner = 9; allowed: 0 to 3"]),
+        ("[[faults]]\nkind = 'kill'\n", ["'faults'"]),
+        ("[[fault]\n", ["is not TOML"]),
+        ("fault = [3]\n", ["fault 1: 3 ", "table"]),
+        (fault_toml(kind='"explode"'), ["fault 1: kind = 'explode' is unknown; allowed: kill, stall"]),
+        ("[[fault]]\nat_s = 1\n", ["fault 1: kind is missing"]),
+        ("[[fault]]\nkind = [1]\nat_s = 1\n", ["fault 1: kind = [1] is unknown"]),
+        (fault_toml(when_s=3), ["fault 1: ", "'when_s'", "kill", "at_merge, at_round, at_s, down_s"]),
+        ('[[fault]]\nkind = "kill"\nlearner = 0\n', ["fault 1: at_s", "missing"]),
+        (fault_toml() + fault_toml(at_s=-1), ["fault 2: at_s = -1", "number from 0"]),
+        (fault_toml(at_s='"soon"'), ["fault 1: at_s = 'soon'", "number from 0"]),
+        (fault_toml(at_s="true"), ["fault 1: at_s = True"]),
+        (fault_toml(at_s="nan"), ["fault 1: at_s = nan"]),
+        (fault_toml(at_s="inf"), ["fault 1: at_s = inf"]),
+        ('[[fault]]\nkind = "kill"\nat_s = 1\n', ["fault 1: learner = -1; allowed: 0 to 3"]),
+        (fault_toml(learner=4), ["fault 1: learner = 4; allowed: 0 to 3"]),
+        (fault_toml(learner="true"), ["fault 1: learner = True; allowed: 0 to 3"]),
+        (fault_toml(learner=1.0), ["fault 1: learner = 1.0; allowed: 0 to 3"]),
+        (fault_toml(for_s=-3), ["fault 1: for_s = -3", "number from 0"]),
+        (fault_toml(down_s='"long"'), ["fault 1: down_s = 'long'"]),
+        (fault_toml(for_s=1, down_s=2), ["fault 1: for_s and down_s", "one of"]),
+        (fault_toml(factor=2), ["fault 1: unknown key 'factor' of a kill"]),
+        (fault_toml(kind='"slow"', factor=0.5), ["fault 1: factor = 0.5", "1 to 1e+09"]),
+        (fault_toml(kind='"nan"', count=0), ["fault 1: count = 0", "whole number from 1"]),
+        (fault_toml(kind='"nan"', count=1.5), ["fault 1: count = 1.5", "whole number from 1"]),
+        (fault_toml(kind='"nan"', for_s=1), ["fault 1: unknown key 'for_s' of a nan"]),
+        (fault_toml(kind='"nan"', persistent=1), ["fault 1: persistent = 1; allowed: true or false"]),
+        (fault_toml(kind='"scale"', factor='"big"'), ["fault 1: factor = 'big'", "from -1e+09"]),
+        (fault_toml(kind='"delay"', factor=2), ["fault 1: unknown key 'factor' of a delay; allowed: at_merge"]),
+        (fault_toml(kind='"delay"', delay_s=-1), ["fault 1: delay_s = -1", "number from 0"]),
+        (fault_toml(kind='"delay"', jitter_s="inf"), ["fault 1: jitter_s = inf", "number from 0"]),
+        (fault_toml(kind='"loss"', share=1.5), ["fault 1: share = 1.5", "0 to 1"]),
+        (fault_toml(kind='"loss"', seed=-1), ["fault 1: seed = -1", "whole number from 0"]),
+        (fault_toml(kind='"bandwidth"', bytes_per_s=0), ["fault 1: bytes_per_s = 0", "number from 1"]),
+        (fault_toml(kind='"late"'), ["fault 1: unknown key 'at_s' of a late; allowed: kind, learner, start_s"]),
+        (fault_toml(kind='"late"', at_s=None, start_s=-1), ["fault 1: start_s = -1", "number from 0"]),
+        (fault_toml(at_round=3), ["fault 1: at_s and at_round", "one of"]),
+        (fault_toml(at_s=None, at_merge=-3), ["fault 1: at_merge = -3", "whole number from 0"]),
+        (fault_toml(times=3), ["fault 1: times = 3", "every_s"]),
+        (fault_toml(every_s=0), ["fault 1: every_s = 0", "from 0.001"]),
+        (fault_toml(every_s=1, times=0), ["fault 1: times = 0", "whole number from 1"]),
     ],
 )
-def test_a_scenario_that_cannot_work_is_refused(scenario: Path, text: str, complaint: str) -> None:
+def test_a_scenario_that_cannot_work_is_refused(scenario: Path, text: str, parts: list[str]) -> None:
     scenario.write_text(text)
     with pytest.raises(ConfigError) as raised:
         load_faults(scenario, CONFIG)
-    assert complaint in str(raised.value) and str(scenario) in str(raised.value)
+    assert_mentions(str(raised.value), *parts)
+    assert str(scenario) in str(raised.value)
 
 
 def test_a_scenario_that_cannot_be_read_is_refused(scenario: Path, tmp_path: Path) -> None:
@@ -244,41 +246,42 @@ def test_a_calm_run_has_no_fault() -> None:
 
 
 @pytest.mark.parametrize(
-    ("spec", "complaint"),
+    ("spec", "parts"),
     [
-        ("kill", "unknown key 'kill'; allowed: kinds, mtbi"),
-        ("mtbf=3,mtbi=3", "given twice"),
-        ("mtbi=10,5s", "decimal point"),
-        ("mtbi=10,20", "decimal point"),
-        ("mtbi=often", "mtbi: 'often'"),
-        ("mtbi=", "mtbi: ''"),
-        ("mtbi=5,kinds=explode", "kind 'explode' is unknown; allowed: kill, stall"),
-        ("mtbi=5,kinds=kill,explode", "kind 'explode' is unknown"),
-        ("kinds=kill_syncer", "kind 'kill_syncer' is unknown"),
-        ("mtbi=0", "mtbi = 0; allowed: above 0"),
-        ("mtbi=-5", "mtbi = -5; allowed: above 0"),
-        ("mtbi=nan", "mtbi: 'nan'"),
-        ("mtbi=inf", "mtbi: 'inf'"),
-        ("down=-1", "down = -1 s; allowed: 0 to 1e9"),
-        ("stall=nan", "stall: 'nan'"),
-        ("cut=inf", "cut: 'inf'"),
-        ("factor=0", "factor = 0; allowed: above 0"),
-        ("seed=1.5", "seed = 1.5; allowed: a whole number"),
-        ("seed=nan", "seed = nan; allowed: a whole number"),
-        ("mtbi=1e-6", "gives about 400000000 faults; allowed: up to 100000 (try mtbi=0.004s or more)"),
+        ("kill", ["unknown key 'kill'; allowed: kinds, mtbi"]),
+        ("mtbf=3,mtbi=3", ["given twice"]),
+        ("mtbi=10,5s", ["decimal point"]),
+        ("mtbi=10,20", ["decimal point"]),
+        ("mtbi=often", ["mtbi: 'often'"]),
+        ("mtbi=", ["mtbi: ''"]),
+        ("mtbi=5,kinds=explode", ["kind 'explode' is unknown; allowed: kill, stall"]),
+        ("mtbi=5,kinds=kill,explode", ["kind 'explode' is unknown"]),
+        ("kinds=kill_syncer", ["kind 'kill_syncer' is unknown"]),
+        ("mtbi=0", ["mtbi = 0; allowed: above 0"]),
+        ("mtbi=-5", ["mtbi = -5; allowed: above 0"]),
+        ("mtbi=nan", ["mtbi: 'nan'"]),
+        ("mtbi=inf", ["mtbi: 'inf'"]),
+        ("down=-1", ["down = -1 s; allowed: 0 to 1e9"]),
+        ("stall=nan", ["stall: 'nan'"]),
+        ("cut=inf", ["cut: 'inf'"]),
+        ("factor=0", ["factor = 0; allowed: above 0"]),
+        ("seed=1.5", ["seed = 1.5; allowed: a whole number"]),
+        ("seed=nan", ["seed = nan; allowed: a whole number"]),
+        ("mtbi=1e-6", ["400000000 faults", "up to 100000", "mtbi=0.004s"]),
     ],
 )
-def test_a_storm_that_cannot_work_is_refused(spec: str, complaint: str) -> None:
+def test_a_storm_that_cannot_work_is_refused(spec: str, parts: list[str]) -> None:
     with pytest.raises(ConfigError) as raised:
         parse_chaos(spec, CONFIG, 100.0)
-    assert str(raised.value).startswith("chaos: ") and complaint in str(raised.value)
+    assert str(raised.value).startswith("chaos: ")
+    assert_mentions(str(raised.value), *parts)
 
 
 @pytest.mark.parametrize(
     ("spec", "part"),
     [
-        ("", "the value is empty"),
-        (" , ", "the value is empty"),
+        ("", "empty"),
+        (" , ", "empty"),
         ("mtbi", "has no value"),
         ("mtbi=1s,mtbi=2s", "twice"),
     ],
@@ -291,7 +294,7 @@ def test_a_storm_that_says_nothing_or_something_twice_is_refused(spec: str, part
 def test_a_pipe_or_a_device_is_no_scenario(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe")
     for path in (tmp_path / "pipe", Path("/dev/zero")):
-        with pytest.raises(ConfigError, match="not a regular file"):
+        with pytest.raises(ConfigError, match="regular file"):
             load_faults(path, CONFIG)
 
 

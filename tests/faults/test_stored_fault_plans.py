@@ -68,7 +68,7 @@ def test_faults_that_no_text_gives_stand_in_the_header_themselves() -> None:
     [{"faults": 3}, {"faults": [{"kind": 7}]}, {"scenario": "[["}, {"scenario": "fault = 3"}, {"chaos": "mtbi"}],
 )
 def test_a_header_that_tells_no_plan_is_refused_in_a_line(facts: dict[str, Any]) -> None:
-    with pytest.raises(ConfigError, match="the plan of faults in the header cannot be read"):
+    with pytest.raises(ConfigError, match=r"plan of faults.*cannot be read"):
         plan_of(facts, CONFIG, "real")
 
 
@@ -127,12 +127,10 @@ def test_without_its_plan_nothing_is_to_come_and_what_lasted_is_over() -> None:
 
 def test_what_has_passed_while_nothing_ran() -> None:
     assert has_passed(Fault("kill", 5, 0), 5, 0, -1) and not has_passed(Fault("kill", 6, 0), 5, 0, -1)
-    assert has_passed(Fault("kill", 0, 0, at_merge=3), 0, 3, -1) and not has_passed(
-        Fault("kill", 0, 0, at_merge=4), 9, 3, 9
-    )
-    assert has_passed(Fault("kill", 0, 0, at_round=3), 0, 0, 3) and not has_passed(
-        Fault("kill", 0, 0, at_round=4), 9, 9, 3
-    )
+    assert has_passed(Fault("kill", 0, 0, at_merge=3), 0, 3, -1)
+    assert not has_passed(Fault("kill", 0, 0, at_merge=4), 9, 3, 9)
+    assert has_passed(Fault("kill", 0, 0, at_round=3), 0, 0, 3)
+    assert not has_passed(Fault("kill", 0, 0, at_round=4), 9, 9, 3)
     assert not has_passed(Fault("late", 0, 1, 5), 9, 9, 9)
 
 

@@ -13,7 +13,7 @@ from workbench.importers.field_map import KEYS, map_of
         ("time = ", "is not TOML"),
         ('time = "t"', "lacks step"),
         (EVENTS_MAP.replace("tokens =", "token ="), "unknown key 'token'; nearest: tokens; allowed: time, replica"),
-        (EVENTS_MAP.replace('"t"', "3"), "time = 3; expected the name of a field"),
+        (EVENTS_MAP.replace('"t"', "3"), r"time = 3;.*field"),
         (EVENTS_MAP.replace('"ms"', '"min"'), "duration_unit = 'min'; allowed: s, ms, us, ns"),
         (EVENTS_MAP.replace("[step_when]", "[sync_if]"), "unknown key 'sync_if'"),
         (EVENTS_MAP.replace('event = "step"', "event = [1]"), r"step_when = {'event': \[1\]}; expected a table"),

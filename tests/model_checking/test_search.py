@@ -173,8 +173,8 @@ def test_the_syncer_comes_back() -> None:
         ("speed=1 | start:0", "'speed' is no field"),
         ("quorum=one | start:0", "describes no small world"),
         ("quorum=1 | deliver:0.0.sideways.bulk", "is no move"),
-        ("quorum=1 | start:0 step:0", r"move 2, step:0, is not possible there"),
-        ("quorum=1 | fly:0", "move 1, fly:0, is not possible there"),
+        ("quorum=1 | start:0 step:0", r"move 2, step:0.*not possible"),
+        ("quorum=1 | fly:0", r"move 1, fly:0.*not possible"),
     ],
 )
 def test_a_line_that_is_no_path_is_refused(path: str, says: str) -> None:

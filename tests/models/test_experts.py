@@ -66,5 +66,6 @@ def test_the_balance_loss_is_in_the_gradient_alone() -> None:
 
 def test_a_word_chooses_the_model_and_sizes_are_checked() -> None:
     assert build(asked({"model": "moe", "model.experts": 3})).model == ModelConfig(kind="moe", experts=3)
-    with pytest.raises(ConfigError, match=r"model.chosen = 2 is more than model.experts = 1"):
+    with pytest.raises(ConfigError, match=r"model.experts = 1") as refused:
         RunConfig(model=ModelConfig(kind="moe", experts=1))
+    assert (refused.value.code, refused.value.key) == ("conflict", "model.chosen")

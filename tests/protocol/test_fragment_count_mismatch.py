@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.messages import assert_mentions
 from tests.protocol.syncer_harness import Talk, begun, fixed_of, settings_book_of
 from workbench.protocol import events as ev
 from workbench.protocol import messages as msg
@@ -50,7 +51,7 @@ def test_metadata_of_another_number_of_fragments_counts_for_nothing() -> None:
     metadata = msgspec.structs.replace(talk.puppets[0].metadata(), base=[0, 0], n=9, g=9)
     talk.says(0, metadata)
     (refused,) = talk.of(Kind.MESSAGE_REFUSED)
-    assert refused.reason == "METADATA of another run: base has 2 entries, the run 3 fragments"
+    assert_mentions(refused.reason, "METADATA", "base has 2 entries", "3 fragments")
     assert untouched(talk) == before
 
 

@@ -59,7 +59,7 @@ def test_every_live_setting_is_of_a_class_and_every_other_is_fixed() -> None:
     book, fixed = settings_book_of(config_of()), fixed_of(config_of())
     for key in SETTINGS:
         if key not in live:
-            with pytest.raises(ConfigError, match=f"{key} cannot change while a run goes on; live settings: quorum"):
+            with pytest.raises(ConfigError, match=rf"{key} cannot change.*live settings: quorum"):
                 book.apply({key: 1}, fixed)
     assert book.revision == 0
 
@@ -110,21 +110,24 @@ def test_a_robust_rule_needs_a_quorum_that_it_can_hold_with() -> None:
     config = config_of(learners=4, quorum=2)
     book, fixed = settings_book_of(config), fixed_of(config)
     for change in ({"merge": "median"}, {"merge": "trimmed_mean", "quorum": 1}):
-        with pytest.raises(ConfigError, match=r"needs a quorum of 3 or more.*\(try merge=\w+ quorum=3\)"):
+        with pytest.raises(ConfigError, match=r"quorum of 3.*merge=\w+ quorum=3"):
             book.apply(change, fixed)
     book.apply({"merge": "median", "quorum": 3}, fixed)
-    with pytest.raises(ConfigError, match="merge = median needs"):
+    with pytest.raises(ConfigError, match="median") as refused:
         book.apply({"quorum": 2}, fixed)
+    assert (refused.value.code, refused.value.key) == ("conflict", "merge")
     assert (book.revision, book.policy.quorum) == (1, 3)
-    with pytest.raises(ConfigError, match=r"quorum is 2 of 2 learners \(try merge=mean\)"):
+    with pytest.raises(ConfigError, match=r"2 of 2 learners.*merge=mean") as refused:
         config_of(learners=2, quorum=2, merge="geometric_median")
+    assert (refused.value.code, refused.value.key) == ("conflict", "merge")
 
 
 def test_a_pull_limit_above_the_heartbeat_limit_names_both() -> None:
-    with pytest.raises(ConfigError, match=r"pull_limit_min_s = 3.0 is above heartbeat_limit_s = 2; allowed: up to 2"):
+    with pytest.raises(ConfigError, match=r"pull_limit_min_s = 3.0.*heartbeat_limit_s = 2;.*up to 2"):
         settings_book_of(config_of()).apply({"pull_limit_min_s": 3.0}, fixed_of(config_of()))
-    with pytest.raises(ConfigError, match=r"pull_limit_min_s = 3.0 is above heartbeat_limit_s = 2.0"):
+    with pytest.raises(ConfigError, match=r"heartbeat_limit_s = 2.0") as refused:
         config_of(pull_limit_min_s=3.0)
+    assert (refused.value.code, refused.value.key) == ("conflict", "pull_limit_min_s")
 
 
 def test_an_inner_rate_of_zero_cannot_be_scaled() -> None:

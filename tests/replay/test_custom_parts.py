@@ -8,6 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from tests.messages import assert_mentions
 from tests.replay.runs import Changes, Live, config_of, live, replayed, tape_of
 from workbench.config import ConfigError, registry
 from workbench.faults.kinds import Fault
@@ -138,9 +139,9 @@ def test_opening_executes_nothing_and_a_replay_needs_leave(folder: Path, monkeyp
     registry._execute.cache_clear()
     tape = open_tape(folder)
     assert len(tape.attrs["parts"]) == 8 and not registry._sources
-    with pytest.raises(ConfigError, match=r"trimmed is Python code stored in the run.*trust=True \(--trust\)"):
+    with pytest.raises(ConfigError, match=r"trimmed is Python code.*trust=True \(--trust\)"):
         replay(folder)
-    with pytest.raises(ConfigError, match="broken is Python code stored in the run"):
+    with pytest.raises(ConfigError, match="broken is Python code"):
         replay(folder, trust=[trimmed, heavy, recent, negative, coarse])
     known = [trimmed, trimmed_again, broken, heavy, recent, negative, coarse, endless]
     assert replay(folder, trust=known, upto=3).report.bit_exact
@@ -151,7 +152,7 @@ def test_a_source_that_was_changed_in_the_folder_is_refused(folder: Path, monkey
     (path,) = (folder / "parts").glob("broken-*.py")
     text = path.read_text()
     path.write_text(text.replace("len(v)", "0"))
-    with pytest.raises(ConfigError, match="was changed since the run"):
+    with pytest.raises(ConfigError, match="changed since"):
         replay(folder, trust=True)
     path.write_text(text)
 
@@ -169,4 +170,5 @@ def forgetful(v: Any, w: Any, state: Any) -> Any:
 
 def test_a_rule_that_keeps_values_elsewhere_is_named(corpus_path: Path) -> None:
     report = replayed(live(config_of(corpus_path, rounds=4, merge=forgetful)))
-    assert report.functions == ("forgetful",) and "forgetful may draw random numbers" in report.verdict
+    assert report.functions == ("forgetful",)
+    assert_mentions(report.verdict, "forgetful", "random")

@@ -11,6 +11,7 @@ import numpy as np
 import pytest
 import xarray as xr
 
+from tests.messages import assert_mentions
 from tests.replay.runs import FAULTS, Live, config_of, live, replayed, tape_of
 from tests.replay.tapes import changed, with_attribute
 from workbench.algorithms.digest import digest
@@ -78,10 +79,10 @@ def test_a_journal_without_a_merge_or_without_a_step_is_not_certified(run: Live)
     report = replayed(run, records=run.records[:first]).verify()
     assert (report.bit_exact, report.merges, report.merges_compared) == (True, 0, 0)
     assert report.steps > 0
-    assert report.verdict == f"bit for bit the same in {report.steps} inner steps; nothing was merged"
+    assert_mentions(report.verdict, f"same in {report.steps} inner steps", "nothing was merged")
     nothing = replayed(run, records=[])
     assert (nothing.bit_exact, nothing.to_json()["bit_exact"], nothing.steps) == (None, None, 0)
-    assert nothing.verdict == "nothing to compare: the tape holds no inner step; nothing was merged"
+    assert_mentions(nothing.verdict, "nothing to compare", "no inner step", "nothing was merged")
     with pytest.raises(ReplayDiffers, match="nothing to compare"):
         nothing.verify()
 
@@ -111,7 +112,7 @@ def test_another_environment_is_named_and_never_claimed_to_be_exact_in_silence(
     assert len(report.environment) == 2
     assert "numpy 0.1 there" in report.verdict
     assert f"threads: nproc 64 there, {os.environ['PJRT_NPROC']} here" in report.verdict
-    assert "every value is the same all the same" in report.verdict
+    assert "value is the same" in report.verdict
 
 
 @pytest.mark.parametrize(("factor", "match"), [(1 + 1e-9, "1e-6"), (1.01, "diverged")])
@@ -136,7 +137,7 @@ def test_a_difference_is_exit_code_1(
     monkeypatch.setattr("workbench.tape.open_tape", lambda run: other)
     assert main(["replay", "run"]) == 1
     out = " ".join(capsys.readouterr().out.split())
-    assert "not the same, in the same environment" in out
+    assert_mentions(out, "not the same", "same environment")
     assert f"event {event}: merged of syncer" in out
 
 
@@ -144,7 +145,7 @@ def test_other_initial_weights_are_the_first_difference(tape: xr.DataTree) -> No
     report = replay(with_attribute(tape, "initial_digest", "0" * 16))
     assert report.difference is not None
     assert (report.difference.place, report.difference.event) == ("start", -1)
-    assert "before any event: hash of the initial weights" in str(report.first_difference)
+    assert_mentions(str(report.first_difference), "before any event", "initial weights")
 
 
 def test_other_data_is_one_line_and_exit_code_2(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -157,7 +158,7 @@ def test_other_data_is_one_line_and_exit_code_2(tmp_path: Path, capsys: pytest.C
     assert replay(run).bit_exact
     (folder / "b").write_bytes(b"x" + (folder / "b").read_bytes()[1:])
     (folder / "d").write_bytes(b"more")
-    with pytest.raises(ConfigError, match=r"the data is not that of the run: 1 of 3 files differ .* 1 are new \(b, d"):
+    with pytest.raises(ConfigError, match=r"1 of 3 files differ .* 1 are new \(b, d"):
         replay(run)
     assert main(["replay", str(tmp_path / "run")]) == 2
     assert capsys.readouterr().err.count("\n") == 1

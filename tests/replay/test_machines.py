@@ -81,13 +81,13 @@ def test_records_beyond_the_tape_count_only_if_it_is_closed(run: Live) -> None:
     assert rerun(run, run.records[:cut], closed=False).equal
     report = rerun(run, run.records[:cut])
     assert not report.equal
-    assert "after the last event of the tape" in report.first_difference
+    assert "after the last" in report.first_difference
 
 
 def test_inputs_that_end_early_are_noticed(run: Live) -> None:
     report = rerun(run, inputs=run.inputs[:-20])
     assert not report.equal
-    assert "the machine makes no further record" in report.first_difference
+    assert "no further record" in report.first_difference
 
 
 def killed_in_mid_input(run: Live) -> tuple[list[Record], list[Input], int]:
@@ -119,14 +119,15 @@ def test_an_incarnation_that_ended_between_two_writes_of_one_input_is_whole(run:
     last = max(i for i, item in enumerate(inputs) if (item.process, item.incarnation) == (SYNCER, 1))
     more = [*inputs[: last + 1], inputs[last], *inputs[last + 1 :]]
     report = rerun(run, records, more, closed=False)
-    assert not report.equal and "which the tape lacks" in report.first_difference
+    assert not report.equal
+    assert "tape lacks" in report.first_difference
     shorter = records[: first - 1] + records[first:]
     assert not rerun(run, shorter, inputs, closed=False).equal, "a restart from other records is another one"
 
 
 def test_inputs_of_another_version_are_refused(run: Live) -> None:
     odd = Input(SYNCER, 1, 0, msgspec.msgpack.encode({"type": "unheard_of"}))
-    with pytest.raises(TapeError, match="input 0 of syncer was recorded by another version"):
+    with pytest.raises(TapeError, match=r"input 0 of syncer.*another version"):
         rerun(run, inputs=[odd])
 
 

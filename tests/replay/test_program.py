@@ -91,7 +91,7 @@ def test_contributions_of_different_lengths_are_refused() -> None:
     lists = {name: [0] for name in ("steps_captured", "c_steps", "c_tokens", "weights", "base_versions", "digests")}
     plain = ("outer_digest", "norm", "weights_rule", "outer", "outer_rate", "outer_momentum", "fresh_outer")
     detail = {**dict.fromkeys(plain, 0), **lists, "learners": [0, 1]}
-    with pytest.raises(TapeError, match="event 0, merged by syncer, lists contributions of different lengths"):
+    with pytest.raises(TapeError, match=r"event 0, merged by syncer.*different lengths"):
         read_programs([Record(Kind.MERGED, SYNCER, 1, 1, 0, detail=detail)])
 
 

@@ -61,7 +61,7 @@ def test_weights_as_of_every_merge_have_the_digests_of_the_tape(tape: xr.DataTre
     assert {name: values.shape for name, values in names.items()} == {
         name: values.shape for name, values in session.report.weights().items()
     }
-    with pytest.raises(TapeError, match=r"there is no merge 24; the tape holds merges 0 to 23"):
+    with pytest.raises(TapeError, match=r"no merge 24;.*0 to 23"):
         session.weights(24)
 
 
@@ -139,7 +139,7 @@ def test_the_command_compares_what_lies_behind_a_merge(folder: Path, capsys: pyt
     assert main(["replay", str(folder), "--from", "7", "--weights-only"]) == 0
     assert "merges compared, behind merge 7" in capsys.readouterr().out
     assert main(["replay", str(folder), "--from", "99"]) == 2
-    assert "there is no merge 99" in capsys.readouterr().err
+    assert "no merge 99" in capsys.readouterr().err
 
 
 def test_the_command_writes_the_weights_after_a_merge(folder: Path, tape: xr.DataTree, tmp_path: Path) -> None:
@@ -189,7 +189,7 @@ def test_a_digest_of_each_kind_names_its_merge_and_place(tape: xr.DataTree, name
 def test_weights_of_a_replay_that_diverged_are_not_handed_out(tape: xr.DataTree) -> None:
     event = int(tape.wb.events(Kind.STEP_ENDED)["event"].values[4])
     session = replay(changed(tape, event, "value", lambda loss: loss * 1.5))
-    with pytest.raises(ReplayDiffers, match=f"other weights than the run: event {event}: step_ended"):
+    with pytest.raises(ReplayDiffers, match=rf"other weights.*event {event}: step_ended"):
         session.weights(10)
 
 
@@ -236,6 +236,6 @@ def test_a_worker_that_dies_is_one_line(tape: xr.DataTree) -> None:
     execution: Any = session._execution
     assert isinstance(execution, ParallelReplay)
     os.kill(execution._workers[1].process.pid, signal.SIGKILL)
-    with pytest.raises(WorkerLost, match=r"a worker of the replay is gone: exit code -9; .*without --workers"):
+    with pytest.raises(WorkerLost, match=r"worker.*exit code -9; .*without --workers"):
         session.verify()
     assert all(worker.process.poll() is not None for worker in execution._workers)

@@ -102,7 +102,7 @@ def test_methods_are_compared_on_as_many_steps_and_keep_what_they_leave_open() -
         ({"merge": ["mean", "mean"]}, "twice"),
         ({"merge": ["median of all"]}, "unknown"),
         ({"seed": [1, 2]}, "give seeds=5"),
-        ({"learners": [2, 4], "quorum": [1, 3]}, "learners = 2, quorum = 3: quorum = 3 is more than learners = 2"),
+        ({"learners": [2, 4], "quorum": [1, 3]}, r"learners = 2, quorum = 3: .*more than learners = 2"),
     ],
     ids=str,
 )

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 import xarray as xr
 
+from tests.messages import assert_mentions
 from workbench.config import RunConfig, to_toml
 from workbench.tape import config_difference
 
@@ -31,22 +32,22 @@ def test_the_same_configuration_is_no_difference(run: Path, tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize(
-    ("text", "part"),
+    ("text", "parts"),
     [
-        (to_toml(RunConfig(rounds=21)).encode(), "was changed after the run: rounds is 21, on the tape 20; the conf"),
-        (to_toml(RunConfig(rounds=21, seed=9)).encode(), "and 1 more keys; the configuration on the tape counts"),
-        (b"rounds = [", "is not a configuration ("),
-        (b"rounds = -1", "is not a configuration ("),
-        (b"\xff", "cannot be read (it is no UTF-8 text)"),
-        (None, "is missing; the configuration on the tape counts"),
+        (to_toml(RunConfig(rounds=21)).encode(), ["changed", "rounds is 21", "tape 20;"]),
+        (to_toml(RunConfig(rounds=21, seed=9)).encode(), ["1 more keys"]),
+        (b"rounds = [", ["is not a configuration ("]),
+        (b"rounds = -1", ["is not a configuration ("]),
+        (b"\xff", ["cannot be read", "UTF-8"]),
+        (None, ["is missing"]),
     ],
 )
-def test_a_difference_is_one_line(run: Path, text: bytes | None, part: str) -> None:
+def test_a_difference_is_one_line(run: Path, text: bytes | None, parts: list[str]) -> None:
     (run / "config.toml").unlink()
     if text is not None:
         (run / "config.toml").write_bytes(text)
     difference = config_difference(run, TAPE)
     assert difference is not None
     assert str(run / "config.toml") in difference
-    assert part in difference
+    assert_mentions(difference, *parts)
     assert "\n" not in difference

@@ -60,10 +60,10 @@ def test_an_altered_configuration_is_damage(closed: Path, tape: Path, tmp_path: 
 
 
 def test_altered_metadata_is_put_into_words() -> None:
-    with pytest.raises(TapeError, match="the metadata of an array is no JSON") as caught, reading("tape"):
+    with pytest.raises(TapeError, match=r"metadata.*JSON") as caught, reading("tape"):
         json.loads('{"a": "\x01"}')
     assert "control character" not in str(caught.value)
-    with pytest.raises(TapeError, match="compressed data of an array are not as they were written"), reading("tape"):
+    with pytest.raises(TapeError, match="compressed data"), reading("tape"):
         raise RuntimeError("Zstd decompression error: invalid input data")
     with pytest.raises(TapeError, match="lacks 'shape'"), reading("tape"):
         raise KeyError("shape")

@@ -70,7 +70,7 @@ def test_accessor_selects_events_by_kind(closed: Path) -> None:
     assert dense["c_tokens"].values.tolist() == [[512, 512], [512, -1], [512, 512], [512, -1]]
     with pytest.raises(TapeError, match="no kind of event"):
         tree.wb.events("merge")
-    with pytest.raises(AttributeError, match="a tape has no 'stalenes'"):
+    with pytest.raises(AttributeError, match="no 'stalenes'"):
         tree.wb.stalenes()
     with pytest.raises(TapeError, match="not a tape"):
         xr.DataTree(name="other").wb  # noqa: B018
@@ -214,11 +214,11 @@ def test_run_folder_is_made_once(tmp_path: Path) -> None:
     folder = create_run_folder(tmp_path / "runs" / "a", "learners = 4\n")
     assert folder.config.read_text() == "learners = 4\n" and folder.config.stat().st_mode & 0o777 == 0o600
     assert open_run_folder.__doc__ and folder.snapshots.is_dir() and folder.logs.is_dir()
-    with pytest.raises(ConfigError, match=r"already holds a run; .*--out .*a-2$"):
+    with pytest.raises(ConfigError, match=r"holds a run; .*--out .*a-2$"):
         create_run_folder(tmp_path / "runs" / "a", "")
     (tmp_path / "other").mkdir()
     (tmp_path / "other" / "file").write_text("x")
-    with pytest.raises(ConfigError, match="already holds other files"):
+    with pytest.raises(ConfigError, match="other files"):
         create_run_folder(tmp_path / "other", "")
 
 

@@ -53,9 +53,8 @@ def test_rows_of_a_small_run(tmp_path: Path) -> None:
     assert contributions["fate"].values.tolist() == [MERGED, MERGED, MERGED, DROPPED, MERGED, MERGED]
     assert tree.wb.reasons(contributions)[3] == "late"
     assert tree["merges"].dataset["included"].values.tolist() == [[1, 1], [1, 0], [1, 1]]
-    assert (tree["merges"].dataset["commit_ns"].values > 0).all() and (
-        tree["merges"].dataset["send_ns"].values > 0
-    ).all()
+    assert (tree["merges"].dataset["commit_ns"].values > 0).all()
+    assert (tree["merges"].dataset["send_ns"].values > 0).all()
     incarnations = tree["incarnations"].dataset
     assert incarnations["process"].values.tolist()[:3] == [0, 3, 1]
     assert incarnations["pid"].values[1] == 100 and incarnations["why_ended"].values[1] == "exit"

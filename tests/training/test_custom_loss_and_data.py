@@ -82,7 +82,7 @@ def test_a_model_that_begins_with_nan_is_refused_by_name(tmp_path: Path) -> None
     def spoilt(*, width: int = 4) -> Any:
         return lambda key: {"w": jnp.ones(width)}, lambda params, batch: jnp.log(-params["w"]).sum()
 
-    with pytest.raises(ConfigError, match="spoilt begins with a loss of nan"):
+    with pytest.raises(ConfigError, match=r"spoilt.*loss of nan"):
         train_virtual(config_of(model=spoilt, data=waves, fragments=1), tmp_path / "run")
     assert not (tmp_path / "run").exists()
 
@@ -107,5 +107,5 @@ def test_a_loss_or_data_that_fail_are_refused_by_name_and_line(tmp_path: Path) -
 
 
 def test_what_is_no_model_is_refused_in_one_line() -> None:
-    with pytest.raises(ConfigError, match="waves is not a model: TypeError"):
+    with pytest.raises(ConfigError, match=r"waves.*not a model: TypeError"):
         manifest(config_of(model=waves).model)

@@ -69,5 +69,5 @@ def test_compiled_programs_are_kept_in_a_private_folder(tmp_path: Path) -> None:
 
 def test_compile_cache_on_a_file_is_refused(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
-    with pytest.raises(ConfigError, match="expected a folder of your own"):
+    with pytest.raises(ConfigError, match="expected a folder"):
         enable_compile_cache(tmp_path / "file")

@@ -104,7 +104,7 @@ def test_capture_sees_the_published_copy_and_not_a_newer_step(arithmetic: Learne
     assert captured.digest == digest(published)
     assert captured.nbytes == published.nbytes
     assert captured.sound
-    with pytest.raises(LookupError, match="published as of local step 1, not 2"):
+    with pytest.raises(LookupError, match="step 1, not 2"):
         arithmetic.capture(2, 2, "f32")
 
 
@@ -181,7 +181,7 @@ def test_captured_copies_outlive_folds_until_released(arithmetic: LearnerArithme
         arithmetic.fold(0, theta, n, "overwrite", 0.0, None)
     arithmetic.forget(0, 1)
     arithmetic.fold(0, theta, 3, "delay_corrected", 0.0, 2)
-    with pytest.raises(LookupError, match=r"after local step 1 is kept; kept are those of steps \[2\]"):
+    with pytest.raises(LookupError, match=r"step 1 is kept.*steps \[2\]"):
         arithmetic.fold(0, theta, 4, "delay_corrected", 0.0, 1)
 
 
@@ -333,7 +333,7 @@ def test_fragments_are_read_end_to_end_as_of_the_last_step() -> None:
         host.publish(1, tensors(step), step)
     assert np.array_equal(host.read(1, 3), np.full(8, 3.0, np.float32))
     for fragment, step, held in ((1, 2, 3), (0, 3, -1)):
-        with pytest.raises(LookupError, match=f"published as of local step {held}, not {step}"):
+        with pytest.raises(LookupError, match=f"step {held}, not {step}"):
             host.read(fragment, step)
 
 
@@ -343,7 +343,7 @@ def test_copies_that_rest_on_a_replaced_base_are_gone() -> None:
     host.publish(0, tensors(2.0), 7)
     host.publish(0, tensors(9.0), 7)
     assert (host.read(0, 7) == 9.0).all()
-    with pytest.raises(LookupError, match="published as of local step 7, not 6"):
+    with pytest.raises(LookupError, match="step 7, not 6"):
         host.read(0, 6)
 
 

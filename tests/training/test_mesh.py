@@ -74,11 +74,12 @@ def test_one_and_four_devices_agree_and_a_run_on_a_mesh_replays_bit_for_bit(tmp_
 @pytest.mark.parametrize(
     ("mesh", "line"),
     [
-        ("data=3", "data=3 does not divide inner.batch = 8; try --mesh data=1$"),
-        ("data=2,model=8", "model=8 does not divide model.heads = 4, .*; try --mesh data=2,model=2$"),
-        ("rows=2", "is not a mesh; allowed: .* as in data=4 or data=2,model=2"),
+        ("data=3", r"data=3 .*inner.batch = 8.*--mesh data=1$"),
+        ("data=2,model=8", r"model=8 .*model.heads = 4.*--mesh data=2,model=2$"),
+        ("rows=2", r"not a mesh.*data=4 or data=2,model=2"),
     ],
 )
 def test_a_mesh_that_divides_nothing_is_refused_with_one_that_does(mesh: str, line: str) -> None:
-    with pytest.raises(ConfigError, match=line):
+    with pytest.raises(ConfigError, match=line) as refused:
         RunConfig().set({"inner.mesh": mesh})
+    assert refused.value.key == "inner.mesh"

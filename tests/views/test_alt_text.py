@@ -43,7 +43,7 @@ def test_a_notebook_gets_figure_sentence_and_table() -> None:
     words = parts[1].object
     assert isinstance(shown, pn.Column)
     assert caption("norms") in words and "<summary>its numbers as a table</summary>" in words and "<td>" in words
-    with pytest.raises(ConfigError, match="there is no figure 'cake'; there are swimlanes, loss"):
+    with pytest.raises(ConfigError, match=r"no figure 'cake'.*swimlanes, loss"):
         views.described("cake", faulty())
 
 

@@ -179,9 +179,8 @@ def test_swimlanes_show_steps_stops_faults_and_what_came_late() -> None:
 
 def test_a_part_of_a_long_run_has_boxes_again_and_arrows() -> None:
     whole, part = views.swimlanes(long()), views.swimlanes(faulty(), start_s=1.0, end_s=3.0)
-    assert whole.traverse(lambda element: element, [hv.Image]) and not part.traverse(
-        lambda element: element, [hv.Image]
-    )
+    assert whole.traverse(lambda element: element, [hv.Image])
+    assert not part.traverse(lambda element: element, [hv.Image])
     assert {"contribution", "update"} <= {
         element.label for element in part.traverse(lambda layer: layer, [hv.Segments])
     }

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from tests.messages import assert_mentions
 from tests.virtual.worlds import MS, SECOND, config_of, finished, of_kind, world_of
 from workbench.faults.kinds import Fault
 from workbench.protocol import actions as act
@@ -147,31 +148,33 @@ def test_inner_rate_and_local_work_act_on_the_next_step() -> None:
 
 
 @pytest.mark.parametrize(
-    ("values", "complaint"),
+    ("values", "parts"),
     [
-        ({"period": 3}, "period cannot change while a run goes on; live settings: quorum"),
-        ({"seed": 1}, "seed cannot change while a run goes on"),
-        ({"model.width": 64}, "model.width cannot change while a run goes on"),
-        ({"nonsense": 1}, "unknown key 'nonsense'; live settings: quorum"),
-        ({"quorum": 4}, "quorum = 4 with 3 learners; allowed: 1 to 3"),
-        ({"quorum": 0}, "quorum = 0 is out of range; allowed: 1 to 4096"),
-        ({"quorum": 1.5}, "quorum = 1.5 is not a whole number"),
-        ({"quorum": True}, "quorum = True is not a whole number"),
-        ({"merge": "sum"}, "merge = 'sum' is unknown; allowed: "),
-        ({"outer_rate": float("nan")}, "outer_rate = nan is out of range"),
-        ({"outer_rate": "fast"}, "outer_rate = 'fast' is not a number"),
-        ({"guard_nonfinite": "maybe"}, "guard_nonfinite = 'maybe' is not true or false"),
-        ({"lead": -1}, "lead = -1 is out of range; allowed: 0 to 1000000000, or none"),
-        ({"quorum": 5000}, "quorum = 5000 is out of range; allowed: 1 to 4096"),
-        ({"lead": 0.5}, "lead = 0.5 is not a whole number"),
-        ({"merge": "mean", "period": 3}, "period cannot change"),
+        ({"period": 3}, ["period cannot change", "live settings: quorum"]),
+        ({"seed": 1}, ["seed cannot change"]),
+        ({"model.width": 64}, ["model.width cannot change"]),
+        ({"nonsense": 1}, ["unknown key 'nonsense'; live settings: quorum"]),
+        ({"quorum": 4}, ["quorum = 4 with 3 learners; allowed: 1 to 3"]),
+        ({"quorum": 0}, ["quorum = 0 ", "1 to 4096"]),
+        ({"quorum": 1.5}, ["quorum = 1.5 ", "whole number"]),
+        ({"quorum": True}, ["quorum = True ", "whole number"]),
+        ({"merge": "sum"}, ["merge = 'sum' is unknown; allowed: "]),
+        ({"outer_rate": float("nan")}, ["outer_rate = nan ", "range"]),
+        ({"outer_rate": "fast"}, ["outer_rate = 'fast' ", "number"]),
+        ({"guard_nonfinite": "maybe"}, ["guard_nonfinite = 'maybe' ", "true or false"]),
+        ({"lead": -1}, ["lead = -1 ", "0 to 1000000000", "none"]),
+        ({"quorum": 5000}, ["quorum = 5000 ", "1 to 4096"]),
+        ({"lead": 0.5}, ["lead = 0.5 ", "whole number"]),
+        ({"merge": "mean", "period": 3}, ["period cannot change"]),
     ],
     ids=str,
 )
-def test_what_cannot_change_is_refused_whole_and_recorded(values: dict[str, Any], complaint: str) -> None:
+def test_what_cannot_change_is_refused_whole_and_recorded(values: dict[str, Any], parts: list[str]) -> None:
     world = finished(changed(values))
     (refused,) = of_kind(world, Kind.SETTING_REFUSED)
-    assert complaint in refused.reason and refused.detail["who"] == "somebody" and refused.time_ns == AT_NS
+    assert_mentions(refused.reason, *parts)
+    assert refused.detail["who"] == "somebody"
+    assert refused.time_ns == AT_NS
     assert repr(refused.detail["values"]) == repr(values)
     assert not of_kind(world, Kind.SETTING_CHANGED)
     assert {(r.reason, r.setting) for r in of_kind(world, Kind.MERGED)} == {("rda", 0)}

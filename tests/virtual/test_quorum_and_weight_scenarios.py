@@ -73,10 +73,12 @@ def test_survivors_do_not_sit_out_a_time_out(kind: str) -> None:
 
 
 def test_time_outs_that_cannot_work_together_are_refused_by_name() -> None:
-    with pytest.raises(ConfigError, match=r"pull_limit_min_s = 3.0 is above heartbeat_limit_s = 2.0"):
+    with pytest.raises(ConfigError, match=r"3.0.*heartbeat_limit_s = 2.0") as refused:
         config_of(pull_limit_min_s=3.0, heartbeat_limit_s=2.0)
-    with pytest.raises(ConfigError, match=r"heartbeat_limit_s = 0.6 is less than two heartbeats \(heartbeat_s = 0.5\)"):
+    assert (refused.value.code, refused.value.key) == ("conflict", "pull_limit_min_s")
+    with pytest.raises(ConfigError, match=r"0.6.*heartbeat_s = 0.5") as refused:
         config_of(heartbeat_limit_s=0.6)
+    assert (refused.value.code, refused.value.key) == ("conflict", "heartbeat_limit_s")
     assert config_of(pull_limit_min_s=1.0, heartbeat_limit_s=2.0, heartbeat_s=0.4).pull_limit_min_s == 1.0
 
 

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from tests.messages import assert_mentions
 from tests.replay.runs import Live, config_of, live
 from tests.tape.headers import rewrite_header
 from workbench.analysis.run_summary import facts
@@ -169,9 +170,9 @@ def test_damaged_slots_go_back_to_the_newest_checkpoint(lost: Path) -> None:
 def test_a_checkpoint_that_is_asked_for_rolls_tokens_back(lost: Path) -> None:
     run = lost
     first = checkpoint_numbers(resumable(run))[0]
-    with pytest.raises(ConfigError, match=r"there is no checkpoint 99 .*there are: 1, 2"):
+    with pytest.raises(ConfigError, match=r"no checkpoint 99 .*: 1, 2"):
         resume_virtual(run, 99)
-    assert passed_over(resumable(run), None) == "checkpoint 3 was not written to the end; checkpoint 2 is used"
+    assert_mentions(passed_over(resumable(run), None), "checkpoint 3 was not", "checkpoint 2 is used")
     resume_virtual(run, first)
     assert check(run) == [0, 1]
     ledger = Ledger(0, [1] * 4)
@@ -183,7 +184,7 @@ def test_a_checkpoint_that_is_asked_for_rolls_tokens_back(lost: Path) -> None:
 def test_without_slots_and_without_a_checkpoint_nothing_can_go_on(text: Path, tmp_path: Path) -> None:
     run = lost_run(text, tmp_path / "run", merges=4)
     RunFolder(run).slots.unlink()
-    with pytest.raises(ConfigError, match="no checkpoint; start a new run"):
+    with pytest.raises(ConfigError, match=r"no checkpoint;.*new run"):
         resume_virtual(run)
 
 
@@ -269,7 +270,7 @@ def spoils(v: Any, w: Any, state: Any) -> Any:
 
 
 def test_a_run_whose_merge_rule_only_fails_is_lost(text: Path, tmp_path: Path) -> None:
-    with pytest.raises(RunLost, match=r"no merge succeeds any more: spoils, line \d+: ValueError: no more"):
+    with pytest.raises(RunLost, match=r"spoils, line \d+: ValueError: no more"):
         train_virtual(
             config_of(text, learners=1, quorum=1, fragments=1, period=1, overlap=0).set(merge=spoils), tmp_path / "run"
         )

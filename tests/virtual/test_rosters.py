@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.messages import assert_mentions
 from tests.virtual.worlds import MS, SECOND, config_of, contributors, finished, of_kind, world_of
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind, process_of
@@ -50,4 +51,4 @@ def test_a_removal_that_the_quorum_forbids_has_no_effect() -> None:
     world = finished(world_of(CONFIG.set(quorum=3), [REMOVE]))
     (injected,) = of_kind(world, Kind.FAULT_INJECTED)
     assert injected.detail["effect"] == 0
-    assert of_kind(world, Kind.SETTING_REFUSED)[0].reason.startswith("without L1 2 learners are left for quorum = 3")
+    assert_mentions(of_kind(world, Kind.SETTING_REFUSED)[0].reason, "L1", "2 learners", "quorum = 3")

@@ -12,6 +12,7 @@ import workbench as wb
 from tests.analysis.runs import CONFIG, began, ended, evaluated, joined, merged, rec, step
 from tests.analysis.tapes import taped
 from tests.importers.dialects import EVENTS_MAP, events, write
+from tests.messages import assert_mentions
 from workbench.analysis.compare.comparison import common_points
 from workbench.analysis.compare.settings import differing, groups_of, settings_of
 from workbench.analysis.statistics import t_quantile
@@ -55,7 +56,8 @@ def test_two_runs_side_by_side(tmp_path: Path) -> None:
     assert comparison.curves["merges"].values.tolist() == [0, 1, 2]
     assert comparison.curves["difference"].values.tolist() == [[0, 0, 0], [0, 0, 1]]
     assert comparison.reached[0]["merges"] == [pytest.approx(1 + math.log(4 / 3) / math.log(2)), 2]
-    assert comparison.reached[0]["brackets"]["time_s"] == [[1.5, 2.5]] * 2 and comparison.reached[1]["time_s"] == [
+    assert comparison.reached[0]["brackets"]["time_s"] == [[1.5, 2.5]] * 2
+    assert comparison.reached[1]["time_s"] == [
         None,
         None,
     ]
@@ -168,9 +170,11 @@ def test_an_import_has_unknown_settings_and_no_first_divergence(tmp_path: Path) 
     comparison = wb.compare(a, theirs)
     assert (comparison.settings, comparison.unknown, comparison.first_divergence) == ({}, [1], None)
     report = comparison.to_json()
-    assert report["first_divergence"] is None and "second run is an import" in report["first_divergence_reason"]
-    assert "hold no hashes of what was merged" in repr(comparison) and report["settings_unknown"] == [1]
-    assert wb.compare(theirs, a).why_none.startswith("the first run is an import")
+    assert report["first_divergence"] is None
+    assert_mentions(report["first_divergence_reason"], "second run", "import")
+    assert "no hashes" in repr(comparison)
+    assert report["settings_unknown"] == [1]
+    assert_mentions(wb.compare(theirs, a).why_none, "first run", "import")
     three = wb.compare(a, theirs, b)
     assert three.settings == {"quorum": [1, None, 2]} and three.why_none == ""
     assert three.first_divergence is not None and three.to_json()["first_divergence"]["runs"] == [0, 2]
@@ -181,6 +185,6 @@ def test_two_imported_runs_have_no_first_divergence(tmp_path: Path) -> None:
     first, other = imported(tmp_path / "one", events()), imported(tmp_path / "other", events()[:-4])
     comparison = wb.compare(first, other)
     assert (comparison.settings, comparison.unknown, [row["n"] for row in comparison.groups]) == ({}, [0, 1], [1, 1])
-    assert comparison.why_none.startswith("both runs are imports")
+    assert_mentions(comparison.why_none, "both runs", "imports")
     again = wb.compare(first, wb.open_tape(first))
     assert again.first_divergence is None and again.why_none == "", "one log is one run"

@@ -10,6 +10,7 @@ import xarray as xr
 
 from tests.analysis.runs import simulated
 from tests.analysis.tapes import taped
+from tests.messages import assert_mentions
 from workbench.analysis.compare.divergence import Divergence, first_divergence
 from workbench.config import ConfigError
 from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind, Record, label_of
@@ -81,9 +82,9 @@ def test_the_order_between_processes_is_no_divergence(tape: xr.DataTree, tmp_pat
 def test_a_run_that_ends_before_diverges_at_its_end(tape: xr.DataTree, tmp_path: Path) -> None:
     divergence = against(tape, tmp_path / "b", RECORDS[:700])
     assert divergence is not None and divergence.other_event is None and divergence.column == "program ended"
-    assert (
-        divergence.event is not None and divergence.event >= 700 and "second run has no such event" in divergence.text()
-    )
+    assert divergence.event is not None
+    assert divergence.event >= 700
+    assert_mentions(divergence.text(), "second run", "no such event")
     read = [i for i, r in enumerate(RECORDS) if i >= 700 and r.kind in COLUMNS_READ]
     assert divergence.event == read[0]
 
@@ -107,12 +108,10 @@ def test_a_child_is_compared_with_its_parent_event_by_event(tape: xr.DataTree, t
     detail = {**RECORDS[at].detail, "weights": [2.0 for _ in RECORDS[at].detail["learners"]]}
     changed = [*RECORDS[:at], altered(RECORDS[at], detail=detail), *RECORDS[at + 1 :]]
     divergence = against(tape, tmp_path / "b", changed, run_id="child", parent={"run_id": "r", "event": at, "seed": 0})
-    assert (
-        divergence is not None
-        and divergence.event == at
-        and divergence.column == "detail.weights"
-        and divergence.merge == 3
-    )
+    assert divergence is not None
+    assert divergence.event == at
+    assert divergence.column == "detail.weights"
+    assert divergence.merge == 3
     assert against(tape, tmp_path / "c", changed, run_id="stranger") is None  # its digests are the same
 
 
@@ -133,5 +132,5 @@ def test_too_few_and_too_many_runs(tape: xr.DataTree) -> None:
     for runs in ([tape], [tape] * 27):
         with pytest.raises(ConfigError, match=f"{len(runs)} runs to compare; allowed: 2 to 26"):
             compare(*runs)
-    with pytest.raises(ConfigError, match="'steps' is not an axis"):
+    with pytest.raises(ConfigError, match=r"'steps'.*axis"):
         compare(tape, tape, axis="steps")

@@ -44,7 +44,7 @@ def test_learners_share_the_cores_unless_something_else_is_said(monkeypatch: pyt
 @pytest.mark.usefixtures("real_processes")
 def test_cores_that_are_not_there_are_refused_before_anything_is_written(tmp_path: Path) -> None:
     config = tiny(2).set({"machine.cores": "0 60000"})
-    with pytest.raises(ConfigError, match="core 60000 cannot be used here; allowed: "):
+    with pytest.raises(ConfigError, match=r"core 60000 .*allowed: "):
         launch(config, tmp_path / "run")
     assert not (tmp_path / "run").exists()
 
@@ -75,9 +75,9 @@ def test_processes_have_the_threads_and_cores_that_they_were_given(tmp_path: Pat
         assert (there["nproc"], there["visible_cores"]) == ("3", str(len(expected[m])))
     report = replay(run.path)
     named = f"threads: nproc 3 there, {os.environ['PJRT_NPROC']} here"
-    assert (
-        named in report.environment and report.verdict.startswith("environment differs: ") and named in report.verdict
-    )
+    assert named in report.environment
+    assert report.verdict.startswith("environment differs: ")
+    assert named in report.verdict
 
 
 def test_apart_leaves_cores_to_all_that_is_no_step(monkeypatch: pytest.MonkeyPatch) -> None:

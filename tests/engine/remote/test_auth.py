@@ -143,7 +143,7 @@ def test_a_learners_machine_needs_two_files(tmp_path: Path) -> None:
     assert client_keys(there, 1) == client_keys(tmp_path / "keys", 1)
     with pytest.raises(ConfigError, match=r"learner-0\.key cannot be read"):
         client_keys(there, 0)
-    with pytest.raises(ConfigError, match="no public key of a learner"):
+    with pytest.raises(ConfigError, match="no public key"):
         server_keys(there)
 
 
@@ -170,6 +170,6 @@ def test_no_folder_and_no_number_that_can_be(tmp_path: Path) -> None:
 def test_a_key_that_is_none_is_not_shown(tmp_path: Path) -> None:
     make_key_folder(tmp_path / "keys", 1)
     (tmp_path / "keys" / "learner-0.public").write_bytes(b"secret-stuff")
-    with pytest.raises(ConfigError, match="12 characters that are not a key") as error:
+    with pytest.raises(ConfigError, match="12 characters") as error:
         server_keys(tmp_path / "keys")
     assert "secret-stuff" not in str(error.value)

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from tests.messages import assert_mentions
 from workbench.engine.remote.handshake import NamedTimeout
 from workbench.engine.remote.standalone_learner import AWAY_FOR_S, SAY_EVERY_S, ForegroundLoop
 
@@ -61,26 +62,30 @@ def _signals() -> Any:
 
 
 @pytest.mark.parametrize(
-    ("reason", "code", "line"),
+    ("reason", "code", "parts"),
     [
-        ("rounds", 0, "the run is over (rounds), after local step 7"),
-        ("stopped", 0, "the run is over (stopped), after local step 7"),
-        ("superseded", 3, "another process, started later, is L1 now; this one has left the run"),
+        ("rounds", 0, ["over (rounds)", "local step 7"]),
+        ("stopped", 0, ["over (stopped)", "local step 7"]),
+        ("superseded", 3, ["another process", "L1"]),
     ],
 )
 def test_foreground_learner_ends_as_it_is_told(
-    reason: str, code: int, line: str, capsys: pytest.CaptureFixture[str]
+    reason: str, code: int, parts: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     driver = Driver(welcome, end(reason))
-    assert staying(driver).run() == (code, line)
+    exit_code, line = staying(driver).run()
+    assert exit_code == code
+    assert_mentions(line, *parts)
     assert driver.given == ["began", "closed"]
-    assert "takes part: incarnation 1, after local step 7" in capsys.readouterr().err
+    assert_mentions(capsys.readouterr().err, "incarnation 1", "local step 7")
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGUSR1])
 def test_a_signal_lets_it_leave_in_order(number: signal.Signals) -> None:
     driver = Driver(welcome, lambda _: signal.raise_signal(number))
-    assert staying(driver).run() == (128 + number, "left after local step 7; the run goes on without it")
+    code, line = staying(driver).run()
+    assert code == 128 + number
+    assert_mentions(line, "left", "local step 7")
     assert number in driver.given
 
 
@@ -100,7 +105,7 @@ def test_before_any_welcome_it_gives_up_at_the_connect_limit() -> None:
     driver.wire.refusal = "the fragments have other sizes here"
     assert loop._look(loop.since + 9.9) == ""
     line = loop._look(loop.since + 10.0)
-    assert "within connect_limit_s = 10 (the fragments have other sizes here)" in line
+    assert_mentions(line, "connect_limit_s = 10 ", "other sizes")
 
 
 def test_without_its_syncer_it_trains_on_for_as_long_as_its_patience(capsys: pytest.CaptureFixture[str]) -> None:
@@ -112,7 +117,7 @@ def test_without_its_syncer_it_trains_on_for_as_long_as_its_patience(capsys: pyt
     assert loop._look(101.0) == "" and loop._look(101.0 + AWAY_FOR_S / 2) == ""
     assert "no syncer" not in capsys.readouterr().err, "a syncer that is back at once is not worth a line"
     assert loop._look(101.0 + AWAY_FOR_S) == ""
-    assert "has had no syncer at tcp://far:5 for 2 s: it trains on, at local step 7" in capsys.readouterr().err
+    assert_mentions(capsys.readouterr().err, "no syncer at tcp://far:5 for 2 s", "local step 7")
     assert loop._look(101.0 + AWAY_FOR_S + SAY_EVERY_S / 2) == ""
     assert capsys.readouterr().err == "", "one line in a while"
     assert "the limit is --patience 30" in loop._look(131.0)

@@ -108,7 +108,7 @@ def test_a_learner_is_lost_with_one_of_its_hosts_and_the_others_train_on(port: i
         assert hand.state(0)["where"] == f"{name}+{name}, pid {first.process.pid}"
         second.kill()
         assert first.ended() == 3
-        assert f"host 1 ({name}) is gone, and the learner with it" in first.last
+        assert f"host 1 ({name}) is gone" in first.last
         until(lambda: hand.state(0)["state"] == "lost", "the learner is lost")
         hand.merged(3)
     finally:

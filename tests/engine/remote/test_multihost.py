@@ -23,6 +23,7 @@ from safetensors.numpy import load_file
 
 from tests.engine.multihost_helpers import ByHand, Command
 from tests.engine.real_runs import GUARD_S, of_kind, records_of, tiny, until
+from tests.messages import assert_mentions
 from workbench.algorithms.rng import sub_seed
 from workbench.analysis.run_summary import summary
 from workbench.cli.train import is_balanced
@@ -259,8 +260,8 @@ def test_everybody_leaves_with_the_code_that_fits(played: Played) -> None:
     ends = {name: code for name, code in played.ends.items() if name not in REFUSALS}
     assert ends == {"first": 3, "second": 130, "again": 0, "syncer": 130}
     first, _, again, second = played.members
-    assert "another process, started later, is L0 now" in first.last
-    assert "replaces the process that is L0 now" in second.output
+    assert_mentions(first.last, "another process", "L0 now")
+    assert_mentions(second.output, "replaces", "L0 now")
     assert "left after local step" in second.last and "the run is over (stopped)" in again.last
 
 

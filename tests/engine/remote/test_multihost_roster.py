@@ -32,7 +32,7 @@ def changed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]
         hand.stepping(0, 1)
         with contextlib.redirect_stdout(io.StringIO()) as printed:
             assert main(["control", str(hand.run_path), "add"]) == 0
-        facts["said"] = printed.getvalue()
+        facts["stderr"] = printed.getvalue()
         assert hand.state(1)["state"] == "never seen"
         stranger = hand._start("third", "learner", "--connect", hand.address, "--learner", "2")
         facts["code"], facts["line"] = stranger.ended(), stranger.last
@@ -54,7 +54,7 @@ def changed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]
 
 
 def test_added_learner_gets_a_command_line_and_a_key(changed: dict[str, Any]) -> None:
-    stderr = changed["said"]
+    stderr = changed["stderr"]
     assert "learners [1]" in stderr and "workbench learner --connect tcp://127.0.0.1:" in stderr
     assert "--learner 1 --config" in stderr and f"--keys {changed['keys']}" in stderr
     assert client_keys(changed["keys"], 1)

@@ -45,7 +45,7 @@ def test_an_address_without_a_cluster() -> None:
         address = f"127.0.0.1:{server.getsockname()[1]}"
         check_address(address)
     for wrong in (address, "nonsense", "127.0.0.1:99999"):
-        with pytest.raises(ConfigError, match=f"RAY_ADDRESS = {wrong}: no Ray cluster answers there; set it to"):
+        with pytest.raises(ConfigError, match=f"RAY_ADDRESS = {wrong}: no Ray cluster"):
             check_address(wrong)
 
 

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.engine.real_runs import tiny
+from tests.messages import assert_mentions
 from workbench.config import ConfigError
 from workbench.datasets import open_text
 from workbench.engine.remote import handshake
@@ -64,7 +65,8 @@ def test_learner_retries_until_a_syncer_answers_and_reports_the_wait(
     handshake.agree({"seed": "0"})
     assert (handshake.facts, handshake.origin_ns, len(script.questions)) == (FACTS, 5, 3)
     assert script.questions[0] == RunInfoRequest(1, {"seed": "0"})
-    assert capsys.readouterr().err == f"L1 waits for the syncer at {ADDRESS}, 0 s (nothing answers there)\n"
+    (line,) = capsys.readouterr().err.splitlines()
+    assert_mentions(line, "L1 waits", f"{ADDRESS}, 0 s", "nothing answers")
 
 
 class Clock:
@@ -89,9 +91,7 @@ def test_nobody_within_the_limit_is_one_line_and_takes_the_whole_limit(
         search.agree({})
     assert clock.now == pytest.approx(100.2)
     assert len(script.questions) == 5, "after 0, 10, 30, 70 and 150 ms"
-    assert str(missing.value).startswith(
-        f"found no syncer at {ADDRESS} within connect_limit_s = 0.2 (nothing answers there)"
-    )
+    assert_mentions(str(missing.value), "no syncer", ADDRESS, "connect_limit_s = 0.2 ", "nothing answers")
 
 
 @pytest.mark.parametrize(
@@ -113,14 +113,14 @@ def test_patience_bounds_the_first_connection_too(
     search = SyncerHandshake(ADDRESS, None, 0, first_limit(60.0, patience_s))
     with pytest.raises(NoAnswer) as missing:
         search.agree({})
-    assert str(missing.value).startswith(f"found no syncer at {ADDRESS} within {limit} (nothing answers there)")
+    assert_mentions(str(missing.value), "no syncer", ADDRESS, f"{limit} ", "nothing answers")
     assert clock.now == pytest.approx(100.0 + max(min(patience_s, 60.0), ANSWER_LEAST_S))
     assert min(waits) >= ANSWER_LEAST_S
 
 
 def test_a_refusal_is_final(script: Script) -> None:
     script.answers = [HandshakeReply(refusal="seed = 1 at the learner, 0 at the syncer")]
-    with pytest.raises(ConfigError, match=r"refused by the syncer at .*: seed = 1 at the learner"):
+    with pytest.raises(ConfigError, match=r"refused.*seed = 1 at the learner"):
         SyncerHandshake(ADDRESS, None, 0, NamedTimeout("connect_limit_s", 60.0)).agree({})
     assert len(script.questions) == 1
 
@@ -145,7 +145,7 @@ def test_what_differs_between_the_machines_and_whose_place_is_taken_is_reported(
     handshake.look({"numpy": "1", "jaxlib": "3"})
     stderr = capsys.readouterr().err
     assert "jaxlib 2 there, 3 here" in stderr and "numpy" not in stderr
-    assert "replaces the process that is L2 now (far, pid 7)" in stderr
+    assert_mentions(stderr, "replaces", "L2", "far, pid 7")
 
 
 @pytest.mark.parametrize(

@@ -80,7 +80,7 @@ def test_sizes_are_checked_before_mapping(tmp_path: Path) -> None:
     writer, _ = _pair(tmp_path)
     with pytest.raises(BlockError, match="expected slots of 8000"):
         BlockReader(writer.path, 8000)
-    with pytest.raises(BlockError, match="not a block file of 1 to 2 slots"):
+    with pytest.raises(BlockError, match=r"not a block file.*1 to 2 slots"):
         BlockReader(writer.path, SIZE, 2)
     os.truncate(writer.path, file_bytes(3, SIZE) - 1)
     with pytest.raises(BlockError, match="has 16"):

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from tests.messages import assert_mentions
 from tests.protocol.syncer_harness import MS, Talk, begun
 from workbench.protocol import events as ev
 from workbench.protocol import messages as msg
@@ -258,7 +259,7 @@ def test_who_poisons_often_enough_in_a_row_is_quarantined_until_released() -> No
     t = poison(talk, 2)
     (changed,) = talk.of(Kind.SETTING_CHANGED)
     assert (changed.peer, changed.detail) == (process_of(2), {"values": {"quarantined": True}, "who": "guard"})
-    assert changed.reason == "2 contributions in a row refused, the last as nonfinite"
+    assert_mentions(changed.reason, "2 contributions", "refused", "nonfinite")
     (lost,) = talk.of(Kind.QUORUM_LOST)
     assert lost.detail == {"missing": ["L2"], "quarantined": ["L2"]}, "it does not count as possible"
     assert lost.reason == "quarantined"

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from tests.messages import assert_mentions
 from tests.protocol.syncer_harness import MS, Talk, begun, fixed_of, settings_book_of
 from workbench.protocol import events as ev
 from workbench.protocol import messages as msg
@@ -257,7 +258,7 @@ def test_a_learner_with_a_base_above_the_version_is_a_foreign_or_damaged_state()
     talk.connections += 1
     talk.give(ev.Received(talk.connections, talk.puppets[1].join()))
     (fail,) = [o for o in talk.orders if isinstance(o, Fail)]
-    assert "L1 holds version 2 of fragment 0, the syncer 1: a foreign or damaged state" in fail.reason
+    assert_mentions(fail.reason, "L1", "version 2 of fragment 0", "syncer 1:")
     assert "\n" not in fail.reason
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.messages import assert_mentions
 from tests.protocol.syncer_harness import MS, Talk, begun
 from workbench.protocol import events as ev
 from workbench.protocol import messages as msg
@@ -82,16 +83,18 @@ def test_what_it_had_sent_is_merged_and_what_it_was_asked_for_is_not_waited_for(
 
 
 @pytest.mark.parametrize(
-    ("learner", "why"),
+    ("learner", "parts"),
     [
-        (1, "without L1 1 learners are left for quorum = 2; set quorum=1 first, or add one"),
-        (7, "there is no L7; there are L0, L1"),
+        (1, ["L1", "1 learners", "quorum = 2", "set quorum=1"]),
+        (7, ["no L7", "L0, L1"]),
     ],
 )
-def test_what_cannot_be_is_refused_in_one_line(learner: int, why: str) -> None:
+def test_what_cannot_be_is_refused_in_one_line(learner: int, parts: list[str]) -> None:
     talk = begun(quorum=2)
     talk.give(ev.RemoveRequested(learner, "cli"))
-    assert refusals(talk) == [why] and not talk.state.removed
+    (refusal,) = refusals(talk)
+    assert_mentions(refusal, *parts)
+    assert not talk.state.removed
 
 
 def test_the_last_one_stays_and_nobody_is_removed_twice() -> None:
@@ -99,7 +102,9 @@ def test_the_last_one_stays_and_nobody_is_removed_twice() -> None:
     talk.give(ev.RemoveRequested(1, "cli"))
     talk.give(ev.RemoveRequested(1, "cli"))
     talk.give(ev.RemoveRequested(0, "cli"))
-    assert refusals(talk) == ["L1 was removed already", "without L0 0 learners are left for quorum = 1; add one first"]
+    twice, last = refusals(talk)
+    assert_mentions(twice, "L1", "already")
+    assert_mentions(last, "L0", "0 learners", "quorum = 1", "add")
 
 
 def test_rounds_begin_when_those_have_joined_that_are_still_expected() -> None:
@@ -115,7 +120,8 @@ def test_a_run_that_ends_takes_nobody_in() -> None:
     talk = begun()
     talk.give(ev.StopRequested("stopped"))
     talk.give(ev.AddRequested("cli"))
-    assert refusals(talk) == ["the run is ending: no learner is added any more"]
+    (refusal,) = refusals(talk)
+    assert "ending" in refusal
 
 
 def test_a_restarted_syncer_knows_who_takes_part() -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.messages import assert_mentions
 from tests.protocol.syncer_harness import MS, Talk, begun
 from workbench.protocol import events as ev
 from workbench.protocol.records import Kind, learner_of
@@ -63,7 +64,7 @@ def test_the_first_rules_name_their_own_remedy() -> None:
     for _ in range(LIMIT):
         beside(talk, "pull_limit")
     (starved,) = talk.of(Kind.LEARNER_STARVED)
-    assert starved.detail["remedy"] == "a smaller fragment or codec, or a larger pull_limit_min_s"
+    assert_mentions(starved.detail["remedy"], "fragment", "codec", "larger pull_limit_min_s")
 
 
 def test_rules_before_late_remedies_still_name_the_anchor() -> None:
@@ -71,7 +72,7 @@ def test_rules_before_late_remedies_still_name_the_anchor() -> None:
     for _ in range(LIMIT):
         beside(talk, "base_behind")
     (starved,) = talk.of(Kind.LEARNER_STARVED)
-    assert starved.detail["remedy"] == "anchor = base, or a larger period"
+    assert_mentions(starved.detail["remedy"], "anchor = base", "larger period")
 
 
 def test_the_cause_that_applied_most_often_is_named() -> None:

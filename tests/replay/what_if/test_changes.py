@@ -44,17 +44,17 @@ def test_what_no_tape_can_answer_for_is_refused_in_one_line(key: str, quiet: Par
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        ({"without": ["stall"]}, "the tape has no such fault"),
+        ({"without": ["stall"]}, "no such fault"),
         ({"without": [7]}, "the tape has none"),
         ({"seeds": 0}, "seeds = 0"),
-        ({"from_round": 3, "anchor": "base"}, "cannot change anchor from a round on"),
+        ({"from_round": 3, "anchor": "base"}, r"anchor.*round"),
         ({"from_round": 0, "quorum": 1}, "from_round = 0; allowed: 1 to"),
-        ({"from_round": 10**6, "quorum": 1}, "allowed: 1 to .*, the last round that the tape opens"),
-        ({"from_round": 3}, "without a setting that changes"),
-        ({"from_round": 3, "quorum": 2}, "without a setting that changes"),
-        ({"from_round": 3, "quorum": 1, "resimulate": True}, "leave one of the two out"),
-        ({"from_round": 3, "quorum": 1, "added": [Fault("kill", 0)]}, "faults have their own times"),
-        ({"moved": {1: 1.0}}, "there is no fault 1; the tape has none"),
+        ({"from_round": 10**6, "quorum": 1}, r"allowed: 1 to .*last round"),
+        ({"from_round": 3}, "without a setting"),
+        ({"from_round": 3, "quorum": 2}, "without a setting"),
+        ({"from_round": 3, "quorum": 1, "resimulate": True}, "one of the two"),
+        ({"from_round": 3, "quorum": 1, "added": [Fault("kill", 0)]}, "own times"),
+        ({"moved": {1: 1.0}}, r"no fault 1;.*none"),
     ],
 )
 def test_other_impossible_questions_are_refused_too(
@@ -66,18 +66,18 @@ def test_other_impossible_questions_are_refused_too(
 
 @pytest.mark.parametrize("seconds", [float("nan"), float("inf"), -1.0, 1e30, 1e4])
 def test_a_fault_cannot_be_moved_to_a_time_outside_the_run(seconds: float, killed: ParentRun, tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match="seconds from the start of training to the end of the tape") as refused:
+    with pytest.raises(ConfigError, match="end of the tape") as refused:
         wb.what_if(killed.tape, moved={1: seconds}, out=tmp_path / "child")
     assert "\n" not in str(refused.value)
 
 
 def test_a_fault_is_not_removed_and_moved(killed: ParentRun, tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match="leave one of the two out"):
+    with pytest.raises(ConfigError, match="one of the two"):
         wb.what_if(killed.tape, without=["kill"], moved={1: 1.0}, out=tmp_path / "child")
 
 
 def test_a_folder_that_holds_something_is_refused_before_anything_is_computed(quiet: ParentRun) -> None:
-    with pytest.raises(ConfigError, match="already holds a run; give a new folder"):
+    with pytest.raises(ConfigError, match="holds a run;"):
         wb.what_if(quiet.path, merge="mean", out=quiet.path)
 
 

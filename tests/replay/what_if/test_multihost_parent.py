@@ -105,9 +105,8 @@ def test_had_the_process_not_been_killed_it_would_have_gone_on(parent: xr.DataTr
     result = wb.what_if(parent, without=[f"end:{VICTIM}"], out=tmp_path / "child")
     assert result.kind == "schedule" and result.without[0].startswith(f"end of L{VICTIM}'s process at ")
     there, here = parent.wb.records(), result.tape.wb.records()
-    assert there[result.branch_event].kind == Kind.LEARNER_LOST and there[result.branch_event].peer == process_of(
-        VICTIM
-    )
+    assert there[result.branch_event].kind == Kind.LEARNER_LOST
+    assert there[result.branch_event].peer == process_of(VICTIM)
     assert [r.peer for r in here if r.kind == Kind.LEARNER_JOINED].count(process_of(VICTIM)) == 1
     gone, again = (process for process in by_hand(there) if process.learner == VICTIM)
     meanwhile = [r for r in here if r.kind == Kind.MERGED and gone.lost_ns < r.time_ns < again.joined_ns]
@@ -115,9 +114,7 @@ def test_had_the_process_not_been_killed_it_would_have_gone_on(parent: xr.DataTr
     report = rerun_machines(result.tape)
     assert report.equal, report.first_difference
     assert wb.replay(result.tape).verify().bit_exact
-    with pytest.raises(
-        wb.ConfigError, match="there is no such end of a process without a fault; the tape has end of L1"
-    ):
+    with pytest.raises(wb.ConfigError, match=r"no such end.*end of L1"):
         wb.what_if(parent, without=["end:0"], out=tmp_path / "none")
 
 

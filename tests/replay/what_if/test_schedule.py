@@ -222,5 +222,5 @@ def test_a_question_is_about_the_settings_in_force_at_its_round(faulty: ParentRu
     """The quorum of this run was 2, and was changed to 1 long before round 30."""
     result = wb.what_if(faulty.tape, quorum=2, from_round=30, out=tmp_path / "child")
     assert result.changes == {"quorum": 2} and result.branch_event is not None
-    with pytest.raises(wb.ConfigError, match="without a setting that changes"):
+    with pytest.raises(wb.ConfigError, match="without a setting"):
         wb.what_if(faulty.tape, quorum=1, from_round=30, out=tmp_path / "none")

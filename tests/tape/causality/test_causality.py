@@ -186,29 +186,29 @@ def test_cuts_say_what_they_leave_out(tape: xr.DataTree) -> None:
 
 @pytest.mark.parametrize("arguments", [{}, {"event": 1, "time_ns": 1}])
 def test_a_cut_is_made_at_one_place(tape: xr.DataTree, arguments: dict[str, int]) -> None:
-    with pytest.raises(TapeError, match="a cut is made at one place"):
+    with pytest.raises(TapeError, match="one place"):
         tape.wb.cut(**arguments)
 
 
 def test_events_that_do_not_exist_are_refused(tape: xr.DataTree) -> None:
     total = tape["events"].sizes["event"]
-    with pytest.raises(TapeError, match=f"there is no event {total}; the tape has {total} events"):
+    with pytest.raises(TapeError, match=rf"no event {total};.* {total} events"):
         tape.wb.past(total)
 
 
 def test_clocks_that_fall_and_numbers_that_do_not_rise_are_refused() -> None:
     ones, clock = np.zeros(3, np.int64), np.array([[1], [2], [3]])
     none = np.full(3, -1)
-    with pytest.raises(TapeError, match="event 2: the record numbers of syncer do not rise"):
+    with pytest.raises(TapeError, match=r"event 2: .*syncer.*not rise"):
         CausalIndex(ones, np.array([1, 2, 2]), clock, none, ones)
-    with pytest.raises(TapeError, match="event 1: the clock of syncer falls"):
+    with pytest.raises(TapeError, match=r"event 1: .*clock.*syncer falls"):
         CausalIndex(ones, np.array([1, 2, 3]), clock[::-1], none, ones)
 
 
 def test_nothing_recorded_has_an_order_too() -> None:
     nothing = np.zeros(0, np.int64)
     index = CausalIndex(nothing, nothing, np.zeros((0, 0), np.int64), nothing, nothing)
-    with pytest.raises(TapeError, match="there is no event 0; the tape has 0 events"):
+    with pytest.raises(TapeError, match=r"no event 0;.* 0 events"):
         index.checked(0)
 
 

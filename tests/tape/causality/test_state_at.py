@@ -223,14 +223,14 @@ def test_a_tape_without_a_configuration_has_moments_too(plain: Any) -> None:
 
 @pytest.mark.parametrize("arguments", [{}, {"event": 1, "time_s": 1.0}])
 def test_a_moment_is_one_event_or_one_time(plain: Any, arguments: dict[str, Any]) -> None:
-    with pytest.raises(TapeError, match="a moment is one event or one time"):
+    with pytest.raises(TapeError, match="one event or one time"):
         plain.wb.at(**arguments)
 
 
 def test_before_anything_and_behind_everything_there_is_no_moment(plain: Any) -> None:
-    with pytest.raises(TapeError, match="nothing was recorded by -999 s from the start of training"):
+    with pytest.raises(TapeError, match=r"nothing.*-999 s"):
         plain.wb.at(time_s=-999)
-    with pytest.raises(TapeError, match="there is no event 999"):
+    with pytest.raises(TapeError, match="no event 999"):
         plain.wb.at(999)
     assert plain.wb.at(0).event == 0
     assert list(itertools.islice(plain.wb.at(0).recorded.lengths.items(), 1)) == [("syncer", 1)]

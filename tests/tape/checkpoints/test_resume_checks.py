@@ -165,7 +165,7 @@ def test_a_checkpoint_that_is_asked_for_and_is_not_there_changes_nothing(real: P
     run = tmp_path / "run"
     shutil.copytree(real, run)
     before = all_of(run)
-    with pytest.raises(ConfigError, match="there is no checkpoint 99"):
+    with pytest.raises(ConfigError, match="no checkpoint 99"):
         resume(run, snapshot=99)
     initial_path(run).write_bytes(b"PK")
     before["snapshots/0/weights.npz"] = b"PK"

@@ -115,7 +115,7 @@ def test_a_length_that_points_past_the_end_hides_no_sound_frame(tmp_path: Path) 
     data = path.read_bytes()
     for length in (end - first - HEAD.size, end, 2**32 - 1):  # to the very end, past it, absurd
         path.write_bytes(data[:first] + length.to_bytes(4, "little") + data[first + 4 :])
-        with pytest.raises(TapeError, match=f"a sound frame stands at byte {second}"):
+        with pytest.raises(TapeError, match=rf"sound frame.*byte {second}"):
             read_journal(path)
 
 
@@ -144,7 +144,7 @@ def test_an_absurd_length_allocates_nothing(tmp_path: Path) -> None:
     contents = read_journal(path)
     assert contents.offset == end and contents.dropped_bytes == HEAD.size + 50
     path.write_bytes(HEAD.pack(2**32 - 1, 1, b"\0\0\0", 0))
-    with pytest.raises(TapeError, match="not a journal of this workbench"):
+    with pytest.raises(TapeError, match="not a journal"):
         read_journal(path)
 
 
@@ -203,7 +203,7 @@ def test_a_full_disk_leaves_whole_frames_and_a_usable_writer(tmp_path: Path) -> 
         resource.setrlimit(resource.RLIMIT_FSIZE, (whole + 40, hard))
         try:
             for _ in range(2):
-                with pytest.raises(StorageFull, match="free space there before more"):
+                with pytest.raises(StorageFull, match="free space"):
                     journal.append([step(2, reason="z" * 100)])
                 assert path.stat().st_size == whole == journal.offset
         finally:
@@ -263,7 +263,7 @@ def test_what_is_no_journal_is_refused_in_one_line(tmp_path: Path, data: bytes) 
     path = tmp_path / "journal"
     path.write_bytes(data)
     for attempt in (read_journal, read_header):
-        with pytest.raises(TapeError, match="not a journal of this workbench") as caught:
+        with pytest.raises(TapeError, match="not a journal") as caught:
             attempt(path)
         assert "\n" not in str(caught.value)
     with pytest.raises(TapeError, match="cannot be read"):

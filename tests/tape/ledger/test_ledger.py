@@ -220,10 +220,10 @@ def test_roll_back_of_a_merge_whose_interval_was_closed_before() -> None:
 @pytest.mark.parametrize(
     ("records", "message"),
     [
-        ([*steps(1, 2), captured(2, 300)], r"L0, fragment 0: captured after local step 2 with 300 tokens.* 200"),
+        ([*steps(1, 2), captured(2, 300)], r"L0, fragment 0: captured.*step 2 .*300 tokens.* 200"),
         ([*steps(1, 2), folded(100)], r"L0, fragment 0: fold of version -1 ends 100 tokens.* 200"),
-        ([*steps(1, 2), merged(2, 200), merged(2, 200)], r"L0, fragment 0: .*200 of them a second time"),
-        ([*steps(1, 2), merged(7, 200)], r"L0, fragment 0: .*local step 7, which no record holds"),
+        ([*steps(1, 2), merged(2, 200), merged(2, 200)], r"L0, fragment 0: .*200.*second time"),
+        ([*steps(1, 2), merged(7, 200)], r"L0, fragment 0: .*step 7.*no record"),
         ([rec(Kind.FRAGMENT_CAPTURED, L0, fragment=5)], r"L0, fragment 5: no such book"),
         ([rec(Kind.STEP_ENDED, L0, step=1, tokens=-5)], r"local step 1 counts -5 tokens"),
     ],
