@@ -107,7 +107,7 @@ def test_no_input_is_dropped_silently() -> None:
     assert "grace_s" in made(grace_s="0.3").ignored()
     assert "grace_s" not in made(grace_s="0.3", vary="grace", **{"values of vary": "fixed, none"}).ignored()
     assert "virtual.loss" in made(**{"virtual.loss": "0.1"}).ignored()
-    assert "inner.rate=0.00123456789" in made(**{"inner.rate": "0.00123456789"}).command()
+    assert "inner.learning_rate=0.00123456789" in made(**{"inner.rate": "0.00123456789"}).command()
     trimmed = made(merge="trimmed_mean", quorum="4", **{"options of parts": "merge.trim=0.3"})
     assert "trim=0.3" in trimmed.config.merge
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import param
 
-from workbench.config.aliases import ALIASES, each_setting, known_key, usual_name
+from workbench.config.aliases import ALIASES, documented_key, each_setting, known_key
 from workbench.config.keys import CHOICES, SETTINGS, parse, span
 from workbench.config.validate import idle_beside
 from workbench.dashboard.components.widgets import Component
@@ -16,8 +16,8 @@ from workbench.errors import ConfigError
 FieldTexts = Mapping[str, str]
 
 
-LABELS = {key: usual_name(key) for key in ALIASES if usual_name(key) != key}
-"""Usual names of settings; each also works in place of its key."""
+LABELS = {key: documented_key(key) for key in ALIASES if documented_key(key) != key}
+"""Documented keys of the settings that are stored under another one."""
 GROUPS = {
     "Model": ("model.",),
     "Data": ("data.",),

@@ -8,6 +8,7 @@ import shlex
 from typing import Any, NamedTuple
 
 from workbench.config import PRESETS, RunConfig, diff, preset
+from workbench.config.aliases import documented_key
 from workbench.config.keys import CHOICES, METHOD, SETTINGS, flatten, parse
 from workbench.config.methods import METHODS, method_of
 from workbench.dashboard.components import fields as form_fields
@@ -117,13 +118,13 @@ class Experiment(NamedTuple):
     @property
     def _axes(self) -> dict[str, list[Any]]:
         """Settings of the sweep with their values, at least one."""
-        return self.varied or {"merge": [self.config.merge]}
+        return _documented(self.varied) or {"merge": [self.config.merge]}
 
     @property
     def _given(self) -> dict[str, Any]:
         """The preset, and the settings that differ from it."""
         named = {"preset": self.config.preset} if self.config.preset in PRESETS else {}
-        return named | {key: value for key, value in self.changed.items() if key not in self.varied}
+        return named | _documented({key: value for key, value in self.changed.items() if key not in self.varied})
 
     @property
     def sweep(self) -> str:
@@ -137,7 +138,7 @@ class Experiment(NamedTuple):
             return f"cat > sweep.toml <<'END'\n{self.sweep}END\nworkbench sweep sweep.toml"
         words = ["workbench", "train"]
         words += ["--preset", self.config.preset] if self.config.preset in PRESETS else []
-        for key, value in self.changed.items():
+        for key, value in _documented(self.changed).items():
             words += ["--set", f"{key}={text_of(value)}"]
         if not self.faults:
             return shlex.join(words)
@@ -152,6 +153,11 @@ class Experiment(NamedTuple):
             return f"import workbench as wb\n\nfound = wb.sweep({self._axes!r}, seeds={self.seeds}, {words})"
         faults = f", faults={list(self.faults)!r}" if self.faults else ""
         return f"import workbench as wb\n\nrun = wb.launch({words}{faults})"
+
+
+def _documented(values: dict[str, Any]) -> dict[str, Any]:
+    """Return values under the keys that the form shows, for code that the user copies."""
+    return {documented_key(key): value for key, value in values.items()}
 
 
 def form_of(base: RunConfig) -> tuple[list[dict[str, Any]], dict[str, str]]:

@@ -11,8 +11,9 @@ import panel as pn
 import param
 
 from workbench.config import PRESETS, RunConfig, from_toml, preset
+from workbench.config.aliases import with_known_keys
 from workbench.config.combinations import ALWAYS
-from workbench.config.keys import flatten
+from workbench.config.keys import SETTINGS, flatten
 from workbench.config.methods import method_of, planned_merges, step_tokens
 from workbench.dashboard.components import style
 from workbench.dashboard.components.fault_form import FaultForm, number_of
@@ -92,7 +93,8 @@ class _NewExperimentView:
         name, site = self.session.address.run, self.session.site
         if name in site.all_swept():
             asked = read_sweep(site.swept(name) / SWEEP)
-            for field, (key, values) in zip(VARY, asked.settings.items(), strict=False):
+            varied = with_known_keys(asked.settings, SETTINGS)  # the form's choices are stored keys
+            for field, (key, values) in zip(VARY, varied.items(), strict=False):
                 self.begun |= {field: key, f"values of {field}": values_text(key, values)}
             self.begun["seeds"] = str(asked.seeds or 1)
             # Not with a swept method, whose settings would then be fixed for the other methods too.
