@@ -91,7 +91,7 @@ def read_part(text: str) -> PartSpec:
     """Return the part in the value of a setting, without importing it; raise `ValueError` for another text.
 
     >>> read_part("trimmed(trim=0.25)@3f2a90bc12345678")
-    Part(name='trimmed', options={'trim': 0.25}, digest='3f2a90bc12345678')
+    PartSpec(name='trimmed', options={'trim': 0.25}, digest='3f2a90bc12345678')
     """
     digest = ""
     if match := re.search(r"@([0-9a-f]{16})$", text):
