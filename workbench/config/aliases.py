@@ -239,14 +239,3 @@ def seconds_of(text: str) -> float:
     if re.fullmatch(r"\s*\d+,\d+\s*[a-zµ]*\s*", text):
         raise ValueError(f"{text!r} has a comma; type a decimal point, as in {text.strip().replace(',', '.')}")
     raise ValueError(f"{text!r} is not a length of time; type seconds, or a unit: 200ms, 40s, 5m, 1h")
-
-
-def about(value: float) -> str:
-    """Return a time that is roughly known.
-
-    >>> about(42.3), about(540.0), about(9000.0)
-    ('42 s', '9 min', '2.5 h')
-    """
-    if value < 90:
-        return f"{value:.0f} s"
-    return f"{value / 60:.0f} min" if value < 5400 else f"{value / 3600:.1f} h"
