@@ -586,7 +586,9 @@ class Run:
 
 
 def start_supervisor(folder: RunFolder, detach: bool) -> subprocess.Popen[bytes]:
-    """Start a process in a session of its own."""
+    """Start the supervisor in a session of its own, which a Ctrl-C or a closed terminal does not reach."""
     words = [str(folder.path.resolve()), *([] if detach else ["--owned"])]
-    stdin, log = subprocess.DEVNULL if detach else subprocess.PIPE, folder.logs / "supervisor.log"
+    # Nothing is written to the pipe: its end tells the supervisor that this process is gone.
+    stdin = subprocess.DEVNULL if detach else subprocess.PIPE
+    log = folder.logs / "supervisor.log"
     return child.start("workbench.engine.supervisor.process", *words, log=log, stdin=stdin, start_new_session=True)

@@ -153,6 +153,7 @@ def _resume(
     with alone:
         if held(folder.supervisor_lock):
             raise ConfigError(f"{run} is running; stop it first (workbench stop {typed(run)})")
+        # The checks above ran without the lock, so another resume may have continued the run meanwhile.
         if _state_of(folder) != seen:
             stored, cut = find(folder.path, wish)
         wish = msgspec.structs.replace(wish, settings=replacements(stored, cut, settings))

@@ -122,6 +122,7 @@ class LearnerDriver:
 
     def signalled(self, number: int) -> None:
         """Let the learner leave, from the handler of a signal: after its step for Ctrl-C, else with its work merged."""
+        # Only a flag and a wake-up: the handler may have interrupted this thread while it holds the lock.
         self._signal = number
         self.wire.wake()
 
@@ -135,6 +136,7 @@ class LearnerDriver:
             by_hand = number == signal.SIGINT
             self.give(ev.LeaveRequested("interrupted") if by_hand else ev.LeaveRequested(number.name, notice_ns))
         came = self.wire.poll(wait_ms(self.now(), POLL_MAX_MS, self.machine.wake_at, self.links.next_at))
+        # In this order, the machine knows a connection before its messages, and gets them before its end.
         for connection in self.wire.opened():
             self._arrived(ev.Connected(connection))
         for connection, message in self.links.passing(self.now(), came):
@@ -204,6 +206,7 @@ class LearnerDriver:
     def _do_all(self, todo: list[act.Action]) -> None:
         events: deque[Any] = deque()
         actions = deque(todo)
+        # All actions of an input are done before the next input, so that the machine never sees them half done.
         while actions or events:
             if actions:
                 self._do(actions.popleft(), events)
@@ -240,6 +243,7 @@ class LearnerDriver:
     def _send(self, action: act.Send) -> None:
         message = action.message
         payload = self._copies.pop(message.handle) if isinstance(message, Fragment | StateCopy) else None
+        # Queued, not sent: any thread may get here, but the sockets belong to the network thread.
         self._out.messages.append((action.connection, action.channel, message, payload))
         if threading.current_thread() is self._trainer:
             self._out.untold = True

@@ -133,6 +133,7 @@ class LearnerProcess:
         faults, program_of = read_plan(self.run_folder).faults, partial(TrainingProgram, run=self.run_folder)
         arithmetic = compiled_arithmetic(self.config, self.learner, corpus, faults, program_of)
         arithmetic.load(load_initial(self.run_folder, fragmentation_of(self.config).sizes))
+        # After compiling, so that XLA's threads stay on the step's cores; before the wire starts its own threads.
         step_cores = child.move_aside(arguments["beside"])
         sizes = list(fragmentation_of(self.config).sizes)
         wire = LearnerWire(arguments["run_id"], sizes, self.learner, number, self.address, keys=keys)

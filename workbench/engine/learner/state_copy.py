@@ -70,6 +70,7 @@ class StateCopier:
                 number, held = self._orders.get()
                 arrays = held.arrays(self._fragmentation)
                 data, sound = arrays.to_bytes(), self._is_sound(arrays)
+                # These are as large as the model, and would stay alive while the thread waits for the next order.
                 del held, arrays
                 laid = SerializedState(number, state_digest(data), data.nbytes, self._stage(data), sound)
                 del data

@@ -144,6 +144,7 @@ class CheckpointCollector:
         arrays = [array for row in rows for array in row]
         state = StateArrays(thetas, arrays, {}, {})
         taking.lay(SYNCER, state.nbytes, state.to_bytes)
+        # Checked again after the copy: merges go on meanwhile, and may have reused a slot.
         if self._arithmetic.kept(versions) is None:
             taking.fault = OVERTAKEN
 

@@ -66,6 +66,7 @@ def die_with_parent(parent: int) -> None:
         ctypes.CDLL(None, use_errno=True).prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
     else:
         threading.Thread(target=_watch_parent, args=(parent,), name="parent", daemon=True).start()
+    # PR_SET_PDEATHSIG sends nothing for a parent that died between the fork and the call.
     if os.getppid() != parent:
         os._exit(1)
 
@@ -83,6 +84,7 @@ def name_process(name: str) -> None:
 
 def default_signals() -> None:
     """Ignore Ctrl-C and SIGUSR1, which the supervisor handles; let SIGTERM end this process."""
+    # A fork inherits the number of the supervisor's wake-up socket, which is closed here and may be reused.
     signal.set_wakeup_fd(-1)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGUSR1, signal.SIG_IGN)

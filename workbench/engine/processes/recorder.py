@@ -57,6 +57,7 @@ def close(link: ProcessLink, recorder: Any, folder: RunFolder, tensorboard: Tens
         guard = threading.Timer(ORPHAN_LIMIT_S, os._exit, (3,))
         guard.daemon = True
         guard.start()
+    # The syncer gets its order to close at the same time, and may still append its last records.
     child.wait_for(lambda: not held(folder.journal_lock), WRITER_LIMIT_S, 0.02)
     try:
         recorder.close()

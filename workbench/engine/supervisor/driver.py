@@ -321,7 +321,7 @@ class SupervisorDriver:
         if managed is None:
             if self.away is not None:
                 self.away.heard(message)
-        elif managed.link is not link:
+        elif managed.link is not link:  # from an earlier incarnation of this process
             return
         elif self.mirror is not None and managed is self.mirror.process:
             self.mirror.heard(message)
@@ -382,6 +382,7 @@ class SupervisorDriver:
         self.resumes = False
         self.syncer.state = "running"
         self.after(STEADY_AFTER_S, self._steady, self.syncer.number)
+        # A restarted syncer has lost what its predecessor was sent but had not journalled, so it is sent again.
         self._report()
         self.evaluations.again()
         if self.machine.injector.waiting:

@@ -107,6 +107,8 @@ class SupervisorProcess:
         waker.setblocking(False)
         self.woken.setblocking(False)
         self._waker = waker
+        # Signals become bytes on a socket of the loop, so the machine is never entered from a handler. Python writes
+        # them only for signals that have a handler, hence the empty ones.
         signal.set_wakeup_fd(waker.fileno())
         for number in (*child.NOTICES, signal.SIGCHLD):
             signal.signal(number, lambda *_: None)
@@ -146,8 +148,10 @@ class SupervisorProcess:
 
     def _turn(self) -> None:
         next_s = self.driver.timers.run(blocking=False)
-        gone = self.driver.local.ended()  # told after their last words, which are read now
-        for key, _ in self.selector.select(0 if gone else TURN_S if next_s is None else min(TURN_S, next_s)):
+        timeout_s = TURN_S if next_s is None else min(TURN_S, next_s)
+        # Exits are handled after the sockets are read: the last message of a process may say why it ended.
+        gone = self.driver.local.ended()
+        for key, _ in self.selector.select(0 if gone else timeout_s):
             key.data()
         for managed, how in gone:
             self.driver.ended(managed, how)
@@ -161,6 +165,7 @@ class SupervisorProcess:
                 self.driver.tell(ShutdownRequested(notice.name))
 
     def _owner(self) -> None:
+        # The launching process holds the other end of this pipe. The kernel closes it however that process ends.
         if not os.read(0, 4096):
             self.selector.unregister(0)
             self.driver.tell(ShutdownRequested("owner_gone", hurry=True))

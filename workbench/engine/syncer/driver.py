@@ -145,11 +145,13 @@ class SyncerDriver:
 
     def turn(self, most_ms: float = POLL_MAX_MS) -> None:
         """Wait until something happens or is due, at most ``most_ms``, and handle it."""
+        # Inputs that led to neither a record nor a message are still buffered: write them before the wait.
         self._journal_inputs()
         most = math.ceil(min(most_ms, POLL_MAX_MS))
         came = self.wire.poll(wait_ms(self.now(), most, self.machine.wake_at, self.links.next_at, self._pacer.next_at))
         for connection, message in self.links.passing(self.now(), came):
             self.inbox.put(connection, message, self._look(message))
+        # Through the inbox, so that a disconnect cannot overtake a payload that is still being checked.
         for connection in self.wire.closed():
             self.inbox.put(connection, None)
         for done in self.mergers.take():
@@ -214,6 +216,8 @@ class SyncerDriver:
             if isinstance(action, act.Append):
                 self.inputs += [Input(*row) for row in input_log.rows_with(action.records, self.noted)]
                 records += action.records
+        # Log before effect: no message leaves and no slot is committed before its record is in the journal. So a
+        # SIGKILL at any point loses nothing that another process has seen.
         if records:
             self._journal(records)
         for action in todo:
@@ -222,6 +226,7 @@ class SyncerDriver:
     def _do(self, action: Any) -> None:
         kind = type(action)
         if kind is act.Send:
+            # An input can lead to a message without a record, and must be in the journal before that message too.
             self._journal_inputs()
             self._send(action)
         elif kind is act.Merge:
@@ -250,6 +255,7 @@ class SyncerDriver:
     def _send(self, action: act.Send) -> None:
         message: Any = action.message
         self.sent += 1
+        # A learner journals this number in place of the message. It is unique over all incarnations of the syncer.
         message.serial = input_log.first_number(self.machine.state.incarnation) + self.sent
         if not isinstance(message, Update):
             self.wire.send(action.connection, action.channel, message)
@@ -272,6 +278,7 @@ class SyncerDriver:
         """Write records after the input that they follow from, in one write; wait while there is no room."""
         items: list[Record | Input] = [*self.inputs, *records]
         self.inputs = []
+        # Nothing may be sent before this write, so a full disk pauses the whole syncer.
         while True:
             try:
                 self.journal.append(items)

@@ -110,6 +110,7 @@ class MergeThread(Merger):
         """Carry out an order, here or in the thread."""
         kind = (order.fragment, order.settings["merge"], order.settings["outer"], order.settings.get("correct", "none"))
         finish = partial(self._finish, kind, self.merging(order))
+        # Never here while the thread has a merge: it may be using the arithmetic, and results must stay in order.
         if self._unfinished or kind not in self._quick:
             self._orders.put(finish)
         else:
@@ -188,6 +189,7 @@ class MergeProcesses:
             self._copies[handle] = copy = BlockWriter(self._runtime / f"{COPY}{handle}", 1, size)
             place = copy.write(payload, 0)
         self._owners[handle] = link = self._of(message.fragment)
+        # Without the learner's records, which only the syncer's machine needs.
         link.send({"look": msgspec.structs.replace(message, records=[]), "place": place, "size": size})
         return None
 

@@ -142,6 +142,7 @@ class SyncerProcess:
         self.link, self.folder, self.runtime = link, folder, runtime
         self.config: RunConfig = read_config(folder.path)
         limit_calls(self.config.machine.call_limit_s)
+        # Locked before it is read, so that no other syncer can append in between.
         self.journal = JournalWriter(folder.journal)
         contents = read_journal(folder.journal)
         fragmentation = fragmentation_of_header(contents.header, self.config.fragments)
@@ -152,7 +153,7 @@ class SyncerProcess:
         self.cut: dict[str, Any] | None = arguments["cut"]
         state, self.uncommitted, self.aborted = self._state(contents.records)
         arithmetic = self._arithmetic(fragmentation, state)
-        mergers = self._mergers(arithmetic)  # before there is any other thread
+        mergers = self._mergers(arithmetic)  # may fork, so before the wire and the driver start their threads
         listening = read_listening(folder.path)
         self.reception = HandshakeResponder(listening, self.config, contents.header) if listening is not None else None
         self.wire = self._open_wire(contents.header, arguments["listen"], state)
@@ -238,6 +239,8 @@ class SyncerProcess:
             self._ask_evaluation()
         if self.driver.finished:
             self.link.send({"finished": self.driver.finished})
+        # The last evaluation and the ends of the processes are still to be recorded, and only the syncer can journal
+        # them.
         until = time.monotonic() + CLOSE_LIMIT_S
         while not (self.close_asked or self.link.closed or time.monotonic() > until):
             self.driver.turn(self.telemetry.left_ms)
@@ -364,6 +367,7 @@ class SyncerProcess:
         if self.orphaned:
             return
         self.orphaned = True
+        # Without a supervisor, nobody else would kill a syncer that hangs while it ends.
         guard = threading.Timer(ORPHAN_LIMIT_S, os._exit, (3,))
         guard.daemon = True
         guard.start()
@@ -411,6 +415,7 @@ class SyncerProcess:
         for message in self.link.read():
             if "stop" in message or "close" in message:
                 raise FatalSyncerError(line)
+            # Deferred: the driver is in the middle of a journal write, and must not get another input now.
             self.asked_late.append(message)
         if self.link.closed:
             raise FatalSyncerError(line)

@@ -98,6 +98,7 @@ class BlockWriter:
         generations = self._mapping.generations[slot]
         generation = int(generations[0]) + 1
         generations[0] = generation
+        # Without the fences a processor may reorder these stores, and a reader would trust a torn payload.
         fence()
         write(self._mapping.slots[slot][:nbytes])
         fence()

@@ -233,6 +233,7 @@ class Connections:
         if objection:
             self._refuse(part.identity, channel, objection[1])
             raise FrameError(objection[0])
+        # A ROUTER can reach a peer only once that has connected to it, so both channels must have greeted.
         if self._pending_connections.greet(part.identity, hello, channel):
             self._open(part.identity, hello)
 
@@ -367,6 +368,7 @@ class Connections:
         link.queue.clear()
         link.receiver.abandon()
         if link.blocks is not None:
+            # A killed learner cannot remove its own files. Payloads that are still mapped stay valid.
             link.blocks.unlink(missing_ok=True)
             remove_states(link.blocks)
         self.closed.append(link.number)

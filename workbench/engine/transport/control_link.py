@@ -118,6 +118,7 @@ class ProcessLink:
         while True:
             frames = self._frames() or self.read()
             if frames:
+                # The others go back into the buffer, for the next `receive` or `read`.
                 for late in reversed(frames[1:]):
                     data = _encode(late)
                     self._incoming[:0] = LENGTH.pack(len(data)) + data

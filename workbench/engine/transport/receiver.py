@@ -121,6 +121,7 @@ class Receiver:
             return self._take_chunk(part)
         if kind is FrameKind.PIECE and channel == BULK:
             return self._take_piece(part)
+        # A sender puts nothing between the chunks of a payload, so one that is incomplete now will stay so.
         if channel == BULK:
             self._abandon_payload()
         if kind not in (FrameKind.MESSAGE, FrameKind.STATE) or part.surplus:
@@ -134,6 +135,7 @@ class Receiver:
             if part.body is not None:
                 raise FrameError("garbled")
             return message
+        # The sender's handle means nothing here, and must not name a payload of this process.
         message.handle = -1
         if channel != BULK or part.body is None or len(part.body) > 512:
             raise FrameError("reference")

@@ -175,6 +175,7 @@ def put_state(queue: SendQueue, message: StateCopy, payload: np.ndarray | BlockD
         queue.put(QueuedFrame((message_frame(message), encode(payload))))
     elif payload is not None:
         m, reference = message, Chunked(queue.next_transfer(), payload.nbytes)
+        # The records go ahead: later messages overtake the state, and the syncer takes records only in sequence.
         ahead = Heartbeat(
             learner=m.learner, incarnation=m.incarnation, clock=m.clock, records=m.records, inputs=m.inputs
         )

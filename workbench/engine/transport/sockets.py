@@ -96,6 +96,7 @@ def make_socket(context: zmq.Context[Any], kind: int, channel: int) -> Socket:
     socket.rcvhwm = frames
     socket.handshake_ivl = 10_000
     if kind == zmq.ROUTER:
+        # By default a ROUTER silently drops frames for a peer that is gone or whose queue is full.
         socket.router_mandatory = True
     else:
         socket.reconnect_ivl = -1  # a new connection is a new pair of sockets

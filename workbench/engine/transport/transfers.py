@@ -69,6 +69,7 @@ class StagingArea:
         self._staged = {key: staged for key, staged in self._staged.items() if key not in idle}
         fitting = (staged for staged in idle.values() if staged.buffer.nbytes == source.nbytes)
         staged = next(fitting, None) or StagedBuffer(aligned((source.nbytes,), np.uint8))
+        # A copy, because a slow link may still be sending when later merges reuse the committed slot.
         staged.buffer[:] = source
         self._staged[fragment, version] = staged
         return staged
