@@ -36,33 +36,131 @@ if TYPE_CHECKING:
 
 Array = np.ndarray[Any, np.dtype[Any]]
 COLUMNS = {
-    "node": ("node", "node_id", "nodeid", "node_name", "nodename", "nodenum", "host", "hostname", "host_id", "machine",
-             "machine_id", "server", "server_id", "instance", "instance_id", "gpu_id", "chip_id", "nodelist"),
+    "node": (
+        "node",
+        "node_id",
+        "nodeid",
+        "node_name",
+        "nodename",
+        "nodenum",
+        "host",
+        "hostname",
+        "host_id",
+        "machine",
+        "machine_id",
+        "server",
+        "server_id",
+        "instance",
+        "instance_id",
+        "gpu_id",
+        "chip_id",
+        "nodelist",
+    ),
     "time": ("time", "event_time", "timestamp", "ts", "date", "datetime", "time_s", "occurred_at"),
     "event": ("event", "event_type", "type", "status", "state", "action"),
-    "start": ("start", "start_time", "event_start_time", "time_start", "timestart", "started", "started_at",
-              "begin", "begin_time", "prob_started",
-              "down_at", "failed_at", "failure_start", "fault_start"),
-    "end": ("end", "end_time", "event_end_time", "event_stop_time", "time_end", "timeend",
-            "stop_time", "ended_at", "prob_fixed", "up_at",
-            "fixed_at", "recovered_at", "resolved_at", "failure_end", "fault_end"),
-}  # fmt: skip
+    "start": (
+        "start",
+        "start_time",
+        "event_start_time",
+        "time_start",
+        "timestart",
+        "started",
+        "started_at",
+        "begin",
+        "begin_time",
+        "prob_started",
+        "down_at",
+        "failed_at",
+        "failure_start",
+        "fault_start",
+    ),
+    "end": (
+        "end",
+        "end_time",
+        "event_end_time",
+        "event_stop_time",
+        "time_end",
+        "timeend",
+        "stop_time",
+        "ended_at",
+        "prob_fixed",
+        "up_at",
+        "fixed_at",
+        "recovered_at",
+        "resolved_at",
+        "failure_end",
+        "fault_end",
+    ),
+}
 """Names of a column in lower case, blanks as underscores; the first that a file has is taken."""
 DOWN = {
-    "fault_start", "fault", "failure", "fail", "failed", "failure_start", "down", "node_down", "remove", "removed",
-    "offline", "unavailable", "drain", "drained", "draining", "error", "crash", "crashed", "interrupted", "unhealthy",
-    "lost", "start", "not_ready", "notready", "nodenotready",
-}  # fmt: skip
+    "fault_start",
+    "fault",
+    "failure",
+    "fail",
+    "failed",
+    "failure_start",
+    "down",
+    "node_down",
+    "remove",
+    "removed",
+    "offline",
+    "unavailable",
+    "drain",
+    "drained",
+    "draining",
+    "error",
+    "crash",
+    "crashed",
+    "interrupted",
+    "unhealthy",
+    "lost",
+    "start",
+    "not_ready",
+    "notready",
+    "nodenotready",
+}
 UP = {
-    "fault_end", "failure_end", "recover", "recovered", "recovery", "repair", "repaired", "up", "node_up", "add",
-    "added", "online", "available", "resume", "resumed", "fixed", "resolved", "healthy", "restored", "return",
-    "returned", "end",
-}  # fmt: skip
+    "fault_end",
+    "failure_end",
+    "recover",
+    "recovered",
+    "recovery",
+    "repair",
+    "repaired",
+    "up",
+    "node_up",
+    "add",
+    "added",
+    "online",
+    "available",
+    "resume",
+    "resumed",
+    "fixed",
+    "resolved",
+    "healthy",
+    "restored",
+    "return",
+    "returned",
+    "end",
+}
 """Events in lower case, blanks and hyphens as underscores."""
 WELL = {
-    "ready", "nodeready", "idle", "alloc", "allocated", "mixed", "mix", "running", "completing", "up", "online",
-    "available", "healthy", "ok",
-}  # fmt: skip
+    "ready",
+    "nodeready",
+    "idle",
+    "alloc",
+    "allocated",
+    "mixed",
+    "mix",
+    "running",
+    "completing",
+    "up",
+    "online",
+    "available",
+    "healthy",
+    "ok",
+}
 """States of a working node."""
 JOB_STATES = {"completed", "cancelled", "timeout", "node_fail", "boot_fail", "out_of_memory", "preempted"}
 POLLS_MIN = 3
@@ -499,6 +597,6 @@ def _two_spellings(name: str, column: pd.Series, like: pd.Series, other: pd.Seri
     examples = [f"{str(column.iloc[row])[:40]!r}" for row in rows]
     places = [column.index[row] + 1 for row in rows]
     return ConfigError(
-        f"{name}: times are written in two ways, {examples[0]} in row {places[0]} and {examples[1]} in row {places[1]}; "
-        "allowed: one spelling in a column"
+        f"{name}: times are written in two ways, {examples[0]} in row {places[0]} "
+        f"and {examples[1]} in row {places[1]}; allowed: one spelling in a column"
     )

@@ -44,8 +44,10 @@ class Cluster:
     learners: int = quantity(8, "learners", 1, 4096, "M, groups that train on their own", PAPER)
     slice_chips: int = quantity(6144, "chips", 1, 10**9, "chips that one failure takes away", FITTED)
     mtbi_years: float = quantity(1.0, "years", 1e-5, 1e6, "mean time between interruptions of a chip", PAPER)
-    repair: RepairDistribution = field(default=FixedRepair(65.0), metadata={"unit": "s", "source": FITTED,
-                           "about": "time until a failed slice is back"})  # fmt: skip
+    repair: RepairDistribution = field(
+        default=FixedRepair(65.0),
+        metadata={"unit": "s", "source": FITTED, "about": "time until a failed slice is back"},
+    )
     rack_chips: int = quantity(0, "chips", 0, 10**9, "chips of a rack (0: racks do not fail as a whole)", "none")
     rack_mtbi_years: float = quantity(0.0, "years", 0, 1e6, "mean time between failures of a rack (0: never)", "none")
     sites: int = quantity(1, "sites", 1, 1000, "sites over which the learners are spread", "none")
@@ -99,6 +101,11 @@ class Cluster:
 
     def set(self, **numbers: Any) -> Cluster:
         """Return a copy with other numbers, after the usual checks.
+
+        Parameters
+        ----------
+        **numbers
+            Fields by name, such as ``chips=4096``; `Cluster.numbers` lists them with their units.
 
         Raises
         ------
@@ -227,19 +234,48 @@ LLAMA, RSC, HSDP = "arXiv 2407.21783", "arXiv 2410.21680", "arXiv 2602.00277"
 PRESETS = {
     "paper": Cluster(preset="paper"),
     "llama3": Cluster(
-        preset="llama3", chips=16_384, learners=1, slice_chips=8, mtbi_years=5.78, repair=ExponentialRepair(72_000.0),
-        spare_slices=64, step_s=10.0, detect_s=60.0, restart_s=480.0, checkpoint_s=600.0, parameters=4.05e11,
+        preset="llama3",
+        chips=16_384,
+        learners=1,
+        slice_chips=8,
+        mtbi_years=5.78,
+        repair=ExponentialRepair(72_000.0),
+        spare_slices=64,
+        step_s=10.0,
+        detect_s=60.0,
+        restart_s=480.0,
+        checkpoint_s=600.0,
+        parameters=4.05e11,
         tokens_per_chip_s=160.0,
     ),
     "rsc": Cluster(
-        preset="rsc", chips=16_384, learners=1, slice_chips=8, mtbi_years=3.37, repair=ExponentialRepair(72_000.0),
-        spare_slices=64, step_s=10.0, detect_s=60.0, restart_s=300.0, checkpoint_s=600.0,
+        preset="rsc",
+        chips=16_384,
+        learners=1,
+        slice_chips=8,
+        mtbi_years=3.37,
+        repair=ExponentialRepair(72_000.0),
+        spare_slices=64,
+        step_s=10.0,
+        detect_s=60.0,
+        restart_s=300.0,
+        checkpoint_s=600.0,
     ),
     "ft-hsdp": Cluster(
-        preset="ft-hsdp", chips=98_304, learners=1, slice_chips=2048, mtbi_years=2.24, repair=FixedRepair(480.0),
-        step_s=10.0, detect_s=60.0, shrink_s=60.0, grow_s=60.0, restart_s=120.0, checkpoint_s=300.0,
+        preset="ft-hsdp",
+        chips=98_304,
+        learners=1,
+        slice_chips=2048,
+        mtbi_years=2.24,
+        repair=FixedRepair(480.0),
+        step_s=10.0,
+        detect_s=60.0,
+        shrink_s=60.0,
+        grow_s=60.0,
+        restart_s=120.0,
+        checkpoint_s=300.0,
     ),
-}  # fmt: skip
+}
 """Clusters by name."""
 
 _ASSUMED = dict.fromkeys(

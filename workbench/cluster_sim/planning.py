@@ -97,6 +97,8 @@ def plan(
         As for `simulate`.
     worth : float
         Goodput that doubling the learners has to add, as a share.
+    progress : callable, optional
+        As for `simulate`.
     **numbers
         Numbers of the cluster, such as ``chips`` and ``mtbi_years``.
 

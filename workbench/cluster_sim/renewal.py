@@ -34,7 +34,7 @@ def follow(
     """Continue a learner until a time [s]; ``state`` (STATE_SIZE,) changes in place.
 
     ``EXPOSURE`` in it is the clock of failures: it runs while the learner steps, slower by the share of its slices that
-    is away. ``due`` (k, 2) is a binary heap of slices that are away: time of their return [s], and number. ``struck``
+    is away. ``due`` (k, 2) is a binary heap of slices that are away: time of their return [s], and number. ``injected``
     (f, 3) are failures: time [s of exposure], number of slices, repair time [s]. ``planned`` (m, 4) are absences at
     fixed times: start [s], duration [s], number of slices, and 1 for an unexpected one.
 

@@ -30,9 +30,14 @@ WINDOW_FAILURES = 200_000
 SHARES = ("goodput", "away", "detect", "resize", "restart", "redo", "repair_wait", "sync_wait")
 """Uses of the chips' time; the shares add up to 1."""
 SPENT = {
-    "goodput": renewal.USEFUL, "away": renewal.SHORT, "detect": renewal.DETECTED, "resize": renewal.RESIZED,
-    "restart": renewal.RESTARTED, "redo": renewal.REDONE, "repair_wait": renewal.WAITED,
-}  # fmt: skip
+    "goodput": renewal.USEFUL,
+    "away": renewal.SHORT,
+    "detect": renewal.DETECTED,
+    "resize": renewal.RESIZED,
+    "restart": renewal.RESTARTED,
+    "redo": renewal.REDONE,
+    "repair_wait": renewal.WAITED,
+}
 """Entry of a learner's state that holds the time of each use."""
 
 
@@ -119,8 +124,8 @@ def simulate_run(
 ) -> ClusterRun:
     """Simulate one run of a cluster for some days.
 
-    ``events`` keeps all failures, returns and stops for `ClusterRun.events`. With ``as_of`` a single learner has the failures
-    of a run of so many: given the same length and seed, the same chips fail after the same time of work.
+    ``events`` keeps all failures, returns and stops for `ClusterRun.events`. With ``as_of`` a single learner has the
+    failures of a run of so many: given the same length and seed, the same chips fail after the same time of work.
     """
     cluster = learner_cluster(cluster, method)
     synchronous = is_diloco(method)
@@ -174,10 +179,15 @@ class LearnerLifecycle:
         self.state = np.zeros(renewal.STATE_SIZE)
         self.rules = np.zeros(renewal.RULES_SIZE)
         step = cluster.step_s * (cluster.slow_factor if learner < cluster.slow_learners * cluster.learners else 1.0)
-        self.rules[:] = (
-            cluster.slices, cluster.spare_slices, elastic, step, cluster.detect_s, cluster.shrink_s, cluster.grow_s,
-            cluster.restart_s, cluster.checkpoint_s,
-        )  # fmt: skip
+        self.rules[renewal.SLICES] = cluster.slices
+        self.rules[renewal.SPARES] = cluster.spare_slices
+        self.rules[renewal.ELASTIC] = elastic
+        self.rules[renewal.STEP] = step
+        self.rules[renewal.DETECT] = cluster.detect_s
+        self.rules[renewal.SHRINK] = cluster.shrink_s
+        self.rules[renewal.GROW] = cluster.grow_s
+        self.rules[renewal.RESTART] = cluster.restart_s
+        self.rules[renewal.CHECKPOINT] = cluster.checkpoint_s
         self.due, self.injected = np.empty((0, 2)), np.empty((0, 3))
         self.drawn = 0.0
         self.planned = planned

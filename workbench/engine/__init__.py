@@ -1,10 +1,10 @@
-"""Real processes: the machines driven by sockets, mapped files and clocks.
+"""Real processes: the state machines, driven by sockets, mapped files and clocks.
 
-Runs are started and acted on from Python in `launch` and `resuming`, through `control`. The `supervisor_process` starts
-all others by `launchers`: `prepare`, `syncer_process`, `learner_process`, `recorder_process`, `evaluator_process`, and
-the keeper of `snapshots`. Supervisor, syncer and learner each have a driver for their machine.
+`launch` and `resume` start a run from Python, `control` acts on it, and `telemetry` lets others watch it.
 
-Messages between them are in the package `wire`, learners on other machines in `remote`. `layout` and `runtime_folder`
-know the files of a run, `placing` its cores, `telemetry` what others may watch, and `yardsticks` measure a
-machine without a run.
+`supervisor`, `syncer` and `learner` each hold a process and the driver of its state machine. `processes` starts them
+and holds the helper processes: preparation, recorder, evaluator, checkpoint writer. `transport` carries messages and
+payloads between them. `remote` is for learners on other machines, `mirror` for the copy of a run in an object store.
+
+`run_files` and `runtime_folder` know the files of a run; `microbenchmarks` measures a machine without one.
 """

@@ -98,6 +98,7 @@ def launch(
     Parameters
     ----------
     config : RunConfig, optional
+        Settings of the run; by default those of `RunConfig`, or of a ``preset`` among ``settings``.
     out : path, optional
         Folder of the run; by default a new one under ``runs``.
     detach : bool
@@ -105,9 +106,9 @@ def launch(
     faults : list of dict, path or FaultPlan, optional
         Tables of a scenario (`docs/faults/faults.md`), or its file; times count from the start of rounds.
     listening : Listening, optional
-        Start no learners: they come by hand, to this address.
+        Start no learners: standalone ones connect to this address.
     under : path, optional
-        Tape of a simulated cluster (`workbench.simulate_tape`): its outages strike this run, squeezed to
+        Tape of a simulated cluster (`workbench.simulate_tape`): its outages are injected into this run, squeezed to
         ``until.seconds``.  Without ``config`` its learners and its way to close rounds are taken over.
     keep_batch : bool
         Without some of its slices a learner makes longer steps, instead of smaller batches.
@@ -198,6 +199,11 @@ def _store_warnings(folder: RunFolder, warnings: list[str]) -> None:
 
 def attach(run: str | Path) -> Run:
     """Return a running run that another process started; leaving the context does not stop it.
+
+    Parameters
+    ----------
+    run : path
+        Folder of the run.
 
     Raises
     ------
@@ -290,7 +296,16 @@ class Run:
     # acting
 
     def set(self, changes: dict[str, Any] | None = None, /, who: str = "python", **values: Any) -> int:
-        """Change live settings; return their revision. The tape names ``who`` asked.
+        """Change live settings; return their revision.
+
+        Parameters
+        ----------
+        changes : dict, optional
+            Settings by key, also dotted ones.
+        who : str
+            Name under which the tape records the request.
+        **values
+            Settings by name: ``quorum=3``, ``merge=my_rule``.
 
         Raises
         ------
@@ -326,13 +341,27 @@ class Run:
         return int(self._ask({"verb": "fault", "fault": table})["fault"])
 
     def kill(self, target: ProcessTarget, down_s: float | None = None) -> None:
-        """Kill a learner (or ``"syncer"``) with SIGKILL; another process starts after ``down_s`` (0.5 s;
-        never, if 0).
+        """Kill a learner or the syncer with SIGKILL.
+
+        Parameters
+        ----------
+        target : int or str
+            A learner, as 2 or ``"L2"``, or ``"syncer"``.
+        down_s : float, optional
+            Time until another process starts [s]; 0.5 by default, 0: never.
         """
         self._inject("kill", target, down_s=0.5 if down_s is None else down_s)
 
     def stall(self, target: ProcessTarget, for_s: float = 3.0) -> None:
-        """Suspend a learner (or ``"syncer"``) with SIGSTOP for some seconds."""
+        """Suspend a learner or the syncer with SIGSTOP.
+
+        Parameters
+        ----------
+        target : int or str
+            A learner, as 2 or ``"L2"``, or ``"syncer"``.
+        for_s : float
+            Duration [s].
+        """
         self._inject("stall", target, for_s=for_s)
 
     def _inject(self, kind: str, target: ProcessTarget, **values: Any) -> None:
@@ -342,20 +371,40 @@ class Run:
             self.inject(kind, target, **values)
 
     def exit(self, target: ProcessTarget, down_s: float = 0.5) -> None:
-        """End a learner from inside with exit code 1; another process starts after ``down_s`` seconds (never, if 0)."""
-        self.inject("exit", target, down_s=down_s)
-
-    def slow(self, target: ProcessTarget, factor: float = 3.0, for_s: float = 0.0) -> None:
-        """Make a learner's steps take ``factor`` times as long for ``for_s`` seconds (until `heal`, if 0)."""
-        self.inject("slow", target, factor=factor, for_s=for_s)
-
-    def cut(self, target: ProcessTarget, for_s: float = 0.0, direction: str = "both") -> None:
-        """Cut a learner's link for ``for_s`` seconds (until `heal`, if 0): it loses all messages.
+        """End a learner from inside with exit code 1.
 
         Parameters
         ----------
         target : int or str
+            A learner, as 2 or ``"L2"``.
+        down_s : float
+            Time until another process starts [s]; 0: never.
+        """
+        self.inject("exit", target, down_s=down_s)
+
+    def slow(self, target: ProcessTarget, factor: float = 3.0, for_s: float = 0.0) -> None:
+        """Slow a learner's steps down.
+
+        Parameters
+        ----------
+        target : int or str
+            A learner, as 2 or ``"L2"``.
+        factor : float
+            A step takes this many times as long.
         for_s : float
+            Duration [s]; 0: until `heal`.
+        """
+        self.inject("slow", target, factor=factor, for_s=for_s)
+
+    def cut(self, target: ProcessTarget, for_s: float = 0.0, direction: str = "both") -> None:
+        """Cut a learner's link: it loses all messages.
+
+        Parameters
+        ----------
+        target : int or str
+            A learner, as 2 or ``"L2"``.
+        for_s : float
+            Duration [s]; 0: until `heal`.
         direction : str
             ``both``, ``up`` (to the syncer) or ``down`` (to the learner).
         """
@@ -364,25 +413,77 @@ class Run:
         self.inject(CUTS[direction], target, for_s=for_s)
 
     def lose(self, target: ProcessTarget, count: int = 1, direction: str = "up") -> None:
-        """Lose the next ``count`` messages of a learner, ``up`` (to the syncer) or ``down``."""
+        """Lose the next messages on a learner's link.
+
+        Parameters
+        ----------
+        target : int or str
+            A learner, as 2 or ``"L2"``.
+        count : int
+            Number of messages.
+        direction : str
+            ``up`` (to the syncer) or ``down`` (to the learner).
+        """
         if direction not in ("up", "down"):
             raise ConfigError(f"direction = {direction!r}; allowed: up, down")
         self.inject(f"lose_{direction}", target, count=count)
 
     def delay(self, target: ProcessTarget, delay_s: float = 0.2, jitter_s: float = 0.0, for_s: float = 0.0) -> None:
-        """Delay a learner's messages by ``delay_s``, give or take ``jitter_s``, each way (until `heal`, if 0)."""
+        """Delay a learner's messages in both directions.
+
+        Parameters
+        ----------
+        target : int or str
+            A learner, as 2 or ``"L2"``.
+        delay_s : float
+            Delay of each message [s].
+        jitter_s : float
+            Largest random deviation from it [s].
+        for_s : float
+            Duration [s]; 0: until `heal`.
+        """
         self.inject("delay", target, delay_s=delay_s, jitter_s=jitter_s, for_s=for_s)
 
     def packet_loss(self, target: ProcessTarget, share: float = 0.3, for_s: float = 0.0) -> None:
-        """Lose each message of a learner with probability ``share`` for ``for_s`` seconds (until `heal`, if 0)."""
+        """Lose a learner's messages at random.
+
+        Parameters
+        ----------
+        target : int or str
+            A learner, as 2 or ``"L2"``.
+        share : float
+            Probability that a message is lost, 0 to 1.
+        for_s : float
+            Duration [s]; 0: until `heal`.
+        """
         self.inject("loss", target, share=share, for_s=for_s)
 
     def loss(self, target: ProcessTarget, share: float = 0.3, for_s: float = 0.0) -> None:
-        """Inject packet loss: another name for `packet_loss`. The validation loss is in `status`."""
+        """Inject packet loss: another name for `packet_loss`. The validation loss is in `status`.
+
+        Parameters
+        ----------
+        target : int or str
+            A learner, as 2 or ``"L2"``.
+        share : float
+            Probability that a message is lost, 0 to 1.
+        for_s : float
+            Duration [s]; 0: until `heal`.
+        """
         self.packet_loss(target, share, for_s)
 
     def bandwidth(self, target: ProcessTarget, bytes_per_s: float = 1e6, for_s: float = 0.0) -> None:
-        """Limit a learner's fragments to ``bytes_per_s`` each way for ``for_s`` seconds (until `heal`, if 0)."""
+        """Limit the bandwidth for a learner's fragments.
+
+        Parameters
+        ----------
+        target : int or str
+            A learner, as 2 or ``"L2"``.
+        bytes_per_s : float
+            Limit in each direction [B/s].
+        for_s : float
+            Duration [s]; 0: until `heal`.
+        """
         self.inject("bandwidth", target, bytes_per_s=bytes_per_s, for_s=for_s)
 
     def poison(
@@ -399,18 +500,20 @@ class Run:
         Parameters
         ----------
         target : int or str
+            A learner, as 2 or ``"L2"``.
         kind : str
             ``nan``, ``inf``, ``bits`` (some flip), ``scale`` (the update times ``factor``), ``flip`` (its sign),
             ``random`` (another update of the same norm), ``corrupt`` (bytes after the codec), ``shape`` (one
             element is missing).
         count : int
+            Number of contributions, or of steps.
         factor : float
             Of ``scale``.
         persistent : bool
             The learner's own weights too; of a kind that acts before the codec.
         part : str
-            ``weights``, ``moments`` or ``gradient``: ``nan``, ``inf`` and ``bits`` strike these before each of the next
-            ``count`` steps, and no contribution.
+            ``weights``, ``moments`` or ``gradient``: ``nan``, ``inf`` and ``bits`` corrupt these before each of the
+            next ``count`` steps, and no contribution.
         """
         if kind not in NUMBER_KINDS:
             raise ConfigError(f"kind = {kind!r}; allowed: {', '.join(NUMBER_KINDS)}")
@@ -424,29 +527,72 @@ class Run:
         self.inject(kind, target, **values)
 
     def heal(self, target: ProcessTarget) -> int:
-        """End all faults of a learner's link, and its slow-downs; return their number."""
+        """End all faults of a learner's link, and its slow-downs; return their number.
+
+        Parameters
+        ----------
+        target : int or str
+            A learner, as 2 or ``"L2"``.
+        """
         return int(self._ask({"verb": "heal", "target": number_of(target)})["healed"])
 
     def add(self, count: int = 1, who: str = "python") -> list[int]:
-        """Add ``count`` learners with data of their own; return their numbers."""
+        """Add learners with data of their own; return their numbers.
+
+        Parameters
+        ----------
+        count : int
+            Number of learners, 1 to 64.
+        who : str
+            Name under which the tape records the request.
+        """
         if isinstance(count, bool) or not isinstance(count, int) or not 1 <= count <= ADDED_MAX:
             raise ConfigError(f"count = {count!r}; allowed: 1 to {ADDED_MAX} learners at a time")
         return [int(self._ask({"verb": "add", "who": who})["learner"]) for _ in range(count)]
 
     def remove(self, target: ProcessTarget, who: str = "python") -> None:
-        """Remove a learner permanently: its unmerged tokens are lost, and its number is not used again."""
+        """Remove a learner permanently: its unmerged tokens are lost, and its number is not used again.
+
+        Parameters
+        ----------
+        target : int or str
+            A learner, as 2 or ``"L2"``.
+        who : str
+            Name under which the tape records the request.
+        """
         self._ask({"verb": "remove", "target": number_of(target), "who": who})
 
     def release(self, target: ProcessTarget, who: str = "python") -> None:
-        """Release a quarantined learner; the tape names ``who`` asked."""
+        """Release a quarantined learner.
+
+        Parameters
+        ----------
+        target : int or str
+            A learner, as 2 or ``"L2"``.
+        who : str
+            Name under which the tape records the request.
+        """
         self._ask({"verb": "release", "target": number_of(target), "who": who})
 
     def revive(self, target: ProcessTarget) -> None:
-        """Start a learner now that has failed or was killed permanently, or is down for a time."""
+        """Start a learner now that has failed or was killed permanently, or is down for a time.
+
+        Parameters
+        ----------
+        target : int or str
+            A learner, as 2 or ``"L2"``.
+        """
         self._ask({"verb": "revive", "target": number_of(target)})
 
     def checkpoint(self, who: str = "api", timeout_s: float = CHECKPOINT_LIMIT_S) -> int:
         """Save a checkpoint and wait until it is on disk; return its number.
+
+        Parameters
+        ----------
+        who : str
+            Name under which the tape records the request.
+        timeout_s : float
+            Longest wait for the checkpoint [s].
 
         Raises
         ------
@@ -456,7 +602,15 @@ class Run:
         return int(self._ask({"verb": "snapshot", "who": who}, timeout_s)["snapshot"])
 
     def snapshot(self, who: str = "api", timeout_s: float = CHECKPOINT_LIMIT_S) -> int:
-        """Save a checkpoint: another name for `checkpoint`."""
+        """Save a checkpoint: another name for `checkpoint`.
+
+        Parameters
+        ----------
+        who : str
+            Name under which the tape records the request.
+        timeout_s : float
+            Longest wait for the checkpoint [s].
+        """
         return self.checkpoint(who, timeout_s)
 
     def wait(self, rounds: int | None = None, timeout_s: float | None = None) -> int:
@@ -464,6 +618,13 @@ class Run:
 
         It says so when a function of yours fails. The run goes on with the last merged weights.
         It also names, once, the variables of a custom model that are not stored.
+
+        Parameters
+        ----------
+        rounds : int, optional
+            Number of merges since the start of the run.
+        timeout_s : float, optional
+            Longest wait [s]; unlimited by default.
 
         Returns
         -------
@@ -507,7 +668,13 @@ class Run:
         return int(status["merges"]), status.get("rule_failed", ""), status.get("model_note", "")
 
     def stop(self, timeout_s: float = END_LIMIT_S) -> None:
-        """End the run in order and wait for that; a run that is over stays over."""
+        """End the run in order and wait for that; a run that is over stays over.
+
+        Parameters
+        ----------
+        timeout_s : float
+            Longest wait [s]; then `TimeoutError` is raised.
+        """
         until = time.monotonic() + timeout_s
         asked = False
         while self.running and time.monotonic() < until:

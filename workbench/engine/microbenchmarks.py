@@ -1,4 +1,4 @@
-"""Yardsticks of a machine: speed of the jitted step alone, of a merge and of the wire, all without a run.
+"""Microbenchmarks of a machine: speed of the jitted step alone, of a merge and of the wire, all without a run.
 
 For the step, as many processes as learners make the same steps at the same time. They are started like learners
 (niceness, memory settings, threads, cores), but send, merge and write nothing. Merge and wire are compared with a plain

@@ -46,9 +46,9 @@ RESUME_FILE = "resume.json"
 
 
 class ResumeRequest(msgspec.Struct, frozen=True):
-    """Request of a resume: the snapshot to return to, or None to lose nothing.
+    """Request of a resume: the checkpoint to return to, or None to lose nothing.
 
-    ``faults`` says whether planned faults that have not struck continue. Live ``settings`` change before the
+    ``faults`` says whether planned faults that are still pending continue. Live ``settings`` change before the
     first merge.
     """
 
@@ -58,7 +58,7 @@ class ResumeRequest(msgspec.Struct, frozen=True):
 
 
 def find(run: Path, wish: ResumeRequest) -> tuple[ResumableRun, dict[str, Any] | None]:
-    """Return the run, and the snapshot that it must return to (None: nothing is lost).
+    """Return the run, and the checkpoint that it must return to (None: nothing is lost).
 
     This checks everything that can be known, and changes nothing in the folder. `ConfigError` says why a run cannot be
     resumed, `TapeError` that there is none, or that its journal cannot be read.
@@ -89,8 +89,8 @@ def resume(
     """Resume a run of real processes that ended, or was lost, before its last merge.
 
     Nothing that was merged is lost if the run's committed fragments are intact. Otherwise, or with ``snapshot``,
-    everything returns to a snapshot. Journal and tape continue, and so does the plan of faults: its times are those of
-    the run's own clock, which stands still while nothing runs.
+    everything returns to a checkpoint. Journal and tape continue, and so does the plan of faults: its times are those
+    of the run's own clock, which stands still while nothing runs.
 
     Parameters
     ----------
@@ -101,11 +101,11 @@ def resume(
     detach : bool
         As in `launch`.
     faults : bool
-        Whether the plan of faults continues: faults that have not struck yet, and those that still act.
+        Whether the plan of faults continues: pending faults, and those that still act.
     trust : bool, function or list of functions
-        As for `workbench.replay`: allows the run's own parts to be executed.
+        As for `workbench.replay`: allows the run's custom parts to be executed.
     data : path, optional
-        Where the run's own text is now, if it has moved.
+        Where the run's corpus is now, if it has moved.
     out : path, optional
         For a mirror: the run's folder on this host; by default a new one under ``runs``.
     listening : Listening, optional

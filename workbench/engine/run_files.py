@@ -49,7 +49,7 @@ def read_plan(run: Path) -> FaultPlan:
 
 
 def read_config(run: Path) -> RunConfig:
-    """Return the configuration of a run; this process may execute the run's own parts from now on."""
+    """Return the configuration of a run; this process may execute the run's custom parts from now on."""
     path = run / "config.toml"
     try:
         registry.trust(registry.stored(run))

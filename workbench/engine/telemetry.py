@@ -41,12 +41,12 @@ END_LOOK_S = 0.5
 
 
 class TelemetryBatch(NamedTuple):
-    """Records between two moments.
+    """Records since the previous batch.
 
     Attributes
     ----------
     sequence : int
-        Of the batches of one life of the syncer, from 1.
+        Of the batches of one incarnation of the syncer, from 1.
     first : int
         Records of the run before these.
     records : list of Record

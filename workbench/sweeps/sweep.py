@@ -277,12 +277,12 @@ def train_all(
         raise ConfigError(f"on = {on!r:.60} is not a place to train; allowed: 'ray', or nothing for this machine")
     orders = orders_of(cells, out)
     cell_of = {order: cell for cell, order in orders.items()}
-    one_by_one = Lock()
+    lock = Lock()
 
     def kept(order: RunSpec, metrics: dict[str, Any]) -> dict[str, Any]:
         if outcome_of(metrics) == CRASHED:
             return metrics
-        with one_by_one:
+        with lock:
             keep(cell_of[order], metrics)
         return metrics
 

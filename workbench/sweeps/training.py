@@ -204,7 +204,7 @@ LOSS_GROWTH_MAX = 2.0
 
 
 class SweepMetric(NamedTuple):
-    """A number of each run: its name in `workbench.analysis.run_summary.summary`, its unit, and the better direction."""
+    """A metric of each run: its name in the run's summary, its unit, and the better direction."""
 
     source: str
     unit: str
@@ -230,7 +230,7 @@ VARIABLES = {
 
 
 class RunSpec(NamedTuple):
-    """Folder, configuration, own parts, random faults and identity (`identities_of`) of a run, for its process."""
+    """Folder, configuration, custom parts, random faults and identity (`identities_of`) of a run, for its process."""
 
     folder: str
     toml: str
@@ -247,7 +247,7 @@ def order_of(cell: SweepCell, out: Path, identity: str) -> RunSpec:
     known = sorted(out.glob(f"*_{mark}"))
     folder = known[0] if known else out / f"{file_name(cell)}_{mark}"
     faults_of(config, cell.chaos)
-    sources = tuple((one, text) for one, text in registry.trusted().items() if one in toml)
+    sources = tuple((digest, source) for digest, source in registry.trusted().items() if digest in toml)
     return RunSpec(str(folder), toml, sources, cell.chaos, identity)
 
 
@@ -271,7 +271,9 @@ def _read_json(path: Path) -> dict[str, Any] | None:
 
 def outcome_of(result: Mapping[str, Any] | None) -> str:
     """Return how a run ended; empty for one that is not trained."""
-    return str(result.get("outcome", CRASHED if "lost" in result else FINISHED)) if result else ""
+    if not result:
+        return ""
+    return str(result.get("outcome", CRASHED if "lost" in result else FINISHED))
 
 
 def merges_of(order: RunSpec) -> int:

@@ -16,7 +16,7 @@ from workbench.sweeps.caveats import Caveat, caveats_of, failed_seeds
 LEVEL = 0.95
 VERDICTS_MAX = 3
 """Largest number of values of a setting to compare with the best one."""
-SEEDS_SAID_MAX = 1000
+SEEDS_SUGGESTED_MAX = 1000
 
 
 @dataclass(frozen=True)
@@ -98,10 +98,10 @@ class Verdict:
         if not self.difference or not error:
             return ""
         deviation = error * math.sqrt(self.pairs)
-        for count in range(self.pairs + 1, SEEDS_SAID_MAX + 1):
+        for count in range(self.pairs + 1, SEEDS_SUGGESTED_MAX + 1):
             if t_quantile(count - 1, self.level) * deviation / math.sqrt(count) < abs(self.difference):
                 return f"; if it stays so, {count} seeds would tell"
-        return f"; if it stays so, even {SEEDS_SAID_MAX:,} seeds would not tell"
+        return f"; if it stays so, even {SEEDS_SUGGESTED_MAX:,} seeds would not tell"
 
 
 def verdict(
@@ -122,6 +122,8 @@ def verdict(
     sweep : xarray.Dataset
         From `workbench.sweep`, or any with a dimension ``seed``.  Other dimensions are averaged over; choose from them
         with ``sweep.sel(learners=4)``.
+    variable : str
+        Metric to compare, a variable of ``sweep``.
     between : tuple
         Two values of one setting.
     better : str

@@ -1,4 +1,4 @@
-"""Virtual time: the driver of all machines in one process, its network and faults, training, and the explorer."""
+"""Virtual time: the driver of all machines in one process, its network and faults, training, and the fuzzer."""
 
 import sys
 

@@ -65,7 +65,7 @@ def committed(world: World, process: VirtualSyncer, order: act.Commit) -> None:
 
 
 def written(world: World, process: VirtualSyncer, order: act.WriteCheckpoint) -> None:
-    """Write a snapshot at its end, so that a killed syncer has none."""
+    """Write a checkpoint at its end, so that a killed syncer has none."""
     if process.alive:
         digest, reason = world.arithmetic.write_checkpoint(order)
         world.give(process, ev.CheckpointWritten(order.snapshot, digest, reason))

@@ -69,7 +69,7 @@ class Backend(Protocol):
     def recover(self, versions: list[int]) -> None: ...  # make the slots with the journal's versions current
     def evaluate(self) -> ValidationScores | None: ...  # of the committed fragments; None if nothing is computed
 
-    # snapshots
+    # checkpoints
     def take_checkpoint(self, snapshot: int, versions: list[int]) -> None: ...
     def keep_part(self, snapshot: int, learner: int, handle: int) -> None: ...
     def write_checkpoint(self, order: WriteCheckpoint) -> tuple[int, str]: ...  # digest, or the error
@@ -134,7 +134,7 @@ class SymbolicBackend(PayloadStore):
     """Stub of `Backend` without weights: it tracks which own steps each learner's fragments hold.
 
     It ignores the machines' counters, so that they can be checked against it.  It also keeps which values are not
-    finite.  They spread as in real training: through the loss and the gradient into all fragments and moments.
+    finite.  They spread as in real training: through the loss and the gradient into all fragments and opt_state.
     """
 
     def __init__(self, fragments: int, tokens: int = 512, fragment_bytes: int = FRAGMENT_BYTES) -> None:
@@ -172,7 +172,7 @@ class SymbolicBackend(PayloadStore):
         self.spoilt_gradient.discard(learner)
 
     def is_sound(self, learner: int) -> bool:
-        """Whether all weights and moments of a learner are finite."""
+        """Whether a learner's params and opt_state are finite."""
         return learner not in self.spoilt_opt_state and all(m != learner for m, _ in self.unsound)
 
     def drop(self, learner: int) -> None:
@@ -324,7 +324,7 @@ class SymbolicBackend(PayloadStore):
         self.parts = {key: held for key, held in self.parts.items() if key[0] != snapshot}
 
     def copy_checkpoints(self, source: SymbolicBackend, numbers: Sequence[int]) -> None:
-        """Take these snapshots, and nothing else, from another host."""
+        """Take these checkpoints, and nothing else, from another host."""
         self.taken = {number: source.taken[number] for number in numbers}
         self.written = {number: source.written[number] for number in numbers}
         self.parts = {key: held for key, held in source.parts.items() if key[0] in numbers}

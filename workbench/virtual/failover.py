@@ -34,7 +34,7 @@ LATENCY_MAX_S = LEASE_S / 40
 LIMIT_S = 60.0
 """Virtual time after which a schedule counts as stuck [s]."""
 MOVE_S = 0.001
-"""Time from the end of a learner's life to the start of its next one [s]."""
+"""Time from the end of a learner's incarnation to the start of its next one [s]."""
 
 
 class FailoverOutcome(NamedTuple):
@@ -104,7 +104,9 @@ class FailoverSimulation:
         self.lost_claims = self.unanswered_writes = 0
         self.claimed_at: list[float] = []
         self.serving: dict[int, SimulatedHost] = {}  # the host to which a learner has moved last
-        self.earlier_steps: dict[VirtualLearner, list[Record]] = {}  # by life, those of its process's earlier lives
+        self.earlier_steps: dict[
+            VirtualLearner, list[Record]
+        ] = {}  # by incarnation, those of its process's earlier incarnations
         self._heap: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
         self._order = 0
         self._lease_of = lease_of
@@ -250,7 +252,7 @@ class FailoverSimulation:
             self._at(self.now + delay_s, self._move, learner, host)
 
     def _move(self, learner: int, host: SimulatedHost) -> None:
-        """End a learner's life with its former syncer; if its process is alive, that begins the life on ``host``."""
+        """End a learner's incarnation with its former syncer; a process that is alive begins the next on ``host``."""
         former = self.serving.get(learner, self.hosts[0])
         assert former.world is not None and host.world is not None
         if former.term > host.term:  # it has found a later successor first
@@ -364,7 +366,7 @@ def _lose(host: SimulatedHost) -> None:
 
 
 def _steps_of(world: World, incarnation: VirtualLearner) -> list[Record]:
-    """Return the records of all steps of a life, from its syncer's journal and its outbox, without its counters."""
+    """Return all step records of an incarnation, from its syncer's journal and its outbox, without its counters."""
     of_process = [record for record in world.records if incarnation.process in (record.process, record.peer)]
     joins = (i for i, r in enumerate(of_process) if r.kind == Kind.LEARNER_JOINED and r.value == incarnation.number)
     records = (*of_process[next(joins, len(of_process)) :], *incarnation.machine.state.outbox.unacked)

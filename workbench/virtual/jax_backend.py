@@ -1,4 +1,4 @@
-"""Real arithmetic for the virtual-time driver, by the executors of real processes; and its snapshots."""
+"""Real arithmetic for the virtual-time driver, by the executors of real processes; and its checkpoints."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ class InFlightContribution(NamedTuple):
 
 
 class PartialCheckpoint(NamedTuple):
-    """An unfinished snapshot: the syncer's part, and the learners' so far."""
+    """An unfinished checkpoint: the syncer's part, and the learners' so far."""
 
     syncer: SyncerArrays
     learners: dict[int, np.ndarray]
@@ -67,8 +67,8 @@ class PartialCheckpoint(NamedTuple):
 class JaxBackend(PayloadStore):
     """Real training in virtual time: one executor per learner and one for the syncer, in one process.
 
-    Without ``snapshots``, a folder or shelf, none is written. ``slots`` is the file of the committed fragments; by
-    default they are in memory.
+    Without a folder or a `CheckpointStore`, no checkpoint is written. ``slots`` is the file of the committed fragments;
+    by default they are in memory.
     """
 
     def __init__(
@@ -261,9 +261,9 @@ Arrays = Mapping[str, np.ndarray]
 
 
 class CheckpointStore(Protocol):
-    """Snapshots by number: a manifest, and parts of named arrays; `CheckpointDamaged` for one that is not there.
+    """Checkpoints by number: a manifest, and parts of named arrays; `CheckpointDamaged` for one that is not there.
 
-    A snapshot is written whole, or not at all with an `OSError`.
+    A checkpoint is written whole, or not at all with an `OSError`.
     """
 
     def write(self, number: int, manifest: Mapping[str, Any], parts: Mapping[str, Arrays]) -> None: ...
@@ -272,7 +272,7 @@ class CheckpointStore(Protocol):
 
 
 class DiskCheckpointStore:
-    """Snapshots in a folder, the newest ``kept`` of them (0: all)."""
+    """Checkpoints in a folder, the newest ``kept`` of them (0: all)."""
 
     def __init__(self, folder: Path, kept: int) -> None:
         self.folder, self.kept = folder, kept
@@ -289,14 +289,14 @@ class DiskCheckpointStore:
 
 
 class MemoryCheckpointStore:
-    """Snapshots in memory, the newest ``kept`` of them (0: all)."""
+    """Checkpoints in memory, the newest ``kept`` of them (0: all)."""
 
     def __init__(self, kept: int) -> None:
         self.kept = kept
         self._by_number: dict[int, tuple[bytes, Mapping[str, Arrays]]] = {}
 
     def __deepcopy__(self, memo: dict[int, Any]) -> MemoryCheckpointStore:
-        """Return another shelf with the same snapshots, whose arrays are never written."""
+        """Return another store with the same checkpoints, whose arrays are never written."""
         copied = MemoryCheckpointStore(self.kept)
         copied._by_number = dict(self._by_number)
         return copied

@@ -1,4 +1,4 @@
-"""Lives of virtual processes: start, suspension and end, also of the whole run, as the supervisor's machine orders."""
+"""Start, suspension and end of virtual processes and of the whole run, as the supervisor's machine orders."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 def start_learner(world: World, learner: int, number: int, checkpoint: int | None = None) -> None:
-    """Start a learner process, with its part of a snapshot; its machine starts after the start-up time."""
+    """Start a learner process, with its part of a checkpoint; its machine starts after the start-up time."""
     journalled = world.journal is not None
     process = VirtualLearner(learner, number, world.fixed, learner_settings_of(world.config), journalled)
     if checkpoint is not None:
@@ -163,10 +163,10 @@ def lose_everything(world: World) -> None:
 
 
 def resume_run(world: World, checkpoint: int | None = None, rest: RemainingPlan | None = None) -> None:
-    """Resume from the journal and the slots, or from a snapshot (-1: the newest); new processes start.
+    """Resume from the journal and the slots, or from a checkpoint (-1: the newest); new processes start.
 
     ``rest`` is the rest of the fault plan, for a new world; a world that lost its processes still has it. Raises
-    `LookupError` if there is no such snapshot.
+    `LookupError` if there is no such checkpoint.
     """
     cut = None
     if checkpoint is not None:
@@ -245,7 +245,7 @@ def carry_out(world: World, action: Any) -> None:
 
 
 def _states(world: World, kind: str) -> tuple[int, ...]:
-    """Return the states of the rounds in flight when a fault of this kind struck."""
+    """Return the states of the rounds in flight when a fault of this kind was injected."""
     there = world.syncer.alive or kind == "kill_syncer"
     return tuple(r.state for r in world.syncer.machine.state.rounds.values()) if there else ()
 

@@ -113,11 +113,11 @@ class Durations:
         return 0
 
     def copy_ns(self, learner: int, number: int, snapshot: bool) -> int:
-        """Return the time to encode a learner's state, for request or snapshot ``number``."""
+        """Return the time to encode a learner's state, for request or checkpoint ``number``."""
         return COPY_NS
 
     def write_ns(self, snapshot: int) -> int:
-        """Return the time to write a snapshot whose parts are there."""
+        """Return the time to write a checkpoint whose parts are there."""
         return WRITE_NS
 
     def step_ns(self, learner: int, n: int, work: float = 1.0) -> int:

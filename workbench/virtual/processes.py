@@ -54,7 +54,7 @@ class VirtualLearner(VirtualProcess):
 
 
 class VirtualSyncer(VirtualProcess):
-    """The syncer process; ``life`` separates its operations from those of an earlier one, ``sent`` counts messages."""
+    """The syncer process; ``incarnation`` tells its operations from an earlier one's, ``sent`` counts messages."""
 
     sent = 0
 
@@ -80,7 +80,7 @@ class EvaluationHistory:
         self.merged_tokens = [0] * len(self._sizes)
 
     def begin_again(self, cut: dict[str, Any] | None) -> None:
-        """Continue after a resume or a return to a snapshot."""
+        """Continue after a resume or a return to a checkpoint."""
         self.evaluated_at = self._evaluated_round = -1
         self.merged_tokens = merged_tokens(self._world.records, len(self._sizes), cut)
 

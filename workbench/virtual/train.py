@@ -184,12 +184,13 @@ def train_virtual(
     Parameters
     ----------
     config : RunConfig, optional
+        Settings of the run; by default those of `RunConfig`, or of a ``preset`` among ``settings``.
     out : path, optional
         Folder of the run, refused if it holds anything; by default a new one under ``runs``.
     faults : list of dict, path or FaultPlan, optional
         Tables of a scenario (`docs/faults/faults.md`), or its file.
     progress : callable, optional
-        Called repeatedly.
+        Called repeatedly with a `TrainingProgress`.
     **settings
         Settings by name, over those of ``config``, as for `workbench.launch`.
 
@@ -294,7 +295,7 @@ def train_under(
     like : RunConfig, optional
         The run of which ``config`` is a baseline: the outages are stretched as for that run.
     progress : callable, optional
-        Called repeatedly.
+        Called repeatedly with a `TrainingProgress`.
     **settings
         Settings by name, over those of ``config``.
     """
@@ -409,9 +410,9 @@ def resume_virtual(
     """Resume a run in virtual time; raises as `train_virtual` does.
 
     By default no merge is lost, unless the file of the committed fragments is damaged; then the run returns to the
-    newest snapshot, or to the given one. Without ``faults`` pending ones do not strike, and lasting ones end. ``say``
-    receives lines about skipped snapshots and faults. ``trust`` allows functions that are stored with the run to be
-    executed; see `workbench.replay`. Live ``settings`` change before the first merge. If the run cannot continue
+    newest checkpoint, or to the given one. Without ``faults`` pending ones are not injected, and lasting ones end.
+    ``say`` receives lines about skipped checkpoints and faults. ``trust`` allows functions that are stored with the run
+    to be executed; see `workbench.replay`. Live ``settings`` change before the first merge. If the run cannot continue
     (`ConfigError`), the folder is unchanged.
     """
     began = time.monotonic()

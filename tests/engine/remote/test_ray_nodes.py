@@ -12,7 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from workbench.config import ConfigError, RunConfig, registry, to_toml
-from workbench.engine.learner.driver import find_text
+from workbench.engine.learner.driver import load_codec_source
 from workbench.engine.remote import ray_nodes
 from workbench.engine.remote.ray_learners import state_files
 from workbench.engine.remote.ray_nodes import (
@@ -119,5 +119,5 @@ def test_the_text_of_a_new_codec_may_come_after_its_name(tmp_path: Path) -> None
     digest = hashlib.sha256(source.rstrip().encode()).hexdigest()[:16]
     (tmp_path / "parts").mkdir()
     Timer(0.1, (tmp_path / "parts" / f"late-{digest}.py").write_text, [source]).start()
-    find_text(f"late@{digest}", tmp_path)
+    load_codec_source(f"late@{digest}", tmp_path)
     assert registry.known(f"late@{digest}")

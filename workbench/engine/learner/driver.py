@@ -40,8 +40,8 @@ OWN_HANDLES = 1 << 48
 POLL_MAX_MS = 250
 LOOK_EVERY_S = 0.05
 """Interval at which a sleeping thread checks whether to go on [s]."""
-TEXT_LIMIT_S = 2.0
-"""Most time that a new codec's text may take after its name [s]."""
+SOURCE_LIMIT_S = 2.0
+"""Most time that a new codec's source may take after its name [s]."""
 
 
 class NetworkWorkQueue:
@@ -51,7 +51,7 @@ class NetworkWorkQueue:
         self.messages: deque[tuple[int, int, Any, np.ndarray | BlockDescriptor | None]] = deque()
         self.released: deque[int] = deque()
         self.connect = False
-        self.untold = False
+        self.needs_wake = False
         """Whether the training thread has left work here without waking the network thread."""
 
 
@@ -59,7 +59,7 @@ class LearnerDriver:
     """Driver that passes events to the machine and carries out its actions in order.
 
     ``wire`` belongs to the thread that calls `turn`. ``arithmetic`` has the run's first weights, its step compiled. The
-    run began at the monotonic time ``origin_ns``. ``snapshots`` is where they lie, if this process can read them. The
+    run began at the monotonic time ``origin_ns``. ``checkpoint_dir`` is None if this process cannot read it. The
     training thread stays on ``step_cores``, or on those of the thread that calls `begin`.
 
     ``links`` applies link faults to received messages, ``poisons`` holds numeric faults that wait for this process.
@@ -88,7 +88,9 @@ class LearnerDriver:
         self._updates: dict[int, IncomingFragment] = {}
         self._copies: dict[int, np.ndarray | BlockDescriptor] = {}
         self._peers: dict[int, np.ndarray] = {}
-        self._copier = StateCopier(arithmetic.fragmentation, arithmetic.is_sound, wire.stage, self._laid, self._failed)
+        self._copier = StateCopier(
+            arithmetic.fragmentation, arithmetic.is_sound, wire.stage, self._state_copied, self._failed
+        )
         self._giver = StateProvider(arithmetic, machine.state, checkpoint_dir)
         self._checkpoints = checkpoint_dir
         self._next_copy = OWN_HANDLES
@@ -133,8 +135,10 @@ class LearnerDriver:
         if self._signal:
             number, self._signal = signal.Signals(self._signal), 0
             notice_ns = int(self.arithmetic.config.machine.notice_s * 1e9)
-            by_hand = number == signal.SIGINT
-            self.give(ev.LeaveRequested("interrupted") if by_hand else ev.LeaveRequested(number.name, notice_ns))
+            if number == signal.SIGINT:
+                self.give(ev.LeaveRequested("interrupted"))
+            else:
+                self.give(ev.LeaveRequested(number.name, notice_ns))
         came = self.wire.poll(wait_ms(self.now(), POLL_MAX_MS, self.machine.wake_at, self.links.next_at))
         # In this order, the machine knows a connection before its messages, and gets them before its end.
         for connection in self.wire.opened():
@@ -246,13 +250,13 @@ class LearnerDriver:
         # Queued, not sent: any thread may get here, but the sockets belong to the network thread.
         self._out.messages.append((action.connection, action.channel, message, payload))
         if threading.current_thread() is self._trainer:
-            self._out.untold = True
+            self._out.needs_wake = True
 
     def _capture(self, order: act.Capture) -> list[Any]:
         poisoning = self.poisons.on_capture(order.fragment, order.round)
         poison, faults = (poisoning[0], [poisoning[1]]) if poisoning is not None else (None, [])
         if self._checkpoints is not None:
-            find_text(order.codec, self._checkpoints.parent)
+            load_codec_source(order.codec, self._checkpoints.parent)
         try:
             made = self.arithmetic.capture(order.fragment, order.step, order.codec, poison)
         except RuleFailed as error:
@@ -276,14 +280,16 @@ class LearnerDriver:
             self._peers.pop(handle, None)
             self._out.released.append(handle)
 
-    def _laid(self, laid: SerializedState) -> None:
+    def _state_copied(self, serialized: SerializedState) -> None:
         """Handle a finished copy of the state (in the copier's thread)."""
         if self._halted:
             return
         with self._lock:
             self._next_copy += 1
-            self._copies[self._next_copy] = laid.payload
-            event = ev.StateCopied(laid.number, laid.digest, laid.nbytes, self._next_copy, laid.sound)
+            self._copies[self._next_copy] = serialized.payload
+            event = ev.StateCopied(
+                serialized.number, serialized.digest, serialized.nbytes, self._next_copy, serialized.sound
+            )
             self._do_all(self.machine.handle(self.now(), event))
         self.wire.wake()
 
@@ -300,7 +306,7 @@ class LearnerDriver:
             while (job := self._next_job()) is not None:
                 if isinstance(job, act.Adopt):
                     self.give(self._giver.take(job, self._peers.get(job.handle)))
-                    self._tell()
+                    self._wake_network()
                 else:
                     self._step(job)
         except BaseException as error:
@@ -310,13 +316,13 @@ class LearnerDriver:
         try:
             return self._jobs.get_nowait()
         except queue.Empty:
-            self._tell()
+            self._wake_network()
             return self._jobs.get()
 
-    def _tell(self) -> None:
+    def _wake_network(self) -> None:
         """Wake the network thread for new work while the device computes, since both need Python's lock."""
-        if self._out.untold:
-            self._out.untold = False
+        if self._out.needs_wake:
+            self._out.needs_wake = False
             self.wire.wake()
 
     def _step(self, order: act.StartStep) -> None:
@@ -327,7 +333,7 @@ class LearnerDriver:
         whole = bool(self.arithmetic.config.data.own)  # such a batch has the size that its function gives it
         batch = order.batch if whole else self.links.sequences(order.batch, order.step)
         done = self.arithmetic.step(
-            order.step, order.global_step, order.rate_scale, batch, order.accumulation, self._tell
+            order.step, order.global_step, order.rate_scale, batch, order.accumulation, self._wake_network
         )
         timing = last_as_ordered(order, start + self.origin_ns, self.links.slow_factor, self._is_ending)
         counted = (done.loss, done.tokens, done.batch, done.accumulation)
@@ -366,9 +372,9 @@ def last_as_ordered(
     return StepTiming(int(lasted_ns * (1 - 1 / fault)), progress, lasted_ns / fault / computed_ns)
 
 
-def find_text(codec: str, run: Path) -> None:
-    """Read the text of a codec that was set while the run goes on; on another machine it may still be on its way."""
-    until = time.monotonic() + TEXT_LIMIT_S
+def load_codec_source(codec: str, run: Path) -> None:
+    """Read the source of a codec that was set while the run goes on; on another machine it may still be on its way."""
+    until = time.monotonic() + SOURCE_LIMIT_S
     while not registry.known(codec):
         registry.trust(registry.stored(run))
         if registry.known(codec) or time.monotonic() > until:

@@ -101,11 +101,11 @@ def _rehearse() -> None:
 
 
 class LearnerProcess:
-    """One life of a learner.
+    """One incarnation of a learner.
 
     ``link`` leads to the process that started this one. Its arguments are ``run`` (the folder), ``run_id``, ``address``
     of the syncer, ``learner``, ``number`` of the process, ``origin_ns``, ``acting`` (faults that act on it),
-    ``restore`` (snapshot that it goes on from, or None), ``beside`` (cores of the threads that do not step, empty for
+    ``restore`` (checkpoint that it goes on from, or None), ``beside`` (cores of the threads that do not step, empty for
     those of the process), and for a learner of another machine than the syncer's ``keys`` (their folder).
     """
 

@@ -72,9 +72,9 @@ class StateCopier:
                 data, sound = arrays.to_bytes(), self._is_sound(arrays)
                 # These are as large as the model, and would stay alive while the thread waits for the next order.
                 del held, arrays
-                laid = SerializedState(number, state_digest(data), data.nbytes, self._stage(data), sound)
+                serialized = SerializedState(number, state_digest(data), data.nbytes, self._stage(data), sound)
                 del data
-                self._done(laid)
+                self._done(serialized)
         except BaseException as error:
             self._failed(error)
 
@@ -82,8 +82,7 @@ class StateCopier:
 class StateProvider:
     """Execution of the machine's orders about states, in the training thread.
 
-    ``state`` has the counters that were restored with the process. ``snapshots`` is where they lie, None if out of
-    reach.
+    ``state`` has the counters that were restored with the process. ``checkpoint_dir`` is None if out of reach.
     """
 
     def __init__(self, arithmetic: LearnerArithmetic, state: LearnerState, checkpoint_dir: Path | None) -> None:
@@ -108,10 +107,10 @@ class StateProvider:
         """Take a peer's state from a copy of its bytes: the donor's file may change while it is read."""
         if data is None:
             return NOT_WHOLE
-        own = np.array(data)
-        if state_digest(own) != order.digest:
+        copied = np.array(data)
+        if state_digest(copied) != order.digest:
             return NOT_WHOLE
-        state = from_bytes(own)
+        state = from_bytes(copied)
         if not self._arithmetic.is_sound(state):
             return NOT_WHOLE
         self._arithmetic.adopt_peer(state, order.fragments)

@@ -1,4 +1,4 @@
-"""A run's mirror as its launcher and its supervisor see it: checks before the start, and the mirror process's life."""
+"""A run's mirror: checks before the start, and supervision of the mirror process."""
 
 from __future__ import annotations
 
@@ -144,7 +144,7 @@ class MirrorCoordinator:
         driver.after(BEAT_S, self._beat)
         hangs = driver.syncer.state == "running" and driver.heard_s >= 0
         hangs = hangs and time.monotonic() - driver.heard_s > SILENT_S and not ending.finished
-        listening = driver.listening if driver.by_hand and driver.address else None
+        listening = driver.listening if driver.standalone and driver.address else None
         message = {
             "alive": not hangs,
             "address": reachable(driver.address) if listening else "",

@@ -54,7 +54,10 @@ def restored_folder(
         settings = MirrorSettings(mirror.url, lease_s or mirror.entry.lease_s, standby=standby, trust=trust)
         yield folder, settings.for_next_term(mirror.number)
     except BaseException:
-        clear(folder) if existed else shutil.rmtree(path, ignore_errors=True)
+        if existed:
+            clear(folder)
+        else:
+            shutil.rmtree(path, ignore_errors=True)
         raise
 
 

@@ -1,6 +1,6 @@
-"""Snapshots of a run: the syncer lays their parts into mapped files, and the keeper process writes them to disk.
+"""Checkpoints of a run: the syncer copies their parts into mapped files, and a writer process saves them.
 
-The keeper starts with the first snapshot. No other process needs the libraries that write arrays.
+The writer starts with the first checkpoint. No other process needs the libraries that write arrays.
 """
 
 from __future__ import annotations
@@ -27,16 +27,16 @@ from workbench.training.checkpoint_files import SYNCER, keep_newest, learner_par
 from workbench.training.states import StateArrays, SyncerArrays, from_bytes, learner_arrays
 
 PREFIX = "snapshot-"
-"""Prefix of the names of a snapshot's files."""
+"""Prefix of the names of a checkpoint's files."""
 OVERTAKEN = "a fragment was merged twice before it was copied"
 FOLDER = "snapshots"
 
 
 class CheckpointParts:
-    """Parts of one snapshot.
+    """Parts of one checkpoint.
 
     ``parts`` says where they lie, by name, and ``rules`` the outer optimiser of each fragment. Those of learners that
-    came over the network are in ``far`` (nbytes,). ``fault`` is why the snapshot failed, empty if it did not.
+    came over the network are in ``far`` (nbytes,). ``fault`` is why the checkpoint failed, empty if it did not.
     """
 
     def __init__(self, folder: Path, number: int) -> None:
@@ -72,7 +72,7 @@ class CheckpointParts:
 
 
 class CheckpointCollector:
-    """One snapshot at a time, as the machine orders it; ``wake`` is called from the thread when results are ready."""
+    """One checkpoint at a time, as the machine orders it; ``wake`` is called from the thread when results are ready."""
 
     def __init__(self, arithmetic: SyncerArithmetic, wire: Any, folder: Path, wake: Callable[[], None]) -> None:
         self._arithmetic, self._wire, self._folder, self._wake = arithmetic, wire, folder, wake
@@ -88,7 +88,7 @@ class CheckpointCollector:
     def take(self, order: TakeCheckpoint) -> None:
         """Store Theta and outer state of these versions, while merges write other slots."""
         taking = self._taking = CheckpointParts(self._folder, order.snapshot)
-        self._run(self._lay_own, taking, order.versions)
+        self._run(self._copy_syncer_state, taking, order.versions)
 
     def keep(self, order: KeepCheckpointPart) -> None:
         taking, name = self._taking, learner_part(order.learner)
@@ -103,7 +103,7 @@ class CheckpointCollector:
             self._run(self._order, self._taking, order)
 
     def drop(self, number: int) -> None:
-        """Drop a finished snapshot, written or not; the next one may already be in progress."""
+        """Drop a finished checkpoint, written or not; the next one may already be in progress."""
         if self._taking is not None and self._taking.number == number:
             self._taking = None
         self._run(CheckpointParts(self._folder, number).remove)
@@ -114,7 +114,7 @@ class CheckpointCollector:
         return [self._ready.popleft() for _ in range(len(self._ready))]
 
     def failed(self) -> list[CheckpointWritten]:
-        """Return failed snapshots; raise the thread's error."""
+        """Return failed checkpoints; raise the thread's error."""
         failures = []
         while self._failed:
             failed = self._failed.popleft()
@@ -133,7 +133,7 @@ class CheckpointCollector:
             self._failed.append(error)
         self._wake()
 
-    def _lay_own(self, taking: CheckpointParts, versions: list[int]) -> None:
+    def _copy_syncer_state(self, taking: CheckpointParts, versions: list[int]) -> None:
         kept = self._arithmetic.kept(versions)
         if kept is None:
             taking.fault = OVERTAKEN
@@ -159,7 +159,7 @@ class CheckpointCollector:
 
 
 def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
-    """Write snapshots of the run ``arguments["run"]`` until told to close: this is the keeper process."""
+    """Write checkpoints of the run ``arguments["run"]`` until told to close."""
     folder, runtime = Path(arguments["run"]) / FOLDER, Path(arguments["runtime"])
     kept = read_config(folder.parent).snapshots_kept
     sweep(folder)
@@ -178,11 +178,12 @@ def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
 
 
 def write(folder: Path, number: int, manifest: dict[str, Any], parts: dict[str, np.ndarray]) -> int:
-    """Write one snapshot from the bytes (nbytes,) of its parts; return the digest of the syncer's."""
-    own = from_bytes(parts.pop(SYNCER))
-    rows = zip(manifest["outer"], own.moments[::3], own.moments[1::3], own.moments[2::3], strict=True)
+    """Write one checkpoint from the bytes (nbytes,) of its parts; return the digest of the syncer's."""
+    syncer_state = from_bytes(parts.pop(SYNCER))
+    opt_state = syncer_state.moments  # three arrays for each fragment: steps, vectors, memory
+    rows = zip(manifest["outer"], opt_state[::3], opt_state[1::3], opt_state[2::3], strict=True)
     outers = [OuterState(rule, int(steps[0]), vectors, memory.tobytes()) for rule, steps, vectors, memory in rows]
-    part = SyncerArrays(own.parameters, outers)
+    part = SyncerArrays(syncer_state.parameters, outers)
     learners = {name: learner_arrays(from_bytes(data)) for name, data in parts.items()}
     write_checkpoint(folder, number, manifest, {SYNCER: part.arrays(), **learners})
     return part.digest

@@ -62,10 +62,10 @@ PRELOADED = (
     *(ROLES[role].module for role in ("prepare", "syncer", "evaluator", "learner")),
 )
 READING_S = 10.0
-"""Longest wait for the run's text after the imports, in which Ctrl-C has no effect [s]. If there are too many files for
-it, each process reads them."""
+"""Longest wait for the run's corpus after the imports, in which Ctrl-C has no effect [s]. If there are too many files
+for it, each process reads them."""
 DIGESTED_BYTES_MAX = 1 << 28
-"""Largest text whose digests are computed beside the imports; for others the run would wait [bytes]."""
+"""Largest corpus whose digests are computed beside the imports; for others the run would wait [bytes]."""
 ORDER_LIMIT_S = 10.0
 
 
@@ -80,7 +80,7 @@ def preload() -> None:
 
 
 def preload_with_corpus(run: Path) -> None:
-    """Import what the processes of a run need, and read its text meanwhile, which all of them share."""
+    """Import what the processes of a run need, and read its corpus meanwhile, which all of them share."""
     fork = multiprocessing.get_context("fork")
     receiver, sender = fork.Pipe(duplex=False)
     reader = fork.Process(target=_read_corpus, args=(run, sender, os.getpid()))
@@ -88,7 +88,7 @@ def preload_with_corpus(run: Path) -> None:
     sender.close()
     try:
         preload()
-        with contextlib.suppress(EOFError):  # the text cannot be read, as the preparing process will report
+        with contextlib.suppress(EOFError):  # the corpus cannot be read, as the preparing process will report
             if receiver.poll(READING_S):
                 keep_corpus(*receiver.recv())
     finally:
@@ -98,7 +98,7 @@ def preload_with_corpus(run: Path) -> None:
 
 
 def _read_corpus(run: Path, sender: Connection, parent: int) -> None:
-    """Send the text of a run, or nothing if it cannot be read."""
+    """Send the corpus of a run, or nothing if it cannot be read."""
     child.die_with_parent(parent)
     with contextlib.suppress(ConfigError, OSError):
         data = read_config(run).data
@@ -211,12 +211,12 @@ def main() -> int:
     child.die_with_parent(parent)
     preload()
     for fd in others:
-        child.fork(partial(_live_as_told, fd), kept=fd)
+        child.fork(partial(_live_by_message, fd), kept=fd)
         os.close(fd)
-    return _live_as_told(own)
+    return _live_by_message(own)
 
 
-def _live_as_told(fd: int) -> int:
+def _live_by_message(fd: int) -> int:
     """Live as the first message says."""
     link = ProcessLink(socket.socket(fileno=fd))
     order = link.receive(ORDER_LIMIT_S)

@@ -1,6 +1,6 @@
 """Preparation of a run: its data is checked, its first weights are made, its journal gets its header.
 
-For a resume its committed fragments are checked, or those of a snapshot are put in their place. This is a process of
+For a resume its committed fragments are checked, or those of a checkpoint are put in their place. This is a process of
 its own, because it loads model code and a device, which supervisor and syncer do without.
 """
 
@@ -88,7 +88,7 @@ def go_on(folder: RunFolder, wish: ResumeRequest) -> dict[str, Any]:
 
 
 def put_in_place(run: ResumableRun, cut: dict[str, Any] | None, faults: bool = True) -> ResumeInfo:
-    """Replace the committed fragments by those of the snapshot, if there is one; return the starting point."""
+    """Replace the committed fragments by those of the checkpoint, if there is one; return the starting point."""
     sweep(run.folder.snapshots)
     if cut is not None:
         manifest = read_manifest(run.folder.snapshots, cut["snapshot"])
@@ -118,7 +118,7 @@ def starts_of(records: Iterable[Record]) -> dict[str, int]:
 
 
 def prepare(folder: RunFolder) -> dict[str, Any]:
-    """Write snapshot 0 and a journal with only its header."""
+    """Write checkpoint 0 and a journal with only its header."""
     config = read_config(folder.path)
     load_parts(flatten(config))
     corpus = open_text(config.data, folder.path)

@@ -1,1 +1,1 @@
-"""Learners on other machines: keys, joining by hand, several hosts, Ray."""
+"""Learners on other machines: keys, standalone learners, several hosts, Ray."""

@@ -251,7 +251,7 @@ def _public(path: Path) -> bytes:
 
 
 class Listening(msgspec.Struct, frozen=True):
-    """Settings for learners that come over tcp: started by hand, or on a cluster.
+    """Settings for learners that come over tcp: standalone ones, or those on a cluster.
 
     ``address`` is ``tcp://HOST:PORT``; port 0 takes a free pair of ports, the same after a restart. ``keys`` is a
     folder, empty for none. ``instance`` is random, so that no learner of an earlier run with the same settings can

@@ -1,7 +1,7 @@
-"""Search of a learner that was started by hand for its syncer, and agreement with it.
+"""Handshake of a standalone learner: it finds its syncer, and checks that both agree.
 
 Both sides write their settings as texts by key (*claims*), and the syncer compares them. Settings that may differ
-between machines are left out: the path of the text, the syncer's own decisions, virtual time.
+between machines are left out: the path of the corpus, the syncer's own decisions, virtual time.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ REFUSAL_CHARACTERS_MAX = 1000
 READINGS = 8
 """Readings of the syncer's clock; the one with the shortest round trip counts."""
 DATA, WEIGHTS = "data manifest", "initial weights"
-"""Claims that are not keys: digests of the text and of the initial weights."""
+"""Claims that are not keys: digests of the corpus and of the initial weights."""
 CLAIMS_MAX, CLAIM_CHARACTERS_MAX = 256, 2000
 
 
@@ -236,7 +236,7 @@ def claims_of(config: RunConfig) -> dict[str, str]:
 
 
 def data_claim(corpus: Corpus) -> dict[str, str]:
-    """Return the digest of the data manifest (names, sizes, splits, digests of all files); this reads the text once."""
+    """Return the digest of the data manifest (names, sizes, splits, digests of all files); reads the corpus once."""
     return {DATA: _manifest_digest(corpus.manifest)}
 
 

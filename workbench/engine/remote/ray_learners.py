@@ -63,7 +63,7 @@ GONE = "SIGKILL"
 
 
 class RemoteLearnerHandle(NamedTuple):
-    """One life of a learner on the cluster, as the supervisor reaches it."""
+    """One incarnation of a learner on the cluster, as the supervisor reaches it."""
 
     link: ProcessLink
     learner: int
@@ -126,7 +126,7 @@ class NodeSlot:
     ) -> None:
         """Start the learner with its own files and those of all learners, each by its path in the run's folder.
 
-        `ConfigError` if this node has other versions or another text than the run, or its syncer cannot be reached.
+        `ConfigError` if this node has other versions or another corpus than the run, or its syncer cannot be reached.
         """
         learner = arguments["learner"]
         refuse_others(fingerprint(device=False), versions, socket.gethostname())
@@ -143,9 +143,13 @@ class NodeSlot:
         finding = SyncerHandshake(arguments["listen"], client_keys(run / KEYS, learner), learner, limit)
         finding.agree(claim)
         arguments |= {
-            "run": str(run), "address": arguments["listen"], "keys": str(run / KEYS), "run_id": finding.facts.run_id,
-            "origin_ns": finding.origin_ns, "beside": [],
-        }  # fmt: skip
+            "run": str(run),
+            "address": arguments["listen"],
+            "keys": str(run / KEYS),
+            "run_id": finding.facts.run_id,
+            "origin_ns": finding.origin_ns,
+            "beside": [],
+        }
         config = config.set({"machine.devices": "auto"})  # Ray has chosen them, and shows this actor no others
         check_accelerator(config)
         variables = process_variables(config, LEARNER, learner, remote=True)
@@ -174,22 +178,22 @@ class NodeSlot:
             select.select([self.link], [], [], TURN_S)
         code = self.process.poll()
         news, self.news = [*self.news, *({"said": message} for message in self.link.read())], []
-        text = self._new_text()
+        output = self._new_output()
         if code is not None:
             news.append({"ended": child.how_ended(code)})
             self.runtime.remove()
-        return news, text
+        return news, output
 
-    def _new_text(self) -> bytes:
+    def _new_output(self) -> bytes:
         with open(self.log, "rb") as file:
             file.seek(self.logged)
-            text = file.read()
-        self.logged += len(text)
-        return text
+            output = file.read()
+        self.logged += len(output)
+        return output
 
 
 def state_files(run: Path, learner: int, checkpoint: int | None) -> list[Path]:
-    """Return the paths, within the run's folder, of a learner's state in a snapshot, by default the newest."""
+    """Return the paths, within the run's folder, of a learner's state in a checkpoint, by default the newest."""
     numbers = list_checkpoints(run / "snapshots") if checkpoint is None else [checkpoint]
     place = run / "snapshots" / str(numbers[-1] if numbers else 0)
     files = [place / MANIFEST, *(place / learner_part(learner)).rglob("*")]
@@ -197,10 +201,13 @@ def state_files(run: Path, learner: int, checkpoint: int | None) -> list[Path]:
 
 
 class RayIncarnation:
-    """One life of a learner, from the search for a place to its end; ``own`` are the user's parts that it has."""
+    """One incarnation of a learner, from the search for a place to its end; ``parts`` are its custom parts."""
 
-    def __init__(self, actor: Any, answer: Any, log: Path, own: set[Path]) -> None:
-        self.actor, self.answer, self.log, self.own = actor, answer, log, own
+    def __init__(self, actor: Any, answer: Any, log: Path, parts: set[Path]) -> None:
+        self.actor = actor
+        self.answer = answer
+        self.log = log
+        self.parts = parts
         self.messages: list[dict[str, Any]] = []
         self.signals: list[int] = []
         self.placed = False
@@ -239,7 +246,7 @@ class RayLearners:
 
     @cached_property
     def _shared(self) -> Any:
-        """First weights, frozen tensors, the tokenizer, and the text if it travels."""
+        """First weights, frozen tensors, the tokenizer, and the corpus if it travels."""
         files = {str(initial_path(Path())): initial_path(self.run), **travelling_corpus(read_config(self.run))}
         files |= stored_data_files(self.run)
         if frozen_path(self.run).exists():
@@ -247,22 +254,22 @@ class RayLearners:
         return self.ray.put({name: path.read_bytes() for name, path in files.items()})
 
     def _custom_parts(self) -> set[Path]:
-        """Return the sources of own parts; a codec may be set while the run goes on."""
+        """Return the sources of custom parts; a codec may be set while the run goes on."""
         return {path.relative_to(self.run) for path in (self.run / registry.FOLDER).glob("*.py")}
 
     def _start(self, learner: int, arguments: dict[str, Any]) -> None:
         self.run = Path(arguments["run"])
         keys = [Path(KEYS, f"{learner_name(learner)}.key"), Path(KEYS, f"{SYNCER_NAME}.public")]
-        own = self._custom_parts()
-        files = self._contents([Path("config.toml"), Path(PLAN_FILE), *keys, *own])
-        with suppress(FileNotFoundError):  # a newer snapshot has replaced this one; peers have the state too
+        parts = self._custom_parts()
+        files = self._contents([Path("config.toml"), Path(PLAN_FILE), *keys, *parts])
+        with suppress(FileNotFoundError):  # a newer checkpoint has replaced this one; peers have the state too
             files |= self._contents(state_files(self.run, learner, arguments["restore"]))
         needs = needs_of(read_config(self.run), self.ray)
         actor = self.ray.remote(**options_of(needs), scheduling_strategy="SPREAD")(NodeSlot).remote()
         versions = fingerprint(device=False)  # of the workbench here, which may be newer than that which began the run
         answer = actor.begin.remote(files, self._shared, arguments, versions)
         log = RunFolder(self.run).logs / f"{label_of(process_of(learner))}.log"
-        self.incarnations[learner] = RayIncarnation(actor, answer, log, own)
+        self.incarnations[learner] = RayIncarnation(actor, answer, log, parts)
 
     def _contents(self, paths: Iterable[Path]) -> dict[str, bytes]:
         return {str(path): (self.run / path).read_bytes() for path in paths}
@@ -274,23 +281,23 @@ class RayLearners:
         if not self.ray.wait([incarnation.answer], timeout=0)[0]:
             return
         try:
-            news, text = self.ray.get(incarnation.answer) or ([], b"")
+            news, output = self.ray.get(incarnation.answer) or ([], b"")
         except self.ray.exceptions.RayError as error:
             cause = getattr(error, "cause", None)
             waited = not incarnation.placed and signal.SIGKILL in incarnation.signals
             line = str(cause or ("no place on the Ray cluster" if waited else "its node of the Ray cluster is gone"))
-            news, text = [{"said": {"failed": line}}, {"ended": "exit 2" if cause else GONE}], b""
+            news, output = [{"said": {"failed": line}}, {"ended": "exit 2" if cause else GONE}], b""
         incarnation.placed = True
         with open(incarnation.log, "ab") as log:
-            log.write(text)
+            log.write(output)
         for message in news:
             self.link.send({"learner": learner, **message})
         if news and "ended" in news[-1]:
             self.ray.kill(incarnation.actor)
             del self.incarnations[learner]
             return
-        new = self._custom_parts() - incarnation.own
-        incarnation.own |= new
+        new = self._custom_parts() - incarnation.parts
+        incarnation.parts |= new
         incarnation.answer = incarnation.actor.turn.remote(
             incarnation.messages, incarnation.signals, self._contents(new)
         )

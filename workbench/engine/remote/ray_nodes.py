@@ -35,7 +35,7 @@ MUST_MATCH = {
 }
 """Facts that all nodes must share, and what to do where one differs."""
 TEXT_BYTES_MAX = 100_000_000
-"""Largest text of the user's own that travels to the nodes [bytes]."""
+"""Largest custom corpus that travels to the nodes [bytes]."""
 CORPUS = "text"
 """Folder for it in the run's folder on a node."""
 
@@ -145,7 +145,7 @@ def options_of(needs: Mapping[str, int]) -> dict[str, Any]:
 
 
 def travelling_corpus(config: RunConfig) -> dict[str, Path]:
-    """Return where the files of a text lie that travels, by their paths on a node; none if it must lie there."""
+    """Return the corpus files to copy to the nodes, by their paths there; none if the corpus is too large."""
     if config.data.source != "path":
         return {}
     path, files = Path(config.data.path), source_files(config.data)
@@ -161,10 +161,10 @@ def facts_here(toml: str, sources: Mapping[str, str]) -> dict[str, str]:
     try:
         # Names and sizes only: hashing or tokenizing could take hours. Each learner proves its content when it starts.
         sizes = [(name, file.stat().st_size) for name, file in source_files(from_toml(toml).data).items()]
-        text = {DATA: f"{digest(repr(sizes).encode()):016x}"}
+        corpus_claim = f"{digest(repr(sizes).encode()):016x}"
     except ConfigError as error:
-        text = {DATA: str(error)}
-    return {**fingerprint(device=False), **text}
+        corpus_claim = str(error)
+    return {**fingerprint(device=False), DATA: corpus_claim}
 
 
 def refuse_others(there: Mapping[str, str], here: Mapping[str, str], node: str) -> None:

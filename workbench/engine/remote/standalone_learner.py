@@ -1,4 +1,4 @@
-"""Learner that was started by hand: one foreground process without a supervisor and without a run folder.
+"""Standalone learner: one foreground process without a supervisor and without a run folder.
 
 The command is ``python -m workbench.engine.remote.standalone_learner FD``, where the file FD holds a `JoinSettings`.
 ``workbench learner`` turns into this process, so that environment settings which only act at the start of a process do
@@ -77,7 +77,7 @@ SHOWS_WITHIN_S = 2.0
 
 
 class JoinSettings(msgspec.Struct, frozen=True):
-    """Instructions for a learner that is started by hand.
+    """Instructions for a standalone learner.
 
     ``config`` is TOML, ``address`` the syncer's ``tcp://HOST:PORT`` or the URL of its mirror, ``keys`` a folder, empty
     for none. The learner trains on for ``patience_s`` without a syncer, and then saves its state in ``orphans``. This
@@ -163,7 +163,7 @@ def _keys(joining: JoinSettings) -> ClientKeys | None:
 
 
 class StandaloneLearner:
-    """One life of a learner that was started by hand; `ConfigError` if configuration, keys or cores are invalid."""
+    """One incarnation of a standalone learner; `ConfigError` if configuration, keys or cores are invalid."""
 
     def __init__(self, joining: JoinSettings) -> None:
         self.joining = joining
@@ -284,7 +284,7 @@ class StandaloneLearner:
         return staying.has_moved
 
     def _driver(self, arithmetic: LearnerArithmetic, step_cores: Sequence[int], scratch: Path) -> LearnerDriver:
-        """Return a new life of this learner, which is a new process to the protocol.
+        """Return a new incarnation of this learner, which is a new process to the protocol.
 
         After a failover it starts from its part of the checkpoint, as the processes of any resumed run do.
         """

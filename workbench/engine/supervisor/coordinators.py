@@ -1,4 +1,4 @@
-"""Supervisor's part in evaluations, snapshots, the learners' common start, and a resume."""
+"""Supervisor's part in evaluations, checkpoints, the learners' common start, and a resume."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from workbench.engine.supervisor.driver import SupervisorDriver
 
 CHECKPOINT_WRITERS_MAX = 2
-"""Keepers that may die with a snapshot before it is abandoned."""
+"""Checkpoint writers that may die with a checkpoint before it is abandoned."""
 
 
 class EvaluationCoordinator:
@@ -81,7 +81,7 @@ class EvaluationCoordinator:
 
 
 class CheckpointCoordinator:
-    """Link between the syncer's snapshots and the keeper process, which is started with the first."""
+    """Link between the syncer's checkpoints and the checkpoint writer, which is started with the first."""
 
     def __init__(self, driver: SupervisorDriver) -> None:
         self.driver, self.checkpoint_writer = driver, driver.machine.checkpoint_writer
@@ -94,12 +94,12 @@ class CheckpointCoordinator:
         self.checkpoint_writer.send(message)
 
     def written(self, message: dict[str, Any]) -> None:
-        """Tell the syncer that a snapshot is on disk, or why not."""
+        """Tell the syncer that a checkpoint is on disk, or why not."""
         del self._orders[message["snapshot_written"]]
         self.driver.tell_syncer(message)
 
     def ended(self) -> None:
-        """Give the snapshots of a dead keeper to the next one, unless they ended several."""
+        """Give the checkpoints of a dead checkpoint writer to the next one, unless they ended several."""
         self._deaths.update(self._orders.keys())
         for number, message in list(self._orders.items()):
             if self._deaths[number] < CHECKPOINT_WRITERS_MAX:
@@ -146,9 +146,9 @@ class StartBarrier:
 class ResumeInfo(msgspec.Struct, frozen=True):
     """Facts for the supervisor of a resumed run.
 
-    ``cut`` is the snapshot that it goes back to, None if nothing is lost. It continues at ``time_ns`` of its own clock.
-    ``known`` and ``numbers`` are the last record and the last start of every process, by process number. ``round`` is
-    the last that was opened.
+    ``cut`` is the checkpoint that it goes back to, None if nothing is lost. It continues at ``time_ns`` of its own
+    clock. ``known`` and ``numbers`` are the last record and the last start of every process, by process number.
+    ``round`` is the last that was opened.
     """
 
     cut: dict[str, Any] | None
@@ -167,6 +167,6 @@ class ResumeInfo(msgspec.Struct, frozen=True):
         return self.numbers.get(str(managed.process), 0)
 
     def own_part(self, learner: ManagedProcess) -> int | None:
-        """Return the snapshot that a learner's process goes on from: the first one, if it has a part there."""
+        """Return the checkpoint that a learner's process goes on from: the first one, if it has a part there."""
         first = learner.number == self.number(learner) + 1
         return self.cut["snapshot"] if self.cut and first and str(learner.learner) in self.cut["parts"] else None

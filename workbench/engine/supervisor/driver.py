@@ -47,16 +47,17 @@ FOLDER_EVERY_S = 1.0
 STEADY_AFTER_S = 10.0
 """Lifetime after which a syncer counts as healthy, even without a merge [s]."""
 _BY_LOSS = {"left": "left", "ended": "left", "heartbeat": "silent", REMOVED: REMOVED}
-"""State of a disconnected learner that was started by hand by the reason for its loss; for other reasons it is lost."""
+"""State of a disconnected standalone learner, by the reason for its loss; for other reasons it is lost."""
 
 
 class SupervisorDriver:
     """Driver of the supervisor's machine with real processes.
 
     ``watch(link, owner)`` makes `heard` receive the messages of a link. Processes are ``local``, and learners ``away``
-    if they live on a cluster. If ``by_hand``, people start the learners, which are out of reach. ``address`` is where
-    the syncer listens for learners of other machines: empty before it does, and if there are none. ``skipped_files`` is
-    a line on files that are not trained on, ``model_note`` one on variables that are not among the weights.
+    if they live on a cluster. If ``standalone``, people start the learners, which are out of reach. ``address`` is
+    where the syncer listens for learners of other machines: empty before it does, and if there are none.
+    ``skipped_files`` is a line on files that are not trained on, ``model_note`` one on variables that are not among the
+    weights.
     """
 
     def __init__(
@@ -81,8 +82,8 @@ class SupervisorDriver:
         self._ticket = 0
         self.listening = read_listening(folder.path)
         self.address = ""
-        self.by_hand = self.listening is not None and not self.listening.on
-        self.machine = machine = Supervisor(config.learners, config.seed, by_hand=self.by_hand)
+        self.standalone = self.listening is not None and not self.listening.on
+        self.machine = machine = Supervisor(config.learners, config.seed, by_hand=self.standalone)
         self.syncer, self.recorder, self.evaluator = machine.syncer, machine.recorder, machine.evaluator
         self.learners = machine.learners
         self.seats = DeviceSlots(config, self.learners)
@@ -335,7 +336,7 @@ class SupervisorDriver:
         elif "ready" in message:
             self.start_line.ready(managed)
         elif managed is self.syncer:
-            self._syncer_said(message)
+            self._on_syncer_message(message)
         elif managed is self.evaluator:
             self.evaluations.heard(message)
         elif managed is self.machine.checkpoint_writer:
@@ -345,7 +346,7 @@ class SupervisorDriver:
         elif managed is self.recorder and "up" in message and self.machine.ending.closing:
             managed.send({"close": True})  # the run is ending, and its predecessor died meanwhile
 
-    def _syncer_said(self, message: dict[str, Any]) -> None:
+    def _on_syncer_message(self, message: dict[str, Any]) -> None:
         if "status" in message:
             self._status(message["status"])
         elif "progress" in message:
@@ -405,12 +406,12 @@ class SupervisorDriver:
         for key, seen in status["learners"].items():
             learner = self.learners[int(key)]
             learner.proven |= seen["stepped"] > 0  # also by a process that has died since the last status
-            if self.by_hand:
+            if self.standalone:
                 learner.state = "connected" if seen["connected"] else _BY_LOSS.get(seen["lost"], "lost")
                 learner.number = seen["starts"]
             elif seen["stepped"] == learner.number and learner.alive:
                 self.tell(ev.ProcessHealthy(learner))
-        if self.by_hand:
+        if self.standalone:
             self._note_overdue(status)
 
     def _note_overdue(self, status: dict[str, Any]) -> None:
@@ -422,7 +423,7 @@ class SupervisorDriver:
 
     def why_not(self, learner: ManagedProcess) -> str:
         """Return why nothing can be done to a learner from here, "" if something can."""
-        if not self.by_hand:
+        if not self.standalone:
             return ""
         where = self.status.get("learners", {}).get(str(learner.learner), {}).get("where")
         return f"{learner.label} is started by hand" + (f" (last on {where}): act on it there" if where else "")

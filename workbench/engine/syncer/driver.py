@@ -91,8 +91,8 @@ class SyncerDriver:
     """Driver that passes events to the machine and carries out its actions in order.
 
     ``mergers`` check and merge contributions with this arithmetic. The run began at the monotonic time ``origin_ns``.
-    ``no_room`` is called with the reason while the journal cannot be written; it raises `FatalSyncerError` to end the run.
-    ``runtime`` is for the parts of a snapshot.
+    ``no_room`` is called with the reason while the journal cannot be written; it raises `FatalSyncerError` to end the
+    run. ``runtime`` is for the parts of a checkpoint.
 
     ``links`` applies link faults to received messages. ``finished`` says why the run is over, empty while it goes on.
     ``committed`` lists commits (fragment, version) since they were last taken. ``heard`` is called with records once
@@ -118,7 +118,7 @@ class SyncerDriver:
         self.mergers = mergers
         mergers.begin(wire)
         self.inbox = Inbox(self._passed)
-        self.snapshots = CheckpointCollector(arithmetic, wire, runtime, wire.wake)
+        self.checkpoints = CheckpointCollector(arithmetic, wire, runtime, wire.wake)
         self.events: deque[Any] = deque()
         self.inputs: list[Input] = []
         self.noted: list[LoggedInput] = []
@@ -155,9 +155,12 @@ class SyncerDriver:
         for connection in self.wire.closed():
             self.inbox.put(connection, None)
         for done in self.mergers.take():
-            self.give(done) if isinstance(done, ev.MergeDone) else self.inbox.looked(*done)
+            if isinstance(done, ev.MergeDone):
+                self.give(done)
+            else:
+                self.inbox.looked(*done)
         self._report_handed()
-        for gone in self.snapshots.failed():
+        for gone in self.checkpoints.failed():
             self.give(gone)
         wake = self.machine.wake_at
         if 0 <= wake <= self.now():
@@ -236,13 +239,13 @@ class SyncerDriver:
             self.committed.append((action.fragment, action.version))
             self.events.append(ev.CommitDone(action.round, action.fragment, action.version))
         elif kind is act.TakeCheckpoint:
-            self.snapshots.take(action)
+            self.checkpoints.take(action)
         elif kind is act.KeepCheckpointPart:
-            self.snapshots.keep(action)
+            self.checkpoints.keep(action)
         elif kind is act.WriteCheckpoint:
-            self.snapshots.write(action)
+            self.checkpoints.write(action)
         elif kind is act.DropCheckpoint:
-            self.snapshots.drop(action.snapshot)
+            self.checkpoints.drop(action.snapshot)
         elif kind is act.Release:
             self.mergers.release(action.handle)
             self.wire.release(action.handle)

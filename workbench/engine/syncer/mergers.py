@@ -124,8 +124,11 @@ class MergeThread(Merger):
         except BaseException as error:
             self._done.append(error)
         quick = time.perf_counter() - began < QUICK_S
-        own = any(registry.read_part(rule).digest for rule in kind[1:])
-        (self._quick.add if quick and not own else self._quick.discard)(kind)
+        is_custom = any(registry.read_part(rule).digest for rule in kind[1:])
+        if quick and not is_custom:
+            self._quick.add(kind)
+        else:
+            self._quick.discard(kind)
 
     def take(self) -> list[MergeDone | CheckedPayload]:
         """Return the finished results; raise the error of a failed merge."""
@@ -154,8 +157,8 @@ class MergeProcesses:
 
     They die with the syncer, and it ends when one of them does: the supervisor then starts all of them again, and they
     continue from the committed fragments. ``merger`` has its arithmetic in a mapped file, and each process a copy of
-    it. ``slot_bytes`` is the size of a slot in the learners' blocks. ``run`` has the run's own parts, ``runtime`` the
-    blocks.
+    it. ``slot_bytes`` is the size of a slot in the learners' blocks. ``run`` has the run's custom parts, ``runtime``
+    the blocks.
     """
 
     def __init__(self, merger: Merger, count: int, slot_bytes: int, run: Path, runtime: Path) -> None:

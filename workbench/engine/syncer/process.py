@@ -52,7 +52,7 @@ logger = logging.getLogger(__name__)
 
 
 class HandshakeResponder:
-    """Answers to learners that are started by hand, which ask for the run's facts before their HELLO.
+    """Answers to standalone learners, which ask for the run's facts before their HELLO.
 
     They have to agree with ``header``, the journal's.
     """
@@ -123,18 +123,20 @@ def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
         process = SyncerProcess(link, RunFolder(Path(arguments["run"])), Path(arguments["runtime"]), arguments)
         return process.run()
     except (ConfigError, FatalSyncerError, TapeError, OSError) as error:
-        line = str(no_room(getattr(error, "filename", None) or arguments["run"])) if is_full(error) else str(error)
+        line = str(error)
+        if is_full(error):
+            line = str(no_room(getattr(error, "filename", None) or arguments["run"]))
         link.send({"failed": line})
         logger.error("syncer: %s", line, extra=NO_PREFIX)
         return 2 if isinstance(error, ConfigError | TapeError) and not isinstance(error, StorageFull) else 3
 
 
 class SyncerProcess:
-    """One life of the syncer.
+    """One incarnation of the syncer.
 
     ``link`` leads to the supervisor, ``runtime`` holds sockets and blocks. The arguments are ``origin_ns`` (monotonic
-    time of the run's begin), ``listen`` (where, if learners come by hand), ``acting`` (faults that act on links),
-    ``resume`` (the run goes on after it had ended or was lost), ``cut`` (the snapshot that it goes back to then), and
+    time of the run's begin), ``listen`` (where, if learners are standalone), ``acting`` (faults that act on links),
+    ``resume`` (the run goes on after it had ended or was lost), ``cut`` (the checkpoint that it goes back to then), and
     ``settings`` (what that resume replaces).
     """
 
@@ -188,7 +190,7 @@ class SyncerProcess:
         self.refusal_log = RefusalLog()
 
     def _open_wire(self, header: dict[str, Any], address: str, state: SyncerState) -> SyncerWire:
-        """Open the wire for learners of this machine, or at an address for those started by hand."""
+        """Open the wire for learners of this machine, or at an address for standalone ones."""
         if self.reception is None:
             return SyncerWire(header["run_id"], list(self.sizes), folder=self.runtime, committed=self.folder.slots)
         wire = self.reception.open(list(self.sizes), address, state)
@@ -263,7 +265,7 @@ class SyncerProcess:
             self._orphan()
         for number in self.driver.links.used_up():
             self.link.send({"used_up": number})
-        for order in self.driver.snapshots.orders():
+        for order in self.driver.checkpoints.orders():
             self.link.send(order)
         for answer in self.book.settled():
             self.link.send(answer)
@@ -299,7 +301,7 @@ class SyncerProcess:
             give(ev.CheckpointRequested(message["snapshot"]))
         elif "snapshot_written" in message:
             give(ev.CheckpointWritten(message["snapshot_written"], message["digest"], message["reason"]))
-            self.driver.snapshots.drop(message["snapshot_written"])
+            self.driver.checkpoints.drop(message["snapshot_written"])
         elif "add" in message or "remove" in message:
             self.book.refused = self._make_room() if "add" in message else None
             who = message["who"]
@@ -333,7 +335,7 @@ class SyncerProcess:
         return None
 
     def _make_room(self) -> str | None:
-        """Return why there is no room for one more learner, None if there is: one started by hand needs a key."""
+        """Return why there is no room for one more learner, None if there is: a standalone one needs a key."""
         if self.reception is None:
             return None
         return self.reception.make_room(self.wire, self.driver.machine.state)
@@ -371,7 +373,8 @@ class SyncerProcess:
         guard = threading.Timer(ORPHAN_LIMIT_S, os._exit, (3,))
         guard.daemon = True
         guard.start()
-        self.wire.unwatch(self.link.fileno()) if self.link.fileno() >= 0 else None
+        if self.link.fileno() >= 0:
+            self.wire.unwatch(self.link.fileno())
         if self.mirrored and self.reception is not None:
             self.close_asked = True  # an end in order would send away the learners that a standby needs
         else:

@@ -109,10 +109,10 @@ class StatusTracker:
         """Reason that the merge rule gave nothing at the last merge, empty if it did."""
         self.refused: str | None = None
         self._last_end: dict[int, int] = {}
-        self.snapshots: list[dict[str, Any]] = []
-        """Results of the last snapshots: number, and why it was abandoned."""
+        self.checkpoints: list[dict[str, Any]] = []
+        """Results of the last checkpoints: number, and why it was abandoned."""
         self.tickets: list[tuple[int, int]] = []
-        """Requests for snapshots: number of the last snapshot that had begun then, and ticket."""
+        """Requests for checkpoints: number of the last checkpoint that had begun then, and ticket."""
 
     def note(self, records: Sequence[Record]) -> None:
         for record in records:
@@ -161,13 +161,13 @@ class StatusTracker:
                 complete = record.kind == Kind.SNAPSHOT_COMPLETED
                 why_not = None if complete else why_given_up(record.reason, record.detail)
                 fate = {"snapshot": int(record.value), "why_not": why_not}
-                self.snapshots = [*self.snapshots[-7:], fate]
+                self.checkpoints = [*self.checkpoints[-7:], fate]
 
     def settled(self) -> list[dict[str, Any]]:
-        """Return answers to requests for snapshots: the result of the first one that began afterwards."""
+        """Return answers to requests for checkpoints: the result of the first one that began afterwards."""
         answers, left = [], []
         for serial, ticket in self.tickets:
-            fate = next((f for f in self.snapshots if f["snapshot"] > serial), None)
+            fate = next((f for f in self.checkpoints if f["snapshot"] > serial), None)
             if fate is None:
                 left.append((serial, ticket))
             else:

@@ -8,7 +8,7 @@ PING       empty; if it cannot be delivered, the peer is gone
 FREE       a block's slot may be used again
 MESSAGE    a message of the protocol, and where its payload is
 CHUNK      a piece of the payload of the message before it on this channel, and the bytes
-ASK        on control, before any HELLO: the settings of a learner that was started by hand
+ASK        on control, before any HELLO: the settings of a standalone learner
 FACTS      the answer, if the syncer agrees (else REFUSAL): what such a learner needs to know about the run
 STATE      a message whose payload follows in pieces, whenever nothing else waits on this channel
 PIECE      a piece of the payload of the last STATE on this channel, and the bytes

@@ -1,4 +1,4 @@
-"""Wire between learners and the syncer: the learner's end (its interface is in `workbench.engine.transport.syncer_end`)."""
+"""The learner's end of the transport; `workbench.engine.transport.syncer_end` describes both ends."""
 
 from __future__ import annotations
 
@@ -313,7 +313,10 @@ class LearnerWire:
                 self._opened.append(attempt.number)
         elif kind is FrameKind.FREE:
             freed = body_of(kind, part.head)
-            self._states.free(freed.file) if freed.file else self._captures.free(freed)
+            if freed.file:
+                self._states.free(freed.file)
+            else:
+                self._captures.free(freed)
         else:
             return self._receiver.take(kind, part, channel)
         return None

@@ -121,7 +121,7 @@ class Receiver:
             return self._take_chunk(part)
         if kind is FrameKind.PIECE and channel == BULK:
             return self._take_piece(part)
-        # A sender puts nothing between the chunks of a payload, so one that is incomplete now will stay so.
+        # A sender puts no message between the chunks of a payload, so an incomplete one will stay incomplete.
         if channel == BULK:
             self._abandon_payload()
         if kind not in (FrameKind.MESSAGE, FrameKind.STATE) or part.surplus:

@@ -294,7 +294,7 @@ class WaitSet:
             return
 
 
-def wait_ms(now: int, most_ms: int, *moments: int) -> int:
+def wait_ms(now: int, most_ms: int, *deadlines_ns: int) -> int:
     """Return the whole milliseconds from ``now`` [ns] to the first of some times [ns]; negative ones never come."""
-    until = min((moment - now for moment in moments if moment >= 0), default=most_ms * 1_000_000)
+    until = min((at_ns - now for at_ns in deadlines_ns if at_ns >= 0), default=most_ms * 1_000_000)
     return max(0, min(most_ms, -(-until // 1_000_000)))

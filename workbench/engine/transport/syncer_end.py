@@ -295,7 +295,7 @@ class SyncerWire:
         return self._connections.numbers[connection].peer
 
     def measured(self) -> dict[int, dict[str, float]]:
-        """Return what the kernel measures on the links of learners on other machines (`link_use.measured`)."""
+        """Return what the kernel measures on the links of learners on other machines (`measured`)."""
         links = self._connections.numbers.values() if self.across else ()
         return {link.peer.learner: measured(link.fd) for link in links}
 

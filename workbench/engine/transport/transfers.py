@@ -90,7 +90,7 @@ class ChannelFull(Exception):
 
 
 Sender = Callable[[tuple[Any, ...], bool], Any]
-"""Function that sends parts, and returns a tracker if it sends without a copy; raises `ChannelFull` or `PeerUnreachable`."""
+"""Function that sends parts; without a copy it returns a tracker. Raises `ChannelFull` or `PeerUnreachable`."""
 
 
 class PeerUnreachable(Exception):
@@ -226,7 +226,7 @@ class IncomingTransfer:
 
 
 COMMITTED = "committed"
-"""Name of the file of the committed fragments in a `BlockDescriptor`, whose slot is a fragment and generation a version."""
+"""File name of the committed fragments in a `BlockDescriptor`; its slot is a fragment, its generation a version."""
 
 
 class UpdatePublisher:

@@ -1,4 +1,4 @@
-"""Explorer: many random schedules under all invariants, and the story of one that fails.
+"""Fuzzer (``workbench explore``): many random schedules under all invariants, and the story of one that fails.
 
 A failing schedule is shrunk, and the report holds one command that runs the small one again.
 """
@@ -69,7 +69,7 @@ def build(schedule: Schedule, journal: Journal | None = None) -> tuple[World, In
 
 
 def _go_on(world: World, back: bool) -> None:
-    """Resume the run, unless that was done already; return to a snapshot if there is one."""
+    """Resume the run, unless that was done already; return to a checkpoint if there is one."""
     if world.lost:
         resume_run(world, -1 if back and cut_of(world.records) is not None else None)
 
@@ -189,10 +189,19 @@ def shrink(schedule: Schedule, tries: int = 200) -> Schedule:
 
 def _smaller(schedule: Schedule) -> list[Schedule]:
     plainer = {
-        "eligibility": "fresh", "grace": "adaptive", "anchor": "current", "fold": "overwrite",
-        "fold_at": "receipt", "lead": None, "recovery": "fresh", "snapshot_every": 0, "snapshot_every_s": 0.0,
-        "guard_norm": 0.0, "guard_cosine": False, "quarantine_after": 0,
-    }  # fmt: skip
+        "eligibility": "fresh",
+        "grace": "adaptive",
+        "anchor": "current",
+        "fold": "overwrite",
+        "fold_at": "receipt",
+        "lead": None,
+        "recovery": "fresh",
+        "snapshot_every": 0,
+        "snapshot_every_s": 0.0,
+        "guard_norm": 0.0,
+        "guard_cosine": False,
+        "quarantine_after": 0,
+    }
     out = []
     for name in ("faults", "changes", "losses", "wanted_ns", "crashes"):
         every = getattr(schedule, name)
@@ -270,9 +279,9 @@ class ExploreReport(NamedTuple):
     events: int
     merges: int
     rounds_min: int  # fewest merges of a schedule
-    faults_min: int  # fewest faults that struck in a schedule
+    faults_min: int  # fewest faults injected in a schedule
     failures: list[ScheduleFailure]  # empty if every invariant held at every event
-    coverage: dict[str, dict[str, int]]  # how often a kind of fault struck while some round was in a state
+    coverage: dict[str, dict[str, int]]  # how often a kind of fault was injected while some round was in a state
     gap: float  # longest gap between merges as a share of the bound B
 
 

@@ -1,7 +1,7 @@
 """Invariants of docs/design/protocol.md, checked after every event of a virtual run.
 
-`InvariantChecker` sees every input, action and record. It has its own account of the truth (journalled records, open rounds, steps
-in each learner's parameters) and trusts no counter of a machine.
+`InvariantChecker` sees every input, action and record. It has its own account of the truth (journalled records, open
+rounds, steps in each learner's parameters) and trusts no counter of a machine.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class InvariantChecker:
         }
 
     def successor(self, ledger: SymbolicBackend, history: Sequence[Record], state: SyncerState) -> InvariantChecker:
-        """Return the observer of another host, which is about to return to a snapshot in a prefix of this journal.
+        """Return the observer of another host, which is about to return to a checkpoint in a prefix of this journal.
 
         ``history`` is that prefix, ``state`` the syncer's at its end.
         """
@@ -188,7 +188,7 @@ class InvariantChecker:
         elif order.round in self.journal.open and order.round in self.journal.merging and world.syncer.alive:
             world.at(world.now + 1_000_000, self._note_merged, (world, order, learner, steps))
 
-    # snapshots, and what follows from them
+    # checkpoints, and what follows from them
 
     def _checkpoint_begins(self, world: World, process: int, order: act.TakeCheckpoint) -> None:
         if order.versions != self.ledger.versions:
@@ -202,7 +202,7 @@ class InvariantChecker:
         self.checkpoints[order.snapshot] = (list(order.versions), inside)
 
     def _part_comes(self, world: World, process: int, order: act.KeepCheckpointPart) -> None:
-        """Check a snapshot by what the learner's parameters contain, not by its counters."""
+        """Check a checkpoint by what the learner's parameters contain, not by its counters."""
         held = self.ledger.payloads[order.handle]
         assert isinstance(held, SymbolicState)
         versions, inside = self.checkpoints[order.snapshot]

@@ -74,7 +74,7 @@ class JournalChecks:
         self.ledger.check_last()
 
     def catch_up(self, history: Sequence[Record], state: SyncerState) -> None:
-        """Take from records that were checked elsewhere what outlasts a return to a snapshot."""
+        """Take from records that were checked elsewhere what outlasts a return to a checkpoint."""
         for record in history:
             self.seqs[record.process] = record.seq
             self.ledger.apply(record)
@@ -85,7 +85,7 @@ class JournalChecks:
         self.buffered = {(learner, p) for learner, member in state.members.items() for p in member.reserved}
 
     def on_syncer_started(self, world: World, record: Record) -> None:
-        """Handle a syncer that returns to a snapshot: later versions, rounds and own steps are undone."""
+        """Handle a syncer that returns to a checkpoint: later versions, rounds and own steps are undone."""
         cut = record.detail.get("cut")
         if record.epoch != self.epoch + bool(cut):
             broken("1: epoch", (self.epoch, record.epoch))
@@ -124,7 +124,7 @@ class JournalChecks:
             self.injected.discard(record.process)
 
     def on_restored(self, world: World, record: Record) -> None:
-        """Expect faults in a restored learner: the snapshot may be from before it noticed them."""
+        """Expect faults in a restored learner: the checkpoint may be from before it noticed them."""
         self.injected.add(record.process)
 
     def on_learner_joined(self, world: World, record: Record) -> None:

@@ -22,7 +22,7 @@ def draw(seed: int, without: Collection[str] = ()) -> Schedule:
     Some parts can be left out, which changes nothing else. So a seed still gives the schedule of an earlier version.
 
     - ``more``: faults of all kinds;
-    - ``recovery``: states from peers, snapshots and losses of the whole run;
+    - ``recovery``: states from peers, checkpoints and losses of the whole run;
     - ``stops``: orderly stops and resumes, if there are losses of the run;
     - ``guards``: guards besides the one against NaN and infinity, with contributions for them;
     - ``roster``: learners that are added and removed;
@@ -144,7 +144,7 @@ def draw_guards(seed: int, config: dict[str, Any], learners: int, horizon_s: flo
 
 
 def draw_spoilt(seed: int, learners: int, horizon_s: float) -> list[Fault]:
-    """Draw numbers that are not finite, and flipped bits, in learners' weights, moments and gradients."""
+    """Draw numbers that are not finite, and flipped bits, in learners' params, opt_state and grads."""
     rng = random.Random(f"spoilt {seed}")
     faults = []
     for _ in range(rng.choice((0, 0, 1, 2, 3))):
@@ -162,7 +162,7 @@ def draw_spoilt(seed: int, learners: int, horizon_s: float) -> list[Fault]:
 def draw_recovery(
     seed: int, config: dict[str, Any], horizon_s: float
 ) -> tuple[tuple[ScheduledOutage, ...], tuple[int, ...]]:
-    """Draw snapshots, states for joining learners, and losses of the whole run; the first two go into ``config``."""
+    """Draw checkpoints, states for joining learners, and losses of the whole run; the first two go into ``config``."""
     rng = random.Random(f"recovery {seed}")
     config |= {
         "recovery": rng.choice(("peer", "peer", "peer", "fresh")),
@@ -250,9 +250,22 @@ def _time(rng: random.Random, horizon_s: float) -> int:
 
 
 _FAULT_KINDS = (
-    "kill", "kill", "stall", "stall", "slow", "cut", "cut_up", "cut_down", "lose_up", "lose_down", "delay", "nan",
-    "kill_syncer", "kill_syncer", "stall_syncer",
-)  # fmt: skip
+    "kill",
+    "kill",
+    "stall",
+    "stall",
+    "slow",
+    "cut",
+    "cut_up",
+    "cut_down",
+    "lose_up",
+    "lose_down",
+    "delay",
+    "nan",
+    "kill_syncer",
+    "kill_syncer",
+    "stall_syncer",
+)
 
 
 def draw_fault(rng: random.Random, learners: int, horizon_s: float) -> Fault:
@@ -276,8 +289,19 @@ def draw_fault(rng: random.Random, learners: int, horizon_s: float) -> Fault:
 
 
 _MORE_KINDS = (
-    "exit", "exit", "late", "loss", "bandwidth", "slow", "inf", "scale", "flip", "random", "corrupt", "shape",
-)  # fmt: skip
+    "exit",
+    "exit",
+    "late",
+    "loss",
+    "bandwidth",
+    "slow",
+    "inf",
+    "scale",
+    "flip",
+    "random",
+    "corrupt",
+    "shape",
+)
 
 
 def draw_more(seed: int, learners: int, horizon_s: float) -> list[Fault]:
@@ -337,7 +361,7 @@ class ScheduledChange(msgspec.Struct, frozen=True):
 
 
 class ScheduledOutage(msgspec.Struct, frozen=True):
-    """A loss of all processes; after ``down_ns`` the run is resumed, ``back`` at its newest snapshot or as it was.
+    """A loss of all processes; after ``down_ns`` the run is resumed, ``back`` at its newest checkpoint or as it was.
 
     ``ordered``: the run is stopped in order instead, and resumed this long after its end.
     """
@@ -364,7 +388,7 @@ class Schedule(msgspec.Struct, frozen=True):
     faults: tuple[Fault, ...]
     changes: tuple[ScheduledChange, ...] = ()
     losses: tuple[ScheduledOutage, ...] = ()
-    wanted_ns: tuple[int, ...] = ()  # times of requested snapshots
+    wanted_ns: tuple[int, ...] = ()  # times of requested checkpoints
     release_every_ns: int = 0  # interval at which quarantined learners are released, 0: never
     crashes: tuple[ScheduledCrash, ...] = ()
 
