@@ -6,6 +6,7 @@ import math
 from typing import Any
 
 import numpy as np
+from numpy.typing import ArrayLike
 
 from workbench.algorithms.aggregators.mean import MEAN
 from workbench.algorithms.interfaces import Aggregator, AggregatorInputs, GeometrySums, OuterGradient
@@ -16,6 +17,26 @@ CANCELLED = 1e-6
 _SMALLEST = float(np.finfo(np.float32).tiny)
 _LIFT = 2.0**40
 """Factor for coefficients share / ||v|| below `_SMALLEST`, which count as zero in float32 (||v|| above about 1e37)."""
+
+
+def rda_reference(v: ArrayLike, w: ArrayLike) -> np.ndarray:
+    """Return the radial-directional average (n,) of differences v (learner, n) with weights w (learner,), in float64.
+
+    This is the rule in plain numpy, to read or to copy. Runs use `apply`, which tests hold against it.
+
+    >>> rda_reference([[2, 0], [0, 4]], [1, 1]).round(3)  # length 3, halfway between the two directions
+    array([2.121, 2.121])
+    """
+    v = np.asarray(v, np.float64)
+    shares = np.asarray(w, np.float64) / np.sum(w)
+    norms = np.linalg.norm(v, axis=1)
+    unit_vectors = np.divide(v, norms[:, None], out=np.zeros_like(v), where=norms[:, None] > 0)
+    mean_direction = shares @ unit_vectors
+    resultant = np.linalg.norm(mean_direction)
+    if resultant <= CANCELLED:
+        return np.asarray(shares @ v)
+    mean_norm = shares @ norms
+    return np.asarray(mean_norm * mean_direction / resultant)
 
 
 def apply(inputs: AggregatorInputs) -> tuple[OuterGradient, GeometrySums]:
@@ -32,12 +53,13 @@ def apply(inputs: AggregatorInputs) -> tuple[OuterGradient, GeometrySums]:
     anchors, values, shares, low, high, out, _ = inputs
     if len(shares) == 1:
         return MEAN.apply(inputs)
+    # As `rda_reference`, in two passes that form each v = anchor - value on the fly: the norms, then the mean direction.
     block = np.empty(min(BLOCK, high - low), np.float32)
     squares, dots, average = average_geometry(anchors, values, shares, low, high, block)
     norms = np.sqrt(squares)
-    directions = np.divide(shares, norms, out=np.zeros_like(norms), where=norms != 0)
-    lift = _LIFT if np.any((directions > 0) & (directions < _SMALLEST)) else 1.0
-    length = math.sqrt(weighted_sum(anchors, values, directions * lift, low, high, out))
+    coefficients = np.divide(shares, norms, out=np.zeros_like(norms), where=norms != 0)
+    lift = _LIFT if np.any((coefficients > 0) & (coefficients < _SMALLEST)) else 1.0
+    length = math.sqrt(weighted_sum(anchors, values, coefficients * lift, low, high, out))
     resultant = length / lift
     if resultant <= CANCELLED:
         weighted_sum(anchors, values, shares, low, high, out)
