@@ -491,7 +491,7 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
     },
     "faults.injector": {"Strikes": "FaultInjector"},
     "faults.kinds": {"Parameter": "FaultParameter", "struck_fault": "injected_fault"},
-    "faults.plan": {"InHand": "InterruptedFault", "Rest": "RemainingPlan"},
+    "faults.plan": {"InHand": "InterruptedFault", "Rest": "RemainingPlan", "SAID": "SKIPPED_NAMED_MAX"},
     "faults.scenario": {"AskedFaults": "FaultPlanLike", "Strike": "StormFault"},
     "importers.api": {"Progress": "ImportProgress"},
     "importers.deltas": {"Amounts": "LineDeltas"},
@@ -581,6 +581,7 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "Life": "RecordedIncarnation",
         "Loss": "RecordedResume",
         "Parent": "ParentRun",
+        "by_hand": "standalone_processes",
         "lives_of": "incarnations_of",
     },
     "replay.what_if.recompute": {

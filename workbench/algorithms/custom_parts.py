@@ -126,13 +126,12 @@ def vector_of(folder: str, part: PartSpec, returned: Any, size: int, finite: boo
             raise TypeError
         vector = np.ascontiguousarray(np.asarray(returned), np.float32)
     except (TypeError, ValueError) as error:
-        held = (
-            "nothing"
-            if returned is None
-            else "complex numbers"
-            if np.iscomplexobj(returned)
-            else type(returned).__name__
-        )
+        if returned is None:
+            held = "nothing"
+        elif np.iscomplexobj(returned):
+            held = "complex numbers"
+        else:
+            held = type(returned).__name__
         raise RuleFailed(f"{where(folder, part)}: it returned {held}; expected {size} real numbers") from error
     if vector.shape != (size,):
         raise RuleFailed(f"{where(folder, part)}: it returned shape {vector.shape}; expected {(size,)}")

@@ -92,9 +92,16 @@ def _block(geometry: bool, common: bool) -> Any:
 
     @intrinsic  # type: ignore[arg-type]
     def block(
-        typing_context: Any, anchors: Any, values: Any, coefficients: Any, start: Any, out: Any, position: Any,
-        sums: Any, owner: Any,
-    ) -> Any:  # fmt: skip
+        typing_context: Any,
+        anchors: Any,
+        values: Any,
+        coefficients: Any,
+        start: Any,
+        out: Any,
+        position: Any,
+        sums: Any,
+        owner: Any,
+    ) -> Any:
         signature = types.void(anchors, values, coefficients, types.int64, out, types.int64, sums, owner)
 
         def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
@@ -117,9 +124,18 @@ def _block(geometry: bool, common: bool) -> Any:
 
 
 def _write_group(
-    builder: Any, geometry: bool, common: bool, group: Any, anchors: Any, values: Any, coefficients: Any,
-    learners: Any, start: Any, out: Any, sums: Any,
-) -> None:  # fmt: skip
+    builder: Any,
+    geometry: bool,
+    common: bool,
+    group: Any,
+    anchors: Any,
+    values: Any,
+    coefficients: Any,
+    learners: Any,
+    start: Any,
+    out: Any,
+    sums: Any,
+) -> None:
     w = VectorWriter(builder)
     first = builder.add(start, builder.mul(group, INT64(LANES * VECTORS)))
     totals = [cgutils.alloca_once(builder, VECTOR) for _ in range(VECTORS)]

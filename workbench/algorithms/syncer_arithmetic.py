@@ -360,12 +360,19 @@ class SyncerArithmetic:
         except RuleFailed as error:
             none = [0.0] * len(learners)
             return MergeOutcome(False, 0, 0, 0.0, none, none, digests, None, str(error))
-        norms, cosines = (dict(zip(info.used, values, strict=True)) for values in (info.norms, info.cosines))
+        norms = dict(zip(info.used, info.norms, strict=True))
+        cosines = dict(zip(info.used, info.cosines, strict=True))
         return MergeOutcome(
-            math.isfinite(info.norm), info.digest, info.outer_digest, info.norm,
-            [norms.get(m, 0.0) for m in learners], [cosines.get(m, 0.0) for m in learners], digests, info.resultant,
+            finite=math.isfinite(info.norm),
+            digest=info.digest,
+            outer_digest=info.outer_digest,
+            norm=info.norm,
+            norms=[norms.get(m, 0.0) for m in learners],
+            cosines=[cosines.get(m, 0.0) for m in learners],
+            digests=digests,
+            resultant=info.resultant,
             measures=dict(info.measures),
-        )  # fmt: skip
+        )
 
     def merge(self, p: int, new_version: int, rows: Sequence[MergeRow], settings: MergeSettings) -> MergeInfo:
         """Merge contributions to fragment ``p`` and make the outer step, with the result in a slot that is not current.

@@ -201,9 +201,9 @@ class ActiveFaults:
 
         Examples
         --------
-        >>> found = ActingFaults()
-        >>> found.begin(Acting(1, Fault("shrink", 0, 2, share=0.9)))
-        >>> [found.sequences(2, 8, n) for n in range(1, 6)], found.sequences(0, 8, 1)
+        >>> faults = ActiveFaults()
+        >>> faults.begin(ActiveFault(1, Fault("shrink", 0, 2, share=0.9)))
+        >>> [faults.sequences(2, 8, n) for n in range(1, 6)], faults.sequences(0, 8, 1)
         ([7, 7, 7, 7, 8], 8)
         """
         share = 1.0

@@ -104,10 +104,10 @@ class FaultInjector:
         elif late is None or not self.inject(late):
             core.starts.start(managed)
 
-    # strikes
+    # injection
 
     def due(self, fault: Fault) -> None:
-        """Strike, or wait for a state of a round."""
+        """Inject a fault, or let it wait for a state of a round."""
         if fault.round_state < 0:
             self.inject(fault)
         else:
@@ -117,10 +117,12 @@ class FaultInjector:
         """Inject a fault now; on a target that is gone it is recorded as without effect."""
         core = self._core
         self.injections += 1
-        acting = ActiveFault(self.injections, replace(fault, seed=seeded(fault, self.injections, core.seed)))
-        self.effect = not core.ending.finished and self._act(acting, core.now)
-        core.record(Kind.FAULT_INJECTED, **injected(fault, acting.number, core.now, self.effect))
-        self._again(fault)
+        seed = seeded(fault, self.injections, core.seed)
+        active = ActiveFault(self.injections, replace(fault, seed=seed))
+        self.effect = not core.ending.finished and self._act(active, core.now)
+        # Misses are recorded too: a resume counts the records to find what is left of the plan.
+        core.record(Kind.FAULT_INJECTED, **injected(fault, active.number, core.now, self.effect))
+        self._schedule_repeat(fault)
         return self.effect
 
     def _skip(self, fault: Fault) -> None:
@@ -129,9 +131,9 @@ class FaultInjector:
         columns = injected(fault, self.injections, self._core.now, False, skipped=True)
         self._core.record(Kind.FAULT_INJECTED, **columns)
         self.skipped.append(planned_words(fault))
-        self._again(fault)
+        self._schedule_repeat(fault)
 
-    def _again(self, fault: Fault) -> None:
+    def _schedule_repeat(self, fault: Fault) -> None:
         if fault.every_ns and fault.times != 1 and not self._core.ending.finished:
             later = replace(fault, at_round=-1, at_merge=-1, times=max(0, fault.times - 1))
             self._core.wake_at(self._core.now + fault.every_ns, ev.FaultDue(later))

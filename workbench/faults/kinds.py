@@ -67,55 +67,95 @@ class FaultKind(NamedTuple):
 
 
 FAULTS = {
-    "kill": FaultKind("SIGKILL of a learner; a new process starts after `down_s` (never, if 0)",
-        "process", (DOWN,), common=True),
+    "kill": FaultKind(
+        "SIGKILL of a learner; a new process starts after `down_s` (never, if 0)", "process", (DOWN,), common=True
+    ),
     "stall": FaultKind("SIGSTOP of a learner for `for_s`", "process", (FOR,), common=True),
-    "slow": FaultKind("steps of a learner take `factor` times as long for `for_s` (until healed, if 0)",
-        "steps", (FOR, FACTOR), common=True),
-    "shrink": FaultKind("steps of a learner have only `share` of their sequences for `for_s` (until healed, if 0)",
-        "steps", (FOR, KEPT)),
-    "exit": FaultKind("a learner ends itself with exit code 1; a new process starts after `down_s` (never, if 0)",
-        "process", (DOWN,)),
+    "slow": FaultKind(
+        "steps of a learner take `factor` times as long for `for_s` (until healed, if 0)",
+        "steps",
+        (FOR, FACTOR),
+        common=True,
+    ),
+    "shrink": FaultKind(
+        "steps of a learner have only `share` of their sequences for `for_s` (until healed, if 0)", "steps", (FOR, KEPT)
+    ),
+    "exit": FaultKind(
+        "a learner ends itself with exit code 1; a new process starts after `down_s` (never, if 0)", "process", (DOWN,)
+    ),
     "late": FaultKind("a learner's first process starts only after `start_s`", "process", (LATER,), drawn=False),
-    "cut": FaultKind("both directions of a learner's link lose everything for `for_s` (until healed, if 0)",
-        "link", (FOR,), loses=BOTH, common=True),
-    "cut_up": FaultKind("only messages to the syncer are lost for `for_s` (until healed, if 0)",
-        "link", (FOR,), loses=(TO_SYNCER,)),
-    "cut_down": FaultKind("only messages to the learner are lost for `for_s` (until healed, if 0)",
-        "link", (FOR,), loses=(TO_LEARNER,)),
+    "cut": FaultKind(
+        "both directions of a learner's link lose everything for `for_s` (until healed, if 0)",
+        "link",
+        (FOR,),
+        loses=BOTH,
+        common=True,
+    ),
+    "cut_up": FaultKind(
+        "only messages to the syncer are lost for `for_s` (until healed, if 0)", "link", (FOR,), loses=(TO_SYNCER,)
+    ),
+    "cut_down": FaultKind(
+        "only messages to the learner are lost for `for_s` (until healed, if 0)", "link", (FOR,), loses=(TO_LEARNER,)
+    ),
     "lose_up": FaultKind("the next `count` messages to the syncer are lost", "link", (COUNT,), loses=(TO_SYNCER,)),
     "lose_down": FaultKind("the next `count` messages to the learner are lost", "link", (COUNT,), loses=(TO_LEARNER,)),
-    "delay": FaultKind("messages of a learner take `delay_s` longer each way, give or take `jitter_s`, for `for_s`",
-        "link", (FOR, DELAY, JITTER, SEED), common=True),
-    "loss": FaultKind("each message of a learner is lost with probability `share`, for `for_s`",
-        "link", (FOR, SHARE, SEED), loses=BOTH, common=True),
+    "delay": FaultKind(
+        "messages of a learner take `delay_s` longer each way, give or take `jitter_s`, for `for_s`",
+        "link",
+        (FOR, DELAY, JITTER, SEED),
+        common=True,
+    ),
+    "loss": FaultKind(
+        "each message of a learner is lost with probability `share`, for `for_s`",
+        "link",
+        (FOR, SHARE, SEED),
+        loses=BOTH,
+        common=True,
+    ),
     "bandwidth": FaultKind(
         "fragments of a learner travel at `bytes_per_s` each way for `for_s`, control messages as ever",
-        "link", (FOR, SPEED)),
-    "nan": FaultKind("the next `count` contributions of a learner hold a NaN",
-        "numbers", (COUNT, PERSISTENT, PART), common=True),
-    "inf": FaultKind("the next `count` contributions of a learner hold an infinity",
-        "numbers", (COUNT, PERSISTENT, PART)),
-    "bits": FaultKind("bits flip in the next `count` contributions of a learner, before they are coded",
-        "numbers", (COUNT, PERSISTENT, PART, SEED)),
-    "miscompute": FaultKind("a learner computes wrongly now and then: one bit in the result of a step, each time with "
+        "link",
+        (FOR, SPEED),
+    ),
+    "nan": FaultKind(
+        "the next `count` contributions of a learner hold a NaN", "numbers", (COUNT, PERSISTENT, PART), common=True
+    ),
+    "inf": FaultKind(
+        "the next `count` contributions of a learner hold an infinity", "numbers", (COUNT, PERSISTENT, PART)
+    ),
+    "bits": FaultKind(
+        "bits flip in the next `count` contributions of a learner, before they are coded",
+        "numbers",
+        (COUNT, PERSISTENT, PART, SEED),
+    ),
+    "miscompute": FaultKind(
+        "a learner computes wrongly now and then: one bit in the result of a step, each time with "
         "probability `share`, until that happened `count` times",
-        "numbers", (COUNT, SHARE, PART._replace(usual=RESULT), SEED)),
-    "scale": FaultKind("the next `count` updates of a learner are multiplied by `factor`",
-        "numbers", (COUNT, FACTOR._replace(usual=10.0, low=-1e9), PERSISTENT)),
-    "flip": FaultKind("the next `count` updates of a learner have the opposite sign",
-        "numbers", (COUNT, PERSISTENT), common=True),
-    "random": FaultKind("the next `count` updates of a learner are random, of the same norm",
-        "numbers", (COUNT, PERSISTENT, SEED)),
-    "corrupt": FaultKind("bytes of the next `count` contributions of a learner change after they were coded",
-        "numbers", (COUNT, SEED)),
+        "numbers",
+        (COUNT, SHARE, PART._replace(usual=RESULT), SEED),
+    ),
+    "scale": FaultKind(
+        "the next `count` updates of a learner are multiplied by `factor`",
+        "numbers",
+        (COUNT, FACTOR._replace(usual=10.0, low=-1e9), PERSISTENT),
+    ),
+    "flip": FaultKind(
+        "the next `count` updates of a learner have the opposite sign", "numbers", (COUNT, PERSISTENT), common=True
+    ),
+    "random": FaultKind(
+        "the next `count` updates of a learner are random, of the same norm", "numbers", (COUNT, PERSISTENT, SEED)
+    ),
+    "corrupt": FaultKind(
+        "bytes of the next `count` contributions of a learner change after they were coded", "numbers", (COUNT, SEED)
+    ),
     "shape": FaultKind("the next `count` contributions of a learner lack their last element", "numbers", (COUNT,)),
     "add": FaultKind("one more learner takes part from now on; it gets the next id", "roster", targets="", drawn=False),
     "remove": FaultKind("a learner leaves permanently", "roster", drawn=False),
-    "kill_syncer": FaultKind("SIGKILL of the syncer; it starts again after `down_s`",
-        "process", (DOWN,), targets="syncer", drawn=False),
+    "kill_syncer": FaultKind(
+        "SIGKILL of the syncer; it starts again after `down_s`", "process", (DOWN,), targets="syncer", drawn=False
+    ),
     "stall_syncer": FaultKind("SIGSTOP of the syncer for `for_s`", "process", (FOR,), targets="syncer", drawn=False),
-}  # fmt: skip
+}
 """Kinds of fault."""
 
 

@@ -23,7 +23,7 @@ from workbench.faults.scenario import faults_of_tables, parse_chaos
 from workbench.protocol.records import Kind, Record
 
 REAL = "real"
-SAID = 4
+SKIPPED_NAMED_MAX = 4
 """Largest number of skipped faults in a message."""
 _DEFAULTS = {each.name: each.default for each in fields(Fault) if each.default is not MISSING}
 
@@ -183,5 +183,5 @@ def skipped_line(skipped: list[str]) -> str:
     """Return a line about faults that came due while nothing ran, "" if there are none."""
     if not skipped:
         return ""
-    more = f" and {len(skipped) - SAID} more" if len(skipped) > SAID else ""
-    return f"skipped, since nothing ran when they were due: {', '.join(skipped[:SAID])}{more}"
+    more = f" and {len(skipped) - SKIPPED_NAMED_MAX} more" if len(skipped) > SKIPPED_NAMED_MAX else ""
+    return f"skipped, since nothing ran when they were due: {', '.join(skipped[:SKIPPED_NAMED_MAX])}{more}"

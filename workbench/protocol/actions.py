@@ -161,7 +161,7 @@ class KeepCheckpointPart(msgspec.Struct, tag="keep_part", gc=False):
 
 
 class WriteCheckpoint(msgspec.Struct, tag="write_snapshot", gc=False):
-    """Syncer: write the snapshot, whole or not at all; answer with `SnapshotWritten`."""
+    """Syncer: write the snapshot, whole or not at all; answer with `CheckpointWritten`."""
 
     snapshot: int
     manifest: dict[str, Any]
@@ -186,6 +186,24 @@ class Fail(msgspec.Struct, tag="fail", gc=False):
 
 
 Action = (
-    Append | Send | Merge | Commit | Release | Connect | StartStep | Adopt | Publish | Capture | Fold | ForgetCapture
-    | CopyState | TakeCheckpoint | KeepCheckpointPart | WriteCheckpoint | DropCheckpoint | Leave | Finish | Fail
-)  # fmt: skip
+    Append
+    | Send
+    | Merge
+    | Commit
+    | Release
+    | Connect
+    | StartStep
+    | Adopt
+    | Publish
+    | Capture
+    | Fold
+    | ForgetCapture
+    | CopyState
+    | TakeCheckpoint
+    | KeepCheckpointPart
+    | WriteCheckpoint
+    | DropCheckpoint
+    | Leave
+    | Finish
+    | Fail
+)

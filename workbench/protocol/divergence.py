@@ -1,6 +1,6 @@
 """Detection of a run that has diverged (docs/faults/faults.md, "Runs that cannot go on").
 
-The detector reads the journal and owns no clock. Its driver ends the run with `StopAsked`, which is a recorded input,
+The detector reads the journal and owns no clock. Its driver ends the run with `StopRequested`, which is a recorded input,
 so the end replays under any revision of the rules.
 """
 
@@ -61,8 +61,10 @@ class DivergenceDetector:
         if max(self._resets.values(), default=0) < RESETS_MAX:
             return False
         healthy = [m for m in guards.expected_learners(state) if self._resets[m] < RESETS_MAX]
-        of_connected = [self._resets[m] for m, member in state.members.items() if member.connected]
-        return len(healthy) < state.book.policy.quorum or min(of_connected, default=0) >= RESETS_ALONE_MAX
+        if len(healthy) < state.book.policy.quorum:
+            return True
+        resets_of_connected = [self._resets[m] for m, member in state.members.items() if member.connected]
+        return min(resets_of_connected, default=0) >= RESETS_ALONE_MAX
 
 
 def _is_quarantine(record: Record) -> bool:

@@ -197,9 +197,21 @@ class StopRequested(msgspec.Struct, tag="stop_asked", gc=False):
 
 
 SyncerInput = (
-    Received | Disconnected | Woken | RecordsReceived | MergeDone | CommitDone | UpdateHandedOff | SettingsRequested | QuarantineRequested
-    | AddRequested | RemoveRequested | CheckpointRequested | CheckpointWritten | StopRequested
-)  # fmt: skip
+    Received
+    | Disconnected
+    | Woken
+    | RecordsReceived
+    | MergeDone
+    | CommitDone
+    | UpdateHandedOff
+    | SettingsRequested
+    | QuarantineRequested
+    | AddRequested
+    | RemoveRequested
+    | CheckpointRequested
+    | CheckpointWritten
+    | StopRequested
+)
 LearnerInput = (
     Connected
     | Disconnected

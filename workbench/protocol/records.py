@@ -83,7 +83,7 @@ class Kind(IntEnum):
     ROUNDS_BEGAN = 21  # value=learners joined, reason=all|start_limit
     # peer, value=process number, reason=process|rejoin|restored, version=incarnation, step=first n, steps and
     # tokens=of its earlier lives, if the journal lacks them; detail: host, pid, fingerprint of a process that no
-    # supervisor started, after a failover also `unrecorded.REPORT`
+    # supervisor started, after a failover also `unrecorded_steps.REPORT`
     LEARNER_JOINED = 22
     LEARNER_HEALED = 23  # peer, step
     # peer, version=incarnation that ended, reason=exit|socket|heartbeat|unanswered|superseded|left|ended|removed;
@@ -221,9 +221,17 @@ def failure_of(record: Record) -> str:
 
 
 LEARNER_PROGRAM = (
-    Kind.STATE_ADOPTED, Kind.STEP_ENDED, Kind.UPDATE_FOLDED, Kind.FRAGMENT_CAPTURED, Kind.CONTRIBUTION_ACKNOWLEDGED,
-    Kind.SETTING_APPLIED, Kind.FAULT_APPLIED, Kind.STATE_COPIED, Kind.SNAPSHOT_RECORDED, Kind.RESTORED,
-)  # fmt: skip
+    Kind.STATE_ADOPTED,
+    Kind.STEP_ENDED,
+    Kind.UPDATE_FOLDED,
+    Kind.FRAGMENT_CAPTURED,
+    Kind.CONTRIBUTION_ACKNOWLEDGED,
+    Kind.SETTING_APPLIED,
+    Kind.FAULT_APPLIED,
+    Kind.STATE_COPIED,
+    Kind.SNAPSHOT_RECORDED,
+    Kind.RESTORED,
+)
 SYNCER_PROGRAM = (Kind.MERGED, Kind.SNAPSHOT_RECORDED, Kind.RESTORED)
 """Kinds that exact replay reads."""
 
@@ -353,22 +361,26 @@ UNSET = -1
 class AuxiliaryProcess:
     """Supervisor or evaluator, with its records until the syncer has them."""
 
-    __slots__ = ("clock", "epoch", "life", "process", "seq", "unsent")
+    __slots__ = ("clock", "epoch", "incarnation", "process", "seq", "unsent")
 
     def __init__(self, process: int) -> None:
         self.process = process
         self.seq = 0
-        self.life = 1
+        self.incarnation = 1
         self.epoch = 0
         self.clock: tuple[int, ...] = ()
         self.unsent: list[Record] = []
 
     def begin_again(self, seq: int, epoch: int, clock: tuple[int, ...]) -> None:
         """Start another process after a resume, with numbers after the journal's end."""
-        self.life, self.seq, self.epoch, self.clock, self.unsent = self.life + 1, seq, epoch, clock, []
+        self.incarnation += 1
+        self.seq = seq
+        self.epoch = epoch
+        self.clock = clock
+        self.unsent = []
 
     def record(self, now: int, kind: Kind, **columns: Any) -> None:
         self.seq += 1
         self.clock = ticked(self.clock, self.process, self.seq)
-        made = Record(kind, self.process, self.life, self.seq, now, self.clock, epoch=self.epoch, **columns)
+        made = Record(kind, self.process, self.incarnation, self.seq, now, self.clock, epoch=self.epoch, **columns)
         self.unsent.append(made)

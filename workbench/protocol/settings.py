@@ -179,6 +179,7 @@ class VersionedSettings(msgspec.Struct):
 
         A key that cannot change during a run, an unknown key and an impossible value are a `ConfigError`.
         """
+        # All checks come before the first assignment, so that a refused change leaves the settings as they were.
         checked = {key: check_live(key, value, fixed, learners) for key, value in values.items()}
         checked = with_options(checked, lambda slot: str(getattr(self.merge, slot)))
         if "inner.rate" in checked and not self.base_rate > 0:

@@ -30,10 +30,12 @@ class AuditMismatch(NamedTuple):
 
     def text(self) -> str:
         """One line."""
-        where = (
-            f"local step {self.step}" if self.since == self.step - 1 else f"local steps {self.since + 1} to {self.step}"
-        )
-        where = f"merge {self.step}" if self.process == "syncer" else where
+        if self.process == "syncer":
+            where = f"merge {self.step}"
+        elif self.since == self.step - 1:
+            where = f"local step {self.step}"
+        else:
+            where = f"local steps {self.since + 1} to {self.step}"
         why = "; a fault that was injected" if self.injected else ""
         return f"{self.process}, {where}: {', '.join(self.tensors) or 'some tensor'}{why}"
 
@@ -43,7 +45,7 @@ class AuditReport(NamedTuple):
 
     Attributes
     ----------
-    wrong : tuple of Wrong
+    wrong : tuple of AuditMismatch
         In journal order. The audit ends at the first one without an injected fault, because the numbers with which the
         run continued are unknown.
     steps, noted : int
@@ -100,19 +102,22 @@ class _AuditedLearner(ReplayedLearner):
 
     def make_step(self, step: ProgramStep) -> StepResult:
         """Make an inner step, and compare its tensors with those that the run has noted."""
-        done, n = super().make_step(step), step.record.step
-        there, here = step.record.detail.get("measures", {}).get(TENSORS), done.measures.get(TENSORS)
+        done = super().make_step(step)
+        n = step.record.step
+        recorded = step.record.detail.get("measures", {}).get(TENSORS)
+        computed = done.measures.get(TENSORS)
+        # The run went on from the faulty result, so the audit does too, once it has the digests of the right one.
         for fault in self._injected:
             assert fault.poison is not None
             self.executor.poison(fault.record.fragment, fault.poison)
-        if there is not None and here is not None:
+        if recorded is not None and computed is not None:
             self.noted += 1
             names = sorted(spec.name for spec in self.program.fragmentation.tensors)
-            unlike = tuple(name for name, a, b in zip(names, there, here, strict=True) if a != b)
+            unlike = tuple(name for name, a, b in zip(names, recorded, computed, strict=True) if a != b)
             if self._injected:
                 done.measures[TENSORS] = self.executor.tensor_digests()
             if unlike:
-                self._note(step, n, unlike, done.measures[TENSORS] == there)
+                self._note(step, n, unlike, injected=done.measures[TENSORS] == recorded)
             self.right = n
         self._injected.clear()
         return done
@@ -122,12 +127,13 @@ class _AuditedLearner(ReplayedLearner):
         r = step.record
         captured = r.kind == Kind.FRAGMENT_CAPTURED
         tensors = self.program.fragmentation.layout(r.fragment).names if captured else ()
-        self._note(step, self.n - (r.kind == Kind.STEP_ENDED), tuple(tensors), False)
+        # A step's loss is computed from the weights before it, so a wrong one points at the previous step.
+        n = self.n - 1 if r.kind == Kind.STEP_ENDED else self.n
+        self._note(step, n, tuple(tensors), injected=False)
 
     def _note(self, step: ProgramStep, n: int, tensors: tuple[str, ...], injected: bool) -> None:
-        self.wrong.append(
-            (step.event, AuditMismatch(label_of(self.process), n, min(self.right, n - 1), tensors, injected))
-        )
+        mismatch = AuditMismatch(label_of(self.process), n, min(self.right, n - 1), tensors, injected)
+        self.wrong.append((step.event, mismatch))
 
 
 def audit(
@@ -142,10 +148,13 @@ def audit(
     Parameters
     ----------
     run : path or xarray.DataTree
+        Run folder, tape, or an open tape.
     progress : callable, optional
         Called after every merge with (merges done, merges on the tape).
-    trust, data
-        See `workbench.replay`.
+    trust : bool, function or list of functions
+        Allows functions that are stored with the run to be executed: all, or those equal to these functions.
+    data : path, optional
+        Present place of the run's corpus, if it has moved; its bytes must be unchanged.
 
     Raises
     ------
@@ -160,7 +169,8 @@ def audit(
     learners = [learner for learner in made.learners.values() if isinstance(learner, _AuditedLearner)]
     entries = [entry for learner in learners for entry in learner.wrong]
     first = made.findings.first
-    if first is not None and not any(not wrong.injected for _, wrong in entries):
+    # A difference that no learner is blamed for is in a merge.
+    if first is not None and all(wrong.injected for _, wrong in entries):
         tensors = made.fragmentation.layout(first.fragment).names if first.fragment >= 0 else ()
         entries.append((first.event, AuditMismatch(first.process, made.syncer.merges - 1, -1, tuple(tensors), False)))
     return AuditReport(

@@ -55,8 +55,8 @@ class VersionCache:
         """Keep a copy; drop the oldest ones beyond the limit, but never the last one of a fragment."""
         known = self._kept.pop(merged.event, None)
         self._bytes -= 0 if known is None else known.nbytes
-        copy = flat.copy()
-        copy.setflags(write=False)
+        copy = flat.copy()  # later merges overwrite the syncer's slot
+        copy.setflags(write=False)  # callers get this very array
         self._kept[merged.event] = copy
         self._bytes += copy.nbytes
         self._last[merged.record.fragment] = merged.event
@@ -178,7 +178,7 @@ class Replayed:
         if merge is None:
             return self.report.final
         merge = merge_number(self._execution.programs, merge)
-        weights = self._kept.weights(merge) or self._sought(merge)
+        weights = self._kept.weights(merge) or self._execute_up_to(merge)
         if self._execution.findings.match == "diverged":
             raise ReplayDiffers(f"the replay has other weights than the run: {self._first()}")
         return weights
@@ -193,22 +193,20 @@ class Replayed:
         self._execution.close()
 
     def __repr__(self) -> str:
+        if self._report is not None:
+            return repr(self._report)
         total = len(self._execution.merges)
-        return (
-            f"<Replayed: {self._execution.syncer.merges} of {total} merges so far, the rest when .report is read>"
-            if self._report is None
-            else repr(self._report)
-        )
+        return f"<Replayed: {self._execution.syncer.merges} of {total} merges so far, the rest when .report is read>"
 
     def _repr_html_(self) -> str:
         return display.html(self if self._report is None else self._report)
 
     def __getattr__(self, name: str) -> Any:
-        if name.startswith("_"):
+        if name.startswith("_"):  # notebooks and `copy` probe for such names, which must not start the whole replay
             raise AttributeError(name)
         return getattr(self.report, name)
 
-    def _sought(self, merge: int) -> list[np.ndarray]:
+    def _execute_up_to(self, merge: int) -> list[np.ndarray]:
         """Execute up to a merge; start again if it was passed and its fragments were dropped."""
         if self._execution.syncer.merges > merge:
             self._execution.close()
@@ -322,6 +320,7 @@ def replay(
             f"order = {order!r} is unknown; allowed: 'journal', or a whole number as the seed of a random one"
         )
     tape, config, text, programs = opened(run, trust, data)
+    # Replay reads the events, but analyses read /merges: a damaged table must not pass as verified.
     contradictions = merge_table_differences(tape, programs.merges)
     before = None if since is None else cut_of(tape, programs, since).mask()
     if upto is not None:
@@ -333,7 +332,8 @@ def replay(
             made = ParallelReplay(config, programs, workers, before, folder_of(tape))
         else:
             made = Replay(config, TrainingProgram(config, text), programs, before)
-        recorded, computed = tape.attrs.get("initial_digest", ""), f"{initial_digest(made.initial, made.frozen):016x}"
+        recorded = tape.attrs.get("initial_digest", "")
+        computed = f"{initial_digest(made.initial, made.frozen):016x}"
         if recorded and recorded != computed:
             place = (-1, "start", "", -1, -1, "start")
             made.here.note(Difference(*place, "hash of the initial weights", recorded, computed))
@@ -363,14 +363,21 @@ def merge_table_differences(tape: xr.DataTree, merges: Sequence[ProgramStep]) ->
     """Return for each column of /merges the first row that differs from its event among all merges of the tape."""
     table = tape["merges"].dataset
     rows = min(table.sizes.get("merge", 0), len(merges))
+    if not rows:
+        return []
     differences = []
-    for name in ("digest", "outer_digest", "round", "fragment", "version") if rows else ():
+    for name in ("digest", "outer_digest", "round", "fragment", "version"):
         records = (merge.record for merge in merges[:rows])
         recorded = [r.detail[name] if name == "outer_digest" else getattr(r, name) for r in records]
-        event, there = np.array(recorded, table[name].dtype), table[name].values[:rows]
-        for row in np.flatnonzero(there != event)[:1].tolist():
-            r, form = merges[row].record, "{:016x}" if name.endswith("digest") else "{}"
-            place = (merges[row].event, "merged", label_of(SYNCER), r.round, r.fragment, "tape")
-            values = form.format(there[row]), form.format(event[row])
-            differences.append(Difference(*place, f"{name} in /merges", *values, row))
+        in_events = np.array(recorded, table[name].dtype)
+        in_table = table[name].values[:rows]
+        differing = np.flatnonzero(in_table != in_events)
+        if not differing.size:
+            continue
+        row = int(differing[0])
+        record = merges[row].record
+        form = "{:016x}" if name.endswith("digest") else "{}"
+        place = (merges[row].event, "merged", label_of(SYNCER), record.round, record.fragment, "tape")
+        values = form.format(in_table[row]), form.format(in_events[row])
+        differences.append(Difference(*place, f"{name} in /merges", *values, row))
     return differences

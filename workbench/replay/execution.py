@@ -53,7 +53,10 @@ class ProgramCursor:
             first = next(able, None)
             if first is None:
                 return
-            chosen, count = (first, 1) if rng is None else (rng.choice([first, *able]), rng.choice(BURSTS))
+            chosen, count = first, 1
+            if rng is not None:
+                chosen = rng.choice([first, *able])
+                count = rng.choice(BURSTS)
             process = chosen.record.process
             start = self.done[process]
             for step in self.steps[process][start : min(start + count, limits[process])]:
@@ -96,6 +99,7 @@ class Execution:
         limits = {process: len(steps) for process, steps in self.programs.steps.items()} if upto is None else upto
         self._execute(limits, order, progress)
         waiting = self.walk.heads(self.walk.done, limits)
+        # Steps are left and none is ready: one of them needs something that the tape does not hold.
         if waiting and not self.stopped:
             self.stopped = True
             self.here.impossible(waiting[0], "tape", self.syncer.missing(waiting[0]))

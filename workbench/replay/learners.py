@@ -54,7 +54,8 @@ class ReplayedCaptures(defaultdict[int, list[ReplayedCapture]]):
 
     def release(self, p: int, forget: Callable[[int, int, bool], None]) -> None:
         """Forget the decided copies of a fragment, unless another capture after the same own step is not decided."""
-        decided, self[p] = [c for c in self[p] if c.decided], [c for c in self[p] if not c.decided]
+        decided = [copy for copy in self[p] if copy.decided]
+        self[p] = [copy for copy in self[p] if not copy.decided]
         for copy in decided:
             if all(copy.n != other.n for other in self[p]):
                 forget(p, copy.n, copy.taken)
@@ -116,13 +117,10 @@ class ReplayedLearner:
         return self._incarnation
 
     def execute(self, step: ProgramStep) -> None:
-        """Execute one step of the program and compare its results; raises `Impossible` if the tape has it wrong."""
+        """Execute one step of the program and compare its results; raises `UnreplayableStep` if the tape has it wrong."""
         r = step.record
-        if (
-            self._incarnation is None
-            and r.kind != Kind.RESTORED
-            and (r.kind, r.reason) != (Kind.STATE_ADOPTED, "initial")
-        ):
+        starts_process = r.kind == Kind.RESTORED or (r.kind, r.reason) == (Kind.STATE_ADOPTED, "initial")
+        if self._incarnation is None and not starts_process:
             raise self.findings.impossible(step, PLACE, "no state was adopted before")
         try:
             getattr(self, METHODS[r.kind])(step, r)
@@ -134,7 +132,10 @@ class ReplayedLearner:
         epoch = self.syncer.epoch_of(step.event)
         if epoch == self._epoch:
             self.findings.values(step, "tape", "local step before the first", n, self.n)
-        self._epoch, self.n, self.rate_scale, self._copies = epoch, n, 1.0, ReplayedCaptures()
+        self._epoch = epoch
+        self.n = n
+        self.rate_scale = 1.0  # a new process starts with the run's first settings, and records any later ones
+        self._copies = ReplayedCaptures()
         self._incarnation = LearnerArithmetic(self.config, self.learner, self.program, self.program.fragmentation)
         return self._incarnation
 
@@ -161,7 +162,8 @@ class ReplayedLearner:
     def on_state_copied(self, step: ProgramStep, r: Record) -> None:
         """Keep the learner's state if another process takes it."""
         if self.syncer.states.wants(r):
-            data, waiting = state_bytes(self.executor, step, self._copies), self._copies.before(step.event)
+            data = state_bytes(self.executor, step, self._copies)
+            waiting = self._copies.before(step.event)
             self.syncer.states.put(r, CopiedState(data, self.n, list(self.executor.base_versions), waiting))
 
     on_snapshot_recorded = on_state_copied
@@ -183,8 +185,8 @@ class ReplayedLearner:
         for what, there, here in zip(("tokens", "batch", "accumulation"), recorded, done[1:4], strict=True):
             self.findings.values(step, PLACE, f"{what} of local step {r.step}", there, here)
         self.findings.numbers(step, PLACE, f"loss of local step {r.step}", r.value, done.loss)
-        if (measures := r.detail.get("measures")) is not None:
-            self.findings.measures(step, PLACE, f" of local step {r.step}", measures, done.measures)
+        if (metrics := r.detail.get("measures")) is not None:
+            self.findings.measures(step, PLACE, f" of local step {r.step}", metrics, done.measures)
 
     def make_step(self, step: ProgramStep) -> StepResult:
         r = step.record
@@ -210,6 +212,7 @@ class ReplayedLearner:
         p = r.fragment
         base = self.executor.base_versions[p]
         self.findings.values(step, "tape", "base version of the copy", r.base_version, base)
+        # The run published every fragment after every step; a replay copies only those that are captured.
         self.executor.publish_fragment(p)
         made = self.executor.capture(p, r.step, r.reason, step.poison)
         self.captures += self.findings.compares(step.event)

@@ -112,19 +112,22 @@ class SyncerRerun:
         self.starts = [i for i, r in enumerate(recorded) if r.process == SYNCER and r.kind == Kind.SYNCER_STARTED]
         began = syncer.new_state(self.fixed, settings_book_of(config), recorded_rules(recorded))
         self.machine = syncer.SyncerMachine(began)
-        self.lives = 0  # starts so far
+        self.incarnation = 0  # starts so far
         self.number = 0  # of the last message in this life
 
     def start_up_to(self, incarnation: int) -> None:
         """Start the machine as often as the run had done by an incarnation."""
-        for event in self.starts[self.lives : incarnation]:
+        for event in self.starts[self.incarnation : incarnation]:
             r = self.recorded[event]
-            cut, uncommitted, aborted = r.detail.get("cut"), list[tuple[int, int, int]](), list[tuple[int, int]]()
+            cut = r.detail.get("cut")
+            uncommitted: list[tuple[int, int, int]] = []
+            aborted: list[tuple[int, int]] = []
             if r.reason != "new":
+                # The machine's state is rebuilt from the journal, as in the run, so that recovery is tested too.
                 cut, recovered = self.restored(event, cut)
                 self.machine = syncer.SyncerMachine(recovered.state)
                 uncommitted, aborted = recovered.uncommitted, recovered.aborted
-            self.lives += 1
+            self.incarnation += 1
             self.number = 0
             self.started(r.time_ns, self.machine.start(r.time_ns, r.reason, uncommitted, cut, aborted))
 
@@ -166,7 +169,7 @@ class Rerun(SyncerRerun):
                     taken += 1
                     continue
                 self.start_up_to(item.incarnation)
-                if self.cut_off:
+                if self.cut_off:  # only a kill explains missing records, but this incarnation has another input
                     raise MachineDiffers(
                         f"event {self.compared}: the machine makes {self.cut_off} here, which the tape lacks"
                     )
@@ -186,7 +189,9 @@ class Rerun(SyncerRerun):
                 )
         except MachineDiffers as error:
             difference = str(error)
-        return MachinesReport(difference is None, taken, len(self.recorded), self.compared, self.lives, difference)
+        return MachinesReport(
+            difference is None, taken, len(self.recorded), self.compared, self.incarnation, difference
+        )
 
     def started(self, now: int, actions: list[Action]) -> None:
         self.cut_off = ""
@@ -206,7 +211,8 @@ class Rerun(SyncerRerun):
         The records of one input may be several writes. So the tape may hold only the first of them for the last input
         before a kill.
         """
-        if self.cut_off or self.starts[self.lives : self.lives + 1] == [self.compared]:
+        restart_is_next = self.incarnation < len(self.starts) and self.starts[self.incarnation] == self.compared
+        if self.cut_off or restart_is_next:
             self.cut_off = self.cut_off or _name(made)
             return
         if self.compared == len(self.recorded):

@@ -25,12 +25,27 @@ COLUMNS_READ: dict[Kind, tuple[str, ...]] = {
     Kind.SNAPSHOT_RECORDED: ("value",),
     Kind.RESTORED: ("value", "digest"),
     Kind.MERGED: (
-        "round", "fragment", "version", "reason", "digest", "detail.outer_digest", "detail.norm", "detail.weights_rule",
-        "detail.outer", "detail.outer_rate", "detail.outer_momentum", "detail.fresh_outer",
-        "detail.learners", "detail.steps_captured", "detail.c_steps", "detail.c_tokens", "detail.weights",
-        "detail.base_versions", "detail.digests",
+        "round",
+        "fragment",
+        "version",
+        "reason",
+        "digest",
+        "detail.outer_digest",
+        "detail.norm",
+        "detail.weights_rule",
+        "detail.outer",
+        "detail.outer_rate",
+        "detail.outer_momentum",
+        "detail.fresh_outer",
+        "detail.learners",
+        "detail.steps_captured",
+        "detail.c_steps",
+        "detail.c_tokens",
+        "detail.weights",
+        "detail.base_versions",
+        "detail.digests",
     ),
-}  # fmt: skip
+}
 """Other columns that replay reads, by kind; ``detail.key`` for those that only this kind has.
 
 It also reads the ``detail.measures`` of a step, which only some runs have.
@@ -101,14 +116,18 @@ def read_programs(records: Iterable[Record]) -> Programs:
     for event, record in enumerate(records):
         process = record.process
         seqs[process] += 1
-        if record.seq != seqs[process]:
+        if record.seq != seqs[process]:  # after a lost or repeated record nothing that follows can be trusted
             broken = OutOfOrder(event, Kind(record.kind), process, record.seq, seqs[process])
             return Programs(_arranged(steps), broken)
-        if record.kind in (
-            LEARNER_PROGRAM if process >= FIRST_LEARNER else SYNCER_PROGRAM if process == SYNCER else ()
-        ):
+        if _is_program_step(record):
             steps[process].append(_step(event, record))
     return Programs(_arranged(steps), None)
+
+
+def _is_program_step(record: Record) -> bool:
+    if record.process >= FIRST_LEARNER:
+        return record.kind in LEARNER_PROGRAM
+    return record.process == SYNCER and record.kind in SYNCER_PROGRAM
 
 
 def _step(event: int, record: Record) -> ProgramStep:
@@ -148,6 +167,7 @@ def _with_poison(steps: list[ProgramStep]) -> list[ProgramStep]:
     result: list[ProgramStep] = []
     for step in steps:
         r = step.record
+        # The round is that of a contribution; below 0 the fault acts on the learner's own state, and stays a step.
         if r.kind == Kind.FAULT_APPLIED and r.detail["round"] >= 0:
             waiting[r.fragment, r.detail["round"]] = step.poison
         elif r.kind == Kind.FRAGMENT_CAPTURED:
@@ -191,9 +211,11 @@ class _HostCopyIndex:
 
     def note(self, r: Record, place: int) -> None:
         if r.kind == Kind.STEP_ENDED:
-            self._n, self._steps[r.step] = r.step, place
+            self._n = r.step
+            self._steps[r.step] = place
         elif r.kind == Kind.UPDATE_FOLDED:
-            self._folds[r.fragment, r.version], self._now[r.fragment] = place, r.version
+            self._folds[r.fragment, r.version] = place
+            self._now[r.fragment] = r.version
         elif r.kind == Kind.FAULT_APPLIED:
             self._n = -1  # the published copy differs from the learner's state now
 

@@ -303,13 +303,20 @@ def _functions(first: Difference, done: Execution) -> tuple[str, ...]:
 
 def report_of(done: Execution, environment: Sequence[str] = ()) -> ReplayReport:
     """Return the report of a finished execution."""
-    findings, syncer, (steps, captures) = done.findings, done.syncer, done.compared
-    merges, first = [merge.event for merge in done.merges], findings.first
+    findings, syncer = done.findings, done.syncer
+    steps, captures = done.compared
+    merges = [merge.event for merge in done.merges]
+    first = findings.first
     compared = sum(map(findings.compares, merges[: syncer.merges]))
     if first is not None and first.event in merges:
         first = first._replace(merge=merges.index(first.event))
+    bit_exact = None  # a replay that compared nothing proves nothing
+    if findings.count:
+        bit_exact = False
+    elif steps + compared > 0:
+        bit_exact = True
     return ReplayReport(
-        bit_exact=False if findings.count else (True if steps + compared > 0 else None),
+        bit_exact=bit_exact,
         merges=len(merges),
         merges_compared=compared,
         steps=steps,

@@ -47,12 +47,16 @@ StateName = tuple[int, str, float]
 
 def _copy_of(r: Record) -> StateName:
     """Return the name of the state that a record copies."""
-    return (r.process, "snapshot", r.value) if r.kind == Kind.SNAPSHOT_RECORDED else (r.process, "peer", r.seq)
+    if r.kind == Kind.SNAPSHOT_RECORDED:
+        return r.process, "snapshot", r.value
+    return r.process, "peer", r.seq
 
 
 def _taken_by(r: Record) -> StateName:
     """Return the name of the state that a record takes."""
-    return (r.peer, "peer", r.version) if r.reason == "peer" else (r.process, "snapshot", r.value)
+    if r.reason == "peer":
+        return r.peer, "peer", r.version
+    return r.process, "snapshot", r.value
 
 
 class StateStore:
@@ -118,6 +122,7 @@ class ReplayedSyncer:
         self._cuts = programs.cuts
         self._newest = [[0] * config.fragments]  # version of each fragment, by epoch
         self._merged: list[dict[tuple[int, int], list[tuple[int, int]]]] = [defaultdict(list)]
+        # The whole tape is known, so a version, checkpoint or payload is kept only if a later step will use it.
         folds = (s for steps in programs.steps.values() for s in steps if s.record.kind == Kind.UPDATE_FOLDED)
         self._folds = Counter(self._version_of(fold) for fold in folds)
         self._thetas: dict[tuple[int, int, int], tuple[np.ndarray, dict[int, np.ndarray]]] = {}  # with their rows
@@ -157,7 +162,10 @@ class ReplayedSyncer:
         """Return the version of a fragment for one fold; the last fold releases it."""
         key = self._version_of(fold)
         self._folds[key] -= 1
-        theta, rows = self._thetas[key] if self._folds[key] else self._thetas.pop(key)
+        theta, rows = self._thetas[key]
+        if not self._folds[key]:
+            del self._thetas[key]
+        # Under gossip each learner of the merge has a row of its own; the others continue from Theta.
         return rows.get(learner_of(fold.record.process), theta)
 
     def merged_in(self, acknowledged: ProgramStep) -> int:
@@ -172,6 +180,7 @@ class ReplayedSyncer:
 
     def _key(self, merge: ProgramStep, c: RecordedContribution) -> ContributionKey:
         r = merge.record
+        # A late contribution was captured for another round than the one that merges it.
         pulled_for = dict(zip(r.detail["learners"], r.detail.get("pulled_for", ()), strict=False))
         return self.epoch_of(merge.event), c.learner, r.fragment, pulled_for.get(c.learner, r.round), c.n
 
@@ -191,7 +200,9 @@ class ReplayedSyncer:
             epoch = self.epoch_of(step.event)
             known = self._newest[epoch] if epoch <= self.epoch else [-1] * len(self.versions)
             return 0 <= r.fragment < len(known) and 0 <= r.version <= known[r.fragment]
-        return r.kind != Kind.STATE_ADOPTED or r.reason != "peer" or self.states.taken(r) is not None
+        if r.kind == Kind.STATE_ADOPTED and r.reason == "peer":
+            return self.states.taken(r) is not None
+        return True  # all other steps depend only on earlier ones of their own process
 
     def missing(self, step: ProgramStep) -> str:
         """Return what a step waits for."""
@@ -214,7 +225,7 @@ class ReplayedSyncer:
             self._payloads[key].append(_ReplayedPayload(r, payload, same))
 
     def execute(self, step: ProgramStep) -> None:
-        """Make a merge, keep a snapshot, or return to one; raises `Impossible` if it cannot be done."""
+        """Make a merge, keep a snapshot, or return to one; raises `UnreplayableStep` if it cannot be done."""
         if step.record.kind == Kind.SNAPSHOT_RECORDED:
             self._checkpoint(step.record)
         elif step.record.kind == Kind.RESTORED:
@@ -264,6 +275,7 @@ class ReplayedSyncer:
             MergeRow(c.learner, theta, self._weight(step, c), c.base_version, c.steps)
             for c, theta in zip(step.contributions, values, strict=True)
         ]
+        # From the record, not the configuration: settings change live. Options are recorded only where they act.
         settings = MergeSettings(
             r.reason,
             d["outer"],
@@ -284,9 +296,8 @@ class ReplayedSyncer:
         self.findings.numbers(step, "merge", "norm of the outer gradient", d["norm"], info.norm)
         self.findings.digests(step, "merge", "hash of the merged fragment", r.digest, info.digest)
         self.findings.digests(step, "merge", "hash of the outer state", d["outer_digest"], info.outer_digest)
-        self.findings.measures(
-            step, "merge", "", {name: d.get(name, []) for name in info.measures}, dict(info.measures)
-        )
+        recorded_metrics = {name: d.get(name, []) for name in info.measures}
+        self.findings.measures(step, "merge", "", recorded_metrics, dict(info.measures))
         self.versions[p] = r.version
         self.merges += 1
         self._keep_theta(p, r.version)
@@ -318,6 +329,7 @@ class ReplayedSyncer:
         ):
             self.findings.values(step, "tape", f"{what} in the contribution of {who}", recorded, computed)
         what = f"hash of the contribution of {who} as decoded"
+        # If the learner sent the recorded bytes and they decode to other values, they changed on the way.
         self.findings.digests(step, "wire" if sent.same else "learner", what, c.digest, decoded)
         return values
 

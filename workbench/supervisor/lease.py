@@ -55,7 +55,7 @@ class LeaseEntry(msgspec.Struct, frozen=True):
 
 
 class ReadEntry(NamedTuple):
-    """Read an entry; report `Lease.found`, `Lease.absent` or `Lease.failed`."""
+    """Read an entry; report `Lease.entry_read`, `Lease.absent` or `Lease.failed`."""
 
     number: int
 

@@ -13,7 +13,7 @@ from tests.engine.multihost_helpers import ByHand
 from tests.engine.real_runs import Journal, until
 from workbench.protocol.records import Kind, process_of
 from workbench.replay.machines import rerun_machines
-from workbench.replay.what_if.parent import by_hand
+from workbench.replay.what_if.parent import standalone_processes
 from workbench.tape import open_tape
 
 pytestmark = pytest.mark.usefixtures("real_processes")
@@ -57,7 +57,7 @@ def parent(tmp_path_factory: pytest.TempPathFactory) -> xr.DataTree:
 def test_the_tape_knows_the_starts_from_what_the_syncer_saw(parent: xr.DataTree) -> None:
     records = parent.wb.records()
     assert {r.peer for r in records if r.kind == Kind.PROCESS_STARTED}.isdisjoint(map(process_of, range(LEARNERS)))
-    processes = by_hand(records)
+    processes = standalone_processes(records)
     assert [process.learner for process in processes].count(VICTIM) == 2 and len(processes) == LEARNERS + 1
     first, again = (process for process in processes if process.learner == VICTIM)
     assert first.joined_ns < first.lost_ns < again.joined_ns and first.how == "socket"
@@ -78,7 +78,7 @@ def test_simulated_again_from_the_start_everybody_comes_and_goes_as_then(parent:
     came, comes = ([r for r in made if r.kind == Kind.LEARNER_JOINED] for made in (there, here))
     assert [r.peer for r in comes] == [r.peer for r in came]
     assert max(abs(a.time_ns - b.time_ns) for a, b in zip(came, comes, strict=True)) < SLACK_NS
-    gone, again = (process for process in by_hand(there) if process.learner == VICTIM)
+    gone, again = (process for process in standalone_processes(there) if process.learner == VICTIM)
     down = [
         r for r in here if r.kind == Kind.MERGED and gone.lost_ns + SLACK_NS < r.detail["pull_ns"] < again.joined_ns
     ]
@@ -108,7 +108,7 @@ def test_had_the_process_not_been_killed_it_would_have_gone_on(parent: xr.DataTr
     assert there[result.branch_event].kind == Kind.LEARNER_LOST
     assert there[result.branch_event].peer == process_of(VICTIM)
     assert [r.peer for r in here if r.kind == Kind.LEARNER_JOINED].count(process_of(VICTIM)) == 1
-    gone, again = (process for process in by_hand(there) if process.learner == VICTIM)
+    gone, again = (process for process in standalone_processes(there) if process.learner == VICTIM)
     meanwhile = [r for r in here if r.kind == Kind.MERGED and gone.lost_ns < r.time_ns < again.joined_ns]
     assert any(VICTIM in r.detail["learners"] for r in meanwhile)
     report = rerun_machines(result.tape)

@@ -123,8 +123,8 @@ BUGS: dict[str, tuple[ModuleType, str, str]] = {
     ),
     "rounds in flight kept when the run goes back to a snapshot": (
         restart,
-        "    state.epoch, state.rounds, state.finished = epoch, {}, False\n",
-        "    state.epoch, state.finished = epoch, False\n",
+        "    state.rounds = {}\n",
+        "    pass\n",
     ),
     "own steps not rolled back with a snapshot": (
         restart,

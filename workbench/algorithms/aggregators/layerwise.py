@@ -47,10 +47,14 @@ def depths_of(kinds: tuple[str, ...], layers: tuple[int, ...]) -> list[int]:
     >>> depths_of(("embedding", "matrix", "matrix", "head"), (-1, 0, 1, -1))
     [4, 3, 2, 1]
     """
-    places = [
-        (1, -layer) if layer >= 0 else (2 if kind == "embedding" else 0, 0)
-        for kind, layer in zip(kinds, layers, strict=True)
-    ]
+    places = []
+    for kind, layer in zip(kinds, layers, strict=True):
+        if layer >= 0:
+            places.append((1, -layer))
+        elif kind == "embedding":
+            places.append((2, 0))
+        else:
+            places.append((0, 0))
     order = sorted(set(places))
     return [order.index(place) + 1 for place in places]
 

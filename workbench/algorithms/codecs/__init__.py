@@ -29,7 +29,7 @@ __all__ = ["CODECS", "EncodedContribution", "code", "decode", "encode", "load_co
 
 
 def load_codec(value: Any) -> None:
-    """Load a codec that is a plain function, as `own_codecs.load_own` does; accept the others."""
+    """Load a codec that is a plain function, as `custom_codecs.load_custom` does; accept the others."""
     if (name := complete("codecs", "codec", value)) not in CODECS:
         load_custom(name)
 

@@ -1,4 +1,4 @@
-"""Start of a learner, its boundary between two steps, and its end (docs/design/protocol.md, "The learner's boundary")."""
+"""A learner's start, boundary between two steps, and end (docs/design/protocol.md, "The learner's boundary")."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def step_ended(core: LearnerCore, event: StepEnded) -> None:
     _count(core, event)
     state.waited_ns = 0
     state.published = PublishedCounters(state.n, list(state.c_steps), list(state.c_tokens), state.total_tokens)
-    core.out.append(Publish(-1))
+    core.out.append(Publish(-1))  # before METADATA: a PULL that it causes is answered from this host copy
     state.ending = state.ending or _parts_now(core)
     core.send_metadata(leaving=bool(state.ending))
     finish(core)
@@ -29,7 +29,7 @@ def step_ended(core: LearnerCore, event: StepEnded) -> None:
 def _count(core: LearnerCore, event: StepEnded) -> None:
     """Count the step, and record it with the global step of its learning rate."""
     state = core.state
-    used = state.g
+    schedule_step = state.g
     state.stepping = False
     state.n += 1
     state.g += 1
@@ -44,24 +44,29 @@ def _count(core: LearnerCore, event: StepEnded) -> None:
     state_copy.note_unsound(core, math.isfinite(event.loss))
     if state.spoilt:  # then it gets no PULLs
         state.healed = False
+    detail: dict[str, Any] = {
+        "batch": event.batch,
+        "accumulation": event.accumulation,
+        "start_ns": event.start_ns,
+        "end_ns": core.now,
+        "injected_ns": event.injected_ns,
+        "waited_ns": state.waited_ns,
+    }
+    # Absent at their defaults, as on older tapes, whose records a second run of this machine must equal.
+    if event.measures:
+        detail["measures"] = event.measures
+    if event.progress < 1.0:
+        detail["progress"] = event.progress
+    if event.time_factor != 1.0:
+        detail["time_factor"] = event.time_factor
     core.record(
         Kind.STEP_ENDED,
         step=state.n,
-        global_step=used,
+        global_step=schedule_step,
         steps=1,
         tokens=event.tokens,
         value=event.loss,
-        detail={
-            "batch": event.batch,
-            "accumulation": event.accumulation,
-            "start_ns": event.start_ns,
-            "end_ns": core.now,
-            "injected_ns": event.injected_ns,
-            "waited_ns": state.waited_ns,
-            **({"measures": event.measures} if event.measures else {}),
-            **({"progress": event.progress} if event.progress < 1.0 else {}),
-            **({"time_factor": event.time_factor} if event.time_factor != 1.0 else {}),
-        },
+        detail=detail,
     )
 
 
@@ -74,7 +79,7 @@ def finish(core: LearnerCore) -> None:
     if reason := _parts_now(core):  # it waits for its lead
         end(core, reason)
         return
-    if state.adopting is not None:
+    if state.adopting is not None:  # `adopted` takes the boundary up again
         return
     if state.spoilt:
         _adopt(core, Adopt(RENEWED), None)
@@ -83,6 +88,7 @@ def finish(core: LearnerCore) -> None:
     folding.acknowledge_contributions(core)
     folding.fold_due(core)
     state_copy.serve(core)
+    # Messages behind a MARKER belong after the checkpoint that `serve` has just taken, so they get a second pass.
     if state_copy.release_what_is_behind(core):
         _apply_settings(core)
         folding.acknowledge_contributions(core)
@@ -118,9 +124,16 @@ def _start_step(core: LearnerCore) -> None:
         state.waiting_since = UNSET
     state.stepping = True
     settings = state.settings
-    sizes = (settings.batch, _micro_batches(state))
-    timing = (settings.deadline_ns, settings.slowdown)
-    core.out.append(StartStep(state.n + 1, state.g, *sizes, settings.rate_scale, *timing))
+    step = StartStep(
+        state.n + 1,
+        state.g,
+        settings.batch,
+        _micro_batches(state),
+        settings.rate_scale,
+        settings.deadline_ns,
+        settings.slowdown,
+    )
+    core.out.append(step)
 
 
 def _micro_batches(state: LearnerState) -> int:
@@ -149,9 +162,10 @@ def part(core: LearnerCore, reason: str, for_ns: int) -> None:
 def _parts_now(core: LearnerCore) -> str:
     """Return why a learner leaves that has nothing more to hand in, or no time for another step; "" if it stays."""
     parting = core.state.parting
-    if parting is None or (parting.left and core.now + core.state.step_ns < parting.until_ns):
+    if parting is None:
         return ""
-    return parting.reason
+    has_time_for_step = core.now + core.state.step_ns < parting.until_ns
+    return "" if parting.left and has_time_for_step else parting.reason
 
 
 def end(core: LearnerCore, reason: str) -> None:
@@ -178,7 +192,7 @@ def must_wait(state: LearnerState) -> bool:
     t, p = state.fixed.round_after(state.closed_below - 1)
     while t <= last:
         if t not in state.closed:
-            if _is_what_it_lacks(state, p):
+            if _is_what_it_lacks(state, p):  # round and learner would wait for each other
                 return False
             waiting = True
         t, p = state.fixed.round_after(t)
@@ -197,6 +211,7 @@ def begin_incarnation(core: LearnerCore, message: Welcome) -> None:
     if not own:
         _forget_counters(state)
         state.n = message.first_step - 1
+    # An earlier process may have made more steps and records, but those reached no journal and so had no effect.
     state.seq = message.first_seq - 1
     state.outbox.acked = state.seq
     state.outbox.rewind()
@@ -217,7 +232,9 @@ def _forget_counters(state: LearnerState) -> None:
     newest_round = max((update.round for update in state.inbox.values()), default=0)  # those overtook the WELCOME
     state.g_seen = state.fixed.global_step(newest_round)
     state.base = [-1] * count
-    state.c_steps, state.c_tokens, state.anew_seen = [0] * count, [0] * count, [0] * count
+    state.c_steps = [0] * count
+    state.c_tokens = [0] * count
+    state.anew_seen = [0] * count
     state.captures = {}
     state.healed = False
 
@@ -257,6 +274,7 @@ def peer_state_came(core: LearnerCore, message: PeerState) -> None:
     if state.adopting is not None:
         _offer(core, message)
         return
+    # A fragment from the syncer stays: it is a base, while the peer's holds that peer's unmerged work.
     fragments = [p for p, base in enumerate(state.base) if base < 0]
     state.adopting_from = (message.donor, message.copied)
     _adopt(core, Adopt("peer", message.handle, fragments, message.number, message.digest), (SYNCER, message.origin))
@@ -302,6 +320,7 @@ def adopted(core: LearnerCore, event: Adopted) -> None:
         _note_adopted(core, order, cause, event.digest)
     elif order.source == "peer":
         core.tell(StateUnusable, number=order.snapshot)
+    # After a damaged state of a peer the syncer asks the next one. After a checkpoint there is nobody left to ask.
     if order.source == "snapshot" or (order.source == "peer" and event.whole):
         state.awaiting = False
     _take_offer(core)

@@ -19,6 +19,7 @@ def update_came(core: LearnerCore, message: Update) -> None:
     state, p = core.state, message.fragment
     if state.parting is not None and message.last_merged_step >= state.parting.step and p in state.parting.left:
         state.parting.left.remove(p)
+    # An UPDATE behind a MARKER was sent after the syncer's checkpoint, so it must not touch the learner's, not even g.
     behind = state.cut is not None and is_behind(state, BULK)
     if behind and state.cut is not None:
         state.cut.g_behind = max(state.cut.g_behind, state.fixed.global_step(message.round))
@@ -31,6 +32,7 @@ def update_came(core: LearnerCore, message: Update) -> None:
         state.renewal = message.renewal
         state_copy.note_unsound(core, sound=False)
     anew_known = max(state.anew_seen[p], waiting.anew if waiting else 0)
+    # The syncer repeats UPDATEs. A known version counts only with a new request to fold it anew.
     if message.version <= newest and message.anew <= anew_known:
         if message.handle >= 0:
             core.out.append(Release(message.handle))
@@ -38,7 +40,7 @@ def update_came(core: LearnerCore, message: Update) -> None:
     if waiting is not None:
         if waiting.handle >= 0:
             core.out.append(Release(waiting.handle))
-        del state.inbox[p]
+        del state.inbox[p]  # so that the newer one goes to the end: folds follow the order of arrival
     anew = max(message.anew, waiting.anew if waiting else 0)
     state.inbox[p] = PendingUpdate(
         message.version,
@@ -110,13 +112,13 @@ def _fold(core: LearnerCore, p: int, update: PendingUpdate) -> None:
     state = core.state
     copies = state.captures.get(p, [])
     included = update.last_merged > state.base[p]
-    counts = (c for c in copies if included and c.step == update.last_merged_step and not c.before_renewal)
-    reference = next(counts, None)
+    # The reference is the learner's own copy that this update contains; a delay-corrected fold keeps the steps since.
+    merged_copies = (c for c in copies if included and c.step == update.last_merged_step and not c.before_renewal)
+    reference = next(merged_copies, None)
+    reference_step = -1 if reference is None else reference.step
     marks = _marks(core, p, update, reference)
     rule, alpha = rule_of(state.settings, state.base[p], update.anew, marks)
-    core.out.append(
-        Fold(p, update.version, update.handle, rule, alpha, reference.step if reference is not None else -1)
-    )
+    core.out.append(Fold(p, update.version, update.handle, rule, alpha, reference_step))
     core.record(
         Kind.UPDATE_FOLDED,
         cause=(SYNCER, update.origin),
@@ -130,14 +132,11 @@ def _fold(core: LearnerCore, p: int, update: PendingUpdate) -> None:
         tokens=state.c_tokens[p],
         value=alpha,
         reason=rule,
-        detail={
-            "reference": reference.step if reference is not None else -1,
-            "included": int(included),
-            "anew": update.anew,
-            **marks,
-        },
+        detail={"reference": reference_step, "included": int(included), "anew": update.anew, **marks},
     )
-    since = (state.n - reference.step, state.total_tokens - reference.total_tokens) if reference is not None else None
+    since = None
+    if reference is not None:
+        since = (state.n - reference.step, state.total_tokens - reference.total_tokens)
     state.c_steps[p], state.c_tokens[p] = counters_after(rule, state.c_steps[p], state.c_tokens[p], since)
     state.base[p] = update.version
     if state.settings.lead is not None and update.round >= state.closed_below:
@@ -148,6 +147,7 @@ def _fold(core: LearnerCore, p: int, update: PendingUpdate) -> None:
     core.out.append(Publish(p))
     if update.handle >= 0:
         core.out.append(Release(update.handle))
+    # Only now: the fold above may have needed one of them as its reference.
     for copy in [copy for copy in copies if copy.decided]:
         forget(core, p, copy)
 
@@ -221,13 +221,13 @@ def _must_wait(core: LearnerCore, message: Pull) -> bool:
     state, p = core.state, message.fragment
     if not message.min_steps or state.base[p] > message.base_version:
         return False
-    min_steps = message.min_steps if state.parting is None else 1
+    min_steps = message.min_steps if state.parting is None else 1  # a learner that must leave hands in what it has
     return bool(_why_refuse(core, message)) or state.published.c_steps[p] < min_steps
 
 
 def _answer(core: LearnerCore, message: Pull, deferred_ns: int = 0) -> None:
     state, p = core.state, message.fragment
-    published = state.published
+    published = state.published  # a step may be in progress, so the counters must be those of the host copy
     copy = CapturedCopy(
         message.round,
         published.n,

@@ -40,9 +40,19 @@ class Begun(msgspec.Struct, tag="begun", gc=False):
 
 
 StoredInput = (
-    int | None | tuple[int, int] | Begun | ev.Connected | ev.Disconnected | ev.Woken | ev.Adopted | ev.Captured |
-    ev.StateCopied | ev.FaultActed | ev.LeaveRequested
-)  # fmt: skip
+    int
+    | None
+    | tuple[int, int]
+    | Begun
+    | ev.Connected
+    | ev.Disconnected
+    | ev.Woken
+    | ev.Adopted
+    | ev.Captured
+    | ev.StateCopied
+    | ev.FaultActed
+    | ev.LeaveRequested
+)
 """An input in the journal: the number of a message, None for a finished step, round and fragment of a sound
 contribution, or the input itself.
 """
@@ -81,6 +91,7 @@ class JournalledLearner(LearnerMachine):
         if self._kept and self._kept[0].seq <= box.acked:
             self._kept = [noted for noted in self._kept if noted.seq > box.acked]
         self.made = box.unacked[max(0, self._last - box.acked) :]
+        # An input without a record of its own waits for the next record, and is acknowledged with that.
         if self.made and len(self._new) < ALONE_MAX:
             self._kept += [LoggedInput(self.made[0].seq, time_ns, data) for time_ns, data in self._new]
             self._new = []
@@ -117,12 +128,15 @@ def taken_out(event: Any) -> list[LoggedInput]:
 
 def rows_with(records: Sequence[Record], noted: Sequence[LoggedInput]) -> list[InputRow]:
     """Return the rows of the inputs that belong to these records."""
-    incarnations = {r.seq: r for r in records if r.process >= FIRST_LEARNER} if noted else {}
-    return [
-        (incarnations[n.seq].process, incarnations[n.seq].incarnation, n.time_ns, n.data)
-        for n in noted
-        if n.seq in incarnations
-    ]
+    if not noted:
+        return []
+    by_seq = {record.seq: record for record in records if record.process >= FIRST_LEARNER}
+    rows = []
+    for logged in noted:
+        record = by_seq.get(logged.seq)
+        if record is not None:
+            rows.append((record.process, record.incarnation, logged.time_ns, logged.data))
+    return rows
 
 
 def read(entry: Any, following: Record, message: Callable[[int], tuple[int, Any]]) -> Any:
@@ -136,15 +150,25 @@ def read(entry: Any, following: Record, message: Callable[[int], tuple[int, Any]
     if entry is None:
         if following.kind != Kind.STEP_ENDED:  # its own record is missing, so the second run differs from here on
             return ev.StepEnded(math.nan, 0, 0, 0, 0)
-        d = following.detail
-        counted = (d["batch"], d["accumulation"], d["start_ns"], d["injected_ns"], d.get("measures", {}))
-        assigned = (d.get("progress", 1.0), d.get("time_factor", 1.0))
-        return ev.StepEnded(following.value, following.tokens, *counted, *assigned)
+        detail = following.detail
+        return ev.StepEnded(
+            loss=following.value,
+            tokens=following.tokens,
+            batch=detail["batch"],
+            accumulation=detail["accumulation"],
+            start_ns=detail["start_ns"],
+            injected_ns=detail["injected_ns"],
+            measures=detail.get("measures", {}),
+            progress=detail.get("progress", 1.0),
+            time_factor=detail.get("time_factor", 1.0),
+        )
     event = ev.Captured(entry[0], entry[1], 0, 0, -1) if isinstance(entry, tuple) else entry
-    fill = _VALUES.get(type(event))
-    if fill is None or following.kind not in fill[0]:
+    if type(event) not in _VALUES:
         return event
-    return msgspec.structs.replace(event, **fill[1](following))
+    kinds, values_of = _VALUES[type(event)]
+    if following.kind not in kinds:
+        return event
+    return msgspec.structs.replace(event, **values_of(following))
 
 
 _VALUES: Mapping[type, tuple[tuple[Kind, ...], Callable[[Record], dict[str, Any]]]] = {

@@ -16,11 +16,13 @@ from workbench.protocol.settings import SECOND, LearnerSettings
 from workbench.protocol.syncer.state import LATE_WAKE_NS
 
 JOIN_AGAIN_NS = SECOND
+"""Time without a WELCOME after which a learner joins again."""
 ACK_PATIENCE_NS = SECOND
+"""Time without an acknowledgement after which records are sent again."""
 
 
 class LearnerMachine:
-    """State machine of a learner; its state is from `learner_state.new_state`."""
+    """State machine of a learner; its state is from `state.new_state`."""
 
     def __init__(self, state: LearnerState) -> None:
         self.core = LearnerCore(state)
@@ -50,6 +52,7 @@ class LearnerMachine:
         if state.left:
             return []
         if state.wake_at != UNSET and now > state.wake_at + LATE_WAKE_NS:
+            # This process was suspended. Without the shift it would take its own sleep for the syncer's silence.
             shift(state, now - state.wake_at, now - state.fixed.heartbeat_limit_ns + LATE_WAKE_NS)
         handler = _HANDLERS.get(type(event))
         if handler is not None:
@@ -115,6 +118,7 @@ def _keep_alive(core: LearnerCore) -> None:
         core.out.append(Connect())
         return
     state.outbox.rewind_when_silent(now, ACK_PATIENCE_NS)
+    # A learner is pulled only while its METADATA is fresh, and a waiting one ends no step that would send any.
     if state.waiting_since != UNSET or state.awaiting:
         core.send_metadata()
     else:
@@ -130,7 +134,7 @@ def _received(core: LearnerCore, event: ev.Received) -> None:
     if isinstance(message, msg.Welcome):
         _welcomed(core, message)
         return
-    if isinstance(message, msg.End) and message.incarnation == -1:
+    if isinstance(message, msg.End) and message.incarnation == -1:  # sent away, perhaps without ever being welcomed
         boundary.leave(core, message.reason)
         return
     if not state.welcomed or message.incarnation != state.incarnation:
@@ -147,7 +151,7 @@ def _of_another_incarnation(core: LearnerCore, message: msg.SyncerMessage) -> No
     if not isinstance(message, msg.Update) or message.incarnation <= core.state.incarnation:
         _let_go(core, message)
         return
-    early = core.state.early
+    early = core.state.early  # UPDATEs take the bulk channel, so they can overtake the WELCOME
     if message.fragment in early:
         _let_go(core, early.pop(message.fragment))
     early[message.fragment] = message
@@ -173,7 +177,7 @@ def _note(core: LearnerCore, message: msg.SyncerMessage) -> None:
     """Handle the fields that every message of the syncer has."""
     state = core.state
     state.last_heard = core.now
-    if not isinstance(message, msg.Update):
+    if not isinstance(message, msg.Update):  # an UPDATE has no effect before the next boundary, which hears its clock
         core.hear(message.clock)
     state.outbox.acknowledge(message.acked, core.now)
     if state.copies:
@@ -187,7 +191,7 @@ def _note(core: LearnerCore, message: msg.SyncerMessage) -> None:
 def _welcomed(core: LearnerCore, message: msg.Welcome) -> None:
     """Take the incarnation; a process without state starts with the run's first weights."""
     state = core.state
-    if message.incarnation <= state.incarnation:
+    if message.incarnation <= state.incarnation:  # the answer to a repeated JOIN
         return
     core.hear(message.clock)
     state.last_heard = core.now
@@ -208,7 +212,7 @@ def _welcomed(core: LearnerCore, message: msg.Welcome) -> None:
         boundary.begin_incarnation(core, message)
         return
     state.outbox.acknowledge(message.acked, core.now)
-    state.outbox.rewind()
+    state.outbox.rewind()  # the syncer has refused whatever the former incarnation sent last, records included
     boundary.welcomed_again(core, message)
     if state.waiting_since != UNSET or state.awaiting:
         boundary.finish(core)

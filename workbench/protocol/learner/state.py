@@ -116,8 +116,9 @@ class PublishedCounters(msgspec.Struct, gc=False):
 class Outbox(msgspec.Struct):
     """Records that the journal has not acknowledged yet (docs/design/protocol.md, "Log before effect").
 
-    Each channel of a connection carries every one of them once. They are sent again on a new connection, or if no
-    acknowledgement comes for a while. The journal recognises duplicates by their seq.
+    Each channel of a connection carries every one of them once, because either may overtake the other, and no message
+    may arrive before its records. They are sent again on a new connection, or if no acknowledgement comes for a while.
+    The journal recognises duplicates by their seq.
     """
 
     unacked: list[Record] = []
@@ -189,7 +190,7 @@ class LearnerState(msgspec.Struct):
     offered: PeerState | Begin | None = None  # state that came during another adoption
     restored: int = UNSET  # snapshot whose counters were restored and whose arrays are still missing; UNSET if none
     wanted: dict[int, CopyRequest] = {}
-    copies: dict[int, PendingStateCopy] = {}
+    copies: dict[int, PendingStateCopy] = {}  # by the number of a peer's request, or the negative one of a checkpoint
     cut: LearnerCheckpoint | None = None
     healed: bool = False
     spoilt: bool = False

@@ -37,7 +37,7 @@ def marker_came(core: LearnerCore, message: Marker) -> None:
     state = core.state
     cut = state.cut
     if cut is None or cut.snapshot != message.snapshot:
-        if cut is not None and cut.snapshot > message.snapshot:
+        if cut is not None and cut.snapshot > message.snapshot:  # of an abandoned checkpoint, on the slower channel
             return
         _give_up(core)
         cut = state.cut = LearnerCheckpoint(message.snapshot, (SYNCER, message.origin), [False, False])
@@ -105,6 +105,7 @@ def _take(core: LearnerCore, cut: LearnerCheckpoint) -> None:
         detail={"base": list(state.base)},
     )
     state.copies[-cut.snapshot] = PendingStateCopy(UNSET, seq, state.n, list(state.base), facts_of(state))
+    # A contribution in flight may yet be merged, and the fold after that needs its copy as the reference.
     captured = sorted({(p, c.step) for p, held in state.captures.items() for c in held if c.sent})
     core.out.append(CopyState(-cut.snapshot, True, captured))
     for channel in (CONTROL, BULK):
@@ -163,7 +164,9 @@ def state_copied(core: LearnerCore, event: StateCopied) -> None:
         core.out.append(Release(event.handle))
         core.tell(StateUnusable, number=event.number)
         return
-    copy.digest, copy.nbytes, copy.handle = event.digest, event.nbytes, event.handle
+    copy.digest = event.digest
+    copy.nbytes = event.nbytes
+    copy.handle = event.handle
     copy.origin = core.record(
         Kind.STATE_LEFT,
         peer=process_of(copy.joiner) if copy.joiner >= 0 else SYNCER,
@@ -180,13 +183,15 @@ def send_what_is_acknowledged(core: LearnerCore) -> None:
     """Send copies whose boundary is in the journal, those of snapshots once both MARKERs have come."""
     state = core.state
     for number, copy in list(state.copies.items()):
+        # Log before effect: if this process died now, the tape could not reproduce a state that another one has used.
         if copy.handle == UNSET or state.outbox.acked < copy.seq:
             continue
         if number < 0 and (state.cut is None or not all(state.cut.marked)):
             continue
         del state.copies[number]
         _send(core, number, copy)
-    if state.cut is not None and state.cut.taken and all(state.cut.marked) and -state.cut.snapshot not in state.copies:
+    cut = state.cut
+    if cut is not None and cut.taken and all(cut.marked) and -cut.snapshot not in state.copies:
         state.cut = None
 
 

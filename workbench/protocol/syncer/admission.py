@@ -21,7 +21,9 @@ def base_fits(state: SyncerState, member: Member, p: int, base: int) -> bool:
     """Return whether work on version ``base`` of fragment ``p`` may enter its next merge."""
     if state.fixed.anchor == "current":
         return base == state.versions[p]
-    return 0 <= state.versions[p] - base <= state.fixed.anchors_kept and base >= max(member.last_merged[p], 0)
+    age = state.versions[p] - base
+    # Work on a base from before the learner's last merge holds steps that are merged already.
+    return 0 <= age <= state.fixed.anchors_kept and base >= max(member.last_merged[p], 0)
 
 
 def is_clean(state: SyncerState, member: Member, p: int, now: int) -> bool:
@@ -216,7 +218,7 @@ def count_left_out(core: SyncerCore, round_: Round) -> None:
         if not (member.connected and member.healed) or member.quarantined:
             continue
         cause = _cause(core, round_, member.learner)
-        if cause == "not_its_turn":
+        if cause == "not_its_turn":  # with pace = arrivals a merge takes only K learners by design
             continue
         member.rounds_missed += 1
         member.missed_why[cause] = member.missed_why.get(cause, 0) + 1
@@ -253,9 +255,13 @@ def _remedy(core: SyncerCore, member: Member, cause: str) -> str:
         return f"{bound}; its link takes {there_and_back:.1f} steps or more there and back"
     overlap = math.ceil((1.5 * there_and_back + 1.0) / (policy.grace_gamma or 1.0))
     period = math.ceil(overlap + there_and_back) + 1
-    wanted = [f"overlap = {overlap}"] if overlap > state.fixed.overlap else []
-    wanted += [f"period = {period}"] if period > state.fixed.period else []
-    wanted += ["grace = adaptive"] if policy.grace not in ("adaptive", "all") else []
+    wanted = []
+    if overlap > state.fixed.overlap:
+        wanted.append(f"overlap = {overlap}")
+    if period > state.fixed.period:
+        wanted.append(f"period = {period}")
+    if policy.grace not in ("adaptive", "all"):
+        wanted.append("grace = adaptive")
     words = "more than " if at_least else ""
     return f"{', '.join(wanted) or known}; its link takes {words}{there_and_back:.1f} steps there and back"
 
@@ -272,7 +278,9 @@ def _link_steps(state: SyncerState, member: Member) -> tuple[float, bool]:
         return member.pull_ema / step, False
     if member.send_ema >= 0:
         return member.send_ema / step, False
-    return (float(state.fixed.period), True) if member.step_ema < step * state.fixed.period / 2 else (0.0, False)
+    if member.step_ema < step * state.fixed.period / 2:  # its steps are too quick to explain the silence
+        return float(state.fixed.period), True
+    return 0.0, False
 
 
 def _report(core: SyncerCore, learner: int) -> None:

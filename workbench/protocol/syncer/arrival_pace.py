@@ -21,13 +21,15 @@ def send_pulls(core: SyncerCore) -> None:
     if not state.began or state.ending:
         return
     for member in filter(early_pulls.is_active, state.members.values()):
+        # The learner holds the PULL for up to a period of steps before it answers.
         limit_ns = early_pulls.answer_limit_ns(state, member) + 2 * state.fixed.period * max(member.recent)
         for p in range(state.fixed.fragments):
             reservation = member.reserved.get(p)
-            unanswered = reservation is not None and reservation.contribution is None
-            if reservation and unanswered and core.now - reservation.sent_at > limit_ns * (1 + member.unanswered):
-                member.unanswered += 1  # its link may only be slower than known
-                late_contributions.cancel(core, member, p, "pulled_again")
+            if reservation is not None and reservation.contribution is None:
+                waited_ns = core.now - reservation.sent_at
+                if waited_ns > limit_ns * (1 + member.unanswered):
+                    member.unanswered += 1  # its link may only be slower than known
+                    late_contributions.cancel(core, member, p, "pulled_again")
             if early_pulls.can_pull(core, member, p):
                 early_pulls.send(core, member, p, early_pulls.next_round(state, p), local_steps(state, member))
 
@@ -48,6 +50,7 @@ def advance(core: SyncerCore, round_: Round) -> bool:
     late_contributions.take(core, round_, members)
     training = (m.learner for m in core.possible() if m.healed and m.learner not in round_.here)
     round_.left_out = dict.fromkeys(training, "not_its_turn")
+    # The records of an ordinary round, so that metrics and figures read both kinds alike.
     core.record(Kind.QUORUM_REACHED, round=t, fragment=p)
     detail = {"admitted": sorted(round_.here), "left_out": dict(round_.left_out)}
     core.record(Kind.GRACE_ENDED, round=t, fragment=p, reason="all_admitted", detail=detail)

@@ -34,6 +34,7 @@ from workbench.protocol.syncer.state import (
 )
 
 ASK_AGAIN_NS = 500_000_000
+"""Least time between two requests for a learner's lost records: every message behind the gap would cause one."""
 
 
 def received(core: SyncerCore, event: Received) -> None:
@@ -42,12 +43,7 @@ def received(core: SyncerCore, event: Received) -> None:
     if guards.refuse_misfit(core, event.connection, message):
         return
     if isinstance(message, msg.Join):
-        member = core.state.members.get(message.learner)
-        if member is not None and member.ended < message.process_number == member.process_number:
-            take_records(core, member, message.records)
-        if member is None or message.process_number >= max(member.process_number, member.ended + 1):
-            core.hear(message.clock)
-        membership.joined(core, event.connection, message)
+        _join(core, event.connection, message)
         return
     if not isinstance(message, msg.LearnerMessage):
         return
@@ -58,6 +54,7 @@ def received(core: SyncerCore, event: Received) -> None:
     assert member is not None
     member.last_heard = core.now
     take_records(core, member, message.records)
+    # Log before effect: the sender's own clock entry counts its records, and the journal must have all of them.
     if entry(message.clock, process_of(member.learner)) > member.known_seq:
         _incomplete(core, member, message)
         return
@@ -72,12 +69,25 @@ def received(core: SyncerCore, event: Received) -> None:
         _fragment(core, member, message, event)
     elif isinstance(message, msg.Refused):
         _refusal(core, member, message)
+    elif isinstance(message, msg.StateCopy) and message.snapshot:
+        checkpoints.part_came(core, member, message)
     elif isinstance(message, msg.StateCopy):
-        (checkpoints.part_came if message.snapshot else state_transfers.copy_came)(core, member, message)
+        state_transfers.copy_came(core, member, message)
     elif isinstance(message, msg.Mark):
         checkpoints.mark_came(core, member, message)
     elif isinstance(message, msg.StateUnusable):
         state_transfers.unusable(core, member, message)
+
+
+def _join(core: SyncerCore, connection: int, message: msg.Join) -> None:
+    """Handle a JOIN. A superseded process is only sent away: neither its records nor its clock count."""
+    member = core.state.members.get(message.learner)
+    if member is None or not member.supersedes(message.process_number):
+        # A process that connects again brings its unacknowledged records. They come first, so WELCOME covers them.
+        if member is not None and member.process_number == message.process_number:
+            take_records(core, member, message.records)
+        core.hear(message.clock)
+    membership.joined(core, connection, message)
 
 
 def _is_present(member: Member | None, connection: int, message: msg.LearnerMessage) -> bool:
@@ -184,10 +194,10 @@ def _why_unusable(core: SyncerCore, member: Member, round_: Round | None, event:
     """Return why a fragment cannot enter a merge, "" if it can."""
     message = event.message
     assert isinstance(message, msg.Fragment)
-    if message.early and core.state.versions[message.fragment] - message.base_version > late_contributions.max_age(
-        core.state
-    ):
-        return "stale"
+    if message.early:
+        age = core.state.versions[message.fragment] - message.base_version
+        if age > late_contributions.max_age(core.state):
+            return "stale"
     if round_ is None or round_.p != message.fragment:
         return "late"
     pull = round_.pulls.get(member.learner)
@@ -285,7 +295,9 @@ def _sample_pull(core: SyncerCore, member: Member, answer: msg.Fragment | msg.Re
         _, sent_at = member.asked_early.pop(answer.fragment)
     if sent_at != UNSET:
         round_trip_ns = core.now - sent_at
-        member.sample_pull(max(round_trip_ns - answer.deferred_ns, 0) if answer.early else round_trip_ns)
+        if answer.early:  # the time for which the PULL waited at the learner says nothing about the link
+            round_trip_ns = max(round_trip_ns - answer.deferred_ns, 0)
+        member.sample_pull(round_trip_ns)
 
 
 def _arrival_detail(message: msg.Fragment) -> dict[str, Any]:
@@ -307,6 +319,8 @@ def _note_arrival(
     detail = _arrival_detail(message)
     if kind == Kind.FRAGMENT_DROPPED and reason in ("late", "stale") and core.state.flags.records_age_of_drops:
         detail["age"] = core.state.versions[message.fragment] - message.base_version
+    if line:
+        detail["line"] = line
     core.record(
         kind,
         cause=(process, message.origin) if in_journal else None,
@@ -314,6 +328,6 @@ def _note_arrival(
         round=message.round,
         fragment=message.fragment,
         reason=reason,
-        detail=detail | ({"line": line} if line else {}),
+        detail=detail,
         **counted(message),
     )

@@ -25,6 +25,7 @@ from workbench.protocol.syncer.state import (
 )
 
 IN_FLIGHT_MAX = 4096
+"""Most messages in flight that a manifest lists. They are for inspection: a resume delivers none of them."""
 
 
 def asked(core: SyncerCore, event: CheckpointRequested) -> None:
@@ -40,8 +41,9 @@ def is_due(core: SyncerCore) -> bool:
     if not state.began:
         return False
     since = state.rounds_done - state.snapshot_merges
-    by_merges = fixed.snapshot_every_merges and since >= fixed.snapshot_every_merges
-    return bool(by_merges or (fixed.snapshot_every_ns and core.now - state.snapshot_at >= fixed.snapshot_every_ns))
+    by_merges = 0 < fixed.snapshot_every_merges <= since
+    by_time = 0 < fixed.snapshot_every_ns <= core.now - state.snapshot_at
+    return by_merges or by_time
 
 
 def start_when_due(core: SyncerCore) -> None:
@@ -49,6 +51,7 @@ def start_when_due(core: SyncerCore) -> None:
     state = core.state
     if not _has_participants(state):
         return
+    # During a commit the journal has a version that `state.versions` lacks, so the manifest would contradict it.
     committing = any(r.state == RoundState.COMMITTING for r in state.rounds.values())
     if state.snapshot is None and not (state.transfers or state.ending or committing) and is_due(core):
         _start(core)
@@ -63,7 +66,9 @@ def _start(core: SyncerCore) -> None:
     state = core.state
     state.snapshot_serial += 1
     number = state.snapshot_serial
-    state.snapshot_wanted, state.snapshot_at, state.snapshot_merges = "", core.now, state.rounds_done
+    state.snapshot_wanted = ""
+    state.snapshot_at = core.now
+    state.snapshot_merges = state.rounds_done
     manifest = manifest_of(state)
     seq = core.record(Kind.SNAPSHOT_RECORDED, value=float(number), detail=manifest)
     parts = {m.learner: CheckpointParticipant(m.incarnation) for m in state.members.values() if m.connected}
@@ -71,7 +76,7 @@ def _start(core: SyncerCore) -> None:
     core.out.append(TakeCheckpoint(number, list(state.versions)))
     for learner in parts:
         member = state.members[learner]
-        for channel in (CONTROL, BULK):
+        for channel in (CONTROL, BULK):  # messages keep their order only within a channel
             core.tell(member, Marker, bulk=channel == BULK, snapshot=number, channel=channel, origin=seq)
 
 
@@ -112,8 +117,13 @@ def part_came(core: SyncerCore, member: Member, message: StateCopy) -> None:
     if message.handle < 0:
         abandon(core, "damaged", {"damaged": label_of(process_of(member.learner))})
         return
-    part.kept, part.seq, part.step, part.base = True, message.copied, message.step, list(message.base)
-    part.digest, part.nbytes, part.facts = message.digest, message.nbytes, message.facts
+    part.kept = True
+    part.seq = message.copied
+    part.step = message.step
+    part.base = list(message.base)
+    part.digest = message.digest
+    part.nbytes = message.nbytes
+    part.facts = message.facts
     taking.handles.append(message.handle)
     core.out.append(KeepCheckpointPart(message.number, member.learner, message.handle))
     _write_when_whole(core)
@@ -167,6 +177,7 @@ def _write_when_whole(core: SyncerCore) -> None:
 def inconsistency(taking: CheckpointInProgress) -> str:
     """Check the cut; return a line about an inconsistency, empty without one."""
     versions = taking.manifest["versions"]
+    # A cut is consistent if nothing in it was received that is not also sent in it: no UPDATE, and no contribution.
     for learner, part in taking.parts.items():
         if any(base > version for base, version in zip(part.base, versions, strict=True)):
             return f"L{learner} holds versions {part.base}, the syncer {versions}"

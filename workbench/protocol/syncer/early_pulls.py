@@ -40,11 +40,13 @@ def classify(state: SyncerState, round_: Round) -> None:
         if member.lagging and member.recent_pulls:
             member.pull_ema = float(_round_trip_ns(member))  # so that rounds wait for it as soon as its link recovers
         member.lagging = ""
-    if not (suspects and late_contributions.is_enabled(state) and policy.early_pull) or policy.grace == "all":
+    pulls_early = late_contributions.is_enabled(state) and policy.early_pull and policy.grace != "all"
+    if not suspects or not pulls_early:
         return
     active = [member for member in state.members.values() if is_active(member)]
     if len(active) <= policy.quorum or state.fixed.pace != "steps":
         return
+    # Lagging learners do not count toward K. Measuring against the K-th best leaves K that never lag.
     near_ns = sorted(map(_round_trip_ns, active))[policy.quorum - 1]
     far_ns = max(FAR_FACTOR * near_ns, admission.FAR_STEPS * admission.xi_step_ns(state))
     for member in active:
@@ -118,11 +120,11 @@ def _steps_ahead(state: SyncerState, needed_steps: float) -> float:
 
 def expected_until(state: SyncerState, round_: Round) -> int:
     """Return until when a round waits for early answers: for those that are expected within its room [ns]."""
-    arrivals = [
-        reservation.sent_at + max(member.recent_pulls)
-        for member in state.members.values()
-        if (reservation := member.reserved.get(round_.p)) and reservation.contribution is None and member.recent_pulls
-    ]
+    arrivals = []
+    for member in state.members.values():
+        reservation = member.reserved.get(round_.p)
+        if reservation is not None and reservation.contribution is None and member.recent_pulls:
+            arrivals.append(reservation.sent_at + max(member.recent_pulls))
     if not arrivals:
         return UNSET
     step_ns = min((m.step_ema for m in state.members.values() if is_active(m)), default=0.0)

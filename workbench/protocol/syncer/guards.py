@@ -35,7 +35,7 @@ REFUSED = ("nonfinite", "guard")
 
 def after_drop(core: SyncerCore, member: Member, round_: Round | None, p: int, reason: str) -> None:
     """Block the learner for the fragment until newer METADATA, or after bad numbers until it is folded anew."""
-    if reason == "duplicate":
+    if reason == "duplicate":  # the round has dealt with its first answer, and that stands
         return
     member.blocked[p] = reason
     pull = round_.pulls.get(member.learner) if round_ is not None else None
@@ -76,6 +76,7 @@ def refuse_norms(core: SyncerCore, round_: Round) -> None:
         of_others, of_own = median(c.norm for c in others), median(own)
         longer_than_others = max(1.0, steps / median(c.steps for c in others))
         longer_than_before = max(1.0, steps / median(member.norm_steps[round_.p]))
+        # Both must hold: a learner whose norms are always larger passes, and so does a jump that all learners share.
         if norm > factor * of_others * longer_than_others and norm > factor * of_own * longer_than_before:
             _refuse(core, round_, learner, {"guard": "norm", "norm": norm, "others": of_others, "own": of_own})
 
@@ -204,7 +205,8 @@ def keep_out(state: SyncerState, member: Member, p: int, step: int, number: int)
     The request is sent with an UPDATE of fragment ``p``. The learner must fold that fragment anew, so the UPDATE is
     repeated until it has arrived.
     """
-    member.kept_since, member.renewal = step, number
+    member.kept_since = step
+    member.renewal = number
     member.relapses += 1
     state.anew_serial += 1
     member.anew[p] = state.anew_serial
@@ -219,6 +221,7 @@ def release_renewed(core: SyncerCore, member: Member) -> None:
     """Release a learner that the guard quarantined, once it is healthy again and has made enough steps."""
     if not member.quarantined or member.kept_since == UNSET or member.renewal or not member.healed:
         return
+    # Exponential back-off for a learner that is refused again after each return: 0, H, 3 H, 7 H steps.
     steps = core.state.fixed.period * (2 ** min(member.relapses - 1, RELAPSES_MAX) - 1)
     if member.n >= member.kept_since + steps:
         _quarantine(core, member, False, GUARD, HEALED)
@@ -244,7 +247,8 @@ def set_quarantined(member: Member, quarantined: bool, who: str) -> None:
         member.relapses = 0
     member.quarantined = quarantined
     member.poisonings = 0
-    member.kept_since, member.renewal = UNSET, 0
+    member.kept_since = UNSET
+    member.renewal = 0
 
 
 def _quarantine(core: SyncerCore, member: Member, quarantined: bool, who: str, why: str = "", p: int = -1) -> int:
@@ -304,7 +308,9 @@ def judge_quorum(core: SyncerCore, late: bool = False) -> None:
         present = {m.learner for m in possible}
         missing = [label_of(process_of(m)) for m in expected_learners(state) if m not in present]
         kept_out = [label_of(process_of(m)) for m in quarantined_learners(state)]
-        detail = {"missing": missing} | ({"quarantined": kept_out} if kept_out else {})
+        detail = {"missing": missing}
+        if kept_out:
+            detail["quarantined"] = kept_out
         why = "quarantined" if kept_out else ""
         core.record(Kind.QUORUM_LOST, value=float(len(possible)), steps=quorum, reason=why, detail=detail)
     elif len(possible) >= quorum and state.quorum_lost:

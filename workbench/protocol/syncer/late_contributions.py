@@ -39,7 +39,9 @@ def awaiting(member: Member, message: Any) -> Reservation | None:
         return None
     if isinstance(message, Fragment) and message.base_version != reservation.base_version:
         return None
-    return reservation if (reservation.round, reservation.early) == (message.round, message.early) else None
+    if (reservation.round, reservation.early) != (message.round, message.early):
+        return None
+    return reservation
 
 
 def requested_codec(state: SyncerState, message: Fragment) -> str:

@@ -91,7 +91,7 @@ class SyncerMachine:
         """Return the first actions of a process.
 
         ``reason`` is ``new``, ``restart`` (during the run) or ``resume`` (after its end or loss). ``uncommitted`` and
-        ``aborted`` are as in `restart.Recovered`, ``cut`` is the snapshot to which a resume returned, from
+        ``aborted`` are as in `restart.RecoveredSyncer`, ``cut`` is the snapshot to which a resume returned, from
         `restart.cut_of`.
         """
         core = self._begin(now)
@@ -103,7 +103,8 @@ class SyncerMachine:
         core.record(Kind.SYNCER_STARTED, reason=reason, detail=detail)
         if reason == "resume":
             state.finished = False  # it may have been ended in order
-            state.resumed_from = -1 if cut is None else state.resumed_from
+            if cut is None:
+                state.resumed_from = -1
         state.snapshot_at = now
         if cut is not None:
             core.record(Kind.RESTORED, value=float(cut["snapshot"]), digest=cut["digest"])
@@ -111,13 +112,14 @@ class SyncerMachine:
                 core.record(Kind.ROUND_ABORTED, round=t, fragment=p, reason="rolled_back")
             _fit_quorum(core)
         if reason != "new":
+            # A merge counts once it is in the journal, even if the old process died before its commit.
             for t, p, version in uncommitted:
                 core.record(Kind.MERGE_COMMITTED, round=t, fragment=p, version=version, reason="recovered")
             for round_ in state.rounds.values():
                 round_.opened_at = now
                 core.record(Kind.ROUND_RESTARTED, round=round_.t, fragment=round_.p, setting=round_.revision)
             for member in state.members.values():
-                late_contributions.cancel_all(core, member, "restart")
+                late_contributions.cancel_all(core, member, "restart")  # their payloads died with the old process
             guards.judge_quorum(core)
         if state.start_until == UNSET:
             state.start_until = now + state.fixed.start_limit_ns
@@ -132,6 +134,7 @@ class SyncerMachine:
                 arrivals.take_foreign_records(core, event.process, event.records)
             return core.out
         if state.wake_at != UNSET and now > state.wake_at + LATE_WAKE_NS:
+            # This process was suspended. Without the shift it would declare every learner lost for its own sleep.
             gap = now - state.wake_at
             shift(state, gap, now - state.fixed.heartbeat_limit_ns + LATE_WAKE_NS)
             core.record(Kind.SELF_STOPPED, value=gap / SECOND)
@@ -152,6 +155,7 @@ class SyncerMachine:
         _expire(core)
         _beat(core)
         advance = arrival_pace.advance if core.state.fixed.pace == "arrivals" else rounds.advance
+        # One transition can enable another: a closed round lets the next one open, which may be ready at once.
         moving = True
         while moving:
             moving = False
@@ -178,6 +182,7 @@ def _tend_reservations(core: SyncerCore) -> None:
 
 
 DOUBLINGS_MAX = 10
+"""Losses in a row after which the limit of `_stuck_limit_ns` no longer doubles."""
 
 
 def _expire(core: SyncerCore) -> None:
@@ -243,8 +248,9 @@ def _end_when_done(core: SyncerCore) -> None:
     if reason := budget.reached(state, core.now):
         _start_ending(core, reason)
     if state.ending and not state.finished:
-        busy = bool(state.rounds) or any(m.connected for m in state.members.values())
-        busy = busy or state.snapshot is not None
+        # Learners send their last records as they leave, so the syncer waits for them, but not for ever.
+        has_learners = any(member.connected for member in state.members.values())
+        busy = has_learners or bool(state.rounds) or state.snapshot is not None
         if not busy or core.now >= state.ending_until:
             state.finished = True
             core.record(Kind.RUN_ENDED, reason=state.ending, value=float(state.merges))
@@ -287,13 +293,14 @@ def _next_wake(core: SyncerCore) -> int:
         if member.connected:
             wake = min(wake, member.last_heard + state.fixed.heartbeat_limit_ns)
             if member.healed and not member.stalled:
+                # + 1: a learner stalls only after this age, not at it.
                 wake = min(wake, member.metadata_at + admission.fresh_for_ns(member) + 1)
     for round_ in state.rounds.values():
         if round_.state == RoundState.GRACE:
             wake = min(wake, round_.quorum_at + round_.window_ns)
         elif round_.state == RoundState.PULLING:
             wake = min(wake, round_.pull_until)
-    return max(wake, core.now + 1)
+    return max(wake, core.now + 1)  # a wake-up at the present time could keep virtual time from advancing
 
 
 def _settings_asked(core: SyncerCore, event: ev.SettingsRequested) -> None:
@@ -311,9 +318,10 @@ def _settings_asked(core: SyncerCore, event: ev.SettingsRequested) -> None:
         round=state.next_t,
         detail={"values": dict(event.values), "who": event.who},
     )
-    for round_ in list(state.rounds.values()) if event.abort_rounds else ():
-        if round_.state < RoundState.MERGING and round_.settings != state.book.merge:
-            merging.abort(core, round_, "replaced")
+    if event.abort_rounds:  # otherwise an open round keeps the arithmetic of its opening
+        for round_ in list(state.rounds.values()):
+            if round_.state < RoundState.MERGING and round_.settings != state.book.merge:
+                merging.abort(core, round_, "replaced")
     for round_ in state.rounds.values():
         rounds.renew_limits(core, round_)
     guards.judge_quorum(core)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from workbench.protocol.actions import Fail
 from workbench.protocol.events import AddRequested, RemoveRequested
 from workbench.protocol.messages import Join, Metadata, Welcome
@@ -24,18 +26,18 @@ def joined(core: SyncerCore, connection: int, message: Join) -> None:
     """Handle a JOIN; a process older than the present one is sent away."""
     state = core.state
     member = state.members.get(message.learner)
-    if member is not None and message.process_number < max(member.process_number, member.ended + 1):
+    if member is not None and member.supersedes(message.process_number):
         core.dismiss(connection, "superseded")
         return
     if _foreign(core, message):
         return
-    unwanted = state.ending or ("removed" if message.learner in state.removed else "")
-    if unwanted:
-        core.dismiss(connection, unwanted)
+    if state.ending or message.learner in state.removed:
+        core.dismiss(connection, state.ending or REMOVED)
         return
     member = state.member(message.learner)
     healed_before = member.healed
     if member.connected and member.connection == connection and member.process_number == message.process_number:
+        # A learner repeats its JOIN until it is welcomed. The WELCOME was lost or is on its way: same incarnation.
         member.last_heard = core.now
         _welcome(core, member, rejoin=message.has_state, origin=member.joined_seq)
     else:
@@ -107,17 +109,26 @@ def _admit(
     member.sent = {}
     member.in_hand = UNSET
     state_transfers.choose_source(core, member, join)
+    if member.source == "own":
+        reason = "restored"
+    elif rejoin:
+        reason = "rejoin"
+    else:
+        reason = "process"
+    missing_steps, missing_tokens = missing
+    # Recorded before the WELCOME leaves, so that a restarted syncer never hands out this incarnation again.
     member.joined_seq = core.record(
         Kind.LEARNER_JOINED,
         peer=process_of(member.learner),
         value=float(member.process_number),
         version=member.incarnation,
         step=member.last_step + 1,
-        steps=missing[0],
-        tokens=missing[1],
-        reason="restored" if member.source == "own" else "rejoin" if rejoin else "process",
+        steps=missing_steps,
+        tokens=missing_tokens,
+        reason=reason,
         detail={} if join is None else dict(join.identity),
     )
+    # Share and assignment come before the WELCOME, which carries them.
     share_with(core, member)
     work.assign(core, but=member)
     _welcome(core, member, rejoin, member.joined_seq)
@@ -168,7 +179,7 @@ def progressed(core: SyncerCore, member: Member, message: Metadata) -> None:
     if _foreign(core, message):
         return
     healed_before = member.healed
-    if message.n > member.n and message.step_ns > 0:
+    if message.n > member.n and message.step_ns > 0:  # a waiting learner repeats its METADATA without a new step
         member.sample_step(message.step_ns)
     _progress(core, member, message)
     if healed_before and not member.healed:
@@ -184,7 +195,7 @@ def progressed(core: SyncerCore, member: Member, message: Metadata) -> None:
     guards.release_renewed(core, member)
     if message.awaiting:
         state_transfers.still_waits(core, member)
-    if message.revision < core.state.book.revision:
+    if message.revision < core.state.book.revision:  # the CHANGE may be lost; a learner ignores a second one
         send_settings(core, member)
 
 
@@ -225,11 +236,10 @@ def lose(core: SyncerCore, member: Member, reason: str, who: str = "") -> None:
 
 def left(core: SyncerCore, member: Member, why: str) -> None:
     """Handle a learner's farewell: this process does not come back."""
-    if not core.state.ending:
-        member.ended = max(member.ended, member.process_number)
     if core.state.ending:
         lose(core, member, "ended")
     else:
+        member.ended = max(member.ended, member.process_number)
         lose(core, member, "left", why)
 
 
@@ -306,16 +316,17 @@ def remove_asked(core: SyncerCore, event: RemoveRequested) -> None:
 
 def why_not_remove(state: SyncerState, learner: int) -> str:
     """Return why a learner cannot be removed, "" if it can."""
-    label, there = label_of(process_of(learner)), guards.expected_learners(state)
-    if learner not in there:
-        labels = ", ".join(label_of(process_of(m)) for m in there)
-        return (
-            f"{label} was removed already" if learner in state.removed else f"there is no {label}; there are {labels}"
-        )
-    if len(there) <= state.book.policy.quorum:
-        return f"without {label} {len(there) - 1} learners are left for quorum = {state.book.policy.quorum}; " + (
-            "add one first" if len(there) == 1 else f"set quorum={len(there) - 1} first, or add one"
-        )
+    label = label_of(process_of(learner))
+    expected = guards.expected_learners(state)
+    if learner in state.removed:
+        return f"{label} was removed already"
+    if learner not in expected:
+        labels = ", ".join(label_of(process_of(m)) for m in expected)
+        return f"there is no {label}; there are {labels}"
+    remaining, quorum = len(expected) - 1, state.book.policy.quorum
+    if remaining < quorum:
+        advice = f"set quorum={remaining} first, or add one" if remaining else "add one first"
+        return f"without {label} {remaining} learners are left for quorum = {quorum}; {advice}"
     return ""
 
 
@@ -324,6 +335,7 @@ def _refused(core: SyncerCore, what: str, who: str, why: str) -> None:
 
 
 SHARING = "global_batch"
+"""Author of the changes of settings that share out the global batch."""
 
 
 def shares_of(state: SyncerState, there: list[int]) -> dict[int, int]:
@@ -331,8 +343,13 @@ def shares_of(state: SyncerState, there: list[int]) -> dict[int, int]:
     policy = state.book.policy
     if not policy.global_batch or not there:
         return {}
-    each, more = divmod(round(policy.global_batch / state.book.learner.batch), len(there))
-    return {learner: max(1, min(each + (i < more), policy.accumulation_max)) for i, learner in enumerate(there)}
+    micro_batches = round(policy.global_batch / state.book.learner.batch)
+    each, remainder = divmod(micro_batches, len(there))
+    shares = {}
+    for place, learner in enumerate(there):
+        share = each + 1 if place < remainder else each
+        shares[learner] = max(1, min(share, policy.accumulation_max))
+    return shares
 
 
 def share_with(core: SyncerCore, member: Member) -> None:
@@ -359,13 +376,12 @@ def _share_out(core: SyncerCore, there: list[int], but: Member | None = None) ->
     if shares == state.shares:
         return
     state.shares = shares
-    state.book.apply({}, state.fixed)
+    state.book.apply({}, state.fixed)  # only raises the revision: learners ignore a CHANGE with one that they know
+    detail: dict[str, Any] = {"values": {}, "who": SHARING, "shares": [list(pair) for pair in shares.items()]}
+    if takes_turns(state):
+        detail["in_turn"] = True
     state.changed_seq = core.record(
-        Kind.SETTING_CHANGED,
-        setting=state.book.revision,
-        round=state.next_t,
-        detail={"values": {}, "who": SHARING, "shares": [list(pair) for pair in shares.items()]}
-        | ({"in_turn": True} if takes_turns(state) else {}),
+        Kind.SETTING_CHANGED, setting=state.book.revision, round=state.next_t, detail=detail
     )
     for member in state.members.values():
         if member.connected and member is not but:

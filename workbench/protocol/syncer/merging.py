@@ -35,14 +35,17 @@ def _order_weighed(core: SyncerCore, round_: Round) -> None:
     state = core.state
     version = state.versions[round_.p]
     weigh = weight_rule(round_.settings.weights)
-    learners = sorted(round_.here)
+    learners = sorted(round_.here)  # a float sum depends on its order, which must not be that of arrival
     used = [round_.here[m] for m in learners]
     weights = [weigh(c.steps, c.tokens, version - c.base_version) for c in used]
-    if not learners or sum(weights) <= 0.0:
-        refused = [why for why in round_.left_out.values() if why in (*guards.REFUSED, CODEC)]
-        skip(core, round_, "weights_zero" if learners else (refused or ["nonfinite"])[-1])
+    if not learners:  # the quorum arrived, but all of it was refused
+        refusals = [why for why in round_.left_out.values() if why in (*guards.REFUSED, CODEC)]
+        skip(core, round_, refusals[-1] if refusals else "nonfinite")
         return
-    if round_.state != RoundState.MERGING:
+    if sum(weights) <= 0.0:
+        skip(core, round_, "weights_zero")
+        return
+    if round_.state != RoundState.MERGING:  # it is already if the cosine guard has the merge repeated
         round_.state = RoundState.MERGING
         round_.merge_at = core.now
         round_.kept_bases = late_contributions.bases_to_keep(state, round_.p)
@@ -82,17 +85,20 @@ def _options(core: SyncerCore, round_: Round, used: list[Contribution]) -> dict[
     if not state.flags.passes_merge_options:
         return options
     if any(c.base_version < state.versions[round_.p] for c in used):
-        options["anchor"] = "base"
+        options["anchor"] = "base"  # a difference to the current version would undo the outer steps since its base
         scale = discount_of(settings.weights, round_.weights, [(c.steps, c.tokens) for c in used])
         if scale != 1.0:
             options["scale"] = scale
-    if settings.outer not in (*WITH_MOMENTUM, "sgd"):
+    if settings.outer not in (*WITH_MOMENTUM, "sgd"):  # an optax optimiser may depend on the shapes of tensors
         options["shaped"] = True
     if state.fixed.sends_gradients and state.book.learner.rate_scale != 1.0:
         options["rate_scale"] = state.book.learner.rate_scale
-    if late := [[m, state.members[m].progress] for m in round_.merging if state.members[m].progress < 1.0]:
-        options["progress"] = late
-    return options if state.fixed.topology == STAR else options | _exchange(core, round_, used)
+    cut_short = [[m, state.members[m].progress] for m in round_.merging if state.members[m].progress < 1.0]
+    if cut_short:
+        options["progress"] = cut_short
+    if state.fixed.topology != STAR:
+        options |= _exchange(core, round_, used)
+    return options
 
 
 def _exchange(core: SyncerCore, round_: Round, used: list[Contribution]) -> dict[str, Any]:
@@ -118,6 +124,7 @@ def merge_done(core: SyncerCore, done: MergeDone) -> None:
     if done.trouble:
         skip(core, round_, RULE, done.trouble)
         return
+    # Cosines are measured by the merge itself, so this guard acts after it, and the rest is merged again.
     if guards.refuse_opposed(core, round_, done):
         _order(core, round_)
         return
@@ -130,6 +137,12 @@ def merge_done(core: SyncerCore, done: MergeDone) -> None:
     flagged = guards.count_merge(
         core.state.members, round_.p, round_.merging, [c.steps for c in used], done.norms, done.cosines
     )
+    detail = _detail(core, round_, used, done)
+    if done.resultant is not None:
+        detail["resultant"] = done.resultant
+    if flagged:
+        detail["flagged"] = flagged
+    # Record, then commit, then UPDATEs (`commit_done`): a crash at any point loses no merge that a learner has seen.
     core.record(
         Kind.MERGED,
         round=round_.t,
@@ -141,10 +154,7 @@ def merge_done(core: SyncerCore, done: MergeDone) -> None:
         digest=done.digest,
         setting=round_.revision,
         reason=round_.settings.merge,
-        detail=_detail(core, round_, used, done)
-        | ({} if done.resultant is None else {"resultant": done.resultant})
-        | ({"flagged": flagged} if flagged else {})
-        | done.measures,
+        detail=detail | done.measures,
     )
     work.assign_after(core, round_, done)
     core.out.append(Commit(round_.t, round_.p, version))
@@ -206,7 +216,7 @@ def commit_done(core: SyncerCore, done: CommitDone) -> None:
     core.record(Kind.MERGE_COMMITTED, round=round_.t, fragment=p, version=done.version)
     early_pulls.classify(state, round_)
     admission.count_left_out(core, round_)
-    _close(core, round_)
+    _close(core, round_)  # before the UPDATEs: it ends the reservations for which they would be withheld
     waited = round_.merge_at - round_.enough_at if round_.enough_at != UNSET else 0
     updates.broadcast(core, p, round_.grace_ended_at + waited)  # the wait for more than K is not part of xi_sync
 

@@ -27,9 +27,17 @@ class RecoveredSyncer(msgspec.Struct):
 
 
 RESTORED = (
-    "versions", "version_rounds", "outer_revision", "merges", "began", "book", "tokens_made", "loss_reached",
-    "declined", "assignments",
-)  # fmt: skip
+    "versions",
+    "version_rounds",
+    "outer_revision",
+    "merges",
+    "began",
+    "book",
+    "tokens_made",
+    "loss_reached",
+    "declined",
+    "assignments",
+)
 RESTORED_OF_MEMBERS = ("last_merged", "last_merged_step", "anew", "quarantined", "kept_since")
 """Parts of the state that a return to a snapshot restores; process numbers and the journal remain as they are."""
 
@@ -51,7 +59,7 @@ def restore(
     ``book`` has the initial settings of the run; changes in the journal are applied again. With a ``cut``, from
     `cut_of`, the run returns to that snapshot, which begins the next epoch.
     """
-    restoring = RecoveryState(new_state(fixed, book, FIRST))
+    restoring = RecoveryState(new_state(fixed, book, FIRST))  # SYNCER_STARTED has the run's revision
     state = restoring.state
     for record in records:
         state.clock = merged(state.clock, record.clock)
@@ -69,12 +77,11 @@ def restore(
     if cut is not None:
         _go_back(restoring, cut, state.epoch + 1)
     state.next_t, state.next_p = state.fixed.round_after(max(state.opened_t, state.next_t - 1))
-    for member in state.members.values():
+    for member in state.members.values():  # connections died with the old process; every learner joins again
         member.connected = False
         member.connection = UNSET
     state.renew_closed_below()
-    restored = restoring
-    return RecoveredSyncer(state, list(restored.uncommitted.values()), sorted(state.rounds), restored.aborted)
+    return RecoveredSyncer(state, list(restoring.uncommitted.values()), sorted(state.rounds), restoring.aborted)
 
 
 def cut_of(records: Iterable[Record], checkpoint: int = -1) -> dict[str, Any] | None:
@@ -90,6 +97,7 @@ def cut_of(records: Iterable[Record], checkpoint: int = -1) -> dict[str, Any] | 
             detail = {name: record.detail[name] for name in ("versions", "steps", "parts", "open")}
             cuts[number] = {"snapshot": number, **detail, "digest": record.digest}
         elif record.kind == Kind.SYNCER_STARTED and record.detail.get("cut"):
+            # The run went back, so later checkpoints belong to a history that was rolled back.
             back = record.detail["cut"]["snapshot"]
             cuts = {number: cut for number, cut in cuts.items() if number <= back}
     return cuts.get(max(cuts, default=-1) if checkpoint < 0 else checkpoint)
@@ -97,12 +105,16 @@ def cut_of(records: Iterable[Record], checkpoint: int = -1) -> dict[str, Any] | 
 
 def _go_back(restoring: RecoveryState, cut: dict[str, Any], epoch: int) -> None:
     """Restore everything in a snapshot."""
-    state, back = restoring.state, msgspec.msgpack.decode(restoring.kept[cut["snapshot"]], type=SyncerState)
+    state = restoring.state
+    back = msgspec.msgpack.decode(restoring.kept[cut["snapshot"]], type=SyncerState)
     restoring.aborted = [(r.t, r.p) for r in state.rounds.values()]
     restoring.uncommitted.clear()
-    state.epoch, state.rounds, state.finished = epoch, {}, False
+    state.epoch = epoch
+    state.rounds = {}
+    state.finished = False
     for name in RESTORED:
         setattr(state, name, getattr(back, name))
+    # Rounds that were open at the checkpoint are not in it, so they open again.
     state.next_t = min(back.rounds, default=back.opened_t + 1)
     state.opened_t = state.next_t - 1
     steps = {int(m): n for m, n in cut["steps"].items()}
@@ -139,6 +151,7 @@ def _apply(restoring: RecoveryState, record: Record) -> None:
     elif kind == Kind.LEARNER_JOINED:
         _joined(state, record)
     elif kind == Kind.PROCESS_ENDED and learner_of(record.peer) in state.members:
+        # Only for members, as in the live machine: a process that exits before it joins must not become one.
         member = state.member(learner_of(record.peer))
         member.ended = max(member.ended, int(record.value))
     elif kind == Kind.LEARNER_LOST and record.reason == "left":
@@ -190,6 +203,7 @@ def _apply_checkpoint(restoring: RecoveryState, record: Record) -> None:
     if record.kind == Kind.SNAPSHOT_RECORDED:
         state.snapshot_serial = int(record.value)
         state.snapshot_merges = state.rounds_done
+        # Encoded, which makes a deep copy: later records go on changing the state.
         restoring.kept[state.snapshot_serial] = msgspec.msgpack.encode(state)
     elif record.kind == Kind.SNAPSHOT_COMPLETED:
         state.snapshot_done = int(record.value)
@@ -204,7 +218,7 @@ def _started(restoring: RecoveryState, record: Record) -> None:
     state.rules = rules_of(record)
     if record.detail.get("cut"):
         _go_back(restoring, record.detail["cut"], record.epoch)
-        restoring.aborted = []
+        restoring.aborted = []  # that start has recorded their end itself
     elif record.reason == "resume":
         state.finished = False
         state.resumed_from = -1

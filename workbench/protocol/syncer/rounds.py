@@ -32,7 +32,7 @@ def candidates(core: SyncerCore, round_: Round) -> tuple[int, list[Member], list
     state = core.state
     p, t, now = round_.p, round_.t, core.now
     eligible = admission.ELIGIBILITY[state.book.policy.eligibility]
-    count = len(round_.here) + len(round_.guarded)
+    count = len(round_.here) + len(round_.guarded)  # the quorum is about arrival, so refused contributions count
     clean: list[Member] = []
     admitted: list[Member] = []
     for member in state.members.values():
@@ -100,12 +100,9 @@ def _from_ready(core: SyncerCore, round_: Round) -> bool:
     core.state.sample_quorum(core.now - round_.first_ready_at)
     policy = core.state.book.policy
     round_.window_ns = admission.GRACE[policy.grace](core.state)
-    core.record(
-        Kind.QUORUM_REACHED,
-        round=round_.t,
-        fragment=round_.p,
-        value=-1.0 if round_.window_ns >= admission.FOREVER else round_.window_ns / 1e9,
-    )
+    is_unbounded = round_.window_ns >= admission.FOREVER
+    window_s = -1.0 if is_unbounded else round_.window_ns / 1e9
+    core.record(Kind.QUORUM_REACHED, round=round_.t, fragment=round_.p, value=window_s)
     return True
 
 
@@ -114,8 +111,10 @@ def _from_grace(core: SyncerCore, round_: Round) -> bool:
     if count < core.state.book.policy.quorum:
         _back_to_ready(core, round_)
         return True
-    over = core.now >= round_.quorum_at + round_.window_ns
-    if (len(admitted) < len(clean) or _awaits_more(core, round_, admitted)) and not over:
+    # The window is an upper bound: it ends early when there is nobody left to wait for.
+    window_is_over = core.now >= round_.quorum_at + round_.window_ns
+    some_not_admitted = len(admitted) < len(clean)
+    if not window_is_over and (some_not_admitted or _awaits_more(core, round_, admitted)):
         return False
     try:
         is_declined = trigger.declines(core.state, round_, admitted)
@@ -125,7 +124,7 @@ def _from_grace(core: SyncerCore, round_: Round) -> bool:
     if is_declined:
         merging.decline(core, round_)
     else:
-        _pull(core, round_, admitted, over and len(admitted) < len(clean))
+        _pull(core, round_, admitted, over=window_is_over and some_not_admitted)
     return True
 
 
@@ -146,6 +145,7 @@ def _pull(core: SyncerCore, round_: Round, admitted: list[Member], over: bool) -
     round_.state = RoundState.PULLING
     round_.grace_ended_at = core.now
     asked = {m.learner for m in admitted}
+    # A round that returned to READY has pulled before. Those learners keep their reason, unless they are asked again.
     answered = {m: why for m, why in round_.left_out.items() if m in round_.pulls and m not in round_.here}
     left_out = {
         m.learner: admission.why_not(state, m, round_, core.now)
@@ -221,6 +221,7 @@ def _from_pulling(core: SyncerCore, round_: Round) -> bool:
     if not enough:
         _back_to_ready(core, round_)
         return True
+    # Early answers do not count toward K, so a round waits for them only now, and takes the buffered ones last.
     if core.now < (until := early_pulls.expected_until(core.state, round_)):
         round_.pull_until = until
         return False
@@ -243,10 +244,11 @@ def _pull_more(core: SyncerCore, round_: Round) -> None:
     _, _, admitted = candidates(core, round_)
     if not admitted:
         return
-    slow = _slow_link_ns(core)
-    quick = sum(is_outstanding(round_, m) and m.pull_ema <= slow for m in core.state.members.values())
-    enough = len(round_.here) + len(round_.guarded) + quick >= core.state.book.policy.quorum
-    more = [m for m in admitted if m.g >= round_.t or not (enough or slow == math.inf)]
+    slow_ns = _slow_link_ns(core)
+    expected_soon = sum(is_outstanding(round_, m) and m.pull_ema <= slow_ns for m in core.state.members.values())
+    without_slow_links = len(round_.here) + len(round_.guarded) + expected_soon
+    needs_slow_link = slow_ns != math.inf and without_slow_links < core.state.book.policy.quorum
+    more = [m for m in admitted if m.g >= round_.t or needs_slow_link]
     for member in more:
         round_.left_out.pop(member.learner, None)
         _send_pull(core, round_, member)
@@ -267,11 +269,15 @@ def _waits(core: SyncerCore, round_: Round, outstanding: list[Member]) -> bool:
     """Return whether a round waits for a fragment: for any until K have arrived, then for those expected in time."""
     if round_.enough_at == UNSET:
         return bool(outstanding)
-    slow, until = _slow_link_ns(core), round_.pull_until
-    room = min(until, _room_until(core, round_))
-    return any(
-        round_.pulls[m.learner].sent_at + m.pull_ema <= (room if m.pull_ema > slow else until) for m in outstanding
-    )
+    slow_ns = _slow_link_ns(core)
+    room_until = min(round_.pull_until, _room_until(core, round_))
+    for member in outstanding:
+        expected_at = round_.pulls[member.learner].sent_at + member.pull_ema
+        # A slow link gets only the room that the grace policy leaves: any more would delay every round.
+        deadline = room_until if member.pull_ema > slow_ns else round_.pull_until
+        if expected_at <= deadline:
+            return True
+    return False
 
 
 def _back_to_ready(core: SyncerCore, round_: Round) -> None:
@@ -368,6 +374,7 @@ def open_rounds(core: SyncerCore) -> bool:
         while state.version_rounds[state.next_p] >= state.next_t:  # a restored snapshot has merged it already
             state.next_t, state.next_p = state.fixed.round_after(state.next_t)
         t, p = state.next_t, state.next_p
+        # A merge builds on the previous version of its fragment, so that one's round must close first.
         if any(r.p == p for r in state.rounds.values()):
             break
         revision = state.book.revision

@@ -189,6 +189,10 @@ class Member(msgspec.Struct):
     step_size: int = 0  # sequences of its last step, under a work policy
     progress: float = 1.0  # share of its last step that was done by the deadline
 
+    def supersedes(self, process_number: int) -> bool:
+        """Return whether a process of this learner has ended, or a later one has joined."""
+        return process_number <= self.ended or process_number < self.process_number
+
     def sample_pull(self, round_trip_ns: int) -> None:
         """Sample the time from a PULL to its answer."""
         self.unanswered = 0
@@ -329,7 +333,8 @@ class SyncerState(msgspec.Struct):
         if self.fixed.fold_at == "due" and lead < self.fixed.overlap:  # the fold needs steps beyond the lead
             return self.closed_below
         versions = zip(member.base, self.versions, self.version_rounds, strict=True)
-        return min([self.closed_below, *(t for base, version, t in versions if 0 <= base < version)])
+        unfolded_rounds = [t for base, version, t in versions if 0 <= base < version]
+        return min([self.closed_below, *unfolded_rounds])
 
     def renew_closed_below(self) -> None:
         """Update the oldest round that is not closed."""
@@ -337,7 +342,9 @@ class SyncerState(msgspec.Struct):
 
 
 def _sampled(average: float, sample: float, known: bool) -> float:
-    return average + EMA_FACTOR * (sample - average) if known else float(sample)
+    if not known:
+        return float(sample)
+    return average + EMA_FACTOR * (sample - average)
 
 
 def shift(state: SyncerState, gap: int, heard_least: int = NEVER) -> None:
@@ -411,7 +418,7 @@ class CheckpointInProgress(msgspec.Struct):
     number: int
     seq: int  # record of the syncer's own state
     started_at: int  # [ns]
-    manifest: dict[str, Any]  # the syncer's part, from `snapshots.manifest_of`
+    manifest: dict[str, Any]  # the syncer's part, from `checkpoints.manifest_of`
     parts: dict[int, CheckpointParticipant] = {}  # participants that are not lost
     # headers of messages from before their channel's MARKER that came after the syncer's state
     in_flight: list[dict[str, Any]] = []
@@ -464,19 +471,10 @@ class SyncerCore:
 
     def dismiss(self, connection: int, reason: str, acked: int = 0) -> None:
         """Send away a process that is not wanted."""
-        self.out.append(
-            Send(
-                connection,
-                CONTROL,
-                End(
-                    incarnation=-1,
-                    reason=reason,
-                    acked=acked,
-                    closed_below=self.state.closed_below,
-                    clock=self.state.clock,
-                ),
-            )
-        )
+        state = self.state
+        # It may never have got an incarnation; a learner obeys an END with -1 whatever its own is.
+        end = End(incarnation=-1, reason=reason, acked=acked, closed_below=state.closed_below, clock=state.clock)
+        self.out.append(Send(connection, CONTROL, end))
 
     def possible(self) -> list[Member]:
         """Return the learners that may count toward a quorum: connected and not quarantined."""

@@ -23,8 +23,11 @@ def choose_source(core: SyncerCore, member: Member, message: Join | None) -> Non
                 member.source = "own"
                 return
             count = len(message.base)  # this run has passed that snapshot
-            message.base, message.c_steps, message.c_tokens = [-1] * count, [0] * count, [0] * count
-            message.g, message.healed = 0, False
+            message.base = [-1] * count
+            message.c_steps = [0] * count
+            message.c_tokens = [0] * count
+            message.g = 0
+            message.healed = False
         waits = not message.has_state or message.awaiting
     if waits and state.fixed.recovery == "peer" and state.rounds_done > 0:
         member.source = "peer" if _donors(core, member.learner, []) else _without_peer(core, member.learner)
@@ -67,7 +70,9 @@ def _ask_next(core: SyncerCore, transfer: StateTransfer) -> None:
     """Ask the next peer; during a snapshot, wait until it is taken (not until it is on disk)."""
     state = core.state
     _let_go(core, transfer)
-    transfer.donor, transfer.relayed, transfer.asked_at = UNSET, False, core.now
+    transfer.donor = UNSET
+    transfer.relayed = False
+    transfer.asked_at = core.now
     if state.snapshot is not None and not state.snapshot.writing:
         return
     donors = _donors(core, transfer.joiner, transfer.tried)
@@ -76,7 +81,9 @@ def _ask_next(core: SyncerCore, transfer: StateTransfer) -> None:
         return
     donor = donors[0]
     state.transfer_serial += 1
-    transfer.number, transfer.donor, transfer.stamp = state.transfer_serial, donor.learner, list(state.versions)
+    transfer.number = state.transfer_serial  # each request has its own, so a late answer to an earlier one is dropped
+    transfer.donor = donor.learner
+    transfer.stamp = list(state.versions)
     for p, reservation in donor.reserved.items():  # newer versions are withheld from it
         transfer.stamp[p] = reservation.base_version
     transfer.tried.append(donor.learner)
@@ -132,7 +139,9 @@ def copy_came(core: SyncerCore, member: Member, message: StateCopy) -> None:
         _ask_next(core, transfer)
         return
     joiner = state.members[transfer.joiner]
-    transfer.relayed, transfer.handle, transfer.asked_at = True, message.handle, core.now
+    transfer.relayed = True
+    transfer.handle = message.handle
+    transfer.asked_at = core.now  # the time limit starts again, now for the joiner
     origin = core.record(
         Kind.STATE_SENT,
         cause=(process_of(member.learner), message.origin),

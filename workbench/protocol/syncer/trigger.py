@@ -32,4 +32,6 @@ def declines(state: SyncerState, round_: Round, admitted: list[Member]) -> bool:
             raise RuleFailed(member.summary_error)
     latest = [member.summaries[round_.p] for member in admitted if round_.p in member.summaries]
     summaries = [summary for base_version, summary in latest if base_version == state.versions[round_.p]]
-    return bool(summaries) and all(summaries) and not is_triggered(state.fixed.trigger, summaries)
+    if not summaries or not all(summaries):  # an empty summary stands for a drift that is not finite
+        return False
+    return not is_triggered(state.fixed.trigger, summaries)

@@ -91,6 +91,7 @@ def seen(core: SyncerCore, member: Member) -> None:
         if member.base[p] >= sent.version and not member.anew[p]:
             member.send_ema = ema(member.send_ema, core.now - sent.at)
             del member.sent[p]
+    # The only rule for sending again. It serves lost messages, cut links, new processes and a restarted syncer alike.
     for p, version in enumerate(state.versions):
         if (member.base[p] < version or member.anew[p]) and not _on_its_way(core, member, p, version):
             enqueue(core, member, p)

@@ -29,8 +29,10 @@ def note_step(state: SyncerState, member: Member, record: Record) -> None:
     sequence_s = max(detail["end_ns"] - detail["start_ns"], 1) / SECOND / sequences
     member.recent_sequence_s = [*member.recent_sequence_s, sequence_s][-RECENT_STEPS:]
     member.progress = detail.get("progress", 1.0)
-    if member.step_size != (step_size := detail["batch"] * detail["accumulation"]):
-        member.step_size, member.recent = step_size, []  # else its longer steps would count as stalls
+    step_size = detail["batch"] * detail["accumulation"]
+    if step_size != member.step_size:
+        member.step_size = step_size
+        member.recent = []  # else its longer steps would count as stalls
 
 
 def assign_after(core: SyncerCore, round_: Round, done: MergeDone) -> None:
@@ -62,7 +64,7 @@ def assign(core: SyncerCore, last_merge: LastMerge | None = None, but: Member | 
     if not changes:
         return
     state.assignments |= changes
-    state.book.apply({}, state.fixed)
+    state.book.apply({}, state.fixed)  # only raises the revision: learners ignore a CHANGE with one that they know
     state.changed_seq = core.record(
         Kind.SETTING_CHANGED,
         setting=state.book.revision,
@@ -81,6 +83,7 @@ def restore(state: SyncerState, record: Record) -> None:
 
 def _stored(state: SyncerState, assignment: Assignment) -> Assignment:
     settings = state.book.learner
+    # A size that equals the live setting is stored as 0, so that it follows later changes of that setting.
     sizes = {key: 0 for key in ("batch", "accumulation") if getattr(assignment, key) == getattr(settings, key)}
     return assignment._replace(**sizes)
 

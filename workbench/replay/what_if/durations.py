@@ -21,7 +21,7 @@ from workbench.protocol.events import Received, UpdateHandedOff
 from workbench.protocol.records import SYNCER, Kind, Record, learner_of, process_of
 from workbench.protocol.settings import SECOND
 from workbench.replay.machines import Rerun
-from workbench.replay.what_if.parent import JOINING_NS, ParentRun, by_hand
+from workbench.replay.what_if.parent import JOINING_NS, ParentRun, standalone_processes
 from workbench.virtual.network import Durations
 
 
@@ -130,7 +130,7 @@ class MeasuredDurations:
     def __init__(self, parent: ParentRun, mail: Sequence[PostedMessage], heard: Mapping[int, int]) -> None:
         self.tables: dict[str, dict[tuple[int, Hashable], int]] = defaultdict(dict)
         self.begins: dict[int, int] = {}  # first start of the syncer and of each learner, by process
-        self.by_hand: dict[int, list[int]] = defaultdict(list)  # processes that no supervisor started, by learner
+        self.standalone: dict[int, list[int]] = defaultdict(list)  # processes that no supervisor started, by learner
         self.offsets: dict[int, int] = defaultdict(int)  # from a learner's clock to the syncer's; 0 on one machine
         self.stalls = spans_of(parent.records, ("stall",))
         self._disturbed = spans_of(parent.records, DISTURBING)
@@ -167,7 +167,7 @@ class MeasuredDurations:
         Processes that are started by hand have arbitrary numbers. A simulated world counts from 1, or from the process
         at its branch.
         """
-        own = self.by_hand.get(learner, [])
+        own = self.standalone.get(learner, [])
         if not own or number in own:
             return number
         before = [known for known in own if known < number]
@@ -246,8 +246,8 @@ class MeasuredDurations:
         """Return whether this is the end of a process in the middle of its work."""
         if r.kind == Kind.FAULT_INJECTED:
             return r.reason in ENDING_KINDS
-        by_hand = r.kind == Kind.LEARNER_LOST and r.peer not in self._watched
-        return r.reason not in ("ended", "exit 0") and (by_hand or r.kind == Kind.PROCESS_ENDED)
+        is_standalone = r.kind == Kind.LEARNER_LOST and r.peer not in self._watched
+        return r.reason not in ("ended", "exit 0") and (is_standalone or r.kind == Kind.PROCESS_ENDED)
 
     def _metadata(self, arrivals: dict[tuple[int, int], int]) -> None:
         sent: dict[int, dict[int, tuple[int, int]]] = defaultdict(dict)
@@ -339,8 +339,8 @@ class MeasuredDurations:
 
     def _starts(self, joins: dict[tuple[int, int], int]) -> None:
         """Keep start-up times, from a process's start to its JOIN, and from there to its first state."""
-        for p in by_hand(self._records):
-            self.by_hand[p.learner].append(p.number)
+        for p in standalone_processes(self._records):
+            self.standalone[p.learner].append(p.number)
             self.begins.setdefault(process_of(p.learner), p.began_ns)
             self.tables["start"][p.learner, p.number] = max(0, JOINING_NS - 3 * self.delay_ns)
         joined: dict[int, Record] = {}
@@ -401,9 +401,24 @@ def _begins(r: Record) -> bool:
 
 
 _KINDS = (
-    "step", "meta", "up", "down", "update", "handed", "merge", "commit", "start", "adopt", "welcome", "copy", "state",
-    "passed", "taken", "write", "notice",
-)  # fmt: skip
+    "step",
+    "meta",
+    "up",
+    "down",
+    "update",
+    "handed",
+    "merge",
+    "commit",
+    "start",
+    "adopt",
+    "welcome",
+    "copy",
+    "state",
+    "passed",
+    "taken",
+    "write",
+    "notice",
+)
 
 
 class RecordedDurations(Durations):

@@ -43,9 +43,9 @@ CUTS = ("cut", "cut_down")
 def assemble(
     parent: ParentRun, replay: ScheduleReplay, cut: BranchState, times: RecordedDurations, journal: Journal, alone: bool
 ) -> World:
-    """Make the world of a branch, up to which ``told`` was run.
+    """Make the world of a branch, up to which ``replay`` was run.
 
-    If this is the ``alone`` continuation, it may change the retelling in place; else it works on copies.
+    If this is the ``alone`` continuation, it may change ``replay`` in place; else it works on copies.
     """
     numbers, machine = replay.numbers, replay.machine
     if not alone:
@@ -74,8 +74,8 @@ class _WorldBuilder:
         self.world = world_of(numbers, times, journal, parent.header.get("fingerprint", {}))
         self.world.heap.clear()
         self.world.now = self.now
-        self.world.syncer = VirtualSyncer(machine.state, replay.lives)
-        self.world.tell(fleet.ProcessStarted(self.world.fleet.syncer, replay.lives, None))
+        self.world.syncer = VirtualSyncer(machine.state, replay.incarnation)
+        self.world.tell(fleet.ProcessStarted(self.world.fleet.syncer, replay.incarnation, None))
         self.world.syncer.machine, self.world.syncer.started = machine, True
         self.world.syncer.sent = replay.number - sum(isinstance(a, act.Send) for a in self.branch.actions)
 
@@ -120,7 +120,7 @@ class _WorldBuilder:
                 continue
             asked, connection = event.message, event.connection
             network.opened = max(network.opened, connection)
-            if item.incarnation == self.replay.lives:
+            if item.incarnation == self.replay.incarnation:
                 link = network.connections[connection] = Link(connection, asked.learner, asked.process_number)
                 member, present = members.get(asked.learner), self.cut.present.get(asked.learner)
                 known = (member and member.connection, present and present.machine.state.connection)
@@ -130,11 +130,11 @@ class _WorldBuilder:
 
     def _learner(self, learner: int) -> None:
         """Add a learner's present process, and the next if an event before the branch starts it."""
-        world, incarnations = self.world, self.parent.lives.get(learner, [])
-        begun = [life for life in incarnations if life.started_ns <= self.past]
+        world, incarnations = self.world, self.parent.incarnations.get(learner, [])
+        begun = [recorded for recorded in incarnations if recorded.started_ns <= self.past]
         gone = not begun or begun[-1].has_ended(self.past)
         lost_ns = min((loss.at_ns for loss in self.parent.losses if loss.again_ns > self.past), default=FOREVER)
-        coming = next((life for life in incarnations if self.past < life.started_ns <= lost_ns), None)
+        coming = next((recorded for recorded in incarnations if self.past < recorded.started_ns <= lost_ns), None)
         if gone and coming is not None:
             world.at(coming.started_ns, lifecycle.start_learner, (world, learner, coming.number))
         if not begun:
@@ -160,14 +160,14 @@ class _WorldBuilder:
         else:  # it has not been given a state: it asks by itself
             self._starting(process, begun[-1])
 
-    def _starting(self, process: VirtualLearner, life: RecordedIncarnation) -> None:
-        if life.snapshot >= 0:
-            facts = self.numbers.facts(life.snapshot, process.learner)
-            state_copy.restore(process.machine.state, facts, life.snapshot)
-        at = life.started_ns + self.times.start_ns(process.learner, life.number)
+    def _starting(self, process: VirtualLearner, incarnation: RecordedIncarnation) -> None:
+        if incarnation.snapshot >= 0:
+            facts = self.numbers.facts(incarnation.snapshot, process.learner)
+            state_copy.restore(process.machine.state, facts, incarnation.snapshot)
+        at = incarnation.started_ns + self.times.start_ns(process.learner, incarnation.number)
         self._later(at, lifecycle.wake_up_learner, self.world, process)
 
-    def _alive(self, process: VirtualLearner, present: LearnerAtBranch, life: RecordedIncarnation) -> None:
+    def _alive(self, process: VirtualLearner, present: LearnerAtBranch, incarnation: RecordedIncarnation) -> None:
         """Take a learner's machine over, with the step, adoption and copies in progress and the messages to it."""
         process.machine, process.started = present.machine, True
         state, offset = present.machine.state, self.times.measured.offsets[process.learner]
@@ -181,11 +181,11 @@ class _WorldBuilder:
             since, _ = present.orders[act.Adopt]
             if state.adopting.handle >= 0:
                 state.adopting.handle = self.numbers.share(state.adopting.handle)
-            at = since + offset + self.times.adopt_ns(process.learner, life.number, state.adopting.source)
+            at = since + offset + self.times.adopt_ns(process.learner, incarnation.number, state.adopting.source)
             self._later(at, virtual.adopted, self.world, process, state.adopting)
         self._copies(process, present)
         self._mail(process)
-        self._connecting(process, life, offset)
+        self._connecting(process, incarnation, offset)
         self._later(state.wake_at, _wake, self.world, process)
 
     def _theta_handle(self, p: int, version: int) -> int:
@@ -259,10 +259,10 @@ class _WorldBuilder:
             made = CaptureOutput(state_digest(data), data.nbytes, handle)
             self._later(since + offset + took, virtual.copied, self.world, process, number, made)
 
-    def _connecting(self, process: VirtualLearner, life: RecordedIncarnation, offset: int) -> None:
+    def _connecting(self, process: VirtualLearner, incarnation: RecordedIncarnation, offset: int) -> None:
         """Add the end of a connection, and the beginning of one, that the learner has not noticed."""
         state = process.machine.state
-        for item in self.parent.inputs_of(process.process, life.number):
+        for item in self.parent.inputs_of(process.process, incarnation.number):
             at, event = item.time_ns, stored(item.data)
             if at + offset <= self.past or not isinstance(event, ev.Connected | ev.Disconnected):
                 continue
@@ -312,7 +312,7 @@ class _WorldBuilder:
             own = [r for r in self.replay.records if r.process == process]
             foreign.seq, foreign.epoch = state.known_seq.get(process, 0), state.epoch
             foreign.clock = own[-1].clock if own else ()
-            foreign.life = own[-1].incarnation if own else 1
+            foreign.incarnation = own[-1].incarnation if own else 1
         kept = {s.event for s in self.cut.injected}
         for event, r in enumerate(self.parent.records):
             is_late = r.process == SUPERVISOR and r.seq > state.known_seq.get(SUPERVISOR, 0) and r.time_ns <= self.past
@@ -397,7 +397,7 @@ class _WorldBuilder:
         world = self.world
         for number in range(self.branch.number + (0 if self.branch.before else 1), len(self.parent.inputs)):
             item, event = self.parent.inputs[number], self.parent.decoded(number)
-            if item.incarnation != self.replay.lives:
+            if item.incarnation != self.replay.incarnation:
                 break
             if isinstance(event, ev.Received):
                 left = self._left.get(_name(event.connection, event.message))

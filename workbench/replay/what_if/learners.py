@@ -170,9 +170,11 @@ class RecomputedLearner:
         renumbered: Renumbering,
     ) -> None:
         self.process, self.learner = process, learner_of(process)
-        self._steps, self._records, self._numbers, self._theta, self._by_revision = (
-            steps, records, numbers, theta, settings,
-        )  # fmt: skip
+        self._steps = steps
+        self._records = records
+        self._numbers = numbers
+        self._theta = theta
+        self._by_revision = settings
         self._handed_on, self._renumbered = handed_on, renumbered
         self._at = 0
         self._place = {step.event: place for place, step in enumerate(steps)}

@@ -90,10 +90,10 @@ class ParentRun:
     def ends(self) -> list[int]:
         """End of the records of each input: those before the next input, or before the syncer's next start."""
         ends = []
-        lives = set(self.starts)
+        starts = set(self.starts)
         after = [*self.positions[1:], len(self.records)]
         for start, stop in zip(self.positions, after, strict=True):
-            ends.append(next((i for i in range(start, stop) if i in lives), stop))
+            ends.append(next((i for i in range(start, stop) if i in starts), stop))
         return ends
 
     @cached_property
@@ -102,11 +102,11 @@ class ParentRun:
         last = max(r.epoch for r in self.records)
         if not last:
             return [self]
-        lives = [self.records[event].epoch for event in self.starts]
+        epochs = [self.records[event].epoch for event in self.starts]  # by incarnation of the syncer, from 1
         parts = []
         for epoch in range(last + 1):
             events = [i for i, r in enumerate(self.records) if r.epoch == epoch]
-            mine = [i for i, item in enumerate(self.inputs) if lives[max(1, item.incarnation) - 1] == epoch]
+            mine = [i for i, item in enumerate(self.inputs) if epochs[max(1, item.incarnation) - 1] == epoch]
             records, inputs = [self.records[i] for i in events], [self.inputs[i] for i in mine]
             positions = [bisect_left(events, self.positions[i]) for i in mine]
             noted = [self.noted[i] for i in mine]
@@ -150,7 +150,7 @@ class ParentRun:
         return {(r.process, r.seq): i for i, r in enumerate(self.records)}
 
     @cached_property
-    def lives(self) -> dict[int, list[RecordedIncarnation]]:
+    def incarnations(self) -> dict[int, list[RecordedIncarnation]]:
         """All processes of each learner in order."""
         return incarnations_of(self)
 
@@ -214,7 +214,7 @@ class StandaloneProcess(NamedTuple):
         return max(0, self.joined_ns - JOINING_NS)
 
 
-def by_hand(records: Sequence[Record]) -> list[StandaloneProcess]:
+def standalone_processes(records: Sequence[Record]) -> list[StandaloneProcess]:
     """Return all processes of a tape that joined without a supervisor's start, in order."""
     started = {(r.peer, int(r.value)) for r in records if r.kind == Kind.PROCESS_STARTED}
     processes: dict[tuple[int, int], StandaloneProcess] = {}
@@ -283,7 +283,7 @@ def _incarnations_in(records: Sequence[Record]) -> dict[int, list[RecordedIncarn
             ]
         elif own and own[-1].ended_ns < 0 and _kills(r):
             own[-1] = own[-1]._replace(ended_ns=r.time_ns)
-    for p in by_hand(records):
+    for p in standalone_processes(records):
         by_learner.setdefault(p.learner, []).append(
             RecordedIncarnation(p.learner, p.number, p.began_ns, p.lost_ns, p.lost_ns)
         )
@@ -337,8 +337,8 @@ def ends_of(parent: ParentRun, killed: Collection[tuple[int, int]]) -> list[Reco
             continue
         later = (x for x in parent.records[event:] if x.kind == Kind.PROCESS_STARTED and x.peer == r.peer)
         again = next((x.time_ns for x in later), -1)
-        ends.append(RecordedExit(learner, r.time_ns, r.reason, again, *_told_first(parent, r), parent.began_ns))
-    others = by_hand(parent.records)
+        ends.append(RecordedExit(learner, r.time_ns, r.reason, again, *_first_sign_of_end(parent, r), parent.began_ns))
+    others = standalone_processes(parent.records)
     for p in others:
         after = (q.began_ns for q in others if q.learner == p.learner and q.number > p.number)
         if p.lost_ns >= 0:
@@ -347,7 +347,7 @@ def ends_of(parent: ParentRun, killed: Collection[tuple[int, int]]) -> list[Reco
     return ends
 
 
-def _told_first(parent: ParentRun, ended: Record) -> tuple[int, int]:
+def _first_sign_of_end(parent: ParentRun, ended: Record) -> tuple[int, int]:
     """Return the first record of an end (event, time): the syncer may see it before the supervisor does."""
     signs = (
         (r.time_ns, event)

@@ -162,7 +162,7 @@ class ScheduleReplay(SyncerRerun):
     def _request(self, values: Mapping[str, Any], now: int) -> list[Any]:
         event = ev.SettingsRequested(dict(values), WHO)
         asked = self._handled(now, event)
-        self._journal([Input(SYNCER, self.lives, now, _encode(event))], self._note(now, asked))
+        self._journal([Input(SYNCER, self.incarnation, now, _encode(event))], self._note(now, asked))
         return asked
 
     def _handled(self, now: int, event: Any) -> list[Any]:
@@ -382,7 +382,9 @@ def learners_at(
     present = {}
     for learner in (*range(replay.config.learners), *replay.machine.state.added):
         begun = [
-            incarnation for incarnation in parent.lives.get(learner, ()) if incarnation.started_ns <= branch.past_ns
+            incarnation
+            for incarnation in parent.incarnations.get(learner, ())
+            if incarnation.started_ns <= branch.past_ns
         ]
         process = present_at(parent, replay, begun[-1], branch.past_ns - offsets[learner]) if begun else None
         if process is not None:
@@ -395,7 +397,7 @@ def present_at(
 ) -> LearnerAtBranch | None:
     """Return a learner's process at a time of its own clock; None if it had not yet been given a state.
 
-    Its arrays in ``told`` advance to the same point. Raises `MissingInputs` if the tape lacks the learner's inputs.
+    Its arrays in ``replay`` advance to the same point. Raises `MissingInputs` if the tape lacks the learner's inputs.
     """
     process = process_of(incarnation.learner)
     member = replay.machine.state.members.get(incarnation.learner)

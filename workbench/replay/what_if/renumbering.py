@@ -88,8 +88,8 @@ class InsertedRecords:
 
     def message_revision(self, process: int, seq: int, revision: int) -> int:
         """Return the revision that a learner's METADATA names now."""
-        has = self.revision >= 0 and revision >= self.revision and self.has_applied(process, seq)
-        return revision + has
+        has_change = 0 <= self.revision <= revision and self.has_applied(process, seq)
+        return revision + 1 if has_change else revision
 
     def made(self, boundary: Record, seq: int, clock: tuple[int, ...]) -> Record:
         """Return a learner's record of the change, with its new number and clock."""
@@ -97,10 +97,17 @@ class InsertedRecords:
         values = self.settings.as_values() if self.settings is not None else {}
         share = {"accumulation": boundary.detail["accumulation"]} if boundary.kind == Kind.STEP_ENDED else {}
         return Record(
-            Kind.SETTING_APPLIED, boundary.process, boundary.incarnation, seq, boundary.time_ns, own,
-            step=boundary.step, setting=self.revision + 1, epoch=boundary.epoch,
+            Kind.SETTING_APPLIED,
+            boundary.process,
+            boundary.incarnation,
+            seq,
+            boundary.time_ns,
+            own,
+            step=boundary.step,
+            setting=self.revision + 1,
+            epoch=boundary.epoch,
             detail={"values": {**values, **share}},
-        )  # fmt: skip
+        )
 
 
 def _setting_behind(own: list[tuple[int, Record]], place: int) -> Record | None:

@@ -28,9 +28,17 @@ from workbench.training.program import TrainingProgram, run_header
 from workbench.virtual.train import TapeWriter
 
 NUMBERS = (
-    "val_loss_last", "tokens_merged", "tokens_processed", "participation", "goodput", "merges", "rounds", "time_s",
-    "participation_of_possible", "merged_share",
-)  # fmt: skip
+    "val_loss_last",
+    "tokens_merged",
+    "tokens_processed",
+    "participation",
+    "goodput",
+    "merges",
+    "rounds",
+    "time_s",
+    "participation_of_possible",
+    "merged_share",
+)
 """Compared keys of `workbench.analysis.run_summary`."""
 
 

@@ -28,8 +28,13 @@ from workbench.virtual.jax_backend import JaxBackend
 from workbench.virtual.world import Journal, World
 
 EXOGENOUS = (
-    ev.SettingsRequested, ev.QuarantineRequested, ev.AddRequested, ev.RemoveRequested, ev.CheckpointRequested, ev.StopRequested,
-)  # fmt: skip
+    ev.SettingsRequested,
+    ev.QuarantineRequested,
+    ev.AddRequested,
+    ev.RemoveRequested,
+    ev.CheckpointRequested,
+    ev.StopRequested,
+)
 """Inputs from outside the run, which are repeated at their time."""
 
 
@@ -126,8 +131,11 @@ def from_start(
 
     A twin has today's rules, and none of the live changes of settings, which belong to the parent's method.
     """
-    late = tuple(replace(f, for_ns=max(1, f.at_ns + f.for_ns)) if f.kind == "late" else f for f in plan.faults)
-    world = world_of(numbers, times, journal, fingerprint(), replace(plan, faults=late))
+    faults = list(plan.faults)
+    for place, fault in enumerate(faults):
+        if fault.kind == "late":
+            faults[place] = replace(fault, for_ns=max(1, fault.at_ns + fault.for_ns))
+    world = world_of(numbers, times, journal, fingerprint(), replace(plan, faults=tuple(faults)))
     rules, config = recorded_rules(parent.records), numbers.config
     if (config.max_staleness, config.early_pull) != (parent.config.max_staleness, parent.config.early_pull):
         rules = with_late_merges(rules)  # under older rules the change would have no effect
