@@ -102,7 +102,7 @@ def parted(memory: bytes, mark: bytes = _BOTH) -> tuple[bytes, bytes]:
 
 
 class RuleFailed(ValueError):
-    """Error in a user's function, or in its result; the message names function, line and reason."""
+    """Error in a custom function, or in its result; the message names function, line and reason."""
 
 
 def memory_of(part: PartSpec, memory: bytes) -> Any:
@@ -287,7 +287,7 @@ def owner_of(memory: bytes) -> str:
 
 
 def weight_rule(value: str) -> WeightRule:
-    """Return the function for the weights of contributions; a user's function raises `RuleFailed` on errors."""
+    """Return the function for the weights of contributions; a custom function raises `RuleFailed` on errors."""
     return WEIGHTS[value] if value in WEIGHTS else functools.partial(_weight, read_part(value))
 
 

@@ -1,8 +1,8 @@
 """Storage of one fragment at the syncer: slots for Theta and outer state, and the states of merge rules.
 
 One slot is current. A merge writes a free slot, its record goes to the journal, then that slot becomes current
-(docs/design/protocol.md, "Log before effect"). So the version in the journal's last record is always complete, whenever the
-process dies. The arrays may be in a mapped file; zeros are blank slots.
+(docs/design/protocol.md, "Log before effect"). So the version in the journal's last record is always complete, whenever
+the process dies. The arrays may be in a mapped file; zeros are blank slots.
 """
 
 from __future__ import annotations

@@ -90,7 +90,7 @@ class PayloadCheck(NamedTuple):
     fits: bool
     norm: float
     arrived: DecodedContribution | None
-    trouble: str = ""  # error of a user's codec
+    trouble: str = ""  # error of a custom codec
 
 
 class MergeOrder(Protocol):
@@ -164,7 +164,7 @@ OUTER_VECTORS = max(rule.vectors for rule in OUTER_OPTIMIZERS.values())
 class OuterState(NamedTuple):
     """Outer state of a fragment: ``rule`` (``""``: fresh), outer ``steps`` made, ``vectors`` (vector, size).
 
-    ``memory`` is the packed state of a user's merge rule and outer optimiser.
+    ``memory`` is the packed state of a custom merge rule and outer optimiser.
     """
 
     rule: str
@@ -268,7 +268,7 @@ class SyncerArithmetic:
         return self._kept(p, version, written=-1)
 
     def outer_state(self, p: int) -> OuterState:
-        """Return a copy of the outer state of fragment ``p``, for a snapshot."""
+        """Return a copy of the outer state of fragment ``p``, for a checkpoint."""
         state = self._outer_in(p, self._slot(p), self.version(p))
         return state._replace(vectors=state.vectors.copy())
 

@@ -1,4 +1,4 @@
-"""Time limit for calls of a user's functions, so that one that never ends does not hold up the run."""
+"""Time limit for calls of custom functions, so that one that never ends does not hold up the run."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ _watch = _Watchdog()
 
 
 def limit_calls(limit_s: float) -> None:
-    """Limit each later call of a user's function in this process to some seconds; 0: no limit."""
+    """Limit each later call of a custom function in this process to some seconds; 0: no limit."""
     _watch.limit_s = limit_s
 
 

@@ -1,7 +1,8 @@
 """Slot ``topology``: who averages with whom, and the bytes that this takes on logical links.
 
-The syncer relays every exchange, so a topology is emulated (docs/reference/methods.md). ``topology(ctx, *, options)`` gets a
-`TopologyContext` and returns a `Mixing`, a tuple of its fields, or one matrix for params, gradients and momentum.
+The syncer relays every exchange, so a topology is emulated (docs/reference/methods.md). ``topology(ctx, *, options)``
+gets a `TopologyContext` and returns a `Mixing`, a tuple of its fields, or one matrix for params, gradients and
+momentum.
 """
 
 from __future__ import annotations

@@ -95,7 +95,7 @@ class Corruptions:
         return poison, _event(poison, fragment, round_)
 
     def before_step(self, fragments: int, n: int) -> list[StateCorruption]:
-        """Return the faults on the learner's own state at its own step ``n``; their seeds choose the fragment."""
+        """Return the faults on the learner's own state at its local step ``n``; their seeds choose the fragment."""
         corruptions = []
         while (on_weights := self.on_weights()) is not None:
             corruptions.append(StateCorruption(WEIGHTS, *on_weights))
@@ -195,7 +195,7 @@ class ActiveFaults:
         return factor
 
     def sequences(self, learner: int, batch: int, n: int) -> int:
-        """Return how many of a batch's sequences own step ``n`` has.
+        """Return how many of a batch's sequences local step ``n`` has.
 
         Since sequences are whole, the number alternates between two values whose mean matches the share.
 

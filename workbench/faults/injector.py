@@ -1,4 +1,4 @@
-"""Faults: when each strikes, what it does, and how it ends."""
+"""Faults: when each is injected, what it does, and how it ends."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ class FaultInjector:
         self._core.wake_at((self._zero_ns or 0) + fault.at_ns, ev.FaultDue(fault))
 
     def go_on(self, rest: RemainingPlan, merges: int, round_: int) -> None:
-        """Resume the rest of a plan: faults that have not struck are still to come, lasting ones act on."""
+        """Resume the rest of a plan: faults not yet injected are still to come, lasting ones act on."""
         now = self._core.now
         self.injections = rest.injections
         if self._zero_ns is None and rest.began_ns >= 0:
@@ -182,7 +182,7 @@ class FaultInjector:
             core.wake_at(max(core.now, began_ns + fault.for_ns), ev.FaultEnded(acting.number))
 
     def take_up(self, fault: Fault, began_ns: int, effect: bool, used: int) -> None:
-        """Continue a fault that struck before this machine's time, with what is left of it."""
+        """Continue a fault that was injected before this machine's time, with what is left of it."""
         row = FAULTS[fault.kind]
         self.injections += 1
         is_over = fault.for_ns and began_ns + fault.for_ns <= self._core.now

@@ -193,8 +193,8 @@ LINK_VALUES = ("delay_ns", "jitter_ns", "share", "bytes_per_s")
 class Fault:
     """One fault.
 
-    With a ``round_state``, a value of `RoundState`, it strikes at the first event from ``at_ns`` on at which some round
-    is in that state. Other fields are the parameters of its kind in `FAULTS`.
+    With a ``round_state``, a value of `RoundState`, it is injected at the first event from ``at_ns`` on at which some
+    round is in that state. Other fields are the parameters of its kind in `FAULTS`.
     """
 
     kind: str  # one of `FAULT_KINDS`
@@ -204,8 +204,8 @@ class Fault:
     factor: float = 1.0
     count: int = 1
     round_state: int = -1
-    at_round: int = -1  # it strikes when the round of this global step opens, not at ``at_ns``
-    at_merge: int = -1  # it strikes after this number of merges, not at ``at_ns``
+    at_round: int = -1  # it is injected when the round of this global step opens, not at ``at_ns``
+    at_merge: int = -1  # it is injected after this number of merges, not at ``at_ns``
     every_ns: int = 0  # interval of a repeated fault
     times: int = 1  # 0: until the end of the run
     delay_ns: int = 0
@@ -219,7 +219,7 @@ class Fault:
 
     @property
     def is_tied(self) -> bool:
-        """Whether it strikes at a round or a number of merges, not at a time."""
+        """Whether it is injected at a round or a number of merges, not at a time."""
         return self.at_round >= 0 or self.at_merge >= 0
 
 
@@ -248,7 +248,7 @@ NO_FAULTS = FaultPlan()
 
 
 def until_ns(fault: Fault, now: int, effect: bool) -> int:
-    """Return the end of a fault that strikes now [ns], `FOREVER_NS` if unknown; now for one that acts on messages."""
+    """Return the end of a fault injected now [ns], `FOREVER_NS` if unknown; now for one that acts on messages."""
     if not effect or fault.kind in COUNTED_KINDS:
         return now
     if fault.for_ns:
@@ -257,7 +257,7 @@ def until_ns(fault: Fault, now: int, effect: bool) -> int:
 
 
 def injected(fault: Fault, number: int, now: int, effect: bool, skipped: bool = False) -> dict[str, Any]:
-    """Return the columns of the FAULT_INJECTED record of a fault that strikes now.
+    """Return the columns of the FAULT_INJECTED record of a fault that is injected now.
 
     ``number`` is its number in the run; it is ``skipped`` if it came due while nothing ran.
     """

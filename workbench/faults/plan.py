@@ -1,6 +1,6 @@
 """Plan of a run's faults: its form on the tape, and the remaining plan after a resume.
 
-The times of a plan are those of the run's own clock, which stops while nothing runs. Faults that have not struck are
+The times of a plan are those of the run's own clock, which stops while nothing runs. Faults not yet injected are
 still to come. A fault that was due between the last record and the resume is recorded without effect, like any fault
 whose target is gone, and marked as skipped.
 """
@@ -40,7 +40,7 @@ class RemainingPlan(NamedTuple):
     """Remaining plan."""
 
     injections: int  # number of the last fault of the run
-    to_come: list[Fault]  # faults that have not struck yet, or will strike again
+    to_come: list[Fault]  # faults that were not injected yet, or will be injected again
     acting: list[InterruptedFault]  # faults in progress, and late starts that are still to come
     began_ns: int  # start of rounds, the zero of a plan with real processes; -1 before it
 
@@ -133,7 +133,7 @@ def rest_of(plan: FaultPlan, records: Iterable[Record], config: RunConfig, clock
 
 
 def _left(fault: Fault, injected_ns: list[int]) -> Fault | None:
-    """Return the remaining fault after a planned one struck at these times, None if nothing remains."""
+    """Return the remaining fault after a planned one was injected at these times, None if nothing remains."""
     if not injected_ns:
         return fault
     if not fault.every_ns or len(injected_ns) == fault.times:

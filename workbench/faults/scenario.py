@@ -134,7 +134,7 @@ def fault_of(table: Any, where: str, learners: int, *, now: bool = False) -> Fau
     """Return one fault from its table; raises `ConfigError` for an invalid key or value.
 
     ``table`` has ``kind``, ``learner``, one of ``at_s``, ``at_round`` and ``at_merge``, and the kind's own keys.
-    ``where`` describes it for errors. If the fault strikes ``now``, it must not have a time or a repetition.
+    ``where`` describes it for errors. If the fault is injected ``now``, it must not have a time or a repetition.
     """
     if not isinstance(table, dict):
         raise ConfigError(f"{where}: {shown(table)} is not a table of keys")
@@ -350,8 +350,8 @@ class StormFault(NamedTuple):
 class Storm:
     """Random faults at an adjustable ``rate`` [faults per minute, over all learners; 0: none].
 
-    ``kinds``, out of `STORM_KINDS`, and ``learners`` are drawn from; without learners no fault strikes. ``count`` is
-    the number of faults so far.
+    ``kinds``, out of `STORM_KINDS`, and ``learners`` are drawn from; without learners no fault is injected. ``count``
+    is the number of faults so far.
     """
 
     def __init__(self, learners: int, seed: int = 0) -> None:
@@ -376,5 +376,5 @@ class Storm:
         return due
 
     def _interval(self) -> float:
-        """Return the time until the next strike, in mean intervals."""
+        """Return the time until the next injection, in mean intervals."""
         return rng.exponential(1.0, self._seed, self.count, 0)

@@ -59,7 +59,7 @@ class Connect(msgspec.Struct, tag="connect", gc=False):
 
 
 class StartStep(msgspec.Struct, tag="start_step", gc=False):
-    """Learner: make own step ``step`` with the learning rate of global step ``global_step``."""
+    """Learner: make local step ``step`` with the learning rate of global step ``global_step``."""
 
     step: int
     global_step: int
@@ -79,11 +79,11 @@ class Adopt(msgspec.Struct, tag="adopt", gc=False):
 
     ``source`` is one of:
 
-    - ``initial``: the run's first weights, fresh moments;
-    - ``peer``: the moments and these ``fragments`` of the peer's state under ``handle``; refused if its digest is not
+    - ``initial``: the run's first weights, a fresh opt_state;
+    - ``peer``: the opt_state and these ``fragments`` of the peer's state under ``handle``; refused if its digest is not
       ``digest`` or a number is not finite;
-    - ``renewed``: the versions that the learner last folded from the syncer, fresh moments;
-    - ``snapshot``: the learner's moments in ``snapshot``;
+    - ``renewed``: the versions that the learner last folded from the syncer, a fresh opt_state;
+    - ``snapshot``: the learner's opt_state in ``snapshot``;
     - ``own``: the learner's whole state in ``snapshot``.
     """
 
@@ -110,7 +110,7 @@ class Capture(msgspec.Struct, tag="capture", gc=False):
 
 
 class Fold(msgspec.Struct, tag="fold", gc=False):
-    """Learner: fold an update; ``reference`` is the own step of the kept copy, -1 for the base."""
+    """Learner: fold an update; ``reference`` is the local step of the kept copy, -1 for the base."""
 
     fragment: int
     version: int
@@ -129,7 +129,7 @@ class ForgetCapture(msgspec.Struct, tag="forget_capture", gc=False):
 
 
 class CopyState(msgspec.Struct, tag="copy_state", gc=False):
-    """Learner: keep the present parameters and moments, and answer with `StateCopied`.
+    """Learner: keep the present parameters and opt_state, and answer with `StateCopied`.
 
     For a ``snapshot`` also keep the bases of folds and codecs, and these ``captured`` copies (fragment, step).
     """
@@ -146,14 +146,14 @@ class Leave(msgspec.Struct, tag="leave", gc=False):
 
 
 class TakeCheckpoint(msgspec.Struct, tag="take_snapshot", gc=False):
-    """Syncer: keep Theta and the outer state of these versions for a snapshot."""
+    """Syncer: keep Theta and the outer state of these versions for a checkpoint."""
 
     snapshot: int
     versions: list[int]
 
 
 class KeepCheckpointPart(msgspec.Struct, tag="keep_part", gc=False):
-    """Syncer: keep the payload under ``handle`` as a learner's part of the snapshot."""
+    """Syncer: keep the payload under ``handle`` as a learner's part of the checkpoint."""
 
     snapshot: int
     learner: int
@@ -161,14 +161,14 @@ class KeepCheckpointPart(msgspec.Struct, tag="keep_part", gc=False):
 
 
 class WriteCheckpoint(msgspec.Struct, tag="write_snapshot", gc=False):
-    """Syncer: write the snapshot, whole or not at all; answer with `CheckpointWritten`."""
+    """Syncer: write the checkpoint, whole or not at all; answer with `CheckpointWritten`."""
 
     snapshot: int
     manifest: dict[str, Any]
 
 
 class DropCheckpoint(msgspec.Struct, tag="drop_snapshot", gc=False):
-    """Syncer: drop everything that was kept for an abandoned snapshot."""
+    """Syncer: drop everything that was kept for an abandoned checkpoint."""
 
     snapshot: int
 

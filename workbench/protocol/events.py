@@ -30,7 +30,7 @@ class Received(msgspec.Struct, tag="received", gc=False):
     finite: bool = True
     fits: bool = True
     norm: float = 0.0
-    trouble: str = ""  # error of a user's codec that could not decode it
+    trouble: str = ""  # error of a custom codec that could not decode it
 
 
 class Woken(msgspec.Struct, tag="woken", gc=False):
@@ -40,8 +40,8 @@ class Woken(msgspec.Struct, tag="woken", gc=False):
 class Adopted(msgspec.Struct, tag="adopted", gc=False):
     """The learner has taken the state of an `Adopt`; ``digest`` is that of its parameters.
 
-    For a peer's or a snapshot's state it is the digest of the whole state. A state that is not ``whole``, or holds NaN
-    or infinity, was not used.
+    For a peer's or a checkpoint's state it is the digest of the whole state. A state that is not ``whole``, or holds
+    NaN or infinity, was not used.
     """
 
     digest: int
@@ -71,7 +71,7 @@ class Captured(msgspec.Struct, tag="captured", gc=False):
     nbytes: int
     handle: int
     sound: bool = True
-    trouble: str = ""  # error of a user's codec; then there is no payload
+    trouble: str = ""  # error of a custom codec; then there is no payload
     error: float = 0.0  # relative error of the codec
 
 
@@ -177,13 +177,13 @@ class RemoveRequested(msgspec.Struct, tag="remove_asked", gc=False):
 
 
 class CheckpointRequested(msgspec.Struct, tag="snapshot_asked", gc=False):
-    """A snapshot is requested."""
+    """A checkpoint is requested."""
 
     who: str
 
 
 class CheckpointWritten(msgspec.Struct, tag="snapshot_written", gc=False):
-    """A snapshot was written completely; with a ``reason``, writing it failed."""
+    """A checkpoint was written completely; with a ``reason``, writing it failed."""
 
     snapshot: int
     digest: int

@@ -57,7 +57,7 @@ class Join(FromLearner, tag="join", gc=False):
     """Request to take part; counts as a METADATA, and has all unacknowledged records of its process.
 
     A process without a supervisor adds its ``identity``: host, pid and fingerprint, and after a failover the work
-    of its earlier lives (`workbench.protocol.syncer.unrecorded_steps`).
+    of its earlier incarnations (`workbench.protocol.syncer.unrecorded_steps`).
     """
 
     process_number: int
@@ -70,7 +70,7 @@ class Join(FromLearner, tag="join", gc=False):
     healed: bool
     identity: dict[str, Any] = {}
     awaiting: bool = False  # whether it has only the run's first weights, because a peer's state was promised
-    restored: int = -1  # snapshot of its counters, from which it asks to continue
+    restored: int = -1  # checkpoint of its counters, from which it asks to continue
 
 
 class Metadata(FromMember, tag="metadata", gc=False):
@@ -92,7 +92,7 @@ class Metadata(FromMember, tag="metadata", gc=False):
 
 
 class Fragment(FromMember, tag="fragment", gc=False):
-    """One contribution: parameters as captured after own step ``step``, and the counters captured with them."""
+    """One contribution: parameters as captured after local step ``step``, and the counters captured with them."""
 
     round: int
     fragment: int
@@ -122,14 +122,14 @@ class Refused(FromMember, tag="refused", gc=False):
 
 
 class Heartbeat(FromMember, tag="heartbeat", gc=False):
-    """Sign of life of a learner."""
+    """Heartbeat of a learner."""
 
 
 class StateCopy(FromMember, tag="state_copy", gc=False):
-    """A learner's state at a boundary: for a peer (PEER_STATE), or for a snapshot.
+    """A learner's state at a boundary: for a peer (PEER_STATE), or for a checkpoint.
 
-    ``number`` is that of the request, or of the snapshot. ``copied`` is the seq of the record of the boundary,
-    ``digest`` that of the payload's bytes. ``facts`` holds the counters that a snapshot restores.
+    ``number`` is that of the request, or of the checkpoint. ``copied`` is the seq of the record of the boundary,
+    ``digest`` that of the payload's bytes. ``facts`` holds the counters that a checkpoint restores.
     """
 
     number: int
@@ -165,7 +165,7 @@ class Welcome(FromSyncer, tag="welcome", gc=False):
     """Incarnation, stamp and settings for a joiner; ``rejoin`` if a declared-lost learner still lives.
 
     A learner with state ignores ``first_step`` and ``first_seq``. ``source`` is the start of a learner without one:
-    ``initial`` (the run's first weights), ``peer`` (a state in flight), ``snapshot`` (its moments from ``snapshot``),
+    ``initial`` (the run's first weights), ``peer`` (a state in flight), ``snapshot`` (its opt_state from ``snapshot``),
     ``own`` (its whole part of ``snapshot``).
     """
 
@@ -200,7 +200,7 @@ class Pull(FromSyncer, tag="pull", gc=False):
 class Update(FromSyncer, tag="update", gc=False):
     """A committed fragment, with an acknowledgement of the addressee's last merged contribution to it.
 
-    ``last_merged`` is the version with that contribution, and ``last_merged_step`` the own step at which it was
+    ``last_merged`` is the version with that contribution, and ``last_merged_step`` the local step at which it was
     captured (-1: none). ``anew`` above 0 requests a fold although the version is not higher. ``renewal`` above 0
     requests that the learner replace its whole state, once for each number. With ``carry`` that contribution was
     buffered, and the learner keeps the steps that it has made since. Under an emulated topology ``link_bytes`` are
@@ -227,7 +227,7 @@ class Notice(FromSyncer, tag="notice", gc=False):
 
 
 class Beat(FromSyncer, tag="beat", gc=False):
-    """Sign of life of the syncer; acknowledges records, or asks for those after ``acked`` again."""
+    """Heartbeat of the syncer; acknowledges records, or asks for those after ``acked`` again."""
 
     send_again: bool = False
 
@@ -262,7 +262,7 @@ class PeerState(FromSyncer, tag="peer_state", gc=False):
 
 
 class Begin(FromSyncer, tag="begin", gc=False):
-    """Order to start without a peer: with moments from ``snapshot``, or (``initial``) with fresh ones."""
+    """Order to start without a peer: with the opt_state in ``snapshot``, or (``initial``) with a fresh one."""
 
     source: str
     snapshot: int
@@ -270,7 +270,7 @@ class Begin(FromSyncer, tag="begin", gc=False):
 
 
 class Marker(FromSyncer, tag="marker", gc=False):
-    """A snapshot has started: earlier messages on this channel were sent before it."""
+    """A checkpoint has started: earlier messages on this channel were sent before it."""
 
     snapshot: int
     channel: int

@@ -47,12 +47,12 @@ class Kind(IntEnum):
 
     # the program of a learner (exact replay reads these and nothing else)
 
-    # reason=initial|peer|snapshot|renewed, digest, step (last own step before); from a peer: peer, version=seq of its
-    # STATE_COPIED, cause=STATE_SENT; from a snapshot: value=its number; renewed (a spoilt state, by the versions last
-    # folded, with fresh moments): tokens=thrown away; detail: fragments
+    # reason=initial|peer|snapshot|renewed, digest, step (last local step before); from a peer: peer, version=seq of its
+    # STATE_COPIED, cause=STATE_SENT; from a checkpoint: value=its number; renewed (a spoilt state, by the versions last
+    # folded, with a fresh opt_state): tokens=thrown away; detail: fragments
     STATE_ADOPTED = 0
     STEP_ENDED = 1  # step, global_step (used by the schedule), steps=1, tokens, value=loss
-    # fragment, round, version, base_version (before), step (after which own step), global_step, steps and tokens (the
+    # fragment, round, version, base_version (before), step (after which local step), global_step, steps and tokens (the
     # interval it ends), value=alpha, reason=rule; cause=UPDATE_SENT
     UPDATE_FOLDED = 2
     # fragment, round, base_version, step (captured after), steps, tokens, reason=codec, digest, value=||v - v'|| /
@@ -62,16 +62,16 @@ class Kind(IntEnum):
     SETTING_APPLIED = 5  # setting=revision, step or round from which it acts; detail: the changed keys
     FAULT_APPLIED = 6  # reason=fault kind, fragment; detail: round (below 0: on the learner itself), factor, seed
 
-    # the rest of a learner's life
+    # other records of a learner
 
     PULL_REFUSED = 7  # fragment, round, base_version (own), reason; cause=PULL_SENT; detail of codec: line
     # peer=for whom, value=number of the request, step and global_step of the boundary; detail: base; cause=STATE_ASKED
     STATE_COPIED = 8
-    # value=number of the snapshot, step and global_step of the boundary; detail: base (learner); versions, steps,
+    # value=number of the checkpoint, step and global_step of the boundary; detail: base (learner); versions, steps,
     # merges (syncer); cause=the syncer's (learner)
     SNAPSHOT_RECORDED = 9
-    RESTORED = 10  # value=number of the snapshot, digest, step (learner)
-    # peer, value=number of the request or of the snapshot, digest, version=seq of STATE_COPIED or SNAPSHOT_RECORDED;
+    RESTORED = 10  # value=number of the checkpoint, digest, step (learner)
+    # peer, value=number of the request or of the checkpoint, digest, version=seq of STATE_COPIED or SNAPSHOT_RECORDED;
     # detail: bytes
     STATE_LEFT = 11
 
@@ -82,7 +82,7 @@ class Kind(IntEnum):
     SYNCER_STARTED = 20
     ROUNDS_BEGAN = 21  # value=learners joined, reason=all|start_limit
     # peer, value=process number, reason=process|rejoin|restored, version=incarnation, step=first n, steps and
-    # tokens=of its earlier lives, if the journal lacks them; detail: host, pid, fingerprint of a process that no
+    # tokens=of its earlier incarnations, if the journal lacks them; detail: host, pid, fingerprint of a process that no
     # supervisor started, after a failover also `unrecorded_steps.REPORT`
     LEARNER_JOINED = 22
     LEARNER_HEALED = 23  # peer, step
@@ -160,7 +160,7 @@ class Record(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     kind: int  # a `Kind`
     process: int
-    incarnation: int  # life of the process
+    incarnation: int  # rises with each start of the process, and with each return of a lost learner
     seq: int  # number within the process, which is its own entry in the clock
     time_ns: int  # of the process's own monotonic clock since the run began
     clock: tuple[int, ...] = ()  # vector clock, one entry per process number
@@ -170,7 +170,7 @@ class Record(msgspec.Struct, array_like=True, frozen=True, gc=False):
     round: int = -1
     version: int = -1
     base_version: int = -1
-    step: int = -1  # own step n
+    step: int = -1  # local step n
     global_step: int = -1  # global step g
     steps: int = 0  # inner steps in the event
     tokens: int = 0  # the same
@@ -178,7 +178,7 @@ class Record(msgspec.Struct, array_like=True, frozen=True, gc=False):
     reason: str = ""  # a codec, a rule, the reason of a refusal
     digest: int = 0  # xxh3-64 of the data, 0 without data
     setting: int = -1  # settings revision
-    epoch: int = 0  # increases when a resume returns to a snapshot
+    epoch: int = 0  # increases when a resume returns to a checkpoint
     detail: dict[str, Any] = {}  # data of this kind only, see `DETAILS`
 
 
@@ -202,17 +202,17 @@ def first_unlike(recorded: Record, made: Record) -> str:
 
 
 CODEC = "codec"
-"""Reason of a refusal or a drop: a user's codec failed with the error ``detail["line"]``."""
+"""Reason of a refusal or a drop: a custom codec failed with the error ``detail["line"]``."""
 
 RULE = "rule"
-"""Reason of a skipped round: a user's merge rule, outer optimiser or weights failed with ``detail["line"]``."""
+"""Reason of a skipped round: a custom merge rule, outer optimiser or weights failed with ``detail["line"]``."""
 
 DECLINED = "declined"
 """Reason of a skipped round: the trigger saw no need for a merge."""
 
 
 def failure_of(record: Record) -> str:
-    """Return the error of a user's function, with its name and line, if this record is about one; else ""."""
+    """Return the error of a custom function, with its name and line, if this record is about one; else ""."""
     codec = record.kind in (Kind.PULL_REFUSED, Kind.FRAGMENT_DROPPED) and record.reason == CODEC
     work = record.kind == Kind.SETTING_REFUSED and "line" in record.detail
     if codec or work or (record.kind == Kind.ROUND_SKIPPED and record.reason == RULE):

@@ -23,8 +23,8 @@ class AuditMismatch(NamedTuple):
     """A result that differs when it is recomputed here."""
 
     process: str  # ``L0``, ``L1``, … or ``syncer``
-    step: int  # own step after which it was found; for the syncer, the merge
-    since: int  # last own step that was found right: the error happened after it
+    step: int  # local step after which it was found; for the syncer, the merge
+    since: int  # last local step that was found right: the error happened after it
     tensors: tuple[str, ...]  # candidates for the wrong tensor; empty if only the loss differs
     injected: bool  # a fault explains it; the audit then continues from the wrong result, as the run did
 

@@ -298,7 +298,7 @@ def replay(
     since : int or Cut, optional
         The beginning: everything before this merge, or in this cut, is executed but not compared.
     workers : int
-        Processes among which the learners are distributed. A run that returned to a snapshot is replayed by this
+        Processes among which the learners are distributed. A run that returned to a checkpoint is replayed by this
         process alone, and so is one on a TPU. The bits are the same.
     kept_bytes : int
         Merged fragments that are kept for another look at earlier weights [bytes].
@@ -306,7 +306,7 @@ def replay(
         Allows functions that are stored with the run, such as a merge rule from a notebook, to be executed: all, or
         those equal to these functions. Functions of runs that this process has started are allowed.
     data : path, optional
-        Present place of the run's text, if it has moved; its bytes must be unchanged.
+        Present place of the run's corpus, if it has moved; its bytes must be unchanged.
 
     Raises
     ------
@@ -347,7 +347,7 @@ def replay(
 def opened(
     run: str | Path | xr.DataTree, trust: Any, data: str | Path | None
 ) -> tuple[xr.DataTree, RunConfig, Corpus, Programs]:
-    """Return tape, configuration, text and programs of a run that this process may recompute; raises as `replay`."""
+    """Return tape, configuration, corpus and programs of a run that this process may recompute; raises as `replay`."""
     tape = run if isinstance(run, xr.DataTree) else open_tape(run)
     check_training(tape, "" if isinstance(run, xr.DataTree) else str(run))
     admit_parts(tape, trust)

@@ -53,7 +53,7 @@ class ReplayedCaptures(defaultdict[int, list[ReplayedCapture]]):
         return acknowledged
 
     def release(self, p: int, forget: Callable[[int, int, bool], None]) -> None:
-        """Forget the decided copies of a fragment, unless another capture after the same own step is not decided."""
+        """Forget the decided copies of a fragment, unless another capture after the same local step is not decided."""
         decided = [copy for copy in self[p] if copy.decided]
         self[p] = [copy for copy in self[p] if not copy.decided]
         for copy in decided:
@@ -62,7 +62,7 @@ class ReplayedCaptures(defaultdict[int, list[ReplayedCapture]]):
 
 
 def state_bytes(executor: LearnerArithmetic, step: ProgramStep, copies: ReplayedCaptures) -> np.ndarray:
-    """Return a learner's state; for a snapshot with the copies whose fate is unknown."""
+    """Return a learner's state; for a checkpoint with the copies whose fate is unknown."""
     held = None
     if step.record.kind == Kind.SNAPSHOT_RECORDED:
         held = sorted({(p, copy.n) for p, own in copies.before(step.event).items() for copy in own})
@@ -70,7 +70,7 @@ def state_bytes(executor: LearnerArithmetic, step: ProgramStep, copies: Replayed
 
 
 def adopt_copied(executor: LearnerArithmetic, r: Record, copied: CopiedState) -> list[int]:
-    """Take copied moments, and from a peer also the fragments that the syncer had not sent; return these."""
+    """Take a copied opt_state, and from a peer also the fragments that the syncer had not sent; return these."""
     unsent = [p for p, base in enumerate(executor.base_versions) if base < 0] if r.reason == "peer" else []
     executor.adopt_peer(copied.arrays, unsent)
     return unsent
@@ -117,7 +117,7 @@ class ReplayedLearner:
         return self._incarnation
 
     def execute(self, step: ProgramStep) -> None:
-        """Execute one step of the program and compare its results; raises `UnreplayableStep` if the tape has it wrong."""
+        """Execute one step of the program and compare its results; `UnreplayableStep` if the tape has it wrong."""
         r = step.record
         starts_process = r.kind == Kind.RESTORED or (r.kind, r.reason) == (Kind.STATE_ADOPTED, "initial")
         if self._incarnation is None and not starts_process:
@@ -128,7 +128,7 @@ class ReplayedLearner:
             raise self.findings.impossible(step, PLACE, error) from error
 
     def _begin(self, step: ProgramStep, n: int) -> LearnerArithmetic:
-        """Start a process: own steps continue, or in another epoch start from that epoch's number."""
+        """Start a process: local steps continue, or in another epoch start from that epoch's number."""
         epoch = self.syncer.epoch_of(step.event)
         if epoch == self._epoch:
             self.findings.values(step, "tape", "local step before the first", n, self.n)
@@ -140,7 +140,7 @@ class ReplayedLearner:
         return self._incarnation
 
     def on_state_adopted(self, step: ProgramStep, r: Record) -> None:
-        """Take the first weights, moments from a peer or a snapshot, or a state in place of a spoilt one."""
+        """Take the first weights, opt_state from a peer or a checkpoint, or a state in place of a spoilt one."""
         if r.reason == "initial":
             self._begin(step, r.step).load(self.initial)
             self.findings.digests(step, PLACE, "hash of the adopted state", r.digest, self.executor.digest())

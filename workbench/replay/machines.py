@@ -113,7 +113,7 @@ class SyncerRerun:
         began = syncer.new_state(self.fixed, settings_book_of(config), recorded_rules(recorded))
         self.machine = syncer.SyncerMachine(began)
         self.incarnation = 0  # starts so far
-        self.number = 0  # of the last message in this life
+        self.number = 0  # of the last message in this incarnation
 
     def start_up_to(self, incarnation: int) -> None:
         """Start the machine as often as the run had done by an incarnation."""
@@ -243,7 +243,7 @@ class Rerun(SyncerRerun):
         return sent.connection, sent.message
 
     def _keep_facts(self, event: Any) -> None:
-        """Keep the counters in a learner's part of a snapshot."""
+        """Keep the counters in a learner's part of a checkpoint."""
         if isinstance(event, Received) and isinstance(event.message, StateCopy) and event.message.snapshot:
             self._facts[event.message.number, event.message.learner] = event.message.facts
 
@@ -282,7 +282,7 @@ class LearnerRerun:
     """A learner's machine through all of its processes.
 
     ``own`` are the learner's records on the tape, in journal order, which may still grow. ``message`` returns
-    connection and message for the number of a message of the syncer, ``facts`` the learner's counters in a snapshot.
+    connection and message for the number of a message of the syncer, ``facts`` the learner's counters in a checkpoint.
     """
 
     def __init__(

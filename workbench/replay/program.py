@@ -66,7 +66,7 @@ class RecordedContribution(NamedTuple):
     """One learner's part in a merge."""
 
     learner: int
-    n: int  # own step after which it was captured
+    n: int  # local step after which it was captured
     steps: int
     tokens: int
     weight: float
@@ -105,7 +105,7 @@ class Programs(NamedTuple):
 
     @property
     def cuts(self) -> list[int]:
-        """Events at which the run returned to a snapshot; each starts an epoch."""
+        """Events at which the run returned to a checkpoint; each starts an epoch."""
         return [step.event for step in self.steps.get(SYNCER, ()) if step.record.kind == Kind.RESTORED]
 
 
@@ -181,7 +181,7 @@ def _with_copies(steps: list[ProgramStep]) -> list[ProgramStep]:
     """Move captures next to the publication of their host copy.
 
     A copy is recorded when it is encoded, possibly after later steps and folds of the training thread. It holds the
-    fragment after own step n and the fold of its base version.
+    fragment after local step n and the fold of its base version.
     """
     groups: list[list[ProgramStep]] = []
     copies = _HostCopyIndex()

@@ -24,7 +24,7 @@ from workbench.training.states import StateArrays, SyncerArrays, from_bytes, sta
 
 
 class CopiedState(NamedTuple):
-    """A learner's state at a record: bytes of its arrays, own step, base versions, copies without a fate."""
+    """A learner's state at a record: bytes of its arrays, local step, base versions, copies without a fate."""
 
     data: np.ndarray
     n: int
@@ -42,7 +42,7 @@ class CopiedState(NamedTuple):
 
 
 StateName = tuple[int, str, float]
-"""Name of a copied state: its process, and for a peer the seq of its record, for a snapshot the number of that."""
+"""Name of a copied state: its process, and for a peer the seq of its record, for a checkpoint the number of that."""
 
 
 def _copy_of(r: Record) -> StateName:
@@ -82,7 +82,7 @@ class StateStore:
 
 
 ContributionKey = tuple[int, int, int, int, int]
-"""(epoch, learner, fragment, round of its PULL, own step n) of a contribution."""
+"""(epoch, learner, fragment, round of its PULL, local step n) of a contribution."""
 
 
 class _ReplayedPayload(NamedTuple):
@@ -94,7 +94,7 @@ class _ReplayedPayload(NamedTuple):
 
 
 class _SyncerCheckpoint(NamedTuple):
-    """The syncer's state at a snapshot, to which `ReplayedSyncer` can return."""
+    """The syncer's state at a checkpoint, to which `ReplayedSyncer` can return."""
 
     part: SyncerArrays
     versions: list[int]
@@ -151,11 +151,11 @@ class ReplayedSyncer:
 
     @property
     def epoch(self) -> int:
-        """Number of returns to a snapshot so far."""
+        """Number of returns to a checkpoint so far."""
         return len(self._newest) - 1
 
     def epoch_of(self, event: int) -> int:
-        """Return the epoch of an event: records after a return to a snapshot belong to the next one."""
+        """Return the epoch of an event: records after a return to a checkpoint belong to the next one."""
         return bisect_left(self._cuts, event)
 
     def take_theta(self, fold: ProgramStep) -> np.ndarray:
@@ -225,7 +225,7 @@ class ReplayedSyncer:
             self._payloads[key].append(_ReplayedPayload(r, payload, same))
 
     def execute(self, step: ProgramStep) -> None:
-        """Make a merge, keep a snapshot, or return to one; raises `UnreplayableStep` if it cannot be done."""
+        """Make a merge, keep a checkpoint, or return to one; raises `UnreplayableStep` if it cannot be done."""
         if step.record.kind == Kind.SNAPSHOT_RECORDED:
             self._checkpoint(step.record)
         elif step.record.kind == Kind.RESTORED:
@@ -237,7 +237,7 @@ class ReplayedSyncer:
                 raise self.findings.impossible(step, "merge", error) from error
 
     def _checkpoint(self, r: Record) -> None:
-        """Keep Theta and outer state if the run returns to this snapshot."""
+        """Keep Theta and outer state if the run returns to this checkpoint."""
         if r.value in self._goes_back_to:
             merged = {key: list(entries) for key, entries in self._merged[-1].items()}
             places = range(len(self.versions))
@@ -246,7 +246,7 @@ class ReplayedSyncer:
             self._recorded[r.value] = _SyncerCheckpoint(part, list(self.versions), merged)
 
     def _go_back(self, step: ProgramStep) -> None:
-        """Restore the syncer from a snapshot, and start another epoch."""
+        """Restore the syncer from a checkpoint, and start another epoch."""
         number = step.record.value
         checkpoint = self._recorded.get(number)
         if checkpoint is None:

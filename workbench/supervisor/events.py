@@ -86,13 +86,13 @@ class ManagedProcess:
 
 
 class FaultsPlanned(NamedTuple):
-    """Faults are to strike at their times."""
+    """Faults are to be injected at their times."""
 
     faults: tuple[Fault, ...]
 
 
 class PlanBegan(NamedTuple):
-    """Faults may strike; their times count from ``zero_ns``, or from now if that is None."""
+    """Faults may be injected; their times count from ``zero_ns``, or from now if that is None."""
 
     zero_ns: int | None = None
 
@@ -106,13 +106,13 @@ class RunResumed(NamedTuple):
 
 
 class FaultDue(NamedTuple):
-    """A fault strikes now, or waits for its state of a round."""
+    """A fault is injected now, or waits for its state of a round."""
 
     fault: Fault
 
 
 class FaultRestored(NamedTuple):
-    """A fault struck before this machine was started, and still acts; it has acted on ``used`` messages so far."""
+    """A fault was injected before this machine started, and still acts; it has acted on ``used`` messages so far."""
 
     fault: Fault
     began_ns: int

@@ -290,10 +290,10 @@ LEAVE_NS = 5 * SECOND
 
 
 class Supervisor:
-    """State of a run's processes, and of the faults that strike them.
+    """State of a run's processes, and of the faults injected into them.
 
     Faults without a seed derive theirs from ``seed``, that of the run. Learners that people start ``by_hand`` cannot be
-    started, signalled or struck. A removed learner has ``leave_ns`` to leave by itself. ``refuses`` tells whether the
+    started, signalled or killed. A removed learner has ``leave_ns`` to leave by itself. ``refuses`` tells whether the
     syncer would refuse a fault that changes the roster, where that is known.
     """
 
@@ -369,5 +369,5 @@ class Supervisor:
             self.learners.append(ManagedProcess("learner", label_of(process_of(m)), process_of(m), m, number=number))
 
     def target(self, fault: Fault) -> ManagedProcess | None:
-        """Return the process that a fault strikes, None if there is no such learner yet."""
+        """Return the process that a fault targets, None if there is no such learner yet."""
         return self.syncer if fault.learner < 0 else self.learner(fault.learner)

@@ -53,7 +53,7 @@ def apply(inputs: AggregatorInputs) -> tuple[OuterGradient, GeometrySums]:
     anchors, values, shares, low, high, out, _ = inputs
     if len(shares) == 1:
         return MEAN.apply(inputs)
-    # As `rda_reference`, in two passes that form each v = anchor - value on the fly: the norms, then the mean direction.
+    # As `rda_reference`, in two passes that form v = anchor - value on the fly: the norms, then the mean direction.
     block = np.empty(min(BLOCK, high - low), np.float32)
     squares, dots, average = average_geometry(anchors, values, shares, low, high, block)
     norms = np.sqrt(squares)

@@ -205,7 +205,7 @@ def _is_what_it_lacks(state: LearnerState, p: int) -> bool:
 
 
 def begin_incarnation(core: LearnerCore, message: Welcome) -> None:
-    """Set the numbers of own steps and records from the journal's end, then start with a state."""
+    """Set the numbers of local steps and records from the journal's end, then start with a state."""
     state = core.state
     own = message.source == "own" and state.restored == message.snapshot
     if not own:
@@ -252,7 +252,7 @@ def welcomed_again(core: LearnerCore, message: Welcome) -> None:
 
 
 def begin(core: LearnerCore, message: Begin) -> None:
-    """Start with a snapshot's moments or fresh ones, because no peer is left to ask."""
+    """Start with a checkpoint's opt_state or a fresh one, because no peer is left to ask."""
     state = core.state
     if not state.awaiting:
         return
@@ -266,7 +266,7 @@ def begin(core: LearnerCore, message: Begin) -> None:
 
 
 def peer_state_came(core: LearnerCore, message: PeerState) -> None:
-    """Take a peer's moments, and the fragments that the syncer has not sent yet."""
+    """Take a peer's opt_state, and the fragments that the syncer has not sent yet."""
     state = core.state
     if not state.awaiting:
         core.out.append(Release(message.handle))

@@ -190,7 +190,7 @@ def counters_after(rule: str, steps: int, tokens: int, since_reference: tuple[in
 
 
 def forget(core: LearnerCore, p: int, copy: CapturedCopy) -> None:
-    """Forget a captured copy, unless another capture after the same own step still needs it."""
+    """Forget a captured copy, unless another capture after the same local step still needs it."""
     copies = core.state.captures[p]
     copies[:] = [c for c in copies if c is not copy]
     if not any(c.step == copy.step for c in copies):

@@ -27,13 +27,13 @@ ALONE_MAX = 1 << 14
 """Largest number of inputs that wait for a record. If there are more, the later ones are not on the tape."""
 
 INCARNATION = 32
-"""Number of bits for the messages of one life of the syncer."""
+"""Number of bits for the messages of one incarnation of the syncer."""
 
 _encode = msgspec.msgpack.Encoder().encode
 
 
 class Begun(msgspec.Struct, tag="begun", gc=False):
-    """First input of every process: its number, and the snapshot of its counters (-1: none)."""
+    """First input of every process: its number, and the checkpoint of its counters (-1: none)."""
 
     number: int
     snapshot: int
@@ -61,7 +61,7 @@ stored = msgspec.msgpack.Decoder(StoredInput).decode
 
 
 def first_number(incarnation: int) -> int:
-    """Return the number before that of the syncer's first message in a life; numbers increase over all lives."""
+    """Return the number before that of the syncer's first message in an incarnation; numbers only ever increase."""
     return (incarnation - 1) << INCARNATION
 
 

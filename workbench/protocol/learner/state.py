@@ -37,7 +37,7 @@ class PendingUpdate(msgspec.Struct, gc=False):
     origin: int
     clock: tuple[int, ...]
     acknowledged: bool = False
-    behind: bool = False  # whether it arrived after the MARKER of a snapshot that is not taken yet
+    behind: bool = False  # whether it arrived after the MARKER of a checkpoint that is not taken yet
     carry: bool = False
 
 
@@ -84,7 +84,7 @@ class PendingStateCopy(msgspec.Struct):
 
 
 class LearnerCheckpoint(msgspec.Struct):
-    """A snapshot that has reached this learner."""
+    """A checkpoint that has reached this learner."""
 
     snapshot: int
     cause: tuple[int, int]  # the syncer's record of it
@@ -96,7 +96,7 @@ class LearnerCheckpoint(msgspec.Struct):
 
 
 class PendingLeave(msgspec.Struct):
-    """A learner that must go: it waits until its own steps up to ``step`` are merged."""
+    """A learner that must go: it waits until its local steps up to ``step`` are merged."""
 
     reason: str
     step: int
@@ -188,7 +188,7 @@ class LearnerState(msgspec.Struct):
     adopting_from: tuple[int, int] = (UNSET, UNSET)  # process of the peer, and the seq of the record of its boundary
     awaiting: bool = False  # whether it has the first weights and waits for a peer's state before its first step
     offered: PeerState | Begin | None = None  # state that came during another adoption
-    restored: int = UNSET  # snapshot whose counters were restored and whose arrays are still missing; UNSET if none
+    restored: int = UNSET  # checkpoint whose counters were restored and whose arrays are still missing; UNSET if none
     wanted: dict[int, CopyRequest] = {}
     copies: dict[int, PendingStateCopy] = {}  # by the number of a peer's request, or the negative one of a checkpoint
     cut: LearnerCheckpoint | None = None
@@ -210,7 +210,7 @@ class LearnerState(msgspec.Struct):
     asked: LearnerSettings | None = None
     asked_revision: int = 0
     asked_behind: tuple[LearnerSettings, int] | None = None
-    """Settings that arrived after the MARKER of a snapshot that is not taken yet."""
+    """Settings that arrived after the MARKER of a checkpoint that is not taken yet."""
     closed: list[int] = []
     closed_below: int = 0
     parting: PendingLeave | None = None
@@ -221,7 +221,7 @@ class LearnerState(msgspec.Struct):
     next_beat: int = 0
     wake_at: int = UNSET
     deferred: dict[int, tuple[Pull, int]] = {}  # early PULLs that wait for steps, with their arrival [ns], by fragment
-    steps_made: int = 0  # by this process in all its lives, like the next; no return to a snapshot lowers them
+    steps_made: int = 0  # by this process in all its incarnations, like the next; no return to a checkpoint lowers them
     tokens_made: int = 0
 
     @property

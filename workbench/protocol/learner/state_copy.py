@@ -1,4 +1,4 @@
-"""A learner's state for a peer or for a snapshot: copied at a boundary, sent when that boundary is journalled.
+"""A learner's state for a peer or for a checkpoint: copied at a boundary, sent when that boundary is journalled.
 
 The copy waits for its records; the learner does not.
 """
@@ -24,7 +24,7 @@ from workbench.protocol.messages import BULK, CONTROL, CopyAsked, Mark, Marker, 
 from workbench.protocol.records import RENEWED, SYNCER, UNSET, Kind, process_of
 
 RESTORED_FIELDS = ("n", "g", "c_steps", "c_tokens", "base", "anew_seen", "total_tokens", "healed", "step_ns")
-"""Counters of a learner that a snapshot stores unchanged."""
+"""Counters of a learner that a checkpoint stores unchanged."""
 
 
 def copy_asked(core: LearnerCore, message: CopyAsked) -> None:
@@ -33,7 +33,7 @@ def copy_asked(core: LearnerCore, message: CopyAsked) -> None:
 
 
 def marker_came(core: LearnerCore, message: Marker) -> None:
-    """Note a snapshot's marker on one channel; the snapshot is taken at the next boundary."""
+    """Note a checkpoint's marker on one channel; the checkpoint is taken at the next boundary."""
     state = core.state
     cut = state.cut
     if cut is None or cut.snapshot != message.snapshot:
@@ -46,19 +46,19 @@ def marker_came(core: LearnerCore, message: Marker) -> None:
 
 
 def is_behind(state: LearnerState, channel: int) -> bool:
-    """Return whether messages of a channel must wait until the snapshot is taken."""
+    """Return whether messages of a channel must wait until the checkpoint is taken."""
     return state.cut is not None and state.cut.marked[channel] and not state.cut.taken
 
 
 def note_in_flight(state: LearnerState, fragment: int, version: int, round_: int) -> None:
-    """Note an update that was in flight when the snapshot was taken, for inspection."""
+    """Note an update that was in flight when the checkpoint was taken, for inspection."""
     cut = state.cut
     if cut is not None and cut.taken and not cut.marked[BULK]:
         cut.in_flight.append([fragment, version, round_])
 
 
 def serve(core: LearnerCore) -> None:
-    """Make the copies for peers, and the state for a snapshot, at a boundary after the folds."""
+    """Make the copies for peers, and the state for a checkpoint, at a boundary after the folds."""
     state = core.state
     if not state.welcomed:
         return
@@ -113,7 +113,7 @@ def _take(core: LearnerCore, cut: LearnerCheckpoint) -> None:
 
 
 def facts_of(state: LearnerState) -> dict[str, Any]:
-    """Return the data that a snapshot stores of a learner besides its arrays."""
+    """Return the data that a checkpoint stores of a learner besides its arrays."""
     sent = {str(p): [c for c in copies if c.sent] for p, copies in sorted(state.captures.items())}
     facts = {name: getattr(state, name) for name in RESTORED_FIELDS}
     plain: dict[str, Any] = msgspec.to_builtins({**facts, "captures": sent, "process_number": state.process_number})
@@ -121,7 +121,7 @@ def facts_of(state: LearnerState) -> dict[str, Any]:
 
 
 def restore(state: LearnerState, facts: dict[str, Any], snapshot: int) -> None:
-    """Give a new process its learner's counters from a snapshot."""
+    """Give a new process its learner's counters from a checkpoint."""
     for name in RESTORED_FIELDS:
         value = facts[name]
         setattr(state, name, list(value) if isinstance(value, list) else value)
@@ -180,7 +180,7 @@ def state_copied(core: LearnerCore, event: StateCopied) -> None:
 
 
 def send_what_is_acknowledged(core: LearnerCore) -> None:
-    """Send copies whose boundary is in the journal, those of snapshots once both MARKERs have come."""
+    """Send copies whose boundary is in the journal, those of checkpoints once both MARKERs have come."""
     state = core.state
     for number, copy in list(state.copies.items()):
         # Log before effect: if this process died now, the tape could not reproduce a state that another one has used.
@@ -214,7 +214,7 @@ def forget_all(core: LearnerCore) -> None:
 
 
 def _give_up(core: LearnerCore) -> None:
-    """Drop the snapshot that had reached this learner."""
+    """Drop the checkpoint that had reached this learner."""
     cut = core.state.cut
     if cut is None:
         return
@@ -233,7 +233,7 @@ def note_unsound(core: LearnerCore, sound: bool) -> None:
 
 
 def renewed(core: LearnerCore, digest: int) -> None:
-    """Record the renewal. Steps since the last folds are lost; a peer's moments may follow."""
+    """Record the renewal. Steps since the last folds are lost; a peer's opt_state may follow."""
     state = core.state
     count = state.fixed.fragments
     core.record(

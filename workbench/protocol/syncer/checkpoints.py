@@ -1,9 +1,9 @@
-"""Snapshots: a consistent cut of all processes by markers (docs/design/protocol.md, "Checkpoints and resume").
+"""Checkpoints: a consistent cut of all processes by markers (docs/design/protocol.md, "Checkpoints and resume").
 
 The syncer records its own state and sends a MARKER on every channel. Each learner takes its state at its first boundary
 after the first MARKER, and sends its own MARKERs after its earlier messages (Chandy and Lamport, "Distributed
 Snapshots", ACM TOCS 3(1), 1985). Channels lose messages only with their connection, and then their learner leaves the
-snapshot. If a fault loses messages of a living channel, the snapshot times out.
+checkpoint. If a fault loses messages of a living channel, the checkpoint times out.
 """
 
 from __future__ import annotations
@@ -29,12 +29,12 @@ IN_FLIGHT_MAX = 4096
 
 
 def asked(core: SyncerCore, event: CheckpointRequested) -> None:
-    """Handle a request for a snapshot, which starts when no state is in flight to a joiner."""
+    """Handle a request for a checkpoint, which starts when no state is in flight to a joiner."""
     core.state.snapshot_wanted = event.who
 
 
 def is_due(core: SyncerCore) -> bool:
-    """Return whether a snapshot is due, by request or by time."""
+    """Return whether a checkpoint is due, by request or by time."""
     state, fixed = core.state, core.state.fixed
     if state.snapshot_wanted:
         return True
@@ -47,7 +47,7 @@ def is_due(core: SyncerCore) -> bool:
 
 
 def start_when_due(core: SyncerCore) -> None:
-    """Start a due snapshot, unless one is in progress, a joiner's state is on its way, or a merge is committed."""
+    """Start a due checkpoint, unless one is in progress, a joiner's state is on its way, or a merge is committed."""
     state = core.state
     if not _has_participants(state):
         return
@@ -58,7 +58,7 @@ def start_when_due(core: SyncerCore) -> None:
 
 
 def _has_participants(state: SyncerState) -> bool:
-    """Return whether a snapshot may start: at least one learner is connected."""
+    """Return whether a checkpoint may start: at least one learner is connected."""
     return any(member.connected for member in state.members.values()) or not state.flags.checkpoint_needs_learner
 
 
@@ -145,7 +145,7 @@ def note_in_flight(core: SyncerCore, member: Member, message: Fragment | Metadat
 
 
 def lost(core: SyncerCore, learner: int) -> None:
-    """Handle a lost participant: a sent state stays, else the snapshot is taken without it, if others are left."""
+    """Handle a lost participant: a sent state stays, else the checkpoint is taken without it, if others are left."""
     taking = core.state.snapshot
     if taking is None or learner not in taking.parts or taking.writing:
         return
@@ -230,7 +230,7 @@ def written(core: SyncerCore, event: CheckpointWritten) -> None:
 
 
 def abandon(core: SyncerCore, reason: str, detail: dict[str, Any] | None = None) -> None:
-    """Abandon the snapshot; the previous one stays the newest."""
+    """Abandon the checkpoint; the previous one stays the newest."""
     taking = core.state.snapshot
     if taking is None:
         return
@@ -240,7 +240,7 @@ def abandon(core: SyncerCore, reason: str, detail: dict[str, Any] | None = None)
 
 
 def why_given_up(reason: str, detail: dict[str, Any]) -> str:
-    """Return why a snapshot was abandoned, in words, from its record."""
+    """Return why a checkpoint was abandoned, in words, from its record."""
     if detail.get("missing"):
         return f"{', '.join(detail['missing'])} did not answer"
     if detail.get("damaged"):
@@ -256,7 +256,7 @@ def _over(core: SyncerCore, taking: CheckpointInProgress) -> None:
 
 
 def expire(core: SyncerCore) -> None:
-    """Abandon a snapshot after a timeout."""
+    """Abandon a checkpoint after a timeout."""
     taking, limit = core.state.snapshot, core.state.fixed.state_limit_ns
     if taking is not None and not taking.writing and core.now - taking.started_at >= limit:
         missing = [label_of(process_of(m)) for m, part in taking.parts.items() if not _is_whole(part)]
@@ -264,7 +264,7 @@ def expire(core: SyncerCore) -> None:
 
 
 def wake_at(core: SyncerCore) -> int:
-    """Return when the snapshot times out, or when the next is due."""
+    """Return when the checkpoint times out, or when the next is due."""
     state = core.state
     if state.snapshot is not None:
         return FOREVER if state.snapshot.writing else state.snapshot.started_at + state.fixed.state_limit_ns

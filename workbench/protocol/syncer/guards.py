@@ -59,7 +59,7 @@ def after_drop(core: SyncerCore, member: Member, round_: Round | None, p: int, r
 def refuse_norms(core: SyncerCore, round_: Round) -> None:
     """Refuse contributions far larger than the others of the round and than the learner's earlier ones.
 
-    A contribution of more own steps may exceed both in proportion: a learner that returns after a suspension or a cut
+    A contribution of more local steps may exceed both in proportion: a learner that returns after a suspension or a cut
     has trained for longer.
     """
     factor = core.state.book.policy.guard_norm
@@ -110,7 +110,7 @@ def count_merge(
     norms: Sequence[float],
     cosines: Sequence[float],
 ) -> list[int]:
-    """Keep norms and own steps of merged contributions, and count opposed ones; return flagged learners."""
+    """Keep norms and local steps of merged contributions, and count opposed ones; return flagged learners."""
     against = dict(_against(learners, cosines))
     for learner, made, norm in zip(learners, steps, norms, strict=True):
         member = members[learner]

@@ -91,7 +91,7 @@ class SyncerMachine:
         """Return the first actions of a process.
 
         ``reason`` is ``new``, ``restart`` (during the run) or ``resume`` (after its end or loss). ``uncommitted`` and
-        ``aborted`` are as in `restart.RecoveredSyncer`, ``cut`` is the snapshot to which a resume returned, from
+        ``aborted`` are as in `restart.RecoveredSyncer`, ``cut`` is the checkpoint to which a resume returned, from
         `restart.cut_of`.
         """
         core = self._begin(now)

@@ -96,7 +96,7 @@ def _admit(
 ) -> None:
     """Record and assign the next incarnation; it is not clean for any fragment until its METADATA, or JOIN, arrives.
 
-    ``missing`` are the steps and tokens of its earlier lives that the journal lacks.
+    ``missing`` are the steps and tokens of its earlier incarnations that the journal lacks.
     """
     member.incarnation += 1
     member.connected = True

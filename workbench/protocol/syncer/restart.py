@@ -1,4 +1,4 @@
-"""State of a restarted syncer, from its journal or a snapshot (docs/design/protocol.md, "Syncer restart")."""
+"""State of a restarted syncer, from its journal or a checkpoint (docs/design/protocol.md, "Syncer restart")."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class RecoveredSyncer(msgspec.Struct):
     state: SyncerState
     uncommitted: list[tuple[int, int, int]]  # (round, fragment, version) of merges whose slot may not be current yet
     reopened: list[int]  # rounds that were open
-    # (round, fragment) of open rounds that are given up: the run returns to a snapshot
+    # (round, fragment) of open rounds that are given up: the run returns to a checkpoint
     aborted: list[tuple[int, int]] = []
 
 
@@ -39,7 +39,7 @@ RESTORED = (
     "assignments",
 )
 RESTORED_OF_MEMBERS = ("last_merged", "last_merged_step", "anew", "quarantined", "kept_since")
-"""Parts of the state that a return to a snapshot restores; process numbers and the journal remain as they are."""
+"""Parts of the state that a return to a checkpoint restores; process numbers and the journal remain as they are."""
 
 
 class RecoveryState(msgspec.Struct):
@@ -47,7 +47,7 @@ class RecoveryState(msgspec.Struct):
 
     state: SyncerState
     uncommitted: dict[int, tuple[int, int, int]] = {}
-    kept: dict[int, bytes] = {}  # the state at each snapshot
+    kept: dict[int, bytes] = {}  # the state at each checkpoint
     aborted: list[tuple[int, int]] = []
 
 
@@ -57,7 +57,7 @@ def restore(
     """Rebuild versions, rounds, members and settings from the records of a journal.
 
     ``book`` has the initial settings of the run; changes in the journal are applied again. With a ``cut``, from
-    `cut_of`, the run returns to that snapshot, which begins the next epoch.
+    `cut_of`, the run returns to that checkpoint, which begins the next epoch.
     """
     restoring = RecoveryState(new_state(fixed, book, FIRST))  # SYNCER_STARTED has the run's revision
     state = restoring.state
@@ -85,9 +85,9 @@ def restore(
 
 
 def cut_of(records: Iterable[Record], checkpoint: int = -1) -> dict[str, Any] | None:
-    """Return the cut of a snapshot that a resume can return to, by default the newest; None without such a snapshot.
+    """Return the cut of a checkpoint that a resume can return to, by default the newest; None without one.
 
-    It has ``snapshot``, ``versions``, ``steps`` (own step of every learner), ``parts`` and ``open`` (own step, and
+    It has ``snapshot``, ``versions``, ``steps`` (local step of every learner), ``parts`` and ``open`` (local step, and
     tokens of the open intervals by fragment, of learners with a state in it), and ``digest``.
     """
     cuts: dict[int, dict[str, Any]] = {}
@@ -104,7 +104,7 @@ def cut_of(records: Iterable[Record], checkpoint: int = -1) -> dict[str, Any] | 
 
 
 def _go_back(restoring: RecoveryState, cut: dict[str, Any], epoch: int) -> None:
-    """Restore everything in a snapshot."""
+    """Restore everything in a checkpoint."""
     state = restoring.state
     back = msgspec.msgpack.decode(restoring.kept[cut["snapshot"]], type=SyncerState)
     restoring.aborted = [(r.t, r.p) for r in state.rounds.values()]
@@ -198,7 +198,7 @@ _CHECKPOINT_KINDS = (Kind.SNAPSHOT_RECORDED, Kind.SNAPSHOT_COMPLETED, Kind.SYNCE
 
 
 def _apply_checkpoint(restoring: RecoveryState, record: Record) -> None:
-    """Handle records of started and complete snapshots, and of a return to one."""
+    """Handle records of started and complete checkpoints, and of a return to one."""
     state = restoring.state
     if record.kind == Kind.SNAPSHOT_RECORDED:
         state.snapshot_serial = int(record.value)
@@ -213,7 +213,7 @@ def _apply_checkpoint(restoring: RecoveryState, record: Record) -> None:
 
 
 def _started(restoring: RecoveryState, record: Record) -> None:
-    """Take the rules of a syncer's start, and return to its snapshot if it did."""
+    """Take the rules of a syncer's start, and return to its checkpoint if it did."""
     state = restoring.state
     state.rules = rules_of(record)
     if record.detail.get("cut"):
@@ -234,7 +234,7 @@ def _removed(state: SyncerState, record: Record) -> None:
 
 
 def _joined(state: SyncerState, record: Record) -> None:
-    """Handle a join: incarnations continue; another process has its own steps, and no pending new folds."""
+    """Handle a join: incarnations continue; another process has its own step times, and no pending new folds."""
     member = state.member(learner_of(record.peer))
     if member.process_number != int(record.value):
         member.forget_steps()

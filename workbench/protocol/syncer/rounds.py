@@ -371,7 +371,7 @@ def open_rounds(core: SyncerCore) -> bool:
     opened = False
     while len(state.rounds) < min(state.fixed.in_flight_max, state.fixed.rounds - state.rounds_done):
         skip_backlog(core)
-        while state.version_rounds[state.next_p] >= state.next_t:  # a restored snapshot has merged it already
+        while state.version_rounds[state.next_p] >= state.next_t:  # a restored checkpoint has merged it already
             state.next_t, state.next_p = state.fixed.round_after(state.next_t)
         t, p = state.next_t, state.next_p
         # A merge builds on the previous version of its fragment, so that one's round must close first.

@@ -48,7 +48,7 @@ class PullRecord(msgspec.Struct, gc=False):
 
 
 class Contribution(msgspec.Struct, gc=False):
-    """An arrived fragment: its counters after own step ``step``, and its payload under ``handle``."""
+    """An arrived fragment: its counters after local step ``step``, and its payload under ``handle``."""
 
     base_version: int
     step: int
@@ -137,7 +137,7 @@ class Member(msgspec.Struct):
     base: list[int]  # from its latest METADATA or JOIN, like c_steps, n, g and healed
     c_steps: list[int]
     last_merged: list[int]  # version with its last merged contribution, -1 for none
-    last_merged_step: list[int]  # own step of that contribution
+    last_merged_step: list[int]  # local step of that contribution
     blocked: list[str]  # why it is not clean until newer METADATA: reason of a refusal or a drop
     anew: list[int]  # above 0: it must fold the fragment anew, and has not confirmed that
     ended: int = -1  # highest number of an ended process
@@ -155,7 +155,7 @@ class Member(msgspec.Struct):
     known_seq: int = 0  # last record in the journal
     joined_seq: int = 0  # record of its join
     asked_again_at: int = NEVER  # last request for missing records
-    last_step: int = 0  # last own step in the journal
+    last_step: int = 0  # last local step in the journal
     asked: dict[int, int] = {}  # times of unanswered PULLs of this incarnation, by round
     unanswered: int = 0  # consecutive losses because of a missing answer
     pending: dict[int, int] = {}  # waiting versions by fragment
@@ -165,12 +165,12 @@ class Member(msgspec.Struct):
     missed_why: dict[str, int] = {}  # the same by cause
     stalled: bool = False  # METADATA too old
     norms: dict[int, list[float]] = {}  # of its last merged contributions, by fragment
-    norm_steps: dict[int, list[int]] = {}  # own steps of these
+    norm_steps: dict[int, list[int]] = {}  # local steps of these
     opposed: int = 0  # consecutive rounds in which it opposed the others
     poisonings: int = 0  # consecutive contributions that were refused for their content
     suspect: bool = False  # one was refused for its content since its last merge: no peer gets its state
     relapses: int = 0  # quarantines by the guard since its last merge
-    kept_since: int = UNSET  # own step at the start of a quarantine by the guard
+    kept_since: int = UNSET  # local step at the start of a quarantine by the guard
     renewal: int = 0  # number of the requested renewal of its state, 0 when that is done
     source: str = "initial"  # starting state of its process
     begin_seq: int = 0  # record of a later decision about it
@@ -180,7 +180,7 @@ class Member(msgspec.Struct):
     asked_early: dict[int, tuple[int, int]] = {}  # round and time of an unanswered early PULL
     offered: dict[int, int] = {}  # version of the last UPDATE to this incarnation
     merged_buffered: dict[int, int] = {}  # last version with a buffered contribution of it while it was not far
-    first_number: int = UNSET  # process number of the first life of its present process
+    first_number: int = UNSET  # process number of the first incarnation of its present process
     accounted: dict[int, tuple[int, int]] = {}  # steps and tokens that the journal has of each process, by that number
     link_bytes: dict[int, tuple[int, tuple[int, int]]] = {}  # last merged version, and its `Update.link_bytes`
     summaries: dict[int, tuple[int, list[float]]] = {}  # base version, and the latest summary for the trigger
@@ -200,7 +200,7 @@ class Member(msgspec.Struct):
         self.recent_pulls = [*self.recent_pulls, round_trip_ns][-RECENT_PULLS:]
 
     def sample_step(self, step_ns: int) -> None:
-        """Sample an own step: the moving average (xi_step is the median of these) and the median."""
+        """Sample an local step: the moving average (xi_step is the median of these) and the median."""
         self.recent.append(step_ns)
         if len(self.recent) > RECENT_STEPS:
             del self.recent[0]
@@ -270,10 +270,10 @@ class SyncerState(msgspec.Struct):
     snapshot_wanted: str = ""  # author of a request for another one
     snapshot_serial: int = 0  # number of the last started one
     snapshot_done: int = -1  # newest complete one, -1 for none
-    snapshot_steps: dict[int, int] = {}  # own steps of the learners in it
+    snapshot_steps: dict[int, int] = {}  # local steps of the learners in it
     snapshot_at: int = 0  # start of the last one
     snapshot_merges: int = 0  # `rounds_done` at that time
-    resumed_from: int = -1  # snapshot to which this epoch returned, -1 for none
+    resumed_from: int = -1  # checkpoint to which this epoch returned, -1 for none
     added: list[int] = []
     removed: list[int] = []  # learners that are gone for good
     shares: dict[int, int] = {}  # micro-batches of a step by learner, for a constant global batch
@@ -390,7 +390,7 @@ class StateTransfer(msgspec.Struct):
     joiner: int
     incarnation: int
     number: int = UNSET  # of the current request
-    donor: int = UNSET  # learner that was asked, UNSET while waiting for a snapshot
+    donor: int = UNSET  # learner that was asked, UNSET while waiting for a checkpoint
     tried: list[int] = []  # learners that were asked before
     stamp: list[int] = []  # versions at the time of the request
     asked_at: int = UNSET  # time of the request, later that of sending the state to the joiner [ns]
@@ -399,7 +399,7 @@ class StateTransfer(msgspec.Struct):
 
 
 class CheckpointParticipant(msgspec.Struct):
-    """Participant of a snapshot: its received MARKERs, and its state."""
+    """Participant of a checkpoint: its received MARKERs, and its state."""
 
     incarnation: int
     marked: list[bool] = msgspec.field(default_factory=lambda: [False, False])
@@ -413,7 +413,7 @@ class CheckpointParticipant(msgspec.Struct):
 
 
 class CheckpointInProgress(msgspec.Struct):
-    """A snapshot in progress."""
+    """A checkpoint in progress."""
 
     number: int
     seq: int  # record of the syncer's own state

@@ -1,7 +1,7 @@
 """Transfer of a peer's state to a joining learner (docs/design/protocol.md, "State of a joining learner").
 
 The syncer asks on behalf of the joiner, because it knows the healed learners. The state must have at least the syncer's
-versions. No snapshot starts during a transfer.
+versions. No checkpoint starts during a transfer.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ def choose_source(core: SyncerCore, member: Member, message: Join | None) -> Non
             if message.restored == state.resumed_from and message.n == member.last_step:
                 member.source = "own"
                 return
-            count = len(message.base)  # this run has passed that snapshot
+            count = len(message.base)  # this run has passed that checkpoint
             message.base = [-1] * count
             message.c_steps = [0] * count
             message.c_tokens = [0] * count
@@ -67,7 +67,7 @@ def _donors(core: SyncerCore, joiner: int, tried: list[int]) -> list[Member]:
 
 
 def _ask_next(core: SyncerCore, transfer: StateTransfer) -> None:
-    """Ask the next peer; during a snapshot, wait until it is taken (not until it is on disk)."""
+    """Ask the next peer; during a checkpoint, wait until it is taken (not until it is on disk)."""
     state = core.state
     _let_go(core, transfer)
     transfer.donor = UNSET
@@ -176,7 +176,7 @@ def adopted(core: SyncerCore, member: Member) -> None:
 
 
 def renewed(core: SyncerCore, member: Member) -> None:
-    """Get a peer's moments for a learner that has replaced its state."""
+    """Get a peer's opt_state for a learner that has replaced its state."""
     ended(core, member.learner)
     if member.connected and core.state.fixed.recovery == "peer":
         able = _donors(core, member.learner, [])
@@ -198,7 +198,7 @@ def gives_none(core: SyncerCore, learner: int) -> None:
 
 
 def checkpoint_over(core: SyncerCore) -> None:
-    """Start the transfers that waited for a snapshot."""
+    """Start the transfers that waited for a checkpoint."""
     for transfer in list(core.state.transfers.values()):
         if transfer.donor == UNSET:
             _ask_next(core, transfer)

@@ -1,8 +1,9 @@
 """Local steps that reached no journal (docs/design/protocol.md, "Checkpoints and resume").
 
-A learner that follows a failover begins a new life in the same process. The records of its last steps were lost with
-the former syncer, or never sent. So it reports totals over all lives of its process, and the syncer subtracts what the
-journal has of them. Totals, unlike differences, stay right if a report is repeated, or is lost in a further failover.
+A learner that follows a failover begins a new incarnation in the same process. The records of its last steps were lost
+with the former syncer, or never sent. So it reports totals over all incarnations of its process, and the syncer
+subtracts what the journal has of them. Totals, unlike differences, stay right if a report is repeated, or is lost in a
+further failover.
 """
 
 from __future__ import annotations
@@ -15,11 +16,11 @@ from workbench.protocol.records import Record
 from workbench.protocol.syncer.state import Member
 
 FIRST_NUMBER, STEPS_MADE, TOKENS_MADE = REPORT = ("first_number", "steps_made", "tokens_made")
-"""Keys in the identity of a JOIN: the process number of the first life, and the totals of all earlier lives."""
+"""Keys in the identity of a JOIN: the process number of the first incarnation, and the totals of all earlier ones."""
 
 
 def carry_over(former: LearnerState, state: LearnerState) -> None:
-    """Let a new life report the work of its process; the ``former`` life makes no more steps."""
+    """Let a new incarnation report the work of its process; the ``former`` one makes no more steps."""
     state.steps_made, state.tokens_made = former.steps_made, former.tokens_made
     state.identity = state.identity | {
         FIRST_NUMBER: former.identity.get(FIRST_NUMBER, former.process_number),
@@ -35,7 +36,7 @@ def count_step(member: Member, record: Record) -> None:
 
 
 def take_report(member: Member, process_number: int, identity: Mapping[str, Any]) -> tuple[int, int]:
-    """Begin to count for a new life; return the steps and tokens of its earlier ones that the journal lacks."""
+    """Begin to count for a new incarnation; return the steps and tokens of its earlier ones that the journal lacks."""
     member.first_number = identity.get(FIRST_NUMBER, process_number)
     steps, tokens = member.accounted.get(member.first_number, (0, 0))
     missing_steps = max(0, identity.get(STEPS_MADE, 0) - steps)

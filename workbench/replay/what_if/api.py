@@ -111,7 +111,7 @@ def what_if(
         Faults to remove: numbers, kinds (``"kill"``) or kinds at a learner (``"kill:2"``). ``"end"`` and ``"end:2"``
         keep processes running that ended without an injected fault.
     moved : mapping of int to float, optional
-        Fault by number to the time at which it strikes instead [s from the start of rounds].
+        Fault by number to the time at which it is injected instead [s from the start of rounds].
     added : sequence of Fault, optional
         Faults to add; their times count from the start of rounds.
     resimulate : bool
@@ -322,7 +322,7 @@ class _WhatIfQuery:
         }
 
     def _event(self, branch: BranchPoint | None) -> int | None:
-        """Return the event at which the answer leaves its parent; for a removed fault the event of its strike."""
+        """Return the event at which the answer leaves its parent; for a removed fault the event of its injection."""
         if branch is None and self._is_new_from_start():
             return 0
         if branch is None:

@@ -329,7 +329,7 @@ def _known(injected: Sequence[RecordedFault]) -> str:
 def _check_moved(
     parent: ParentRun, injected: Sequence[RecordedFault], removed: Sequence[RecordedFault], moved: Mapping[int, float]
 ) -> None:
-    """Refuse unknown faults, and times at which nothing can strike (`ConfigError`)."""
+    """Refuse unknown faults, and times at which nothing can be injected (`ConfigError`)."""
     last = (parent.ended_ns - parent.began_ns) / SECOND
     for number, seconds in moved.items():
         if all(s.number != number for s in injected):
@@ -356,7 +356,7 @@ def _from(began_ns: int, fault: Fault) -> Fault:
 
 
 def _first_ns(parent: ParentRun, fault: Fault) -> int:
-    """Return when a fault strikes if everything happens as on the tape; later than the tape, if that is too short."""
+    """Return when a fault is injected if all happens as on the tape; later than the tape, if that is too short."""
     if not fault.is_tied:
         return max(0, fault.at_ns)
     if fault.at_round >= 0:

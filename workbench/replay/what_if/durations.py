@@ -1,7 +1,7 @@
 """Durations on a tape by kind and key, and draws from a learner's own where a key is missing.
 
-The keys: step time by (learner, own step), pull by (learner, round), merge by (fragment, round), start-up by (learner,
-process number). Missing durations are drawn from the same learner's values, by (seed, learner, key).
+The keys: step time by (learner, local step), pull by (learner, round), merge by (fragment, round), start-up by
+(learner, process number). Missing durations are drawn from the same learner's values, by (seed, learner, key).
 """
 
 from __future__ import annotations
@@ -57,10 +57,10 @@ class MessageTimes:
     """Times at which the syncer received or sent messages without a record of their own [ns]."""
 
     def __init__(self, parent: ParentRun) -> None:
-        self.metadata: dict[tuple[int, int], int] = {}  # by learner and own step
+        self.metadata: dict[tuple[int, int], int] = {}  # by learner and local step
         self.joins: dict[tuple[int, int], int] = {}  # by learner and process number
         self.handed: dict[tuple[int, int, int], list[int]] = defaultdict(list)  # by learner, fragment and version
-        self.parts: dict[int, int] = {}  # the last part of each snapshot
+        self.parts: dict[int, int] = {}  # the last part of each checkpoint
         owners: dict[int, int] = {}
         for number, item in enumerate(parent.inputs):
             event = parent.decoded(number)
@@ -113,16 +113,16 @@ class MeasuredDurations:
 
     The keys of the kinds are these:
 
-    - own step: ``step``, the ``pause`` before it, ``meta`` (METADATA on its way);
+    - local step: ``step``, the ``pause`` before it, ``meta`` (METADATA on its way);
     - round: ``up`` and ``down`` (a contribution and its PULL on their way), ``notice``;
     - (fragment, version, number of the sending): ``update`` and ``handed``;
     - process number: ``start``, ``adopt`` (its first state), ``passed`` and ``taken`` (a peer's state on its way from
       the syncer, and until it is adopted), ``ended`` and ``gone`` (until supervisor and syncer see that it was killed);
     - incarnation: ``welcome``;
-    - (0 for a peer, 1 for a snapshot, number): ``copy`` and ``state`` (a donor's state copied, and on its way to the
+    - (0 for a peer, 1 for a checkpoint, number): ``copy`` and ``state`` (a donor's state copied, and on its way to the
       syncer);
     - under learner -1: ``merge`` and ``commit`` by (fragment, round), ``late`` by round (how late the syncer woke at
-      the end of a grace window), ``write`` by snapshot.
+      the end of a grace window), ``write`` by checkpoint.
 
     ``mail`` are the syncer's messages, and ``heard`` their times of arrival by number; empty if the tape lacks them.
     """
@@ -454,11 +454,11 @@ class RecordedDurations(Durations):
         return self.measured.begins.get(process, 0)
 
     def step_ns(self, learner: int, n: int, work: float = 1.0) -> int:
-        """Return the time from the boundary before own step ``n`` to its end; what was measured holds its ``work``."""
+        """Return the time from the boundary before local step ``n`` to its end; a measured time holds its ``work``."""
         return self._of("step", learner, n)
 
     def pause_ns(self, learner: int, n: int) -> int:
-        """Return the time before own step ``n`` begins; the learner's smallest if it is missing."""
+        """Return the time before local step ``n`` begins; the learner's smallest if it is missing."""
         known = self._known("pause", learner, n)
         return known if known is not None else min(self.measured.pool("pause", learner), default=0)
 

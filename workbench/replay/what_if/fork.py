@@ -385,7 +385,7 @@ class _WorldBuilder:
                 self._later(at, virtual.committed, world, world.syncer, order)
 
     def _checkpoint(self) -> None:
-        """Add a snapshot whose parts have arrived and that is not on disk yet."""
+        """Add a checkpoint whose parts have arrived and that is not on disk yet."""
         begun = {a.snapshot for a in self.branch.actions if isinstance(a, act.WriteCheckpoint)}
         for number, (since, order) in self.replay.writing.items():
             if number not in begun:
@@ -465,7 +465,7 @@ def _is_down(s: RecordedFault, now: int) -> bool:
 
 
 def _copied(numbers: JaxBackend, machine: Any, cut: BranchState) -> tuple[JaxBackend, Any, BranchState]:
-    """Return copies that share nothing mutable; text and compiled functions are shared."""
+    """Return copies that share nothing mutable; corpus and compiled functions are shared."""
     shared = (numbers.program, numbers.config, numbers.fragmentation)
     memo: dict[int, Any] = {id(item): item for item in shared}
     return copy.deepcopy((numbers, machine, cut), memo)

@@ -221,7 +221,7 @@ class RecomputedLearner:
         self._count(r)
 
     def on_state_adopted(self, step: ProgramStep, r: Record) -> dict[str, Any]:
-        """Take the first weights, moments from a peer or a snapshot, or a state in place of a spoilt one."""
+        """Take the first weights, opt_state from a peer or a checkpoint, or a state in place of a spoilt one."""
         none = [0] * self._numbers.config.fragments
         if r.reason == "initial":
             self._begin(r, {"c_steps": none, "c_tokens": none, "total_tokens": 0})
@@ -240,7 +240,7 @@ class RecomputedLearner:
         return {"digest": digest, "tokens": tokens}
 
     def on_restored(self, step: ProgramStep, r: Record) -> dict[str, Any]:
-        """Restore the learner from a snapshot: arrays, counters, and copies without a fate."""
+        """Restore the learner from a checkpoint: arrays, counters, and copies without a fate."""
         number = int(r.value)
         digest, whole = self._numbers.adopt_state(self.learner, Adopt("own", snapshot=number))
         assert whole, "the checkpoint that the run went back to is on the shelf"
@@ -253,7 +253,7 @@ class RecomputedLearner:
         return {"digest": digest}
 
     def on_state_copied(self, step: ProgramStep, r: Record) -> None:
-        """Keep the learner's state for a peer or a snapshot."""
+        """Keep the learner's state for a peer or a checkpoint."""
         data = state_bytes(self._numbers.learners[self.learner], step, self._copies)
         self._handed_on.put(r, data, self._n, {"c_steps": list(self._c_steps), "c_tokens": list(self._c_tokens)})
 

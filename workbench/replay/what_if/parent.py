@@ -30,7 +30,7 @@ class RecordedResume(NamedTuple):
     event: int  # of the syncer's start
     at_ns: int  # last time before the resume
     again_ns: int  # time of the resume
-    cut: dict[str, Any] | None  # of the snapshot to which the run returned; None if it continued from the last merge
+    cut: dict[str, Any] | None  # of the checkpoint to which the run returned; None if it continued from the last merge
 
     @property
     def snapshot(self) -> int:
@@ -98,7 +98,7 @@ class ParentRun:
 
     @cached_property
     def by_epoch(self) -> list[ParentRun]:
-        """The run split at each return to a snapshot, by epoch."""
+        """The run split at each return to a checkpoint, by epoch."""
         last = max(r.epoch for r in self.records)
         if not last:
             return [self]
@@ -231,7 +231,7 @@ def standalone_processes(records: Sequence[Record]) -> list[StandaloneProcess]:
 
 
 class RecordedIncarnation(NamedTuple):
-    """One process of a learner: times of start, end and detected end (-1: none), and the snapshot that it had first."""
+    """One process of a learner: times of start, end and detected end (-1: none), and the checkpoint it began with."""
 
     learner: int
     number: int
@@ -247,7 +247,7 @@ class RecordedIncarnation(NamedTuple):
 def incarnations_of(parent: ParentRun) -> dict[int, list[RecordedIncarnation]]:
     """Return all processes of each learner in order; a killed one ended at its kill, whenever that was noticed.
 
-    A resume ends all earlier processes. If it returns to a snapshot, each learner's next process starts from there.
+    A resume ends all earlier processes. If it returns to a checkpoint, each learner's next process starts from there.
     """
     by_learner: dict[int, list[RecordedIncarnation]] = {}
     first, parts, snapshot = 0, set[int](), -1

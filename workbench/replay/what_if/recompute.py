@@ -83,7 +83,7 @@ class ScheduleReplay(SyncerRerun):
         numbers.next_handle = OWN_HANDLES * (parent.generation + 1)
         self.settings = {0: learner_settings_of(config)}  # by revision
         self.orders: dict[int, act.Merge] = {}  # merges in progress, by round
-        self.writing: dict[int, tuple[int, act.WriteCheckpoint]] = {}  # snapshots since a time [ns]
+        self.writing: dict[int, tuple[int, act.WriteCheckpoint]] = {}  # checkpoints since a time [ns]
         self.renewed: dict[tuple[int, int], Record] = {}
         read = read_programs(parent.records)
         self.handed_on = TransferredStates(read)
@@ -123,7 +123,7 @@ class ScheduleReplay(SyncerRerun):
         self._checkpoints(now, actions)
 
     def restored(self, event: int, cut: dict[str, Any] | None) -> tuple[dict[str, Any] | None, restart.RecoveredSyncer]:
-        """Return a restarted syncer, from the new journal and the slots or a snapshot."""
+        """Return a restarted syncer, from the new journal and the slots or a checkpoint."""
         cut = restart.cut_of(self.records, cut["snapshot"]) if cut else None
         state = self.machine.state
         held = payload_handles(state)
@@ -179,7 +179,7 @@ class ScheduleReplay(SyncerRerun):
         self.done = done = self._handled(item.time_ns, event)
         made = self._note(item.time_ns, done)
         recorded = self.renumbered.records(self.parent.records[start:stop])
-        if stop in self._torn:  # of the last input of a life that was killed only a part may be in the journal
+        if stop in self._torn:  # of the last input of an incarnation that was killed only a part may be in the journal
             made = made[: len(recorded)]
         own = Input(item.process, item.incarnation, item.time_ns, _encode(event))
         self._journal([own, *self.renumbered.inputs(self.parent.noted[number])], made)
@@ -211,7 +211,7 @@ class ScheduleReplay(SyncerRerun):
         return made
 
     def _checkpoints(self, now: int, done: list[Any]) -> None:
-        """Take and assemble snapshots when the machine orders it; write them when the tape did."""
+        """Take and assemble checkpoints when the machine orders it; write them when the tape did."""
         for action in done:
             kind = type(action)
             if kind is act.TakeCheckpoint:
@@ -367,7 +367,7 @@ class BranchState(NamedTuple):
 
     branch: BranchPoint
     present: dict[int, LearnerAtBranch]  # by learner
-    injected: Sequence[RecordedFault]  # faults that struck before and stay
+    injected: Sequence[RecordedFault]  # faults that were injected before and stay
     ends: Sequence[RecordedExit]  # of processes without a fault
     plan: FaultPlan  # faults that are still to come
 

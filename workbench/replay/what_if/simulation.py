@@ -55,7 +55,7 @@ def end_again(world: World, end: RecordedExit) -> None:
 
 
 def resume_again(world: World, loss: RecordedResume, times: RecordedDurations) -> None:
-    """Resume the run as recorded: from that snapshot, the newest one, or the last merge."""
+    """Resume the run as recorded: from that checkpoint, the newest one, or the last merge."""
     cut = None
     if loss.cut is not None:
         cut = restart.cut_of(world.records, loss.snapshot) or restart.cut_of(world.records)
@@ -91,7 +91,7 @@ def _is_idle(parent: ParentRun, number: int, event: Any) -> bool:
 
 
 def goes_on(world: World) -> bool:
-    """Return whether an ended run is resumed; one with all of its merges only resumes to return to a snapshot."""
+    """Return whether an ended run is resumed; one with all of its merges only resumes to return to a checkpoint."""
     coming = (arguments[1] for _, _, what, arguments in world.heap if what is resume_again)
     return any(world.finished not in REACHED or loss.cut is not None for loss in coming)
 
