@@ -1,4 +1,4 @@
-"""Page of findings: text, tables and figures from the results of ``make science``, none of it written by hand."""
+"""Page of findings: text, tables and figures from the results of ``make science``, all of it generated."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from docs.make.science import (
     STUDIES,
     TUNED,
     TUNING_SEED,
-    Rates,
+    LearningRates,
     Results,
     cells_in,
     key_of,
@@ -38,6 +38,8 @@ from workbench.views.svg_renderer import Box, Canvas, CanvasShape, Stroke, TextS
 DOCS = Path(__file__).parents[1]
 WIDTH, LEFT, RIGHT, TOP, ROW, BOTTOM = 680, 190, 20, 34, 26, 44
 """Sizes of a figure [pixels]: the names stand left of the axes, each in a row."""
+GRID_NAMES = {"inner.rate": "inner.learning_rate", "outer_rate": "outer_learning_rate"}
+"""Documented names of the stored keys in `GRID`."""
 
 
 class Question(NamedTuple):
@@ -88,7 +90,7 @@ QUESTIONS = (
     ),
     Question(
         "Is radial-directional averaging better than the mean?",
-        "Both rules keep the rates that were best for them with four learners.",
+        "Both rules keep the learning rates that were best for them with four learners.",
         "rules",
         [("rda", "mean")],
     ),
@@ -123,7 +125,7 @@ def write_page(results: Results, folder: Path = DOCS) -> None:
     (folder / "results" / "findings.md").write_text(text + "\n", encoding="utf-8")
 
 
-def _parts(results: Results, rates: Rates, pictures: Path) -> Iterator[str]:
+def _parts(results: Results, rates: LearningRates, pictures: Path) -> Iterator[str]:
     def figure(name: str, lines: Mapping[str, Sequence[tuple[float, float]]], across: str, up: str) -> str:
         (pictures / f"findings-{name}.svg").write_text(to_svg(curves(lines, across, up)), encoding="utf-8")
         return f"![{up} over {across}](../{pictures.name}/findings-{name}.svg)"
@@ -156,7 +158,7 @@ each learner with batch 8, one layer of width 64, H = P = 12, and up to {SEEDS} 
     yield from _rates(rates, results)
 
 
-def _short_claims(results: Results, rates: Rates) -> Iterator[list[str]]:
+def _short_claims(results: Results, rates: LearningRates) -> Iterator[list[str]]:
     """Yield the rows of the opening table that rest on the short runs."""
 
     def difference(study: str, first: str, second: str, **condition: int) -> claims_page.Estimate:
@@ -239,17 +241,22 @@ def _staleness(pictures: Path) -> Iterator[str]:
         yield f"![Loss over age on IID shards: a line for each treatment](../{pictures.name}/findings-staleness.svg)"
 
 
-def _rates(rates: Rates, results: Results) -> Iterator[str]:
-    """Yield the rates that were chosen."""
-    grid = "; ".join(f"`{key}` of {', '.join(map(str, values))}" for key, values in GRID.items())
+def _rates(rates: LearningRates, results: Results) -> Iterator[str]:
+    """Yield the learning rates that were chosen."""
+    grid = "; ".join(f"`{GRID_NAMES[key]}` of {', '.join(map(str, values))}" for key, values in GRID.items())
     yield f"""## Learning rates of the short runs
 
-Each side has the best rates of one grid, chosen with four learners and a seed that no comparison uses: {grid}."""
+Each side has the best learning rates of one grid, chosen with four learners and a seed that no comparison
+uses. The grid is {grid}."""
     if any(seed == TUNING_SEED for _, _, seed in results.runs):
         inner, outer = (sum(rates[name].get(key) == values[-1] for name in TUNED) for key, values in GRID.items())
-        yield f"""Of {len(TUNED)} sides, {inner} have the grid's highest `inner.rate`, and {outer} its highest
-`outer_rate`. Higher ones may be better, so small differences between such sides may be due to tuning."""
-        yield _table(["side", *GRID], [[name, *(f"{rates[name].get(key, 1.0):g}" for key in GRID)] for name in TUNED])
+        yield f"""Of {len(TUNED)} sides, {inner} have the grid's highest inner learning rate,
+and {outer} its highest outer one. Higher ones may be better,
+so small differences between such sides may be due to tuning."""
+        yield _table(
+            ["side", *GRID_NAMES.values()],
+            [[name, *(f"{rates[name].get(key, 1.0):g}" for key in GRID)] for name in TUNED],
+        )
 
 
 def _table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:

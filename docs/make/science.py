@@ -24,7 +24,7 @@ from workbench.sweeps.training import RunSpec, SweepAxis, SweepCell, axis_of, ce
 RESULTS = Path(__file__).parents[1] / "results" / "findings.json"
 RUNS = Path("runs/science")
 TUNING_SEED = 100
-"""Seed of the runs that choose rates; no other run has it."""
+"""Seed of the runs that choose learning rates; no other run has it."""
 SEEDS = 5
 STEPS = 200
 """Steps of each learner."""
@@ -44,13 +44,13 @@ SMALL: Mapping[str, Any] = {
 }
 """Settings of all runs, unless a study has others."""
 GRID = {"inner.rate": (0.003, 0.006, 0.012), "outer_rate": (0.3, 0.5, 0.8)}
-"""Rates that each method tries: first the inner ones, then, with the best of them, the outer ones."""
+"""Learning rates that each method tries: first the inner ones, then, with the best of them, the outer ones."""
 FAILURES = "mtbi=10s,kinds=kill,down=2"
 """A learner is killed every 100 steps on average, and is away for 20."""
 
 
 class Variant(NamedTuple):
-    """One side of a comparison: its settings, and the name under which its rates are tuned."""
+    """One side of a comparison: its settings, and the name under which its learning rates are tuned."""
 
     settings: Mapping[str, Any]
     rates: str = "decoupled"
@@ -82,9 +82,9 @@ TUNED: Mapping[str, Mapping[str, Any]] = {
     **{rule: {"merge": rule} for rule in RULES if rule != "rda"},
     **{f"{kind} {name}": {"model": kind, "method": name} for kind in KINDS for name in ("data_parallel", "decoupled")},
 }
-"""Sides whose rates are tuned, each with four learners."""
+"""Sides whose learning rates are tuned, each with four learners."""
 FIXED_OUTER = ("data_parallel", "local_adam", "local_sgd")
-"""Methods that take the mean as it is: an outer rate of 1 defines them."""
+"""Methods that take the mean as it is: an outer learning rate of 1 defines them."""
 HALF_SLOW = {"virtual.slow": (1.0, 1.0, 1.22, 1.22), "virtual.step_model": "jitter"}
 """Two of four learners are 18 % slower; all steps vary by a tenth."""
 
@@ -124,7 +124,7 @@ STUDIES: Mapping[str, Study] = {
 }
 """Questions, those that most readers have first."""
 
-Rates = Mapping[str, Mapping[str, float]]
+LearningRates = Mapping[str, Mapping[str, float]]
 Key = tuple[str, str, int]
 
 
@@ -180,7 +180,7 @@ def key_of(cell: SweepCell) -> Key:
     return words(load(**SMALL), cell.config), cell.chaos, cell.config.seed
 
 
-def cells_in(study: Study, rates: Rates, seeds: Sequence[int]) -> list[SweepCell]:
+def cells_in(study: Study, rates: LearningRates, seeds: Sequence[int]) -> list[SweepCell]:
     """Return the runs of a study, the first seed of all before the second; their first place is the variant's."""
     axes = [axis_of(key, values) for key, values in study.over.items()]
     cells = []
@@ -191,7 +191,7 @@ def cells_in(study: Study, rates: Rates, seeds: Sequence[int]) -> list[SweepCell
     return sorted(cells, key=lambda cell: cell.place[-1])
 
 
-def table_of(study: Study, rates: Rates, seeds: Sequence[int], results: Results) -> xr.Dataset:
+def table_of(study: Study, rates: LearningRates, seeds: Sequence[int], results: Results) -> xr.Dataset:
     """Return what is on file of a study, by ``variant``, conditions and ``seed``; NaN for the rest."""
     names = tuple(study.variants)
     axes = [SweepAxis("variant", names, names), *(axis_of(key, values) for key, values in study.over.items())]
@@ -211,8 +211,8 @@ def train(cells: Sequence[SweepCell], results: Results) -> None:
         raise KeyboardInterrupt
 
 
-def tuned(results: Results, sides: Iterable[str] = TUNED, *, training: bool = False) -> Rates:
-    """Return the best rates of some sides, first the inner ones, then the outer ones; train what that needs."""
+def tuned(results: Results, sides: Iterable[str] = TUNED, *, training: bool = False) -> LearningRates:
+    """Return the best learning rates of some sides, first inner, then outer; train what that needs."""
     rates: dict[str, dict[str, float]] = {label: {} for label in sides}
     for key, values in GRID.items():
         open_ = [label for label in rates if key == "inner.rate" or not label.endswith(FIXED_OUTER)]

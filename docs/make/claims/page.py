@@ -259,7 +259,7 @@ The model reads Python's standard library as bytes: `{settings}`.
 AdamW warms up for a tenth of the steps and decays by a cosine. Rounds follow the paper's rules, without late merges.
 
 Each side is tuned on one seed that no comparison uses, until every neighbour of its point is worse. Neighbours have
-half or twice the `inner.rate`, an `outer_rate` 1.41 times lower or higher, or half or twice 1 - `outer_momentum` with
+half or twice the inner learning rate, an outer one 1.41 times lower or higher, or half or twice 1 - momentum with
 the `outer_rate` moved against it. H is not tuned. The other rows on failures take the values of their method.
 One seed can mislead the search by as much as seeds differ, and the intervals do not include that."""
     if next(study.missing(), None):
@@ -271,7 +271,7 @@ One seed can mislead the search by as much as seeds differ, and the intervals do
             values = [_tuned_values(study, each) for each in pair]
             rows.append([_label(side), *values, str(min(len(study.results_of(each)) for each in pair))])
     yield table(
-        ["side", "`inner.rate`, `outer_rate`, `outer_momentum`", "`inner.rate` of data parallel", "seeds"], rows
+        ["side", "inner and outer learning rate, outer momentum", "learning rate of data parallel", "seeds"], rows
     )
 
 
