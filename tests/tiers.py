@@ -67,6 +67,8 @@ LONG = (
     "tests/virtual/fuzz/test_injected_bugs.py",
     "tests/virtual/test_paper_goodput.py",
     "tests/virtual/test_stops.py",
+    # A build of the whole manual
+    "tests/docs/test_site.py",
 )
 """Tests that start no real run, but compute too long for `make test`."""
 

@@ -45,7 +45,7 @@ PARSED = {
     "workbench train --data 'c4": "needs C4; tests/datasets/test_runs.py trains on files like its own",
     "workbench doctor --selftest": "takes a minute; tests/cli/test_selftest.py runs it",
     "workbench bench": "measures for half a minute; tests/cli/test_bench.py runs it",
-    "workbench control runs/real release": "needs a quarantined learner, as in tests/virtual/test_corruption_recovery.py",
+    "workbench control runs/real release": "needs a quarantined learner; tests/virtual has some",
     "panel serve": "serves until Ctrl-C",
     "python -m tests.benchmarks": "takes minutes",
     "pip install": "is for a shell",

@@ -20,7 +20,8 @@ PAGE = ROOT / "docs" / "extend" / "extending.md"
 @pytest.fixture(scope="module")
 def names(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
     """Names that the page's Python blocks define, run as one file."""
-    text = "\n".join(block.text for block in blocks(PAGE) if block.kind == "python")
+    pure_model = blocks(PAGE.with_name("custom-models.md"))[0]
+    text = "\n".join(block.text for block in [*blocks(PAGE), pure_model] if block.kind == "python")
     file = tmp_path_factory.mktemp("page") / "mine.py"
     file.write_text(text, encoding="utf-8")
     linecache.checkcache(str(file))
@@ -59,5 +60,5 @@ def test_the_metric_reads_a_tape(names: dict[str, Any]) -> None:
 
 def test_the_optimizer_remembers(names: dict[str, Any]) -> None:
     delta = np.ones(3, np.float32)
-    first, speed = names["heavy"](np.zeros(3), delta, None)
-    assert np.allclose(first, -0.5) and np.allclose(names["heavy"](first, delta, speed)[0], -0.5 - 0.95)
+    first, velocity = names["heavy"](np.zeros(3), delta, None)
+    assert np.allclose(first, -0.5) and np.allclose(names["heavy"](first, delta, velocity)[0], -0.5 - 0.95)

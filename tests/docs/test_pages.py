@@ -59,6 +59,13 @@ def test_the_architecture_names_files_that_exist() -> None:
     assert [name for name in names if not any((root / name).exists() for root in (ROOT, ROOT / "workbench"))] == []
 
 
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
+def test_paths_of_the_repository_exist(page: Path) -> None:
+    text = page.read_text(encoding="utf-8")
+    paths = re.findall(r"(?<=[` ])(?:workbench|tests|apps|docs|\.ci)/[a-z_0-9/.-]*[a-z/](?=[` :])", text)
+    assert [path for path in paths if not (ROOT / path).exists()] == []
+
+
 def test_the_first_page_is_short() -> None:
     text = (ROOT / "README.md").read_text(encoding="utf-8")
     assert len(text.splitlines()) <= README_LINES
