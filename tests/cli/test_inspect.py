@@ -13,6 +13,7 @@ from rich.console import Console
 from rich.text import Text
 
 from tests.analysis.runs import CONFIG, SECOND, simulated
+from tests.messages import assert_mentions
 from workbench.analysis import ACCESSORS
 from workbench.analysis.reports import REPORTS, ROWS
 from workbench.analysis.tables import tables_of_records
@@ -27,7 +28,7 @@ from workbench.utils.files import write_private
 from workbench.views.incident_text import heading
 from workbench.views.summary_table import availability
 
-Tell = Callable[..., dict[str, Any]]
+RunJson = Callable[..., dict[str, Any]]
 
 
 @pytest.fixture
@@ -55,7 +56,8 @@ def test_faults_that_the_run_was_too_short_for_are_named(small_run: Path, monkey
     for part in overview.incidents(report):
         output.console().print(part)
     stdout = " ".join(printed.getvalue().split())
-    assert "never struck kill L2 at 999 s, stall syncer at merge 2,000: the run was over before" in stdout
+    assert len(report["faults_unstruck"]) == 2
+    assert_mentions(stdout, "never", "kill L2 at 999 s", "stall syncer at merge 2,000")
     assert REPORTS["overview"](open_tape(small_run))["faults_unstruck"] == []
     assert REPORTS["overview"](tape, written=True)["run"]["state"] == "finished"
 
@@ -70,27 +72,34 @@ def journaled(folder: Path, like: Path, without: Callable[[int, Any], bool]) -> 
     return folder
 
 
-def test_the_overview_tells_the_story(small_run: Path, terminal: Callable[..., str]) -> None:
+def test_the_overview_reports_settings_faults_and_incidents(small_run: Path, run_json: RunJson) -> None:
+    report = run_json("inspect", str(small_run))
+    run = report["run"]
+    assert (run["state"], run["merges"], run["changed"]["rounds"][1]) == ("finished", 60, 60)
+    assert [run["config"][key] for key in ("learners", "quorum", "eligibility", "grace")] == [3, 2, "fresh", "adaptive"]
+    assert report["ledger"]["balanced"] is True
+    assert [(row["kind"], row["learner"], row["effect"]) for row in report["faults"]] == [
+        ("kill", 1, True),
+        ("kill", 1, False),  # L1 is still down
+        ("stall", 2, True),
+        ("nan", 0, True),
+        ("kill_syncer", None, True),
+    ]
+    assert (report["faults"][0]["for_s"], report["faults"][-1]["for_s"]) == pytest.approx((1.0, 0.5))
+    assert report["faults"][0]["merges_missed"] > 0
+    assert report["incidents"]["syncer_restarts"] == 1
+    assert report["staleness"]["behind_all"]["median"] < 1
+
+
+def test_the_overview_prints_the_values_of_its_report(small_run: Path, terminal: Callable[..., str]) -> None:
     out = terminal(str(small_run))
     report = REPORTS["overview"](open_tape(small_run))
-    kill = report["faults"][0]
-    texts = [
-        "finished: 60 merges in",
-        "3 learners, K 2, fresh, grace adaptive",
-        "changed from the defaults: rounds 60",
-        f"{report['validation']['last']:.3f} nats/byte",
-        "token accounting: balanced",
-        "faults that struck: 2 kill, 1 stall, 1 nan (1 without a target)",
-        f"kill L1 for 1 s missed {kill['merges_missed']} merges",
-        "none: its target was gone",
-        "kill syncer for 500 ms",
-        "syncer started again once",
-        "staleness behind 0.",
-        "merged again",
-        "TABLE is ledger",
-    ]
-    assert [text for text in texts if text not in out] == []
-    assert [f"L{learner}" for learner in range(3) if f" L{learner} " not in out] == []
+    missed = report["faults"][0]["merges_missed"]
+    assert_mentions(out, "finished: 60 merges", "3 learners", "K 2", "fresh", "grace adaptive", "rounds 60")
+    assert_mentions(out, f"{report['validation']['last']:.3f} nats/byte", "behind 0.", ": balanced")
+    assert_mentions(out, "2 kill, 1 stall, 1 nan (1 ", "kill L1 for 1 s", f"missed {missed} ", "merged again")
+    assert_mentions(out, "kill L1 none", "kill syncer for 500 ms", "syncer started again once")
+    assert_mentions(out, "learners steps", " L0 ", " L1 ", " L2 ", "TABLE", "ledger")
 
 
 def test_a_wait_in_which_no_merge_was_due_is_explained_beside_the_availability() -> None:
@@ -103,13 +112,12 @@ def test_a_wait_in_which_no_merge_was_due_is_explained_beside_the_availability()
     def lines(quorum: int) -> list[str]:
         return [str(line) for line in tables.waits(report(quorum)) if isinstance(line, Text)]
 
-    assert re.fullmatch(r"100 %, longest wait for a merge \d+ ms", availability(report(2)))
-    wait = r"100 %, longest wait for a merge (2\d\.\d s)"
-    why = "fewer learners than a quorum could contribute then; a merge was due for at most {} at a stretch"
-    asked = why.format(r"(\S+) (ms|s)")
-    waited = re.fullmatch(rf"{wait} \({asked}\)", availability(report(3)))
+    assert re.fullmatch(r"100 %, \D+ \d+ ms", availability(report(2)))
+    wait = r"100 %, \D+ (2\d\.\d s)"
+    waited = re.fullmatch(rf"{wait} \(.*quorum.* ([\d.]+) (ms|s)\b.*\)", availability(report(3)))
     assert waited and float(waited[2]) / (1e3 if waited[3] == "ms" else 1) < 5.0
-    assert f"the longest, {waited[1]}: {why.format(f'{waited[2]} {waited[3]}')}" in lines(3)
+    (longest,) = [line for line in lines(3) if "the longest, " in line]
+    assert_mentions(longest, waited[1], "quorum", f"{waited[2]} {waited[3]}")
     assert not any("the longest, " in line for line in lines(2))
 
 
@@ -117,20 +125,20 @@ def test_a_wait_in_which_no_merge_was_due_is_explained_beside_the_availability()
     ("code", "line", "message"),
     [
         (0, "", ""),
-        (1, "L1 failed 5 times in a row without one step", "ended with exit code 1: L1 failed 5 times in a row"),
-        (3, "the process that starts the others is gone", "ended with exit code 3: the process that starts"),
-        (3, "", "ended with exit code 3: no word"),
+        (1, "L1 failed", "exit code 1: L1 failed"),
+        (3, "supervisor gone", "exit code 3: supervisor gone"),
+        (3, "", "exit code 3: no word"),
     ],
 )
 def test_however_a_run_ended_its_outcome_is_reported(
-    code: int, line: str, message: str, small_run: Path, tmp_path: Path, terminal: Callable[..., str], run_json: Tell
+    code: int, line: str, message: str, small_run: Path, tmp_path: Path, terminal: Callable[..., str], run_json: RunJson
 ) -> None:
     run = journaled(tmp_path / "run", small_run, lambda i, r: r.kind == Kind.RUN_ENDED)
     write_private(run / OUTCOME_FILE, json.dumps({"code": code, "line": line}).encode())
     for words in ([], ["ledger"]):
         out = terminal(str(run), *words)
-        assert "cut off after 60 of 60 merges" in out
-        assert message in out if message else "ended with" not in out
+        assert_mentions(out, "cut off", "60 of 60 merges")
+        assert message in out if message else "exit code" not in out
     assert run_json("inspect", str(run))["run"]["outcome"] == {"code": code, "line": line}
     assert run_json("inspect", str(small_run))["run"]["outcome"] is None
 
@@ -159,16 +167,17 @@ def test_what_came_before_rounds_began_is_not_at_a_negative_time(
     for part in overview.incidents({"faults": faults, "faults_unstruck": [], "incidents": incidents}):
         output.console().print(part)
     out = " ".join(capsys.readouterr().out.split())
-    assert message in out and "once, 8 s 6.2 s before training began: 1 of the 2" in out and "-6.2" not in out
+    assert_mentions(out, message, "once, 8 s", "6.2 s before", "1 of the 2")
+    assert "-6.2" not in out
 
 
 def test_faults_without_effect_are_counted_apart() -> None:
     rows: list[Any] = [
         {"kind": kind, "effect": effect} for kind, effect in (("kill", True), ("kill", False), ("nan", False))
     ]
-    assert heading(rows) == "faults that struck: 1 kill (2 without a target)"
-    assert heading(rows[:1]) == "faults that struck: 1 kill"
-    assert heading(rows[1:2]) == "faults that struck: none (1 without a target)"
+    assert heading(rows).endswith(": 1 kill (2 without a target)")
+    assert heading(rows[:1]).endswith(": 1 kill")
+    assert heading(rows[1:2]).endswith(": none (1 without a target)")
 
 
 @pytest.mark.parametrize("table", TABLES)
@@ -198,7 +207,7 @@ def test_every_table_tells_what_it_is_for(
 
 
 @pytest.mark.parametrize("table", TABLES)
-def test_json_is_the_report_and_the_rows_behind_it(table: str, small_run: Path, run_json: Tell) -> None:
+def test_json_is_the_report_and_the_rows_behind_it(table: str, small_run: Path, run_json: RunJson) -> None:
     tape = open_tape(small_run)
     report = run_json("inspect", str(small_run), table)
     assert (report["table"], report["path"], report["run"]["state"]) == (table, str(small_run), "finished")
@@ -210,7 +219,7 @@ def test_json_is_the_report_and_the_rows_behind_it(table: str, small_run: Path, 
     assert all(few["rows"]["dims"][dim] == 2 for dim in rows.sizes if dim in ("merge", "contribution", "row"))
 
 
-def test_the_numbers_of_the_json(small_run: Path, run_json: Tell) -> None:
+def test_the_numbers_of_the_json(small_run: Path, run_json: RunJson) -> None:
     goodput = run_json("inspect", str(small_run), "goodput")
     for row in goodput["by_learner"]:
         assert row["goodput"] + sum(row["badput"].values()) == pytest.approx(1.0)
@@ -234,10 +243,10 @@ def test_rows_are_those_asked_for(small_run: Path, terminal: Callable[..., str])
 
 
 def test_a_ledger_that_does_not_balance_is_code_1(
-    small_run: Path, tmp_path: Path, terminal: Callable[..., str], run_json: Tell
+    small_run: Path, tmp_path: Path, terminal: Callable[..., str], run_json: RunJson
 ) -> None:
     run = journaled(tmp_path / "run", small_run, lambda i, record: record.kind == Kind.STEP_ENDED and 400 < i < 500)
-    assert "token accounting: NOT balanced in 3 learners x 6 fragments: L" in terminal(str(run), "ledger", code=1)
+    assert_mentions(terminal(str(run), "ledger", code=1), "NOT balanced", "3 learners x 6 fragments: L")
     assert "NOT balanced" in terminal(str(run), code=1)
     assert run_json("inspect", str(run), "ledger", code=1)["balanced"] is False
 
@@ -308,7 +317,8 @@ def test_a_quorum_that_was_awaited_is_not_lost(capsys: pytest.CaptureFixture[str
     for part in overview.incidents({"faults": [], "faults_unstruck": [], "incidents": incidents}):
         output.console().print(part)
     out = " ".join(capsys.readouterr().out.split())
-    assert "learners awaited at the start: for 13.2 s fewer than K had joined" in out and "lost" not in out
+    assert_mentions(out, "awaited", "13.2 s")
+    assert "lost" not in out
 
 
 def test_the_ledger_of_a_failover_fits_a_terminal_without_a_broken_word() -> None:

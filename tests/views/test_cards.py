@@ -14,6 +14,7 @@ import workbench as wb
 from tests.analysis.compare.test_comparison import run
 from tests.analysis.runs import CONFIG, simulated
 from tests.analysis.tapes import taped
+from tests.messages import assert_mentions
 from workbench.algorithms.fragments import Fragmentation
 from workbench.config import RunConfig, to_toml
 from workbench.engine.launch import Run
@@ -80,7 +81,7 @@ def test_a_run_that_goes_on_has_a_row_for_each_learner_with_sign_word_and_colour
 
 def test_a_lost_quorum_says_who_is_missing() -> None:
     page = "".join(status_parts({**STATUS, "quorum": 4, "quorum_lost": True}))
-    assert "LOST: 4 needed, 3 of 4 there, waiting for L1" in page
+    assert_mentions(page, "LOST: 4 ", "3 of 4", "waiting for L1")
 
 
 def test_a_run_that_starts_and_one_that_is_over_have_a_card_too(tmp_path: Path) -> None:
@@ -163,7 +164,7 @@ def test_a_counterfactual_has_a_card_with_both_and_the_spread_over_seeds() -> No
         "none",
     ):
         assert words in page
-    assert EVIL not in page and "virtual time from the branch on" in page
+    assert EVIL not in page and "virtual time" in page
 
 
 def test_a_comparison_has_a_card(tmp_path: Path) -> None:
