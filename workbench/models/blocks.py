@@ -10,6 +10,7 @@ import jax.numpy as jnp
 
 from workbench.config import ModelConfig
 from workbench.models.layers import Metrics
+from workbench.models.numerics import numerics_of
 
 UNROLLED_MAX = 12
 """Layers up to which ``model.scan = auto`` unrolls: a scan compiles one layer, but stacks a copy of all params."""
@@ -17,7 +18,7 @@ UNROLLED_MAX = 12
 
 def apply_blocks(blocks: Sequence[Any], x: jax.Array, config: ModelConfig) -> tuple[jax.Array, Metrics]:
     """Pass activations (batch, position, width) through the blocks; also return their metrics, each (layer, …)."""
-    deep = len(blocks) > UNROLLED_MAX and config.numerics > 1
+    deep = len(blocks) > UNROLLED_MAX and numerics_of(config).scans_deep_models
     scanned = config.scan == "always" or (config.scan == "auto" and deep)
     apply = jax.checkpoint(_apply, prevent_cse=not scanned) if config.remat else _apply
     if scanned:

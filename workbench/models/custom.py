@@ -21,6 +21,7 @@ from workbench.errors import ConfigError
 from workbench.models.adapters import LossFn, ModelAdapter, Tensors, from_functions, from_linen, from_nnx, with_mode
 from workbench.models.freezing import split_patterns, summarise_names
 from workbench.models.layers import DTYPES, declared_values
+from workbench.models.numerics import numerics_of
 from workbench.models.recognition import KINDS, LAYER, kind_of, layer_of
 
 STATISTICS, TOKENS = "statistics", "tokens"
@@ -75,7 +76,7 @@ def custom_model(config: ModelConfig) -> CustomModel:
     factory = partial(function_of("models", part), **part.options)
     try:
         model, adapter = _adapted(factory, config)
-        tensors = _manifest(model, adapter, recognise=config.numerics > 1)
+        tensors = _manifest(model, adapter, recognise=numerics_of(config).recognises_tensor_kinds)
         return CustomModel(adapter, tensors, split_patterns(model.frozen or ()))
     except ConfigError as error:
         raise ConfigError(f"{part.name}: {error}") from error
@@ -107,7 +108,7 @@ def _adapted(factory: Callable[..., Any], config: ModelConfig) -> tuple[Model, M
     if isinstance(model.module, linen.Module):
         return model, _linen(model, loss, config.context)
     plain_loss: Any = model.loss
-    if config.numerics == 1:  # an optional argument named train kept its default
+    if not numerics_of(config).passes_train_flag:  # an optional argument named train kept its default
         return model, from_functions(model.module, lambda params, batch, key, train: plain_loss(params, batch))
     return model, from_functions(model.module, loss)
 
@@ -212,7 +213,7 @@ def custom_loss(config: ModelConfig) -> Callable[..., tuple[jax.Array, dict[str,
         measures: dict[str, Any] = {}
         if updated and key is not None:
             measures[STATISTICS] = {name: statistic.astype(jnp.float32) for name, statistic in updated.items()}
-        if config.numerics > 1 and isinstance(metrics, Mapping) and TOKENS in metrics:
+        if numerics_of(config).counts_custom_tokens and isinstance(metrics, Mapping) and TOKENS in metrics:
             measures[TOKENS] = jnp.asarray(metrics[TOKENS], jnp.float32)
         return jnp.asarray(value, jnp.float32), measures
 

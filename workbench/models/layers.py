@@ -17,6 +17,7 @@ from workbench.algorithms.rng import sub_seed
 from workbench.config import ModelConfig
 from workbench.errors import ConfigError
 from workbench.models.gathers import take_distinct
+from workbench.models.numerics import numerics_of
 
 ROPE_BASE = 10_000.0
 NORM_EPS = 1e-6
@@ -92,7 +93,9 @@ _product.defvjp(lambda x, weight: (x @ weight, (x, weight)), _product_grads)
 
 def linear(x: jax.Array, weight: Any, config: ModelConfig) -> jax.Array:
     """Map activations (…, in) to (…, out) by a parameter (in, out)."""
-    return x @ weight[...].astype(x.dtype) if config.numerics == 1 else flat_matmul(x, weight[...])
+    if numerics_of(config).flattens_matmuls:
+        return flat_matmul(x, weight[...])
+    return x @ weight[...].astype(x.dtype)
 
 
 Metrics = dict[str, jax.Array]
@@ -173,7 +176,7 @@ def grouped_attention(query: jax.Array, key: jax.Array, value: jax.Array, causal
 def attend(query: jax.Array, key: jax.Array, value: jax.Array, config: ModelConfig) -> jax.Array:
     """Return the result of `grouped_attention` by the kernel of ``model.attention``."""
     causal = config.kind != "vit"
-    if config.numerics == 1:
+    if not numerics_of(config).uses_attention_kernel:
         return grouped_attention(query, key, value, causal)
     implementation: Any = config.attention
     return jax.nn.dot_product_attention(query, key, value, is_causal=causal, implementation=implementation)

@@ -23,6 +23,7 @@ from workbench.models.layers import (
     with_gradient_of,
 )
 from workbench.models.losses import head_loss, mean_loss
+from workbench.models.numerics import numerics_of
 
 HEAD_GAIN = 0.5
 """Gain of the head: logits of an untrained model have variance 1/4, close to uniform but not flat."""
@@ -102,7 +103,7 @@ def decoder_loss(model: Decoder, batch: jax.Array) -> tuple[jax.Array, Metrics]:
     The balance loss of a mixture of experts is only in the gradient, so that the losses of all models are comparable.
     """
     tokens = batch.astype(jnp.int32)
-    if model.config.numerics == 1:
+    if not numerics_of(model.config).chunks_head_loss:
         logits, metrics = model.measured(tokens[:, :-1])
         loss = mean_loss(logits, tokens[:, 1:])
     else:

@@ -12,6 +12,7 @@ import numpy as np
 from workbench.config import RunConfig
 from workbench.config.registry import function_of, read_part
 from workbench.errors import ConfigError
+from workbench.models.numerics import numerics_of
 
 VALIDATION = -1
 """Learner whose batches are the validation set."""
@@ -31,7 +32,7 @@ class CustomLoader:
         The function decides the size of a micro-batch, so ``sequences`` has no effect.
         """
         config = self._config
-        if config.model.numerics == 1:
+        if not numerics_of(config.model).draws_micro_batches:
             return self._draw(learner, n)
         count = accumulation or config.inner.accumulation
         # A share of a global batch varies from step to step; with a fixed stride no micro-batch comes twice.
@@ -56,14 +57,14 @@ class CustomLoader:
     def _draw(self, learner: int, n: int) -> Any:
         """Return a copy: the function may refill its buffer for the next batch while the device reads this one."""
         batch = self._function(learner, n)
-        if self._config.model.numerics == 1 and learner == VALIDATION:  # as recorded
+        if learner == VALIDATION and not numerics_of(self._config.model).copies_validation_batches:  # as recorded
             return batch
         return jax.tree.map(lambda leaf: leaf.copy() if isinstance(leaf, np.ndarray) else leaf, batch)
 
     def _checked(self, learner: int, n: int) -> Any:
         """Return the function's batch; JAX would read a token beyond a built-in model's embedding without an error."""
         batch, model = self._draw(learner, n), self._config.model
-        if model.own or model.kind not in ("decoder", "moe", "gpt2") or model.numerics == 1:
+        if model.own or model.kind not in ("decoder", "moe", "gpt2") or not numerics_of(model).checks_token_ids:
             return batch
         if not _is_token_array(batch):
             raise ConfigError(f"{self._part.name} must return token ids (batch, context + 1) for a {model.kind}")

@@ -15,6 +15,7 @@ from workbench.config import ModelConfig, RunConfig
 from workbench.models.building import Parameters, initial_values, manifest
 from workbench.models.custom import custom_model
 from workbench.models.freezing import select_frozen, split_patterns
+from workbench.models.numerics import numerics_of
 
 
 def frozen_tensors(model: ModelConfig) -> tuple[TensorSpec, ...]:
@@ -36,7 +37,8 @@ def fragmentation_of(config: RunConfig) -> Fragmentation:
 
 @lru_cache(maxsize=16)
 def _fragmentation(model: ModelConfig, fragments: int, rule: str) -> Fragmentation:
-    tensors, splits = trained_tensors(model), rule == "balanced" and model.numerics > 1
+    tensors = trained_tensors(model)
+    splits = rule == "balanced" and numerics_of(model).splits_large_tables
     return fragment(split_tables(tensors, fragments) if splits else tensors, fragments, rule)
 
 

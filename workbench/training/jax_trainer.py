@@ -19,6 +19,7 @@ from workbench.config import InnerConfig
 from workbench.config.inner_optimizers import has_own_learning_rate
 from workbench.models.custom import TOKENS
 from workbench.models.layers import Metrics, as_numbers
+from workbench.models.numerics import numerics_of
 from workbench.training.mesh import mesh_of
 from workbench.training.program import TrainingProgram
 from workbench.training.schedules import schedule_of
@@ -72,7 +73,7 @@ class JaxTrainer:
             tokens = round(metrics.pop(TOKENS) * accumulation)
         if not math.isfinite(metrics.get(GRAD_NORM, 0)):
             del metrics[GRAD_NORM]  # records must equal themselves; the tape's column shows NaN
-        if config.model.numerics > 1 and not has_own_learning_rate(config.inner.optimizer):
+        if numerics_of(config.model).records_learning_rate and not has_own_learning_rate(config.inner.optimizer):
             metrics["learning_rate"] = float(learning_rate)
         return StepResult(float(loss), max(1, tokens), sequences, accumulation, metrics)
 

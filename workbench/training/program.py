@@ -25,6 +25,7 @@ from workbench.datasets import Corpus, DataLoader, yardstick_of
 from workbench.host.cores import jax_settings, made_private
 from workbench.models.building import CustomBatch, Parameters, measured_loss
 from workbench.models.layers import Metrics, matmul_precision
+from workbench.models.numerics import numerics_of
 from workbench.training.custom_data import CustomLoader, count_tokens
 from workbench.training.environment import code_version, fingerprint
 from workbench.training.frozen_file import frozen_header, initial_digest, load_frozen
@@ -74,7 +75,7 @@ def scores(model: ModelConfig, parameters: Parameters, batches: Any) -> Validati
 
 def step_input(config: RunConfig, data: Any, learner: int, n: int, accumulation: int) -> Any:
     """Return a loader's batch as the step takes it: for custom parts with keys that depend on seed, learner and n."""
-    if config.model.numerics == 1:
+    if not numerics_of(config.model).passes_dropout_keys:
         return CustomBatch(data) if config.data.own else data
     if not config.model.own and not config.data.own:
         return data
@@ -90,7 +91,9 @@ def schedule_horizon(config: RunConfig) -> int:
         return horizon
     # The settings only guessed how many steps the token budget takes; a batch knows.
     guessed = config.inner.batch * config.model.context
-    counted = guessed if config.model.numerics == 1 else count_tokens(CustomLoader(config).batch(0, 1, accumulation=1))
+    counted = guessed
+    if numerics_of(config.model).counts_custom_tokens:
+        counted = count_tokens(CustomLoader(config).batch(0, 1, accumulation=1))
     return math.ceil(config.until.tokens / max(1, step_tokens(config) // guessed * counted))
 
 
@@ -165,7 +168,7 @@ class TrainingProgram:
 
     def count_tokens(self, batch: Any, sequences: int, accumulation: int) -> int:
         """Return the tokens in a result of `batch`."""
-        if not self.config.data.own or self.config.model.numerics == 1:
+        if not self.config.data.own or not numerics_of(self.config.model).counts_custom_tokens:
             return accumulation * sequences * self.config.model.context
         if not batch.accumulated:
             return count_tokens(batch.data)

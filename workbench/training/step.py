@@ -18,6 +18,7 @@ from workbench.config import InnerConfig, ModelConfig
 from workbench.models.building import CustomBatch, Parameters, manifest, measured_loss
 from workbench.models.custom import STATISTICS
 from workbench.models.layers import Metrics, matmul_precision
+from workbench.models.numerics import numerics_of
 from workbench.training.initial_weights import frozen_tensors, trained_tensors
 from workbench.training.mesh import mesh_of, places, spread
 from workbench.training.optimizers import delayed, optimizer_of
@@ -47,12 +48,10 @@ class TrainStep:
         self._model, self._inner, self._tensors = model, inner, tensors
         self._loss = measured_loss(model)
         self._statistics = {spec.name for spec in tensors if spec.kind == STATISTIC}
-        if model.numerics == 1:
-            self._optimizer = optimizer_of(inner, None)
-        else:
-            kinds = {spec.name: spec.kind for spec in manifest(model)}
-            self._optimizer = optimizer_of(replace(inner, clip=0.0), kinds)
-        self._optimizer = delayed(self._optimizer, inner.gradient_delay)
+        self._numerics = numerics_of(model)
+        kinds = {spec.name: spec.kind for spec in manifest(model)} if self._numerics.passes_tensor_kinds else None
+        optimizer_config = replace(inner, clip=0.0) if self._numerics.clips_in_step else inner
+        self._optimizer = delayed(optimizer_of(optimizer_config, kinds), inner.gradient_delay)
 
         def inner_step(
             params: Parameters, opt_state: Any, batch: Any, learning_rate: jax.Array, frozen: Parameters | None = None
@@ -92,7 +91,7 @@ class TrainStep:
         if self._inner.donate != "auto":
             return self._inner.donate == "always"
         large = sum(spec.size for spec in self._tensors) >= CPU_DONATES_FROM
-        return self._model.numerics > 1 and (large or jax.default_backend() != "cpu")
+        return self._numerics.donates_opt_state and (large or jax.default_backend() != "cpu")
 
     @cached_property
     def init(self) -> Callable[[Parameters], Any]:
@@ -190,7 +189,7 @@ class TrainStep:
             metrics[GRAD_NORM] = optax.tree.norm(grads)
             changes = {name: value - params[name] for name, value in statistics.items()}
             return cut_blocks(jax.tree.map(jnp.negative, grads) | changes, params), opt_state, metrics
-        if self._model.numerics > 1:
+        if self._numerics.clips_in_step:
             metrics[GRAD_NORM] = norm = optax.tree.norm(grads)
             if clip > 0:  # one factor fuses into the update; optax's clipping takes another pass over all grads
                 grads = optax.tree.scale(clip / jnp.maximum(norm, clip), grads)

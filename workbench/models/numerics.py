@@ -1,0 +1,58 @@
+"""Revisions of the inner step (``model.numerics``) as flags: a stored run keeps its revision, and so its bits."""
+
+from __future__ import annotations
+
+import functools
+from typing import Final
+
+from workbench.config import ModelConfig
+
+
+class NumericsFlags:
+    """Arithmetic and data handling under one revision. All flags are true in a new run."""
+
+    def __init__(self, revision: int) -> None:
+        is_second = revision >= 2
+
+        self.flattens_matmuls: Final = is_second
+        """A linear layer multiplies by `layers.flat_matmul`."""
+        self.uses_attention_kernel: Final = is_second
+        """Attention is `jax.nn.dot_product_attention`, with the kernel of ``model.attention``."""
+        self.chunks_head_loss: Final = is_second
+        """The loss is `head_loss`, for which only a chunk of the logits exists at a time."""
+        self.scans_deep_models: Final = is_second
+        """``model.scan = auto`` scans the layers of a deep model."""
+        self.splits_large_tables: Final = is_second
+        """``fragmentation = balanced`` splits an embedding or head that is larger than an equal fragment."""
+
+        self.clips_in_step: Final = is_second
+        """The step measures and clips the norm of the grads itself, and the optimiser does not."""
+        self.passes_tensor_kinds: Final = is_second
+        """The inner optimiser knows the kind of each tensor."""
+        self.donates_opt_state: Final = is_second
+        """``inner.donate = auto`` may reuse the buffers of the opt_state."""
+        self.records_learning_rate: Final = is_second
+        """The metrics of a step have its learning rate."""
+
+        self.recognises_tensor_kinds: Final = is_second
+        """Kinds and layers of a custom model's tensors are recognised where it declares none."""
+        self.passes_train_flag: Final = is_second
+        """A plain loss function gets the arguments ``key`` and ``train`` if it has them."""
+        self.passes_dropout_keys: Final = is_second
+        """Batches of custom models and custom data come with random keys."""
+        self.counts_custom_tokens: Final = is_second
+        """Tokens of custom data and custom models are counted, not taken as ``inner.batch`` x ``model.context``."""
+        self.draws_micro_batches: Final = is_second
+        """A custom data function is called once for each micro-batch, not once for each step."""
+        self.copies_validation_batches: Final = is_second
+        """Validation batches of a custom data function are copied, as its training batches are."""
+        self.checks_token_ids: Final = is_second
+        """Custom data for a built-in model is refused if its token ids are outside the vocabulary."""
+
+
+_flags_of = functools.cache(NumericsFlags)
+
+
+def numerics_of(model: ModelConfig) -> NumericsFlags:
+    """Return the flags of a model's revision."""
+    return _flags_of(model.numerics)
