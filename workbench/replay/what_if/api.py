@@ -184,7 +184,7 @@ class _WhatIfQuery:
             return self._outcome(self._asked(), None)
         try:
             self.present = learners_at(self.parent, replay, branch, self._times(0, replay).measured.offsets)
-        except MissingInputs:
+        except MissingInputs:  # without them the learners' machines at the branch cannot be rebuilt
             self.unheard = True
             return self._simulated(out)
         self._make_children(out, partial(self._go_on, replay, branch))
@@ -196,6 +196,7 @@ class _WhatIfQuery:
 
     def _recompute(self) -> tuple[ScheduleReplay, BranchPoint | None]:
         """Recompute the tape up to its branch; a change of arithmetic, or a numeric fault, may have none."""
+        # First try to keep the schedule. If a decision differs after all, start again and branch at the change.
         if self._asked() == ARITHMETIC and (self.faults.removed or self.turn is not None):
             put_in = None if self.turn is None else InsertedRecords(self.parent.records, self.turn, self.wanted.values)
             renumbered = Renumbering(self.parent.records, self.faults.removed, put_in)
@@ -280,8 +281,9 @@ class _WhatIfQuery:
         return writer
 
     def _finish(self, world: World, writer: RunWriter, times: RecordedDurations) -> None:
-        # another method may wait out an outage in which the parent went on merging
-        patience_ns = patience_of(self.parent) + self.wanted.is_twin * self.parent.ended_ns
+        patience_ns = patience_of(self.parent)
+        if self.wanted.is_twin:  # another method may wait out an outage in which the parent went on merging
+            patience_ns += self.parent.ended_ns
         try:
             go_on(world, patience_ns, self._say)
         except BaseException:
@@ -335,7 +337,8 @@ class _WhatIfQuery:
         shared = branch.event if branch is not None else len(parent.records)
         there = event is not None and event < len(parent.records)
         cores = str(parent.header.get("fingerprint", {}).get("visible_cores", ""))
-        real, same = parent.header.get("clock") == "real", not (self.wanted.values or self.faults.is_changed)
+        real = parent.header.get("clock") == "real"
+        same = not (self.wanted.values or self.faults.is_changed)
         tapes = [open_tape(path) for path in self.whole]
         return WhatIf(
             kind=kind,

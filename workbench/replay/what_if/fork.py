@@ -72,12 +72,14 @@ class _WorldBuilder:
         self._cuts = spans_of(parent.records, CUTS)
         self._left: dict[Hashable, list[Any]] = defaultdict(list)  # messages of learners
         self.world = world_of(numbers, times, journal, parent.header.get("fingerprint", {}))
-        self.world.heap.clear()
+        self.world.heap.clear()  # a new world has planned the start of a run, which this one is past
         self.world.now = self.now
         self.world.syncer = VirtualSyncer(machine.state, replay.incarnation)
         self.world.tell(fleet.ProcessStarted(self.world.fleet.syncer, replay.incarnation, None))
         self.world.syncer.machine, self.world.syncer.started = machine, True
-        self.world.syncer.sent = replay.number - sum(isinstance(a, act.Send) for a in self.branch.actions)
+        # The world numbers the messages of the branch's answer again when it sends them (`_take_over`).
+        pending_sends = sum(isinstance(action, act.Send) for action in self.branch.actions)
+        self.world.syncer.sent = replay.number - pending_sends
 
     def build(self) -> World:
         """Build all parts, in order of their dependencies."""
@@ -237,7 +239,9 @@ class _WorldBuilder:
             if isinstance(message, PeerState) and message.handle not in self.numbers.payloads:
                 continue
             message = self._with_payload(message)
-            at = link.last_at[TO_LEARNER][s.send.channel] = max(at, self.now, link.last_at[TO_LEARNER][s.send.channel])
+            last_at = link.last_at[TO_LEARNER]
+            at = max(at, self.now, last_at[s.send.channel])  # a channel keeps its messages in order
+            last_at[s.send.channel] = at
             self.world.at(at, virtual.arrive_down, (self.world, state.connection, message))
 
     def _was_cut(self, learner: int, time_ns: int) -> bool:
@@ -351,7 +355,7 @@ class _WorldBuilder:
             process.alive = world.fleet.syncer.alive = False
             world.at(self.down.time_ns + max(self.down.fault.for_ns, 1), lifecycle.restart_syncer, (world,))
             return
-        process.stops += 1
+        process.stops += 1  # inputs wait until `_take_over` has carried out the answer that precedes them
         self._merges()
         self._checkpoint()
         self._inputs()
@@ -395,7 +399,8 @@ class _WorldBuilder:
     def _inputs(self) -> None:
         """Add the messages on their way to the syncer, at the time at which they came."""
         world = self.world
-        for number in range(self.branch.number + (0 if self.branch.before else 1), len(self.parent.inputs)):
+        first_unhandled = self.branch.number if self.branch.before else self.branch.number + 1
+        for number in range(first_unhandled, len(self.parent.inputs)):
             item, event = self.parent.inputs[number], self.parent.decoded(number)
             if item.incarnation != self.replay.incarnation:
                 break
@@ -422,8 +427,10 @@ class _WorldBuilder:
     def _closed_before(self, connection: int) -> bool:
         """Return whether the process of a connection has ended."""
         link = self.world.network.connections.get(connection)
-        process = self.world.learners.get(link.learner) if link is not None else None
-        return link is not None and process is not None and (not process.alive or process.number != link.process_number)
+        if link is None:
+            return False
+        process = self.world.learners.get(link.learner)
+        return process is not None and (not process.alive or process.number != link.process_number)
 
     def _handed(self) -> None:
         """Add UPDATEs in the transport, except those of the branch's answer."""

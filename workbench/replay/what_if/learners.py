@@ -69,6 +69,7 @@ class TransferredStates:
 
 
 VERSIONS_KEPT = 3
+"""Newest versions of a fragment that stay although the tape never uses them: at a branch they may be in flight."""
 
 FragmentVersion = tuple[int, int]
 """(fragment, version)."""
@@ -182,7 +183,9 @@ class RecomputedLearner:
         self.handles: dict[int, int] = {}  # payloads by the seq of the record of their capture
         fragments = numbers.config.fragments
         self.settings, self.changed = settings[0], settings[0]  # the latter with the added change
-        self._c_steps, self._c_tokens, self._total, self._n = [0] * fragments, [0] * fragments, 0, 0
+        self._c_steps = [0] * fragments
+        self._c_tokens = [0] * fragments
+        self._total = self._n = 0
         self._copies = ReplayedCaptures()
         self._counted: list[tuple[int, tuple[int, ...], tuple[int, ...]]] = []
 
@@ -272,7 +275,8 @@ class RecomputedLearner:
     def on_update_folded(self, step: ProgramStep, r: Record) -> dict[str, Any]:
         p, executor = r.fragment, self._numbers.learners[self.learner]
         rule, alpha = rule_of(self.settings, r.base_version, int(r.detail.get("anew", 0)), r.detail)
-        before, n = (self._c_steps[p], self._c_tokens[p]), r.detail["reference"]
+        before = (self._c_steps[p], self._c_tokens[p])
+        n = r.detail["reference"]
         executor.fold(p, self._theta(p, r.version), r.version, rule, alpha, n if n >= 0 else None)
         copy = next((c for c in self._copies[p] if c.n == n), None)
         since = (self._n - copy.n, self._total - copy.total) if copy is not None else None

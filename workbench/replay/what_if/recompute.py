@@ -79,7 +79,10 @@ class ScheduleReplay(SyncerRerun):
         self.records: list[Record] = []
         self.sent: list[SentMessage] = []  # all messages of the syncer
         self.done: list[Any] = []
-        self._torn = {*self.starts, *([] if parent.header["closed"] else [len(parent.records)])}
+        self._torn = set(self.starts)  # events before which a kill may have cut the records of an input short
+        if not parent.header["closed"]:
+            self._torn.add(len(parent.records))
+        # Recorded inputs keep their handles, so new payloads need a range that no ancestor has used.
         numbers.next_handle = OWN_HANDLES * (parent.generation + 1)
         self.settings = {0: learner_settings_of(config)}  # by revision
         self.orders: dict[int, act.Merge] = {}  # merges in progress, by round
@@ -155,7 +158,8 @@ class ScheduleReplay(SyncerRerun):
 
     def _ask(self, values: Mapping[str, Any], number: int, item: Input) -> BranchPoint:
         """Request other settings before an input, and branch there."""
-        first, asked = len(self.records), self._request(values, item.time_ns)
+        first = len(self.records)
+        asked = self._request(values, item.time_ns)
         self._take(number, item)
         return BranchPoint(first, item.time_ns, number, False, "round", [*asked, *self.done])
 
@@ -170,7 +174,7 @@ class ScheduleReplay(SyncerRerun):
         done = self.machine.handle(now, event)
         book = self.machine.state.book
         if book.revision not in self.settings:
-            self.settings[book.revision] = msgspec.structs.replace(book.learner)
+            self.settings[book.revision] = msgspec.structs.replace(book.learner)  # a copy: it is changed in place
         return done
 
     def _take(self, number: int, item: Input) -> BranchPoint | None:
@@ -188,6 +192,7 @@ class ScheduleReplay(SyncerRerun):
             self.versions.keep(event.fragment, event.version)
         self._checkpoints(item.time_ns, done)
         difference = _difference(start, recorded, made)
+        # At a branch the simulated world carries out these actions, so their payloads must not be released here.
         if difference is None:
             self._release(done)
             return None
@@ -275,7 +280,7 @@ class ScheduleReplay(SyncerRerun):
         event, key = self._event_of(record), (record.process, record.seq)
         if event is None:
             return [record]
-        if key not in self.renewed:
+        if key not in self.renewed:  # a record comes on both channels, but its step must be executed only once
             renewed = self.renumbered.record(self.learners[record.process].renew(event))
             self.renewed[key] = _record(_encode(renewed))
         return [*self.renumbered.before(record), self.renewed[key]]
@@ -386,7 +391,9 @@ def learners_at(
             for incarnation in parent.incarnations.get(learner, ())
             if incarnation.started_ns <= branch.past_ns
         ]
-        process = present_at(parent, replay, begun[-1], branch.past_ns - offsets[learner]) if begun else None
+        if not begun:
+            continue
+        process = present_at(parent, replay, begun[-1], branch.past_ns - offsets[learner])
         if process is not None:
             present[learner] = process
     return present
@@ -435,6 +442,7 @@ def present_at(
     if rerun.machine is None:
         return None
     state = rerun.machine.state
+    # The syncer knows of records that these inputs do not lead to.
     if joined and state.has_state and state.seq < member.known_seq:  # type: ignore[union-attr]
         raise MissingInputs
     made = list(rerun.made)

@@ -206,10 +206,11 @@ class Renumbering:
 
     def seq(self, process: int, seq: int) -> int:
         """Return the new number of a record."""
-        left_out = self._seqs.get(process)
-        more = self.put_in.places.get(process) if self.put_in is not None else None
-        fewer = bisect_right(left_out, seq) if left_out else 0
-        return seq - fewer + (bisect_right(more, seq) if more else 0)
+        removed = bisect_right(self._seqs.get(process, ()), seq)
+        if self.put_in is None:
+            return seq - removed
+        added = bisect_right(self.put_in.places.get(process, ()), seq)
+        return seq - removed + added
 
     def clock(self, clock: tuple[int, ...]) -> tuple[int, ...]:
         """Return a vector clock in the new numbers."""
@@ -224,7 +225,7 @@ class Renumbering:
         columns: dict[str, Any] = {"seq": self.seq(r.process, r.seq), "clock": self.clock(r.clock), "cause": cause}
         columns["setting"] = self.setting(r)
         copier = _copier(r)
-        if copier >= 0:
+        if copier >= 0:  # in these records the column ``version`` holds the seq of the copy
             columns["version"] = self.seq(copier, r.version)
         return msgspec.structs.replace(r, **columns)
 
