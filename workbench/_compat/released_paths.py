@@ -630,7 +630,11 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "Read": "ReadEntry",
         "State": "LeaseState",
     },
-    "supervisor.machine": {"Ending": "ShutdownSequence", "Starts": "RestartPolicy"},
+    "supervisor.machine": {
+        "Ending": "ShutdownSequence",
+        "NOT_BY_HAND": "NO_STANDALONE_STEP",
+        "Starts": "RestartPolicy",
+    },
     "sweeps.sweep": {"Plan": "SweepPlan", "Trained": "TrainedCells", "Watch": "SweepProgress"},
     "sweeps.training": {
         "Asked": "SweepSpec",

@@ -145,7 +145,7 @@ class FaultInjector:
             there = core.syncer.alive and not core.refuses(fault)
             core.do(ev.ChangeRoster(fault))
             return there
-        if core.by_hand and fault.learner >= 0:
+        if core.standalone and fault.learner >= 0:
             return False
         target = core.target(fault)
         if row.acts_on == "link" and (target is None or target.state not in ("ended", "failed")):

@@ -39,7 +39,7 @@ class RestartPolicy:
         core = self._core
         if managed.learner in self.removed:
             managed.state = REMOVED
-        elif core.by_hand and managed.learner >= 0:
+        elif core.standalone and managed.learner >= 0:
             managed.state = NEVER_SEEN if managed.state == "waiting" else managed.state
         elif managed.alive or managed.state == "starting":
             return
@@ -162,7 +162,7 @@ LOST_LIMIT_S = 30.0
 """Time to close the tape of a lost run [s]."""
 DONE, AGAINST, WRONG, LOST = 0, 1, 2, 3
 NOT_READY = "not ready within start_limit_s"
-NOT_BY_HAND = "no step has reached the syncer; a learner that is not needed can be removed (workbench control)"
+NO_STANDALONE_STEP = "no step has reached the syncer; a learner that is not needed can be removed (workbench control)"
 """Causes of a learner that never started and said nothing."""
 
 
@@ -275,7 +275,7 @@ class ShutdownSequence:
         if self.code == DONE and failed:
             return AGAINST, f"{', '.join(failed)} failed {FAILED_STARTS_MAX} times in a row without one step"
         if self.code == DONE and (absent := self._never_started()):
-            cause = absent[0].line or absent[0].how or (NOT_BY_HAND if self._core.by_hand else NOT_READY)
+            cause = absent[0].line or absent[0].how or (NO_STANDALONE_STEP if self._core.standalone else NOT_READY)
             return AGAINST, f"{', '.join(learner.label for learner in absent)} never managed to start: {cause}"
         return self.code, self.line
 
@@ -292,7 +292,7 @@ LEAVE_NS = 5 * SECOND
 class Supervisor:
     """State of a run's processes, and of the faults injected into them.
 
-    Faults without a seed derive theirs from ``seed``, that of the run. Learners that people start ``by_hand`` cannot be
+    Faults without a seed derive theirs from ``seed``, that of the run. ``standalone`` learners cannot be
     started, signalled or killed. A removed learner has ``leave_ns`` to leave by itself. ``refuses`` tells whether the
     syncer would refuse a fault that changes the roster, where that is known.
     """
@@ -301,11 +301,11 @@ class Supervisor:
         self,
         learners: int,
         seed: int,
-        by_hand: bool = False,
+        standalone: bool = False,
         leave_ns: int = LEAVE_NS,
         refuses: Callable[[Fault], bool] = lambda fault: False,
     ) -> None:
-        self.seed, self.by_hand, self.leave_ns, self.refuses = seed, by_hand, leave_ns, refuses
+        self.seed, self.standalone, self.leave_ns, self.refuses = seed, standalone, leave_ns, refuses
         self.now = 0
         self.numbers: dict[int, int] = {}  # last start of each process before a resume
         self._out: list[Any] = []

@@ -83,7 +83,7 @@ class SupervisorDriver:
         self.listening = read_listening(folder.path)
         self.address = ""
         self.standalone = self.listening is not None and not self.listening.on
-        self.machine = machine = Supervisor(config.learners, config.seed, by_hand=self.standalone)
+        self.machine = machine = Supervisor(config.learners, config.seed, standalone=self.standalone)
         self.syncer, self.recorder, self.evaluator = machine.syncer, machine.recorder, machine.evaluator
         self.learners = machine.learners
         self.seats = DeviceSlots(config, self.learners)
