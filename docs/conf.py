@@ -1,16 +1,18 @@
 """Settings of Sphinx, which builds the manual as a site that needs no network: ``make docs``.
 
 The navigation is made from the lists of links in ``index.md``; a page that is not there comes last.
-The API reference is made from the package's lists of public names.
+The API reference is made from the package's lists of public names, and the notebooks are shown as they are stored.
 """
 
 from __future__ import annotations
 
 import inspect
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from pathlib import Path
 from typing import Any
 
+import nbformat
 from sphinx.application import Sphinx
 
 import workbench as wb
@@ -37,6 +39,8 @@ napoleon_google_docstring = False
 napoleon_use_ivar = True  # else an attribute is described twice, in its class's docstring and as a member
 
 API_PAGE = "reference/arguments"
+NOTEBOOKS_PAGE = "analyse/notebooks"
+NOTEBOOKS = Path(__file__).parents[1] / "notebooks"
 
 
 def add_navigation(app: Sphinx, name: str, source: list[str]) -> None:
@@ -84,7 +88,36 @@ def autodoc_directives(members: Iterable[Any]) -> str:
     return "\n\n".join(directives)
 
 
+def add_notebooks(app: Sphinx, name: str, source: list[str]) -> None:
+    """Add the cells of all notebooks, with their stored outputs, to the page that lists them."""
+    if name != NOTEBOOKS_PAGE:
+        return
+    for path in sorted(NOTEBOOKS.glob("*.ipynb")):
+        app.env.note_dependency(path)
+        for cell in nbformat.read(path, as_version=4).cells:
+            source[0] += "".join(f"\n{block}\n" for block in markdown_blocks(cell))
+
+
+def markdown_blocks(cell: nbformat.NotebookNode) -> Iterator[str]:
+    """Yield a cell and its outputs as Markdown, with headings one level lower."""
+    if cell.cell_type == "markdown":
+        yield re.sub(r"^#", "##", cell.source, flags=re.MULTILINE)
+        return
+    yield f"```python\n{cell.source}\n```"
+    for output in cell.outputs:
+        data = output.get("data", {})
+        if "image/png" in data:
+            yield f"![Figure of the cell above](data:image/png;base64,{data['image/png'].strip()})"
+        elif "text/html" in data:
+            yield f"```{{raw}} html\n{data['text/html']}\n```"
+        elif "text/markdown" in data:
+            yield data["text/markdown"]
+        else:
+            yield f"```text\n{output.get('text') or data['text/plain']}\n```"
+
+
 def setup(app: Sphinx) -> None:
     """Register the hooks."""
     app.connect("source-read", add_navigation)
     app.connect("source-read", add_api)
+    app.connect("source-read", add_notebooks)

@@ -7,9 +7,11 @@ from pathlib import Path
 
 import pytest
 
+import workbench as wb
 from docs.make.reference import PAGES as REFERENCE
 from docs.make.reference import made
-from tests.docs.blocks import FENCE, MADE, PAGES, ROOT
+from tests.docs.blocks import FENCE, MADE, PAGES, ROOT, blocks
+from workbench.cli.main import main
 
 README_LINES = 100
 SENTENCE_WORDS = 30
@@ -64,6 +66,16 @@ def test_paths_of_the_repository_exist(page: Path) -> None:
     text = page.read_text(encoding="utf-8")
     paths = re.findall(r"(?<=[` ])(?:workbench|tests|apps|docs|\.ci)/[a-z_0-9/.-]*[a-z/](?=[` :])", text)
     assert [path for path in paths if not (ROOT / path).exists()] == []
+
+
+def test_quoted_output_is_that_of_the_demo_tape(capsys: pytest.CaptureFixture[str]) -> None:
+    demo = ROOT / "data" / "demo-tape"
+    assert main(["inspect", str(demo)]) == 0
+    print(wb.open_tape(demo).wb.why(41))
+    output = " ".join(capsys.readouterr().out.split())
+    for name in ("README.md", "docs/start/tutorial.md", "docs/faults/faults.md", "docs/analyse/replay.md"):
+        quoted = next(block.text for block in blocks(ROOT / name) if block.kind == "text")
+        assert [line for line in quoted.splitlines() if " ".join(line.split()) not in output] == [], name
 
 
 def test_the_first_page_is_short() -> None:

@@ -1,4 +1,4 @@
-"""The manual builds as a site without warnings, and its API reference has every public name."""
+"""The manual builds as a site without warnings, with every public name and every notebook."""
 
 from __future__ import annotations
 
@@ -10,13 +10,18 @@ import workbench as wb
 from tests.docs.blocks import ROOT
 
 
-def test_the_site_builds_with_an_api_reference(tmp_path):
+def test_the_site_builds_with_the_api_reference_and_the_notebooks(tmp_path):
     command = [sys.executable, "-m", "sphinx", "--fail-on-warning", "--quiet", "docs", str(tmp_path)]
     build = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert build.returncode == 0, build.stderr
 
     page = (tmp_path / "reference" / "arguments.html").read_text(encoding="utf-8")
     documented = set(re.findall(r'id="workbench\.[\w.]*\.(\w+)"', page))
-    public = {*wb.__all__, *wb.views.__all__} - {"__version__", "views"}
+    public = {name for module in (wb, wb.views) for name in module.__all__ if callable(getattr(module, name))}
     assert public | {"kill", "why", "staleness"} <= documented
     assert "<strong>worth</strong>" in page  # an argument of wb.plan, as napoleon renders it
+
+    page = (tmp_path / "analyse" / "notebooks.html").read_text(encoding="utf-8")
+    notebooks = [path.read_text(encoding="utf-8") for path in (ROOT / "notebooks").glob("*.ipynb")]
+    assert page.count("<h2>") == len(notebooks)
+    assert page.count('alt="Figure of the cell above"') == sum(text.count('"image/png"') for text in notebooks)
