@@ -253,14 +253,14 @@ method and back changes nothing. Naming the current method again resets its sett
         cells = (f"`{documented_key(key)}` {_cell(value)}" for key, value in defining.items())
         yield f"| `{name}` | {', '.join(cells)} |"
     yield """
-- What you set beside a method goes before it: `--method diloco --set merge=rda`.
+- What you set beside a method overrides it: `--method diloco --set merge=rda`.
 - A learner makes as many steps with every method, unless you set `rounds`, which counts merges.
   Under an asynchronous method the others make up for a slow or dead learner, past the end of their learning rate
   schedule, and a later change of `learners` or `quorum` changes the steps. Compare those with `--until tokens=N`.
 - `data_parallel` is one process. `learners` says how many batches its global batch has. In virtual time its syncer
   costs nothing. A real process without planned faults sends its params to the syncer every 10 steps
-  (a fifth of `eval_every`,
-  at most 50), and ends with the same weights up to rounding. It merges after every step if you set
+  (a fifth of `eval_every`, at most 50), and ends with the same weights up to rounding.
+  It merges after every step if you set
   `sync_interval`, `rounds`, `eval_every` or `checkpoint_every` above 0, with the method or after it.
 - `elastic_data_parallel` [sends gradients](../design/protocol.md#gradient-payloads). Without faults it equals
   `data_parallel` up to rounding. A lost learner's batch is left out, unless `global_batch`
@@ -268,11 +268,12 @@ method and back changes nothing. Naming the current method again resets its sett
 - `local_adam` equals them only with `inner.optimizer=sgd` and no clipping.
 - The [cluster simulator](../analyse/clusters.md) has four of these methods.
   Both accept `synchronous_diloco` for `diloco`.
-- Published outer rates (0.7 with a momentum of 0.9) are for large models. The defaults are tuned for the built-in one.
+- Published outer learning rates (0.7 with a momentum of 0.9) are for large models.
+  The defaults are tuned for the built-in one.
 - Without overlap `streaming_diloco` overwrites, since there are no steps that a blend could keep.
 - The asynchronous methods have a [pace by arrivals](../design/protocol.md#pace-by-arrivals).
-  `quorum` is FedBuff's buffer size,
-  and `outer_rate` FedAsync's mixing rate. Their outer learning rates are not tuned.
+  `quorum` is FedBuff's buffer size, and `outer_learning_rate` FedAsync's mixing rate.
+  Their outer learning rates are not tuned.
 - The rows are for M = 4 learners. For another number set `outer.every` of `async_local_sgd` to M, and `correct.rho` of
   `heloco` to 1 / sqrt(M). Ages are about M / K, so `max_staleness` must be well above that.
 - With `heloco` the syncer holds and evaluates the look-ahead point from which the learners start.
@@ -355,7 +356,9 @@ SLOTS = {
 
 
 def _cell(value: Any) -> str:
-    return f"= `{value}`" if isinstance(value, SameAs) else "none" if value is None else str(value)
+    if isinstance(value, SameAs):
+        return f"= `{value}`"
+    return "none" if value is None else str(value)
 
 
 PAGES = {
