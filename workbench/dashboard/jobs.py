@@ -69,10 +69,11 @@ class Job:
 
     def __init__(self, arguments: Sequence[str]) -> None:
         self.progress, self.begun, self.over, self.trouble = "", False, False, ""
-        self._command = [
-            sys.executable, "-c", "import os, sys; os.nice(int(sys.argv[1])); from workbench.cli.main import main; "
-            "sys.exit(main(sys.argv[2:]))", str(NICE), *arguments, "--json",
-        ]  # fmt: skip
+        program = (
+            "import os, sys; os.nice(int(sys.argv[1])); "
+            "from workbench.cli.main import main; sys.exit(main(sys.argv[2:]))"
+        )
+        self._command = [sys.executable, "-c", program, str(NICE), *arguments, "--json"]
         self._process: subprocess.Popen[str] | None = None
 
     def run(self) -> None:

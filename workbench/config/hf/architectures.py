@@ -18,23 +18,58 @@ from workbench.errors import ConfigError
 
 GPT2_SIZES = ("n_layer", "n_embd", "n_head", "n_positions", "vocab_size")
 
-# fmt: off
-INERT = frozenset({
-    # provenance and loading
-    "model_type", "architectures", "transformers_version", "transformers.js_config", "_name_or_path", "torch_dtype",
-    "dtype", "_attn_implementation_autoset", "_flash_attn_2_enabled", "is_llama_config", "unsloth_version",
-    "unsloth_fixed",
-    # how the published model was initialised, and ways to compute the same result
-    "initializer_range", "pretraining_tp", "gradient_checkpointing", "use_cache", "reorder_and_upcast_attn",
-    "output_past", "output_attentions", "output_hidden_states", "return_dict", "chunk_size_feed_forward",
-    # generation
-    "bos_token_id", "eos_token_id", "pad_token_id", "task_specific_params", "do_sample", "max_length", "temperature",
-    "top_k", "top_p", "max_sequence_length", "n_ctx",
-    # classification heads, whose tensors are refused if a checkpoint has them
-    "_num_labels", "num_labels", "id2label", "label2id", "problem_type", "summary_activation", "summary_first_dropout",
-    "summary_proj_to_labels", "summary_type", "summary_use_proj", "predict_special_tokens",
-})
-# fmt: on
+INERT = frozenset(
+    {
+        # provenance and loading
+        "model_type",
+        "architectures",
+        "transformers_version",
+        "transformers.js_config",
+        "_name_or_path",
+        "torch_dtype",
+        "dtype",
+        "_attn_implementation_autoset",
+        "_flash_attn_2_enabled",
+        "is_llama_config",
+        "unsloth_version",
+        "unsloth_fixed",
+        # how the published model was initialised, and ways to compute the same result
+        "initializer_range",
+        "pretraining_tp",
+        "gradient_checkpointing",
+        "use_cache",
+        "reorder_and_upcast_attn",
+        "output_past",
+        "output_attentions",
+        "output_hidden_states",
+        "return_dict",
+        "chunk_size_feed_forward",
+        # generation
+        "bos_token_id",
+        "eos_token_id",
+        "pad_token_id",
+        "task_specific_params",
+        "do_sample",
+        "max_length",
+        "temperature",
+        "top_k",
+        "top_p",
+        "max_sequence_length",
+        "n_ctx",
+        # classification heads, whose tensors are refused if a checkpoint has them
+        "_num_labels",
+        "num_labels",
+        "id2label",
+        "label2id",
+        "problem_type",
+        "summary_activation",
+        "summary_first_dropout",
+        "summary_proj_to_labels",
+        "summary_type",
+        "summary_use_proj",
+        "predict_special_tokens",
+    }
+)
 GPT2_DROPOUT = ("attn_pdrop", "embd_pdrop", "resid_pdrop")
 """Dropout rates, which every GPT-2 has. We train without dropout (docs/train/pretraining.md)."""
 ROPE_KEYS = ("rope_parameters", "rope_scaling")
