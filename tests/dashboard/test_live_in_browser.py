@@ -1,4 +1,4 @@
-"""The live page in a real browser: a run is started, struck and steered by clicks; what is shown is what happened."""
+"""The live page in a real browser: clicks start a run, inject faults and steer it; the page shows what happened."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ import pytest
 from tests.dashboard.axe import assert_accessible
 from tests.dashboard.serving import LEARNERS, Served
 from tests.dashboard.tabs import FIGURES, Tab
-from tests.engine.real_runs import lives, of_kind, records_of, until
+from tests.engine.real_runs import is_alive, of_kind, records_of, until
 from workbench.dashboard.replay.figure_updates import SMOOTHINGS
 from workbench.dashboard.start.run_list import matches, summary
 from workbench.engine.control import address_of
@@ -89,7 +89,7 @@ def test_a_killed_learner_is_gone_and_shown_as_down(watched: tuple[Tab, Run]) ->
         pid = run.status()["learners"][learner]["pid"]
         inject(tab, "kill", learner, down_s="600")  # the page samples: it may never see a short outage
         tab.cell(learner, "down")
-        assert not lives(pid)
+        assert not is_alive(pid)
         run.revive(learner)
         tab.cell(learner, "training")
     tab.page.wait_for_function(f"({BANDS})().includes('fault: kill')")
@@ -100,7 +100,7 @@ def test_the_button_of_a_cell_kills_and_what_came_of_it_is_followed(watched: tup
     tab.cell(1, "training")
     pid = run.status()["learners"][1]["pid"]
     tab.page.locator('.cell[data-learner="1"] .act').click()
-    until(lambda: not lives(pid), "the process is gone")
+    until(lambda: not is_alive(pid), "the process is gone")
     clicks(tab, "kill L1 (down 3 s)").get_by_text("on the tape").wait_for()
     tab.cell(1, "training")
     merges = run.status()["merges"]
@@ -237,7 +237,7 @@ def test_a_lasting_fault_is_undone_by_healing(watched: tuple[Tab, Run]) -> None:
 def test_a_storm_injects_faults_at_the_rate_of_its_slider_and_calms_down(watched: tuple[Tab, Run]) -> None:
     tab, run = watched
     page = tab.page
-    run.set(quarantine_after=0)  # on a busy machine strikes come so close together that nobody is left
+    run.set(quarantine_after=0)  # on a busy machine faults come so close together that nobody is left
     page.get_by_label("kill", exact=True).uncheck()
     page.get_by_label("nan", exact=True).check()
     page.get_by_role("slider", name="faults per minute").focus()
@@ -274,7 +274,7 @@ def test_a_learner_is_added_and_removed_by_clicks(watched: tuple[Tab, Run]) -> N
     page.get_by_role("heading", name="Act on L0").wait_for()
     page.get_by_role("button", name="heal", exact=True).click()
     clicks(tab, "heal L0").get_by_text("nothing was in force on it").wait_for()
-    until(lambda: not lives(pid), "its process is gone")
+    until(lambda: not is_alive(pid), "its process is gone")
 
 
 def test_a_second_browser_sees_each_command_and_can_press_nothing(

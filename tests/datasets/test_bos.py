@@ -24,8 +24,8 @@ def corpus(tmp_path):
 
 
 def stream_of(config):
-    text = open_text(config.data)
-    return tokens_in(text.train, text.heldout)
+    corpus = open_text(config.data)
+    return tokens_in(corpus.train, corpus.heldout)
 
 
 @pytest.mark.parametrize(

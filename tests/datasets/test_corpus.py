@@ -36,57 +36,57 @@ def read_all(stream: TokenStream) -> bytes:
 
 
 def test_stdlib_text_leaves_tests_out_and_is_large_enough() -> None:
-    text = open_text(DataConfig())
-    names = [file.name for file in [*text.train.files, *text.heldout.files]]
+    corpus = open_text(DataConfig())
+    names = [file.name for file in [*corpus.train.files, *corpus.heldout.files]]
     assert not any(LEFT_OUT & set(name.split("/")) for name in names)
     assert {"argparse.py", "json/decoder.py"} <= set(names)
-    assert text.train.size > 5_000_000
-    assert 0.01 < text.heldout.size / text.train.size < 0.2
+    assert corpus.train.size > 5_000_000
+    assert 0.01 < corpus.heldout.size / corpus.train.size < 0.2
 
 
 def test_stdlib_bytes_are_those_on_disk() -> None:
-    text = open_text(DataConfig())
-    files = list(text.train.files)
+    corpus = open_text(DataConfig())
+    files = list(corpus.train.files)
     file = next(file for file in files if file.size > 100)
     place = sum(other.size for other in files[: files.index(file)])
     expected = Path(sysconfig.get_path("stdlib"), file.name).read_bytes()[:100]
-    assert text.train.windows(np.array([place]), 100)[0].tobytes() == expected
+    assert corpus.train.windows(np.array([place]), 100)[0].tobytes() == expected
 
 
 def test_every_nth_file_is_held_out_by_the_hash_of_its_name(tmp_path: Path) -> None:
-    text = open_path(write_folder(tmp_path), holdout_every=4)
-    held = [file.name for file in text.heldout.files]
+    corpus = open_path(write_folder(tmp_path), holdout_every=4)
+    held = [file.name for file in corpus.heldout.files]
     ranked = sorted((f"part{i:03}.txt" for i in range(10)), key=lambda name: xxhash.xxh3_64_intdigest(name.encode()))
     assert sorted(held) == sorted(ranked[::4])
-    assert not set(held) & {file.name for file in text.train.files}
+    assert not set(held) & {file.name for file in corpus.train.files}
 
 
 def test_single_file_holds_out_its_tail(tmp_path: Path) -> None:
     content = np.random.default_rng(0).bytes(1000)
     (tmp_path / "one.bin").write_bytes(content)
-    text = open_path(tmp_path / "one.bin", holdout_every=10, files="all")
-    assert read_all(text.train) == content[:900]
-    assert read_all(text.heldout) == content[900:]
-    assert [(row["start"], row["bytes"], row["split"]) for row in text.manifest] == [
+    corpus = open_path(tmp_path / "one.bin", holdout_every=10, files="all")
+    assert read_all(corpus.train) == content[:900]
+    assert read_all(corpus.heldout) == content[900:]
+    assert [(row["start"], row["bytes"], row["split"]) for row in corpus.manifest] == [
         (0, 900, "train"),
         (900, 100, "heldout"),
     ]
 
 
 def test_manifest_names_every_file_with_its_digest(tmp_path: Path) -> None:
-    text = open_path(write_folder(tmp_path, files=3))
-    for row in text.manifest:
+    corpus = open_path(write_folder(tmp_path, files=3))
+    for row in corpus.manifest:
         content = (tmp_path / row["path"]).read_bytes()
         assert (row["bytes"], row["digest"]) == (len(content), xxhash.xxh3_64_hexdigest(content))
-    assert [row["path"] for row in text.manifest] == ["part000.txt", "part001.txt", "part002.txt"]
+    assert [row["path"] for row in corpus.manifest] == ["part000.txt", "part001.txt", "part002.txt"]
 
 
 def test_windows_run_on_into_the_next_file(tmp_path: Path) -> None:
-    text = open_path(write_folder(tmp_path, files=6, size=3), holdout_every=2)
-    whole = read_all(text.train)
-    assert whole == b"".join((tmp_path / file.name).read_bytes() for file in text.train.files)
-    windows = text.train.windows(np.arange(text.train.size - 5), 6)
-    assert [row.tobytes() for row in windows] == [whole[i : i + 6] for i in range(text.train.size - 5)]
+    corpus = open_path(write_folder(tmp_path, files=6, size=3), holdout_every=2)
+    whole = read_all(corpus.train)
+    assert whole == b"".join((tmp_path / file.name).read_bytes() for file in corpus.train.files)
+    windows = corpus.train.windows(np.arange(corpus.train.size - 5), 6)
+    assert [row.tobytes() for row in windows] == [whole[i : i + 6] for i in range(corpus.train.size - 5)]
 
 
 def test_sparse_file_larger_than_memory_is_mapped_and_not_read(tmp_path: Path) -> None:
@@ -95,35 +95,35 @@ def test_sparse_file_larger_than_memory_is_mapped_and_not_read(tmp_path: Path) -
         file.truncate(1 << 36)
         file.seek((1 << 36) - 4)
         file.write(b"tail")
-    text = open_path(path, files="all")
-    assert text.train.size + text.heldout.size == 1 << 36
-    assert text.heldout.windows(np.array([text.heldout.size - 4]), 4)[0].tobytes() == b"tail"
+    corpus = open_path(path, files="all")
+    assert corpus.train.size + corpus.heldout.size == 1 << 36
+    assert corpus.heldout.windows(np.array([corpus.heldout.size - 4]), 4)[0].tobytes() == b"tail"
 
 
 def test_only_so_many_files_are_mapped_at_one_time(tmp_path: Path) -> None:
     write_folder(tmp_path, files=MAPPED_MAX + 20, size=2)
     before = len(os.listdir("/proc/self/fd"))
-    text = open_path(tmp_path)
-    read_all(text.train)
+    corpus = open_path(tmp_path)
+    read_all(corpus.train)
     assert len(os.listdir("/proc/self/fd")) - before <= MAPPED_MAX + 2
 
 
 def test_small_files_are_opened_once_for_all_processes_of_a_run(tmp_path: Path) -> None:
     folder = tmp_path / "text"
     folder.mkdir()
-    text = open_path(write_folder(folder, files=50), holdout="tails")
-    whole = b"".join((folder / file.name).read_bytes()[: file.size] for file in text.train.files)
+    corpus = open_path(write_folder(folder, files=50), holdout="tails")
+    whole = b"".join((folder / file.name).read_bytes()[: file.size] for file in corpus.train.files)
     shutil.rmtree(folder)
-    there = pickle.loads(pickle.dumps(text))
+    there = pickle.loads(pickle.dumps(corpus))
     assert read_all(there.train) == whole
-    assert there.manifest == text.manifest and len(text.manifest) == 100
+    assert there.manifest == corpus.manifest and len(corpus.manifest) == 100
 
 
 def test_a_large_file_does_not_travel_with_the_text(tmp_path: Path) -> None:
     (tmp_path / "large.txt").write_bytes(b"a" * (1 << 20))
-    text = open_path(tmp_path / "large.txt")
-    assert text.manifest == pickle.loads(pickle.dumps(text)).manifest
-    assert len(pickle.dumps(text)) < 10_000
+    corpus = open_path(tmp_path / "large.txt")
+    assert corpus.manifest == pickle.loads(pickle.dumps(corpus)).manifest
+    assert len(pickle.dumps(corpus)) < 10_000
 
 
 def test_file_that_shrinks_after_opening_is_named(tmp_path: Path) -> None:
@@ -139,12 +139,12 @@ def test_file_that_shrinks_after_opening_is_named(tmp_path: Path) -> None:
 
 
 def test_shards_are_disjoint_complete_and_balanced(tmp_path: Path) -> None:
-    text = open_path(write_folder(tmp_path, files=40, size=10))
-    shards = [text.shard(learner, 4) for learner in range(4)]
+    corpus = open_path(write_folder(tmp_path, files=40, size=10))
+    shards = [corpus.shard(learner, 4) for learner in range(4)]
     names = [file.name for shard in shards for file in shard.files]
-    assert sorted(names) == sorted(file.name for file in text.train.files)
+    assert sorted(names) == sorted(file.name for file in corpus.train.files)
     assert max(shard.size for shard in shards) - min(shard.size for shard in shards) <= 49
-    assert text.shard(5, 4) is shards[1]
+    assert corpus.shard(5, 4) is shards[1]
 
 
 def test_what_cannot_be_read_is_passed_over_with_a_line(tmp_path: Path) -> None:
@@ -159,9 +159,9 @@ def test_what_cannot_be_read_is_passed_over_with_a_line(tmp_path: Path) -> None:
     (tmp_path / "books").mkdir()
     (folder / "shared").symlink_to(tmp_path / "books")
     os.mkfifo(folder / "pipe")
-    text = open_path(folder)
-    assert len(text.manifest) == 4
-    assert sorted(text.warnings) == [
+    corpus = open_path(folder)
+    assert len(corpus.manifest) == 4
+    assert sorted(corpus.warnings) == [
         ".hidden is hidden",
         "dangling cannot be read (No such file or directory)",
         "empty.txt is empty",
@@ -210,13 +210,13 @@ def test_path_with_nothing_to_train_on_is_refused_in_one_line(tmp_path: Path, pr
 
 
 def test_the_end_of_each_file_is_held_out(tmp_path: Path) -> None:
-    text = open_path(write_folder(tmp_path, files=3, size=199), holdout_every=10, holdout="tails")
-    assert [(file.name, file.start, file.size) for file in text.heldout.files] == [
+    corpus = open_path(write_folder(tmp_path, files=3, size=199), holdout_every=10, holdout="tails")
+    assert [(file.name, file.start, file.size) for file in corpus.heldout.files] == [
         ("part000.txt", 180, 19),
         ("part001.txt", 180, 20),
         ("part002.txt", 181, 20),
     ]
-    assert text.train.size + text.heldout.size == 199 + 200 + 201
+    assert corpus.train.size + corpus.heldout.size == 199 + 200 + 201
 
 
 def test_images_archives_and_utf_16_are_passed_over_by_name(tmp_path: Path) -> None:
@@ -226,10 +226,10 @@ def test_images_archives_and_utf_16_are_passed_over_by_name(tmp_path: Path) -> N
     (tmp_path / "photo.jpg").write_bytes(b"\xff\xd8\xff\xe0 JFIF" * 50)
     (tmp_path / "more.tar.gz").write_bytes(b"\x1f\x8b\x08" + bytes(range(1, 200)))
     (tmp_path / "weights.bin").write_bytes(b"abc\0" * 100)
-    text = open_path(tmp_path, holdout="tails")
-    assert {file.name for file in text.train.files} == {"book.txt", "old.txt"}
-    assert [line.split()[0] for line in text.warnings] == ["more.tar.gz", "notes.txt", "photo.jpg", "weights.bin"]
-    assert_mentions(text.skipped_files("mine"), "4 of 6 files in mine", "more.tar.gz", "gzip")
+    corpus = open_path(tmp_path, holdout="tails")
+    assert {file.name for file in corpus.train.files} == {"book.txt", "old.txt"}
+    assert [line.split()[0] for line in corpus.warnings] == ["more.tar.gz", "notes.txt", "photo.jpg", "weights.bin"]
+    assert_mentions(corpus.skipped_files("mine"), "4 of 6 files in mine", "more.tar.gz", "gzip")
     assert len(open_path(tmp_path, files="all").manifest) == 6
 
 

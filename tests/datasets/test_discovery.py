@@ -78,16 +78,16 @@ def test_validation_files_stay_validation_files(
 ) -> None:
     names = [*train, *(validation or []), *unread]
     write(tmp_path, {name: JSONL if "jsonl" in name else b"word " * 99 for name in names})
-    text = opened(tmp_path, validation=pattern)
-    assert (text.train.files.names, text.heldout.files.names) == (train, validation or train)
-    assert text.heldout.files.starts.any() == (validation is None)
-    assert [line.split()[0] for line in text.warnings] == unread
+    corpus = opened(tmp_path, validation=pattern)
+    assert (corpus.train.files.names, corpus.heldout.files.names) == (train, validation or train)
+    assert corpus.heldout.files.starts.any() == (validation is None)
+    assert [line.split()[0] for line in corpus.warnings] == unread
 
 
 @pytest.mark.parametrize(("name", "noted"), [("form-validation.jsonl", True), ("A valid point.jsonl", False)])
 def test_a_doubtful_name_that_is_trained_on_gets_a_note(name: str, noted: bool, tmp_path: Path) -> None:
-    text = opened(write(tmp_path, {name: JSONL, "cooking.jsonl": JSONL}))
-    assert [note.startswith(name) for note in text.notes] == [True] * noted
+    corpus = opened(write(tmp_path, {name: JSONL, "cooking.jsonl": JSONL}))
+    assert [note.startswith(name) for note in corpus.notes] == [True] * noted
 
 
 def test_a_doubtful_test_file_beside_clear_splits_gets_a_note(tmp_path: Path) -> None:
@@ -97,8 +97,8 @@ def test_a_doubtful_test_file_beside_clear_splits_gets_a_note(tmp_path: Path) ->
 
 def test_one_large_title_with_train_in_it_names_no_splits(tmp_path: Path) -> None:
     titles = {"Night_train.txt": 9999, "Web_dev.txt": 99, "Blood_test.txt": 99, "Bread.txt": 99}
-    text = opened(write(tmp_path, {title: b"word " * words for title, words in titles.items()}))
-    assert text.train.files.names == text.heldout.files.names == sorted(titles)
+    corpus = opened(write(tmp_path, {title: b"word " * words for title, words in titles.items()}))
+    assert corpus.train.files.names == corpus.heldout.files.names == sorted(titles)
 
 
 def test_a_hugging_face_cache_is_read_through_its_links(tmp_path: Path) -> None:

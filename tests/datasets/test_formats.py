@@ -80,8 +80,8 @@ def test_documents_give_their_tokens_or_their_bytes(name: str, tmp_path: Path, t
 @pytest.mark.parametrize(("name", "pack"), [("a.txt", bytes), ("a.txt.gz", gzip.compress), ("a.txt.zst", zstd)])
 def test_a_long_text_file_is_one_document(name: str, pack: Any, tmp_path: Path, tokenizer: Path) -> None:
     book = "\r\n".join(DOCUMENTS * 12) + "模型学习次。" * 25_000
-    text = opened(write(tmp_path, {name: pack(book.encode("utf-8-sig"))}), tokenizer=tokenizer)
-    assert tokens_in(text.train, text.heldout) == encode(tokenizer, [book])
+    corpus = opened(write(tmp_path, {name: pack(book.encode("utf-8-sig"))}), tokenizer=tokenizer)
+    assert tokens_in(corpus.train, corpus.heldout) == encode(tokenizer, [book])
 
 
 INDEX_MAPS = (
@@ -106,9 +106,9 @@ SHARDS = {
 @pytest.mark.parametrize("case", SHARDS)
 def test_shards_give_their_tokens_without_a_copy(case: str, tmp_path: Path, cache: Path) -> None:
     files, tokens, format = SHARDS[case]
-    text = opened(write(tmp_path, files), format=format)
-    assert tokens_in(text.train, text.heldout) == tokens.tolist()
-    assert [row["tokens"] for row in text.manifest] == [2850, 150]
+    corpus = opened(write(tmp_path, files), format=format)
+    assert tokens_in(corpus.train, corpus.heldout) == tokens.tolist()
+    assert [row["tokens"] for row in corpus.manifest] == [2850, 150]
     assert not list(cache.glob("*.bin"))
 
 
@@ -118,8 +118,8 @@ def test_tokens_without_a_header_are_read_only_in_their_width(vocab: int, paddin
     tokens = np.pad(np.random.default_rng(0).integers(0, vocab, 12_000), (padding, 0))
     for right, wrong in [("uint32", "uint16"), ("uint16", "uint32")][: 1 if vocab > 65_536 else 2]:
         write(tmp_path, {"part-0.npy": tokens.astype(right).tobytes()})
-        text = opened(tmp_path, format=right)
-        assert tokens_in(text.train, text.heldout) == tokens.tolist()
+        corpus = opened(tmp_path, format=right)
+        assert tokens_in(corpus.train, corpus.heldout) == tokens.tolist()
         with pytest.raises(ConfigError, match=f"data.format={right}") as refusal:
             opened(tmp_path, format=wrong)
         assert refusal.value.key == "data.format"
@@ -130,8 +130,8 @@ def test_tokens_without_a_header_are_read_only_in_their_width(vocab: int, paddin
 def test_zstd_with_a_window_of_2_gb(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     packed = subprocess.check_output(["zstd", "--long=31"], input=JSONL)
     write(tmp_path, {"whole.zst": packed, "cut.zst": packed[:-9], "other.jsonl.zst": packed + packed})
-    text = opened(tmp_path / "whole.zst")
-    assert bytes(tokens_in(text.train, text.heldout)).decode() == "\n\n".join(DOCUMENTS) + "\n\n"
+    corpus = opened(tmp_path / "whole.zst")
+    assert bytes(tokens_in(corpus.train, corpus.heldout)).decode() == "\n\n".join(DOCUMENTS) + "\n\n"
     with pytest.raises(ConfigError, match="truncated"):
         opened(tmp_path / "cut.zst")
     monkeypatch.setenv("PATH", "")
@@ -140,13 +140,13 @@ def test_zstd_with_a_window_of_2_gb(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 
 
 def test_the_end_of_document_token_within_a_document_is_that_token(tmp_path: Path, tokenizer: Path) -> None:
-    text = opened(write(tmp_path, {"a.txt": "<|endoftext|>".join(DOCUMENTS).encode()}), tokenizer=tokenizer)
-    assert tokens_in(text.train, text.heldout) == encode(tokenizer, DOCUMENTS)
+    corpus = opened(write(tmp_path, {"a.txt": "<|endoftext|>".join(DOCUMENTS).encode()}), tokenizer=tokenizer)
+    assert tokens_in(corpus.train, corpus.heldout) == encode(tokenizer, DOCUMENTS)
 
 
 def test_another_text_field_and_half_an_emoji(tmp_path: Path) -> None:
-    text = opened(write(tmp_path, {"a.jsonl": b'{"content": "cut \\ud83d"}\n' * 9}), text_field="content")
-    assert bytes(tokens_in(text.train, text.heldout)).decode() == "cut \ufffd\n\n" * 9
+    corpus = opened(write(tmp_path, {"a.jsonl": b'{"content": "cut \\ud83d"}\n' * 9}), text_field="content")
+    assert bytes(tokens_in(corpus.train, corpus.heldout)).decode() == "cut \ufffd\n\n" * 9
 
 
 BIN, IDX = megatron(NARROW)

@@ -32,9 +32,9 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def opened(config: RunConfig) -> Images:
-    text = open_text(config.data)
-    assert isinstance(text, Images)
-    return text
+    corpus = open_text(config.data)
+    assert isinstance(corpus, Images)
+    return corpus
 
 
 def test_a_folder_gives_each_image_with_its_class(folder: Path) -> None:

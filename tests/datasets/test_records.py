@@ -39,8 +39,8 @@ def test_lists_of_integers_are_the_tokens(name, tmp_path, model):
     content, field = ID_FILES[name]
     data = {"path": write(tmp_path, {name: content}) / name, "text_field": field}
     for config in (load(data=data), load(data=data, model=model)):
-        text = open_text(config.data)
-        assert text.tokenized and tokens_in(text.train, text.heldout) == IDS.ravel().tolist()
+        corpus = open_text(config.data)
+        assert corpus.tokenized and tokens_in(corpus.train, corpus.heldout) == IDS.ravel().tolist()
 
 
 def test_a_run_on_ids_without_a_tokenizer_replays(tmp_path):

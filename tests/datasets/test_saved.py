@@ -62,9 +62,9 @@ def twice(tmp_path):
 
 @pytest.mark.parametrize("path", ["", "*", ".."])
 def test_only_listed_shards_are_read(path, twice):
-    text = opened(twice / path, holdout="files")
-    assert sorted(documents_in(text.train, text.heldout)) == sorted(DOCUMENTS[:40])
-    assert (len(text.warnings), text.notes) == (3, ())
+    corpus = opened(twice / path, holdout="files")
+    assert sorted(documents_in(corpus.train, corpus.heldout)) == sorted(DOCUMENTS[:40])
+    assert (len(corpus.warnings), corpus.notes) == (3, ())
 
 
 def test_a_node_gets_the_listed_shards(twice, tmp_path):

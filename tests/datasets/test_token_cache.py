@@ -59,8 +59,8 @@ def test_pieces_padding_and_templates_add_and_drop_nothing(tmp_path: Path, token
     llama.enable_truncation(128)
     llama.enable_padding()
     llama.save(str(path))
-    text = opened(write(tmp_path / "corpus", {"a.txt": book.encode()}), tokenizer=path)
-    assert tokens_in(text.train, text.heldout) == expected
+    corpus = opened(write(tmp_path / "corpus", {"a.txt": book.encode()}), tokenizer=path)
+    assert tokens_in(corpus.train, corpus.heldout) == expected
 
 
 def test_a_second_start_neither_tokenizes_nor_hashes(
@@ -87,8 +87,8 @@ def test_an_edit_is_noticed_even_with_the_old_size_and_time(
     while path.stat().st_ctime_ns == before.st_ctime_ns:  # the file system's clock ticks in milliseconds
         path.touch()
     os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
-    text = opened(path, tokenizer=tokenizer)
-    assert tokens_in(text.train, text.heldout) == encode(tokenizer, [d.replace("said", "sang") for d in DOCUMENTS])
+    corpus = opened(path, tokenizer=tokenizer)
+    assert tokens_in(corpus.train, corpus.heldout) == encode(tokenizer, [d.replace("said", "sang") for d in DOCUMENTS])
 
 
 INTERRUPTED = """
@@ -115,8 +115,8 @@ def test_an_interrupted_tokenization_is_done_again(
     command = [sys.executable, "-c", INTERRUPTED, write(tmp_path, {"a.jsonl": JSONL}), tokenizer, str(int(number))]
     ended = subprocess.run(command, env={**os.environ, "XDG_CACHE_HOME": str(cache.parents[1])}, capture_output=True)
     assert ended.returncode == -number and {path.suffix for path in cache.iterdir()} == left
-    text = opened(tmp_path, tokenizer=tokenizer)
-    assert tokens_in(text.train, text.heldout) == encode(tokenizer, DOCUMENTS)
+    corpus = opened(tmp_path, tokenizer=tokenizer)
+    assert tokens_in(corpus.train, corpus.heldout) == encode(tokenizer, DOCUMENTS)
     assert not list(cache.glob("*.partial"))
 
 

@@ -44,7 +44,7 @@ def until(condition: Callable[[], bool], what: str, guard_s: float = GUARD_S) ->
         time.sleep(0.05)
 
 
-def lives(pid: int) -> bool:
+def is_alive(pid: int) -> bool:
     """Whether a process runs (a zombie does not)."""
     try:
         return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
@@ -114,4 +114,4 @@ def kill_everything(run: Run) -> None:
     for pid in status["processes"]:
         os.kill(pid, signal.SIGKILL)
     run.stop()
-    until(lambda: not any(lives(pid) for pid in status["processes"]), "nothing of it is left")
+    until(lambda: not any(is_alive(pid) for pid in status["processes"]), "nothing of it is left")

@@ -1,4 +1,4 @@
-"""Two runs at once on one machine: what strikes one does not touch the other, and both replay."""
+"""Two runs at once on one machine: a fault in one does not touch the other, and both replay."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.engine.real_runs import GUARD_S, lives, of_kind, records_of, tiny, until
+from tests.engine.real_runs import GUARD_S, is_alive, of_kind, records_of, tiny, until
 from workbench.engine import control
 from workbench.engine.launch import launch
 from workbench.protocol.records import Kind, learner_of
@@ -35,7 +35,7 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
         injected.stop()
         assert calm_pids <= set(calm.status()["processes"]), "the end of one run ended no process of the other"
         calm.wait(rounds=calm.status()["merges"] + 10, timeout_s=GUARD_S)
-    until(lambda: not any(lives(pid) for pid in calm_pids), "all processes are gone")
+    until(lambda: not any(is_alive(pid) for pid in calm_pids), "all processes are gone")
     return injected.path, calm.path
 
 

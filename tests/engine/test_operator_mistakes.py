@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from tests.engine.real_runs import GUARD_S, Journal, kill_everything, lives, of_kind, records_of, tiny, until
+from tests.engine.real_runs import GUARD_S, Journal, is_alive, kill_everything, of_kind, records_of, tiny, until
 from tests.messages import assert_mentions
 from workbench.config import ConfigError
 from workbench.engine import control
@@ -72,7 +72,7 @@ def named(run: Run, name: str) -> int:
 
 @pytest.fixture(scope="module")
 def killed(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A run with snapshots of which everything was killed."""
+    """A run with checkpoints of which everything was killed."""
     path = tmp_path_factory.mktemp("killed") / "run"
     run = launch(tiny(2, period=12, lead=6, snapshot_every=8, snapshots_kept=0), path)
     run.wait(rounds=5, timeout_s=GUARD_S)
@@ -177,7 +177,7 @@ def ill_treated(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
             pid = named(run, name)
             assert pid, f"there is a {name}"
             os.kill(pid, signal.SIGKILL)
-            until(lambda pid=pid: not lives(pid), f"{name} is gone")  # type: ignore[misc]
+            until(lambda pid=pid: not is_alive(pid), f"{name} is gone")  # type: ignore[misc]
         facts["third"] = run.snapshot()
         until(lambda: named(run, "wb-recorder") > 0, "another recorder")
         with ThreadPoolExecutor(2) as both:
@@ -198,7 +198,7 @@ def ill_treated(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
 
 
 def outcome_of(run: Run) -> int | str:
-    """Number of a snapshot, or why there is none."""
+    """Number of a checkpoint, or why there is none."""
     try:
         return run.snapshot()
     except ConfigError as error:

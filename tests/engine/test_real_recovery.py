@@ -1,4 +1,4 @@
-"""A run of real processes that loses learners, then all of itself, and goes on: states of peers, snapshots, resume."""
+"""A run of real processes that loses learners, then all of itself, and goes on: peer states, checkpoints, resume."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def adopted(journal: Journal, learner: int, source: str) -> list[Record]:
 
 @pytest.fixture(scope="module")
 def recovered_run(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
-    """One run in three sittings: a learner is lost, a snapshot taken, all killed; resumed twice."""
+    """One run in three sittings: a learner is lost, a checkpoint taken, all killed; resumed twice."""
     path = tmp_path_factory.mktemp("runs") / "run"
     facts: dict[str, Any] = {"path": path}
     run = launch(tiny(recovery="peer", period=12, snapshots_kept=0, lead=6, grace="fixed", grace_s=0.1), path)

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from tests.engine.real_runs import GUARD_S, Journal, lives, of_kind, records_of, tiny, until
+from tests.engine.real_runs import GUARD_S, Journal, is_alive, of_kind, records_of, tiny, until
 from tests.messages import assert_mentions
 from workbench.analysis.run_summary import summary
 from workbench.cli.train import is_balanced
@@ -33,7 +33,7 @@ SWITCHED = {"merge": "median", "quorum": 3, "codec": "two_bit", "outer": "delaye
 
 
 class FaultyRun(NamedTuple):
-    """A run that was struck and then stopped, with what was seen of it while it went on."""
+    """A run that had faults and then stopped, with what was seen of it while it went on."""
 
     path: Path
     pids: list[int]
@@ -125,7 +125,7 @@ def silence_of_a_stalled_syncer(run: Run) -> str:
 
 
 def test_nothing_is_left_of_a_run_that_was_stopped(injected: FaultyRun) -> None:
-    until(lambda: not any(lives(pid) for pid in injected.pids), "all processes are gone")
+    until(lambda: not any(is_alive(pid) for pid in injected.pids), "all processes are gone")
     assert not Path(injected.runtime).exists()
     assert not (injected.path / "control.json").exists()
     with pytest.raises(ConfigError, match="is not running"):
@@ -223,7 +223,7 @@ def test_killed_supervisor_leaves_a_whole_tape_and_nothing_else(tmp_path: Path) 
     address = control.address_of(path)
     pids = run.status()["processes"]
     os.kill(address.pid, signal.SIGKILL)
-    until(lambda: not any(lives(pid) for pid in pids), "all processes are gone")
+    until(lambda: not any(is_alive(pid) for pid in pids), "all processes are gone")
     run.stop()
     assert not Path(address.runtime).exists()
     records = records_of(path)
@@ -259,7 +259,7 @@ def test_run_ends_with_the_script_that_launched_it(tmp_path: Path) -> None:
         owner.kill()
         owner.wait(GUARD_S)
     assert len(pids) >= 4
-    until(lambda: not any(lives(pid) for pid in pids), "all processes are gone")
+    until(lambda: not any(is_alive(pid) for pid in pids), "all processes are gone")
     until(lambda: not Path(runtime).exists(), "the runtime folder is gone")
     until(lambda: (path / "outcome.json").exists(), "the supervisor has left its word")
     assert open_tape(path).attrs["closed"]

@@ -32,7 +32,7 @@ DURING_THE_START = 6
 
 
 def planned(records: list[Record], number: int) -> list[Record]:
-    """Strikes of a planned fault."""
+    """Injections of a planned fault."""
     return [r for r in of_kind(records, Kind.FAULT_INJECTED) if r.detail.get("planned") == number]
 
 

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.engine.real_runs import GUARD_S, lives, of_kind, records_of, tiny, until
+from tests.engine.real_runs import GUARD_S, is_alive, of_kind, records_of, tiny, until
 from workbench.engine import control
 from workbench.engine.launch import Run, RunEnded, launch
 from workbench.engine.runtime_folder import RuntimeFolder
@@ -69,7 +69,7 @@ def kill_all(run: Run) -> None:
     for pid in pids:
         with suppress(ProcessLookupError):  # who lost its parent a moment before is gone already
             os.kill(pid, signal.SIGKILL)
-    until(lambda: not any(lives(pid) for pid in pids), "all processes are gone")
+    until(lambda: not any(is_alive(pid) for pid in pids), "all processes are gone")
     until(lambda: not run.running, "the supervisor is reaped")
     with pytest.raises(RunEnded, match="ended without a message"):
         run.wait(timeout_s=GUARD_S)
@@ -119,7 +119,7 @@ def test_a_run_whose_folder_is_taken_away_ends(tmp_path: Path) -> None:
         pids = [*run.status()["processes"], control.address_of(run.path).pid]
         shutil.rmtree(run.path.rename(tmp_path / "taken"))  # into which nobody writes
         began = time.monotonic()
-        until(lambda: not run.running and not any(lives(pid) for pid in pids), "nothing of it is left")
+        until(lambda: not run.running and not any(is_alive(pid) for pid in pids), "nothing of it is left")
     print(f"nothing was left {time.monotonic() - began:.1f} s after the folder")
 
 

@@ -54,7 +54,7 @@ class Stormed(NamedTuple):
 
 
 def all_over(path: Path, faults: int) -> Callable[[], bool]:
-    """Whether so many faults have struck, and everybody was merged after the last of them."""
+    """Whether so many faults were injected, and everybody was merged after the last of them."""
 
     def look() -> bool:
         time.sleep(1.0)

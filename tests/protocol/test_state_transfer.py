@@ -1,4 +1,4 @@
-"""Peer states and snapshots at the syncer (docs/design/protocol.md, "State of a joining learner")."""
+"""Peer states and checkpoints at the syncer (docs/design/protocol.md, "State of a joining learner")."""
 
 from __future__ import annotations
 

@@ -52,7 +52,7 @@ def adopted(reason: str) -> Callable[[Record], bool]:
 
 
 def taken(record: Record) -> bool:
-    """The snapshot that the run goes back to."""
+    """The checkpoint that the run goes back to."""
     return record.value == 1.0
 
 

@@ -1,4 +1,4 @@
-"""States from peers, snapshots and resumes replay bit for bit, and the machines make their records again."""
+"""States from peers, checkpoints and resumes replay bit for bit, and the machines make their records again."""
 
 from __future__ import annotations
 

@@ -39,13 +39,13 @@ def config(corpus_path: Path) -> RunConfig:
 
 
 @pytest.fixture(scope="session")
-def text(config: RunConfig) -> Corpus:
+def corpus(config: RunConfig) -> Corpus:
     return open_text(config.data)
 
 
 @pytest.fixture(scope="session")
-def program(config: RunConfig, text: Corpus) -> TrainingProgram:
-    return TrainingProgram(config, text)
+def program(config: RunConfig, corpus: Corpus) -> TrainingProgram:
+    return TrainingProgram(config, corpus)
 
 
 @pytest.fixture

@@ -23,23 +23,23 @@ def test_validation_loss_is_the_mean_over_the_validation_batches(config: RunConf
     assert program.heldout.shape == (2, 8, 17)
 
 
-def test_the_validation_set_is_the_same_at_every_batch_size(config: RunConfig, text: Corpus) -> None:
+def test_the_validation_set_is_the_same_at_every_batch_size(config: RunConfig, corpus: Corpus) -> None:
     wide = config.set({"inner.batch": 32, "learners": 1, "merge": "mean"})
-    program, other = (TrainingProgram(each, text) for each in (config, wide))
+    program, other = (TrainingProgram(each, corpus) for each in (config, wide))
     assert np.array_equal(program.heldout, other.heldout)
     weights = initial_weights(config)
     assert program.scores(weights) == other.scores(weights)
     stored = [
-        run_header(each, text, program, "virtual", {"chaos": "", "scenario": ""})["yardstick"]
+        run_header(each, corpus, program, "virtual", {"chaos": "", "scenario": ""})["yardstick"]
         for each in (config, wide)
     ]
     assert stored[0] == stored[1]
-    assert (stored[0]["sequences"], stored[0]["context"], stored[0]["text_bytes"]) == (16, 16, text.heldout.size)
-    assert yardstick_of(config.set(eval_batches=3), corpus_rows(text)).digest != stored[0]["digest"]
+    assert (stored[0]["sequences"], stored[0]["context"], stored[0]["text_bytes"]) == (16, 16, corpus.heldout.size)
+    assert yardstick_of(config.set(eval_batches=3), corpus_rows(corpus)).digest != stored[0]["digest"]
 
 
-def corpus_rows(text: Corpus) -> list[dict[str, Any]]:
-    return text.manifest
+def corpus_rows(corpus: Corpus) -> list[dict[str, Any]]:
+    return corpus.manifest
 
 
 def test_one_compiled_form_serves_all_batches(config: RunConfig, program: TrainingProgram) -> None:

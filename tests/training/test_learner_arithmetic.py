@@ -71,9 +71,9 @@ def test_learners_draw_different_batches(config: RunConfig, program: TrainingPro
     assert len(digests) == 2
 
 
-def test_rate_scale_and_inner_rate_scale_the_step(config: RunConfig, text: Corpus) -> None:
+def test_rate_scale_and_inner_rate_scale_the_step(config: RunConfig, corpus: Corpus) -> None:
     plain = replace(config, inner=replace(config.inner, optimizer="sgd", clip=0.0, schedule="constant"))
-    program = TrainingProgram(plain, text)
+    program = TrainingProgram(plain, corpus)
 
     def moved(rate: float, scale: float) -> np.ndarray:
         rated = replace(plain, inner=replace(plain.inner, rate=rate))

@@ -31,7 +31,7 @@ def changes_of(kind: str, folder: Path) -> dict[str, Any]:
 
 
 def run_of(kind: str, corpus_path: Path, folder: Path) -> Live:
-    """A run in which a learner is killed, and later every process; it goes on from a snapshot."""
+    """A run in which a learner is killed, and later every process; it goes on from a checkpoint."""
     base: RunConfig = config_of(corpus_path, learners=2, rounds=40, period=4, fragments=4, eval_every=10)
     kill = Fault("kill", SECOND // 2, learner=1, for_ns=SECOND // 10)
     config = base.set(changes_of(kind, folder))

@@ -97,9 +97,9 @@ def test_a_fresh_process_gives_the_same_bits(arithmetic: LearnerArithmetic, conf
     assert int(output.stdout) == arithmetic.digest()
 
 
-def test_loss_falls_on_text_whose_next_byte_follows(config: RunConfig, text: Corpus) -> None:
+def test_loss_falls_on_text_whose_next_byte_follows(config: RunConfig, corpus: Corpus) -> None:
     quick = replace(config, inner=replace(config.inner, rate=2e-2, schedule="constant"))
-    program = TrainingProgram(quick, text)
+    program = TrainingProgram(quick, corpus)
     learner = LearnerArithmetic(quick, 0, program, program.fragmentation)
     learner.load(initial_weights(quick))
     before = program.scores(learner.weights()).loss
@@ -116,12 +116,12 @@ def test_warm_up_changes_nothing(arithmetic: LearnerArithmetic, program: Trainin
 
 
 def test_a_learner_has_compiled_the_batches_of_planned_outages(
-    config: RunConfig, text: Corpus, program: TrainingProgram, monkeypatch: pytest.MonkeyPatch
+    config: RunConfig, corpus: Corpus, program: TrainingProgram, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(learner_process, "compiling", lambda *_: nullcontext())
     monkeypatch.setattr(learner_process, "_rehearse", lambda *_: None)
     outages = [Fault("shrink", 0, 0, share=0.5), Fault("shrink", 0, 1, share=2.0)]
-    learner = learner_process.compiled_arithmetic(config, 0, text, outages)
+    learner = learner_process.compiled_arithmetic(config, 0, corpus, outages)
     learner.load(initial_weights(config))
     compiled = program.train_step.jitted._cache_size()
     for n, batch in enumerate((2, 1, 2), 1):

@@ -84,7 +84,7 @@ def test_a_run_that_ends_at_a_loss_replays_and_has_nothing_to_go_on_with(tmp_pat
 
 
 def test_a_resumed_run_ends_at_the_same_budget_and_what_it_rolled_back_does_not_count(tmp_path: Path) -> None:
-    """Everything is lost at 1.5 s; the run goes back to a snapshot of 1 s, which may have a learner a step further."""
+    """Everything is lost at 1.5 s; the run resumes at a checkpoint of 1 s, which may have a learner a step further."""
     text = tmp_path / "counting.bin"
     text.write_bytes(np.arange(20_000, dtype=np.int64).astype(np.uint8).tobytes())
     config = small_config(text, eval_every=0).ending_at(tokens=3000)

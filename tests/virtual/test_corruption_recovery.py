@@ -56,7 +56,7 @@ def drawn(seed: int) -> Schedule:
 
 
 def unsound_steps(records: list[Record], learner: int) -> list[str]:
-    """Steps of a learner that computed NaN more than two rounds after its first fold since it was struck or began."""
+    """Steps of a learner that computed NaN more than two rounds after its first fold since its fault or its start."""
     unsound, folded, merges = [], False, 0
     for r in records:
         if r.kind == Kind.MERGED:

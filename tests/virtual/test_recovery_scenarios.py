@@ -20,7 +20,7 @@ SMALL: dict[str, Any] = {"period": 4, "fragments": 4, "overlap": 2, "recovery": 
 
 
 @pytest.fixture(scope="module")
-def text(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def corpus_path(tmp_path_factory: pytest.TempPathFactory) -> Path:
     path = tmp_path_factory.mktemp("text") / "counting.bin"
     path.write_bytes(b"".join(b"%d " % number for number in range(60_000)))
     return path
@@ -132,10 +132,10 @@ def newest_at(world: World, asked: Record) -> list[int]:
     return versions
 
 
-def test_all_killed_and_one_blank_one_back_wipes_nothing(text: Path) -> None:
+def test_all_killed_and_one_blank_one_back_wipes_nothing(corpus_path: Path) -> None:
     """The syncer keeps the trained weights until a contribution based on them is merged; the loss does not jump."""
     killed = [Fault("kill", 4 * SECOND, learner=m, for_ns=SECOND if m == 0 else 600 * SECOND) for m in range(3)]
-    run = live(trained(text, rounds=100, quorum=1, recovery="peer", eval_every=4), killed)
+    run = live(trained(corpus_path, rounds=100, quorum=1, recovery="peer", eval_every=4), killed)
     newest, after = newest_and_after(run, 4 * SECOND)
     assert len(after) > 20 and all(r.detail["learners"] == [0] for r in after)
     firsts = {r.fragment: r for r in reversed(after)}
@@ -169,8 +169,8 @@ def test_a_batch_is_trained_once_or_is_listed_as_lost() -> None:
     assert 0 < lost <= 2 * config.period * tokens, "what a killed process had made and not sent: an interval or two"
 
 
-def test_a_syncer_that_dies_goes_on_where_it_was_and_nobody_stops_stepping(text: Path) -> None:
-    config = trained(text, rounds=40, recovery="peer")
+def test_a_syncer_that_dies_goes_on_where_it_was_and_nobody_stops_stepping(corpus_path: Path) -> None:
+    config = trained(corpus_path, rounds=40, recovery="peer")
     run = live(config, [Fault("kill_syncer", 0, at_merge=7, for_ns=SECOND)])
     merges = [r for r in run.records if r.kind == Kind.MERGED]
     (again,) = [r for r in run.records if r.kind == Kind.SYNCER_STARTED and r.reason == "restart"]

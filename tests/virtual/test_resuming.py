@@ -35,7 +35,7 @@ class Lost(Exception):
 
 
 @pytest.fixture(scope="module")
-def text(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def corpus_path(tmp_path_factory: pytest.TempPathFactory) -> Path:
     path = tmp_path_factory.mktemp("text") / "counting.bin"
     path.write_bytes(b"".join(b"%d " % number for number in range(60_000)))
     return path
@@ -45,10 +45,10 @@ def losses_by_step(run: Live, epoch: int) -> dict[tuple[int, int], float]:
     return {(r.process, r.step): r.value for r in run.records if r.kind == Kind.STEP_ENDED and r.epoch == epoch}
 
 
-def test_in_lock_step_a_resumed_run_is_the_unbroken_one_bit_for_bit(text: Path, tmp_path: Path) -> None:
+def test_in_lock_step_a_resumed_run_is_the_unbroken_one_bit_for_bit(corpus_path: Path, tmp_path: Path) -> None:
     keys: dict[str, Any] = {"rounds": 24, "lead": 0, "quorum": 3, "overlap": 1, "codec": "bf16", "recovery": "peer"}
-    whole = live(config_of(text, **keys))
-    broken = live(config_of(text, **keys), snapshots=tmp_path / "s", wanted=[1.05], losses=[(1.6, 0.2, True)])
+    whole = live(config_of(corpus_path, **keys))
+    broken = live(config_of(corpus_path, **keys), snapshots=tmp_path / "s", wanted=[1.05], losses=[(1.6, 0.2, True)])
     unbroken, again = losses_by_step(whole, 0), losses_by_step(broken, 1)
     restored = [r for r in broken.records if r.kind == Kind.RESTORED and r.process]
     assert len(restored) == 3 and min(r.step for r in restored) >= 5
@@ -60,10 +60,10 @@ def test_in_lock_step_a_resumed_run_is_the_unbroken_one_bit_for_bit(text: Path, 
     assert facts(tables_of_records(whole.records))["merges_rolled_back"] == 0
 
 
-def test_the_first_step_after_a_resume_has_the_loss_of_the_unbroken_run(text: Path, tmp_path: Path) -> None:
+def test_the_first_step_after_a_resume_has_the_loss_of_the_unbroken_run(corpus_path: Path, tmp_path: Path) -> None:
     keys: dict[str, Any] = {"rounds": 40, "recovery": "peer"}
-    whole = live(config_of(text, **keys))
-    broken = live(config_of(text, **keys), snapshots=tmp_path / "s", wanted=[1.05], losses=[(1.6, 0.2, True)])
+    whole = live(config_of(corpus_path, **keys))
+    broken = live(config_of(corpus_path, **keys), snapshots=tmp_path / "s", wanted=[1.05], losses=[(1.6, 0.2, True)])
     unbroken, again = losses_by_step(whole, 0), losses_by_step(broken, 1)
     for record in (r for r in broken.records if r.kind == Kind.RESTORED and r.process):
         first = (record.process, record.step + 1)
@@ -78,18 +78,18 @@ def lose_after(merges: int) -> Any:
     return look
 
 
-def lost_run(text: Path, out: Path, merges: int = 30, faults: FaultPlan = NO_FAULTS, **keys: Any) -> Path:
+def lost_run(corpus_path: Path, out: Path, merges: int = 30, faults: FaultPlan = NO_FAULTS, **keys: Any) -> Path:
     """A run that was killed after so many merges, its tape behind its journal."""
-    config = config_of(text, **{"rounds": ROUNDS, "recovery": "peer", **keys})
+    config = config_of(corpus_path, **{"rounds": ROUNDS, "recovery": "peer", **keys})
     with pytest.raises(Lost):
         train_virtual(config, out, faults, lose_after(merges))
     return out
 
 
 @pytest.fixture(scope="module")
-def once(text: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Such a run with snapshots, all of which are kept."""
-    return lost_run(text, tmp_path_factory.mktemp("lost") / "run", snapshot_every=10, snapshots_kept=0)
+def once(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Such a run with checkpoints, all of which are kept."""
+    return lost_run(corpus_path, tmp_path_factory.mktemp("lost") / "run", snapshot_every=10, snapshots_kept=0)
 
 
 @pytest.fixture
@@ -99,9 +99,9 @@ def lost(once: Path, tmp_path: Path) -> Path:
 
 
 @pytest.fixture(scope="module")
-def injected_once(text: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+def injected_once(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The same under a plan of faults."""
-    return lost_run(text, tmp_path_factory.mktemp("struck") / "run", 30, PLANNED, snapshot_every=10)
+    return lost_run(corpus_path, tmp_path_factory.mktemp("struck") / "run", 30, PLANNED, snapshot_every=10)
 
 
 @pytest.fixture
@@ -142,7 +142,7 @@ def test_intact_slots_lose_no_merge(lost: Path) -> None:
         resume_virtual(run)
 
 
-def test_a_run_that_was_ended_in_order_goes_on(text: Path, tmp_path: Path) -> None:
+def test_a_run_that_was_ended_in_order_goes_on(corpus_path: Path, tmp_path: Path) -> None:
     pressed: list[int] = []
 
     def press_once(progress: TrainingProgress) -> None:
@@ -151,7 +151,7 @@ def test_a_run_that_was_ended_in_order_goes_on(text: Path, tmp_path: Path) -> No
             signal.raise_signal(signal.SIGINT)
 
     with pytest.raises(KeyboardInterrupt):
-        train_virtual(config_of(text, rounds=ROUNDS), tmp_path / "run", progress=press_once)
+        train_virtual(config_of(corpus_path, rounds=ROUNDS), tmp_path / "run", progress=press_once)
     assert [r.reason for r in open_tape(tmp_path / "run").wb.records() if r.kind == Kind.RUN_ENDED] == ["interrupted"]
     assert resume_virtual(tmp_path / "run").merges == ROUNDS
     assert check(tmp_path / "run") == [0]
@@ -181,8 +181,8 @@ def test_a_checkpoint_that_is_asked_for_rolls_tokens_back(lost: Path) -> None:
     assert ledger.totals()["tokens_rolled_back"] > 0
 
 
-def test_without_slots_and_without_a_checkpoint_nothing_can_go_on(text: Path, tmp_path: Path) -> None:
-    run = lost_run(text, tmp_path / "run", merges=4)
+def test_without_slots_and_without_a_checkpoint_nothing_can_go_on(corpus_path: Path, tmp_path: Path) -> None:
+    run = lost_run(corpus_path, tmp_path / "run", merges=4)
     RunFolder(run).slots.unlink()
     with pytest.raises(ConfigError, match=r"no checkpoint;.*new run"):
         resume_virtual(run)
@@ -211,7 +211,7 @@ PLANNED = FaultPlan(
 
 
 def injections(run: Path) -> list[tuple[int, str, bool]]:
-    """Number in the plan, kind and effect of what struck; each fault of the run has a number of its own."""
+    """Number in the plan, kind and effect of the injected faults; each fault of the run has a number of its own."""
     records = [r for r in open_tape(run).wb.records() if r.kind == Kind.FAULT_INJECTED]
     assert [r.detail["fault"] for r in records] == list(range(1, len(records) + 1))
     return [(r.detail["planned"], r.reason, bool(r.detail["effect"])) for r in records]
@@ -234,8 +234,8 @@ def test_planned_faults_go_on_where_the_run_was_lost(faulty_run: Path) -> None:
     assert cut.time_ns > 0
 
 
-def test_back_at_a_checkpoint_the_rest_of_the_plan_goes_on_too(text: Path, tmp_path: Path) -> None:
-    run = lost_run(text, tmp_path / "run", 42, PLANNED, snapshot_every=10, snapshots_kept=0)
+def test_back_at_a_checkpoint_the_rest_of_the_plan_goes_on_too(corpus_path: Path, tmp_path: Path) -> None:
+    run = lost_run(corpus_path, tmp_path / "run", 42, PLANNED, snapshot_every=10, snapshots_kept=0)
     resume_virtual(run, checkpoint_numbers(resumable(run))[0])
     assert check(run) == [0, 1]
     assert [number for number, _, _ in injections(run)].count(4) == 1, "it struck in what was rolled back"
@@ -269,15 +269,16 @@ def spoils(v: Any, w: Any, state: Any) -> Any:
     return w @ v, 1
 
 
-def test_a_run_whose_merge_rule_only_fails_is_lost(text: Path, tmp_path: Path) -> None:
+def test_a_run_whose_merge_rule_only_fails_is_lost(corpus_path: Path, tmp_path: Path) -> None:
     with pytest.raises(RunLost, match=r"spoils, line \d+: ValueError: no more"):
         train_virtual(
-            config_of(text, learners=1, quorum=1, fragments=1, period=1, overlap=0).set(merge=spoils), tmp_path / "run"
+            config_of(corpus_path, learners=1, quorum=1, fragments=1, period=1, overlap=0).set(merge=spoils),
+            tmp_path / "run",
         )
 
 
-def test_a_resume_replaces_the_rule_also_of_rounds_that_were_open(text: Path, tmp_path: Path) -> None:
-    run = lost_run(text, tmp_path / "run", 10, rounds=20, merge="rda_all")
+def test_a_resume_replaces_the_rule_also_of_rounds_that_were_open(corpus_path: Path, tmp_path: Path) -> None:
+    run = lost_run(corpus_path, tmp_path / "run", 10, rounds=20, merge="rda_all")
     before = (run / "journal").read_bytes()
     with pytest.raises(ConfigError, match="cannot change"):
         resume_virtual(run, settings={"period": 5})

@@ -61,8 +61,8 @@ def test_a_baseline_has_the_joint_batch_the_tokens_and_the_validation_set_of_its
 
 def test_a_baseline_steps_on_the_batches_of_all_learners(runs: tuple[Path, Path]) -> None:
     config, own = recorded(wb.open_tape(runs[0])), recorded(wb.open_tape(runs[1]))
-    text = open_text(config.data)
-    apart, joint = TrainingProgram(config, text), TrainingProgram(own, text)
+    corpus = open_text(config.data)
+    apart, joint = TrainingProgram(config, corpus), TrainingProgram(own, corpus)
     for n in (1, 7):
         assert np.array_equal(joint.batch(0, n), np.concatenate([apart.batch(learner, n) for learner in range(3)]))
 

@@ -42,7 +42,7 @@ def test_the_end_of_one_checkpoint_leaves_the_next_alone(tmp_path: Path) -> None
 
 
 class Line:
-    """The supervisor's end of a socket to a keeper that does nothing."""
+    """The supervisor's end of a socket to a checkpoint writer that does nothing."""
 
     def __init__(self) -> None:
         self.sent: list[dict[str, Any]] = []

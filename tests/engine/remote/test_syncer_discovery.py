@@ -187,8 +187,8 @@ def test_data_is_told_by_its_digest_wherever_it_lies(tmp_path: Path) -> None:
         (tmp_path / name).mkdir()
         (tmp_path / name / "text.txt").write_text("some text of a run " * 400)
     config = tiny(learners=1).set({"data.source": "path", "data.path": str(tmp_path / "a")})
-    text = open_text(config.data)
-    header = run_header(config, text, TrainingProgram(config, text), "real", {"chaos": "", "scenario": ""})
+    corpus = open_text(config.data)
+    header = run_header(config, corpus, TrainingProgram(config, corpus), "real", {"chaos": "", "scenario": ""})
     here = claims_of_header(config, header)
     elsewhere = config.set({"data.path": str(tmp_path / "b")})
     assert first_difference(here, {**claims_of(elsewhere), **data_claim(open_text(elsewhere.data))}) == ""

@@ -1,4 +1,4 @@
-"""Counterfactuals of runs whose learners took states from peers, and of which snapshots were taken."""
+"""Counterfactuals of runs whose learners took states from peers, and of which checkpoints were taken."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ KILLS = (
 )
 
 
-def train_parent(text: Path, folder: Path, losses: Any = (), **keys: Any) -> ParentRun:
-    config = config_of(text, rounds=40, recovery="peer", codec="bf16", eval_every=12, **keys)
+def train_parent(corpus_path: Path, folder: Path, losses: Any = (), **keys: Any) -> ParentRun:
+    config = config_of(corpus_path, rounds=40, recovery="peer", codec="bf16", eval_every=12, **keys)
     run = live(config, KILLS, snapshots=folder / "snapshots", losses=losses)
     return ParentRun(run, folder / "run", tape_of(run, folder / "run"))
 
@@ -37,7 +37,7 @@ def peers(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Parent
 
 @pytest.fixture(scope="module")
 def kept(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> ParentRun:
-    """The same with snapshots."""
+    """The same with checkpoints."""
     return train_parent(corpus_path, tmp_path_factory.mktemp("kept"), snapshot_every=7)
 
 
@@ -114,7 +114,7 @@ PLACES = {
 
 @pytest.mark.parametrize("place", PLACES)
 def test_a_branch_in_the_middle_of_a_state_or_checkpoint(place: str, kept: ParentRun, tmp_path: Path) -> None:
-    """Nothing that is under way is lost: whoever waits for a state gets it, snapshots are completed."""
+    """Nothing that is under way is lost: whoever waits for a state gets it, checkpoints are completed."""
     kind, process = PLACES[place]
     mine = [r for r in kept.run.records if r.kind == kind and process in (-1, r.process)]
     result = wb.what_if(kept.tape, added=[stall_at(kept, mine[-1].time_ns + 1)], out=tmp_path / "child")
@@ -149,7 +149,7 @@ def test_durations_of_states_that_the_tape_does_not_have_are_drawn_and_reported(
 
 @pytest.fixture(scope="module")
 def returned(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> ParentRun:
-    """The same, lost with all its processes and gone back to a snapshot."""
+    """The same, lost with all its processes and gone back to a checkpoint."""
     return train_parent(corpus_path, tmp_path_factory.mktemp("returned"), losses=[(2.6, 0.2, True)], snapshot_every=7)
 
 

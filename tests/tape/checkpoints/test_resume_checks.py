@@ -28,8 +28,8 @@ RELEASED = ModelConfig(layers=1, width=8, heads=2, kv_heads=1, mlp=8, context=8)
 Damage = Callable[[Path, Path], None]
 
 
-def interrupted(text: Path, out: Path, **keys: Any) -> Path:
-    """A run that Ctrl-C ended, its tape closed, with two snapshots; then its journal lost its last bytes."""
+def interrupted(corpus_path: Path, out: Path, **keys: Any) -> Path:
+    """A run that Ctrl-C ended, its tape closed, with two checkpoints; then its journal lost its last bytes."""
     pressed: list[int] = []
 
     def press(progress: TrainingProgress) -> None:
@@ -37,7 +37,7 @@ def interrupted(text: Path, out: Path, **keys: Any) -> Path:
             pressed.append(progress.merges)
             signal.raise_signal(signal.SIGINT)
 
-    config = config_of(text, rounds=ROUNDS, snapshot_every=10, snapshots_kept=2, **keys)
+    config = config_of(corpus_path, rounds=ROUNDS, snapshot_every=10, snapshots_kept=2, **keys)
     with pytest.raises(KeyboardInterrupt):
         train_virtual(config, out, progress=press)
     journal = RunFolder(out).journal
@@ -46,21 +46,21 @@ def interrupted(text: Path, out: Path, **keys: Any) -> Path:
 
 
 @pytest.fixture(scope="module")
-def text(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def corpus_path(tmp_path_factory: pytest.TempPathFactory) -> Path:
     path = tmp_path_factory.mktemp("text") / "counting.bin"
     path.write_bytes(b"".join(b"%d " % number for number in range(60_000)))
     return path
 
 
 @pytest.fixture(scope="module")
-def virtual(text: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return interrupted(text, tmp_path_factory.mktemp("runs") / "virtual")
+def virtual(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return interrupted(corpus_path, tmp_path_factory.mktemp("runs") / "virtual")
 
 
 @pytest.fixture(scope="module")
-def other(text: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+def other(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A run of another model."""
-    return interrupted(text, tmp_path_factory.mktemp("runs") / "other", model=RELEASED)
+    return interrupted(corpus_path, tmp_path_factory.mktemp("runs") / "other", model=RELEASED)
 
 
 @pytest.fixture(scope="module")
