@@ -116,6 +116,20 @@ def test_numeric_faults_that_are_gone_leave_what_a_run_without_them_gives(poison
     assert wb.replay(result.tape).verify().bit_exact
 
 
+@pytest.mark.parametrize(("part", "seed"), [("moments", -1), ("gradient", -1), ("weights", 3), ("contribution", 3)])
+def test_without_a_fault_on_any_part_the_merges_are_those_of_a_clean_run(part, seed, corpus_path, tmp_path) -> None:
+    def merge_digests(records):
+        return [record.digest for record in records if record.kind == Kind.MERGED]
+
+    fault = Fault("scale", int(1.2 * SECOND), learner=1, factor=1.5, part=part, seed=seed)
+    parent = train_parent(corpus_path, tmp_path / "parent", [fault], quorum=2, rounds=24)
+    clean = merge_digests(live(parent.run.config, []).records)
+    assert merge_digests(parent.run.records) != clean
+    result = wb.what_if(parent.tape, without=["scale"], out=tmp_path / "child")
+    assert merge_digests(result.tape.wb.records()) == clean
+    assert wb.replay(result.tape).verify().bit_exact
+
+
 def test_a_numeric_fault_that_was_refused_was_a_decision(poisoned: ParentRun, tmp_path: Path) -> None:
     """Without it the guard refuses nothing: another schedule, from the fault on."""
     result = wb.what_if(poisoned.tape, without=["nan"], out=tmp_path / "child")

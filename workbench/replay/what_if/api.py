@@ -42,7 +42,15 @@ from workbench.replay.what_if.recompute import (
     ScheduleReplay,
     learners_at,
 )
-from workbench.replay.what_if.renumbering import ChangePoint, InsertedRecords, Renumbering, in_force, openings, turn_of
+from workbench.replay.what_if.renumbering import (
+    ChangePoint,
+    InsertedRecords,
+    Renumbering,
+    can_remove,
+    in_force,
+    openings,
+    turn_of,
+)
 from workbench.replay.what_if.result import (
     RunWriter,
     WhatIf,
@@ -197,7 +205,8 @@ class _WhatIfQuery:
     def _recompute(self) -> tuple[ScheduleReplay, BranchPoint | None]:
         """Recompute the tape up to its branch; a change of arithmetic, or a numeric fault, may have none."""
         # First try to keep the schedule. If a decision differs after all, start again and branch at the change.
-        if self._asked() == ARITHMETIC and (self.faults.removed or self.turn is not None):
+        keeps_schedule = self._asked() == ARITHMETIC and (self.faults.removed or self.turn is not None)
+        if keeps_schedule and can_remove(self.parent.records, self.faults.removed, self.faults.kept):
             put_in = None if self.turn is None else InsertedRecords(self.parent.records, self.turn, self.wanted.values)
             renumbered = Renumbering(self.parent.records, self.faults.removed, put_in)
             replay = ScheduleReplay(self.parent, self.config, self._numbers(), renumbered=renumbered)

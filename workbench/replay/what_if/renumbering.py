@@ -16,7 +16,6 @@ import msgspec
 
 from workbench.algorithms.rng import sub_seed
 from workbench.config import RunConfig
-from workbench.faults.active import WEIGHTS
 from workbench.protocol.events import FaultActed
 from workbench.protocol.learner.input_log import stored
 from workbench.protocol.messages import Metadata, StateCopy
@@ -275,7 +274,7 @@ class Renumbering:
             r = step.record
             if r.kind == Kind.FRAGMENT_CAPTURED and (process, r.fragment, r.round) in self._poisoned:
                 kept.append(step._replace(poison=None))
-            elif r.kind != Kind.FAULT_APPLIED or (process, r.fragment, WEIGHTS) not in self._poisoned:
+            elif (process, r.seq) not in self.gone:
                 kept.append(step)
             if step.event in changed and changed[step.event][0] == process:
                 kept.append(SettingsChangeStep(-1 - step.event))
@@ -289,6 +288,17 @@ def _copier(r: Record) -> int:
     if r.kind == Kind.STATE_SENT:
         return int(r.detail["donor"])
     return r.peer if r.kind == Kind.STATE_ADOPTED and r.reason == "peer" else -1
+
+
+def can_remove(records: Sequence[Record], removed: Sequence[RecordedFault], kept: Sequence[RecordedFault]) -> bool:
+    """Return whether the effects of the ``removed`` faults can be told on the tape.
+
+    They are recognised by their seeds, and a tape lacks the seed of a fault that was given one outside a scenario file.
+    """
+    targets = {(process_of(recorded.fault.learner), recorded.fault.kind) for recorded in removed}
+    known_seeds = {seed for recorded in (*removed, *kept) for seed in _seeds(recorded)}
+    effects = (r for r in records if r.kind == Kind.FAULT_APPLIED and (r.process, r.reason) in targets)
+    return all(effect.detail.get("seed") in known_seeds for effect in effects)
 
 
 def _seeds(s: RecordedFault) -> list[int]:
