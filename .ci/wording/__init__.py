@@ -1,0 +1,1 @@
+"""Rules of ``check_words.py``, one kind a module."""
