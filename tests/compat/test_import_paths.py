@@ -31,7 +31,9 @@ def test_a_moved_module_gives_the_objects_of_its_successor():
 def test_a_renamed_object_answers_to_its_old_name():
     for path, names in RENAMED_NAMES.items():
         module = importlib.import_module(f"workbench.{path}")
-        assert [old for old, new in names.items() if getattr(module, old) is not vars(module)[new]] == []
+        for old_name, new_path in names.items():
+            home, _, new_name = new_path.rpartition(".")
+            assert getattr(module, old_name) is vars(importlib.import_module(f"workbench.{home or path}"))[new_name]
 
 
 @pytest.mark.usefixtures("real_processes")

@@ -69,7 +69,8 @@ def _released_attribute(module: ModuleType, name: str) -> Any:
     """Return what ``name`` was in an earlier release of a module that does not define it."""
     key = module.__name__.removeprefix(PREFIX)
     if name in RENAMED_NAMES.get(key, {}):
-        return getattr(module, RENAMED_NAMES[key][name])
+        home, _, new_name = RENAMED_NAMES[key][name].rpartition(".")
+        return getattr(import_module(PREFIX + home) if home else module, new_name)
     if key in MOVED_MODULES and name == "__all__":
         successor = MOVED_MODULES[key]
         names = [*dir(import_module(PREFIX + successor)), *RENAMED_NAMES.get(successor, {})]
