@@ -6,10 +6,13 @@ import re
 import subprocess
 import sys
 
+import pytest
+
 import workbench as wb
 from tests.docs.blocks import ROOT
 
 
+@pytest.mark.usefixtures("real_processes")
 def test_the_site_builds_with_the_api_reference_and_the_notebooks(tmp_path):
     command = [sys.executable, "-m", "sphinx", "--fail-on-warning", "--quiet", "docs", str(tmp_path)]
     build = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
