@@ -32,7 +32,9 @@ LONG = (
     "tests/virtual/test_compressed_methods.py",
     "tests/virtual/test_related_methods.py",
     # Several trained runs in each test
+    "tests/dashboard/test_comparison_html.py",
     "tests/docs/test_extending.py",
+    "tests/docs/test_findings.py",
     "tests/docs/test_related_methods.py",
     "tests/replay/test_audit.py",
     "tests/replay/test_custom_parts.py",
@@ -40,6 +42,7 @@ LONG = (
     "tests/replay/test_gradient_payload.py",
     "tests/replay/test_random_runs.py",
     "tests/replay/test_rules.py",
+    "tests/replay/what_if/test_arithmetic.py",
     "tests/replay/what_if/test_method_change.py",
     "tests/replay/what_if/test_recovery_and_checkpoints.py",
     "tests/replay/what_if/test_schedule.py",
@@ -82,6 +85,7 @@ REPRESENTATIVES = (
     "tests/released/test_pinned.py::test_a_method_under_faults_keeps_its_schedule_and_weights[decoupled]",
     "tests/replay/test_every_algorithm.py::test_a_method_goes_on_after_a_loss_and_replays[decoupled]",
     "tests/replay/test_random_runs.py::test_a_random_run_replays_in_journal_order_and_in_another[1]",
+    "tests/replay/what_if/test_arithmetic.py::test_numeric_faults_that_are_gone_leave_what_a_run_without_them_gives",
     "tests/virtual/fuzz/test_fuzzer.py::test_a_seed_that_failed_once",
 )
 """Tests that `make test` runs although their tier is an expensive one."""
