@@ -99,7 +99,7 @@ Event = tuple[Any, ...]
 
 
 class IncarnationState(msgspec.Struct):
-    """A learner process: its machine, what its parameters hold (see `Ledgered`), and the own step in progress."""
+    """A learner process: its machine, what its parameters hold (see `SymbolicBackend`), and its step in progress."""
 
     number: int
     state: LearnerState

@@ -129,9 +129,9 @@ CROSSING = {"anchor": "base", "fold": "delay_corrected", "period": 1, "fragments
 @pytest.mark.parametrize(
     ("invariant", "guard", "instead", "faults", "settings"),
     [
-        (15, "updates.is_withheld", False, [latency(8)], {}),
-        (16, "folding._marks", {}, CROSSING_LINKS, {**CROSSING, "max_staleness": 0, "early_pull": False}),
-        (17, "buffer.max_age", 99, [latency(20)], {"max_staleness": 1}),
+        (15, "syncer.updates.is_withheld", False, [latency(8)], {}),
+        (16, "learner.folding._marks", {}, CROSSING_LINKS, {**CROSSING, "max_staleness": 0, "early_pull": False}),
+        (17, "syncer.late_contributions.max_age", 99, [latency(20)], {"max_staleness": 1}),
     ],
 )
 def test_an_invariant_breaks_without_its_guard(

@@ -169,7 +169,7 @@ def file_name(cell: SweepCell) -> str:
 
     Examples
     --------
-    >>> file_name(Cell((0, 1), "merge = rda, inner.rate = 0.001", RunConfig(seed=1)))
+    >>> file_name(SweepCell((0, 1), "merge = rda, inner.rate = 0.001", RunConfig(seed=1)))
     'merge-rda_inner.rate-0.001_seed-1'
     """
     text = cell.name.replace(", ", "_").replace(" = ", "-")

@@ -113,7 +113,7 @@ class JaxBackend(PayloadStore):
         return StepOutput(*done)
 
     def publish(self, learner: int, fragment: int) -> None:
-        """See `Arithmetic.publish`; a fold renews the host copy of its fragment itself."""
+        """See `Backend.publish`; a fold renews the host copy of its fragment itself."""
         if fragment < 0:
             self.learners[learner].publish()
 
@@ -141,12 +141,12 @@ class JaxBackend(PayloadStore):
             self.learners[learner].forget(fragment, step, taken)
 
     def update(self, fragment: int, version: int, learner: int = -1) -> tuple[int, int]:
-        """See `Arithmetic.update`; addressees without a row share one copy, made when the version was committed."""
+        """See `Backend.update`; addressees without a row share one copy, made when the version was committed."""
         theta = self.syncer.rows(fragment).get(learner, self.current[fragment])
         return self.keep(theta), theta.nbytes
 
     def looks(self, handle: int) -> tuple[bool, bool, float, str]:
-        """See `Arithmetic.looks`: decodes, as the receiver does before its machine sees the header."""
+        """See `Backend.looks`: decodes, as the receiver does before its machine sees the header."""
         sent = self.payloads[handle]
         assert isinstance(sent, InFlightContribution)
         look = self.syncer.look(sent.fragment, sent.payload, sent.codec, sent.base_version, sent.digest, sent.learner)

@@ -104,9 +104,9 @@ def whole_run(path: Path) -> FinalResults:
 def sentence(over: tuple[int, str], whole: FinalResults | None) -> str:
     """Return how a run ended; ``whole`` is None while its tape is being read.
 
-    >>> sentence((0, ""), Whole("stopped", "stopped", 660, 100_000))
+    >>> sentence((0, ""), FinalResults("stopped", "stopped", 660, 100_000))
     'The run is over: stopped by hand after 660 of 100,000 merges.'
-    >>> sentence((0, ""), Whole("finished", "rounds", 300, 300))
+    >>> sentence((0, ""), FinalResults("finished", "rounds", 300, 300))
     'The run is over: all 300 merges are done.'
     >>> sentence((3, "the syncer was lost"), None)
     'The run is over: the syncer was lost (exit code 3).'

@@ -21,10 +21,10 @@ class ThroughputMeter:
 
     Examples
     --------
-    >>> flow = Flow()
+    >>> meter = ThroughputMeter()
     >>> for second in range(60):
-    ...     flow.add(second, 1000)
-    >>> round(flow.per_s(60), -2)
+    ...     meter.add(second, 1000)
+    >>> round(meter.per_s(60), -2)
     1000.0
     """
 

@@ -44,7 +44,7 @@ def fault_table(learner: int, acting: Iterable[ActiveFault]) -> dict[str, Any]:
 
 
 def acting_of(table: dict[str, Any]) -> list[ActiveFault]:
-    """Return the faults in a table of `told`."""
+    """Return the faults in a table of `fault_table`."""
     return [ActiveFault(number, fault) for number, fault in msgspec.convert(table, LinkFaultUpdate).acting]
 
 
