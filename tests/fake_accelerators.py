@@ -18,9 +18,9 @@ HOST = "STAND_IN_HOST"
 PLUGIN = {"cuda": "jax_cuda12_plugin", "mig": "jax_cuda12_plugin", "rocm": "jax_rocm7_plugin", "tpu": "libtpu"}
 CLEARED = ("JAX_PLATFORMS", "XLA_", "CUDA_VISIBLE", "HIP_VISIBLE", "ROCR_VISIBLE", "TPU_")
 SITE = """import runpy
-from tests import stand_ins
+from tests import fake_accelerators
 runpy.run_path({paced!r})
-stand_ins.install()
+fake_accelerators.install()
 """
 
 

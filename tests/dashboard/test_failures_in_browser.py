@@ -46,13 +46,13 @@ def alert_text(tab, pictures, name):
 
 @pytest.mark.parametrize("server", ["workbench serve", "panel serve"])
 def test_a_page_whose_import_fails_shows_the_cause(server, break_import, browser, tmp_path, pictures):
-    break_import("flax")
+    break_import("numba")
     break_import("holoviews")
     tab = Tab(browser)
     with control_link(server, tmp_path) as (port, link):
         tab.page.goto(f"{link}&page=new")
         text = alert_text(tab, pictures, "new")
-        assert f"ImportError: {CAUSE}" in text and "flax" in text
+        assert f"ImportError: {CAUSE}" in text and "numba" in text
 
         tab.page.goto(f"{link}&page=replay&run={DEMO.name}&event=700")  # its figures are drawn later, in a thread
         text = alert_text(tab, pictures, "replay")
@@ -62,6 +62,16 @@ def test_a_page_whose_import_fails_shows_the_cause(server, break_import, browser
         tab.page.get_by_role("link", name="runs", exact=True).click()
         tab.page.get_by_role("link", name=DEMO.name, exact=True).wait_for()
         assert tab.page.get_by_text("workbench doctor").count() == 0
+        tab.close(port)
+
+
+def test_a_run_that_the_form_cannot_start_shows_the_cause(break_import, browser, tmp_path):
+    break_import("flax")  # the form itself does not need it
+    tab = Tab(browser)
+    with control_link("workbench serve", tmp_path) as (port, link):
+        tab.page.goto(f"{link}&page=new")
+        tab.page.get_by_role("button", name="start 1 run").click()
+        assert "workbench doctor" in tab.page.get_by_text(f"ImportError: {CAUSE}").first.inner_text()
         tab.close(port)
 
 
