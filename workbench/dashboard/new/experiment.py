@@ -44,7 +44,11 @@ CUSTOM = "custom"
 NOTHING = "nothing"
 VARY = {"vary": "sweep parameter", "and vary": "second parameter"}
 """Fields that choose a setting with several values, and their labels."""
-LABELS = {"data.path": {"label": "dataset: file or folder", "hint": "Python's own source", "wide": True}}
+LABELS: dict[str, dict[str, Any]] = {
+    "data.path": {"label": "dataset: file or folder", "hint": "Python's own source", "wide": True},
+    "inner.rate": {"wide": True},  # the names of the two learning rates do not fit into one column
+    "outer_rate": {"wide": True},
+}
 OPTIONS = "options of parts"
 MTBF = re.compile(r"mtbi=([^,]+),kinds=kill")
 """Random faults that the form shows as a time alone: the mean time between the crashes of one learner."""
