@@ -59,7 +59,7 @@ def save(page: Any, name: str, height: int = HEIGHT) -> None:
 
 def live(page: Any, address: str, runs: Path) -> None:
     """Show a run of four learners after its grace window was changed, and one of them was killed."""
-    with wb.launch(wb.preset("tiny-4"), out=runs / "first") as run:
+    with wb.launch(wb.preset("tiny-4").set(rounds=2000), out=runs / "first") as run:
         run.wait(rounds=MERGES)
         page.goto(f"{address}&page=live&run={runs.name}/first")
         page.locator('.cell[data-learner="2"]').wait_for()
