@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
+import tarfile
 from pathlib import Path
-from typing import Any
 
 import pytest
 import xarray as xr
 
 import workbench as wb
-from tests.engine.multihost_helpers import ByHand
-from tests.engine.real_runs import Journal, until
+from tests.replay.what_if.standalone_parent import ARCHIVE, LEARNERS, VICTIM, train
 from workbench.protocol.records import Kind, process_of
 from workbench.replay.machines import rerun_machines
 from workbench.replay.what_if.parent import standalone_processes
@@ -18,40 +17,13 @@ from workbench.tape import open_tape
 
 pytestmark = pytest.mark.usefixtures("real_processes")
 
-LEARNERS, VICTIM = 2, 1
 SLACK_NS = 50_000_000
-"""Tolerance for delays of messages on a busy machine, which the tape does not record."""
+"""Tolerance for the delays of messages, which the tape does not record."""
 
 
 @pytest.fixture(scope="module")
 def parent(tmp_path_factory: pytest.TempPathFactory) -> xr.DataTree:
-    """Two learners by hand; one is killed, started again by hand, and merged again."""
-    values: dict[str, Any] = {
-        "learners": LEARNERS,
-        "quorum": 1,
-        "eligibility": "paced",
-        "lead": 12,
-        "snapshot_every_s": 0.0,
-    }
-    hand = ByHand(tmp_path_factory.mktemp("hand"), **values)
-    try:
-        started = [hand.learner(m, f"learner-{m}") for m in range(LEARNERS)]
-        for m in range(LEARNERS):
-            hand.stepping(m, 1)
-        journal = Journal(hand.run_path)
-        until(lambda: journal.is_merged(VICTIM, 0), "it is merged")
-        hand.merged(8)
-        started[VICTIM].kill()
-        until(lambda: hand.state(VICTIM)["state"] != "connected", "its loss is seen")
-        hand.merged(8)
-        hand.learner(VICTIM, "again")
-        hand.stepping(VICTIM, 2)
-        hand.merged(16)
-        hand.syncer.interrupt()
-        hand.syncer.ended()
-    finally:
-        hand.close()
-    return open_tape(hand.run_path)
+    return open_tape(train(tmp_path_factory.mktemp("standalone")))
 
 
 def test_the_tape_knows_the_starts_from_what_the_syncer_saw(parent: xr.DataTree) -> None:
@@ -69,7 +41,11 @@ def test_without_a_change_the_parent_comes_out_bit_for_bit(parent: xr.DataTree, 
     assert result.tape.wb.records() == parent.wb.records()
 
 
-def test_simulated_again_from_the_start_everybody_comes_and_goes_as_then(parent: xr.DataTree, tmp_path: Path) -> None:
+def test_simulated_again_from_the_start_everybody_comes_and_goes_as_then(tmp_path: Path) -> None:
+    """On a stored run, because the delays of a new one depend on the machine's load."""
+    with tarfile.open(ARCHIVE) as archive:
+        archive.extractall(tmp_path, filter="data")
+    parent = open_tape(tmp_path / "run")
     result = wb.what_if(parent, resimulate=True, out=tmp_path / "child")
     assert result.calibration is not None
     print(f"{result.calibration.text()}; merges {result.calibration.merges}; drawn {result.drawn}")

@@ -22,6 +22,15 @@ def parent(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory, real_pro
     return open_tape(folder)
 
 
+@pytest.fixture
+def stored(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> xr.DataTree:
+    """A stored run, for bounds on errors that depend on the times that a machine gave, and so on its load."""
+    with tarfile.open(ARCHIVE) as archive:
+        archive.extractall(tmp_path, filter="data")
+    monkeypatch.chdir(tmp_path)  # the run names its corpus by a relative path
+    return open_tape("run")
+
+
 def merges_of(records: list[Record]) -> list[Record]:
     return [r for r in records if r.kind == Kind.MERGED]
 
@@ -56,18 +65,25 @@ def test_simulated_again_the_victim_takes_a_peers_state(parent: xr.DataTree, tmp
     assert has_adopted(answer.tape.wb.records())
 
 
-def test_the_timing_model_gives_the_merges_of_a_stored_real_run(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A stored run, because the model's error depends on the times that a machine gave, and so on its load."""
-    with tarfile.open(ARCHIVE) as archive:
-        archive.extractall(tmp_path, filter="data")
-    monkeypatch.chdir(tmp_path)  # the run names its corpus by a relative path
-    calibration = wb.what_if("run", resimulate=True, out=tmp_path / "resimulated").calibration
+def test_the_timing_model_gives_the_merges_of_a_stored_real_run(stored: xr.DataTree, tmp_path: Path) -> None:
+    calibration = wb.what_if(stored, resimulate=True, out=tmp_path / "resimulated").calibration
     assert calibration is not None
     print(f"{calibration.text()}; merges {calibration.merges}")
     assert calibration.same_set >= 0.9
     assert calibration.interval_error <= 0.1
+
+
+@pytest.mark.parametrize("change", ["without the kill", "quorum after the rejoin"])
+def test_a_branch_rebuilds_the_learners_records_of_a_stored_real_run(stored, change, tmp_path) -> None:
+    arguments = {"without": ["kill"]}
+    if change != "without the kill":
+        records = stored.wb.records()
+        taken = next(i for i, r in enumerate(records) if r.kind == Kind.STATE_ADOPTED and r.reason == "peer")
+        behind = [r.round for r in records[taken:] if r.kind == Kind.ROUND_OPENED]
+        arguments = {"from_round": behind[len(behind) // 2], "quorum": 3}
+    result = wb.what_if(stored, **arguments, out=tmp_path / "child")
+    assert result.rebuilt > 0
+    assert result.differing <= 0.05 * result.rebuilt
 
 
 def test_without_the_kill_more_is_merged(parent: xr.DataTree, tmp_path: Path) -> None:
@@ -81,8 +97,6 @@ def test_without_the_kill_more_is_merged(parent: xr.DataTree, tmp_path: Path) ->
     assert min(child["goodput"] for child in result.children) > result.parent["goodput"]
     assert result.drawn["step"] > 0
     assert result.learners_per_core is not None
-    print(f"{result.differing} of {result.rebuilt} records of learners came out otherwise; drawn {result.drawn}")
-    assert result.differing <= 0.05 * result.rebuilt
     assert wb.replay(result.tape).verify().bit_exact
 
 
@@ -94,8 +108,6 @@ def test_a_branch_behind_checkpoints_and_the_state_that_a_peer_gave(parent: xr.D
     result = wb.what_if(parent, from_round=behind[len(behind) // 2], quorum=3, out=tmp_path / "child")
     assert result.kind == "schedule" and result.shared_events > taken
     assert result.tape.wb.records()[: result.shared_events] == records[: result.shared_events]
-    print(f"{result.differing} of {result.rebuilt} records of learners came out otherwise; drawn {result.drawn}")
-    assert result.differing <= 0.05 * result.rebuilt
     assert result.children[0]["merges"] > 0.5 * result.parent["merges"]
     assert rerun_machines(result.tape).equal
     assert wb.replay(result.tape).verify().bit_exact
