@@ -20,8 +20,8 @@ from workbench.views.markup import html
 
 CAUSE_CHARS_MAX = 2000
 NOTICE_TAG = "failure"
-NOTICE_STYLES = {"position": "sticky", "top": "0", "z-index": "100"}
-"""Keeps the notice in sight, however far the page is scrolled."""
+NOTICE_STYLES = {"order": "-1", "position": "sticky", "top": "0", "z-index": "100"}
+"""Draws the notice first in its column, and keeps it in sight however far the page is scrolled."""
 
 logger = logging.getLogger(__name__)
 
@@ -88,7 +88,9 @@ class FailureNotice:
         notice = pn.pane.HTML(
             str(content), sizing_mode="stretch_width", margin=0, styles=NOTICE_STYLES, tags=[NOTICE_TAG]
         )
-        layout[:] = [notice, *(part for part in layout if NOTICE_TAG not in part.tags)]
+        # Last in the list and first by CSS: a browser that is still building the column's other children puts a new
+        # child at the end, wherever the list has it.
+        layout[:] = [*(part for part in layout if NOTICE_TAG not in part.tags), notice]
 
     def guarded(self, callback: Callable[..., Any]) -> Callable[..., Any]:
         """Return a function or coroutine function that does the same, and reports its errors instead of raising."""
