@@ -8,7 +8,6 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPConnection
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -17,6 +16,7 @@ import pytest
 from tornado.iostream import StreamClosedError
 from tornado.websocket import WebSocketClosedError
 
+from tests.dashboard.coroutines import run_coroutine
 from tests.dashboard.serving import Served, served
 from tests.engine.real_runs import until
 from workbench.config import ConfigError
@@ -215,7 +215,6 @@ def test_who_leaves_in_the_middle_leaves_no_trace_in_the_log_and_faults_do(caplo
             del task
             gc.collect()
 
-    with ThreadPoolExecutor(1) as own:  # the tests with a browser leave a loop in this thread
-        own.submit(asyncio.run, all_of_them()).result()
+    run_coroutine(all_of_them())
     errors = [record.exc_info[1] for record in caplog.records if record.exc_info]
     assert [str(error) for error in errors] == ["a fault"]

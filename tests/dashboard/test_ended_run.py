@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import shutil
 import threading
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -15,6 +14,7 @@ import pytest
 
 from tests.analysis.runs import CONFIG, rec, simulated
 from tests.analysis.tapes import taped
+from tests.dashboard.coroutines import run_coroutine
 from workbench.analysis.metrics.confounders import membership_change
 from workbench.config import RunConfig
 from workbench.dashboard.components import event_text
@@ -90,8 +90,7 @@ def test_the_figure_is_drawn_once_more_when_the_run_is_over(monkeypatch: pytest.
     monkeypatch.setattr(live_figures, "EVERY_S", 1e9)
     for over, count, message in ((False, 1, "again every"), (True, 2, "the run is over")):
         figure.tick(shown=True, over=over)
-        with ThreadPoolExecutor(1) as own:  # the tests with a browser leave a loop in this thread
-            own.submit(asyncio.run, asked[-1]()).result()
+        run_coroutine(asked[-1]())
         figure.tick(shown=True, over=over)
         assert len(asked) == count and message in figure.note.object
 

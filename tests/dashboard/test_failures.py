@@ -9,6 +9,7 @@ from html import unescape
 import panel as pn
 import pytest
 
+from tests.dashboard.coroutines import run_coroutine
 from workbench.dashboard.components.callbacks import KernelHost
 from workbench.dashboard.failures import FailureNotice, startup_failure
 from workbench.dashboard.folders import DEMO
@@ -29,9 +30,9 @@ def test_the_latest_error_is_shown_as_text_and_a_repeated_one_is_logged_once(cap
     for _ in range(3):
         notice.guarded(fail)()
     assert len(caplog.records) == 1
-    assert "<img" not in layout[0].object and "ValueError: <img src=x>" in unescape(layout[0].object)
-    asyncio.run(notice.guarded(fail_later)())
-    assert len(layout) == 2 and "ValueError: later" in layout[0].object
+    assert "<img" not in layout[-1].object and "ValueError: <img src=x>" in unescape(layout[-1].object)
+    run_coroutine(notice.guarded(fail_later)())
+    assert len(layout) == 2 and "ValueError: later" in layout[-1].object
 
 
 def test_a_callback_that_fails_in_a_kernel_is_shown_in_its_cell():
@@ -43,8 +44,8 @@ def test_a_callback_that_fails_in_a_kernel_is_shown_in_its_cell():
         host.connect(layout)
         await asyncio.gather(*host._tasks)
 
-    asyncio.run(run_cell())
-    assert "ValueError: later" in layout[0].object and "workbench doctor" in layout[0].object
+    run_coroutine(run_cell())
+    assert "ValueError: later" in layout[-1].object and "workbench doctor" in layout[-1].object
 
 
 @pytest.mark.filterwarnings("ignore:Widget.name is deprecated")
@@ -56,8 +57,8 @@ def test_a_key_that_fails_in_the_explorer_is_shown_in_its_cell(monkeypatch):
     async def press():
         explorer._view.browser._handle_msg({"do": "go", "event": "5"})
 
-    asyncio.run(press())
-    assert "ValueError: no code" in explorer._frame.layout[0].object
+    run_coroutine(press())
+    assert "ValueError: no code" in explorer._frame.layout[-1].object
 
 
 def test_a_cell_whose_import_fails_points_to_doctor(monkeypatch):

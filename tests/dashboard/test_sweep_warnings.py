@@ -1,11 +1,11 @@
 """The page of a sweep shows the warnings about its corpus."""
 
-import asyncio
 from html import unescape
 from types import SimpleNamespace
 
 import pytest
 
+from tests.dashboard.coroutines import run_coroutine
 from tests.datasets.corpora import write
 from tests.datasets.word_corpora import jsonl, texts, word_ids
 from workbench.dashboard.new.sweep_results import SweepResults
@@ -26,10 +26,10 @@ def test_a_leak_is_shown_once_training_has_begun(tmp_path):
     results = SweepResults(session)
     results._folder = folder
     try:
-        asyncio.run(results._refresh())
+        run_coroutine(results._refresh())
         assert "valid.jsonl" not in results._table.object
         job.progress = "1 of 8 merges"
-        asyncio.run(results._refresh())
+        run_coroutine(results._refresh())
         assert "valid.jsonl" in warning and warning in unescape(results._table.object)
     finally:
         session.site.close()
