@@ -4,8 +4,8 @@ import numpy as np
 import pytest
 
 from tests.analysis.runs import began, ended, joined, lost, merged, rec, simulated, step
-from workbench.analysis.metrics.goodput import goodput_over_time, time_shares, useful_course
-from workbench.analysis.metrics.participation import participation_course, participation_of
+from workbench.analysis.metrics.goodput import goodput_over_time, time_shares, useful_over_time
+from workbench.analysis.metrics.participation import participation_of, participation_over_time
 from workbench.analysis.statistics import spread
 from workbench.analysis.tables import tables_of_records
 from workbench.protocol.records import Kind
@@ -22,7 +22,7 @@ def test_useful_time_by_hand() -> None:
         [began(0), joined(0), joined(1), step(0, 0, 1), step(0, 1, 3, 2, injected_s=1), step(1, 2, 3), ended(4)]
     )
     assert tables.edges_ns(4).tolist() == [0, 1e9, 2e9, 3e9, 4e9]
-    assert useful_course(tables, 4).tolist() == [[1, 0.5, 0.5, 0], [0, 0, 1, 0]]
+    assert useful_over_time(tables, 4).tolist() == [[1, 0.5, 0.5, 0], [0, 0, 1, 0]]
 
 
 def test_a_run_is_closed_when_its_learners_are_told_to_leave() -> None:
@@ -42,7 +42,7 @@ def test_a_run_is_closed_when_its_learners_are_told_to_leave() -> None:
 
 def test_useful_time_over_the_run_adds_up_to_that_of_goodput() -> None:
     tables = tables_of_records(simulated())
-    shares, course, edges = time_shares(tables), useful_course(tables, 7), tables.edges_ns(7)
+    shares, course, edges = time_shares(tables), useful_over_time(tables, 7), tables.edges_ns(7)
     assert (course <= 1).all()
     useful_ns = course.sum(1) * (edges[1] - edges[0])
     assert useful_ns.tolist() == pytest.approx(shares.useful_ns.tolist(), rel=1e-3)
@@ -76,15 +76,15 @@ def test_participation_by_hand() -> None:
     participation = participation_of(tables)
     participation.expected[:] = [[True, True], [True, False]]
     assert participation.of_possible == participation.included.sum() / participation.included.size
-    per_learner, share, contributors = participation_course(tables, participation, 2)
+    per_learner, share, contributors = participation_over_time(tables, participation, 2)
     assert per_learner[:, 0].tolist() == [1, 1] and per_learner[0, 1] == 0 and np.isnan(per_learner[1, 1])
     assert share.tolist() == [1, 0]
     assert contributors.tolist() == [2, 1]
-    assert np.isnan(participation_course(tables, participation, 8)[2][1])  # no merge in that part
+    assert np.isnan(participation_over_time(tables, participation, 8)[2][1])  # no merge in that part
 
 
 def test_participation_over_the_run_adds_up() -> None:
     tables = tables_of_records(simulated())
     participation = participation_of(tables)
-    *_, contributors = participation_course(tables, participation, 1)
+    *_, contributors = participation_over_time(tables, participation, 1)
     assert contributors[0] == pytest.approx(participation.included.sum() / len(participation.included))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.analysis.runs import began, ended, joined, merged, rec
-from workbench.analysis.metrics.faults import unstruck
+from workbench.analysis.metrics.faults import uninjected_faults
 from workbench.analysis.tables import tables_of_records
 from workbench.protocol.records import Kind
 
@@ -30,6 +30,9 @@ def test_faults_beyond_the_end_are_named_by_the_clock_that_they_count_on() -> No
         {"kind": "nan", "learner": 0, "trigger": "at_round", "at": 8},
         {"kind": "kill", "learner": 0, "trigger": "at_merge", "at": 4},
     ]
-    assert unstruck(tables, SCENARIO, "virtual") == both
-    assert unstruck(tables, SCENARIO, "real") == [{"kind": "stall", "learner": 0, "trigger": "at_s", "at": 5.5}, *both]
-    assert unstruck(tables, "", "real") == []
+    assert uninjected_faults(tables, SCENARIO, "virtual") == both
+    assert uninjected_faults(tables, SCENARIO, "real") == [
+        {"kind": "stall", "learner": 0, "trigger": "at_s", "at": 5.5},
+        *both,
+    ]
+    assert uninjected_faults(tables, "", "real") == []

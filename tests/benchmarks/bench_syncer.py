@@ -142,7 +142,7 @@ class _Syncer:
                 origin=1,
                 handle=handle,
             )
-            look = self.mergers.look(sent, payload)
+            look = self.mergers.check_payload(sent, payload)
             if look is not None:
                 self._looked(handle, look)
 

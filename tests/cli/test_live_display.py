@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from workbench.cli.live import STATES, changes, failures, heading, line, news, picture, remedy, state_of
+from workbench.cli.live import STATES, changes, failures, heading, line, new_notices, remedy, render_status, state_of
 
 Status = dict[str, Any]
 
@@ -62,7 +62,7 @@ def drawn(run_status: Status, width: int = 80, height: int = 24, encoding: str =
     raw = io.BytesIO()
     output.codecs.register_error("plain", output.in_plain_characters)
     file = io.TextIOWrapper(raw, encoding=encoding, errors="plain")
-    Console(file=file, width=width).print(picture(run_status, width, height))
+    Console(file=file, width=width).print(render_status(run_status, width, height))
     file.flush()
     return raw.getvalue().decode(encoding).splitlines()
 
@@ -197,9 +197,11 @@ def test_a_quarantine_that_takes_the_quorum_says_what_to_type() -> None:
 
 def test_planned_faults_that_were_skipped_are_reported_once() -> None:
     run_status = status(skipped=["kill of L1 at 3 s"])
-    assert news(run_status) == {("skipped", 1): "skipped, since nothing ran when they were due: kill of L1 at 3 s"}
-    assert news(status()) == {}
-    assert news(status(skipped_files="1 of 9 files")) == {("files", 0): "1 of 9 files"}
+    assert new_notices(run_status) == {
+        ("skipped", 1): "skipped, since nothing ran when they were due: kill of L1 at 3 s"
+    }
+    assert new_notices(status()) == {}
+    assert new_notices(status(skipped_files="1 of 9 files")) == {("files", 0): "1 of 9 files"}
 
 
 def test_a_run_that_has_only_begun_can_be_shown() -> None:

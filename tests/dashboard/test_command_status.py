@@ -107,13 +107,13 @@ def test_a_killed_syncer_is_seen_to_start_again_though_it_took_its_telemetry_alo
         return {"phase": "running", "syncer": {"state": state, "number": number}}
 
     kept = CommandHistory()
-    kept.look(status("running", 1), 0.0)
+    kept.on_status(status("running", 1), 0.0)
     click = commands.fault("kill_syncer", -1)
     kept.add(click)
     click.answered({"done": "kill_syncer", "fault": 7})
     for after_s, run_status in enumerate((status("running", 1), status("waiting", 1), status("running", 2))):
         assert click.seen == ""
-        kept.look(run_status, click.answered_s + after_s)
+        kept.on_status(run_status, click.answered_s + after_s)
     assert click.seen == "started again (start 2)"
 
 
@@ -128,7 +128,7 @@ def test_what_is_in_force_keeps_its_row_and_its_undo_until_it_is_over() -> None:
     detail = {"fault": 7, "why": "healed"}
     kept.note(rec(Kind.FAULT_ENDED, 9.0, SUPERVISOR, peer=L1, reason="slow", value=8.0, detail=detail))
     assert (slow.seen, slow.can_be_undone) == ("on the tape at 1.00 s; healed after 8.0 s at 9.00 s", False)
-    assert "undo" not in clicks_html([slow], may=True) and kept.inverse(str(slow.number)) is None
+    assert "undo" not in clicks_html([slow], may_control=True) and kept.inverse(str(slow.number)) is None
     kept.add(commands.stop())
     assert slow not in kept.kept
 
@@ -138,11 +138,11 @@ def test_a_fault_whose_end_telemetry_dropped_is_over_by_the_status() -> None:
     kept.note(injected("slow"))
     acts = {"phase": "running", "learners": [{"learner": 1, "acting": ["slow"]}]}
     over = {"phase": "running", "learners": [{"learner": 1, "acting": []}]}
-    kept.look(over, slow.answered_s - 1.0)  # asked for before the fault was
-    kept.look(acts, slow.answered_s + 1.0)
+    kept.on_status(over, slow.answered_s - 1.0)  # asked for before the fault was
+    kept.on_status(acts, slow.answered_s + 1.0)
     assert [slow.is_in_force] == [True]
     for after_s in (2.0, 2.0 + 2 * commands.RECORD_LIMIT_S):
-        kept.look(over, slow.answered_s + after_s)
+        kept.on_status(over, slow.answered_s + after_s)
     assert (slow.is_in_force, slow.seen) == (False, "on the tape at 1.00 s; over")
 
 
@@ -178,7 +178,7 @@ def test_no_click_waits_for_ever() -> None:
     change = commands.change({"quorum": 2})
     kept = shown(change)
     change.answered({"revision": 3, "round": 4})
-    kept.look({"phase": "running"}, change.answered_s + commands.SEEN_LIMIT_S + 1.0)
+    kept.on_status({"phase": "running"}, change.answered_s + commands.SEEN_LIMIT_S + 1.0)
     assert "what did not reach this page is on the tape" in change.seen
     kept.note(rec(Kind.SETTING_APPLIED, 9.0, SYNCER, setting=4, round=8))  # a later revision holds it too
     assert change.seen == "syncer acts on it from round 8 at 9.00 s"

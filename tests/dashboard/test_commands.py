@@ -66,7 +66,7 @@ def test_what_was_clicked_is_reported_newest_first_and_escaped() -> None:
 @pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")  # Panel 2's names, which Panel 1.9 does not know
 def test_who_may_only_look_sends_nothing() -> None:
     sent: list[Any] = []
-    site = SimpleNamespace(asking=SimpleNamespace(submit=lambda *call: sent.append(call)))
+    site = SimpleNamespace(command_pool=SimpleNamespace(submit=lambda *call: sent.append(call)))
     clicks = CommandHistory()
     watched: Any = SimpleNamespace(
         settings={},
@@ -74,10 +74,10 @@ def test_who_may_only_look_sends_nothing() -> None:
         commands=clicks,
         config=RunConfig(learners=2),
         send=None,
-        stormer=SimpleNamespace(storm=Storm(2), missed=0, injected=0),
+        storm_thread=SimpleNamespace(storm=Storm(2), missed=0, injected=0),
         targets=(0, 1),
         status=None,
-        going=True,
+        is_running=True,
     )
     for may, count in ((False, 0), (True, 1)):
         session: Any = SimpleNamespace(may_control=may, site=site)
@@ -93,11 +93,11 @@ def test_buttons_and_form_have_one_target_and_what_makes_no_sense_for_it_is_off(
         lock=threading.Lock(),
         commands=CommandHistory(),
         send=None,
-        going=True,
+        is_running=True,
         config=RunConfig(learners=3),
         spans=ActivitySpans(),
         began_s=None,
-        stormer=SimpleNamespace(storm=Storm(3), missed=0, injected=0),
+        storm_thread=SimpleNamespace(storm=Storm(3), missed=0, injected=0),
         targets=(0,),
         status={"learners": learners},
     )
@@ -105,7 +105,7 @@ def test_buttons_and_form_have_one_target_and_what_makes_no_sense_for_it_is_off(
     controls = Controls(session, watched)
     heard: list[int] = []
     form, off = controls._faults, {}
-    controls.heard = heard.append
+    controls.on_aim = heard.append
     for learner in (1, 2, 0):
         controls.choose(learner)
         controls.update()
@@ -116,7 +116,7 @@ def test_buttons_and_form_have_one_target_and_what_makes_no_sense_for_it_is_off(
     assert form.fields.fields[1]["choices"] == ["L0"]
     controls.choose(1)
     assert form.fields.problems == {"of": "L1 was removed: it takes part no more"}
-    form.heard({"values": {"fault": "kill", "of": "L0"}})
+    form.on_message({"values": {"fault": "kill", "of": "L0"}})
     assert heard[-1] == 0
 
 

@@ -23,7 +23,15 @@ from workbench.dashboard.live import figures as live_figures
 from workbench.dashboard.live.commands import CommandHistory
 from workbench.dashboard.live.controls import Controls
 from workbench.dashboard.live.figures import FigureSelector
-from workbench.dashboard.live.run_state import GONE, FinalResults, resume_html, sentence, was_lost, way_on, whole_run
+from workbench.dashboard.live.run_state import (
+    GONE,
+    FinalResults,
+    next_steps_html,
+    read_final_results,
+    resume_html,
+    sentence,
+    was_lost,
+)
 from workbench.dashboard.replay.result import sums_html
 from workbench.engine.run_files import PLAN_FILE
 from workbench.faults.scenario import Storm
@@ -41,15 +49,15 @@ TAPE, RUNS = "?page=replay", "?page=start"
 def test_the_numbers_are_of_the_whole_run_and_what_is_gone_is_reported(tmp_path: Path) -> None:
     run = tmp_path / "a run"
     taped(run, simulated())
-    whole = whole_run(run)
+    whole = read_final_results(run)
     assert (whole.state, whole.merges, whole.wanted) == ("finished", CONFIG.rounds, CONFIG.rounds)
     html = sums_html(whole.report)
     assert formatting.percent(whole.report["goodput"]["goodput"]) in html and f">{CONFIG.rounds}<" in html
-    assert "resume" not in way_on(run, whole, TAPE, RUNS)
+    assert "resume" not in next_steps_html(run, whole, TAPE, RUNS)
     shutil.rmtree(run)
-    gone = whole_run(run)
+    gone = read_final_results(run)
     assert gone.state == GONE and "folder is gone" in sentence((3, f"see {run}/logs"), gone)
-    links = way_on(run, gone, TAPE, RUNS)
+    links = next_steps_html(run, gone, TAPE, RUNS)
     assert TAPE not in links and RUNS in links and not gone.report
 
 
@@ -58,7 +66,7 @@ def test_who_stopped_a_run_and_how_to_go_on_are_reported() -> None:
     assert sentence((3, "the supervisor is gone"), cut) == (
         "The run is over: the supervisor is gone (exit code 3), after 7 of 20 merges."
     )
-    assert "<code>workbench resume &#39;/runs/a b&#39;</code>" in way_on(Path("/runs/a b"), cut, TAPE, RUNS)
+    assert "<code>workbench resume &#39;/runs/a b&#39;</code>" in next_steps_html(Path("/runs/a b"), cut, TAPE, RUNS)
 
 
 @pytest.mark.parametrize(("left", "lost"), [("outcome 0", False), ("outcome 3", True), ("plan", True), ("", False)])
@@ -84,7 +92,7 @@ def test_the_figure_is_drawn_once_more_when_the_run_is_over(monkeypatch: pytest.
         done.set_result((None, 0.0))
         return done
 
-    site: Any = SimpleNamespace(drawing=SimpleNamespace(submit=submit))
+    site: Any = SimpleNamespace(figure_pool=SimpleNamespace(submit=submit))
     host: Any = SimpleNamespace(soon=asked.append)
     figure = FigureSelector(site, host, Path("run"))
     monkeypatch.setattr(live_figures, "EVERY_S", 1e9)
@@ -98,7 +106,7 @@ def test_the_figure_is_drawn_once_more_when_the_run_is_over(monkeypatch: pytest.
 def test_nothing_can_be_pressed_or_sent_when_the_run_is_over() -> None:
     sent: list[Any] = []
     session: Any = SimpleNamespace(
-        may_control=True, site=SimpleNamespace(asking=SimpleNamespace(submit=lambda *call: sent.append(call)))
+        may_control=True, site=SimpleNamespace(command_pool=SimpleNamespace(submit=lambda *call: sent.append(call)))
     )
     watcher: Any = SimpleNamespace(
         settings={},
@@ -106,9 +114,9 @@ def test_nothing_can_be_pressed_or_sent_when_the_run_is_over() -> None:
         commands=CommandHistory(),
         config=RunConfig(learners=2),
         send=None,
-        stormer=SimpleNamespace(storm=Storm(2), injected=0, missed=0),
+        storm_thread=SimpleNamespace(storm=Storm(2), injected=0, missed=0),
         targets=(0, 1),
-        going=False,
+        is_running=False,
         status=None,
     )
     controls = Controls(session, watcher)

@@ -34,7 +34,7 @@ def form(recording: Recording) -> Any:
 
 def typed(form: ForkForm, **texts: str) -> dict[str, str]:
     """Type into the form; return what is marked as wrong."""
-    form.heard({"values": {**form.texts, **texts}})
+    form.on_message({"values": {**form.texts, **texts}})
     return dict(form.fields.problems)
 
 

@@ -74,9 +74,9 @@ def test_settings_are_checked_while_they_are_typed_and_sent_together() -> None:
     form = SettingsForm(in_force, sent.append, flatten(RunConfig()))
     assert form.fields.notes == {"grace_s": "no effect with grace = adaptive"}
     for typed in ("99999999999999999999", "9" * 5000, "\udcff"):
-        form.heard({"values": {**form.fields.values, "quorum": typed}, "go": True})
+        form.on_message({"values": {**form.fields.values, "quorum": typed}, "go": True})
         assert form.fields.problems == {"quorum": "allowed: 1 to 4096"} and not sent
-    form.heard({"values": {**form.fields.values, "quorum": "3", "grace": "fixed", "unknown": "1"}, "go": True})
+    form.on_message({"values": {**form.fields.values, "quorum": "3", "grace": "fixed", "unknown": "1"}, "go": True})
     assert sent[0].request["values"] == {"quorum": 3, "grace": "fixed"} and not form.fields.problems
     assert "grace_s" not in form.fields.notes
 
@@ -84,15 +84,15 @@ def test_settings_are_checked_while_they_are_typed_and_sent_together() -> None:
 def test_numbers_of_a_fault_are_marked_where_they_cannot_be() -> None:
     sent: list[Any] = []
     form = FaultForm((0, 1), sent.append)
-    form.heard({"values": {"fault": "lose_up"}})
+    form.on_message({"values": {"fault": "lose_up"}})
     for typed in ("9" * 400, "nan"):
-        form.heard({"values": {"fault": "lose_up", "of": "L1", "count": typed}, "go": True})
+        form.on_message({"values": {"fault": "lose_up", "of": "L1", "count": typed}, "go": True})
         assert list(form.fields.problems) == ["count"] and not sent
-    form.heard({"values": {"fault": "slow"}})
+    form.on_message({"values": {"fault": "slow"}})
     for typed in ("1e400", "nan", "inf"):
-        form.heard({"values": {"fault": "slow", "of": "L1", "factor": typed}, "go": True})
+        form.on_message({"values": {"fault": "slow", "of": "L1", "factor": typed}, "go": True})
         assert list(form.fields.problems) == ["factor"] and not sent
-    form.heard({"values": {"fault": "slow", "of": "L1", "factor": "2"}, "go": True})
+    form.on_message({"values": {"fault": "slow", "of": "L1", "factor": "2"}, "go": True})
     assert sent[0].request["fault"] == {"kind": "slow", "learner": 1, "factor": 2.0}
 
 

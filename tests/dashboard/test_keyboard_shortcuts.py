@@ -20,7 +20,7 @@ from workbench.dashboard.replay.recording import Recording
 def commands_of(page: str) -> list[Any]:
     if page == "replay":
         return replay_page.commands(Recording(DEMO), Panes())
-    return live_page.commands(range(9), Panes(), may=True) if page == "live" else compare_page.COMMANDS
+    return live_page.commands(range(9), Panes(), may_control=True) if page == "live" else compare_page.COMMANDS
 
 
 SHEETS = {"replay": playback.SHEET, "live": live_page.SHEET, "compare": compare_page.SHEET, "all": widgets.SHEET}

@@ -24,7 +24,7 @@ BEHIND = {0: 0.0, 1: 3.5, 2: 1.0, 3: 3.5}
 
 def press(choice: LaneChoice, how: str, learner: int | None = None) -> LaneChoice:
     message = {"do": "lanes", "how": how} | ({} if learner is None else {"learner": str(learner)})
-    return choice.heard(message, range(4), BEHIND)
+    return choice.on_message(message, range(4), BEHIND)
 
 
 def test_lanes_are_sorted_pinned_and_hidden_and_come_back() -> None:

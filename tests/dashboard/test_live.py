@@ -41,7 +41,7 @@ def test_a_fault_that_found_nobody_is_listed_as_that_and_drawn_nowhere(tmp_path:
     fault_bands = bands(recording.tape)
     assert [band.name for band in fault_bands] == ["kill L1", "stall L2", "slow L0"]
     late = ActivitySpans()  # of a page that comes while L0 is still slow
-    late.look([{"learner": 0, "state": "running", "acting": ["slow"]}], 99.0)
+    late.on_status([{"learner": 0, "state": "running", "acting": ["slow"]}], 99.0)
     for _ in range(2):
         late.before(recording.tape)
     assert [span.name for span in late.marks] == ["kill", "stall"]
@@ -174,16 +174,16 @@ def test_what_lasts_reaches_from_its_start_or_the_windows_to_now() -> None:
     over = [(span.what, span.start_s, span.end_s) for span in spans.marks]
     assert over == [("fault: kill", 4.0, 60.0), ("fault: cut", 3.0, 61.0)]
     assert [span.name for span in spans.lasting(62.0, {})] == ["slow"]
-    spans.look([{"learner": 0, "state": "running", "acting": []}], 63.0)
+    spans.on_status([{"learner": 0, "state": "running", "acting": []}], 63.0)
     assert not spans.lasting(64.0, {})
 
 
 def test_what_lasted_before_the_page_came_is_drawn_from_its_left_edge() -> None:
     spans = ActivitySpans()
     learners = [{"learner": 0, "state": "running", "acting": ["slow"]}, {"learner": 1, "state": "failed", "acting": []}]
-    spans.look(learners, 30.0)
+    spans.on_status(learners, 30.0)
     assert [(span.name, span.start_s) for span in spans.lasting(31.0, {})] == [("slow", 21.0), ("down", 21.0)]
-    spans.look([{**learner, "state": "running", "connected": True, "acting": []} for learner in learners], 33.0)
+    spans.on_status([{**learner, "state": "running", "connected": True, "acting": []} for learner in learners], 33.0)
     assert not spans.lasting(34.0, {})
 
 

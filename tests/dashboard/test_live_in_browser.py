@@ -24,7 +24,7 @@ from workbench.engine.launch import Run, attach
 from workbench.engine.run_files import CONTROL_FILE
 from workbench.faults.kinds import FAULT_KINDS
 from workbench.protocol.records import Kind, process_of
-from workbench.tape.reader import glance
+from workbench.tape.reader import read_summary
 
 TITLES = """() => Bokeh.documents.flatMap(one => [...one._all_models.values()])
   .filter(one => one.title?.text && one.x_range).map(one => [one.title.text, one.x_range.end])"""
@@ -133,7 +133,7 @@ def test_settings_are_acknowledged_with_a_round_obeyed_by_later_merges_and_undon
     changed = [record for record in of_kind(records_of(run.path), Kind.SETTING_CHANGED) if record.setting == revision]
     assert [record.round for record in changed] == [round_]
     assert changed[0].detail["values"] == {"merge": "mean", "grace": "fixed", "grace_s": 0.05}
-    until(lambda: glance(run.path).changed, "the change is on the tape")
+    until(lambda: read_summary(run.path).changed, "the change is on the tape")
     assert matches("merge=mean", "run", summary(run.path))
     tape = run.tape
     merges = tape["merges"].dataset

@@ -8,7 +8,7 @@ import pytest
 
 from tests.analysis.runs import FAULTS, rec, simulated
 from tests.analysis.tapes import taped
-from workbench.dashboard.components.metrics import then_vitals
+from workbench.dashboard.components.metrics import metric_cards_at
 from workbench.dashboard.live import loss_curve
 from workbench.dashboard.live.loss_curve import LossHistory, LossPoint, recorded
 from workbench.dashboard.live.spans import ActivitySpans, WindowGoodput
@@ -44,7 +44,7 @@ def test_stepping_goes_there_and_back_and_stays_at_the_ends(recording: Recording
 def test_a_look_agrees_with_the_tape(recording: Recording) -> None:
     tape = recording.tape
     event = int(tape["merges"].dataset["event"].values[5])
-    look = recording.look(event)
+    look = recording.event_details(event)
     assert str(look.why) == str(tape.wb.why(5))
     assert look.counts == (len(tape.wb.past(event)), len(tape.wb.future(event)), len(tape.wb.concurrent(event)))
     assert [row_event for row_event, rel in look.rows if rel == "now"] == [event]
@@ -81,7 +81,7 @@ def test_a_damaged_tape_is_one_sentence(tmp_path: Path) -> None:
 
 def look(course: LossHistory, time_s: float, *losses: float | None) -> None:
     learners = [{"loss": loss, "connected": loss is not None} for loss in losses]
-    course.look({"elapsed_s": time_s, "learners": learners})
+    course.on_status({"elapsed_s": time_s, "learners": learners})
 
 
 def test_a_course_is_that_of_the_tape_and_of_each_status_since(recording: Recording) -> None:
@@ -159,17 +159,19 @@ def test_goodput_is_useful_over_allocated_time() -> None:
 def test_tokens_are_reported_when_they_have_been_counted(recording: Recording) -> None:
     fresh = Recording(recording.path)
     middle = fresh.count // 2
-    assert fresh.tokens(middle) is None and "counting tokens" in then_vitals(fresh.look(middle).moment, None)
+    assert fresh.tokens(middle) is None and "counting tokens" in metric_cards_at(
+        fresh.event_details(middle).moment, None
+    )
     fresh.count_tokens()
     for event in (0, middle, fresh.count - 1):
         assert fresh.tokens(event) == recording.tape.wb.at(event).ledger
-    assert "of tokens processed" in then_vitals(fresh.look(middle).moment, fresh.tokens(middle))
+    assert "of tokens processed" in metric_cards_at(fresh.event_details(middle).moment, fresh.tokens(middle))
 
 
 @pytest.mark.parametrize("part", [0.0, 0.1, 0.5, 0.8, 1.0])
 def test_past_and_future_of_a_look_are_those_of_the_tape(recording: Recording, part: float) -> None:
     event = round(part * (recording.count - 1))
-    look, wb = recording.look(event, show="everything"), recording.tape.wb
+    look, wb = recording.event_details(event, show="everything"), recording.tape.wb
     past, future = wb.past(event).mask(), wb.future(event).mask()
     assert look.counts == (past.sum(), future.sum(), recording.count - 1 - past.sum() - future.sum())
     relations = np.select([past, future], ["past", "future"], "beside")

@@ -9,7 +9,7 @@ import pytest
 from workbench.analysis.reports import overview
 from workbench.dashboard.folders import DEMO
 from workbench.dashboard.replay.recording import Recording
-from workbench.dashboard.replay.result import story_html, sums_html, telling_event
+from workbench.dashboard.replay.result import interesting_event, story_html, sums_html
 
 
 @pytest.fixture(scope="module")
@@ -32,7 +32,7 @@ def test_the_result_has_the_numbers_of_the_report(recording: Recording) -> None:
 
 
 def test_the_page_opens_under_the_fault_that_cost_most(recording: Recording) -> None:
-    event = telling_event(recording)
+    event = interesting_event(recording)
     moment = recording.tape.wb.at(event)
     assert recording.record(event).detail["learners"] == [0, 1, 2] and moment.learners[3].faults == ("cut",)
 

@@ -140,7 +140,7 @@ def test_a_cursor_moves_fast_on_a_tape_of_a_million_events(tmp_path: Path, brows
 
 def _looked(recording: Recording, event: int) -> float:
     used_s = time.thread_time()
-    recording.look(event)
+    recording.event_details(event)
     return time.thread_time() - used_s
 
 

@@ -37,7 +37,7 @@ def warnings_pane(watcher):
     """Return the pane of warnings after the live page has updated its header."""
     view = MagicMock(watcher=watcher, _problem="")
     view.session.link.return_value = view.session.address.run = "run"
-    LiveView._say(view, 0.0)
+    LiveView._show_status(view, 0.0)
     return view.warnings.param.update.call_args.kwargs
 
 

@@ -21,7 +21,7 @@ def test_a_leak_is_shown_once_training_has_begun(tmp_path):
     folder = write(tmp_path / "sweep", {SWEEP: f'data = "{corpus}"\n[sweep]\nmerge = ["rda", "mean"]\n'.encode()})
     (warning,) = planned(folder / SWEEP).corpus_warnings()
     session = _session("new", folder, tmp_path)
-    job = SimpleNamespace(over=False, progress="", trouble="", stop=lambda: None)
+    job = SimpleNamespace(over=False, progress="", error="", stop=lambda: None)
     session.site.sweeps[folder] = job
     results = SweepResults(session)
     results._folder = folder

@@ -82,7 +82,7 @@ def canonical(record: Record) -> tuple[Any, ...]:
 
 def kill(world: World, listener: Listener) -> None:
     listener.moves.append(("kill", 1))
-    world.fleet.starts.expect_end(world.fleet.learners[1], int(BACK_AT * SECOND))
+    world.supervisor.starts.expect_end(world.supervisor.learners[1], int(BACK_AT * SECOND))
     lifecycle.kill_learner(world, 1)
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from workbench.config import RunConfig
 from workbench.protocol import messages as msg
-from workbench.protocol.records import Kind, Record, process_of, ticked
+from workbench.protocol.records import Kind, Record, process_of, tick_clock
 from workbench.protocol.settings import FixedSettings, fixed_settings_of
 
 SECOND = 10**9
@@ -29,7 +29,7 @@ def fixed_of(config: RunConfig) -> FixedSettings:
 
 def record(kind: Kind, process: int, seq: int, incarnation: int = 1, time_ns: int = 0, **columns: Any) -> Record:
     """A record of a process that knows of itself only."""
-    return Record(kind, process, incarnation, seq, time_ns, ticked((), process, seq), **columns)
+    return Record(kind, process, incarnation, seq, time_ns, tick_clock((), process, seq), **columns)
 
 
 @dataclass
@@ -70,7 +70,7 @@ class Puppet:
     @property
     def clock(self) -> tuple[int, ...]:
         """Own entry only."""
-        return ticked((), process_of(self.learner), self.seq)
+        return tick_clock((), process_of(self.learner), self.seq)
 
     def count_step(self, tokens: int = TOKENS) -> None:
         """One more step, recorded."""

@@ -37,20 +37,20 @@ def test_a_learner_that_never_steps_is_started_ever_later_and_fails_after_five_s
     world = world_of(CONFIG)
     for _ in range(5):
         crash(world, 1)
-    failed = world.fleet.learners[1]
+    failed = world.supervisor.learners[1]
     world.run(until_ns=world.now + 60 * SECOND)
     assert [r.time_ns / SECOND for r in starts(world, 1)] == [0.0, 0.5, 1.5, 3.5, 7.5]
     assert failed.state == "failed" and not failed.alive
-    assert world.fleet.ending.outcome()[0] == AGAINST
+    assert world.supervisor.ending.outcome()[0] == AGAINST
 
 
 def test_a_learner_can_be_started_again_and_a_step_resets_the_back_off() -> None:
     world = world_of(CONFIG)
     for _ in range(5):
         crash(world, 1)
-    revived = world.fleet.learners[1]
+    revived = world.supervisor.learners[1]
     world.run(until_ns=8 * SECOND)
-    world.tell(ev.StartDue(revived, revived.number))
+    world.dispatch(ev.StartDue(revived, revived.number))
     for steps in (2, 4):
         crash(world, 1, steps)
         ended = world.now

@@ -65,7 +65,7 @@ def listening() -> Iterator[Heard]:
 
 
 def _listen(patch: pytest.MonkeyPatch, heard: Heard, kind: Any) -> None:
-    hear, record = kind.hear, kind.record
+    hear, record = kind.merge_clock, kind.record
 
     def hears(core: Any, clock: tuple[int, ...]) -> None:
         heard.hear(core.state, clock)
@@ -78,7 +78,7 @@ def _listen(patch: pytest.MonkeyPatch, heard: Heard, kind: Any) -> None:
         heard.clock(core.state)
         return result
 
-    patch.setattr(kind, "hear", hears)
+    patch.setattr(kind, "merge_clock", hears)
     patch.setattr(kind, "record", records)
 
 

@@ -19,21 +19,25 @@ def status(time_s: float, merges: int, *learners: dict[str, Any], **more: Any) -
 
 def test_alerts_name_what_lasts_and_nothing_else() -> None:
     alerts = AlertTracker()
-    assert not alerts.look(status(5.0, 1, {}, {"state": "failed"}, val_loss=2.0))
+    assert not alerts.on_status(status(5.0, 1, {}, {"state": "failed"}, val_loss=2.0))
     late = status(5.0 + DEAD_S, 2, {}, {"state": "failed"}, val_loss=2.1)
-    assert alerts.look(late) == [Alert("dead", 1, "L1 is failed")]
+    assert alerts.on_status(late) == [Alert("dead", 1, "L1 is failed")]
     nan = {"loss": float("nan")}
     starved = {"starved": {"cause": "pull_limit", "remedy": "overlap = 7", "rounds": 24}}
-    raised = alerts.look(status(7.0 + DEAD_S + STALLED_S, 2, nan, {**nan, **starved}), why="skipped round 9", free=1)
+    raised = alerts.on_status(
+        status(7.0 + DEAD_S + STALLED_S, 2, nan, {**nan, **starved}), why="skipped round 9", free=1
+    )
     assert [alert.kind for alert in raised] == ["stalled", "diverging", "starved", "disk"]
     assert "skipped round 9" in raised[0].text and "try overlap = 7" in raised[2].text
-    assert [alert.kind for alert in alerts.look(status(99.0, 3, {}, val_loss=9.0), free=FREE_LEAST)] == ["diverging"]
-    assert not alerts.look(status(100.0, 4, {}, val_loss=2.0))
+    assert [alert.kind for alert in alerts.on_status(status(99.0, 3, {}, val_loss=9.0), free=FREE_LEAST)] == [
+        "diverging"
+    ]
+    assert not alerts.on_status(status(100.0, 4, {}, val_loss=2.0))
 
 
 def test_a_mirror_that_is_far_behind_is_an_alert_and_one_failed_request_is_not() -> None:
     kinds = [
-        [alert.kind for alert in AlertTracker().look(status(5.0, 1, {}, mirror={"lag_s": lag_s, "error": error}))]
+        [alert.kind for alert in AlertTracker().on_status(status(5.0, 1, {}, mirror={"lag_s": lag_s, "error": error}))]
         for lag_s, error in ((4.0, ""), (4.0, "down"), (40.0, ""), (40.0, "down"))
     ]
     assert kinds == [[], [], ["mirror"], ["mirror"]]

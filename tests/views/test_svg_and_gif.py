@@ -91,7 +91,7 @@ def test_a_film_has_its_length_and_its_words_change(tape: xr.DataTree, tmp_path:
     made = GridAnimation(tape, 0.0, whole_s, speed=whole_s / 2, per_second=10)
     words = {shape.text for frame in made.pictures() for shape in frame.shapes if isinstance(shape, TextShape)}
     assert words >= {"training", "down"}
-    assert len({frame.height for frame in made.whole()}) == 1
+    assert len({frame.height for frame in made.frames()}) == 1
 
 
 def test_lanes_name_their_processes_and_the_faults_in_their_time(tape: xr.DataTree, tmp_path: Path) -> None:

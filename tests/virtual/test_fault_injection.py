@@ -61,10 +61,10 @@ def test_healing_ends_what_lasts_and_nothing_of_others() -> None:
     world = world_of(CONFIG)
     world.run(until_ns=SECOND)
     for kind, learner in (("cut", 1), ("slow", 1), ("cut", 2)):
-        world.tell(FaultDue(Fault(kind, 0, learner, factor=2.0)))
+        world.dispatch(FaultDue(Fault(kind, 0, learner, factor=2.0)))
     world.run(until_ns=2 * SECOND)
     for _ in range(2):
-        world.tell(HealRequested(1))
+        world.dispatch(HealRequested(1))
     finished(world)
     assert ends(world) == [("cut", "healed"), ("slow", "healed")]
     assert all(r.detail["until_ns"] == FOREVER_NS for r in injections(world))

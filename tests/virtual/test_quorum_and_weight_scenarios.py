@@ -110,7 +110,7 @@ def test_a_learner_that_drops_out_is_in_the_log_once_within_the_limit(kind: str)
 def test_a_frozen_train_loop_behind_a_beating_heart_is_stalled_and_left_out() -> None:
     world = world_of(config_of({"step_s": 0.5, "jitter": 0.05}, learners=3, quorum=2, **SMALL))
     world.run(until_ns=5 * SECOND)
-    world.tell(FaultDue(Fault("slow", 0, learner=1, factor=1e9)))
+    world.dispatch(FaultDue(Fault("slow", 0, learner=1, factor=1e9)))
     finished(world)
     stalled = of_kind(world, Kind.LEARNER_STALLED)
     assert [label_of(r.peer) for r in stalled] == ["L1"]
@@ -124,7 +124,7 @@ def test_a_frozen_train_loop_behind_a_beating_heart_is_stalled_and_left_out() ->
 def test_a_stalled_learner_does_not_count_towards_the_quorum() -> None:
     world = world_of(config_of({"step_s": 0.5, "jitter": 0.0}, learners=2, quorum=2, **SMALL))
     world.run(until_ns=5 * SECOND)
-    world.tell(FaultDue(Fault("slow", 0, learner=1, factor=1e9)))
+    world.dispatch(FaultDue(Fault("slow", 0, learner=1, factor=1e9)))
     world.run(until_ns=30 * SECOND)
     (stalled,) = of_kind(world, Kind.LEARNER_STALLED)
     late = [r for r in of_kind(world, Kind.QUORUM_REACHED, Kind.MERGED) if r.time_ns > stalled.time_ns]

@@ -35,7 +35,7 @@ class Corruption(NamedTuple):
     seed: int = 0  # of the random draws
 
 
-def poisoned(values: np.ndarray, base: np.ndarray | None, poison: Corruption) -> np.ndarray:
+def corrupt_values(values: np.ndarray, base: np.ndarray | None, poison: Corruption) -> np.ndarray:
     """Return the poisoned values (size,), before the codec; ``values`` itself for a fault that acts after it.
 
     ``base`` (size,) is the last folded version; None counts as zero.
@@ -75,7 +75,7 @@ def _flipped(values: np.ndarray, seed: int, count: int, among: int) -> np.ndarra
     return bad
 
 
-def spoiled(payload: np.ndarray, poison: Corruption) -> np.ndarray:
+def corrupt_payload(payload: np.ndarray, poison: Corruption) -> np.ndarray:
     """Return the poisoned payload, after the codec; unchanged for a fault that acts before it."""
     if poison.kind == "shape":
         return payload[:-1].copy()

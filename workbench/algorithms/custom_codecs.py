@@ -193,9 +193,9 @@ def encode_custom(
         payload = np.append(raw, np.uint8(FINITE))
         # the syncer's decode knows only the tensors
         decoded = _decoded(value, payload, v.size, TensorContext(ctx.names, ctx.shapes, ctx.kinds))
-        lost, whole = norm(v - decoded), norm(v)
+        lost, total_norm = norm(v - decoded), norm(v)
     return EncodedContribution(
-        payload, b"" if state is None else packed(FOLDER, part, state), lost / whole if whole else 0.0
+        payload, b"" if state is None else packed(FOLDER, part, state), lost / total_norm if total_norm else 0.0
     )
 
 

@@ -349,10 +349,10 @@ def cosines(weights: list[float], squares: list[float], dots: list[float], avera
     With s = sum w v / sum w and a = w_m / sum w, the others are r = s - a v_m: <v_m, r> = <v_m, s> - a ||v_m||^2 and
     ||r||^2 = ||s||^2 - 2 a <v_m, s> + a^2 ||v_m||^2.
     """
-    whole = math.fsum(weights)
+    total_weight = math.fsum(weights)
     result = []
     for weight, square, dot in zip(weights, squares, dots, strict=True):
-        share = weight / whole
+        share = weight / total_weight
         own = share * share * square
         rest = average - 2 * share * dot + own
         if len(weights) < 2 or square <= 0 or rest <= _CANCELLED * max(own, average):

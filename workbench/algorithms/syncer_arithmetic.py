@@ -325,7 +325,9 @@ class SyncerArithmetic:
         norm = math.sqrt(square) if square >= 0 else square
         return ContributionCheck(math.isfinite(square), digest(values) if known is None else known, norm)
 
-    def look(self, p: int, payload: Any, codec: str, base_version: int, sent: int, learner: int = -1) -> PayloadCheck:
+    def check_payload(
+        self, p: int, payload: Any, codec: str, base_version: int, sent: int, learner: int = -1
+    ) -> PayloadCheck:
         """Decode and check a payload before the machine gets its header; ``sent`` is the digest in that."""
         unfit = PayloadCheck(True, False, 0.0, None)
         if digest(payload) != sent:
@@ -540,5 +542,5 @@ def warm_up() -> None:
     for rule in AGGREGATORS:
         arithmetic = SyncerArithmetic(Fragmentation(tensors, (0, 0), 1), [np.zeros(24, np.float32)])
         for values in sent:
-            arithmetic.look(0, values, "f32", 0, digest(values))
+            arithmetic.check_payload(0, values, "f32", 0, digest(values))
         arithmetic.merge(0, 1, [MergeRow(m, sent[m], 1.0, 0) for m in (0, 1)], MergeSettings(merge=rule))

@@ -29,7 +29,7 @@ class _Watchdog:
         with self._lock:
             self._until[caller] = time.monotonic() + self.limit_s
             if self._thread is None or not self._thread.is_alive():  # none yet, or this process was forked
-                self._thread = threading.Thread(target=self._look, name="time limit", daemon=True)
+                self._thread = threading.Thread(target=self._watch, name="time limit", daemon=True)
                 self._thread.start()
 
     def end(self, caller: int) -> None:
@@ -37,7 +37,7 @@ class _Watchdog:
             if self._until.pop(caller, None) is None:
                 ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(caller), None)
 
-    def _look(self) -> None:
+    def _watch(self) -> None:
         while True:
             time.sleep(LOOK_EVERY_S)
             with self._lock:

@@ -114,8 +114,8 @@ def _measured_on(tape: xr.DataTree, like: xr.DataTree | None) -> tuple[RunConfig
     """Return configuration and identity of the validation set."""
     config = config_of(tape)
     if like is not None:
-        wanted, theirs = yardstick(like), config_of(like)
-        config = config.set(eval_batches=theirs.eval_batches, eval_batch=theirs.eval_batch)
+        wanted, other_config = yardstick(like), config_of(like)
+        config = config.set(eval_batches=other_config.eval_batches, eval_batch=other_config.eval_batch)
         if wanted is None or yardstick_of(config, tape.attrs["data_manifest"]) != wanted:
             raise ConfigError(
                 f"{like.name} was measured on another validation text or context than {tape.name}; losses of the two "

@@ -92,25 +92,25 @@ def missed(merged: MergeRound, learner: int, then: Moment) -> Missed:
     return absence._replace(
         step=int(own["step"][step_of]) if step_of >= 0 else -1,
         faults=then.learners[learner].faults,
-        heard=merged.heard(absence.decided, learner),
+        heard=merged.clock_entry(absence.decided, learner),
         came_seq=int(own["seq"][absence.came]) if absence.came >= 0 else -1,
     )
 
 
 def _dropped(merged: MergeRound, learner: int, event: int) -> Missed:
     """Explain a fragment that came and was not used."""
-    reason, came, grace = merged.reason(event), int(merged.own["cause"][event]), merged.last(Kind.GRACE_ENDED)
+    reason, arrival, grace = merged.reason(event), int(merged.own["cause"][event]), merged.last(Kind.GRACE_ENDED)
     decided = grace if reason in LATE and grace >= 0 else event
     if reason not in LATE or merged.closed_ns < 0:
-        return Missed(learner, reason, f"its fragment was not used ({reason})", decided=decided, came=came)
-    captured = merged.time_ns(came) if came >= 0 else -1
+        return Missed(learner, reason, f"its fragment was not used ({reason})", decided=decided, came=arrival)
+    captured = merged.time_ns(arrival) if arrival >= 0 else -1
     if 0 <= merged.grace_ns < captured:
         by_s = (captured - merged.grace_ns) * NS
         explanation = f"its fragment left {_s(by_s)} after the grace window closed"
     else:
         by_s = max(0, merged.time_ns(event) - merged.closed_ns) * NS
         explanation = f"its fragment arrived {_s(by_s)} after the round had closed"
-    return Missed(learner, reason, explanation, by_s, decided=decided, came=came)
+    return Missed(learner, reason, explanation, by_s, decided=decided, came=arrival)
 
 
 def _buffered(merged: MergeRound, learner: int, event: int) -> Missed:
@@ -122,9 +122,9 @@ def _buffered(merged: MergeRound, learner: int, event: int) -> Missed:
 
 def _unanswered(merged: MergeRound, learner: int, pulled: int) -> Missed:
     """Explain a pull without any recorded answer."""
-    heard, asked_ns = merged.heard(pulled, learner), merged.time_ns(pulled)
+    known_seq, asked_ns = merged.clock_entry(pulled, learner), merged.time_ns(pulled)
     where = {"round": merged.round, "fragment": merged.fragment}
-    captured, lost = merged.next_of(learner, Kind.FRAGMENT_CAPTURED, heard, **where), merged.lost(learner)
+    captured, lost = merged.next_of(learner, Kind.FRAGMENT_CAPTURED, known_seq, **where), merged.lost(learner)
     if lost > pulled:
         by_s = (merged.time_ns(lost) - asked_ns) * NS
         explanation = f"it was lost {_s(by_s)} after it was asked"
@@ -137,30 +137,30 @@ def _unanswered(merged: MergeRound, learner: int, pulled: int) -> Missed:
 
 def _lacked(merged: MergeRound, learner: int, reason: str, decided: int) -> Missed:
     """Explain a refusal, or a missing admission: the unmet condition, and the time at which it was met."""
-    heard, came = merged.heard(decided, learner), -1
+    known_seq, late_event = merged.clock_entry(decided, learner), -1
     if reason in WANTS_FOLD:
-        came = _fold_of(merged, learner, heard)
+        late_event = _fold_of(merged, learner, known_seq)
     elif reason in WANTS_STEP:
-        came = merged.next_of(learner, Kind.STEP_ENDED, heard)
-    by_steps = _steps_short(merged, learner, heard) if reason in UNREADY else 0
+        late_event = merged.next_of(learner, Kind.STEP_ENDED, known_seq)
+    by_steps = _steps_short(merged, learner, known_seq) if reason in UNREADY else 0
     explanation = _why_lacked(reason, by_steps)
-    if came < 0:
+    if late_event < 0:
         return Missed(learner, reason, explanation, by_steps=by_steps, decided=decided)
-    what, by_s = _too_late(merged, came, decided)
-    return Missed(learner, reason, f"{explanation}; {what}", by_s, by_steps, decided=decided, came=came)
+    what, by_s = _too_late(merged, late_event, decided)
+    return Missed(learner, reason, f"{explanation}; {what}", by_s, by_steps, decided=decided, came=late_event)
 
 
-def _too_late(merged: MergeRound, came: int, decided: int) -> tuple[str, float]:
+def _too_late(merged: MergeRound, late_event: int, decided: int) -> tuple[str, float]:
     """Return the delay of an event of a learner that was too late: it happened later, or the syncer knew it later."""
     own, then = merged.own, merged.time_ns(decided)
-    fold, version = own["kind"][came] == Kind.UPDATE_FOLDED, int(own["version"][came])
+    fold, version = own["kind"][late_event] == Kind.UPDATE_FOLDED, int(own["version"][late_event])
     after = "the grace window closed" if own["kind"][decided] == Kind.GRACE_ENDED else "it was refused"
-    by_s = (merged.time_ns(came) - then) * NS
+    by_s = (merged.time_ns(late_event) - then) * NS
     if by_s > 0:
         what = f"it applied version {version}," if fold else "its next step ended"
         return f"{what} {_s(by_s)} after {after}", by_s
     what = f"it had applied version {version}" if fold else "its next step had ended"
-    place = int(own.index.future(came)[SYNCER])
+    place = int(own.index.future(late_event)[SYNCER])
     if place >= own.index.lengths[SYNCER]:
         return f"{what}, but the syncer never heard of that", NAN
     by_s = (merged.time_ns(own.event(SYNCER, place)) - then) * NS
@@ -182,18 +182,18 @@ def _why_lacked(reason: str, by_steps: int) -> str:
     return words.get(reason, f"it was kept out ({reason})")
 
 
-def _fold_of(merged: MergeRound, learner: int, heard: int) -> int:
+def _fold_of(merged: MergeRound, learner: int, known_seq: int) -> int:
     """Return the learner's next fold of the fragment with the version at the start of the merge."""
-    fold = merged.next_of(learner, Kind.UPDATE_FOLDED, heard, fragment=merged.fragment)
+    fold = merged.next_of(learner, Kind.UPDATE_FOLDED, known_seq, fragment=merged.fragment)
     while fold >= 0 and merged.own["version"][fold] < merged.version - 1:
         fold = merged.next_of(learner, Kind.UPDATE_FOLDED, int(merged.own["seq"][fold]), fragment=merged.fragment)
     return fold
 
 
-def _steps_short(merged: MergeRound, learner: int, heard: int) -> int:
+def _steps_short(merged: MergeRound, learner: int, known_seq: int) -> int:
     """Return the global steps from the last known one to the round, at least 1."""
     process, index = process_of(learner), merged.own.index
-    known = int(np.searchsorted(index.seqs[process], heard, "right")) if process < len(index.rows) else 0
+    known = int(np.searchsorted(index.seqs[process], known_seq, "right")) if process < len(index.rows) else 0
     place = merged.own.last(process, Kind.STEP_ENDED, known)
     g = 0 if place < 0 else int(merged.own.value("global_step", process, place)) + 1
     return max(1, merged.round - g)
@@ -297,8 +297,8 @@ def why(tape: xr.DataTree, merge: int) -> Why:
     taken = _taken(tape, merged)
     inside = {row.learner for row in taken}
     then = tape.wb.at(merged.event)
-    there = (then.learners[m] for m in tape.wb.learners if m not in inside)
-    others = [state.learner for state in there if state.expected and not state.removed]
+    other_learners = (then.learners[m] for m in tape.wb.learners if m not in inside)
+    others = [state.learner for state in other_learners if state.expected and not state.removed]
     return Why(
         merged.merge,
         merged.event,
@@ -312,11 +312,11 @@ def why(tape: xr.DataTree, merge: int) -> Why:
 
 def _taken(tape: xr.DataTree, merged: MergeRound) -> tuple[Taken, ...]:
     rows = tables_of(tape)["contributions"]
-    mine = np.flatnonzero(rows["merge"] == merged.merge)
-    mine = mine[np.argsort(rows["learner"][mine], kind="stable")]
+    merge_rows = np.flatnonzero(rows["merge"] == merged.merge)
+    merge_rows = merge_rows[np.argsort(rows["learner"][merge_rows], kind="stable")]
     names = ("learner", "step", "c_steps", "c_tokens", "base_version", "weight", "event", "captured_ns")
-    columns = [rows[name][mine] for name in names]
-    whole = float(columns[names.index("weight")].sum()) or 1.0
+    columns = [rows[name][merge_rows] for name in names]
+    total_weight = float(columns[names.index("weight")].sum()) or 1.0
     merged_ns, causes = merged.time_ns(merged.event), merged.own["cause"]
     return tuple(
         Taken(
@@ -325,9 +325,9 @@ def _taken(tape: xr.DataTree, merged: MergeRound) -> tuple[Taken, ...]:
             steps,
             tokens,
             base,
-            weight / whole,
+            weight / total_weight,
             (merged_ns - captured_ns) * NS if captured_ns >= 0 else float("nan"),
-            merged.heard(merged.event, learner),
+            merged.clock_entry(merged.event, learner),
             int(causes[event]) if event != merged.event else -1,
         )
         for learner, step, steps, tokens, base, weight, event, captured_ns in zip(

@@ -11,7 +11,7 @@ import xarray as xr
 from workbench.analysis.tables import NS, Array
 from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind, label_of, process_of
 from workbench.tape import TapeError
-from workbench.tape.causality.index import whole
+from workbench.tape.causality.index import as_integer
 from workbench.tape.store.to_records import ProcessEventIndex, own_events
 
 
@@ -62,7 +62,7 @@ class MergeRound(NamedTuple):
     def reason(self, event: int) -> str:
         return str(self.own.words[int(self.own["reason"][event])])
 
-    def heard(self, event: int, learner: int) -> int:
+    def clock_entry(self, event: int, learner: int) -> int:
         """Return the clock entry of a learner at an event: the number of its last known record."""
         clock = self.own.index.clock_of(event)
         process = process_of(learner)
@@ -83,7 +83,7 @@ def merge_round(tape: xr.DataTree, merge: int) -> MergeRound:
     """Return a merge by its row in /merges (negative: from the end), with its round."""
     merges = tape["merges"].dataset
     total = merges.sizes.get("merge", 0)
-    merge = whole(merge, "merge")
+    merge = as_integer(merge, "merge")
     if not -total <= merge < total:
         raise TapeError(
             f"there is no merge {merge}; the tape has {total} merges{f', 0 to {total - 1}' if total else ''}"
@@ -93,14 +93,14 @@ def merge_round(tape: xr.DataTree, merge: int) -> MergeRound:
     row = {name: int(merges[name].values[merge]) for name in names}
     own = own_events(tape)
     rows = own.of_round(row["round"])
-    mine = (own["fragment"][rows] == row["fragment"]) & (own["epoch"][rows] == row["epoch"])
+    same_fragment = (own["fragment"][rows] == row["fragment"]) & (own["epoch"][rows] == row["epoch"])
     return MergeRound(
         merge,
         row["event"],
         row["round"],
         row["fragment"],
         row["version"],
-        rows[mine],
+        rows[same_fragment],
         row["quorum_ns"],
         row["grace_ns"],
         row["pull_ns"],
@@ -201,13 +201,13 @@ def _ends(r: MergeRound) -> Iterator[tuple[str, int, tuple[str, ...], int]]:
     pulls, answers = pulls[(pulls > grace) & (pulls < r.event)], answers[answers < r.event]
     if len(pulls):
         yield "pulled", int(pulls[0]), (), -1
-    came = r.own["kind"][answers] == arrived
-    last = int(answers[came].max(initial=-1))
+    has_arrived = r.own["kind"][answers] == arrived
+    last = int(answers[has_arrived].max(initial=-1))
     if last >= 0:
         yield "last_fragment", last, (label_of(int(peer[last])),), int(r.own["cause"][last])
     if r.closed_ns >= 0 and (last < 0 or r.closed_ns > r.time_ns(last)):
         silent = np.setdiff1d(peer[pulls], peer[answers[answers > grace]])
-        waited = silent if len(silent) else peer[answers[~came]][-1:]
+        waited = silent if len(silent) else peer[answers[~has_arrived]][-1:]
         yield "closed", -1, tuple(map(label_of, waited.tolist())), -1
     yield "merged", r.event, (label_of(SYNCER),), -1
     for name, kind in (("committed", Kind.MERGE_COMMITTED), ("sent", Kind.UPDATE_SENT)):

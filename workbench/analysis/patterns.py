@@ -84,9 +84,9 @@ def find(tape: xr.DataTree, pattern: str, learner: int | None = None) -> xr.Data
     wanted = np.array([names.index(part) for part in parts])
     rows: dict[tuple[int, ...], tuple[int, int]] = {}
     for m in tape.wb.learners if learner is None else [learner]:
-        mine = learners == m
-        for fragment in np.unique(fragments[mine & (fragments >= 0)]).tolist() or [-1]:
-            here = mine & ((fragments == fragment) | (fragments < 0))
+        is_learner = learners == m
+        for fragment in np.unique(fragments[is_learner & (fragments >= 0)]).tolist() or [-1]:
+            here = is_learner & ((fragments == fragment) | (fragments < 0))
             for match in _windows(events[here], words[here], wanted):
                 if all(index.before(a, b) for a, b in pairwise(match)):
                     rows.setdefault(match, (m, fragment))

@@ -24,7 +24,7 @@ from workbench.analysis.metrics import (
     staleness,
     validation,
 )
-from workbench.analysis.metrics.faults import fault_effects, unstruck
+from workbench.analysis.metrics.faults import fault_effects, uninjected_faults
 from workbench.analysis.metrics.geometry import cancelled
 from workbench.analysis.metrics.goodput import time_shares
 from workbench.analysis.metrics.participation import participation_of
@@ -118,7 +118,7 @@ def overview(source: TableSource, *, written: bool = False) -> dict[str, Any]:
         **{name: {key: part[key] for key in part if key not in _OF_PARTS} for name, part in parts.items()},
         "exchanges": exchanges.report(tables),
         "faults": fault_effects(tables),
-        "faults_unstruck": [] if run["state"] == RUNNING else unstruck(tables, scenario, clock),
+        "faults_unstruck": [] if run["state"] == RUNNING else uninjected_faults(tables, scenario, clock),
         "incidents": {
             "starved": _starved(tables, parts["participation"]),
             "stalled": incidents.stalled(tables),
@@ -202,12 +202,12 @@ def imported(source: xr.DataTree) -> dict[str, Any]:
     step_counts = source.attrs["imported"].get("steps_by_replica")  # a row may stand for several steps
 
     def replica(learner: int, name: str) -> dict[str, Any]:
-        mine, synced = steps["learner"] == learner, stale["learner"] == learner
+        is_learner, synced = steps["learner"] == learner, stale["learner"] == learner
         return {
             "learner": learner,
             "name": name,
-            "steps": step_counts[learner] if step_counts else int(mine.sum()),
-            "tokens": int(steps["tokens"][mine].sum()),
+            "steps": step_counts[learner] if step_counts else int(is_learner.sum()),
+            "tokens": int(steps["tokens"][is_learner].sum()),
             "syncs": int(synced.sum()),
             "participation": or_none(masks.per_learner[learner]),
             "lives": len(incarnations[learner].incarnations),

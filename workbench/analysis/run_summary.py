@@ -264,25 +264,25 @@ def _quantities(tables: Tables, start_s: float, end_s: float, *, shares: bool) -
     yield _QuantityRow("tokens processed", int(ended.sum()), tokens / length, "tokens/s", tokens, "tokens")
     yield _mean("training loss", steps["loss"][ended], "nat")
     yield _mean("validation loss", events["value"][happened(Kind.EVALUATED)], "nat")
-    rounds, made = len(happened(Kind.ROUND_OPENED)), inside(tables.merged_ns)
+    rounds, is_merged = len(happened(Kind.ROUND_OPENED)), inside(tables.merged_ns)
     yield _QuantityRow("rounds opened", rounds, rounds / length, "1/s")
-    merges = int(made.sum())
+    merges = int(is_merged.sum())
     yield _QuantityRow("merges", merges, merges / length, "1/s")
-    yield _mean("norm of the outer gradient", tables["merges"]["norm"][made], "1")
-    came = (sent["arrival_ns"] >= 0) & inside(sent["arrival_ns"])
-    size = float(np.maximum(sent["bytes"][came], 0).sum())
-    yield _QuantityRow("contributions received", int(came.sum()), size / length, "B/s", size, "B")
+    yield _mean("norm of the outer gradient", tables["merges"]["norm"][is_merged], "1")
+    has_arrived = (sent["arrival_ns"] >= 0) & inside(sent["arrival_ns"])
+    size = float(np.maximum(sent["bytes"][has_arrived], 0).sum())
+    yield _QuantityRow("contributions received", int(has_arrived.sum()), size / length, "B/s", size, "B")
     taken = tables.merged_rows
-    taken = taken[made[sent["merge"][taken]]]
+    taken = taken[is_merged[sent["merge"][taken]]]
     yield _QuantityRow(
         "contributions merged", len(taken), len(taken) / merges if merges else np.nan, "learners a merge"
     )
-    dropped = int((came & (sent["fate"] == DROPPED)).sum())
+    dropped = int((has_arrived & (sent["fate"] == DROPPED)).sum())
     yield _QuantityRow("contributions not merged", dropped, dropped / length, "1/s")
     yield _mean("lag from capture to merge", staleness_of(tables)["lag"][taken], "s", "s")
     if shares:
         began_ns = tables.span_ns[0]
         [used] = shares_within(tables, [(began_ns + round(start_s / NS), began_ns + round(end_s / NS))])
-        there, useful_s = int((used.allocated_ns > 0).sum()), float(used.useful_ns.sum() * NS)
-        yield _QuantityRow("goodput (of so many learners)", there, used.goodput, "1", useful_s, "learner s")
+        num_learners, useful_s = int((used.allocated_ns > 0).sum()), float(used.useful_ns.sum() * NS)
+        yield _QuantityRow("goodput (of so many learners)", num_learners, used.goodput, "1", useful_s, "learner s")
     yield _QuantityRow("faults injected", int(inside(faults(tables).start_ns).sum()))

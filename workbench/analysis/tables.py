@@ -133,8 +133,8 @@ class Tables(dict[str, Columns]):
     def steps_of(self, learner: int, by: str = "start_ns") -> Array:
         """Return the rows of a learner's steps in /steps, in order of a column."""
         steps = self["steps"]
-        mine = np.flatnonzero(steps["learner"] == learner)
-        return mine[np.argsort(steps[by][mine], kind="stable")]
+        learner_rows = np.flatnonzero(steps["learner"] == learner)
+        return learner_rows[np.argsort(steps[by][learner_rows], kind="stable")]
 
     @cached_property
     def merged_ns(self) -> Array:

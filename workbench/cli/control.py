@@ -86,7 +86,7 @@ def run_control(arguments: argparse.Namespace) -> int:
                                instead, before each of its next N steps
       heal LEARNER             end its slow, cut, delay, loss and bandwidth
       add                      one more learner (--count N) takes part; where
-                               learners are started by hand its line is printed
+                               learners are standalone its command is printed
       remove LEARNER           it leaves permanently
       release LEARNER          end its quarantine
       revive TARGET            restart at once a process that is down
@@ -101,7 +101,7 @@ def run_control(arguments: argparse.Namespace) -> int:
 
     answer = act(attach(arguments.run), arguments)
     if arguments.action == "status":
-        parts: list[Any] = [live.picture(answer, output.console().width, len(answer["learners"]) + 16)]
+        parts: list[Any] = [live.render_status(answer, output.console().width, len(answer["learners"]) + 16)]
     else:
         parts = [", ".join(f"{key} {value}" for key, value in answer.items() if key != "start")]
         parts += [f"start it, on any machine, with its key: {line}" for line in answer.get("start", [])]
@@ -126,10 +126,10 @@ def act(run: Run, arguments: argparse.Namespace) -> dict[str, Any]:
             raise ConfigError(f"add takes no {words[0]!r}: the next numbers are given out (--count N)")
         return added(run, run.add(**given))
     target = target_of(words, action)
-    came = getattr(run, action)(target, **given)
+    reply = getattr(run, action)(target, **given)
     done = {"done": action, "target": target}
     if action == "heal":
-        return done | {"ended": came}
+        return done | {"ended": reply}
     return done | ({"kind": given.get("kind", POISON_KIND)} if action == "poison" else {})
 
 
@@ -217,7 +217,7 @@ def add_stop(parser: options.Parser) -> None:
 
 
 def run_stop(arguments: argparse.Namespace) -> int:
-    """End a run of real processes in order: learners leave, the tape is closed."""
+    """Shut a run of real processes down gracefully: learners leave, the tape is closed."""
     from workbench.engine.launch import attach
 
     run = attach(arguments.run)

@@ -293,9 +293,9 @@ def measure(config: RunConfig, seconds: float) -> dict[str, Any]:
     load = os.getloadavg()[0]
     reference = []
     for learners in sorted({1, config.learners}):
-        _say(f"the step alone, {learners} at once, {seconds:g} s")
+        _print_stage(f"the step alone, {learners} at once, {seconds:g} s")
         reference.append(_rates(config, learners, seconds)._asdict())
-    _say("a merge; a fragment on its way")
+    _print_stage("a merge; a fragment on its way")
     merge, wire = microbenchmarks.merging(config), microbenchmarks.wire()
     inner = config.inner
     return {
@@ -326,7 +326,7 @@ def _rates(config: RunConfig, learners: int, seconds: float) -> StepThroughput:
         raise ConfigError(str(error)) from error
 
 
-def _say(what: str) -> None:
+def _print_stage(what: str) -> None:
     print(f"measuring: {what}", file=sys.stderr, flush=True)
 
 

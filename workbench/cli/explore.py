@@ -48,9 +48,9 @@ def run_explore(arguments: argparse.Namespace) -> int:
             schedule = random_schedules.parse(arguments.schedule)
         except msgspec.MsgspecError as error:
             raise ConfigError(f"--schedule is not one that explore prints: {error}") from error
-        return _tell(fuzzer.tell(schedule), arguments.json)
+        return _print_trace(fuzzer.trace_schedule(schedule), arguments.json)
     if arguments.seed is not None:
-        return _tell(fuzzer.run_one(arguments.seed), arguments.json)
+        return _print_trace(fuzzer.run_one(arguments.seed), arguments.json)
     with reporting("schedules") as report:
         result = fuzzer.explore(
             seeds=arguments.seeds,
@@ -75,7 +75,7 @@ def run_explore(arguments: argparse.Namespace) -> int:
     return 1 if result.failures else 0
 
 
-def _tell(story: ScheduleTrace, as_json: bool) -> int:
+def _print_trace(story: ScheduleTrace, as_json: bool) -> int:
     """Print the story of one schedule; return 1 if it ends with a broken rule."""
     output.tell(as_json, {"failure": story.failure, "story": story.text}, [f"{story.text}\n{ORDER}"])
     return 1 if story.failure else 0

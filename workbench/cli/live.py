@@ -71,11 +71,13 @@ class HeadingLine(NamedTuple):
     style: str = ""
 
 
-def picture(status: Status, width: int, height: int) -> Group:
+def render_status(status: Status, width: int, height: int) -> Group:
     """Return a run's status as a drawing of at most this many cells."""
     heads = [_heading(entry, width) for entry in heading(status)]
-    whole = "; ".join(LEGEND)
-    legend = [_fitted(Text(part, style=DIM), width) for part in ((whole,) if len(whole) <= width else LEGEND)]
+    full_legend = "; ".join(LEGEND)
+    legend = [
+        _fitted(Text(part, style=DIM), width) for part in ((full_legend,) if len(full_legend) <= width else LEGEND)
+    ]
     rows = learner_lines(status, width, max(1, height - len(heads) - 3 - len(legend)))
     return Group(*heads, Text(), *rows, *legend)
 
@@ -105,15 +107,15 @@ def heading(status: Status) -> list[HeadingLine]:
 def _quorum(status: Status) -> HeadingLine:
     if "quorum" not in status:
         return HeadingLine("quorum", "the syncer is starting")
-    there, missing = quorum_of(status)
+    available, missing = quorum_of(status)
     if status.get("quorum_lost"):
         since_s = status["elapsed_s"] - status["quorum_lost_since_s"]
-        lost = f"LOST: {there} of {status['quorum']} there{missing} since {since_s:.1f} s"
+        lost = f"LOST: {available} of {status['quorum']} there{missing} since {since_s:.1f} s"
         return HeadingLine("quorum", lost, f"bold {BAD}")
     if status.get("gathers"):
-        return HeadingLine("quorum", f"waits for learners: {there} of {status['quorum']} there{missing}")
+        return HeadingLine("quorum", f"waits for learners: {available} of {status['quorum']} there{missing}")
     return HeadingLine(
-        "quorum", f"{status['quorum']} needed, {there} of {remaining(status['learners'])} there{missing}"
+        "quorum", f"{status['quorum']} needed, {available} of {remaining(status['learners'])} there{missing}"
     )
 
 
@@ -206,7 +208,7 @@ def failures(status: Status) -> dict[tuple[str, int], str]:
     }
 
 
-def news(status: Status) -> dict[tuple[str, int], str]:
+def new_notices(status: Status) -> dict[tuple[str, int], str]:
     """Return lines to print once above the picture: failures, and planned faults and files that were skipped."""
     skipped, files = status.get("skipped", []), status.get("skipped_files")
     skipped_news = {("skipped", len(skipped)): skipped_line(skipped)} if skipped else {}
@@ -266,10 +268,10 @@ def _redraw(run: Run) -> None:
     console = output.progress_console()
     with Live(console=console, auto_refresh=False, transient=True) as screen:
 
-        def show(status: dict[str, Any], news: list[str]) -> None:
-            for text in news:
+        def show(status: dict[str, Any], notices: list[str]) -> None:
+            for text in notices:
                 console.print(Text(text, style="red"), soft_wrap=True)
-            screen.update(picture(status, console.size.width, console.size.height), refresh=True)
+            screen.update(render_status(status, console.size.width, console.size.height), refresh=True)
 
         _follow(run, show)
 
@@ -277,9 +279,9 @@ def _redraw(run: Run) -> None:
 def _print_lines(run: Run) -> None:
     printed_at, seen = 0.0, None
 
-    def show(status: dict[str, Any], news: list[str]) -> None:
+    def show(status: dict[str, Any], notices: list[str]) -> None:
         nonlocal printed_at, seen
-        for text in news:
+        for text in notices:
             print(text, file=sys.stderr, flush=True)
         now, current = time.monotonic(), changes(status)
         if now - printed_at >= PLAIN_EVERY_S or current != seen:
@@ -295,7 +297,7 @@ def _follow(run: Run, show: Callable[[dict[str, Any], list[str]], None]) -> None
     while run.running:
         with suppress(ConfigError):  # while the supervisor starts or ends
             status = run.status()
-            latest = news(status)
+            latest = new_notices(status)
             show(status, [text for key, text in latest.items() if key not in printed])
             printed.update(latest)
         time.sleep(LOOK_EVERY_S)
@@ -323,7 +325,7 @@ def _end(run: Run) -> None:
 
 
 def see_through(run: Run, first: Callable[[], None] = lambda: None) -> tuple[int, dict[str, Any]]:
-    """Watch a run to its end, after ``first``; Ctrl-C stops it in order.
+    """Watch a run to its end, after ``first``; Ctrl-C stops it gracefully.
 
     It returns the run's exit code, and results that the tape lacks (``digest`` of the weights, ``wall_s``), empty if
     there is no tape.

@@ -51,8 +51,8 @@ VERBS_BY_TASK = {
         "sample": "continue a prompt with a run's model",
     },
     "train on several machines": {
-        "syncer": "start a run whose learners you start by hand, on any machine",
-        "learner": "start one learner of such a run",
+        "syncer": "start the syncer of a run with standalone learners, on any machines",
+        "learner": "start one standalone learner of such a run",
         "keys": "make the keys of a run across machines",
     },
     "simulate without training": {

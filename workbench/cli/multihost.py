@@ -30,7 +30,7 @@ def add_syncer(parser: options.Parser) -> None:
 
 
 def run_syncer(arguments: argparse.Namespace) -> int:
-    """Run a syncer for learners that are started by hand.
+    """Run a syncer for standalone learners, which you start yourself.
     No learner is started here: the command line of each is printed, for this or
     another machine. --keys makes the keys at the first use; without keys the
     syncer listens only on this machine's loopback. Rounds begin when all learners
@@ -54,9 +54,9 @@ def run_syncer(arguments: argparse.Namespace) -> int:
     if mirror:  # `launch` checks it too, but only after keys have been made and announced
         check_apart(arguments.mirror, out)
         new_mirror(arguments.mirror, mirror.get("lease_s", LEASE_S))
-    made = [] if arguments.keys is None else make_key_folder(arguments.keys, config.learners)
+    new_keys = [] if arguments.keys is None else make_key_folder(arguments.keys, config.learners)
     check_listening(arguments.listen, None if arguments.keys is None else server_keys(arguments.keys))
-    for line in (*(lines_of(arguments.keys, made) if made else ()), note):
+    for line in (*(lines_of(arguments.keys, new_keys) if new_keys else ()), note):
         print(line, file=sys.stderr)
     listening = new_listening(arguments.listen, arguments.keys, flags_of(arguments))
     run = launch(config, out, detach=True, listening=listening, **mirror)
@@ -256,13 +256,15 @@ def run_keys(arguments: argparse.Namespace) -> int:
     from workbench.cli import output
     from workbench.engine.remote.auth import make_key_folder
 
-    made = make_key_folder(arguments.folder, arguments.learners)
-    output.tell(arguments.json, {"folder": str(arguments.folder), "made": made}, lines_of(arguments.folder, made))
+    new_keys = make_key_folder(arguments.folder, arguments.learners)
+    output.tell(
+        arguments.json, {"folder": str(arguments.folder), "made": new_keys}, lines_of(arguments.folder, new_keys)
+    )
     return 0
 
 
-def lines_of(folder: Path, made: list[str]) -> list[str]:
+def lines_of(folder: Path, new_keys: list[str]) -> list[str]:
     return [
-        f"{folder}: made {', '.join(made) or 'nothing: all of them were there'}",
+        f"{folder}: made {', '.join(new_keys) or 'nothing: all of them were there'}",
         f"each learner's machine needs two of the files: {folder}/learner-M.key and {folder}/syncer.public",
     ]

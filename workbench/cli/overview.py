@@ -19,7 +19,7 @@ from workbench.utils.formatting import (
     plural,
     seconds,
 )
-from workbench.views.incident_text import FAULTS_MAX, effect, heading, injected, injected_at, sentences, unstruck
+from workbench.views.incident_text import FAULTS_MAX, effect, heading, injected, injected_at, sentences, uninjected_text
 from workbench.views.summary_table import summary_rows
 from workbench.views.tape_text import label, word
 
@@ -145,7 +145,7 @@ def incidents(report: Report) -> Iterator[Any]:
             yield hidden
     if report["faults_unstruck"]:
         yield ""
-        yield pairs("", [("never struck", unstruck(report["faults_unstruck"]))])
+        yield pairs("", [("never injected", uninjected_text(report["faults_unstruck"]))])
     lines = list(sentences(report["incidents"], REST))
     if lines:
         yield ""

@@ -73,19 +73,19 @@ def _stages(config: RunConfig, out: Path) -> Iterator[Diagnostic]:
     shape = f"{model.layers} x {model.width}, context {model.context}, batch {config.inner.batch}, {model.dtype}"
     yield Diagnostic("test run", f"learners = {config.learners}; {shape}")
     yield Diagnostic("placement", placement_line(config) or "CPU")
-    _say("the step alone")
+    _print_stage("the step alone")
     with ReferenceWorkers(config) as reference:
         reference.measure(MEASURE_S / 8)
         alone = rates_of(reference.measure(MEASURE_S))
     yield Diagnostic("step alone", f"{alone.step_s * 1e3:.1f} ms, {alone.tokens_per_s:,.0f} tokens/s a learner")
-    _say("training, and a kill")
+    _print_stage("training, and a kill")
     with launch(config, out) as run:
         yield from _train_and_kill(run, config, alone)
     yield _outcome(run)
-    _say("replay")
+    _print_stage("replay")
     report = replay(out).report
-    trouble = "" if report.bit_exact else report.verdict
-    yield Diagnostic("replay", "bit for bit" if report.bit_exact else "differs", trouble, broken=not report.bit_exact)
+    problem = "" if report.bit_exact else report.verdict
+    yield Diagnostic("replay", "bit for bit" if report.bit_exact else "differs", problem, broken=not report.bit_exact)
     yield _utilisation(config, alone)
 
 
@@ -149,18 +149,18 @@ def _outcome(run: Run) -> Diagnostic:
     if first is None or last is None:
         return Diagnostic("training", value, line or "the evaluator gave no validation loss", broken=True)
     if code:
-        trouble = line
+        problem = line
     elif last < first:
-        trouble = ""
+        problem = ""
     else:
-        trouble = "the validation loss did not fall"
-    trouble = trouble or ("" if is_balanced(facts) else "the token ledger does not balance")
-    return Diagnostic("training", f"{value}, validation loss {first:.3f} to {last:.3f}", trouble, broken=bool(trouble))
+        problem = "the validation loss did not fall"
+    problem = problem or ("" if is_balanced(facts) else "the token ledger does not balance")
+    return Diagnostic("training", f"{value}, validation loss {first:.3f} to {last:.3f}", problem, broken=bool(problem))
 
 
 def _utilisation(config: RunConfig, alone: StepThroughput) -> Diagnostic:
     """Return the MFU of the step alone; on a CPU against a product with one learner's threads."""
-    groups = {group_of(config, seat) for seat in range(config.learners)} - {()}
+    groups = {group_of(config, device_slot) for device_slot in range(config.learners)} - {()}
     tokens_per_s = alone.tokens_per_s_all / (len(groups) or config.learners)
     achieved, dtype = tokens_per_s * flops_per_token(config.model), config.model.dtype
     whole_card = all(group[0].kind != "MIG instance" for group in groups)
@@ -169,5 +169,5 @@ def _utilisation(config: RunConfig, alone: StepThroughput) -> Diagnostic:
     return Diagnostic("MFU", f"{achieved / peak:.1%}: {achieved / 1e12:.3g} of {peak / 1e12:.3g} TFLOP/s ({source})")
 
 
-def _say(stage: str) -> None:
+def _print_stage(stage: str) -> None:
     print(f"selftest: {stage}", file=sys.stderr, flush=True)

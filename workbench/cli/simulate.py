@@ -29,12 +29,12 @@ NAMES = {"data_parallel": "1, restarts", "elastic_data_parallel": "1, resizes"}
 
 
 def add_simulate(parser: options.Parser) -> None:
-    ways = "decoupled (default), diloco, elastic_data_parallel, data_parallel"
+    method_help = "decoupled (default), diloco, elastic_data_parallel, data_parallel"
     parser.flag("--preset NAME", "cluster to start from: paper (default), llama3, rsc, ft-hsdp")
     parser.flag("--chips N,…", "chips, as 1200000 or 1.2M")
     parser.flag("--learners M,…", "learners (default 1,2,4,8,16 as far as they divide the chips)")
     parser.flag("--mtbi-years Y,…", "mean time between interruptions of a chip [years]")
-    parser.flag("--method NAME,…", ways, default="decoupled")
+    parser.flag("--method NAME,…", method_help, default="decoupled")
     parser.several("--set KEY=VALUE", "set another number of the cluster, or several with commas", dest="sets")
     parser.flag("--days D", "simulated days of each run (30)", float, 30.0)
     parser.flag("--seeds N", "runs of each combination (5)", int, 5)
@@ -123,9 +123,9 @@ def _only_one(numbers: dict[str, Any], flag: str, more: str) -> None:
 
 
 def _described(log: FailureLog) -> dict[str, Any]:
-    """Return a summary of a failure log as plain data; laws without enough repairs are left out."""
-    laws = ("exponential", "weibull") if len(log.repairs_s) >= 5 else ()
-    fits = {law: log.fit(law) for law in laws}
+    """Return a summary of a failure log as plain data; with too few repairs no distribution is fitted."""
+    distributions = ("exponential", "weibull") if len(log.repairs_s) >= 5 else ()
+    fits = {distribution: log.fit(distribution) for distribution in distributions}
     return {
         "name": log.name,
         "nodes": log.nodes,
@@ -135,8 +135,8 @@ def _described(log: FailureLog) -> dict[str, Any]:
         "away": log.away,
         "rows": log.counts,
         "repair": {
-            law: {"law": str(fit.law), "misfit": fit.misfit, "bound": fit.bound, "fits": fit.fits}
-            for law, fit in fits.items()
+            distribution: {"law": str(fit.law), "misfit": fit.misfit, "bound": fit.bound, "fits": fit.fits}
+            for distribution, fit in fits.items()
         },
     }
 
@@ -148,9 +148,11 @@ def _show_log(log: FailureLog, description: dict[str, Any]) -> None:
         ("rate", f"{description['per_1000_node_days']:.3g} per 1,000 days of a node"),
         ("away", percent(log.away)),
     ]
-    for law, fit in description["repair"].items():
+    for distribution, fit in description["repair"].items():
         fits = "fits" if fit["fits"] else "does not fit"
-        lines.append((f"repair, {law}", f"{fit['law']}; misfit {fit['misfit']:.3f}, {fits} (up to {fit['bound']:.3f})"))
+        lines.append(
+            (f"repair, {distribution}", f"{fit['law']}; misfit {fit['misfit']:.3f}, {fits} (up to {fit['bound']:.3f})")
+        )
     lines.append(("rows", f"{log.counts['rows']:,}{', among them ' if odd else ''}{', '.join(odd)}"))
     output.console().print(output.pairs(log.name, lines))
     print()
@@ -164,8 +166,8 @@ def _write_tape(cluster: Cluster, numbers: dict[str, Any], arguments: argparse.N
     from workbench.cluster_sim.protocol_rounds import ROUNDS, RoundRules, simulate_tape
     from workbench.tape import open_tape
 
-    ways = {"method": arguments.method.split(",")} if "," in arguments.method else {}
-    _only_one({**numbers, **ways}, "--out", ": a tape holds one run")
+    method_axis = {"method": arguments.method.split(",")} if "," in arguments.method else {}
+    _only_one({**numbers, **method_axis}, "--out", ": a tape holds one run")
     rounds, rules = arguments.rounds or ROUNDS, RoundRules(1 if arguments.quorum is None else arguments.quorum)
     with reporting("merges") as report:
         path = simulate_tape(
@@ -195,14 +197,14 @@ def _simulate(
     from workbench.cluster_sim.hardware import number_in
     from workbench.cluster_sim.sweeps import simulate
 
-    ways = [way.strip() for way in arguments.method.split(",") if way.strip()]
-    if "learners" not in numbers and ways != ["data_parallel"]:
+    methods = [name.strip() for name in arguments.method.split(",") if name.strip()]
+    if "learners" not in numbers and methods != ["data_parallel"]:
         chips = numbers.get("chips", cluster.chips)
         every = chips if isinstance(chips, list) else [chips]
         numbers["learners"] = [m for m in (1, 2, 4, 8, 16) if not any(n % m for n in every)]
     simulation = simulate(
         cluster.set(learners=1),
-        method=ways if len(ways) > 1 else (ways or [""])[0],
+        method=methods if len(methods) > 1 else (methods or [""])[0],
         days=arguments.days,
         seeds=arguments.seeds,
         rounds=arguments.rounds,
@@ -320,7 +322,7 @@ def _list_numbers(cluster: Cluster, as_json: bool) -> int:
             amount = f"{value:,g}"
         else:
             amount = f"{value:.4g}"
-        limits = f"{low:g} to {high:g}" if high < math.inf else "a law of repair times"
+        limits = f"{low:g} to {high:g}" if high < math.inf else "a distribution of repair times"
         rows.append([number.name, amount, number.unit, f"{number.about} ({limits}). Source: {number.source}"])
     heads = ["number", ">value", "unit", "what it is (range) and where it comes from"]
     drawn = output.aligned(f"cluster {cluster.preset}", heads, rows)

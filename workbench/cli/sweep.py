@@ -83,8 +83,8 @@ def _pair(text: str, axes: list[SweepAxis]) -> tuple[str, tuple[Any, Any]]:
     if len(matches) > 1:
         raise ConfigError(f"--between {text} fits several settings; name one, as in --between {matches[0][0]}={text}")
     if not matches:
-        there = "; ".join(f"{axis.key}: {', '.join(map(str, axis.labels))}" for axis in axes)
-        raise ConfigError(f"--between {text} names no two values of one setting; the sweep has {there}")
+        axes_text = "; ".join(f"{axis.key}: {', '.join(map(str, axis.labels))}" for axis in axes)
+        raise ConfigError(f"--between {text} names no two values of one setting; the sweep has {axes_text}")
     return matches[0]
 
 

@@ -141,11 +141,11 @@ def participation(report: Report, width: int) -> Iterator[Any]:
 
 
 def _participation_over_time(report: Report) -> Any:
-    course, learners = report["over_time"], len(report["by_learner"])
-    edges = course["edges_s"]
+    series, learners = report["over_time"], len(report["by_learner"])
+    edges = series["edges_s"]
     lines = [(label(row["learner"]), sparkline(row["over_time"]), "") for row in report["by_learner"][:LEARNERS_MAX]]
-    lines.append(("all", sparkline(course["participation"]), "included of the expected"))
-    mean = sparkline(course["contributors"], 0.0, float(learners))
+    lines.append(("all", sparkline(series["participation"]), "included of the expected"))
+    mean = sparkline(series["contributors"], 0.0, float(learners))
     lines.append(("in a merge", mean, f"mean of {learners} learners"))
     span = f"{seconds(edges[0])} to {seconds(edges[-1])}"
     title = f"over time, {span}, {len(edges) - 1} parts (blank: 0; dot: not expected, no merge)"
@@ -366,31 +366,31 @@ SCALE = 12
 
 
 def validation(report: Report, width: int) -> Iterator[Any]:
-    course = report["curve"]
+    series = report["curve"]
     if not report["evaluations"]:
         yield Text("no evaluations on this tape (eval_every = 0, or the run ended before the first)")
         return
     best = f", best {report['best']:.3f}" if report["best"] < report["last"] else ""
-    losses = f"{course['loss'][0]:.3f} → {report['last']:.3f} {formatting.short_unit(report['unit'])}"
+    losses = f"{series['loss'][0]:.3f} → {report['last']:.3f} {formatting.short_unit(report['unit'])}"
     yield Text(f"validation loss {losses}{best}", style="bold")
     if report["accuracy"] is not None:
         yield f"accuracy {report['accuracy']:.1f} % of the validation images"
     yield Text(f"measured on {tape_text.validation_set_text(report['yardstick'])}", style="dim")
     first = 1 if report["first"] is not None else 0
     if report["evaluations"] > first + 1:
-        merges = course["merges"][first:]
+        merges = series["merges"][first:]
         ends = (f"{merges[0]:,}", "merges", f"{merges[-1]:,}")
-        yield Text("\n".join(curve(merges, course["loss"][first:], min(width, 120) - SCALE, HEIGHT, ends)))
+        yield Text("\n".join(curve(merges, series["loss"][first:], min(width, 120) - SCALE, HEIGHT, ends)))
         if first:
             yield Text(f"the untrained model ({report['first']:.3f}) is not drawn", style="dim")
     yield ""
-    yield from _points(course, report["unit"])
+    yield from _points(series, report["unit"])
     if report["reached"]:
         yield ""
         yield _reached(report["reached"])
 
 
-def _points(course: Report, unit: str) -> Iterator[Any]:
+def _points(series: Report, unit: str) -> Iterator[Any]:
     columns: dict[str, tuple[str, Any]] = {
         "merges": (">merges", count),
         "tokens_processed": (">tokens processed", count),
@@ -398,10 +398,10 @@ def _points(course: Report, unit: str) -> Iterator[Any]:
         "time_s": (">time", seconds),
         "loss": (f">loss [{formatting.short_unit(unit)}]", "{:.4f}".format),
     }
-    if "accuracy" in course:
+    if "accuracy" in series:
         columns["accuracy"] = (">accuracy [%]", "{:.1f}".format)
-    every = len(course["loss"])
-    rows = [[write(course[name][at]) for name, (_, write) in columns.items()] for at in spread_out(every, POINTS_MAX)]
+    every = len(series["loss"])
+    rows = [[write(series[name][at]) for name, (_, write) in columns.items()] for at in spread_out(every, POINTS_MAX)]
     yield aligned("", [head for head, _ in columns.values()], rows)
     if every > len(rows):
         yield f"not shown: {every - len(rows):,} evaluations between these (--rows 0 or --json has all)"

@@ -37,7 +37,7 @@ ROWS = (
 """Numbers that are compared."""
 ARITHMETIC = "arithmetic: the schedule of the tape, everything recomputed{}; exact"
 SCHEDULE = "schedule: virtual time from the branch on, with the durations of the tape"
-UNHEARD = (
+NO_INPUTS_NOTE = (
     "at the start of the run, which is simulated again: the tape does not say what learners had heard when the change "
     "first mattered"
 )
@@ -199,8 +199,8 @@ def _changed_again(answer: WhatIf) -> Iterator[str]:
     """Yield the live changes of the parent that replace what was asked for."""
     from workbench.replay.what_if.recompute import WHO
 
-    made = answer.tape["settings"].dataset
-    rows = list(zip(*(made[name].values.tolist() for name in ("key", "value", "who")), strict=True))
+    child_settings = answer.tape["settings"].dataset
+    rows = list(zip(*(child_settings[name].values.tolist() for name in ("key", "value", "who")), strict=True))
     own = [at for at, (_, _, who) in enumerate(rows) if who == WHO]
     for key, value, _ in rows[max(own, default=-1) + 1 :]:
         if key in answer.changes:
@@ -212,7 +212,7 @@ def _branch(answer: WhatIf) -> Iterator[tuple[str, str]]:
         if answer.kind == "schedule":
             yield "branch", "none: no decision comes out otherwise"
     elif answer.unheard:
-        yield "branch", UNHEARD
+        yield "branch", NO_INPUTS_NOTE
     elif not answer.branch_event and not answer.shared_events:
         yield "branch", "at the start of the run: nothing is shared"
     else:

@@ -1,4 +1,4 @@
-"""Failures of a cluster's nodes, as a law of repair times, as another cluster or as faults of a run."""
+"""Failures of a cluster's nodes, as a distribution of repair times, as another cluster or as faults of a run."""
 
 from __future__ import annotations
 
@@ -69,7 +69,13 @@ class FailureLog:
         return float(took.sum() / (self.nodes * self.days * DAY_S))
 
     def fit(self, law: str = "weibull") -> RepairFit:
-        """Fit a law of repair times, ``exponential`` or ``weibull`` (exponentiated); open failures are censored."""
+        """Fit a distribution to the repair times; open failures are censored.
+
+        Parameters
+        ----------
+        law : str
+            ``exponential`` or ``weibull`` (exponentiated).
+        """
         open_s = self.days * DAY_S - self.start_s[np.isinf(self.end_s)]
         return fit_repair(self.repairs_s, open_s, law)
 
@@ -99,8 +105,8 @@ class FailureLog:
         ends_known = bool(np.isfinite(self.end_s).any())
         kills: list[dict[str, Any]] = []
         for learner, name in enumerate(names):
-            mine = self.node == name
-            for start_s, down_s in _away(self.start_s[mine], self.end_s[mine], ends_known):
+            is_node = self.node == name
+            for start_s, down_s in _away(self.start_s[is_node], self.end_s[is_node], ends_known):
                 kills.append({"kind": "kill", "learner": learner, "at_s": round(start_s * scale, 3)})
                 if down_s is not None:
                     kills[-1]["down_s"] = round(max(DOWN_MIN_S, down_s * scale), 3) if math.isfinite(down_s) else 0.0

@@ -178,26 +178,26 @@ def number_in(name: str, text: str) -> float:
     scale = SIZES.get(part[-1:], 1.0)
     try:
         value = float(part[:-1] if scale > 1 else part) * scale
-        whole = round(value)  # fails for inf and nan
+        rounded = round(value)  # fails for inf and nan
     except (ValueError, OverflowError) as error:
         raise ConfigError(f"{name} = {part[:80]!r} is not a number; allowed: as in 1200000 or 1.2M") from error
-    return whole if abs(value - whole) <= 1e-9 * abs(value) else value
+    return rounded if abs(value - rounded) <= 1e-9 * abs(value) else value
 
 
 def _checked(spec: dataclasses.Field[Any], value: Any) -> float:
     low, high, unit = spec.metadata["low"], spec.metadata["high"], spec.metadata["unit"]
-    whole = isinstance(spec.default, int)
+    is_integer = isinstance(spec.default, int)
     try:
         number = float(value)
     except (TypeError, ValueError):
         number = math.nan
-    if isinstance(value, bool) or not low <= number <= high or (whole and number != int(number)):
-        kind = "whole numbers from " if whole else ""
+    if isinstance(value, bool) or not low <= number <= high or (is_integer and number != int(number)):
+        kind = "whole numbers from " if is_integer else ""
         raise ConfigError(
             f"{spec.name} = {value!r} is not possible ({spec.metadata['about']}); "
             f"allowed: {kind}{low:,g} to {high:,g} {unit}"
         )
-    return int(number) if whole else number
+    return int(number) if is_integer else number
 
 
 def divisors_near(chips: int, learners: int) -> str:

@@ -154,11 +154,11 @@ def sketch(cluster: Cluster, learners: Sequence[int], method: str = "decoupled")
     """
     tasks, done = [], {}
     for number in learners:
-        whole = cluster.set(learners=number)
-        chips = whole.learner_chips
-        single = whole.set(learners=1, chips=chips, slice_chips=min(whole.slice_chips, chips))
+        candidate = cluster.set(learners=number)
+        chips = candidate.learner_chips
+        single = candidate.set(learners=1, chips=chips, slice_chips=min(candidate.slice_chips, chips))
         days = _days(single, DAYS_MAX * number)
-        row = [SimulationTask(whole, method, days, seed, 0, RoundRules()) for seed in range(SKETCHED)]
+        row = [SimulationTask(candidate, method, days, seed, 0, RoundRules()) for seed in range(SKETCHED)]
         for task in row:
             history = LearnerLifecycle(single, True, task.seed, 0, np.empty((0, 4)))
             stops = history.go_on(days * DAY_S, False)
@@ -166,7 +166,7 @@ def sketch(cluster: Cluster, learners: Sequence[int], method: str = "decoupled")
             if method != "decoupled":
                 own = _own_share(stops, days, single.period * single.step_s, number)
                 shares = {name: share * own for name, share in shares.items()} | {"sync_wait": 1.0 - own}
-            done[task] = ClusterRun(whole, method, days, task.seed, shares, math.nan, 0, len(stops)), None
+            done[task] = ClusterRun(candidate, method, days, task.seed, shares, math.nan, 0, len(stops)), None
         tasks.append(row)
     simulation = labelled({"learners": list(learners)}, tasks, done, 0.0)
     return simulation.drop_vars([f"{name}{end}" for name in ("uptime", "failures") for end in ("", "_interval")])

@@ -229,10 +229,10 @@ def simulate_tape(
     folder = create_run_folder(out, header["config"])
     numbers, writer = SliceBackend(cluster), TapeWriter(folder, header)
 
-    def make() -> World:
+    def build_world() -> World:
         return World(config, numbers, numbered(plan), journal=writer.append)
 
-    return finish(make, numbers.digest, writer, progress, began).path
+    return finish(build_world, numbers.digest, writer, progress, began).path
 
 
 def _long_enough(cluster: Cluster, method: str, steps: int, seed: int) -> tuple[ClusterRun, ClusterRun]:
@@ -252,14 +252,14 @@ def _long_enough(cluster: Cluster, method: str, steps: int, seed: int) -> tuple[
 
 def outages_of(run: ClusterRun) -> tuple[Fault, ...]:
     """Return the outages of a run's learners as faults, by time: stalls, and smaller batches until the next stall."""
-    whole, until = run.cluster.slices, run.days * DAY_S
+    total_slices, until = run.cluster.slices, run.days * DAY_S
     faults = list(stalls_of(run))
     for learner, stops in enumerate(run.stop_table):
         ends = [*(stop for stop, _, _ in stops), until][1:]
         for (_, start, present), end in zip(stops, ends, strict=True):
-            if present < whole and end > start:
+            if present < total_slices and end > start:
                 at, over = round(start * SECOND), round(end * SECOND)
-                faults.append(Fault("shrink", at, learner, over - at, share=float(present / whole)))
+                faults.append(Fault("shrink", at, learner, over - at, share=float(present / total_slices)))
     return tuple(sorted(faults, key=lambda fault: (fault.at_ns, fault.learner)))
 
 

@@ -67,7 +67,7 @@ class ExponentialRepair:
 class WeibullRepair:
     """Exponentiated Weibull repair times: P(time <= x) = (1 - exp(-(x / scale)^shape))^power.
 
-    ``power`` 1 gives a Weibull law, ``shape`` 1 too an exponential one.
+    ``power`` 1 gives a Weibull distribution, ``shape`` 1 too an exponential one.
     """
 
     power: float
@@ -75,9 +75,9 @@ class WeibullRepair:
     scale_s: float
 
     def __post_init__(self) -> None:
-        _check("the power of a Weibull law", self.power, 1e-3, 1e3)
-        _check("the shape of a Weibull law", self.shape, 0.05, 1e3)
-        _check("the scale of a Weibull law", self.scale_s, 0.0)
+        _check("the power of a Weibull distribution", self.power, 1e-3, 1e3)
+        _check("the shape of a Weibull distribution", self.shape, 0.05, 1e3)
+        _check("the scale of a Weibull distribution", self.scale_s, 0.0)
 
     def __str__(self) -> str:
         return f"exponentiated Weibull, power {self.power:.3g}, shape {self.shape:.3g}, scale {self.scale_s:.4g} s"
@@ -120,7 +120,7 @@ class MeasuredRepair:
 
 
 def parse_repair(text: str) -> RepairDistribution:
-    """Return the law in a text.
+    """Parse a distribution of repair times.
 
     Examples
     --------
@@ -137,11 +137,12 @@ def parse_repair(text: str) -> RepairDistribution:
             power, shape, scale = rest.split(None, 2)
             return WeibullRepair(float(power), float(shape), seconds_of(scale))
         return FixedRepair(seconds_of(text))
-    except ConfigError:  # a known law with impossible numbers
+    except ConfigError:  # a known distribution with impossible numbers
         raise
     except ValueError as error:
         examples = "'61 s', 'exponential 20 h' or 'weibull 2.71 0.276 4.4 h' (power, shape, scale)"
-        raise ConfigError(f"repair = {text[:80]!r} is not a law of repair times; allowed: as in {examples}") from error
+        message = f"repair = {text[:80]!r} is not a distribution of repair times; allowed: as in {examples}"
+        raise ConfigError(message) from error
 
 
 def _check(what: str, value: float, low: float, high: float = LONGEST_S) -> None:
@@ -157,8 +158,8 @@ SHORTEST_S = 1.0
 class RepairFit(NamedTuple):
     """Fitted distribution of repair times.
 
-    ``misfit`` is the largest distance between the law's distribution and the measured one (Kolmogorov-Smirnov), 0 to 1;
-    a true law exceeds ``bound`` in 5 % of such logs, and a fitted law stays well below it.
+    ``misfit`` is the largest distance between the fitted and the empirical CDF (Kolmogorov-Smirnov), 0 to 1;
+    the true distribution exceeds ``bound`` in 5 % of such logs, and a fitted one stays well below it.
     """
 
     law: RepairDistribution
@@ -167,18 +168,18 @@ class RepairFit(NamedTuple):
 
     @property
     def fits(self) -> bool:
-        """Whether the times may come from the law."""
+        """Whether the times may come from the distribution."""
         return self.misfit <= self.bound
 
 
-def fit_repair(times_s: Array, open_s: Array, law: str) -> RepairFit:
-    """Fit a law (`LAWS`) by maximum likelihood to at least five repairs, and the ages of those that are open [s]."""
-    if law not in LAWS:
-        raise ConfigError(f"law = {law!r} is unknown; allowed: {', '.join(LAWS)}")
+def fit_repair(times_s: Array, open_s: Array, distribution: str) -> RepairFit:
+    """Fit one of `LAWS` by maximum likelihood to at least five repairs, and the ages of those that are open [s]."""
+    if distribution not in LAWS:
+        raise ConfigError(f"law = {distribution!r} is unknown; allowed: {', '.join(LAWS)}")
     if len(times_s) < 5:
-        raise ConfigError(f"{len(times_s)} repair times are too few to fit a law; allowed: 5 or more")
+        raise ConfigError(f"{len(times_s)} repair times are too few to fit a distribution; allowed: 5 or more")
     times, ages = np.maximum(times_s, SHORTEST_S), np.maximum(open_s, SHORTEST_S)
-    if law == "exponential":
+    if distribution == "exponential":
         fitted: RepairDistribution = ExponentialRepair(float((times.sum() + ages.sum()) / len(times)))
         below = -np.expm1(-np.sort(times) / fitted.mean_s)
     else:
@@ -194,12 +195,12 @@ def _weibull(times: Array, ages: Array) -> WeibullRepair:
 
     scale = float(np.median(times))
 
-    def law(logs: Array) -> WeibullRepair:
+    def distribution_of(logs: Array) -> WeibullRepair:
         power, shape, factor = np.exp(np.clip(logs, [-6.9, -2.99, -30], [6.9, 6.9, 15])).tolist()
         return WeibullRepair(power, shape, min(factor * scale, 3e9))
 
     def cost(logs: Array) -> float:
-        weibull = law(logs)
+        weibull = distribution_of(logs)
         ratio = times / weibull.scale_s
         raised = ratio**weibull.shape
         density = np.log(weibull.power * weibull.shape / weibull.scale_s) + (weibull.shape - 1) * np.log(ratio) - raised
@@ -210,9 +211,11 @@ def _weibull(times: Array, ages: Array) -> WeibullRepair:
     starts = ([0.0, 0.0, 0.0], [1.0, -1.0, -1.5], [-0.7, 0.5, 0.3])
     options = {"maxiter": 4000, "maxfev": 4000, "xatol": 1e-5, "fatol": 1e-6}
     tries = [minimize(cost, start, method="Nelder-Mead", options=options) for start in starts]
-    return law(min(tries, key=lambda attempt: attempt.fun).x)
+    return distribution_of(min(tries, key=lambda attempt: attempt.fun).x)
 
 
-def _log_below(times: Array, law: WeibullRepair) -> Array:
+def _log_below(times: Array, distribution: WeibullRepair) -> Array:
     """Logarithm of the share of repairs that are shorter than these times."""
-    return law.power * np.log(np.maximum(-np.expm1(-((times / law.scale_s) ** law.shape)), 1e-300))
+    return distribution.power * np.log(
+        np.maximum(-np.expm1(-((times / distribution.scale_s) ** distribution.shape)), 1e-300)
+    )

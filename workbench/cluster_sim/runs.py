@@ -77,7 +77,7 @@ class ClusterRun:
         """
         if not self.stop_table:
             raise ConfigError("this run was simulated without its events; simulate it with events=True")
-        whole = self.cluster.slices
+        total_slices = self.cluster.slices
         parts = []
         for learner, (stops, losses) in enumerate(zip(self.stop_table, self.loss_table, strict=True)):
             kinds = np.repeat(np.arange(4, dtype=np.int8), [len(losses), len(losses), len(stops), len(stops)])
@@ -86,7 +86,7 @@ class ClusterRun:
             part["learner"], part["kind"] = learner, kinds
             part["slices"][: 2 * len(losses)] = np.tile(losses[:, 2], 2)
             part = part[np.argsort(part["time_s"], kind="stable")]
-            gone = np.concatenate([[0], whole - stops[:, 2]])
+            gone = np.concatenate([[0], total_slices - stops[:, 2]])
             part["away"] = gone[np.cumsum(part["kind"] == GO)]
             parts.append(part)
         merged = np.concatenate(parts)

@@ -129,8 +129,8 @@ def simulate(
     Examples
     --------
     >>> import workbench as wb
-    >>> found = wb.simulate(chips=1_200_000, learners=[1, 8], days=1, seeds=2)
-    >>> found.goodput.sizes["learners"], bool(found.goodput[1] > found.goodput[0])
+    >>> results = wb.simulate(chips=1_200_000, learners=[1, 8], days=1, seeds=2)
+    >>> results.goodput.sizes["learners"], bool(results.goodput[1] > results.goodput[0])
     (2, True)
     """
     if not 0 < days <= 36525:
@@ -145,8 +145,11 @@ def simulate(
     cells = _cells(base, axes, varied)
     effort = check_effort(cells, days, seeds)
     tasks = [
-        [SimulationTask(variant, way, days, seed, rounds if way == "decoupled" else 0, rules) for seed in range(seeds)]
-        for variant, way in cells
+        [
+            SimulationTask(variant, method, days, seed, rounds if method == "decoupled" else 0, rules)
+            for seed in range(seeds)
+        ]
+        for variant, method in cells
     ]
     in_turn = [task for row in zip(*tasks, strict=True) for task in row]  # an early end leaves some seeds of each
     if progress is None and effort > ANNOUNCED_S:
@@ -189,11 +192,11 @@ def _cells(base: Cluster, axes: Mapping[str, Any], varied: Mapping[str, list[Any
     cells: list[tuple[Cluster, str]] = []
     for combination in itertools.product(*varied.values()):
         chosen = fixed | dict(zip(varied, combination, strict=True))
-        way = chosen.pop("method")
-        alone = learner_cluster(base, way)
-        if "data_parallel" in way:
+        method = chosen.pop("method")
+        alone = learner_cluster(base, method)
+        if "data_parallel" in method:
             chosen.pop("learners", None)
-        cells.append((alone.set(**chosen), way))
+        cells.append((alone.set(**chosen), method))
     return cells
 
 

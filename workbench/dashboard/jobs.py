@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 NICE = 5
 """Added to the server's own: behind learners, beside their evaluator, since somebody waits for the answer."""
-SAID_MAX = 4000
+OUTPUT_MAX = 4000
 """Longest output that is kept [characters]."""
 PROGRESS = re.compile(r"merges (\d+)/(\d+) ?(.*)")
 ERROR = re.compile(r"^workbench(?: what-if)?: (?:error: )?(.+)$")
@@ -64,11 +64,11 @@ class Job:
     arguments: verb and flags
     progress: merges done, of those to do, and a remark; empty at first
     begun, over: whether it has a process, or had one
-    trouble: why it failed, one line; empty if it did not
+    error: why it failed, one line; empty if it did not
     """
 
     def __init__(self, arguments: Sequence[str]) -> None:
-        self.progress, self.begun, self.over, self.trouble = "", False, False, ""
+        self.progress, self.begun, self.over, self.error = "", False, False, ""
         program = (
             "import os, sys; os.nice(int(sys.argv[1])); "
             "from workbench.cli.main import main; sys.exit(main(sys.argv[2:]))"
@@ -90,9 +90,9 @@ class Job:
                     else:
                         last_lines = [*last_lines, line.strip()][-20:]
             if code := self._process.returncode:
-                self.trouble = sentence_of(last_lines) or f"it ended with exit code {code}"
+                self.error = sentence_of(last_lines) or f"it ended with exit code {code}"
         except OSError as error:
-            self.trouble = str(error)
+            self.error = str(error)
         self.over = True
 
     def stop(self) -> None:
@@ -105,21 +105,21 @@ class WhatIfJob(Job):
     """One counterfactual.
 
     out: folder of the answer
-    tell: returns the answer in a sentence, which is ``said`` from then on
+    describe: returns the answer in a sentence, which is ``answer`` from then on
     """
 
-    def __init__(self, parent: Path, out: Path, question: WhatIfRequest, tell: Callable[[WhatIfJob], str]) -> None:
+    def __init__(self, parent: Path, out: Path, question: WhatIfRequest, describe: Callable[[WhatIfJob], str]) -> None:
         self.parent = parent
-        self.out, self.question, self.answer, self._tell = out, question, "", tell
+        self.out, self.question, self.answer, self._describe = out, question, "", describe
         super().__init__(["what-if", str(parent), *question.arguments(), f"--out={out}"])
 
     def run(self) -> None:
         super().run()
-        if self.trouble:
-            self.answer = f"✕ {page_words(self.trouble)}"
+        if self.error:
+            self.answer = f"✕ {page_words(self.error)}"
             return
         try:
-            self.answer = self._tell(self)
+            self.answer = self._describe(self)
         except Exception as error:  # nobody awaits this thread, and the page would say "comparing" for ever
             logging.getLogger(__name__).exception("a what-if could not be compared")
             self.answer = f"✕ {type(error).__name__}: {error}; workbench doctor checks the installation"
@@ -136,4 +136,4 @@ class WhatIfJob(Job):
 def sentence_of(lines: Sequence[str]) -> str:
     shown = [line for line in lines if line]
     errors = [match[1] for line in shown if (match := ERROR.match(line))]
-    return (errors or shown or [""])[-1][:SAID_MAX]
+    return (errors or shown or [""])[-1][:OUTPUT_MAX]

@@ -40,17 +40,17 @@ class _EmbedFrame:
 
     def __init__(self, session: Session, browser: Browser, parts: list[Any], path: Path | None) -> None:
         self._host, self._browser, self._path = session.host, browser, path
-        self._forward = browser.heard
-        browser.heard, browser.embedded = self._heard, True
+        self._forward = browser.on_message
+        browser.on_message, browser.embedded = self._on_message, True
         self._notice = style.pane("", visible=False)
         self.layout = style.cell(self._notice, *parts, browser)
         failures = session.host.failures
         failures.attach(self.layout)
         for component in self.layout.select(Component):  # Panel's exception handler belongs to the user here
-            if component.heard is not None:
-                component.heard = failures.guarded(component.heard)
+            if component.on_message is not None:
+                component.on_message = failures.guarded(component.on_message)
 
-    def _heard(self, message: dict[str, Any]) -> None:
+    def _on_message(self, message: dict[str, Any]) -> None:
         if isinstance(self._host, KernelHost):
             self._host.connect(self._browser)
         if "ping" not in message and self._forward is not None:
@@ -58,7 +58,7 @@ class _EmbedFrame:
         elif self._path is None or self._path.exists():
             self._browser.pong += 1
         else:
-            style.say(self._notice, DELETED, bad=True)
+            style.show_banner(self._notice, DELETED, bad=True)
             self._browser.pong = -1
 
 

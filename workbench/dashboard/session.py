@@ -61,9 +61,9 @@ class Session(NamedTuple):
     async def start(self, browser: Browser, answer: Any, start: Callable[..., Path], *given: Any) -> bool:
         """Start a run in another thread, open its page, and return whether it runs; if not, ``answer`` says why."""
         try:
-            path = await wrap_future(self.site.asking.submit(start, *given))
+            path = await wrap_future(self.site.command_pool.submit(start, *given))
         except (ConfigError, TapeError, OSError) as error:
-            style.say(answer, str(error), bad=True)
+            style.show_banner(answer, str(error), bad=True)
             return False
         browser.go(self.link(LIVE, self.site.folders.name(path)))
         return True
@@ -97,7 +97,7 @@ def show(site: Site) -> Any:
     try:
         page = import_module(f"workbench.dashboard.{address.page}.page").make(session)
     except (ConfigError, TapeError, OSError) as error:
-        return style.page(*trouble_parts(session, str(error)))
+        return style.page(*error_page_parts(session, str(error)))
     except Exception as error:
         return style.page(*failure_parts(session, error))
     session.host.failures.attach(page)
@@ -111,9 +111,9 @@ def unread_banner(ignored: Sequence[str]) -> Any:
     return style.banner(f"Not understood in the address, and left out: {', '.join(ignored)}.")
 
 
-def trouble_parts(session: Session, sentence: str, badge: str = "") -> list[Any]:
-    way_on = html('<a href="{}">Choose another run</a>', session.link(START))
-    return [session.header(session.address.run, badge), style.banner(sentence, way_on, bad=True), Browser()]
+def error_page_parts(session: Session, sentence: str, badge: str = "") -> list[Any]:
+    next_step = html('<a href="{}">Choose another run</a>', session.link(START))
+    return [session.header(session.address.run, badge), style.banner(sentence, next_step, bad=True), Browser()]
 
 
 def failure_parts(session: Session, error: Exception) -> list[Any]:
@@ -124,30 +124,30 @@ def failure_parts(session: Session, error: Exception) -> list[Any]:
 
 
 def opening(
-    session: Session, name: str, notice: str, read: Callable[[], Any], made: Callable[[Any, str], list[Any]]
+    session: Session, name: str, notice: str, read: Callable[[], Any], build_parts: Callable[[Any, str], list[Any]]
 ) -> Any:
     """Return a page that says what it waits for, until it is made from what was ``read`` and from the browser's theme,
     or an error takes its place.
     """
     browser, theme = Browser(), "light"
 
-    def heard(message: dict[str, Any]) -> None:
+    def on_message(message: dict[str, Any]) -> None:
         nonlocal theme
         theme = str(message.get("theme", theme))
 
-    browser.heard = heard
-    whole = style.page(
+    browser.on_message = on_message
+    container = style.page(
         session.header(name, "… opening"), style.banner(notice, "Long tapes take some seconds."), browser
     )
 
     async def fill() -> None:
         try:
-            loaded = await wrap_future(session.site.reading.submit(read))
-            whole[:] = made(loaded, theme)
+            loaded = await wrap_future(session.site.tape_pool.submit(read))
+            container[:] = build_parts(loaded, theme)
         except (TapeError, ConfigError, OSError) as error:
-            whole[:] = trouble_parts(session, str(error), "✕ cannot be opened")
+            container[:] = error_page_parts(session, str(error), "✕ cannot be opened")
         except Exception as error:
-            whole[:] = failure_parts(session, error)
+            container[:] = failure_parts(session, error)
 
     pn.state.onload(fill)
-    return whole
+    return container

@@ -74,10 +74,10 @@ class Site:
     """Shared state of the pages of one server.
 
     tiny: what "start a tiny run here" starts
-    asking: threads that start runs and send clicks to them. They have normal priority, which a started run inherits.
-    forking: computes what-ifs, and compares them with their parents
-    reading, drawing, counting: read tapes, draw figures of them, and count their tokens: one at a time each
-    sketching, simulating: simulate clusters, roughly and exactly
+    command_pool: starts runs and sends clicks to them. Its threads have normal priority, which a started run inherits.
+    what_if_pool: computes what-ifs, and compares them with their parents
+    tape_pool, figure_pool, ledger_pool: read tapes, draw their figures, and count their tokens: one at a time each
+    estimate_pool, simulation_pool: simulate clusters, roughly and exactly
     live_pages: pages of running runs, of all tabs
     sweeps, resumes: sweeps, and resumed runs in virtual time, that this server started, by folder
     """
@@ -85,10 +85,13 @@ class Site:
     def __init__(self, folders: RunDirectories, access: Access, tiny: RunConfig | None = None) -> None:
         self.folders, self.access = folders, access
         self.tiny = preset("tiny-4").set(**TINY_RUN) if tiny is None else tiny
-        self.asking = ThreadPoolExecutor(2, "asking")
-        self.reading, self.drawing = ThreadPoolExecutor(1, "reading"), ThreadPoolExecutor(1, "drawing")
-        self.counting, self.forking = ThreadPoolExecutor(1, "counting"), ThreadPoolExecutor(FORKS_MAX, "forking")
-        self.sketching, self.simulating = ThreadPoolExecutor(1, "sketching"), ThreadPoolExecutor(1, "simulating")
+        self.command_pool = ThreadPoolExecutor(2, "command")
+        self.tape_pool = ThreadPoolExecutor(1, "tape")
+        self.figure_pool = ThreadPoolExecutor(1, "figure")
+        self.ledger_pool = ThreadPoolExecutor(1, "ledger")
+        self.what_if_pool = ThreadPoolExecutor(FORKS_MAX, "what-if")
+        self.estimate_pool = ThreadPoolExecutor(1, "estimate")
+        self.simulation_pool = ThreadPoolExecutor(1, "simulation")
         self.live_pages: WeakSet[object] = WeakSet()
         self._recordings: dict[tuple[Path, float], Recording] = {}
         self._watchers: dict[Path, RunWatcher] = {}
@@ -105,7 +108,7 @@ class Site:
 
         with self._lock:
             known = self._watchers.get(path)
-        return known if known is not None and known.going else self.watch(attach(path))
+        return known if known is not None and known.is_running else self.watch(attach(path))
 
     def launch(
         self,
@@ -204,18 +207,18 @@ class Site:
         parent.mkdir(parents=True, exist_ok=True)
         return parent
 
-    def fork(self, parent: Path, question: WhatIfRequest, tell: Callable[[WhatIfJob], str]) -> WhatIfJob:
+    def fork(self, parent: Path, question: WhatIfRequest, describe: Callable[[WhatIfJob], str]) -> WhatIfJob:
         """Compute a what-if in a separate process, at most `FORKS_MAX` at once.
 
-        ``tell`` then puts the answer into words. Raises ConfigError: there is no folder for it.
+        ``describe`` then puts the answer into words. Raises ConfigError: there is no folder for it.
         """
         target = self._new_runs()
         with self._lock:
             taken = {fork.out for fork in self._forks}
             names = (target / f"{parent.name}-fork-{n}" for n in range(1, 10**9))
             out = next(path for path in names if not path.exists() and path not in taken)
-            self._forks.append(fork := WhatIfJob(parent, out, question, tell))
-        self.forking.submit(fork.run)
+            self._forks.append(fork := WhatIfJob(parent, out, question, describe))
+        self.what_if_pool.submit(fork.run)
         return fork
 
     def watch(self, run: Run) -> RunWatcher:
@@ -225,8 +228,8 @@ class Site:
         path = run.path.resolve()
         with self._lock:
             known = self._watchers.get(path)
-            if known is None or not known.going:
-                known = self._watchers[path] = RunWatcher(run, self._tell)
+            if known is None or not known.is_running:
+                known = self._watchers[path] = RunWatcher(run, self._on_alert)
                 known.start()
             return known
 
@@ -243,7 +246,7 @@ class Site:
                     if being_written(path := self.folders.path(name)):
                         self.watcher(path)
 
-    def _tell(self, path: Path, alert: Alert) -> None:
+    def _on_alert(self, path: Path, alert: Alert) -> None:
         if self._target:
             threading.Thread(target=notify, args=(self._target, self.folders.name(path), alert), daemon=True).start()
 
@@ -264,14 +267,14 @@ class Site:
         """Lower the priority of the pages below the learners'; threads that start runs keep the usual one."""
         barrier = threading.Barrier(3)
         for _ in range(2):  # a thread inherits its priority from the one that starts it
-            self.asking.submit(barrier.wait)
+            self.command_pool.submit(barrier.wait)
         barrier.wait()
         os.nice(max(0, PAGE_NICE - os.nice(0)))
 
     def get_ready(self) -> None:
         """Load the drawing libraries, and what the form of experiments needs, in the background."""
         for name in ("replay.figures", "new.page"):
-            self.drawing.submit(import_module, f"workbench.dashboard.{name}")
+            self.figure_pool.submit(import_module, f"workbench.dashboard.{name}")
 
     def close(self) -> None:
         """Detach from all runs; they continue."""

@@ -101,10 +101,10 @@ def wire() -> Microbenchmark:
 
             def send() -> None:
                 learner.send(learner.connection, BULK, message, values)
-                for _, came in _until(lambda: (learner.poll(0), syncer.poll(1))[1]):
-                    assert isinstance(came, Fragment)
-                    assert syncer.payload(came.handle).nbytes == values.nbytes
-                    syncer.release(came.handle)
+                for _, messages in _until(lambda: (learner.poll(0), syncer.poll(1))[1]):
+                    assert isinstance(messages, Fragment)
+                    assert syncer.payload(messages.handle).nbytes == values.nbytes
+                    syncer.release(messages.handle)
                 learner.poll(0)
 
             for _ in range(6):

@@ -23,7 +23,7 @@ from workbench.tape.checkpoints.resume_point import (
     ResumableRun,
     admit_parts,
     check_corpus,
-    look,
+    choose_checkpoint,
     move_corpus,
     passed_over,
     replacements,
@@ -57,7 +57,7 @@ class ResumeRequest(msgspec.Struct, frozen=True):
     settings: dict[str, Any] = {}
 
 
-def find(run: Path, wish: ResumeRequest) -> tuple[ResumableRun, dict[str, Any] | None]:
+def find(run: Path, request: ResumeRequest) -> tuple[ResumableRun, dict[str, Any] | None]:
     """Return the run, and the checkpoint that it must return to (None: nothing is lost).
 
     This checks everything that can be known, and changes nothing in the folder. `ConfigError` says why a run cannot be
@@ -67,8 +67,8 @@ def find(run: Path, wish: ResumeRequest) -> tuple[ResumableRun, dict[str, Any] |
     if stored.header.get("clock") != "real":
         raise ConfigError(f"{run} is a run in virtual time; its processes are not real")
     check_cores(stored.config)
-    rest_for(stored, wish.faults)
-    cut = look(stored, wish.snapshot)
+    rest_for(stored, request.faults)
+    cut = choose_checkpoint(stored, request.snapshot)
     load_initial(stored.folder.path, fragmentation_of_header(stored.header, stored.config.fragments).sizes)
     recorded_frozen(stored.folder.path, stored.header)
     check_corpus(stored, open_text(stored.config.data, stored.folder.path))
@@ -120,20 +120,20 @@ def resume(
     TapeError
         There is no such run, or its journal cannot be read.
     """
-    wish = ResumeRequest(snapshot, faults)
+    request = ResumeRequest(snapshot, faults)
     if not is_mirror(run):
         if out is not None or listening is not None:
             raise ConfigError(f"--out and --listen go with the URL of a mirror; {run} is resumed in its own folder")
-        return _resume(run, wish, detach, trust, data, settings)
+        return _resume(run, request, detach, trust, data, settings)
     with restored_folder(run, out, snapshot) as (folder, mirrored):
         if listening is not None:
             save(folder.path / LISTENING_FILE, listening)
-        return _resume(folder.path, wish, detach, trust, data, settings, mirrored)
+        return _resume(folder.path, request, detach, trust, data, settings, mirrored)
 
 
 def _resume(
     run: str | Path,
-    wish: ResumeRequest,
+    request: ResumeRequest,
     detach: bool,
     trust: Any,
     data: str | Path | None,
@@ -144,7 +144,7 @@ def _resume(
     if data is not None:
         move_corpus(run, data)
     folder = open_run_folder(run)
-    seen, (stored, cut) = _state_of(folder), find(folder.path, wish)
+    seen, (stored, cut) = _state_of(folder), find(folder.path, request)
     admit_parts(stored, trust)
     try:
         alone = FileLock(folder.path / "resume.lock", f"{run} is being resumed: its folder")
@@ -155,15 +155,15 @@ def _resume(
             raise ConfigError(f"{run} is running; stop it first (workbench stop {typed(run)})")
         # The checks above ran without the lock, so another resume may have continued the run meanwhile.
         if _state_of(folder) != seen:
-            stored, cut = find(folder.path, wish)
-        wish = msgspec.structs.replace(wish, settings=replacements(stored, cut, settings))
+            stored, cut = find(folder.path, request)
+        request = msgspec.structs.replace(request, settings=replacements(stored, cut, settings))
         mirrored = mirrored or continued_mirror(folder, stored.offset)
         here = "" if read_listening(folder.path) else placement_line(stored.config)
-        log_notes(logger, [passed_over(stored, cut) if wish.snapshot is None else "", here])
+        log_notes(logger, [passed_over(stored, cut) if request.snapshot is None else "", here])
         if mirrored is not None and cut is not None and (listening := read_listening(folder.path)):
             # Learners that are still there hold newer weights. Another instance tells them to go back too.
             save(folder.path / LISTENING_FILE, msgspec.structs.replace(listening, instance=secrets.token_hex(4)))
-        return _begin(stored, wish, detach, mirrored)
+        return _begin(stored, request, detach, mirrored)
 
 
 def standby(
@@ -194,19 +194,19 @@ def _state_of(folder: RunFolder) -> tuple[int, int]:
     """Return a value that changes with every other writer's entry in the journal."""
     if not folder.journal.exists():
         return 0, 0
-    there = folder.journal.stat()
-    return there.st_size, there.st_mtime_ns
+    journal_stat = folder.journal.stat()
+    return journal_stat.st_size, journal_stat.st_mtime_ns
 
 
-def _begin(stored: ResumableRun, wish: ResumeRequest, detach: bool, mirrored: MirrorSettings | None) -> Run:
+def _begin(stored: ResumableRun, request: ResumeRequest, detach: bool, mirrored: MirrorSettings | None) -> Run:
     """Write the instructions for the supervisor of a resumed run, start it, and wait until it listens."""
     folder = RunFolder(stored.folder.path.resolve())
     log_notes(logger, [set_tape_aside(stored), put_back(folder, stored.header["config"])])
     for left in (OUTCOME_FILE, CONTROL_FILE):
         (folder.path / left).unlink(missing_ok=True)
     save(folder.path / PLAN_FILE, NO_FAULTS)
-    save(folder.path / RESUME_FILE, wish)
-    registry.store(folder.path, map(str, wish.settings.values()))
+    save(folder.path / RESUME_FILE, request)
+    registry.store(folder.path, map(str, request.settings.values()))
     if mirrored is not None:
         save(folder.path / MIRROR_FILE, mirrored)
     resumed = Run(folder, start_supervisor(folder, detach))

@@ -118,7 +118,7 @@ class TelemetrySender:
         if now - self._batch_at < BATCH_EVERY_S:
             return
         self._batch_at = now
-        self._look()
+        self._check_subscribers()
         if self.subscribed:
             self._due(now, status)
 
@@ -128,7 +128,7 @@ class TelemetrySender:
             self._status_at = now
         self._send(status() if with_status else None)
 
-    def _look(self) -> None:
+    def _check_subscribers(self) -> None:
         """Check for the first subscriber, and for the end of the last."""
         while self._socket.poll(0):
             self.subscribed = self._socket.recv(zmq.NOBLOCK).startswith(b"\x01")
@@ -205,10 +205,10 @@ class Telemetry:
     def __iter__(self) -> Iterator[TelemetryBatch]:
         """Yield batches until the run is over."""
         while True:
-            going = self._running()
+            is_running = self._running()
             batches = self.take(END_LOOK_S)
             yield from batches
-            if not (batches or going):
+            if not (batches or is_running):
                 return
 
     def __enter__(self) -> Telemetry:

@@ -135,8 +135,8 @@ def write_netcdf(tape: xr.DataTree, path: Path) -> None:
         for where, data in datasets.items()
     }
     # on a full disk HDF5 gives no clear error and keeps the file open: write to memory first
-    made = tree.to_netcdf(None, engine="h5netcdf", format="NETCDF4", encoding=encoding)
-    path.write_bytes(made)
+    content = tree.to_netcdf(None, engine="h5netcdf", format="NETCDF4", encoding=encoding)
+    path.write_bytes(content)
 
 
 def _plain(data: xr.Dataset) -> xr.Dataset:
@@ -189,8 +189,8 @@ class AtomicOutput:
         path, parent = self.path, self.path.resolve().parent
         self._check_taken()
         if not parent.is_dir():
-            make = f"mkdir -p {typed(parent)}"
-            raise ConfigError(f"--out {path}: the folder {parent} does not exist; make it first ({make})")
+            mkdir_command = f"mkdir -p {typed(parent)}"
+            raise ConfigError(f"--out {path}: the folder {parent} does not exist; make it first ({mkdir_command})")
         if not os.access(parent, os.W_OK | os.X_OK):
             raise ConfigError(f"--out {path}: the folder {parent} cannot be written; type a name in another folder")
 

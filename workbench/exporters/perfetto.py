@@ -145,9 +145,9 @@ def process_names(tape: xr.DataTree) -> Iterator[TraceEvent]:
 def merge_spans(tape: xr.DataTree) -> list[tuple[int, int]]:
     """Return start and end of each merge [ns]: from the end of pulling to the end of the arithmetic."""
     table, track = tape["merges"].dataset, _TrackAllocator()
-    made = np.where(table["merge_ns"] >= 0, table["merge_ns"], tables_of(tape).merged_ns)
-    pulled = np.where(table["pull_ns"] >= 0, table["pull_ns"], made)
-    return [track.place(SYNCER, *span, least_ns=1) for span in zip(pulled.tolist(), made.tolist(), strict=True)]
+    merged_ns = np.where(table["merge_ns"] >= 0, table["merge_ns"], tables_of(tape).merged_ns)
+    pulled = np.where(table["pull_ns"] >= 0, table["pull_ns"], merged_ns)
+    return [track.place(SYNCER, *span, least_ns=1) for span in zip(pulled.tolist(), merged_ns.tolist(), strict=True)]
 
 
 def steps(tape: xr.DataTree) -> Iterator[TraceEvent]:

@@ -142,9 +142,9 @@ class FaultInjector:
         """Start a fault's effect; return whether its target was there."""
         core, fault, row = self._core, acting.fault, FAULTS[acting.fault.kind]
         if row.acts_on == "roster":
-            there = core.syncer.alive and not core.refuses(fault)
+            has_target = core.syncer.alive and not core.refuses(fault)
             core.do(ev.ChangeRoster(fault))
-            return there
+            return has_target
         if core.standalone and fault.learner >= 0:
             return False
         target = core.target(fault)
@@ -177,7 +177,7 @@ class FaultInjector:
         core, fault = self._core, acting.fault
         self._open[acting.number] = acting, began_ns, 0
         self.acting.begin(acting)
-        self._tell(fault.learner)
+        self._publish_link_faults(fault.learner)
         if fault.for_ns:
             core.wake_at(max(core.now, began_ns + fault.for_ns), ev.FaultEnded(acting.number))
 
@@ -205,7 +205,7 @@ class FaultInjector:
                 return
             suspended.stops -= 1
         if self.acting.end(fault.learner, number) is not None:
-            self._tell(fault.learner)
+            self._publish_link_faults(fault.learner)
         core.record(Kind.FAULT_ENDED, **ended(fault, number, began_ns, core.now, why))
         if suspended is not None and not suspended.stops:
             core.do(ev.SignalProcess(suspended, "SIGCONT"))
@@ -214,5 +214,5 @@ class FaultInjector:
         for acting in self.acting.of(learner):
             self.over(acting.number, "healed")
 
-    def _tell(self, learner: int) -> None:
+    def _publish_link_faults(self, learner: int) -> None:
         self._core.do(ev.SetLinkFaults(learner, self.acting.of(learner)))

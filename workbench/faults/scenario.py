@@ -188,7 +188,7 @@ def _when(table: dict[str, Any], where: str) -> dict[str, Any]:
         raise ConfigError(f"{where}: at_s (seconds from the start) is missing; at_round or at_merge would do as well")
     if len(given) > 1:
         both = " and ".join(trigger.key for trigger in given)
-        raise ConfigError(f"{where}: {both} both say when it strikes; give one of them")
+        raise ConfigError(f"{where}: {both} both say when it is injected; give one of them")
     timing = {given[0].field: _value(table, given[0], where)}
     if "every_s" in table:
         timing["every_ns"] = _value(table, EVERY, where)
@@ -210,11 +210,13 @@ def _value(table: dict[str, Any], parameter: FaultParameter, where: str) -> Any:
     elif isinstance(parameter.usual, str):
         fits, allowed = value in PARTS, ", ".join(PARTS)
     else:
-        whole = isinstance(parameter.usual, int)
-        fits = isinstance(value, int if whole else int | float) and not isinstance(value, bool)
+        is_integer = isinstance(parameter.usual, int)
+        fits = isinstance(value, int if is_integer else int | float) and not isinstance(value, bool)
         fits = fits and parameter.low <= value <= parameter.high
-        ends = f"{parameter.low:.0f} to {parameter.high:.0f}" if whole else f"{parameter.low:g} to {parameter.high:g}"
-        allowed = f"a {'whole ' if whole else ''}number from {ends}"
+        ends = (
+            f"{parameter.low:.0f} to {parameter.high:.0f}" if is_integer else f"{parameter.low:g} to {parameter.high:g}"
+        )
+        allowed = f"a {'whole ' if is_integer else ''}number from {ends}"
     if not fits:
         raise ConfigError(f"{where}: {parameter.key} = {shown(value)}; allowed: {allowed}{_unquoted(value)}")
     if parameter.field.endswith("_ns"):

@@ -339,7 +339,7 @@ def _in_bulks(records: Iterable[Record | StepColumns], most: int) -> Iterator[Co
 
 def _write(out: Path, header: dict[str, Any], history: LogHistory, progress: ImportProgress) -> int:
     """Write journal and tape; half an import never stays, since nothing could continue it."""
-    there = out.exists()
+    existed = out.exists()
     folder = create_run_folder(out, "# imported from the logs of another trainer: there is no configuration\n")
     try:
         events, steps = 0, sum(map(len, history.programs))
@@ -355,7 +355,7 @@ def _write(out: Path, header: dict[str, Any], history: LogHistory, progress: Imp
     except BaseException:
         for path in out.iterdir():
             shutil.rmtree(path) if path.is_dir() else path.unlink()
-        if not there:
+        if not existed:
             out.rmdir()
         raise
     return events

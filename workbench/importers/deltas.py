@@ -79,9 +79,9 @@ def tokens_per_line(tokens: Array, step: Array, counts: Array, incarnation: Arra
     rises = rates > 0
     if kind == TOTAL:
         note = "tokens are a running total of each replica: differences are taken (tokens_are in a map changes that)"
-        made = np.diff(np.cumsum(counts)[known], prepend=0)
+        increments = np.diff(np.cumsum(counts)[known], prepend=0)
         of_incarnation = np.cumsum(counts) - (np.cumsum(counts) - counts)[np.searchsorted(incarnation, incarnation)]
-        from_zero = values / np.minimum(made, of_incarnation[known])
+        from_zero = values / np.minimum(increments, of_incarnation[known])
         usual = _next_known(rates, rises) if rises.any() else values / np.maximum(1, steps)
         # after a resume the total includes the checkpoint's tokens, unless the counter began anew
         began_anew = (steps <= of_incarnation[known]) | (from_zero < 1.5 * usual)

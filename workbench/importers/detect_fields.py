@@ -354,9 +354,9 @@ def _first(values: dict[str, Any], names: Sequence[str]) -> str:
 
     A field inside a table, or after the name of a run, goes by its own name alone, too.
     """
-    whole = {_plain(path): path for path in reversed(values)}
+    paths_by_name = {_plain(path): path for path in reversed(values)}
     last = {_plain(re.split(r"\.| - ", path)[-1]): path for path in reversed(values)}
-    return next((where[name] for name in names for where in (whole, last) if name in where), "")
+    return next((where[name] for name in names for where in (paths_by_name, last) if name in where), "")
 
 
 def _unit_in(name: str) -> str:

@@ -34,7 +34,7 @@ tokens        field with the tokens of the step (optional)
 tokens_are    total (so far), per_step, or per_line (since the line before);
               by default the values decide
 loss          field with its loss (optional)
-val_loss      field with a loss on held-out data (optional)
+val_loss      field with the validation loss (optional)
 duration      field with how long it took (optional; without it no goodput)
 duration_unit as time_unit, without iso
 sync          field with the number of the committed sync that it reports

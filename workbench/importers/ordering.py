@@ -273,15 +273,15 @@ def _keep_rises(columns: dict[str, np.ndarray[Any, Any]], order: np.ndarray[Any,
 
     Many trainers write the number of syncs so far on each step's line. The first such number is no sync of its own.
     """
-    telling = order[columns["sync"][order] >= 0]
-    telling = telling[np.argsort(columns["replica"][telling], kind="stable")]
-    replica, step, sync = (columns[name][telling] for name in ("replica", "step", "sync"))
-    repeated = np.zeros(len(telling), bool)
+    sync_rows = order[columns["sync"][order] >= 0]
+    sync_rows = sync_rows[np.argsort(columns["replica"][sync_rows], kind="stable")]
+    replica, step, sync = (columns[name][sync_rows] for name in ("replica", "step", "sync"))
+    repeated = np.zeros(len(sync_rows), bool)
     repeated[1:] = (replica[1:] == replica[:-1]) & (sync[1:] == sync[:-1])
     on_steps = np.unique(replica[1:][repeated[1:] & (step[1:] != step[:-1])])
-    first = np.ones(len(telling), bool)
+    first = np.ones(len(sync_rows), bool)
     first[1:] = replica[1:] != replica[:-1]
-    columns["sync"][telling[repeated | (first & np.isin(replica, on_steps))]] = -1
+    columns["sync"][sync_rows[repeated | (first & np.isin(replica, on_steps))]] = -1
 
 
 def _drop_stray_syncs(columns: dict[str, Array], order: Array) -> Counter[int]:
@@ -454,15 +454,15 @@ def _place(chain: list[Sync], programs: list[ReplicaSteps], files: Sequence[Path
         _place_own(own[place], place, program)
 
 
-def _place_own(mine: list[Sync], place: int, program: ReplicaSteps) -> None:
+def _place_own(replica_syncs: list[Sync], place: int, program: ReplicaSteps) -> None:
     """Return the places of one replica's syncs: its own reports first, the others by time between them."""
     times = program.columns["time_ns"]
     limit, upper = len(times), []
-    for sync in reversed(mine):
+    for sync in reversed(replica_syncs):
         limit = min(limit, sync.reported.get(program.name, limit))
         upper.append(limit)
     reached = 0
-    for sync, most in zip(mine, reversed(upper), strict=True):
+    for sync, most in zip(replica_syncs, reversed(upper), strict=True):
         own = sync.reported.get(program.name)
         if own is None:
             sync.placed += 1

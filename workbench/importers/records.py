@@ -63,8 +63,8 @@ class _RecordBuilder:
 
     def _bounds(self, place: int) -> list[int]:
         """Return the places of a replica's syncs in ascending order, then the end of its program."""
-        mine = [sync.positions[place] for sync in self.syncs if place in sync.positions]
-        return [*mine, len(self.programs[place])][::-1]
+        positions = [sync.positions[place] for sync in self.syncs if place in sync.positions]
+        return [*positions, len(self.programs[place])][::-1]
 
     def to_records(self) -> Iterator[Record | StepColumns]:
         yield self._record(Kind.ROUNDS_BEGAN, SYNCER, 0, value=float(len(self.programs)), reason="log")
@@ -128,12 +128,12 @@ class _RecordBuilder:
         clock = np.empty((len(places), len(self.clocks)), np.int64)
         for place in np.unique(places).tolist():
             at = np.flatnonzero(places == place)
-            mine = self._of_replica(place, slice(int(numbers[at[0]]), int(numbers[at[-1]]) + 1))
-            for name, column in mine.items():
+            replica_rows = self._of_replica(place, slice(int(numbers[at[0]]), int(numbers[at[-1]]) + 1))
+            for name, column in replica_rows.items():
                 columns[name][at] = column
             process = process_of(place)
             clock[at] = self.clocks[process]
-            clock[at, process] = mine["seq"]
+            clock[at, process] = replica_rows["seq"]
             self.clocks[process][process] += len(at)
         return StepColumns(columns, clock)
 
@@ -180,7 +180,7 @@ class _RecordBuilder:
         while self.evaluated[place] < len(evals) and evals[self.evaluated[place]][0] <= steps:
             line = evals[self.evaluated[place]][1]
             self.evaluated[place] += 1
-            self._hear(EVALUATOR, process_of(place))
+            self._merge_clock(EVALUATOR, process_of(place))
             yield self._record(
                 Kind.EVALUATED,
                 EVALUATOR,
@@ -222,20 +222,20 @@ class _RecordBuilder:
         return (self.steps[place][-1], self.tokens[place][-1]) if self.steps[place] else (0, 0)
 
     def _sync(self, sync: Sync, version: int) -> Iterator[Record]:
-        mine = sync.participants
-        for place in mine:
+        participants = sync.participants
+        for place in participants:
             if self.incarnation[place] < 0:
                 yield from self._begin_incarnation(place, max(self.merged_ns, sync.time_ns - self.origin), -1)
         self.merged_ns = max(self.merged_ns, sync.time_ns - self.origin)
-        for place in mine:
-            self._hear(SYNCER, process_of(place))
-        counted = [self._counted(place) for place in mine]
+        for place in participants:
+            self._merge_clock(SYNCER, process_of(place))
+        counted = [self._counted(place) for place in participants]
         detail = {
-            "learners": mine,
-            "steps_captured": [self._last_step(place) for place in mine],
+            "learners": participants,
+            "steps_captured": [self._last_step(place) for place in participants],
             "c_steps": [steps for steps, _ in counted],
             "c_tokens": [tokens for _, tokens in counted],
-            "base_versions": [version - 1 if self.known[place] == version - 1 else -1 for place in mine],
+            "base_versions": [version - 1 if self.known[place] == version - 1 else -1 for place in participants],
         }
         yield self._record(
             Kind.MERGED,
@@ -251,7 +251,7 @@ class _RecordBuilder:
         self.merges = version
         self.merged_tokens += sum(tokens for _, tokens in counted)
         number = self.clocks[SYNCER][SYNCER]
-        for place in mine:
+        for place in participants:
             yield self._fold(sync, place, version, number)
 
     def _last_step(self, place: int) -> int:
@@ -262,7 +262,7 @@ class _RecordBuilder:
         steps, tokens = self._counted(place)
         del self.numbers[place][:], self.steps[place][:], self.tokens[place][:]
         self.known[place] = version
-        self._hear(process, SYNCER)
+        self._merge_clock(process, SYNCER)
         self.ends_ns[place] = max(self.ends_ns[place], self.merged_ns)
         return self._record(
             Kind.UPDATE_FOLDED,
@@ -284,15 +284,15 @@ class _RecordBuilder:
         close = max([self.merged_ns, *self.ends_ns])
         last = self.syncs[-1] if self.syncs else None
         for place in range(len(self.programs)):
-            there = last is not None and place in last.positions
-            if self.incarnation[place] >= 0 and not there and self.ends_ns[place] < self.merged_ns:
+            took_part = last is not None and place in last.positions
+            if self.incarnation[place] >= 0 and not took_part and self.ends_ns[place] < self.merged_ns:
                 peer, number = process_of(place), self.incarnation[place] + 1
                 yield self._record(
                     Kind.LEARNER_LOST, SUPERVISOR, self.ends_ns[place], peer=peer, version=number, reason=LEFT
                 )
         yield self._record(Kind.RUN_ENDED, SYNCER, close, reason="log_ends", value=float(len(self.syncs)))
 
-    def _hear(self, process: int, other: int) -> None:
+    def _merge_clock(self, process: int, other: int) -> None:
         self.clocks[process] = list(map(max, self.clocks[process], self.clocks[other]))
 
     def _record(self, kind: Kind, process: int, time_ns: int, **columns: Any) -> Record:

@@ -193,12 +193,12 @@ def same(a: Any, b: Any) -> bool:
     return bool(a != a and b != b)
 
 
-def first_unlike(recorded: Record, made: Record) -> str:
+def first_unlike(recorded: Record, recomputed: Record) -> str:
     """Return the first column in which two records differ, "" if there is none."""
-    if recorded == made:
+    if recorded == recomputed:
         return ""
     columns = Record.__struct_fields__
-    return next((c for c in columns if not same(getattr(recorded, c), getattr(made, c))), "")
+    return next((c for c in columns if not same(getattr(recorded, c), getattr(recomputed, c))), "")
 
 
 CODEC = "codec"
@@ -325,7 +325,7 @@ EMA_FACTOR = 0.125
 """Weight of a new sample, except the first."""
 
 
-def merged(own: tuple[int, ...], other: tuple[int, ...]) -> tuple[int, ...]:
+def merge_clocks(own: tuple[int, ...], other: tuple[int, ...]) -> tuple[int, ...]:
     """Return the elementwise maximum of two clocks, as long as the longer one (axes grow)."""
     if own == other:
         return own
@@ -335,7 +335,7 @@ def merged(own: tuple[int, ...], other: tuple[int, ...]) -> tuple[int, ...]:
     return head + own[len(other) :]
 
 
-def ticked(clock: tuple[int, ...], process: int, seq: int) -> tuple[int, ...]:
+def tick_clock(clock: tuple[int, ...], process: int, seq: int) -> tuple[int, ...]:
     """Return a clock with the entry of ``process`` set to ``seq``."""
     if len(clock) <= process:
         clock = clock + (0,) * (process + 1 - len(clock))
@@ -381,6 +381,6 @@ class AuxiliaryProcess:
 
     def record(self, now: int, kind: Kind, **columns: Any) -> None:
         self.seq += 1
-        self.clock = ticked(self.clock, self.process, self.seq)
-        made = Record(kind, self.process, self.incarnation, self.seq, now, self.clock, epoch=self.epoch, **columns)
-        self.unsent.append(made)
+        self.clock = tick_clock(self.clock, self.process, self.seq)
+        record = Record(kind, self.process, self.incarnation, self.seq, now, self.clock, epoch=self.epoch, **columns)
+        self.unsent.append(record)

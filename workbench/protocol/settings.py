@@ -185,8 +185,8 @@ class VersionedSettings(msgspec.Struct):
         if "inner.rate" in checked and not self.base_rate > 0:
             raise ConfigError("inner.rate cannot change in a run that began with inner.rate = 0; start another run")
         if checked.keys() & {"merge", "quorum"}:
-            there = fixed.learners if learners is None else learners
-            check_merge(checked.get("merge", self.merge.merge), checked.get("quorum", self.policy.quorum), there)
+            num_learners = fixed.learners if learners is None else learners
+            check_merge(checked.get("merge", self.merge.merge), checked.get("quorum", self.policy.quorum), num_learners)
         check_chunks(checked.get("merge", self.merge.merge), checked.get("codec", self.merge.codec))
         if fixed.sends_gradients:
             check_gradient_payload({**self.in_force(), **checked, "fragments": fixed.fragments})
@@ -243,9 +243,9 @@ def live_value(key: str, value: Any) -> Any:
 def check_live(key: str, value: Any, fixed: FixedSettings, learners: int | None = None) -> Any:
     """Return ``value`` in the type of ``key``; raise `ConfigError` unless this run can accept it."""
     value = live_value(key, value)
-    there = fixed.learners if learners is None else learners
-    if key == "quorum" and value > there:
-        raise ConfigError(f"quorum = {value} with {there} learners; allowed: 1 to {there}")
+    num_learners = fixed.learners if learners is None else learners
+    if key == "quorum" and value > num_learners:
+        raise ConfigError(f"quorum = {value} with {num_learners} learners; allowed: 1 to {num_learners}")
     if key == "pull_limit_min_s" and value * SECOND > fixed.heartbeat_limit_ns:
         limit = f"{fixed.heartbeat_limit_ns / SECOND:g}"
         raise ConfigError(f"pull_limit_min_s = {value} is above heartbeat_limit_s = {limit}; allowed: up to {limit}")

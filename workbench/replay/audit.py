@@ -164,15 +164,17 @@ def audit(
         The data is not that of the run, or a part of its own is not trusted.
     """
     tape, config, text, programs = opened(run, trust, data)
-    made = Replay(config, TrainingProgram(config, text), programs, learner=_AuditedLearner)
-    made.run(progress=progress)
-    learners = [learner for learner in made.learners.values() if isinstance(learner, _AuditedLearner)]
+    execution = Replay(config, TrainingProgram(config, text), programs, learner=_AuditedLearner)
+    execution.run(progress=progress)
+    learners = [learner for learner in execution.learners.values() if isinstance(learner, _AuditedLearner)]
     entries = [entry for learner in learners for entry in learner.wrong]
-    first = made.findings.first
+    first = execution.findings.first
     # A difference that no learner is blamed for is in a merge.
     if first is not None and all(wrong.injected for _, wrong in entries):
-        tensors = made.fragmentation.layout(first.fragment).names if first.fragment >= 0 else ()
-        entries.append((first.event, AuditMismatch(first.process, made.syncer.merges - 1, -1, tuple(tensors), False)))
+        tensors = execution.fragmentation.layout(first.fragment).names if first.fragment >= 0 else ()
+        entries.append(
+            (first.event, AuditMismatch(first.process, execution.syncer.merges - 1, -1, tuple(tensors), False))
+        )
     return AuditReport(
         tuple(wrong for _, wrong in sorted(entries, key=lambda entry: entry[0])),
         sum(learner.steps for learner in learners),

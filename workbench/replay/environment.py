@@ -67,19 +67,19 @@ def environment_differences(tape: xr.DataTree) -> list[str]:
     if not learners:
         return ["the tape holds no fingerprint"]
     differing = [
-        f"{NAMES.get(name, name)} {_word(there.get(name))} there, {_word(here.get(name))} here"
+        f"{NAMES.get(name, name)} {_word(fingerprint.get(name))} there, {_word(here.get(name))} here"
         for fingerprints, ignored in ((hosts, {*DEVICE_ENTRIES}), (learners, set()))
-        for there in fingerprints
-        for name in sorted({*there, *here} - ignored)
-        if there.get(name, "") != here.get(name, "")
+        for fingerprint in fingerprints
+        for name in sorted({*fingerprint, *here} - ignored)
+        if fingerprint.get(name, "") != here.get(name, "")
     ]
-    if any(_on_gpu(there) and not is_deterministic(there.get("xla_flags", "")) for there in learners):
+    if any(_on_gpu(fingerprint) and not is_deterministic(fingerprint.get("xla_flags", "")) for fingerprint in learners):
         differing.append("the run's GPU kernels were not deterministic")
     return list(dict.fromkeys(differing))
 
 
-def _on_gpu(there: Mapping[str, str]) -> bool:
-    kind = there.get("device_kind", "")
+def _on_gpu(fingerprint: Mapping[str, str]) -> bool:
+    kind = fingerprint.get("device_kind", "")
     return kind not in ("", "cpu") and not kind.startswith("TPU")
 
 

@@ -29,7 +29,7 @@ from workbench.replay.parallel import ParallelReplay
 from workbench.replay.program import Programs, ProgramStep, read_programs
 from workbench.replay.report import Difference, ReplayDiffers, ReplayReport, report_of, tensors_by_name
 from workbench.tape import TapeError, open_tape
-from workbench.tape.causality.index import Cut, whole
+from workbench.tape.causality.index import Cut, as_integer
 from workbench.tape.run_files import corpus_at, folder_of
 from workbench.training.environment import holds_tpu
 from workbench.training.frozen_file import initial_digest
@@ -126,13 +126,13 @@ class Replayed:
     def __init__(
         self,
         tape: xr.DataTree,
-        make: Callable[[], Execution],
+        build_execution: Callable[[], Execution],
         order: str | int = "journal",
         progress: Progress | None = None,
         kept_bytes: int = KEPT_BYTES,
     ) -> None:
-        self._tape, self._make, self._order, self._progress = tape, make, order, progress
-        self._execution = make()
+        self._tape, self._make, self._order, self._progress = tape, build_execution, order, progress
+        self._execution = build_execution()
         self._kept = VersionCache(self._execution.initial, self._execution.programs, kept_bytes)
         self._report: ReplayReport | None = None
 
@@ -235,7 +235,7 @@ Upto = int | Cut
 
 def merge_number(programs: Programs, merge: int) -> int:
     """Return the number of a merge from 0; negative ones count from the end. Raises `TapeError` when there is none."""
-    total, merge = len(programs.merges), whole(merge, "merge")
+    total, merge = len(programs.merges), as_integer(merge, "merge")
     if not -total <= merge < total:
         numbered = f"merges 0 to {total - 1} (-1 is the last, -{total} the first)" if total else "no merge"
         raise TapeError(f"there is no merge {merge}; the tape holds {numbered}")
@@ -326,22 +326,22 @@ def replay(
     if upto is not None:
         programs = restricted(programs, cut_of(tape, programs, upto))
 
-    def make() -> Execution:
-        made: Execution
+    def build_execution() -> Execution:
+        execution: Execution
         if workers > 1 and not programs.cuts and not holds_tpu():
-            made = ParallelReplay(config, programs, workers, before, folder_of(tape))
+            execution = ParallelReplay(config, programs, workers, before, folder_of(tape))
         else:
-            made = Replay(config, TrainingProgram(config, text), programs, before)
+            execution = Replay(config, TrainingProgram(config, text), programs, before)
         recorded = tape.attrs.get("initial_digest", "")
-        computed = f"{initial_digest(made.initial, made.frozen):016x}"
+        computed = f"{initial_digest(execution.initial, execution.frozen):016x}"
         if recorded and recorded != computed:
             place = (-1, "start", "", -1, -1, "start")
-            made.here.note(Difference(*place, "hash of the initial weights", recorded, computed))
+            execution.here.note(Difference(*place, "hash of the initial weights", recorded, computed))
         for contradiction in contradictions:
-            made.here.note(contradiction)
-        return made
+            execution.here.note(contradiction)
+        return execution
 
-    return Replayed(tape, make, order, progress, kept_bytes)
+    return Replayed(tape, build_execution, order, progress, kept_bytes)
 
 
 def opened(

@@ -49,13 +49,13 @@ class ProgramCursor:
         """
         rng = random.Random(order) if isinstance(order, int) else None
         while True:
-            able = filter(self.ready, self.heads(processes, limits))
-            first = next(able, None)
+            runnable = filter(self.ready, self.heads(processes, limits))
+            first = next(runnable, None)
             if first is None:
                 return
             chosen, count = first, 1
             if rng is not None:
-                chosen = rng.choice([first, *able])
+                chosen = rng.choice([first, *runnable])
                 count = rng.choice(BURSTS)
             process = chosen.record.process
             start = self.done[process]

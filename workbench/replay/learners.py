@@ -182,8 +182,8 @@ class ReplayedLearner:
         done = self.make_step(step)
         self.steps += self.findings.compares(step.event)
         recorded = (r.tokens, r.detail["batch"], r.detail["accumulation"])
-        for what, there, here in zip(("tokens", "batch", "accumulation"), recorded, done[1:4], strict=True):
-            self.findings.values(step, PLACE, f"{what} of local step {r.step}", there, here)
+        for what, on_tape, here in zip(("tokens", "batch", "accumulation"), recorded, done[1:4], strict=True):
+            self.findings.values(step, PLACE, f"{what} of local step {r.step}", on_tape, here)
         self.findings.numbers(step, PLACE, f"loss of local step {r.step}", r.value, done.loss)
         if (metrics := r.detail.get("measures")) is not None:
             self.findings.measures(step, PLACE, f" of local step {r.step}", metrics, done.measures)
@@ -214,12 +214,12 @@ class ReplayedLearner:
         self.findings.values(step, "tape", "base version of the copy", r.base_version, base)
         # The run published every fragment after every step; a replay copies only those that are captured.
         self.executor.publish_fragment(p)
-        made = self.executor.capture(p, r.step, r.reason, step.poison)
+        captured = self.executor.capture(p, r.step, r.reason, step.poison)
         self.captures += self.findings.compares(step.event)
         self._copies[p].append(ReplayedCapture(step.event, r.round, r.step, r.base_version))
-        same = self.findings.digests(step, PLACE, "hash of the payload", r.digest, made.digest)
+        same = self.findings.digests(step, PLACE, "hash of the payload", r.digest, captured.digest)
         if step.poison is None or step.poison.kind not in AFTER_CODEC:  # what its receiver could not read was not used
-            self.syncer.captured(step, made.payload, same)
+            self.syncer.captured(step, captured.payload, same)
 
     def on_contribution_acknowledged(self, step: ProgramStep, r: Record) -> None:
         acknowledged = self._copies.decide(r)

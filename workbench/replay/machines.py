@@ -205,23 +205,23 @@ class Rerun(SyncerRerun):
             elif isinstance(action, Send):
                 self._send(action)
 
-    def _compare_record(self, made: Record) -> None:
-        """Compare with the next record of the tape; ``made`` has been through the journal's encoding.
+    def _compare_record(self, recomputed: Record) -> None:
+        """Compare with the next record of the tape; ``recomputed`` has been through the journal's encoding.
 
         The records of one input may be several writes. So the tape may hold only the first of them for the last input
         before a kill.
         """
         restart_is_next = self.incarnation < len(self.starts) and self.starts[self.incarnation] == self.compared
         if self.cut_off or restart_is_next:
-            self.cut_off = self.cut_off or _name(made)
+            self.cut_off = self.cut_off or _name(recomputed)
             return
         if self.compared == len(self.recorded):
             if self.closed:
-                raise MachineDiffers(f"the machine makes {_name(made)} after the last event of the tape")
+                raise MachineDiffers(f"the machine makes {_name(recomputed)} after the last event of the tape")
             return
         recorded = self.recorded[self.compared]
-        if first_unlike(recorded, made):
-            raise MachineDiffers(_difference(self.compared, recorded, made))
+        if first_unlike(recorded, recomputed):
+            raise MachineDiffers(_difference(self.compared, recorded, recomputed))
         if recorded.process >= FIRST_LEARNER:
             self._own[recorded.process].append(recorded)
         self.compared += 1
@@ -267,10 +267,10 @@ class Rerun(SyncerRerun):
             raise MachineDiffers(_difference(event, *mismatch))
 
 
-def _difference(event: int, recorded: Record, made: Record) -> str:
-    column = first_unlike(recorded, made)
-    there, here = getattr(recorded, column), getattr(made, column)
-    return f"event {event}: {_name(recorded)}: {column} is {there!r} on the tape, {here!r} here"
+def _difference(event: int, recorded: Record, recomputed: Record) -> str:
+    column = first_unlike(recorded, recomputed)
+    on_tape, here = getattr(recorded, column), getattr(recomputed, column)
+    return f"event {event}: {_name(recorded)}: {column} is {on_tape!r} on the tape, {here!r} here"
 
 
 def _name(record: Record) -> str:
@@ -333,10 +333,10 @@ class LearnerRerun:
     def compare(self) -> tuple[Record, Record] | None:
         """Take the records that the tape has by now; return the first that differs, as recorded and as made."""
         while self.made and self._at < len(self.own):
-            made, recorded = _plain(self.made.popleft()), self.own[self._at]
+            recomputed, recorded = _plain(self.made.popleft()), self.own[self._at]
             self._at += 1
-            if first_unlike(recorded, made):
-                return recorded, made
+            if first_unlike(recorded, recomputed):
+                return recorded, recomputed
         return None
 
 

@@ -181,16 +181,16 @@ class _WorkerHandle:
     """One worker process, which inherits the set-up of this one, but sees only its ``devices``."""
 
     def __init__(self, task: WorkerSetup, devices: AcceleratorGroup) -> None:
-        here, there = socket.socketpair()
+        here, worker_end = socket.socketpair()
         self.process = subprocess.Popen(
-            [sys.executable, "-m", "workbench.replay.parallel", str(there.fileno())],
-            pass_fds=[there.fileno()],
+            [sys.executable, "-m", "workbench.replay.parallel", str(worker_end.fileno())],
+            pass_fds=[worker_end.fileno()],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             env={**os.environ, **restricted_to(devices), "PYTHONPATH": python_path()},
             start_new_session=True,
         )
-        there.close()
+        worker_end.close()
         self.connection = Connection(here.detach())
         self.task: WorkerSetup | None = task  # until it is sent
         self.learners = list(task.programs)
@@ -262,7 +262,7 @@ class ParallelReplay(Execution):
             if not busy:
                 return
             for connection in wait(list(busy)):
-                self._hear(busy[connection])
+                self._receive(busy[connection])
 
     def _order(self, worker: _WorkerHandle, steps: list[ProgramStep]) -> None:
         """Have an idle worker execute steps, if there are any."""
@@ -287,7 +287,7 @@ class ParallelReplay(Execution):
             return self.syncer.merged_in(step)
         return self.syncer.states.taken(r) if r.kind == Kind.STATE_ADOPTED and r.reason == "peer" else None
 
-    def _hear(self, worker: _WorkerHandle) -> None:
+    def _receive(self, worker: _WorkerHandle) -> None:
         try:
             message = worker.connection.recv()
         except (EOFError, OSError) as error:
@@ -326,7 +326,7 @@ def _tasks(config: RunConfig, programs: Programs, workers: int, before: np.ndarr
     for process in sorted(learners, key=lambda process: (-counts[process], process)):
         min(shares, key=lambda share: sum(counts[p] for p in share)).append(process)
     own = [{process: learners[process] for process in sorted(share)} for share in shares]
-    return [WorkerSetup(to_toml(config), mine, before, registry.trusted()) for mine in own]
+    return [WorkerSetup(to_toml(config), worker_processes, before, registry.trusted()) for worker_processes in own]
 
 
 if __name__ == "__main__":

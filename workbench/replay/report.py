@@ -126,11 +126,11 @@ class DifferenceLog:
     ) -> None:
         """Compare numbers and lists of numbers by name, bit for bit; of a list the first that differs is noted."""
         for name in sorted(recorded.keys() | computed.keys()):
-            there, here = (np.ravel(each.get(name, [])).tolist() for each in (recorded, computed))
-            if len(there) != len(here) or any(isinstance(value, str) for value in (*there, *here)):
-                self.values(step, place, f"{name}{where}", there, here)
+            on_tape, here = (np.ravel(each.get(name, [])).tolist() for each in (recorded, computed))
+            if len(on_tape) != len(here) or any(isinstance(value, str) for value in (*on_tape, *here)):
+                self.values(step, place, f"{name}{where}", on_tape, here)
                 continue
-            pairs = zip(there, here, strict=True)
+            pairs = zip(on_tape, here, strict=True)
             unlike = next(((a, b) for a, b in pairs if float(a).hex() != float(b).hex()), None)
             if unlike is not None:
                 self.numbers(step, place, f"{name}{where}", *unlike)
@@ -239,16 +239,16 @@ class ReplayReport(NamedTuple):
             return "nothing to compare: the tape holds no inner step"
         same = "" if self.merges else f" in {self.steps} inner steps"
         if self.environment:
-            there = f"environment differs: {'; '.join(self.environment)}"
+            environment_note = f"environment differs: {'; '.join(self.environment)}"
             if self.bit_exact:
-                return f"{there}; every value is the same all the same{same}"
-            return f"{there}; {_MATCHES[self.match]} (largest relative difference {self.largest:.3g})"
+                return f"{environment_note}; every value is the same all the same{same}"
+            return f"{environment_note}; {_MATCHES[self.match]} (largest relative difference {self.largest:.3g})"
         if self.bit_exact:
             return f"bit for bit the same{same}"
-        mine = " or ".join(self.functions)
+        function_names = " or ".join(self.functions)
         causes = "draw random numbers without a seed, keep values outside of its state, or use a file that has changed"
-        may = f"; {mine} may {causes}" if mine else ""
-        return f"not the same, in the same environment{may}"
+        hint = f"; {function_names} may {causes}" if function_names else ""
+        return f"not the same, in the same environment{hint}"
 
     def verify(self) -> ReplayReport:
         """Return this report if the replay was bit-exact.

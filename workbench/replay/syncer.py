@@ -65,8 +65,8 @@ class StateStore:
     def __init__(self, programs: Programs) -> None:
         own = (step.record for steps in programs.steps.values() for step in steps)
         adopted = ((Kind.STATE_ADOPTED, "peer"), (Kind.STATE_ADOPTED, "snapshot"))
-        taking = (r for r in own if r.kind == Kind.RESTORED or (r.kind, r.reason) in adopted)
-        self._wanted = set(map(_taken_by, taking))
+        adoptions = (r for r in own if r.kind == Kind.RESTORED or (r.kind, r.reason) in adopted)
+        self._wanted = set(map(_taken_by, adoptions))
         self._copies: dict[StateName, CopiedState] = {}
 
     def wants(self, r: Record) -> bool:

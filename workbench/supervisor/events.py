@@ -24,7 +24,7 @@ NOT_PLANNED, NEVER = -1, -2
 REMOVED = "removed"
 """State of a removed learner whose process has ended."""
 NEVER_SEEN = "never seen"
-"""State of a learner that is started by hand, before it connects."""
+"""State of a standalone learner before it connects."""
 
 
 def exit_code(state: LearnerState) -> int:
@@ -32,15 +32,19 @@ def exit_code(state: LearnerState) -> int:
 
     After the latter another process takes its place.
     """
-    parting = state.parting
-    return 0 if parting is None or state.ending != parting.reason else 128 + signal.Signals[parting.reason]
+    pending_leave = state.parting
+    return (
+        0
+        if pending_leave is None or state.ending != pending_leave.reason
+        else 128 + signal.Signals[pending_leave.reason]
+    )
 
 
 @dataclass(eq=False)
 class ManagedProcess:
     """Process that is restarted when it dies: one object for all its starts.
 
-    ``state`` is ``waiting`` (for its start), ``starting``, ``running``, ``done`` (about to end in order), ``ended``,
+    ``state`` is ``waiting`` (for its start), ``starting``, ``running``, ``done`` (about to exit cleanly), ``ended``,
     ``failed`` or `REMOVED`.
     """
 
@@ -191,7 +195,7 @@ class EvaluationStatus(NamedTuple):
 
 
 class ShutdownRequested(NamedTuple):
-    """The run is to end in order, in a ``hurry`` within seconds."""
+    """The run is to shut down gracefully, in a ``hurry`` within seconds."""
 
     reason: str
     hurry: bool = False

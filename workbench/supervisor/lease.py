@@ -22,7 +22,7 @@ SETUP, PARTS, FINAL, CHECKPOINT = "setup", "parts", "final", "checkpoint-"
 """Names of bundles; a checkpoint's ends in its number."""
 
 LeaseState = Literal["held", "released", "ended"]
-"""``released``: the holder has gone, and a standby may take over at once. ``ended``: the run has ended in order."""
+"""``released``: the holder has gone, and a standby may take over at once. ``ended``: the run was shut down cleanly."""
 
 
 class MirrorContents(msgspec.Struct, frozen=True):
@@ -30,7 +30,7 @@ class MirrorContents(msgspec.Struct, frozen=True):
 
     journal_bytes: int = 0
     bundles: dict[str, str] = {}  # key prefix of each completely uploaded set of files, by name
-    address: str = ""  # where the syncer listens for learners that are started by hand
+    address: str = ""  # where the syncer listens for standalone learners
     instance: str = ""  # as in `Listening`: learners of another instance must drop their state
     state: LeaseState = "held"
 

@@ -78,7 +78,7 @@ class RestartPolicy:
         core = self._core
         if not how:
             managed.alive, managed.stops, managed.state = False, 0, "ended" if core.ending.finished else "waiting"
-            core.ending.look()
+            core.ending.advance()
             return
         if managed.process >= 0:
             detail = {"line": managed.line[:LINE_MAX]} if managed.line and managed.line_of == number else {}
@@ -102,7 +102,7 @@ class RestartPolicy:
             managed.state = "ended"
         else:
             self._again(managed, how)
-        core.ending.look()
+        core.ending.advance()
 
     def _again(self, managed: ManagedProcess, how: str) -> None:
         """Back off, then start again; a process that never becomes healthy is marked as failed."""
@@ -182,7 +182,7 @@ class ShutdownSequence:
         self.evaluating = ev.EvaluationStatus(False)
 
     def stop(self, reason: str, hurry: bool) -> None:
-        """End the run in order; in a hurry the rest is left undone."""
+        """Shut the run down gracefully; in a hurry the rest is left undone."""
         core = self._core
         if hurry and not self.hurry:
             self.hurry = True
@@ -200,7 +200,7 @@ class ShutdownSequence:
         core.do(ev.StopSyncer(reason))
 
     def _limit_s(self) -> float:
-        """Return the time for an end in order [s]: one evaluation may be in progress, and the last is to come."""
+        """Return the time for a graceful shutdown [s]: one evaluation may be in progress, and the last is to come."""
         return END_LIMIT_S + EVALUATIONS * self.evaluating.seconds
 
     def _limit(self, seconds: float, what: Literal["learners", "run"]) -> None:
@@ -214,7 +214,7 @@ class ShutdownSequence:
                 self._core.do(ev.SignalProcess(learner, "SIGKILL"))  # it has not joined, or cannot hear that it is over
         self._limit(LEARNERS_LIMIT_S, "learners")
         self._limit(self._limit_s(), "run")
-        self.look()
+        self.advance()
 
     def lose(self, code: int, line: str) -> None:
         """End a run that cannot continue: complete the tape from the journal, then end everything."""
@@ -224,13 +224,13 @@ class ShutdownSequence:
         self._limit(LOST_LIMIT_S if self._core.syncer.number else 0.0, "run")
         self._end_learners()
         self._close()
-        self.look()
+        self.advance()
 
     def evaluates(self, pending: bool, seconds: float) -> None:
         self.evaluating = ev.EvaluationStatus(pending, seconds)
-        self.look()
+        self.advance()
 
-    def look(self) -> None:
+    def advance(self) -> None:
         """Start the next stage if nothing is left to wait for."""
         core = self._core
         if not self.finished or self.over or any(learner.alive for learner in core.learners):

@@ -23,12 +23,14 @@ RETRIES = 3
 
 
 def on_ray(
-    orders: Sequence[RunSpec], keep: Callable[[RunSpec, dict[str, Any]], dict[str, Any]], look: Callable[[], None]
+    orders: Sequence[RunSpec],
+    keep: Callable[[RunSpec, dict[str, Any]], dict[str, Any]],
+    on_progress: Callable[[], None],
 ) -> tuple[dict[RunSpec, dict[str, Any]], bool]:
     """Train runs on the Ray cluster of this process, or else on the one that ``ray.init()`` finds or starts.
 
-    ``keep`` gets each run and its numbers once its folder has arrived, ``look`` is called repeatedly. It returns the
-    numbers of the runs, and whether Ctrl-C came.
+    ``keep`` gets each run and its numbers once its folder has arrived, ``on_progress`` is called repeatedly.
+    It returns the numbers of the runs, and whether Ctrl-C came.
     """
     ray = load_ray()
     if not ray.is_initialized():
@@ -51,7 +53,7 @@ def on_ray(
                 with tarfile.open(fileobj=io.BytesIO(folder)) as archive:
                     archive.extractall(order.folder, filter="data")
                 done[order] = keep(order, metrics)
-            look()
+            on_progress()
     for ref in waiting:
         ray.cancel(ref, force=True)
     return done, bool(waiting)
@@ -66,11 +68,11 @@ def _submit(ray: Any, orders: Sequence[RunSpec]) -> dict[Any, RunSpec]:
         needs = needs_of(config, ray)
         # A worker keeps its threads and accelerators until it ends.
         calls = 0 if len(setups) == 1 and set(needs) == {"CPU"} else 1
-        tasks[setup] = ray.remote(**options_of(needs), max_retries=RETRIES, max_calls=calls)(train_away)
+        tasks[setup] = ray.remote(**options_of(needs), max_retries=RETRIES, max_calls=calls)(train_on_node)
     return {tasks[setup_of(config)].remote(order): order for order, config in configs.items()}
 
 
-def train_away(order: RunSpec) -> tuple[dict[str, Any], bytes]:
+def train_on_node(order: RunSpec) -> tuple[dict[str, Any], bytes]:
     """Train a run in a folder of this machine; return its numbers, and the folder as a tar archive."""
     config = from_toml(order.toml)
     if identities_of([config])[config] != order.identity:

@@ -133,8 +133,8 @@ def sweep(
 
     Examples
     --------
-    >>> found = wb.sweep({"merge": ["rda", "mean"]}, seeds=5, preset="tiny-4")  # doctest: +SKIP
-    >>> print(wb.verdict(found, "val_loss", between=("rda", "mean")))  # doctest: +SKIP
+    >>> results = wb.sweep({"merge": ["rda", "mean"]}, seeds=5, preset="tiny-4")  # doctest: +SKIP
+    >>> print(wb.verdict(results, "val_loss", between=("rda", "mean")))  # doctest: +SKIP
     """
     return planned(settings, seeds=seeds, config=config, chaos=chaos, tune=tune, **fixed).run(out, progress, on)
 

@@ -86,9 +86,9 @@ class Verdict:
             return f"no significant difference between {which}{first} and {second}: {difference}{self._more()}"
         other = second if self.better == first else first
         low, high = sorted((abs(self.low), abs(self.high)))
-        way = "lower" if (self.difference < 0) == (self.better == first) else "higher"
+        direction = "lower" if (self.difference < 0) == (self.better == first) else "higher"
         return (
-            f"{which}{self.better} is better than {other}: {self.variable} is {way} by "
+            f"{which}{self.better} is better than {other}: {self.variable} is {direction} by "
             f"{abs(self.difference):.3g}{unit} ({interval} {low:.3g} to {high:.3g}, {seeds}{where})"
         )
 
@@ -141,16 +141,16 @@ def verdict(
     Examples
     --------
     >>> losses = [[1.50, 1.52, 1.49], [1.56, 1.57, 1.54]]
-    >>> found = xr.Dataset({"val_loss": (("merge", "seed"), losses)}, {"merge": ["rda", "mean"]})
-    >>> print(verdict(found, "val_loss", between=("rda", "mean"), better="lower"))
+    >>> results = xr.Dataset({"val_loss": (("merge", "seed"), losses)}, {"merge": ["rda", "mean"]})
+    >>> print(verdict(results, "val_loss", between=("rda", "mean"), better="lower"))
     rda is better than mean: val_loss is lower by 0.0533 (95 % interval 0.039 to 0.0677, 3 paired seeds)
     """
     if variable not in sweep or "seed" not in sweep[variable].dims:
         known = [str(name) for name, array in sweep.items() if "seed" in array.dims and array.dtype.kind == "f"]
         raise ConfigError(f"{variable!r} is not a number of this sweep; allowed: {', '.join(known)}")
     column = sweep[variable]
-    way = better or column.attrs.get("better", "")
-    if way not in ("lower", "higher"):
+    direction = better or column.attrs.get("better", "")
+    if direction not in ("lower", "higher"):
         raise ConfigError(f"which {variable} is better? give better='lower' or better='higher'")
     if not 0 < level < 1:
         raise ConfigError(f"level = {level!r:.60} is no coverage; allowed: between 0 and 1, as in 0.95")
@@ -162,7 +162,7 @@ def verdict(
     both = np.isfinite(a) & np.isfinite(b)
     interval = mean_difference(a[both], b[both], paired=True, level=level)
     failed = failed_seeds(sweep.sel({key: between[0]}), variable), failed_seeds(sweep.sel({key: between[1]}), variable)
-    leader = int((interval.middle < 0) != (way == "lower"))
+    leader = int((interval.middle < 0) != (direction == "lower"))
     # the seeds that a side survived are its lucky ones
     decided = (interval.low > 0 or interval.high < 0) and not failed[leader]
     winner = between[leader] if decided else None
@@ -204,5 +204,5 @@ def _key_of(sweep: xr.Dataset, between: tuple[Any, Any]) -> str:
         return keys[0]
     if keys:
         raise ConfigError(f"{between[0]} and {between[1]} are values of {' and of '.join(keys)}; give key={keys[0]!r}")
-    there = "; ".join(f"{dim}: {', '.join(map(str, values))}" for dim, values in varied.items())
-    raise ConfigError(f"no setting has the values {between[0]} and {between[1]}; the sweep has {there or 'none'}")
+    axes_text = "; ".join(f"{dim}: {', '.join(map(str, values))}" for dim, values in varied.items())
+    raise ConfigError(f"no setting has the values {between[0]} and {between[1]}; the sweep has {axes_text or 'none'}")

@@ -115,9 +115,9 @@ def outages(
     factor = round(length_s / simulated.length_s, 9)
     as_one = config.learners != simulated.config.learners or config.inner.payload == "gradient"
     faults = tuple(_stretched(fault, factor, keep_batch) for fault in (simulated.alone if as_one else simulated.faults))
-    coming = [fault for fault in faults if fault.kind == "stall" and fault.at_ns < length_s * SECOND]
+    stalls = [fault for fault in faults if fault.kind == "stall" and fault.at_ns < length_s * SECOND]
     note = (
-        f"under {simulated.name}: {len(coming)} outages in {length_s:.4g} s; 1 s of the cluster is {factor:.4g} s of "
+        f"under {simulated.name}: {len(stalls)} outages in {length_s:.4g} s; 1 s of the cluster is {factor:.4g} s of "
         "the training"
     )
     if as_one:

@@ -97,8 +97,8 @@ def _open_run(folder: RunFolder) -> xr.DataTree:
 def _opened(folder: RunFolder) -> xr.DataTree:
     written = held(folder.journal_lock) or held(folder.tape_lock)
     if not written and _behind(folder):
-        there = [path for path in (folder.path, folder.tape, folder.tape_lock) if path.exists()]
-        if not all(os.access(path, os.W_OK) for path in there):
+        existing = [path for path in (folder.path, folder.tape, folder.tape_lock) if path.exists()]
+        if not all(os.access(path, os.W_OK) for path in existing):
             return _in_memory(folder)
         try:
             _complete(folder)
@@ -180,10 +180,12 @@ def _variables(
     where: str, columns: dict[str, StoredColumn], data: dict[str, np.ndarray[Any, Any]], path: Path
 ) -> dict[str, xr.Variable]:
     """Return the variables of a table by name: ``data``, or else columns that are read when they are looked at."""
-    mine = {name: column for name, column in columns.items() if name.rpartition("/")[0] == where}
-    small = _SmallTable(mine) if sum(column.nbytes for column in mine.values()) <= SMALL_BYTES else None
+    group_columns = {name: column for name, column in columns.items() if name.rpartition("/")[0] == where}
+    small = (
+        _SmallTable(group_columns) if sum(column.nbytes for column in group_columns.values()) <= SMALL_BYTES else None
+    )
     variables = {}
-    for name, column in mine.items():
+    for name, column in group_columns.items():
         lazy = indexing.MemoryCachedArray(indexing.LazilyIndexedArray(_TapeArray(column, small, path)))
         variables[name.rpartition("/")[2]] = xr.Variable(column.dims, data.get(name, lazy), column.attrs)
     return variables
@@ -237,7 +239,7 @@ class TapeSummary(NamedTuple):
     changed: bool = False
 
 
-def glance(path: Path) -> TapeSummary:
+def read_summary(path: Path) -> TapeSummary:
     """Return the state of a tape, given its run folder or its own folder."""
     tape = RunFolder(path).tape
     inner = tape if tape.is_dir() else path

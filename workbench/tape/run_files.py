@@ -171,11 +171,11 @@ def add_evaluations(folder: Path, run_id: str, rows: Sequence[EvaluationRow], ya
     """Add rows to the file of a run; it is replaced as a whole."""
     known, yardsticks = read_evaluations(folder, run_id)
     new = {(row.yardstick, row.behind): row for row in (*known, *rows)}
-    whole = _EvaluationsFile(
+    contents = _EvaluationsFile(
         FORMAT, run_id, {**yardsticks, str(yardstick["digest"]): dict(yardstick)}, [new[key] for key in sorted(new)]
     )
     try:
-        write_private(folder / FILE, msgspec.json.format(msgspec.json.encode(whole), indent=1))
+        write_private(folder / FILE, msgspec.json.format(msgspec.json.encode(contents), indent=1))
     except OSError as error:
         if error.errno in FULL:
             raise no_room(folder / FILE) from error

@@ -323,10 +323,10 @@ def nothing_recorded(folder: RunFolder) -> TapeError:
     why = "its run ended before anything was recorded"
     if code is not None:
         why = f"the run ended before it began, with exit code {code}: {line or 'no word'}"
-    return TapeError(f"{folder.path} holds no tape: {why}; {anew(folder)}")
+    return TapeError(f"{folder.path} holds no tape: {why}; {retrain_command(folder)}")
 
 
-def anew(folder: RunFolder) -> str:
+def retrain_command(folder: RunFolder) -> str:
     """Return the command that trains a run that never began, in the same folder."""
     run, config = typed(folder.path), typed(folder.config)
     return f"train it again (workbench train --config {config} --out {run})"

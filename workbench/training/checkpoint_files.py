@@ -97,8 +97,8 @@ def read_manifest(folder: Path, number: int) -> dict[str, Any]:
             raise CheckpointDamaged(f"{path} has {path.stat().st_size} bytes; allowed: up to {MANIFEST_BYTES_MAX}")
         manifest = msgspec.json.decode(path.read_bytes(), type=dict[str, Any])
     except FileNotFoundError as error:
-        there = ", ".join(map(str, list_checkpoints(folder))) or "none"
-        raise CheckpointDamaged(f"there is no checkpoint {number} in {folder}; there are: {there}") from error
+        available = ", ".join(map(str, list_checkpoints(folder))) or "none"
+        raise CheckpointDamaged(f"there is no checkpoint {number} in {folder}; there are: {available}") from error
     except (OSError, msgspec.MsgspecError) as error:
         raise CheckpointDamaged(f"{path} cannot be read: {error}") from error
     if manifest.get("snapshot") != number or not isinstance(manifest.get("digests"), dict):

@@ -100,8 +100,8 @@ class SyncerOptimizer:
         return np.float32(clip / max(norm(np.array(norms)), clip))
 
     def _trainable(self, tensors: Mapping[str, Any]) -> dict[str, Any]:
-        whole = join_blocks(tensors, jnp.concatenate)
-        return {name: value for name, value in whole.items() if name not in self._statistics}
+        joined = join_blocks(tensors, jnp.concatenate)
+        return {name: value for name, value in joined.items() if name not in self._statistics}
 
     def _updated(self, params: Any, opt_state: Any, grads: Any, clip_factor: Any, learning_rate: Any) -> Any:
         clipped = {name: clip_factor * grad for name, grad in self._trainable(grads).items()}

@@ -11,7 +11,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from workbench.algorithms.corruption import Corruption, poisoned
+from workbench.algorithms.corruption import Corruption, corrupt_values
 from workbench.algorithms.flat_tensors import flatten, unflatten
 from workbench.algorithms.fragments import FragmentLayout
 from workbench.algorithms.row_blocks import cut_blocks, join_blocks, whole_name
@@ -90,7 +90,7 @@ class JaxTrainer:
 
     def opt_state(self) -> list[Any]:
         self._lent = True
-        return self._program.whole(jax.tree.leaves(self._opt_state))
+        return self._program.gather_opt_state(jax.tree.leaves(self._opt_state))
 
     def set_opt_state(self, leaves: list[np.ndarray] | None) -> None:
         expected, structure = jax.tree.flatten(self._program.train_step.shapes[1])
@@ -127,7 +127,7 @@ class JaxTrainer:
         if not injected:
             return
         leaves = [np.asarray(leaf) for leaf in self.opt_state()]
-        rest = poisoned(np.concatenate([leaves[index].reshape(-1) for index in injected]), None, poison)
+        rest = corrupt_values(np.concatenate([leaves[index].reshape(-1) for index in injected]), None, poison)
         for index in injected:
             values, rest = np.split(rest, [leaves[index].size])
             leaves[index] = values.reshape(leaves[index].shape)
@@ -149,7 +149,7 @@ class JaxTrainer:
         (loss, metrics), grads = gradient(params, jax.device_get(batch), self._program.frozen)
         grads = cut_blocks(grads, params)
         for layout, poison in self._on_gradient:
-            grads |= unflatten(poisoned(flatten(grads, layout), None, poison), layout)
+            grads |= unflatten(corrupt_values(flatten(grads, layout), None, poison), layout)
         self._on_gradient.clear()
         grads = join_blocks(grads, jnp.concatenate)
         params, opt_state, metrics = update(params, opt_state, grads, learning_rate, metrics)

@@ -10,7 +10,7 @@ import xxhash
 
 from workbench.algorithms.codecs import code
 from workbench.algorithms.context import EncodeContext
-from workbench.algorithms.corruption import Corruption, poisoned, spoiled
+from workbench.algorithms.corruption import Corruption, corrupt_payload, corrupt_values
 from workbench.algorithms.custom_parts import RuleFailed
 from workbench.algorithms.digest import digest
 from workbench.algorithms.flat_tensors import flatten, unflatten
@@ -292,12 +292,12 @@ class LearnerArithmetic:
         base = np.zeros_like(values) if self._sends_gradient else self._bases[p]
         layout, seed = self._layouts[p], sub_seed(self.config.seed, "codec", p, self.learner, n)
         ctx = EncodeContext(layout.names, layout.shapes, layout.kinds, p, seed, self.learner, n)
-        made = code(p, values, base, codec, before, ctx)
-        self._memories[p][n] = made.memory
+        encoded = code(p, values, base, codec, before, ctx)
+        self._memories[p][n] = encoded.memory
         if poison is not None:  # the codec remembers what it would have sent without the fault
-            made = code(p, poisoned(values, base, poison), base, codec, before, ctx)
-        payload = made.payload if poison is None else spoiled(made.payload, poison)
-        return CapturedPayload(payload, digest(made.payload), payload.nbytes, is_sound(values), made.error)
+            encoded = code(p, corrupt_values(values, base, poison), base, codec, before, ctx)
+        payload = encoded.payload if poison is None else corrupt_payload(encoded.payload, poison)
+        return CapturedPayload(payload, digest(encoded.payload), payload.nbytes, is_sound(values), encoded.error)
 
     def poison(self, p: int, poison: Corruption, part: int = WEIGHTS) -> None:
         """Let a numeric fault act on the learner itself, in fragment p; its host copy stays as it was published.
@@ -312,14 +312,16 @@ class LearnerArithmetic:
         elif part == OPT_STATE:
             self.trainer.poison_opt_state(layout, poison)
         else:
-            self._write(p, poisoned(self._read(p), self._bases[p], poison))
+            self._write(p, corrupt_values(self._read(p), self._bases[p], poison))
 
     def _poison_result(self, p: int, poison: Corruption) -> None:
         if not self._sends_gradient:
             self.poison(p, poison)
             return
         layout = self._layouts[p]
-        self._gradient.tensors = unflatten(poisoned(flatten(self._gradient.tensors, layout), None, poison), layout)
+        self._gradient.tensors = unflatten(
+            corrupt_values(flatten(self._gradient.tensors, layout), None, poison), layout
+        )
 
     def forget(self, p: int, n: int, taken: bool = False) -> None:
         """Drop the copy of fragment p that was captured after own step n, if it is kept."""

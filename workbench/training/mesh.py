@@ -43,7 +43,7 @@ def mesh_of(text: str) -> Mesh | None:
             f"inner.mesh = {text!r} needs {each} devices, and this process has {len(fewest)} "
             f"({fewest[0].device_kind}); allowed: a smaller mesh, or on a CPU a process that has used no device yet"
         )
-    chosen = [device for mine in devices for device in mine[:each]]
+    chosen = [device for host_devices in devices for device in host_devices[:each]]
     return Mesh(np.array(chosen).reshape(tuple(axes.values())), tuple(axes))
 
 

@@ -115,14 +115,12 @@ def _meet(mesh: Mesh) -> None:
 
 
 class MultiHostProgram(TrainingProgram):
-    """Program of the host that speaks for a learner; ``tell`` sends an order to the others, which carry them out in
-    turn.
-    """
+    """Program of a learner's leading host; ``broadcast`` sends a command to the others, which run them in order."""
 
-    def __init__(self, config: RunConfig, corpus: Corpus, tell: Callable[[HostCommand], None]) -> None:
+    def __init__(self, config: RunConfig, corpus: Corpus, broadcast: Callable[[HostCommand], None]) -> None:
         super().__init__(config, corpus)
-        self._tell = tell
-        tell(InitHosts())
+        self._broadcast = broadcast
+        broadcast(InitHosts())
         self._part = HostWorker(config)
         self.step = self._together
 
@@ -136,7 +134,7 @@ class MultiHostProgram(TrainingProgram):
             float(learning_rate),
             {} if part.frozen else self.frozen,
         )
-        self._tell(new)
+        self._broadcast(new)
         loss, metrics = part.step(new)
         return dict(part.parameters), jax.tree.unflatten(part.structure, part.opt_state), loss, metrics
 
@@ -154,12 +152,12 @@ class MultiHostProgram(TrainingProgram):
         return batch
 
     def donatable(self, opt_state: Any) -> Any:
-        """Return opt_state itself, since `whole` has gathered a copy."""
+        """Return opt_state itself, since `gather_opt_state` has gathered a copy."""
         return opt_state
 
-    def whole(self, opt_state: list[Any]) -> list[Any]:
-        """See `TrainingProgram.whole`; those of the last step are gathered from all hosts."""
+    def gather_opt_state(self, opt_state: list[Any]) -> list[Any]:
+        """See `TrainingProgram.gather_opt_state`; those of the last step are gathered from all hosts."""
         if not opt_state or opt_state[0] is not self._part.opt_state[0]:
             return opt_state
-        self._tell(GatherOptState())
+        self._broadcast(GatherOptState())
         return self._part.gather()

@@ -60,36 +60,36 @@ def _needed(config: RunConfig, devices: AcceleratorGroup, hosts: int) -> int:
     return min((chips for chips in shapes if chips >= count), default=count)
 
 
-def listed_group(config: RunConfig, seat: int, hosts: int = 1) -> AcceleratorGroup:
+def listed_group(config: RunConfig, device_slot: int, hosts: int = 1) -> AcceleratorGroup:
     """Return the accelerators that a list in ``machine.devices`` gives a learner; empty without a list."""
     text, devices = config.machine.devices, available(config)
     if text in (AUTO, SHARE) or not devices:
         return ()
     lists, count = parse_cores(text), _needed(config, devices, hosts)
-    numbers = lists[seat % len(lists)]
+    numbers = lists[device_slot % len(lists)]
     odd_shape = devices[0].platform == TPU and len(numbers) not in TPU_BOUNDS
     if len(numbers) < count or numbers[-1] >= len(devices) or odd_shape:
         raise ConfigError(
-            f"machine.devices = {text!r}: {label_of(process_of(seat))} needs {count} of the {devices[0].kind}s 0 to "
-            f"{len(devices) - 1}; type --devices auto",
+            f"machine.devices = {text!r}: {label_of(process_of(device_slot))} needs {count} of the "
+            f"{devices[0].kind}s 0 to {len(devices) - 1}; type --devices auto",
             code="conflict",
             key="machine.devices",
         )
     return tuple(devices[number] for number in numbers)
 
 
-def group_of(config: RunConfig, seat: int) -> AcceleratorGroup:
+def group_of(config: RunConfig, device_slot: int) -> AcceleratorGroup:
     """Return the accelerators of a learner whose run lives on this host.
 
-    ``seat`` is its number, or for an added learner the lowest that is vacant. GPUs are shared if there are too few. A
-    TPU chip belongs to one process: with too few of them, ``auto`` leaves all learners on the CPU.
+    ``device_slot`` is its number, or for an added learner the lowest that is vacant. GPUs are shared if there are too
+    few. A TPU chip belongs to one process: with too few of them, ``auto`` leaves all learners on the CPU.
     """
-    if listed := listed_group(config, seat):
+    if listed := listed_group(config, device_slot):
         return listed
     groups = groups_of(config)
     if not groups or (groups[0][0].platform == TPU and len(groups) < config.learners):
         return ()
-    return groups[seat % len(groups)]
+    return groups[device_slot % len(groups)]
 
 
 def claim_group(config: RunConfig, learner: int, hosts: int = 1) -> AcceleratorGroup:
@@ -140,7 +140,7 @@ def placement_line(config: RunConfig) -> str:
         return unused_line(config) or idle
     if device_used() and holds_tpu():
         raise ConfigError("this process holds the TPU, so no learner could; use the command line, or train_virtual")
-    groups = [group_of(config, seat) for seat in range(config.learners)]
+    groups = [group_of(config, device_slot) for device_slot in range(config.learners)]
     taken = [device for group in groups for device in group]
     if devices[0].platform == TPU and (not taken or len(set(taken)) < len(taken)):
         line = (
@@ -150,7 +150,9 @@ def placement_line(config: RunConfig) -> str:
         if text != AUTO or config.machine.accelerator != AUTO:
             raise ConfigError(line, code="conflict", key="learners")
         return f"training on the CPU: {line}"
-    places = ", ".join(f"{label_of(process_of(seat))} on {name_of(group)}" for seat, group in enumerate(groups))
+    places = ", ".join(
+        f"{label_of(process_of(device_slot))} on {name_of(group)}" for device_slot, group in enumerate(groups)
+    )
     kinds = dict.fromkeys(device.description for device in taken)
     shared = "; learners on one GPU split its memory" if len(set(taken)) < len(taken) else ""
     return f"{places} ({'; '.join(kinds)}){shared}"

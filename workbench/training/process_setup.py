@@ -59,7 +59,13 @@ Fingerprints = Sequence[Mapping[str, str]]
 
 
 def prepare_process(
-    config: RunConfig, role: str, seat: int = 0, *, remote: bool = False, hosts: int = 1, recorded: Fingerprints = ()
+    config: RunConfig,
+    role: str,
+    device_slot: int = 0,
+    *,
+    remote: bool = False,
+    hosts: int = 1,
+    recorded: Fingerprints = (),
 ) -> None:
     """Give this process the `process_variables` of its role, as far as JAX has not read them yet.
 
@@ -70,7 +76,7 @@ def prepare_process(
         use_threads(config.machine.threads)
         _say_once(unused_line(config))
     if not device_used():
-        apply_variables(process_variables(config, role, seat, remote=remote, hosts=hosts, recorded=recorded))
+        apply_variables(process_variables(config, role, device_slot, remote=remote, hosts=hosts, recorded=recorded))
     elif role != REPLAY:
         _say_once(_too_late(config))
 
@@ -94,7 +100,13 @@ def apply_variables(variables: Mapping[str, str]) -> None:
 
 
 def process_variables(
-    config: RunConfig, role: str, seat: int = 0, *, remote: bool = False, hosts: int = 1, recorded: Fingerprints = ()
+    config: RunConfig,
+    role: str,
+    device_slot: int = 0,
+    *,
+    remote: bool = False,
+    hosts: int = 1,
+    recorded: Fingerprints = (),
 ) -> dict[str, str]:
     """Return the variables that a process needs before it uses a device.
 
@@ -117,7 +129,7 @@ def process_variables(
         return (thread_variables(_threads(config, EVALUATOR, remote, ())) if runs_optimizer else {}) | _on_cpu()
     variables = thread_variables(_threads(config, role, remote, recorded)) | _precision(recorded)
     was_on_cpu = _agreed(recorded, "device_kind") == "cpu"
-    placed = {} if was_on_cpu else _device_variables(config, role, seat, remote, hosts)
+    placed = {} if was_on_cpu else _device_variables(config, role, device_slot, remote, hosts)
     on_gpu = bool(placed) and available(config)[0].platform != TPU
     flags = _recorded_flags(recorded) or ([DETERMINISTIC] if on_gpu and config.machine.deterministic else [])
     return variables | _with_flags(flags) | (placed or _on_cpu())
@@ -177,7 +189,7 @@ def _threads(config: RunConfig, role: str, remote: bool, recorded: Fingerprints)
     return _share_of_cores(1)
 
 
-def _device_variables(config: RunConfig, role: str, seat: int, remote: bool, hosts: int) -> dict[str, str]:
+def _device_variables(config: RunConfig, role: str, device_slot: int, remote: bool, hosts: int) -> dict[str, str]:
     """Return which accelerators a process sees and how much of their memory it takes; empty for the CPU."""
     if not (devices := available(config)):
         return {}
@@ -189,22 +201,24 @@ def _device_variables(config: RunConfig, role: str, seat: int, remote: bool, hos
     if role == EVALUATOR or (role == PREPARE and remote):
         group = () if on_tpu else devices[-1:]
     elif remote:
-        group = claim_group(config, seat, hosts)
+        group = claim_group(config, device_slot, hosts)
     else:
-        seat = seat if role == LEARNER else 0  # preparation checks that a learner fits, and ends before they start
-        group = group_of(config, seat)
+        device_slot = (
+            device_slot if role == LEARNER else 0
+        )  # preparation checks that a learner fits, and ends before they start
+        group = group_of(config, device_slot)
     if not group:
         return {}
-    memory = ON_DEMAND if remote or role == EVALUATOR else _memory_share(config, group, seat)
+    memory = ON_DEMAND if remote or role == EVALUATOR else _memory_share(config, group, device_slot)
     return variables | restricted_to(group) | _memory(memory, on_tpu)
 
 
-def _memory_share(config: RunConfig, group: AcceleratorGroup, seat: int) -> dict[str, str]:
-    others = [group_of(config, other) for other in range(max(config.learners, seat)) if other != seat]
+def _memory_share(config: RunConfig, group: AcceleratorGroup, device_slot: int) -> dict[str, str]:
+    others = [group_of(config, other) for other in range(max(config.learners, device_slot)) if other != device_slot]
     sharers = 1 + max(sum(device in other for other in others) for device in group)
     if sharers == 1:
         return {}
-    return ON_DEMAND if seat >= config.learners else {FRACTION: f"{MEMORY_SHARE / sharers:.3f}"}
+    return ON_DEMAND if device_slot >= config.learners else {FRACTION: f"{MEMORY_SHARE / sharers:.3f}"}
 
 
 def _memory(variables: Mapping[str, str], on_tpu: bool) -> dict[str, str]:

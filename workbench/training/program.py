@@ -150,12 +150,12 @@ class TrainingProgram:
         """Return a copy of an opt_state of numpy arrays where the step needs it."""
         return jax.block_until_ready(_copied(jax.device_put(opt_state, self.train_step.shardings[1])))
 
-    def whole(self, opt_state: list[Any]) -> list[Any]:
+    def gather_opt_state(self, opt_state: list[Any]) -> list[Any]:
         """Return leaves of opt_state so that this process can read them."""
         return opt_state
 
     def donatable(self, opt_state: Any) -> Any:
-        """Return an opt_state for the next step that leaves the result of `whole` readable."""
+        """Return an opt_state for the next step that leaves the result of `gather_opt_state` readable."""
         return _copied(opt_state) if self.train_step.donates else opt_state
 
     def batch(self, learner: int, n: int, sequences: int | None = None, accumulation: int | None = None) -> Any:

@@ -155,8 +155,8 @@ class TrainStep:
         jax.jit(self.function).trace(*self.shapes, batch, np.float32(0), self.frozen_shapes)
 
     def _trainable(self, tensors: Parameters) -> Parameters:
-        whole = join_blocks(tensors, jnp.concatenate)
-        return {name: value for name, value in whole.items() if name not in self._statistics}
+        joined = join_blocks(tensors, jnp.concatenate)
+        return {name: value for name, value in joined.items() if name not in self._statistics}
 
     def _init(self, params: Parameters) -> Any:
         if self._inner.payload == "gradient":

@@ -87,9 +87,9 @@ def _image(image: Any, names: dict[int, str]) -> str:
     """Return a row for each row of an image with data, the uppermost first."""
     rows = []
     for number, values in reversed(list(enumerate(image))):
-        there = values[np.isfinite(values)] if values.ndim == 1 else values[:0]
-        if len(there):
-            stats = (len(there), there.min(), there.mean(), there.max())
+        finite = values[np.isfinite(values)] if values.ndim == 1 else values[:0]
+        if len(finite):
+            stats = (len(finite), finite.min(), finite.mean(), finite.max())
             rows.append((_text(names.get(number, number)), *map(_text, stats)))
     heads = ("row", "cells", "least", "mean", "most")
     return data_table(heads, rows, caption="each row of the picture") if rows else ""

@@ -124,7 +124,7 @@ class GridAnimation:
         title = f"{heading} · {moment.merges:,} merges"
         return grid_picture(then_cells(moment), self._theme, title, self._width, part)
 
-    def whole(self) -> list[Canvas]:
+    def frames(self) -> list[Canvas]:
         """Return all pictures in one size, with room for learners that come later."""
         drawn = list(self.pictures())
         height = max(picture.height for picture in drawn)
@@ -154,12 +154,12 @@ def gif(source: FigureSource, path: str | PathLike[str], *, force: bool = False,
     ConfigError
         Another ending, a name that is taken, or numbers that make no film.
     """
-    from workbench.views.svg_renderer import film
+    from workbench.views.svg_renderer import write_gif
 
     target = _target(path, ".gif", force)
-    made = GridAnimation(source, **options)
+    animation = GridAnimation(source, **options)
     with target as partial:
-        film(made.whole(), made.colours(), made.every_s, partial)
+        write_gif(animation.frames(), animation.colours(), animation.every_s, partial)
     return target.path
 
 
@@ -197,8 +197,8 @@ def svg_text(source: FigureSource, what: str = "lanes", **options: Any) -> str:
     if what not in WHAT:
         raise ConfigError(f"what = {what!r}; allowed: {', '.join(WHAT)}")
     if what == "grid":
-        made = GridAnimation(source, **options, speed=1e12)
-        return to_svg(made.picture(made.end_s))
+        animation = GridAnimation(source, **options, speed=1e12)
+        return to_svg(animation.picture(animation.end_s))
     return _lanes(_tape(source), **options)
 
 
@@ -235,10 +235,10 @@ def _tape(source: FigureSource) -> xr.DataTree:
 
 
 def _span(tape: xr.DataTree, start_s: float | None, end_s: float | None) -> tuple[float, float]:
-    whole = span_s(tape) or (0.0, 1.0)
-    low, high = whole[0] if start_s is None else start_s, whole[1] if end_s is None else end_s
+    run_span = span_s(tape) or (0.0, 1.0)
+    low, high = run_span[0] if start_s is None else start_s, run_span[1] if end_s is None else end_s
     if not low < high:
-        raise ConfigError(f"from {low:g} s to {high:g} s is no time; the run is {whole[1]:.1f} s long")
+        raise ConfigError(f"from {low:g} s to {high:g} s is no time; the run is {run_span[1]:.1f} s long")
     return low, high
 
 

@@ -30,7 +30,7 @@ def ages(
         Size [pixels]; ``light`` or ``dark``.
     """
     data = dataset(known(source), "usefulness", "age").dropna("contribution", subset=["age"])
-    age, learner, look = data["age"].values, data["learner"].values, FigureStyle.of(width, height, theme)
+    age, learner, style = data["age"].values, data["learner"].values, FigureStyle.of(width, height, theme)
     learners = np.unique(learner).tolist()
     layers, heights = [], []
     for place, m in enumerate(learners):
@@ -38,11 +38,11 @@ def ages(
         left = values + GROUP_WIDTH * (place / len(learners) - 0.5)
         corners = (left, np.zeros(len(left)), left + GROUP_WIDTH / len(learners), counts)
         bars = hv.Rectangles(corners, ["age", "contributions", "right", "top"], label=f"L{m}")
-        layers.append(bars.opts(color=line_colour(look.theme, m), line_alpha=0, show_legend=True, backend="bokeh"))
+        layers.append(bars.opts(color=line_colour(style.theme, m), line_alpha=0, show_legend=True, backend="bokeh"))
         heights += counts.tolist()
     across, ticks = _age_axis(age)
     axes = across, axis("contributions", "merged contributions", heights, zero=True)
-    return chart(layers, look, "Age of merged contributions", axes, empty="nothing was merged", more=ticks)
+    return chart(layers, style, "Age of merged contributions", axes, empty="nothing was merged", more=ticks)
 
 
 def usefulness(
@@ -61,7 +61,7 @@ def usefulness(
         data, name, label = source, "cosine_to_update", "cosine to the outer step"
     else:
         data, name, label = dataset(known(source), "usefulness", "age", "cosine"), "cosine", "cosine to the others"
-    age, cosine, look = data["age"].values, data[name].values, FigureStyle.of(width, height, theme)
+    age, cosine, style = data["age"].values, data[name].values, FigureStyle.of(width, height, theme)
     was_merged = np.isfinite(age)
     measured = was_merged & np.isfinite(cosine)
     age, cosine = age[measured], cosine[measured]
@@ -69,7 +69,7 @@ def usefulness(
     quartiles = np.array([np.quantile(cosine[age == value], (0.25, 0.5, 0.75)) for value in values]).reshape(-1, 3)
     across, ticks = _age_axis(age)
     axes = across, axis("cosine", label, np.append(quartiles, 0.0))
-    (low, median, high), colour = quartiles.T, line_colour(look.theme, 0)
+    (low, median, high), colour = quartiles.T, line_colour(style.theme, 0)
     boxes = hv.Rectangles((values - 0.1, low, values + 0.1, high), ["age", "cosine", "right", "top"], label="quartiles")
     layers = [
         boxes.opts(color=colour, alpha=0.25, line_alpha=0, show_legend=True, backend="bokeh"),
@@ -78,7 +78,7 @@ def usefulness(
     ]
     alone = "no merge had two contributions; pass wb.geometry(run) for the cosine to the outer step"
     empty = alone if was_merged.any() else "nothing was merged"
-    return chart(layers if len(values) else [], look, "Usefulness over age", axes, empty=empty, more=ticks)
+    return chart(layers if len(values) else [], style, "Usefulness over age", axes, empty=empty, more=ticks)
 
 
 def _age_axis(age: Array) -> tuple[AxisSpec, dict[str, Any]]:

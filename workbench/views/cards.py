@@ -37,7 +37,7 @@ CLASSES = {
 }
 
 
-UNHEARD = "; the tape does not say what learners had heard later"
+NO_INPUTS_NOTE = "; the tape does not say what learners had heard later"
 
 
 def what_if_card(answer: WhatIf) -> str:
@@ -49,7 +49,7 @@ def what_if_card(answer: WhatIf) -> str:
         ("changed", ", ".join(changed) or "nothing"),
         ("the parent", "" if answer.unlike is None else unlike),
         ("timing model", answer.calibration.text() if answer.calibration is not None else ""),
-        ("left the tape at", f"{answer.branch}{UNHEARD if answer.unheard else ''}"),
+        ("left the tape at", f"{answer.branch}{NO_INPUTS_NOTE if answer.unheard else ''}"),
         ("seeds", str(answer.seeds) if answer.seeds > 1 else ""),
     ]
     intervals = answer.interval

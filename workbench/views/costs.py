@@ -36,7 +36,7 @@ def loss_against_costs(
     """
     if missing := [name for name in COLUMNS if name not in curves]:
         raise ConfigError(f"the curves lack the columns {', '.join(missing)}; expected {', '.join(COLUMNS)}")
-    look, methods = FigureStyle.of(width, height, theme, HEIGHT), list(curves["method"].unique())
+    style, methods = FigureStyle.of(width, height, theme, HEIGHT), list(curves["method"].unique())
     curves = curves.assign(megabytes=curves["bytes_sent"] / MEGABYTE)
     panels = []
     for scenario, runs in curves.groupby("scenario", sort=False):
@@ -47,10 +47,10 @@ def loss_against_costs(
             ("time_s", axis("time_s", "time [s]", means["time_s"])),
             ("megabytes", axis("megabytes", "sent by all learners [MB]", means["megabytes"], log=True)),
         ):
-            layers = list(_layers(runs, means, methods, column, (across, up), look))
+            layers = list(_layers(runs, means, methods, column, (across, up), style))
             on_the_right = column == "megabytes"
             options: dict[str, Any] = {"legend": on_the_right, "tight": not on_the_right, "more": {"logx": across.log}}
-            panels.append(chart(layers, look, str(scenario), (across, up), **options))
+            panels.append(chart(layers, style, str(scenario), (across, up), **options))
     return hv.Layout(panels).cols(2)
 
 
@@ -60,14 +60,14 @@ def _layers(
     methods: list[str],
     column: str,
     axes: tuple[AxisSpec, AxisSpec],
-    look: FigureStyle,
+    style: FigureStyle,
 ) -> Iterator[hv.Element]:
     for number, method in enumerate(methods):
-        curve, colour = means[means["method"] == method], line_colour(look.theme, number)
+        curve, colour = means[means["method"] == method], line_colour(style.theme, number)
         if curve.empty:
             continue
         costs, losses = curve[column].to_numpy(), curve["val_loss"].to_numpy()
-        yield line(costs, losses, axes, method, colour, width=1.5, line_dash=line_dash(look.theme, number))
+        yield line(costs, losses, axes, method, colour, width=1.5, line_dash=line_dash(style.theme, number))
         last = runs[(runs["method"] == method) & (runs["time_s"] == curve["time_s"].max())]
         mean, low, _ = mean_interval(last["val_loss"].tolist())
         if np.isfinite(low):

@@ -71,7 +71,7 @@ def loss(
     if x not in AXES:
         raise ConfigError(f"x = {x!r}; allowed: {', '.join(AXES)}")
     check_smooth(smooth)
-    look, runs = FigureStyle.of(width, height, theme), several(source)
+    style, runs = FigureStyle.of(width, height, theme), several(source)
     curves = {name: _curve(run, x) for name, run in runs.items()}
     spans = [span_s(run) or () for run in runs.values()] if x == "time_s" else []  # losses end before their runs do
     across = axis(x, X_LABELS[x], np.concatenate([*(at for at, _ in curves.values()), *spans]), room=0.02)
@@ -82,13 +82,13 @@ def loss(
     if any(len(at) for at, _ in curves.values()):
         for number, (name, (at, values)) in enumerate(curves.items()):
             label = name if len(curves) > 1 else "validation loss"
-            layers += _with_mean(at, values, axes, label, look.theme, number, smooth, width=2)
-            points, colour = hv.Scatter((at, values), *dims(*axes)), line_colour(look.theme, number)
+            layers += _with_mean(at, values, axes, label, style.theme, number, smooth, width=2)
+            points, colour = hv.Scatter((at, values), *dims(*axes)), line_colour(style.theme, number)
             strength = FAINT if smooth else 1.0
             layers.append(points.opts(color=colour, alpha=strength, size=5, tools=["hover"], backend="bokeh"))
         injected = _on(next(iter(runs.values())), across) if len(runs) == 1 else []
     named = len(curves) > 1 or smooth > 0
-    return chart(layers, look, "Validation loss", axes, injected, empty="nothing was evaluated", legend=named)
+    return chart(layers, style, "Validation loss", axes, injected, empty="nothing was evaluated", legend=named)
 
 
 def _with_mean(
@@ -103,10 +103,14 @@ def _with_mean(
     stairs: str = "linear",
 ) -> list[hv.Element]:
     """Return a line in the colour of its number, and its moving average if it is smoothed."""
-    look: dict[str, Any] = {"line_dash": line_dash(theme, number), "width": width}
+    line_options: dict[str, Any] = {"line_dash": line_dash(theme, number), "width": width}
     colour = line_colour(theme, number)
-    layers = [line(at, values, axes, label, colour, alpha=FAINT if smooth else 1.0, interpolation=stairs, **look)]
-    return layers + ([line(at, smoothed(values, smooth), axes, f"{label}, smoothed", colour, **look)] if smooth else [])
+    layers = [
+        line(at, values, axes, label, colour, alpha=FAINT if smooth else 1.0, interpolation=stairs, **line_options)
+    ]
+    return layers + (
+        [line(at, smoothed(values, smooth), axes, f"{label}, smoothed", colour, **line_options)] if smooth else []
+    )
 
 
 def _curve(source: LoadedSource, x: str) -> tuple[np.ndarray, np.ndarray]:
@@ -145,7 +149,7 @@ def norms(
         Size [pixels]; ``light`` or ``dark``.
     """
     check_smooth(smooth)
-    look, run_tables = FigureStyle.of(width, height, theme), tables(source, "norms")
+    style, run_tables = FigureStyle.of(width, height, theme), tables(source, "norms")
     values = run_tables["merges"]["norm"].astype(float)
     finite = np.isfinite(values) & (values > 0)
     at, values, fragment = merged_s(run_tables)[finite], values[finite], run_tables["merges"]["fragment"][finite]
@@ -155,13 +159,13 @@ def norms(
     if len(values):
         kept = min_max(values)
         points = hv.Scatter((at[kept], values[kept], fragment[kept]), *dims(*axes, "fragment"), label="one merge")
-        colour, strength = line_colour(look.theme, 5), FAINT if smooth else 0.5
+        colour, strength = line_colour(style.theme, 5), FAINT if smooth else 0.5
         layers.append(points.opts(color=colour, alpha=strength, size=4, tools=["hover"], backend="bokeh"))
         if smooth:
-            mean, colour = smoothed(values, smooth)[kept], line_colour(look.theme, 0)
+            mean, colour = smoothed(values, smooth)[kept], line_colour(style.theme, 0)
             layers.append(line(at[kept], mean, axes, "moving average", colour))
     title = "Norms of the outer gradients"
-    return chart(layers, look, title, axes, marks(known(source)), empty="no merge has a norm")
+    return chart(layers, style, title, axes, marks(known(source)), empty="no merge has a norm")
 
 
 COUNTS = {"alive": "process alive", "reachable": "connected", "contributed": "in the merge"}
@@ -178,7 +182,7 @@ def participation(
     width, height, theme : optional
         Size [pixels]; ``light`` or ``dark``.
     """
-    look, given = FigureStyle.of(width, height, theme), known(source)
+    style, given = FigureStyle.of(width, height, theme), known(source)
     counts = dataset(given, "participation", *COUNTS)
     if (span := span_s(given)) is not None:
         across, at = time_axis(*span), merged_s(tables_of(given))  # type: ignore[arg-type]
@@ -188,13 +192,13 @@ def participation(
     axes = across, axis("learners", "learners", [0, max(counts.sizes.get("learner", 0), 1)], zero=True, room=0.12)
     layers = []
     for (name, label), width_, number in zip(COUNTS.items(), (5, 2.5, 1.5), (6, 5, 0), strict=True):
-        kept, colour = min_max(counts[name].values), line_colour(look.theme, number)
+        kept, colour = min_max(counts[name].values), line_colour(style.theme, number)
         values = counts[name].values[kept]
         layers.append(line(at[kept], values, axes, label, colour, width=width_, interpolation="steps-post"))
     share = float(counts["of_possible"]) if "of_possible" in counts else float("nan")
     title = "Learners at each merge"
     title += "" if np.isnan(share) else f" ({share * 100:.4g} % of all possible contributions)"
-    return chart(layers if len(at) else [], look, title, axes, marks(given), empty="nothing was merged")
+    return chart(layers if len(at) else [], style, title, axes, marks(given), empty="nothing was merged")
 
 
 BINS = 240
@@ -229,7 +233,7 @@ def step_times(
         Size [pixels]; ``light`` or ``dark``.
     """
     check_smooth(smooth)
-    look, given = FigureStyle.of(width, height, theme), known(source)
+    style, given = FigureStyle.of(width, height, theme), known(source)
     steps = (run_tables := tables(given, "step_times"))["steps"]
     at, took = run_tables.since_began(steps["end_ns"]), (steps["end_ns"] - steps["start_ns"]) * NS * 1e3
     low, high = span_s(given) or (0.0, 1.0)
@@ -238,11 +242,11 @@ def step_times(
     groups = [(f"L{m}", steps["learner"] == m) for m in learners]
     if len(groups) > LINES_MAX:
         groups = [(f"{len(groups)} learners", np.ones(len(at), bool))]
-    lines = {name: _binned(at[mine], took[mine], edges) for name, mine in groups}
+    lines = {name: _binned(at[rows], took[rows], edges) for name, rows in groups}
     highest = np.concatenate([[], *(most for *_, most in lines.values())])
     axes = time_axis(low, high), axis("step_ms", "time of a step [ms]", highest, zero=True)
-    layers = _drawn(lines, axes, look.theme, "steps-pre", smooth)
-    return chart(layers, look, "Time of a step", axes, marks(given), empty="no step was made")
+    layers = _drawn(lines, axes, style.theme, "steps-pre", smooth)
+    return chart(layers, style, "Time of a step", axes, marks(given), empty="no step was made")
 
 
 def behind(
@@ -256,7 +260,7 @@ def behind(
     width, height, theme : optional
         Size [pixels]; ``light`` or ``dark``.
     """
-    look, given = FigureStyle.of(width, height, theme), known(source)
+    style, given = FigureStyle.of(width, height, theme), known(source)
     data = dataset(given, "behind", "behind")
     at, values = data["time_s"].values, data["behind"].values
     if (span := span_s(given)) is not None:
@@ -267,12 +271,12 @@ def behind(
     if values.shape[1] > LINES_MAX and len(at):
         lines[f"{values.shape[1]} learners"] = (at, np.median(values, 1), values.min(1), values.max(1))
     elif len(at):
-        for m, mine in enumerate(values.T):
-            kept = min_max(mine, POINTS_MAX)
-            lines[f"L{m}"] = (at[kept], mine[kept], mine[kept], mine[kept])
-    layers = _drawn(lines, axes, look.theme, "steps-post")
+        for m, series in enumerate(values.T):
+            kept = min_max(series, POINTS_MAX)
+            lines[f"L{m}"] = (at[kept], series[kept], series[kept], series[kept])
+    layers = _drawn(lines, axes, style.theme, "steps-post")
     title = "How far learners are behind the syncer: mean over fragments"
-    return chart(layers, look, title, axes, marks(given), empty="nothing was merged")
+    return chart(layers, style, title, axes, marks(given), empty="nothing was merged")
 
 
 def _binned(at: Array, values: Array, edges: Array) -> tuple[Array, Array, Array, Array]:
@@ -322,29 +326,31 @@ def waits(
     width, height, theme : optional
         Size [pixels]; ``light`` or ``dark``.
     """
-    look, given = FigureStyle.of(width, height, theme), known(source)
+    style, given = FigureStyle.of(width, height, theme), known(source)
     run_tables = tables(given, "waits")
     at, wait = _waits(run_tables)
     low, high = span_s(given) or (0.0, 1.0)
-    looks, began = np.linspace(low, high, LOOKS), run_tables.span_ns[0]
+    times_s, began = np.linspace(low, high, LOOKS), run_tables.span_ns[0]
     fleet = fleet_of(tables_of(run_tables, config))
-    bound = np.array([fleet.bound(time_ns) for time_ns in (began + looks / NS).astype(np.int64).tolist()])
+    bound = np.array([fleet.bound(time_ns) for time_ns in (began + times_s / NS).astype(np.int64).tolist()])
     holds = np.isfinite(bound)
     axes = time_axis(low, high), axis("wait_s", "time to the next merge [s]", np.r_[wait, bound[holds]], log=True)
     layers = []
     if len(wait):
         kept = min_max(wait)
         at, wait = at[kept], wait[kept]
-        long = wait > np.interp(at, looks, np.where(holds, bound, np.inf))
-        for mine, label, colour in ((~long, "wait", line_colour(look.theme, 5)), (long, "longer than B", VERMILLION)):
-            if mine.any():
-                ends = at[mine], np.full(mine.sum(), axes[1].low), at[mine], wait[mine]
+        long = wait > np.interp(at, times_s, np.where(holds, bound, np.inf))
+        for mask, label, colour in ((~long, "wait", line_colour(style.theme, 5)), (long, "longer than B", VERMILLION)):
+            if mask.any():
+                ends = at[mask], np.full(mask.sum(), axes[1].low), at[mask], wait[mask]
                 stems = hv.Segments(ends, [axes[0].key, "from", "until", axes[1].key], label=label)
                 layers.append(stems.opts(color=colour, line_width=1.5, backend="bokeh"))
-        bound_line = line(looks[holds], bound[holds], axes, "bound B", look.theme.text, width=1.5, line_dash="dashed")
+        bound_line = line(
+            times_s[holds], bound[holds], axes, "bound B", style.theme.text, width=1.5, line_dash="dashed"
+        )
         layers.append(bound_line)
     title = "Waits for a merge, and the bound B"
-    return chart(layers, look, title, axes, marks(given), empty="fewer than two merges")
+    return chart(layers, style, title, axes, marks(given), empty="fewer than two merges")
 
 
 def _waits(run_tables: Tables) -> tuple[Array, Array]:

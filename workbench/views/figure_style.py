@@ -16,7 +16,7 @@ from bokeh.models.glyph import Glyph
 from workbench.analysis.tables import Array
 from workbench.protocol.records import label_of
 from workbench.views.jupyter import ensure_scripts
-from workbench.views.palette import VERMILLION, Theme, dress, theme_of
+from workbench.views.palette import VERMILLION, Theme, apply_theme, theme_of
 from workbench.views.sources import SETTING, EventBand
 
 HEIGHT = 260
@@ -102,7 +102,7 @@ def padded(low: float, high: float, room: float = 0.05) -> tuple[float, float]:
 
 def chart(
     layers: Sequence[hv.Element],
-    look: FigureStyle,
+    style: FigureStyle,
     title: str,
     axes: tuple[AxisSpec, AxisSpec],
     bands: Sequence[EventBand] = (),
@@ -126,16 +126,16 @@ def chart(
     """
     ensure_scripts()
     x, y = axes
-    places = _places(bands, x, look)
-    y = _with_room(y, look, max((line for line, _ in places), default=-1) + 1)
+    places = _places(bands, x, style)
+    y = _with_room(y, style, max((line for line, _ in places), default=-1) + 1)
     names = [(band.name, row, at) for band, (row, at) in zip(bands, places, strict=False) if row >= 0]
     heights = {name: len(rows) - 1 - row for row, name in enumerate(rows)}
-    behind = _grounds(bands, axes, look.theme, heights)
-    whole = hv.Overlay([*behind, *(layers or [_centred_label(empty, x, y, look.theme)])])
-    size = {"width": look.width} if look.width else {"responsive": True, "min_width": 320}
+    behind = _grounds(bands, axes, style.theme, heights)
+    overlay = hv.Overlay([*behind, *(layers or [_centred_label(empty, x, y, style.theme)])])
+    size = {"width": style.width} if style.width else {"responsive": True, "min_width": 320}
     options: dict[str, Any] = {
         **size,
-        "height": look.height,
+        "height": style.height,
         "title": title,
         "xlabel": x.label,
         "ylabel": y.label,
@@ -150,14 +150,14 @@ def chart(
         "fontsize": {"title": 11, "labels": 9, "ticks": 9, "legend": 9},
         **{f"xformatter{key}": value for key, value in x.formatter().items()},
         **{f"yformatter{key}": value for key, value in y.formatter().items()},
-        "hooks": [ThemeHook(look.theme, names, tight)],
+        "hooks": [ThemeHook(style.theme, names, tight)],
         "backend": "bokeh",
         **(more or {}),
     }
     if y.key == "rows":
         options["yticks"] = [(height, name) for name, height in heights.items()] or [(0, "")]
         options["gridstyle"] = {"ygrid_line_alpha": 0}
-    return whole.opts(hv.opts.Overlay(**options))
+    return overlay.opts(hv.opts.Overlay(**options))
 
 
 def rendered(figure: Any) -> Any:
@@ -246,7 +246,7 @@ class ThemeHook:
     def __call__(self, plot: Any, element: Any) -> None:
         figure = plot.state
         draw_on_canvas(figure)
-        dress(figure, self.theme)
+        apply_theme(figure, self.theme)
         if figure.title is not None:
             figure.title.text_font_style = "normal"
         for legend in figure.legend:
@@ -264,11 +264,11 @@ class ThemeHook:
             figure.add_layout(label)
 
 
-def _places(bands: Sequence[EventBand], x: AxisSpec, look: FigureStyle) -> list[tuple[int, float]]:
+def _places(bands: Sequence[EventBand], x: AxisSpec, style: FigureStyle) -> list[tuple[int, float]]:
     """Return line and start of each fault's name, line -1 where it does not fit; none if there are too many."""
     if len(bands) > NAMES_MAX:
         return []
-    letter = (x.high - x.low) * LETTER_WIDTH / max((look.width or USUAL_WIDTH) - LEFT - RIGHT, 100)
+    letter = (x.high - x.low) * LETTER_WIDTH / max((style.width or USUAL_WIDTH) - LEFT - RIGHT, 100)
     reach = [-np.inf] * LINES_MAX
     places = []
     for band in bands:
@@ -281,8 +281,8 @@ def _places(bands: Sequence[EventBand], x: AxisSpec, look: FigureStyle) -> list[
     return places
 
 
-def _with_room(y: AxisSpec, look: FigureStyle, lines: int) -> AxisSpec:
-    part = min(0.5, lines * LINE_HEIGHT / max(look.height - AROUND, 50))
+def _with_room(y: AxisSpec, style: FigureStyle, lines: int) -> AxisSpec:
+    part = min(0.5, lines * LINE_HEIGHT / max(style.height - AROUND, 50))
     if y.log:
         return y._replace(high=y.high * (y.high / y.low) ** (part / (1 - part)))
     return y._replace(high=y.high + (y.high - y.low) * part / (1 - part))

@@ -38,20 +38,20 @@ def contributions(
     states = np.where(included, np.where(expected, IN, IN_ANYHOW), np.where(expected, LEFT_OUT, ABSENT))
     merges, learners = states.shape
     labels = [f"L{m}" for m in range(learners)]
-    look = FigureStyle.of(width, height, theme, usual=height_of(learners))
+    style = FigureStyle.of(width, height, theme, usual=height_of(learners))
     axes = AxisSpec("merges", "merge", 0.0, max(merges, 1)), rows_axis(labels)
     boxes = [(row, *stretches(states[:, row])) for row in range(learners)]
     title = "Who is in each merge"
     if sum(len(start) for _, start, *_ in boxes) > BOXES_MAX:
         width_ = -(-merges // COLUMNS_MAX)
         image = grid(_shares(included, width_).T, axes[0], 0.0, width_ * -(-merges // width_))
-        layers = [shaded(image, look.theme, 1.0)]
+        layers = [shaded(image, style.theme, 1.0)]
         title = f"Share of the merges that a learner is in; a cell is {width_} merges"
     else:
-        layers = [_layer(boxes, state, axes, look.theme) for state in range(len(WORDS))]
+        layers = [_layer(boxes, state, axes, style.theme) for state in range(len(WORDS))]
         layers = [layer for layer in layers if len(layer)]
     injected = placed(marks(given), lambda at_s: np.searchsorted(merged_s(tables_of(given)), at_s)) if merges else []  # type: ignore[arg-type]
-    return chart(layers, look, title, axes, injected, empty="nothing was merged", rows=labels)
+    return chart(layers, style, title, axes, injected, empty="nothing was merged", rows=labels)
 
 
 def _layer(
@@ -60,11 +60,15 @@ def _layer(
     """Return the boxes of one state; those of learners outside the merge are hatched."""
     parts = []
     for row, start, stop, value in boxes:
-        mine, y = value == state, len(boxes) - 1 - row
-        parts += [(a, y - 0.42, b, y + 0.42) for a, b in zip(start[mine].tolist(), stop[mine].tolist(), strict=True)]
-    made = hv.Rectangles(parts, [axes[0].key, "from", "until", axes[1].key], label=WORDS[state])
+        in_state, y = value == state, len(boxes) - 1 - row
+        parts += [
+            (a, y - 0.42, b, y + 0.42) for a, b in zip(start[in_state].tolist(), stop[in_state].tolist(), strict=True)
+        ]
+    rectangles = hv.Rectangles(parts, [axes[0].key, "from", "until", axes[1].key], label=WORDS[state])
     colour = (theme.lines[0], theme.lines[5], ORANGE, theme.grid)[state]
-    return made.opts(color=colour, line_alpha=0, hooks=[HatchHook(theme)] if state >= LEFT_OUT else [], backend="bokeh")
+    return rectangles.opts(
+        color=colour, line_alpha=0, hooks=[HatchHook(theme)] if state >= LEFT_OUT else [], backend="bokeh"
+    )
 
 
 def _shares(included: Array, width: int) -> Array:
@@ -115,7 +119,7 @@ def staleness(
     learner, rounds = data["learner"].values[inside], data["round"].values[inside]
     values, unit = _scaled(data[measure].values[inside].astype(float), UNITS[measure])
     labels = [f"L{m}" for m in range(int(learner.max(initial=-1)) + 1)]
-    look = FigureStyle.of(width, height, theme, usual=height_of(len(labels)))
+    style = FigureStyle.of(width, height, theme, usual=height_of(len(labels)))
     low, step, columns = _columns(rounds)
     across = AxisSpec("rounds", "round t", low, low + step * columns)
     layers = []
@@ -123,12 +127,12 @@ def staleness(
         cells = np.full((len(labels), columns), -np.inf)
         np.fmax.at(cells, (learner, ((rounds - low) // step).astype(np.int64)), values)
         image = grid(np.where(np.isfinite(cells), cells, np.nan), across, low, across.high)
-        layers.append(shaded(image, look.theme, float(np.nanmax(np.r_[values, 0.0]))))
+        layers.append(shaded(image, style.theme, float(np.nanmax(np.r_[values, 0.0]))))
     each = "" if step == _least(rounds) else f", most of {step / _least(rounds):.0f} rounds"
     title = f"Staleness: {measure}{unit}, {MEANINGS[measure]}{each}"
     empty = f"nothing that was merged has {measure}" if len(values) else "nothing was merged"
     injected = placed(marks(given), partial(rounds_at, given)) if len(values) else []
-    return chart(layers, look, title, (across, rows_axis(labels)), injected, empty=empty, legend=False, rows=labels)
+    return chart(layers, style, title, (across, rows_axis(labels)), injected, empty=empty, legend=False, rows=labels)
 
 
 def _scaled(values: Array, unit: str) -> tuple[Array, str]:

@@ -23,10 +23,10 @@ def heading(rows: list[Mapping[str, Any]]) -> str:
     counts = Counter(row["kind"].removesuffix("_syncer") for row in rows if row["effect"])
     kinds = ", ".join(f"{number} {kind}" for kind, number in counts.most_common()) or "none"
     missed = len(rows) - counts.total()
-    return f"faults that struck: {kinds}{f' ({missed:,} without a target)' if missed else ''}"
+    return f"faults injected: {kinds}{f' ({missed:,} without a target)' if missed else ''}"
 
 
-def unstruck(rows: list[Mapping[str, Any]]) -> str:
+def uninjected_text(rows: list[Mapping[str, Any]]) -> str:
     """Return the faults that were planned for after the end of the run."""
     shown, _ = formatting.some(rows, FAULTS_MAX)
     places = {"at_s": "at {:g} s", "at_round": "at round {:,}", "at_merge": "at merge {:,}"}

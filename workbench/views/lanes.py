@@ -86,8 +86,8 @@ def _step_boxes(run_tables: Tables, window: LaneWindow, inside: Array) -> list[h
     start, stop = run_tables.since_began(steps["start_ns"]), run_tables.since_began(steps["end_ns"])
     injected_s, waited_s = (np.maximum(steps[name], 0) * NS for name in ("injected_ns", "waited_ns"))
     edge, box = 0.5 if len(lane) <= APART_MAX * window.lanes else 0.0, _boxes(start, stop, lane, "step")
-    look = {"color": window.theme.lines[0], "line_color": window.theme.ground, "line_width": edge}
-    layers = [box.opts(**look, backend="bokeh")]
+    plot_options = {"color": window.theme.lines[0], "line_color": window.theme.ground, "line_width": edge}
+    layers = [box.opts(**plot_options, backend="bokeh")]
     for name, low, high, colour in (
         ("injected", np.maximum(stop - injected_s, start), stop, PURPLE),
         ("waited", start, np.minimum(start + waited_s, stop), YELLOW),
@@ -104,9 +104,9 @@ def _step_strip(run_tables: Tables, window: LaneWindow) -> list[hv.Element]:
     steps, edges = run_tables["steps"], np.linspace(window.low, window.high, BINS + 1)
     strip = np.full((window.lanes, BINS), np.nan)
     for row, learner in enumerate(window.learners):
-        mine = np.flatnonzero(steps["learner"] == learner)
-        mine = mine[np.argsort(steps["start_ns"][mine], kind="stable")]
-        low, high = (run_tables.since_began(steps[name][mine]) for name in ("start_ns", "end_ns"))
+        learner_rows = np.flatnonzero(steps["learner"] == learner)
+        learner_rows = learner_rows[np.argsort(steps["start_ns"][learner_rows], kind="stable")]
+        low, high = (run_tables.since_began(steps[name][learner_rows]) for name in ("start_ns", "end_ns"))
         strip[row + 1] = covered(low, high, edges)
     strip[strip == 0] = np.nan
     image = grid(strip, AxisSpec("time_s", "", window.low, window.high), window.low, window.high)
@@ -126,16 +126,16 @@ def round_layers(run_tables: Tables, window: LaneWindow) -> list[hv.Element]:
         )
     )
     if 0 < len(opened) <= ROUNDS_MAX:
-        lines = _uprights(opened, -0.5, window.lanes - 0.5, "round opened")
+        lines = _vertical_lines(opened, -0.5, window.lanes - 0.5, "round opened")
         layers.append(lines.opts(color=window.theme.faint, line_width=1, line_dash="dotted", backend="bokeh"))
     if len(merged):
         lane = window.lane(SYNCER)
-        ticks = _uprights(merged[evenly(len(merged))], lane - HALF, lane + HALF, "merge")
+        ticks = _vertical_lines(merged[evenly(len(merged))], lane - HALF, lane + HALF, "merge")
         layers.append(ticks.opts(color=window.theme.lines[2], line_width=1.5, backend="bokeh"))
     return layers
 
 
-def _uprights(at: Array, low: float, high: float, label: str) -> hv.Segments:
+def _vertical_lines(at: Array, low: float, high: float, label: str) -> hv.Segments:
     return hv.Segments((at, np.full(len(at), low), at, np.full(len(at), high)), KEYS, label=label)
 
 
@@ -150,7 +150,7 @@ def fault_layers(injected: Sequence[EventBand], window: LaneWindow) -> tuple[lis
     lane = np.array([window.lane(band.process) for band in injected])
     theme, names = window.theme, [band.name for band in injected]
     bands = hv.Rectangles((low, lane - 0.48, high, lane + 0.48, names), KEYS, ["fault"], label="fault")
-    look = {"color": VERMILLION, "alpha": 0.3, "line_color": VERMILLION, "line_width": 1, "tools": ["hover"]}
+    plot_options = {"color": VERMILLION, "alpha": 0.3, "line_color": VERMILLION, "line_width": 1, "tools": ["hover"]}
     above: list[hv.Element] = []
     stops = np.array([band.kind in STOPS for band in injected])
     if stops.any():
@@ -170,19 +170,19 @@ def fault_layers(injected: Sequence[EventBand], window: LaneWindow) -> tuple[lis
             backend="bokeh",
         )
     )
-    return [bands.opts(**look, backend="bokeh")], above
+    return [bands.opts(**plot_options, backend="bokeh")], above
 
 
 def late_layers(run_tables: Tables, window: LaneWindow) -> list[hv.Element]:
     """Return contributions that arrived but were not merged, hatched, from capture to arrival."""
     rows = run_tables["contributions"]
     start_ns = np.where(rows["captured_ns"] >= 0, rows["captured_ns"], rows["arrival_ns"])
-    mine = (rows["fate"] == DROPPED) & (rows["arrival_ns"] >= 0)
-    mine &= window.touches(run_tables, start_ns, rows["arrival_ns"]) & window.shows(rows["learner"])
-    if not mine.any():
+    is_dropped = (rows["fate"] == DROPPED) & (rows["arrival_ns"] >= 0)
+    is_dropped &= window.touches(run_tables, start_ns, rows["arrival_ns"]) & window.shows(rows["learner"])
+    if not is_dropped.any():
         return []
-    start, stop = run_tables.since_began(start_ns[mine]), run_tables.since_began(rows["arrival_ns"][mine])
-    lane, reasons = window.lanes_of(rows["learner"][mine]), rows["reason"][mine].astype(str)
+    start, stop = run_tables.since_began(start_ns[is_dropped]), run_tables.since_began(rows["arrival_ns"][is_dropped])
+    lane, reasons = window.lanes_of(rows["learner"][is_dropped]), rows["reason"][is_dropped].astype(str)
     ends = start, lane - HALF, np.maximum(stop, start + window.least_s), lane, reasons
     box = hv.Rectangles(ends, KEYS, ["reason"], label="not merged")
     return [
@@ -226,9 +226,13 @@ def arrow_layers(run_tables: Tables, window: LaneWindow) -> list[hv.Element]:
 def contribution_ends(run_tables: Tables) -> Ends:
     """Return contributions, from capture at the learner to merge at the syncer."""
     rows, merges = run_tables["contributions"], run_tables["merges"]
-    mine = (rows["fate"] == MERGED) & (rows["merge"] >= 0) & (rows["captured_ns"] >= 0)
-    merged_ns = run_tables["events"]["time_ns"][merges["event"][rows["merge"][mine]]]
-    return run_tables.since_began(rows["captured_ns"][mine]), run_tables.since_began(merged_ns), rows["learner"][mine]
+    is_merged = (rows["fate"] == MERGED) & (rows["merge"] >= 0) & (rows["captured_ns"] >= 0)
+    merged_ns = run_tables["events"]["time_ns"][merges["event"][rows["merge"][is_merged]]]
+    return (
+        run_tables.since_began(rows["captured_ns"][is_merged]),
+        run_tables.since_began(merged_ns),
+        rows["learner"][is_merged],
+    )
 
 
 def update_ends(run_tables: Tables) -> Ends:
@@ -284,10 +288,10 @@ NONE = IdleGaps(np.zeros(0), np.zeros(0), 0.0)
 def idle_gaps(run_tables: Tables, window: LaneWindow, least_s: float) -> IdleGaps:
     """Find gaps of at least ``least_s`` without a step of a shown learner, a merge or the start of a fault."""
     began, steps, events = run_tables.span_ns[0], run_tables["steps"], run_tables["events"]
-    mine = window.touches(run_tables, steps["start_ns"], steps["end_ns"]) & window.shows(steps["learner"])
+    is_visible = window.touches(run_tables, steps["start_ns"], steps["end_ns"]) & window.shows(steps["learner"])
     marks = events["time_ns"][run_tables.events_of(Kind.MERGED, Kind.FAULT_INJECTED)]
     edges = began + np.round(np.array([window.low, window.high]) / NS).astype(np.int64)
-    in_steps = np.stack([steps["start_ns"][mine], steps["end_ns"][mine]], 1)
+    in_steps = np.stack([steps["start_ns"][is_visible], steps["end_ns"][is_visible]], 1)
     instants = np.concatenate([marks, edges])
     busy = union(np.concatenate([in_steps, np.stack([instants, instants + 1], 1)]))
     busy = np.clip(busy, edges[0], edges[1])
@@ -374,13 +378,13 @@ def swimlanes(
     """
     given = known(source)
     run_tables = tables(given, "swimlanes")
-    whole = span_s(given) or (0.0, 1.0)
-    low = whole[0] if start_s is None else start_s
-    high = max(whole[1] if end_s is None else end_s, low + 1e-3)
+    run_span = span_s(given) or (0.0, 1.0)
+    low = run_span[0] if start_s is None else start_s
+    high = max(run_span[1] if end_s is None else end_s, low + 1e-3)
     shown = lanes_of(run_tables, learners)
     labels = ["syncer", *(f"L{m}" for m in shown)]
-    look = FigureStyle.of(width, height, theme, usual=max(height_of(len(labels)), LEGEND_HEIGHT))
-    window = LaneWindow(low, high, shown, look.theme)
+    style = FigureStyle.of(width, height, theme, usual=max(height_of(len(labels)), LEGEND_HEIGHT))
+    window = LaneWindow(low, high, shown, style.theme)
     injected = [
         band
         for band in bands(given)
@@ -407,18 +411,20 @@ def swimlanes(
         *gap_layers(gaps, window),
     ]
     axes = time_axis(low, window.high), rows_axis(labels)
-    return chart(layers, look, title, axes, empty="nothing happened", rows=labels, more=more)
+    return chart(layers, style, title, axes, empty="nothing happened", rows=labels, more=more)
 
 
 def lanes_of(run_tables: Tables, learners: Sequence[int] | None) -> tuple[int, ...]:
     """Return the learners with a lane: those asked for, or all. Raises ConfigError: one that the tape does not know, or
     twice the same.
     """
-    there = range(run_tables.learners)
+    all_learners = range(run_tables.learners)
     if learners is None:
-        return tuple(there)
-    unknown = [m for m in learners if m not in there]
+        return tuple(all_learners)
+    unknown = [m for m in learners if m not in all_learners]
     if unknown or len(set(learners)) < len(learners):
         problem = f"no learner {unknown[0]}" if unknown else "a learner twice"
-        raise ConfigError(f"learners = {list(learners)} names {problem}; allowed: 0 to {len(there) - 1}, each once")
+        raise ConfigError(
+            f"learners = {list(learners)} names {problem}; allowed: 0 to {len(all_learners) - 1}, each once"
+        )
     return tuple(int(m) for m in learners)

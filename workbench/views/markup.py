@@ -124,15 +124,15 @@ def _cell_style(right: bool) -> str:
     return f"padding:1px 14px 1px 0;border:0;background:none;text-align:{'right' if right else 'left'}"
 
 
-def data_table(heads: Sequence[str], rows: Iterable[Iterable[str]], look: str = "", caption: str = "") -> Markup:
-    """Return a table that a page's style sheet styles; ``look`` is its class.
+def data_table(heads: Sequence[str], rows: Iterable[Iterable[str]], css_class: str = "", caption: str = "") -> Markup:
+    """Return a table that a page's style sheet styles; ``css_class`` is its class.
 
     A row is its cells, or a `table_row`. A head or cell is text, `Markup`, or a whole ``<th>`` or ``<td>`` as `Markup`.
     """
     head_cells = [head if _is_cell(head) else html("<th scope='col'>{}</th>", head) for head in heads]
     return html(
         "<table{}>{}{}{}</table>",
-        html(' class="{}"', look) if look else "",
+        html(' class="{}"', css_class) if css_class else "",
         html("<caption>{}</caption>", caption) if caption else "",
         table_row(*head_cells) if heads else "",
         join(cells if isinstance(cells, str) else table_row(*cells) for cells in rows),
@@ -146,9 +146,9 @@ def table_row(*cells: str, **data: object) -> Markup:
     return html("<tr{}>{}</tr>", attributes, content)
 
 
-def table_cell(content: str, look: str = "num") -> Markup:
+def table_cell(content: str, css_class: str = "num") -> Markup:
     """Return a cell with a class of the page's style sheet."""
-    return html('<td class="{}">{}</td>', look, content)
+    return html('<td class="{}">{}</td>', css_class, content)
 
 
 def _is_cell(content: str) -> bool:

@@ -98,7 +98,7 @@ def line_dash(theme: Theme, number: int) -> str:
     return ("solid", "dashed", "dotted", "dotdash")[number // len(theme.lines) % 4]
 
 
-def dress(figure: Any, theme: Theme) -> None:
+def apply_theme(figure: Any, theme: Theme) -> None:
     figure.background_fill_color = figure.border_fill_color = theme.ground
     figure.outline_line_color = theme.grid
     if figure.title is not None:

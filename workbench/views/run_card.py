@@ -65,10 +65,10 @@ def status_parts(status: Status) -> list[str]:
 def _quorum(status: Status) -> str:
     if "quorum" not in status:
         return ""
-    there, missing = states.quorum_of(status)
+    available, missing = states.quorum_of(status)
     if status.get("gathers"):
-        return f"waits for learners: {there} of {status['quorum']} there{missing}"
-    text = f"{status['quorum']} needed, {there} of {states.remaining(status['learners'])} there{missing}"
+        return f"waits for learners: {available} of {status['quorum']} there{missing}"
+    text = f"{status['quorum']} needed, {available} of {states.remaining(status['learners'])} there{missing}"
     release = "".join(f"; run.release({m}) lets L{m} in" for m in states.kept_out(status)[:1])
     return f"✕ LOST: {text}{release}" if status.get("quorum_lost") else text
 

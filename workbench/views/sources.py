@@ -89,8 +89,8 @@ def dataset(source: LoadedSource, analysis: str, *needed: str, **options: Any) -
     Dataset of another analysis.
     """
     if not isinstance(source, xr.Dataset):
-        made: xr.Dataset = ACCESSORS[analysis](source, **options)
-        return made
+        dataset: xr.Dataset = ACCESSORS[analysis](source, **options)
+        return dataset
     missing = [name for name in needed if name not in source]
     if missing:
         has = ", ".join(map(str, source.data_vars)) or "nothing"

@@ -34,7 +34,7 @@ def goodput(
     width, height, theme : optional
         Size [pixels]; ``light`` or ``dark``.
     """
-    look, given = FigureStyle.of(width, height, theme), known(source)
+    style, given = FigureStyle.of(width, height, theme), known(source)
     shares = dataset(given, "goodput_over_time", "goodput", "badput", bins=bins)
     edges = np.r_[shares["start_s"].values, shares["end_s"].values[-1:]]
     across = time_axis(float(edges[0]), float(edges[-1])) if len(edges) else time_axis(0.0, 1.0)
@@ -42,7 +42,7 @@ def goodput(
     parts = [("goodput", GREEN, shares["goodput"].values)]
     parts += [(name, CAUSES[name], shares["badput"].sel(cause=name).values) for name in shares["cause"].values.tolist()]
     layers = _stacked(parts, edges, axes, stairs=True)
-    return chart(layers, look, "Goodput and badput", axes, marks(given), empty="no learner has joined")
+    return chart(layers, style, "Goodput and badput", axes, marks(given), empty="no learner has joined")
 
 
 def _stacked(
@@ -85,7 +85,7 @@ def tokens(
     width, height, theme : optional
         Size [pixels]; ``light`` or ``dark``.
     """
-    look, given = FigureStyle.of(width, height, theme), known(source)
+    style, given = FigureStyle.of(width, height, theme), known(source)
     fates = dataset(given, "token_fates", "tokens", "share")
     kept = evenly(fates.sizes["merge"], POINTS)
     at = fates["time_s"].values[kept]
@@ -96,7 +96,7 @@ def tokens(
     axes = across, axis(key, label, values.sum(1), zero=True, room=room)
     named = zip(fates["fate"].values.tolist(), values.T, strict=True)
     layers = _stacked([(word(name), FATES[name], part) for name, part in named], at, axes, stairs=False)
-    return chart(layers, look, "Where the tokens went", axes, marks(given), empty="nothing was merged")
+    return chart(layers, style, "Where the tokens went", axes, marks(given), empty="nothing was merged")
 
 
 def traffic(
@@ -114,7 +114,7 @@ def traffic(
     width, height, theme : optional
         Size [pixels]; ``light`` or ``dark``.
     """
-    look, run_tables = FigureStyle.of(width, height, theme), tables(source, "traffic")
+    style, run_tables = FigureStyle.of(width, height, theme), tables(source, "traffic")
     rows = run_tables["contributions"]
     here = (rows["arrival_ns"] >= 0) & (rows["bytes"] > 0)
     low, high = span_s(known(source)) or (0.0, 1.0)
@@ -126,13 +126,13 @@ def traffic(
         at, here = run_tables.since_began(run_tables["events"]["time_ns"][events]), size > 0
         merged, label, title = here, "sent to peers", "Bytes on logical links, emulated"
     taken, left = (
-        np.histogram(at[mine], edges, weights=size[mine])[0] / np.diff(edges)
-        for mine in (here & merged, here & ~merged)
+        np.histogram(at[mask], edges, weights=size[mask])[0] / np.diff(edges)
+        for mask in (here & merged, here & ~merged)
     )
     scale, unit = speed_unit(float(np.r_[taken, left].max(initial=0.0)))
     axes = time_axis(low, high), axis("bytes_per_s", f"{label} [{unit}]", (taken + left) / scale, zero=True)
     parts = [("merged", GREEN, taken / scale), ("not merged", ORANGE, left / scale)]
     layers = _stacked(parts, edges, axes, stairs=True)
-    whole, whole_unit = speed_unit(float(size[here].sum()))
-    title = f"{title}: {size[here].sum() / whole:,.3g} {whole_unit.removesuffix('/s')} in all"
-    return chart(layers, look, title, axes, marks(known(source)), empty="no contribution arrived")
+    total_speed, whole_unit = speed_unit(float(size[here].sum()))
+    title = f"{title}: {size[here].sum() / total_speed:,.3g} {whole_unit.removesuffix('/s')} in all"
+    return chart(layers, style, title, axes, marks(known(source)), empty="no contribution arrived")

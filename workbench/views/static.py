@@ -126,10 +126,10 @@ def _draw(panel: Any, ax: Axes, theme: Theme) -> dict[str, Any]:
         if label and options.get("show_legend", True):
             legend[label] = _legend_handle(layer, style)
     frame = {"title": "", "aspect": "auto", "show_legend": False, "sublabel_format": "", "bgcolor": theme.ground}
-    whole = hv.Overlay(elements) if len(elements) > 1 else elements[0]
-    if isinstance(whole, hv.Bars):  # their groups are no layers, so HoloViews has to name them
+    overlay = hv.Overlay(elements) if len(elements) > 1 else elements[0]
+    if isinstance(overlay, hv.Bars):  # their groups are no layers, so HoloViews has to name them
         frame["show_legend"] = True
-    MPLRenderer.get_plot(_with_options(whole, _shared(options) | frame), fig=ax.figure, axis=ax)
+    MPLRenderer.get_plot(_with_options(overlay, _shared(options) | frame), fig=ax.figure, axis=ax)
     if options.get("logy"):  # HoloViews sets the scale before the limits, which fails for a panel without data
         ax.set_yscale("log")
         if "ylim" not in options:

@@ -279,8 +279,8 @@ def link_words(link: dict[str, float]) -> str:
     """
     passing, needed = (link[f"up{what}_per_s"] + link[f"down{what}_per_s"] for what in ("", "_needed"))
     scale, unit = formatting.speed_unit(needed)
-    way = f", {link['rtt_s'] * 1e3:.3g} ms" if "rtt_s" in link else ""
-    return f"{passing / scale:,.3g} of {needed / scale:,.3g} {unit}{way}"
+    round_trip = f", {link['rtt_s'] * 1e3:.3g} ms" if "rtt_s" in link else ""
+    return f"{passing / scale:,.3g} of {needed / scale:,.3g} {unit}{round_trip}"
 
 
 def ended_cell(learner: dict[str, Any]) -> LearnerCell:
@@ -379,7 +379,7 @@ class AlertTracker:
         self._lowest = math.inf
         self._gone_s: dict[int, float] = {}
 
-    def look(self, status: dict[str, Any], *, why: str = "", free: int = FREE_LEAST) -> list[Alert]:
+    def on_status(self, status: dict[str, Any], *, why: str = "", free: int = FREE_LEAST) -> list[Alert]:
         """Return the present alerts.
 
         status: of the run

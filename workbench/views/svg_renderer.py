@@ -108,10 +108,10 @@ def _element(shape: CanvasShape) -> str:
         return f'<text {place} fill="{shape.colour}"{bold}{anchor}>{escape(shape.text)}</text>'
     if isinstance(shape, Stroke):
         points = " ".join(f"{_number(x)},{_number(y)}" for x, y in shape.points)
-        look = f'fill="{shape.fill or "none"}"' + (
+        attributes = f'fill="{shape.fill or "none"}"' + (
             f' stroke="{shape.line}" stroke-width="{_number(shape.width)}"' if shape.line else ""
         )
-        return f'<{"polygon" if shape.fill else "polyline"} points="{points}" {look}{_opacity(shape.opacity)}/>'
+        return f'<{"polygon" if shape.fill else "polyline"} points="{points}" {attributes}{_opacity(shape.opacity)}/>'
     place = " ".join(f'{name}="{_number(getattr(shape, name))}"' for name in ("x", "y", "width", "height"))
     line = f' stroke="{shape.line}"' if shape.line else ""
     title = f"<title>{escape(shape.tooltip)}</title>" if shape.tooltip else ""
@@ -192,12 +192,12 @@ def to_image(picture: Canvas) -> Image.Image:
                 (shape.x * FINER, shape.y * FINER),
                 {"start": "ls", "middle": "ms", "end": "rs"}[shape.anchor],
             )
-            look = {"fill": shape.colour, "font": _font(shape.size), "stroke_width": 0.5 if shape.bold else 0}
-            pen.text(place, shape.text, anchor=anchor, **look)
+            text_options = {"fill": shape.colour, "font": _font(shape.size), "stroke_width": 0.5 if shape.bold else 0}
+            pen.text(place, shape.text, anchor=anchor, **text_options)
     return image.resize((picture.width, picture.height), Image.Resampling.BOX)
 
 
-def film(pictures: Iterable[Canvas], colours: Canvas, every_s: float, path: Path) -> int:
+def write_gif(pictures: Iterable[Canvas], colours: Canvas, every_s: float, path: Path) -> int:
     """Write a GIF that loops; return the number of its pictures.
 
     pictures: one at least, all of one size

@@ -25,7 +25,7 @@ REASONS = {
     "guard": "a guard refused its numbers",
     "shape": "it had another size or type",
     "codec": "the codec failed",
-    "incarnation": "it came from an earlier life of its learner",
+    "incarnation": "it came from an earlier incarnation of its learner",
     "duplicate": "it had come already",
     "records": "records that belong before it were missing",
     "quarantined": "its learner is quarantined",

@@ -104,7 +104,7 @@ def training_curves(
         raise ConfigError("there is no run to draw; give a tape, a run folder or several")
     x = x or ("tokens_processed" if all((run["steps"]["tokens"] > 0).any() for run in runs) else "time_s")
 
-    look = FigureStyle.of(width, height, theme, usual=max(HEIGHT, LEGEND_MARGIN + LEGEND_ROW * len(groups)))
+    style = FigureStyle.of(width, height, theme, usual=max(HEIGHT, LEGEND_MARGIN + LEGEND_ROW * len(groups)))
     series = {metric: list(_series(groups, metric, x, smooth)) for metric in metrics}
     positions = np.concatenate([[], *(entry.x for entries in series.values() for entry in entries)])
     x_axis = axis(x, "merges" if x == "merges" else X_LABELS[x], positions, room=0.02)
@@ -118,13 +118,13 @@ def training_curves(
         scalable = metric in LOGARITHMIC
         label = label.format(unit=unit).removesuffix(" [nats]")  # a custom or imported loss may be anything
         axes = x_axis, axis(metric, label, values, zero=not scalable, log=log and scalable)
-        layers = [layer for entry in entries for layer in series_layers(entry, axes, look.theme)]
+        layers = [layer for entry in entries for layer in series_layers(entry, axes, style.theme)]
         more: dict[str, Any] = {"legend_position": "bottom_right"} if metric == "throughput" else {}
         if panels:  # on screen one legend serves all panels; more would cover their curves
             more["legend_opts"] = {"visible": False, "click_policy": "hide"}
         legend = len(runs) > 1
         panels.append(
-            chart(layers, look, title, axes, faults, empty="not recorded", legend=legend, more=more, tight=True)
+            chart(layers, style, title, axes, faults, empty="not recorded", legend=legend, more=more, tight=True)
         )
     layout = hv.Layout(panels).cols(columns)
     return layout if width else layout.opts(sizing_mode="stretch_width", backend="bokeh")

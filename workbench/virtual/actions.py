@@ -90,16 +90,16 @@ def do_for_learner(world: World, process: VirtualLearner, action: Any) -> None:
     elif kind is act.Adopt:
         _adopt(world, process, action)
     elif kind is act.CopyState:
-        made = world.arithmetic.copy_state(learner, action)
+        state_copy = world.arithmetic.copy_state(learner, action)
         took = world.times.copy_ns(learner, abs(action.number), action.snapshot)
-        world.at(world.now + took, copied, (world, process, action.number, made))
+        world.at(world.now + took, copied, (world, process, action.number, state_copy))
     elif kind is act.Connect:
         connect(world, process)
     elif kind is act.Leave:
         process.alive = False
         world.arithmetic.drop(learner)
         how = f"exit {exit_code(process.machine.state)}"
-        world.tell(ProcessEnded(world.fleet.learners[learner], process.number, how))
+        world.dispatch(ProcessEnded(world.supervisor.learners[learner], process.number, how))
 
 
 def _adopt(world: World, process: VirtualLearner, order: act.Adopt) -> None:
@@ -120,12 +120,14 @@ def adopted(world: World, process: VirtualLearner, order: act.Adopt) -> None:
         world.give(process, ev.Adopted(*world.arithmetic.adopt_state(process.learner, order)))
 
 
-def copied(world: World, process: VirtualLearner, number: int, made: CaptureOutput) -> None:
+def copied(world: World, process: VirtualLearner, number: int, state_copy: CaptureOutput) -> None:
     """Pass on the encoded copy of a state, unless its process has ended."""
     if process.alive:
-        world.give(process, ev.StateCopied(number, made.digest, made.nbytes, made.handle, made.sound))
+        world.give(
+            process, ev.StateCopied(number, state_copy.digest, state_copy.nbytes, state_copy.handle, state_copy.sound)
+        )
     else:
-        world.arithmetic.release(made.handle)
+        world.arithmetic.release(state_copy.handle)
 
 
 def _begin_step(world: World, process: VirtualLearner, order: act.StartStep) -> None:
@@ -133,15 +135,15 @@ def _begin_step(world: World, process: VirtualLearner, order: act.StartStep) -> 
         world.give(process, event)
         world.arithmetic.poison(process.learner, fragment, poison, part)
     world.use_up(process.poisons)
-    whole = _step_ns(world, process.learner, order)
+    step_ns = _step_ns(world, process.learner, order)
     slow = world.network.acting.slow_factor(process.learner)
-    process.progress = order.progress(whole * max(slow, 1.0))
+    process.progress = order.progress(step_ns * max(slow, 1.0))
     process.time_factor = process.progress * order.slowdown
-    whole = int(whole * process.progress)
-    process.injected_ns = int(whole * (slow - 1.0)) if slow > 1.0 else 0
+    step_ns = int(step_ns * process.progress)
+    process.injected_ns = int(step_ns * (slow - 1.0)) if slow > 1.0 else 0
     process.step = _without_lost_slices(world, process.learner, order)
     process.step_start = world.now + world.times.pause_ns(process.learner, order.step)
-    process.step_end = world.now + whole + process.injected_ns
+    process.step_end = world.now + step_ns + process.injected_ns
     process.token += 1
     world.at(process.step_end, step_ended, (world, process, process.token))
 
@@ -167,9 +169,9 @@ def step_ended(world: World, process: VirtualLearner, token: int) -> None:
         return
     numbers = world.arithmetic.step(process.learner, process.step)
     process.step = None
-    managed = world.fleet.learners[process.learner]
+    managed = world.supervisor.learners[process.learner]
     if not managed.steady:
-        world.tell(ProcessHealthy(managed))
+        world.dispatch(ProcessHealthy(managed))
     counted = (numbers.loss, numbers.tokens, numbers.batch, numbers.accumulation)
     timing = (process.step_start, process.injected_ns)
     world.give(process, ev.StepEnded(*counted, *timing, numbers.measures, process.progress, process.time_factor))
@@ -182,8 +184,8 @@ def _capture(world: World, process: VirtualLearner, order: act.Capture) -> None:
         poison, event = poisoning
         world.give(process, event)
         world.use_up(process.poisons)
-    made = world.arithmetic.capture(process.learner, order.fragment, order.step, order.codec, poison)
-    world.give(process, ev.Captured(order.round, order.fragment, *made))
+    captured = world.arithmetic.capture(process.learner, order.fragment, order.step, order.codec, poison)
+    world.give(process, ev.Captured(order.round, order.fragment, *captured))
 
 
 CONTROL_BYTES = 256
@@ -247,7 +249,7 @@ def arrive_up(world: World, connection: int, message: Any) -> None:
     elif type(message) is not Fragment:
         world.give(world.syncer, ev.Received(connection, message))
     elif world.syncer.alive:
-        world.give(world.syncer, ev.Received(connection, message, *world.arithmetic.looks(message.handle)))
+        world.give(world.syncer, ev.Received(connection, message, *world.arithmetic.check_payload(message.handle)))
     else:
         world.arithmetic.release(message.handle)
 

@@ -59,7 +59,7 @@ class Backend(Protocol):
 
     # payloads
     def update(self, fragment: int, version: int, learner: int = -1) -> tuple[int, int]: ...  # handle and bytes
-    def looks(self, handle: int) -> tuple[bool, bool, float, str]: ...  # finite, fits, norm, error of its codec
+    def check_payload(self, handle: int) -> tuple[bool, bool, float, str]: ...  # finite, fits, norm, error of its codec
     def share(self, handle: int) -> int: ...  # another handle for the same payload, which outlives the first
     def release(self, handle: int) -> None: ...
 
@@ -204,7 +204,7 @@ class SymbolicBackend(PayloadStore):
         sound = (learner, fragment) not in self.published_unsound
         finite = sound and not (poison is not None and _spoils(poison))
         foreign = (learner, fragment) in self.foreign
-        looks = abs(poison.factor) if poison is not None and kind == "scale" else 1.0
+        norm_factor = abs(poison.factor) if poison is not None and kind == "scale" else 1.0
         points = _POINTS.get(kind, 1.0) if poison is None or poison.factor >= 0 else -1.0
         work = SymbolicContribution(
             learner,
@@ -214,7 +214,7 @@ class SymbolicBackend(PayloadStore):
             finite,
             kind not in AFTER_CODEC,
             foreign,
-            looks,
+            norm_factor,
             points,
         )
         handle = self.keep(work)
@@ -248,7 +248,7 @@ class SymbolicBackend(PayloadStore):
     def update(self, fragment: int, version: int, learner: int = -1) -> tuple[int, int]:
         return self.keep((fragment, version)), self.fragment_bytes
 
-    def looks(self, handle: int) -> tuple[bool, bool, float, str]:
+    def check_payload(self, handle: int) -> tuple[bool, bool, float, str]:
         payload = self.payloads[handle]
         return (
             (payload.finite, payload.fits, payload.norm, "")

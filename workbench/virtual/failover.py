@@ -182,15 +182,15 @@ class FailoverSimulation:
         # Half of them poll in step, so that their claims race.
         self._at(self.now + self.rng.choice((0.0, self.rng.uniform(0, TURN_S))), self._turn, self.hosts[-1])
 
-    def _inject(self, trouble: HostFault) -> None:
-        host, until = self.log[-1].host, self.now + trouble.for_s
-        if trouble.kind == "outage":
+    def _inject(self, fault: HostFault) -> None:
+        host, until = self.log[-1].host, self.now + fault.for_s
+        if fault.kind == "outage":
             self.outage_until = max(self.outage_until, until)
             return
         self._add_standby()  # as an operator would; so one is always left
-        if trouble.kind == "kill":
+        if fault.kind == "kill":
             _lose(host)
-        elif trouble.kind == "cut_off":
+        elif fault.kind == "cut_off":
             host.cut_off_until = max(host.cut_off_until, until)
         else:
             host.suspended_until = max(host.suspended_until, until)
@@ -275,9 +275,9 @@ class FailoverSimulation:
         for learner, incarnation in host.world.learners.items():
             if incarnation.machine.state.incarnation:
                 steps = {id(step): step for step in (*journalled, *self.earlier_steps.get(incarnation, ()))}
-                made = sum(step.tokens for step in steps.values() if learner_of(step.process) == learner)
-                if (booked := host.watch.journal.ledger.processed(learner)) != made:
-                    broken("the ledger lacks steps, or has some twice", (learner, booked, made))
+                tokens = sum(step.tokens for step in steps.values() if learner_of(step.process) == learner)
+                if (booked := host.watch.journal.ledger.processed(learner)) != tokens:
+                    broken("the ledger lacks steps, or has some twice", (learner, booked, tokens))
 
     # the store
 
@@ -323,8 +323,8 @@ class FailoverSimulation:
         if entry.contents.resumable and len(self.hosts) == 1:
             self._add_standby()
             self._add_standby()
-            for trouble in self._draw_troubles():
-                self._at(self.now + trouble.at_s, self._inject, trouble)
+            for fault in self._draw_troubles():
+                self._at(self.now + fault.at_s, self._inject, fault)
         return True
 
     def _check_succession(self, last: LeaseEntry, entry: LeaseEntry, is_late: bool) -> None:

@@ -98,10 +98,10 @@ class JaxBackend(PayloadStore):
         self.current: list[np.ndarray] = [flat.copy() for flat in self.initial]
 
     def adopt(self, learner: int, source: str) -> int:
-        made = LearnerArithmetic(self.config, learner, self.program, self.fragmentation)
-        made.load(self.initial)
-        self.learners[learner] = made
-        return made.digest()
+        arithmetic = LearnerArithmetic(self.config, learner, self.program, self.fragmentation)
+        arithmetic.load(self.initial)
+        self.learners[learner] = arithmetic
+        return arithmetic.digest()
 
     def drop(self, learner: int) -> None:
         self.learners.pop(learner, None)
@@ -120,12 +120,14 @@ class JaxBackend(PayloadStore):
     def capture(self, learner: int, fragment: int, step: int, codec: str, poison: Corruption | None) -> CaptureOutput:
         executor = self.learners[learner]
         try:
-            made = executor.capture(fragment, step, codec, poison)
+            captured = executor.capture(fragment, step, codec, poison)
         except RuleFailed as error:
             return CaptureOutput(0, 0, -1, True, str(error))
         base_version = executor.base_versions[fragment]
-        handle = self.keep(InFlightContribution(fragment, base_version, codec, made.payload, made.digest, learner))
-        return CaptureOutput(made.digest, made.nbytes, handle, made.sound, error=made.error)
+        handle = self.keep(
+            InFlightContribution(fragment, base_version, codec, captured.payload, captured.digest, learner)
+        )
+        return CaptureOutput(captured.digest, captured.nbytes, handle, captured.sound, error=captured.error)
 
     def poison(self, learner: int, fragment: int, poison: Corruption, part: int = WEIGHTS) -> None:
         self.learners[learner].poison(fragment, poison, part)
@@ -145,14 +147,16 @@ class JaxBackend(PayloadStore):
         theta = self.syncer.rows(fragment).get(learner, self.current[fragment])
         return self.keep(theta), theta.nbytes
 
-    def looks(self, handle: int) -> tuple[bool, bool, float, str]:
-        """See `Backend.looks`: decodes, as the receiver does before its machine sees the header."""
+    def check_payload(self, handle: int) -> tuple[bool, bool, float, str]:
+        """See `Backend.check_payload`: decodes, as the receiver does before its machine sees the header."""
         sent = self.payloads[handle]
         assert isinstance(sent, InFlightContribution)
-        look = self.syncer.look(sent.fragment, sent.payload, sent.codec, sent.base_version, sent.digest, sent.learner)
-        if look.arrived is not None:
-            self.payloads[handle] = look.arrived
-        return look.finite, look.fits, look.norm, look.trouble
+        check = self.syncer.check_payload(
+            sent.fragment, sent.payload, sent.codec, sent.base_version, sent.digest, sent.learner
+        )
+        if check.arrived is not None:
+            self.payloads[handle] = check.arrived
+        return check.finite, check.fits, check.norm, check.trouble
 
     def merge(self, order: Merge) -> MergeDone:
         used = [self.payloads[handle] for handle in order.handles]
@@ -318,6 +322,6 @@ class MemoryCheckpointStore:
 
     def _checkpoint(self, number: int) -> tuple[bytes, Mapping[str, Arrays]]:
         if number not in self._by_number:
-            there = ", ".join(map(str, sorted(self._by_number))) or "none"
-            raise CheckpointDamaged(f"there is no checkpoint {number}; there are: {there}")
+            available = ", ".join(map(str, sorted(self._by_number))) or "none"
+            raise CheckpointDamaged(f"there is no checkpoint {number}; there are: {available}")
         return self._by_number[number]

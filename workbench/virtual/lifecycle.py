@@ -14,7 +14,7 @@ from workbench.protocol.records import Kind
 from workbench.protocol.settings import learner_settings_of, settings_book_of
 from workbench.protocol.syncer import guards, membership, restart
 from workbench.protocol.syncer.state import SyncerState
-from workbench.supervisor import events as fleet
+from workbench.supervisor import events as supervisor_events
 from workbench.supervisor.events import FirstStartDue, ProcessEnded, ProcessStarted, RunResumed, StartDue
 from workbench.virtual.actions import release_what_died, step_ended
 from workbench.virtual.processes import VirtualLearner, VirtualProcess, VirtualSyncer
@@ -30,8 +30,8 @@ def start_learner(world: World, learner: int, number: int, checkpoint: int | Non
     if checkpoint is not None:
         state_copy.restore(process.machine.state, world.arithmetic.facts(checkpoint, learner), checkpoint)
     world.learners[learner] = process
-    world.fleet.expect(learner)
-    world.tell(ProcessStarted(world.fleet.learners[learner], number, world.identity))
+    world.supervisor.expect(learner)
+    world.dispatch(ProcessStarted(world.supervisor.learners[learner], number, world.identity))
     world.at(world.now + world.times.start_ns(learner, number), wake_up_learner, (world, process))
 
 
@@ -52,7 +52,7 @@ def kill_learner(world: World, learner: int, how: str = "SIGKILL") -> None:
     number = process.machine.state.connection
     world.network.close(number)
     gone = world.times.gone_ns(learner, process.number, world.network.count)
-    world.at(world.now + gone, _tell_syncer, (world, number))
+    world.at(world.now + gone, _disconnect_syncer, (world, number))
     seen = world.times.ended_ns(learner, process.number)
     if seen:
         world.at(world.now + seen, note_end, (world, learner, process.number, how))
@@ -61,7 +61,7 @@ def kill_learner(world: World, learner: int, how: str = "SIGKILL") -> None:
 
 
 def note_end(world: World, learner: int, number: int, how: str) -> None:
-    world.tell(ProcessEnded(world.fleet.learners[learner], number, how))
+    world.dispatch(ProcessEnded(world.supervisor.learners[learner], number, how))
 
 
 def start_syncer(
@@ -76,8 +76,8 @@ def start_syncer(
     process.started = True
     world.do_all(process, process.machine.start(world.now, reason, uncommitted, cut, aborted))
     world.schedule_wake(process)
-    for foreign in (world.supervisor, world.evaluations.process):
-        world.report(foreign)
+    for auxiliary in (world.supervisor_records, world.evaluations.process):
+        world.report(auxiliary)
     world.evaluations.when_due()
 
 
@@ -91,7 +91,7 @@ def restart_syncer(world: World) -> None:
 
 def replace_syncer(world: World, state: SyncerState) -> None:
     world.syncer = VirtualSyncer(state, world.syncer.incarnation + 1)
-    world.tell(ProcessStarted(world.fleet.syncer, world.syncer.incarnation, None))
+    world.dispatch(ProcessStarted(world.supervisor.syncer, world.syncer.incarnation, None))
 
 
 def kill_syncer(world: World) -> None:
@@ -103,8 +103,8 @@ def kill_syncer(world: World) -> None:
         if connection.open:
             connection.open = False
             at = world.now + world.delay_ns()
-            world.at(at, _tell_learner, (world, connection.learner, connection.number))
-    world.tell(ProcessEnded(world.fleet.syncer, world.syncer.incarnation, "SIGKILL"))
+            world.at(at, _disconnect_learner, (world, connection.learner, connection.number))
+    world.dispatch(ProcessEnded(world.supervisor.syncer, world.syncer.incarnation, "SIGKILL"))
 
 
 def stop(world: World, process: VirtualProcess) -> None:
@@ -130,11 +130,11 @@ def resume(world: World, process: VirtualProcess) -> None:
         world.take(process, waiting.popleft())
 
 
-def _tell_syncer(world: World, number: int) -> None:
+def _disconnect_syncer(world: World, number: int) -> None:
     world.give(world.syncer, ev.Disconnected(number))
 
 
-def _tell_learner(world: World, learner: int, number: int) -> None:
+def _disconnect_learner(world: World, learner: int, number: int) -> None:
     world.give(world.learners[learner], ev.Disconnected(number))
 
 
@@ -151,12 +151,13 @@ def lose_everything(world: World) -> None:
     world.syncer.alive = False
     for connection in world.network.connections.values():
         connection.open = False
-    for managed in (world.fleet.syncer, *world.fleet.learners):
-        world.tell(ProcessEnded(managed, managed.number, ""))
+    for managed in (world.supervisor.syncer, *world.supervisor.learners):
+        world.dispatch(ProcessEnded(managed, managed.number, ""))
     world.heap = [
         event
         for event in world.heap
-        if event[2] in (world.ask, *world.outlasting) or (event[2] == world.tell and isinstance(event[3][0], PLANNED))
+        if event[2] in (world.ask, *world.outlasting)
+        or (event[2] == world.dispatch and isinstance(event[3][0], PLANNED))
     ]
     heapify(world.heap)
     world.inputs = []
@@ -180,30 +181,30 @@ def resume_run(world: World, checkpoint: int | None = None, rest: RemainingPlan 
         world.arithmetic.go_back(cut["snapshot"])
     world.finished = world.failed = ""
     world.lost = False
-    for foreign in (world.supervisor, world.evaluations.process):
-        foreign.begin_again(
-            recovered.state.known_seq.get(foreign.process, 0), recovered.state.epoch, recovered.state.clock
+    for auxiliary in (world.supervisor_records, world.evaluations.process):
+        auxiliary.begin_again(
+            recovered.state.known_seq.get(auxiliary.process, 0), recovered.state.epoch, recovered.state.clock
         )
     world.evaluations.begin_again(cut)
     replace_syncer(world, recovered.state)
     start_syncer(world, "resume", tuple(recovered.uncommitted), cut, tuple(recovered.aborted))
     if rest is not None:
-        world.tell(RunResumed(rest, recovered.state.merges, recovered.state.opened_t))
+        world.dispatch(RunResumed(rest, recovered.state.merges, recovered.state.opened_t))
     parts = cut["parts"] if cut is not None else {}
     for learner, member in recovered.state.members.items():
         if learner in recovered.state.removed:
             continue
-        world.fleet.expect(learner)
-        number = max(member.process_number, member.ended, world.fleet.learners[learner].number) + 1
+        world.supervisor.expect(learner)
+        number = max(member.process_number, member.ended, world.supervisor.learners[learner].number) + 1
         start_learner(world, learner, number, cut["snapshot"] if cut is not None and str(learner) in parts else None)
     for learner in guards.expected_learners(recovered.state):
         if learner not in recovered.state.members:
-            world.fleet.expect(learner)
-            managed = world.fleet.learners[learner]
-            world.tell(StartDue(managed, managed.number) if rest is None else FirstStartDue(managed))
+            world.supervisor.expect(learner)
+            managed = world.supervisor.learners[learner]
+            world.dispatch(StartDue(managed, managed.number) if rest is None else FirstStartDue(managed))
 
 
-PLANNED = (fleet.FaultDue, fleet.FaultEnded)
+PLANNED = (supervisor_events.FaultDue, supervisor_events.FaultEnded)
 """Events that remain after a loss of all processes: planned faults, and the ends of lasting ones."""
 
 
@@ -216,47 +217,47 @@ def refuses(world: World, fault: Fault) -> bool:
 def carry_out(world: World, action: Any) -> None:
     """Carry out one action of the supervisor's machine."""
     match action:
-        case fleet.WakeAt(at_ns=at_ns, event=event):
+        case supervisor_events.WakeAt(at_ns=at_ns, event=event):
             if at_ns is None:
-                world.tell(event)
+                world.dispatch(event)
             else:
-                world.at(at_ns, world.tell, (event,))
-        case fleet.RecordEvent(kind=kind, columns=columns):
+                world.at(at_ns, world.dispatch, (event,))
+        case supervisor_events.RecordEvent(kind=kind, columns=columns):
             if kind == Kind.FAULT_INJECTED and columns["detail"]["effect"]:
                 world.injected.append((columns["reason"], _states(world, columns["reason"])))
-            world.supervise(kind, **columns)
-        case fleet.StartProcess(managed=managed):
+            world.record_supervisor_event(kind, **columns)
+        case supervisor_events.StartProcess(managed=managed):
             if managed.learner < 0:
                 restart_syncer(world)
             else:
                 start_learner(world, managed.learner, managed.number)
-        case fleet.SignalProcess() | fleet.InjectFault():
+        case supervisor_events.SignalProcess() | supervisor_events.InjectFault():
             _act_on(world, action)
-        case fleet.SetLinkFaults(learner=learner, acting=acting):
+        case supervisor_events.SetLinkFaults(learner=learner, acting=acting):
             world.network.acting.set(learner, acting)
-        case fleet.ChangeRoster(fault=fault):
+        case supervisor_events.ChangeRoster(fault=fault):
             asked = AddRequested(SCENARIO) if fault.kind == "add" else RemoveRequested(fault.learner, SCENARIO)
             world.give(world.syncer, asked)
-        case fleet.CloseJournal():
-            world.syncer.alive, world.fleet.syncer.state = False, "done"
-            world.tell(fleet.ProcessEnded(world.fleet.syncer, world.syncer.incarnation, "exit 0"))
-        case fleet.StopSyncer(reason=reason):
+        case supervisor_events.CloseJournal():
+            world.syncer.alive, world.supervisor.syncer.state = False, "done"
+            world.dispatch(supervisor_events.ProcessEnded(world.supervisor.syncer, world.syncer.incarnation, "exit 0"))
+        case supervisor_events.StopSyncer(reason=reason):
             world.give(world.syncer, StopRequested(reason))
 
 
 def _states(world: World, kind: str) -> tuple[int, ...]:
     """Return the states of the rounds in flight when a fault of this kind was injected."""
-    there = world.syncer.alive or kind == "kill_syncer"
-    return tuple(r.state for r in world.syncer.machine.state.rounds.values()) if there else ()
+    has_target = world.syncer.alive or kind == "kill_syncer"
+    return tuple(r.state for r in world.syncer.machine.state.rounds.values()) if has_target else ()
 
 
-def _act_on(world: World, action: fleet.SignalProcess | fleet.InjectFault) -> None:
+def _act_on(world: World, action: supervisor_events.SignalProcess | supervisor_events.InjectFault) -> None:
     """Send a signal or a fault to a process, if it is alive."""
     learner = action.managed.learner
     process = world.syncer if learner < 0 else world.learners.get(learner)
     if process is None or not process.alive:
         return
-    if isinstance(action, fleet.InjectFault):
+    if isinstance(action, supervisor_events.InjectFault):
         if action.acting.fault.kind == "exit":
             kill_learner(world, learner, "exit 1")
         else:

@@ -177,8 +177,8 @@ class ConfiguredDurations(Durations):
         c = self.config
         factor = work * (c.slow[learner] if learner < len(c.slow) else 1.0)
         if c.step_model == "trace":
-            mine = self.trace.get(learner) or self.trace[-1]
-            return int(mine[(n - 1) % len(mine)] * factor * SECOND)
+            learner_trace = self.trace.get(learner) or self.trace[-1]
+            return int(learner_trace[(n - 1) % len(learner_trace)] * factor * SECOND)
         mean = c.step_s * factor * SECOND
         if c.step_model == "fixed" or c.jitter == 0.0:
             return int(mean)

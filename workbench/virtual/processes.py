@@ -46,8 +46,8 @@ class VirtualLearner(VirtualProcess):
     def __init__(
         self, learner: int, number: int, fixed: FixedSettings, settings: LearnerSettings, journalled: bool = False
     ) -> None:
-        make = input_log.JournalledLearner if journalled else learner_module.LearnerMachine
-        super().__init__(make(learner_state.new_state(learner, number, fixed, settings)), process_of(learner))
+        machine_type = input_log.JournalledLearner if journalled else learner_module.LearnerMachine
+        super().__init__(machine_type(learner_state.new_state(learner, number, fixed, settings)), process_of(learner))
         self.learner = learner
         self.number = number
         self.poisons = Corruptions()

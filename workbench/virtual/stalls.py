@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from workbench.protocol.settings import SECOND
-from workbench.supervisor import events as fleet
+from workbench.supervisor import events as supervisor_events
 from workbench.virtual.world import World
 
 PERIODS = 20
@@ -53,7 +53,7 @@ class StallDetector:
         world, config = self._world, self._world.config
         virtual = config.virtual
         step_ns = max((process.step_end - process.step_start for process in world.learners.values()), default=0)
-        faults = [acting.fault for learner in world.learners for acting in world.fleet.injector.acting.of(learner)]
+        faults = [acting.fault for learner in world.learners for acting in world.supervisor.injector.acting.of(learner)]
         bandwidths = [virtual.bandwidth, *(fault.bytes_per_s for fault in faults)]
         transfer_s = max((self._model_bytes / bandwidth for bandwidth in bandwidths if bandwidth), default=0.0)
         delay_s = virtual.delay_s + max((fault.delay_ns for fault in faults), default=0) / SECOND
@@ -65,7 +65,9 @@ class StallDetector:
     def _planned_recoveries_ns(self) -> Iterator[int]:
         """Yield the times at which a fault ends, a process starts or the roster changes."""
         for time_ns, _, call, arguments in self._world.heap:
-            event = arguments[0] if call == self._world.tell else None
-            changes_roster = isinstance(event, fleet.FaultDue) and event.fault.kind in ("add", "remove")
-            if changes_roster or isinstance(event, fleet.FaultEnded | fleet.StartDue | fleet.FirstStartDue):
+            event = arguments[0] if call == self._world.dispatch else None
+            changes_roster = isinstance(event, supervisor_events.FaultDue) and event.fault.kind in ("add", "remove")
+            if changes_roster or isinstance(
+                event, supervisor_events.FaultEnded | supervisor_events.StartDue | supervisor_events.FirstStartDue
+            ):
                 yield time_ns

@@ -30,7 +30,7 @@ from workbench.run_plan import plan_run, requested_config
 from workbench.tape.checkpoints.resume_point import (
     admit_parts,
     check_corpus,
-    look,
+    choose_checkpoint,
     passed_over,
     replacements,
     rest_for,
@@ -114,7 +114,7 @@ class RunLost(RuntimeError):
 
 
 class RunFailed(RunLost):
-    """The ``outcome`` of a ``run`` is ``diverged`` or ``stalled``. It was ended in order: its tape is closed."""
+    """The ``outcome`` of a ``run`` is ``diverged`` or ``stalled``. It shut down gracefully: its tape is closed."""
 
     def __init__(self, run: TrainedRun, outcome: str, cause: str) -> None:
         super().__init__(run, outcome, cause)
@@ -306,7 +306,7 @@ def train_under(
 
 
 def finish(
-    make: Callable[[], World],
+    build_world: Callable[[], World],
     digest: Callable[[], int],
     writer: TapeWriter,
     progress: Callable[[TrainingProgress], None] | None,
@@ -317,7 +317,7 @@ def finish(
     ``digest`` returns that of the final weights.
     """
     try:
-        world = make()
+        world = build_world()
         with first_interrupt() as interrupted:
             cause = _go(world, writer, progress, interrupted)
     except KeyboardInterrupt:
@@ -427,7 +427,7 @@ def resume_virtual(
     check_corpus(stored, corpus)
     recorded_frozen(stored.folder.path, stored.header)
     program = TrainingProgram(config, corpus, stored.folder.path)
-    cut = look(stored, snapshot)
+    cut = choose_checkpoint(stored, snapshot)
     replaced = replacements(stored, cut, settings or {})
     registry.store(stored.folder.path, map(str, replaced.values()))
     half = passed_over(stored, cut) if snapshot is None else ""
@@ -443,13 +443,13 @@ def resume_virtual(
         writer.release()
         raise
 
-    def make() -> World:
+    def build_world() -> World:
         world = _world(numbers, writer, stored.header, history=stored.records)
         resume_run(world, None if cut is None else cut["snapshot"], rest)
         if replaced:
             world.ask(SettingsRequested(replaced, "resume", abort_rounds=True))
-        if world.fleet.injector.skipped:
-            say(skipped_line(world.fleet.injector.skipped))
+        if world.supervisor.injector.skipped:
+            say(skipped_line(world.supervisor.injector.skipped))
         return world
 
-    return finish(make, numbers.digest, writer, progress, began)
+    return finish(build_world, numbers.digest, writer, progress, began)

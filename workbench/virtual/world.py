@@ -23,7 +23,7 @@ from workbench.protocol.records import SUPERVISOR, SYNCER, AuxiliaryProcess, Kin
 from workbench.protocol.settings import FixedSettings, fixed_settings_of, settings_book_of
 from workbench.protocol.syncer import machine as syncer
 from workbench.protocol.syncer.state import RoundState, SyncerState
-from workbench.supervisor import events as fleet
+from workbench.supervisor import events as supervisor_events
 from workbench.supervisor.machine import Supervisor
 from workbench.virtual.actions import do_for_learner, do_for_syncer
 from workbench.virtual.backend import Backend
@@ -94,20 +94,20 @@ class World:
         self.after_end: Callable[[World], None] | None = None
         self.lost = False
         self.identity = identity or {}
-        self.supervisor = AuxiliaryProcess(SUPERVISOR)
+        self.supervisor_records = AuxiliaryProcess(SUPERVISOR)
         self.evaluations = EvaluationHistory(self, list(sizes) or [1] * config.fragments)
         self.syncer = VirtualSyncer(syncer.new_state(self.fixed, settings_book_of(config)), 1)
         self.learners: dict[int, VirtualLearner] = {}
         self.injected: list[tuple[str, tuple[int, ...]]] = []
-        self.fleet = Supervisor(
+        self.supervisor = Supervisor(
             config.learners, config.seed, leave_ns=REMOVE_LIMIT_NS, refuses=lambda fault: refuses(self, fault)
         )
-        self.tell(fleet.ProcessStarted(self.fleet.syncer, 1, None))
+        self.dispatch(supervisor_events.ProcessStarted(self.supervisor.syncer, 1, None))
         began_ns = next((record.time_ns for record in history if record.kind == Kind.ROUNDS_BEGAN), None)
         self._plan_waits = plan_from_rounds and began_ns is None
         if not self._plan_waits:
-            self.tell(fleet.PlanBegan(began_ns if plan_from_rounds else 0))
-        self.tell(fleet.FaultsPlanned(plan.faults))
+            self.dispatch(supervisor_events.PlanBegan(began_ns if plan_from_rounds else 0))
+        self.dispatch(supervisor_events.FaultsPlanned(plan.faults))
         self._encode = msgspec.msgpack.Encoder().encode
         if not history:
             self._begin()
@@ -115,9 +115,9 @@ class World:
     def _begin(self) -> None:
         """Start every process of a new run."""
         self.at(self.times.begin_ns(SYNCER), start_syncer, (self, "new", ()))
-        for managed in self.fleet.learners:
-            at = 0 if managed.learner in self.fleet.injector.late else self.times.begin_ns(managed.process)
-            self.at(at, self.tell, (fleet.FirstStartDue(managed),))
+        for managed in self.supervisor.learners:
+            at = 0 if managed.learner in self.supervisor.injector.late else self.times.begin_ns(managed.process)
+            self.at(at, self.dispatch, (supervisor_events.FirstStartDue(managed),))
 
     # the heap
 
@@ -139,18 +139,18 @@ class World:
     def wind_down(self) -> None:
         """Let the supervisor end all processes after the end of the run."""
         self.observer = self.after_end = None
-        self.tell(fleet.SyncerFinished(self.finished))
-        while not self.fleet.ending.over:
+        self.dispatch(supervisor_events.SyncerFinished(self.finished))
+        while not self.supervisor.ending.over:
             self.step()
 
     def step(self) -> None:
         self.now, _, what, arguments = heappop(self.heap)
         self.events += 1
         what(*arguments)
-        if self.fleet.injector.waiting and self.syncer.alive:
+        if self.supervisor.injector.waiting and self.syncer.alive:
             state = self.syncer.machine.state
             states = frozenset(r.state for r in state.rounds.values())
-            self.tell(fleet.SyncerProgressed(state.merges, state.opened_t, states))
+            self.dispatch(supervisor_events.SyncerProgressed(state.merges, state.opened_t, states))
         self.use_up(self.network.acting)
         if self.observer is not None:
             self.observer.after_event(self)
@@ -228,11 +228,11 @@ class World:
                 self.evaluations.note(record)
             elif record.kind == Kind.ROUNDS_BEGAN and self._plan_waits:
                 # 1 ns later: a what-if plans the same faults from launch, and would order ties differently.
-                self.at(self.now + 1, self.tell, (fleet.PlanBegan(),))
+                self.at(self.now + 1, self.dispatch, (supervisor_events.PlanBegan(),))
             elif record.kind == Kind.LEARNER_ADDED:
-                self.at(self.now, self.tell, (fleet.RosterChanged((learner_of(record.peer),), ()),))
+                self.at(self.now, self.dispatch, (supervisor_events.RosterChanged((learner_of(record.peer),), ()),))
             elif record.kind == Kind.LEARNER_LOST and record.reason == "removed":
-                self.tell(fleet.RosterChanged((), (learner_of(record.peer),)))
+                self.dispatch(supervisor_events.RosterChanged((), (learner_of(record.peer),)))
 
     def journal_inputs(self) -> None:
         """Write the current input, if it was not written with a record."""
@@ -241,9 +241,9 @@ class World:
 
     # the supervisor
 
-    def tell(self, event: Any) -> None:
+    def dispatch(self, event: Any) -> None:
         """Pass an event to the supervisor's machine, and carry out its actions."""
-        for action in self.fleet.handle(self.now, event):
+        for action in self.supervisor.handle(self.now, event):
             carry_out(self, action)
 
     def use_up(self, where: ActiveFaults | Corruptions) -> None:
@@ -251,21 +251,21 @@ class World:
         if where.used_up:
             numbers, where.used_up = where.used_up, []
             for number in numbers:
-                self.tell(fleet.FaultEnded(number, "used_up"))
+                self.dispatch(supervisor_events.FaultEnded(number, "used_up"))
 
-    def supervise(self, kind: Kind, **columns: Any) -> None:
+    def record_supervisor_event(self, kind: Kind, **columns: Any) -> None:
         """Make a record of the supervisor and send it to the syncer."""
-        self.supervisor.record(self.now, kind, **columns)
-        self.at(self.now + REPORT_NS, self.report, (self.supervisor,))
+        self.supervisor_records.record(self.now, kind, **columns)
+        self.at(self.now + REPORT_NS, self.report, (self.supervisor_records,))
 
-    def report(self, foreign: AuxiliaryProcess) -> None:
+    def report(self, auxiliary: AuxiliaryProcess) -> None:
         """Send the syncer records that are not journalled; its predecessor may have died with them."""
         if not (self.syncer.alive and self.syncer.started):
             return
-        known = self.syncer.machine.state.known_seq.get(foreign.process, 0)
-        foreign.unsent = [record for record in foreign.unsent if record.seq > known]
-        if foreign.unsent:
-            self.give(self.syncer, ev.RecordsReceived(foreign.process, list(foreign.unsent)))
+        known = self.syncer.machine.state.known_seq.get(auxiliary.process, 0)
+        auxiliary.unsent = [record for record in auxiliary.unsent if record.seq > known]
+        if auxiliary.unsent:
+            self.give(self.syncer, ev.RecordsReceived(auxiliary.process, list(auxiliary.unsent)))
 
 
 def _graces(state: SyncerState, wake: int) -> list[int]:

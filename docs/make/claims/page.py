@@ -248,7 +248,7 @@ the paper they are not: data parallel needs 1.02 and 0.80 of its time."""
 def _method(study: Study) -> Iterator[str]:
     settings = " ".join(f"{key}={value}" for key, value in study.size.settings.items())
     minutes = sum(result["cpu_s"] for result in study.results.values()) / 60
-    yield f"""## Method of these three
+    yield f"""## How these three studies were run
 
 `python -m docs.make.claims` trains the runs that [{study.path.name}]({study.path.name}) lacks; after Ctrl-C it goes on.
 The {len(study.results)} runs in it took {minutes:.0f} CPU minutes on x86-64. With `--large` the same study runs on

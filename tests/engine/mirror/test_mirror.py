@@ -22,7 +22,7 @@ from workbench.engine.mirror.supervision import new_mirror
 from workbench.engine.mirror.takeover import restored_folder
 from workbench.engine.transport.control_link import ProcessLink, pair
 from workbench.tape import RunFolder, TapeError
-from workbench.tape.checkpoints.resume_point import look, resumable
+from workbench.tape.checkpoints.resume_point import choose_checkpoint, resumable
 from workbench.tape.mirror import uploads
 from workbench.tape.mirror.bucket import Bucket, StoreError, mirror_url
 from workbench.tape.mirror.copies import open_mirror
@@ -87,7 +87,7 @@ def test_a_stopped_run_comes_back_byte_for_byte_and_loses_no_merge(store, stoppe
     names = ("journal", "config.toml", "slots", "snapshots")
     with restored_folder(url, tmp_path / "again") as (folder, _):
         assert contents_of(folder.path, *names) == contents_of(stopped.path, *names)
-        assert look(resumable(folder.path), None) is None
+        assert choose_checkpoint(resumable(folder.path), None) is None
 
 
 @pytest.mark.parametrize("final", [True, False], ids=["stored tape", "tape from the journal"])

@@ -65,7 +65,7 @@ class Supervisor:
             self.lines.append(Line())
             managed.alive, managed.link = True, self.lines[-1]
 
-    def tell_syncer(self, message: dict[str, Any]) -> None:
+    def send_to_syncer(self, message: dict[str, Any]) -> None:
         self.messages.append(message)
 
 

@@ -34,10 +34,10 @@ class Fleet(SimpleNamespace):
         super().__init__(
             evaluator=SimpleNamespace(send=self.asked.append),
             record=lambda process, kind, **columns: self.recorded.append(columns),
-            tell=self.messages.append,
+            dispatch=self.messages.append,
         )
 
-    def tell_syncer(self, message: dict[str, Any]) -> bool:
+    def send_to_syncer(self, message: dict[str, Any]) -> bool:
         self.to_syncer.append(message)
         return True
 
@@ -54,14 +54,14 @@ def test_what_falls_due_meanwhile_is_one_more_of_what_is_there_then() -> None:
     fleet = Fleet()
     evaluations = EvaluationCoordinator(fleet)  # type: ignore[arg-type]
     evaluations.asked(asked(0))
-    evaluations.heard({"up": True})
+    evaluations.on_message({"up": True})
     for merges in (5, 10, 15):
         evaluations.asked(asked(merges))
     assert fleet.asked == [asked(0)]
-    evaluations.heard(evaluated(0))
+    evaluations.on_message(evaluated(0))
     assert fleet.to_syncer == [{"evaluate_now": True}], "three that were due are one"
     evaluations.asked(asked(17))
-    evaluations.heard(evaluated(17))
+    evaluations.on_message(evaluated(17))
     assert fleet.to_syncer == [{"evaluate_now": True}]
     assert fleet.messages[-1] == EvaluationStatus(False, 9.0), "the end of the run need not wait"
     assert [row["steps"] for row in fleet.recorded] == [0, 17]
@@ -71,7 +71,7 @@ def test_another_follows_at_once_where_the_loss_falls_fast() -> None:
     fleet = Fleet()
     evaluations = EvaluationCoordinator(fleet)  # type: ignore[arg-type]
     for merges, loss in ((0, 5.6), (10, 5.3), (20, 4.0), (23, 3.8)):
-        evaluations.heard({**evaluated(merges), "loss": loss})
+        evaluations.on_message({**evaluated(merges), "loss": loss})
     assert fleet.to_syncer == [{"evaluate_soon": True}], "from 5.3 to 4.0"
 
 

@@ -103,8 +103,8 @@ def test_before_any_welcome_it_gives_up_at_the_connect_limit() -> None:
     driver = Driver()
     loop = staying(driver)
     driver.wire.refusal = "the fragments have other sizes here"
-    assert loop._look(loop.since + 9.9) == ""
-    line = loop._look(loop.since + 10.0)
+    assert loop._poll_syncer(loop.since + 9.9) == ""
+    line = loop._poll_syncer(loop.since + 10.0)
     assert_mentions(line, "connect_limit_s = 10 ", "other sizes")
 
 
@@ -112,29 +112,29 @@ def test_without_its_syncer_it_trains_on_for_as_long_as_its_patience(capsys: pyt
     driver = Driver()
     loop = staying(driver)
     welcome(driver)
-    assert loop._look(100.0) == ""
+    assert loop._poll_syncer(100.0) == ""
     driver.machine.state.welcomed = False
-    assert loop._look(101.0) == "" and loop._look(101.0 + AWAY_FOR_S / 2) == ""
+    assert loop._poll_syncer(101.0) == "" and loop._poll_syncer(101.0 + AWAY_FOR_S / 2) == ""
     assert "no syncer" not in capsys.readouterr().err, "a syncer that is back at once is not worth a line"
-    assert loop._look(101.0 + AWAY_FOR_S) == ""
+    assert loop._poll_syncer(101.0 + AWAY_FOR_S) == ""
     assert_mentions(capsys.readouterr().err, "no syncer at tcp://far:5 for 2 s", "local step 7")
-    assert loop._look(101.0 + AWAY_FOR_S + SAY_EVERY_S / 2) == ""
+    assert loop._poll_syncer(101.0 + AWAY_FOR_S + SAY_EVERY_S / 2) == ""
     assert capsys.readouterr().err == "", "one line in a while"
-    assert "the limit is --patience 30" in loop._look(131.0)
+    assert "the limit is --patience 30" in loop._poll_syncer(131.0)
 
 
 def test_a_syncer_that_is_back_starts_the_patience_anew(capsys: pytest.CaptureFixture[str]) -> None:
     driver = Driver()
     loop = staying(driver)
     welcome(driver)
-    loop._look(100.0)
+    loop._poll_syncer(100.0)
     driver.machine.state.welcomed = False
-    assert loop._look(101.0) == "" and loop._look(120.0) == ""
+    assert loop._poll_syncer(101.0) == "" and loop._poll_syncer(120.0) == ""
     welcome(driver)
-    assert loop._look(121.0) == ""
+    assert loop._poll_syncer(121.0) == ""
     assert "takes part again: incarnation 2" in capsys.readouterr().err
     driver.machine.state.welcomed = False
-    assert loop._look(122.0) == "" and loop._look(151.9) == "" and loop._look(152.0) != ""
+    assert loop._poll_syncer(122.0) == "" and loop._poll_syncer(151.9) == "" and loop._poll_syncer(152.0) != ""
 
 
 def test_an_error_of_the_training_thread_closes_the_wire() -> None:

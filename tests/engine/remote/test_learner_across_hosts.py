@@ -14,7 +14,7 @@ from tests.engine.real_runs import GUARD_S, tiny, until
 from workbench.config import ConfigError
 from workbench.engine.remote.auth import client_keys, make_key_folder
 from workbench.engine.remote.handshake import NamedTimeout, NoAnswer
-from workbench.engine.remote.multihost import FollowerHost, LeaderHost, host_claims, lasting_way
+from workbench.engine.remote.multihost import FollowerHost, LeaderHost, host_claims, open_relay_port
 from workbench.replay.exact import replay
 
 SOON = NamedTimeout("connect_limit_s", 0.3)
@@ -83,7 +83,7 @@ def test_the_others_end_with_the_first_host(port: int, monkeypatch: pytest.Monke
 
 def test_the_way_to_the_service_of_jax_stays_open_without_it() -> None:
     with socket.create_server(("127.0.0.1", 0)) as service:
-        way = socket.create_connection(("127.0.0.1", lasting_way(*service.getsockname())), timeout=GUARD_S)
+        way = socket.create_connection(("127.0.0.1", open_relay_port(*service.getsockname())), timeout=GUARD_S)
         with way, service.accept()[0] as there:
             way.sendall(b"here")
             there.sendall(there.recv(4))

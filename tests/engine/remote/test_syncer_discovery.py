@@ -142,7 +142,7 @@ def test_what_differs_between_the_machines_and_whose_place_is_taken_is_reported(
     script.answers = [HandshakeReply(FACTS, 5)]
     handshake = SyncerHandshake(ADDRESS, None, 2, NamedTimeout("connect_limit_s", 60.0))
     handshake.agree({})
-    handshake.look({"numpy": "1", "jaxlib": "3"})
+    handshake.compare_fingerprint({"numpy": "1", "jaxlib": "3"})
     stderr = capsys.readouterr().err
     assert "jaxlib 2 there, 3 here" in stderr and "numpy" not in stderr
     assert_mentions(stderr, "replaces", "L2", "far, pid 7")

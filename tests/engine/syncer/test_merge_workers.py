@@ -90,7 +90,7 @@ def merged(folder: Path, count: int) -> tuple[list[Any], list[int]]:
                 origin=1,
                 handle=handle,
             )
-            look = mergers.look(sent, theta)
+            look = mergers.check_payload(sent, theta)
             if look is not None:
                 looked[handle] = look
         looks, merges = (version + 1) * len(handles), (version + 1) * FRAGMENTS

@@ -146,7 +146,7 @@ def test_a_payload_that_the_wire_could_not_take_does_not_fit(tmp_path: Path) -> 
     driver, _ = made(tmp_path, [])
     driver.give(join())
     came = Fragment(1, 0, 0, 1, 1, 10, "f32", 7, 32, 0, 1, -1, learner=0, incarnation=1)
-    look = driver._look(came)
+    look = driver._check_payload(came)
     assert look is not None and not look.fits and look.finite
 
 
@@ -163,7 +163,7 @@ def test_what_follows_a_payload_waits_for_it_and_other_connections_go_on() -> No
     inbox.put(1, None)
     inbox.put(2, "other")
     assert passed == [(1, "before", PLAIN), (2, "other", PLAIN)]
-    inbox.looked(8, BAD)
+    inbox.checked(8, BAD)
     assert len(passed) == 2, "the second is ready, the first is not"
-    inbox.looked(7, GOOD)
+    inbox.checked(7, GOOD)
     assert passed[2:] == [(1, first, GOOD), (1, second, BAD), (1, None, PLAIN)]

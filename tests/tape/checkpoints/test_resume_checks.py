@@ -16,7 +16,7 @@ from tests.tape.headers import rewrite_header
 from workbench.config import ConfigError, ModelConfig, to_toml
 from workbench.engine.resume import resume
 from workbench.protocol.records import Kind
-from workbench.tape.checkpoints.resume_point import checkpoint_numbers, look, resumable
+from workbench.tape.checkpoints.resume_point import checkpoint_numbers, choose_checkpoint, resumable
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoint_files import initial_path, save_initial
 from workbench.training.initial_weights import initial_weights
@@ -178,7 +178,7 @@ def test_slots_of_another_size_make_way_for_the_checkpoint(virtual: Path, other:
     run, messages = tmp_path / "run", list[str]()
     shutil.copytree(virtual, run)
     shutil.copyfile(RunFolder(other).slots, RunFolder(run).slots)
-    cut = look(resumable(run), None)
+    cut = choose_checkpoint(resumable(run), None)
     assert cut is not None and cut["snapshot"] == checkpoint_numbers(resumable(run))[-1]
     assert resume_virtual(run, say=messages.append).merges == ROUNDS
     assert len(messages) == 1 and "the journal was cut" in messages[0] and (run / "tape.ahead-1").is_dir()
@@ -191,4 +191,6 @@ def test_a_run_that_has_merged_nothing_needs_no_slots(virtual: Path, tmp_path: P
     stored = resumable(run)
     records = stored.records[: next(i for i, record in enumerate(stored.records) if record.kind == Kind.MERGED)]
     nothing = [0] * stored.config.fragments
-    assert look(stored._replace(records=records, versions=nothing, digests=nothing, merges=0), None) is None
+    assert (
+        choose_checkpoint(stored._replace(records=records, versions=nothing, digests=nothing, merges=0), None) is None
+    )

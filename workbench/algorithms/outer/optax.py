@@ -16,11 +16,11 @@ def optax(*, name: str = "adam", rate: float = 0.01, more: str = "") -> Any:
     import optax as library
     from optax import contrib
 
-    make = getattr(library, name, None) or getattr(contrib, name, None)
-    if not callable(make) or inspect.isclass(make):
+    constructor = getattr(library, name, None) or getattr(contrib, name, None)
+    if not callable(constructor) or inspect.isclass(constructor):
         raise ValueError(f"name = {name!r:.60} is not a function of optax; for example adam, lion, sgd")
     call: Any = ast.parse(f"f({more})", mode="eval").body
     arguments = {word.arg: ast.literal_eval(word.value) for word in call.keywords}
-    if "learning_rate" in inspect.signature(make).parameters:
-        return make(learning_rate=rate, **arguments)
-    return library.chain(make(**arguments), library.scale(-rate))
+    if "learning_rate" in inspect.signature(constructor).parameters:
+        return constructor(learning_rate=rate, **arguments)
+    return library.chain(constructor(**arguments), library.scale(-rate))

@@ -116,7 +116,7 @@ class Divergence(NamedTuple):
 
         Examples
         --------
-        >>> found.text()   # doctest: +SKIP
+        >>> divergence.text()   # doctest: +SKIP
         'at 1.005 s, after 9 merges: the syncer merged (round 10); learners L0, L2 against L0, L1 (event 302)'
         >>> other.text(("A", "B"))   # doctest: +SKIP
         'at 2 s, after 3 merges: in A, L1 next folded an update; in B it applied a setting instead (event 75)'
@@ -215,8 +215,8 @@ def _programs(records: list[Record]) -> dict[int, list[int]]:
     """Return the events of each process's program."""
     programs: dict[int, list[int]] = {}
     for event, record in enumerate(records):
-        mine = record.process == SYNCER if record.kind == Kind.MERGED else record.process >= FIRST_LEARNER
-        if mine and record.kind in COLUMNS_READ:
+        is_relevant = record.process == SYNCER if record.kind == Kind.MERGED else record.process >= FIRST_LEARNER
+        if is_relevant and record.kind in COLUMNS_READ:
             programs.setdefault(record.process, []).append(event)
     return programs
 

@@ -112,7 +112,9 @@ class FleetActivity:
         self.tables, steps = tables, tables["steps"]
         rows = [tables.steps_of(learner, by="end_ns") for learner in range(tables.learners)]
         took = (steps["end_ns"] - steps["start_ns"]) * NS
-        self.steps = [(steps["end_ns"][mine], took[mine]) for mine in rows]  # end [ns] and duration [s], by end
+        self.steps = [
+            (steps["end_ns"][learner_rows], took[learner_rows]) for learner_rows in rows
+        ]  # end [ns] and duration [s], by end
         self.clean = _clean(tables, self.steps)
         self.policy = _policies(tables)
         self.fault_spans = faults(tables).spans()
@@ -123,8 +125,8 @@ class FleetActivity:
         events, every = self.tables["events"], self.tables.events_of(Kind.STEP_ENDED, Kind.UPDATE_FOLDED)
         after = events["global_step"][every] + (events["kind"][every] == Kind.STEP_ENDED)
         return [
-            (events["time_ns"][every[mine]], np.maximum.accumulate(after[mine]))
-            for mine in self._of_each(events["process"][every])
+            (events["time_ns"][every[learner_rows]], np.maximum.accumulate(after[learner_rows]))
+            for learner_rows in self._of_each(events["process"][every])
         ]
 
     def _of_each(self, process: Array) -> list[Array]:
@@ -151,7 +153,10 @@ class FleetActivity:
         pull = last_before(keys, sent, wanted, answers)
         answers, sent = answers[pull >= 0], sent[pull[pull >= 0]]
         took = (times[answers] - times[sent]) * NS
-        return [(times[answers[mine]], _moving_average(took[mine])) for mine in self._of_each(events["peer"][answers])]
+        return [
+            (times[answers[learner_rows]], _moving_average(took[learner_rows]))
+            for learner_rows in self._of_each(events["peer"][answers])
+        ]
 
     def due(self, start: int, end: int) -> Array:
         """Return the stretches of [start, end) in which K clean learners have g >= t - 1."""
@@ -224,7 +229,7 @@ def _clean(tables: Tables, steps: list[tuple[Array, Array]]) -> list[Array]:
 
 
 def _quarantines(tables: Tables) -> dict[int, Array]:
-    """Return the times in which learners were kept out by hand or by a guard."""
+    """Return the times in which learners were quarantined, manually or by a guard."""
     quarantines: dict[int, Array] = {}
     for event, detail in tables.details_of(Kind.SETTING_CHANGED).items():
         out = detail.get("values", {}).get("quarantined")

@@ -22,7 +22,7 @@ ENDLESS_NS = 2**62
 EARLY_NS = 20_000_000
 """Time by which an effect may precede the record of its fault, which is written after the injection."""
 LEFT = "exit 0"
-"""Reason in the record of a process that ended in order."""
+"""Reason in the record of a process that shut down gracefully."""
 _SIGNS = (Kind.PROCESS_ENDED, Kind.LEARNER_LOST, Kind.LEARNER_STALLED, Kind.FRAGMENT_DROPPED)
 _SIGNS_OF_SYNCER = (Kind.PROCESS_ENDED, Kind.SELF_STOPPED)
 """Events with which another process notices a fault."""
@@ -77,7 +77,7 @@ def fault_effects(tables: Tables) -> list[dict[str, Any]]:
 class _FaultSpan(NamedTuple):
     """One fault, which acts until ``until_ns`` (endless: below 0, or `ENDLESS_NS`).
 
-    Its effects are looked for before the next fault of the same target (``next_ns``), and before that left in order, at
+    Its effects are looked for before the next fault of the same target (``next_ns``), and before that left cleanly, at
     the latest at the end of the run (``left_ns``).
     """
 
@@ -191,17 +191,17 @@ def _of_learner(tables: Tables, fault: _FaultSpan, learner: int, over: int) -> d
 def _steps(tables: Tables, learner: int) -> tuple[Array, Array, Array, Array]:
     """Return a learner's steps in journal order: rows in /steps, events, ends so far [ns]; and where a loss was NaN."""
     rows, steps = tables.steps_of(learner, by="event"), tables["steps"]
-    spoilt = np.flatnonzero(nonfinite_steps(tables)[rows])
-    return rows, steps["event"][rows], np.maximum.accumulate(steps["end_ns"][rows]), spoilt
+    nonfinite = np.flatnonzero(nonfinite_steps(tables)[rows])
+    return rows, steps["event"][rows], np.maximum.accumulate(steps["end_ns"][rows]), nonfinite
 
 
 def _stepped(tables: Tables, learner: int, since: int, over: int, until: int) -> int | None:
     """Return the row of the first step after an event and a time whose losses stay finite until the next fault."""
-    rows, events, ended, spoilt = _steps(tables, learner)
+    rows, events, ended, nonfinite = _steps(tables, learner)
     first = max(int(np.searchsorted(events, since, "right")), int(np.searchsorted(ended, over, "right")))
     last = int(np.searchsorted(ended, until))
-    spoilt = spoilt[(spoilt >= first) & (spoilt < last)]
-    first = int(spoilt[-1]) + 1 if len(spoilt) else first
+    nonfinite = nonfinite[(nonfinite >= first) & (nonfinite < last)]
+    first = int(nonfinite[-1]) + 1 if len(nonfinite) else first
     return int(rows[first]) if first < last else None
 
 
@@ -228,10 +228,10 @@ def _since(start: int, phases: dict[str, int | None]) -> dict[str, float | None]
     return {name: None if at is None else max(at - start, 0) * NS for name, at in reached.items()}
 
 
-def unstruck(tables: Tables, scenario: str, clock: str) -> list[dict[str, Any]]:
+def uninjected_faults(tables: Tables, scenario: str, clock: str) -> list[dict[str, Any]]:
     """Return the faults of a scenario (TOML) that were due after the end of the run, in its order.
 
-    Seconds count from the start of rounds if ``clock`` is ``real``, else from launch (`fleet.plans.plan_clock`).
+    Seconds count from the start of rounds if ``clock`` is ``real``, else from launch (`faults.plan.plan_clock`).
     ``at`` is in seconds, the global step of a round, or merges, as ``trigger`` says.
     """
     events = tables["events"]

@@ -73,9 +73,9 @@ def rolled_back_steps(tables: Tables) -> Array:
     steps = tables["steps"]
     result = np.zeros(len(steps["n"]), bool)
     for process in np.unique(steps["process"]).tolist() if not (steps["batch"] > 0).any() else ():
-        mine = np.flatnonzero(steps["process"] == process)
-        later = np.minimum.accumulate(steps["n"][mine][::-1])[::-1]
-        result[mine[:-1]] = later[1:] <= steps["n"][mine[:-1]]
+        process_rows = np.flatnonzero(steps["process"] == process)
+        later = np.minimum.accumulate(steps["n"][process_rows][::-1])[::-1]
+        result[process_rows[:-1]] = later[1:] <= steps["n"][process_rows[:-1]]
     for epoch in np.unique(steps["epoch"])[1:].tolist():
         later = steps["epoch"] == epoch
         first = np.full(int(steps["process"].max()) + 1, FOREVER)
@@ -105,8 +105,8 @@ def shares_within(tables: Tables, windows: Sequence[tuple[int, int]]) -> list[Ti
     for learner, presence in enumerate(presences(tables)):
         low, high = _allocated(presence, tables.span_ns[0])
         steps, stopped = _steps_of(tables, learner), faults(tables).spans(process_of(learner), STOPS)
-        mine = adopted[tables["events"]["process"][adopted] == process_of(learner)]
-        gaps = _gap_causes(tables, presence, steps, mine, stopped)
+        learner_adoptions = adopted[tables["events"]["process"][adopted] == process_of(learner)]
+        gaps = _gap_causes(tables, presence, steps, learner_adoptions, stopped)
         for number, window in enumerate(windows):
             since, until = np.clip(window, low, high).tolist()
             spent[number, learner] = _of_learner((since, until), _near(steps, since, until), gaps, stopped)
@@ -127,15 +127,15 @@ def _steps_of(tables: Tables, learner: int) -> dict[str, Array]:
     part of its waiting that fits into the gap before it.
     """
     rows, names = tables.steps_of(learner), ("event", "start_ns", "end_ns", "injected_ns", "waited_ns")
-    mine = {name: tables["steps"][name][rows] for name in names}
+    learner_steps = {name: tables["steps"][name][rows] for name in names}
     gone_back = rolled_back_steps(tables)[rows]
-    ended = np.maximum.accumulate(mine["end_ns"])
+    ended = np.maximum.accumulate(learner_steps["end_ns"])
     previous = np.r_[np.int64(0), ended][:-1]
-    begin = np.maximum(mine["start_ns"], previous)
+    begin = np.maximum(learner_steps["start_ns"], previous)
     return {
-        **mine,
+        **learner_steps,
         "begin_ns": begin,
-        "before_ns": np.minimum(np.maximum(mine["waited_ns"], 0), begin - previous),
+        "before_ns": np.minimum(np.maximum(learner_steps["waited_ns"], 0), begin - previous),
         "ended_ns": ended,
         "gone_back": gone_back,
         "nonfinite": nonfinite_steps(tables)[rows] & ~gone_back,
@@ -158,14 +158,14 @@ def _in_steps(window: tuple[Any, Any], steps: dict[str, Array], stopped: Array) 
     waited = np.minimum((np.maximum(steps["waited_ns"], 0) - steps["before_ns"]) * share, inside - injected)
     frozen = np.clip(spans.covered(stopped, low, high) - injected, 0, inside - injected - waited)
     net = inside - injected - waited - frozen
-    lost, spoilt = net * steps["gone_back"], net * steps["nonfinite"]
+    lost, nonfinite = net * steps["gone_back"], net * steps["nonfinite"]
     return {
-        "useful": net - lost - spoilt,
+        "useful": net - lost - nonfinite,
         "injected": injected,
         "waiting": waited,
         "down": frozen,
         "lost": lost,
-        "nonfinite": spoilt,
+        "nonfinite": nonfinite,
     }
 
 
@@ -205,8 +205,8 @@ def _gap_causes(
         joined = incarnation.joined_ns if incarnation.joined_ns >= 0 else end
         before_step = int(steps["event"][first]) if first < last else FOREVER
         since = incarnation.joined_event if incarnation.joined_event >= 0 else FOREVER
-        mine = adoptions[(adoptions >= since) & (adoptions < before_step)]
-        state = min(int(tables["events"]["time_ns"][mine[-1]]), ready) if len(mine) else joined
+        recent_adoptions = adoptions[(adoptions >= since) & (adoptions < before_step)]
+        state = min(int(tables["events"]["time_ns"][recent_adoptions[-1]]), ready) if len(recent_adoptions) else joined
         by_cause["recovering"].append((joined, state))
         by_cause["starting"] += [(incarnation.started_ns, joined), (max(joined, state), ready)]
         if incarnation.died and first < last:
@@ -225,13 +225,13 @@ def uptime_of(tables: Tables) -> float:
     if closed <= began:
         return float("nan")
     for learner in np.unique(steps["learner"]).tolist():
-        mine = steps["learner"] == learner
-        start, end = steps["start_ns"][mine], steps["end_ns"][mine]
+        is_learner = steps["learner"] == learner
+        start, end = steps["start_ns"][is_learner], steps["end_ns"][is_learner]
         reached.append(np.stack([start, end + int(2 * np.median(end - start))], 1))
     return spans.length(spans.clip(spans.union(np.concatenate(reached)), began, closed)) / (closed - began)
 
 
-def useful_course(tables: Tables, bins: int) -> Array:
+def useful_over_time(tables: Tables, bins: int) -> Array:
     """Return the useful time of each learner over the length of each bin, (learner, bin).
 
     An outage counts as nothing, as does the time before the learner came.
@@ -295,12 +295,14 @@ def goodput_over_time(source: TableSource, bins: int = 60) -> xr.Dataset:
     useful_s = np.array([part.useful_ns.sum() for part in shares]) * NS
     badput_s = np.array([part.badput_ns.sum(0) for part in shares]) * NS
     allocated_s = useful_s + badput_s.sum(1)
-    whole = np.where(allocated_s > 0, allocated_s, np.nan)
+    denominator_s = np.where(allocated_s > 0, allocated_s, np.nan)
     return xr.Dataset(
         {
             "allocated_s": variable("bin", allocated_s, "allocated time of all learners [s]"),
-            "goodput": variable("bin", useful_s / whole, "useful over allocated time"),
-            "badput": variable(("bin", "cause"), badput_s / whole[:, None], "share of allocated time, by cause"),
+            "goodput": variable("bin", useful_s / denominator_s, "useful over allocated time"),
+            "badput": variable(
+                ("bin", "cause"), badput_s / denominator_s[:, None], "share of allocated time, by cause"
+            ),
         },
         coords={"cause": list(CAUSES), **tables.bin_coords(bins)},
     )
@@ -316,7 +318,7 @@ def report(source: TableSource) -> dict[str, Any]:
     ``over_time`` holds useful time over the length of each part of the run between ``edges_s``.
     """
     tables = tables_of(source)
-    shares, course = time_shares(tables), useful_course(tables, BINS)
+    shares, over_time = time_shares(tables), useful_over_time(tables, BINS)
     began, closed = tables.span_ns
     return {
         "duration_s": (closed - began) * NS,
@@ -327,7 +329,7 @@ def report(source: TableSource) -> dict[str, Any]:
             {
                 "learner": learner,
                 **_shares_row(TimeShares(useful[None], badput[None])),
-                "over_time": course[learner].tolist(),
+                "over_time": over_time[learner].tolist(),
             }
             for learner, (useful, badput) in enumerate(zip(shares.useful_ns, shares.badput_ns, strict=True))
         ],

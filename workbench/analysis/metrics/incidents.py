@@ -58,7 +58,9 @@ def _events(tables: Tables, *kinds: Kind) -> list[_EventRow]:
 def _by_learner(tables: Tables, kind: Kind) -> list[tuple[int, list[_EventRow]]]:
     """Return the events of a kind by the learner that they are about, ascending."""
     ordered = sorted(_events(tables, kind), key=lambda event: event.learner)
-    return [(learner, list(mine)) for learner, mine in groupby(ordered, key=lambda event: event.learner)]
+    return [
+        (learner, list(learner_events)) for learner, learner_events in groupby(ordered, key=lambda event: event.learner)
+    ]
 
 
 def starved(tables: Tables) -> list[dict[str, Any]]:
@@ -68,18 +70,18 @@ def starved(tables: Tables) -> list[dict[str, Any]]:
     """
     remedies = {event.reason: str(event.detail.get("remedy", "")) for event in _events(tables, Kind.LEARNER_STARVED)}
     rows = []
-    for learner, mine in _by_learner(tables, Kind.LEARNER_STARVED):
+    for learner, learner_events in _by_learner(tables, Kind.LEARNER_STARVED):
         causes = Counter[str]()
-        for event in mine:
+        for event in learner_events:
             causes.update(event.detail.get("causes") or {event.reason: event.steps})
         cause = causes.most_common(1)[0][0]
-        remedies_for_link = {event.reason: str(event.detail.get("remedy", "")) for event in mine}
+        remedies_for_link = {event.reason: str(event.detail.get("remedy", "")) for event in learner_events}
         rows.append(
             {
                 "learner": learner,
-                "reports": len(mine),
-                "rounds_missed": sum(event.steps for event in mine),
-                "first_s": mine[0].time_s,
+                "reports": len(learner_events),
+                "rounds_missed": sum(event.steps for event in learner_events),
+                "first_s": learner_events[0].time_s,
                 "cause": cause,
                 "remedy": (remedies | remedies_for_link).get(cause, ""),
             }
@@ -90,7 +92,10 @@ def starved(tables: Tables) -> list[dict[str, Any]]:
 def stalled(tables: Tables) -> list[dict[str, Any]]:
     """Return learners whose METADATA became too old because they made no step, by learner."""
     stalls = _by_learner(tables, Kind.LEARNER_STALLED)
-    return [{"learner": learner, "reports": len(mine), "first_s": mine[0].time_s} for learner, mine in stalls]
+    return [
+        {"learner": learner, "reports": len(learner_events), "first_s": learner_events[0].time_s}
+        for learner, learner_events in stalls
+    ]
 
 
 def quorums_lost(tables: Tables) -> list[dict[str, Any]]:
@@ -167,15 +172,15 @@ def left_by_hand(tables: Tables) -> list[dict[str, Any]]:
     """
     watched = {(event.peer, event.value) for event in _events(tables, Kind.PROCESS_STARTED)}
     joins = {
-        learner: [event for event in mine if (event.peer, event.value) not in watched]
-        for learner, mine in _by_learner(tables, Kind.LEARNER_JOINED)
+        learner: [event for event in learner_events if (event.peer, event.value) not in watched]
+        for learner, learner_events in _by_learner(tables, Kind.LEARNER_JOINED)
     }
     rows = []
     for lost in _events(tables, Kind.LEARNER_LOST):
-        mine = joins.get(lost.learner, [])
-        at = bisect(mine, lost.event, key=lambda join: join.event)
-        after = mine[at] if at < len(mine) else None
-        came_back = at and after is not None and after.value == mine[at - 1].value
+        learner_joins = joins.get(lost.learner, [])
+        at = bisect(learner_joins, lost.event, key=lambda join: join.event)
+        after = learner_joins[at] if at < len(learner_joins) else None
+        came_back = at and after is not None and after.value == learner_joins[at - 1].value
         if not at or came_back or lost.reason in WANTED:
             continue
         again_s = None if after is None else (after.time_ns - lost.time_ns) * NS
@@ -253,8 +258,8 @@ def dropouts(tables: Tables, learners: int) -> list[dict[str, Any]]:
     known = {learner for learner, _ in (*lost, *_by_learner(tables, Kind.LEARNER_JOINED))}
     dropped: list[tuple[int, float | None, str]] = []
     dropped += [(learner, None, NEVER_JOINED) for learner in range(learners) if learner not in known]
-    for learner, mine in lost:
-        dropped += [(learner, event.time_s, event.reason) for event in mine if event.reason not in WANTED][:1]
+    for learner, learner_events in lost:
+        dropped += [(learner, event.time_s, event.reason) for event in learner_events if event.reason not in WANTED][:1]
     return [
         {"learner": label_of(process_of(learner)), "time_s": time_s, "reason": reason}
         for learner, time_s, reason in sorted(dropped)

@@ -15,7 +15,7 @@ from workbench.analysis.tables import Array, Tables, TableSource, dataset, once,
 from workbench.protocol.records import Kind
 from workbench.tape.ledger.book import CLOSED_FATES, LOCAL, LedgerError
 from workbench.tape.ledger.incremental import Ledger
-from workbench.tape.ledger.vectorized import LedgerTables, course_of, whole_ledger
+from workbench.tape.ledger.vectorized import LedgerTables, ledger_history, whole_ledger
 
 
 @once
@@ -33,9 +33,9 @@ def _moving(tables: Tables) -> LedgerTables:
 
 def fates_at_merges(tables: Tables) -> dict[str, Array]:
     """Return the run totals ``tokens_*`` just after every merge, with its ``round`` and ``event``."""
-    course, merges = course_of(_moving(tables), tables.learners, tables.sizes), tables["merges"]
-    totals = [course.at(event) for event in merges["event"].tolist()]
-    fates = {name: np.array([total[name] for total in totals]) for name in course.ledger.totals()}
+    history, merges = ledger_history(_moving(tables), tables.learners, tables.sizes), tables["merges"]
+    totals = [history.at(event) for event in merges["event"].tolist()]
+    fates = {name: np.array([total[name] for total in totals]) for name in history.ledger.totals()}
     return {"round": merges["round"], "event": merges["event"], **fates}
 
 
@@ -152,11 +152,11 @@ def by_learner(ledger: Ledger) -> list[dict[str, Any]]:
 
     A row has ``learner``, ``processed``, ``fates``, which add up to it, and ``merged_share``.
     """
-    rows, sizes, whole = [], ledger.sizes, sum(ledger.sizes)
+    rows, sizes, total_size = [], ledger.sizes, sum(ledger.sizes)
     for learner in range(ledger.learners):
         books, processed = [ledger.books(learner, p) for p in range(len(sizes))], float(ledger.processed(learner))
         fates = {
-            fate: float(sum(book[fate] * size / whole for book, size in zip(books, sizes, strict=True)))
+            fate: float(sum(book[fate] * size / total_size for book, size in zip(books, sizes, strict=True)))
             for fate in (*CLOSED_FATES, LOCAL)
         }
         share = _part(fates["merged"], processed)

@@ -161,7 +161,7 @@ def counts(standing: Array) -> list[dict[str, int]]:
     return [dict(Counter(standing[:, learner].tolist()).most_common()) for learner in range(standing.shape[1])]
 
 
-def participation_course(tables: Tables, masks: Participation, bins: int) -> tuple[Array, Array, Array]:
+def participation_over_time(tables: Tables, masks: Participation, bins: int) -> tuple[Array, Array, Array]:
     """Return the participation in the merges of each bin.
 
     These are the included of the expected by learner (learner, bin) and over all (bin,), NaN where none was expected in
@@ -231,10 +231,10 @@ def report(source: TableSource) -> dict[str, Any]:
     tables = tables_of(source)
     masks = participation_of(tables)
     standing_counts = counts(standings(tables, masks))
-    by_time, share, contributors = participation_course(tables, masks, BINS)
+    by_time, share, contributors = participation_over_time(tables, masks, BINS)
     learners = [
-        _of_learner(learner, mine, masks) | {"over_time": list(map(or_none, by_time[learner]))}
-        for learner, mine in enumerate(standing_counts)
+        _of_learner(learner, learner_counts, masks) | {"over_time": list(map(or_none, by_time[learner]))}
+        for learner, learner_counts in enumerate(standing_counts)
     ]
     left_out = _sum(row["left_out"] for row in learners)
     config = tables.config

@@ -113,9 +113,9 @@ def breakdown(source: TableSource) -> xr.Dataset:
     state_s = np.stack([columns[name] for name in DURATIONS[1:]], 1)
     merged = state_s[columns["outcome"] == MERGED]
     spreads = grouped_spread(merged.ravel(), np.tile(np.arange(len(STATES)), len(merged)), len(STATES))
-    whole = merged[~np.isnan(merged).any(1)]
+    complete_rows = merged[~np.isnan(merged).any(1)]
     with np.errstate(invalid="ignore"):
-        share = whole.sum(0) / whole.sum()
+        share = complete_rows.sum(0) / complete_rows.sum()
     return xr.Dataset(
         {
             "state_s": variable(("row", "state"), state_s, "time of the round in the state [s]"),

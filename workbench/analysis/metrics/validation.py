@@ -189,9 +189,9 @@ class Reach(float):
     by: float
 
     def __new__(cls, near: float, after: float, by: float) -> Reach:
-        made = super().__new__(cls, near)
-        made.after, made.by = float(after), float(by)
-        return made
+        instance = super().__new__(cls, near)
+        instance.after, instance.by = float(after), float(by)
+        return instance
 
     def __reduce__(self) -> tuple[type[Reach], tuple[float, float, float]]:
         """Keep the bracket in copies."""

@@ -119,9 +119,9 @@ class _CompareView:
         self.browser = Browser(
             sheet=sheet_of(*SHEET), commands=COMMANDS, image_name="comparison", share_token=session.share_token
         )
-        self.browser.heard = self._heard
+        self.browser.on_message = self._on_message
         self.strip = Scrubber(margin=(4, 6), label="cursor on all runs")
-        self.strip.heard = self._dragged
+        self.strip.on_message = self._dragged
         axes = {NAMES[name]: name for name in AXES}
         self.axis = style.select("common axis", axes, self.at.axis, 170, lambda axis: self.move(axis=axis), margin=2)
         self.then, self.words = style.pane(""), {name: DescribedFigure(name) for name in SENTENCES}
@@ -158,8 +158,8 @@ class _CompareView:
     def _part(self) -> float:
         return 1.0 if self.at.at < 0 else self.at.at / 1000
 
-    def _heard(self, message: dict[str, Any]) -> None:
-        if self.curves.heard(message):
+    def _on_message(self, message: dict[str, Any]) -> None:
+        if self.curves.on_message(message):
             return
         if "search" in message:
             address = address_in(str(message["search"]))
@@ -204,7 +204,7 @@ class _CompareView:
 
         asked = (self.at.axis, self._theme)
         try:
-            drawn = await wrap_future(self.session.site.drawing.submit(OverlayFigures, self.linked, *asked))
+            drawn = await wrap_future(self.session.site.figure_pool.submit(OverlayFigures, self.linked, *asked))
         except (TapeError, ConfigError) as error:
             self.then.object = style.banner_html(str(error), bad=True)
             return

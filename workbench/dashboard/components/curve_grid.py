@@ -84,7 +84,7 @@ class CurveGrid:
         self._runs, self._outdated = runs, True
         self._session.host.soon(self._draw)
 
-    def heard(self, message: dict[str, Any]) -> bool:
+    def on_message(self, message: dict[str, Any]) -> bool:
         """React to a message of the page's `Browser`; return whether it was meant for the grid alone."""
         if message.get("theme") in THEMES and message["theme"] != self._options["theme"]:
             self._choose("theme", message["theme"])
@@ -104,7 +104,7 @@ class CurveGrid:
             self.card[:] = self._parts
         self._outdated, self._drawing = False, True
         # Not awaited: that would hold the document's lock, and block the page's other callbacks.
-        self._session.site.drawing.submit(_figures, self._runs, dict(self._options)).add_done_callback(self._drawn)
+        self._session.site.figure_pool.submit(_figures, self._runs, dict(self._options)).add_done_callback(self._drawn)
 
     def _drawn(self, future: Future[list[Any]]) -> None:
         self._session.host.soon(partial(self._place, future))
@@ -114,7 +114,7 @@ class CurveGrid:
         try:
             figures = future.result()
         except (ConfigError, TapeError, OSError) as error:
-            style.say(self._status, str(error), bad=True)
+            style.show_banner(self._status, str(error), bad=True)
         else:
             with self._session.host.batch():
                 self._status.object = _take_legend(figures)

@@ -191,6 +191,6 @@ def preset_words(config: RunConfig) -> str:
     if config.preset not in PRESETS:
         return f"preset {config.preset}" if config.preset else ""
     changed = diff(preset(config.preset), config)
-    named = [f"{key} = {mine}" for key, (_, mine) in changed.items() if key != "seed"]
+    named = [f"{key} = {new_value}" for key, (_, new_value) in changed.items() if key != "seed"]
     more = [f"{len(named) - NAMED_MAX} more changed"] if len(named) > NAMED_MAX else []
     return ", ".join([f"preset {config.preset}", *named[:NAMED_MAX], *more])

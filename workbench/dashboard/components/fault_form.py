@@ -30,10 +30,10 @@ class StormForm:
 
     def __init__(self, watcher: RunWatcher, session: Session) -> None:
         self._watcher, self._session = watcher, session
-        storm = watcher.stormer.storm
+        storm = watcher.storm_thread.storm
         stops = [str(rate) for rate in range(RATE_MAX + 1)]
         self._rate = Dial(label="faults per minute", stops=stops, styles={"max-width": "720px"})
-        self._rate.heard = self._dialled
+        self._rate.on_message = self._dialled
         self._kinds: Any = pn.widgets.CheckBoxGroup(
             name="kinds", options=list(STORMY), value=list(storm.kinds), inline=True, margin=4
         )
@@ -44,10 +44,11 @@ class StormForm:
         return pn.Column(self._rate, self._kinds, sizing_mode="stretch_width")
 
     def update(self) -> None:
-        stormer, rate = self._watcher.stormer, int(self._watcher.stormer.storm.rate)
+        storm_thread, rate = self._watcher.storm_thread, int(self._watcher.storm_thread.storm.rate)
         state = f"blows, {rate} a minute" if rate else "is calm"
-        missed = f", {stormer.missed:,} found nobody" if stormer.missed else ""
-        hint = f"The storm {state}; {stormer.injected:,} struck{missed}. Each stands on the tape like any other fault."
+        missed = f", {storm_thread.missed:,} found nobody" if storm_thread.missed else ""
+        injected = f"{storm_thread.injected:,} injected{missed}"
+        hint = f"The storm {state}; {injected}. Each stands on the tape like any other fault."
         self._rate.param.update(text=str(rate), at=rate, hint=hint)
 
     def _dialled(self, message: dict[str, Any]) -> None:
@@ -59,7 +60,7 @@ class StormForm:
 
     def _turn(self, rate: int) -> None:
         if self._session.may_control:
-            self._watcher.stormer.turn(float(rate), tuple(self._kinds.value))
+            self._watcher.storm_thread.turn(float(rate), tuple(self._kinds.value))
 
 
 OF_FIELDS: dict[str, dict[str, Any]] = {
@@ -94,7 +95,7 @@ class FaultForm:
         self._texts, self.at_s, self._is_planned = dict[str, str](), at_s, bool(at_s)
         self._meaning = style.pane("")
         self.fields = Fields(action="add" if at_s else "inject")
-        self.fields.heard = self.heard
+        self.fields.on_message = self.on_message
         self._show()
 
     def panel(self) -> Any:
@@ -130,7 +131,7 @@ class FaultForm:
         """Return the reason that faults cannot act on the selected learner, by field."""
         return {"of": self._off} if self._off and self._kind not in SYNCER_KINDS else {}
 
-    def heard(self, message: dict[str, Any]) -> None:
+    def on_message(self, message: dict[str, Any]) -> None:
         texts = {key: str(text) for key, text in dict(message.get("values", {})).items()}
         kind, target = texts.pop("fault", self._kind), texts.pop("of", "")
         self.at_s, self._texts = texts.pop("at_s", self.at_s), texts

@@ -42,7 +42,9 @@ class LaneChoice(msgspec.Struct, frozen=True):
         ordered = dict.fromkeys([*self.pinned, *self.order, *sorted(learners)])
         return tuple(m for m in ordered if m in learners and m not in self.hidden)
 
-    def heard(self, message: Mapping[str, Any], learners: Sequence[int], behind: Mapping[int, float]) -> LaneChoice:
+    def on_message(
+        self, message: Mapping[str, Any], learners: Sequence[int], behind: Mapping[int, float]
+    ) -> LaneChoice:
         """Return the choice after one of its buttons was pressed; ``behind``: versions that each learner is late."""
         what, learner = str(message.get("how", "")), str(message.get("learner", ""))
         if what in ("pinned", "hidden") and learner.isdecimal() and int(learner) in learners:

@@ -10,7 +10,7 @@ from workbench.analysis.metrics.live_goodput import UNHEARD_S, WINDOW_S, WindowG
 from workbench.config import RunConfig
 from workbench.config.methods import NO_LIMIT
 from workbench.dashboard.components import style
-from workbench.dashboard.live.spans import unheard_words
+from workbench.dashboard.live.spans import silent_learners_note
 from workbench.tape.causality.run_state import Moment
 from workbench.utils import formatting
 from workbench.views import tape_text
@@ -76,40 +76,42 @@ def live_html(status: Status, now: RecentMetrics, config: RunConfig | None = Non
     loss = losses(learners)
     alive = sum(map(_is_alive, learners))
     reachable = sum(bool(learner.get("connected")) for learner in learners)
-    goodput, tokens_per_s, without = shares.goodput, shares.tokens_per_s, unheard_words(shares.unheard)
+    goodput, tokens_per_s, without = shares.goodput, shares.tokens_per_s, silent_learners_note(shares.unheard)
     validation = status.get("val_loss")
     evaluated = "nothing evaluated yet" if validation is None else f"validation {validation:.3f}"
     if status.get("val_merges") is not None:
         evaluated += f" at merge {status['val_merges']:,}"
     mean = sum(loss) / len(loss) if loss else math.nan
-    course = tape_text.slope(now.trend, mean) if now.trend is not None else ""
+    trend = tape_text.slope(now.trend, mean) if now.trend is not None else ""
     merged = f"{now.tokens.merged / now.tokens.processed:.0%}" if now.tokens and now.tokens.processed else "–"
     useful = "–" if goodput is None else f"{goodput:.0%}"
     participation = f"participation {pace['learners'] / len(learners):.0%}, " if pace and learners else ""
     cards = [
-        style.vital("loss", f"{mean:.3f}" if loss else "–", f"{course}, {evaluated}" if course else evaluated, LOSS),
-        style.vital("merges", f"{status['merges']:,}", _left(status, now, config), MERGES),
+        style.metric_card(
+            "loss", f"{mean:.3f}" if loss else "–", f"{trend}, {evaluated}" if trend else evaluated, LOSS
+        ),
+        style.metric_card("merges", f"{status['merges']:,}", _left(status, now, config), MERGES),
         _cost(pace, status.get("quorum")),
-        style.vital(
+        style.metric_card(
             f"{MERGED_SHARE.label} / goodput",
             f"{merged} / {useful}",
             without or _lost(status, shares),
             f"{SHARE} {GOODPUT}",
         ),
-        style.vital(
+        style.metric_card(
             "alive / connected / merged",
             f"{alive} / {reachable} / {len(now.contributed)}",
             participation + (troubled(learners) or "nobody is behind"),
             PARTICIPATION,
         ),
         _quorum(status),
-        style.vital(
+        style.metric_card(
             "tokens per second", "–" if tokens_per_s is None else f"{tokens_per_s:,.0f}", without or LAST, TOKENS
         ),
     ]
     if status.get("mirror"):
         cards.append(_mirror(status))
-    return style.vitals(cards)
+    return style.metric_cards(cards)
 
 
 def _is_alive(learner: Status) -> bool:
@@ -122,10 +124,10 @@ def _mirror(status: Status) -> str:
     meaning = f"{mirror['url']}. {MIRROR}"
     checkpoint = "no checkpoint yet" if mirror["checkpoint"] is None else f"has checkpoint {mirror['checkpoint']}"
     if mirror["standby"]:
-        return style.vital("mirror", "standby", checkpoint, meaning, bad=bool(mirror["error"]))
+        return style.metric_card("mirror", "standby", checkpoint, meaning, bad=bool(mirror["error"]))
     is_behind = bool(mirror_lag(status))
     name = "✕ mirror behind" if is_behind else "mirror lag"
-    return style.vital(name, f"{mirror['lag_s']:,.0f} s", checkpoint, meaning, bad=is_behind)
+    return style.metric_card(name, f"{mirror['lag_s']:,.0f} s", checkpoint, meaning, bad=is_behind)
 
 
 def seconds_left(status: Status, now: RecentMetrics, config: RunConfig | None) -> float:
@@ -161,11 +163,11 @@ def _left(status: Status, now: RecentMetrics, config: RunConfig | None) -> str:
 def _cost(pace: Mapping[str, Any] | None, quorum: int | None) -> str:
     """Return the duration of a merge, the grace window's part in it, and how many learners that part brings."""
     if pace is None:
-        return style.vital(SYNC_LATENCY.label, "–", "no merges yet", SYNC_LATENCY.help)
+        return style.metric_card(SYNC_LATENCY.label, "–", "no merges yet", SYNC_LATENCY.help)
     more = pace["learners"] - quorum if quorum else 0.0
     brings = f", for {formatting.plural(round(more, 1), 'more learner')}" if more >= 0.05 else ""
     caption = f"grace window {formatting.seconds(pace['grace_s'])} of it{brings}"
-    return style.vital(SYNC_LATENCY.label, formatting.seconds(pace["total_s"]), caption, SYNC_LATENCY.help)
+    return style.metric_card(SYNC_LATENCY.label, formatting.seconds(pace["total_s"]), caption, SYNC_LATENCY.help)
 
 
 def _lost(status: Status, shares: WindowGoodput) -> str:
@@ -178,17 +180,17 @@ def _lost(status: Status, shares: WindowGoodput) -> str:
 
 def _quorum(status: Status) -> str:
     if "quorum" not in status:
-        return style.vital("quorum", "–", "the syncer is starting", QUORUM)
-    there, missing = quorum_of(status)
-    number, note = f"{there} of {remaining(status['learners'])}", f"{status['quorum']} needed{missing}"
+        return style.metric_card("quorum", "–", "the syncer is starting", QUORUM)
+    available, missing = quorum_of(status)
+    number, note = f"{available} of {remaining(status['learners'])}", f"{status['quorum']} needed{missing}"
     if status.get("quorum_lost"):
         since_s = max(0.0, status["elapsed_s"] - status["quorum_lost_since_s"])
         release = f"; release {tape_text.labels(out)} to continue" if (out := kept_out(status)) else ""
-        return style.vital("✕ quorum lost", number, f"{note}, {since_s:.1f} s{release}", QUORUM, bad=True)
-    return style.vital("quorum", number, note, QUORUM)
+        return style.metric_card("✕ quorum lost", number, f"{note}, {since_s:.1f} s{release}", QUORUM, bad=True)
+    return style.metric_card("quorum", number, note, QUORUM)
 
 
-def then_vitals(moment: Moment, tokens: dict[str, float] | None) -> str:
+def metric_cards_at(moment: Moment, tokens: dict[str, float] | None) -> str:
     """Return the vitals at a moment of a tape; ``tokens`` is None while they are being counted."""
     learners = [learner for learner in moment.learners if learner.expected]
     loss = [learner.loss for learner in learners if learner.connected and learner.loss == learner.loss]
@@ -196,15 +198,15 @@ def then_vitals(moment: Moment, tokens: dict[str, float] | None) -> str:
     validation = moment.validation
     quorum = moment.settings.get("quorum")
     cards = [
-        style.vital(
+        style.metric_card(
             "loss",
             f"{sum(loss) / len(loss):.3f}" if loss else "–",
             "nothing evaluated yet" if validation is None else f"validation {validation[1]:.3f}",
             LOSS,
         ),
-        style.vital("merges", f"{moment.merges:,}", f"{len(moment.rounds)} rounds in flight", MERGES),
-        style.vital("alive / connected", f"{alive} / {reachable}", f"of {len(learners)} learners", PARTICIPATION),
-        style.vital(
+        style.metric_card("merges", f"{moment.merges:,}", f"{len(moment.rounds)} rounds in flight", MERGES),
+        style.metric_card("alive / connected", f"{alive} / {reachable}", f"of {len(learners)} learners", PARTICIPATION),
+        style.metric_card(
             "✕ quorum lost" if moment.quorum_lost else "quorum",
             f"{reachable} of {len(learners)}",
             f"{quorum} needed" if quorum is not None else "",
@@ -212,15 +214,15 @@ def then_vitals(moment: Moment, tokens: dict[str, float] | None) -> str:
             bad=moment.quorum_lost,
         ),
         _share(tokens),
-        style.vital("settings", f"revision {moment.revision}", moment.settings.get("merge", ""), SETTINGS),
+        style.metric_card("settings", f"revision {moment.revision}", moment.settings.get("merge", ""), SETTINGS),
     ]
-    return style.vitals(cards)
+    return style.metric_cards(cards)
 
 
 def _share(tokens: dict[str, float] | None) -> str:
     if tokens is None:
-        return style.vital(MERGED_SHARE.label, "…", "counting tokens", COUNTING)
+        return style.metric_card(MERGED_SHARE.label, "…", "counting tokens", COUNTING)
     processed, merged = tokens.get("tokens_processed", 0.0), tokens.get("tokens_merged", 0.0)
-    return style.vital(
+    return style.metric_card(
         MERGED_SHARE.label, f"{merged / processed:.0%}" if processed else "–", "of tokens processed", SHARE
     )

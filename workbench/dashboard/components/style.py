@@ -130,28 +130,28 @@ def scrolled(most: int, part: Any) -> pn.Column:
 def button(name: str, pressed: Callable[..., Any], *, primary: bool = False, **options: Any) -> Any:
     """Return a button. The name of its colour differs between Panel 1.9 and 1.10."""
     colour = "color" if "variant" in pn.widgets.Button.param else "button_type"
-    looks = {colour: "primary"} if primary else {}
-    made = pn.widgets.Button(name=name, stylesheets=[FOCUS], **looks, **options)
-    made.on_click(pressed)
-    return made
+    colour_options = {colour: "primary"} if primary else {}
+    widget = pn.widgets.Button(name=name, stylesheets=[FOCUS], **colour_options, **options)
+    widget.on_click(pressed)
+    return widget
 
 
 def select(
     name: str, options: Any, value: Any, width: int, chosen: Callable[[Any], Any] = lambda _: None, margin: int = 0
 ) -> Any:
     """Return a choice whose mark is visible on dark backgrounds too; ``chosen`` is called with a new value."""
-    made: Any = pn.widgets.Select(
+    widget: Any = pn.widgets.Select(
         name=name, options=options, value=value, width=width, margin=margin, stylesheets=[SELECT]
     )
 
     def changed(event: Any) -> None:
         if in_kernel_event():
-            after_event(made, partial(chosen, event.new))
+            after_event(widget, partial(chosen, event.new))
         else:
             chosen(event.new)
 
-    made.param.watch(changed, "value")
-    return made
+    widget.param.watch(changed, "value")
+    return widget
 
 
 def beside(*parts: Any) -> pn.FlexBox:
@@ -172,27 +172,27 @@ def header(name: str, badges: str | Sequence[str], links: Iterable[tuple[str, st
 
 def header_html(name: str, badges: Sequence[str], links: Iterable[tuple[str, str]]) -> str:
     badges_html = join(html('<span class="badge">{}</span>', badge) for badge in badges if badge)
-    ways = join(html('<a href="{}">{}</a>', to, text) for text, to in links)
+    anchors = join(html('<a href="{}">{}</a>', to, text) for text, to in links)
     return html(
         '<div class="head"><h1><span class="brand">workbench</span> <span class="name">{}</span></h1>{}<nav '
         'class="right" aria-label="pages">{}{}{}{}</nav></div>',
         name,
         badges_html,
-        ways,
+        anchors,
         do("commands", "⋯", "commands"),
         do("sheet", "?", "keys of this page"),
         do("theme", "◐", "dark or light"),
     )
 
 
-def table(label: str, heads: Sequence[str], rows: Iterable[str | Iterable[str]], look: str = "") -> str:
+def table(label: str, heads: Sequence[str], rows: Iterable[str | Iterable[str]], css_class: str = "") -> str:
     """Return a table of `data_table` that scrolls sideways if it is too wide; its first column stays."""
-    return region(label, data_table(heads, rows, look))
+    return region(label, data_table(heads, rows, css_class))
 
 
-def region(label: str, inner: str, look: str = "wide") -> str:
+def region(label: str, inner: str, css_class: str = "wide") -> str:
     """Return a part that scrolls, and can be reached by keyboard."""
-    return html('<div class="{}" tabindex="0" role="region" aria-label="{}">{}</div>', look, label, inner)
+    return html('<div class="{}" tabindex="0" role="region" aria-label="{}">{}</div>', css_class, label, inner)
 
 
 def do(name: str, text: str, title: str = "", /, *, pressed: bool | None = None, **data: object) -> str:
@@ -203,28 +203,28 @@ def do(name: str, text: str, title: str = "", /, *, pressed: bool | None = None,
     return html('<button type="button" class="do" data-do="{}"{}{}>{}</button>', name, more, label, text)
 
 
-def say(pane: Any, sentence: str, *, bad: bool = False) -> None:
+def show_banner(pane: Any, sentence: str, *, bad: bool = False) -> None:
     """Show a banner in a pane that is hidden at first."""
     pane.param.update(object=banner_html(sentence, bad=bad), visible=True)
 
 
-def banner(sentence: str, way_on: str = "", *, bad: bool = False) -> pn.pane.HTML:
-    return pane(banner_html(sentence, way_on, bad=bad))
+def banner(sentence: str, next_step: str = "", *, bad: bool = False) -> pn.pane.HTML:
+    return pane(banner_html(sentence, next_step, bad=bad))
 
 
-def banner_html(sentence: str, way_on: str = "", *, bad: bool = False) -> str:
+def banner_html(sentence: str, next_step: str = "", *, bad: bool = False) -> str:
     """Return a prominent sentence with the next step."""
-    more = html('<p class="quiet">{}</p>', way_on) if way_on else ""
+    more = html('<p class="quiet">{}</p>', next_step) if next_step else ""
     return html('<div class="banner{}" role="status"><p>{}</p>{}</div>', " bad" if bad else "", sentence, more)
 
 
-def verdict_html(headline: str, caveats: Iterable[str], look: str = "answer") -> str:
+def verdict_html(headline: str, caveats: Iterable[str], css_class: str = "answer") -> str:
     """Return a verdict with its caveats; no page shows the one without the others."""
     notes = join(html('<p class="caveat"><b>Caveat:</b> {}</p>', caveat) for caveat in caveats)
-    return html('<p class="{}">{}</p>{}', look, headline, notes)
+    return html('<p class="{}">{}</p>{}', css_class, headline, notes)
 
 
-def vital(what: str, number: str, more: str, meaning: str, *, bad: bool = False) -> str:
+def metric_card(what: str, number: str, more: str, meaning: str, *, bad: bool = False) -> str:
     """Return a number with its name, a second line, and its definition on hover."""
     return html(
         '<div class="vital{}" title="{}"><div class="what">{}</div><div class="number">{}</div><div '
@@ -237,8 +237,8 @@ def vital(what: str, number: str, more: str, meaning: str, *, bad: bool = False)
     )
 
 
-def vitals(cards: Iterable[str], look: str = "vitals") -> str:
-    return html('<div class="{}">{}</div>', look, join(cards))
+def metric_cards(cards: Iterable[str], css_class: str = "vitals") -> str:
+    return html('<div class="{}">{}</div>', css_class, join(cards))
 
 
 def copied_html(codes: dict[str, str], *parts: tuple[str, str]) -> str:

@@ -26,12 +26,12 @@ def script(*names: str) -> str:
 
 
 class Component(pn.custom.JSComponent):
-    """A component that passes the messages of its script to ``heard``.
+    """A component that passes the messages of its script to ``on_message``.
 
     scripts: files that it uses, the last its own; its style sheet has the same name
     """
 
-    heard: Callable[[dict[str, Any]], None] | None = None
+    on_message: Callable[[dict[str, Any]], None] | None = None
     scripts: ClassVar[tuple[str, ...]] = ()
 
     def __init_subclass__(cls) -> None:
@@ -42,8 +42,8 @@ class Component(pn.custom.JSComponent):
         super().__init__(**{"sizing_mode": "stretch_width", **options})
 
     def _handle_msg(self, data: Any) -> None:
-        if self.heard is not None and isinstance(data, dict):
-            after_event(self, partial(self.heard, data))
+        if self.on_message is not None and isinstance(data, dict):
+            after_event(self, partial(self.on_message, data))
 
 
 class LearnerGrid(Component):

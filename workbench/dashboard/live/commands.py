@@ -265,7 +265,7 @@ class ControlCommand:
         self._left, self.done = [], True
         self.stage_texts.append(text)
 
-    def look(self, status: Status, asked_s: float) -> None:
+    def on_status(self, status: Status, asked_s: float) -> None:
         """Check a status for effects without a record; ``asked_s`` is the time of its request [s, monotonic]."""
         if self.done or self.refused or self._answer is None:
             return
@@ -341,8 +341,8 @@ class CommandHistory:
         )
         if original is None or original.inverse is None:
             return None
-        made, original.inverse = original.inverse(), None
-        return made
+        inverse, original.inverse = original.inverse(), None
+        return inverse
 
     def note(self, record: Record) -> None:
         if record.kind == Kind.ROUND_OPENED:
@@ -351,11 +351,11 @@ class CommandHistory:
             for command in self.kept:
                 command.note(record, self.began_s, self.round)
 
-    def look(self, status: Status, asked_s: float) -> None:
+    def on_status(self, status: Status, asked_s: float) -> None:
         self.round = max(self.round, int(status.get("round", -1)))
         self._syncers = max(self._syncers, _syncers(status))
         for command in self.kept:
-            command.look(status, asked_s)
+            command.on_status(status, asked_s)
 
     def ended(self) -> None:
         for command in self.kept:
@@ -369,9 +369,9 @@ def fault(kind: str, learner: int, **values: Any) -> ControlCommand:
     effect = _of_fault(kind, learner, for_good=kind in ENDING_KINDS and not injected.for_ns)
     what = f"{kind} L{learner}" if learner >= 0 else kind.replace("_", " ")
     numbers = _numbers(injected)
-    made = ControlCommand(f"{what} ({numbers})" if numbers else what, {"verb": "fault", "fault": table}, effect)
-    made.inverse = partial(heal, learner) if made.lasts else None
-    return made
+    command = ControlCommand(f"{what} ({numbers})" if numbers else what, {"verb": "fault", "fault": table}, effect)
+    command.inverse = partial(heal, learner) if command.lasts else None
+    return command
 
 
 def _numbers(injected: Fault) -> str:

@@ -39,9 +39,9 @@ class SettingsForm:
         self._all = {**(config or {}), **settings}
         order = [key for key in FIRST if key in settings] + [key for key in settings if key not in FIRST]
         texts = {key: text_of(settings[key]) for key in order}
-        made = [field_of(key, texts[key], folded=key not in FIRST) for key in order]
-        self.fields = Fields(fields=made, values=texts, action="apply", more="all settings")
-        self.fields.heard = self.heard
+        form_fields = [field_of(key, texts[key], folded=key not in FIRST) for key in order]
+        self.fields = Fields(fields=form_fields, values=texts, action="apply", more="all settings")
+        self.fields.on_message = self.on_message
         self._note({})
 
     def update(self, settings: dict[str, Any]) -> None:
@@ -55,7 +55,7 @@ class SettingsForm:
         now = {**self._all, **self._in_force, **values}
         self.fields.notes = without_effect(self.fields.values, now) if "model.kind" in now else {}
 
-    def heard(self, message: dict[str, Any]) -> None:
+    def on_message(self, message: dict[str, Any]) -> None:
         texts = {key: str(text) for key, text in dict(message.get("values", {})).items() if key in self._in_force}
         changed = {key: text for key, text in texts.items() if text != text_of(self._in_force[key])}
         values, problems = typed(changed)
@@ -95,16 +95,16 @@ class Controls:
     """Controls of one run in one tab.
 
     learner: target of the buttons and of the form's faults
-    heard: called with the learner that the form of faults was aimed at
+    on_aim: called with the learner that the form of faults was aimed at
     """
 
     def __init__(self, session: Session, watcher: RunWatcher) -> None:
         self._session, self._watcher = session, watcher
         self.learner = 0
         self._asked_to_stop = False
-        self.heard: Callable[[int], None] = self.choose
+        self.on_aim: Callable[[int], None] = self.choose
         self._acts, self._clicks = style.pane(""), style.pane("")
-        self._faults = FaultForm(watcher.targets, self.send, lambda learner: self.heard(learner))
+        self._faults = FaultForm(watcher.targets, self.send, lambda learner: self.on_aim(learner))
         self._settings = SettingsForm(watcher.settings, self.send, flatten(watcher.config))
         self._moved = style.pane("")
         self._storm = StormForm(watcher, session)
@@ -114,8 +114,8 @@ class Controls:
 
     def panel(self) -> Any:
         if not self._session.may_control:
-            way_on = html("To control the run, open the other link that <code>workbench serve</code> printed.")
-            note = html("<h2>View only</h2><p>{}</p>", way_on)
+            next_step = html("To control the run, open the other link that <code>workbench serve</code> printed.")
+            note = html("<h2>View only</h2><p>{}</p>", next_step)
             self._card = style.card(note, self._moved, self._clicks)
             return self._card
         settings = html('<h2 class="next">Settings</h2>')
@@ -170,20 +170,20 @@ class Controls:
             self.send(inverse)
 
     def send(self, command: ControlCommand) -> None:
-        if not (self._session.may_control and self._watcher.going):
+        if not (self._session.may_control and self._watcher.is_running):
             return
         with self._watcher.lock:
             command.refused = command.refused or self._watcher.commands.why_not(command)
             self._watcher.commands.add(command)
         if not command.refused:
-            self._session.site.asking.submit(self._watcher.send, command)
+            self._session.site.command_pool.submit(self._watcher.send, command)
 
     def update(self) -> None:
         """Show the progress of the clicks and the settings in force. Call with the watcher's lock held."""
         self._show()
         self._faults.offer(self._watcher.targets, self._why_not("kill"))
-        may = self._session.may_control and self._watcher.going
-        self._clicks.object = clicks_html(list(self._watcher.commands.kept), may=may)
+        may_control = self._session.may_control and self._watcher.is_running
+        self._clicks.object = clicks_html(list(self._watcher.commands.kept), may_control=may_control)
         self._settings.update(self._watcher.settings)
         self._storm.update()
         moved = self._watcher.spans.moved(self._watcher.began_s)
@@ -219,22 +219,22 @@ def _press(text: str, do: str, meaning: str, off: str = "", data: str = "") -> s
     return html('<button type="button" class="do" data-do="{}"{} {}>{}</button>', do, data, off_or_on, text)
 
 
-def clicks_html(kept: list[ControlCommand], *, may: bool = False) -> str:
+def clicks_html(kept: list[ControlCommand], *, may_control: bool = False) -> str:
     if not kept:
         return html('<p class="quiet">Your changes and their effect appear here.</p>')
     heads = ("click", "requested", "acknowledged", "seen", "")
     return style.region(
-        "your changes", data_table(heads, [_row(command, may) for command in reversed(kept)], "clicks"), "few"
+        "your changes", data_table(heads, [_row(command, may_control) for command in reversed(kept)], "clicks"), "few"
     )
 
 
-def _row(command: ControlCommand, may: bool) -> tuple[str, ...]:
+def _row(command: ControlCommand, may_control: bool) -> tuple[str, ...]:
     if command.refused:
         refused = html('<td colspan="3">✕ refused: {}</td>', page_words(command.refused))
         return command.what, command.requested, refused
     undo = (
         style.do("undo", "undo", f"undo: {command.what}", number=command.number)
-        if may and command.can_be_undone
+        if may_control and command.can_be_undone
         else ""
     )
     return command.what, command.requested, command.acknowledged or "…", command.seen or "…", undo

@@ -21,7 +21,7 @@ from workbench.dashboard.components.widgets import DescribedFigure
 from workbench.dashboard.live.loss_curve import LossHistory, LossPoint
 from workbench.dashboard.live.spans import SETTING, WINDOW_S, ActivitySpans, Span
 from workbench.dashboard.live.watcher import RunWatcher
-from workbench.dashboard.replay.figure_updates import COURSES, SMOOTHINGS
+from workbench.dashboard.replay.figure_updates import RUN_FIGURES, SMOOTHINGS
 from workbench.dashboard.site import Site
 from workbench.errors import ConfigError
 from workbench.protocol.records import SYNCER, label_of, process_of
@@ -29,7 +29,7 @@ from workbench.tape import TapeError, open_tape
 from workbench.views.alt_text import caption
 from workbench.views.lines import FAINT, smoothed
 from workbench.views.markup import html
-from workbench.views.palette import BLUE, LIGHT, ORANGE, VERMILLION, Theme, dress
+from workbench.views.palette import BLUE, LIGHT, ORANGE, VERMILLION, Theme, apply_theme
 
 LOSS_CAPTION = "Line: mean training loss; band: lowest to highest learner; dots: validation."
 LANES_HEIGHT, LANE_HEIGHT, LANE_LEAST, AROUND = 165, 24, 5, 70
@@ -142,15 +142,15 @@ class LossFigure:
         plot.x_range, plot.y_range = self._across.range, self._along.range
         plot.xaxis.axis_label = time_label(self._shown[2])
         self._show_mean()
-        dress(plot, self._theme)
+        apply_theme(plot, self._theme)
         self.words.show(LOSS_CAPTION, plot)
 
     def parts(self) -> tuple[Any, ...]:
         return style.beside(self._last, self._scale, self.smoothing, self.words.pane), self.words.plot
 
-    def wear(self, theme: Theme) -> None:
+    def set_theme(self, theme: Theme) -> None:
         self._theme = theme
-        dress(self._plot, theme)
+        apply_theme(self._plot, theme)
         self._names.text_color = theme.text
 
     def _turn(self, percent: int) -> None:
@@ -182,8 +182,8 @@ class LossFigure:
             rows.append((start, span.end_s - origin_s, span.colour, float(is_change), shown, line, align))
         self._marks.data = {column: [row[place] for row in rows] for place, column in enumerate(MARK)}
 
-    def update(self, course: LossHistory, began_s: float | None) -> None:
-        shown = course.points, list(course.evaluations), began_s
+    def update(self, loss_history: LossHistory, began_s: float | None) -> None:
+        shown = loss_history.points, list(loss_history.evaluations), began_s
         if shown != self._shown:
             self._shown = shown
             self._plot.xaxis.axis_label = time_label(began_s)
@@ -277,10 +277,10 @@ class LaneFigure:
         self._written = plot.text(**label_style, text_outline_width=0)
         plot.add_tools(HoverTool(tooltips="@what, @left{0.00} to @right{0.00} s"))
         self.plot = plot
-        self.wear(LIGHT)
+        self.set_theme(LIGHT)
 
-    def wear(self, theme: Theme) -> None:
-        dress(self.plot, theme)
+    def set_theme(self, theme: Theme) -> None:
+        apply_theme(self.plot, theme)
         self._around.glyph.update(text_color=theme.ground, text_outline_color=theme.ground)
         self._written.glyph.text_color = theme.text
         for ground in self._grounds:
@@ -325,7 +325,7 @@ def _plot(title: str, height: int, unit: str, scale: Literal["linear", "log"] = 
     plot.toolbar.logo, plot.toolbar.autohide = None, True
     heading: Any = plot.title
     heading.text_font_style, heading.text_font_size = "bold", "13px"
-    dress(plot, LIGHT)
+    apply_theme(plot, LIGHT)
     return plot
 
 
@@ -350,7 +350,7 @@ class FigureSelector:
         self._host = host
         self._theme, self._options = LIGHT, dict[str, Any]()
         self._due_s, self._busy, self._over = 0.0, False, False
-        given = names or [name for name in COURSES if name != "loss"]
+        given = names or [name for name in RUN_FIGURES if name != "loss"]
         options = {name.replace("_", " "): name for name in given}
         first = FIRST if FIRST in given else given[0]
         self.choice = style.select("figure of the run so far", options, first, 200, self._choose, margin=5)
@@ -365,7 +365,7 @@ class FigureSelector:
         self._options = options
         self.soon()
 
-    def wear(self, theme: Theme) -> None:
+    def set_theme(self, theme: Theme) -> None:
         self._theme = theme
         self.soon()
 
@@ -389,7 +389,7 @@ class FigureSelector:
         name, is_last, wait_s = str(self.choice.value), self._over, EVERY_S
         asked = self._path, name, self._theme.name, self._options
         try:
-            figure, took_s = await wrap_future(self._site.drawing.submit(_drawn, *asked))
+            figure, took_s = await wrap_future(self._site.figure_pool.submit(_drawn, *asked))
         except (TapeError, ConfigError, OSError) as error:  # the tape has no data yet
             note = "the run is over, and its tape cannot be read" if is_last else str(error)
         else:
@@ -435,10 +435,10 @@ class LiveLanes:
         self.arrange(self.choice)
         return style.beside(self._summary, self._words.pane, self._ways), self._box
 
-    def wear(self, theme: Theme) -> None:
+    def set_theme(self, theme: Theme) -> None:
         self._theme = theme
-        self._figure.wear(theme)
-        self._whole.wear(theme)
+        self._figure.set_theme(theme)
+        self._whole.set_theme(theme)
 
     @property
     def is_behind(self) -> bool:
@@ -446,19 +446,19 @@ class LiveLanes:
         now = self.choice.rows(range(self._watcher.learners)), self._watcher.began_s
         return (self._figure.rows, self._figure.began_s) != now
 
-    def heard(self, message: dict[str, Any]) -> None:
+    def on_message(self, message: dict[str, Any]) -> None:
         status, self._unfolded = self._watcher.status, True
         learners = status["learners"] if status is not None else []
         behind = {learner["learner"]: float(learner.get("behind") or 0.0) for learner in learners}
         self._late = lateness(message, self._late, behind)
-        self.arrange(self.choice.heard(message, range(self._watcher.learners), behind))
+        self.arrange(self.choice.on_message(message, range(self._watcher.learners), behind))
 
     def arrange(self, choice: LaneChoice) -> None:
         """Show lanes in another order, with added learners and the present origin of time."""
         self.choice, learners = choice, range(self._watcher.learners)
         if self.is_behind:
             self._figure = LaneFigure(choice.rows(learners), self._watcher.began_s)
-            self._figure.wear(self._theme)
+            self._figure.set_theme(self._theme)
             self._whole.draw_with(learners=self._figure.rows)
             self._show()
         colours = "" if self.is_whole else LANES_LEGEND
@@ -482,13 +482,13 @@ class LiveLanes:
         self._whole.tick(shown=shown and self.is_whole)
         if self._words.tabled and now_s - self._tabled_s >= TABLE_EVERY_S:
             self._tabled_s = now_s
-            self._tell()
+            self._update_description()
 
     def end(self, *, shown: bool) -> None:
         """Draw the whole run for the last time; the view of its last seconds stays."""
         self._whole.tick(shown=shown and self.is_whole, over=True)
 
-    def _tell(self) -> None:
+    def _update_description(self) -> None:
         self._words.show("", self._figure.plot, self._figure.names)
 
     def _show(self) -> None:
@@ -497,7 +497,7 @@ class LiveLanes:
         self._ways.object = html('<p class="dos">{}</p>', press)
         self._box[:] = [*self._whole.parts()] if self.is_whole else [self._words.plot]
         self._words.pane.visible = not self.is_whole
-        self._tell()
+        self._update_description()
 
 
 TABLE_EVERY_S = 5.0

@@ -53,7 +53,7 @@ class LossHistory:
         until_s = self._recorded[-1].time_s if self._recorded else -math.inf
         return self._recorded + [point for point in self._samples if point.time_s > until_s]
 
-    def look(self, status: dict[str, Any]) -> None:
+    def on_status(self, status: dict[str, Any]) -> None:
         current = losses(status["learners"])
         if current:
             self._samples.append(
@@ -91,11 +91,11 @@ def recorded(tape: xr.DataTree) -> tuple[list[LossPoint], list[LossPoint]]:
 
 def _within(tables: Tables, low: float, high: float) -> list[LossPoint]:
     """Return the course between two times [s]; if it has more than `POINTS_MAX` looks, a point spans several."""
-    looks = min(math.ceil((high - low) / LOOKED_S), LOOKS_MAX) if high > low else 0
-    times = np.linspace(high, low, looks, endpoint=False)[::-1]
+    num_samples = min(math.ceil((high - low) / LOOKED_S), LOOKS_MAX) if high > low else 0
+    times = np.linspace(high, low, num_samples, endpoint=False)[::-1]
     last_losses = np.array([_last_losses(tables, m, presence, times) for m, presence in enumerate(presences(tables))])
-    each, points = -(-looks // POINTS_MAX), list[LossPoint]()
-    for begin in range(0, looks, each or 1):
+    each, points = -(-num_samples // POINTS_MAX), list[LossPoint]()
+    for begin in range(0, num_samples, each or 1):
         part, time_s = last_losses[:, begin : begin + each], float(times[begin])
         if len(known := part[np.isfinite(part)]):
             points.append(LossPoint(time_s, float(known.mean()), float(known.min()), float(known.max())))
@@ -110,9 +110,9 @@ def _unknown(time_s: float, before: LossPoint) -> LossPoint:
 
 def _last_losses(tables: Tables, learner: int, presence: Presence, times: Array) -> Array:
     """Return the loss of a learner's last step at each time (time,); NaN while it was disconnected."""
-    steps, mine = tables["steps"], tables.steps_of(learner, "end_ns")
-    mine = mine[np.isfinite(steps["loss"][mine])]
-    last = np.searchsorted(steps["end_ns"][mine] * 1e-9, times, "right") - 1
+    steps, learner_rows = tables["steps"], tables.steps_of(learner, "end_ns")
+    learner_rows = learner_rows[np.isfinite(steps["loss"][learner_rows])]
+    last = np.searchsorted(steps["end_ns"][learner_rows] * 1e-9, times, "right") - 1
     spans = presence.connected * 1e-9
     inside = ((times[:, None] >= spans[:, 0]) & (times[:, None] <= spans[:, 1])).any(1)
-    return np.where(inside & (last >= 0), np.r_[steps["loss"][mine], np.nan][last], np.nan)
+    return np.where(inside & (last >= 0), np.r_[steps["loss"][learner_rows], np.nan][last], np.nan)

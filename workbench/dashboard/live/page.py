@@ -18,7 +18,7 @@ from workbench.dashboard.components.widgets import COMMON, Browser, EventList, L
 from workbench.dashboard.live.commands import add
 from workbench.dashboard.live.controls import ACTIONS, Controls
 from workbench.dashboard.live.figures import FigureSelector, LiveLanes, LossFigure
-from workbench.dashboard.live.run_state import STALE_S, resume_html, telling, was_lost
+from workbench.dashboard.live.run_state import STALE_S, resume_html, run_banner, was_lost
 from workbench.dashboard.live.watcher import EVENTS_KEPT, RunWatcher
 from workbench.dashboard.replay.result import sums_html
 from workbench.dashboard.session import Session
@@ -34,12 +34,12 @@ SHEET = (
     ("K", "kill the chosen learner, or revive it"),
     ("F", "lanes: the whole run so far, or its last seconds"),
 )
-WORDED = ("lanes", "loss", "figure")
+DESCRIBED_FIGURES = ("lanes", "loss", "figure")
 """Figures of the page that have a text and a table."""
 
 
-def commands(learners: Sequence[int], panes: Panes, *, may: bool) -> list[list[Any]]:
-    """Return name, keys and message of each command; ``may`` includes those that act on the run."""
+def commands(learners: Sequence[int], panes: Panes, *, may_control: bool) -> list[list[Any]]:
+    """Return name, keys and message of each command; ``may_control`` includes those that act on the run."""
     acts = [
         ["kill the chosen learner, or revive it", "K", {"do": "press"}],
         *(
@@ -50,11 +50,11 @@ def commands(learners: Sequence[int], panes: Panes, *, may: bool) -> list[list[A
         ["stop the run (asks once more)", "", {"do": "stop"}],
     ]
     return [
-        *(acts if may else ()),
+        *(acts if may_control else ()),
         *([f"choose L{m}", str(m + 1) if m < 9 else "", {"do": "learner", "learner": str(m)}] for m in learners),
         ["list of events: with merges or without", "", {"do": "merges"}],
         ["lanes: the whole run so far, or its last seconds", "F", {"do": "whole"}],
-        *([f"the numbers of the {name} as a table", "", {"do": "table", "which": name}] for name in WORDED),
+        *([f"the numbers of the {name} as a table", "", {"do": "table", "which": name}] for name in DESCRIBED_FIGURES),
         *lane_commands(learners),
         *panes.commands(),
         *take_commands("png", "svg", "link"),
@@ -82,13 +82,13 @@ def make(session: Session) -> Any:
     try:
         watcher = session.site.watcher(path)
     except ConfigError as error:
-        way_on = html(
+        next_step = html(
             'Its tape may be looked through: <a href="{}">open the tape</a>, or <a href="{}">choose another run</a>.{}',
             session.link(REPLAY, name),
             session.link(START),
             resume_html(path) if was_lost(path) else "",
         )
-        return style.page(session.header(name, "○ not running"), style.banner(str(error), way_on), Browser())
+        return style.page(session.header(name, "○ not running"), style.banner(str(error), next_step), Browser())
     view = LiveView(session, watcher)
     return style.page(*view.parts(), view.browser)
 
@@ -100,19 +100,19 @@ class LiveView:
         self.session, self.watcher = session, watcher
         self.header = style.pane("")
         self.banner = style.pane("", visible=False)
-        self.vitals = style.pane("")
+        self.metric_cards = style.pane("")
         self.warnings = style.pane("", visible=False)
         self.grid = LearnerGrid()
-        self.grid.heard = self.clicked
+        self.grid.on_message = self.clicked
         self.controls = Controls(session, watcher)
-        self.controls.heard = lambda learner: self.clicked({"choose": learner})
+        self.controls.on_aim = lambda learner: self.clicked({"choose": learner})
         self.so_far, self.loss = FigureSelector(session.site, session.host, watcher.run.path), LossFigure()
         self.lanes = LiveLanes(session.site, session.host, watcher, choice_in(session.address.lanes))
         self.curves, self._tape_reads = CurveGrid(session, several=False), 0
         self.panes, self._theme = Panes(), LIGHT
         self.events = EventList(label="events, the newest first")
         self.browser = Browser(sheet=sheet_of(*SHEET), image_name=session.address.run, share_token=session.share_token)
-        self.browser.heard = self._heard
+        self.browser.on_message = self._on_message
         self.not_shown, self.notices = style.pane(""), style.pane(notices_html(None))
         self._listed: tuple[list[Record], float | None] = [], None
         self._problem, self._ended = "", False
@@ -143,17 +143,17 @@ class LiveView:
         folded.append(panes.keep(curve_grid.NAME, self.curves.card))
         panes.hide([*self.controls.more(), "more charts", curve_grid.NAME])
         columns = style.beside(style.column(*left), style.column(*right))
-        vitals = panes.keep("vitals", self.vitals)
+        vitals = panes.keep("vitals", self.metric_cards)
         self._offer()
         return [self.header, self.banner, self.warnings, vitals, columns, *folded]
 
-    def _heard(self, message: dict[str, Any]) -> None:
-        if self.curves.heard(message):
+    def _on_message(self, message: dict[str, Any]) -> None:
+        if self.curves.on_message(message):
             return
         if "theme" in message:
             self._theme = THEMES.get(str(message["theme"]), LIGHT)
             for figure in (self.loss, self.so_far, self.lanes):
-                figure.wear(self._theme)
+                figure.set_theme(self._theme)
         elif "notices" in message:
             self.notices.object = notices_html(bool(message["notices"]))
         elif "layout" in message:
@@ -188,7 +188,7 @@ class LiveView:
             if name not in self.panes.hidden:
                 self.browser.reveal(name)
         elif what == "lanes":
-            self.lanes.heard(message)
+            self.lanes.on_message(message)
             self._place()
         elif what == "whole":
             self.lanes.turn()
@@ -196,8 +196,8 @@ class LiveView:
             words = {"lanes": self.lanes.words, "loss": self.loss.words}
             words.get(str(message.get("which")), self.so_far.words).turn()
         elif what == "layout":
-            made = PageLayout("live", self.panes.hidden, self.lanes.choice, self._theme.name)
-            self.browser.offer_file("layout.json", "application/json", made.to_json().encode())
+            layout = PageLayout("live", self.panes.hidden, self.lanes.choice, self._theme.name)
+            self.browser.offer_file("layout.json", "application/json", layout.to_json().encode())
 
     def _load(self, text: str) -> None:
         try:
@@ -217,8 +217,8 @@ class LiveView:
         self.browser.place = {"address": at.query(self.session.token), "replace": True}
 
     def _offer(self) -> None:
-        may = self.session.may_control and self.watcher.going
-        self.browser.commands = commands(range(self.watcher.learners), self.panes, may=may)
+        may_control = self.session.may_control and self.watcher.is_running
+        self.browser.commands = commands(range(self.watcher.learners), self.panes, may_control=may_control)
         self.lanes.arrange(self.lanes.choice)
 
     def clicked(self, message: dict[str, Any]) -> None:
@@ -238,7 +238,7 @@ class LiveView:
         if not self.session.host.connected or began_s < max(self._due_s, self._ticked_s + calm_s):
             return
         used_s = time.thread_time()
-        is_last = self.watcher.whole is not None
+        is_last = self.watcher.final_results is not None
         with self.session.host.batch():
             self._tick()
         if is_last and self.timer is not None:
@@ -251,13 +251,13 @@ class LiveView:
     def _tick(self) -> None:
         watcher = self.watcher
         with watcher.lock:
-            status, over, heard_s = watcher.status, watcher.over, watcher.heard_s
-            self._say(time.monotonic() - heard_s)
+            status, over, heard_s = watcher.status, watcher.over, watcher.status_at_s
+            self._show_status(time.monotonic() - heard_s)
             self.browser.notice = "; ".join(alert.text for alert in watcher.alerts)
             draws = not self._quick or self._ticks % DRAWN_EVERY == 0
             self._ticks += 1
             if draws:
-                self.loss.update(watcher.course, watcher.began_s)
+                self.loss.update(watcher.loss_history, watcher.began_s)
             self.so_far.tick(shown=status is not None and "more charts" not in self.panes.hidden, over=over is not None)
             if self._tape_reads != watcher.tape_reads:
                 self._tape_reads = watcher.tape_reads
@@ -268,8 +268,8 @@ class LiveView:
                 self._end()
             elif status is not None:
                 now_s = status["elapsed_s"] + min(time.monotonic() - heard_s, STALE_S)
-                may = self.session.may_control and watcher.going
-                self.grid.cells = [live_cell(learner, may_control=may) for learner in status["learners"]]
+                may_control = self.session.may_control and watcher.is_running
+                self.grid.cells = [live_cell(learner, may_control=may_control) for learner in status["learners"]]
                 if self.lanes.is_behind:
                     self._offer()
                 if draws:
@@ -285,8 +285,8 @@ class LiveView:
             self.controls.end()
             self._offer()
         self.lanes.end(shown="lanes" not in self.panes.hidden)
-        if watcher.whole is not None and watcher.whole.report:
-            self.vitals.object = sums_html(watcher.whole.report)
+        if watcher.final_results is not None and watcher.final_results.report:
+            self.metric_cards.object = sums_html(watcher.final_results.report)
         if watcher.status is not None:
             self.grid.cells = [ended_cell(learner) for learner in watcher.status["learners"]]
 
@@ -295,19 +295,21 @@ class LiveView:
         shares = spans.shares(now_s, began_s, status["learners"])
         if draws:
             self.lanes.tick(now_s, shares.unheard, shown="lanes" not in self.panes.hidden)
-        now = RecentMetrics(shares, spans.contributed(now_s), spans.pace(now_s, began_s), self.watcher.course.trend())
-        self.vitals.object = live_html(status, now._replace(tokens=self.watcher.tokens), self.watcher.config)
+        now = RecentMetrics(
+            shares, spans.contributed(now_s), spans.pace(now_s, began_s), self.watcher.loss_history.trend()
+        )
+        self.metric_cards.object = live_html(status, now._replace(tokens=self.watcher.tokens), self.watcher.config)
 
-    def _say(self, silent_s: float) -> None:
+    def _show_status(self, silent_s: float) -> None:
         """Update header and banner: the state of the run, and the next step if it is stuck."""
         name, config = self.session.address.run, self.watcher.config
         tape, runs = self.session.link(REPLAY, name), self.session.link(START)
-        notice = telling(self.watcher, silent_s, tape, runs)
+        notice = run_banner(self.watcher, silent_s, tape, runs)
         links = [("its tape" if self.watcher.over else "its tape so far", tape)] * notice.has_tape + [("runs", runs)]
         if self.session.embedded:
             links = []
             if self.watcher.over:
-                notice = notice._replace(way_on=EXPLORE if notice.has_tape else "")
+                notice = notice._replace(next_step=EXPLORE if notice.has_tape else "")
         badges = [
             notice.phase,
             preset_words(config),
@@ -317,7 +319,7 @@ class LiveView:
         self.header.object = style.header_html(name, badges, links)
         if self._problem and not notice.message:
             notice = notice._replace(message=self._problem, bad=True)
-        banner = style.banner_html(notice.message, notice.way_on, bad=notice.bad)
+        banner = style.banner_html(notice.message, notice.next_step, bad=notice.bad)
         self.banner.param.update(object=banner, visible=bool(notice.message))
         warnings = [style.banner_html(f"Warning: {warning}") for warning in self.watcher.warnings]
         self.warnings.param.update(object=join(warnings), visible=bool(warnings))
@@ -332,7 +334,7 @@ class LiveView:
                 row_of(-1, record.time_ns / 1e9 - (watcher.began_s or 0.0), record) for record in newest
             ]
         lost = f", {watcher.missed:,} that did not reach this page" if watcher.missed else ""
-        note = f"{watcher.heard - len(newest):,} more in the recording{lost}"
+        note = f"{watcher.received - len(newest):,} more in the recording{lost}"
         self.not_shown.object = html('<p class="quiet">{}</p>', note)
 
 

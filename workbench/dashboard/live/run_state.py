@@ -28,30 +28,30 @@ class RunBanner(NamedTuple):
 
     phase: for a badge
     message: text of the banner, empty for none
-    way_on: next step, as HTML
+    next_step: as HTML
     has_tape: whether there is a tape to go to
     """
 
     phase: str
     bad: bool = False
     message: str = ""
-    way_on: str = ""
+    next_step: str = ""
     has_tape: bool = True
 
 
-def telling(watcher: RunWatcher, silent_s: float, tape: str, runs: str) -> RunBanner:
+def run_banner(watcher: RunWatcher, silent_s: float, tape: str, runs: str) -> RunBanner:
     """Return phase and banner, under the watcher's lock. ``silent_s`` is the time since the last answer [s]."""
     status, over = watcher.status, watcher.over
     if over is not None:
-        gone = watcher.whole is not None and watcher.whole.state == GONE
-        next_step = way_on(watcher.run.path, watcher.whole, tape, runs)
-        return RunBanner("○ over", over[0] != 0 or gone, sentence(over, watcher.whole), next_step, not gone)
+        gone = watcher.final_results is not None and watcher.final_results.state == GONE
+        next_step = next_steps_html(watcher.run.path, watcher.final_results, tape, runs)
+        return RunBanner("○ over", over[0] != 0 or gone, sentence(over, watcher.final_results), next_step, not gone)
     if status is None:
         return RunBanner("… starting", message="The run is starting: its supervisor loads JAX, then the learners come.")
     if silent_s > STALE_S:
         message = f"The run has not answered for {silent_s:.0f} s; what you see is older than that."
-        way = "It may be busy. If it was killed, this page says so within seconds."
-        return RunBanner("◌ silent", True, message, way)
+        advice = "It may be busy. If it was killed, this page says so within seconds."
+        return RunBanner("◌ silent", True, message, advice)
     if (mirror := status.get("mirror")) and mirror["standby"]:
         message = f"This host follows {mirror['url']}, and takes over if the syncer there falls silent."
         return RunBanner("… standby", bool(mirror["error"]), mirror["error"] or message, has_tape=False)
@@ -59,13 +59,13 @@ def telling(watcher: RunWatcher, silent_s: float, tape: str, runs: str) -> RunBa
         starts = "The learners are starting; rounds begin when they are there." * (status["phase"] == "starting")
         return RunBanner(f"… {word(status['phase'])}", message=str(status.get("storage_full") or starts))
     if silence := syncer_silence(status):
-        way = "Learners train on; one that has died is started again, one that is stopped goes on with SIGCONT."
-        return RunBanner("◌ syncer silent", True, f"The syncer is {silence}.", way)
+        advice = "Learners train on; one that has died is started again, one that is stopped goes on with SIGCONT."
+        return RunBanner("◌ syncer silent", True, f"The syncer is {silence}.", advice)
     if failed := status.get("rule_failed"):
-        way = (
+        advice = (
             "Its rounds are skipped; learners train on with the weights of the last merge. Correct the rule and set it."
         )
-        return RunBanner("● live", True, f"Merges fail: {failed}", way)
+        return RunBanner("● live", True, f"Merges fail: {failed}", advice)
     message = "; ".join(alert.text for alert in watcher.alerts)
     return RunBanner("● live", bool(message), f"{message[:1].upper()}{message[1:]}." if message else "")
 
@@ -89,7 +89,7 @@ class FinalResults(NamedTuple):
     report: dict[str, Any] = {}  # noqa: RUF012  # nobody writes into it
 
 
-def whole_run(path: Path) -> FinalResults:
+def read_final_results(path: Path) -> FinalResults:
     """Read the results of a run, in about a second for some hundred thousand events."""
     if not RunFolder(path).config.is_file():
         return FinalResults(GONE)
@@ -101,8 +101,8 @@ def whole_run(path: Path) -> FinalResults:
         return FinalResults(UNREAD)
 
 
-def sentence(over: tuple[int, str], whole: FinalResults | None) -> str:
-    """Return how a run ended; ``whole`` is None while its tape is being read.
+def sentence(over: tuple[int, str], final_results: FinalResults | None) -> str:
+    """Return how a run ended; ``final_results`` is None while its tape is being read.
 
     >>> sentence((0, ""), FinalResults("stopped", "stopped", 660, 100_000))
     'The run is over: stopped by hand after 660 of 100,000 merges.'
@@ -112,29 +112,35 @@ def sentence(over: tuple[int, str], whole: FinalResults | None) -> str:
     'The run is over: the syncer was lost (exit code 3).'
     """
     code, line = over
-    if whole is not None and whole.state == GONE:
+    if final_results is not None and final_results.state == GONE:
         return "The run is over: its folder is gone, and its tape and logs with it."
-    done = f"{whole.merges:,} of {whole.wanted:,} merges" if whole is not None and whole.wanted else ""
+    done = (
+        f"{final_results.merges:,} of {final_results.wanted:,} merges"
+        if final_results is not None and final_results.wanted
+        else ""
+    )
     if code or line:
         outcome = f"{line or 'it failed'} (exit code {code})"
         return f"The run is over: {outcome}{f', after {done}' if done else ''}."
-    if whole is None or whole.state == UNREAD:
+    if final_results is None or final_results.state == UNREAD:
         return "The run is over."
-    if whole.state == FINISHED:
-        return f"The run is over: all {whole.merges:,} merges are done."
-    hand = "stopped by hand" if whole.reason == "stopped" else f"ended early ({whole.reason or 'cut off'})"
+    if final_results.state == FINISHED:
+        return f"The run is over: all {final_results.merges:,} merges are done."
+    hand = (
+        "stopped by hand" if final_results.reason == "stopped" else f"ended early ({final_results.reason or 'cut off'})"
+    )
     return f"The run is over: {hand} after {done}."
 
 
-def way_on(path: Path, whole: FinalResults | None, tape: str, runs: str) -> str:
+def next_steps_html(path: Path, final_results: FinalResults | None, tape: str, runs: str) -> str:
     """Return the possible next steps as HTML; ``tape`` and ``runs`` are addresses."""
     choose = html('<a href="{}">choose another run</a>', runs)
-    if whole is not None and whole.state == GONE:
+    if final_results is not None and final_results.state == GONE:
         return html("Its folder is gone: {}.", choose)
-    look = html('Step through what it did: <a href="{}">open its tape</a>.', tape)
-    if whole is None or whole.state not in (STOPPED, CUT_OFF):
-        return look
-    return html("{}{}", look, resume_html(path))
+    tape_link = html('Step through what it did: <a href="{}">open its tape</a>.', tape)
+    if final_results is None or final_results.state not in (STOPPED, CUT_OFF):
+        return tape_link
+    return html("{}{}", tape_link, resume_html(path))
 
 
 def resume_html(path: Path) -> str:

@@ -24,10 +24,10 @@ from workbench.views.sources import marks
 Status = dict[str, Any]
 
 
-def unheard_words(unheard: dict[int, float]) -> str:
+def silent_learners_note(unheard: dict[int, float]) -> str:
     """Return a note about the learners that a number leaves out.
 
-    >>> unheard_words({1: 6.2}), unheard_words({1: 6.2, 2: 3.0}), unheard_words({})
+    >>> silent_learners_note({1: 6.2}), unheard_words({1: 6.2, 2: 3.0}), unheard_words({})
     ('without L1: nothing heard for 6 s', 'without L1, L2: nothing heard for 6 s', '')
     """
     if not unheard:
@@ -43,7 +43,7 @@ LATE_S = 1.0
 """Time after which an end that should have been reported is assumed [s]."""
 BEFORE = float("-inf")
 """Start of a span that was in progress at the first status."""
-UNHEARD, SETTING = "#8b949e", "#8b8b8b"
+SILENT, SETTING = "#8b949e", "#8b8b8b"
 """Colours of a silent learner, and of a change of settings."""
 
 
@@ -65,7 +65,7 @@ class Span(NamedTuple):
     @property
     def is_band(self) -> bool:
         """Whether it is drawn behind the steps."""
-        return self.colour in (VERMILLION, UNHEARD, SETTING)
+        return self.colour in (VERMILLION, SILENT, SETTING)
 
 
 def _fault(process: int, kind: str, start_s: float, end_s: float = float("inf"), name: str = "") -> Span:
@@ -137,7 +137,7 @@ class OpenSpans:
                 return True
         return False
 
-    def look(self, learners: Sequence[Status], now_s: float) -> None:
+    def on_status(self, learners: Sequence[Status], now_s: float) -> None:
         """Sync with a status message: open spans that began before we connected, close spans whose end we missed."""
         acting = {process_of(learner["learner"]): list(learner.get("acting", ())) for learner in learners}
         for learner in () if self._looked else learners:
@@ -166,7 +166,7 @@ class OpenSpans:
         named = {span.process for span in lasting}
         for m, for_s in unheard.items():
             name, start_s = "" if process_of(m) in named else "not heard yet", max(low_s, now_s - for_s)
-            lasting.append(Span(process_of(m), start_s, now_s, "nothing heard yet", UNHEARD, 0.6, name))
+            lasting.append(Span(process_of(m), start_s, now_s, "nothing heard yet", SILENT, 0.6, name))
         return lasting
 
 

@@ -21,7 +21,7 @@ from workbench.dashboard.components.event_text import NOTABLE, sentence
 from workbench.dashboard.components.metrics import TokenCounts
 from workbench.dashboard.live.commands import CommandHistory, ControlCommand, fault
 from workbench.dashboard.live.loss_curve import LossHistory, LossPoint, recorded
-from workbench.dashboard.live.run_state import FinalResults, whole_run
+from workbench.dashboard.live.run_state import FinalResults, read_final_results
 from workbench.dashboard.live.spans import ActivitySpans
 from workbench.engine import control
 from workbench.engine.launch import Run
@@ -40,12 +40,12 @@ class StormThread:
     """Source of random faults at a given rate, in a thread that ends when the rate is 0.
 
     inject: function that sends a fault and returns whether it had a target
-    going: whether the run goes on
+    is_running: returns whether the run is still running
     injected, missed: faults so far, and those without a target
     """
 
-    def __init__(self, storm: Storm, inject: Callable[[StormFault], bool], going: Callable[[], bool]) -> None:
-        self.storm, self._inject, self._going = storm, inject, going
+    def __init__(self, storm: Storm, inject: Callable[[StormFault], bool], is_running: Callable[[], bool]) -> None:
+        self.storm, self._inject, self._is_running = storm, inject, is_running
         self.injected = self.missed = 0
         self._lock = threading.Lock()
         self._thread: threading.Thread | None = None
@@ -57,18 +57,18 @@ class StormThread:
             self.storm.kinds = allowed or self.storm.kinds
             self.storm.rate = min(max(rate, 0.0), RATE_MAX) if allowed else 0.0
             if self.storm.rate > 0 and self._thread is None:
-                self._thread = threading.Thread(target=self._blow, name="storm", daemon=True)
+                self._thread = threading.Thread(target=self._run, name="storm", daemon=True)
                 self._thread.start()
 
     def aim(self, learners: tuple[int, ...]) -> None:
         with self._lock:
             self.storm.learners = learners
 
-    def _blow(self) -> None:
+    def _run(self) -> None:
         last_s = time.monotonic()
         while True:
             with self._lock:
-                if self.storm.rate <= 0 or not self._going():
+                if self.storm.rate <= 0 or not self._is_running():
                     self.storm.rate, self._thread = 0.0, None
                     return
                 now_s = time.monotonic()
@@ -86,7 +86,7 @@ LOOK_EVERY_S, CALM_S = 0.2, 0.5
 EVENTS_KEPT = 40
 RETRY_S = 0.5
 AGAIN_S, SHARE = 10.0, 0.02
-"""Least interval between two looks at the tape [s], and most of one core that they may use."""
+"""Least interval between two reads of the tape [s], and most of one core that they may use."""
 
 Status = dict[str, Any]
 
@@ -94,40 +94,42 @@ Status = dict[str, Any]
 class RunWatcher:
     """Present knowledge of one running run.
 
-    tell: called with each new alert
+    on_alert: called with each new alert
     status: latest status from the supervisor; None before the first
-    heard_s: time of that status [s, monotonic]
+    status_at_s: time of that status [s, monotonic]
     over: exit code and last line of a run that has ended
-    whole: results of a run that has ended, from its tape; None until they have been read
+    final_results: results of a run that has ended, from its tape; None until they have been read
     events, merges: the newest notable events, and merges
-    heard, missed: records that came, and those that telemetry dropped
+    received, missed: records that arrived, and those that telemetry dropped
     settings: live settings in force, by key: from the syncer, before its first status from the run's configuration
-    stormer: storm of random faults, if it was switched on
+    storm_thread: storm of random faults, if it was switched on
     alerts: present ones
     data_warnings: what the start of the run found in its corpus, such as a leak
     tape_reads, tokens: how often the tape was read, and its totals at the last time
     """
 
-    def __init__(self, run: Run, tell: Callable[[Path, Alert], None] = lambda path, alert: None) -> None:
+    def __init__(self, run: Run, on_alert: Callable[[Path, Alert], None] = lambda path, alert: None) -> None:
         self.run = run
         self.config = from_toml(run.folder.config.read_text(encoding="utf-8"))
         self.lock = threading.Lock()
         self.status: Status | None = None
-        self.heard_s = time.monotonic()
+        self.status_at_s = time.monotonic()
         self.over: tuple[int, str] | None = None
-        self.whole: FinalResults | None = None
+        self.final_results: FinalResults | None = None
         self.events: deque[Record] = deque(maxlen=EVENTS_KEPT)
         self.merges: deque[Record] = deque(maxlen=EVENTS_KEPT)
-        self.heard = self.missed = self.tape_reads = 0
+        self.received = self.missed = self.tape_reads = 0
         self.tokens: TokenCounts | None = None
-        self.course = LossHistory()
+        self.loss_history = LossHistory()
         self.spans = ActivitySpans()
         self.commands = CommandHistory()
         self.settings: dict[str, Any] = settings_book_of(self.config).in_force()
-        self.stormer = StormThread(Storm(self.config.learners, self.config.seed), self._inject, lambda: self.going)
+        self.storm_thread = StormThread(
+            Storm(self.config.learners, self.config.seed), self._inject, lambda: self.is_running
+        )
         self.alerts: list[Alert] = []
         self.data_warnings = run._data_warnings()
-        self._alerts, self._tell, self._why = AlertTracker(), tell, ""
+        self._alerts, self._on_alert, self._why = AlertTracker(), on_alert, ""
         self._free, self._freed_s = FREE_LEAST, 0.0
         self._stopping = threading.Event()
         self._threads = [
@@ -159,7 +161,7 @@ class RunWatcher:
         return [*self.data_warnings, model_note] if model_note else self.data_warnings
 
     @property
-    def going(self) -> bool:
+    def is_running(self) -> bool:
         """Whether the run is running, as far as is known."""
         return self.over is None
 
@@ -212,20 +214,20 @@ class RunWatcher:
             with self.lock:
                 self.over = over
                 self.commands.ended()
-            whole = whole_run(self.run.path)
-            self._look_back()
+            results = read_final_results(self.run.path)
+            self._read_history()
             with self.lock:
-                self.whole = whole  # last, because pages stop polling when they see it
+                self.final_results = results  # last, because pages stop polling when they see it
 
     def _read(self) -> None:
         """Read the tape now and then: it knows the time before this page, and what statuses missed."""
         wait_s = 0.0
-        while self.going and not self._stopping.wait(wait_s):
+        while self.is_running and not self._stopping.wait(wait_s):
             began_s = time.thread_time()
-            self._look_back()
+            self._read_history()
             wait_s = max(AGAIN_S, (time.thread_time() - began_s) / SHARE)
 
-    def _look_back(self) -> None:
+    def _read_history(self) -> None:
         try:
             self.data_warnings = self.run._data_warnings()  # very many files are searched after the run has started
             tape = open_tape(self.run.path)
@@ -233,7 +235,7 @@ class RunWatcher:
         except (TapeError, OSError):  # there is no tape yet, or its folder is gone
             return
         with self.lock:
-            self.course.read(training, evaluations)
+            self.loss_history.read(training, evaluations)
             self.spans.before(tape)
             self.tape_reads += 1
         if training:
@@ -259,23 +261,23 @@ class RunWatcher:
         asked_s = time.monotonic()
         status = self.run.status()
         with self.lock:
-            self.status, self.heard_s = status, time.monotonic()
+            self.status, self.status_at_s = status, time.monotonic()
             self.settings = status.get("settings", self.settings)
-            self.course.look(status)
-            self.spans.look(status["learners"], status["elapsed_s"])
+            self.loss_history.on_status(status)
+            self.spans.on_status(status["learners"], status["elapsed_s"])
             self.commands.began_s = self.began_s
-            self.commands.look(status, asked_s)
-            self.stormer.aim(self.targets)
+            self.commands.on_status(status, asked_s)
+            self.storm_thread.aim(self.targets)
             before = {alert[:2] for alert in self.alerts}
-            self.alerts = self._alerts.look(status, why=self._why, free=self._free)
+            self.alerts = self._alerts.on_status(status, why=self._why, free=self._free)
             new = [alert for alert in self.alerts if alert[:2] not in before]
         for alert in new:
-            self._tell(self.run.path, alert)
+            self._on_alert(self.run.path, alert)
         if time.monotonic() - self._freed_s > AGAIN_S:
             self._free, self._freed_s = shutil.disk_usage(self.run.path).free, time.monotonic()
 
     def _note(self, records: list[Record]) -> None:
-        self.heard += len(records)
+        self.received += len(records)
         for record in records:
             if record.reason == DECLINED or "assignments" in record.detail:  # they may come with every step
                 continue
@@ -286,6 +288,8 @@ class RunWatcher:
             elif record.kind == Kind.MERGED:
                 self._why = ""
             elif record.kind == Kind.EVALUATED:
-                self.course.evaluations.append(LossPoint(self.spans.evaluated_s(record, self.began_s), record.value))
+                self.loss_history.evaluations.append(
+                    LossPoint(self.spans.evaluated_s(record, self.began_s), record.value)
+                )
             self.spans.note(record)
             self.commands.note(record)

@@ -72,14 +72,14 @@ class _NewExperimentView:
     def __init__(self, session: Session) -> None:
         self.session, self.browser = session, Browser()
         self._document: Any = pn.state.curdoc
-        self.browser.heard = self._heard
+        self.browser.on_message = self._on_message
         self.form = Fields(action="start", more="all settings")
-        self.form.heard = self._typed
+        self.form.on_message = self._typed
         self.upload = Upload(margin=(8, 0))
-        self.upload.heard = self._take
+        self.upload.on_message = self._take
         self.fault_form = FaultForm(range(4), lambda _: self._add(self.fault_form.at_s), at_s="10")
         self.timeline = Timeline(margin=(8, 0, 0, 0))
-        self.timeline.heard = self._pointed
+        self.timeline.on_message = self._pointed
         self.preview, self.results = style.pane(""), SweepResults(session)
         self.answer = style.pane("", visible=False)
         self.begun: dict[str, str] = {}
@@ -162,13 +162,13 @@ class _NewExperimentView:
         asked, site = self.experiment, self.session.site
         if asked is None or asked.is_sweep:
             return
-        paths = map(site.folders.path, await wrap_future(site.reading.submit(site.folders.names)))
-        self._like = await wrap_future(site.reading.submit(pace_like, asked.config, paths))
+        paths = map(site.folders.path, await wrap_future(site.tape_pool.submit(site.folders.names)))
+        self._like = await wrap_future(site.tape_pool.submit(pace_like, asked.config, paths))
         if asked is self.experiment and (content := preview_html(asked, self._like)) != self.preview.object:
             self.preview.object = content
 
-    def _heard(self, message: dict[str, Any]) -> None:
-        self.results.curves.heard(message)
+    def _on_message(self, message: dict[str, Any]) -> None:
+        self.results.curves.on_message(message)
         if message.get("do") == "copy" and self.experiment is not None:
             code = self.experiment.command() if message.get("which") == "command" else self.experiment.python()
             self.browser.offer_text("Code", code)
@@ -235,16 +235,16 @@ class _NewExperimentView:
         name = self.texts["name"].strip()
         try:
             if asked.is_sweep:
-                folder = await wrap_future(site.asking.submit(site.sweep, asked.sweep, name))
+                folder = await wrap_future(site.command_pool.submit(site.sweep, asked.sweep, name))
                 self.browser.place = {"address": self.session.link(NEW, folder.name), "replace": False}
                 self.results.follow(folder)
                 return
-            style.say(self.answer, "The run is starting.")
+            style.show_banner(self.answer, "The run is starting.")
             stem = f"{method_of(flatten(asked.config)) or 'run'}-{asked.config.learners}-learners"
             given = asked.config, stem, asked.plan(), None, name
             await self.session.start(self.browser, self.answer, site.launch, *given)
         except (ConfigError, OSError) as error:
-            style.say(self.answer, str(error), bad=True)
+            style.show_banner(self.answer, str(error), bad=True)
         finally:
             self._busy = False
 
@@ -254,7 +254,7 @@ def preview_html(experiment: Experiment, like: tuple[Path, float] | None = None)
 
     ``like`` is a run that merged at the same pace, and its merges a second.
     """
-    config, there = experiment.config, usable_cores()
+    config, cores = experiment.config, usable_cores()
     merges = planned_merges(config)
     tokens = merges * config.period // config.fragments * step_tokens(config)
     each = f"{formatting.plural(merges, 'merge')} and about {tokens:,} tokens"
@@ -264,11 +264,11 @@ def preview_html(experiment: Experiment, like: tuple[Path, float] | None = None)
         each, like = f"at most {config.until.epochs:g} epochs", None
     if experiment.is_sweep:
         ways = "in virtual time, so that a busy machine changes no result"
-        cost = f"{experiment.runs} runs of {each}, {min(there, experiment.runs)} at a time, {ways}."
+        cost = f"{experiment.runs} runs of {each}, {min(cores, experiment.runs)} at a time, {ways}."
     else:
-        busy = f", of which {config.learners - there} wait for a core" if config.learners > there else ""
+        busy = f", of which {config.learners - cores} wait for a core" if config.learners > cores else ""
         cost = (
-            f"One run of {each}, with {config.learners} learner processes on {formatting.plural(there, 'core')}{busy}."
+            f"One run of {each}, with {config.learners} learner processes on {formatting.plural(cores, 'core')}{busy}."
         )
         cost += f" It takes about {formatting.about(merges / like[1])}, as fast as {like[0].name}." if like else ""
     codes = {"command": experiment.command(), "python": experiment.python()}

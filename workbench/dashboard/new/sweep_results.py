@@ -57,18 +57,18 @@ def recorded(results: xr.Dataset) -> list[str]:
 
 
 def result_html(
-    results: xr.Dataset, progress: str, trouble: str, dataset: str = "", link: LinkBuilder = lambda _: ""
+    results: xr.Dataset, progress: str, error: str, dataset: str = "", link: LinkBuilder = lambda _: ""
 ) -> str:
     done, runs = int((results["outcome"] != "").sum()), results["outcome"].size
     parts = [html("<h2>Results: {} of {} runs{}</h2>", done, runs, f" on {dataset}" if dataset else "")]
     parts += [html('<p role="status">{}</p>', progress)] if progress else []
     answers = list(verdicts(results)) if done else []
     shared = [caveat for caveat in answers[0].caveats if all(caveat in v.caveats for v in answers)] if answers else []
-    notes = [style.banner_html(trouble, bad=True)] if trouble else []
+    notes = [style.banner_html(error, bad=True)] if error else []
     for verdict in answers:  # caveats of all verdicts stand once, below the last
         caveats = [caveat.text for caveat in verdict.caveats if verdict is answers[-1] or caveat not in shared]
-        look = "answer" if len(answers) == 1 else "answer several"
-        notes.append(style.verdict_html(_readable(verdict.headline), map(_readable, caveats), look))
+        css_class = "answer" if len(answers) == 1 else "answer several"
+        notes.append(style.verdict_html(_readable(verdict.headline), map(_readable, caveats), css_class))
     return join([*parts, table_html(results, link), *notes])
 
 
@@ -137,22 +137,22 @@ class SweepResults:
         self.card.visible = True
         try:
             if self._plan is None:
-                planning = site.reading.submit(planned, self._folder / SWEEP)
+                planning = site.tape_pool.submit(planned, self._folder / SWEEP)
                 self._plan = await wrap_future(planning)
             plan = self._plan
             assert plan is not None
-            results = await wrap_future(site.reading.submit(plan.so_far, self._folder))
+            results = await wrap_future(site.tape_pool.submit(plan.so_far, self._folder))
             # Once training has begun the corpus is tokenized, so this only reads the cache.
             if self._warnings is None and ((job is not None and job.progress) or recorded(results)):
-                self._warnings = await wrap_future(site.reading.submit(plan.corpus_warnings))
+                self._warnings = await wrap_future(site.tape_pool.submit(plan.corpus_warnings))
         except (ConfigError, TapeError, OSError) as error:
-            style.say(self._table, str(error), bad=True)
+            style.show_banner(self._table, str(error), bad=True)
             self._stop_polling()
             return
         progress = (job.progress or "the first runs are starting") if job and running else ""
         dataset = Path(plan.cells[0].config.data.path).name
         warnings = [style.banner_html(f"Warning: {warning}") for warning in self._warnings or ()]
-        table = result_html(results, progress, job.trouble if job else "", dataset, self._link)
+        table = result_html(results, progress, job.error if job else "", dataset, self._link)
         self._table.object = join([*warnings, table])
         if (runs := recorded(results)) != self._drawn:
             self._drawn, self.curves.card.visible = runs, bool(runs)

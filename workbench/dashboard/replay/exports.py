@@ -41,8 +41,8 @@ DownloadFile = tuple[str, str, bytes]
 def trace(recording: Recording, at: PageAddress, theme: str, lanes: LaneOptions) -> DownloadFile:
     """Return a compressed trace for ui.perfetto.dev."""
     with tempfile.TemporaryDirectory() as scratch:
-        made = export(recording.tape, "perfetto", Path(scratch) / "trace.json.gz")
-        return ".json.gz", "application/gzip", made.read_bytes()
+        path = export(recording.tape, "perfetto", Path(scratch) / "trace.json.gz")
+        return ".json.gz", "application/gzip", path.read_bytes()
 
 
 def tables(recording: Recording, at: PageAddress, theme: str, lanes: LaneOptions) -> DownloadFile:
@@ -84,18 +84,18 @@ def grid(recording: Recording, at: PageAddress, theme: str, lanes: LaneOptions) 
     from workbench.views.animation import GridAnimation
     from workbench.views.svg_renderer import to_svg
 
-    made = to_svg(GridAnimation(recording.tape, speed=1e12, theme=theme).at(at.event))
-    return f"-{at.event}.svg", "image/svg+xml", made.encode()
+    svg_text = to_svg(GridAnimation(recording.tape, speed=1e12, theme=theme).at(at.event))
+    return f"-{at.event}.svg", "image/svg+xml", svg_text.encode()
 
 
-def film(recording: Recording, at: PageAddress, theme: str, lanes: LaneOptions) -> DownloadFile:
+def grid_gif(recording: Recording, at: PageAddress, theme: str, lanes: LaneOptions) -> DownloadFile:
     """Return the learners over the chosen part of the run, or over all of it, as a GIF."""
     from workbench import views
 
     start_s, end_s = at.span_s or (None, None)
     with tempfile.TemporaryDirectory() as scratch:
-        made = views.gif(recording.tape, Path(scratch) / "grid.gif", start_s=start_s, end_s=end_s, theme=theme)
-        return ".gif", "image/gif", made.read_bytes()
+        path = views.gif(recording.tape, Path(scratch) / "grid.gif", start_s=start_s, end_s=end_s, theme=theme)
+        return ".gif", "image/gif", path.read_bytes()
 
 
 FILES: dict[str, tuple[Callable[[Recording, PageAddress, str, LaneOptions], DownloadFile], str]] = {
@@ -104,7 +104,7 @@ FILES: dict[str, tuple[Callable[[Recording, PageAddress, str, LaneOptions], Down
     "report": (report, "csv"),
     "grid": (grid, "svg"),
     "lanes_svg": (lanes_svg, "svg"),
-    "gif": (film, "gif"),
+    "gif": (grid_gif, "gif"),
 }
 """Files that a page offers, and the format of ``workbench export`` that takes the place of one that is too large."""
 OF_ALL_EVENTS = ("perfetto", "csv", "report")
@@ -112,20 +112,20 @@ OF_ALL_EVENTS = ("perfetto", "csv", "report")
 
 def made(what: str, recording: Recording, at: PageAddress, theme: str, lanes: LaneOptions) -> DownloadFile:
     """Return one of `FILES` with its whole name. Raises ConfigError: the tape or the file is too large for a page."""
-    make, form = FILES[what]
+    build_file, form = FILES[what]
     too_large = f"are too much for a page; type workbench export {typed(recording.path)} --format {form}"
     if what in OF_ALL_EVENTS and recording.count > EVENTS_MAX:
         raise ConfigError(f"{recording.count:,} events {too_large}")
-    end, kind, data = make(recording, at, theme, lanes)
+    end, kind, data = build_file(recording, at, theme, lanes)
     if len(data) > BYTES_MAX:
         raise ConfigError(f"{len(data):,} bytes {too_large}")
     return f"{recording.path.name}{end}", kind, data
 
 
 def _at_cursor(recording: Recording, at: PageAddress) -> str:
-    look, record = recording.look(at.event, at.held), recording.record(at.event)
-    why = look.why.sentence if look.why is not None else look.untold
-    learners = join(html("<li>{}</li>", line) for line in repr(look.moment).splitlines()[1:])
+    details, record = recording.event_details(at.event, at.held), recording.record(at.event)
+    why = details.why.sentence if details.why is not None else details.untold
+    learners = join(html("<li>{}</li>", line) for line in repr(details.moment).splitlines()[1:])
     when = f"{recording.time_s[at.event]:.2f} s of training time"
     return html(
         "<h2>At event {:,} (of events 0 to {:,}), {}</h2><p>{}: {}</p><p>{}</p><ul>{}</ul>",
@@ -154,7 +154,7 @@ def code(recording: Recording, at: PageAddress) -> str:
         f"past, future = tape.wb.past({held}), tape.wb.future({held})",
         f"print(tape.wb.why({merge}))" if can_tell_why else "",
         f"lanes = wb.views.swimlanes(tape, start_s={max(0.0, time_s - 5.0):.3f}, end_s={time_s + 5.0:.3f})",
-        f'found = tape.wb.find("{at.find}")' if at.find else "",
+        f'matches = tape.wb.find("{at.find}")' if at.find else "",
         f"figure = wb.views.{figure}(tape{more})",
         "moment\n",
     ]
@@ -163,9 +163,13 @@ def code(recording: Recording, at: PageAddress) -> str:
 
 def code_of_comparison(recordings: list[Recording], axis: str) -> str:
     paths = ", ".join(repr(str(recording.path)) for recording in recordings)
-    return (
-        f'import workbench as wb\n\nfound = wb.compare({paths}, axis="{axis}")\nprint(found.first_divergence)\nfound\n'
-    )
+    lines = [
+        "import workbench as wb\n",
+        f'comparison = wb.compare({paths}, axis="{axis}")',
+        "print(comparison.first_divergence)",
+        "comparison\n",
+    ]
+    return "\n".join(lines)
 
 
 class ShareCard:
@@ -186,18 +190,18 @@ class ShareCard:
         if what == "code":
             self._browser.offer_text("This view as code", code(self._recording, at))
         elif what in FILES:
-            self._say(f"Making {what} …")
+            self._show_status(f"Making {what} …")
             self._session.host.soon(partial(self._make, what, at, theme, lanes))
 
     async def _make(self, what: str, *how: Any) -> None:
         try:
             asked = made, what, self._recording, *how
-            name, kind, data = await wrap_future(self._session.site.drawing.submit(*asked))
+            name, kind, data = await wrap_future(self._session.site.figure_pool.submit(*asked))
         except (ConfigError, TapeError, OSError) as error:
-            style.say(self._banner, str(error), bad=True)
+            style.show_banner(self._banner, str(error), bad=True)
             return
         self._browser.offer_file(name, kind, data)
-        self._say(f"{name}: {len(data):,} bytes, saved by your browser.")
+        self._show_status(f"{name}: {len(data):,} bytes, saved by your browser.")
 
-    def _say(self, text: str) -> None:
+    def _show_status(self, text: str) -> None:
         self._banner.param.update(object=html('<p class="quiet">{}</p>', text), visible=True)

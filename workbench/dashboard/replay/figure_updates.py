@@ -19,7 +19,7 @@ from workbench.tape.causality.queries import ARROWS_MAX
 from workbench.views.alt_text import caption
 from workbench.views.markup import html
 
-COURSES: dict[str, dict[str, Any]] = {
+RUN_FIGURES: dict[str, dict[str, Any]] = {
     "loss": {"x": "time_s"},
     "goodput": {},
     "participation": {},
@@ -41,11 +41,11 @@ SMOOTHINGS = {"none": -1, "a little": 60, "more": 90, "much": 97}
 """Degrees of smoothing, in words and in percent."""
 THEMES = ("light", "dark")
 
-COURSE_HEIGHT = 230
+RUN_FIGURE_HEIGHT = 230
 """Height of a figure of the whole run [pixels]; its place is kept while it is drawn."""
 LANES_S = 10.0
 """Usual width of the lanes [s]."""
-WORDED = ("lanes", "figure")
+DESCRIBED_FIGURES = ("lanes", "figure")
 """Figures of the page that have a text and a table."""
 DEPTHS = {"past and future hidden": 0, "direct": -1, "2 deep": 2, "3 deep": 3, "4 deep": 4, "6 deep": 6}
 """Depths of the arrows, in words and as in an address."""
@@ -65,8 +65,8 @@ class CausalCone(NamedTuple):
     explanation: str = ""
 
 
-def cone_of(recording: Recording, look: EventDetails, deep: int) -> CausalCone:
-    """Return past and future of a look's event for the lanes; empty if ``deep`` is 0."""
+def cone_of(recording: Recording, details: EventDetails, deep: int) -> CausalCone:
+    """Return past and future of an event for the lanes; empty if ``deep`` is 0."""
     if deep == 0:
         return CausalCone()
     times, processes = recording.time_s, recording.column("process")
@@ -74,10 +74,10 @@ def cone_of(recording: Recording, look: EventDetails, deep: int) -> CausalCone:
     def point(event: int) -> tuple[float, int]:
         return float(times[event]), int(processes[event])
 
-    ends = [(*point(arrow.cause), *point(arrow.effect), arrow.depth > 0) for arrow in look.arrows]
+    ends = [(*point(arrow.cause), *point(arrow.effect), arrow.depth > 0) for arrow in details.arrows]
     more = f" The nearest {len(ends)}; there are more." if len(ends) >= ARROWS_MAX else ""
     far = "directly" if deep == 1 else f"in up to {deep} steps"
-    return CausalCone(look.lanes, ends, f"Arrows: what it follows from, and what follows from it, {far}.{more}")
+    return CausalCone(details.lanes, ends, f"Arrows: what it follows from, and what follows from it, {far}.{more}")
 
 
 class LaneView(NamedTuple):
@@ -128,17 +128,20 @@ class ReplayFigures:
         self._at: tuple[float, CausalCone, LaneView, tuple[float, float] | None] = 0.0, CausalCone(), LaneView(), None
         self._asked = "", -1, ""
         self._lanes: Any = None
-        self._course: Any = None
+        self._run_figure: Any = None
         self._busy = False
-        self.words = {"lanes": DescribedFigure("lanes"), "figure": DescribedFigure("figure", min_height=COURSE_HEIGHT)}
+        self.words = {
+            "lanes": DescribedFigure("lanes"),
+            "figure": DescribedFigure("figure", min_height=RUN_FIGURE_HEIGHT),
+        }
         self.arrows_caption = style.pane("")
 
-    def wear(self, theme: str) -> None:
+    def set_theme(self, theme: str) -> None:
         if theme in THEMES and theme != self.theme:
             self.theme = theme
             self.move(*self._at)
             if self._asked[0]:
-                self.draw_course(*self._asked[:2])
+                self.draw_run_figure(*self._asked[:2])
 
     def move(
         self,
@@ -154,8 +157,8 @@ class ReplayFigures:
         self.arrows_caption.object = (
             html("{}<p class='quiet'>{}</p>", BACKGROUND_LEGEND, cone.explanation) if cone.explanation else ""
         )
-        if self._course is not None:
-            self._course.move(time_s, span_s)
+        if self._run_figure is not None:
+            self._run_figure.move(time_s, span_s)
         if self._lanes is not None and self._lanes.hold(time_s, view, self.theme):
             self._lanes.move(time_s, cone, span_s)
         elif redraw and not self._busy:
@@ -166,7 +169,7 @@ class ReplayFigures:
         try:
             while self._lanes is None or not self._lanes.hold(self._at[0], self._at[2], self.theme):
                 asked = self._recording, self._at[0], self._at[2], self.theme, *self._callbacks
-                self._lanes = await wrap_future(self._site.drawing.submit(_made, "ReplayLanes", *asked))
+                self._lanes = await wrap_future(self._site.figure_pool.submit(_made, "ReplayLanes", *asked))
                 time_s, cone, _, span_s = self._at
                 self._lanes.move(time_s, cone, span_s)
                 self.words["lanes"].show(LANES_CAPTION, self._lanes.figure, self._lanes.names)
@@ -175,7 +178,7 @@ class ReplayFigures:
         finally:
             self._busy = False
 
-    def draw_course(self, name: str, smooth: int = -1) -> None:
+    def draw_run_figure(self, name: str, smooth: int = -1) -> None:
         asked = name, smooth, self.theme
         if asked == self._asked:
             return
@@ -183,8 +186,8 @@ class ReplayFigures:
 
         async def draw() -> None:
             try:
-                course = await wrap_future(
-                    self._site.drawing.submit(_made, "RunFigure", self._recording, *asked, *self._callbacks)
+                run_figure = await wrap_future(
+                    self._site.figure_pool.submit(_made, "RunFigure", self._recording, *asked, *self._callbacks)
                 )
             except (TapeError, ConfigError) as error:
                 self.words["figure"].plot.object = None
@@ -192,9 +195,9 @@ class ReplayFigures:
                 return
             if asked == self._asked:  # else another was chosen
                 time_s, *_, span_s = self._at
-                course.move(time_s, span_s)
-                self._course = course
-                self.words["figure"].show(caption(name), course.figure)
+                run_figure.move(time_s, span_s)
+                self._run_figure = run_figure
+                self.words["figure"].show(caption(name), run_figure.figure)
 
         self._host.soon(draw)
 

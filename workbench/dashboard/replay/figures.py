@@ -18,9 +18,9 @@ from workbench.analysis.compare.comparison import curves, seed_differences
 from workbench.analysis.tables import tables_of
 from workbench.dashboard.compare.tables import OF_CURVES, LinkedRuns
 from workbench.dashboard.replay.figure_updates import (
-    COURSE_HEIGHT,
-    COURSES,
     OVER_TIME,
+    RUN_FIGURE_HEIGHT,
+    RUN_FIGURES,
     SMOOTHED,
     CausalCone,
     LaneView,
@@ -80,8 +80,8 @@ class TimeFigure:
 
 def rendered(tape: xr.DataTree, name: str, theme: str, smooth: int = -1, **options: Any) -> Any:
     """Return a Bokeh figure of a whole run, smoothed by some percent. This blocks for up to seconds."""
-    if name in COURSES:
-        options = {"height": COURSE_HEIGHT, **COURSES[name], **options}
+    if name in RUN_FIGURES:
+        options = {"height": RUN_FIGURE_HEIGHT, **RUN_FIGURES[name], **options}
     if smooth > 0 and name in SMOOTHED:
         options["smooth"] = smooth / 100
     return figure_style.rendered(getattr(views, name)(tape, theme=theme, **options))
@@ -90,7 +90,7 @@ def rendered(tape: xr.DataTree, name: str, theme: str, smooth: int = -1, **optio
 class RunFigure:
     """One figure of the whole run. Drawing it blocks for up to seconds.
 
-    name: one of `COURSES`
+    name: one of `RUN_FIGURES`
     smooth: percent, -1 for none
     """
 
@@ -201,9 +201,9 @@ def _columns(names: Sequence[str], rows: Sequence[tuple[Any, ...]] = ()) -> dict
 
 def _arrows_on(figure: Any, colour: str) -> ColumnDataSource:
     source = ColumnDataSource(_columns(ENDS))
-    made: Any = Arrow(source=source, x_start="x_start", y_start="y_start", x_end="x_end", y_end="y_end")
-    made.update(end=VeeHead(size=9, line_color=colour, fill_color=colour), line_color=colour, line_width=2)
-    figure.add_layout(made)
+    arrow: Any = Arrow(source=source, x_start="x_start", y_start="y_start", x_end="x_end", y_end="y_end")
+    arrow.update(end=VeeHead(size=9, line_color=colour, fill_color=colour), line_color=colour, line_width=2)
+    figure.add_layout(arrow)
     return source
 
 
@@ -258,21 +258,21 @@ def _group_differences(linked: LinkedRuns, x: str, theme: str) -> hv.Overlay:
         series.append(Series(group, _group_label(linked, group), points, pairs.mean(0), pairs.min(0), pairs.max(0)))
     bounds = np.concatenate([[0.0], *(bound for entry in series for bound in (entry.low, entry.high))])
     axes = axis(x, X_LABELS[x], points, room=0.02), axis("difference", "loss minus that of A [nats]", bounds)
-    look = FigureStyle.of(None, None, theme)
-    layers = [layer for entry in series for layer in series_layers(entry, axes, look.theme)]
+    details = FigureStyle.of(None, None, theme)
+    layers = [layer for entry in series for layer in series_layers(entry, axes, details.theme)]
     empty = NO_COMMON if len(linked.comparison.groups) > 1 else "the runs differ only in their seed"
-    return chart(layers, look, "Difference in validation loss", axes, empty=empty)
+    return chart(layers, details, "Difference in validation loss", axes, empty=empty)
 
 
 def _differences(linked: LinkedRuns, x: str, theme: str) -> hv.Overlay:
     compared = curves([recording.tape for recording in linked.recordings], linked.letters, x)
-    look = FigureStyle.of(None, HEIGHT, theme)
+    details = FigureStyle.of(None, HEIGHT, theme)
     points, values = compared[x].values.astype(float), compared["difference"].where(compared["told"]).values
     upward = axis("difference", "loss minus that of A [nats]", np.append(values[np.isfinite(values)], 0.0))
     axes, layers = (axis(x, X_LABELS[x], points, room=0.02), upward), []
     for number, letter in list(enumerate(linked.letters))[1:] if len(points) else ():
         finite = np.isfinite(values[number])
-        colour, dash = line_colour(look.theme, number), line_dash(look.theme, number)
+        colour, dash = line_colour(details.theme, number), line_dash(details.theme, number)
         layers.append(
             line(
                 points[finite],
@@ -283,4 +283,4 @@ def _differences(linked: LinkedRuns, x: str, theme: str) -> hv.Overlay:
                 line_dash=dash,
             )
         )
-    return chart(layers, look, "Difference in validation loss", axes, empty=NO_COMMON)
+    return chart(layers, details, "Difference in validation loss", axes, empty=NO_COMMON)

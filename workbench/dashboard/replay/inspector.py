@@ -24,11 +24,11 @@ NUMBER = Markup("<th scope='col' class='num'>{}</th>")
 """Head of a column of numbers."""
 
 
-def inspector_html(recording: Recording, look: EventDetails, holding: bool) -> str:
+def inspector_html(recording: Recording, details: EventDetails, holding: bool) -> str:
     """Return the inspector's content; ``holding``: its event stays while the cursor moves."""
-    event = look.held
+    event = details.held
     record = recording.record(event)
-    before, after, beside = look.counts
+    before, after, beside = details.counts
     head = f"Event {event:,}" + (" (held)" if holding else "")
     hold = do("hold", "follow the cursor" if holding else "hold its past and future", "", event=event)
     counts = f"{before:,} events happened before it, {after:,} after it, and {beside:,} are concurrent."
@@ -39,20 +39,20 @@ def inspector_html(recording: Recording, look: EventDetails, holding: bool) -> s
         process=who(record),
         what=sentence(record),
         time_s=recording.time_s[event],
-        origin=MARKS[look.mark],
-        why=_why(look),
+        origin=MARKS[details.mark],
+        why=_why(details),
         counts=counts,
-        links=_links(recording, look),
+        links=_links(recording, details),
         hold=hold,
     )
 
 
-def _why(look: EventDetails) -> str:
-    if look.untold:
-        return html('<p class="quiet">This tape cannot explain its merges: {}.</p>', look.untold)
-    if look.why is None:
+def _why(details: EventDetails) -> str:
+    if details.untold:
+        return html('<p class="quiet">This tape cannot explain its merges: {}.</p>', details.untold)
+    if details.why is None:
         return html('<p class="quiet">No merge before it.</p>')
-    return html('<p class="why">{}</p>{}', look.why.sentence, _clock(look.why))
+    return html('<p class="why">{}</p>{}', details.why.sentence, _clock(details.why))
 
 
 def _clock(why: Why) -> str:
@@ -72,12 +72,12 @@ def _clock(why: Why) -> str:
     return data_table(("learner", NUMBER.format("entry"), ""), rows, caption=caption)
 
 
-def _links(recording: Recording, look: EventDetails) -> str:
+def _links(recording: Recording, details: EventDetails) -> str:
     parts = []
     for name, title in (("cause", "follows directly from"), ("effect", "leads directly to")):
         buttons = [
             do("go", f"{event:,} {who(record)}", f"{sentence(record)}; {how}", event=event)
-            for kind, event, how in look.links
+            for kind, event, how in details.links
             if kind == name
             for record in [recording.record(event)]
         ]
@@ -104,14 +104,14 @@ def range_html(tape: Any, start_s: float, end_s: float) -> str:
         )
     ]
     heads = ("", *map(NUMBER.format, ("count", "mean")), "", NUMBER.format("total"), "")
-    ways = do("range", "clear", "clear the selection", how="clear") + do("range", "zoom in", how="fit")
+    buttons = do("range", "clear", "clear the selection", how="clear") + do("range", "zoom in", how="fit")
     return html(
         "<h2>Selection: {:.3f} to {:.3f} s ({:.3f} s)</h2>{}<div class='dos'>{}</div>",
         start_s,
         end_s,
         end_s - start_s,
         table("numbers of the selection", heads, rows, "range"),
-        ways,
+        buttons,
     )
 
 

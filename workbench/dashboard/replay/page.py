@@ -23,7 +23,7 @@ from workbench.dashboard.components.layouts import (
     lateness,
     layout_of,
 )
-from workbench.dashboard.components.metrics import then_vitals
+from workbench.dashboard.components.metrics import metric_cards_at
 from workbench.dashboard.components.widgets import (
     COMMON,
     TAKE,
@@ -36,11 +36,11 @@ from workbench.dashboard.components.widgets import (
 from workbench.dashboard.folders import CAPTIONS, DEMO
 from workbench.dashboard.replay.exports import ShareCard
 from workbench.dashboard.replay.figure_updates import (
-    COURSES,
     DEPTHS,
+    DESCRIBED_FIGURES,
+    RUN_FIGURES,
     SMOOTHED,
     SMOOTHINGS,
-    WORDED,
     LaneView,
     ReplayFigures,
     cone_of,
@@ -49,7 +49,7 @@ from workbench.dashboard.replay.figure_updates import (
 from workbench.dashboard.replay.inspector import NOTHING, inspector_html, range_html
 from workbench.dashboard.replay.playback import COMMANDS, SHEET, PlaybackControls
 from workbench.dashboard.replay.recording import EventDetails, Recording
-from workbench.dashboard.replay.result import ResultPanel, telling_event
+from workbench.dashboard.replay.result import ResultPanel, interesting_event
 from workbench.dashboard.replay.search import EXAMPLE, PatternSearch, event_of, is_meant, known_pattern
 from workbench.dashboard.replay.what_if_form import ForkForm
 from workbench.dashboard.session import Session, opening, unread_banner
@@ -59,9 +59,9 @@ from workbench.tape import TapeError, being_written
 from workbench.views.markup import html, join
 from workbench.views.status import behind_then, then_cells
 
-FIGURE = next(iter(COURSES))
+FIGURE = next(iter(RUN_FIGURES))
 CHOICES: dict[str, tuple[str, dict[str, Any], int]] = {
-    "figure": ("figure", {name.replace("_", " "): "" if name == FIGURE else name for name in COURSES}, 160),
+    "figure": ("figure", {name.replace("_", " "): "" if name == FIGURE else name for name in RUN_FIGURES}, 160),
     "show": ("list", dict(zip(SHOWN, SHOWN, strict=True)), 140),
     "axis": ("timeline", {NAMES[name]: name for name in AXES}, 150),
     "smooth": ("smoothing", SMOOTHINGS, 120),
@@ -87,7 +87,7 @@ def commands(recording: Recording, panes: Panes) -> list[list[Any]]:
             for key, (label, options, _) in CHOICES.items()
             for name, value in options.items()
         ),
-        *([f"the numbers of the {name} as a table", "", {"do": "table", "which": name}] for name in WORDED),
+        *([f"the numbers of the {name} as a table", "", {"do": "table", "which": name}] for name in DESCRIBED_FIGURES),
         ["search for a pattern: sent, excluded, sent", "", {"do": "find", "text": "sent, excluded, sent"}],
         ["clear the selection", "", {"do": "range", "how": "clear"}],
         *lane_commands(learners),
@@ -128,40 +128,40 @@ class ReplayView:
     moved: called after ``at`` has changed
     """
 
-    def __init__(self, session: Session, recording: Recording, going: bool, theme: str) -> None:
+    def __init__(self, session: Session, recording: Recording, is_running: bool, theme: str) -> None:
         self.session = session
         self.recording = recording
         self._host = session.host
-        self.going = going
+        self.is_running = is_running
         self.moved: Callable[[], None] = lambda: None
-        self._opening = recording.count - 1 if going else telling_event(recording)
+        self._opening = recording.count - 1 if is_running else interesting_event(recording)
         self.at = self._checked(session.address)
         self._shown, self._busy = PageAddress(), False
         self._begun_s: float | None = None
         name = session.address.run.rpartition("/")[2]
         self.browser = Browser(sheet=sheet_of(*SHEET), places=EXAMPLE, image_name=name, share_token=session.share_token)
-        self.browser.heard = self._heard
+        self.browser.on_message = self._on_message
         self._unfolded, self._late, at = False, "", self.at
         self._ranged: tuple[float, float] | None = None
         self._seen: EventDetails | None = None
         self._counting = False
-        self.panes, self.result = Panes(), ResultPanel(session, recording, going)
-        self.vitals = style.pane("")
+        self.panes, self.result = Panes(), ResultPanel(session, recording, is_running)
+        self.metric_cards = style.pane("")
         self.inspector = style.pane("")
         self._chosen = style.pane(NOTHING)
         self._note, self._lane_box = style.pane("", visible=False), style.pane("")
         self.grid = LearnerGrid(chosen=at.learner)
-        self.grid.heard = lambda message: self.choose(message.get("choose", -1))
+        self.grid.on_message = lambda message: self.choose(message.get("choose", -1))
         self.events = EventList(label="events around the cursor")
-        self.events.heard = lambda message: self.go(message.get("event"))
+        self.events.on_message = lambda message: self.go(message.get("event"))
         self.selects = {
             key: style.select(label, options, option(key, at), width, partial(self._select, key))
             for key, (label, options, width) in CHOICES.items()
         }
-        self.transport = PlaybackControls(recording, self.go, self.selects["axis"], at.event, at.axis, self._host)
-        self.transport.released = self._settle
+        self.playback = PlaybackControls(recording, self.go, self.selects["axis"], at.event, at.axis, self._host)
+        self.playback.released = self._settle
         self.share, self.fork = ShareCard(session, recording, self.browser), ForkForm(session, recording)
-        self.drawing = ReplayFigures(
+        self.run_figures = ReplayFigures(
             session.site, recording, self._host, self.inspector, theme, self.choose_part, self._pick
         )
         self.search = PatternSearch(session, recording, self.move, at.find)
@@ -191,7 +191,7 @@ class ReplayView:
     def parts(self) -> list[Any]:
         self._host.soon(self._follow)
         name = self.session.address.run
-        links = [("live", self.session.link(LIVE, name))] if self.going else []
+        links = [("live", self.session.link(LIVE, name))] if self.is_running else []
         links += [("result", self.session.link(REPLAY, name))] if self.session.address.event >= 0 else []
         links += [("clone", self.session.link(NEW, name))] if self.session.may_control else []
         links += [("compare", self.session.link(COMPARE, name))]
@@ -208,8 +208,8 @@ class ReplayView:
         self._host.soon(self._follow)
         self._show_lanes()
         panes = self.panes
-        scrubber = [panes.keep("cursor", self.transport.panel()), self._note, self.search.pane]
-        figures = [panes.keep("vitals", self.vitals), self._lanes_card(), self._figure_card()]
+        scrubber = [panes.keep("cursor", self.playback.panel()), self._note, self.search.pane]
+        figures = [panes.keep("vitals", self.metric_cards), self._lanes_card(), self._figure_card()]
         why = style.column(panes.card("why", self.inspector))
         what_if = style.column(panes.keep("fork", self.fork.panel()), panes.card("chosen part", self._chosen))
         folded = [self._learners_card(), self._events_card(), panes.keep("take away", self.share.panel())]
@@ -223,7 +223,7 @@ class ReplayView:
         parent = attrs.get("parent")
         lineage = parent if isinstance(parent, dict) else {}
         fork = [f"fork of {lineage.get('run_id', '')[:8]}, {lineage.get('class', '')}"] if lineage else []
-        note = "◂ tape so far, the run goes on" if self.going else "◂ replay"
+        note = "◂ tape so far, the run goes on" if self.is_running else "◂ replay"
         return [note, *fork, *self.recording.badges(), f"source hash {attrs.get('code_version', '')[:16]}"]
 
     def _captions(self) -> list[Any]:
@@ -256,15 +256,15 @@ class ReplayView:
         self._host.soon(self._follow)
         self.moved()
 
-    def _heard(self, message: dict[str, Any]) -> None:
-        if self.curves.heard(message):
+    def _on_message(self, message: dict[str, Any]) -> None:
+        if self.curves.on_message(message):
             return
         if "search" in message:
             self.at = self._checked(address_in(str(message["search"])))
             self.browser.place = {}
             self._host.soon(self._follow)
         elif "theme" in message:
-            self.drawing.wear(str(message["theme"]))
+            self.run_figures.set_theme(str(message["theme"]))
         elif "layout" in message:
             self._load(str(message["layout"]))
         else:
@@ -279,7 +279,7 @@ class ReplayView:
         elif what == "match":
             self.search.step(at.event, forward=message.get("how") == "next")
         elif what == "play":
-            self.transport.toggle(at.event)
+            self.playback.toggle(at.event)
         elif what == "step":
             self.go(self.recording.step(at.event, str(message.get("by")), bool(message.get("forward")), at.learner))
         elif what == "hold":
@@ -291,9 +291,9 @@ class ReplayView:
         elif what == "range":
             self._range(str(message.get("how")))
         elif what == "layout":
-            theme = self.drawing.theme
-            made = PageLayout("replay", self.panes.hidden, self._lanes, theme, at.axis, at.show, at.figure)
-            self.browser.offer_file("layout.json", "application/json", made.to_json().encode())
+            theme = self.run_figures.theme
+            layout = PageLayout("replay", self.panes.hidden, self._lanes, theme, at.axis, at.show, at.figure)
+            self.browser.offer_file("layout.json", "application/json", layout.to_json().encode())
         elif what == "pane":
             self.panes.turn(name := str(message.get("name")))
             if name not in self.panes.hidden:
@@ -302,9 +302,9 @@ class ReplayView:
             self._unfolded = True
             behind = behind_then(self._seen.moment) if self._seen is not None else {}
             self._late = lateness(message, self._late, behind, f"at event {at.event:,}")
-            self._arrange(self._lanes.heard(message, self.recording.tape.wb.learners, behind))
-        elif what == "table" and message.get("which") in self.drawing.words:
-            self.drawing.words[message["which"]].turn()
+            self._arrange(self._lanes.on_message(message, self.recording.tape.wb.learners, behind))
+        elif what == "table" and message.get("which") in self.run_figures.words:
+            self.run_figures.words[message["which"]].turn()
         elif what == "nobody":
             self.choose(-1)
         elif what in ("go", "learner", "choose"):
@@ -313,7 +313,7 @@ class ReplayView:
             self.fork.fill(*(str(message.get(name, "")) for name in ("key", "to", "without")))
             self.browser.reveal("fork")
         else:
-            self.share.take(what, at, self.drawing.theme, self._shown_lanes(at))
+            self.share.take(what, at, self.run_figures.theme, self._shown_lanes(at))
 
     def _find(self, text: str) -> None:
         try:
@@ -322,7 +322,7 @@ class ReplayView:
             else:
                 self.go(event_of(self.recording, text))
         except ConfigError as error:
-            self.say(str(error))
+            self.show_banner(str(error))
 
     def _zoom(self, how: str) -> None:
         whole_ms = max(1, round(float(self.recording.time_s.max(initial=0.0)) * 1e3))
@@ -348,7 +348,7 @@ class ReplayView:
             here_s = float(self.recording.time_s[self.at.event])
             if self._begun_s is None:
                 self._begun_s = here_s
-                self.say(f"The selection begins at {here_s:.3f} s; press R where it ends.")
+                self.show_banner(f"The selection begins at {here_s:.3f} s; press R where it ends.")
             else:
                 begun_s, self._begun_s = self._begun_s, None
                 self.choose_part(*sorted((begun_s, here_s)))
@@ -362,35 +362,37 @@ class ReplayView:
             while self._shown != self.at:
                 at = self.at
                 asked = at.event, at.held, at.show, at.learner, at.deep
-                self._show(at, await wrap_future(self.session.site.reading.submit(self.recording.look, *asked)))
+                self._show(
+                    at, await wrap_future(self.session.site.tape_pool.submit(self.recording.event_details, *asked))
+                )
         except TapeError as error:
-            self.say(str(error), bad=True)
+            self.show_banner(str(error), bad=True)
         finally:
             self._busy = False
 
-    def _show(self, at: PageAddress, look: EventDetails) -> None:
+    def _show(self, at: PageAddress, details: EventDetails) -> None:
         with self._host.batch():
-            before, recording, self._seen, self._shown = self._shown, self.recording, look, at
+            before, recording, self._seen, self._shown = self._shown, self.recording, details, at
             if self._note.visible:
                 self._note.visible = False
-            self._show_vitals(look)
-            self.grid.param.update(cells=then_cells(look.moment), chosen=at.learner)
+            self._show_metric_cards(details)
+            self.grid.param.update(cells=then_cells(details.moment), chosen=at.learner)
             self.events.rows = [
                 row_of(event, float(recording.time_s[event]), recording.record(event), rel, at=event == at.event)
-                for event, rel in look.rows
+                for event, rel in details.rows
             ]
-            self.inspector.object = inspector_html(recording, look, at.held >= 0)
+            self.inspector.object = inspector_html(recording, details, at.held >= 0)
             self._set_selects()
             if before.axis != at.axis:
-                self.transport.show_axis(at.axis)
+                self.playback.show_axis(at.axis)
             if self.search.show(at.find, at.event):
-                self._host.soon(self.search.look)
+                self._host.soon(self.search.run_search)
             if before.lanes != at.lanes:
                 self._show_lanes()
-            self.transport.span_s = at.span_s
-            self.transport.show(at.event, float(recording.time_s[at.event]))
-            self._move_lanes(at, look)
-            self.drawing.draw_course(at.figure or FIGURE, at.smooth)
+            self.playback.span_s = at.span_s
+            self.playback.show(at.event, float(recording.time_s[at.event]))
+            self._move_lanes(at, details)
+            self.run_figures.draw_run_figure(at.figure or FIGURE, at.smooth)
             self.fork.move(at.event)
             if at.span_s != self._ranged:
                 self._ranged = at.span_s
@@ -414,7 +416,7 @@ class ReplayView:
         return [*self.result.parts(panes, figure, fork), self._curves_card(), *self._cursor([])]
 
     def _figure_card(self) -> Any:
-        figure = self.drawing.words["figure"]
+        figure = self.run_figures.words["figure"]
         choices = style.beside(self.selects["figure"], self.selects["smooth"])
         return self.panes.card("figure", choices, figure.plot, figure.pane)
 
@@ -426,8 +428,8 @@ class ReplayView:
         return self.panes.card("learners", html("<h2>Learners at the cursor</h2>"), self.grid)
 
     def _lanes_card(self) -> Any:
-        lanes, arrows = self.drawing.words["lanes"], self.selects["depth"]
-        return self.panes.card("lanes", self._lane_box, lanes.plot, lanes.pane, arrows, self.drawing.arrows_caption)
+        lanes, arrows = self.run_figures.words["lanes"], self.selects["depth"]
+        return self.panes.card("lanes", self._lane_box, lanes.plot, lanes.pane, arrows, self.run_figures.arrows_caption)
 
     def _events_card(self) -> Any:
         heading = html("<h2>Events around the cursor</h2>")
@@ -445,16 +447,16 @@ class ReplayView:
             panes.panel(),
         ]
         return [
-            panes.keep("cursor", self.transport.panel()),
+            panes.keep("cursor", self.playback.panel()),
             self._note,
             self.search.pane,
-            panes.keep("vitals", self.vitals),
+            panes.keep("vitals", self.metric_cards),
             style.beside(style.column(*wide, share=7), style.column(*narrow, share=5)),
         ]
 
-    def say(self, text: str, *, bad: bool = False) -> None:
+    def show_banner(self, text: str, *, bad: bool = False) -> None:
         """Show a sentence above everything until the cursor moves."""
-        style.say(self._note, text, bad=bad)
+        style.show_banner(self._note, text, bad=bad)
 
     def choose_part(self, start_s: float, end_s: float) -> None:
         low, high = (max(0, round(time_s * 1e3)) for time_s in (start_s, end_s))
@@ -478,7 +480,7 @@ class ReplayView:
         try:
             layout = layout_of(text)
         except ConfigError as error:
-            self.say(str(error), bad=True)
+            self.show_banner(str(error), bad=True)
             return
         self.panes.hide(layout.hidden)
         self._arrange(layout.lanes)
@@ -504,9 +506,9 @@ class ReplayView:
         low, high = window_s(self.recording, time_s, view.wide_s)
         return {"start_s": low, "end_s": high, "learners": view.choice.rows(self.recording.tape.wb.learners)}
 
-    def _move_lanes(self, at: PageAddress, look: EventDetails) -> None:
-        cone, time_s = cone_of(self.recording, look, at.deep), float(self.recording.time_s[at.event])
-        self.drawing.move(time_s, cone, self._view(at), at.span_s, redraw=not self.transport.dragged)
+    def _move_lanes(self, at: PageAddress, details: EventDetails) -> None:
+        cone, time_s = cone_of(self.recording, details, at.deep), float(self.recording.time_s[at.event])
+        self.run_figures.move(time_s, cone, self._view(at), at.span_s, redraw=not self.playback.dragged)
 
     def _settle(self) -> None:
         if self._seen is not None:
@@ -518,9 +520,9 @@ class ReplayView:
             select.value = option(key, self.at)
         self.selects["smooth"].disabled = (self.at.figure or FIGURE) not in SMOOTHED
 
-    def _show_vitals(self, look: EventDetails) -> None:
-        tokens = self.recording.tokens(look.event)
-        self.vitals.object = then_vitals(look.moment, tokens)
+    def _show_metric_cards(self, details: EventDetails) -> None:
+        tokens = self.recording.tokens(details.event)
+        self.metric_cards.object = metric_cards_at(details.moment, tokens)
         if tokens is None and not self._counting:
             self._counting = True
             self._host.soon(self._count)
@@ -528,14 +530,14 @@ class ReplayView:
     async def _count(self) -> None:
         """Count the tokens by fate in the background; a long tape takes a while."""
         site = self.session.site
-        await wrap_future(site.drawing.submit(lambda: None))  # behind the figures that are asked for already
+        await wrap_future(site.figure_pool.submit(lambda: None))  # behind the figures that are asked for already
         try:
-            await wrap_future(site.counting.submit(self.recording.count_tokens))
+            await wrap_future(site.ledger_pool.submit(self.recording.count_tokens))
         except TapeError as error:
-            self.say(str(error), bad=True)
+            self.show_banner(str(error), bad=True)
             return
         if self._seen is not None:
-            self._show_vitals(self._seen)
+            self._show_metric_cards(self._seen)
 
     async def _show_part(self) -> None:
         asked = self._ranged
@@ -543,7 +545,7 @@ class ReplayView:
             self._chosen.object = NOTHING
             return
         try:
-            content = await wrap_future(self.session.site.drawing.submit(range_html, self.recording.tape, *asked))
+            content = await wrap_future(self.session.site.figure_pool.submit(range_html, self.recording.tape, *asked))
         except (ConfigError, TapeError) as error:
             content = style.banner_html(str(error), bad=True)
         if asked == self._ranged:

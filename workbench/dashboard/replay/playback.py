@@ -58,10 +58,10 @@ def _loss(recording: Recording, along: TimeAxis) -> tuple[list[tuple[float, floa
     cell = np.minimum((x * BINS).astype(int), BINS - 1)
     count = np.bincount(cell, minlength=BINS)
     mean = np.bincount(cell, loss[stepped], minlength=BINS) / np.maximum(count, 1)
-    there = np.flatnonzero(count)
-    low, high = float(mean[there].min()), float(mean[there].max())
-    height = (mean[there] - low) / max(high - low, 1e-12)
-    return [((c + 0.5) / BINS, float(y)) for c, y in zip(there.tolist(), height.tolist(), strict=True)], low, high
+    occupied = np.flatnonzero(count)
+    low, high = float(mean[occupied].min()), float(mean[occupied].max())
+    height = (mean[occupied] - low) / max(high - low, 1e-12)
+    return [((c + 0.5) / BINS, float(y)) for c, y in zip(occupied.tolist(), height.tolist(), strict=True)], low, high
 
 
 TICK_MS = 250
@@ -80,9 +80,9 @@ LANE = "event on the lane of the chosen learner"
 COMMANDS: list[PaletteCommand] = [
     ["play, pause", "Space", {"do": "play"}],
     *(
-        [f"{way} {by if by != 'lane' else LANE}", key, {"do": "step", "by": by, "forward": way == "next"}]
+        [f"{direction} {by if by != 'lane' else LANE}", key, {"do": "step", "by": by, "forward": direction == "next"}]
         for by, keys in KEYS.items()
-        for way, key in zip(("previous", "next"), keys, strict=True)
+        for direction, key in zip(("previous", "next"), keys, strict=True)
     ),
     ["hold the event's past and future, or follow the cursor", "M", {"do": "hold"}],
     ["begin a selection at the cursor, or end it there", "R", {"do": "range", "how": "here"}],
@@ -146,7 +146,7 @@ class PlaybackControls:
         self._part, self.dragged = 0.0, False
         self.released: Callable[[], None] = lambda: None
         self.strip = Scrubber(margin=(4, 6), label="cursor on the tape")
-        self.strip.heard = self._dragged
+        self.strip.on_message = self._dragged
         self._play = style.button("▸ play", lambda _: self.toggle(), primary=True, width=84, margin=2)
         self._speed = style.select("speed", {f"{speed:g}×": speed for speed in SPEEDS}, 1.0, 84, margin=2)
         self._line, timeline.margin = timeline, 2

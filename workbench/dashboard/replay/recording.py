@@ -202,7 +202,7 @@ class Recording:
             return int(self._merge_events[np.abs(rounds - x).argmin()]) if len(rounds) else -1
         return self.at_time(x)
 
-    def look(
+    def event_details(
         self, event: int, held: int = -1, show: str = "notable", learner: int = -1, depth: int = 1
     ) -> EventDetails:
         """Return all data of a cursor, in milliseconds after the first call.

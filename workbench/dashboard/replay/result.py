@@ -32,7 +32,7 @@ PHASES = {"noticed": "noticed", "restarted": "restarted", "step": "caught up", "
 """Phases of the recovery from a fault, keys of `fault_effects`; caught up: the first step after it."""
 
 
-def telling_event(recording: Recording) -> int:
+def interesting_event(recording: Recording) -> int:
     """Return an interesting merge: one during the most expensive fault, else the one in the middle."""
     merges = recording.places("merge")
     if not len(merges):
@@ -52,10 +52,10 @@ class ResultPanel:
     sums, story: numbers of the run, and its story
     """
 
-    def __init__(self, session: Session, recording: Recording, going: bool) -> None:
-        self._session, self._recording, self._going = session, recording, going
-        waiting = [style.vital(quantity(key).label, "…", "", "") for key in ("val_loss", "merges", "goodput")]
-        self.sums = style.pane(style.vitals(waiting, "sums"))
+    def __init__(self, session: Session, recording: Recording, is_running: bool) -> None:
+        self._session, self._recording, self._is_running = session, recording, is_running
+        waiting = [style.metric_card(quantity(key).label, "…", "", "") for key in ("val_loss", "merges", "goodput")]
+        self.sums = style.pane(style.metric_cards(waiting, "sums"))
         self.story = style.pane(html('<h2>What happened</h2><p class="quiet">Reading the whole run …</p>'))
 
     def parts(self, panes: Panes, figure: Any, *fork: Any) -> list[Any]:
@@ -67,7 +67,7 @@ class ResultPanel:
 
     async def fill(self) -> None:
         try:
-            rendered = await wrap_future(self._session.site.counting.submit(self._report))
+            rendered = await wrap_future(self._session.site.ledger_pool.submit(self._report))
         except (TapeError, ConfigError) as error:
             self.story.object = style.banner_html(str(error), bad=True)
             return
@@ -77,7 +77,7 @@ class ResultPanel:
         tape = self._recording.tape
         if tape.attrs.get("imported"):
             return imported_html(imported(tape))
-        report = overview(tape, written=self._going)
+        report = overview(tape, written=self._is_running)
         return sums_html(report), story_html(report, self._recording, asks=self._session.may_control)
 
 
@@ -85,7 +85,7 @@ def sums_html(report: Report) -> str:
     """Return the summary of a run as cards."""
     rows = summary_rows(report)
     shown = (rows[key] for key in CARDS)
-    return style.vitals([style.vital(row.label, row.value, row.caption, row.help) for row in shown], "sums")
+    return style.metric_cards([style.metric_card(row.label, row.value, row.caption, row.help) for row in shown], "sums")
 
 
 def story_html(report: Report, recording: Recording, *, asks: bool) -> str:
@@ -93,7 +93,7 @@ def story_html(report: Report, recording: Recording, *, asks: bool) -> str:
     faults, incidents = report["faults"], report["incidents"]
     never = report["faults_unstruck"]
     lines = list(incident_text.sentences({**incidents, "starved": []}, " (workbench inspect has all)"))
-    lines += [("never struck", incident_text.unstruck(never))] if never else []
+    lines += [("never injected", incident_text.uninjected_text(never))] if never else []
     if not report["ledger"]["balanced"]:
         lines.insert(0, ("token accounting", f"does not balance: {report['ledger']['fault']}"))
     helps = join(
@@ -102,7 +102,7 @@ def story_html(report: Report, recording: Recording, *, asks: bool) -> str:
     )
     content = html("<h2>What happened</h2>") + _costs(faults, recording, asks)
     if not (faults or lines or helps):
-        content += html("<p>No fault struck, and every learner was merged as expected.</p>")
+        content += html("<p>No fault was injected, and every learner was merged as expected.</p>")
     content += html('<h2 class="next">What would help</h2><ul class="plain">{}</ul>', helps) if helps else ""
     named = [(html("<th>{}</th>", name), table_cell(text, "long")) for name, text in lines]
     return content + (html('<h2 class="next">What else happened</h2>{}', data_table((), named)) if lines else "")
@@ -168,11 +168,11 @@ def imported_html(report: Report) -> tuple[str, str]:
     participation, goodput = quantity("participation_of_possible"), quantity("goodput")
     share_in_syncs = formatting.percent(report["participation"])
     cards = [
-        style.vital("syncs", f"{report['syncs']:,}", "", "Syncs in the logs."),
-        style.vital(participation.label, share_in_syncs, "of the replicas in syncs", participation.help),
-        style.vital(goodput.label, goodput.text(report["goodput"]), "", goodput.help),
-        style.vital("between syncs", formatting.seconds(between), "median", "Time from one sync to the next."),
+        style.metric_card("syncs", f"{report['syncs']:,}", "", "Syncs in the logs."),
+        style.metric_card(participation.label, share_in_syncs, "of the replicas in syncs", participation.help),
+        style.metric_card(goodput.label, goodput.text(report["goodput"]), "", goodput.help),
+        style.metric_card("between syncs", formatting.seconds(between), "median", "Time from one sync to the next."),
     ]
     untold = join(html("<li>{}: {}</li>", name, str(why)) for name, why in report["untold"].items())
     missing = html('<p>These logs cannot tell:</p><ul class="plain">{}</ul>', untold) if untold else ""
-    return style.vitals(cards, "sums"), html("<h2>Imported from the logs of another trainer</h2>{}", missing)
+    return style.metric_cards(cards, "sums"), html("<h2>Imported from the logs of another trainer</h2>{}", missing)

@@ -82,23 +82,23 @@ class PatternSearch:
         self.pane = style.pane("", visible=bool(pattern))
 
     def show(self, pattern: str, event: int) -> bool:
-        """Show the cursor's place and the pattern; return whether the caller must await `look`."""
+        """Show the cursor's place and the pattern; return whether the caller must await `run_search`."""
         is_new, self._event = pattern != self._pattern, event
         if is_new:
             self._pattern, self._matches = pattern, None
-        self._say()
+        self._show_status()
         return is_new and bool(pattern)
 
-    async def look(self) -> None:
+    async def run_search(self) -> None:
         pattern = self._pattern
         try:
-            matches = await wrap_future(self._session.site.reading.submit(find, self._recording.tape, pattern))
+            matches = await wrap_future(self._session.site.tape_pool.submit(find, self._recording.tape, pattern))
         except (ConfigError, TapeError) as error:
-            style.say(self.pane, str(error), bad=True)
+            style.show_banner(self.pane, str(error), bad=True)
             return
         if pattern == self._pattern:
             self._matches = matches
-            self._say()
+            self._show_status()
             if self._wants_first:
                 self._first()
 
@@ -125,7 +125,7 @@ class PatternSearch:
     def _firsts(self) -> np.ndarray[Any, Any]:
         return np.zeros(0, np.int64) if self._matches is None else np.unique(self._matches["event"].values[:, 0])
 
-    def _say(self) -> None:
+    def _show_status(self) -> None:
         content = html('<p class="dos" role="status">{}</p>', self._status_html()) if self._pattern else ""
         self.pane.param.update(object=content, visible=bool(self._pattern))
 
@@ -137,8 +137,8 @@ class PatternSearch:
         count, events = int(matches.sizes["match"]), matches["event"].values
         if not count:
             return html("{} <span>is nowhere on this tape</span> {}", head, close)
-        ways = style.do("match", "◂ match", "previous match", how="previous")
-        ways += style.do("match", "match ▸", "next match", how="next")
+        buttons = style.do("match", "◂ match", "previous match", how="previous")
+        buttons += style.do("match", "match ▸", "next match", how="next")
         place = f"{count:,} {'match' if count == 1 else 'matches'}"
         parts = ""
         rows, at = np.nonzero(events == self._event)
@@ -152,4 +152,4 @@ class PatternSearch:
                 style.do("go", word, f"{word}: event {event:,}", pressed=event == self._event, event=event)
                 for word, event in zip(matches["word"].values.tolist(), events[row].tolist(), strict=True)
             )
-        return html("{} <span>{}</span> {} {} {}", head, place, parts, ways, close)
+        return html("{} <span>{}</span> {} {} {}", head, place, parts, buttons, close)

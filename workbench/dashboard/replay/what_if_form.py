@@ -75,7 +75,7 @@ class ForkForm:
         ]
         self.texts = {"change": NOTHING, "to": "", "with": "", "from": CURSOR, "without": NOTHING, "seeds": "1"}
         self.fields = Fields(action="compute")
-        self.fields.heard = self.heard
+        self.fields.on_message = self.on_message
         self._where, self._results = style.pane(""), style.pane("")
         self._show()
 
@@ -110,7 +110,7 @@ class ForkForm:
         self.fields.param.update(values=dict(self.texts), fields=fields)
         self._check()
 
-    def heard(self, message: dict[str, Any]) -> None:
+    def on_message(self, message: dict[str, Any]) -> None:
         texts = {key: str(text) for key, text in dict(message.get("values", {})).items() if key in self.texts}
         changed = texts.get("change", self.texts["change"]) != self.texts["change"]
         self.texts |= texts | ({"to": ""} if changed else {})
@@ -125,8 +125,8 @@ class ForkForm:
                 self._results.object = style.banner_html(str(error), bad=True)
                 return
             if self._callback is None:
-                self._callback = self._session.host.every(self._look, LOOK_MS)
-            self._look()
+                self._callback = self._session.host.every(self._poll_jobs, LOOK_MS)
+            self._poll_jobs()
 
     def _check(self) -> list[WhatIfRequest]:
         """Return the questions, and show errors at their fields."""
@@ -211,7 +211,7 @@ class ForkForm:
         headline = verdict(comparison, names_of(comparison, [parent, *map(folders.name, fork.runs())]))
         return style.verdict_html(headline, comparison.unfairness, "")
 
-    def _look(self) -> None:
+    def _poll_jobs(self) -> None:
         """Show all answers, until the last one is there."""
         rows = [(fork.question.name, table_cell(fork.state, "long")) for fork in self.asked]
         self._results.object = html('<div role="status">{}</div>{}', data_table((), rows), self._beside())
@@ -221,7 +221,7 @@ class ForkForm:
 
     def _beside(self) -> str:
         folders = self._session.site.folders
-        done = [path for fork in self.asked if fork.over and not fork.trouble for path in fork.runs()]
+        done = [path for fork in self.asked if fork.over and not fork.error for path in fork.runs()]
         names = [folders.name(path) for path in done][-RUNS_MAX + 1 :]
         if not names:
             return ""

@@ -196,8 +196,8 @@ def shown(case: PlanningCase, choice: SimulatorInputs, learners: int) -> dict[st
     cluster, learners = case.cluster, case.own or learners
     chips = [text for text in CHIPS if _plain(text) >= cluster.slice_chips]
     sizes = [text for text in SLICES if _plain(text) <= cluster.chips]
-    law = "exponential " if isinstance(cluster.repair, ExponentialRepair) else ""
-    repair, times = choice.repair.strip() or repair_text(cluster.repair), [law + text for text in TIMES]
+    prefix = "exponential " if isinstance(cluster.repair, ExponentialRepair) else ""
+    repair, times = choice.repair.strip() or repair_text(cluster.repair), [prefix + text for text in TIMES]
     tried = [str(m) for m in learners_to_try(cluster.chips)]
     return {
         "chips": _on(f"{cluster.chips:,}", chips, cluster.chips, _plain),
@@ -223,18 +223,18 @@ def _seconds(text: str) -> float:
     return parse_repair(text).mean_s
 
 
-def repair_text(law: RepairDistribution) -> str:
-    """Return a law of repair times as it is typed.
+def repair_text(distribution: RepairDistribution) -> str:
+    """Return a distribution of repair times as it is typed.
 
     >>> repair_text(FixedRepair(65.0)), repair_text(ExponentialRepair(72000.0))
     ('65 s', 'exponential 20 h')
     """
-    if isinstance(law, ExponentialRepair):
-        return f"exponential {repair_text(FixedRepair(law.mean_s))}"
+    if isinstance(distribution, ExponentialRepair):
+        return f"exponential {repair_text(FixedRepair(distribution.mean_s))}"
     for unit, name in ((86400.0, "d"), (3600.0, "h"), (60.0, "min")):
-        if law.mean_s >= unit and law.mean_s % unit == 0:
-            return f"{law.mean_s / unit:g} {name}"
-    return f"{law.mean_s:g} s"
+        if distribution.mean_s >= unit and distribution.mean_s % unit == 0:
+            return f"{distribution.mean_s / unit:g} {name}"
+    return f"{distribution.mean_s:g} s"
 
 
 def codes(choice: SimulatorInputs, case: PlanningCase, learners: int) -> dict[str, str]:
@@ -247,19 +247,19 @@ def codes(choice: SimulatorInputs, case: PlanningCase, learners: int) -> dict[st
     }
     numbers |= {"repair": choice.repair.strip()} if case.cluster.repair != usual.repair else {}
     preset = choice.preset != "paper"
-    way = case.method != "decoupled"
+    is_other_method = case.method != "decoupled"
     tape = f"runs/cluster-{learners}"
 
     flags = ["--preset", choice.preset] if preset else []
     for name, value in numbers.items():
         has_flag = name in ("chips", "mtbi_years")
         flags += [f"--{name.replace('_', '-')}", f"{value}"] if has_flag else ["--set", f"{name}={value}"]
-    flags += ["--method", case.method] if way else []
+    flags += ["--method", case.method] if is_other_method else []
     exactly = ["--days", f"{case.days:g}", "--seeds", str(SEEDS)]
     simulate = shlex.join(["workbench", "simulate", *flags, "--learners", str(learners), "--out", tape])
 
     named = [f"{name}={value!r}" for name, value in numbers.items()]
-    method = [f"method={case.method!r}"] if way else []
+    method = [f"method={case.method!r}"] if is_other_method else []
     days = [f"days={case.days:g}"] if case.days != DAYS else []
     asked = ", ".join([*([repr(choice.preset)] if preset else []), *named, *method, *days])
     cluster = f"cluster_of({choice.preset!r}).set" if preset else "wb.Cluster"
@@ -311,9 +311,14 @@ def table_html(curve: Simulation, knee: int, chosen: int) -> str:
         "Gbit/s for each": [two_digits(value) if value else "–" for value in curve.bandwidth.values.tolist()],
     }
     marked = {chosen: "num own", knee: "num knee"}  # the recommendation wins where both are the same
-    looks = [marked.get(m, "num") for m in learners]
-    heads = [html('<th scope="col" class="{}">{}</th>', look, m) for m, look in zip(learners, looks, strict=True)]
-    body = [(html('<th scope="row">{}</th>', name), *map(table_cell, cells, looks)) for name, cells in rows.items()]
+    css_classes = [marked.get(m, "num") for m in learners]
+    heads = [
+        html('<th scope="col" class="{}">{}</th>', css_class, m)
+        for m, css_class in zip(learners, css_classes, strict=True)
+    ]
+    body = [
+        (html('<th scope="row">{}</th>', name), *map(table_cell, cells, css_classes)) for name, cells in rows.items()
+    ]
     return style.table("goodput by learners", [html('<th scope="row">learners</th>'), *heads], body, "sizes")
 
 

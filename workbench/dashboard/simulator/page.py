@@ -39,7 +39,7 @@ from workbench.dashboard.urls import COMPARE
 from workbench.errors import ConfigError
 from workbench.utils import formatting
 from workbench.views.markup import html
-from workbench.views.palette import dress, theme_of
+from workbench.views.palette import apply_theme, theme_of
 
 WIDE = 1.75
 """Width over height."""
@@ -52,7 +52,7 @@ class GoodputFigure:
 
     def __init__(self, theme: str) -> None:
         tried = 2 ** np.arange(LEARNERS_MAX.bit_length())
-        made: Any = figure(
+        plot: Any = figure(
             sizing_mode="scale_width",
             aspect_ratio=WIDE,
             min_height=280,
@@ -64,30 +64,30 @@ class GoodputFigure:
             x_axis_label="learners",
             tags=["the table below"],
         )
-        made.xaxis.ticker = FixedTicker(ticks=list(range(len(tried))))
-        made.xaxis.major_label_overrides = {k: str(m) for k, m in enumerate(tried.tolist())}
-        made.yaxis.ticker = FixedTicker(ticks=[0, 0.25, 0.5, 0.75, 1])
-        made.yaxis.formatter = NumeralTickFormatter(format="0%")
-        made.title.text_font_size, made.title.text_font_style = "11pt", "normal"
+        plot.xaxis.ticker = FixedTicker(ticks=list(range(len(tried))))
+        plot.xaxis.major_label_overrides = {k: str(m) for k, m in enumerate(tried.tolist())}
+        plot.yaxis.ticker = FixedTicker(ticks=[0, 0.25, 0.5, 0.75, 1])
+        plot.yaxis.formatter = NumeralTickFormatter(format="0%")
+        plot.title.text_font_size, plot.title.text_font_style = "11pt", "normal"
         self._points = ColumnDataSource({name: [] for name in COLUMNS})
         self._own = ColumnDataSource({"x": [], "goodput": []})
         self._knee = Span(dimension="height", location=0, line_width=2, line_dash="dashed", visible=False)
         self._take = Label(x=0, y=0.03, x_offset=7, text="", text_font_size="11pt", text_font_style="bold")
-        self._band = made.varea("x", "low", "high", source=self._points, fill_alpha=0.25)
-        self._line = made.line("x", "goodput", source=self._points, line_width=2)
-        self._bars = made.segment("x", "low", "x", "high", source=self._points, line_width=7, line_alpha=0.5)
-        self._dots = made.scatter("x", "goodput", source=self._points, size=9)
-        self._ring = made.scatter("x", "goodput", source=self._own, size=19, fill_alpha=0, line_width=3)
+        self._band = plot.varea("x", "low", "high", source=self._points, fill_alpha=0.25)
+        self._line = plot.line("x", "goodput", source=self._points, line_width=2)
+        self._bars = plot.segment("x", "low", "x", "high", source=self._points, line_width=7, line_alpha=0.5)
+        self._dots = plot.scatter("x", "goodput", source=self._points, size=9)
+        self._ring = plot.scatter("x", "goodput", source=self._own, size=19, fill_alpha=0, line_width=3)
         tooltips = [("learners", "@learners"), ("goodput", "@trains"), ("link of each", "@link")]
-        made.add_tools(HoverTool(renderers=[self._dots], tooltips=tooltips))
-        made.add_layout(self._knee)
-        made.add_layout(self._take)
-        self.figure = made
-        self.wear(theme)
+        plot.add_tools(HoverTool(renderers=[self._dots], tooltips=tooltips))
+        plot.add_layout(self._knee)
+        plot.add_layout(self._take)
+        self.figure = plot
+        self.set_theme(theme)
 
-    def wear(self, name: str) -> None:
+    def set_theme(self, name: str) -> None:
         theme = theme_of(name)
-        dress(self.figure, theme)
+        apply_theme(self.figure, theme)
         first, second = theme.lines[0], theme.lines[4]
         self._band.glyph.fill_color = self._line.glyph.line_color = self._bars.glyph.line_color = first
         self._dots.glyph.update(fill_color=first, line_color=theme.ground)
@@ -135,9 +135,7 @@ class TrainingCard:
         """Show the cluster that the button would use."""
         self._asked = case, learners
         who = formatting.plural(learners, "learner")
-        description = (
-            f"A small model trains {UNDER_S} s with {who} while the outages of this cluster strike, in time lapse."
-        )
+        description = f"A small model trains {UNDER_S} s with {who} under the outages of this cluster, in time lapse."
         if learners > STARTED_MAX:
             description += f" More than {STARTED_MAX} are for a terminal, where they share one process."
         rows = style.copied_html(codes, ("train_command", "in a terminal"), ("train_python", "in Python"))
@@ -204,7 +202,7 @@ class _SimulatorView:
         self._codes: dict[str, str] = {}
         self._shown: tuple[Plan, PlanningCase, bool] | None = None
         self.browser = Browser(commands=COMMANDS, image_name="simulator", share_token=session.share_token)
-        self.browser.heard = self._heard
+        self.browser.on_message = self._on_message
         self.trainer = TrainingCard(session, self.browser)
         self.answer = style.pane(
             html('<p class="answer">Simulating …</p><p class="quiet">The first time takes some seconds.</p>')
@@ -217,7 +215,7 @@ class _SimulatorView:
         self.dials: dict[str, Dial] = {}
         for key, (label, unit) in DIALS.items():
             self.dials[key] = Dial(label=label, unit=unit)
-            self.dials[key].heard = partial(self._turned, key)
+            self.dials[key].on_message = partial(self._turned, key)
 
     def parts(self) -> list[Any]:
         def choose_preset(preset: str) -> None:
@@ -238,9 +236,9 @@ class _SimulatorView:
         right = style.column(style.card(figure, self.table, self.lost, share), style.card(self.code), share=7)
         return [style.card(self.answer), style.beside(left, right), self.browser]
 
-    def _heard(self, message: dict[str, Any]) -> None:
+    def _on_message(self, message: dict[str, Any]) -> None:
         if message.get("theme") in ("light", "dark"):
-            self.curve.wear(message["theme"])
+            self.curve.set_theme(message["theme"])
         elif message.get("do") == "copy" and message.get("which") in self._codes:
             self.browser.offer_text("Code", self._codes[str(message["which"])])
 
@@ -284,7 +282,7 @@ class _SimulatorView:
         for key, dial in self.dials.items():
             problem = self._problems.get(key, "")
             dial.param.update(problem=problem, **({"text": getattr(self.choice, key)} if problem else {}))
-        self._tell()
+        self._update_description()
 
     @without_document_lock
     async def _work(self) -> None:
@@ -294,8 +292,10 @@ class _SimulatorView:
             while True:
                 turn, case = self._turn, self.case
                 assert case is not None
-                made = await wrap_future(site.sketching.submit(sketch, case.cluster, case.learners, case.method))
-                self._document.add_next_tick_callback(partial(self._show, case, made, exact=False))
+                estimate = await wrap_future(
+                    site.estimate_pool.submit(sketch, case.cluster, case.learners, case.method)
+                )
+                self._document.add_next_tick_callback(partial(self._show, case, estimate, exact=False))
                 if turn == self._turn:
                     break
         finally:
@@ -317,7 +317,7 @@ class _SimulatorView:
             progress=check,
         )
         try:
-            exact_plan = await wrap_future(site.simulating.submit(exactly))
+            exact_plan = await wrap_future(site.simulation_pool.submit(exactly))
         except _Superseded:
             return
         except ConfigError as error:
@@ -330,14 +330,14 @@ class _SimulatorView:
     def _show(self, case: PlanningCase, curve: Simulation, *, exact: bool) -> None:
         plan = recommend(case.cluster, curve.sel(learners=learners_to_try(case.cluster.chips)))
         self._recommended, self._shown = plan.learners, (plan, case, exact)
-        self._tell()
+        self._update_description()
         self.curve.move(curve, plan.learners, case.own)
         self.table.object = table_html(curve, plan.learners, case.own)
         self.lost.object = lost_html(curve, case.own or plan.learners, plan.learners)
         if not self._problems:
             self._fill()
 
-    def _tell(self) -> None:
+    def _update_description(self) -> None:
         if self._shown is not None:
             plan, case, exact = self._shown
             self.answer.object = answer_html(plan, case, exact=exact, wrong=bool(self._problems))

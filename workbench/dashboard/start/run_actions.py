@@ -37,8 +37,8 @@ class RunActions:
         self.message = style.pane("", visible=False)
         fields = [{"key": "name", "wide": True}, {"key": "note", "wide": True, "hint": "a note, #tags"}]
         self.form = Fields(fields=fields, action="save", visible=False)
-        self.form.heard = self._submitted
-        browser.heard, table.changed = self._heard, self._show
+        self.form.on_message = self._submitted
+        browser.on_message, table.changed = self._on_message, self._show
         self._show()
 
     def _show(self) -> None:
@@ -63,10 +63,10 @@ class RunActions:
         if selected != [self._edited]:
             self.form.visible = False
         if self._resumed is not None and self._resumed.over:
-            trouble, self._resumed = self._resumed.trouble, None
-            style.say(self.message, trouble or "The resumed run has ended.", bad=bool(trouble))
+            error, self._resumed = self._resumed.error, None
+            style.show_banner(self.message, error or "The resumed run has ended.", bad=bool(error))
 
-    def _heard(self, message: dict[str, Any]) -> None:
+    def _on_message(self, message: dict[str, Any]) -> None:
         action, table = message.get("do"), self._table
         if action == "tag":
             table.filter.param.update(value=str(message.get("tag")), value_input=str(message.get("tag")))
@@ -99,7 +99,7 @@ class RunActions:
             try:
                 await action()
             except (ConfigError, TapeError, OSError) as error:
-                style.say(self.message, str(error), bad=True)
+                style.show_banner(self.message, str(error), bad=True)
             await self._table.refresh()
 
         if self._session.may_control:
@@ -108,7 +108,7 @@ class RunActions:
     async def _apply(self, function: Callable[..., Any], name: str, *args: Any) -> Any:
         """Call a function of `housekeeping` on a run, in a thread."""
         site = self._session.site
-        return await wrap_future(site.asking.submit(function, site, site.folders.path(name), *args))
+        return await wrap_future(site.command_pool.submit(function, site, site.folders.path(name), *args))
 
     async def _edit(self, names: list[str]) -> None:
         self._edited = name = names[0]
@@ -132,7 +132,7 @@ class RunActions:
 
     async def _resume(self, names: list[str]) -> None:
         name, site = names[0], self._session.site
-        style.say(self.message, f"Resuming {name}.")
+        style.show_banner(self.message, f"Resuming {name}.")
         if await self._apply(housekeeping.resume, name):
             self._browser.go(self._session.link(LIVE, name))
         else:
@@ -153,4 +153,4 @@ class RunActions:
         for name in names:
             await self._apply(housekeeping.delete, name)
         if names:
-            style.say(self.message, f"Deleted {', '.join(names)}.")
+            style.show_banner(self.message, f"Deleted {', '.join(names)}.")

@@ -29,7 +29,7 @@ from workbench.errors import ConfigError
 from workbench.protocol.syncer.budget import REACHED
 from workbench.tape import TapeError, being_written, open_tape
 from workbench.tape.journal.file import read_header
-from workbench.tape.reader import TapeSummary, glance
+from workbench.tape.reader import TapeSummary, read_summary
 from workbench.tape.run_folder import RunFolder, read_outcome
 
 RUNNING, STARTING, FINISHED = "● running", "… starting", "✓ finished"
@@ -95,7 +95,7 @@ def summaries(paths: Iterable[Path], for_s: float = math.inf) -> dict[Path, RunS
 def summary(path: Path) -> RunSummary:
     changed = changed_s(path)
     settings, wanted = _settings(path)
-    seen = _glance(path, changed)
+    seen = _read_summary(path, changed)
     if seen is None:
         return RunSummary(_without_tape(path), 0, wanted, changed_s=changed, settings=settings)
     if seen.imported:
@@ -150,12 +150,12 @@ def _once(name: str, path: Path, changed_s: float, read: Callable[[], Any]) -> A
     return cached
 
 
-def _glance(path: Path, changed_s: float) -> TapeSummary | None:
+def _read_summary(path: Path, changed_s: float) -> TapeSummary | None:
     """Return the results of a run, with the losses that are drawn; None without a tape that can be read."""
     if (kept := known().get(f"results {changed_s} {path}")) is not None:
         return TapeSummary(*kept)
     try:
-        seen = glance(path)
+        seen = read_summary(path)
     except TapeError:
         return None
     losses = seen.losses[1:] if len(seen.losses) > 2 else seen.losses

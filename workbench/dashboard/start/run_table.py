@@ -166,11 +166,11 @@ class RunTable:
     async def refresh(self) -> None:
         """Read the runs that are new, running, written to, or annotated."""
         site = self._session.site
-        self._list(await wrap_future(site.reading.submit(site.folders.names)))
+        self._list(await wrap_future(site.tape_pool.submit(site.folders.names)))
         self.selected = [name for name in self.selected if name in self.paths]
         outdated = [path for name, path in self.paths.items() if self._is_outdated(name)]
         while not self._closed:
-            read = await wrap_future(site.reading.submit(summaries, outdated, PART_S))
+            read = await wrap_future(site.tape_pool.submit(summaries, outdated, PART_S))
             self.runs |= read
             for path in read:
                 self._goodput.pop(path, None)
@@ -180,9 +180,9 @@ class RunTable:
 
     async def _fill(self) -> None:
         await self.refresh()
-        await wrap_future(self._session.site.reading.submit(known().write))
+        await wrap_future(self._session.site.tape_pool.submit(known().write))
         ended = [path for name, path in self.paths.items() if self.summary(name).merges and not self.is_running(name)]
-        self._session.site.counting.submit(self._read_goodput, ended[:GOODPUT_MAX])
+        self._session.site.ledger_pool.submit(self._read_goodput, ended[:GOODPUT_MAX])
 
     def _read_goodput(self, paths: list[Path]) -> None:
         """Read goodputs in a thread, so that the table stays usable meanwhile."""

@@ -91,7 +91,7 @@ class LearnerDriver:
         self._copier = StateCopier(
             arithmetic.fragmentation, arithmetic.is_sound, wire.stage, self._state_copied, self._failed
         )
-        self._giver = StateProvider(arithmetic, machine.state, checkpoint_dir)
+        self._state_provider = StateProvider(arithmetic, machine.state, checkpoint_dir)
         self._checkpoints = checkpoint_dir
         self._next_copy = OWN_HANDLES
         self._error: BaseException | None = None
@@ -139,11 +139,11 @@ class LearnerDriver:
                 self.give(ev.LeaveRequested("interrupted"))
             else:
                 self.give(ev.LeaveRequested(number.name, notice_ns))
-        came = self.wire.poll(wait_ms(self.now(), POLL_MAX_MS, self.machine.wake_at, self.links.next_at))
+        messages = self.wire.poll(wait_ms(self.now(), POLL_MAX_MS, self.machine.wake_at, self.links.next_at))
         # In this order, the machine knows a connection before its messages, and gets them before its end.
         for connection in self.wire.opened():
             self._arrived(ev.Connected(connection))
-        for connection, message in self.links.passing(self.now(), came):
+        for connection, message in self.links.passing(self.now(), messages):
             if isinstance(message, Update):
                 theta = self.wire.payload(message.handle).view(np.float32)
                 theta.flags.writeable = True  # nobody writes it, but folds are compiled for such arrays
@@ -258,13 +258,13 @@ class LearnerDriver:
         if self._checkpoints is not None:
             load_codec_source(order.codec, self._checkpoints.parent)
         try:
-            made = self.arithmetic.capture(order.fragment, order.step, order.codec, poison)
+            captured = self.arithmetic.capture(order.fragment, order.step, order.codec, poison)
         except RuleFailed as error:
             return [*faults, ev.Captured(order.round, order.fragment, 0, 0, -1, trouble=str(error))]
         self._next_copy += 1
-        self._copies[self._next_copy] = made.payload
-        where = (order.round, order.fragment, made.digest, made.nbytes, self._next_copy)
-        return [*faults, ev.Captured(*where, made.sound, error=made.error)]
+        self._copies[self._next_copy] = captured.payload
+        where = (order.round, order.fragment, captured.digest, captured.nbytes, self._next_copy)
+        return [*faults, ev.Captured(*where, captured.sound, error=captured.error)]
 
     def _fold(self, order: act.Fold) -> None:
         reference = order.reference if order.reference >= 0 else None
@@ -305,7 +305,7 @@ class LearnerDriver:
         try:
             while (job := self._next_job()) is not None:
                 if isinstance(job, act.Adopt):
-                    self.give(self._giver.take(job, self._peers.get(job.handle)))
+                    self.give(self._state_provider.take(job, self._peers.get(job.handle)))
                     self._wake_network()
                 else:
                     self._step(job)
@@ -330,8 +330,10 @@ class LearnerDriver:
             self.give(event)
             self.arithmetic.poison(fragment, poison, part)
         start = self.now()
-        whole = bool(self.arithmetic.config.data.own)  # such a batch has the size that its function gives it
-        batch = order.batch if whole else self.links.sequences(order.batch, order.step)
+        has_custom_batches = bool(
+            self.arithmetic.config.data.own
+        )  # such a batch has the size that its function gives it
+        batch = order.batch if has_custom_batches else self.links.sequences(order.batch, order.step)
         done = self.arithmetic.step(
             order.step, order.global_step, order.rate_scale, batch, order.accumulation, self._wake_network
         )

@@ -157,7 +157,7 @@ class MirrorProcess:
                 self._scans.append((uploads.scanned, now))
         while self._scans and self._scans[0][0] <= committed.journal_bytes:
             self._synced_at = self._scans.popleft()[1]
-        transferring = self._tend(uploads, committed)
+        transferring = self._advance_uploads(uploads, committed)
         wanted = uploads.wanted(committed)
         is_complete = uploads.caught_up and wanted.journal_bytes >= uploads.scanned
         is_committed = (wanted.journal_bytes, wanted.bundles) == (committed.journal_bytes, committed.bundles)
@@ -170,13 +170,13 @@ class MirrorProcess:
         backlog = uploads.scanned - committed.journal_bytes > (0 if closing else SEGMENT_BYTES)
         return MirrorContents(wanted.journal_bytes, wanted.bundles, address, instance, state), backlog
 
-    def _tend(self, uploads: Uploader, committed: MirrorContents) -> bool:
+    def _advance_uploads(self, uploads: Uploader, committed: MirrorContents) -> bool:
         """Keep bundles moving; return whether one is left to upload."""
         if time.monotonic() < self._retry_at:
             return True
         failed_before = self._errors["files"]
         try:
-            transferring = uploads.tend(committed, self._orders.get("final", False))
+            transferring = uploads.advance(committed, self._orders.get("final", False))
         except (TapeError, OSError) as error:
             self._retry_at = time.monotonic() + RETRY_S
             self._note("files", error)

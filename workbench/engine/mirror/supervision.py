@@ -29,7 +29,7 @@ LEASE_S, LEASE_MIN_S, LEASE_MAX_S = 30.0, 1.0, 3600.0
 EVICTIONS = ("SIGTERM", "SIGUSR1")
 """Reasons for a run's end that concern only the syncer's host: a standby goes on, and learners wait for it."""
 BEAT_S, SILENT_S = 0.2, 1.0
-"""Interval of the supervisor's signs of life, and the syncer's silence after which they stop [s]."""
+"""Interval of the supervisor's heartbeats, and the syncer's silence after which they stop [s]."""
 RESTART_S, CRASHES_MAX = 1.0, 5
 HURRY_S = 2.0
 """Time for the last upload of a run whose owner has gone [s]."""
@@ -142,8 +142,8 @@ class MirrorCoordinator:
         """Tell the process all that it needs to know, again and again, so that one that was restarted knows it too."""
         driver, ending = self._driver, self._driver.machine.ending
         driver.after(BEAT_S, self._beat)
-        hangs = driver.syncer.state == "running" and driver.heard_s >= 0
-        hangs = hangs and time.monotonic() - driver.heard_s > SILENT_S and not ending.finished
+        hangs = driver.syncer.state == "running" and driver.status_at_s >= 0
+        hangs = hangs and time.monotonic() - driver.status_at_s > SILENT_S and not ending.finished
         listening = driver.listening if driver.standalone and driver.address else None
         message = {
             "alive": not hangs,
@@ -158,7 +158,7 @@ class MirrorCoordinator:
             message |= {"close": state, "final": at_rest and not ending.hurry}
         self.process.send(message)
 
-    def heard(self, message: dict[str, Any]) -> None:
+    def on_message(self, message: dict[str, Any]) -> None:
         if "report" in message:
             self._report = message["report"]
             self._crashes *= not self._report["term"]
@@ -168,7 +168,7 @@ class MirrorCoordinator:
         elif "done" in message:
             self._finished = True
             if message["done"]:  # it ends the run: this syncer is fenced, or this standby is not needed
-                self._driver.tell(ev.RunAborted(message["code"], message["done"]))
+                self._driver.dispatch(ev.RunAborted(message["code"], message["done"]))
 
     def ended(self, how: str) -> None:
         """Start another process after a crash; a run whose mirror cannot work trains on, and says so."""
@@ -182,7 +182,9 @@ class MirrorCoordinator:
         else:
             self._finished = True
         if self.standby and self._crashes >= CRASHES_MAX:
-            self._driver.tell(ev.RunAborted(LOST, f"the standby cannot follow {self._url}: {self._report['error']}"))
+            self._driver.dispatch(
+                ev.RunAborted(LOST, f"the standby cannot follow {self._url}: {self._report['error']}")
+            )
 
     def is_closed(self) -> bool:
         """Return whether nothing more will be uploaded of a run that is over."""

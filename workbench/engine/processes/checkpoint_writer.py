@@ -49,7 +49,7 @@ class CheckpointParts:
     def _path(self, name: str) -> Path:
         return self._folder / f"{PREFIX}{self.number}-{name}"
 
-    def lay(self, name: str, nbytes: int, write: Callable[[np.ndarray], Any]) -> None:
+    def write_block(self, name: str, nbytes: int, write: Callable[[np.ndarray], Any]) -> None:
         """Let ``write`` put bytes (nbytes,) to where the writer finds them."""
         try:
             self.parts[name] = BlockWriter(self._path(name), 1, nbytes).fill(nbytes, write)
@@ -87,16 +87,16 @@ class CheckpointCollector:
 
     def take(self, order: TakeCheckpoint) -> None:
         """Store Theta and outer state of these versions, while merges write other slots."""
-        taking = self._taking = CheckpointParts(self._folder, order.snapshot)
-        self._run(self._copy_syncer_state, taking, order.versions)
+        checkpoint = self._taking = CheckpointParts(self._folder, order.snapshot)
+        self._run(self._copy_syncer_state, checkpoint, order.versions)
 
     def keep(self, order: KeepCheckpointPart) -> None:
-        taking, name = self._taking, learner_part(order.learner)
-        if taking is None:
+        checkpoint, name = self._taking, learner_part(order.learner)
+        if checkpoint is None:
             return
         near = self._wire.place(order.handle)
-        if near is None or not taking.link(name, near):
-            taking.far[name] = self._wire.payload(order.handle)
+        if near is None or not checkpoint.link(name, near):
+            checkpoint.far[name] = self._wire.payload(order.handle)
 
     def write(self, order: WriteCheckpoint) -> None:
         if self._taking is not None:
@@ -133,29 +133,29 @@ class CheckpointCollector:
             self._failed.append(error)
         self._wake()
 
-    def _copy_syncer_state(self, taking: CheckpointParts, versions: list[int]) -> None:
+    def _copy_syncer_state(self, checkpoint: CheckpointParts, versions: list[int]) -> None:
         kept = self._arithmetic.kept(versions)
         if kept is None:
-            taking.fault = OVERTAKEN
+            checkpoint.fault = OVERTAKEN
             return
         thetas, outers = kept
-        taking.rules = [outer.rule for outer in outers]
+        checkpoint.rules = [outer.rule for outer in outers]
         rows = ((np.array([o.steps], np.int64), o.vectors, np.frombuffer(o.memory, np.uint8)) for o in outers)
         arrays = [array for row in rows for array in row]
         state = StateArrays(thetas, arrays, {}, {})
-        taking.lay(SYNCER, state.nbytes, state.to_bytes)
+        checkpoint.write_block(SYNCER, state.nbytes, state.to_bytes)
         # Checked again after the copy: merges go on meanwhile, and may have reused a slot.
         if self._arithmetic.kept(versions) is None:
-            taking.fault = OVERTAKEN
+            checkpoint.fault = OVERTAKEN
 
-    def _order(self, taking: CheckpointParts, order: WriteCheckpoint) -> None:
-        for name, data in taking.far.items():
-            taking.lay(name, data.nbytes, partial(np.copyto, src=data))
-        if taking.fault:
-            self._failed.append(CheckpointWritten(order.snapshot, 0, taking.fault))
+    def _order(self, checkpoint: CheckpointParts, order: WriteCheckpoint) -> None:
+        for name, data in checkpoint.far.items():
+            checkpoint.write_block(name, data.nbytes, partial(np.copyto, src=data))
+        if checkpoint.fault:
+            self._failed.append(CheckpointWritten(order.snapshot, 0, checkpoint.fault))
             return
-        manifest = {**order.manifest, "outer": taking.rules}
-        self._ready.append({"write_snapshot": order.snapshot, "manifest": manifest, "parts": taking.parts})
+        manifest = {**order.manifest, "outer": checkpoint.rules}
+        self._ready.append({"write_snapshot": order.snapshot, "manifest": manifest, "parts": checkpoint.parts})
 
 
 def main(link: ProcessLink, arguments: dict[str, Any]) -> int:

@@ -28,7 +28,7 @@ PR_SET_NAME = 15
 PARENT_EVERY_S = 0.25
 LINE_MAX = 300
 NOTICES = (signal.SIGTERM, signal.SIGUSR1)
-"""Signals of a machine that is about to be taken away: SLURM, Kubernetes and spot machines send them."""
+"""Signals that announce a preemption: SLURM, Kubernetes and spot machines send them."""
 
 
 def start(module: str, *words: str, log: Path, **options: Any) -> subprocess.Popen[bytes]:

@@ -16,22 +16,22 @@ class DeviceSlots:
 
     def __init__(self, config: RunConfig, learners: Sequence[ManagedProcess]) -> None:
         self._config, self._learners = config, learners
-        self._seats = {learner: learner for learner in range(config.learners)}
+        self._slots = {learner: learner for learner in range(config.learners)}
 
     def of(self, learner: int) -> int:
-        if learner not in self._seats:
-            self._seats[learner] = self._vacant()
-        return self._seats[learner]
+        if learner not in self._slots:
+            self._slots[learner] = self._vacant()
+        return self._slots[learner]
 
     def has_room(self) -> bool:
         """Return whether one more learner could start; only TPU chips cannot be shared."""
         group = group_of(self._config, self._vacant())
-        held = {device for seat in self._taken() for device in group_of(self._config, seat)}
+        held = {device for device_slot in self._taken() for device in group_of(self._config, device_slot)}
         return not any(device.platform == TPU and device in held for device in group)
 
     def _taken(self) -> set[int]:
-        return {seat for learner, seat in self._seats.items() if self._learners[learner].state != REMOVED}
+        return {device_slot for learner, device_slot in self._slots.items() if self._learners[learner].state != REMOVED}
 
     def _vacant(self) -> int:
         taken = self._taken()
-        return next(seat for seat in itertools.count() if seat not in taken)
+        return next(device_slot for device_slot in itertools.count() if device_slot not in taken)

@@ -35,7 +35,7 @@ from workbench.training.process_setup import apply_variables
 class ProcessRole(NamedTuple):
     """Kind of process: its module, which has ``main(link, arguments) -> exit code``, and its niceness.
 
-    An ``orderly`` process ends the run in order when its supervisor is gone, and so outlives it for some seconds.
+    An ``orderly`` process shuts the run down gracefully when its supervisor is gone, so it outlives it by seconds.
     """
 
     module: str
@@ -156,12 +156,12 @@ class LocalLauncher:
     def start(
         self, managed: ManagedProcess, arguments: dict[str, Any], environment: dict[str, str], cores: Sequence[int]
     ) -> None:
-        managed.link, theirs = pair()
+        managed.link, child_end = pair()
         log = str(self.logs / f"{managed.label}.log")
         order = ProcessSpec(managed.role, managed.label, log, cores, environment, arguments)
-        with theirs:
-            entry_point, orderly = partial(_live_on, theirs, order), ROLES[managed.role].orderly
-            managed.pid = child.fork(entry_point, tied=not orderly, kept=theirs.fileno())
+        with child_end:
+            entry_point, orderly = partial(_live_on, child_end, order), ROLES[managed.role].orderly
+            managed.pid = child.fork(entry_point, tied=not orderly, kept=child_end.fileno())
         self._children[managed.pid] = managed
 
     def signal(self, managed: ManagedProcess, name: str) -> None:

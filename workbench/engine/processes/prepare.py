@@ -51,8 +51,8 @@ def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
     if arguments["standby"] and not _await_takeover(link):
         return 0
     try:
-        wish = stored(folder.path / RESUME_FILE, ResumeRequest)
-        answer = prepare(folder) if wish is None else go_on(folder, wish)
+        request = stored(folder.path / RESUME_FILE, ResumeRequest)
+        answer = prepare(folder) if request is None else prepare_resume(folder, request)
     except (ConfigError, TapeError, CheckpointDamaged, OSError) as error:
         if is_full(error):
             link.send({"failed": str(no_room(folder.path))})
@@ -75,10 +75,10 @@ def _await_takeover(link: ProcessLink) -> bool:
     return any("go" in message for message in child.orders(link))
 
 
-def go_on(folder: RunFolder, wish: ResumeRequest) -> dict[str, Any]:
+def prepare_resume(folder: RunFolder, request: ResumeRequest) -> dict[str, Any]:
     """Check a run that is resumed, and set its starting point."""
-    run, cut = find(folder.path, wish)
-    resumed = msgspec.structs.replace(put_in_place(run, cut, wish.faults), settings=wish.settings)
+    run, cut = find(folder.path, request)
+    resumed = msgspec.structs.replace(put_in_place(run, cut, request.faults), settings=request.settings)
     return {
         "prepared": fingerprint(),
         "run_id": run.header["run_id"],

@@ -201,16 +201,16 @@ def make_key_folder(folder: Path, learners: int) -> list[str]:
         raise ConfigError(f"learners = {learners}: keys are made for 1 to {LEARNERS_MAX} learners")
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     _check_private(folder)
-    made = []
+    new_keys = []
     for name in (SYNCER_NAME, *map(learner_name, range(learners))):
         pair_path, public_path = folder / f"{name}.key", folder / f"{name}.public"
         if not pair_path.exists():
             write_keys(pair_path, make_keys())
             public_path.unlink(missing_ok=True)  # it belongs to a pair that was deleted
-            made.append(name)
+            new_keys.append(name)
         if not public_path.exists():
             write_private(public_path, read_keys(pair_path).public + b"\n")
-    return made
+    return new_keys
 
 
 def server_keys(folder: Path) -> ServerKeys:

@@ -205,13 +205,13 @@ class SyncerHandshake:
             time.sleep(pause)
             pause = min(2 * pause, BACKOFF_MAX_S)
 
-    def look(self, fingerprint: Mapping[str, str]) -> None:
+    def compare_fingerprint(self, fingerprint: Mapping[str, str]) -> None:
         """Print how this machine differs from the syncer's, except in devices, and which learner it replaces."""
-        there = self.facts.fingerprint
+        remote_fingerprint = self.facts.fingerprint
         differing = [
-            f"{name} {there.get(name) or 'none'} there, {fingerprint.get(name) or 'none'} here"
-            for name in sorted({*there, *fingerprint} - {*DEVICE_ENTRIES})
-            if there.get(name, "") != fingerprint.get(name, "")
+            f"{name} {remote_fingerprint.get(name) or 'none'} there, {fingerprint.get(name) or 'none'} here"
+            for name in sorted({*remote_fingerprint, *fingerprint} - {*DEVICE_ENTRIES})
+            if remote_fingerprint.get(name, "") != fingerprint.get(name, "")
         ]
         if differing:
             self._log(f"no single machine can replay this run bit for bit: {'; '.join(differing)}", logging.WARNING)
@@ -258,21 +258,21 @@ def _manifest_digest(rows: Iterable[Mapping[str, Any]]) -> str:
     return f"{digest(msgspec.msgpack.encode(listed)):016x}"
 
 
-def first_difference(here: Claims, there: Claims) -> str:
-    """Return a line for the first claim of a learner (``there``) that differs at the syncer (``here``), else ""."""
-    for key, value in there.items():
-        mine = here.get(key)
-        if mine == value:
+def first_difference(here: Claims, remote: Claims) -> str:
+    """Return a line for the first claim of a learner (``remote``) that differs at the syncer (``here``), else ""."""
+    for key, value in remote.items():
+        local_value = here.get(key)
+        if local_value == value:
             continue
-        if mine is None:
+        if local_value is None:
             return f"{key!r:.100} means nothing to the syncer: use the same release on both sides"
-        return f"{key} = {value:.200} at the learner, {mine:.200} at the syncer; {_remedy(key, mine)}"
+        return f"{key} = {value:.200} at the learner, {local_value:.200} at the syncer; {_remedy(key, local_value)}"
     return ""
 
 
-def _remedy(key: str, mine: str) -> str:
+def _remedy(key: str, local_value: str) -> str:
     if key == DATA:
         return "give the learner the same text, byte for byte (--data PATH); names, split and tokenizer count too"
     if key == WEIGHTS:
         return "both make them from model, seed and software: use the same versions on both machines"
-    return f"start the learner with --set {key}={mine:.200}"
+    return f"start the learner with --set {key}={local_value:.200}"

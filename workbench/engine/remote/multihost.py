@@ -89,19 +89,19 @@ def start_jax(number: int, count: int, address: str, mesh: str, limit: NamedTime
     jax.config.update("jax_enable_preemption_service", False)  # signals are handled here
     service = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     jax.distributed.initialize(
-        f"127.0.0.1:{lasting_way(host, port)}" if number else service,
+        f"127.0.0.1:{open_relay_port(host, port)}" if number else service,
         count,
         number,
         cluster_detection_method="deactivate",
         coordinator_bind_address=service,
         initialization_timeout=max(1, int(limit.seconds)),
     )
-    with socket.socket(_family(host), socket.SOCK_DGRAM) as way:
-        way.connect((host, port))  # sends nothing, but chooses the interface
-        _sum_over(way.getsockname()[0])
+    with socket.socket(_family(host), socket.SOCK_DGRAM) as probe:
+        probe.connect((host, port))  # sends nothing, but chooses the interface
+        _sum_over(probe.getsockname()[0])
 
 
-def lasting_way(host: str, port: int) -> int:
+def open_relay_port(host: str, port: int) -> int:
     """Return a port of this machine that leads to the service, and stays open when host 0 is gone.
 
     JAX aborts a process whose connection ends, before it could say what has happened.
@@ -120,8 +120,8 @@ def lasting_way(host: str, port: int) -> int:
             open_ends.append(near)
             with suppress(OSError):
                 far = socket.create_connection((host, port))
-                for way in ((near, far), (far, near)):
-                    Thread(target=pass_on, args=way, daemon=True).start()
+                for direction in ((near, far), (far, near)):
+                    Thread(target=pass_on, args=direction, daemon=True).start()
 
     Thread(target=serve, name="service", daemon=True).start()
     return int(listener.getsockname()[1])
@@ -133,8 +133,8 @@ def _sum_over(own_address: str) -> None:
     from jax._src.lib import _jax
 
     sums = _jax.make_gloo_tcp_collectives(distributed_client=distributed.global_state.client, hostname=own_address)
-    make = partial(xla_bridge.make_cpu_client, sums)
-    xla_bridge.register_backend_factory("cpu", make, priority=0, fail_quietly=False)
+    make_client = partial(xla_bridge.make_cpu_client, sums)
+    xla_bridge.register_backend_factory("cpu", make_client, priority=0, fail_quietly=False)
 
 
 def _service(address: str) -> tuple[str, int]:
@@ -275,39 +275,39 @@ class LeaderHost:
 
     def _greet(self) -> None:
         self.hosts = {identity: host for identity, host in self.hosts.items() if self._reaches(identity)}
-        for identity, message in self._heard():
+        for identity, message in self._receive_all():
             if not isinstance(message, HostGreeting):
                 continue
-            if refusal := self._objection(message):
+            if refusal := self._refusal_reason(message):
                 self._send(identity, GreetingReply(refusal))
             else:
                 self.hosts[identity] = message
 
-    def _objection(self, greeting: HostGreeting) -> str:
+    def _refusal_reason(self, greeting: HostGreeting) -> str:
         for key in sorted({*self._claims, *greeting.claims}):
-            here, there = self._claims.get(key, "nothing"), greeting.claims.get(key, "nothing")
-            if here != there:
+            here, remote = self._claims.get(key, "nothing"), greeting.claims.get(key, "nothing")
+            if here != remote:
                 return (
-                    f"{key} = {there:.200} at host {greeting.number}, {here:.200} at host 0; type the same line on all "
-                    "hosts of a learner, with the same versions of JAX and of the workbench"
+                    f"{key} = {remote:.200} at host {greeting.number}, {here:.200} at host 0; type the same line on "
+                    "all hosts of a learner, with the same versions of JAX and of the workbench"
                 )
         if greeting.number in [host.number for host in self.hosts.values()]:
             return f"another process is host {greeting.number} already; each host has a number of its own"
         return ""
 
-    def tell(self, order: HostCommand) -> None:
+    def broadcast(self, order: HostCommand) -> None:
         """Send an order to the other hosts; any thread may call this."""
         data = _encode(order)
         with self._lock:
             for identity in self.hosts:
                 self._socket.send_multipart([identity, data], copy=False)
 
-    def look(self, wait_s: float = 0.0) -> str:
+    def poll(self, wait_s: float = 0.0) -> str:
         """Pass on notices to this process; return a line if a host is gone, waiting so long for that to show."""
         until = time.monotonic() + wait_s
         while True:
             with self._lock:
-                for _, message in self._heard():
+                for _, message in self._receive_all():
                     if isinstance(message, HostSignal) and message.signal in (signal.SIGINT, *NOTICES):
                         os.kill(os.getpid(), message.signal)
             now = time.monotonic()
@@ -328,7 +328,7 @@ class LeaderHost:
     def _reaches(self, identity: bytes) -> bool:
         return self._send(identity, Ping())
 
-    def _heard(self) -> list[tuple[bytes, Any]]:
+    def _receive_all(self) -> list[tuple[bytes, Any]]:
         messages = []
         while self._socket.poll(0):
             identity, *parts = self._socket.recv_multipart()
@@ -381,7 +381,7 @@ class FollowerHost:
         connect(self._socket, self.address)
         greeting = _encode(HostGreeting(self.number, socket.gethostname(), dict(claims)))
         self._socket.send(greeting)
-        while not isinstance(answer := self._heard(), GreetingReply):
+        while not isinstance(answer := self._receive_all(), GreetingReply):
             events = self._monitor.events()
             if zmq.EVENT_HANDSHAKE_FAILED_AUTH in events:
                 raise ConfigError(f"host 0 at {self.address} has another key; all hosts need this learner's")
@@ -410,7 +410,7 @@ class FollowerHost:
                 sent_signal = self._signal
                 self._socket.send(_encode(HostSignal(sent_signal)))
                 _log(f"{self.label} asks host 0 to leave; once more ends it at once")
-            message = self._heard()
+            message = self._receive_all()
             if isinstance(message, HostExit):
                 return message.code, f"host 0 has ended: {message.line}"
             if isinstance(message, StepInputs | GatherOptState | InitHosts):
@@ -443,16 +443,16 @@ class FollowerHost:
             os._exit(128 + number)
         self._signal = number
 
-    def _heard(self) -> Any:
+    def _receive_all(self) -> Any:
         """Return the next message, None if none comes for a while."""
         return _to_others.decode(self._socket.recv()) if self._socket.poll(POLL_MS) else None
 
 
 def _socket(context: zmq.Context[Any], kind: int) -> Socket:
-    made = context.socket(kind)
-    made.linger = 0
-    made.heartbeat_ivl, made.heartbeat_timeout = BEAT_MS, SILENCE_MS
-    return made
+    sock = context.socket(kind)
+    sock.linger = 0
+    sock.heartbeat_ivl, sock.heartbeat_timeout = BEAT_MS, SILENCE_MS
+    return sock
 
 
 def _log(message: str) -> None:

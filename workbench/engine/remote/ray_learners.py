@@ -77,10 +77,10 @@ class RayLauncher:
 
     def __init__(self, driver: SupervisorDriver, elastic: bool) -> None:
         self._driver, self._log = driver, driver.folder.logs / "ray.log"
-        self.link, theirs = pair()
-        with theirs:
-            words = (str(theirs.fileno()), str(os.getpid()), *(["--elastic"] if elastic else []))
-            options: Any = {"stdin": subprocess.DEVNULL, "pass_fds": [theirs.fileno()]}
+        self.link, child_end = pair()
+        with child_end:
+            words = (str(child_end.fileno()), str(os.getpid()), *(["--elastic"] if elastic else []))
+            options: Any = {"stdin": subprocess.DEVNULL, "pass_fds": [child_end.fileno()]}
             self._process = child.start("workbench.engine.remote.ray_learners", *words, log=self._log, **options)
 
     @property
@@ -96,14 +96,14 @@ class RayLauncher:
         """Signal a learner, or end its search for a place."""
         self.link.send({"learner": managed.learner, "signal": int(signal.Signals[name])})
 
-    def heard(self, message: dict[str, Any]) -> None:
+    def on_message(self, message: dict[str, Any]) -> None:
         """Handle what a learner has said or what became of it, or that a node has joined the cluster."""
         if "joined" in message:
             self._driver.ask_syncer({"add": True, "who": "ray"}, lambda answer: None)
             return
         managed = self._driver.learners[message["learner"]]
         if "said" in message:
-            self._driver.heard(managed, message["said"], managed.link)
+            self._driver.on_message(managed, message["said"], managed.link)
         elif "started" in message:
             self._driver.started(managed, message["started"])
         else:
@@ -281,18 +281,18 @@ class RayLearners:
         if not self.ray.wait([incarnation.answer], timeout=0)[0]:
             return
         try:
-            news, output = self.ray.get(incarnation.answer) or ([], b"")
+            messages, output = self.ray.get(incarnation.answer) or ([], b"")
         except self.ray.exceptions.RayError as error:
             cause = getattr(error, "cause", None)
             waited = not incarnation.placed and signal.SIGKILL in incarnation.signals
             line = str(cause or ("no place on the Ray cluster" if waited else "its node of the Ray cluster is gone"))
-            news, output = [{"said": {"failed": line}}, {"ended": "exit 2" if cause else GONE}], b""
+            messages, output = [{"said": {"failed": line}}, {"ended": "exit 2" if cause else GONE}], b""
         incarnation.placed = True
         with open(incarnation.log, "ab") as log:
             log.write(output)
-        for message in news:
+        for message in messages:
             self.link.send({"learner": learner, **message})
-        if news and "ended" in news[-1]:
+        if messages and "ended" in messages[-1]:
             self.ray.kill(incarnation.actor)
             del self.incarnations[learner]
             return

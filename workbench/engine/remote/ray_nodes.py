@@ -167,12 +167,12 @@ def facts_here(toml: str, sources: Mapping[str, str]) -> dict[str, str]:
     return {**fingerprint(device=False), DATA: corpus_claim}
 
 
-def refuse_others(there: Mapping[str, str], here: Mapping[str, str], node: str) -> None:
+def refuse_others(remote: Mapping[str, str], here: Mapping[str, str], node: str) -> None:
     """Raise `ConfigError` if a node differs from the run in what all must share."""
     for name, remedy in MUST_MATCH.items():
-        if name in here and there.get(name) != here[name]:
+        if name in here and remote.get(name) != here[name]:
             raise ConfigError(
-                f"node {node} of the Ray cluster differs: {name} {there.get(name) or 'missing'} there, {here[name]} "
+                f"node {node} of the Ray cluster differs: {name} {remote.get(name) or 'missing'} there, {here[name]} "
                 f"here; {remedy.format(here[name])}"
             )
 

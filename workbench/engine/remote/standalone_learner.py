@@ -196,7 +196,7 @@ class StandaloneLearner:
         except (ConfigError, NoAnswer) as error:
             code, line = WRONG if isinstance(error, ConfigError) else LOST, str(error)
         except Exception:
-            line = self.hosts.look(SHOWS_WITHIN_S)  # a sum fails when one of its hosts is gone
+            line = self.hosts.poll(SHOWS_WITHIN_S)  # a sum fails when one of its hosts is gone
             if not line:
                 raise
         finally:
@@ -218,7 +218,7 @@ class StandaloneLearner:
         self._agree(claims := claims | data_claim(corpus))
         arithmetic, claim = self._arithmetic(corpus)
         self._agree(claims := claims | claim)
-        self.finding.look(fingerprint())
+        self.finding.compare_fingerprint(fingerprint())
         step_cores = child.move_aside(beside)
         with tempfile.TemporaryDirectory(prefix="workbench-learner-") as scratch:
             return self._serve_syncers(arithmetic, claims, step_cores, Path(scratch))
@@ -239,7 +239,7 @@ class StandaloneLearner:
         from workbench.training.program import TrainingProgram
 
         config, learner, hosts = self.config, self.joining.learner, self.hosts
-        program: Any = TrainingProgram if hosts is None else partial(MultiHostProgram, tell=hosts.tell)
+        program: Any = TrainingProgram if hosts is None else partial(MultiHostProgram, broadcast=hosts.broadcast)
         arithmetic, weights = compiled_arithmetic(config, learner, corpus, program_of=program), initial_weights(config)
         arithmetic.load(weights)
         if self.follower is not None:
@@ -252,12 +252,12 @@ class StandaloneLearner:
         """Train for the syncer, and for each that takes over from it; save the state if none is left."""
         from workbench.training.initial_weights import initial_weights
 
-        follower, look = self.follower, self.hosts.look if self.hosts is not None else str
+        follower, poll_hosts = self.follower, self.hosts.poll if self.hosts is not None else str
         patience, limit = NamedTimeout("--patience", self.joining.patience_s), self.limit
         while True:
             self.driver = driver = self._driver(arithmetic, step_cores, scratch)
             moved = bool if follower is None else follower.has_moved
-            staying = ForegroundLoop(driver, self.finding.address, limit, patience.seconds, look, moved)
+            staying = ForegroundLoop(driver, self.finding.address, limit, patience.seconds, poll_hosts, moved)
             if follower is not None:
                 follower.watched = driver.machine.state
             code, line = staying.run()
@@ -322,9 +322,9 @@ class StandaloneLearner:
 class ForegroundLoop:
     """Foreground loop of a driver, until it is told to leave, interrupted, or without a syncer.
 
-    It waits ``first_limit`` for the first WELCOME, and ``patience_s`` for a syncer that has gone. ``look`` returns the
-    reason that the learner cannot continue on this machine, "" if it can. ``moved`` returns whether another syncer
-    has taken over. A learner that has trained and ends without a syncer is ``orphaned``.
+    It waits ``first_limit`` for the first WELCOME, and ``patience_s`` for a syncer that has gone. ``poll_hosts``
+    returns the reason that the learner cannot continue on this machine, "" if it can. ``moved`` returns whether another
+    syncer has taken over. A learner that has trained and ends without a syncer is ``orphaned``.
     """
 
     def __init__(
@@ -333,11 +333,11 @@ class ForegroundLoop:
         address: str,
         first_limit: NamedTimeout,
         patience_s: float,
-        look: Callable[[], str] = str,
+        poll_hosts: Callable[[], str] = str,
         moved: Callable[[], bool] = bool,
     ) -> None:
         self.driver, self.address = driver, address
-        self.first_limit, self.patience_s, self.look = first_limit, patience_s, look
+        self.first_limit, self.patience_s, self.poll_hosts = first_limit, patience_s, poll_hosts
         self.state = driver.machine.state
         self.label = label_of(process_of(self.state.learner))
         self.signal = 0
@@ -359,10 +359,10 @@ class ForegroundLoop:
                     self.signal_sent = True
                     does = "finishes its step" if self.signal == signal.SIGINT else "hands in what it has trained"
                     self._log(f"{does} and leaves; repeat the signal to end it at once")
-                if line := self.look():
+                if line := self.poll_hosts():
                     return LOST, line
                 self.has_moved = self.moved()
-                if (line := self._look(time.monotonic())) or self.has_moved:
+                if (line := self._poll_syncer(time.monotonic())) or self.has_moved:
                     self.driver.halt()
                     self.orphaned = bool(self.incarnation)
                     return LOST, line or "another syncer has taken over"
@@ -382,7 +382,7 @@ class ForegroundLoop:
         if not (self.orphaned or self.has_moved):  # else its wire is closed
             self.driver.signalled(number)
 
-    def _look(self, now: float) -> str:
+    def _poll_syncer(self, now: float) -> str:
         """Report changes; return a line if there has been no syncer for too long."""
         if self.state.welcomed:
             if self.state.incarnation != self.incarnation:

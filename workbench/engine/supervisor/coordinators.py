@@ -39,16 +39,16 @@ class EvaluationCoordinator:
             self._send()
         else:
             self.waits = True
-        self._tell()
+        self._report_status()
 
-    def heard(self, message: dict[str, Any]) -> None:
+    def on_message(self, message: dict[str, Any]) -> None:
         if "up" in message:
             self.up = True
             self._send()
             return
         self.asked_for, fast = None, False
         if "evaluated" in message:
-            self.driver.tell(ProcessHealthy(self.driver.evaluator))
+            self.driver.dispatch(ProcessHealthy(self.driver.evaluator))
             fast = falls_fast(self.last.get("loss"), message["loss"])
             self.last = message
             self.driver.record(
@@ -60,20 +60,20 @@ class EvaluationCoordinator:
                 detail={key: message[key] for key in ("versions", "seconds", "accuracy") if key in message},
             )
         if self.waits or "missed" in message:
-            self.waits = self.driver.tell_syncer({"evaluate_now": True})
+            self.waits = self.driver.send_to_syncer({"evaluate_now": True})
         elif fast:
-            self.driver.tell_syncer({"evaluate_soon": True})
-        self._tell()
+            self.driver.send_to_syncer({"evaluate_soon": True})
+        self._report_status()
 
-    def _tell(self) -> None:
+    def _report_status(self) -> None:
         """Tell the machine whether the end of the run has to wait."""
         pending = self.asked_for is not None or self.waits
-        self.driver.tell(EvaluationStatus(pending, float(self.last.get("seconds", 0.0))))
+        self.driver.dispatch(EvaluationStatus(pending, float(self.last.get("seconds", 0.0))))
 
     def again(self) -> None:
         """Ask a restarted syncer again to wait for the evaluation in progress."""
         if self.waits:
-            self.driver.tell_syncer({"evaluate_now": True})
+            self.driver.send_to_syncer({"evaluate_now": True})
 
     def _send(self) -> None:
         if self.up and self.asked_for is not None:
@@ -96,7 +96,7 @@ class CheckpointCoordinator:
     def written(self, message: dict[str, Any]) -> None:
         """Tell the syncer that a checkpoint is on disk, or why not."""
         del self._orders[message["snapshot_written"]]
-        self.driver.tell_syncer(message)
+        self.driver.send_to_syncer(message)
 
     def ended(self) -> None:
         """Give the checkpoints of a dead checkpoint writer to the next one, unless they ended several."""

@@ -1,4 +1,4 @@
-"""Processes of one run: the supervisor's machine, its actions carried out, and what the processes say."""
+"""Processes of one run: carries out the actions of the supervisor's machine, and handles the processes' messages."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from workbench.engine.remote.ray_learners import RayLauncher
 
 LOADING_S = 0.02
-"""Interval between looks whether the kernels are loaded, before which nothing can be forked [s]."""
+"""Interval between checks whether the kernels are loaded, before which nothing can be forked [s]."""
 FOLDER_EVERY_S = 1.0
 """Interval between checks that the run's folder still exists [s]."""
 STEADY_AFTER_S = 10.0
@@ -53,8 +53,8 @@ _BY_LOSS = {"left": "left", "ended": "left", "heartbeat": "silent", REMOVED: REM
 class SupervisorDriver:
     """Driver of the supervisor's machine with real processes.
 
-    ``watch(link, owner)`` makes `heard` receive the messages of a link. Processes are ``local``, and learners ``away``
-    if they live on a cluster. If ``standalone``, people start the learners, which are out of reach. ``address`` is
+    ``watch(link, owner)`` makes `on_message` receive the messages of a link. ``local`` starts processes on this
+    machine, ``ray_launcher`` learners on a cluster. If ``standalone``, the user starts the learners. ``address`` is
     where the syncer listens for learners of other machines: empty before it does, and if there are none.
     ``skipped_files`` is a line on files that are not trained on, ``model_note`` one on variables that are not among the
     weights.
@@ -76,7 +76,7 @@ class SupervisorDriver:
         self.model_note = ""
         self.fingerprint: dict[str, str] = {}
         self.status: dict[str, Any] = {}
-        self.heard_s = -1.0
+        self.status_at_s = -1.0
         self._listens_since_s = math.inf
         self.answers: dict[int, Callable[[dict[str, Any]], Any]] = {}
         self._ticket = 0
@@ -86,26 +86,26 @@ class SupervisorDriver:
         self.machine = machine = Supervisor(config.learners, config.seed, standalone=self.standalone)
         self.syncer, self.recorder, self.evaluator = machine.syncer, machine.recorder, machine.evaluator
         self.learners = machine.learners
-        self.seats = DeviceSlots(config, self.learners)
-        self._unheard = {number: AuxiliaryProcess(number) for number in (SUPERVISOR, EVALUATOR)}
+        self.device_slots = DeviceSlots(config, self.learners)
+        self._auxiliary = {number: AuxiliaryProcess(number) for number in (SUPERVISOR, EVALUATOR)}
         self.checkpoints = CheckpointCoordinator(self)
         self.resumed: ResumeInfo | None = None
         self.resumes = False
         """Whether the next syncer begins the epoch of a resumed run."""
         self.evaluations = EvaluationCoordinator(self)
-        self.start_line = StartBarrier(self)
+        self.start_barrier = StartBarrier(self)
         mirrored = stored(folder.path / MIRROR_FILE, MirrorSettings)
         self.mirror = None if mirrored is None else MirrorCoordinator(self, mirrored)
         self._watch = watch
         self._loading = Thread(target=load_programs, args=(config, folder.path), name="programs", daemon=True)
         self.local = LocalLauncher(folder.logs)
-        self.away: RayLauncher | None = None
+        self.ray_launcher: RayLauncher | None = None
         if self.listening is not None and self.listening.on:
             from workbench.engine.remote.ray_learners import RayLauncher
 
-            self.away = RayLauncher(self, self.listening.elastic)
-            watch(self.away.link, None)
-        self.tell(ev.FaultsPlanned(plan.faults))
+            self.ray_launcher = RayLauncher(self, self.listening.elastic)
+            watch(self.ray_launcher.link, None)
+        self.dispatch(ev.FaultsPlanned(plan.faults))
 
     def now(self) -> int:
         """Return the time since the run began [ns]."""
@@ -116,67 +116,67 @@ class SupervisorDriver:
 
     # the machine
 
-    def tell(self, event: Any) -> None:
+    def dispatch(self, event: Any) -> None:
         """Pass an event to the machine, and carry out its actions."""
         for action in self.machine.handle(self.now(), event):
             self._carry_out(action)
 
     def start(self, managed: ManagedProcess) -> None:
-        self.tell(ev.StartDue(managed, managed.number))
+        self.dispatch(ev.StartDue(managed, managed.number))
 
     def _carry_out(self, action: Any) -> None:
         match action:
             case ev.WakeAt(at_ns=at_ns, event=event):
                 if at_ns is None:
-                    self.tell(event)
+                    self.dispatch(event)
                 else:
-                    self.after((at_ns - self.now()) / 1e9, self.tell, event)
+                    self.after((at_ns - self.now()) / 1e9, self.dispatch, event)
             case ev.RecordEvent(kind=kind, columns=columns):
                 self.record(SUPERVISOR, kind, **columns)
             case ev.StartProcess(managed=managed):
                 self.start_process(managed)
             case ev.SignalProcess(managed=managed, name=name):
-                (self._away_for(managed) or self.local).signal(managed, name)
+                (self._ray_launcher_for(managed) or self.local).signal(managed, name)
             case ev.InjectFault(managed=managed, acting=acting):
                 ends = acting.fault.kind == "exit"
                 managed.send({"exit": acting.number} if ends else {"poison": fault_table(managed.learner, [acting])})
             case ev.SetLinkFaults(learner=learner, acting=acting):
-                self.tell_syncer({"acting": fault_table(learner, acting)})
+                self.send_to_syncer({"acting": fault_table(learner, acting)})
                 if learner < len(self.learners):
                     self.learners[learner].send({"acting": fault_table(learner, acting)})
             case ev.ChangeRoster(fault=fault):
                 asked = {"add": True} if fault.kind == "add" else {"remove": fault.learner}
                 self.ask_syncer({**asked, "who": SCENARIO}, lambda answer: None)
             case ev.StopSyncer(reason=reason):
-                self.tell_syncer({"stop": reason})
+                self.send_to_syncer({"stop": reason})
             case ev.CloseJournal():
                 self._report()
                 for managed in (self.syncer, self.evaluator, self.recorder, self.machine.checkpoint_writer):
                     managed.send({"close": True})
 
-    def _away_for(self, managed: ManagedProcess) -> RayLauncher | None:
-        return self.away if managed.learner >= 0 else None
+    def _ray_launcher_for(self, managed: ManagedProcess) -> RayLauncher | None:
+        return self.ray_launcher if managed.learner >= 0 else None
 
-    def tell_syncer(self, message: dict[str, Any]) -> bool:
+    def send_to_syncer(self, message: dict[str, Any]) -> bool:
         return self.syncer.send(message)
 
     def ask_syncer(self, message: dict[str, Any], answered: Callable[[dict[str, Any]], Any]) -> bool:
         """Send the syncer a request; return whether there is one to answer it."""
         self._ticket += 1
-        if sent := self.tell_syncer({**message, "ticket": self._ticket}):
+        if sent := self.send_to_syncer({**message, "ticket": self._ticket}):
             self.answers[self._ticket] = answered
         return sent
 
     def record(self, process: int, kind: Kind, **columns: Any) -> None:
         """Record an event of the supervisor or the evaluator; the syncer journals it."""
-        self._unheard[process].record(self.now(), kind, **columns)
+        self._auxiliary[process].record(self.now(), kind, **columns)
         self._report(process)
 
     def _report(self, *processes: int) -> None:
         """Send the syncer all records of these processes, or of both, that it has not acknowledged."""
-        for process in processes or self._unheard:
-            if records := self._unheard[process].unsent:
-                self.tell_syncer({"records": list(records), "process": process})
+        for process in processes or self._auxiliary:
+            if records := self._auxiliary[process].unsent:
+                self.send_to_syncer({"records": list(records), "process": process})
 
     # starts and ends
 
@@ -191,7 +191,7 @@ class SupervisorDriver:
         # A fork would inherit the locks that the loading thread holds; preparation holds the first learner's device.
         if self._loading.is_alive() or (managed.learner >= 0 and self.machine.preparer.alive):
             self.after(LOADING_S, self.start_process, managed)
-        elif away := self._away_for(managed):
+        elif away := self._ray_launcher_for(managed):
             away.start(managed, self._arguments(managed))
         else:
             cores = place_of(self.config, managed.learner)
@@ -200,8 +200,8 @@ class SupervisorDriver:
             self.started(managed, {"host": socket.gethostname(), "pid": managed.pid})
 
     def _environment(self, managed: ManagedProcess) -> dict[str, str]:
-        seat = self.seats.of(managed.learner) if managed.learner >= 0 else 0
-        return process_variables(self.config, managed.role, seat, remote=self.listening is not None)
+        device_slot = self.device_slots.of(managed.learner) if managed.learner >= 0 else 0
+        return process_variables(self.config, managed.role, device_slot, remote=self.listening is not None)
 
     def _arguments(self, managed: ManagedProcess) -> dict[str, Any]:
         acting, resumed = self.machine.injector.acting, self.resumed
@@ -229,10 +229,10 @@ class SupervisorDriver:
         self.skipped_files = answer["skipped_files"]
         self.model_note = answer.get("model_note", "")
         if (resumed := answer.get("resumed")) is not None:
-            self._go_on(msgspec.convert(resumed, ResumeInfo))
-        self.look_after_folder()
+            self._continue_from(msgspec.convert(resumed, ResumeInfo))
+        self.check_folder()
         self.start(self.syncer)
-        if self.away is None:
+        if self.ray_launcher is None:
             self._start_learners()
         if self.config.eval_every:
             self.start(self.evaluator)
@@ -242,18 +242,18 @@ class SupervisorDriver:
 
     def _start_learners(self) -> None:
         for learner in self.learners:
-            self.tell(ev.FirstStartDue(learner))
+            self.dispatch(ev.FirstStartDue(learner))
 
-    def _go_on(self, resumed: ResumeInfo) -> None:
+    def _continue_from(self, resumed: ResumeInfo) -> None:
         """Continue the run's time, its process numbers and its records after a resume."""
         self.resumed, self.resumes = resumed, True
         self.origin_ns = time.monotonic_ns() - resumed.time_ns
         self.machine.numbers = {int(process): number for process, number in resumed.numbers.items()}
         for managed in (self.syncer, *self.learners):
             managed.number = resumed.number(managed)
-        for number, foreign in self._unheard.items():
-            foreign.begin_again(resumed.known.get(str(number), 0), resumed.epoch, tuple(resumed.clock))
-        self.tell(ev.RunResumed(resumed.rest, resumed.merges, resumed.round))
+        for number, auxiliary in self._auxiliary.items():
+            auxiliary.begin_again(resumed.known.get(str(number), 0), resumed.epoch, tuple(resumed.clock))
+        self.dispatch(ev.RunResumed(resumed.rest, resumed.merges, resumed.round))
 
     def started(self, managed: ManagedProcess, detail: dict[str, Any]) -> None:
         """Record a process that exists, with its host and pid in ``detail``."""
@@ -262,12 +262,12 @@ class SupervisorDriver:
             detail["fingerprint"] = self.fingerprint | ({"visible_cores": str(len(cores))} if cores else {})
         if device := self.device_of(managed.learner):
             detail["device"] = device
-        self.tell(ev.ProcessStarted(managed, managed.number, detail))
+        self.dispatch(ev.ProcessStarted(managed, managed.number, detail))
 
     def device_of(self, learner: int) -> str:
         """Return the accelerators of a learner of this machine, "" if it has none."""
         here = self.listening is None and learner >= 0 and self.learners[learner].number > 0
-        return name_of(group_of(self.config, self.seats.of(learner))) if here else ""
+        return name_of(group_of(self.config, self.device_slots.of(learner))) if here else ""
 
     def ended(self, managed: ManagedProcess, how: str) -> None:
         if self.mirror is not None and managed is self.mirror.process:
@@ -277,28 +277,28 @@ class SupervisorDriver:
             answers, self.answers = self.answers, {}
             for answer in answers.values():
                 answer({"why_not": "the syncer ended before it answered; ask again"})
-        self.tell(ev.ProcessEnded(managed, managed.number, how))
+        self.dispatch(ev.ProcessEnded(managed, managed.number, how))
         if managed is self.machine.checkpoint_writer:
             self.checkpoints.ended()
 
-    def look_after_cluster(self) -> None:
+    def check_cluster(self) -> None:
         """End the run if the cluster of its learners is gone: their ends will not be reported."""
         ending = self.machine.ending
-        if self.away is None or not self.away.link.closed or ending.over:
+        if self.ray_launcher is None or not self.ray_launcher.link.closed or ending.over:
             return
         if not ending.line:
-            self.tell(ev.RunAborted(LOST, self.away.gone))
+            self.dispatch(ev.RunAborted(LOST, self.ray_launcher.gone))
         for learner in self.learners:
-            self.tell(ev.ProcessEnded(learner, learner.number, ""))
+            self.dispatch(ev.ProcessEnded(learner, learner.number, ""))
 
-    def look_after_folder(self) -> None:
+    def check_folder(self) -> None:
         """End the run if its folder was removed: nothing more could be recorded, and no command could stop it."""
         if self.machine.ending.over or self.machine.ending.line:
             return
         if self.folder.journal.exists():
-            self.after(FOLDER_EVERY_S, self.look_after_folder)
+            self.after(FOLDER_EVERY_S, self.check_folder)
         else:
-            self.tell(
+            self.dispatch(
                 ev.RunAborted(LOST, f"{self.folder.path} is gone, with the journal: nothing more can be recorded")
             )
 
@@ -306,39 +306,39 @@ class SupervisorDriver:
         for managed in (self.syncer, self.recorder, self.evaluator, self.machine.checkpoint_writer):
             if managed.link is not None:
                 managed.link.flush()
-        if self.away is not None:
-            self.away.link.flush()
+        if self.ray_launcher is not None:
+            self.ray_launcher.link.flush()
 
     def stop(self) -> None:
         """End all processes at once."""
         self.local.stop()
-        if self.away is not None:
-            self.away.stop()
+        if self.ray_launcher is not None:
+            self.ray_launcher.stop()
 
-    # what processes say
+    # messages of the processes
 
-    def heard(self, managed: ManagedProcess | None, message: dict[str, Any], link: Any) -> None:
+    def on_message(self, managed: ManagedProcess | None, message: dict[str, Any], link: Any) -> None:
         """Handle a message of a process, or of the cluster."""
         if managed is None:
-            if self.away is not None:
-                self.away.heard(message)
+            if self.ray_launcher is not None:
+                self.ray_launcher.on_message(message)
         elif managed.link is not link:  # from an earlier incarnation of this process
             return
         elif self.mirror is not None and managed is self.mirror.process:
-            self.mirror.heard(message)
+            self.mirror.on_message(message)
         elif "used_up" in message:
-            self.tell(ev.FaultEnded(message["used_up"], "used_up"))
+            self.dispatch(ev.FaultEnded(message["used_up"], "used_up"))
         elif "failed" in message or "refused" in message:
             managed.line = str(message.get("failed") or message.get("refused"))
             managed.line_of = managed.number
         elif "prepared" in message:
             self._prepared(message)
         elif "ready" in message:
-            self.start_line.ready(managed)
+            self.start_barrier.ready(managed)
         elif managed is self.syncer:
             self._on_syncer_message(message)
         elif managed is self.evaluator:
-            self.evaluations.heard(message)
+            self.evaluations.on_message(message)
         elif managed is self.machine.checkpoint_writer:
             self.checkpoints.written(message)
         elif managed is self.recorder and "recorded" in message:
@@ -350,10 +350,10 @@ class SupervisorDriver:
         if "status" in message:
             self._status(message["status"])
         elif "progress" in message:
-            self.tell(ev.SyncerProgressed(*message["progress"]))
+            self.dispatch(ev.SyncerProgressed(*message["progress"]))
         elif "known" in message:
-            foreign = self._unheard[message["known"]]
-            foreign.unsent = [record for record in foreign.unsent if record.seq > message["seq"]]
+            auxiliary = self._auxiliary[message["known"]]
+            auxiliary.unsent = [record for record in auxiliary.unsent if record.seq > message["seq"]]
         elif "up" in message:
             self._syncer_is_up(message["up"])
         elif "evaluate" in message:
@@ -366,19 +366,19 @@ class SupervisorDriver:
             if answer is not None:
                 answer(message)
         elif "finished" in message:
-            self.tell(ev.SyncerFinished(message["finished"]))
+            self.dispatch(ev.SyncerFinished(message["finished"]))
         elif "closed" in message:
             self.syncer.state = "done"
 
     def _follow(self, reply: dict[str, Any]) -> None:
         """Start and end learners as the syncer's answer or status says."""
         if "added" in reply:
-            self.tell(ev.RosterChanged(tuple(reply["added"]), tuple(reply["removed"])))
+            self.dispatch(ev.RosterChanged(tuple(reply["added"]), tuple(reply["removed"])))
 
     def _syncer_is_up(self, address: str) -> None:
         first, self.address = not self.address, address
         self._listens_since_s = min(self._listens_since_s, time.monotonic())
-        if first and self.away is not None:  # on other machines they need its address
+        if first and self.ray_launcher is not None:  # on other machines they need its address
             self._start_learners()
         self.resumes = False
         self.syncer.state = "running"
@@ -387,21 +387,21 @@ class SupervisorDriver:
         self._report()
         self.evaluations.again()
         if self.machine.injector.waiting:
-            self.tell_syncer({"tell_progress": True})
+            self.send_to_syncer({"tell_progress": True})
         if self.machine.ending.stopping:
-            self.tell_syncer({"stop": self.machine.ending.stopping})
+            self.send_to_syncer({"stop": self.machine.ending.stopping})
 
     def _steady(self, number: int) -> None:
         if self.syncer.number == number and self.syncer.alive:
-            self.tell(ev.ProcessHealthy(self.syncer))
+            self.dispatch(ev.ProcessHealthy(self.syncer))
 
     def _status(self, status: dict[str, Any]) -> None:
         if status["merges"] > self.status.get("merges", 0):
-            self.tell(ev.ProcessHealthy(self.syncer))
-        self.status, self.heard_s = status, time.monotonic()
+            self.dispatch(ev.ProcessHealthy(self.syncer))
+        self.status, self.status_at_s = status, time.monotonic()
         if status["began"]:
-            self.tell(ev.PlanBegan())
-        self.tell(ev.SyncerProgressed(status["merges"], status["round"]))
+            self.dispatch(ev.PlanBegan())
+        self.dispatch(ev.SyncerProgressed(status["merges"], status["round"]))
         self._follow(status)
         for key, seen in status["learners"].items():
             learner = self.learners[int(key)]
@@ -410,7 +410,7 @@ class SupervisorDriver:
                 learner.state = "connected" if seen["connected"] else _BY_LOSS.get(seen["lost"], "lost")
                 learner.number = seen["starts"]
             elif seen["stepped"] == learner.number and learner.alive:
-                self.tell(ev.ProcessHealthy(learner))
+                self.dispatch(ev.ProcessHealthy(learner))
         if self.standalone:
             self._note_overdue(status)
 

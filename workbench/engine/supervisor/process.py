@@ -1,4 +1,4 @@
-"""Supervisor of a run: it starts, watches and restarts the processes, and ends the run in order.
+"""Supervisor of a run: it starts, watches and restarts the processes, and shuts the run down gracefully.
 
 The command is ``python -m workbench.engine.supervisor.process RUN [--owned]``. With ``--owned`` the run ends when stdin
 does, which happens when the launching process is gone.
@@ -121,7 +121,7 @@ class SupervisorProcess:
 
         def read() -> None:
             for message in link.read():
-                self.driver.heard(owner, message, link)
+                self.driver.on_message(owner, message, link)
 
         self._register(link, read)
 
@@ -156,19 +156,19 @@ class SupervisorProcess:
         for managed, how in gone:
             self.driver.ended(managed, how)
         self.driver.flush()
-        self.driver.look_after_cluster()
+        self.driver.check_cluster()
 
     def _signalled(self) -> None:
         numbers = self.woken.recv(64)
         for notice in child.NOTICES:
             if notice in numbers:
-                self.driver.tell(ShutdownRequested(notice.name))
+                self.driver.dispatch(ShutdownRequested(notice.name))
 
     def _owner(self) -> None:
         # The launching process holds the other end of this pipe. The kernel closes it however that process ends.
         if not os.read(0, 4096):
             self.selector.unregister(0)
-            self.driver.tell(ShutdownRequested("owner_gone", hurry=True))
+            self.driver.dispatch(ShutdownRequested("owner_gone", hurry=True))
 
     def _accept(self) -> None:
         client = self.control.accept()
@@ -239,7 +239,7 @@ class RequestHandler:
             raise RequestRefused("late works in scenarios only: this learner has already started")
         out_of_reach = self.driver.why_not(target) if fault.learner >= 0 else ""
         injector = self.driver.machine.injector
-        self.driver.tell(ev.FaultDue(fault))
+        self.driver.dispatch(ev.FaultDue(fault))
         if not injector.effect:
             raise RequestRefused(
                 out_of_reach or f"{target.label} is {target.state}: there is no process for a {fault.kind}"
@@ -251,7 +251,7 @@ class RequestHandler:
         if target.learner < 0:
             raise RequestRefused("target = 'syncer'; allowed: a learner, whose link and whose steps are healed")
         healed = len(self.driver.machine.injector.acting.of(target.learner))
-        self.driver.tell(ev.HealRequested(target.learner))
+        self.driver.dispatch(ev.HealRequested(target.learner))
         return {"done": "heal", "target": target.label, "healed": healed}
 
     def _revive(self, request: dict[str, Any]) -> dict[str, Any]:
@@ -260,7 +260,7 @@ class RequestHandler:
             raise RequestRefused(
                 f"{target.label} is {target.state}; only what has ended, failed, or waits for its start can be revived"
             )
-        self.driver.tell(ev.ProcessHealthy(target))
+        self.driver.dispatch(ev.ProcessHealthy(target))
         self.driver.start(target)
         return {"done": "revive", "target": target.label}
 
@@ -285,7 +285,7 @@ class RequestHandler:
 
     def _add(self, request: dict[str, Any]) -> SyncerRequest:
         self._refuse_at_the_end()
-        if self.driver.listening is None and not self.driver.seats.has_room():
+        if self.driver.listening is None and not self.driver.device_slots.has_room():
             raise RequestRefused("every TPU chip has a learner, and serves one process; remove a learner first")
         return SyncerRequest({"add": True}, lambda answer: {"learner": answer["added"][-1]})
 
@@ -313,7 +313,7 @@ class RequestHandler:
         return SyncerRequest({"snapshot": who}, lambda answer: {"snapshot": answer["snapshot"]})
 
     def _stop(self, request: dict[str, Any]) -> dict[str, Any]:
-        self.driver.tell(ev.ShutdownRequested(str(request.get("reason", "stopped"))))
+        self.driver.dispatch(ev.ShutdownRequested(str(request.get("reason", "stopped"))))
         return {"done": "stop"}
 
 
@@ -331,7 +331,9 @@ def _syncer(driver: SupervisorDriver) -> dict[str, Any]:
         "state": "stopped" if syncer.alive and (syncer.stops or child.is_stopped(syncer.pid)) else syncer.state,
         "pid": syncer.pid,
         "number": syncer.number,
-        "silent_s": 0.0 if driver.heard_s < 0 or driver.machine.ending.finished else time.monotonic() - driver.heard_s,
+        "silent_s": 0.0
+        if driver.status_at_s < 0 or driver.machine.ending.finished
+        else time.monotonic() - driver.status_at_s,
     }
 
 

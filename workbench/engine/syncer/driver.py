@@ -37,17 +37,17 @@ PLAIN = PayloadCheck(True, True, 0.0, None)
 
 @dataclass
 class _InboxEntry:
-    """A message, or None for the end of its connection; ``look`` is None until its payload has been checked."""
+    """A message, or None for the end of its connection; ``check`` is None until its payload has been checked."""
 
     connection: int
     message: Any
-    look: PayloadCheck | None
+    check: PayloadCheck | None
 
 
 class Inbox:
     """Queue for each connection: messages after a payload that is being checked wait for it.
 
-    ``pass_on(connection, message, look)`` takes the messages in order.
+    ``pass_on(connection, message, check)`` takes the messages in order.
     """
 
     def __init__(self, pass_on: Callable[[int, Any, PayloadCheck], None]) -> None:
@@ -55,24 +55,24 @@ class Inbox:
         self._queues: dict[int, deque[_InboxEntry]] = {}
         self._pending: dict[int, _InboxEntry] = {}
 
-    def put(self, connection: int, message: Any, look: PayloadCheck | None = PLAIN) -> None:
-        """Take a message; with ``look`` None its payload is still being checked, and `looked` follows."""
-        came = _InboxEntry(connection, message, look)
-        if look is None:
-            self._pending[message.handle] = came
-        self._queues.setdefault(connection, deque()).append(came)
+    def put(self, connection: int, message: Any, check: PayloadCheck | None = PLAIN) -> None:
+        """Take a message; with ``check`` None its payload is still being checked, and `checked` follows."""
+        entry = _InboxEntry(connection, message, check)
+        if check is None:
+            self._pending[message.handle] = entry
+        self._queues.setdefault(connection, deque()).append(entry)
         self._flush(connection)
 
-    def looked(self, handle: int, look: PayloadCheck) -> None:
+    def checked(self, handle: int, check: PayloadCheck) -> None:
         """Take the result of the check of a payload."""
-        came = self._pending.pop(handle)
-        came.look = look
-        self._flush(came.connection)
+        entry = self._pending.pop(handle)
+        entry.check = check
+        self._flush(entry.connection)
 
     def _flush(self, connection: int) -> None:
         queue = self._queues[connection]
-        while queue and (look := queue[0].look) is not None:
-            self._pass_on(connection, queue.popleft().message, look)
+        while queue and (check := queue[0].check) is not None:
+            self._pass_on(connection, queue.popleft().message, check)
         if not queue:
             del self._queues[connection]
 
@@ -95,8 +95,8 @@ class SyncerDriver:
     run. ``runtime`` is for the parts of a checkpoint.
 
     ``links`` applies link faults to received messages. ``finished`` says why the run is over, empty while it goes on.
-    ``committed`` lists commits (fragment, version) since they were last taken. ``heard`` is called with records once
-    they are in the journal.
+    ``committed`` lists commits (fragment, version) since they were last taken. ``on_journalled`` is called with
+    records once they are in the journal.
     """
 
     def __init__(
@@ -126,7 +126,7 @@ class SyncerDriver:
         self.finished = ""
         self.divergence = DivergenceDetector()
         self.committed: list[tuple[int, int]] = []
-        self.heard: Callable[[list[Record]], None] | None = None
+        self.on_journalled: Callable[[list[Record]], None] | None = None
 
     def now(self) -> int:
         """Return the time since the run began [ns]."""
@@ -148,9 +148,11 @@ class SyncerDriver:
         # Inputs that led to neither a record nor a message are still buffered: write them before the wait.
         self._journal_inputs()
         most = math.ceil(min(most_ms, POLL_MAX_MS))
-        came = self.wire.poll(wait_ms(self.now(), most, self.machine.wake_at, self.links.next_at, self._pacer.next_at))
-        for connection, message in self.links.passing(self.now(), came):
-            self.inbox.put(connection, message, self._look(message))
+        messages = self.wire.poll(
+            wait_ms(self.now(), most, self.machine.wake_at, self.links.next_at, self._pacer.next_at)
+        )
+        for connection, message in self.links.passing(self.now(), messages):
+            self.inbox.put(connection, message, self._check_payload(message))
         # Through the inbox, so that a disconnect cannot overtake a payload that is still being checked.
         for connection in self.wire.closed():
             self.inbox.put(connection, None)
@@ -158,7 +160,7 @@ class SyncerDriver:
             if isinstance(done, ev.MergeDone):
                 self.give(done)
             else:
-                self.inbox.looked(*done)
+                self.inbox.checked(*done)
         self._report_handed()
         for gone in self.checkpoints.failed():
             self.give(gone)
@@ -191,7 +193,7 @@ class SyncerDriver:
             self.inputs.append(Input(SYNCER, self.machine.state.incarnation, now, _encode(event)))
             self._do_all(self.machine.handle(now, event))
 
-    def _look(self, message: Any) -> PayloadCheck | None:
+    def _check_payload(self, message: Any) -> PayloadCheck | None:
         """Return facts that the machine cannot see: whether a payload is finite and fits, and its norm.
 
         None if the mergers deliver them later.
@@ -203,14 +205,14 @@ class SyncerDriver:
         if message.codec not in CODECS and message.codec != requested_codec(self.machine.state, message):
             # a learner must not make the syncer execute a function that the run does not use
             return PayloadCheck(True, False, 0.0, None)
-        return self.mergers.look(message, self.wire.payload(message.handle))
+        return self.mergers.check_payload(message, self.wire.payload(message.handle))
 
-    def _passed(self, connection: int, message: Any, look: PayloadCheck) -> None:
+    def _passed(self, connection: int, message: Any, check: PayloadCheck) -> None:
         """Give a message to the machine, or the end of its connection."""
         if message is None:
             self.give(ev.Disconnected(connection))
         else:
-            self.give(ev.Received(connection, message, look.finite, look.fits, look.norm, look.trouble))
+            self.give(ev.Received(connection, message, check.finite, check.fits, check.norm, check.trouble))
 
     def _do_all(self, todo: list[act.Action]) -> None:
         """Carry out actions in order, after one write of all their records."""
@@ -293,8 +295,8 @@ class SyncerDriver:
         self.book.storage_full = ""
         self.book.note(records)
         self.divergence.observe(records)
-        if self.heard is not None:
-            self.heard(records)
+        if self.on_journalled is not None:
+            self.on_journalled(records)
 
     def _journal_inputs(self) -> None:
         if self.inputs:

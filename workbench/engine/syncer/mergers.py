@@ -62,13 +62,13 @@ class Merger:
         self.arithmetic = arithmetic
         self._arrived: dict[int, DecodedContribution] = {}
 
-    def look(self, message: Fragment, payload: Any) -> PayloadCheck:
+    def check_payload(self, message: Fragment, payload: Any) -> PayloadCheck:
         """Check a contribution, and keep it until it is released."""
         m = message
-        look = self.arithmetic.look(m.fragment, payload, m.codec, m.base_version, m.digest, m.learner)
-        if look.arrived is not None:
-            self._arrived[m.handle] = look.arrived
-        return look
+        check = self.arithmetic.check_payload(m.fragment, payload, m.codec, m.base_version, m.digest, m.learner)
+        if check.arrived is not None:
+            self._arrived[m.handle] = check.arrived
+        return check
 
     def merging(self, order: Merge) -> Callable[[], MergeDone]:
         """Return the merge as a function; the contributions may be released before it ends."""
@@ -169,11 +169,11 @@ class MergeProcesses:
             stale.unlink(missing_ok=True)
         self._links, self._pids = [], []
         for number in range(count):
-            link, theirs = pair()
+            link, child_end = pair()
             self._links.append(link)
-            entry_point = partial(_serve, number, theirs, merger, run, runtime)
-            self._pids.append(child.fork(entry_point, kept=theirs.fileno()))
-            theirs.close()
+            entry_point = partial(_serve, number, child_end, merger, run, runtime)
+            self._pids.append(child.fork(entry_point, kept=child_end.fileno()))
+            child_end.close()
 
     def begin(self, wire: Any) -> None:
         self._wire = wire
@@ -183,7 +183,7 @@ class MergeProcesses:
     def _of(self, fragment: int) -> ProcessLink:
         return self._links[fragment % len(self._links)]
 
-    def look(self, message: Fragment, payload: Any) -> PayloadCheck | None:
+    def check_payload(self, message: Fragment, payload: Any) -> PayloadCheck | None:
         """Have a contribution checked; `take` returns what was found."""
         handle, size = message.handle, self._slot_bytes
         place = self._wire.place(handle)
@@ -241,8 +241,10 @@ def _serve(number: int, sock: socket.socket, merger: Merger, run: Path, runtime:
         if "look" in request:
             message = msgspec.convert(request["look"], Fragment)
             _trust(run, message.codec)
-            look = _look(merger, message, runtime, msgspec.convert(request["place"], BlockDescriptor), request["size"])
-            link.send({"looked": message.handle, "found": look._replace(arrived=None)})
+            check = _check_payload(
+                merger, message, runtime, msgspec.convert(request["place"], BlockDescriptor), request["size"]
+            )
+            link.send({"looked": message.handle, "found": check._replace(arrived=None)})
         elif "merge" in request:
             order = msgspec.convert(request["merge"], Merge)
             _trust(run, *map(str, order.settings.values()))
@@ -254,12 +256,12 @@ def _serve(number: int, sock: socket.socket, merger: Merger, run: Path, runtime:
     return 0
 
 
-def _look(merger: Merger, message: Fragment, runtime: Path, place: BlockDescriptor, size: int) -> PayloadCheck:
+def _check_payload(merger: Merger, message: Fragment, runtime: Path, place: BlockDescriptor, size: int) -> PayloadCheck:
     """Check a payload; a missing one counts as one that did not arrive."""
     with suppress(OSError, BlockError):
         payload = BlockReader(runtime / place.file, size).view(place)
         if payload is not None:
-            return merger.look(message, payload)
+            return merger.check_payload(message, payload)
     return PayloadCheck(True, False, 0.0, None)
 
 

@@ -171,7 +171,7 @@ class SyncerProcess:
             runtime,
         )
         self.telemetry = TelemetrySender(runtime, len(contents.records))
-        self.driver.heard = self.telemetry.note
+        self.driver.on_journalled = self.telemetry.note
         for table in arguments["acting"]:
             self.driver.links.take(table)
         again = "resume" if arguments["resume"] else "restart"
@@ -269,7 +269,7 @@ class SyncerProcess:
             self.link.send(order)
         for answer in self.book.settled():
             self.link.send(answer)
-        self._tell_progress()
+        self._report_progress()
         self._autosave()
         if self.driver.committed or self.evaluated_at < 0:
             self._evaluate_when_due()
@@ -340,7 +340,7 @@ class SyncerProcess:
             return None
         return self.reception.make_room(self.wire, self.driver.machine.state)
 
-    def _tell_progress(self) -> None:
+    def _report_progress(self) -> None:
         """Report what faults wait for: merges done, and the latest opened round."""
         state = self.driver.machine.state
         now = (state.merges, state.opened_t)
@@ -365,7 +365,7 @@ class SyncerProcess:
             self.driver.give(ev.CheckpointRequested("autosave"))
 
     def _orphan(self) -> None:
-        """End the run in order after the supervisor has gone, within the limit."""
+        """Shut the run down gracefully after the supervisor has gone, within the limit."""
         if self.orphaned:
             return
         self.orphaned = True
@@ -376,7 +376,7 @@ class SyncerProcess:
         if self.link.fileno() >= 0:
             self.wire.unwatch(self.link.fileno())
         if self.mirrored and self.reception is not None:
-            self.close_asked = True  # an end in order would send away the learners that a standby needs
+            self.close_asked = True  # a graceful shutdown would send away the learners that a standby needs
         else:
             self.driver.give(ev.StopRequested("supervisor_gone"))
 

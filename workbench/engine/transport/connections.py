@@ -229,7 +229,7 @@ class Connections:
 
     def _greet(self, part: ReceivedFrame, channel: int) -> None:
         hello: Hello = body_of(FrameKind.HELLO, part.head)
-        objection = self._objection(hello)
+        objection = self._refusal_reason(hello)
         if objection:
             self._refuse(part.identity, channel, objection[1])
             raise FrameError(objection[0])
@@ -237,7 +237,7 @@ class Connections:
         if self._pending_connections.greet(part.identity, hello, channel):
             self._open(part.identity, hello)
 
-    def _objection(self, hello: Hello) -> tuple[str, str] | None:
+    def _refusal_reason(self, hello: Hello) -> tuple[str, str] | None:
         """Return word and sentence for the error in a HELLO."""
         if hello.run_id != self._run_id:
             return "run", f"this is the syncer of run {self._run_id}, not of {hello.run_id[:100]}"
@@ -344,12 +344,12 @@ class Connections:
 
     def _is_there(self, link: OpenConnection) -> bool:
         """Return False once control is closed, or bulk has been for `LAST_WORDS_S`: they close one after the other."""
-        there = [self._reaches(link, channel) for channel in (CONTROL, BULK)]
-        if all(there):
+        reachable = [self._reaches(link, channel) for channel in (CONTROL, BULK)]
+        if all(reachable):
             return True
         now = time.monotonic()
         link.half_since = link.half_since or now
-        return there[CONTROL] and now - link.half_since < LAST_WORDS_S
+        return reachable[CONTROL] and now - link.half_since < LAST_WORDS_S
 
     def _reaches(self, link: OpenConnection, channel: int) -> bool:
         try:

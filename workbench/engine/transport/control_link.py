@@ -141,5 +141,5 @@ class ProcessLink:
 
 def pair() -> tuple[ProcessLink, socket.socket]:
     """Return a link, and the socket of its other end for another process."""
-    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
-    return ProcessLink(ours), theirs
+    ours, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
+    return ProcessLink(ours), child_end

@@ -95,7 +95,7 @@ class ConnectionAttempt:
     def block_name(self) -> str:
         return block_name(self.identity)
 
-    def look(self, readable: set[Any] | None = None) -> None:
+    def check_channels(self, readable: set[Any] | None = None) -> None:
         """Check whether a channel ended, or only those whose monitor is ``readable``."""
         for monitor in self._monitors:
             if readable is None or monitor.socket in readable:
@@ -107,7 +107,7 @@ class ConnectionAttempt:
         self.gone = True
         self.refusal = self.refusal or reason
 
-    def heard(self, kind: FrameKind, head: Buffer, channel: int) -> bool:
+    def handle_frame(self, kind: FrameKind, head: Buffer, channel: int) -> bool:
         """Handle a frame about the connection itself; return whether it was one."""
         if kind is FrameKind.OPENED:
             if self.opened(channel, body_of(kind, head)):
@@ -142,7 +142,7 @@ class ConnectionAttempt:
             control.poll(min(limit_ms, LOOK_EVERY_MS))
             while (part := receive(control, nowhere)) is not None:
                 self.gone = self.gone or bytes(part.head[1:2]) == bytes((FrameKind.GOODBYE,))
-            self.look()
+            self.check_channels()
 
     def close(self) -> None:
         """Close sockets and monitors."""
@@ -269,7 +269,7 @@ class LearnerWire:
         readable = self._waits.wait(0 if self._opened or self._closed else timeout_ms, unsent)
         if self._attempt is None:
             return messages
-        self._attempt.look(readable)
+        self._attempt.check_channels(readable)
         for channel, sock in enumerate(self._attempt.sockets):
             if self._attempt.gone or sock in readable:
                 self._read(channel, messages)
@@ -307,7 +307,7 @@ class LearnerWire:
             if str(error) == "version" and attempt.number < 0:
                 attempt.fail("the syncer speaks another version of the wire: use the same release on both sides")
             raise
-        if attempt.heard(kind, part.head, channel):
+        if attempt.handle_frame(kind, part.head, channel):
             if attempt.just_opened:
                 attempt.just_opened, self.refusal = False, ""
                 self._opened.append(attempt.number)

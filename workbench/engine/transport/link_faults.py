@@ -89,11 +89,11 @@ class LinkFilter:
         """Return whether this learner cannot connect now."""
         return self.faults.is_cut(self.learner)
 
-    def passing(self, now: int, came: list[tuple[int, Any]]) -> list[tuple[int, Any]]:
+    def passing(self, now: int, messages: list[tuple[int, Any]]) -> list[tuple[int, Any]]:
         """Return the messages that arrive at ``now`` [ns], neither lost nor still delayed."""
         if not (self._held or self.faults.any):
-            return came
-        for connection, message in came:
+            return messages
+        for connection, message in messages:
             self._filter_message(now, connection, message)
         passed = []
         while self._held and self._held[0].at <= now:

@@ -79,7 +79,7 @@ def finish(core: LearnerCore) -> None:
     if reason := _parts_now(core):  # it waits for its lead
         end(core, reason)
         return
-    if state.adopting is not None:  # `adopted` takes the boundary up again
+    if state.adopting is not None:  # `on_adopted` takes the boundary up again
         return
     if state.spoilt:
         _adopt(core, Adopt(RENEWED), None)
@@ -161,11 +161,11 @@ def part(core: LearnerCore, reason: str, for_ns: int) -> None:
 
 def _parts_now(core: LearnerCore) -> str:
     """Return why a learner leaves that has nothing more to hand in, or no time for another step; "" if it stays."""
-    parting = core.state.parting
-    if parting is None:
+    pending_leave = core.state.parting
+    if pending_leave is None:
         return ""
-    has_time_for_step = core.now + core.state.step_ns < parting.until_ns
-    return "" if parting.left and has_time_for_step else parting.reason
+    has_time_for_step = core.now + core.state.step_ns < pending_leave.until_ns
+    return "" if pending_leave.left and has_time_for_step else pending_leave.reason
 
 
 def end(core: LearnerCore, reason: str) -> None:
@@ -306,7 +306,7 @@ def _adopt(core: LearnerCore, order: Adopt, cause: tuple[int, int] | None) -> No
     core.out.append(order)
 
 
-def adopted(core: LearnerCore, event: Adopted) -> None:
+def on_adopted(core: LearnerCore, event: Adopted) -> None:
     """Record an adopted state; then handle the first boundary of this process, or check again."""
     state = core.state
     order, cause = state.adopting, state.adopting_cause
@@ -319,7 +319,7 @@ def adopted(core: LearnerCore, event: Adopted) -> None:
         core.out.append(Publish(-1))
         _note_adopted(core, order, cause, event.digest)
     elif order.source == "peer":
-        core.tell(StateUnusable, number=order.snapshot)
+        core.send(StateUnusable, number=order.snapshot)
     # After a damaged state of a peer the syncer asks the next one. After a checkpoint there is nobody left to ask.
     if order.source == "snapshot" or (order.source == "peer" and event.whole):
         state.awaiting = False
@@ -333,7 +333,7 @@ def _note_adopted(core: LearnerCore, order: Adopt, cause: tuple[int, int] | None
     state = core.state
     columns: dict[str, Any] = {"cause": cause, "step": state.n, "digest": digest}
     if order.source == RENEWED:
-        state_copy.renewed(core, digest)
+        state_copy.on_renewed(core, digest)
     elif order.source == "own":
         state.restored = UNSET
         core.record(Kind.RESTORED, value=float(order.snapshot), **columns)

@@ -63,7 +63,7 @@ def acknowledge_contributions(core: LearnerCore) -> None:
         if update.acknowledged or update.behind:
             continue
         update.acknowledged = True
-        core.hear(update.clock)
+        core.merge_clock(update.clock)
         for copy in state.captures.get(p, ()):
             if copy.decided or not copy.sent:
                 continue
@@ -199,7 +199,7 @@ def forget(core: LearnerCore, p: int, copy: CapturedCopy) -> None:
         del core.state.captures[p]
 
 
-def pulled(core: LearnerCore, message: Pull) -> None:
+def on_pull(core: LearnerCore, message: Pull) -> None:
     """Answer a PULL from the last published host copy, or refuse it; an early one may wait."""
     core.state.deferred.pop(message.fragment, None)  # the syncer has given that one up
     if _must_wait(core, message):
@@ -272,7 +272,7 @@ def _refuse(core: LearnerCore, p: int, copy: CapturedCopy, reason: str, line: st
         reason=reason,
         detail=({"line": line} if line else {}) | _deferral(copy),
     )
-    core.tell(
+    core.send(
         Refused,
         bulk=True,
         round=copy.round,
@@ -288,7 +288,7 @@ def _deferral(copy: CapturedCopy) -> dict[str, int]:
     return {"deferred_ns": copy.deferred_ns} if copy.deferred_ns else {}
 
 
-def captured(core: LearnerCore, event: Captured) -> None:
+def on_captured(core: LearnerCore, event: Captured) -> None:
     """Record a finished capture, then send it; without a syncer it is dropped."""
     state, p = core.state, event.fragment
     state_copy.note_unsound(core, event.sound)
@@ -314,7 +314,7 @@ def captured(core: LearnerCore, event: Captured) -> None:
         **counted,
     )
     payload = {"digest": event.digest, "nbytes": event.nbytes, "handle": event.handle, "captured_ns": core.now}
-    core.tell(
+    core.send(
         Fragment,
         bulk=True,
         fragment=p,

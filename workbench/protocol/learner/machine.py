@@ -178,7 +178,7 @@ def _note(core: LearnerCore, message: msg.SyncerMessage) -> None:
     state = core.state
     state.last_heard = core.now
     if not isinstance(message, msg.Update):  # an UPDATE has no effect before the next boundary, which hears its clock
-        core.hear(message.clock)
+        core.merge_clock(message.clock)
     state.outbox.acknowledge(message.acked, core.now)
     if state.copies:
         state_copy.send_what_is_acknowledged(core)
@@ -193,7 +193,7 @@ def _welcomed(core: LearnerCore, message: msg.Welcome) -> None:
     state = core.state
     if message.incarnation <= state.incarnation:  # the answer to a repeated JOIN
         return
-    core.hear(message.clock)
+    core.merge_clock(message.clock)
     state.last_heard = core.now
     state.incarnation = message.incarnation
     state.epoch = message.epoch
@@ -255,7 +255,7 @@ def _fault_acted(core: LearnerCore, event: ev.FaultActed) -> None:
 
 
 _MESSAGES: dict[type, Any] = {
-    msg.Pull: folding.pulled,
+    msg.Pull: folding.on_pull,
     msg.Update: folding.update_came,
     msg.Notice: _noticed,
     msg.Beat: _beat,
@@ -271,9 +271,9 @@ _HANDLERS: dict[type, Any] = {
     ev.Connected: _connected,
     ev.Disconnected: _disconnected,
     ev.Received: _received,
-    ev.Adopted: boundary.adopted,
+    ev.Adopted: boundary.on_adopted,
     ev.StepEnded: boundary.step_ended,
-    ev.Captured: folding.captured,
+    ev.Captured: folding.on_captured,
     ev.StateCopied: state_copy.state_copied,
     ev.FaultActed: _fault_acted,
     ev.LeaveRequested: _leave_asked,

@@ -20,7 +20,7 @@ from workbench.protocol.messages import (
     Pull,
     Update,
 )
-from workbench.protocol.records import NEVER, UNSET, Kind, Record, merged, process_of, ticked
+from workbench.protocol.records import NEVER, UNSET, Kind, Record, merge_clocks, process_of, tick_clock
 from workbench.protocol.rules import RuleFlags, flags_of
 from workbench.protocol.settings import FixedSettings, LearnerSettings
 
@@ -277,18 +277,18 @@ class LearnerCore:
         """Make the learner's next record; return its seq."""
         state = self.state
         state.seq += 1
-        state.clock = ticked(state.clock, self.process, state.seq)
-        made = Record(
+        state.clock = tick_clock(state.clock, self.process, state.seq)
+        record = Record(
             kind, self.process, state.incarnation, state.seq, self.now, state.clock, cause, epoch=state.epoch, **columns
         )
-        state.outbox.put(made, self.now)
+        state.outbox.put(record, self.now)
         return state.seq
 
-    def hear(self, clock: tuple[int, ...]) -> None:
+    def merge_clock(self, clock: tuple[int, ...]) -> None:
         """Update the clock at a receive: elementwise maximum."""
-        self.state.clock = merged(self.state.clock, clock)
+        self.state.clock = merge_clocks(self.state.clock, clock)
 
-    def tell(self, kind: Callable[..., Message], bulk: bool = False, **fields: Any) -> None:
+    def send(self, kind: Callable[..., Message], bulk: bool = False, **fields: Any) -> None:
         """Send the syncer a message of a kind, with the records that its channel has not carried yet."""
         s, channel = self.state, BULK if bulk else CONTROL
         identity = {} if kind is Join else {"incarnation": s.incarnation}
@@ -303,7 +303,7 @@ class LearnerCore:
     def send_join(self) -> None:
         s = self.state
         s.outbox.rewind()
-        self.tell(
+        self.send(
             Join,
             process_number=s.process_number,
             has_state=s.has_state,
@@ -317,7 +317,7 @@ class LearnerCore:
         s = self.state
         if not s.welcomed:
             return
-        self.tell(
+        self.send(
             Metadata,
             step_ns=s.step_ns,
             waiting=s.waiting_since >= 0,
@@ -329,4 +329,4 @@ class LearnerCore:
         )
 
     def send_heartbeat(self) -> None:
-        self.tell(Heartbeat)
+        self.send(Heartbeat)

@@ -109,7 +109,7 @@ def _take(core: LearnerCore, cut: LearnerCheckpoint) -> None:
     captured = sorted({(p, c.step) for p, held in state.captures.items() for c in held if c.sent})
     core.out.append(CopyState(-cut.snapshot, True, captured))
     for channel in (CONTROL, BULK):
-        core.tell(Mark, bulk=channel == BULK, snapshot=cut.snapshot, channel=channel, origin=seq)
+        core.send(Mark, bulk=channel == BULK, snapshot=cut.snapshot, channel=channel, origin=seq)
 
 
 def facts_of(state: LearnerState) -> dict[str, Any]:
@@ -162,7 +162,7 @@ def state_copied(core: LearnerCore, event: StateCopied) -> None:
     if not event.sound and is_for_peer and state.flags.withholds_corrupt_state:
         del state.copies[event.number]
         core.out.append(Release(event.handle))
-        core.tell(StateUnusable, number=event.number)
+        core.send(StateUnusable, number=event.number)
         return
     copy.digest = event.digest
     copy.nbytes = event.nbytes
@@ -199,8 +199,8 @@ def _send(core: LearnerCore, number: int, copy: PendingStateCopy) -> None:
     state = core.state
     if number < 0 and state.cut is not None:
         copy.facts["in_flight"] = state.cut.in_flight
-    made = {name: getattr(copy, name) for name in ("step", "base", "digest", "nbytes", "origin", "facts", "handle")}
-    core.tell(StateCopy, bulk=True, number=abs(number), snapshot=number < 0, copied=copy.seq, **made)
+    fields = {name: getattr(copy, name) for name in ("step", "base", "digest", "nbytes", "origin", "facts", "handle")}
+    core.send(StateCopy, bulk=True, number=abs(number), snapshot=number < 0, copied=copy.seq, **fields)
 
 
 def forget_all(core: LearnerCore) -> None:
@@ -232,7 +232,7 @@ def note_unsound(core: LearnerCore, sound: bool) -> None:
         state.spoilt = True
 
 
-def renewed(core: LearnerCore, digest: int) -> None:
+def on_renewed(core: LearnerCore, digest: int) -> None:
     """Record the renewal. Steps since the last folds are lost; a peer's opt_state may follow."""
     state = core.state
     count = state.fixed.fragments

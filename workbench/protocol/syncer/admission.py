@@ -148,7 +148,7 @@ ROOM = {**GRACE, "adaptive": lambda state: int(_adaptive_window(state, state.fix
 It has no cap in steps, which is for learners that are not ready.
 """
 
-PULLS = 4
+PULL_LIMIT_FACTOR = 4
 """Time limit of a pull, as a multiple of the moving average of pulls."""
 
 
@@ -156,7 +156,7 @@ def pull_limit_ns(state: SyncerState, members: list[Member]) -> int:
     """Return max(4 x EMA of pull, pull_limit_min_s) over the pulled learners, never above the heartbeat limit."""
     longest = max((member.pull_ema for member in members), default=-1.0)
     least = int(state.book.policy.pull_limit_min_s * SECOND)
-    return min(max(int(PULLS * longest), least), state.fixed.heartbeat_limit_ns)
+    return min(max(int(PULL_LIMIT_FACTOR * longest), least), state.fixed.heartbeat_limit_ns)
 
 
 FAR_STEPS = 0.5

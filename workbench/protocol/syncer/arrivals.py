@@ -37,7 +37,7 @@ ASK_AGAIN_NS = 500_000_000
 """Least time between two requests for a learner's lost records: every message behind the gap would cause one."""
 
 
-def received(core: SyncerCore, event: Received) -> None:
+def on_message(core: SyncerCore, event: Received) -> None:
     """Handle a learner's message: refuse it whole if it is of another incarnation, else journal and act."""
     message = event.message
     if guards.refuse_misfit(core, event.connection, message):
@@ -58,11 +58,11 @@ def received(core: SyncerCore, event: Received) -> None:
     if entry(message.clock, process_of(member.learner)) > member.known_seq:
         _incomplete(core, member, message)
         return
-    core.hear(message.clock)
+    core.merge_clock(message.clock)
     if core.state.snapshot is not None and isinstance(message, msg.Metadata | msg.Fragment):
         checkpoints.note_in_flight(core, member, message)
     if isinstance(message, msg.Metadata):
-        membership.progressed(core, member, message)
+        membership.on_metadata(core, member, message)
         if message.leaving:
             membership.left(core, member, message.why)
     elif isinstance(message, msg.Fragment):
@@ -86,8 +86,8 @@ def _join(core: SyncerCore, connection: int, message: msg.Join) -> None:
         # A process that connects again brings its unacknowledged records. They come first, so WELCOME covers them.
         if member is not None and member.process_number == message.process_number:
             take_records(core, member, message.records)
-        core.hear(message.clock)
-    membership.joined(core, connection, message)
+        core.merge_clock(message.clock)
+    membership.on_join(core, connection, message)
 
 
 def _is_present(member: Member | None, connection: int, message: msg.LearnerMessage) -> bool:
@@ -123,7 +123,7 @@ def _incomplete(core: SyncerCore, member: Member, message: msg.LearnerMessage) -
         core.out.append(Release(message.handle))
     if core.now - member.asked_again_at >= ASK_AGAIN_NS:
         member.asked_again_at = core.now
-        core.tell(member, msg.Beat, send_again=True)
+        core.send(member, msg.Beat, send_again=True)
 
 
 def _following(records: list[Record], known: int) -> list[Record]:
@@ -150,11 +150,11 @@ def take_records(core: SyncerCore, member: Member, records: list[Record]) -> Non
             folded_anew(member, record)
         elif record.kind == Kind.STATE_ADOPTED and record.reason == RENEWED:
             guards.note_renewal(member)
-            state_transfers.renewed(core, member)
+            state_transfers.on_state_renewed(core, member)
         elif record.kind == Kind.STATE_ADOPTED and record.reason != "initial":
-            state_transfers.adopted(core, member)
+            state_transfers.on_state_adopted(core, member)
         elif record.kind == Kind.STATE_COPIED:
-            state_transfers.copied(core, member)
+            state_transfers.on_state_copied(core, member)
 
 
 def note_step(state: SyncerState, member: Member, record: Record) -> None:
@@ -175,7 +175,7 @@ def take_foreign_records(core: SyncerCore, process: int, records: list[Record]) 
     """Journal new records of supervisor or evaluator, also after the end of the run."""
     new = _following(records, core.state.known_seq.get(process, 0))
     for record in new:
-        core.hear(record.clock)
+        core.merge_clock(record.clock)
     if new:
         core.state.known_seq[process] = new[-1].seq
         core.append(new)

@@ -28,7 +28,7 @@ IN_FLIGHT_MAX = 4096
 """Most messages in flight that a manifest lists. They are for inspection: a resume delivers none of them."""
 
 
-def asked(core: SyncerCore, event: CheckpointRequested) -> None:
+def on_request(core: SyncerCore, event: CheckpointRequested) -> None:
     """Handle a request for a checkpoint, which starts when no state is in flight to a joiner."""
     core.state.snapshot_wanted = event.who
 
@@ -77,7 +77,7 @@ def _start(core: SyncerCore) -> None:
     for learner in parts:
         member = state.members[learner]
         for channel in (CONTROL, BULK):  # messages keep their order only within a channel
-            core.tell(member, Marker, bulk=channel == BULK, snapshot=number, channel=channel, origin=seq)
+            core.send(member, Marker, bulk=channel == BULK, snapshot=number, channel=channel, origin=seq)
 
 
 def manifest_of(state: SyncerState) -> dict[str, Any]:
@@ -92,10 +92,10 @@ def manifest_of(state: SyncerState) -> dict[str, Any]:
 
 
 def _part_of(core: SyncerCore, member: Member, snapshot: int) -> CheckpointParticipant | None:
-    taking = core.state.snapshot
-    if taking is None or taking.number != snapshot or taking.writing:
+    checkpoint = core.state.snapshot
+    if checkpoint is None or checkpoint.number != snapshot or checkpoint.writing:
         return None
-    part = taking.parts.get(member.learner)
+    part = checkpoint.parts.get(member.learner)
     return part if part is not None and part.incarnation == member.incarnation else None
 
 
@@ -110,8 +110,8 @@ def mark_came(core: SyncerCore, member: Member, message: Mark) -> None:
 def part_came(core: SyncerCore, member: Member, message: StateCopy) -> None:
     """Handle a learner's state; one that did not arrive whole does not count."""
     part = _part_of(core, member, message.number)
-    taking = core.state.snapshot
-    if part is None or taking is None or part.kept:
+    checkpoint = core.state.snapshot
+    if part is None or checkpoint is None or part.kept:
         core.out.append(Release(message.handle))
         return
     if message.handle < 0:
@@ -124,34 +124,34 @@ def part_came(core: SyncerCore, member: Member, message: StateCopy) -> None:
     part.digest = message.digest
     part.nbytes = message.nbytes
     part.facts = message.facts
-    taking.handles.append(message.handle)
+    checkpoint.handles.append(message.handle)
     core.out.append(KeepCheckpointPart(message.number, member.learner, message.handle))
     _write_when_whole(core)
 
 
 def note_in_flight(core: SyncerCore, member: Member, message: Fragment | Metadata) -> None:
     """Note a message that was in flight when the syncer's state was taken."""
-    taking = core.state.snapshot
-    part = taking.parts.get(member.learner) if taking is not None else None
+    checkpoint = core.state.snapshot
+    part = checkpoint.parts.get(member.learner) if checkpoint is not None else None
     channel = BULK if isinstance(message, Fragment) else CONTROL
-    if taking is None or part is None or part.marked[channel] or len(taking.in_flight) >= IN_FLIGHT_MAX:
+    if checkpoint is None or part is None or part.marked[channel] or len(checkpoint.in_flight) >= IN_FLIGHT_MAX:
         return
     entry: dict[str, Any] = {"from": label_of(process_of(member.learner)), "kind": type(message).__name__.lower()}
     if isinstance(message, Fragment):
         entry |= {"round": message.round, "fragment": message.fragment, "step": message.step}
     else:
         entry |= {"step": message.n}
-    taking.in_flight.append(entry)
+    checkpoint.in_flight.append(entry)
 
 
-def lost(core: SyncerCore, learner: int) -> None:
+def on_learner_lost(core: SyncerCore, learner: int) -> None:
     """Handle a lost participant: a sent state stays, else the checkpoint is taken without it, if others are left."""
-    taking = core.state.snapshot
-    if taking is None or learner not in taking.parts or taking.writing:
+    checkpoint = core.state.snapshot
+    if checkpoint is None or learner not in checkpoint.parts or checkpoint.writing:
         return
-    if not _is_whole(taking.parts[learner]):
-        del taking.parts[learner]
-    if not taking.parts:
+    if not _is_whole(checkpoint.parts[learner]):
+        del checkpoint.parts[learner]
+    if not checkpoint.parts:
         abandon(core, "every learner is gone")
         return
     _write_when_whole(core)
@@ -162,60 +162,60 @@ def _is_whole(part: CheckpointParticipant) -> bool:
 
 
 def _write_when_whole(core: SyncerCore) -> None:
-    taking = core.state.snapshot
-    if taking is None or taking.writing or not all(map(_is_whole, taking.parts.values())):
+    checkpoint = core.state.snapshot
+    if checkpoint is None or checkpoint.writing or not all(map(_is_whole, checkpoint.parts.values())):
         return
-    fault = inconsistency(taking)
+    fault = inconsistency(checkpoint)
     if fault:
         abandon(core, "inconsistent", {"fault": fault})
         return
-    taking.writing = True
-    core.out.append(WriteCheckpoint(taking.number, whole_manifest(core, taking)))
+    checkpoint.writing = True
+    core.out.append(WriteCheckpoint(checkpoint.number, whole_manifest(core, checkpoint)))
     state_transfers.checkpoint_over(core)
 
 
-def inconsistency(taking: CheckpointInProgress) -> str:
+def inconsistency(checkpoint: CheckpointInProgress) -> str:
     """Check the cut; return a line about an inconsistency, empty without one."""
-    versions = taking.manifest["versions"]
+    versions = checkpoint.manifest["versions"]
     # A cut is consistent if nothing in it was received that is not also sent in it: no UPDATE, and no contribution.
-    for learner, part in taking.parts.items():
+    for learner, part in checkpoint.parts.items():
         if any(base > version for base, version in zip(part.base, versions, strict=True)):
             return f"L{learner} holds versions {part.base}, the syncer {versions}"
-        if max(taking.manifest["contributed"].get(str(learner), [-1])) > part.step:
+        if max(checkpoint.manifest["contributed"].get(str(learner), [-1])) > part.step:
             return f"Theta holds work of L{learner} that was captured after its own step {part.step}"
     return ""
 
 
-def whole_manifest(core: SyncerCore, taking: CheckpointInProgress) -> dict[str, Any]:
+def whole_manifest(core: SyncerCore, checkpoint: CheckpointInProgress) -> dict[str, Any]:
     """Return the manifest: the syncer, every part, and the messages in flight."""
-    steps = {**taking.manifest["steps"], **{str(m): part.step for m, part in sorted(taking.parts.items())}}
+    steps = {**checkpoint.manifest["steps"], **{str(m): part.step for m, part in sorted(checkpoint.parts.items())}}
     parts = {
         str(m): {"bytes": part.nbytes} | {key: getattr(part, key) for key in ("seq", "step", "base", "digest", "facts")}
-        for m, part in sorted(taking.parts.items())
+        for m, part in sorted(checkpoint.parts.items())
     }
     return {
-        "snapshot": taking.number,
+        "snapshot": checkpoint.number,
         "epoch": core.state.epoch,
-        "seq": taking.seq,
-        **taking.manifest,
+        "seq": checkpoint.seq,
+        **checkpoint.manifest,
         "steps": steps,
         "learners": parts,
-        "in_flight": taking.in_flight,
+        "in_flight": checkpoint.in_flight,
     }
 
 
-def written(core: SyncerCore, event: CheckpointWritten) -> None:
+def on_written(core: SyncerCore, event: CheckpointWritten) -> None:
     state = core.state
-    taking = state.snapshot
-    if taking is None or taking.number != event.snapshot:
+    checkpoint = state.snapshot
+    if checkpoint is None or checkpoint.number != event.snapshot:
         return
     if event.reason:
         abandon(core, event.reason)
         return
-    manifest = whole_manifest(core, taking)
+    manifest = whole_manifest(core, checkpoint)
     core.record(
         Kind.SNAPSHOT_COMPLETED,
-        value=float(taking.number),
+        value=float(checkpoint.number),
         digest=event.digest,
         detail={
             "versions": manifest["versions"],
@@ -224,19 +224,19 @@ def written(core: SyncerCore, event: CheckpointWritten) -> None:
             "open": {m: part["facts"]["c_tokens"] for m, part in manifest["learners"].items()},
         },
     )
-    state.snapshot_done = taking.number
-    state.snapshot_steps = {m: part.step for m, part in sorted(taking.parts.items())}
-    _over(core, taking)
+    state.snapshot_done = checkpoint.number
+    state.snapshot_steps = {m: part.step for m, part in sorted(checkpoint.parts.items())}
+    _over(core, checkpoint)
 
 
 def abandon(core: SyncerCore, reason: str, detail: dict[str, Any] | None = None) -> None:
     """Abandon the checkpoint; the previous one stays the newest."""
-    taking = core.state.snapshot
-    if taking is None:
+    checkpoint = core.state.snapshot
+    if checkpoint is None:
         return
-    core.record(Kind.SNAPSHOT_ABANDONED, value=float(taking.number), reason=reason, detail=detail or {})
-    core.out.append(DropCheckpoint(taking.number))
-    _over(core, taking)
+    core.record(Kind.SNAPSHOT_ABANDONED, value=float(checkpoint.number), reason=reason, detail=detail or {})
+    core.out.append(DropCheckpoint(checkpoint.number))
+    _over(core, checkpoint)
 
 
 def why_given_up(reason: str, detail: dict[str, Any]) -> str:
@@ -248,8 +248,8 @@ def why_given_up(reason: str, detail: dict[str, Any]) -> str:
     return str(detail.get("fault") or reason).replace("_", " ")
 
 
-def _over(core: SyncerCore, taking: CheckpointInProgress) -> None:
-    for handle in taking.handles:
+def _over(core: SyncerCore, checkpoint: CheckpointInProgress) -> None:
+    for handle in checkpoint.handles:
         core.out.append(Release(handle))
     core.state.snapshot = None
     state_transfers.checkpoint_over(core)
@@ -257,9 +257,9 @@ def _over(core: SyncerCore, taking: CheckpointInProgress) -> None:
 
 def expire(core: SyncerCore) -> None:
     """Abandon a checkpoint after a timeout."""
-    taking, limit = core.state.snapshot, core.state.fixed.state_limit_ns
-    if taking is not None and not taking.writing and core.now - taking.started_at >= limit:
-        missing = [label_of(process_of(m)) for m, part in taking.parts.items() if not _is_whole(part)]
+    checkpoint, limit = core.state.snapshot, core.state.fixed.state_limit_ns
+    if checkpoint is not None and not checkpoint.writing and core.now - checkpoint.started_at >= limit:
+        missing = [label_of(process_of(m)) for m, part in checkpoint.parts.items() if not _is_whole(part)]
         abandon(core, "unanswered", {"missing": missing})
 
 

@@ -154,7 +154,7 @@ def can_pull(core: SyncerCore, member: Member, p: int) -> bool:
 
 def answer_limit_ns(state: SyncerState, member: Member) -> float:
     """Return the time after which an early PULL or its answer counts as lost."""
-    return 2 * state.fixed.heartbeat_limit_ns + admission.PULLS * max(member.recent_pulls, default=0)
+    return 2 * state.fixed.heartbeat_limit_ns + admission.PULL_LIMIT_FACTOR * max(member.recent_pulls, default=0)
 
 
 def send(core: SyncerCore, member: Member, p: int, t: int, min_steps: int = 1) -> None:
@@ -171,7 +171,7 @@ def send(core: SyncerCore, member: Member, p: int, t: int, min_steps: int = 1) -
     )
     member.reserved[p] = Reservation(t, version, codec, core.now, early=True)
     member.asked_early[p] = (t, core.now)
-    core.tell(member, Pull, round=t, fragment=p, base_version=version, codec=codec, origin=origin, min_steps=min_steps)
+    core.send(member, Pull, round=t, fragment=p, base_version=version, codec=codec, origin=origin, min_steps=min_steps)
 
 
 def free_for_quorum(core: SyncerCore) -> None:

@@ -112,13 +112,13 @@ def count_merge(
 ) -> list[int]:
     """Keep norms and local steps of merged contributions, and count opposed ones; return flagged learners."""
     against = dict(_against(learners, cosines))
-    for learner, made, norm in zip(learners, steps, norms, strict=True):
+    for learner, num_steps, norm in zip(learners, steps, norms, strict=True):
         member = members[learner]
         member.poisonings = member.relapses = 0
         member.suspect = False
         if 0.0 < norm < math.inf:
             member.norms[p] = [*member.norms.get(p, []), norm][-NORMS_KEPT:]
-            member.norm_steps[p] = [*member.norm_steps.get(p, []), made][-NORMS_KEPT:]
+            member.norm_steps[p] = [*member.norm_steps.get(p, []), num_steps][-NORMS_KEPT:]
         if len(learners) > OTHERS_NEEDED:
             member.opposed = member.opposed + 1 if learner in against else 0
     return [learner for learner in learners if members[learner].opposed >= ROUNDS_RUNNING]
@@ -242,7 +242,7 @@ def quarantine_asked(core: SyncerCore, event: QuarantineRequested) -> None:
 
 
 def set_quarantined(member: Member, quarantined: bool, who: str) -> None:
-    """Apply a recorded quarantine or release. After a release by hand, earlier relapses are forgotten."""
+    """Apply a recorded quarantine or release. After a manual release, earlier relapses are forgotten."""
     if who != GUARD:
         member.relapses = 0
     member.quarantined = quarantined

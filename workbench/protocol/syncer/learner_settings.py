@@ -42,4 +42,4 @@ def values_for(state: SyncerState, member: Member) -> dict[str, Any]:
 def send_settings(core: SyncerCore, member: Member) -> None:
     state = core.state
     settings = values_for(state, member)
-    core.tell(member, Change, revision=state.book.revision, settings=settings, origin=state.changed_seq)
+    core.send(member, Change, revision=state.book.revision, settings=settings, origin=state.changed_seq)

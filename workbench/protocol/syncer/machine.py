@@ -102,7 +102,7 @@ class SyncerMachine:
             detail["cut"] = cut
         core.record(Kind.SYNCER_STARTED, reason=reason, detail=detail)
         if reason == "resume":
-            state.finished = False  # it may have been ended in order
+            state.finished = False  # it may have been shut down gracefully
             if cut is None:
                 state.resumed_from = -1
         state.snapshot_at = now
@@ -156,21 +156,21 @@ class SyncerMachine:
         _beat(core)
         advance = arrival_pace.advance if core.state.fixed.pace == "arrivals" else rounds.advance
         # One transition can enable another: a closed round lets the next one open, which may be ready at once.
-        moving = True
-        while moving:
-            moving = False
-            _tend_reservations(core)
+        progressed = True
+        while progressed:
+            progressed = False
+            _update_reservations(core)
             for round_ in list(core.state.rounds.values()):
                 while round_.t in core.state.rounds and advance(core, round_):
-                    moving = True
-            moving = rounds.open_rounds(core) or moving
+                    progressed = True
+            progressed = rounds.open_rounds(core) or progressed
         checkpoints.start_when_due(core)
         _end_when_done(core)
         core.state.wake_at = _next_wake(core)
         return core.out
 
 
-def _tend_reservations(core: SyncerCore) -> None:
+def _update_reservations(core: SyncerCore) -> None:
     """End the reservations that cannot be merged, and make those that are due."""
     if core.state.fixed.pace == "arrivals":
         late_contributions.expire(core)
@@ -240,7 +240,7 @@ def _beat(core: SyncerCore) -> None:
     state.next_beat = core.now + state.fixed.heartbeat_ns
     for member in state.members.values():
         if member.connected:
-            core.tell(member, Beat)
+            core.send(member, Beat)
 
 
 def _end_when_done(core: SyncerCore) -> None:
@@ -266,7 +266,7 @@ def _start_ending(core: SyncerCore, reason: str) -> None:
     state.ending_until = core.now + state.fixed.heartbeat_limit_ns
     for member in state.members.values():
         if member.connected:
-            core.tell(member, End, reason=reason)
+            core.send(member, End, reason=reason)
         late_contributions.cancel_all(core, member, "run_ended")
     for round_ in list(state.rounds.values()):
         if round_.state < RoundState.MERGING:
@@ -340,23 +340,25 @@ def _check_rules(state: SyncerState, values: dict[str, Any]) -> None:
 
 def _fit_quorum(core: SyncerCore) -> None:
     """Lower a restored quorum to the number of learners that were not removed since."""
-    there = len(guards.expected_learners(core.state))
-    if there < core.state.book.policy.quorum:
-        _settings_asked(core, ev.SettingsRequested({"quorum": there}, "resume"))
+    num_learners = len(guards.expected_learners(core.state))
+    if num_learners < core.state.book.policy.quorum:
+        _settings_asked(core, ev.SettingsRequested({"quorum": num_learners}, "resume"))
 
 
 _HANDLERS: dict[type, Any] = {
-    ev.Received: arrivals.received,
-    ev.Disconnected: lambda core, event: membership.disconnected(core, event.connection),
+    ev.Received: arrivals.on_message,
+    ev.Disconnected: lambda core, event: membership.on_disconnect(core, event.connection),
     ev.RecordsReceived: lambda core, event: arrivals.foreign_records(core, event.process, event.records),
     ev.MergeDone: merging.merge_done,
     ev.CommitDone: merging.commit_done,
-    ev.UpdateHandedOff: lambda core, event: updates.handed(core, event.connection, event.fragment, event.version),
+    ev.UpdateHandedOff: lambda core, event: updates.on_handed_off(
+        core, event.connection, event.fragment, event.version
+    ),
     ev.SettingsRequested: _settings_asked,
     ev.QuarantineRequested: guards.quarantine_asked,
     ev.AddRequested: membership.add_asked,
     ev.RemoveRequested: membership.remove_asked,
-    ev.CheckpointRequested: checkpoints.asked,
-    ev.CheckpointWritten: checkpoints.written,
+    ev.CheckpointRequested: checkpoints.on_request,
+    ev.CheckpointWritten: checkpoints.on_written,
     ev.StopRequested: lambda core, event: _start_ending(core, event.reason),
 }

@@ -22,7 +22,7 @@ from workbench.protocol.syncer.learner_settings import send_settings, takes_turn
 from workbench.protocol.syncer.state import Member, SyncerCore, SyncerState
 
 
-def joined(core: SyncerCore, connection: int, message: Join) -> None:
+def on_join(core: SyncerCore, connection: int, message: Join) -> None:
     """Handle a JOIN; a process older than the present one is sent away."""
     state = core.state
     member = state.members.get(message.learner)
@@ -45,7 +45,7 @@ def joined(core: SyncerCore, connection: int, message: Join) -> None:
     _progress(core, member, message)
     if member.source == "own" and member.healed and not healed_before:
         core.record(Kind.LEARNER_HEALED, peer=process_of(member.learner), step=message.n)
-    updates.seen(core, member)
+    updates.on_bases_reported(core, member)
     start_rounds(core)
 
 
@@ -138,7 +138,7 @@ def _admit(
 
 def _welcome(core: SyncerCore, member: Member, rejoin: bool, origin: int) -> None:
     state = core.state
-    core.tell(
+    core.send(
         member,
         Welcome,
         epoch=state.epoch,
@@ -174,7 +174,7 @@ def begin(core: SyncerCore, reason: str) -> None:
     guards.judge_quorum(core)
 
 
-def progressed(core: SyncerCore, member: Member, message: Metadata) -> None:
+def on_metadata(core: SyncerCore, member: Member, message: Metadata) -> None:
     """Handle METADATA of the present incarnation: progress, health, and missing updates."""
     if _foreign(core, message):
         return
@@ -191,7 +191,7 @@ def progressed(core: SyncerCore, member: Member, message: Metadata) -> None:
             peer=process_of(member.learner),
             step=message.n,
         )
-    updates.seen(core, member)
+    updates.on_bases_reported(core, member)
     guards.release_renewed(core, member)
     if message.awaiting:
         state_transfers.still_waits(core, member)
@@ -227,9 +227,9 @@ def lose(core: SyncerCore, member: Member, reason: str, who: str = "") -> None:
     member.in_hand = UNSET
     member.lagging = ""
     late_contributions.cancel_all(core, member, "gone")
-    rounds.lost(core, member.learner)
-    state_transfers.lost(core, member.learner)
-    checkpoints.lost(core, member.learner)
+    rounds.on_learner_lost(core, member.learner)
+    state_transfers.on_learner_lost(core, member.learner)
+    checkpoints.on_learner_lost(core, member.learner)
     share_without(core, member.learner)
     guards.judge_quorum(core)
 
@@ -243,7 +243,7 @@ def left(core: SyncerCore, member: Member, why: str) -> None:
         lose(core, member, "left", why)
 
 
-def disconnected(core: SyncerCore, connection: int) -> None:
+def on_disconnect(core: SyncerCore, connection: int) -> None:
     for member in core.state.members.values():
         if member.connection == connection:
             if member.connected:
@@ -338,15 +338,15 @@ SHARING = "global_batch"
 """Author of the changes of settings that share out the global batch."""
 
 
-def shares_of(state: SyncerState, there: list[int]) -> dict[int, int]:
+def shares_of(state: SyncerState, present: list[int]) -> dict[int, int]:
     """Return each learner's micro-batches of a step, with the remainder at the first learners (`takes_turns`)."""
     policy = state.book.policy
-    if not policy.global_batch or not there:
+    if not policy.global_batch or not present:
         return {}
     micro_batches = round(policy.global_batch / state.book.learner.batch)
-    each, remainder = divmod(micro_batches, len(there))
+    each, remainder = divmod(micro_batches, len(present))
     shares = {}
-    for place, learner in enumerate(there):
+    for place, learner in enumerate(present):
         share = each + 1 if place < remainder else each
         shares[learner] = max(1, min(share, policy.accumulation_max))
     return shares
@@ -355,8 +355,8 @@ def shares_of(state: SyncerState, there: list[int]) -> dict[int, int]:
 def share_with(core: SyncerCore, member: Member) -> None:
     """Give a new learner its share; before rounds begin, all expected learners have one."""
     state = core.state
-    there = state.shares if state.began else guards.expected_learners(state)
-    _share_out(core, sorted({*there, member.learner}), but=member)
+    present = state.shares if state.began else guards.expected_learners(state)
+    _share_out(core, sorted({*present, member.learner}), but=member)
 
 
 def share_without(core: SyncerCore, learner: int) -> None:
@@ -370,9 +370,9 @@ def share_again(core: SyncerCore) -> None:
     _share_out(core, [m.learner for m in core.state.members.values() if m.connected])
 
 
-def _share_out(core: SyncerCore, there: list[int], but: Member | None = None) -> None:
+def _share_out(core: SyncerCore, present: list[int], but: Member | None = None) -> None:
     state = core.state
-    shares = shares_of(state, there)
+    shares = shares_of(state, present)
     if shares == state.shares:
         return
     state.shares = shares

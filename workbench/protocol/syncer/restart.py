@@ -7,7 +7,17 @@ from typing import Any
 
 import msgspec
 
-from workbench.protocol.records import DECLINED, FIRST_LEARNER, RENEWED, SYNCER, UNSET, Kind, Record, learner_of, merged
+from workbench.protocol.records import (
+    DECLINED,
+    FIRST_LEARNER,
+    RENEWED,
+    SYNCER,
+    UNSET,
+    Kind,
+    Record,
+    learner_of,
+    merge_clocks,
+)
 from workbench.protocol.rules import FIRST, rules_of
 from workbench.protocol.settings import FixedSettings, VersionedSettings
 from workbench.protocol.syncer import budget, guards, unrecorded_steps, work
@@ -62,7 +72,7 @@ def restore(
     restoring = RecoveryState(new_state(fixed, book, FIRST))  # SYNCER_STARTED has the run's revision
     state = restoring.state
     for record in records:
-        state.clock = merged(state.clock, record.clock)
+        state.clock = merge_clocks(state.clock, record.clock)
         budget.count(state, (record,))
         if record.process == SYNCER:
             state.seq = record.seq

@@ -18,7 +18,7 @@ from workbench.protocol.syncer.state import Contribution, Member, PullRecord, Pu
 ASKED_KEPT = 256
 """Largest number of unanswered PULLs of a learner whose late answers are still measured."""
 
-SLOW_LINK = 2
+SLOW_LINK_FACTOR = 2
 """Pull time above which a link is slow, as a multiple of the median over the connected learners."""
 
 
@@ -183,7 +183,7 @@ def _send_pull(core: SyncerCore, round_: Round, member: Member) -> None:
     )
     round_.pulls[member.learner] = PullRecord(member.incarnation, core.now, base)
     note_asked(member, round_.t, core.now)
-    core.tell(
+    core.send(
         member, Pull, round=round_.t, fragment=round_.p, base_version=base, codec=round_.settings.codec, origin=origin
     )
 
@@ -262,7 +262,7 @@ def _slow_link_ns(core: SyncerCore) -> float:
     if not pull_times_ns or not core.state.flags.detects_slow_links:
         return math.inf
     # Relative to the median, so that a busy host does not make every link slow.
-    return SLOW_LINK * median_low(pull_times_ns)
+    return SLOW_LINK_FACTOR * median_low(pull_times_ns)
 
 
 def _waits(core: SyncerCore, round_: Round, outstanding: list[Member]) -> bool:
@@ -309,7 +309,7 @@ def _rest_until(core: SyncerCore, round_: Round) -> int:
     Whatever the grace policy, learners with equally fast links get the usual time of a pull.
     """
     usual = max((core.state.members[m].pull_ema for m in round_.here), default=-1.0)
-    return max(_room_until(core, round_), round_.enough_at + int(admission.PULLS * usual))
+    return max(_room_until(core, round_), round_.enough_at + int(admission.PULL_LIMIT_FACTOR * usual))
 
 
 def _room_until(core: SyncerCore, round_: Round) -> int:
@@ -317,7 +317,7 @@ def _room_until(core: SyncerCore, round_: Round) -> int:
     return round_.quorum_at + admission.ROOM[core.state.book.policy.grace](core.state)
 
 
-def lost(core: SyncerCore, learner: int) -> None:
+def on_learner_lost(core: SyncerCore, learner: int) -> None:
     """Note a lost learner: it answers none of its pulls, but its sent fragments stay."""
     for round_ in core.state.rounds.values():
         pull = round_.pulls.get(learner)

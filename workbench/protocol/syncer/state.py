@@ -11,7 +11,7 @@ import msgspec
 from workbench.algorithms.assignments import Assignment
 from workbench.protocol.actions import Action, Append, Send
 from workbench.protocol.messages import BULK, CONTROL, End, Message
-from workbench.protocol.records import EMA_FACTOR, NEVER, SYNCER, UNSET, Kind, Record, ema, merged, ticked
+from workbench.protocol.records import EMA_FACTOR, NEVER, SYNCER, UNSET, Kind, Record, ema, merge_clocks, tick_clock
 from workbench.protocol.rules import RuleFlags, flags_of
 from workbench.protocol.settings import FixedSettings, MergeSettings, VersionedSettings
 
@@ -200,7 +200,7 @@ class Member(msgspec.Struct):
         self.recent_pulls = [*self.recent_pulls, round_trip_ns][-RECENT_PULLS:]
 
     def sample_step(self, step_ns: int) -> None:
-        """Sample an local step: the moving average (xi_step is the median of these) and the median."""
+        """Sample a local step: the moving average (xi_step is the median of these) and the median."""
         self.recent.append(step_ns)
         if len(self.recent) > RECENT_STEPS:
             del self.recent[0]
@@ -444,11 +444,11 @@ class SyncerCore:
         """Make the syncer's next record, written before any later action; return its seq."""
         state = self.state
         state.seq += 1
-        state.clock = ticked(state.clock, SYNCER, state.seq)
-        made = Record(
+        state.clock = tick_clock(state.clock, SYNCER, state.seq)
+        record = Record(
             kind, SYNCER, state.incarnation, state.seq, self.now, state.clock, cause, epoch=state.epoch, **columns
         )
-        self.append([made])
+        self.append([record])
         return state.seq
 
     def append(self, records: list[Record]) -> None:
@@ -458,11 +458,11 @@ class SyncerCore:
         else:
             self.out.append(Append(list(records)))
 
-    def hear(self, clock: tuple[int, ...]) -> None:
+    def merge_clock(self, clock: tuple[int, ...]) -> None:
         """Update the clock at a receive: elementwise maximum."""
-        self.state.clock = merged(self.state.clock, clock)
+        self.state.clock = merge_clocks(self.state.clock, clock)
 
-    def tell(self, member: Member, kind: Callable[..., Message], bulk: bool = False, **fields: Any) -> None:
+    def send(self, member: Member, kind: Callable[..., Message], bulk: bool = False, **fields: Any) -> None:
         """Send a learner a message of a kind; the fields that all messages have are filled in here."""
         state, acked = self.state, member.known_seq
         common = {"acked": acked, "closed_below": state.closed_for(member), "clock": state.clock}

@@ -53,7 +53,7 @@ def _donors(core: SyncerCore, joiner: int, tried: list[int]) -> list[Member]:
     excluded = {joiner, *tried}
     if state.flags.skips_suspect_donors:
         excluded.update(m.learner for m in state.members.values() if m.suspect)
-    able = [
+    candidates = [
         m
         for m in state.members.values()
         if m.connected and m.healed and not m.stalled and not m.quarantined and m.learner not in excluded
@@ -63,7 +63,7 @@ def _donors(core: SyncerCore, joiner: int, tried: list[int]) -> list[Member]:
         behind = any(base < version for base, version in zip(member.base, state.versions, strict=True))
         return bool(member.lagging), behind, member.step_ema, member.learner
 
-    return sorted(able, key=rank)
+    return sorted(candidates, key=rank)
 
 
 def _ask_next(core: SyncerCore, transfer: StateTransfer) -> None:
@@ -94,7 +94,7 @@ def _ask_next(core: SyncerCore, transfer: StateTransfer) -> None:
         detail={"joiner": process_of(transfer.joiner), "stamp": list(transfer.stamp)},
     )
     stamp = list(transfer.stamp)
-    core.tell(donor, CopyAsked, number=transfer.number, joiner=transfer.joiner, stamp=stamp, origin=origin)
+    core.send(donor, CopyAsked, number=transfer.number, joiner=transfer.joiner, stamp=stamp, origin=origin)
 
 
 def _give_up(core: SyncerCore, transfer: StateTransfer) -> None:
@@ -106,24 +106,24 @@ def _give_up(core: SyncerCore, transfer: StateTransfer) -> None:
     member.begin_seq = core.record(
         Kind.STATE_UNAVAILABLE, peer=process_of(transfer.joiner), value=float(transfer.number), reason=member.source
     )
-    tell_to_begin(core, member)
+    send_begin(core, member)
 
 
 def still_waits(core: SyncerCore, member: Member) -> None:
     """Handle a joiner that still waits: without a running transfer our BEGIN was lost, so send it again."""
     if member.learner not in core.state.transfers and member.source != "peer":
-        tell_to_begin(core, member)
+        send_begin(core, member)
 
 
-def tell_to_begin(core: SyncerCore, member: Member) -> None:
+def send_begin(core: SyncerCore, member: Member) -> None:
     origin = max(member.begin_seq, member.joined_seq)
-    core.tell(member, Begin, source=member.source, snapshot=core.state.snapshot_done, origin=origin)
+    core.send(member, Begin, source=member.source, snapshot=core.state.snapshot_done, origin=origin)
 
 
-def copied(core: SyncerCore, member: Member) -> None:
+def on_state_copied(core: SyncerCore, member: Member) -> None:
     """Acknowledge a copy's boundary at once, because its donor may be idle."""
     if member.connected:
-        core.tell(member, Beat)
+        core.send(member, Beat)
 
 
 def copy_came(core: SyncerCore, member: Member, message: StateCopy) -> None:
@@ -152,7 +152,7 @@ def copy_came(core: SyncerCore, member: Member, message: StateCopy) -> None:
         detail={"donor": process_of(member.learner), "bytes": message.nbytes},
     )
     given = {name: getattr(message, name) for name in ("number", "copied", "digest", "nbytes", "handle")}
-    core.tell(joiner, PeerState, bulk=True, donor=process_of(member.learner), origin=origin, **given)
+    core.send(joiner, PeerState, bulk=True, donor=process_of(member.learner), origin=origin, **given)
 
 
 def unusable(core: SyncerCore, member: Member, message: StateUnusable) -> None:
@@ -162,31 +162,31 @@ def unusable(core: SyncerCore, member: Member, message: StateUnusable) -> None:
             _ask_next(core, transfer)
 
 
-def ended(core: SyncerCore, joiner: int) -> None:
+def end_transfer(core: SyncerCore, joiner: int) -> None:
     """End the transfer of a joiner that has its state, or is gone."""
     transfer = core.state.transfers.pop(joiner, None)
     if transfer is not None:
         _let_go(core, transfer)
 
 
-def adopted(core: SyncerCore, member: Member) -> None:
+def on_state_adopted(core: SyncerCore, member: Member) -> None:
     """Note that a joiner has recorded its starting state."""
     member.source = "initial"
-    ended(core, member.learner)
+    end_transfer(core, member.learner)
 
 
-def renewed(core: SyncerCore, member: Member) -> None:
+def on_state_renewed(core: SyncerCore, member: Member) -> None:
     """Get a peer's opt_state for a learner that has replaced its state."""
-    ended(core, member.learner)
+    end_transfer(core, member.learner)
     if member.connected and core.state.fixed.recovery == "peer":
-        able = _donors(core, member.learner, [])
-        member.source = "peer" if able else _without_peer(core, member.learner)
+        donors = _donors(core, member.learner, [])
+        member.source = "peer" if donors else _without_peer(core, member.learner)
         begin(core, member)
 
 
-def lost(core: SyncerCore, learner: int) -> None:
+def on_learner_lost(core: SyncerCore, learner: int) -> None:
     """Handle a lost learner: its own transfer ends, and joiners that wait for its state ask the next peer."""
-    ended(core, learner)
+    end_transfer(core, learner)
     gives_none(core, learner)
 
 

@@ -51,7 +51,7 @@ def pump(core: SyncerCore, member: Member) -> None:
         round=state.version_rounds[p],
         value=1.0 if anew else 0.0,
     )
-    core.tell(
+    core.send(
         member,
         Update,
         bulk=True,
@@ -69,7 +69,7 @@ def pump(core: SyncerCore, member: Member) -> None:
     )
 
 
-def handed(core: SyncerCore, connection: int, p: int, version: int) -> None:
+def on_handed_off(core: SyncerCore, connection: int, p: int, version: int) -> None:
     """Note that the transport took an UPDATE; the first one of a version ends the sync time of its round."""
     state = core.state
     for member in state.members.values():
@@ -83,7 +83,7 @@ def handed(core: SyncerCore, connection: int, p: int, version: int) -> None:
             return
 
 
-def seen(core: SyncerCore, member: Member) -> None:
+def on_bases_reported(core: SyncerCore, member: Member) -> None:
     """Handle the bases in a METADATA: their versions have arrived; missing ones are sent again unless in flight."""
     state = core.state
     for p in list(member.sent):
@@ -111,4 +111,4 @@ def notify(core: SyncerCore, t: int) -> None:
     """Tell every connected learner that a round was closed without an update."""
     for member in core.state.members.values():
         if member.connected:
-            core.tell(member, Notice, round=t)
+            core.send(member, Notice, round=t)

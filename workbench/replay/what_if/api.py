@@ -61,7 +61,7 @@ from workbench.replay.what_if.result import (
     unlike,
     words_of,
 )
-from workbench.replay.what_if.simulation import from_start, go_on, patience_of
+from workbench.replay.what_if.simulation import from_start, patience_of, run_to_end
 from workbench.replay.what_if.twin import TwinDurations, at_recorded_times
 from workbench.tape import open_tape
 from workbench.tape.run_files import folder_of
@@ -157,7 +157,7 @@ def what_if(
         check_live(wanted.values, from_round, last)
         check_alone(wanted.values, faults.is_changed, resimulate)
     question = _WhatIfQuery(parent, wanted, faults, from_round, resimulate, seeds, progress)
-    with answering(folder) as question.whole:
+    with answering(folder) as question.complete_runs:
         return question.answer(folder)
 
 
@@ -175,7 +175,7 @@ class _WhatIfQuery:
     present: dict[int, LearnerAtBranch] = field(default_factory=dict)  # learners at the branch
     unheard: bool = False
     reported_merges: int = -1  # merges at the last call of ``progress``
-    whole: list[Path] = field(default_factory=list)  # finished children
+    complete_runs: list[Path] = field(default_factory=list)  # finished children
 
     def answer(self, out: Path) -> WhatIf:
         """Make the children and compare them with the parent."""
@@ -207,14 +207,16 @@ class _WhatIfQuery:
         # First try to keep the schedule. If a decision differs after all, start again and branch at the change.
         keeps_schedule = self._asked() == ARITHMETIC and (self.faults.removed or self.turn is not None)
         if keeps_schedule and can_remove(self.parent.records, self.faults.removed, self.faults.kept):
-            put_in = None if self.turn is None else InsertedRecords(self.parent.records, self.turn, self.wanted.values)
-            renumbered = Renumbering(self.parent.records, self.faults.removed, put_in)
+            inserted = (
+                None if self.turn is None else InsertedRecords(self.parent.records, self.turn, self.wanted.values)
+            )
+            renumbered = Renumbering(self.parent.records, self.faults.removed, inserted)
             replay = ScheduleReplay(self.parent, self.config, self._numbers(), renumbered=renumbered)
-            if replay.run(self._say) is None:
+            if replay.run(self._report_progress) is None:
                 return replay, None
         asked = (self.turn, self.wanted.values) if self.turn is not None else None
         replay = ScheduleReplay(self.parent, self.config, self._numbers(), self.faults.cut_ns, asked)
-        return replay, replay.run(self._say)
+        return replay, replay.run(self._report_progress)
 
     def _numbers(self) -> JaxBackend:
         return JaxBackend(self.config, self.program, MemoryCheckpointStore(self.config.snapshots_kept))
@@ -239,18 +241,18 @@ class _WhatIfQuery:
         is_asked = self.resimulate or (self.from_round is None and self.wanted.from_start)
         return is_asked or self.unheard or late or needs_simulation(self.parent.config)
 
-    def _say(self, merges: int) -> None:
+    def _report_progress(self, merges: int) -> None:
         if self.progress is not None and merges != self.reported_merges:
             self.reported_merges = merges
             self.progress(merges, self.wanted.config.rounds)
 
     # the children
 
-    def _make_children(self, out: Path, make: Callable[[Path, int], None]) -> None:
+    def _make_children(self, out: Path, make_child: Callable[[Path, int], None]) -> None:
         for seed in range(self.seeds):
             path = out if self.seeds == 1 else out / f"seed-{seed}"
-            make(path, seed)
-            self.whole.append(path)
+            make_child(path, seed)
+            self.complete_runs.append(path)
 
     def _keep(self, path: Path, replay: ScheduleReplay) -> None:
         """Write the answer that keeps the schedule of the tape."""
@@ -258,16 +260,16 @@ class _WhatIfQuery:
         writer = self._writer(path, clock, self._lineage(None, self._asked(), len(replay.records), 0))
         writer.take(replay.log)
         writer.close(bool(self.parent.header["closed"]))
-        self.whole.append(path)
+        self.complete_runs.append(path)
 
     def _go_on(self, replay: ScheduleReplay, branch: BranchPoint, path: Path, seed: int) -> None:
         """Simulate what comes after a branch."""
         writer = self._writer(path, "virtual", self._lineage(branch, SCHEDULE, branch.event, seed))
         writer.take(replay.log)
         times = self._times(seed, replay)
-        coming = plan_of(self.faults.kept, self.faults.added, branch.time_ns - 1, self.config.learners)
+        plan = plan_of(self.faults.kept, self.faults.added, branch.time_ns - 1, self.config.learners)
         injected = [s for s in self.faults.kept if s.time_ns < branch.time_ns]
-        cut = BranchState(branch, self.present, injected, self.faults.ends, coming)
+        cut = BranchState(branch, self.present, injected, self.faults.ends, plan)
         world = assemble(self.parent, replay, cut, times, writer.append, alone=seed == self.seeds - 1)
         self._finish(world, writer, times)
 
@@ -276,9 +278,9 @@ class _WhatIfQuery:
         writer = self._writer(path, "virtual", self._lineage(None, SCHEDULE, 0, seed))
         times = self._times(seed)
         kept = at_recorded_times(self.faults.kept) if self.wanted.is_twin else self.faults.kept
-        coming = plan_of(kept, self.faults.added, -1, self.config.learners)
+        plan = plan_of(kept, self.faults.added, -1, self.config.learners)
         ends = [end for end in self.faults.ends if end.learner < self.config.learners]
-        world = from_start(self.parent, self._numbers(), times, coming, ends, writer.append, self.wanted.is_twin)
+        world = from_start(self.parent, self._numbers(), times, plan, ends, writer.append, self.wanted.is_twin)
         if self.turn is not None:
             world.at(self.turn.time_ns, world.ask, (SettingsRequested(dict(self.wanted.values), WHO),))
         self._finish(world, writer, times)
@@ -294,7 +296,7 @@ class _WhatIfQuery:
         if self.wanted.is_twin:  # another method may wait out an outage in which the parent went on merging
             patience_ns += self.parent.ended_ns
         try:
-            go_on(world, patience_ns, self._say)
+            run_to_end(world, patience_ns, self._report_progress)
         except BaseException:
             writer.release()
             raise
@@ -312,9 +314,12 @@ class _WhatIfQuery:
     @cached_property
     def measured(self) -> list[MeasuredDurations]:
         """Durations of the tape, by epoch."""
-        mail, heard = posted(self.parent), self.parent.heard
+        mail, arrival_times_ns = posted(self.parent), self.parent.arrival_times_ns
         parts = enumerate(self.parent.by_epoch)
-        return [MeasuredDurations(part, [sent for sent in mail if sent.epoch == epoch], heard) for epoch, part in parts]
+        return [
+            MeasuredDurations(part, [sent for sent in mail if sent.epoch == epoch], arrival_times_ns)
+            for epoch, part in parts
+        ]
 
     def _lineage(self, branch: BranchPoint | None, kind: str, shared: int, seed: int) -> dict[str, Any]:
         kept = kind == ARITHMETIC and (bool(self.faults.removed) or self.turn is not None)  # with the schedule
@@ -344,11 +349,11 @@ class _WhatIfQuery:
     def _outcome(self, kind: str, branch: BranchPoint | None) -> WhatIf:
         parent, event = self.parent, self._event(branch)
         shared = branch.event if branch is not None else len(parent.records)
-        there = event is not None and event < len(parent.records)
+        is_on_tape = event is not None and event < len(parent.records)
         cores = str(parent.header.get("fingerprint", {}).get("visible_cores", ""))
         real = parent.header.get("clock") == "real"
         same = not (self.wanted.values or self.faults.is_changed)
-        tapes = [open_tape(path) for path in self.whole]
+        tapes = [open_tape(path) for path in self.complete_runs]
         return WhatIf(
             kind=kind,
             asked=self._asked(),
@@ -356,11 +361,11 @@ class _WhatIfQuery:
             without=tuple(self.faults.gone),
             added=tuple(fault_words(fault, parent.began_ns) for fault in self.faults.added),
             branch_event=event,
-            branch=words_of(parent.records[event], event, parent.began_ns) if there and event is not None else "",
+            branch=words_of(parent.records[event], event, parent.began_ns) if is_on_tape and event is not None else "",
             shared_events=event if branch is None and event is not None else shared,
             parent=numbers_of(parent.tape),
             children=[numbers_of(tape) for tape in tapes],
-            runs=list(self.whole),
+            runs=list(self.complete_runs),
             drawn=dict(self.drawn),
             used=dict(self.used),
             rebuilt=sum(learner.made for learner in self.present.values()),

@@ -192,15 +192,15 @@ VALUES: dict[Kind, frozenset[str]] = {
 _NONE: frozenset[str] = frozenset()
 
 
-def differs(recorded: Record, made: Record) -> str:
+def differs(recorded: Record, recomputed: Record) -> str:
     """Return the first column of the schedule in which two records differ, "" if there is none."""
-    if recorded == made:
+    if recorded == recomputed:
         return ""
-    if recorded.kind != made.kind:
+    if recorded.kind != recomputed.kind:
         return "kind"
     values = VALUES.get(Kind(recorded.kind), _NONE)
     for column in Record.__struct_fields__:
-        if column not in values and not same(getattr(recorded, column), getattr(made, column)):
+        if column not in values and not same(getattr(recorded, column), getattr(recomputed, column)):
             return column
     return ""
 
@@ -256,8 +256,8 @@ def faults_of(parent: ParentRun) -> list[RecordedFault]:
 
 def _end_of(records: Sequence[Record], event: int, number: int) -> Record | None:
     """Return the record that ends the fault of an event; None if another fault has its number before that."""
-    mine = (r for r in islice(records, event + 1, None) if r.kind in (Kind.FAULT_INJECTED, Kind.FAULT_ENDED))
-    record = next((r for r in mine if r.detail.get("fault") == number), None)
+    fault_records = (r for r in islice(records, event + 1, None) if r.kind in (Kind.FAULT_INJECTED, Kind.FAULT_ENDED))
+    record = next((r for r in fault_records if r.detail.get("fault") == number), None)
     return record if record is not None and record.kind == Kind.FAULT_ENDED else None
 
 
@@ -275,8 +275,8 @@ def _back_after(r: Record, records: Sequence[Record], planned: int) -> int:
     """Return the time from a kill to the next start, which includes the supervisor's own delay."""
     kind = Kind.SYNCER_STARTED if r.peer == SYNCER else Kind.PROCESS_STARTED
     for later in records:
-        mine = later.kind == kind and (r.peer == SYNCER or later.peer == r.peer)
-        if mine and later.time_ns > r.time_ns:
+        matches = later.kind == kind and (r.peer == SYNCER or later.peer == r.peer)
+        if matches and later.time_ns > r.time_ns:
             return max(1, later.time_ns - r.time_ns)
     return planned
 
@@ -311,13 +311,13 @@ def chosen(injected: Sequence[RecordedFault], without: Sequence[int | str]) -> l
     for name in without:
         if str(name).partition(":")[0] == END:
             continue
-        mine = [s for s in injected if _is_called(s, str(name))]
-        if not mine:
+        matching = [s for s in injected if _is_called(s, str(name))]
+        if not matching:
             raise ConfigError(
                 f"without = {name!r}: the tape has no such fault; allowed: its number, a kind (kill), or a "
                 f"kind at a learner (kill:2); {_known(injected)}"
             )
-        by_number.update({s.number: s for s in mine})
+        by_number.update({s.number: s for s in matching})
     return list(by_number.values())
 
 

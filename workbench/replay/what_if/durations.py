@@ -124,10 +124,10 @@ class MeasuredDurations:
     - under learner -1: ``merge`` and ``commit`` by (fragment, round), ``late`` by round (how late the syncer woke at
       the end of a grace window), ``write`` by checkpoint.
 
-    ``mail`` are the syncer's messages, and ``heard`` their times of arrival by number; empty if the tape lacks them.
+    ``mail`` are the syncer's messages, ``arrival_times_ns`` their arrivals by number; empty if the tape lacks them.
     """
 
-    def __init__(self, parent: ParentRun, mail: Sequence[PostedMessage], heard: Mapping[int, int]) -> None:
+    def __init__(self, parent: ParentRun, mail: Sequence[PostedMessage], arrival_times_ns: Mapping[int, int]) -> None:
         self.tables: dict[str, dict[tuple[int, Hashable], int]] = defaultdict(dict)
         self.begins: dict[int, int] = {}  # first start of the syncer and of each learner, by process
         self.standalone: dict[int, list[int]] = defaultdict(list)  # processes that no supervisor started, by learner
@@ -150,7 +150,7 @@ class MeasuredDurations:
         self._steps()
         self._unended()
         self._pulls()
-        self._mail(mail, heard, arrived.handed)
+        self._mail(mail, arrival_times_ns, arrived.handed)
         self._merges()
         self._ends()
         self._starts(arrived.joins)
@@ -164,7 +164,7 @@ class MeasuredDurations:
     def number(self, learner: int, number: int) -> int:
         """Map a process number of the counterfactual to the parent's.
 
-        Processes that are started by hand have arbitrary numbers. A simulated world counts from 1, or from the process
+        Standalone learners have arbitrary numbers. A simulated world counts from 1, or from the process
         at its branch.
         """
         own = self.standalone.get(learner, [])
@@ -208,9 +208,9 @@ class MeasuredDurations:
             elif r.kind == Kind.STEP_ENDED and learner in before:
                 start, first = before[learner]
                 lost = r.detail["waited_ns"] + r.detail["injected_ns"] + overlap(self.stalls[learner], start, r.time_ns)
-                self.tables["step"][learner, r.step] = whole = max(1, int((r.time_ns - start - lost) / self._work(r)))
+                self.tables["step"][learner, r.step] = step_ns = max(1, int((r.time_ns - start - lost) / self._work(r)))
                 pause = r.detail["start_ns"] - start - r.detail["waited_ns"]
-                self.tables["pause"][learner, r.step] = min(max(0, pause), whole - 1)
+                self.tables["pause"][learner, r.step] = min(max(0, pause), step_ns - 1)
                 if first:
                     self._first.add((learner, r.step))
                 before[learner] = r.time_ns, False
@@ -253,15 +253,15 @@ class MeasuredDurations:
         sent: dict[int, dict[int, tuple[int, int]]] = defaultdict(dict)
         for r in self._records:
             if r.kind == Kind.STEP_ENDED:
-                came = arrivals.get((learner_of(r.process), r.step))
-                if came is not None:
-                    sent[learner_of(r.process)][r.step] = r.time_ns, came
+                arrival_ns = arrivals.get((learner_of(r.process), r.step))
+                if arrival_ns is not None:
+                    sent[learner_of(r.process)][r.step] = r.time_ns, arrival_ns
         for learner, own in sent.items():
-            least = min(came - at for at, came in own.values())
+            least = min(arrival_ns - at for at, arrival_ns in own.values())
             if not 0 <= least <= SECOND:  # another machine's clock: its fastest message stands for no time at all
                 self.offsets[learner] = least
-            for n, (at, came) in own.items():
-                self._keep("meta", learner, n, at + self.offsets[learner], came)
+            for n, (at, arrival_ns) in own.items():
+                self._keep("meta", learner, n, at + self.offsets[learner], arrival_ns)
         # a message after METADATA on the same channel does not wait for it: its 5th percentile is the usual delay
         every = sorted(self.tables["meta"].values())
         self.delay_ns = every[len(every) // 20] if every else 1_000_000
@@ -281,14 +281,19 @@ class MeasuredDurations:
                 self._keep("down", learner, r.round, asked.time_ns, at - answer.detail.get("deferred_ns", 0))
 
     def _mail(
-        self, mail: Sequence[PostedMessage], heard: Mapping[int, int], handed: dict[tuple[int, int, int], list[int]]
+        self,
+        mail: Sequence[PostedMessage],
+        arrival_times_ns: Mapping[int, int],
+        handed: dict[tuple[int, int, int], list[int]],
     ) -> None:
         """Keep how long messages of the syncer took; a version may be sent several times, which the key counts."""
         counts: Counter[tuple[int, int, int]] = Counter()
         for sent in mail:
             message, learner = sent.message, sent.learner
-            usual = None if heard else sent.time_ns + self.delay_ns - self.offsets[learner]  # the time is unknown
-            came = heard.get(message.serial, usual)
+            usual = (
+                None if arrival_times_ns else sent.time_ns + self.delay_ns - self.offsets[learner]
+            )  # the time is unknown
+            arrival_ns = arrival_times_ns.get(message.serial, usual)
             key: Hashable = None
             if isinstance(message, msg.Update):
                 name = (learner, message.fragment, message.version)
@@ -302,10 +307,10 @@ class MeasuredDurations:
                 kind, key = "notice", message.round
             elif isinstance(message, msg.Welcome):
                 kind, key = "welcome", message.incarnation
-            elif isinstance(message, msg.PeerState) and came is not None:
-                self._states_came[message.origin] = came + self.offsets[learner]
-            if key is not None and came is not None:
-                self._keep(kind, learner, key, sent.time_ns, came + self.offsets[learner])
+            elif isinstance(message, msg.PeerState) and arrival_ns is not None:
+                self._states_came[message.origin] = arrival_ns + self.offsets[learner]
+            if key is not None and arrival_ns is not None:
+                self._keep(kind, learner, key, sent.time_ns, arrival_ns + self.offsets[learner])
 
     def _merges(self) -> None:
         merged: dict[int, Record] = {}
@@ -348,9 +353,9 @@ class MeasuredDurations:
             learner = learner_of(r.peer)
             if r.kind == Kind.PROCESS_STARTED and learner >= 0:
                 self.begins.setdefault(r.peer, r.time_ns)
-                came = joins.get((learner, int(r.value)))
-                if came is not None:
-                    self.tables["start"][learner, int(r.value)] = max(0, came - r.time_ns - 3 * self.delay_ns)
+                arrival_ns = joins.get((learner, int(r.value)))
+                if arrival_ns is not None:
+                    self.tables["start"][learner, int(r.value)] = max(0, arrival_ns - r.time_ns - 3 * self.delay_ns)
             elif r.kind == Kind.SYNCER_STARTED:
                 self.begins.setdefault(SYNCER, r.time_ns)
             elif r.kind == Kind.LEARNER_JOINED:
@@ -379,15 +384,15 @@ class MeasuredDurations:
                 self._keep("state", giver, (0, int(r.value)), self._leaves(cause, r), r.time_ns)
             elif r.kind == Kind.STATE_ADOPTED and r.reason == "peer" and cause is not None and learner in number:
                 taken = r.time_ns + self.offsets[learner]
-                came = min(self._states_came.get(cause.seq, cause.time_ns + self.delay_ns), taken)
-                self._keep("passed", learner, number[learner], cause.time_ns, came)
-                self._keep("taken", learner, number[learner], came, taken)
+                arrival_ns = min(self._states_came.get(cause.seq, cause.time_ns + self.delay_ns), taken)
+                self._keep("passed", learner, number[learner], cause.time_ns, arrival_ns)
+                self._keep("taken", learner, number[learner], arrival_ns, taken)
             elif r.kind == Kind.SNAPSHOT_COMPLETED and int(r.value) in parts:
                 self._keep("write", -1, int(r.value), parts[int(r.value)], r.time_ns)
         last = max((r.time_ns for r in self._records), default=0)
-        for snapshot, came in parts.items():
+        for snapshot, arrival_ns in parts.items():
             if not self.has("write", -1, snapshot):
-                self.least["write", -1, snapshot] = last - came
+                self.least["write", -1, snapshot] = last - arrival_ns
 
     def _leaves(self, left: Record, sent: Record) -> int:
         """Return when a copy leaves: encoded, and with its boundary acknowledged by the journal."""
@@ -526,8 +531,8 @@ class RecordedDurations(Durations):
         if isinstance(message, msg.Metadata) and not (message.waiting or message.awaiting):
             return self._of("meta", learner, message.n)
         if isinstance(message, msg.Fragment):
-            whole, base = self._of("up", learner, message.round), self.measured.delay_ns
-            return whole if self.bytes_ratio == 1.0 else base + int(max(0, whole - base) * self.bytes_ratio)
+            upload_ns, base = self._of("up", learner, message.round), self.measured.delay_ns
+            return upload_ns if self.bytes_ratio == 1.0 else base + int(max(0, upload_ns - base) * self.bytes_ratio)
         if isinstance(message, msg.Refused):
             return self._of("up", learner, message.round)
         if isinstance(message, msg.StateCopy) and not message.snapshot:

@@ -25,7 +25,7 @@ from workbench.replay.what_if.durations import RecordedDurations, overlap, spans
 from workbench.replay.what_if.parent import ParentRun, RecordedIncarnation
 from workbench.replay.what_if.recompute import BranchState, LearnerAtBranch, ScheduleReplay
 from workbench.replay.what_if.simulation import come_again, end_again, world_of
-from workbench.supervisor import events as fleet
+from workbench.supervisor import events as supervisor_events
 from workbench.supervisor.events import NEVER
 from workbench.training.states import state_digest
 from workbench.virtual import actions as virtual
@@ -75,7 +75,7 @@ class _WorldBuilder:
         self.world.heap.clear()  # a new world has planned the start of a run, which this one is past
         self.world.now = self.now
         self.world.syncer = VirtualSyncer(machine.state, replay.incarnation)
-        self.world.tell(fleet.ProcessStarted(self.world.fleet.syncer, replay.incarnation, None))
+        self.world.dispatch(supervisor_events.ProcessStarted(self.world.supervisor.syncer, replay.incarnation, None))
         self.world.syncer.machine, self.world.syncer.started = machine, True
         # The world numbers the messages of the branch's answer again when it sends them (`_take_over`).
         pending_sends = sum(isinstance(action, act.Send) for action in self.branch.actions)
@@ -136,23 +136,25 @@ class _WorldBuilder:
         begun = [recorded for recorded in incarnations if recorded.started_ns <= self.past]
         gone = not begun or begun[-1].has_ended(self.past)
         lost_ns = min((loss.at_ns for loss in self.parent.losses if loss.again_ns > self.past), default=FOREVER)
-        coming = next((recorded for recorded in incarnations if self.past < recorded.started_ns <= lost_ns), None)
-        if gone and coming is not None:
-            world.at(coming.started_ns, lifecycle.start_learner, (world, learner, coming.number))
+        next_incarnation = next(
+            (recorded for recorded in incarnations if self.past < recorded.started_ns <= lost_ns), None
+        )
+        if gone and next_incarnation is not None:
+            world.at(next_incarnation.started_ns, lifecycle.start_learner, (world, learner, next_incarnation.number))
         if not begun:
             return
         process = VirtualLearner(learner, begun[-1].number, world.fixed, learner_settings_of(world.config), True)
         self.times.numbers[learner] = process.number
         world.learners[learner] = process
-        world.fleet.expect(learner)
-        managed = world.fleet.learners[learner]
-        world.tell(fleet.ProcessStarted(managed, process.number, None))
+        world.supervisor.expect(learner)
+        managed = world.supervisor.learners[learner]
+        world.dispatch(supervisor_events.ProcessStarted(managed, process.number, None))
         present = self.cut.present.get(learner)
         for send in present.sent if present is not None else ():
             self._left[_name(send.connection, send.message)].append(send.message)
         if gone:
             process.alive = False
-            world.fleet.starts.expect_end(managed, NEVER)  # the next start is that of the tape
+            world.supervisor.starts.expect_end(managed, NEVER)  # the next start is that of the tape
             self.numbers.drop(learner)
             managed.alive = begun[-1].seen_ns > self.past
             if managed.alive:
@@ -220,16 +222,18 @@ class _WorldBuilder:
         if link is None:
             return
         pending = {id(action) for action in self.branch.actions}
-        mine = [s for s in self.replay.sent if s.send.connection == state.connection and id(s.send) not in pending]
+        connection_messages = [
+            s for s in self.replay.sent if s.send.connection == state.connection and id(s.send) not in pending
+        ]
         last = [UNSET, UNSET]
-        for s in mine:
-            if s.serial in self.parent.heard:
+        for s in connection_messages:
+            if s.serial in self.parent.arrival_times_ns:
                 last[s.send.channel] = s.serial
-        for s in mine:
+        for s in connection_messages:
             message: Any = s.send.message
-            heard = self.parent.heard.get(s.serial)
-            if heard is not None:
-                at = heard + offset
+            arrival_ns = self.parent.arrival_times_ns.get(s.serial)
+            if arrival_ns is not None:
+                at = arrival_ns + offset
                 if at <= self.past:
                     continue
             elif s.serial < last[s.send.channel] or self._was_cut(learner, s.time_ns):
@@ -260,8 +264,8 @@ class _WorldBuilder:
                 continue
             since, _ = present.orders[act.CopyState, number]
             took = self.times.copy_ns(process.learner, abs(number), number < 0)
-            made = CaptureOutput(state_digest(data), data.nbytes, handle)
-            self._later(since + offset + took, virtual.copied, self.world, process, number, made)
+            captured = CaptureOutput(state_digest(data), data.nbytes, handle)
+            self._later(since + offset + took, virtual.copied, self.world, process, number, captured)
 
     def _connecting(self, process: VirtualLearner, incarnation: RecordedIncarnation, offset: int) -> None:
         """Add the end of a connection, and the beginning of one, that the learner has not noticed."""
@@ -296,11 +300,11 @@ class _WorldBuilder:
         """Return the delay of a step in progress under a slow-down or a stall."""
         if process.step is None:
             return
-        world, whole = self.world, process.step_end - process.step_start
+        world, step_ns = self.world, process.step_end - process.step_start
         factor = world.network.acting.slow_factor(process.learner)
-        process.injected_ns = int(whole * (factor - 1.0)) if factor > 1.0 else 0
+        process.injected_ns = int(step_ns * (factor - 1.0)) if factor > 1.0 else 0
         spans = [(s.time_ns, s.time_ns + s.fault.for_ns) for s in self.cut.injected if _stalls(s, process.learner)]
-        run, stood = whole + process.injected_ns, overlap(spans, process.step_start, self.now)
+        run, stood = step_ns + process.injected_ns, overlap(spans, process.step_start, self.now)
         process.step_end = process.step_start + run + stood
         process.token += 1
         if process.stops:
@@ -312,26 +316,26 @@ class _WorldBuilder:
 
     def _foreign(self) -> None:
         world, state = self.world, self.world.syncer.machine.state
-        for foreign, process in ((world.supervisor, SUPERVISOR), (world.evaluations.process, EVALUATOR)):
+        for auxiliary, process in ((world.supervisor_records, SUPERVISOR), (world.evaluations.process, EVALUATOR)):
             own = [r for r in self.replay.records if r.process == process]
-            foreign.seq, foreign.epoch = state.known_seq.get(process, 0), state.epoch
-            foreign.clock = own[-1].clock if own else ()
-            foreign.incarnation = own[-1].incarnation if own else 1
+            auxiliary.seq, auxiliary.epoch = state.known_seq.get(process, 0), state.epoch
+            auxiliary.clock = own[-1].clock if own else ()
+            auxiliary.incarnation = own[-1].incarnation if own else 1
         kept = {s.event for s in self.cut.injected}
         for event, r in enumerate(self.parent.records):
             is_late = r.process == SUPERVISOR and r.seq > state.known_seq.get(SUPERVISOR, 0) and r.time_ns <= self.past
             if is_late and (r.kind != Kind.FAULT_INJECTED or event in kept):
                 columns = {c: getattr(r, c) for c in ("peer", "value", "reason", "detail")}
-                world.supervisor.record(r.time_ns, Kind(r.kind), **columns)
-        if world.supervisor.unsent:
-            world.at(self.now, world.report, (world.supervisor,))
+                world.supervisor_records.record(r.time_ns, Kind(r.kind), **columns)
+        if world.supervisor_records.unsent:
+            world.at(self.now, world.report, (world.supervisor_records,))
 
     def _faults(self) -> None:
         """Continue the faults that act, plan those to come, and end processes that end by themselves."""
         world = self.world
         for s in self.cut.injected:
-            world.tell(fleet.FaultRestored(s.fault, s.time_ns, s.effect, self._used(s)))
-        world.tell(fleet.FaultsPlanned(self.cut.plan.faults))
+            world.dispatch(supervisor_events.FaultRestored(s.fault, s.time_ns, s.effect, self._used(s)))
+        world.dispatch(supervisor_events.FaultsPlanned(self.cut.plan.faults))
         for process in world.learners.values():
             self._slowed(process)
         for end in self.cut.ends:
@@ -343,8 +347,8 @@ class _WorldBuilder:
         if s.fault.kind not in NUMBER_KINDS:
             return 0
         applied = (r for r in self.replay.records if r.kind == Kind.FAULT_APPLIED and r.reason == s.fault.kind)
-        mine = (r for r in applied if r.process == process_of(s.fault.learner) and r.time_ns >= s.time_ns)
-        return sum(min(r.detail["round"], 0) == OWN_PARTS.get(s.fault.part, 0) for r in mine)
+        learner_records = (r for r in applied if r.process == process_of(s.fault.learner) and r.time_ns >= s.time_ns)
+        return sum(min(r.detail["round"], 0) == OWN_PARTS.get(s.fault.part, 0) for r in learner_records)
 
     # the syncer
 
@@ -352,7 +356,7 @@ class _WorldBuilder:
         """Add the syncer, with what is in progress there, and its pending answer to the input of the branch."""
         world, process = self.world, self.world.syncer
         if self.down is not None:
-            process.alive = world.fleet.syncer.alive = False
+            process.alive = world.supervisor.syncer.alive = False
             world.at(self.down.time_ns + max(self.down.fault.for_ns, 1), lifecycle.restart_syncer, (world,))
             return
         process.stops += 1  # inputs wait until `_take_over` has carried out the answer that precedes them
@@ -383,9 +387,9 @@ class _WorldBuilder:
                 at = round_.merge_at + self.times.merge_ns(round_.p, t)
                 self._later(at, virtual.merged, world, world.syncer, self.replay.orders[t])
             elif round_.state == RoundState.COMMITTING:
-                made = [r.time_ns for r in self.replay.records if r.kind == Kind.MERGED and r.round == t]
+                merge_times_ns = [r.time_ns for r in self.replay.records if r.kind == Kind.MERGED and r.round == t]
                 order = act.Commit(t, round_.p, state.versions[round_.p] + 1)
-                at = made[-1] + self.times.commit_ns(round_.p, t)
+                at = merge_times_ns[-1] + self.times.commit_ns(round_.p, t)
                 self._later(at, virtual.committed, world, world.syncer, order)
 
     def _checkpoint(self) -> None:
@@ -441,8 +445,8 @@ class _WorldBuilder:
             p = member.in_hand
             if p == UNSET or (member.connection, p) in sending:
                 continue
-            mine = (s for s in reversed(self.replay.sent) if s.send.connection == member.connection)
-            sent = next((s for s in mine if _is_update(s.send) and s.send.message.fragment == p), None)  # type: ignore[union-attr]
+            connection_messages = (s for s in reversed(self.replay.sent) if s.send.connection == member.connection)
+            sent = next((s for s in connection_messages if _is_update(s.send) and s.send.message.fragment == p), None)  # type: ignore[union-attr]
             if sent is not None:
                 message: Any = sent.send.message
                 at = sent.time_ns + self.times.handed_before(member.learner, message.origin)

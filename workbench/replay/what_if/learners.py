@@ -46,8 +46,8 @@ class TransferredStates:
 
     def left(self, process: int, seq: int) -> np.ndarray | None:
         """Return the bytes of a copy that has not reached the syncer."""
-        mine = (data for (who, _), (at, data) in self._on_the_way.items() if (who, at) == (process, seq))
-        return next(mine, None)
+        matching = (data for (who, _), (at, data) in self._on_the_way.items() if (who, at) == (process, seq))
+        return next(matching, None)
 
     def arrived(self, process: int, seq: int) -> np.ndarray | None:
         """Return the bytes of a copy that reaches the syncer, and forget them."""
@@ -245,8 +245,8 @@ class RecomputedLearner:
     def on_restored(self, step: ProgramStep, r: Record) -> dict[str, Any]:
         """Restore the learner from a checkpoint: arrays, counters, and copies without a fate."""
         number = int(r.value)
-        digest, whole = self._numbers.adopt_state(self.learner, Adopt("own", snapshot=number))
-        assert whole, "the checkpoint that the run went back to is on the shelf"
+        digest, is_complete = self._numbers.adopt_state(self.learner, Adopt("own", snapshot=number))
+        assert is_complete, "the checkpoint that the run went back to is on the shelf"
         facts = self._numbers.facts(number, self.learner)
         self._begin(r, facts)
         self._n = facts["n"]
@@ -293,13 +293,13 @@ class RecomputedLearner:
     def on_fragment_captured(self, step: ProgramStep, r: Record) -> dict[str, Any]:
         p = r.fragment
         self._numbers.learners[self.learner].publish_fragment(p)
-        made = self._numbers.capture(self.learner, p, r.step, r.reason, step.poison)
-        if made.trouble:
-            raise ConfigError(f"codec = {r.reason} cannot take what this run would send: {made.trouble}")
-        self.handles[r.seq] = made.handle
+        captured = self._numbers.capture(self.learner, p, r.step, r.reason, step.poison)
+        if captured.trouble:
+            raise ConfigError(f"codec = {r.reason} cannot take what this run would send: {captured.trouble}")
+        self.handles[r.seq] = captured.handle
         self._copies[p].append(ReplayedCapture(step.event, r.round, r.step, r.base_version, self._total))
         counted = {"steps": self._c_steps[p], "tokens": self._c_tokens[p]}
-        return {"digest": made.digest, "value": made.error, "detail": {"bytes": made.nbytes}, **counted}
+        return {"digest": captured.digest, "value": captured.error, "detail": {"bytes": captured.nbytes}, **counted}
 
     def on_contribution_acknowledged(self, step: ProgramStep, r: Record) -> None:
         self._copies.decide(r)

@@ -106,10 +106,10 @@ class ParentRun:
         parts = []
         for epoch in range(last + 1):
             events = [i for i, r in enumerate(self.records) if r.epoch == epoch]
-            mine = [i for i, item in enumerate(self.inputs) if epochs[max(1, item.incarnation) - 1] == epoch]
-            records, inputs = [self.records[i] for i in events], [self.inputs[i] for i in mine]
-            positions = [bisect_left(events, self.positions[i]) for i in mine]
-            noted = [self.noted[i] for i in mine]
+            epoch_inputs = [i for i, item in enumerate(self.inputs) if epochs[max(1, item.incarnation) - 1] == epoch]
+            records, inputs = [self.records[i] for i in events], [self.inputs[i] for i in epoch_inputs]
+            positions = [bisect_left(events, self.positions[i]) for i in epoch_inputs]
+            noted = [self.noted[i] for i in epoch_inputs]
             parts.append(ParentRun(self.path, self.tape, self.config, records, inputs, positions, noted))
         return parts
 
@@ -129,7 +129,7 @@ class ParentRun:
         return by_process
 
     @cached_property
-    def heard(self) -> dict[int, int]:
+    def arrival_times_ns(self) -> dict[int, int]:
         """Times at which messages of the syncer came, by number, on the clocks of their learners."""
         every = ((stored(item.data), item.time_ns) for item in chain.from_iterable(self.noted))
         return {serial: time_ns for serial, time_ns in every if isinstance(serial, int)}
@@ -252,8 +252,8 @@ def incarnations_of(parent: ParentRun) -> dict[int, list[RecordedIncarnation]]:
     by_learner: dict[int, list[RecordedIncarnation]] = {}
     first, parts, snapshot = 0, set[int](), -1
     for loss in (*parent.losses, None):
-        made = _incarnations_in(parent.records[first : loss.event if loss is not None else None])
-        for learner, own in made.items():
+        incarnations = _incarnations_in(parent.records[first : loss.event if loss is not None else None])
+        for learner, own in incarnations.items():
             if learner in parts:
                 own[0] = own[0]._replace(snapshot=snapshot)
             by_learner.setdefault(learner, []).extend(own)
@@ -367,11 +367,11 @@ def ends_without(ends: Sequence[RecordedExit], without: Sequence[int | str]) -> 
         kind, _, learner = str(name).partition(":")
         if kind != END:
             continue
-        mine = [e for e in ends if not learner or learner.lstrip("L") == str(e.learner)]
-        if not mine:
+        matching = [e for e in ends if not learner or learner.lstrip("L") == str(e.learner)]
+        if not matching:
             known = "; ".join(e.name for e in ends[:SHOWN]) or "none"
             raise ConfigError(
                 f"without = {name!r}: there is no such end of a process without a fault; the tape has {known}"
             )
-        chosen += [e for e in mine if e not in chosen]
+        chosen += [e for e in matching if e not in chosen]
     return chosen

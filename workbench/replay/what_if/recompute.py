@@ -91,9 +91,9 @@ class ScheduleReplay(SyncerRerun):
         read = read_programs(parent.records)
         self.handed_on = TransferredStates(read)
         self.versions = VersionStore(parent.records, read.steps, numbers)
-        made = (parent.records, numbers, self.versions.theta, self.settings, self.handed_on, self.renumbered)
+        arguments = (parent.records, numbers, self.versions.theta, self.settings, self.handed_on, self.renumbered)
         self.learners = {
-            p: RecomputedLearner(p, self.renumbered.program(p, steps), *made)
+            p: RecomputedLearner(p, self.renumbered.program(p, steps), *arguments)
             for p, steps in read.steps.items()
             if p >= FIRST_LEARNER
         }
@@ -105,9 +105,9 @@ class ScheduleReplay(SyncerRerun):
                 self.start_up_to(sum(self.recorded[event].time_ns < self.stop_ns for event in self.starts))
                 return BranchPoint(len(self.records), self.stop_ns, number, True, "fault", [])
             self.start_up_to(item.incarnation)
-            put_in = self.renumbered.put_in
-            if put_in is not None and put_in.turn.number == number:
-                self._put_in(put_in, item.time_ns)
+            inserted = self.renumbered.put_in
+            if inserted is not None and inserted.turn.number == number:
+                self._put_in(inserted, item.time_ns)
             if self.asked is not None and self.asked[0].number == number:
                 return self._ask(self.asked[1], number, item)
             branch = self._take(number, item)
@@ -148,13 +148,13 @@ class ScheduleReplay(SyncerRerun):
             self.versions.keep(p, version)
         return cut, recovered
 
-    def _put_in(self, put_in: InsertedRecords, now: int) -> None:
+    def _put_in(self, inserted: InsertedRecords, now: int) -> None:
         """Request the change that keeps the schedule: it adds one record and changes no behaviour."""
-        put_in.revision = self.machine.state.book.revision
-        self._request(put_in.values, now)
-        put_in.settings = self.settings[put_in.revision + 1]
+        inserted.revision = self.machine.state.book.revision
+        self._request(inserted.values, now)
+        inserted.settings = self.settings[inserted.revision + 1]
         for learner in self.learners.values():
-            learner.changed = put_in.settings
+            learner.changed = inserted.settings
 
     def _ask(self, values: Mapping[str, Any], number: int, item: Input) -> BranchPoint:
         """Request other settings before an input, and branch there."""
@@ -245,8 +245,8 @@ class ScheduleReplay(SyncerRerun):
         if isinstance(event, ev.Received):
             return self._received(event)
         if isinstance(event, ev.RecordsReceived):
-            came = self.renumbered.records(event.records)
-            return ev.RecordsReceived(event.process, [self._evaluated(record) for record in came])
+            renumbered = self.renumbered.records(event.records)
+            return ev.RecordsReceived(event.process, [self._evaluated(record) for record in renumbered])
         if isinstance(event, ev.MergeDone) and event.round in self.orders:
             return self.numbers.merge(self.orders.pop(event.round))
         if isinstance(event, ev.CheckpointWritten) and not event.reason and event.snapshot in self.writing:
@@ -258,7 +258,9 @@ class ScheduleReplay(SyncerRerun):
         sent: Any = event.message
         process = process_of(sent.learner)
         kept = [r for r in sent.records if (r.process, r.seq) not in self.renumbered.gone]
-        message = msgspec.structs.replace(sent, records=[made for record in kept for made in self._renewed(record)])
+        message = msgspec.structs.replace(
+            sent, records=[renewed for record in kept for renewed in self._renewed(record)]
+        )
         if isinstance(message, Metadata | Join):
             message = self.counted(message)
         if isinstance(message, Fragment):
@@ -306,11 +308,11 @@ class ScheduleReplay(SyncerRerun):
         self.numbers.payloads[handle] = self.numbers.payloads.pop(own)
         values = {"steps": captured.steps, "tokens": captured.tokens, "digest": captured.digest}
         message = msgspec.structs.replace(message, handle=handle, nbytes=captured.detail["bytes"], **values)
-        return ev.Received(event.connection, message, *self.numbers.looks(message.handle))
+        return ev.Received(event.connection, message, *self.numbers.check_payload(message.handle))
 
-    def advance(self, process: int, made: Sequence[Record]) -> None:
+    def advance(self, process: int, recomputed: Sequence[Record]) -> None:
         """Execute a learner's program up to records that are not in the journal; the last ones may never have been."""
-        for record in made:
+        for record in recomputed:
             if self._event_of(record) is not None:
                 self._renewed(record)
             elif record.kind == Kind.UPDATE_FOLDED:
@@ -342,15 +344,15 @@ class ScheduleReplay(SyncerRerun):
         return self.renewed[key]
 
 
-def _difference(start: int, recorded: list[Record], made: list[Record]) -> tuple[int, str] | None:
+def _difference(start: int, recorded: list[Record], recomputed: list[Record]) -> tuple[int, str] | None:
     """Return the first event that differs from the tape, and the column."""
-    for k, (there, here) in enumerate(zip(recorded, made, strict=False)):
-        column = differs(there, here)
+    for k, (on_tape, here) in enumerate(zip(recorded, recomputed, strict=False)):
+        column = differs(on_tape, here)
         if column:
             return start + k, column
-    if len(made) == len(recorded):
+    if len(recomputed) == len(recorded):
         return None
-    return start + min(len(made), len(recorded)), "kind"
+    return start + min(len(recomputed), len(recorded)), "kind"
 
 
 class MissingInputs(Exception):
@@ -445,11 +447,11 @@ def present_at(
     # The syncer knows of records that these inputs do not lead to.
     if joined and state.has_state and state.seq < member.known_seq:  # type: ignore[union-attr]
         raise MissingInputs
-    made = list(rerun.made)
-    replay.advance(process, made)
+    recomputed = list(rerun.made)
+    replay.advance(process, recomputed)
     state.outbox.unacked = replay.now(state.outbox.unacked)
     for send in messages:
         send.message.records = replay.now(send.message.records)  # type: ignore[union-attr]
-    pairs = zip(rerun.recorded(), made, strict=False)
-    differing = sum(bool(differs(there, here)) for there, here in pairs if there.incarnation <= here.incarnation)
-    return LearnerAtBranch(rerun.machine, orders, messages, len(made), differing)
+    pairs = zip(rerun.recorded(), recomputed, strict=False)
+    differing = sum(bool(differs(on_tape, here)) for on_tape, here in pairs if on_tape.incarnation <= here.incarnation)
+    return LearnerAtBranch(rerun.machine, orders, messages, len(recomputed), differing)

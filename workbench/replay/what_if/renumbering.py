@@ -48,9 +48,9 @@ class InsertedRecords:
             if r.process >= FIRST_LEARNER:
                 own[r.process].append(event)
         for process, events in own.items():
-            self._look(process, [(event, records[event]) for event in events])
+            self._find_boundaries(process, [(event, records[event]) for event in events])
 
-    def _look(self, process: int, own: list[tuple[int, Record]]) -> None:
+    def _find_boundaries(self, process: int, own: list[tuple[int, Record]]) -> None:
         """Find the boundaries at which one learner applies the change."""
         applied = False
         for place, (event, r) in enumerate(own):
@@ -182,9 +182,9 @@ class Renumbering:
         self,
         records: Sequence[Record] = (),
         faults: Iterable[RecordedFault] = (),
-        put_in: InsertedRecords | None = None,
+        inserted: InsertedRecords | None = None,
     ) -> None:
-        self._records, self.put_in = records, put_in
+        self._records, self.put_in = records, inserted
         self.gone: set[tuple[int, int]] = set()
         self._seqs: dict[int, list[int]] = defaultdict(list)
         numbers = {s.number for s in faults}

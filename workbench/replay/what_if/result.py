@@ -213,15 +213,15 @@ class Calibration(NamedTuple):
 
 def calibrated(parent: Sequence[Record], children: Sequence[xr.DataTree]) -> Calibration:
     """Compare the merges of children with those of their parent; a merge that only one has counts as different."""
-    there = _merges(parent)
+    parent_merges = _merges(parent)
     errors: list[float] = []
-    alike, count, merges = 0, 0, [len(there)]
+    alike, count, merges = 0, 0, [len(parent_merges)]
     for tape in children:
         here = _merges(tape.wb.records())
         merges.append(len(here))
-        alike += sum(a.detail["learners"] == b.detail["learners"] for a, b in zip(there, here, strict=False))
-        count += max(len(there), len(here))
-        pairs = zip(_intervals(there), _intervals(here), strict=False)
+        alike += sum(a.detail["learners"] == b.detail["learners"] for a, b in zip(parent_merges, here, strict=False))
+        count += max(len(parent_merges), len(here))
+        pairs = zip(_intervals(parent_merges), _intervals(here), strict=False)
         errors += [abs(b - a) / max(1, a) for a, b in pairs]
     return Calibration(merges, median(errors) if errors else float("nan"), alike / count if count else float("nan"))
 
@@ -236,9 +236,9 @@ def _intervals(merges: Sequence[Record]) -> list[int]:
 
 def unlike(parent: Sequence[Record], child: xr.DataTree) -> int:
     """Return how many records differ in some column, or exist in only one of the two."""
-    made = child.wb.records()
-    pairs = zip(map(astuple, parent), map(astuple, made), strict=False)
-    return sum(not same(a, b) for a, b in pairs) + abs(len(parent) - len(made))
+    child_records = child.wb.records()
+    pairs = zip(map(astuple, parent), map(astuple, child_records), strict=False)
+    return sum(not same(a, b) for a, b in pairs) + abs(len(parent) - len(child_records))
 
 
 @contextmanager
@@ -247,30 +247,32 @@ def answering(out: Path) -> Iterator[list[Path]]:
 
     Yields a list to which the caller adds each finished answer. `KeyboardInterrupt` and `StorageFull` name them.
     """
-    existed, whole = out.exists(), list[Path]()
+    existed, complete_runs = out.exists(), list[Path]()
     try:
-        yield whole
+        yield complete_runs
     except BaseException as error:
         full = is_full(error)
         if not full and not isinstance(error, KeyboardInterrupt):
             raise
-        _remove_begun(out, whole, existed)
-        left = f"whole are {', '.join(map(str, whole))}, what else was begun is removed" if whole else GONE
+        _remove_begun(out, complete_runs, existed)
+        left = (
+            f"whole are {', '.join(map(str, complete_runs))}, what else was begun is removed" if complete_runs else GONE
+        )
         raise (no_room(f"the answer in {out}", left) if full else KeyboardInterrupt(f"interrupted; {left}")) from error
 
 
 GONE = "what was begun of the answer is removed"
 
 
-def _remove_begun(out: Path, whole: Sequence[Path], existed: bool) -> None:
-    if not out.is_dir() or out in whole:
+def _remove_begun(out: Path, complete_runs: Sequence[Path], existed: bool) -> None:
+    if not out.is_dir() or out in complete_runs:
         return
     for each in out.iterdir():
-        if each.is_dir() and each not in whole:
+        if each.is_dir() and each not in complete_runs:
             shutil.rmtree(each)
         elif not each.is_dir():
             each.unlink()
-    if not existed and not whole:
+    if not existed and not complete_runs:
         out.rmdir()
 
 
@@ -278,9 +280,9 @@ def header_of(
     parent: ParentRun, config: RunConfig, program: TrainingProgram, clock: str, lineage: Mapping[str, Any]
 ) -> dict[str, Any]:
     """Return the header of a counterfactual; ``lineage`` names its parent, and is part of its identity."""
-    made = run_header(config, program.corpus, program, clock, parent.header["faults"])
-    own = f"{made['run_id']} {sorted(lineage.items())!r}"
-    return {**made, "run_id": f"{digest(own.encode()):016x}-{made['run_id'][-8:]}", "parent": dict(lineage)}
+    header = run_header(config, program.corpus, program, clock, parent.header["faults"])
+    own = f"{header['run_id']} {sorted(lineage.items())!r}"
+    return {**header, "run_id": f"{digest(own.encode()):016x}-{header['run_id'][-8:]}", "parent": dict(lineage)}
 
 
 class RunWriter(TapeWriter):

@@ -50,7 +50,9 @@ def end_again(world: World, end: RecordedExit) -> None:
     process = world.learners.get(end.learner)
     if process is None or not process.alive:
         return
-    world.fleet.starts.expect_end(world.fleet.learners[end.learner], end.again_ns if end.again_ns >= 0 else NEVER)
+    world.supervisor.starts.expect_end(
+        world.supervisor.learners[end.learner], end.again_ns if end.again_ns >= 0 else NEVER
+    )
     lifecycle.kill_learner(world, end.learner, end.how)
 
 
@@ -92,8 +94,8 @@ def _is_idle(parent: ParentRun, number: int, event: Any) -> bool:
 
 def goes_on(world: World) -> bool:
     """Return whether an ended run is resumed; one with all of its merges only resumes to return to a checkpoint."""
-    coming = (arguments[1] for _, _, what, arguments in world.heap if what is resume_again)
-    return any(world.finished not in REACHED or loss.cut is not None for loss in coming)
+    pending_resumes = (arguments[1] for _, _, what, arguments in world.heap if what is resume_again)
+    return any(world.finished not in REACHED or loss.cut is not None for loss in pending_resumes)
 
 
 NO_MERGES = "no merges"
@@ -146,7 +148,7 @@ def from_start(
     return world
 
 
-def go_on(world: World, patience_ns: int, progress: Callable[[int], None] | None = None) -> None:
+def run_to_end(world: World, patience_ns: int, progress: Callable[[int], None] | None = None) -> None:
     """Run a world to its end; ask it to end if no merge comes for ``patience_ns``.
 
     Raises `Stopped` if its syncer found an invalid state, or there are no further events.

@@ -87,7 +87,7 @@ class Cut(EventSet):
         return f"{super().__repr__()[:-1]}{f'; left out {words}' if words else ''}>"
 
 
-def whole(number: Any, what: str) -> int:
+def as_integer(number: Any, what: str) -> int:
     """Return the number if it is whole; refuse texts, fractions and truth values."""
     if isinstance(number, bool) or not isinstance(number, Integral):
         raise TapeError(f"{what} {number!r}; allowed: a whole number, negative ones count from the end")
@@ -161,7 +161,7 @@ class CausalIndex:
 
     def checked(self, event: int) -> int:
         """Return the event as a positive index; negative ones count from the end."""
-        event = whole(event, "event")
+        event = as_integer(event, "event")
         if not -self.count <= event < self.count:
             raise TapeError(f"there is no event {event}; the tape has {self.count} events, 0 to {self.count - 1}")
         return event % self.count
@@ -215,10 +215,10 @@ class CausalIndex:
     def direct_causes(self, event: int) -> list[CausalLink]:
         """Return the direct causes of an event in ascending order: see `workbench.tape.causality.queries`."""
         own, stops = int(self.process[event]), self.past(event)
-        there = np.flatnonzero(stops)
-        lasts = [self.last(q, int(stops[q])) for q in there.tolist()]
+        nonzero = np.flatnonzero(stops)
+        lasts = [self.last(q, int(stops[q])) for q in nonzero.tolist()]
         links = {}
-        for q, candidate, is_known in zip(there.tolist(), lasts, self._known(lasts), strict=True):
+        for q, candidate, is_known in zip(nonzero.tolist(), lasts, self._known(lasts), strict=True):
             if q == own:
                 links[candidate] = PROGRAM_ORDER
             elif not is_known:
@@ -244,9 +244,9 @@ class CausalIndex:
         """Return for events of different processes whether each happened before another of them."""
         if not events:
             return []
-        heard = np.stack([self.clock_of(event) for event in events])[:, self.process[events]]
-        np.fill_diagonal(heard, -1)
-        known: list[bool] = (heard.max(0) >= self.seq[events]).tolist()
+        clock_entries = np.stack([self.clock_of(event) for event in events])[:, self.process[events]]
+        np.fill_diagonal(clock_entries, -1)
+        known: list[bool] = (clock_entries.max(0) >= self.seq[events]).tolist()
         return known
 
     def direct_effects(self, event: int) -> list[CausalLink]:
@@ -288,8 +288,8 @@ class CausalIndex:
 
     def _towards(self, a: int, event: int) -> CausalLink:
         """Return a direct cause of an event that is a or follows from it; a recorded send if there is one."""
-        able = [link for link in self.direct_causes(event) if link.event == a or self.before(a, link.event)]
-        return next((link for link in able if link.how == MESSAGE), able[0])
+        candidates = [link for link in self.direct_causes(event) if link.event == a or self.before(a, link.event)]
+        return next((link for link in candidates if link.how == MESSAGE), candidates[0])
 
     def event_set(self, what: str, starts: Any, stops: Any) -> EventSet:
         """Return ranges of each process's own events as a set."""

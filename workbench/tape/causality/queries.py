@@ -9,7 +9,7 @@ import numpy as np
 import xarray as xr
 
 from workbench.protocol.records import Kind, label_of
-from workbench.tape.causality.index import Arrow, CausalIndex, CausalLink, Cut, EventSet, whole
+from workbench.tape.causality.index import Arrow, CausalIndex, CausalLink, Cut, EventSet, as_integer
 from workbench.tape.errors import TapeError
 
 __all__ = [
@@ -199,7 +199,7 @@ def arrows(tree: xr.DataTree, event: int, depth: int = 1, most: int = ARROWS_MAX
         (cause, effect, how, depth); ``depth`` is below 0 in the event's past.
     """
     index = index_of(tree)
-    return list(islice(index.arrows(index.checked(event), whole(depth, "depth")), most))
+    return list(islice(index.arrows(index.checked(event), as_integer(depth, "depth")), most))
 
 
 def path(tree: xr.DataTree, a: int, b: int) -> Chain:

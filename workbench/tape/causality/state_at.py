@@ -44,7 +44,7 @@ class LearnerStateIndex:
     def __init__(self, tree: xr.DataTree, fragments: int) -> None:
         self.events: ProcessEventIndex = own_events(tree)
         self.fragments = fragments
-        self._courses: dict[int, _LearnerHistory] = {}
+        self._histories: dict[int, _LearnerHistory] = {}
         self._merged = _merged_versions(tree)
         self._initial, self._renewed = (
             self.events.words.index(word) if word in self.events.words else -1 for word in ("initial", RENEWED)
@@ -60,11 +60,11 @@ class LearnerStateIndex:
         step = own.last(q, Kind.STEP_ENDED, stop)
         folds = [own.last(q, Kind.UPDATE_FOLDED, stop, fragment=p) for p in range(self.fragments)]
         folds = [place if place > adopted else -1 for place in folds]
-        course = self._course(q)
-        made = int(np.searchsorted(course.steps, stop))
+        history = self._history(q)
+        num_steps = int(np.searchsorted(history.steps, stop))
         renewed = own.last(q, Kind.STATE_ADOPTED, stop, reason=self._renewed) if self._renewed >= 0 else -1
         counters = [
-            self._counters(course, max(place, adopted, renewed), place if place > renewed else -1, made)
+            self._counters(history, max(place, adopted, renewed), place if place > renewed else -1, num_steps)
             for place in folds
         ]
         applied = own.last(q, Kind.SETTING_APPLIED, stop)
@@ -92,8 +92,8 @@ class LearnerStateIndex:
             c_steps=tuple(steps for steps, _ in counters),
             c_tokens=tuple(tokens for _, tokens in counters),
             last_merged=tuple(version for version, _ in merged),
-            steps=made,
-            tokens=int(course.tokens[made]),
+            steps=num_steps,
+            tokens=int(history.tokens[num_steps]),
             merged=sum(count for _, count in merged),
             loss=float(own.value("value", q, step)) if step >= 0 else float("nan"),
             revision=max(0, int(own.value("setting", q, applied))) if applied > adopted else 0,
@@ -101,19 +101,19 @@ class LearnerStateIndex:
             removed=lost >= 0 and own.reason(SYNCER, lost) == REMOVED,
         )
 
-    def _course(self, q: int) -> _LearnerHistory:
-        if q not in self._courses:
-            self._courses[q] = _course_of(self.events, q)
-        return self._courses[q]
+    def _history(self, q: int) -> _LearnerHistory:
+        if q not in self._histories:
+            self._histories[q] = _history_of(self.events, q)
+        return self._histories[q]
 
     @staticmethod
-    def _counters(course: _LearnerHistory, since: int, fold: int, made: int) -> tuple[int, int]:
+    def _counters(history: _LearnerHistory, since: int, fold: int, num_steps: int) -> tuple[int, int]:
         """Return the counters of a fragment: the rest after its last fold, or 0 at the adoption, plus the
         steps since.
         """
-        first = int(np.searchsorted(course.steps, since))
-        steps, tokens = course.after.get(fold, (0, 0))
-        return steps + made - first, tokens + int(course.tokens[made] - course.tokens[first])
+        first = int(np.searchsorted(history.steps, since))
+        steps, tokens = history.after.get(fold, (0, 0))
+        return steps + num_steps - first, tokens + int(history.tokens[num_steps] - history.tokens[first])
 
     def _first_complete(self, q: int, adopted: int, stop: int) -> int:
         """Return the place of the fold that completed all fragments for the first time in this incarnation."""
@@ -147,7 +147,7 @@ class LearnerStateIndex:
         return bool(values.get("quarantined", False))
 
 
-def _course_of(own: ProcessEventIndex, q: int) -> _LearnerHistory:
+def _history_of(own: ProcessEventIndex, q: int) -> _LearnerHistory:
     steps = own.places(q, Kind.STEP_ENDED)
     rows = own.index.rows[q] if q < len(own.index.rows) else np.zeros(0, np.int64)
     tokens = np.concatenate([[0], np.cumsum(own["tokens"][rows[steps]])])
@@ -352,8 +352,8 @@ class RoundStateIndex:
         self.events = events
         rows = events.index.rows[SYNCER] if events.index.rows else np.zeros(0, np.int64)
         kinds, self._numbers = events["kind"][rows], events["round"][rows]
-        mine = np.isin(kinds, [*_STATES, *_ANSWERS, *_CLOSES]) & (events["fragment"][rows] >= 0)
-        places = np.flatnonzero(mine)
+        is_relevant = np.isin(kinds, [*_STATES, *_ANSWERS, *_CLOSES]) & (events["fragment"][rows] >= 0)
+        places = np.flatnonzero(is_relevant)
         self._kinds = kinds
         self._order = places[np.argsort(self._numbers[places], kind="stable")]
         self._sorted = self._numbers[self._order]

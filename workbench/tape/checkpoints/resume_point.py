@@ -30,7 +30,7 @@ from workbench.protocol.syncer.budget import BUDGETS
 from workbench.protocol.syncer.guards import expected_learners
 from workbench.tape.journal.file import read_journal
 from workbench.tape.run_files import check_unchanged, corpus_at, fragmentation_of_header, with_place_of
-from workbench.tape.run_folder import RunFolder, anew, being_written, held, holder, open_run_folder
+from workbench.tape.run_folder import RunFolder, being_written, held, holder, open_run_folder, retrain_command
 from workbench.training.checkpoint_files import SYNCER as SYNCER_PART
 from workbench.training.checkpoint_files import (
     CheckpointDamaged,
@@ -79,7 +79,7 @@ def resumable(run: str | Path) -> ResumableRun:
     if not contents.header.get("config"):
         raise ConfigError(f"{folder.path} holds no configuration; expected the folder of a training run")
     if not contents.records:
-        raise ConfigError(f"{folder.path} ended before it began; {anew(folder)}")
+        raise ConfigError(f"{folder.path} ended before it began; {retrain_command(folder)}")
     config = from_toml(with_place_of(folder, contents.header["config"]))
     fixed = fixed_settings_of(config)
     state = restart.restore(fixed, settings_book_of(config), contents.records).state
@@ -164,8 +164,8 @@ def set_tape_aside(run: ResumableRun) -> str:
 
 def checkpoint_numbers(run: ResumableRun) -> list[int]:
     """Return the checkpoints that a resume can return to, ascending: complete, on disk, of the present epoch."""
-    there = list_checkpoints(run.folder.snapshots)
-    return [number for number in there if restart.cut_of(run.records, number) is not None]
+    available = list_checkpoints(run.folder.snapshots)
+    return [number for number in available if restart.cut_of(run.records, number) is not None]
 
 
 def passed_over(run: ResumableRun, cut: dict[str, Any] | None) -> str:
@@ -246,7 +246,7 @@ def merged_tokens(records: Iterable[Record], fragments: int, cut: dict[str, Any]
     return [sum(tokens for _, tokens in merges) for merges in merged]
 
 
-def look(run: ResumableRun, checkpoint: int | None) -> dict[str, Any] | None:
+def choose_checkpoint(run: ResumableRun, checkpoint: int | None) -> dict[str, Any] | None:
     """Return the checkpoint that a resume returns to, None if nothing is lost; the folder stays unchanged.
 
     A `ConfigError` says why the run cannot be resumed.

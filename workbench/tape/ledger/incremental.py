@@ -421,7 +421,7 @@ def learner_lost(ledger: Ledger, record: Record) -> None:
 
 
 def process_ended(ledger: Ledger, record: Record) -> None:
-    """End the process that holds the intervals, unless it was replaced before or left in order."""
+    """End the process that holds the intervals, unless it was replaced before or left gracefully."""
     learner = record.peer - FIRST_LEARNER
     if learner < 0 or ledger.ended:
         return

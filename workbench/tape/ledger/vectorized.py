@@ -81,7 +81,7 @@ class LedgerHistory(NamedTuple):
         return self.ledger.totals_of((processed, *fates))
 
 
-def course_of(movements: LedgerTables, learners: int, sizes: Sequence[int]) -> LedgerHistory:
+def ledger_history(movements: LedgerTables, learners: int, sizes: Sequence[int]) -> LedgerHistory:
     """Run the ledger over a whole tape."""
     ledger = Ledger(learners, sizes)
     events, fates = [], [ledger.counts()[1:]]
@@ -100,11 +100,11 @@ def course_of(movements: LedgerTables, learners: int, sizes: Sequence[int]) -> L
 
 def totals_at(tree: xr.DataTree, event: int) -> dict[str, float]:
     """Return the run totals ``tokens_*`` just after an event; without a manifest all fragments weigh the same."""
-    course: LedgerHistory = tree.wb.kept(_course_of_tape)
-    return course.at(event)
+    history: LedgerHistory = tree.wb.kept(_history_of_tape)
+    return history.at(event)
 
 
-def _course_of_tape(tree: xr.DataTree) -> LedgerHistory:
+def _history_of_tape(tree: xr.DataTree) -> LedgerHistory:
     own = own_events(tree)
     sizes = fragment_sizes(tree) or [1] * max(1, int(own["fragment"].max(initial=-1)) + 1)
     movements = LedgerTables(
@@ -115,7 +115,7 @@ def _course_of_tape(tree: xr.DataTree) -> LedgerHistory:
         tree["merges"].dataset["event"].values,
         {name: tree["folds"].dataset[name].values for name in ("event", "reference")},
     )
-    return course_of(movements, len(tree.wb.learners), sizes)
+    return ledger_history(movements, len(tree.wb.learners), sizes)
 
 
 def fragment_sizes(tree: xr.DataTree) -> list[int] | None:
@@ -150,8 +150,8 @@ _LISTS = {"learners": "learner", "steps_captured": "step", "c_tokens": "c_tokens
 def moving_records(movements: LedgerTables, wanted: Array) -> Iterator[tuple[int, Record]]:
     """Yield the ``wanted`` events, ascending, with their records as the ledger needs them."""
     folds = movements.folds
-    mine = np.isin(folds["event"], wanted)
-    folded = zip(folds["event"][mine].tolist(), folds["reference"][mine].tolist(), strict=True)
+    is_wanted = np.isin(folds["event"], wanted)
+    folded = zip(folds["event"][is_wanted].tolist(), folds["reference"][is_wanted].tolist(), strict=True)
     known: dict[int, dict[str, Any]] = {
         **movements.details,
         **_merge_details(movements.contributions, movements.merges, wanted),
@@ -225,8 +225,8 @@ class _StepIndex:
         """Return the tokens after an own step, as known at each event; -1 if a jump lies between."""
         last = np.searchsorted(self.keys, learner * self.width + event) - 1
         row = np.clip(last - self.number[last] + step, 0, last)
-        there = (last >= 0) & (self.learner[row] == learner) & (self.number[row] == step)
-        return np.where(there, self.total[row], -1)
+        exists = (last >= 0) & (self.learner[row] == learner) & (self.number[row] == step)
+        return np.where(exists, self.total[row], -1)
 
 
 class _FoldCycles:
@@ -288,15 +288,15 @@ class _FoldCycles:
         rows = self.movements.contributions
         merges = self.movements.merges
         events = self.movements.events
-        mine = np.flatnonzero((rows["fate"] == MERGED) & (rows["merge"] >= 0))
-        merge = rows["merge"][mine]
-        if (np.bincount(merge, rows["c_tokens"][mine], len(merges)) != events["tokens"][merges]).any():
+        merged_rows = np.flatnonzero((rows["fate"] == MERGED) & (rows["merge"] >= 0))
+        merge = rows["merge"][merged_rows]
+        if (np.bincount(merge, rows["c_tokens"][merged_rows], len(merges)) != events["tokens"][merges]).any():
             raise LedgerError("a merge does not count the tokens of its contributions")
-        cycle, high = self._captured(rows["learner"][mine], rows, mine, "c_tokens", merges[merge])
+        cycle, high = self._captured(rows["learner"][merged_rows], rows, merged_rows, "c_tokens", merges[merge])
         self.ordinary &= np.bincount(cycle, minlength=len(self.ordinary)) == 1
         self.ordinary[cycle[high > self.end[cycle]]] = False
         self.merged[cycle] = high
-        self.taken = mine, cycle
+        self.taken = merged_rows, cycle
         captured = self.movements.of(Kind.FRAGMENT_CAPTURED)
         self._captured(events["process"][captured] - FIRST_LEARNER, events, captured, "tokens", captured)
 
@@ -318,22 +318,22 @@ class _FoldCycles:
         movements = self.movements
         events = self.movements.events
         merges = self.movements.merges
-        moving = np.zeros(len(events["kind"]), bool)
+        moves_tokens = np.zeros(len(events["kind"]), bool)
         apart = {Kind.STEP_ENDED, Kind.GRACE_ENDED, Kind.MERGED, *OF_CYCLE["peer"], *OF_CYCLE["process"]}
-        moving[movements.of(*(MOVES.keys() - apart))] = True
-        moving[self.steps.jumps] = True
-        moving[[event for event, detail in movements.details.items() if detail.get("left_out")]] = True
+        moves_tokens[movements.of(*(MOVES.keys() - apart))] = True
+        moves_tokens[self.steps.jumps] = True
+        moves_tokens[[event for event, detail in movements.details.items() if detail.get("left_out")]] = True
         for who, kinds in OF_CYCLE.items():
             own = movements.of(*kinds)
             book = (events[who][own].astype(np.int64) - FIRST_LEARNER) * self.fragments + events["fragment"][own]
-            moving[own] = ~self.ordinary[self.of(book, own)]
+            moves_tokens[own] = ~self.ordinary[self.of(book, own)]
         for learner in range(learners):
             book = learner * self.fragments + events["fragment"][merges].astype(np.int64)
-            moving[merges[~self.ordinary[self.of(book, merges)]]] = True
-        moving[list(self.lasts)] = True
+            moves_tokens[merges[~self.ordinary[self.of(book, merges)]]] = True
+        moves_tokens[list(self.lasts)] = True
         rows, cycle = self.taken
         rest = {name: movements.contributions[name][rows[~self.ordinary[cycle]]] for name in _OF_CONTRIBUTIONS}
-        for event, record in moving_records(movements._replace(contributions=rest), np.flatnonzero(moving)):
+        for event, record in moving_records(movements._replace(contributions=rest), np.flatnonzero(moves_tokens)):
             if record.kind == Kind.MERGED:
                 record = replace(record, tokens=sum(record.detail["c_tokens"]))
             yield event, record
@@ -378,9 +378,9 @@ def _book(ledger: Ledger, cycles: _FoldCycles) -> None:
             done[own] += 1
     for learner in range(ledger.learners):
         add_steps(learner, steps.width - 1)
-    mine = np.flatnonzero(ordinary)
+    ordinary_rows = np.flatnonzero(ordinary)
     merged, rest = cycles.merged - cycles.start, cycles.end - cycles.merged
-    for own_cycles in np.split(mine, np.flatnonzero(np.diff(cycles.book[mine])) + 1):
+    for own_cycles in np.split(ordinary_rows, np.flatnonzero(np.diff(cycles.book[ordinary_rows])) + 1):
         if len(own_cycles):
             learner, fragment = divmod(int(cycles.book[own_cycles[0]]), cycles.fragments)
             book, alphas = ledger.accounts[learner].books[fragment], cycles.alpha[own_cycles]

@@ -104,7 +104,7 @@ class Uploader:
             file.seek(committed.journal_bytes)
             return file.read(length)
 
-    def tend(self, committed: MirrorContents, final: bool) -> bool:
+    def advance(self, committed: MirrorContents, final: bool) -> bool:
         """Start the next transfer unless one is under way; return whether one is. A failed one raises its error here.
 
         With ``final`` the run has ended, and its tape and last weights follow its checkpoints.

@@ -267,9 +267,9 @@ class SeqIndex:
     def add(self, processes: Ints, seqs: Ints, first_event: int) -> None:
         """Add events ``first_event``, ``first_event + 1``, … in journal order."""
         for process in np.unique(processes).tolist():
-            mine = np.flatnonzero(processes == process)
+            process_rows = np.flatnonzero(processes == process)
             runs = self._runs.setdefault(process, [])
-            for part in np.split(mine, np.flatnonzero(np.diff(seqs[mine]) <= 0) + 1):
+            for part in np.split(process_rows, np.flatnonzero(np.diff(seqs[process_rows]) <= 0) + 1):
                 if not runs or runs[-1][0][-1] >= seqs[part[0]]:
                     runs.append((array("q"), array("q")))
                 known, events = runs[-1]
@@ -280,11 +280,11 @@ class SeqIndex:
         """Return the event of each (process, seq) recorded before event ``before``, -1 if there is none."""
         result = np.full(len(seqs), -1, np.int64)
         for process in np.unique(processes).tolist():
-            mine = np.flatnonzero(processes == process)
+            process_rows = np.flatnonzero(processes == process)
             for known, events in reversed(self._runs.get(process, [])):
-                mine = mine[result[mine] < 0]
-                at = np.minimum(np.searchsorted(np.frombuffer(known, np.int64), seqs[mine]), len(known) - 1)
+                process_rows = process_rows[result[process_rows] < 0]
+                at = np.minimum(np.searchsorted(np.frombuffer(known, np.int64), seqs[process_rows]), len(known) - 1)
                 event = np.frombuffer(events, np.int64)[at]
-                is_match = (np.frombuffer(known, np.int64)[at] == seqs[mine]) & (event < before[mine])
-                result[mine] = np.where(is_match, event, -1)
+                is_match = (np.frombuffer(known, np.int64)[at] == seqs[process_rows]) & (event < before[process_rows])
+                result[process_rows] = np.where(is_match, event, -1)
         return result

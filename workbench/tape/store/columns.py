@@ -62,12 +62,12 @@ class StoredColumn:
         """Return the chunks of so many rows of chunks as one array, which each is put into at once."""
         high, *wide = self.chunks
         across = -(-self.shape[1] // wide[0]) if wide else 1
-        whole = np.empty((rows * high, *(across * width for width in wide)), self.dtype)
+        joined = np.empty((rows * high, *(across * width for width in wide)), self.dtype)
         for number, chunk in enumerate(chunks):
             row, column = divmod(number, across)
             place = slice(row * high, (row + 1) * high), *(slice(column * w, (column + 1) * w) for w in wide)
-            whole[place] = decode(chunk, self.chunks, self.variable)
-        return whole
+            joined[place] = decode(chunk, self.chunks, self.variable)
+        return joined
 
 
 def read(
@@ -84,11 +84,11 @@ def read(
     chunks = iter(sync(_fetch([(s, name) for s, names in zip(stores, wanted, strict=True) for name in names])))
     arrays = []
     for column, names, (numbers, within) in zip(columns, wanted, placed, strict=True):
-        whole = column.joined([next(chunks) for _ in names], len(numbers))
-        part = whole[within]
+        joined = column.joined([next(chunks) for _ in names], len(numbers))
+        part = joined[within]
         if len(column.shape) == 2:
             part = part[..., : column.shape[1]][..., across[0] if across else slice(None)]
-        most = 2 * part.size > whole.size and part.flags.c_contiguous  # else a copy frees the rest of the chunks
+        most = 2 * part.size > joined.size and part.flags.c_contiguous  # else a copy frees the rest of the chunks
         arrays.append(part if most else np.array(part, column.dtype))
     return arrays
 

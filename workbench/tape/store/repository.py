@@ -129,8 +129,8 @@ def commit(repository: Any, metadata: Iterable[StoreItem], chunks: Iterable[Stor
 
 
 async def _put(store: Any, items: Iterable[StoreItem]) -> None:
-    make = default_buffer_prototype().buffer.from_bytes
-    await asyncio.gather(*(store.set(key, make(data)) for key, data in items))
+    to_buffer = default_buffer_prototype().buffer.from_bytes
+    await asyncio.gather(*(store.set(key, to_buffer(data)) for key, data in items))
 
 
 def rechunk(repository: Any, words: list[str], tables: list[str]) -> None:

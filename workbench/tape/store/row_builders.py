@@ -343,10 +343,10 @@ def add_checkpoint(table: TableBuffer, record: Record, event: int, reason: int) 
         parts = record.detail.get("parts")
         for row in _rows(table, number, None):
             process = int(table.get(row, "process"))
-            whole = record.kind == Kind.SNAPSHOT_COMPLETED and (
+            is_complete = record.kind == Kind.SNAPSHOT_COMPLETED and (
                 process == SYNCER or (isinstance(parts, dict) and str(learner_of(process)) in parts)
             )
-            table.put(row, "fate", COMPLETE if whole else ABANDONED)
+            table.put(row, "fate", COMPLETE if is_complete else ABANDONED)
             table.put(row, "reason", record.reason)
             if process == SYNCER:
                 table.put(row, "digest", record.digest)

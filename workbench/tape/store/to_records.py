@@ -144,9 +144,9 @@ def _details(tree: xr.DataTree, kinds: np.ndarray[Any, Any]) -> DetailsByEvent:
     _eval_versions(tree["evals"].dataset, result)
     for key, kind in (("event", Kind.FRAGMENT_ARRIVED), ("fate_event", Kind.FRAGMENT_DROPPED)):
         rows = tree["contributions"].dataset[key].values
-        mine = (rows >= 0) & (rows < len(kinds))
-        mine[mine] = kinds[rows[mine]] == kind
-        _from_table(tree, "contributions", ARRIVAL_COLUMNS, key, mine, result)
+        in_range = (rows >= 0) & (rows < len(kinds))
+        in_range[in_range] = kinds[rows[in_range]] == kind
+        _from_table(tree, "contributions", ARRIVAL_COLUMNS, key, in_range, result)
     _merge_lists(tree, result)
     return result
 

@@ -125,7 +125,7 @@ def play(world: World, schedule: Schedule) -> str:
         world.wind_down()
     except Exception as error:  # an exception in a machine is a failure too
         return f"{type(error).__name__}: {error}"
-    code, line = world.fleet.ending.outcome()
+    code, line = world.supervisor.ending.outcome()
     return f"the supervisor ended with code {code}: {line}" if code and not _never_trained(world, code) else ""
 
 
@@ -138,7 +138,7 @@ def _slowdown(world: World) -> float:
 def _never_trained(world: World, code: int) -> bool:
     """Return whether the exit code is right: a learner crashed, and the journal has no step of it."""
     trained = {record.process for record in world.records if record.kind == Kind.STEP_ENDED}
-    crashed = {learner.process for learner in world.fleet.learners if learner.failed_starts}
+    crashed = {learner.process for learner in world.supervisor.learners if learner.failed_starts}
     return code == AGAINST and bool(crashed - trained)
 
 
@@ -177,12 +177,12 @@ def shrink(schedule: Schedule, tries: int = 200) -> Schedule:
             return False
         return bool(outcome.failure) and kind_of(outcome.failure) == wanted
 
-    moving = True
-    while moving and tries > 0:
-        moving = False
+    progressed = True
+    while progressed and tries > 0:
+        progressed = False
         for candidate in _smaller(schedule):
             if tries > 0 and fails(candidate):
-                schedule, moving = candidate, True
+                schedule, progressed = candidate, True
                 break
     return schedule
 
@@ -251,7 +251,7 @@ class OrderedStops:
         if world.finished != STOPPED:
             return
         loss = self._to_come.pop(0)
-        world.report(world.supervisor)
+        world.report(world.supervisor_records)
         world.heap = [event for event in world.heap if event[2] != self.ask]
         lose_everything(world)
         world.finished = ""
@@ -324,7 +324,7 @@ class ScheduleTrace(NamedTuple):
     failure: str  # the rule that broke, empty if none
 
 
-def tell(schedule: Schedule) -> ScheduleTrace:
+def trace_schedule(schedule: Schedule) -> ScheduleTrace:
     """Run one schedule and return its story: membership, faults, and the last records before the end."""
     world, watch = build(schedule)
     failure = play(world, schedule)
@@ -338,7 +338,7 @@ def tell(schedule: Schedule) -> ScheduleTrace:
 
 
 def run_one(seed: int) -> ScheduleTrace:
-    return tell(draw(seed))
+    return trace_schedule(draw(seed))
 
 
 def line_of(record: Record) -> str:

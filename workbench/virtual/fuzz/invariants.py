@@ -86,7 +86,7 @@ class InvariantChecker:
         if SYNCER in touched:
             self._syncer_state(world)
         if SYNCER in touched or world.syncer.stops or not world.syncer.alive:  # its own suspension is no gap
-            self.liveness.look(world)
+            self.liveness.check_gap(world)
 
     def _syncer_state(self, world: World) -> None:
         syncer = world.syncer

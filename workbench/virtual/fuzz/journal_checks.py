@@ -320,7 +320,7 @@ class LivenessChecker:
         for learner in world.learners:
             self.rounds_since[learner] = 0 if learner in included else self.rounds_since.get(learner, 0) + 1
 
-    def look(self, world: World) -> None:
+    def check_gap(self, world: World) -> None:
         """Measure the current gap between merges, and check it against its bound."""
         if not self.bound:
             return

@@ -79,7 +79,7 @@ def draw(seed: int, without: Collection[str] = ()) -> Schedule:
     config |= {"guard_norm": 0.0, "guard_cosine": False, "quarantine_after": 0}
     if "guards" not in without:
         faults += draw_guards(seed, config, learners, horizon)
-    for part, draw_part in (("roster", draw_roster), ("links", draw_links), ("spoilt", draw_spoilt)):
+    for part, draw_part in (("roster", draw_roster), ("links", draw_links), ("spoilt", draw_corruptions)):
         faults += draw_part(seed, learners, horizon) if part not in without else []
     config |= {"max_staleness": 0, "early_pull": False}
     if "stale" not in without:
@@ -143,7 +143,7 @@ def draw_guards(seed: int, config: dict[str, Any], learners: int, horizon_s: flo
     ]
 
 
-def draw_spoilt(seed: int, learners: int, horizon_s: float) -> list[Fault]:
+def draw_corruptions(seed: int, learners: int, horizon_s: float) -> list[Fault]:
     """Draw numbers that are not finite, and flipped bits, in learners' params, opt_state and grads."""
     rng = random.Random(f"spoilt {seed}")
     faults = []
