@@ -30,8 +30,9 @@ if TYPE_CHECKING:
     from workbench.cluster_sim.protocol_rounds import simulate_tape
     from workbench.cluster_sim.sweeps import simulate
     from workbench.config import ConfigError, RunConfig, preset, presets
-    from workbench.engine.launch import Run, RunEnded, attach, launch
+    from workbench.engine.launch import attach, launch
     from workbench.engine.resume import resume
+    from workbench.engine.run import Run, RunEnded
     from workbench.exporters.api import export
     from workbench.importers.api import import_logs
     from workbench.inference.loading import load_weights
@@ -92,9 +93,9 @@ _HOMES = {
     "Cluster": "workbench.cluster_sim.hardware",
     "ConfigError": "workbench.config",
     "Model": "workbench.models.custom",
-    "Run": "workbench.engine.launch",
+    "Run": "workbench.engine.run",
     "RunConfig": "workbench.config",
-    "RunEnded": "workbench.engine.launch",
+    "RunEnded": "workbench.engine.run",
     "TapeError": "workbench.tape",
     "attach": "workbench.engine.launch",
     "audit": "workbench.replay.audit",

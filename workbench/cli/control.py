@@ -10,7 +10,7 @@ from workbench.cli import options, output
 from workbench.errors import ConfigError
 
 if TYPE_CHECKING:
-    from workbench.engine.launch import Run
+    from workbench.engine.run import Run
 
 ACTIONS = (
     "status",
@@ -147,9 +147,9 @@ def added(run: Run, learners: list[int]) -> dict[str, Any]:
 
 def flags_of(arguments: argparse.Namespace) -> dict[str, Any]:
     """Return the flags that were given; refuse those that `Run` does not take for the action."""
-    from workbench.engine.launch import Run
+    from workbench.engine.run import Run
 
-    method = vars(Run).get(arguments.action)
+    method = getattr(Run, arguments.action, None)
     known = [name for name in (signature(method).parameters if method else ()) if name in (*FLAGS, "persistent")]
     given = {name: value for name in (*FLAGS, "persistent") if (value := getattr(arguments, name)) is not None}
     for name in given:

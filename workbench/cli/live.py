@@ -38,7 +38,7 @@ from workbench.views.status import (
 )
 
 if TYPE_CHECKING:
-    from workbench.engine.launch import Run
+    from workbench.engine.run import Run
     from workbench.tape.run_folder import RunFolder
 
 

@@ -15,8 +15,9 @@ from workbench.analysis.utilisation import datasheet_peak, flops_per_token, matm
 from workbench.cli.doctor_report import Diagnostic
 from workbench.cli.train import is_balanced
 from workbench.config import RunConfig, load
-from workbench.engine.launch import Run, launch
+from workbench.engine.launch import launch
 from workbench.engine.microbenchmarks import ReferenceWorkers, StepThroughput, rates_of
+from workbench.engine.run import Run
 from workbench.errors import ConfigError
 from workbench.host.accelerators import TPU, usable
 from workbench.protocol.records import Kind, Record, process_of

@@ -20,7 +20,7 @@ from workbench.dashboard.replay.recording import Recording
 from workbench.dashboard.session import Session
 from workbench.dashboard.site import Site
 from workbench.dashboard.urls import LIVE, REPLAY, PageAddress
-from workbench.engine.launch import Run
+from workbench.engine.run import Run
 from workbench.tape import being_written
 from workbench.tape.run_folder import RUNS
 from workbench.views import jupyter

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from workbench.cluster_sim.hardware import Cluster
     from workbench.dashboard.live.watcher import RunWatcher
     from workbench.dashboard.replay.recording import Recording
-    from workbench.engine.launch import Run
+    from workbench.engine.run import Run
     from workbench.views.status import Alert
 
 NOTIFY_LIMIT_S = 20.0

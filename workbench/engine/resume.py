@@ -11,11 +11,12 @@ import msgspec
 
 from workbench.config import registry
 from workbench.datasets import open_text
-from workbench.engine.launch import Run, start_supervisor
+from workbench.engine.launch import start_supervisor
 from workbench.engine.mirror.supervision import MIRROR_FILE, MirrorSettings, continued_mirror
 from workbench.engine.mirror.takeover import restored_folder
 from workbench.engine.processes.affinity import check_cores
 from workbench.engine.remote.auth import LISTENING_FILE, Listening, read_listening
+from workbench.engine.run import Run
 from workbench.engine.run_files import CONTROL_FILE, PLAN_FILE, save
 from workbench.errors import ConfigError
 from workbench.faults.kinds import NO_FAULTS

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any
 
-from workbench.engine.launch import Run
+from workbench.engine.run import Run
 from workbench.engine.run_files import CONTROL_FILE
 from workbench.errors import ConfigError
 from workbench.utils import formatting

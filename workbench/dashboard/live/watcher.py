@@ -24,7 +24,7 @@ from workbench.dashboard.live.loss_curve import LossHistory, LossPoint, recorded
 from workbench.dashboard.live.run_state import FinalResults, read_final_results
 from workbench.dashboard.live.spans import ActivitySpans
 from workbench.engine import control
-from workbench.engine.launch import Run
+from workbench.engine.run import Run
 from workbench.errors import ConfigError
 from workbench.faults.scenario import RATE_MAX, STORM_KINDS, Storm, StormFault
 from workbench.protocol.records import DECLINED, Kind, Record

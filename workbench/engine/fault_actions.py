@@ -1,0 +1,248 @@
+"""The methods of a `Run` that inject and heal faults."""
+
+from __future__ import annotations
+
+import re
+from abc import ABC, abstractmethod
+from typing import Any
+
+from workbench.errors import ConfigError
+from workbench.faults.kinds import CONTRIBUTION, NUMBER_KINDS
+
+CUTS = {"both": "cut", "up": "cut_up", "down": "cut_down"}
+"""Kind of a cut by its direction: both, to the syncer, to the learner."""
+
+ProcessTarget = int | str
+"""A learner, 2 or ``"L2"``; for some actions also ``"syncer"``."""
+
+
+def number_of(target: ProcessTarget) -> ProcessTarget:
+    """Return the number of a learner's label; other values unchanged.
+
+    Examples
+    --------
+    >>> number_of("L2"), number_of(2), number_of("syncer")
+    (2, 2, 'syncer')
+    """
+    named = re.fullmatch(r"L(\d+)", target, re.ASCII) if isinstance(target, str) else None
+    return int(named[1]) if named else target
+
+
+class FaultActions(ABC):
+    """Faults on request: each method asks the supervisor, which injects the fault and records it."""
+
+    @abstractmethod
+    def _ask(self, request: dict[str, Any]) -> dict[str, Any]:
+        """Send a request to the supervisor, and return its answer."""
+
+    def inject(self, kind: str, learner: ProcessTarget = -1, **values: Any) -> int:
+        """Inject a fault now; return its number in the run.
+
+        Parameters
+        ----------
+        kind : str
+            One of `workbench.faults.kinds.FAULT_KINDS`.
+        learner : int or str
+            Its target; -1 where that is the syncer.
+        **values
+            The kind's own keys, as in a scenario: for_s or down_s [s], factor, count, delay_s and jitter_s [s],
+            share, bytes_per_s, persistent, seed.
+        """
+        table = {"kind": kind, "learner": number_of(learner), **values}
+        return int(self._ask({"verb": "fault", "fault": table})["fault"])
+
+    def kill(self, target: ProcessTarget, down_s: float | None = None) -> None:
+        """Kill a learner or the syncer with SIGKILL.
+
+        Parameters
+        ----------
+        target : int or str
+            A learner, as 2 or ``"L2"``, or ``"syncer"``.
+        down_s : float, optional
+            Time until another process starts [s]; 0.5 by default, 0: never.
+        """
+        self._inject("kill", target, down_s=0.5 if down_s is None else down_s)
+
+    def stall(self, target: ProcessTarget, for_s: float = 3.0) -> None:
+        """Suspend a learner or the syncer with SIGSTOP.
+
+        Parameters
+        ----------
+        target : int or str
+            A learner, as 2 or ``"L2"``, or ``"syncer"``.
+        for_s : float
+            Duration [s].
+        """
+        self._inject("stall", target, for_s=for_s)
+
+    def _inject(self, kind: str, target: ProcessTarget, **values: Any) -> None:
+        if target == "syncer":
+            self.inject(f"{kind}_syncer", **values)
+        else:
+            self.inject(kind, target, **values)
+
+    def exit(self, target: ProcessTarget, down_s: float = 0.5) -> None:
+        """End a learner from inside with exit code 1.
+
+        Parameters
+        ----------
+        target : int or str
+            A learner, as 2 or ``"L2"``.
+        down_s : float
+            Time until another process starts [s]; 0: never.
+        """
+        self.inject("exit", target, down_s=down_s)
+
+    def slow(self, target: ProcessTarget, factor: float = 3.0, for_s: float = 0.0) -> None:
+        """Slow a learner's steps down.
+
+        Parameters
+        ----------
+        target : int or str
+            A learner, as 2 or ``"L2"``.
+        factor : float
+            A step takes this many times as long.
+        for_s : float
+            Duration [s]; 0: until `heal`.
+        """
+        self.inject("slow", target, factor=factor, for_s=for_s)
+
+    def cut(self, target: ProcessTarget, for_s: float = 0.0, direction: str = "both") -> None:
+        """Cut a learner's link: it loses all messages.
+
+        Parameters
+        ----------
+        target : int or str
+            A learner, as 2 or ``"L2"``.
+        for_s : float
+            Duration [s]; 0: until `heal`.
+        direction : str
+            ``both``, ``up`` (to the syncer) or ``down`` (to the learner).
+        """
+        if direction not in CUTS:
+            raise ConfigError(f"direction = {direction!r}; allowed: {', '.join(CUTS)}")
+        self.inject(CUTS[direction], target, for_s=for_s)
+
+    def lose(self, target: ProcessTarget, count: int = 1, direction: str = "up") -> None:
+        """Lose the next messages on a learner's link.
+
+        Parameters
+        ----------
+        target : int or str
+            A learner, as 2 or ``"L2"``.
+        count : int
+            Number of messages.
+        direction : str
+            ``up`` (to the syncer) or ``down`` (to the learner).
+        """
+        if direction not in ("up", "down"):
+            raise ConfigError(f"direction = {direction!r}; allowed: up, down")
+        self.inject(f"lose_{direction}", target, count=count)
+
+    def delay(self, target: ProcessTarget, delay_s: float = 0.2, jitter_s: float = 0.0, for_s: float = 0.0) -> None:
+        """Delay a learner's messages in both directions.
+
+        Parameters
+        ----------
+        target : int or str
+            A learner, as 2 or ``"L2"``.
+        delay_s : float
+            Delay of each message [s].
+        jitter_s : float
+            Largest random deviation from it [s].
+        for_s : float
+            Duration [s]; 0: until `heal`.
+        """
+        self.inject("delay", target, delay_s=delay_s, jitter_s=jitter_s, for_s=for_s)
+
+    def packet_loss(self, target: ProcessTarget, share: float = 0.3, for_s: float = 0.0) -> None:
+        """Lose a learner's messages at random.
+
+        Parameters
+        ----------
+        target : int or str
+            A learner, as 2 or ``"L2"``.
+        share : float
+            Probability that a message is lost, 0 to 1.
+        for_s : float
+            Duration [s]; 0: until `heal`.
+        """
+        self.inject("loss", target, share=share, for_s=for_s)
+
+    def loss(self, target: ProcessTarget, share: float = 0.3, for_s: float = 0.0) -> None:
+        """Inject packet loss: another name for `packet_loss`. The validation loss is in `status`.
+
+        Parameters
+        ----------
+        target : int or str
+            A learner, as 2 or ``"L2"``.
+        share : float
+            Probability that a message is lost, 0 to 1.
+        for_s : float
+            Duration [s]; 0: until `heal`.
+        """
+        self.packet_loss(target, share, for_s)
+
+    def bandwidth(self, target: ProcessTarget, bytes_per_s: float = 1e6, for_s: float = 0.0) -> None:
+        """Limit the bandwidth for a learner's fragments.
+
+        Parameters
+        ----------
+        target : int or str
+            A learner, as 2 or ``"L2"``.
+        bytes_per_s : float
+            Limit in each direction [B/s].
+        for_s : float
+            Duration [s]; 0: until `heal`.
+        """
+        self.inject("bandwidth", target, bytes_per_s=bytes_per_s, for_s=for_s)
+
+    def poison(
+        self,
+        target: ProcessTarget,
+        kind: str = "nan",
+        count: int = 1,
+        factor: float = 10.0,
+        persistent: bool = False,
+        part: str = CONTRIBUTION,
+    ) -> None:
+        """Put bad numbers into the next ``count`` contributions of a learner, or into a part of its own state.
+
+        Parameters
+        ----------
+        target : int or str
+            A learner, as 2 or ``"L2"``.
+        kind : str
+            ``nan``, ``inf``, ``bits`` (some flip), ``scale`` (the update times ``factor``), ``flip`` (its sign),
+            ``random`` (another update of the same norm), ``corrupt`` (bytes after the codec), ``shape`` (one
+            element is missing).
+        count : int
+            Number of contributions, or of steps.
+        factor : float
+            Of ``scale``.
+        persistent : bool
+            The learner's own weights too; of a kind that acts before the codec.
+        part : str
+            ``weights``, ``moments`` or ``gradient``: ``nan``, ``inf`` and ``bits`` corrupt these before each of the
+            next ``count`` steps, and no contribution.
+        """
+        if kind not in NUMBER_KINDS:
+            raise ConfigError(f"kind = {kind!r}; allowed: {', '.join(NUMBER_KINDS)}")
+        values: dict[str, Any] = {"count": count}
+        if kind == "scale":
+            values["factor"] = factor
+        if persistent:
+            values["persistent"] = True
+        if part != CONTRIBUTION:
+            values["part"] = part
+        self.inject(kind, target, **values)
+
+    def heal(self, target: ProcessTarget) -> int:
+        """End all faults of a learner's link, and its slow-downs; return their number.
+
+        Parameters
+        ----------
+        target : int or str
+            A learner, as 2 or ``"L2"``.
+        """
+        return int(self._ask({"verb": "heal", "target": number_of(target)})["healed"])

@@ -1,0 +1,370 @@
+"""The handle of a run of real processes: its status, its live settings and learners, waiting and stopping."""
+
+from __future__ import annotations
+
+import logging
+import subprocess
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from workbench import display
+from workbench.config import registry
+from workbench.config.keys import flatten, resolve_options
+from workbench.config.load import asked, from_toml
+from workbench.engine import control
+from workbench.engine.fault_actions import FaultActions, ProcessTarget, number_of
+from workbench.engine.processes import child
+from workbench.engine.run_files import CONTROL_FILE
+from workbench.errors import ConfigError
+from workbench.protocol.settings import live_value
+from workbench.tape.run_folder import RunFolder, held, read_outcome
+from workbench.utils.logs import log_notes
+
+if TYPE_CHECKING:
+    from workbench.engine.telemetry import Telemetry
+
+logger = logging.getLogger(__name__)
+
+LOOK_EVERY_S = 0.1
+END_LIMIT_S = 120.0
+OWNER_LIMIT_S = 10.0
+CHECKPOINT_LIMIT_S = 600.0
+START_LIMIT_S = 60.0
+"""Time for a living supervisor to start listening, on any machine [s]."""
+ADDED_MAX = 64
+WARNINGS_LOG = "data_warnings.log"
+"""File among the logs of a run with the warnings about its corpus, one on each line."""
+
+
+class RunEnded(RuntimeError):
+    """The run ended with an error, or before the awaited merge; ``code`` is its exit code."""
+
+    def __init__(self, line: str, code: int) -> None:
+        super().__init__(line)
+        self.code = code
+
+
+class Run(FaultActions):
+    """A run of real processes.
+
+    Times of its actions are in seconds, learners as in `ProcessTarget`.
+    The supervisor records every fault and its end.
+    All actions raise `ConfigError` if the request cannot work, or if the target is gone (which is recorded too).
+
+    Attributes
+    ----------
+    path : Path
+        Its folder.
+    """
+
+    def __init__(self, folder: RunFolder, supervisor: subprocess.Popen[bytes] | None) -> None:
+        self.folder = folder
+        self.path = folder.path
+        self._supervisor = supervisor
+        self._printed_model_note = ""
+
+    # looking
+
+    def _data_warnings(self) -> list[str]:
+        """Return the warnings about the corpus that `launch` printed."""
+        try:
+            return (self.folder.logs / WARNINGS_LOG).read_text(encoding="utf-8", errors="replace").splitlines()
+        except FileNotFoundError:
+            return []
+
+    @property
+    def running(self) -> bool:
+        """Whether the supervisor is there."""
+        if self._supervisor is not None:
+            return self._supervisor.poll() is None
+        try:
+            control.address_of(self.path)
+        except ConfigError:
+            return False
+        return True
+
+    def status(self) -> dict[str, Any]:
+        """Return the present state: phase, merges, last merge, and state, step, loss and versions behind of each
+        learner.
+        """
+        status: dict[str, Any] = self._ask({"verb": "status"})["status"]
+        return status
+
+    def telemetry(self) -> Telemetry:
+        """Subscribe to events from now on: records as they are journalled, status four times a second.
+
+        Raises
+        ------
+        ConfigError
+            The run is not running.
+
+        Examples
+        --------
+        >>> with run.telemetry() as telemetry:  # doctest: +SKIP
+        ...     for batch in telemetry:
+        ...         print(len(batch.records), "records, not shown:", batch.missed)
+        """
+        from workbench.engine.telemetry import Telemetry
+
+        self.await_control()
+        return Telemetry(Path(control.address_of(self.path).runtime), lambda: self.running)
+
+    @property
+    def tape(self) -> Any:
+        """The tape, an `xarray.DataTree`, during the run and after it."""
+        from workbench.tape import open_tape
+
+        return open_tape(self.path)
+
+    def outcome(self) -> tuple[int, str]:
+        """Return exit code and last line of a run that is over, after waiting for a supervisor that is about to end."""
+        child.wait_for(lambda: read_outcome(self.path) or not held(self.folder.supervisor_lock), OWNER_LIMIT_S)
+        no_message = f"the supervisor of {self.path} ended without a message; see {self.folder.logs}"
+        return read_outcome(self.path) or (3, no_message)
+
+    # acting
+
+    def set(self, changes: dict[str, Any] | None = None, /, who: str = "python", **values: Any) -> int:
+        """Change live settings; return their revision.
+
+        Parameters
+        ----------
+        changes : dict, optional
+            Settings by key, also dotted ones.
+        who : str
+            Name under which the tape records the request.
+        **values
+            Settings by name: ``quorum=3``, ``merge=my_rule``.
+
+        Raises
+        ------
+        ConfigError
+            A key that cannot change live, or an impossible value.
+        """
+        given = resolve_options(asked({**(changes or {}), **values}), self._part)
+        wanted = {key: live_value(key, value) for key, value in given.items()}
+        registry.store(self.path, map(str, wanted.values()))
+        answer = self._ask({"verb": "set", "values": wanted, "who": who})
+        log_notes(logger, answer.get("notes", []))
+        return int(answer["revision"])
+
+    def _part(self, slot: str) -> str:
+        """Return the part that is in force in a slot, such as ``outer``."""
+        settings = self.status().get("settings") or flatten(from_toml(self.folder.config.read_text(encoding="utf-8")))
+        return str(settings[slot])
+
+    def add(self, count: int = 1, who: str = "python") -> list[int]:
+        """Add learners with data of their own; return their numbers.
+
+        Parameters
+        ----------
+        count : int
+            Number of learners, 1 to 64.
+        who : str
+            Name under which the tape records the request.
+        """
+        if isinstance(count, bool) or not isinstance(count, int) or not 1 <= count <= ADDED_MAX:
+            raise ConfigError(f"count = {count!r}; allowed: 1 to {ADDED_MAX} learners at a time")
+        return [int(self._ask({"verb": "add", "who": who})["learner"]) for _ in range(count)]
+
+    def remove(self, target: ProcessTarget, who: str = "python") -> None:
+        """Remove a learner permanently: its unmerged tokens are lost, and its number is not used again.
+
+        Parameters
+        ----------
+        target : int or str
+            A learner, as 2 or ``"L2"``.
+        who : str
+            Name under which the tape records the request.
+        """
+        self._ask({"verb": "remove", "target": number_of(target), "who": who})
+
+    def release(self, target: ProcessTarget, who: str = "python") -> None:
+        """Release a quarantined learner.
+
+        Parameters
+        ----------
+        target : int or str
+            A learner, as 2 or ``"L2"``.
+        who : str
+            Name under which the tape records the request.
+        """
+        self._ask({"verb": "release", "target": number_of(target), "who": who})
+
+    def revive(self, target: ProcessTarget) -> None:
+        """Start a learner now that has failed or was killed permanently, or is down for a time.
+
+        Parameters
+        ----------
+        target : int or str
+            A learner, as 2 or ``"L2"``.
+        """
+        self._ask({"verb": "revive", "target": number_of(target)})
+
+    def checkpoint(self, who: str = "api", timeout_s: float = CHECKPOINT_LIMIT_S) -> int:
+        """Save a checkpoint and wait until it is on disk; return its number.
+
+        Parameters
+        ----------
+        who : str
+            Name under which the tape records the request.
+        timeout_s : float
+            Longest wait for the checkpoint [s].
+
+        Raises
+        ------
+        ConfigError
+            The checkpoint failed; the message says why.
+        """
+        return int(self._ask({"verb": "snapshot", "who": who}, timeout_s)["snapshot"])
+
+    def snapshot(self, who: str = "api", timeout_s: float = CHECKPOINT_LIMIT_S) -> int:
+        """Save a checkpoint: another name for `checkpoint`.
+
+        Parameters
+        ----------
+        who : str
+            Name under which the tape records the request.
+        timeout_s : float
+            Longest wait for the checkpoint [s].
+        """
+        return self.checkpoint(who, timeout_s)
+
+    def wait(self, rounds: int | None = None, timeout_s: float | None = None) -> int:
+        """Wait for a number of merges, or without a number for the end of the run.
+
+        It says so when a function of yours fails. The run goes on with the last merged weights.
+        It also names, once, the variables of a custom model that are not stored.
+
+        Parameters
+        ----------
+        rounds : int, optional
+            Number of merges since the start of the run.
+        timeout_s : float, optional
+            Longest wait [s]; unlimited by default.
+
+        Returns
+        -------
+        int
+            Merges done, or the run's exit code.
+
+        Raises
+        ------
+        RunEnded
+            The run ended earlier, or with an error.
+        TimeoutError
+            After ``timeout_s`` seconds.
+        """
+        until = None if timeout_s is None else time.monotonic() + timeout_s
+        reported = {""}
+        while self.running:
+            merges, failed, model_note = self._progress()
+            if model_note and model_note != self._printed_model_note:  # known only once the run has built the model
+                self._printed_model_note = model_note
+                logger.info("%s", model_note)
+            if rounds is not None and merges >= rounds:
+                return merges
+            if (place := failed.partition(": ")[0]) not in reported:
+                reported.add(place)
+                logger.warning("%s; the run goes on with the last merged weights", failed)
+            if until is not None and time.monotonic() > until:
+                raise TimeoutError(f"{self.path} did not get there within {timeout_s:g} s; see {self.folder.logs}")
+            time.sleep(LOOK_EVERY_S)
+        self._reap()
+        code, line = self.outcome()
+        if code != 0 or rounds is not None:
+            raise RunEnded(line or f"the run was over before {rounds} merges", code)
+        return code
+
+    def _progress(self) -> tuple[int, str, str]:
+        """Return merges done (-1 while the supervisor does not answer), a function's error, and the model's note."""
+        try:
+            status = self.status()
+        except ConfigError:
+            return -1, "", ""
+        return int(status["merges"]), status.get("rule_failed", ""), status.get("model_note", "")
+
+    def stop(self, timeout_s: float = END_LIMIT_S) -> None:
+        """End the run in order and wait for that; a run that is over stays over.
+
+        Parameters
+        ----------
+        timeout_s : float
+            Longest wait [s]; then `TimeoutError` is raised.
+        """
+        until = time.monotonic() + timeout_s
+        asked = False
+        while self.running and time.monotonic() < until:
+            if not asked:
+                try:
+                    asked = bool(control.ask(self.path, {"verb": "stop", "reason": "stopped"}))
+                except ConfigError:
+                    asked = False
+            time.sleep(LOOK_EVERY_S / 2)
+        if self.running:
+            raise TimeoutError(f"{self.path} did not end within {timeout_s:g} s; see {self.folder.logs}")
+        self._reap()
+
+    def _reap(self) -> None:
+        """Release the ended supervisor, and wait until its remaining processes have closed the tape."""
+        if self._supervisor is not None:
+            self._supervisor.wait(timeout=OWNER_LIMIT_S)
+            if self._supervisor.stdin is not None:
+                self._supervisor.stdin.close()
+        child.wait_for(lambda: not (held(self.folder.journal_lock) or held(self.folder.tape_lock)), END_LIMIT_S)
+
+    def _ask(self, request: dict[str, Any], timeout_s: float = control.ANSWER_LIMIT_S) -> dict[str, Any]:
+        self.await_control()
+        return control.ask(self.path, request, timeout_s)
+
+    def give_up(self) -> None:
+        """Cancel a run that does not listen yet: it ends in order."""
+        if self._supervisor is not None:
+            self._supervisor.terminate()
+
+    def await_control(self) -> None:
+        """Wait until a new supervisor listens."""
+        child.wait_for(lambda: (self.path / CONTROL_FILE).exists() or not self.running, START_LIMIT_S)
+        if not self.running:
+            raise ConfigError(f"{self.path} is over: {self.outcome()[1] or 'it ended as it should'}")
+
+    def _repr_html_(self) -> str:
+        return display.html(self)
+
+    def live(self, every_s: float = 0.5) -> Any:
+        """Return a card of the run that refreshes itself until the run is over.
+
+        Parameters
+        ----------
+        every_s : float
+            Interval between two refreshes [s].
+
+        Returns
+        -------
+        panel.pane.HTML
+            For a notebook, where it refreshes while no other cell runs, or a Panel app. Without an event loop
+            it is static.
+        """
+        return display.live_card(self, every_s)
+
+    def dashboard(self) -> Any:
+        """Return live curves with the controls for faults, grace window and merge rule, for a notebook cell.
+
+        Returns
+        -------
+        panel.viewable.Viewer
+            With the parameters ``learner`` and ``status``, to `panel.bind` to.
+        """
+        return display.dashboard(self)
+
+    def __enter__(self) -> Run:
+        return self
+
+    def __exit__(self, *raised: object) -> None:
+        if self._supervisor is not None:
+            self.stop()
+
+    def __repr__(self) -> str:
+        state = "running" if self.running else f"over: {self.outcome()[1] or 'it ended as it should'}"
+        return f"<Run {self.path}, {state}>"
