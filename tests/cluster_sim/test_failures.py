@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import workbench as wb
-from workbench.cluster_sim.failure_logs import nodes_of
+from workbench.cluster_sim.failure_logs.sacct import nodes_of
 from workbench.config import ConfigError, RunConfig
 from workbench.faults.kinds import FaultPlan
 from workbench.faults.plan import facts_of, numbered, plan_of

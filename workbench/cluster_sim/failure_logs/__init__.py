@@ -1,0 +1,67 @@
+"""Reading of failure logs: CSV, JSON or Parquet with a node, a time and an event, or a start and an end; and the list
+of jobs from SLURM's ``sacct``.
+
+Names of columns and events are those of public traces. Rows may be unsorted, overlap and lack their ends; such rows are
+corrected and counted. One outage of a node is one failure, however many rows tell of it.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import numpy as np
+
+from workbench.cluster_sim.failure_logs.events import failures_of_table
+from workbench.cluster_sim.failure_logs.files import read_text, slurm_rows
+from workbench.cluster_sim.failure_logs.outages import RawFailures, joined_outages
+from workbench.cluster_sim.failure_logs.sacct import failures_of_jobs, is_sacct
+from workbench.cluster_sim.failure_logs.times import UNITS_S
+from workbench.cluster_sim.failures import DAY_S, FailureLog
+from workbench.errors import ConfigError
+from workbench.utils.paths import local_path
+
+
+def read_failures(
+    path: str | Path, *, nodes: int | None = None, unit: str | None = None, days: float | None = None
+) -> FailureLog:
+    """Read a failure log.
+
+    Parameters
+    ----------
+    path : path
+        CSV, JSON (a list, or one row per line), Parquet, or the output of ``sacct``.
+    nodes : int, optional
+        Number of nodes of the cluster; by default the nodes in the log, which overestimates the failure rate if other
+        nodes never failed.
+    unit : str, optional
+        Unit of numeric times: ns, us, ms, s, min, h or d. Seconds since 1970 need none.
+    days : float, optional
+        Time that the log covers [d]; from its first to its last row by default.
+
+    Raises
+    ------
+    ConfigError
+        The log has no usable rows, or a column, date or unit cannot be understood.
+    """
+    file = local_path(path)
+    if unit is not None and unit not in UNITS_S:
+        raise ConfigError(f"unit = {unit!r} is unknown; allowed: {', '.join(UNITS_S)}")
+    text = read_text(file)
+    failures = failures_of_jobs(file.name, slurm_rows(text)) if is_sacct(text) else failures_of_table(file, text, unit)
+    return _log(file.name, joined_outages(failures), nodes, days)
+
+
+def _log(name: str, failures: RawFailures, nodes: int | None, days: float | None) -> FailureLog:
+    """Check the caller's numbers against the log, and let its times start at 0."""
+    start, end, seen = failures.start_s, failures.end_s, failures.seen
+    first, last = failures.covers
+    span = (last - first) / DAY_S
+    if nodes is not None and nodes < seen:
+        raise ConfigError(f"nodes = {nodes} are fewer than the {seen} that {name} names; allowed: from {seen}")
+    if days is not None and days < span:
+        raise ConfigError(f"days = {days:g} are fewer than the {span:.4g} from first to last row; allowed: from that")
+    if not (days or span):
+        raise ConfigError(f"all rows of {name} are of one moment; say what time it covers, as days=30")
+    order = np.argsort(start, kind="stable")
+    times = (start - first)[order], (end - first)[order]
+    return FailureLog(name, nodes or seen, days or span, *times, failures.counts, failures.node[order])
