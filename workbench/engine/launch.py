@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from workbench.config import RunConfig
+from workbench.config import DataConfig, RunConfig
 from workbench.config.sync_interval import allows_rare_hand_overs
 from workbench.config.validate import idle_in
 from workbench.datasets.prepare import data_warnings, prepare_data
@@ -105,6 +105,7 @@ def launch(
     if mirror is not None:
         check_apart(mirror, folder_for(config) if out is None else Path(out))
     mirrored = None if mirror is None else new_mirror(mirror, lease_s)
+
     config, data_note = prepare_data(resolve_pretrained(config))
     # Standalone learners compare their config with the syncer's, so that one must stay as it was typed.
     given_keys = () if allows_rare_hand_overs(config) and listening is None else None
@@ -113,19 +114,17 @@ def launch(
     if on not in ("", "ray") or (elastic and not on):
         raise ConfigError(f"on = {on!r}, elastic = {elastic}; allowed: on='ray', with or without elastic=True")
     check_cores(config)
-    host = waiting = ""
     if on:
-        from workbench.engine.remote.ray_nodes import check_nodes
+        config, host, waiting = _fit_to_ray_nodes(config)
+        placement_notes = [waiting]
+    else:
+        placement_notes = [placement_line(config), crowding_here(config)] if listening is None else []
 
-        # bits depend on the number of threads, and the nodes' cores are not ours to count
-        config = config.set({"machine.threads": config.machine.threads or 1})
-        host, accelerator, waiting = check_nodes(config)
-        config = config.set({"machine.accelerator": accelerator})
-    here = [placement_line(config), crowding_here(config)] if listening is None and not on else [waiting]
     data_lines = data_note.splitlines()  # a description of the corpus, then warnings about it
     log_notes(logger, data_lines[:1])
     log_notes(logger, data_lines[1:], logging.WARNING)
-    log_notes(logger, [*plan.notes, *idle_in(config, REAL), *here])
+    log_notes(logger, [*plan.notes, *idle_in(config, REAL), *placement_notes])
+
     folder = plan._replace(config=config).create_folder(out)
     save(folder.path / PLAN_FILE, numbered(plan.faults))
     if on:
@@ -136,15 +135,31 @@ def launch(
     if mirrored is not None:
         save(folder.path / MIRROR_FILE, mirrored)
     _store_warnings(folder, data_lines[1:])
+
     run = Run(folder, start_supervisor(folder, detach))
     if not data_note:  # very many files: they are searched while the supervisor imports JAX
-        with ExitStack() as on_interrupt:
-            on_interrupt.enter_context(run)
-            warnings = data_warnings(config.data)
-            log_notes(logger, warnings, logging.WARNING)
-            _store_warnings(folder, warnings)
-            on_interrupt.pop_all()
+        _warn_of_data(run, folder, config.data)
     return run
+
+
+def _fit_to_ray_nodes(config: RunConfig) -> tuple[RunConfig, str, str]:
+    """Return the config for the Ray cluster's nodes, this host's address there, and a note if learners must wait."""
+    from workbench.engine.remote.ray_nodes import check_nodes
+
+    # bits depend on the number of threads, and the nodes' cores are not ours to count
+    config = config.set({"machine.threads": config.machine.threads or 1})
+    host, accelerator, waiting = check_nodes(config)
+    return config.set({"machine.accelerator": accelerator}), host, waiting
+
+
+def _warn_of_data(run: Run, folder: RunFolder, data: DataConfig) -> None:
+    """Log and store the warnings about the corpus of a run that has started; an error or Ctrl-C stops the run."""
+    with ExitStack() as on_interrupt:
+        on_interrupt.enter_context(run)
+        warnings = data_warnings(data)
+        log_notes(logger, warnings, logging.WARNING)
+        _store_warnings(folder, warnings)
+        on_interrupt.pop_all()
 
 
 def _store_warnings(folder: RunFolder, warnings: list[str]) -> None:
