@@ -15,6 +15,7 @@ import pytest
 from hypothesis import settings
 
 from tests import process_cleanup, tiers
+from workbench.host.cores import compiled
 
 ROOT = Path(__file__).parents[1]
 FILES_SHOWN = 25
@@ -26,7 +27,7 @@ os.environ.setdefault("PJRT_NPROC", "1")
 # XLA needs seconds for each program, in each process: tests, and the commands that they run, keep what is compiled.
 CACHE = ROOT / ".pytest_cache"
 os.environ["XDG_CACHE_HOME"] = str(CACHE)
-os.environ.setdefault("JAX_COMPILATION_CACHE_DIR", str(CACHE / "workbench" / "compiled"))  # where learners keep it too
+os.environ.setdefault("JAX_COMPILATION_CACHE_DIR", str(compiled()))  # where learners keep it too
 os.environ.setdefault("JAX_PERSISTENT_CACHE_MIN_COMPILE_TIME_SECS", "0")
 os.environ.setdefault("JAX_PERSISTENT_CACHE_MIN_ENTRY_SIZE_BYTES", "-1")
 
