@@ -146,9 +146,12 @@ def check_text(corpus: Corpus, config: RunConfig) -> None:
             f"(--set model.context=N)"
         )
     if corpus.heldout.size < length:
+        advice = f"hold out more (--set data.holdout_every={max(2, config.data.holdout_every // 2)})"
+        if corpus.validation_names:  # data.holdout_every has no effect on these
+            advice = f"leave {min(corpus.validation_names)} out of --data"
         raise ConfigError(
             f"the held-out text has {corpus.heldout.size} {corpus.unit}; expected at least {length}, one sequence; "
-            f"hold out more (--set data.holdout_every={max(2, config.data.holdout_every // 2)}) or give a longer text"
+            f"{advice} or give a longer text"
         )
     if config.data.shards == "file":
         _check_shards(corpus, config.learners * config.data.streams, length)

@@ -34,7 +34,7 @@ class Corpus:
     """Files of a source, split into ``train`` and ``heldout``, the validation set.
 
     ``warnings`` are the skipped files, with reasons. ``tokenized``: its tokens are ids of a vocabulary, not bytes.
-    ``notes``: lines for the user about doubtful files.
+    ``notes``: lines for the user about doubtful files. ``validation_names``: the files that are held out by name.
     """
 
     def __init__(
@@ -44,8 +44,10 @@ class Corpus:
         warnings: Sequence[str] = (),
         tokenized: bool = False,
         notes: Sequence[str] = (),
+        validation_names: frozenset[str] = frozenset(),
     ) -> None:
         self.notes = notes
+        self.validation_names = validation_names
         self.tokenized = tokenized
         self.train, self.heldout = self.stream(train), self.stream(heldout)
         self.warnings = warnings
@@ -200,7 +202,7 @@ def _open_corpus(corpus: CorpusFiles, config: DataConfig, run: Path | None) -> C
         validation = files.chosen([index for index in filled if files.names[index] in corpus.validation])
     else:
         train, validation = _split(train, config)
-    return Corpus(train, validation, [*corpus.warnings, *empty], tokenized, corpus.notes)
+    return Corpus(train, validation, [*corpus.warnings, *empty], tokenized, corpus.notes, corpus.validation)
 
 
 def _encoded(sources: Sequence[SourceFile], config: DataConfig, run: Path | None) -> FileSet:

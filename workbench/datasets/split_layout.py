@@ -19,11 +19,14 @@ FILLERS = frozenset({"of", "set", "data", "dataset", "split", "part", "shard", "
 """Words that tell nothing about the content of a file."""
 WORD = re.compile(r"[^\W\d_]+")
 CONTENT_HASH = re.compile(r"\b[0-9a-f]{8,}\b")
-ANY_SPLIT_WORD = re.compile("|".join(SPLITS))
+ANY_SPLIT_WORD = re.compile("|".join([*SPLITS, "h[eo]ld"]))
+"""A quick test that spares most corpora the analysis of their names."""
 DATA_SUFFIX = re.compile(rf"^\.({'|'.join(SPLITS)})$|-\d+-of-\d+$")
 """Suffixes that no source code has: a split, as in ``ptb.train``, or the number of a shard."""
 HELD_OUT_HINT = re.compile(r"(?<![a-z])((val|valid|validation|dev|eval|test)(set|data)|evaluation|h[eo]ld[-_]?out)")
 """Other names of validation files. They are too loose to decide a split, so they only get a note."""
+PLAIN_TEXT = ("text", "compressed text")
+"""Formats in which a file may be a single document, named by its title."""
 
 
 class NamedSplits(NamedTuple):
@@ -54,11 +57,13 @@ def splits_by_layout(files: Sequence[SourceFile]) -> NamedSplits:
     other_bytes = sum(file.size for file in files if file not in words)
     folders = {path[0] for path in paths.values() if len(path) > 1}
     has_split_folders = are_splits(folders) and "train" in folders
+    is_dataset = 2 * sum(file.size for file in data) > sum(file.size for file in files)  # and no source tree
     if 2 * training_bytes <= other_bytes and not has_split_folders:
-        # Without training files only val counts: test.jsonl may be somebody's first try, dev/ a topic.
-        has_validation = any(word.startswith("val") for word in words.values())
-        words = {file: word for file, word in words.items() if has_validation and word.startswith(("val", "test"))}
-    return _named_splits(words)._replace(notes=_doubtful_name_notes(parts, words))
+        if any(word.startswith("val") for word in words.values()):
+            words = {file: word for file, word in words.items() if word.startswith(("val", "test"))}
+        else:
+            words = _words_beside_unnamed(parts, words) if is_dataset else {}
+    return _named_splits(words)._replace(notes=_doubtful_name_notes(parts, words, is_dataset))
 
 
 def splits_by_last_word(files: Sequence[SourceFile]) -> NamedSplits:
@@ -79,9 +84,12 @@ def splits_by_last_word(files: Sequence[SourceFile]) -> NamedSplits:
 def _files_with_splits(files: Sequence[SourceFile]) -> Sequence[SourceFile]:
     """Return the files whose names count: data, and any text if the whole corpus is laid out in splits.
 
-    So ``train.en`` beside ``valid.en`` and ``train/a.md`` beside ``val/b.md`` count, but no ``test/`` of a repository.
+    So ``train.en`` or ``corpus.en`` beside ``valid.en`` and ``train/a.md`` beside ``val/b.md`` count, but no ``test/``
+    of a repository.
     """
     data = [file for file in files if is_data(file) or DATA_SUFFIX.search(suffix_of(file.name))]
+    if not data and _is_flat_corpus_with_splits(files):
+        return files
     if len(data) == len(files) or not all(ANY_SPLIT_WORD.search(file.name.lower()) for file in files):
         return data
     splits = {
@@ -89,6 +97,18 @@ def _files_with_splits(files: Sequence[SourceFile]) -> Sequence[SourceFile]:
         for path in _below_shared_folders(files).values()
     }
     return files if "train" in splits and "" not in splits else data
+
+
+def _is_flat_corpus_with_splits(files: Sequence[SourceFile]) -> bool:
+    """Return whether one folder holds only a corpus and its held-out files, such as ``corpus.en`` and ``dev.en``."""
+    if any("/" in file.name for file in files) or not any(ANY_SPLIT_WORD.search(file.name.lower()) for file in files):
+        return False
+    parts = {file: _parts_of([file.name.lower()]) for file in files}
+    held_out = _words_beside_one_corpus(parts)
+    if any(parts[file][0].stem for file in held_out):  # test_model.py beside model.py
+        return False
+    corpus_suffixes = {suffix_of(file.name) for file in files if file not in held_out}
+    return bool(held_out) and {suffix_of(file.name) for file in held_out} == corpus_suffixes
 
 
 def _named_splits(words: dict[SourceFile, str]) -> NamedSplits:
@@ -157,17 +177,60 @@ def _words_borne_out(parts: dict[SourceFile, list[NamePart]]) -> dict[SourceFile
     return words
 
 
-def _doubtful_name_notes(parts: dict[SourceFile, list[NamePart]], words: dict[SourceFile, str]) -> list[str]:
+def _is_held_out(word: str) -> bool:
+    return SPLITS.get(word, "train") != "train"
+
+
+def _words_beside_unnamed(
+    parts: dict[SourceFile, list[NamePart]], borne_out: dict[SourceFile, str]
+) -> dict[SourceFile, str]:
+    """Return the split words of the held-out files of a corpus whose names say neither ``train`` nor ``val``.
+
+    Among many names ``dev/`` may be a topic and ``Test.txt`` a title, so there only ``test`` counts, in other formats
+    than plain text. Files that outweigh the rest are the corpus, whatever they are called.
+    """
+    words = _words_beside_one_corpus(parts) or {
+        file: word for file, word in borne_out.items() if SPLITS[word] == "test" and file.format not in PLAIN_TEXT
+    }
+    return words if 2 * sum(file.size for file in words) <= sum(file.size for file in parts) else {}
+
+
+def _words_beside_one_corpus(parts: dict[SourceFile, list[NamePart]]) -> dict[SourceFile, str]:
+    """Return the words of ``test``, ``dev/`` or ``pile_eval`` if all else has one name, such as ``pile_00``."""
+    outermost = {file: path[0] for file, path in parts.items()}
+    unnamed_stems = {part.stem for part in outermost.values() if not part.word}
+    words = {
+        file: part.word
+        for file, part in outermost.items()
+        if _is_held_out(part.word) and (not part.stem or (part.stem in unnamed_stems and not part.is_title))
+    }
+    other_stems = {part.stem for file, part in outermost.items() if file not in words}
+    return words if len(other_stems) == 1 else {}
+
+
+def _doubtful_name_notes(
+    parts: dict[SourceFile, list[NamePart]], words: dict[SourceFile, str], is_dataset: bool
+) -> list[str]:
     """Return a line if files are trained on that the user may have meant to hold out."""
-    candidates = [(file, part.word) for file, path in parts.items() for part in path if part.word and not part.is_title]
+    candidates = [
+        (file, part.word)
+        for file, path in parts.items()
+        for part in path
+        if part.word and not (part.is_title and part.stem)
+    ]
     has_training = any(SPLITS[word] == "train" for _, word in candidates)
+    suspects = {file for file, word in candidates if _is_held_out(word)}
+    hinted = [file for file in parts if HELD_OUT_HINT.search(file.name.lower())]
+    has_unnamed = is_dataset and not suspects.union(hinted).issuperset(parts)
     names = [
         file.name
         for file, word in candidates
-        if file not in words and (word.startswith("val") or (has_training and SPLITS[word] != "train"))
+        if file not in words and (word.startswith("val") or (_is_held_out(word) and (has_training or has_unnamed)))
     ]
-    if any("train" in file.name.lower() for file in parts):
-        names += [file.name for file in parts if file not in words and HELD_OUT_HINT.search(file.name.lower())]
+    says_train = any("train" in file.name.lower() for file in parts)
+    names += [
+        file.name for file in hinted if file not in words and (says_train or (has_unnamed and " " not in file.name))
+    ]
     if not names:
         return []
     return [
