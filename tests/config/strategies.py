@@ -8,10 +8,11 @@ from typing import Any
 from hypothesis import strategies as st
 
 from workbench.config.combinations import check_combinations
+from workbench.config.declaration import Setting
 from workbench.config.keys import CHOICES, SETTINGS, convert
 from workbench.config.load import build
 from workbench.config.registry import least_quorum
-from workbench.config.schema import RunConfig, Setting
+from workbench.config.schema import RunConfig
 from workbench.errors import ConfigError
 
 PARTS = ("topology", "trigger", "work", "merge", "correct", "codec", "weights", "outer")

@@ -1,17 +1,10 @@
 """Configuration tree, its validation, its sources and the presets."""
 
+from workbench.config.groups import DataConfig, InnerConfig, MachineConfig, ModelConfig, UntilConfig, VirtualConfig
 from workbench.config.keys import flatten
 from workbench.config.load import diff, from_toml, load, preset, presets, to_toml
 from workbench.config.presets import PRESETS
-from workbench.config.schema import (
-    DataConfig,
-    InnerConfig,
-    MachineConfig,
-    ModelConfig,
-    RunConfig,
-    UntilConfig,
-    VirtualConfig,
-)
+from workbench.config.schema import RunConfig
 from workbench.errors import ConfigError
 
 __all__ = [

@@ -9,7 +9,8 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from workbench.config.data_paths import missing_paths
-from workbench.config.schema import RunConfig, Setting
+from workbench.config.declaration import Setting
+from workbench.config.schema import RunConfig
 from workbench.errors import ConfigError
 
 

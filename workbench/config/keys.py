@@ -15,7 +15,8 @@ from typing import Any, get_type_hints
 from workbench.config import inner_optimizers, registry
 from workbench.config.aliases import ALIASES, known_key, number_of, unquoted, word_of
 from workbench.config.data_paths import join_paths
-from workbench.config.schema import RunConfig, Setting, declared
+from workbench.config.declaration import Setting, declared
+from workbench.config.schema import RunConfig
 from workbench.errors import ConfigError
 
 METHOD = "method"

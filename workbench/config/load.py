@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from workbench.config.aliases import each_setting, known_key, with_known_keys, word_of
+from workbench.config.chosen_method import ChosenMethod
 from workbench.config.data_paths import missing_paths
 from workbench.config.derived import HUB, completed, implied_changes, needs_completing
 from workbench.config.keys import (
@@ -37,7 +38,7 @@ from workbench.config.methods import (
 )
 from workbench.config.presets import PRESETS
 from workbench.config.registry import from_file
-from workbench.config.schema import ChosenMethod, RunConfig
+from workbench.config.schema import RunConfig
 from workbench.errors import ConfigError
 from workbench.utils.files import dotted, read_text, read_toml, write_toml
 from workbench.utils.paths import local_path

@@ -8,6 +8,7 @@ from typing import Any
 
 from workbench.config.combinations import check_combinations
 from workbench.config.derived import DIGITS_SIDE
+from workbench.config.groups import ModelConfig
 from workbench.config.inner_optimizers import has_own_learning_rate
 from workbench.config.keys import SETTINGS, flatten
 from workbench.config.load import diff, preset
@@ -15,7 +16,7 @@ from workbench.config.methods import is_joint
 from workbench.config.methods.demo import check_chunks as check_chunks
 from workbench.config.presets import PRESETS
 from workbench.config.registry import least_quorum, read_part
-from workbench.config.schema import ModelConfig, RunConfig
+from workbench.config.schema import RunConfig
 from workbench.errors import ConfigError
 from workbench.host.cores import DATA, MODEL, parse_cores, parse_mesh
 

@@ -11,9 +11,9 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
+from workbench.config.groups import ModelConfig
 from workbench.config.hf.families import FAMILIES, LLAMA3_ROPE_KEYS, LLAMA_KEYS
 from workbench.config.hf.hub import read_json
-from workbench.config.schema import ModelConfig
 from workbench.errors import ConfigError
 
 GPT2_SIZES = ("n_layer", "n_embd", "n_head", "n_positions", "vocab_size")

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from workbench.config.schema import ModelConfig
+from workbench.config.groups import ModelConfig
 from workbench.errors import ConfigError
 
 LLAMA_KEYS = {

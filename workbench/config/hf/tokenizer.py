@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from workbench.config.data_paths import absolute
+from workbench.config.groups import DataConfig
 from workbench.config.hf.hub import HUB, file_of, pinned
-from workbench.config.schema import DataConfig
 from workbench.errors import ConfigError
 
 if TYPE_CHECKING:

@@ -6,12 +6,12 @@ import operator
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
+from workbench.config.chosen_method import DEFAULT_METHOD, ChosenMethod
 from workbench.config.keys import SETTINGS
 from workbench.config.methods._base import COORDINATION
 from workbench.config.methods._catalog import METHODS, resolved
 from workbench.config.methods.data_parallel import DATA_PARALLEL, is_joint, separate_settings
 from workbench.config.requirements import ONE_MODEL
-from workbench.config.schema import DEFAULT_METHOD, ChosenMethod
 
 
 def method_of(values: Mapping[str, Any]) -> str:

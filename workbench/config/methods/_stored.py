@@ -6,10 +6,10 @@ import math
 from collections.abc import Mapping
 from typing import Any
 
+from workbench.config.chosen_method import DEFAULT_METHOD, ChosenMethod, MergeCount
 from workbench.config.keys import CHOSEN_METHOD, SETTINGS, convert, shown
 from workbench.config.methods._catalog import method_name
 from workbench.config.methods._switch import COUNTED_KEYS
-from workbench.config.schema import DEFAULT_METHOD, ChosenMethod, MergeCount
 from workbench.errors import ConfigError
 from workbench.utils.files import dotted, write_toml
 

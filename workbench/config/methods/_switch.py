@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from workbench.config.budgets import NO_LIMIT, merges_in_period
+from workbench.config.chosen_method import DEFAULT_METHOD, ChosenMethod, MergeCount
 from workbench.config.keys import METHOD, SETTINGS
 from workbench.config.methods._base import SameAs
 from workbench.config.methods._catalog import METHODS, resolved
@@ -25,7 +26,6 @@ from workbench.config.methods.data_parallel import (
     joint_settings,
     separate_settings,
 )
-from workbench.config.schema import DEFAULT_METHOD, ChosenMethod, MergeCount
 
 COUNTED_KEYS = ("rounds", "eval_every", "snapshot_every")
 """Keys that count merges; a change of the method adapts them to the same number of steps."""

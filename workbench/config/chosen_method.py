@@ -1,0 +1,30 @@
+"""What a configuration stores about its method; `workbench.config.methods` reads and changes it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+DEFAULT_METHOD = "decoupled"
+"""Method whose settings are the defaults of `RunConfig`."""
+
+
+class MergeCount(NamedTuple):
+    """A number of merges, with the pace at which it was given: ``merges_in_period`` in ``period`` steps."""
+
+    merges: float
+    merges_in_period: float
+    period: int
+
+
+@dataclass(frozen=True)
+class ChosenMethod:
+    """Method of a configuration, and the user's values that a switch of the method puts back; keys are dotted."""
+
+    name: str = DEFAULT_METHOD
+    replaced: Mapping[str, Any] = field(default_factory=dict)  # the user's values where the method has others
+    # By method, its settings that the user had overridden when switching away from it.
+    overrides: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
+    counts: Mapping[str, MergeCount] = field(default_factory=dict)  # rounds and intervals, as the user gave them
+    fixed_period: bool = False  # data_parallel: the user counts on the period, so a launch must not lengthen it

@@ -1,0 +1,93 @@
+"""How a setting is declared: as a field of a dataclass, with its range, its spellings and when it may change."""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import math
+import operator
+from dataclasses import dataclass, field
+from types import NoneType
+from typing import Any, Literal, TypeVar, get_args
+
+from workbench.errors import ConfigError
+
+
+@dataclass(frozen=True)
+class Setting:
+    """Declaration of a setting, except its stored key."""
+
+    default: Any
+    help: str  # description in one line, with the unit
+    low: float = -math.inf  # range of a number, ends included
+    high: float = math.inf
+    choices: tuple[str, ...] = ()  # allowed words
+    slot: str = ""  # folder of ``workbench/algorithms`` whose files are the choices, beside a custom function
+    # When a change during a run takes effect: ``policy`` at once, also on waiting rounds; ``merge`` on rounds opened
+    # later; ``learner`` at each learner's next step. Empty: it cannot change.
+    live: Literal["", "policy", "merge", "learner"] = ""
+    # How a what-if changes it: ``exact`` recomputes the recorded schedule; ``schedule`` reruns the protocol from the
+    # first difference on; ``start`` reruns it from the beginning. Empty: it is refused, for the reason ``why_not``.
+    what_if: Literal["", "exact", "schedule", "start"] = ""
+    why_not: str = ""
+    acts_with: tuple[Any, ...] = ()  # another key, and its values that this one needs for an effect; none: any but 0
+    clock: str = ""  # ``real`` or ``virtual`` if it only has an effect with that clock
+    per_machine: bool = False  # a learner that was started by hand may have its own value
+    # Documented spelling within its group, if that is not the field's name, which is what runs store. It is a key,
+    # an argument and an attribute too.
+    name: str = ""
+    aliases: tuple[str, ...] = ()  # further keys, from the paper and from other trainers
+    kind: type = str  # type of the value; this and the next two follow from the annotation
+    optional: bool = False  # the value may be none
+    several: bool = False  # the value is a list
+
+
+def setting(default: Any, help: str, low: float = -math.inf, high: float = math.inf, **known: Any) -> Any:
+    """Declare a setting as a field of a configuration class; ``known`` are further attributes of `Setting`."""
+    return field(default=default, metadata={"setting": Setting(default, help, low, high, **known)})
+
+
+def shared(**known: Any) -> dict[str, Any]:
+    """Return metadata for a group's field: attributes of `Setting` for all settings of the group without them."""
+    return {"shared": known}
+
+
+def declared(spec: dataclasses.Field[Any], annotation: Any, of: dataclasses.Field[Any] | None = None) -> Setting:
+    """Return the declaration of a field, with its type and the attributes of its group."""
+    declaration: Setting = spec.metadata["setting"]
+    common = {} if of is None else of.metadata["shared"]
+    common = {name: value for name, value in common.items() if not getattr(declaration, name)}
+    kind, *rest = get_args(annotation) or (annotation,)
+    return dataclasses.replace(declaration, kind=kind, optional=NoneType in rest, several=Ellipsis in rest, **common)
+
+
+ConfigT = TypeVar("ConfigT")
+
+
+def with_documented_names(cls: type[ConfigT]) -> type[ConfigT]:
+    """Make each `Setting.name` of a configuration class an attribute and an argument, beside the field's name."""
+    stored_names: dict[str, str] = {}
+    for spec in dataclasses.fields(cls):  # type: ignore[arg-type]
+        declaration = spec.metadata.get("setting")
+        if declaration is not None and declaration.name:
+            stored_names[declaration.name] = spec.name
+            setattr(cls, declaration.name, property(operator.attrgetter(spec.name), doc=declaration.help))
+    init = cls.__init__
+
+    @functools.wraps(init)
+    def init_with_documented_names(self: ConfigT, /, *args: Any, **values: Any) -> None:
+        for name in stored_names.keys() & values.keys():
+            if stored_names[name] in values:
+                line = f"{stored_names[name]} and {name} are the same setting; give one"
+                raise ConfigError(line, code="conflict", key=stored_names[name])
+            values[stored_names[name]] = values.pop(name)
+        init(self, *args, **values)
+
+    cls.__init__ = init_with_documented_names  # type: ignore[method-assign, assignment]
+    return cls
+
+
+POLICY: dict[str, Any] = {"live": "policy", "what_if": "schedule"}
+MERGE: dict[str, Any] = {"live": "merge", "what_if": "exact"}
+LEARNER: dict[str, Any] = {"live": "learner", "what_if": "exact"}
+"""Attributes that many settings have in common."""

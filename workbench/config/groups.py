@@ -1,0 +1,421 @@
+"""Nested groups of a run's settings, whose keys are written ``group.key``: model, data, inner optimiser and others."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from workbench.config.declaration import LEARNER, setting, with_documented_names
+
+DECODER = ("model.kind", "decoder", "moe")
+EXPERTS = ("model.kind", "moe")
+VISION = ("model.kind", "vit")
+LLAMA_BLOCKS = ("model.kind", "decoder", "moe", "vit")
+SCALED_ROPE = ("model.rope_scaling", "llama3")
+CUSTOM_DATA = ("data.source", "path")
+BUILT_IN = ("model.own", "")
+DECAYS = ("inner.schedule", "cosine", "wsd")
+ADAMW = ("inner.optimizer", "adamw", "muon")
+EVALUATED = ("eval_every",)
+"""Settings with which others have an effect (`Setting.acts_with`)."""
+
+
+@with_documented_names
+@dataclass(frozen=True)
+class ModelConfig:
+    """Kind of model, and its sizes."""
+
+    layers: int = setting(2, "transformer blocks", 1, 1024)
+    width: int = setting(128, "model dimension", 2, 65536)
+    heads: int = setting(4, "query heads", 1, 1024)
+    kv_heads: int = setting(2, "key and value heads", 1, 1024)
+    mlp: int = setting(352, "hidden size of the gated MLP", 1, 10**6)
+    context: int = setting(64, "tokens per sequence", 2, 10**6, name="seq_len")
+    vocab: int = setting(256, "tokens in the vocabulary; 256 for bytes", 2, 2**24)
+    kind: str = setting(
+        "decoder",
+        "decoder: predicts the next byte; moe: the same with a mixture of experts in place of each MLP; vit: a vision "
+        "transformer, tells the class of an image; gpt2: starts from published weights",
+        choices=("decoder", "moe", "vit", "gpt2"),
+    )
+    experts: int = setting(8, "mixture of experts: experts in each layer", 1, 65536, acts_with=EXPERTS)
+    chosen: int = setting(
+        2, "mixture of experts: experts that see a token", 1, 65536, name="moe_top_k", acts_with=EXPERTS
+    )
+    capacity: float = setting(
+        1.25,
+        "mixture of experts: tokens that an expert takes, as a multiple of an equal share; the rest skip it",
+        0.01,
+        65536,
+        acts_with=EXPERTS,
+    )
+    balance: float = setting(
+        0.01,
+        "mixture of experts: weight of the balance loss in the gradient",
+        0,
+        100,
+        name="aux_loss_weight",
+        acts_with=EXPERTS,
+    )
+    patch: int = setting(2, "vision transformer: side of a patch [pixels]", 1, 4096, acts_with=VISION)
+    classes: int = setting(10, "vision transformer: classes of images", 2, 65536, acts_with=VISION)
+    pretrained: str = setting(
+        "",
+        "checkpoint whose weights, architecture and tokenizer are taken: a Llama, Mistral, Qwen or GPT-2 as "
+        "hf:OWNER/NAME or a folder, a run, or a run's safetensors export",
+    )
+    own: str = setting("", "a model of your own, as FILE.py:NAME; the sizes above have no effect then", slot="models")
+    rope_base: float = setting(10_000.0, "base of the rotary position embedding (RoPE)", 1, 1e12, acts_with=DECODER)
+    norm_eps: float = setting(1e-6, "epsilon of RMSNorm", 0, 1)
+    tie_embeddings: bool = setting(False, "the embedding is also the output head", acts_with=DECODER)
+    from_scratch: bool = setting(
+        False, "take the architecture of model.pretrained, but random weights", acts_with=("model.pretrained",)
+    )
+    dtype: str = setting(
+        "float32", "dtype of activations and products; params and opt_state stay float32", choices=("float32", "bf16")
+    )
+    remat: bool = setting(
+        False, "rematerialisation: compute each layer again in the backward pass, to save memory", acts_with=BUILT_IN
+    )
+    scan: str = setting(
+        "auto",
+        "scan over layers, which compiles one of them; auto: with more than 12",
+        choices=("auto", "always", "never"),
+        acts_with=BUILT_IN,
+    )
+    attention: str = setting(
+        "xla",
+        "kernel of jax.nn.dot_product_attention; cudnn is flash attention, for bf16 on NVIDIA GPUs",
+        choices=("xla", "cudnn"),
+        acts_with=BUILT_IN,
+    )
+    numerics: int = setting(2, "revision of the inner step; runs of earlier releases have 1, and keep their bits", 1, 2)
+    precision: str = setting(
+        "default",
+        "of the model's float32 products on accelerators; default: JAX's, TF32 on recent GPUs and bf16 on TPUs; high: "
+        "TF32, or three bf16 passes; highest: float32",
+        choices=("default", "high", "highest"),
+    )
+    head_dim: int = setting(0, "size of an attention head; 0: width over heads", 0, 65536, acts_with=LLAMA_BLOCKS)
+    qkv_bias: bool = setting(False, "biases of queries, keys and values, as in Qwen2.5", acts_with=LLAMA_BLOCKS)
+    qk_norm: bool = setting(False, "RMSNorm of each head's query and key, as in Qwen3", acts_with=LLAMA_BLOCKS)
+    rope_scaling: str = setting(
+        "none",
+        "scaling of RoPE's frequencies; llama3: the low ones are divided by model.rope_factor",
+        choices=("none", "llama3"),
+        acts_with=DECODER,
+    )
+    rope_factor: float = setting(8.0, "llama3 scaling: divisor of the low frequencies", 1, 1e6, acts_with=SCALED_ROPE)
+    rope_original_context: int = setting(
+        8192, "llama3 scaling: context before it was extended [tokens]", 1, 10**9, acts_with=SCALED_ROPE
+    )
+    rope_low_freq_factor: float = setting(
+        1.0,
+        "llama3 scaling: a frequency with fewer periods in the original context is low",
+        1e-6,
+        1e6,
+        acts_with=SCALED_ROPE,
+    )
+    rope_high_freq_factor: float = setting(
+        4.0,
+        "llama3 scaling: a frequency with more periods in the original context is kept",
+        1e-6,
+        1e6,
+        acts_with=SCALED_ROPE,
+    )
+    sliding_window: int = setting(
+        0,
+        "attention window of a Mistral [tokens], which limits model.context and is kept in an export; 0: none",
+        0,
+        10**9,
+        acts_with=("model.kind", "decoder"),
+    )
+    hf_type: str = setting(
+        "llama",
+        "model_type of an export for transformers; if it lacks one of the decoder's options, the first that has them",
+        choices=("llama", "mistral", "qwen2", "qwen3"),
+        acts_with=("model.kind", "decoder"),
+    )
+    frozen: str = setting(
+        "", "tensors that are neither trained nor sent: globs of their names, as in embedding,layers.0.*; !GLOB thaws"
+    )
+
+    @property
+    def head_size(self) -> int:
+        """Features of an attention head."""
+        return self.head_dim or self.width // self.heads
+
+
+@with_documented_names
+@dataclass(frozen=True)
+class DataConfig:
+    """Training text or images, and their distribution among learners."""
+
+    source: str = setting(
+        "stdlib",
+        "stdlib: source code of Python's standard library; digits: 1,797 images of handwritten digits; path: your own "
+        "corpus or images; workbench_manual: 250 kB of English, the same on every machine",
+        choices=("stdlib", "digits", "path", "workbench_manual"),
+        per_machine=True,
+    )
+    path: str = setting(
+        "", "files, folders or globs of your corpus or images, with data.source = path", per_machine=True
+    )
+    shards: str = setting(
+        "iid", "iid: each learner draws from all text; file: each has files of its own", choices=("iid", "file")
+    )
+    holdout_every: int = setting(20, "one n-th of the text is held out for validation", 2, 10**6)
+    holdout: str = setting(
+        "tails",
+        "what is held out of a folder of your own: tails, the last part of each file; files, whole ones by hash of "
+        "their names",
+        choices=("tails", "files"),
+        acts_with=CUSTOM_DATA,
+    )
+    files: str = setting(
+        "text",
+        "files of a folder of your own that are trained on: text; all, whatever they hold; or images, with a folder "
+        "for each class",
+        choices=("text", "all", "pictures"),
+        acts_with=CUSTOM_DATA,
+    )
+    pixels: int = setting(
+        8, "side to which images are scaled [pixels]", 1, 4096, name="image_size", acts_with=("data.files", "pictures")
+    )
+    streams: int = setting(
+        1, "learners whose sequences make up one batch; above 1 for a data-parallel baseline", 1, 4096
+    )
+    own: str = setting("", "batches of your own, as FILE.py:NAME: a function (seed, learner, n)", slot="data")
+    tokenizer: str = setting(
+        "", "hf:OWNER/NAME, a tokenizer.json, or a folder with one; empty: text is read as bytes", per_machine=True
+    )
+    bos_token: str = setting(
+        "",
+        "token before each document; empty: that of a published model whose tokenizer adds one; none: no token",
+        acts_with=("data.tokenizer",),
+        per_machine=True,
+    )
+    eos_token: str = setting(
+        "",
+        "token after each document; empty: the tokenizer's own; none: no token",
+        acts_with=("data.tokenizer",),
+        per_machine=True,
+    )
+    text_field: str = setting("text", "field or column that holds a document's text", acts_with=CUSTOM_DATA)
+    validation: str = setting(
+        "",
+        "glob for the validation files among those of data.path; empty: by names such as val; none: no such files",
+        acts_with=CUSTOM_DATA,
+    )
+    format: str = setting(
+        "auto",
+        "auto: detected for each file; text: JSON and CSV count as plain text; tokens: token shards; uint16, uint32: "
+        "shards without a header; raw: nothing is detected or decoded",
+        choices=("auto", "text", "tokens", "uint16", "uint32", "raw"),
+        acts_with=CUSTOM_DATA,
+        per_machine=True,
+    )
+    sampling: str = setting(
+        "auto",
+        "shuffle: without replacement, disjoint between learners; random: with replacement; auto: shuffle for "
+        "data.path, random for built-in data",
+        choices=("auto", "shuffle", "random"),
+    )
+    revision: int = setting(
+        2,
+        "revision of the rules that find a corpus's files and splits; runs of earlier releases have 1, and keep theirs",
+        1,
+        2,
+        acts_with=CUSTOM_DATA,
+        per_machine=True,
+    )
+
+    @property
+    def has_bos(self) -> bool:
+        """Whether a token precedes each document. A run stores the token that it takes from a published model."""
+        return self.bos_token not in ("", "none")
+
+    @property
+    def tokenized(self) -> bool:
+        """Whether batches hold token ids. A run that detects token shards stores ``format = "tokens"``."""
+        return bool(self.tokenizer) or self.format in ("tokens", "uint16", "uint32")
+
+    @property
+    def shuffled(self) -> bool:
+        """Whether sequences are sampled without replacement."""
+        return self.sampling == "shuffle" or (self.sampling == "auto" and self.source == "path")
+
+
+@with_documented_names
+@dataclass(frozen=True)
+class InnerConfig:
+    """Inner optimiser of a learner; its schedule follows the global step."""
+
+    optimizer: str = setting(
+        "adamw",
+        "inner optimiser: adamw; sgd; muon for matrices with adamw for the rest; any of optax, as lion(b1=0.95); or "
+        "FILE.py:NAME",
+        aliases=("optimizer",),
+        choices=("adamw", "sgd", "muon"),
+        slot="optimizers",
+    )
+    rate: float = setting(3e-3, "peak learning rate", 0, 1e3, name="learning_rate", aliases=("lr",), **LEARNER)
+    final_fraction: float = setting(
+        0.1, "min LR ratio: final over peak learning rate", 0, 1, name="min_lr_ratio", acts_with=DECAYS
+    )
+    schedule: str = setting(
+        "cosine",
+        "learning rate schedule: cosine with warmup; constant; wsd (warmup-stable-decay); or FILE.py:NAME",
+        name="lr_schedule",
+        choices=("cosine", "constant", "wsd"),
+        slot="schedules",
+    )
+    warmup: int = setting(30, "warmup [global steps]", 0, 10**9, name="warmup_steps", acts_with=DECAYS)
+    horizon: int = setting(
+        0,
+        "length of the schedule [global steps]; 0: the run's own length",
+        0,
+        10**9,
+        name="decay_steps",
+        acts_with=DECAYS,
+    )
+    beta1: float = setting(0.9, "AdamW: decay of the mean gradient", 0, 0.9999999, acts_with=ADAMW)
+    beta2: float = setting(0.95, "AdamW: decay of the mean square", 0, 0.9999999, acts_with=ADAMW)
+    eps: float = setting(1e-8, "AdamW: epsilon", 0, 1, acts_with=ADAMW)
+    decay: float = setting(0.1, "AdamW: weight decay of matrices", 0, 100, name="weight_decay", acts_with=ADAMW)
+    clip: float = setting(
+        1.0, "largest global norm of a gradient; 0: no clipping", 0, 1e9, name="max_grad_norm", aliases=("grad_clip",)
+    )
+    batch: int = setting(
+        8, "sequences per micro-batch", 1, 10**6, name="batch_size", aliases=("micro_batch_size",), live="learner"
+    )
+    accumulation: int = setting(
+        1, "micro-batches per step", 1, 10**6, name="gradient_accumulation_steps", live="learner"
+    )
+    mesh: str = setting(
+        "",
+        "devices of each learner by axis, as in data=4 or data=2,model=2: sequences are split over data, matrices over "
+        "model; empty: one device",
+    )
+    decay_fraction: float = setting(
+        0.2, "wsd: share of the horizon over which the learning rate decays", 0, 1, acts_with=("inner.schedule", "wsd")
+    )
+    donate: str = setting(
+        "auto",
+        "update opt_state in place (buffer donation); auto: on accelerators, and on a CPU from 4M parameters",
+        choices=("auto", "always", "never"),
+    )
+    payload: str = setting(
+        "params",
+        "what a learner sends: params, after steps of its own optimiser; or its gradient, and the syncer runs the "
+        "inner optimiser in place of the outer one",
+        aliases=("payload",),
+        choices=("params", "gradient"),
+    )
+    gradient_delay: int = setting(
+        0,
+        "local steps after which a gradient is applied, as in an asynchronous pipeline",
+        0,
+        64,
+        acts_with=("inner.payload", "params"),
+    )
+
+
+@dataclass(frozen=True)
+class UntilConfig:
+    """Budgets that end a run before its number of merges; the first one reached counts."""
+
+    tokens: int = setting(0, "end after this many tokens, processed by all learners; 0: no limit", 0, 10**18)
+    seconds: float = setting(0.0, "end this long after the start of rounds [s]; 0: no limit", 0, 1e9)
+    loss: float = setting(0.0, "end at this validation loss [nats]; 0: no limit", 0, 1e3, acts_with=EVALUATED)
+    epochs: float = setting(0.0, "passes over the training set; a run stores them as until.tokens; 0: no limit", 0, 1e6)
+
+
+@with_documented_names
+@dataclass(frozen=True)
+class VirtualConfig:
+    """Model of time and network for runs in virtual time."""
+
+    step_s: float = setting(
+        0.1,
+        "mean duration of an inner step [s]",
+        1e-6,
+        1e5,
+        acts_with=("virtual.step_model", "fixed", "jitter", "heavy"),
+    )
+    step_model: str = setting(
+        "jitter",
+        "durations of steps: fixed, jitter (Gaussian), heavy (log-normal), trace (from a file)",
+        choices=("fixed", "jitter", "heavy", "trace"),
+    )
+    jitter: float = setting(
+        0.1, "coefficient of variation of a step's duration", 0, 10, acts_with=("virtual.step_model", "jitter", "heavy")
+    )
+    slow: tuple[float, ...] = setting((), "factor on the duration of each learner's steps, as in 1,1,1.22; the rest 1")
+    trace: str = setting("", "file with a duration [s] or learner,duration a line; repeated when it ends")
+    delay_s: float = setting(0.001, "one-way delay of a message [s]", 0, 1e4)
+    delay_jitter: float = setting(0.0, "coefficient of variation of the delay", 0, 10, acts_with=("virtual.delay_s",))
+    loss: float = setting(0.0, "share of messages that are lost", 0, 0.9, name="packet_loss")
+    bandwidth: float = setting(0.0, "bytes per second of each link and direction; 0: unlimited", 0, 1e15)
+    start_s: float = setting(0.5, "time from the start of a process to its first message [s]", 0, 1e5)
+    merge_s: float = setting(0.002, "duration of a merge [s]", 0, 1e5)
+    far_s: tuple[float, ...] = setting((), "added one-way delay of each learner's link [s], as in 0,0,0.3; the rest 0")
+
+
+@dataclass(frozen=True)
+class MachineConfig:
+    """Threads, cores and GPUs of a learner, processes of the syncer, and how a learner leaves a machine."""
+
+    threads: int | None = setting(
+        None,
+        "threads of each learner's CPU device (PJRT_NPROC); none: the cores shared out, in virtual time all",
+        1,
+        1024,
+    )
+    cores: str = setting(
+        "none",
+        "none: not pinned; spread: cores shared out; apart: cores for training alone; or a list for each learner, as "
+        "in '0,1 2-3'",
+        clock="real",
+    )
+    devices: str = setting(
+        "auto",
+        "GPUs or TPU chips: auto or share: each learner gets what inner.mesh needs, and GPUs are shared if there are "
+        "too few; or a list for each learner, as in '0,1 2-3'",
+        clock="real",
+    )
+    syncers: int = setting(
+        1,
+        "processes that check and merge contributions, each to its own fragments; 1: the syncer itself",
+        1,
+        256,
+        clock="real",
+    )
+    call_limit_s: float = setting(
+        60.0,
+        "longest call of a function of your own, such as a merge rule; after it the merge is skipped [s]; 0: any",
+        0,
+        1e5,
+        clock="real",
+    )
+    notice_s: float = setting(
+        25.0,
+        "time that a learner has from SIGTERM or SIGUSR1 until its machine is taken away [s]",
+        0,
+        1e5,
+        clock="real",
+    )
+    autosave_s: float = setting(
+        600.0,
+        "time between two checkpoints if neither checkpoint_every nor checkpoint_every_s is set [s]; 0: none",
+        0,
+        1e7,
+        clock="real",
+    )
+    accelerator: str = setting(
+        "auto",
+        "what learners train on; auto: the accelerator that is there, else the CPU; gpu, tpu: refuse a host without",
+        choices=("auto", "cpu", "gpu", "tpu"),
+    )
+    deterministic: bool = setting(
+        True, "deterministic GPU kernels, which replay needs for equal bits; false lets XLA choose the fastest"
+    )
