@@ -277,6 +277,18 @@ method and back changes nothing. Naming the current method again resets its sett
 - The rows are for M = 4 learners. For another number set `outer.every` of `async_local_sgd` to M, and `correct.rho` of
   `heloco` to 1 / sqrt(M). Ages are about M / K, so `max_staleness` must be well above that.
 - With `heloco` the syncer holds and evaluates the look-ahead point from which the learners start.
+
+## With a file of settings
+
+| `--config FILE` is | `--method NAME` |
+|---|---|
+| a run's `config.toml`, or the output of `--keys` | switches its method, as `config.set(method=NAME)` does |
+| a short file that names another method, or has a value that NAME rules out | switches it too |
+| any other short file | is overridden by the file's values, as by `--set` |
+
+A switch converts `rounds` to the same number of steps, and the command prints which of the file's values it changed.
+A line `method = "NAME"` at the top of a run's `config.toml` switches it too. `--set` changes such a file as
+`config.set` does: DiLoCo's `quorum` follows `learners`.
 """
     yield from _fidelity()
 

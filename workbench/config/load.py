@@ -5,12 +5,13 @@ All sources have the same dotted keys (``learners``, ``model.width``). A later s
 
 from __future__ import annotations
 
+import logging
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from workbench.config.aliases import each_setting, known_key, with_known_keys, word_of
+from workbench.config.aliases import documented_key, each_setting, known_key, with_known_keys, word_of
 from workbench.config.chosen_method import ChosenMethod
 from workbench.config.data_paths import missing_paths
 from workbench.config.derived import HUB, completed, implied_changes, needs_completing
@@ -28,11 +29,17 @@ from workbench.config.keys import (
 )
 from workbench.config.methods import (
     METHODS,
+    SettingLayers,
     apply_changes,
+    changed_by_method,
     chosen_method_toml,
     current_method,
+    described_settings,
     is_stored_key,
+    is_whole,
+    layers_of,
     method_name,
+    method_of,
     note_given,
     split_chosen_method,
 )
@@ -41,7 +48,10 @@ from workbench.config.registry import from_file
 from workbench.config.schema import RunConfig
 from workbench.errors import ConfigError
 from workbench.utils.files import dotted, read_text, read_toml, write_toml
+from workbench.utils.logs import log_notes
 from workbench.utils.paths import local_path
+
+logger = logging.getLogger(__name__)
 
 TYPED = (*SETTINGS, METHOD)
 """Names that a user may set."""
@@ -60,7 +70,8 @@ def load(
     preset : str, optional
         Name of a preset; without it, that of the file counts.
     toml : path, optional
-        TOML file of settings.
+        TOML file of settings. A stored ``config.toml`` is changed by later sources as by `RunConfig.set`, and so is a
+        file that is of another method than they name.
     sets : iterable of str
         ``KEY=VALUE`` texts, as after ``--set``.
     **overrides
@@ -71,13 +82,52 @@ def load(
     >>> load("tiny-4", sets=["grace=none"], learners=3).learners
     3
     """
-    sources = _resolved(toml, {"preset": preset} if preset else {}, parse_sets(sets), _as_asked(overrides))
-    changes = completed({key: value for source in sources for key, value in source.items()})
-    base = preset_values(changes.get("preset", ""))
-    if METHOD in changes:
-        return replace(build(base), changes)
-    given, chosen = split_chosen_method(changes)
-    return _build({**base, **given}, note_given(chosen or ChosenMethod(), given))
+    file, *later = _resolved(toml, {"preset": preset} if preset else {}, parse_sets(sets), _as_asked(overrides))
+    typed = {key: value for source in later for key, value in source.items()}
+    base = _base_of({**file, **typed})
+    layers = _completed(layers_of(base, file, typed))
+    if METHOD not in layers.changes and not layers.described:
+        return _build({**base, **layers.changes}, ChosenMethod())
+    before, stored = described_settings(base, layers.described)
+    config = _build(*apply_changes(before, stored, layers.changes))
+    if toml is not None:
+        log_notes(logger, _method_notes(toml, file, layers, before, config))
+    return config
+
+
+def _base_of(values: Mapping[str, Any]) -> dict[str, Any]:
+    """Return all settings of the preset that some values name, or the defaults."""
+    return flatten(build(preset_values(values.get("preset", ""))))
+
+
+def _completed(layers: SettingLayers) -> SettingLayers:
+    """Add the settings that follow from the model and the data of both layers together."""
+    values = completed({**layers.described, **layers.changes})
+    if not layers.described:
+        return SettingLayers({}, values)
+    changes = {key: values.pop(key) for key in layers.changes}
+    return SettingLayers({**layers.described, **values}, changes)
+
+
+def _method_notes(
+    toml: str | Path, file: Mapping[str, Any], layers: SettingLayers, before: Mapping[str, Any], config: RunConfig
+) -> Iterator[str]:
+    """Yield a line for each way in which a file and the method disagree, so that neither loses silently."""
+    after, name = flatten(config), config.method
+
+    def listed(keys: Iterable[str]) -> str:
+        return ", ".join(f"{documented_key(key)} = {str(after[key]).partition('(')[0]}" for key in keys)
+
+    changed_keys = changed_by_method(before, after, layers.changes)
+    replaced = [key for key in changed_keys if key in file and file[key] != after[key]]
+    if replaced:
+        yield f"method {name} changes values of {toml}: {listed(replaced)}"
+    if not layers.described and METHOD not in file:
+        plain = METHODS[name].values
+        if kept := [key for key in METHODS[name].usual if key in file and file[key] == after[key] != plain[key]]:
+            yield f"{toml} overrides values of method {name}: {listed(kept)}"
+    if METHOD not in layers.changes and (spelled := method_of(before)) not in ("", name):
+        yield f"{toml} has the settings of {spelled}; the name {name} in it changes none, but --method {name} does"
 
 
 def _resolved(toml: str | Path | None, *later: dict[str, Any]) -> list[dict[str, Any]]:
@@ -97,14 +147,20 @@ def _parts_in(base: Mapping[str, Any], changes: Mapping[str, Any]) -> Callable[[
 
 def origins(toml: str | Path | None = None, sets: Iterable[str] = ()) -> dict[str, str]:
     """Return the source of each value that is not a default, by key: ``preset NAME``, the file, ``command line``."""
-    changes, typed = _resolved(toml, parse_sets(sets))
-    preset, method = ({**changes, **typed}.get(name, "") for name in ("preset", METHOD))
-    return {
+    file, typed = _resolved(toml, parse_sets(sets))
+    preset, method = ({**file, **typed}.get(name, "") for name in ("preset", METHOD))
+    sources = {
         **dict.fromkeys(preset_values(preset), f"preset {preset}"),
         **dict.fromkeys(method_keys(method), f"method {method}"),
-        **dict.fromkeys(changes, str(toml)),
-        **dict.fromkeys(typed, "command line"),
+        **dict.fromkeys(file, str(toml)),
     }
+    base = _base_of({**file, **typed})
+    described, changes = layers_of(base, file, typed)
+    if described:
+        before, stored = described_settings(base, described)
+        after, _ = apply_changes(before, stored, changes)
+        sources |= dict.fromkeys(changed_by_method(before, after, changes), f"method {method or stored.name}")
+    return sources | dict.fromkeys(typed, "command line")
 
 
 def given_keys(toml: str | Path | None = None, sets: Iterable[str] = ()) -> frozenset[str]:
@@ -117,8 +173,10 @@ def given_keys(toml: str | Path | None = None, sets: Iterable[str] = ()) -> froz
 
 
 def typed_keys(toml: str | Path | None = None, sets: Iterable[str] = ()) -> frozenset[str]:
-    """Return the dotted keys that a file or ``--set`` texts name themselves."""
-    return frozenset(key for source in _resolved(toml, parse_sets(sets)) for key in source)
+    """Return the dotted keys that a file or ``--set`` texts name themselves; not those from before a method switch."""
+    file, typed = _resolved(toml, parse_sets(sets))
+    described, changes = layers_of(_base_of({**file, **typed}), file, typed)
+    return frozenset(changes if METHOD in changes else {*described, *changes})
 
 
 def method_keys(name: str) -> frozenset[str]:
@@ -185,9 +243,13 @@ def parse_sets(texts: Iterable[str]) -> dict[str, Any]:
 def replace(config: RunConfig, changes: Mapping[str, Any]) -> RunConfig:
     """Return a copy of ``config`` with changed keys or another method, after the usual checks."""
     before = flatten(config)
-    changes, chosen = split_chosen_method(_typed(changes))
+    changes = _typed(changes)
     changes = resolve_options(changes, _parts_in(before, changes))
-    if chosen is not None and METHOD not in changes:  # the values of a stored configuration, with their method
+    if METHOD in changes and is_whole(changes):  # a stored configuration, whose values would override the method
+        described, switch = layers_of(before, {}, changes)
+        return _build(*apply_changes(*described_settings(before, described), switch))
+    changes, chosen = split_chosen_method(changes)
+    if chosen is not None:  # the values of a stored configuration, with their method
         return _build({**before, **changes}, note_given(chosen, changes))
     return _build(*apply_changes(before, config.chosen_method, changes))
 

@@ -176,7 +176,7 @@ class RunConfig:
     )
     accumulation_max: int = setting(
         4,
-        "micro-batches of inner.batch sequences that a learner takes of a global batch at most",
+        "micro-batches of inner.batch_size sequences that a learner takes of a global batch at most",
         1,
         10**6,
         live="policy",
@@ -278,7 +278,7 @@ class RunConfig:
         acts_with=("pace", "arrivals"),
     )
     first_round: int = setting(
-        0, "with one fragment: global step of the first round; 0: after a whole period", 0, 10**6
+        0, "with one fragment: global step of the first round; 0: after a whole sync_interval", 0, 10**6
     )
     topology: str = setting(
         "star",
@@ -302,6 +302,9 @@ class RunConfig:
             owner = getattr(self, of) if of else self
             object.__setattr__(owner, name, convert(key, getattr(owner, name)))
         check(self)
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        vars(self).update({"chosen_method": None, **state})  # the pickle of an earlier release has none
 
     @property
     def method(self) -> str:

@@ -17,10 +17,11 @@ import numpy as np
 
 from workbench.algorithms.digest import digest
 from workbench.config import RunConfig, flatten, from_toml, load, registry
-from workbench.config.aliases import known_key
+from workbench.config.aliases import documented_key, known_key
+from workbench.config.chosen_method import DEFAULT_METHOD
 from workbench.config.keys import GROUPS, METHOD, SETTINGS, options_of, slot_of
 from workbench.config.load import TYPED, asked, settings_toml
-from workbench.config.methods import METHODS, NO_LIMIT, method_of
+from workbench.config.methods import METHODS, NO_LIMIT, is_whole, method_of
 from workbench.config.registry import without_options
 from workbench.datasets.prepare import resolve_epochs
 from workbench.errors import ConfigError
@@ -68,19 +69,20 @@ def full_key(name: str) -> str:
 def axis_of(key: str, values: Any) -> SweepAxis:
     """Return a setting with its values, of which it must take each."""
     key = full_key(key)
+    name = documented_key(key)
     if key in ("seed", "preset"):
         instead = "give seeds=5" if key == "seed" else "give one preset beside the sweep"
         raise ConfigError(f"{key} is not a setting to vary; {instead}", key=key)
     if isinstance(values, str) or not isinstance(values, Sequence | np.ndarray):
-        raise ConfigError(f"{key} = {values!r:.60} is not a list; allowed: a list of values, as in [1, 2]", key=key)
+        raise ConfigError(f"{name} = {values!r:.60} is not a list; allowed: a list of values, as in [1, 2]", key=key)
     if not len(values):
-        raise ConfigError(f"{key} is an empty list; allowed: one value or more", key=key)
+        raise ConfigError(f"{name} is an empty list; allowed: one value or more", key=key)
     plain = [value.item() if isinstance(value, np.generic) else value for value in values]
     typed = [{key: str(value)} if key == CHAOS else asked({key: value}) for value in plain]
     key = next(iter(typed[0])) if key in GROUPS else key  # a function in place of a group
     converted = tuple(setting[key] for setting in typed)
     if len({str(value) for value in converted}) != len(converted):
-        raise ConfigError(f"{key} = {list(values)!r:.60} holds a value twice; allowed: each once", key=key)
+        raise ConfigError(f"{name} = {list(values)!r:.60} holds a value twice; allowed: each once", key=key)
     numbers = all(isinstance(value, int | float) and not isinstance(value, bool) for value in converted)
     return SweepAxis(key, converted, converted if numbers else _labels(key, converted))
 
@@ -125,19 +127,31 @@ def _with_budget(config: RunConfig, base: RunConfig, given: Collection[str]) -> 
     return resolve_epochs(ending.set(rounds=config.rounds) if "rounds" in given else ending)
 
 
+def _tuned_keys(method: str, base: RunConfig, fixed: Mapping[str, Any]) -> list[str]:
+    """Return the usual settings of a swept method that ``fixed`` may override: none that spell out another method."""
+    usual = list(METHODS[method].usual)
+    if method == base.method:
+        return usual
+    if is_whole(fixed):
+        return []
+    if base.method == DEFAULT_METHOD:
+        return usual
+    return [key for key in usual if key not in METHODS[base.method].values]
+
+
 def cells_of(
     base: RunConfig, fixed: Mapping[str, Any], axes: Sequence[SweepAxis], seeds: Sequence[int]
 ) -> list[SweepCell]:
     """Return all runs: the first seed of each combination, then the second, and so on.
 
-    Settings in ``fixed`` take precedence over a method's usual settings.
+    Settings in ``fixed`` take precedence over a method's usual settings, unless they are those of another method.
     """
     count = math.prod(len(axis.values) for axis in axes) * len(seeds)
     if count > RUNS_MAX:
         raise ConfigError(f"{count:,} runs; allowed: {RUNS_MAX:,}")
     keys = [axis.key for axis in axes]
     if twice := [key for key in keys if keys.count(key) > 1]:
-        raise ConfigError(f"{twice[0]} is swept twice, under two names; keep one", key=twice[0])
+        raise ConfigError(f"{documented_key(twice[0])} is swept twice, under two names; keep one", key=twice[0])
     asked_for = asked(fixed)
     options = _options_of_swept_parts(fixed, axes)
     given = {key: value for key, value in flatten(base).items() if key in asked_for}
@@ -148,7 +162,7 @@ def cells_of(
         chosen = {axis.key: axis.values[i] for axis, i in zip(axes, place, strict=True)}
         name = ", ".join(f"{axis.key} = {axis.labels[i]}" for axis, i in zip(axes, place, strict=True))
         chaos = str(chosen.pop(CHAOS, ""))
-        usual = METHODS[chosen[METHOD]].usual if METHOD in chosen else ()
+        usual = _tuned_keys(chosen[METHOD], base, asked_for) if METHOD in chosen else []
         for key, value in options.items():
             if (part := chosen[slot_of(key)]) and key in options_of(slot_of(key), part):
                 chosen.setdefault(key, value)
@@ -159,7 +173,8 @@ def cells_of(
             config = resolve_epochs(config)
             config = _with_budget(config, base, {*asked_for, *chosen})
         except ConfigError as error:
-            raise ConfigError(f"{name}: {error}", key=error.key) from error
+            labels = (f"{documented_key(axis.key)} = {axis.labels[i]}" for axis, i in zip(axes, place, strict=True))
+            raise ConfigError(f"{', '.join(labels)}: {error}", code=error.code, key=error.key) from error
         cells += [SweepCell((*place, i), name, config.set(seed=seed), chaos) for i, seed in enumerate(seeds)]
     return sorted(cells, key=lambda cell: cell.place[-1])
 

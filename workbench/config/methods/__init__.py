@@ -1,8 +1,8 @@
 """Training methods: each is a file of this folder that defines ``METHOD``, and stands for several settings.
 
 A new file is a new method. Files with a leading underscore are shared: `_base` has the `Method` type and common
-settings, `_catalog` scans the folder, `_switch` changes a configuration's method, `_stored` writes it to TOML, and
-`_infer` recognises the method of a configuration that stores none.
+settings, `_catalog` scans the folder, `_switch` changes a configuration's method, `_stored` writes it to TOML, `_infer`
+recognises the method of a configuration that stores none, and `_layers` decides which values of a file it replaces.
 """
 
 from workbench.config.budgets import (
@@ -19,6 +19,7 @@ from workbench.config.keys import METHOD
 from workbench.config.methods._base import COORDINATION, Fidelity, Method, SameAs
 from workbench.config.methods._catalog import METHODS, SYNONYMS, method_name, resolved
 from workbench.config.methods._infer import method_of
+from workbench.config.methods._layers import SettingLayers, changed_by_method, described_settings, is_whole, layers_of
 from workbench.config.methods._stored import chosen_method_toml, is_stored_key, split_chosen_method
 from workbench.config.methods._switch import apply_changes, changed, current_method, note_given
 from workbench.config.methods.data_parallel import is_joint, joint_settings
@@ -32,13 +33,18 @@ __all__ = [
     "Fidelity",
     "Method",
     "SameAs",
+    "SettingLayers",
     "apply_changes",
     "changed",
+    "changed_by_method",
     "chosen_method_toml",
     "current_method",
+    "described_settings",
     "is_joint",
     "is_stored_key",
+    "is_whole",
     "joint_settings",
+    "layers_of",
     "method_name",
     "method_of",
     "note_given",

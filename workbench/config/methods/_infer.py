@@ -35,6 +35,17 @@ def infer_method(values: Mapping[str, Any]) -> ChosenMethod:
     return ChosenMethod(DEFAULT_METHOD)
 
 
+def spells_out_method(values: Mapping[str, Any]) -> bool:
+    """Return whether settings are those of another method than the default, apart from options and usual numbers."""
+    for name, method in METHODS.items():
+        if name == DEFAULT_METHOD or (name == DATA_PARALLEL) != is_joint(values):
+            continue
+        tuned = {key for key in method.usual if not SETTINGS[key].slot}
+        if all(same_part(values[key], value) for key, value in _defining(name, values).items() if key not in tuned):
+            return True
+    return False
+
+
 def same_part(first: Any, second: Any) -> bool:
     """Return whether two values are equal, apart from the options of a part."""
     return str(first).partition("(")[0] == str(second).partition("(")[0]

@@ -13,11 +13,11 @@ from collections.abc import Mapping
 from typing import Any
 
 from workbench.config.budgets import NO_LIMIT, merges_in_period
-from workbench.config.chosen_method import DEFAULT_METHOD, ChosenMethod, MergeCount
+from workbench.config.chosen_method import ChosenMethod, MergeCount
 from workbench.config.keys import METHOD, SETTINGS
 from workbench.config.methods._base import SameAs
 from workbench.config.methods._catalog import METHODS, resolved
-from workbench.config.methods._infer import infer_method, method_of, same_part
+from workbench.config.methods._infer import infer_method, same_part, spells_out_method
 from workbench.config.methods.data_parallel import (
     DATA_PARALLEL,
     JOINT_KEYS,
@@ -37,7 +37,7 @@ def current_method(values: Mapping[str, Any], stored: ChosenMethod | None) -> Ch
         return infer_method(values)
     is_contradicted = values["learners"] > 1 if stored.name == DATA_PARALLEL else is_joint(values)
     # No method was ever named, but all settings of one were given, as in the commands that the form writes.
-    is_spelled_out = stored == ChosenMethod() and method_of(values) not in ("", DEFAULT_METHOD)
+    is_spelled_out = stored == ChosenMethod() and spells_out_method(values)
     return infer_method(values) if is_contradicted or is_spelled_out else stored
 
 
