@@ -165,5 +165,5 @@ def test_one_fragment_a_step_when_there_are_as_many_as_steps() -> None:
 
 @pytest.mark.parametrize(("fragments", "period"), [(0, 4), (5, 4), (1, 0)])
 def test_impossible_schedules_are_refused_with_both_numbers(fragments: int, period: int) -> None:
-    with pytest.raises(ConfigError, match=rf"fragments = {fragments} .*period = {period}"):
+    with pytest.raises(ConfigError, match=rf"fragments = {fragments} .*sync_interval = {period}"):
         offsets(fragments, period)

@@ -9,6 +9,7 @@ from hypothesis import given
 
 from tests.config.strategies import configs
 from workbench.config import PRESETS, RunConfig, flatten, preset
+from workbench.config.aliases import documented_key
 from workbench.config.keys import SETTINGS
 from workbench.config.validate import idle_in, idle_notes
 from workbench.protocol.settings import fixed_settings_of, settings_book_of, values_in_force
@@ -28,11 +29,14 @@ from workbench.protocol.settings import fixed_settings_of, settings_book_of, val
         ({"outer": "sgd", "outer_momentum": 0.9}, "outer_momentum has no effect with outer = sgd"),
         (
             {"inner.schedule": "constant", "inner.warmup": 5},
-            "inner.warmup has no effect with inner.schedule = constant",
+            "inner.warmup_steps has no effect with inner.lr_schedule = constant",
         ),
         ({"inner.optimizer": "sgd", "inner.beta1": 0.5}, "inner.beta1 has no effect with inner.optimizer = sgd"),
         ({"eval_every": 0, "eval_batches": 3}, "eval_batches has no effect with eval_every = 0"),
-        ({"virtual.step_s": 1.0, "virtual.loss": 0.1}, "virtual.loss, virtual.step_s have no effect with --clock real"),
+        (
+            {"virtual.step_s": 1.0, "virtual.loss": 0.1},
+            "virtual.packet_loss, virtual.step_s have no effect with --clock real",
+        ),
     ],
 )
 def test_what_has_no_effect_is_one_line(changes: dict[str, Any], note: str) -> None:
@@ -68,5 +72,5 @@ def test_every_configuration_can_be_judged_and_no_key_is_told_twice(config: RunC
     for clock in ("real", "virtual"):
         notes = idle_notes(flatten(config), SETTINGS, clock)
         keys = [key for note in notes for key in note.split(" ha")[0].split(", ")]
-        assert len(keys) == len(set(keys)) and set(keys) <= set(SETTINGS)
+        assert len(keys) == len(set(keys)) and set(keys) <= set(map(documented_key, SETTINGS))
         assert not any("{" in note.split(" with ")[1] for note in notes)

@@ -95,7 +95,7 @@ def test_the_counts_of_a_stored_config_do_not_fix_the_period_of_data_parallel(fi
         "sync_interval = 8\nfragments = 4\nrounds = 100\nquorum = 2",
         'method = "sparseloco"\ncodec.k = 8\nrounds = 10',
         'method = "data_parallel"\nlearners = 8',
-        'quorum = 3\nmerge = "trimmed"\n"merge.trim" = 0.2',
+        'quorum = 3\nmerge = "trimmed_mean"\n"merge.trim" = 0.2',
     ],
 )
 def test_a_short_file_of_another_method_is_switched(text, file):

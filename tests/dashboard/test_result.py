@@ -40,5 +40,5 @@ def test_the_page_opens_under_the_fault_that_cost_most(recording: Recording) -> 
 def test_a_lower_learning_rate_is_all_that_is_proposed_for_a_diverged_run(recording: Recording) -> None:
     report = overview(recording.tape)
     story = story_html({**report, "run": {**report["run"], "state_reason": "diverged"}}, recording, asks=True)
-    assert "inner.rate" in story
+    assert "inner.learning_rate" in story
     assert 'data-key="eligibility"' not in story

@@ -92,7 +92,7 @@ def test_images_and_text_go_to_their_own_models() -> None:
     with pytest.raises(ConfigError, match=r"'vit'.*text") as refused:
         build(asked({"model": "vit", "data": "stdlib"}))
     assert (refused.value.code, refused.value.key) == ("conflict", "model.kind")
-    with pytest.raises(ConfigError, match=r"--set model.context=4\)") as refused:
+    with pytest.raises(ConfigError, match=r"--set model.seq_len=4\)") as refused:
         build(asked({"model": "vit"})).set({"model.patch": 4})
     assert (refused.value.code, refused.value.key) == ("conflict", "model.context")
 

@@ -75,8 +75,9 @@ def injected(tmp_path_factory: pytest.TempPathFactory) -> FaultyRun:
         after = run.status()["merges"]
         merged(run, 20)
         silence = silence_of_a_stalled_syncer(run)
-        with pytest.raises(ConfigError, match=r"merge = median.*quorum of 3 .*merge=median quorum=3"):
+        with pytest.raises(ConfigError, match=r"merge = median.*quorum of 3 .*merge=median quorum=3") as conflict:
             run.set(merge="median")
+        assert (conflict.value.code, conflict.value.key) == ("conflict", "merge")  # from the syncer's process
         assert run.set(SWITCHED) == 1
         with pytest.raises(ConfigError, match="fragments cannot change"):
             run.set(fragments=2)

@@ -8,6 +8,7 @@ import pytest
 
 from tests.protocol.syncer_harness import MS, SECOND, begun, config_of, fixed_of, settings_book_of
 from workbench.config import ConfigError
+from workbench.config.aliases import documented_key
 from workbench.config.keys import SETTINGS
 from workbench.protocol import events as ev
 from workbench.protocol import messages as msg
@@ -59,7 +60,7 @@ def test_every_live_setting_is_of_a_class_and_every_other_is_fixed() -> None:
     book, fixed = settings_book_of(config_of()), fixed_of(config_of())
     for key in SETTINGS:
         if key not in live:
-            with pytest.raises(ConfigError, match=rf"{key} cannot change.*live settings: quorum"):
+            with pytest.raises(ConfigError, match=rf"{documented_key(key)} cannot change.*live settings: quorum"):
                 book.apply({key: 1}, fixed)
     assert book.revision == 0
 
@@ -132,7 +133,7 @@ def test_a_pull_limit_above_the_heartbeat_limit_names_both() -> None:
 
 def test_an_inner_rate_of_zero_cannot_be_scaled() -> None:
     config = config_of().set({"inner.rate": 0.0})
-    with pytest.raises(ConfigError, match=r"began with inner.rate = 0"):
+    with pytest.raises(ConfigError, match=r"inner.learning_rate .* began with 0"):
         settings_book_of(config).apply({"inner.rate": 0.1}, fixed_of(config))
 
 
@@ -163,7 +164,7 @@ def test_a_refused_change_is_recorded_with_the_reason_and_changes_nothing() -> N
     talk = begun()
     talk.give(ev.SettingsRequested({"period": 5}, "page"))
     (refused,) = talk.of(Kind.SETTING_REFUSED)
-    assert refused.reason.startswith("period cannot change") and refused.detail["who"] == "page"
+    assert refused.reason.startswith("sync_interval cannot change") and refused.detail["who"] == "page"
     assert talk.state.book.revision == 0 and not talk.to(0, msg.Change)
 
 

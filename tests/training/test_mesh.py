@@ -74,7 +74,7 @@ def test_one_and_four_devices_agree_and_a_run_on_a_mesh_replays_bit_for_bit(tmp_
 @pytest.mark.parametrize(
     ("mesh", "line"),
     [
-        ("data=3", r"data=3 .*inner.batch = 8.*--mesh data=1$"),
+        ("data=3", r"data=3 .*inner.batch_size = 8.*--mesh data=1$"),
         ("data=2,model=8", r"model=8 .*model.heads = 4.*--mesh data=2,model=2$"),
         ("rows=2", r"not a mesh.*data=4 or data=2,model=2"),
     ],

@@ -71,7 +71,7 @@ def test_the_tape_has_learning_rate_and_gradient_norm_and_replays(tmp_path):
 
 def test_a_learning_rate_beside_one_that_replaces_it_is_noted():
     for inner in ({"schedule": inverse}, {"optimizer": optax.adam(0.1)}):
-        assert any("inner.rate" in note for note in idle_in(small(**inner), "virtual"))
+        assert any("inner.learning_rate" in note for note in idle_in(small(**inner), "virtual"))
 
 
 @pytest.mark.parametrize(("typed", "code"), [("lino", "unknown_word"), ("lion(beta=0.1)", "unknown_key")])

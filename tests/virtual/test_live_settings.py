@@ -150,7 +150,7 @@ def test_inner_rate_and_local_work_act_on_the_next_step() -> None:
 @pytest.mark.parametrize(
     ("values", "parts"),
     [
-        ({"period": 3}, ["period cannot change", "live settings: quorum"]),
+        ({"period": 3}, ["sync_interval cannot change", "live settings: quorum"]),
         ({"seed": 1}, ["seed cannot change"]),
         ({"model.width": 64}, ["model.width cannot change"]),
         ({"nonsense": 1}, ["unknown key 'nonsense'; live settings: quorum"]),
@@ -159,13 +159,13 @@ def test_inner_rate_and_local_work_act_on_the_next_step() -> None:
         ({"quorum": 1.5}, ["quorum = 1.5 ", "whole number"]),
         ({"quorum": True}, ["quorum = True ", "whole number"]),
         ({"merge": "sum"}, ["merge = 'sum' is unknown; allowed: "]),
-        ({"outer_rate": float("nan")}, ["outer_rate = nan ", "range"]),
-        ({"outer_rate": "fast"}, ["outer_rate = 'fast' ", "number"]),
+        ({"outer_rate": float("nan")}, ["outer_learning_rate = nan ", "range"]),
+        ({"outer_rate": "fast"}, ["outer_learning_rate = 'fast' ", "number"]),
         ({"guard_nonfinite": "maybe"}, ["guard_nonfinite = 'maybe' ", "true or false"]),
         ({"lead": -1}, ["lead = -1 ", "0 to 1000000000", "none"]),
         ({"quorum": 5000}, ["quorum = 5000 ", "1 to 4096"]),
         ({"lead": 0.5}, ["lead = 0.5 ", "whole number"]),
-        ({"merge": "mean", "period": 3}, ["period cannot change"]),
+        ({"merge": "mean", "period": 3}, ["sync_interval cannot change"]),
     ],
     ids=str,
 )

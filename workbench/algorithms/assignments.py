@@ -99,5 +99,7 @@ def _checked(values: Any, ctx: WorkContext) -> Assignment:
     if not (0 <= given.deadline_s <= FACTOR_MAX and 0 < given.slowdown <= FACTOR_MAX and abs(instance) <= SIZE_MAX):
         raise ValueError(f"{given}; expected a deadline from 0 and a slowdown above 0, both up to {FACTOR_MAX:g}")
     if given.deadline_s and not ctx.allows_deadlines:
-        raise ValueError("a deadline needs period = 1 and merge = layerwise, or unfinished layers would be merged")
+        raise ValueError(
+            "a deadline needs sync_interval = 1 and merge = layerwise, or unfinished layers would be merged"
+        )
     return Assignment(batch, accumulation, float(given.deadline_s), float(given.slowdown), instance)

@@ -212,7 +212,7 @@ def offsets(fragments: int, period: int, shift: int = 0) -> tuple[int, ...]:
     """
     if not 1 <= fragments <= period:
         raise ConfigError(
-            f"fragments = {fragments} with period = {period} is not possible; allowed: 1 to {max(period, 1)} "
+            f"fragments = {fragments} with sync_interval = {period} is not possible; allowed: 1 to {max(period, 1)} "
             "fragments, since one fragment at most is due at a step"
         )
     return tuple(p * period // fragments + shift for p in range(fragments))

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from workbench.cli import options, output
+from workbench.config.aliases import known_key
 from workbench.config.keys import parse
 from workbench.errors import ConfigError
 
@@ -75,9 +76,11 @@ def _check_variable(arguments: argparse.Namespace, plan: SweepPlan) -> None:
 
 def _pair(text: str, axes: list[SweepAxis]) -> tuple[str, tuple[Any, Any]]:
     """Return the setting and its two values that ``A,B`` or ``KEY=A,B`` names."""
+    name, _, values = text.partition("=")
     matches = []
     for axis in axes:
-        labels = [_label(word.strip(), axis) for word in text.removeprefix(f"{axis.key}=").split(",")]
+        is_named = bool(values) and known_key(name.strip(), [axis.key]) == axis.key
+        labels = [_label(word.strip(), axis) for word in (values if is_named else text).split(",")]
         if len(labels) == 2 and None not in labels and labels[0] != labels[1]:
             matches.append((axis.key, (labels[0], labels[1])))
     if len(matches) > 1:

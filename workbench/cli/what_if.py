@@ -71,7 +71,7 @@ def add_what_if(parser: options.Parser) -> None:
 def run_what_if(arguments: argparse.Namespace) -> int:
     """Ask how a recorded run would have gone with a change.
     The answer is a new run, which inspect, compare and replay can read.
-    A change of arithmetic (merge, weights, outer optimiser, fold, inner.rate) keeps
+    A change of arithmetic (merge, weights, outer optimiser, fold, learning rate) keeps
     the recorded schedule and recomputes the training: the answer is exact. A change
     of quorum, grace, lead or faults changes the schedule: the recorded run is
     followed until the first decision that differs, and simulated from there on with

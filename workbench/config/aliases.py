@@ -48,7 +48,7 @@ WORD_ALIASES: Mapping[str, str] = {"images": "pictures", "packet_loss": "loss"}
 
 SEVERAL_MEANINGS: Mapping[str, str] = {
     "momentum": "outer_momentum (the syncer's) or inner.beta1 (the learners')",
-    "steps": "rounds (merges of the whole run) or period (steps between two rounds of a fragment)",
+    "steps": "rounds (merges of the whole run) or sync_interval (steps between two rounds of a fragment)",
 }
 """Ambiguous names, with the keys that they may mean."""
 
@@ -73,6 +73,11 @@ def documented_key(key: str) -> str:
         return key
     group, dot, _ = key.rpartition(".")
     return group + dot + _DECLARATIONS[key].name
+
+
+def documented_keys(keys: Iterable[str]) -> str:
+    """Return stored keys as a list for a message, in their documented spelling."""
+    return ", ".join(map(documented_key, keys))
 
 
 usual_name = documented_key  # released name
@@ -206,7 +211,8 @@ def number_of(key: str, text: str, kind: type) -> float | int:
             return int(number)
     if _THOUSANDS.fullmatch(text):
         point, whole = text.replace(",", ".", 1), text.replace(",", "")
-        raise ConfigError(f"{key} = {text!r} may mean {float(point):g} or {whole}; type it without a comma")
+        line = f"{documented_key(key)} = {text!r} may mean {float(point):g} or {whole}; type it without a comma"
+        raise ConfigError(line, code="wrong_type", key=key)
     text = re.sub(r"^([+-]?\d+),(\d+)", r"\1.\2", text)
     try:
         return float(text)

@@ -1,4 +1,4 @@
-"""What a configuration stores about its method; `workbench.config.methods` reads and changes it."""
+"""The method that a configuration stores; `workbench.config.methods` reads and changes it."""
 
 from __future__ import annotations
 

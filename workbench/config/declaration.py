@@ -1,4 +1,4 @@
-"""How a setting is declared: as a field of a dataclass, with its range, its spellings and when it may change."""
+"""Declaration of a setting: a field of a dataclass, with its range, its spellings and when it may change."""
 
 from __future__ import annotations
 

@@ -124,7 +124,7 @@ class ModelConfig:
     )
     sliding_window: int = setting(
         0,
-        "attention window of a Mistral [tokens], which limits model.context and is kept in an export; 0: none",
+        "attention window of a Mistral [tokens], which limits model.seq_len and is kept in an export; 0: none",
         0,
         10**9,
         acts_with=("model.kind", "decoder"),

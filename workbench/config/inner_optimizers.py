@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from workbench.config import registry
-from workbench.config.aliases import nearest, word_of
+from workbench.config.aliases import documented_key, nearest, word_of
 from workbench.config.capture import signature_of
 from workbench.errors import ConfigError
 
@@ -40,7 +40,7 @@ def complete(key: str, built_in: tuple[str, ...], value: Any) -> str:
         if key == OPTIMIZER or not registry.returns_another(value):
             signature_of(value).bind(0)
     except TypeError as error:
-        line = f"{key} needs a function of one argument, as in {EXAMPLES[key]}"
+        line = f"{documented_key(key)} needs a function of one argument, as in {EXAMPLES[key]}"
         raise ConfigError(line, code="wrong_type", key=key) from error
     return str(registry.custom_part(value))
 
@@ -57,7 +57,7 @@ def _from_text(key: str, built_in: tuple[str, ...], text: str) -> str:
     if part.name not in factories:
         allowed = [*built_in, *(["one of optax, as lion(b1=0.95)"] if factories else []), "a function as FILE.py:NAME"]
         hint = nearest(part.name, [*built_in, *factories])
-        line = f"{key} = {text!r:.100} is unknown{hint}; allowed: {', '.join(allowed)}"
+        line = f"{documented_key(key)} = {text!r:.100} is unknown{hint}; allowed: {', '.join(allowed)}"
         raise ConfigError(line, code="unknown_word", key=key)
     _, *arguments = inspect.signature(factories[part.name]).parameters.values()
     defaults = {argument.name: argument.default for argument in arguments}

@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, get_type_hints
 
 from workbench.config import inner_optimizers, registry
-from workbench.config.aliases import ALIASES, known_key, number_of, unquoted, word_of
+from workbench.config.aliases import ALIASES, documented_key, documented_keys, known_key, number_of, unquoted, word_of
 from workbench.config.data_paths import join_paths
 from workbench.config.declaration import Setting, declared
 from workbench.config.schema import RunConfig
@@ -109,7 +109,7 @@ def setting_of(key: str) -> Setting | None:
             "method stands for several settings, which hold for a whole run; train another run with it", key=key
         )
     group = key.split(".", 1)[0]
-    there = ", ".join(known for known in SETTINGS if known.startswith(f"{group}."))
+    there = documented_keys(known for known in SETTINGS if known.startswith(f"{group}."))
     if key in GROUPS:
         raise ConfigError(f"{key} is a group of keys, not a key; allowed: {there}", code="unknown_key", key=key)
     near = _nearest(key)
@@ -119,12 +119,17 @@ def setting_of(key: str) -> Setting | None:
 
 
 def _nearest(key: str) -> list[str]:
-    """Return up to three existing keys that resemble ``key`` as a whole or by their last word."""
+    """Return up to three documented keys of which a spelling resembles ``key``, as a whole or by its last word."""
     key = key.lower()
     last = key.rsplit(".", 1)[-1]
-    same_word = [name for name in SETTINGS if name.rsplit(".", 1)[-1] == last]
-    names = [*SETTINGS, *(alias for aliases in ALIASES.values() for alias in aliases)]
-    return (same_word + [n for n in difflib.get_close_matches(key, names, 3, 0.6) if n not in same_word])[:3]
+    stored_keys = {
+        spelling: stored
+        for stored in SETTINGS
+        for spelling in (stored, documented_key(stored), *ALIASES.get(stored, ()))
+    }
+    same_word = [spelling for spelling in stored_keys if spelling.rsplit(".", 1)[-1] == last]
+    spellings = same_word + difflib.get_close_matches(key, stored_keys, 3, 0.6)
+    return list(dict.fromkeys(documented_key(stored_keys[spelling]) for spelling in spellings))[:3]
 
 
 WORDS: Mapping[type, str] = types.MappingProxyType(
@@ -194,7 +199,9 @@ def convert(key: str, value: Any) -> Any:
         return _checked(key, setting.kind, value)
     if not isinstance(value, list | tuple):
         raise ConfigError(
-            f"{key} = {shown(value)} is not a list; allowed: a list of numbers", code="wrong_type", key=key
+            f"{documented_key(key)} = {shown(value)} is not a list; allowed: a list of numbers",
+            code="wrong_type",
+            key=key,
         )
     return tuple(_checked(key, setting.kind, item) for item in value)
 
@@ -214,7 +221,7 @@ def _checked(key: str, kind: type, value: Any) -> Any:
         if value in CHOICES.get(key, (value,)):
             return value
         wrong, code = "is unknown", "unknown_word"
-    raise ConfigError(f"{key} = {shown(value)} {wrong}; allowed: {allowed(key)}", code=code, key=key)
+    raise ConfigError(f"{documented_key(key)} = {shown(value)} {wrong}; allowed: {allowed(key)}", code=code, key=key)
 
 
 def parse(key: str, text: str) -> Any:

@@ -25,7 +25,7 @@ from types import ModuleType
 from typing import Any, NamedTuple
 
 from workbench.config import capture
-from workbench.config.aliases import word_of
+from workbench.config.aliases import documented_key, word_of
 from workbench.errors import ConfigError
 from workbench.utils.files import write_private
 from workbench.utils.paths import local_path
@@ -177,8 +177,8 @@ def refuse_file_name(key: str, value: Any) -> None:
     """Refuse ``FILE.py:NAME`` where no file is run, since the text may come from a tape or a message."""
     if isinstance(value, str) and re.search(r"\.py:\w+$", value):
         raise ConfigError(
-            f"{key} = {value!r:.100} names a file, which is not run here; in Python, import the function and pass the "
-            "function itself (FILE.py:NAME is for --set and --config)",
+            f"{documented_key(key)} = {value!r:.100} names a file, which is not run here; in Python, import the "
+            "function and pass the function itself (FILE.py:NAME is for --set and --config)",
             code="unknown_word",
             key=key,
         )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from workbench.config.aliases import documented_key
 from workbench.config.registry import read_part
 from workbench.errors import ConfigError
 
@@ -31,7 +32,8 @@ def is_built_in(value: str, name: str) -> bool:
 def refusal(values: Mapping[str, Any], slot: str, key: str, needed: str, why: str) -> ConfigError:
     """Return the error for a part in ``slot`` that cannot work with the value of ``key``."""
     value = str(values[key]).partition("(")[0].lower()
-    line = f"{slot} = {read_part(values[slot]).name} cannot work with {key} = {value}: {why} (try {needed})"
+    part = read_part(values[slot]).name
+    line = f"{slot} = {part} cannot work with {documented_key(key)} = {value}: {why} (try {needed})"
     return ConfigError(line, code="conflict", key=key)
 
 
@@ -39,5 +41,5 @@ def require(values: Mapping[str, Any], slot: str, needs: Requirements) -> None:
     """Raise `ConfigError` for the first setting that lacks a value which the part in ``slot`` needs."""
     for key, (allowed, why) in needs.items():
         if values[key] not in allowed:
-            needed = "built-in data" if allowed[0] == "" else f"{key}={allowed[0]}"
+            needed = "built-in data" if allowed[0] == "" else f"{documented_key(key)}={allowed[0]}"
             raise refusal(values, slot, key, needed, why)

@@ -53,5 +53,5 @@ def with_rare_hand_overs(config: RunConfig, given: Collection[str]) -> tuple[Run
     }
     if config.inner.schedule != "constant":
         changes["inner.horizon"] = horizon_of(config)
-    note = f"data_parallel hands its params to the syncer every {period} steps; with period=1 after each"
+    note = f"data_parallel hands its params to the syncer every {period} steps; with sync_interval=1 after each"
     return config.set(changes), note

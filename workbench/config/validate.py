@@ -6,6 +6,7 @@ import math
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from workbench.config.aliases import documented_key, documented_keys
 from workbench.config.combinations import check_combinations
 from workbench.config.derived import DIGITS_SIDE
 from workbench.config.groups import ModelConfig
@@ -114,23 +115,24 @@ def _check_protocol(c: RunConfig) -> None:
         raise _conflict(
             "global_batch",
             f"global_batch = {c.global_batch} cannot be shared out by {c.learners} learners; allowed: multiples of "
-            f"inner.batch = {c.inner.batch} from {least} to {most}",
+            f"inner.batch_size = {c.inner.batch} from {least} to {most}",
         )
     if c.fragments > c.period:
         raise _conflict(
             "fragments",
-            f"fragments = {c.fragments} is more than period = {c.period}; allowed: 1 to {c.period}, since one "
-            f"fragment at most is due at a step (try --set fragments={c.period})",
+            f"fragments = {c.fragments} is more than sync_interval = {c.period}; allowed: 1 to {c.period}, since "
+            f"one fragment at most is due at a step (try --set fragments={c.period})",
         )
     if c.first_round and (c.first_round >= c.period or c.fragments > 1 or c.pace != "steps"):
         raise _conflict(
             "first_round",
-            f"first_round = {c.first_round} needs a longer period, fragments = 1 and pace = steps; allowed here: 0",
+            f"first_round = {c.first_round} needs a longer sync_interval, fragments = 1 and pace = steps; "
+            "allowed here: 0",
         )
     if c.overlap >= c.period:
         raise _conflict(
             "overlap",
-            f"overlap = {c.overlap} must be below period = {c.period}; allowed: 0 to {c.period - 1} "
+            f"overlap = {c.overlap} must be below sync_interval = {c.period}; allowed: 0 to {c.period - 1} "
             f"(try --set overlap={c.period - 1})",
         )
     if c.until.loss and not c.eval_every:
@@ -170,7 +172,7 @@ def _check_model(config: RunConfig) -> None:
     if m.kind == "moe" and m.chosen > m.experts:
         raise _conflict(
             "model.chosen",
-            f"model.chosen = {m.chosen} is more than model.experts = {m.experts}; allowed: 1 to {m.experts}",
+            f"model.moe_top_k = {m.chosen} is more than model.experts = {m.experts}; allowed: 1 to {m.experts}",
         )
     if not m.own:
         _check_task(config)
@@ -202,8 +204,8 @@ def _check_attention(m: ModelConfig) -> None:
     if 0 < m.sliding_window < m.context:
         raise _conflict(
             "model.sliding_window",
-            f"model.sliding_window = {m.sliding_window} would act within model.context = {m.context}, and attention "
-            f"has no window here; allowed: model.context up to {m.sliding_window}, or model.sliding_window=0 for a "
+            f"model.sliding_window = {m.sliding_window} would act within model.seq_len = {m.context}, and attention "
+            f"has no window here; allowed: model.seq_len up to {m.sliding_window}, or model.sliding_window=0 for a "
             "model with full attention",
         )
 
@@ -222,14 +224,14 @@ def _check_task(config: RunConfig) -> None:
         there, wanted = ("pictures", "--model vit") if has_images else ("text", "--data digits, or a folder of images")
         raise _conflict("model.kind", f"model.kind = {m.kind!r} cannot learn from {there}; try {wanted}")
     if data.source == "digits" and data.pixels != DIGITS_SIDE:
-        raise _conflict("data.pixels", f"data.pixels = {data.pixels}, but digits have {DIGITS_SIDE}")
+        raise _conflict("data.pixels", f"data.image_size = {data.pixels}, but digits have {DIGITS_SIDE}")
     patches = (data.pixels // m.patch) ** 2
     if has_images and (data.pixels % m.patch or m.context != patches):
         raise _conflict(
             "model.context",
-            f"model.context = {m.context} patches of {m.patch} pixels (model.patch) do not fill images of "
-            f"{data.pixels} (data.pixels); allowed: a patch that divides the side, and as many as fill it (try --set "
-            f"model.context={patches})",
+            f"model.seq_len = {m.context} patches of {m.patch} pixels (model.patch) do not fill images of "
+            f"{data.pixels} (data.image_size); allowed: a patch that divides the side, and as many as fill it (try "
+            f"--set model.seq_len={patches})",
         )
 
 
@@ -248,7 +250,7 @@ def _check_mesh(config: RunConfig) -> None:
     fits = {name: math.gcd(count, *divided[name].values()) for name, count in axes.items()}
     for name, count in axes.items():
         if fits[name] != count:
-            sizes_text = ", ".join(f"{key} = {size}" for key, size in divided[name].items())
+            sizes_text = ", ".join(f"{documented_key(key)} = {size}" for key, size in divided[name].items())
             mesh = ",".join(f"{axis}={fit}" for axis, fit in fits.items())
             line = f"inner.mesh = {text!r}: {name}={count} does not divide {sizes_text}; try --mesh {mesh}"
             raise _conflict("inner.mesh", line)
@@ -293,14 +295,15 @@ def idle_beside(key: str, values: Mapping[str, Any], clock: str) -> str:
     if key in SYNCER_COSTS and is_joint(values):
         return "method = data_parallel"
     if key == "inner.rate" and read_part(values["inner.schedule"]).digest:
-        return "a custom inner.schedule"
+        return "a custom inner.lr_schedule"
     if not setting.acts_with:
         return ""
     other, *acting = setting.acts_with
     value = values[other]
     if value in acting or (not acting and value):
         return ""
-    return f"{other} = {value:g}" if isinstance(value, float) else f"{other} = {value}"
+    name = documented_key(other)
+    return f"{name} = {value:g}" if isinstance(value, float) else f"{name} = {value}"
 
 
 def idle_notes(values: Mapping[str, Any], keys: Iterable[str], clock: str) -> list[str]:
@@ -315,7 +318,10 @@ def idle_notes(values: Mapping[str, Any], keys: Iterable[str], clock: str) -> li
     for key in sorted(set(keys) & SETTINGS.keys()):
         if beside := idle_beside(key, values, clock):
             idle.setdefault(beside, []).append(key)
-    return [f"{', '.join(of)} {'has' if len(of) == 1 else 'have'} no effect with {why}" for why, of in idle.items()]
+    return [
+        f"{documented_keys(idle_keys)} {'has' if len(idle_keys) == 1 else 'have'} no effect with {why}"
+        for why, idle_keys in idle.items()
+    ]
 
 
 def idle_in(config: RunConfig, clock: str) -> list[str]:

@@ -143,7 +143,7 @@ def check_text(corpus: Corpus, config: RunConfig) -> None:
         raise ConfigError(
             f"the training text has {corpus.train.size} {corpus.unit}; expected at least {need}, one sequence of "
             f"{length} for each of {config.learners} learners; give a longer text (--data PATH) or shorter sequences "
-            f"(--set model.context=N)"
+            f"(--set model.seq_len=N)"
         )
     if corpus.heldout.size < length:
         advice = f"hold out more (--set data.holdout_every={max(2, config.data.holdout_every // 2)})"

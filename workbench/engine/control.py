@@ -135,5 +135,5 @@ def ask(run: Path, request: dict[str, Any], timeout_s: float = ANSWER_LIMIT_S) -
     if answer is None:
         raise ConfigError(f"{run} gave no answer to {request.get('verb')!r} within {timeout_s:g} s")
     if "error" in answer:
-        raise ConfigError(answer["error"])
+        raise ConfigError(answer["error"], code=answer.get("code", ""), key=answer.get("key", ""))
     return answer

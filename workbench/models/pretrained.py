@@ -98,7 +98,7 @@ def check_pretrained(run: RunConfig, names: Iterable[str]) -> None:
     settings = checkpoint_settings(config.pretrained)
     positions = facts_of(config.pretrained)["n_positions"] if config.kind == "gpt2" else config.context
     if config.context > positions and not run.data.own:
-        line = f"model.context = {config.context} is more than the {positions} positions of {config.pretrained}"
+        line = f"model.seq_len = {config.context} is more than the {positions} positions of {config.pretrained}"
         raise ConfigError(line, code="conflict", key="model.context")
     if config.from_scratch:
         return

@@ -16,7 +16,9 @@ from workbench.protocol.syncer.state import SyncerState
 DIVERGED, STALLED = "diverged", "stalled"
 FAILED = (DIVERGED, STALLED)
 """Reasons of RUN_ENDED for a run in which no further merge could follow."""
-ADVICE = "the learners' updates stay NaN, infinite or far too large; try a lower inner.rate or outer_rate"
+ADVICE = (
+    "the learners' updates stay NaN, infinite or far too large; try a lower inner.learning_rate or outer_learning_rate"
+)
 
 RESETS_MAX = 20
 """Times that a learner replaces a state with NaN or infinity, without being merged, until it counts as diverged."""

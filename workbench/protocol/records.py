@@ -197,7 +197,9 @@ def first_unlike(recorded: Record, recomputed: Record) -> str:
     """Return the first column in which two records differ, "" if there is none."""
     if recorded == recomputed:
         return ""
-    columns = Record.__struct_fields__
+    columns = list(Record.__struct_fields__)
+    if recorded.kind == Kind.SETTING_REFUSED:  # its reason is an error message, whose wording depends on the release
+        columns.remove("reason")
     return next((c for c in columns if not same(getattr(recorded, c), getattr(recomputed, c))), "")
 
 

@@ -8,6 +8,7 @@ import msgspec
 
 from workbench.algorithms.fragments import due_fragment, next_due, offsets
 from workbench.config import RunConfig, flatten
+from workbench.config.aliases import documented_key, documented_keys
 from workbench.config.combinations import ALWAYS, FIXED, STAR, batch_unit, check_combinations
 from workbench.config.keys import (
     SETTINGS,
@@ -174,16 +175,16 @@ class VersionedSettings(msgspec.Struct):
     outer_since: int = 0
     """Revision of the last change of the outer optimiser; a fragment with an older state starts with a fresh one."""
 
-    def apply(self, values: dict[str, Any], fixed: FixedSettings, learners: int | None = None) -> None:
-        """Apply changed settings as the next revision; ``learners`` is their number now, by default the initial one.
+    def check(self, values: dict[str, Any], fixed: FixedSettings, learners: int | None = None) -> dict[str, Any]:
+        """Return changed settings as `apply` sets them; ``learners`` is their number now, by default the initial one.
 
         A key that cannot change during a run, an unknown key and an impossible value are a `ConfigError`.
         """
-        # All checks come before the first assignment, so that a refused change leaves the settings as they were.
         checked = {key: check_live(key, value, fixed, learners) for key, value in values.items()}
         checked = with_options(checked, lambda slot: str(getattr(self.merge, slot)))
         if "inner.rate" in checked and not self.base_rate > 0:
-            raise ConfigError("inner.rate cannot change in a run that began with inner.rate = 0; start another run")
+            line = "inner.learning_rate cannot change in a run that began with 0; start another run"
+            raise ConfigError(line, code="conflict", key="inner.rate")
         if checked.keys() & {"merge", "quorum"}:
             num_learners = fixed.learners if learners is None else learners
             check_merge(checked.get("merge", self.merge.merge), checked.get("quorum", self.policy.quorum), num_learners)
@@ -193,6 +194,11 @@ class VersionedSettings(msgspec.Struct):
         check_staleness(self.in_force() | checked | _values(fixed, ("pace", "fold_at", "anchor")))
         if checked:
             check_combinations(self.in_force() | checked | _combined(fixed), learners or fixed.learners)
+        return checked
+
+    def apply(self, values: dict[str, Any], fixed: FixedSettings, learners: int | None = None) -> None:
+        """Apply changed settings as the next revision; if `check` refuses one, all stay as they were."""
+        checked = self.check(values, fixed, learners)
         merge = {}
         for key, value in checked.items():
             if key in POLICY_KEYS:
@@ -229,9 +235,12 @@ def settings_book_of(config: RunConfig) -> VersionedSettings:
 
 def require_live(key: str) -> None:
     """Raise `ConfigError`, with the allowed keys, unless ``key`` may change during a run."""
-    if (slot_of(key) or key) not in LIVE_KEYS:
-        wrong = f"{key} cannot change while a run goes on" if key in SETTINGS else f"unknown key {shown(key)}"
-        raise ConfigError(f"{wrong}; live settings: {', '.join(LIVE_KEYS)}")
+    if (slot_of(key) or key) in LIVE_KEYS:
+        return
+    allowed = f"live settings: {documented_keys(LIVE_KEYS)}"
+    if key not in SETTINGS:
+        raise ConfigError(f"unknown key {shown(key)}; {allowed}", code="unknown_key", key=key)
+    raise ConfigError(f"{documented_key(key)} cannot change while a run goes on; {allowed}", key=key)
 
 
 def live_value(key: str, value: Any) -> Any:
@@ -245,10 +254,12 @@ def check_live(key: str, value: Any, fixed: FixedSettings, learners: int | None 
     value = live_value(key, value)
     num_learners = fixed.learners if learners is None else learners
     if key == "quorum" and value > num_learners:
-        raise ConfigError(f"quorum = {value} with {num_learners} learners; allowed: 1 to {num_learners}")
+        line = f"quorum = {value} with {num_learners} learners; allowed: 1 to {num_learners}"
+        raise ConfigError(line, code="conflict", key=key)
     if key == "pull_limit_min_s" and value * SECOND > fixed.heartbeat_limit_ns:
         limit = f"{fixed.heartbeat_limit_ns / SECOND:g}"
-        raise ConfigError(f"pull_limit_min_s = {value} is above heartbeat_limit_s = {limit}; allowed: up to {limit}")
+        line = f"pull_limit_min_s = {value} is above heartbeat_limit_s = {limit}; allowed: up to {limit}"
+        raise ConfigError(line, code="conflict", key=key)
     return value
 
 

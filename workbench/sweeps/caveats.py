@@ -9,6 +9,7 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis.compare.settings import WITHIN
+from workbench.config.aliases import documented_key
 from workbench.sweeps.training import FINISHED
 from workbench.sweeps.tuning import LEARNING_RATES
 
@@ -73,11 +74,14 @@ def _left_out(sides: Sides, variable: str) -> Iterator[Caveat]:
 def _no_effect(sides: Sides, variable: str, key: str) -> Iterator[Caveat]:
     first, second = sides.values()
     texts = _texts(first, "no_effect") | _texts(second, "no_effect")
-    notes = sorted({note for text in texts for note in text.splitlines() if note.startswith(f"{key} ")})
+    spellings = (f"{documented_key(key)} ", f"{key} ")  # saved results of earlier releases have the stored key
+    notes = sorted({note for text in texts for note in text.splitlines() if note.startswith(spellings)})
     if notes:
         yield Caveat("no_effect", "; ".join(notes))
     elif (first[variable].values == second[variable].values).all():
-        yield Caveat("no_effect", f"{key} had no effect: {variable} is the same on both sides for every seed")
+        yield Caveat(
+            "no_effect", f"{documented_key(key)} had no effect: {variable} is the same on both sides for every seed"
+        )
 
 
 def _emulated(sides: Sides) -> Iterator[Caveat]:

@@ -10,6 +10,7 @@ from statistics import fmean
 from typing import Any, NamedTuple
 
 from workbench.config import RunConfig, flatten
+from workbench.config.aliases import documented_key
 from workbench.config.keys import SETTINGS, options_of
 from workbench.config.validate import idle_beside
 from workbench.errors import ConfigError
@@ -159,13 +160,13 @@ def _asked_grids(tune: Any) -> dict[str, tuple[Any, ...]]:
 
 
 def _first_grid(key: str, asked: Sequence[Any], present: Any) -> list[float]:
-    values = asked or [present]
+    values, name = asked or [present], documented_key(key)
     below = 1 if _is_momentum(key) else math.inf
     if not isinstance(present, float) or not all(type(v) in (int, float) and 0 <= v < below for v in values):
-        raise ConfigError(f"{key} cannot be tuned: that needs real numbers from 0; sweep it instead", key=key)
+        raise ConfigError(f"{name} cannot be tuned: that needs real numbers from 0; sweep it instead", key=key)
     grid = sorted(map(float, values)) if len(values) > 1 else _around(key, values[0])
     if len(grid) < 2:
-        raise ConfigError(f"{key} is 0, which gives no grid to tune it on; give two values or more", key=key)
+        raise ConfigError(f"{name} is 0, which gives no grid to tune it on; give two values or more", key=key)
     return grid
 
 

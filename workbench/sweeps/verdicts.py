@@ -10,6 +10,7 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis.statistics import mean_difference, t_quantile
+from workbench.config.aliases import known_key
 from workbench.errors import ConfigError
 from workbench.sweeps.caveats import Caveat, caveats_of, failed_seeds
 
@@ -154,7 +155,7 @@ def verdict(
         raise ConfigError(f"which {variable} is better? give better='lower' or better='higher'")
     if not 0 < level < 1:
         raise ConfigError(f"level = {level!r:.60} is no coverage; allowed: between 0 and 1, as in 0.95")
-    key = key or _key_of(sweep, between)
+    key = known_key(key, list(map(str, sweep.dims))) if key else _key_of(sweep, between)
     first, second = (column.sel({key: value}).drop_vars(key) for value in between)
     over = tuple(str(dim) for dim in first.dims if dim != "seed" and first.sizes[dim] > 1)
     others = [dim for dim in first.dims if dim != "seed"]

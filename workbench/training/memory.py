@@ -12,7 +12,10 @@ from workbench.host.cores import size_of, total_memory
 from workbench.training.program import TrainingProgram
 from workbench.utils.formatting import byte_size
 
-REMEDIES = "model.remat=true, a smaller inner.batch with more inner.accumulation, fewer learners, or a smaller model"
+REMEDIES = (
+    "model.remat=true, a smaller inner.batch_size with more inner.gradient_accumulation_steps, fewer learners, "
+    "or a smaller model"
+)
 
 
 def check_memory(program: TrainingProgram, learners: int, in_one_process: bool = False) -> None:

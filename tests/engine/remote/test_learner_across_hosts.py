@@ -46,8 +46,10 @@ def test_hosts_agree_on_settings_and_versions_before_anything_starts(port: int, 
     first = LeaderHost(3, address, keys, claims)
     with ThreadPoolExecutor() as others:
         gathered, agreement = others.submit(first.gather, LATER), others.submit(agreed, 1)
-        for key, value in (("inner.rate", "0.5"), ("jaxlib", "0.1")):
-            with pytest.raises(ConfigError, match=f"{key} = {value} at host 2, {claims[key]} at host 0; type the same"):
+        for key, name, value in (("inner.rate", "inner.learning_rate", "0.5"), ("jaxlib", "jaxlib", "0.1")):
+            with pytest.raises(
+                ConfigError, match=f"{name} = {value} at host 2, {claims[key]} at host 0; type the same"
+            ):
                 agreed(2, **{key: value})
         agreed(2)
         agreement.result()

@@ -46,7 +46,8 @@ pytestmark = pytest.mark.usefixtures("real_processes")
 RSS_GROWTH_MAX = 10 << 20
 FLOOD = 100
 REFUSALS = {
-    "rate": "inner.rate = 0.5 at the learner, 0.003 at the syncer; start the learner with --set inner.rate=0.003",
+    "rate": "inner.learning_rate = 0.5 at the learner, 0.003 at the syncer; "
+    "start the learner with --set inner.learning_rate=0.003",
     "data": "data manifest = ",
 }
 

@@ -9,6 +9,7 @@ import pytest
 from tests.engine.real_runs import tiny
 from tests.messages import assert_mentions
 from workbench.config import ConfigError
+from workbench.config.aliases import documented_key
 from workbench.datasets import open_text
 from workbench.engine.remote import handshake
 from workbench.engine.remote.handshake import (
@@ -166,8 +167,8 @@ def test_what_differs_between_the_machines_and_whose_place_is_taken_is_reported(
 def test_what_must_be_alike_is_named_with_both_values_and_a_remedy(key: str, value: object) -> None:
     here, there = claims_of(tiny()), claims_of(tiny().set({key: value}))
     line = first_difference(here, there)
-    assert line.startswith(f"{key} = {value} at the learner, {here[key]} at the syncer")
-    assert line.endswith(f"--set {key}={here[key]}")
+    assert line.startswith(f"{documented_key(key)} = {value} at the learner, {here[key]} at the syncer")
+    assert line.endswith(f"--set {documented_key(key)}={here[key]}")
 
 
 @pytest.mark.parametrize(

@@ -10,6 +10,7 @@ import pytest
 import workbench as wb
 from tests.replay.what_if.conftest import ParentRun
 from workbench.config import ConfigError, RunConfig
+from workbench.config.aliases import documented_key
 from workbench.faults.kinds import Fault
 from workbench.replay.what_if.changes import changes_of
 
@@ -37,7 +38,7 @@ def test_what_no_tape_can_answer_for_is_refused_in_one_line(key: str, quiet: Par
     with pytest.raises(ConfigError) as refused:
         wb.what_if(quiet.tape, {key: REFUSED[key]}, out=tmp_path / "child")
     assert "\n" not in str(refused.value)
-    assert key in str(refused.value)
+    assert documented_key(key) in str(refused.value)
     assert not (tmp_path / "child").exists()
 
 

@@ -260,9 +260,9 @@ def cautions(settings: Sequence[dict[str, Any] | None], held_equal: dict[str, di
     if len(rates) > 1 and min(map(len, rates.values())) < 2:
         tried = "; ".join(f"{rule}: {', '.join(sorted(own))}" for rule, own in sorted(rates.items()))
         messages.append(
-            f"outer_rate was not tuned for each merge rule ({tried}): rda makes longer outer steps than mean at the "
-            "same rate, and a higher rate for mean closes most of the difference; compare each rule at its best of "
-            "several rates"
+            f"outer_learning_rate was not tuned for each merge rule ({tried}): rda makes longer outer steps than mean "
+            "at the same rate, and a higher rate for mean closes most of the difference; compare each rule at its "
+            "best of several rates"
         )
     single = any(run["learners"] == 1 and run.get("data.streams", 1) == 1 for run in runs)
     if single and several and not held_equal["joint_batch"]["equal"]:

@@ -1,4 +1,4 @@
-"""Where a method meets a file of settings: which values it switches, and which are set beside it and override it."""
+"""A method beside a file of settings: the values that it switches, and those that override it."""
 
 from __future__ import annotations
 

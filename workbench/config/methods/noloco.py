@@ -33,8 +33,9 @@ def check_stable(values: Mapping[str, Any], learners: int) -> None:
     gamma, limit = options["pull"] * values["outer_rate"], pull_limit(momentum, learners)
     if not 0 < gamma < limit:
         raise ConfigError(
-            f"NoLoCo is unstable at topology.pull x outer_rate = {gamma:g} with outer_momentum = {momentum:g} and "
-            f"{learners} learners; allowed: above 0 and below {limit:.3g}, or topology.allow_unstable=true",
+            f"NoLoCo is unstable at topology.pull x outer_learning_rate = {gamma:g} with outer_momentum = "
+            f"{momentum:g} and {learners} learners; allowed: above 0 and below {limit:.3g}, or "
+            "topology.allow_unstable=true",
             code="conflict",
             key="topology",
         )

@@ -137,7 +137,7 @@ def _cost(row: Report, reached: list[str], recording: Recording, asks: bool) -> 
 def _remedies(report: Report) -> Iterator[tuple[str, str, Report]]:
     """Yield each remedy once: the problem, the remedy, and the settings in it."""
     if report["run"]["state_reason"] == DIVERGED:  # who was excluded on the way is then beside the point
-        yield "The run diverged", "a lower inner.rate or outer_rate", {}
+        yield "The run diverged", "a lower inner.learning_rate or outer_learning_rate", {}
         return
     seen = set()
     for row in report["incidents"]["starved"]:

@@ -8,6 +8,7 @@ from typing import Any
 import numpy as np
 
 from workbench.analysis.compare.comparison import compare
+from workbench.config.aliases import documented_key
 from workbench.config.keys import CHOICES, parse
 from workbench.dashboard.components import style
 from workbench.dashboard.components.fields import LABELS, Fields, assignments, text_of
@@ -187,8 +188,8 @@ class ForkForm:
             raise ConfigError(self._acts())
         if round_ >= 0 and without:
             raise ConfigError(
-                f"{key} would change from round {round_:,} on, but {without[0]} is left out of the whole run; ask for "
-                "one of both, or let the change act from the start"
+                f"{documented_key(key)} would change from round {round_:,} on, but {without[0]} is left out of the "
+                "whole run; ask for one of both, or let the change act from the start"
             )
         return [WhatIfRequest(((key, text), *further), round_, without, seeds) for text in values]
 

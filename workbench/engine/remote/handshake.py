@@ -18,6 +18,7 @@ import zmq
 
 from workbench.algorithms.digest import digest
 from workbench.config import RunConfig, flatten
+from workbench.config.aliases import documented_key
 from workbench.config.keys import SETTINGS
 from workbench.datasets import Corpus
 from workbench.engine.remote.auth import ClientKeys, secure_client
@@ -266,7 +267,8 @@ def first_difference(here: Claims, remote: Claims) -> str:
             continue
         if local_value is None:
             return f"{key!r:.100} means nothing to the syncer: use the same release on both sides"
-        return f"{key} = {value:.200} at the learner, {local_value:.200} at the syncer; {_remedy(key, local_value)}"
+        remedy = _remedy(key, local_value)
+        return f"{documented_key(key)} = {value:.200} at the learner, {local_value:.200} at the syncer; {remedy}"
     return ""
 
 
@@ -275,4 +277,4 @@ def _remedy(key: str, local_value: str) -> str:
         return "give the learner the same text, byte for byte (--data PATH); names, split and tokenizer count too"
     if key == WEIGHTS:
         return "both make them from model, seed and software: use the same versions on both machines"
-    return f"start the learner with --set {key}={local_value:.200}"
+    return f"start the learner with --set {documented_key(key)}={local_value:.200}"

@@ -27,6 +27,7 @@ import numpy as np
 import zmq
 
 from workbench.config import RunConfig
+from workbench.config.aliases import documented_key
 from workbench.engine.processes import child
 from workbench.engine.processes.child import NOTICES
 from workbench.engine.remote.auth import (
@@ -288,8 +289,8 @@ class LeaderHost:
             here, remote = self._claims.get(key, "nothing"), greeting.claims.get(key, "nothing")
             if here != remote:
                 return (
-                    f"{key} = {remote:.200} at host {greeting.number}, {here:.200} at host 0; type the same line on "
-                    "all hosts of a learner, with the same versions of JAX and of the workbench"
+                    f"{documented_key(key)} = {remote:.200} at host {greeting.number}, {here:.200} at host 0; type the "
+                    "same line on all hosts of a learner, with the same versions of JAX and of the workbench"
                 )
         if greeting.number in [host.number for host in self.hosts.values()]:
             return f"another process is host {greeting.number} already; each host has a number of its own"

@@ -217,7 +217,8 @@ class RequestHandler:
                 client.send({"done": request["verb"], **asked.facts(answer)})
             else:
                 which = f"checkpoint {answer['snapshot']} was given up: " if "snapshot" in answer else ""
-                client.send({"error": f"{which}{answer['why_not']}"})
+                cause: dict[str, Any] = {name: answer[name] for name in ("code", "key") if name in answer}
+                client.send({"error": f"{which}{answer['why_not']}", **cause})
 
         if not self.driver.ask_syncer({**asked.message, "who": str(request.get("who", "control"))}, answered):
             raise RequestRefused("the syncer is not running at the moment; try again")

@@ -291,6 +291,8 @@ class SyncerProcess:
                 give(ev.SettingsRequested(message["settings"], message["who"]))
             notes = idle_notes(values_in_force(self.config, state.book), message["settings"], "real")
             answer = {"revision": state.book.revision, "round": state.next_t, "why_not": self.book.refused}
+            if self.book.refused is not None and (error := syncer.refusal_of(state, message["settings"])):
+                answer |= {"why_not": str(error), "code": error.code, "key": error.key}
             self.link.send({"answer": message["ticket"], **answer, "notes": notes})
         elif "release" in message:
             self.book.refused = None

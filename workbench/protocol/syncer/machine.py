@@ -331,11 +331,22 @@ def _settings_asked(core: SyncerCore, event: ev.SettingsRequested) -> None:
             send_settings(core, member)
 
 
+def refusal_of(state: SyncerState, values: dict[str, Any]) -> ConfigError | None:
+    """Return the error with which a change of settings is refused, of which the tape has only the message."""
+    try:
+        _check_rules(state, values)
+        state.book.check(values, state.fixed, len(guards.expected_learners(state)))
+    except ConfigError as error:
+        return error
+    return None
+
+
 def _check_rules(state: SyncerState, values: dict[str, Any]) -> None:
     """Refuse settings that would have no effect under the rules with which the run began."""
     for key in ("max_staleness", "early_pull"):
         if values.get(key) and not state.flags.merges_late_contributions:
-            raise ConfigError(f"{key} cannot change: this run began under rules without late merges; start a new run")
+            line = f"{key} cannot change: this run began under rules without late merges; start a new run"
+            raise ConfigError(line, key=key)
 
 
 def _fit_quorum(core: SyncerCore) -> None:

@@ -16,6 +16,7 @@ import numpy as np
 
 from workbench.algorithms.codecs import encode
 from workbench.config import RunConfig, diff
+from workbench.config.aliases import documented_key, documented_keys
 from workbench.config.combinations import ALWAYS, FIXED, has_rows
 from workbench.config.keys import METHOD, SETTINGS, live_keys, setting_of, slot_of
 from workbench.config.methods import horizon_of, method_name
@@ -93,8 +94,8 @@ def changes_of(parent: RunConfig, wanted: Mapping[str, Any]) -> Changes:
             why = SETTINGS[key].why_not or "it has no influence on a recorded run"
             why += ", unless a method is named too" if key in TWIN_KEYS else ""
             raise ConfigError(
-                f"what-if cannot change {key}: {why}; allowed: {', '.join(ARITHMETIC_KEYS)} (exact), "
-                f"{', '.join(SCHEDULE_KEYS)} (virtual time); for {key} train another run"
+                f"what-if cannot change {documented_key(key)}: {why}; allowed: {documented_keys(ARITHMETIC_KEYS)} "
+                f"(exact), {documented_keys(SCHEDULE_KEYS)} (virtual time); for {documented_key(key)} train another run"
             )
     config = parent.set(dict(wanted))
     if config.until.epochs:
@@ -134,8 +135,8 @@ def check_live(values: Mapping[str, Any], from_round: int, last_round: int) -> N
     for key in values:
         if key not in LIVE_KEYS:
             raise ConfigError(
-                f"what-if cannot change {key} from a round on: it holds for a whole run; allowed: "
-                f"{', '.join(LIVE_KEYS)}; leave from_round out"
+                f"what-if cannot change {documented_key(key)} from a round on: it holds for a whole run; allowed: "
+                f"{documented_keys(LIVE_KEYS)}; leave from_round out"
             )
 
 
