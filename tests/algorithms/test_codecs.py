@@ -100,7 +100,7 @@ def test_payloads_of_another_size_are_refused(codec: str, nbytes: int) -> None:
 
 def test_what_is_missing_is_named() -> None:
     values = np.zeros(4, np.float32)
-    with pytest.raises(ValueError, match="codes the difference to a base"):
+    with pytest.raises(ValueError, match=r"bf16 .*base.*None"):
         encode(0, values, None, "bf16")
     with pytest.raises(ValueError, match="'int3' of fragment 5 is unknown; allowed: f32, bf16"):
         encode(5, values, None, "int3")

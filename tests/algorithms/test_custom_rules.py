@@ -97,7 +97,7 @@ def test_a_rule_remembers() -> None:
         (complex_, 0, r"complex numbers.*4 real numbers"),
         (leaves, 1, "SystemExit: 3"),
         (tells_much, 1, "ValueError: first x{280,}…$"),
-        (odd_state, 0, "its state holds a object"),
+        (odd_state, 0, r"state .*\bobject; allowed"),
     ],
 )
 def test_a_failure_names_rule_line_and_reason(rule: Any, line: int, message: str) -> None:

@@ -31,7 +31,7 @@ def test_restart_picks_the_version_that_the_journal_names() -> None:
     for journal, info, redo in ((3, infos[2], True), (4, uncommitted, False)):
         copies = [type(s)(*(x.copy() for x in s[:3])) for s in storage]
         again = SyncerArithmetic(fragmentation, [np.zeros(30, np.float32)], copies)
-        with pytest.raises(RuntimeError, match="call restore or install first"):
+        with pytest.raises(RuntimeError, match=r"fragment 0 .*restore.*install"):
             again.theta(0)
         assert not again.restore(0, 1)
         assert not again.restore(0, journal, expected_digest=1)

@@ -245,8 +245,8 @@ def test_check_of_a_contribution() -> None:
     [
         ({"new_version": 2}, "version 2 of fragment 0 cannot follow 0"),
         ({"learners": [1, 1]}, "hold one twice"),
-        ({"weights": [1.0, -1.0]}, "finite and at least 0"),
-        ({"weights": [1.0, np.nan]}, "finite and at least 0"),
+        ({"weights": [1.0, -1.0]}, r"weights .1\.0, -1\.0. of fragment 0"),
+        ({"weights": [1.0, np.nan]}, r"weights .1\.0, nan. of fragment 0"),
         ({"values": [np.ones(4, np.float32), np.ones(5, np.float32)]}, r"expected float32 of shape \(5,\)"),
         ({"values": [np.ones(5), np.ones(5)]}, "came as float64"),
     ],

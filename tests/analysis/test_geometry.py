@@ -13,7 +13,7 @@ from tests.replay.runs import FAULTS, Live, config_of, live, tape_of
 from workbench.algorithms.merging import cosines
 from workbench.analysis import geometry
 from workbench.analysis.evaluation import gram
-from workbench.analysis.metrics.geometry import cancelled
+from workbench.analysis.metrics.geometry import RECOMPUTED, RECORDED, cancelled
 from workbench.analysis.tables import tables_of_records
 from workbench.protocol.records import Kind, Record
 from workbench.replay.report import ReplayDiffers
@@ -39,7 +39,7 @@ def test_norms_and_cosines_by_hand() -> None:
     assert stats["weight"].values == pytest.approx(np.array([[0.25, np.nan, 0.75], [np.nan, 1, np.nan]]), nan_ok=True)
     assert stats["norm_ratio"].values.tolist() == [0.5, 1.0] and stats["m"].values.tolist() == [2, 1]
     assert stats["mean_cosine"].values.tolist() == pytest.approx([0.0, np.nan], nan_ok=True)
-    assert np.isnan(stats["cosine"].values[1]).all() and stats.attrs["source"] == "recorded on the tape"
+    assert np.isnan(stats["cosine"].values[1]).all() and stats.attrs["source"] == RECORDED
     assert stats["contributors"].values.tolist() == [1, 2]
     assert stats["norm_ratio_of"].values.tolist() == [1.0, 0.5]
     assert stats["mean_cosine_merges"].values.tolist() == [0, 1]
@@ -76,7 +76,7 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> tuple[Live, xr.DataTree]:
 def test_pairs_by_exact_replay_give_what_the_tape_recorded(run: tuple[Live, xr.DataTree]) -> None:
     tape = run[1]
     replayed, recorded = wb.geometry(tape), geometry(tape)
-    assert replayed.attrs["source"] == "recomputed by exact replay" and replayed.sizes["merge"] == 16
+    assert replayed.attrs["source"] == RECOMPUTED and replayed.sizes["merge"] == 16
     assert replayed["norm"].values == pytest.approx(recorded["norm"].values, rel=1e-5, nan_ok=True)
     weights = tape.wb.merge_learner()["weight"].values
     several = 0

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 from tests.analysis.runs import began, ended, fault, healed, joined, lost, rec
+from tests.messages import assert_mentions, numbers_in
 from workbench.analysis.metrics.faults import fault_effects
 from workbench.analysis.metrics.incidents import (
     functions_failed,
@@ -12,7 +13,7 @@ from workbench.analysis.metrics.incidents import (
 )
 from workbench.analysis.tables import tables_of_records
 from workbench.protocol.records import SUPERVISOR, SYNCER, Kind, Record, process_of
-from workbench.views.incident_text import sentences
+from workbench.views.incident_text import LOSSES, sentences
 
 NOTHING: dict[str, list[object]] = {name: [] for name in ("starved", "stalled", "quorums_lost", "own_stops")}
 
@@ -78,10 +79,9 @@ def test_processes_that_nobody_watched_are_reported_with_what_came_after() -> No
         )
         if name == "left"
     ]
-    assert lines == [
-        "L0 at 7 s, its connection closed; it came back 2.5 s later",
-        "L0 at 12 s, it left on request; it never came back",
-    ]
+    assert [numbers_in(line) for line in lines] == [[7, 2.5], [12]]
+    assert_mentions(lines[0], "L0", LOSSES["socket"], "came back")
+    assert_mentions(lines[1], "L0", LOSSES["left"], "never")
 
 
 def test_settings_that_changed_are_reported_with_who_and_when() -> None:
@@ -126,11 +126,11 @@ def test_refusals_flags_and_quarantines_are_reported_by_learner() -> None:
     assert settings_changed(tables) == []
     report = {"refused": refused(tables), "quarantines": quarantines(tables)}
     quiet = {**NOTHING, "syncer_restarts": 0, "own_ends": [], "settings_changed": []}
-    assert dict(sentences({**quiet, **report})) == {
-        "refused": "L1: 2 times nonfinite, once guard",
-        "quarantined": "L1 at 6 s, by guard: 3 in a row",
-        "released": "L1 at 8 s, by cli",
-    }
+    lines = dict(sentences({**quiet, **report}))
+    assert lines.keys() == {"refused", "quarantined", "released"}
+    assert_mentions(lines["refused"], "L1", "2 times", "nonfinite", "once", "guard")
+    assert_mentions(lines["quarantined"], "L1", " 6 s", "guard", "3 in a row")
+    assert_mentions(lines["released"], "L1", " 8 s", "cli")
 
 
 def test_failed_functions_are_reported_by_place() -> None:

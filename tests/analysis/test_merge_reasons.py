@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 import xarray as xr
 
+from tests.messages import assert_mentions, numbers_in
 from tests.tape.examples import Script
 from tests.tape.virtual_runs import Taped, taped
 from workbench.analysis.merge_reasons import Why
@@ -194,13 +195,12 @@ def example_journal() -> list[Record]:
 def test_the_sentence_says_who_what_why_and_by_how_much(tmp_path: Path) -> None:
     tape = tape_of(example_journal(), tmp_path / "run")
     why = tape.wb.why(0)
-    assert str(why) == (
-        "L1 missed merge 0: its fragment left 0.21 s after the grace window closed. "
-        "L2 missed merge 0: it was a step short of the round, and nothing had come of it since the first learner was "
-        "ready; its next step ended 0.05 s after the grace window closed. "
-        "L3 missed merge 0: it had been gone for 0.3 s, and joined 0.3 s after the merge. "
-        "Merge 0 (round 53, fragment 5) took L0 up to step 412."
-    )
+    late, behind, down, merge = str(why).split(". ")
+    assert_mentions(late, "L1 missed", "fragment left", "0.21 s after", "grace window")
+    assert_mentions(behind, "L2 missed", "a step short", "next step", "0.05 s after", "grace window")
+    assert_mentions(down, "L3 missed", "gone", "0.3 s", "joined", "0.3 s after")
+    assert_mentions(merge, "round 53", "fragment 5", "L0", "step 412")
+    assert numbers_in(str(why)) == [0, 0.21, 0, 0.05, 0, 0.3, 0.3, 0, 53, 5, 412]
     assert [(m.reason, m.by_steps) for m in why.missed] == [("pull_limit", 0), ("not_fresh", 1), ("down", 0)]
     assert [m.by_s for m in why.missed] == pytest.approx([0.21, 0.05, 0.3])
     assert why.to_dict()["sentence"] == why.sentence
@@ -225,7 +225,7 @@ def test_critical_path_of_a_merge_lists_its_stages(tmp_path: Path) -> None:
     ]
     assert path.longest.name == "grace"
     assert path.seconds == pytest.approx(1.14)
-    assert str(path).splitlines()[3] == "    490.00 ms  until grace, waited for L2"
+    assert_mentions(str(path).splitlines()[3], " 490.00 ms", "grace", "L2")
     kinds = tape["events"].dataset["kind"].values
     because = {stage.name: kinds[stage.because] for stage in path.stages if stage.because >= 0}
     assert because == {

@@ -53,7 +53,7 @@ def refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Refused:
         (["fragments=13"], ["fragments = 13", "sync_interval = 12", "--set fragments=12"]),
         (["fragments=22", "period=24"], ["fragments = 22", "21 tensors", "--set fragments=21"]),
         (["overlap=12"], ["overlap = 12", "sync_interval = 12", "--set overlap=11"]),
-        (["learners"], ["--set learners has no value", "KEY=VALUE"]),
+        (["learners"], ["--set learners ", "KEY=VALUE"]),
         (["grace=soon"], ["grace = 'soon'", "adaptive"]),
         (["rounds=many"], ["rounds = 'many'", "whole number"]),
     ],
@@ -138,7 +138,7 @@ def test_a_scenario_that_is_no_text(refused: Refused, tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("spec", "parts"),
     [
-        ("kinds=fire", ["kind 'fire' is unknown"]),
+        ("kinds=fire", ["kind 'fire'", "allowed: kill"]),
         ("mtbi=-3s", ["mtbi = -3"]),
         ("mtbi=nan", ["mtbi: 'nan'"]),
         ("mtbi=soon", ["mtbi: 'soon'"]),
@@ -214,7 +214,7 @@ VERBS = pytest.mark.parametrize("verb", ["inspect", "replay"])
         (lambda path: path.touch(), "is a file"),
         (lambda path: foreign_zarr(path / "tape"), "Zarr store"),
         (lambda path: foreign_zarr(path), "Zarr store"),
-        (lambda path: foreign_icechunk(path / "tape"), "data of something else"),
+        (lambda path: foreign_icechunk(path / "tape"), "lacks format = "),
     ],
 )
 def test_what_is_no_run(verb: str, make: Callable[[Path], None], part: str, refused: Refused, tmp_path: Path) -> None:

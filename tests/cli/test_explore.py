@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from workbench.cli.explore import ORDER
 from workbench.cli.main import main
 
 
@@ -53,7 +54,7 @@ def test_one_seed_tells_its_story(asked: list[dict[str, Any]], capsys: pytest.Ca
     assert main(["explore", "--seed", "5"]) == 0
     out = capsys.readouterr().out
     assert "all invariants held: 40 merges" in out
-    assert "fault_injected" in out and "in the order of the journal" in out
+    assert "fault_injected" in out and ORDER in out
     assert asked == []
 
 

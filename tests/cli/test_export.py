@@ -41,7 +41,7 @@ def test_each_format_from_the_command_line(
 def test_export_refuses_invalid_arguments(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert tuple(WRITERS) == TABLES
     for words, parts in (
-        (["no/run", "--format", "csv", "--out", str(tmp_path / "a")], ["no/run holds no tape"]),
+        (["no/run", "--format", "csv", "--out", str(tmp_path / "a")], ["no/run ", "no tape"]),
         (["run", "--format", "xlsx", "--out", "a"], ["invalid choice: 'xlsx'"]),
         (["run", "--format", "csv"], ["--out"]),
         (

@@ -86,7 +86,7 @@ def test_import_refuses_invalid_arguments(tmp_path: Path, words: list[str], caps
     assert main(words) == 0 and main(words) == 2
     assert "holds a run" in capsys.readouterr().err
     assert main([*words[:2], "--map", str(tmp_path / "none.toml"), "--out", str(tmp_path / "new")]) == 2
-    assert "map of the log" in capsys.readouterr().err
+    assert_mentions(capsys.readouterr().err, "map", "No such file")
     assert not (tmp_path / "new").exists()
 
 

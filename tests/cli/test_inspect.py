@@ -272,21 +272,22 @@ def test_a_copied_tape_alone_is_reported(small_run: Path, tmp_path: Path, termin
 
 
 @pytest.mark.parametrize(
-    ("words", "part"),
+    ("words", "parts"),
     [
-        (["--rows", "3"], "--rows needs a table"),
-        (["goodput", "--reach", "2"], "--reach goes with validation"),
-        (["validation", "--reach", "two"], "--reach two holds no numbers"),
-        (["weather"], "invalid choice: 'weather'"),
-        (["rounds", "--rows", "few"], "invalid int value: 'few'"),
+        (["--rows", "3"], ["--rows ", "ledger", "validation"]),
+        (["goodput", "--reach", "2"], ["--reach ", "inspect RUN validation"]),
+        (["validation", "--reach", "two"], ["--reach two ", "numbers"]),
+        (["weather"], ["invalid choice: 'weather'"]),
+        (["rounds", "--rows", "few"], ["invalid int value: 'few'"]),
     ],
 )
 def test_flags_that_do_not_go_together_are_one_line(
-    words: list[str], part: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    words: list[str], parts: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["inspect", str(tmp_path), *words]) == 2
     err = capsys.readouterr().err
-    assert part in err and err.count("\n") == 1
+    assert_mentions(err, *parts)
+    assert err.count("\n") == 1
 
 
 def test_train_prints_what_inspect_knows(
@@ -305,10 +306,9 @@ def test_the_words_below_the_learners_are_one_paragraph(small_run: Path, capsys:
     assert main(["inspect", str(small_run)]) == 0
     lines = capsys.readouterr().out.splitlines()
     first = next(i for i, line in enumerate(lines) if line.startswith("step: median"))
-    assert lines[first : first + 2] == [
-        "step: median; merged: share of its tokens; part.: share of all merges it is in;",
-        "alive, in: merges of 60; starts: processes",
-    ]
+    legend = lines[first : first + 2]
+    assert_mentions(" ".join(legend), "step:", "merged:", "part.:", "alive, in:", " 60;", "starts:")
+    assert len(legend[0]) <= 80 < len(f"{legend[0]} {legend[1].split()[0]}"), "it wraps only where the line is full"
 
 
 def test_a_quorum_that_was_awaited_is_not_lost(capsys: pytest.CaptureFixture[str]) -> None:

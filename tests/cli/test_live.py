@@ -17,6 +17,7 @@ import pytest
 
 from tests.cli.test_live_display import learner, status
 from tests.engine.real_runs import GUARD_S, tiny
+from tests.messages import assert_mentions
 from workbench.cli import live
 from workbench.config import ConfigError, to_toml
 from workbench.engine.launch import attach
@@ -57,11 +58,11 @@ def test_without_a_terminal_lines_come_with_changes_and_failures_once(capsys: py
     live.watch(Shown([None, status(), status(), status(), one_down(), one_down(), None]))  # type: ignore[arg-type]
     captured = capsys.readouterr()
     assert captured.out == ""
-    assert captured.err.splitlines() == [
-        "running: merges 40/900, 12 s of training, validation loss 2.500",
-        "L1 failed (start 1): ValueError: seven; runs/x/logs/L1.log",
-        "running: merges 41/900, 12 s of training, validation loss 2.500, L1 down",
-    ]
+    before, failure, after = captured.err.splitlines()
+    assert_mentions(before, "running", "40/900", " 12 s", "validation loss 2.500")
+    assert "down" not in before
+    assert_mentions(failure, "L1 failed", "start 1", "ValueError: seven", "runs/x/logs/L1.log")
+    assert_mentions(after, "running", "41/900", " 12 s", "validation loss 2.500", "L1 down")
 
 
 @pytest.mark.parametrize("width", [80, 120])

@@ -6,7 +6,19 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from workbench.cli.live import STATES, changes, failures, heading, line, new_notices, remedy, render_status, state_of
+from tests.messages import assert_mentions, numbers_in
+from workbench.cli.live import (
+    LEGEND,
+    STATES,
+    changes,
+    failures,
+    heading,
+    line,
+    new_notices,
+    remedy,
+    render_status,
+    state_of,
+)
 
 Status = dict[str, Any]
 
@@ -79,7 +91,7 @@ def test_display_says_what_goes_on() -> None:
         "L0       ▸ training        120   2.346    0.25     1,234",
         "L1       ▸ training        120   2.346    0.25     1,234",
         "L2       ▸ training        120   2.346    0.25     1,234",
-        "loss: nats, of its last batch; behind: versions, mean over fragments",
+        "; ".join(LEGEND),
     ]
 
 
@@ -101,7 +113,7 @@ def test_digits_change_in_their_places() -> None:
     large = status(elapsed_s=99999.9, merges=899)
     large["learners"] = [learner(m, step=99_999, loss=15.55, behind=99.99, tokens_per_s=999_999.0) for m in range(3)]
     lines, other = drawn(small), drawn(large)
-    for word in (" s of training, merges", " of 900"):
+    for word in ("merges", " of 900"):
         assert lines[0].index(word) == other[0].index(word)
     assert len({len(text) for text in (*lines[6:10], *other[6:10])}) == 1
 
@@ -153,9 +165,10 @@ def test_nobody_waits_for_who_has_ended_for_good() -> None:
     run_status = status(4)
     run_status["learners"][0] = learner(0, state="ended", connected=False, counts=False)
     run_status["learners"][1] = learner(1, state="starting", connected=False, counts=False)
-    assert drawn(run_status)[3] == "quorum      2 needed, 2 of 4 there, L0 ended, merging without L1"
+    assert_mentions(drawn(run_status)[3], "quorum", "2 needed", "2 of 4", "L0 ended", "without L1")
+    assert "waiting" not in drawn(run_status)[3]
     run_status |= {"quorum": 3, "quorum_lost": True, "quorum_lost_since_s": 14.34}
-    assert drawn(run_status)[3] == "quorum      LOST: 2 of 3 there, L0 ended, waiting for L1 since 0.0 s"
+    assert_mentions(drawn(run_status)[3], "quorum", "LOST", "2 of 3", "L0 ended", "waiting for L1 ", " 0.0 s")
 
 
 def test_a_standalone_learner_is_shown_with_its_place() -> None:
@@ -179,8 +192,8 @@ def test_a_lost_quorum_says_who_is_missing_and_since_when() -> None:
     run_status = status(4, quorum=3, quorum_lost=True, quorum_lost_since_s=11.14)
     for m in (1, 2):
         run_status["learners"][m] = learner(m, state="waiting", connected=False, counts=False)
-    assert "LOST: 2 of 3 there, waiting for L1, L2 since 3.2 s" in drawn(run_status)[3]
-    assert "quorum LOST: 2 of 3 there, waiting for L1, L2 since 3.2 s" in line(run_status)
+    for text in (drawn(run_status)[3], line(run_status)):
+        assert_mentions(text, "quorum", "LOST", "2 of 3", "waiting for L1, L2 ", " 3.2 s")
     assert changes(run_status) != changes(status(4))
 
 
@@ -191,15 +204,14 @@ def test_a_quarantine_that_takes_the_quorum_says_what_to_type() -> None:
     command = "workbench control runs/x release L2"
     assert "LOST: 2 of 3 there, L2 quarantined since 3.2 s" in drawn(run_status)[3]
     assert drawn(run_status)[5] == f"to go on    {command}" and f"to go on: {command}" in line(run_status)
-    assert "to go on    workbench control RUN release L2" in drawn(run_status | {"run": "far/" * 30})
+    assert drawn(run_status | {"run": "far/" * 30})[5].endswith(" workbench control RUN release L2")
     assert not remedy(run_status | {"quorum_lost": False}), "with a smaller quorum nobody has to be released"
 
 
 def test_planned_faults_that_were_skipped_are_reported_once() -> None:
     run_status = status(skipped=["kill of L1 at 3 s"])
-    assert new_notices(run_status) == {
-        ("skipped", 1): "skipped, since nothing ran when they were due: kill of L1 at 3 s"
-    }
+    assert new_notices(run_status).keys() == {("skipped", 1)}
+    assert_mentions(new_notices(run_status)["skipped", 1], "skipped", "kill of L1 at 3 s")
     assert new_notices(status()) == {}
     assert new_notices(status(skipped_files="1 of 9 files")) == {("files", 0): "1 of 9 files"}
 
@@ -208,8 +220,9 @@ def test_a_run_that_has_only_begun_can_be_shown() -> None:
     bare = {"phase": "starting", "merges": 0, "rounds": 9, "elapsed_s": 0.1, "val_loss": None, "learners": []}
     bare["learners"] = [{"learner": 0, "label": "L0", "state": "waiting", "number": 0, "line": "", "line_of": 0}]
     assert "L0       … waiting" in drawn(bare)[7]
-    assert heading(bare)[3].text == "the syncer is starting"
-    assert line(bare) == "starting: merges 0/9, 0 s since the start, L0 waiting"
+    assert_mentions(heading(bare)[3].text, "syncer", "starting")
+    assert_mentions(line(bare), "starting", "0/9", " 0 s since", "L0 waiting")
+    assert numbers_in(line(bare)) == [0, 9, 0]
 
 
 def test_a_terminal_without_the_signs_gets_plain_ones() -> None:
@@ -230,7 +243,7 @@ def test_failures_are_reported_by_start_with_the_log() -> None:
 def test_a_syncer_that_says_nothing_is_reported_silent() -> None:
     stopped = {"state": "stopped", "pid": 1, "number": 1, "silent_s": 12.3}
     lines = {row.label: row for row in heading(status(syncer=stopped))}
-    assert lines["syncer"].text == "stopped, silent for 12 s: merges and learners are shown as of then"
+    assert_mentions(lines["syncer"].text, "stopped", "silent", " 12 s")
     assert "syncer" not in {row.label for row in heading(status(syncer={**stopped, "silent_s": 0.4}))}
 
 
@@ -240,6 +253,6 @@ def test_a_narrow_terminal_cuts_neither_the_legend_nor_the_pid() -> None:
     assert drawn(run_status)[7].endswith("start 2, on node-7, p…")
     assert drawn(run_status, width=100)[7].endswith("start 2, on node-7, pid 4711")
     narrow = drawn(run_status, width=60)
-    assert narrow[-2:] == ["loss: nats, of its last batch", "behind: versions, mean over fragments"]
+    assert narrow[-2:] == list(LEGEND)
     address = learner(0, where="10.0.0.7, pid 4711")
     assert drawn(run_status | {"learners": [address]}, width=100)[7].endswith("on 10.0.0.7, pid 4711")

@@ -76,13 +76,13 @@ OF_MANY = ["--connect", "tcp://127.0.0.1:9", "--learner", "0", "--coordinator"]
 @pytest.mark.parametrize(
     ("words", "line"),
     [
-        (["--connect", "tcp://127.0.0.1:0", "--learner", "0"], "port 0 is not an address"),
+        (["--connect", "tcp://127.0.0.1:0", "--learner", "0"], "--connect tcp://127.0.0.1:0: port 0"),
         (["--connect", "far", "--learner", "0"], "expected tcp://HOST:PORT"),
         (["--connect", "tcp://127.0.0.1:9", "--learner", "-4"], "allowed: 0 to 3"),
         (["--connect", "tcp://127.0.0.1:9", "--learner", "4096"], "allowed: 0 to 3"),
         (["--connect", "tcp://10.0.0.7:9", "--learner", "0"], "give --keys FOLDER"),
         (["--connect", "tcp://127.0.0.1:9", "--learner", "0", "--patience", "-1"], "--patience -1"),
-        (["--connect", "tcp://127.0.0.1:9", "--learner", "0", "--keys", "none"], "no keys in none"),
+        (["--connect", "tcp://127.0.0.1:9", "--learner", "0", "--keys", "none"], "workbench keys none --learners N"),
         (["--learner", "0"], "--connect"),
         ([*OF_MANY, "tcp://127.0.0.1:9", "--host", "2/2"], "--host 2/2: allowed: 0/2 and 1/2"),
         ([*OF_MANY, "tcp://127.0.0.1:9"], "--host (nothing): allowed: 0/2 and 1/2"),

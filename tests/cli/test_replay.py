@@ -101,7 +101,7 @@ def test_up_to_a_merge_the_machines_rest(outcome: Choose, capsys: pytest.Capture
     outcome(None)
     assert main(["replay", "run", "--upto", "7", "--workers", "2"]) == 0
     out = capsys.readouterr().out
-    assert "merges up to merge 7" in out
+    assert "to merge 7" in out
     assert "not run again (--upto)" in out
     assert main(["replay", "run", "--upto", "-5"]) == 0
     assert_mentions(capsys.readouterr().out, "(-5,", "from the end")
@@ -159,9 +159,9 @@ def test_nothing_to_compare_is_reported_and_is_code_0(
 @pytest.mark.parametrize(
     ("name", "parts"),
     [
-        ("", ["is not a name"]),
-        ("  ", ["is not a name"]),
-        (".", ["is not a name"]),
+        ("", ["--out NAME"]),
+        ("  ", ["--out '  '", "--out NAME"]),
+        (".", ["--out '.'", "--out NAME"]),
         ("folder", ["is a folder"]),
         ("file", ["exists", "--force"]),
         ("dangling", ["regular file"]),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 from pathlib import Path
 
@@ -58,7 +59,7 @@ def test_a_text_that_has_moved_is_known_by_its_bytes(
         assert "--data PATH" in refused(capsys, "replay", str(run), "--upto", "1")
         assert "data is not" in refused(capsys, "replay", str(run), "--data", str(other))
         assert main(["replay", str(run), "--upto", "1", "--data", str(there)]) == 0
-        with pytest.raises(ConfigError, match="is not that which"):
+        with pytest.raises(ConfigError, match=rf"{re.escape(str(run))} .*\.txt.*--data PATH"):
             move_corpus(run, other)
         assert resumable(run).config.data.path == str(text)
         move_corpus(run, there)

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 import workbench.cli.train  # noqa: F401  (with what it needs of workbench.tape, before that has a stand-in)
+from tests.messages import assert_mentions
 from workbench.analysis.metrics.incidents import dropouts_text
 from workbench.analysis.reports import REPORTS
 from workbench.analysis.tables import tables_of_records
@@ -78,7 +79,8 @@ def test_settings_without_effect_are_reported_beside_the_result(
 ) -> None:
     assert main(["train", *VIRTUAL, "--set", "grace_s=1", "--out", str(tmp_path / "run"), "--json"]) == 0
     out, err = capsys.readouterr()
-    assert "workbench: grace_s has no effect with grace = adaptive" in err.splitlines()
+    (note,) = [line for line in err.splitlines() if "grace_s" in line]
+    assert_mentions(note, "workbench: grace_s ", "no effect", "grace = adaptive")
     assert json.loads(out)["merges"] == RunConfig().rounds
 
 

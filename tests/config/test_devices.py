@@ -29,15 +29,16 @@ def test_spread_uses_every_core_and_is_even(learners: int, available: list[int])
 
 @pytest.mark.parametrize("text", ["", "all", "0,,1 2", "1-0 2", "-1 2", "0;1", "0 99999999", "1- 2", "²"])
 def test_what_names_no_cores_is_refused(text: str) -> None:
-    with pytest.raises(ConfigError, match=r"machine.cores = .* is unknown; allowed: none, spread, apart, or one list"):
+    with pytest.raises(ConfigError, match="allowed: none, spread, apart") as refusal:
         RunConfig(learners=2).set({"machine.cores": text})
+    assert (refusal.value.code, refusal.value.key) == ("unknown_word", "machine.cores")
 
 
 def test_lists_are_as_many_as_learners_and_threads_are_possible() -> None:
-    with pytest.raises(ConfigError, match="holds 2 lists; allowed: one for each of learners = 3"):
+    with pytest.raises(ConfigError, match=r"2 lists.*learners = 3") as refusal:
         RunConfig(learners=3).set({"machine.cores": "0 1"})
+    assert (refusal.value.code, refusal.value.key) == ("conflict", "machine.cores")
     for threads in (0, -1, 5000):
-        with pytest.raises(
-            ConfigError, match=f"machine.threads = {threads} is out of range; allowed: 1 to 1024, or none"
-        ):
+        with pytest.raises(ConfigError, match=f"machine.threads = {threads} .*allowed: 1 to 1024, or none") as refusal:
             RunConfig().set({"machine.threads": threads})
+        assert (refusal.value.code, refusal.value.key) == ("out_of_range", "machine.threads")

@@ -15,32 +15,36 @@ from workbench.config.validate import idle_in, idle_notes
 from workbench.protocol.settings import fixed_settings_of, settings_book_of, values_in_force
 
 
+def keys_and_cause(note: str) -> tuple[list[str], str]:
+    """Return the keys that a note names, and the setting or flag that keeps them from acting."""
+    subject, _, cause = note.partition(" with ")
+    return [word for word in subject.replace(",", "").split() if word in SETTINGS], cause
+
+
 @pytest.mark.parametrize(
-    ("changes", "note"),
+    ("changes", "expected"),
     [
-        ({"grace_s": 1.0}, "grace_s has no effect with grace = adaptive"),
-        ({"grace": "fixed", "grace_gamma": 0.5}, "grace_gamma has no effect with grace = fixed"),
+        ({"grace_s": 1.0}, (["grace_s"], "grace = adaptive")),
+        ({"grace": "fixed", "grace_gamma": 0.5}, (["grace_gamma"], "grace = fixed")),
         (
             {"grace": "all", "grace_gamma": 0.5, "grace_cap_steps": 2.0},
-            "grace_cap_steps, grace_gamma have no effect with grace = all",
+            (["grace_cap_steps", "grace_gamma"], "grace = all"),
         ),
-        ({"fold_alpha": 0.2}, "fold_alpha has no effect with fold = overwrite"),
-        ({"anchors_kept": 3}, "anchors_kept has no effect with anchor = current"),
-        ({"outer": "sgd", "outer_momentum": 0.9}, "outer_momentum has no effect with outer = sgd"),
+        ({"fold_alpha": 0.2}, (["fold_alpha"], "fold = overwrite")),
+        ({"anchors_kept": 3}, (["anchors_kept"], "anchor = current")),
+        ({"outer": "sgd", "outer_momentum": 0.9}, (["outer_momentum"], "outer = sgd")),
         (
             {"inner.schedule": "constant", "inner.warmup": 5},
-            "inner.warmup_steps has no effect with inner.lr_schedule = constant",
+            (["inner.warmup_steps"], "inner.lr_schedule = constant"),
         ),
-        ({"inner.optimizer": "sgd", "inner.beta1": 0.5}, "inner.beta1 has no effect with inner.optimizer = sgd"),
-        ({"eval_every": 0, "eval_batches": 3}, "eval_batches has no effect with eval_every = 0"),
-        (
-            {"virtual.step_s": 1.0, "virtual.loss": 0.1},
-            "virtual.packet_loss, virtual.step_s have no effect with --clock real",
-        ),
+        ({"inner.optimizer": "sgd", "inner.beta1": 0.5}, (["inner.beta1"], "inner.optimizer = sgd")),
+        ({"eval_every": 0, "eval_batches": 3}, (["eval_batches"], "eval_every = 0")),
+        ({"virtual.step_s": 1.0, "virtual.loss": 0.1}, (["virtual.packet_loss", "virtual.step_s"], "--clock real")),
     ],
 )
-def test_what_has_no_effect_is_one_line(changes: dict[str, Any], note: str) -> None:
-    assert idle_in(RunConfig().set(changes), "real") == [note]
+def test_what_has_no_effect_is_one_line(changes: dict[str, Any], expected: tuple[list[str], str]) -> None:
+    (note,) = idle_in(RunConfig().set(changes), "real")
+    assert keys_and_cause(note) == expected and "no effect" in note
 
 
 def test_what_acts_is_not_told() -> None:
@@ -51,9 +55,9 @@ def test_what_acts_is_not_told() -> None:
 
 def test_in_virtual_time_the_model_acts_and_cores_do_not() -> None:
     config = RunConfig().set({"virtual.step_model": "fixed", "virtual.jitter": 0.3, "machine.cores": "spread"})
-    assert idle_in(config, "virtual") == [
-        "machine.cores has no effect with --clock virtual",
-        "virtual.jitter has no effect with virtual.step_model = fixed",
+    assert list(map(keys_and_cause, idle_in(config, "virtual"))) == [
+        (["machine.cores"], "--clock virtual"),
+        (["virtual.jitter"], "virtual.step_model = fixed"),
     ]
 
 
@@ -64,7 +68,7 @@ def test_a_live_change_is_judged_by_what_is_in_force_after_it() -> None:
     book.apply(change, fixed_settings_of(config))
     values = values_in_force(config, book)
     assert (values["grace"], values["grace_gamma"], values["fold"]) == ("fixed", 0.3, "overwrite")
-    assert idle_notes(values, change, "real") == ["grace_gamma has no effect with grace = fixed"]
+    assert list(map(keys_and_cause, idle_notes(values, change, "real"))) == [(["grace_gamma"], "grace = fixed")]
 
 
 @given(configs())

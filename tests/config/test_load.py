@@ -99,7 +99,7 @@ def test_set_reads_the_type_of_its_key(text: str, key: str, value: object) -> No
         ("momentum=0.1", ["inner.beta1", "outer_momentum"]),
         ("lead=x", ["lead = 'x'", "or none"]),
         ("guard_nonfinite=1", ["true or false"]),
-        ("quorum", ["--set quorum has no value", "KEY=VALUE"]),
+        ("quorum", ["--set quorum ", "KEY=VALUE"]),
         ("quorum=9", ["quorum = 9", "learners = 4", "--set quorum=4"]),
         ("merge=middle", ["merge = 'middle'", "mean, median, rda"]),
         ("outer_rate=nan", ["outer_learning_rate = nan", "0 to 100"]),
@@ -115,23 +115,23 @@ def test_a_wrong_set_says_what_and_what_is_allowed(text: str, parts: list[str]) 
 
 
 @pytest.mark.parametrize(
-    ("content", "part"),
+    ("content", "code", "part"),
     [
-        ("learners = \n", "is not TOML"),
-        ("[modle]\n", "unknown key 'modle'"),
-        ("[modle]\nwidth = 3\n", "nearest: model.width"),
-        ("learners = true\n", "learners = True is not a whole number"),
-        ("learners = {a = 1}\n", "unknown key 'learners.a'"),
-        ('merge = ["mean"]\n', "is not text"),
-        ("virtual = 3\n", "group of keys"),
+        ("learners = \n", "", "TOML"),
+        ("[modle]\n", "unknown_key", "'modle'"),
+        ("[modle]\nwidth = 3\n", "unknown_key", "nearest: model.width"),
+        ("learners = true\n", "wrong_type", "learners = True"),
+        ("learners = {a = 1}\n", "unknown_key", "'learners.a'"),
+        ('merge = ["mean"]\n', "wrong_type", "merge = ['mean']"),
+        ("virtual = 3\n", "unknown_key", "group of keys"),
     ],
 )
-def test_a_wrong_file_is_refused(tmp_path: Path, content: str, part: str) -> None:
+def test_a_wrong_file_is_refused(tmp_path: Path, content: str, code: str, part: str) -> None:
     file = tmp_path / "run.toml"
     file.write_text(content, encoding="utf-8")
     with pytest.raises(ConfigError) as caught:
         load(toml=file)
-    assert part in str(caught.value)
+    assert caught.value.code == code and part in str(caught.value)
 
 
 def test_a_missing_or_binary_file_is_a_wrong_request(tmp_path: Path) -> None:
@@ -150,8 +150,9 @@ def test_an_empty_file_or_section_changes_nothing(text: str, tmp_path: Path) -> 
 
 
 def test_types_are_checked_however_a_configuration_is_built() -> None:
-    with pytest.raises(ConfigError, match=r"learners = 2.5 is not a whole number"):
+    with pytest.raises(ConfigError, match=r"learners = 2\.5 .*whole number") as refusal:
         RunConfig(learners=2.5)  # type: ignore[arg-type]
+    assert (refusal.value.code, refusal.value.key) == ("wrong_type", "learners")
     with pytest.raises(ConfigError, match="lead = True"):
         RunConfig().set(lead=True)
     assert RunConfig().set(learners=np.int64(3), outer_rate=np.float32(0.5)) == RunConfig(learners=3)

@@ -14,6 +14,7 @@ import numpy as np
 import pytest
 from numpy.linalg import norm
 
+from tests.messages import assert_mentions
 from workbench.algorithms.custom_parts import merge_rule
 from workbench.config import ConfigError, RunConfig, from_toml, load, registry, to_toml
 
@@ -60,7 +61,7 @@ def test_options_are_settings_of_their_own() -> None:
     ):
         with pytest.raises(ConfigError, match=key.partition(".")[2]):
             config.set({key: value})
-    with pytest.raises(ConfigError, match="mean has no option 'trim'"):
+    with pytest.raises(ConfigError, match=r"mean .*option 'trim'"):
         RunConfig(merge="mean").set({"merge.trim": 0.1})
 
 
@@ -86,10 +87,10 @@ def counts(v: Any, w: Any, state: Any) -> Any:
 @pytest.mark.parametrize(
     ("function", "message"),
     [
-        (uses_file, "uses LOG, an open file"),
-        (uses_lock, "uses LOCK, a lock"),
-        (uses_much, "uses BIG, an array of 100,000 elements"),
-        (counts, "changes the variable COUNT"),
+        (uses_file, r"LOG, .*open file"),
+        (uses_lock, r"LOCK, .*lock,"),
+        (uses_much, r"BIG, .*array.* 100,000 "),
+        (counts, r"counts changes .*COUNT"),
         (lambda v, w, state: v[0], "a lambda"),
         (len, "allowed: a function"),
     ],
@@ -107,7 +108,7 @@ def test_an_array_on_a_device_is_refused_by_name() -> None:
     def scaled(v: Any, w: Any, state: Any) -> Any:
         return v[0] * weights
 
-    with pytest.raises(ConfigError, match="scaled uses weights, an array on a device"):
+    with pytest.raises(ConfigError, match=r"scaled .*weights, .*device"):
         RunConfig().set(merge=scaled)
 
 
@@ -117,7 +118,7 @@ def test_a_function_in_a_file_is_the_same_wherever_it_stands(tmp_path: Path) -> 
     (tmp_path / "b.py").write_text(f"import os\n\n\n{text}")
     values = {load(sets=[f"merge={tmp_path / name}:low", "merge.at=2"]).merge for name in ("a.py", "b.py")}
     assert len(values) == 1 and values.pop().startswith("low(at=2)@")
-    with pytest.raises(ConfigError, match="has no function 'high'"):
+    with pytest.raises(ConfigError, match=r"a\.py .*function 'high'"):
         load(sets=[f"merge={tmp_path / 'a.py'}:high"])
 
 
@@ -148,7 +149,7 @@ def test_a_changed_file_is_named(tmp_path: Path) -> None:
     assert registry.changed_files([merge]) == []
     file.write_text("def low(v, w, state):\n    return v.max(axis=0)\n")
     (note,) = registry.changed_files([merge])
-    assert str(file) in note and "low is another now" in note
+    assert_mentions(note, str(file), "changed", " low ")
 
 
 def test_a_file_that_lost_its_function_is_named(tmp_path: Path) -> None:
@@ -159,9 +160,11 @@ def test_a_file_that_lost_its_function_is_named(tmp_path: Path) -> None:
         merge = load(merge=f"{file}:low").merge
         assert registry.changed_files([merge]) == []
     file.write_text(file.read_text("latin-1").replace("    return", "        return"), "latin-1")
-    assert "low is another now" in registry.changed_files([merge])[0], "only an indentation changed"
+    (note,) = registry.changed_files([merge])  # only an indentation changed
+    assert_mentions(note, str(file), "changed", " low ")
     file.unlink()
-    assert registry.changed_files([merge]) == [f"{file} is gone, with low; the run's own text is used"]
+    (note,) = registry.changed_files([merge])
+    assert_mentions(note, str(file), "gone", " low")
 
 
 class Rule:
@@ -171,7 +174,7 @@ class Rule:
 
 def test_what_is_no_function_is_refused_at_its_cell() -> None:
     for other in (Rule(), Rule, "median", lambda v, w, state: v[0]):
-        with pytest.raises(ConfigError, match="allowed: a function, written with def"):
+        with pytest.raises(ConfigError, match=r"allowed: .*function.* def$"):
             merge_rule(other)  # type: ignore[type-var]
 
 

@@ -115,9 +115,9 @@ def test_only_runs_below_the_given_folders_are_found_and_opened(tmp_path: Path) 
     assert folders.path("runs/sub/a") == inside.resolve()
     assert folders.name(inside) == "runs/sub/a"
     for name in ("runs/../secret", "runs/link", "secret", str(outside), "runs", "", "runs/sub", "runs/a\0b", "x" * 600):
-        with pytest.raises(ConfigError, match="there is no run"):
+        with pytest.raises(ConfigError, match=re.escape(f"no run {name[:80]!r}")):
             folders.path(name)
-    with pytest.raises(ConfigError, match="does not lie below"):
+    with pytest.raises(ConfigError, match=f"^{re.escape(str(outside))} .*below"):
         folders.name(outside)
 
 

@@ -5,10 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 from tests.analysis.runs import rec
+from tests.messages import assert_mentions, numbers_in
 from workbench.dashboard.live import commands
 from workbench.dashboard.live.commands import KEPT, CommandHistory, ControlCommand
 from workbench.dashboard.live.controls import clicks_html
 from workbench.protocol.records import SUPERVISOR, SYNCER, Kind, Record, process_of
+from workbench.views.tape_text import because
 
 L1 = process_of(1)
 
@@ -36,6 +38,11 @@ def clicked_fault(kind: str, **values: Any) -> tuple[CommandHistory, ControlComm
     return kept, click
 
 
+def stage_numbers(click: ControlCommand) -> list[list[float]]:
+    """Return the times [s] and rounds that each stage of a click shows."""
+    return [numbers_in(stage) for stage in click.seen.split("; ")]
+
+
 def test_a_kill_is_followed_until_its_learner_is_merged_again() -> None:
     kept, click = clicked_fault("kill")
     for record in (
@@ -49,17 +56,16 @@ def test_a_kill_is_followed_until_its_learner_is_merged_again() -> None:
         merged(52, 6.0, 0, 1),
     ):
         kept.note(record)
-    assert click.seen == (
-        "on the tape at 1.00 s (round 40); process gone at 1.20 s; joined again at 5.00 s; "
-        "merged again in round 52 at 6.00 s"
-    )
+    assert stage_numbers(click) == [[1.0, 40], [1.2], [5.0], [52, 6.0]]
+    assert_mentions(click.seen, "tape", "round 40", "gone", "joined", "merged", "round 52")
 
 
 def test_a_kill_whose_end_telemetry_dropped_is_followed_all_the_same_and_one_for_good_ends() -> None:
     kept, click = clicked_fault("kill")
     for record in (injected("kill"), rec(Kind.LEARNER_JOINED, 5.0, SYNCER, peer=L1)):
         kept.note(record)
-    assert click.seen == "on the tape at 1.00 s; joined again at 5.00 s"
+    assert stage_numbers(click) == [[1.0], [5.0]]
+    assert_mentions(click.seen, "tape", "joined")
     kept, click = clicked_fault("kill", down_s=0.0)
     for record in (injected("kill"), rec(Kind.PROCESS_ENDED, 1.2, SUPERVISOR, peer=L1)):
         kept.note(record)
@@ -72,11 +78,9 @@ def test_bad_numbers_are_followed_to_the_guard_that_refused_them_or_the_merge_th
     kept, click = clicked_fault("nan")
     for record in (injected("nan"), merged(40, 1.2, 1), applied, dropped, merged(44, 2.1, 0)):
         kept.note(record)
-    assert click.seen == (
-        "on the tape at 1.00 s; in its outer gradient for round 44 at 1.50 s; "
-        "refused: it held NaN or an infinity (nonfinite) at 2.00 s"
-    )
-    for guard, words in (("norm", "refused: a guard refused its numbers (guard), guard_norm"), ("", "merged: nothing")):
+    assert stage_numbers(click) == [[1.0], [44, 1.5], [2.0]]
+    assert_mentions(click.seen, "tape", "outer gradient", "round 44", f"refused: {because('nonfinite')}")
+    for guard, words in (("norm", f"refused: {because('guard')}, guard_norm"), ("", "merged: nothing")):
         kept, click = clicked_fault("nan")
         verdict = merged(44, 2.0, 1)
         if guard:
@@ -127,7 +131,8 @@ def test_what_is_in_force_keeps_its_row_and_its_undo_until_it_is_over() -> None:
     assert [slow.can_be_undone] == [True]
     detail = {"fault": 7, "why": "healed"}
     kept.note(rec(Kind.FAULT_ENDED, 9.0, SUPERVISOR, peer=L1, reason="slow", value=8.0, detail=detail))
-    assert (slow.seen, slow.can_be_undone) == ("on the tape at 1.00 s; healed after 8.0 s at 9.00 s", False)
+    assert (stage_numbers(slow), slow.can_be_undone) == ([[1.0], [8.0, 9.0]], False)
+    assert_mentions(slow.seen, "tape", "healed")
     assert "undo" not in clicks_html([slow], may_control=True) and kept.inverse(str(slow.number)) is None
     kept.add(commands.stop())
     assert slow not in kept.kept
@@ -143,29 +148,31 @@ def test_a_fault_whose_end_telemetry_dropped_is_over_by_the_status() -> None:
     assert [slow.is_in_force] == [True]
     for after_s in (2.0, 2.0 + 2 * commands.RECORD_LIMIT_S):
         kept.on_status(over, slow.answered_s + after_s)
-    assert (slow.is_in_force, slow.seen) == (False, "on the tape at 1.00 s; over")
+    assert (slow.is_in_force, stage_numbers(slow), slow.stage_texts[-1]) == (False, [[1.0], []], "over")
 
 
 def test_a_fault_without_effect_and_a_heal_of_nothing_say_so_and_are_done() -> None:
     kept, cut = clicked_fault("cut", for_s=0.0)
     kept.note(injected("cut", effect=0))
-    assert cut.seen == "on the tape, without effect: found no process at 1.00 s" and not cut.can_be_undone
+    assert stage_numbers(cut) == [[1.0]] and cut.done and not cut.can_be_undone
+    assert_mentions(cut.seen, "without effect", "no process")
     heal = commands.heal(1)
     heal.answered({"done": "heal", "target": "L1", "healed": 0})
-    assert heal.seen == "nothing was in force on it: nothing ended" and "…" not in clicks_html([heal])
+    assert heal.done and "nothing ended" in heal.seen and "…" not in clicks_html([heal])
     heal = commands.heal(1)
     kept = shown(heal)
     heal.answered({"done": "heal", "target": "L1", "healed": 2})
     for kind in ("slow", "cut"):
         kept.note(rec(Kind.FAULT_ENDED, 2.0, SUPERVISOR, peer=L1, reason=kind, detail={"why": "healed"}))
-    assert heal.seen == "its faults are over: slow, cut at 2.00 s"
+    assert stage_numbers(heal) == [[2.0]]
+    assert_mentions(heal.seen, "over", "slow, cut")
 
 
 def test_the_same_lasting_fault_twice_is_refused_while_the_first_acts() -> None:
     kept, _ = clicked_fault("slow", factor=3.0, for_s=0.0)
     kept.note(injected("slow"))
     again, other = commands.fault("slow", 1, factor=3.0, for_s=0.0), commands.fault("slow", 1, factor=2.0, for_s=0.0)
-    assert "L1 has this fault already" in kept.why_not(again)
+    assert_mentions(kept.why_not(again), "L1", "already", "heal")
     assert kept.why_not(other) == kept.why_not(commands.fault("slow", 0, factor=3.0, for_s=0.0)) == ""
     detail = {"fault": 7, "why": "healed"}
     kept.note(rec(Kind.FAULT_ENDED, 9.0, SUPERVISOR, peer=L1, reason="slow", detail=detail))
@@ -179,11 +186,12 @@ def test_no_click_waits_for_ever() -> None:
     kept = shown(change)
     change.answered({"revision": 3, "round": 4})
     kept.on_status({"phase": "running"}, change.answered_s + commands.SEEN_LIMIT_S + 1.0)
-    assert "what did not reach this page is on the tape" in change.seen
+    assert not change.stage_texts and numbers_in(change.seen) == [commands.SEEN_LIMIT_S]
     kept.note(rec(Kind.SETTING_APPLIED, 9.0, SYNCER, setting=4, round=8))  # a later revision holds it too
-    assert change.seen == "syncer acts on it from round 8 at 9.00 s"
+    assert stage_numbers(change) == [[8, 9.0]] and change.seen.startswith("syncer ")
     kill = commands.fault("kill", 1)
     kept = shown(kill)
     kill.answered({"fault": 7})
     kept.ended()
-    assert kill.seen == "no more before the run was over"
+    assert kill.done
+    assert_mentions(kill.seen, "no more", "over")

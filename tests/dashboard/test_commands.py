@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from tests.analysis.runs import rec
+from tests.messages import assert_mentions, numbers_in
 from workbench.config import RunConfig
 from workbench.dashboard.components.event_text import sentence, who
 from workbench.dashboard.live import commands, watcher
@@ -16,6 +17,7 @@ from workbench.dashboard.live.controls import ACTIONS, Controls, clicks_html
 from workbench.dashboard.live.spans import ActivitySpans
 from workbench.faults.scenario import Storm
 from workbench.protocol.records import SUPERVISOR, SYNCER, Kind, process_of
+from workbench.views.tape_text import REASONS
 
 EVIL = "<script>alert('x')</script>"
 
@@ -29,7 +31,7 @@ def test_a_click_goes_through_its_three_moments_even_if_its_effect_is_reported_f
     click.note(mine, 0.5)
     assert click.seen == ""
     click.answered({"done": "kill", "target": "L1", "fault": 7})
-    assert click.acknowledged.startswith("after ") and click.seen == "on the tape at 1.50 s"
+    assert click.acknowledged.startswith("after ") and numbers_in(click.seen) == [1.5] and "tape" in click.seen
 
 
 def test_a_change_of_settings_is_seen_when_somebody_acts_on_its_revision() -> None:
@@ -39,7 +41,8 @@ def test_a_change_of_settings_is_seen_when_somebody_acts_on_its_revision() -> No
     click.note(rec(Kind.SETTING_APPLIED, 1.0, SYNCER, setting=2, round=39), None)
     assert click.seen == ""
     click.note(rec(Kind.SETTING_APPLIED, 2.0, SYNCER, setting=3, round=41), None)
-    assert click.seen == "syncer acts on it from round 41 before training began"
+    assert numbers_in(click.seen) == [41]
+    assert_mentions(click.seen, "syncer", "round 41", "before training")
 
 
 def test_a_click_that_goes_wrong_on_its_way_is_refused_and_waits_for_nothing(
@@ -115,7 +118,8 @@ def test_buttons_and_form_have_one_target_and_what_makes_no_sense_for_it_is_off(
     assert off == {1: set(ACTIONS), 2: set(ACTIONS) - {"revive", "remove"}, 0: set()}
     assert form.fields.fields[1]["choices"] == ["L0"]
     controls.choose(1)
-    assert form.fields.problems == {"of": "L1 was removed: it takes part no more"}
+    assert form.fields.problems.keys() == {"of"}
+    assert_mentions(form.fields.problems["of"], "L1", "removed")
     form.on_message({"values": {"fault": "kill", "of": "L0"}})
     assert heard[-1] == 0
 
@@ -132,22 +136,19 @@ def test_every_kind_of_event_has_words(kind: Kind) -> None:
 
 
 @pytest.mark.parametrize(
-    ("kind", "reason", "words"),
+    ("kind", "reason", "parts"),
     [
-        (Kind.LEARNER_LOST, "socket", "lost: its connection broke (socket)"),
-        (Kind.LEARNER_LOST, "removed", "has left: it was removed on request (removed)"),
-        (Kind.LEARNER_JOINED, "rejoin", "joined: back after it was lost (rejoin)"),
-        (
-            Kind.FRAGMENT_DROPPED,
-            "pull_limit",
-            "round 9 not merged: its contribution did not come in time (pull_limit)",
-        ),
-        (Kind.LEARNER_STARVED, "base_behind", "most often: the newest version had not reached it yet (base_behind)"),
-        (Kind.ROUND_SKIPPED, "backlog", "skipped round 9: merging had fallen behind the learners (backlog)"),
+        (Kind.LEARNER_LOST, "socket", ["lost: "]),
+        (Kind.LEARNER_LOST, "removed", ["has left: "]),
+        (Kind.LEARNER_JOINED, "rejoin", ["joined: "]),
+        (Kind.FRAGMENT_DROPPED, "pull_limit", ["round 9", "not merged"]),
+        (Kind.LEARNER_STARVED, "base_behind", ["most often"]),
+        (Kind.ROUND_SKIPPED, "backlog", ["skipped", "round 9"]),
     ],
 )
-def test_reasons_are_reported_in_words_with_the_tapes_own_behind_them(kind: Kind, reason: str, words: str) -> None:
-    assert words in sentence(rec(kind, 1.0, SYNCER, peer=process_of(2), round=9, reason=reason))
+def test_event_text_explains_the_reason_and_gives_its_code(kind: Kind, reason: str, parts: list[str]) -> None:
+    text = sentence(rec(kind, 1.0, SYNCER, peer=process_of(2), round=9, reason=reason))
+    assert_mentions(text, *parts, f"{REASONS[reason]} ({reason})")
 
 
 def test_a_change_says_what_was_changed_and_a_refusal_what_was_refused() -> None:

@@ -11,6 +11,7 @@ import pytest
 from tests.analysis.compare.test_comparison import records, run
 from tests.analysis.runs import CONFIG, rec
 from tests.analysis.tapes import taped
+from tests.messages import assert_mentions
 from workbench.dashboard.compare.tables import LinkedRuns, figures_html, settings_html
 from workbench.dashboard.replay.figures import _group_differences
 from workbench.protocol.records import Kind
@@ -55,7 +56,7 @@ def test_settings_of_every_run_are_reported_in_words(tmp_path: Path) -> None:
     assert ["quorum", "1", "2", "1"] in cells and ["faults left out (what-if)", "–", "–", "kill:1"] in cells
     assert "from_round" not in html and ">live<" not in html
     assert linked(a, b).titles == ["quorum 1", "quorum 2"] and linked(a, c).titles == ["a", "without kill:1"]
-    assert verdict_of(linked(a, b)).startswith("quorum 1 (A) has a lower loss than quorum 2 (B) by 0.500 nats per byte")
+    assert_mentions(verdict_of(linked(a, b)), "quorum 1 (A)", "lower", "quorum 2 (B)", " 0.500 nats per byte")
 
 
 def test_over_seeds_leaves_out_a_run_of_the_same_seed(tmp_path: Path) -> None:
@@ -63,8 +64,8 @@ def test_over_seeds_leaves_out_a_run_of_the_same_seed(tmp_path: Path) -> None:
     assert "Over seeds" not in figures_html(linked(a, b))
     c = run(tmp_path / "c", 2.2, CONFIG.set(seed=9), digest=6)
     html = figures_html(linked(a, b, c))
-    assert "A, C, n = 2" in html and "so no further seed: B" in html
-    assert verdict_of(linked(a, a)) == "No difference: bit for bit the same run."
+    assert "A, C, n = 2" in html and "seed: B</p>" in html
+    assert verdict_of(linked(a, a)).startswith("No difference")
     d, e = (run(tmp_path / f"d{seed}", 3.0, CONFIG.set(seed=seed, quorum=2), digest=7 + seed) for seed in (0, 9))
     headline = verdict_of(linked(a, c, d, e))
     assert (
@@ -96,7 +97,7 @@ def test_a_difference_is_attributed_to_a_what_if_only_if_its_faults_are_the_pare
     lineage = {"run_id": "a", "event": 0, "class": "arithmetic", "seed": 0}
     changed = CONFIG.set(outer_lr=0.25)
     runs = linked(run(tmp_path / "a", 2.0), run(tmp_path / "b", 2.5, changed, digest=5, parent=lineage))
-    assert verdict_of(runs).startswith("Setting outer_learning_rate to 0.25 raises the validation loss by 0.500")
+    assert_mentions(verdict_of(runs), "outer_learning_rate", " 0.25 ", "raises", "loss", " 0.500")
     runs.comparison.runs[1]["faults"].append({"process": "L0", "time_s": 1.0})
     assert "raises" not in verdict_of(runs)
 

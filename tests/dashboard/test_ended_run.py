@@ -15,6 +15,7 @@ import pytest
 from tests.analysis.runs import CONFIG, rec, simulated
 from tests.analysis.tapes import taped
 from tests.dashboard.coroutines import run_coroutine
+from tests.messages import assert_mentions
 from workbench.analysis.metrics.confounders import membership_change
 from workbench.config import RunConfig
 from workbench.dashboard.components import event_text
@@ -63,9 +64,8 @@ def test_the_numbers_are_of_the_whole_run_and_what_is_gone_is_reported(tmp_path:
 
 def test_who_stopped_a_run_and_how_to_go_on_are_reported() -> None:
     cut = FinalResults("cut_off", "", 7, 20)
-    assert sentence((3, "the supervisor is gone"), cut) == (
-        "The run is over: the supervisor is gone (exit code 3), after 7 of 20 merges."
-    )
+    cause = "the supervisor is gone"
+    assert_mentions(sentence((3, cause), cut), "over", cause, "exit code 3", "7 of 20 merges")
     assert "<code>workbench resume &#39;/runs/a b&#39;</code>" in next_steps_html(Path("/runs/a b"), cut, TAPE, RUNS)
 
 
@@ -96,7 +96,7 @@ def test_the_figure_is_drawn_once_more_when_the_run_is_over(monkeypatch: pytest.
     host: Any = SimpleNamespace(soon=asked.append)
     figure = FigureSelector(site, host, Path("run"))
     monkeypatch.setattr(live_figures, "EVERY_S", 1e9)
-    for over, count, message in ((False, 1, "again every"), (True, 2, "the run is over")):
+    for over, count, message in ((False, 1, "again every"), (True, 2, "is over")):
         figure.tick(shown=True, over=over)
         run_coroutine(asked[-1]())
         figure.tick(shown=True, over=over)

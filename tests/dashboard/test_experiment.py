@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.messages import assert_mentions
 from workbench.config import ConfigError, RunConfig, load, preset
 from workbench.config.methods import METHODS
 from workbench.dashboard.auth import new_access
@@ -74,7 +75,10 @@ def test_several_values_or_seeds_become_a_sweep_whose_results_fill(tmp_path: Pat
     data = planned(tmp_path / "sweep.toml").so_far(tmp_path)
     assert data["val_loss"].shape == (2, 3) and "Results: 0 of 6 runs" in result_html(data, "", "")
     data["val_loss"][:] = [[1.50, 1.52, 1.49], [1.56, 1.57, 1.54]]
-    assert str(verdicts(data)[0]).startswith("rda is better than mean: val_loss is lower by 0.0533 nats")
+    verdict = verdicts(data)[0]
+    assert (verdict.better, verdict.between, verdict.variable) == ("rda", ("rda", "mean"), "val_loss")
+    assert verdict.difference == pytest.approx(-0.16 / 3)
+    assert_mentions(str(verdict), "rda", "better", "mean", "lower", " 0.0533 nats")
     assert result_html(data, "", "").count("background: color-mix") == 6
 
 

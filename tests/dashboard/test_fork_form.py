@@ -6,6 +6,7 @@ import pytest
 
 from tests.analysis.runs import FAULTS, simulated
 from tests.analysis.tapes import taped
+from tests.messages import numbers_in
 from workbench.config import RunConfig
 from workbench.dashboard.auth import new_access
 from workbench.dashboard.folders import RunDirectories
@@ -43,12 +44,13 @@ def test_where_no_round_follows_there_is_nothing_to_change(form: ForkForm, recor
     last = int(opened[-1])
     typed(form, change="quorum")
     form.move(recording.count - 1)
-    assert f"cursor to event {last:,}, the opening of round" in typed(form, to="2")["to"]
+    last_round = int(recording.column("round")[last])
+    assert numbers_in(typed(form, to="2")["to"]) == [recording.count - 1, last, last_round]
     form.move(last)
     assert not form.fields.problems, "what was refused there holds here no longer"
-    assert form.questions()[0].from_round == int(recording.column("round")[last])
+    assert form.questions()[0].from_round == last_round
     form.move(0)
-    assert form.questions()[0].from_round == -1 and "from the start of the run" in form._where.object
+    assert form.questions()[0].from_round == -1 and "start of the run" in form._where.object
     form.move(recording.count - 1)
     typed(form, change="nothing", without="kill:1")
     assert form.questions()[0].without == ("kill:1",), (

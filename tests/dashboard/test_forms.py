@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from tests.messages import assert_mentions
 from workbench.config import ConfigError, RunConfig
 from workbench.config.keys import flatten
 from workbench.dashboard.components.fault_form import KINDS, FaultForm, number_of, usual_numbers
@@ -72,7 +73,8 @@ def test_settings_are_checked_while_they_are_typed_and_sent_together() -> None:
     sent: list[Any] = []
     in_force = {"quorum": 2, "grace": "adaptive", "grace_s": 0.0, "lead": None}
     form = SettingsForm(in_force, sent.append, flatten(RunConfig()))
-    assert form.fields.notes == {"grace_s": "no effect with grace = adaptive"}
+    assert form.fields.notes.keys() == {"grace_s"}
+    assert_mentions(form.fields.notes["grace_s"], "no effect", "grace = adaptive")
     for typed in ("99999999999999999999", "9" * 5000, "\udcff"):
         form.on_message({"values": {**form.fields.values, "quorum": typed}, "go": True})
         assert form.fields.problems == {"quorum": "allowed: 1 to 4096"} and not sent

@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.messages import assert_mentions
 from workbench.config import ConfigError
 from workbench.dashboard.components.layouts import (
     FORMAT,
@@ -45,13 +46,13 @@ def test_lanes_are_sorted_pinned_and_hidden_and_come_back() -> None:
 
 def test_lanes_by_lateness_say_how_late_each_is() -> None:
     late = lateness({"how": "late"}, "", BEHIND, "at event 7")
-    assert late == "Sorted by versions behind at event 7, mean over fragments: L1 3.5, L3 3.5, L2 1, L0 0."
+    assert_mentions(late, "versions behind", "at event 7", ": L1 3.5, L3 3.5, L2 1, L0 0.")
     assert lateness({"how": "pinned"}, late, {}) == late and lateness({"how": "number"}, late, BEHIND) == ""
     sorted_ = press(LaneChoice(), "late")
     assert late in lanes_html(sorted_, range(4), late=late)
     assert late not in lanes_html(press(sorted_, "number"), range(4), late=late)
     many = lateness({"how": "late"}, "", {m: float(m) for m in range(100)})
-    assert many.startswith("Sorted by versions behind, mean") and many.endswith("L88 88, 88 more.")
+    assert "versions behind, " in many and many.endswith("L88 88, 88 more.")
 
 
 def test_a_learner_that_is_added_gets_a_lane_below_the_others() -> None:

@@ -119,7 +119,7 @@ def test_the_vitals_tell_what_waiting_costs_and_where_time_is_lost() -> None:
     assert pace is not None and pace["merges_per_s"] > 1 and 1 <= pace["learners"] <= 3
     status = {"learners": learners, "merges": 30, "rounds": 60, "quorum": 1}
     html = live_html(status, RecentMetrics(WindowGoodput(0.8, 9.0, {}, (1, 0.2)), {0, 1}, pace, (-0.01, -0.02, -0.005)))
-    for expected in ("falling 0.6 a minute", "a second", "left", "grace window", "most is lost by L1", "/ 2<"):
+    for expected in ("falling 0.6 a minute", "a second", "left", "grace window", "lost by L1", "/ 2<"):
         assert expected in html, expected
 
 

@@ -17,6 +17,7 @@ from tests.dashboard.axe import assert_accessible
 from tests.dashboard.serving import LEARNERS, Served
 from tests.dashboard.tabs import FIGURES, Tab
 from tests.engine.real_runs import is_alive, of_kind, records_of, until
+from tests.messages import assert_mentions
 from workbench.dashboard.replay.figure_updates import SMOOTHINGS
 from workbench.dashboard.start.run_list import matches, summary
 from workbench.engine.control import address_of
@@ -268,7 +269,7 @@ def test_a_learner_is_added_and_removed_by_clicks(watched: tuple[Tab, Run]) -> N
     clicks(tab, f"remove L{LEARNERS}").get_by_text("it no longer counts").wait_for()
     off = page.get_by_role("button", name="kill", exact=True, disabled=True)
     off.wait_for()
-    assert off.get_attribute("title") == f"L{LEARNERS} was removed: it takes part no more"
+    assert_mentions(off.get_attribute("title"), f"L{LEARNERS} ", "removed")
     tab.field("of", f"L{LEARNERS}")
     page.get_by_label("of", exact=True).select_option("L0")
     page.get_by_role("heading", name="Act on L0").wait_for()

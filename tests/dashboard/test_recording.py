@@ -17,6 +17,7 @@ from workbench.dashboard.replay.recording import Recording
 from workbench.dashboard.urls import PageAddress
 from workbench.protocol.records import SYNCER, Kind, process_of
 from workbench.tape import TapeError
+from workbench.tape.causality import run_state
 from workbench.views.cards import tape_card
 from workbench.views.status import STATES, then_cell
 
@@ -192,7 +193,7 @@ def test_a_report_says_in_words_what_everybody_was_and_counts_events_as_the_page
         assert f"At event {event:,} (of events 0 to {recording.count - 1:,}), " in html
         assert not re.search(r"\b[A-Z]{4,}\b|, g \d|\bn \d|versions? \d+ \d", html.split("<ul>")[1]), html
         states |= set(re.findall(r"round \d+ of fragment \d+ ([a-z :]+)", html))
-    assert {"waits for its quorum", "pulls contributions"} <= states
+    assert {run_state.STATES["READY"], run_state.STATES["PULLING"]} <= states
     learner = re.search(r"L0: .*", repr(recording.tape.wb.at(recording.count // 2)))
     assert learner is not None and re.search(r"local step \d+, global step \d+, loss \S+ nat", learner[0])
     assert f"{recording.count:,}, numbered 0 to {recording.count - 1:,}" in tape_card(recording.tape)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import pickle
 import shutil
@@ -161,14 +162,16 @@ def test_what_cannot_be_read_is_passed_over_with_a_line(tmp_path: Path) -> None:
     os.mkfifo(folder / "pipe")
     corpus = open_path(folder)
     assert len(corpus.manifest) == 4
-    assert sorted(corpus.warnings) == [
-        ".hidden is hidden",
-        "dangling cannot be read (No such file or directory)",
-        "empty.txt is empty",
-        "leads_out is a link that leads out of the folder",
-        "pipe is not a regular file",
-        "shared is a link that leads out of the folder",
-    ]
+    causes = {
+        ".hidden": "hidden",
+        "dangling": os.strerror(errno.ENOENT),
+        "empty.txt": "empty",
+        "leads_out": "leads out",
+        "pipe": "regular file",
+        "shared": "leads out",
+    }
+    for warning, (name, cause) in zip(sorted(corpus.warnings), causes.items(), strict=True):
+        assert_mentions(warning, f"{name} ", cause)
 
 
 def test_unreadable_files_are_skipped_and_refused_when_nothing_is_left(
@@ -184,7 +187,8 @@ def test_unreadable_files_are_skipped_and_refused_when_nothing_is_left(
         return real_open(path, *arguments, **keys)
 
     monkeypatch.setattr("workbench.datasets.sources.os.open", guarded)
-    assert open_path(tmp_path).warnings == ["part001.txt cannot be read (Permission denied)"]
+    (warning,) = open_path(tmp_path).warnings
+    assert_mentions(warning, "part001.txt", "Permission denied")
     with pytest.raises(ConfigError, match=r"cannot be read .* give another"):
         open_path(tmp_path / "part001.txt")
     locked |= {"part000.txt", "part002.txt"}

@@ -54,15 +54,10 @@ def test_a_folder_gives_each_image_with_its_class(folder: Path) -> None:
 
 
 def test_what_is_no_whole_image_is_passed_over_by_name(folder: Path) -> None:
-    warnings = "\n".join(
-        opened(build(asked({"model": "vit", "data.source": "path", "data.path": str(folder)}))).warnings
-    )
-    for name in (
-        "red/cut.png is not an image, or it is damaged",
-        "green/notes.txt is not an image",
-        "loose.png lies in no",
-    ):
-        assert name in warnings
+    warnings = opened(build(asked({"model": "vit", "data.source": "path", "data.path": str(folder)}))).warnings
+    for name, cause in (("red/cut.png", "damaged"), ("green/notes.txt", "not an image"), ("loose.png", "class")):
+        (warning,) = [warning for warning in warnings if warning.startswith(name)]
+        assert cause in warning
 
 
 def test_a_folder_with_one_class_is_refused_by_name(folder: Path) -> None:

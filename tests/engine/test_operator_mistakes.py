@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import io
 import os
 import random
@@ -208,7 +209,7 @@ def outcome_of(run: Run) -> int | str:
 def test_a_checkpoint_without_room_is_given_up_with_the_reason_and_the_next_succeeds(
     ill_treated: dict[str, Any],
 ) -> None:
-    assert "could not be written" in ill_treated["full"] and "\n" not in ill_treated["full"]
+    assert os.strerror(errno.EFBIG) in ill_treated["full"] and "\n" not in ill_treated["full"]
     folder = ill_treated["path"] / "snapshots"
     for name in ("first", "second", "third"):
         number = ill_treated[name]

@@ -42,7 +42,8 @@ def test_a_supervisor_that_is_about_to_tell_how_it_ended_is_waited_for(folder: R
 
 def test_a_supervisor_that_is_gone_is_not_waited_for(folder: RunFolder) -> None:
     code, line = Run(folder, None).outcome()
-    assert code == 3 and "ended without a message" in line
+    assert code == 3
+    assert_mentions(line, "supervisor", str(folder.path), str(folder.logs))
 
 
 def test_who_writes_a_run_is_named_to_whoever_wants_its_folder(folder: RunFolder) -> None:

@@ -99,6 +99,6 @@ def test_a_long_path_is_passed_over(monkeypatch: pytest.MonkeyPatch, tmp_path: P
     long = tmp_path / ("x" * 80)
     long.mkdir()
     monkeypatch.setattr(runtime_folder, "roots", lambda: [long])
-    with pytest.raises(OSError, match="too long a path"):
+    with pytest.raises(OSError, match=f"{long.name} .*too long.*XDG_RUNTIME_DIR"):
         RuntimeFolder.create()
     assert list(long.iterdir()) == []

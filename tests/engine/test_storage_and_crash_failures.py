@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import resource
 import shutil
 import signal
@@ -71,7 +72,7 @@ def kill_all(run: Run) -> None:
             os.kill(pid, signal.SIGKILL)
     until(lambda: not any(is_alive(pid) for pid in pids), "all processes are gone")
     until(lambda: not run.running, "the supervisor is reaped")
-    with pytest.raises(RunEnded, match="ended without a message"):
+    with pytest.raises(RunEnded, match=f"supervisor .*{re.escape(str(run.folder.logs))}"):
         run.wait(timeout_s=GUARD_S)
     RuntimeFolder.sweep()
     assert not Path(address.runtime).exists()

@@ -128,12 +128,12 @@ def test_what_exists_is_replaced_only_when_asked(tape: xr.DataTree, tmp_path: Pa
     ("format", "out", "message"),
     [
         ("perfetto", "no/folder/t.json", "does not exist"),
-        ("perfetto", "", "is not a name"),
+        ("perfetto", "", "--out NAME"),
         ("perfetto", "x" * 300, "File name too long"),
-        ("perfetto", ".", "is not a name"),
+        ("perfetto", ".", r"--out '\.' .*--out NAME"),
         ("csv", "file", "is a file"),
         ("netcdf", "folder", "is a folder"),
-        ("parquet", "t", "format 'parquet' is unknown; allowed: perfetto, netcdf, csv"),
+        ("parquet", "t", r"format 'parquet' .*allowed: perfetto, netcdf, csv"),
     ],
 )
 def test_invalid_export_paths_are_refused(

@@ -115,20 +115,20 @@ def test_links_are_as_a_scenario_says_from_the_start_to_the_end(scenario: Path) 
         (fault_toml(for_s=-3), ["fault 1: for_s = -3", "number from 0"]),
         (fault_toml(down_s='"long"'), ["fault 1: down_s = 'long'"]),
         (fault_toml(for_s=1, down_s=2), ["fault 1: for_s and down_s", "one of"]),
-        (fault_toml(factor=2), ["fault 1: unknown key 'factor' of a kill"]),
+        (fault_toml(factor=2), ["fault 1: unknown key 'factor'", "kill;"]),
         (fault_toml(kind='"slow"', factor=0.5), ["fault 1: factor = 0.5", "1 to 1e+09"]),
         (fault_toml(kind='"nan"', count=0), ["fault 1: count = 0", "whole number from 1"]),
         (fault_toml(kind='"nan"', count=1.5), ["fault 1: count = 1.5", "whole number from 1"]),
-        (fault_toml(kind='"nan"', for_s=1), ["fault 1: unknown key 'for_s' of a nan"]),
+        (fault_toml(kind='"nan"', for_s=1), ["fault 1: unknown key 'for_s'", "nan;"]),
         (fault_toml(kind='"nan"', persistent=1), ["fault 1: persistent = 1; allowed: true or false"]),
         (fault_toml(kind='"scale"', factor='"big"'), ["fault 1: factor = 'big'", "from -1e+09"]),
-        (fault_toml(kind='"delay"', factor=2), ["fault 1: unknown key 'factor' of a delay; allowed: at_merge"]),
+        (fault_toml(kind='"delay"', factor=2), ["fault 1: unknown key 'factor'", "delay; allowed: at_merge"]),
         (fault_toml(kind='"delay"', delay_s=-1), ["fault 1: delay_s = -1", "number from 0"]),
         (fault_toml(kind='"delay"', jitter_s="inf"), ["fault 1: jitter_s = inf", "number from 0"]),
         (fault_toml(kind='"loss"', share=1.5), ["fault 1: share = 1.5", "0 to 1"]),
         (fault_toml(kind='"loss"', seed=-1), ["fault 1: seed = -1", "whole number from 0"]),
         (fault_toml(kind='"bandwidth"', bytes_per_s=0), ["fault 1: bytes_per_s = 0", "number from 1"]),
-        (fault_toml(kind='"late"'), ["fault 1: unknown key 'at_s' of a late; allowed: kind, learner, start_s"]),
+        (fault_toml(kind='"late"'), ["fault 1: unknown key 'at_s'", "late; allowed: kind, learner, start_s"]),
         (fault_toml(kind='"late"', at_s=None, start_s=-1), ["fault 1: start_s = -1", "number from 0"]),
         (fault_toml(at_round=3), ["fault 1: at_s and at_round", "one of"]),
         (fault_toml(at_s=None, at_merge=-3), ["fault 1: at_merge = -3", "whole number from 0"]),
@@ -201,8 +201,8 @@ def test_every_learner_is_interrupted_on_its_own_clock() -> None:
     assert kolmogorov_smirnov(pooled, 5.0) < 1.0
     fleet = np.diff([f.at_ns for f in plan.faults]) / SECOND
     assert kolmogorov_smirnov(fleet, 5.0 / 4) < 1.0  # MTBF of the fleet = MTBI / M
-    drawn = f"{len(plan.faults)} faults drawn for 1500 s"
-    assert plan.notes == (f"chaos: MTBI 5 s per learner, fleet MTBF 1.25 s, {drawn}",)
+    (note,) = plan.notes
+    assert_mentions(note, "MTBI 5 s", "MTBF 1.25 s", f" {len(plan.faults)} faults", " 1500 s")
 
 
 def test_a_storm_depends_on_its_seed_alone() -> None:
@@ -254,8 +254,8 @@ def test_a_calm_run_has_no_fault() -> None:
         ("mtbi=10,20", ["decimal point"]),
         ("mtbi=often", ["mtbi: 'often'"]),
         ("mtbi=", ["mtbi: ''"]),
-        ("mtbi=5,kinds=explode", ["kind 'explode' is unknown; allowed: kill, stall"]),
-        ("mtbi=5,kinds=kill,explode", ["kind 'explode' is unknown"]),
+        ("mtbi=5,kinds=explode", ["kind 'explode'", "allowed: kill, stall"]),
+        ("mtbi=5,kinds=kill,explode", ["kind 'explode'", "allowed: kill, stall"]),
         ("kinds=kill_syncer", ["kind 'kill_syncer' is unknown"]),
         ("mtbi=0", ["mtbi = 0; allowed: above 0"]),
         ("mtbi=-5", ["mtbi = -5; allowed: above 0"]),

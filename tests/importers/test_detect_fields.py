@@ -185,7 +185,7 @@ def test_a_suggested_map_reads_what_was_recognised(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("raw", "cause"),
     [
-        (b"JobID|State|Start\n1|FAILED|2026-01-31\n2|FAILED|2026-01-31\n", "number of a step"),
+        (b"JobID|State|Start\n1|FAILED|2026-01-31\n2|FAILED|2026-01-31\n", r"step .*JobID.*--map MAP"),
         (b"PK\x03\x04rest", "zip"),
         (b"\x89PNG\r\n\x1a\n\0\0\0\rIHDR", "not text"),
         (b"", "no"),
@@ -254,7 +254,7 @@ def test_a_log_saved_again_by_other_tools_says_the_same(tmp_path: Path, text: st
         ("```json\n" + json_lines(CLEAN) + "```\n", "begins with ```"),
         ("step,loss,tokens\n", "holds no values"),
         ("\n", "holds no values"),
-        (json_lines([{"step": 1, "loss": 2.5, "ts": 1e30}]), "time_unit may name another"),
+        (json_lines([{"step": 1, "loss": 2.5, "ts": 1e30}]), r"1e\+30.*time_unit"),
     ],
 )
 def test_a_log_that_cannot_be_read_is_refused_with_the_cause(tmp_path: Path, text: str, message: str) -> None:

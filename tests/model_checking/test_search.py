@@ -170,8 +170,8 @@ def test_the_syncer_comes_back() -> None:
     ("path", "says"),
     [
         ("quorum=1 start:0", "holds no bar"),
-        ("speed=1 | start:0", "'speed' is no field"),
-        ("quorum=one | start:0", "describes no small world"),
+        ("speed=1 | start:0", "'speed' .*field"),
+        ("quorum=one | start:0", "quorum=one.* world"),
         ("quorum=1 | deliver:0.0.sideways.bulk", "is no move"),
         ("quorum=1 | start:0 step:0", r"move 2, step:0.*not possible"),
         ("quorum=1 | fly:0", r"move 1, fly:0.*not possible"),

@@ -71,7 +71,7 @@ def test_what_is_no_gpt2_is_refused_by_name(folder: Path, tmp_path: Path) -> Non
         build(asked({"model": str(other)}))
     cut = Path(shutil.copytree(folder, tmp_path / "cut"))
     (cut / "model.safetensors").write_bytes((folder / "model.safetensors").read_bytes()[:5000])
-    with pytest.raises(ConfigError, match=r"model\.safetensors cannot be read"):
+    with pytest.raises(ConfigError, match=r"model\.safetensors .*as safetensors"):
         initial_values(build(asked({"model": str(cut)})).model, 0)
     with pytest.raises(ConfigError, match=r"holds no config\.json"):
         build(asked({"model": str(tmp_path)}))

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.messages import assert_mentions
+from tests.messages import assert_mentions, numbers_in
 from tests.protocol.syncer_harness import Talk, begun, fixed_of, settings_book_of
 from workbench.protocol import events as ev
 from workbench.protocol import messages as msg
@@ -41,7 +41,8 @@ def test_a_join_of_another_number_of_fragments_is_refused_and_changes_nothing(
     assert isinstance(done[0], Append), "the record goes ahead of the answer"
     (refused,) = talk.records[was:]
     assert (refused.kind, refused.peer) == (Kind.MESSAGE_REFUSED, process_of(1))
-    assert refused.reason.startswith("JOIN of another run: ") and refused.reason.endswith("the run 3 fragments")
+    assert refused.reason.startswith("JOIN ") and refused.reason.endswith(" 3 fragments")
+    assert set(numbers_in(refused.reason)) == {base, steps, tokens, 3}
     assert untouched(talk) == before
 
 

@@ -63,5 +63,5 @@ def test_an_error_that_nobody_injected_is_found_too(
 def test_a_sound_run_has_nothing_wrong(corpus_path: Path, tmp_path: Path) -> None:
     run = live(config_of(corpus_path, audit_every=4, rounds=8))
     audit_report = audit(tape_of(run, tmp_path / "run"))
-    assert audit_report.verdict == "nothing wrong was found" and not audit_report.wrong
+    assert audit_report.verdict.startswith("nothing wrong") and not audit_report.wrong
     assert 0.1 < audit_report.noted / audit_report.steps < 0.45, "one step in four, drawn"

@@ -10,6 +10,7 @@ import msgspec
 import pytest
 import xarray as xr
 
+from tests.messages import assert_mentions
 from tests.replay.runs import SECOND, Changes, Live, config_of, live, replayed, tape_of
 from tests.replay.tapes import Change, changed
 from workbench.config import VirtualConfig
@@ -202,8 +203,7 @@ def test_a_digest_changed_by_hand_names_exactly_that_merge(
         assert difference[:6] == (event, "merged", "syncer", record.round, record.fragment, "merge")
         assert (difference.recorded, difference.computed) == (f"{recorded ^ 1:016x}", f"{recorded:016x}")
         assert report.merges_compared == report.merges
-        assert f"event {event}: merged of syncer, round {record.round}" in str(report.first_difference)
-        assert what in str(report.first_difference)
+        assert_mentions(report.first_difference, f"event {event}:", "merged", "syncer", f"round {record.round},", what)
 
 
 def test_nothing_else_of_a_record_is_read(run: Live) -> None:

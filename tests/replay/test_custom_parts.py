@@ -139,9 +139,9 @@ def test_opening_executes_nothing_and_a_replay_needs_leave(folder: Path, monkeyp
     registry._execute.cache_clear()
     tape = open_tape(folder)
     assert len(tape.attrs["parts"]) == 8 and not registry._sources
-    with pytest.raises(ConfigError, match=r"trimmed is Python code.*trust=True \(--trust\)"):
+    with pytest.raises(ConfigError, match=r"^trimmed .*trust=True \(--trust\).*trust=trimmed;"):
         replay(folder)
-    with pytest.raises(ConfigError, match="broken is Python code"):
+    with pytest.raises(ConfigError, match=r"^broken .*trust=broken;"):
         replay(folder, trust=[trimmed, heavy, recent, negative, coarse])
     known = [trimmed, trimmed_again, broken, heavy, recent, negative, coarse, endless]
     assert replay(folder, trust=known, upto=3).report.bit_exact

@@ -112,7 +112,7 @@ def test_another_environment_is_named_and_never_claimed_to_be_exact_in_silence(
     assert len(report.environment) == 2
     assert "numpy 0.1 there" in report.verdict
     assert f"threads: nproc 64 there, {os.environ['PJRT_NPROC']} here" in report.verdict
-    assert "value is the same" in report.verdict
+    assert_mentions(report.verdict, "environment differs", "the same")
 
 
 @pytest.mark.parametrize(("factor", "match"), [(1 + 1e-9, "1e-6"), (1.01, "diverged")])
@@ -179,5 +179,5 @@ def test_a_tape_without_what_replay_needs_is_refused(tape: xr.DataTree, run: Liv
     at = next(event for event, r in enumerate(records) if r.kind == Kind.MERGED)
     old = {key: value for key, value in records[at].detail.items() if key != "weights_rule"}
     records[at] = msgspec.structs.replace(records[at], detail=old)
-    with pytest.raises(TapeError, match=rf"event {at}, merged of syncer, lacks detail\.weights_rule"):
+    with pytest.raises(TapeError, match=rf"event {at}, merged .*syncer.* detail\.weights_rule"):
         replayed(run, records=records)

@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from tests.messages import assert_mentions
 from tests.replay.runs import FAULTS, SECOND, Live, config_of, live, tape_of
 from tests.replay.tapes import with_attribute
 from workbench.protocol.actions import Append
@@ -58,8 +59,7 @@ def test_every_column_of_a_syncers_record_is_compared(run: Live, column: str) ->
     report = rerun(run, records)
     assert not report.equal
     assert report.compared == at
-    assert report.first_difference.startswith(f"event {at}: merged of syncer, round ")
-    assert f": {column} is " in report.first_difference
+    assert_mentions(report.first_difference, f"event {at}:", "merged", "syncer", "round ", f": {column} is ")
 
 
 def test_a_lost_input_is_noticed(run: Live) -> None:

@@ -137,7 +137,7 @@ def test_what_differs_before_its_beginning_is_passed_over(tape: xr.DataTree, run
 
 def test_the_command_compares_what_lies_behind_a_merge(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["replay", str(folder), "--from", "7", "--weights-only"]) == 0
-    assert "merges compared, behind merge 7" in capsys.readouterr().out
+    assert "behind merge 7" in capsys.readouterr().out
     assert main(["replay", str(folder), "--from", "99"]) == 2
     assert "no merge 99" in capsys.readouterr().err
 

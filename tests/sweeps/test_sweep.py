@@ -97,7 +97,7 @@ def test_methods_are_compared_on_as_many_steps_and_keep_what_they_leave_open() -
 @pytest.mark.parametrize(
     ("settings", "line"),
     [
-        ({"merge": "mean"}, "is not a list"),
+        ({"merge": "mean"}, "merge = 'mean' .*list"),
         ({"merge": []}, "empty list"),
         ({"merge": ["mean", "mean"]}, "twice"),
         ({"merge": ["median of all"]}, "unknown"),

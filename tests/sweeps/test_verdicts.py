@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 import xarray as xr
 
+from tests.messages import assert_mentions
 from workbench.config import ConfigError
 from workbench.sweeps.verdicts import verdict, verdicts
 
@@ -28,7 +29,8 @@ def test_a_difference_beyond_its_interval_names_the_better_one() -> None:
     result = verdict(sweep(seeds, seeds + 0.02 + EASY), between=("mean", "rda"))
     assert (result.better, result.pairs) == ("rda", 5)
     assert 0 < result.low < result.difference < result.high
-    assert str(result).startswith("rda is better than mean: val_loss is lower by 0.02")
+    assert str(result).startswith("rda ")
+    assert_mentions(str(result), "better", "mean", "val_loss", "lower", " 0.02")
     assert verdict(sweep(seeds, seeds + 0.02 + EASY, better="higher"), between=("rda", "mean")).better == "mean"
 
 

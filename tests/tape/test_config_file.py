@@ -36,8 +36,8 @@ def test_the_same_configuration_is_no_difference(run: Path, tmp_path: Path) -> N
     [
         (to_toml(RunConfig(rounds=21)).encode(), ["changed", "rounds is 21", "tape 20;"]),
         (to_toml(RunConfig(rounds=21, seed=9)).encode(), ["1 more keys"]),
-        (b"rounds = [", ["is not a configuration ("]),
-        (b"rounds = -1", ["is not a configuration ("]),
+        (b"rounds = [", ["not a configuration", "TOML"]),
+        (b"rounds = -1", ["not a configuration", "rounds = -1"]),
         (b"\xff", ["cannot be read", "UTF-8"]),
         (None, ["is missing"]),
     ],

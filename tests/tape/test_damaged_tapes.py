@@ -166,7 +166,7 @@ def test_a_reference_outside_the_store_is_not_followed(tape: Path, tmp_path: Pat
 def test_a_folder_without_a_tape(tmp_path: Path) -> None:
     one_line(tmp_path, "holds no tape")
     one_line(tmp_path / "missing", "no such folder")
-    with pytest.raises(TapeError, match="neither journal nor tape"):
+    with pytest.raises(TapeError, match=r"run folder.*journal.*tape/"):
         open_run_folder(tmp_path)
     with pytest.raises(TapeError, match="no such folder"):
         open_run_folder(tmp_path / "missing")

@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.messages import assert_mentions
+
 SCRIPT = """
 import multiprocessing, sys
 from workbench import import_logs, open_tape
@@ -51,4 +53,4 @@ def test_a_forked_child_is_told_how_to_start_and_does_not_wait_for_ever(closed: 
     forked_early, forked_after_import, first, forked, spawned = done.stdout.splitlines()
     assert first == spawned == forked_early
     assert forked_after_import == forked
-    assert forked.startswith("this process was forked") and "get_context('spawn')" in forked
+    assert_mentions(forked, "forked", "get_context('spawn')")

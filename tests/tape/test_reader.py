@@ -68,7 +68,7 @@ def test_accessor_selects_events_by_kind(closed: Path) -> None:
     assert tree.wb.reasons()[[r.kind for r in RECORDS].index(Kind.RUN_ENDED)] == "rounds"
     dense = tree.wb.merge_learner()
     assert dense["c_tokens"].values.tolist() == [[512, 512], [512, -1], [512, 512], [512, -1]]
-    with pytest.raises(TapeError, match="no kind of event"):
+    with pytest.raises(TapeError, match=r"kind .*'merge'.*merged"):
         tree.wb.events("merge")
     with pytest.raises(AttributeError, match="no 'stalenes'"):
         tree.wb.stalenes()

@@ -18,7 +18,7 @@ from workbench.views.alt_text import ROWS_MAX, caption, figure_table_html
 def test_every_figure_has_a_sentence_and_a_table(name: str) -> None:
     table = figure_table_html(figure_style.rendered(getattr(views, name)(faulty())))
     assert caption(name).endswith((".", ";", ":")) and len(caption(name)) > 20
-    assert "<td>" in table and "This figure has no table" not in table
+    assert "<td>" in table and "no table" not in table
 
 
 def test_a_table_holds_what_is_drawn_and_says_what_it_leaves_out() -> None:
@@ -42,7 +42,7 @@ def test_a_notebook_gets_figure_sentence_and_table() -> None:
     parts: list[Any] = list(shown)
     words = parts[1].object
     assert isinstance(shown, pn.Column)
-    assert caption("norms") in words and "<summary>its numbers as a table</summary>" in words and "<td>" in words
+    assert caption("norms") in words and "<summary>" in words and "<td>" in words.partition("</summary>")[2]
     with pytest.raises(ConfigError, match=r"no figure 'cake'.*swimlanes, loss"):
         views.described("cake", faulty())
 

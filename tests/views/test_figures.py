@@ -115,7 +115,7 @@ def test_a_saved_page_has_no_webgl_and_the_users_own_plots_keep_it() -> None:
 def test_a_dataset_draws_what_the_run_does(name: str) -> None:
     dataset = ACCESSORS[FROM_DATASETS[name]](faulty())
     assert points(drawn(getattr(views, name)(dataset))) > 0
-    with pytest.raises(ConfigError, match=f"expected one of tape.wb.{FROM_DATASETS[name]}"):
+    with pytest.raises(ConfigError, match=f"only other;.* tape.wb.{FROM_DATASETS[name]}"):
         getattr(views, name)(xr.Dataset({"other": ("x", [1.0])}))
 
 
@@ -216,7 +216,7 @@ def test_waits_longer_than_the_bound_stand_out() -> None:
         (lambda: views.loss(faulty(), theme="blue"), "theme = 'blue'; allowed: light, dark"),
         (lambda: views.loss(faulty(), x="steps"), "x = 'steps'; allowed: tokens_processed"),
         (lambda: views.staleness(faulty(), measure="age"), "measure = 'age'; allowed: versions"),
-        (lambda: views.loss(7), "a int cannot be drawn"),
+        (lambda: views.loss(7), " int cannot"),
         (lambda: views.save({}, "page.txt"), "type page.html"),
     ],
 )

@@ -106,13 +106,13 @@ def test_lanes_name_their_processes_and_the_faults_in_their_time(tape: xr.DataTr
 
 def test_what_cannot_be_drawn_is_refused_in_a_sentence(tape: xr.DataTree, tmp_path: Path) -> None:
     for message, ask in (
-        ("does not end in .gif", lambda: views.gif(tape, tmp_path / "a.png")),
+        (r"a\.png .*type .*a\.gif", lambda: views.gif(tape, tmp_path / "a.png")),
         ("no time; the run is", lambda: views.gif(tape, tmp_path / "a.gif", start_s=3, end_s=2)),
-        ("give a speed of", lambda: views.gif(tape, tmp_path / "a.gif", speed=1e-4)),
+        (rf"allowed: {PICTURES_MAX:,}.*speed of \d", lambda: views.gif(tape, tmp_path / "a.gif", speed=1e-4)),
         ("speed = 0", lambda: views.gif(tape, tmp_path / "a.gif", speed=0.0)),
         ("what = 'loss'; allowed: lanes, grid", lambda: views.svg(tape, tmp_path / "a.svg", what="loss")),
         ("names no learner 99", lambda: views.svg(tape, tmp_path / "a.svg", learners=[0, 99])),
-        ("names a learner twice", lambda: views.svg(tape, tmp_path / "a.svg", learners=[0, 0])),
+        (r"learners = \[0, 0\] .*twice", lambda: views.svg(tape, tmp_path / "a.svg", learners=[0, 0])),
         ("a whole tape", lambda: views.svg(tape["events"].dataset, tmp_path / "a.svg")),
     ):
         with pytest.raises(ConfigError, match=message):

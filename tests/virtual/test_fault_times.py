@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 
 import workbench as wb
+from tests.messages import assert_mentions
 from workbench.virtual.train import resume_virtual
 from workbench.virtual.world import World
 
@@ -30,7 +31,9 @@ def test_faults_are_injected_on_time_and_explain_missed_merges(tmp_path: Path) -
     tape = wb.train_virtual(out=tmp_path / "run", faults=FAULTS, **SETTINGS).tape
     np.testing.assert_allclose(tape.wb.fault_costs()["time_s"], [0.0, 1.2, 3.5], atol=1e-6)
     why = tape.wb.why(tape.wb.at(time_s=1.5).merges)
-    assert str(why).startswith(f"L1 missed merge {why.merge}: it was killed at 1.2 s")
+    assert why.missed[0].learner == 1
+    assert_mentions(why.missed[0].cause, "killed", " 1.2 s")
+    assert_mentions(str(why), "L1", f"merge {why.merge}:", why.missed[0].cause)
     assert wb.replay(tape).verify().bit_exact
     again = wb.open_tape(wb.what_if(tape, resimulate=True, out=tmp_path / "again").runs[0])
     np.testing.assert_array_equal(again["merges"]["digest"], tape["merges"]["digest"])

@@ -16,7 +16,7 @@ from workbench.analysis.run_summary import facts
 from workbench.analysis.tables import tables_of_records
 from workbench.config import ConfigError
 from workbench.faults.kinds import NO_FAULTS, Fault, FaultPlan
-from workbench.faults.plan import facts_of
+from workbench.faults.plan import facts_of, skipped_line
 from workbench.protocol.records import Kind
 from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
@@ -260,7 +260,7 @@ def test_what_came_due_while_nothing_ran_is_skipped_and_reported(lost: Path) -> 
     resume_virtual(run, say=skipped.append)
     assert check(run) == [0]
     assert injections(run) == [(1, "kill", False), (2, "kill", True)]
-    assert f"skipped, since nothing ran when they were due: kill of L1 at merge {stored.merges}" in skipped
+    assert skipped_line([f"kill of L1 at merge {stored.merges}"]) in skipped
 
 
 def spoils(v: Any, w: Any, state: Any) -> Any:

@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 
 import workbench as wb
+from tests.messages import assert_mentions
 from tests.replay.runs import config_of
 from workbench.analysis.compare.settings import cautions
 from workbench.analysis.tables import config_of as recorded
@@ -78,7 +79,7 @@ def test_a_baseline_is_the_bare_loop_on_the_joint_batch(runs: tuple[Path, Path])
 
 def test_a_baseline_takes_no_other_preset(runs: tuple[Path, Path], capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["train", "--baseline", str(runs[0]), "--preset", "tiny-4"]) == 2
-    assert "takes everything from RUN" in capsys.readouterr().err
+    assert_mentions(capsys.readouterr().err, "--baseline RUN", "--set KEY=VALUE")
 
 
 def test_rates_that_were_not_tuned_and_one_learner_alone_are_named() -> None:

@@ -11,7 +11,7 @@ import xarray as xr
 from tests.analysis.runs import simulated
 from tests.analysis.tapes import taped
 from tests.messages import assert_mentions
-from workbench.analysis.compare.divergence import Divergence, first_divergence
+from workbench.analysis.compare.divergence import DID, ENDED, RUNS, Divergence, first_divergence
 from workbench.config import ConfigError
 from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind, Record, label_of
 from workbench.replay.program import COLUMNS_READ
@@ -95,11 +95,14 @@ def test_where_the_next_event_is_another_both_are_reported(tape: xr.DataTree, tm
     other = altered(RECORDS[at], kind=Kind.SETTING_APPLIED)
     divergence = against(tape, tmp_path / "b", [*RECORDS[:at], other, *RECORDS[at:]])
     assert divergence is not None and divergence.column == "kind"
-    assert f": in A, {learner} next folded an update (round " in divergence.text(("A", "B"))
-    assert f"); in B it applied a setting instead (event {at})" in divergence.text(("A", "B"))
-    assert f"in the first run, {learner} next folded" in divergence.text()
+    assert (divergence.kind, divergence.other_value) == ("update_folded", "setting_applied")
+    assert (divergence.process, divergence.event, divergence.round) == (learner, at, RECORDS[at].round)
+    in_first = (learner, DID["update_folded"], f"round {divergence.round}")
+    assert_mentions(divergence.text(("A", "B")), "in A", *in_first, "in B", DID["setting_applied"], f"event {at}")
+    assert_mentions(divergence.text(), RUNS[0], *in_first, RUNS[1])
     short = against(tape, tmp_path / "c", RECORDS[:700])
-    assert short is not None and "; B has no such event" in short.text(("A", "B"))
+    assert short is not None and (short.column, short.other_event) == (ENDED, None)
+    assert "; B has no" in short.text(("A", "B"))
 
 
 def test_a_child_is_compared_with_its_parent_event_by_event(tape: xr.DataTree, tmp_path: Path) -> None:

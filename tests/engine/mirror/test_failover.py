@@ -13,6 +13,7 @@ import pytest
 import workbench as wb
 from tests.engine.mirror.mirror_helpers import MirroredRun
 from tests.engine.real_runs import of_kind, until
+from tests.messages import assert_mentions
 from tests.object_stores import MINIO, WITHOUT_MINIO, FolderStore, object_store, objects
 from workbench.cli.main import main
 from workbench.protocol.records import Kind, learner_of
@@ -147,7 +148,7 @@ def test_the_mirror_keeps_only_committed_bundles(story):
 
 def test_a_folder_that_the_mirror_has_left_behind_is_not_resumed(story, capsys):
     assert main(["resume", str(story.run.primary.folder)]) == 2
-    assert "has gone on without" in capsys.readouterr().err
+    assert_mentions(capsys.readouterr().err, f"without {story.run.primary.folder}", "workbench resume ")
 
 
 def test_a_url_that_holds_a_run_is_refused_before_training(story, tmp_path, capsys):

@@ -154,7 +154,7 @@ def test_a_bundle_writes_only_files_of_a_run(lost, tmp_path):
     mirror = shutil.copytree(lost, tmp_path / "mirror")
     index = next(mirror.glob("bundles/setup.*/index.json"))
     index.write_text(index.read_text().replace('"config.toml"', '"snapshots/../../config.toml"'))
-    with pytest.raises(TapeError, match="no file of a run"):
+    with pytest.raises(TapeError, match=r"names .*'snapshots/\.\./\.\./config\.toml'"):
         wb.open_tape(mirror)
 
 

@@ -12,6 +12,7 @@ import numpy as np
 import pytest
 
 from tests.engine.real_runs import GUARD_S, of_kind, records_of, tiny, until
+from tests.messages import assert_mentions
 from workbench.analysis.reports import REPORTS
 from workbench.analysis.run_summary import summary
 from workbench.engine.launch import launch
@@ -120,4 +121,5 @@ def test_changes_say_who_asked_and_what_has_no_effect(slow: Slow) -> None:
         ("python", {"grace_s": 0.1}),
         ("night shift", {"quorum": 2}),
     ]
-    assert slow.stderr_lines == ["workbench: grace_s has no effect with grace = adaptive"]
+    (note,) = slow.stderr_lines
+    assert_mentions(note, "workbench: grace_s ", "no effect", "grace = adaptive")

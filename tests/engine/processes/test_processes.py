@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 from pathlib import Path
 from sched import scheduler
@@ -92,5 +93,5 @@ def test_first_weights_are_read_back_and_those_of_another_model_refused(tmp_path
     for loaded, made in zip(load_initial(tmp_path, (3, 5)), weights, strict=True):
         np.testing.assert_array_equal(loaded, made)
     for sizes in ((3, 6), (3,)):
-        with pytest.raises(ConfigError, match="weights of another model"):
+        with pytest.raises(ConfigError, match=re.escape(f"fragments of {list(sizes)}")):
             load_initial(tmp_path, sizes)

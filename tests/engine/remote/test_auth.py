@@ -23,6 +23,7 @@ from workbench.engine.remote.auth import (
     server_keys,
     write_keys,
 )
+from workbench.engine.transport.learner_end import KEY_REFUSED
 from workbench.engine.transport.syncer_end import SyncerWire
 
 
@@ -80,7 +81,7 @@ def test_only_clients_on_the_list_get_in() -> None:
         try:
             wire.connect()
             until(lambda: both.syncer.poll(1) or wire.poll(1) or wire.closed() == [-1])
-            assert "not on the syncer's list" in wire.refusal
+            assert wire.refusal == KEY_REFUSED
             assert both.syncer._gate is not None and both.syncer._gate.refused >= 1
             both.syncer.allow(stranger.public)
             wire.connect()
@@ -141,7 +142,7 @@ def test_a_learners_machine_needs_two_files(tmp_path: Path) -> None:
         (there / name).write_bytes((tmp_path / "keys" / name).read_bytes())
         (there / name).chmod(0o600)
     assert client_keys(there, 1) == client_keys(tmp_path / "keys", 1)
-    with pytest.raises(ConfigError, match=r"learner-0\.key cannot be read"):
+    with pytest.raises(ConfigError, match=r"learner-0\.key .*No such file"):
         client_keys(there, 0)
     with pytest.raises(ConfigError, match="no public key"):
         server_keys(there)

@@ -18,6 +18,7 @@ from workbench.engine.remote import handshake
 from workbench.engine.remote.auth import ClientKeys, make_keys
 from workbench.engine.remote.handshake import NO_HANDSHAKE, NOBODY, READINGS, HandshakeReply, ask
 from workbench.engine.transport.frames import FrameKind, RunInfo, RunInfoRequest, frame
+from workbench.engine.transport.learner_end import KEY_REFUSED
 from workbench.protocol.messages import CONTROL
 
 FACTS = RunInfo(RUN, 7, 5_000_000_000, {"numpy": "2"}, "")
@@ -86,7 +87,7 @@ def test_a_key_that_is_not_on_the_list_is_told_at_once() -> None:
         assert both.client is not None
         stranger_keys = ClientKeys(make_keys(), both.client.server)
         answer = ask(both.syncer.address, stranger_keys, QUESTION, 30.0)
-        assert "not on the syncer's list" in answer.refusal
+        assert KEY_REFUSED in answer.refusal
         until(lambda: both.syncer.refused["key"] >= 1)
 
 

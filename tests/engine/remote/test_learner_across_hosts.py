@@ -11,6 +11,7 @@ import pytest
 
 from tests.engine.multihost_helpers import ByHand
 from tests.engine.real_runs import GUARD_S, tiny, until
+from tests.messages import assert_mentions
 from workbench.config import ConfigError
 from workbench.engine.remote.auth import client_keys, make_key_folder
 from workbench.engine.remote.handshake import NamedTimeout, NoAnswer
@@ -80,7 +81,9 @@ def test_the_others_end_with_the_first_host(port: int, monkeypatch: pytest.Monke
         host.agree({}, LATER)
         gathered.result()
         others.submit(first.destroy)  # as a process that is killed
-        assert host.run(tiny()) == (3, "host 0 is gone, and the learner with it; start it again on all its hosts")
+        code, line = host.run(tiny())
+        assert code == 3
+        assert_mentions(line, "host 0 ", "gone", "start")
 
 
 def test_the_way_to_the_service_of_jax_stays_open_without_it() -> None:

@@ -32,6 +32,7 @@ from workbench.engine.control import address_of
 from workbench.engine.remote.auth import client_keys, read_listening, secure_client
 from workbench.engine.transport.frames import Chunked, FrameKind, Hello, encode, frame, sizes_digest
 from workbench.engine.transport.sockets import endpoints
+from workbench.engine.transport.syncer_end import MEANINGS
 from workbench.models.building import initial_values
 from workbench.protocol.messages import BULK, CONTROL, Fragment, Heartbeat, Join
 from workbench.protocol.records import SYNCER, Kind, learner_of
@@ -90,7 +91,7 @@ def played(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Played]:
         hand.stepping(1, 2)
         hand.stepping(0, 2)
         ends = {"first": first.ended(), **{name: command.ended() for name, command in others.items()}}
-        with pytest.raises(ConfigError, match="L0 is started by hand"):
+        with pytest.raises(ConfigError, match=r"L0 .*by hand"):
             hand.run.kill(0)
         hand.run.kill("syncer", down_s=0.01)
         until(lambda: "takes part again" in again.output and "takes part again" in second.output, "both are back")
@@ -263,7 +264,8 @@ def test_everybody_leaves_with_the_code_that_fits(played: Played) -> None:
     first, _, again, second = played.members
     assert_mentions(first.last, "another process", "L0 now")
     assert_mentions(second.output, "replaces", "L0 now")
-    assert "left after local step" in second.last and "the run is over (stopped)" in again.last
+    assert_mentions(second.last, "left", "local step")
+    assert_mentions(again.last, "over (stopped)", "local step")
 
 
 @pytest.mark.parametrize("name", REFUSALS)
@@ -273,7 +275,7 @@ def test_what_differs_is_refused_by_the_syncer_with_one_line(played: Played, nam
     assert REFUSALS[name] in command.last and len(command.output.splitlines()) == 1
     assert played.refused["differs"] == len(REFUSALS)
     log = (played.run / "logs" / "syncer.log").read_text()
-    assert re.search(r"refused: .*\d learners with other settings.*; the last: \S", log)
+    assert re.search(rf"refused: .*\d {MEANINGS['differs']}.*; the last: \S", log)
 
 
 def test_no_process_or_port_is_left_after_the_run(played: Played) -> None:

@@ -12,6 +12,7 @@ import pytest
 
 from tests.engine.multihost_helpers import ByHand
 from tests.engine.real_runs import Journal, of_kind, until
+from tests.messages import assert_mentions
 from workbench.cli.main import main
 from workbench.engine.remote.auth import client_keys
 from workbench.protocol.records import Kind, process_of
@@ -62,7 +63,7 @@ def test_added_learner_gets_a_command_line_and_a_key(changed: dict[str, Any]) ->
 
 def test_who_was_not_added_is_told_how_it_can_be(changed: dict[str, Any]) -> None:
     assert changed["code"] == 2
-    assert "learner-2.key cannot be read" in changed["line"]
+    assert_mentions(changed["line"], "learner-2.key", "No such file")
 
 
 def test_added_learner_joins_and_removed_learner_leaves_gracefully(changed: dict[str, Any]) -> None:

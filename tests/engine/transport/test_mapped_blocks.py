@@ -80,17 +80,17 @@ def test_sizes_are_checked_before_mapping(tmp_path: Path) -> None:
     writer, _ = _pair(tmp_path)
     with pytest.raises(BlockError, match="expected slots of 8000"):
         BlockReader(writer.path, 8000)
-    with pytest.raises(BlockError, match=r"not a block file.*1 to 2 slots"):
+    with pytest.raises(BlockError, match="1 to 2 slots"):
         BlockReader(writer.path, SIZE, 2)
     os.truncate(writer.path, file_bytes(3, SIZE) - 1)
     with pytest.raises(BlockError, match="has 16"):
         BlockReader(writer.path, SIZE)
     (tmp_path / "text").write_text("hello")
     os.chmod(tmp_path / "text", 0o600)
-    with pytest.raises(BlockError, match="not a block file"):
+    with pytest.raises(BlockError, match=r"text .*block file"):
         BlockReader(tmp_path / "text", SIZE)
     os.chmod(tmp_path / "text", 0o644)
-    with pytest.raises(BlockError, match="not a private file"):
+    with pytest.raises(BlockError, match=f"private .*user {os.getuid()}"):
         BlockReader(tmp_path / "text", SIZE)
     (tmp_path / "link").symlink_to(writer.path)
     with pytest.raises(OSError):

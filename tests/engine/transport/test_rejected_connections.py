@@ -6,22 +6,18 @@ from collections import Counter
 
 import zmq
 
-from workbench.engine.transport.syncer_end import SAY_EVERY_S, FailedHandshakeCounter, RefusalLog
+from tests.messages import assert_mentions
+from workbench.engine.transport.syncer_end import MEANINGS, SAY_EVERY_S, FailedHandshakeCounter, RefusalLog
 
 
 def test_the_first_refusal_is_reported_at_once_the_next_later_and_together() -> None:
     log, refused = RefusalLog(), Counter({"key": 1})
-    assert (
-        log.line(refused, "a key, from 10.0.0.7", 0.0)
-        == "refused: 1 keys that are not on the list; the last: a key, from 10.0.0.7"
-    )
+    last = "a key, from 10.0.0.7"
+    assert_mentions(log.line(refused, last, 0.0), "refused", f" 1 {MEANINGS['key']}", last)
     refused["key"] += 1000
     refused["garbled"] += 5
     assert log.line(refused, "", SAY_EVERY_S / 2) == ""
-    assert (
-        log.line(refused, "", SAY_EVERY_S)
-        == "refused: 5 frames that cannot be decoded, 1000 keys that are not on the list"
-    )
+    assert log.line(refused, "", SAY_EVERY_S) == f"refused: 5 {MEANINGS['garbled']}, 1000 {MEANINGS['key']}"
     assert log.line(refused, "", 9 * SAY_EVERY_S) == ""
 
 

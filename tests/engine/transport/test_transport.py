@@ -256,7 +256,7 @@ def test_a_port_in_use_and_both_places_at_once_are_refused() -> None:
     try:
         with pytest.raises(ConfigError, match="cannot listen on"):
             SyncerWire("b", SIZES, listen=wire.address)
-        with pytest.raises(ConfigError, match="either a folder or an address"):
+        with pytest.raises(ConfigError, match=r"either .*folder.*address"):
             SyncerWire("b", SIZES)
     finally:
         wire.close()

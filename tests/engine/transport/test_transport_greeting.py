@@ -28,7 +28,7 @@ from workbench.protocol.messages import BULK, CONTROL
 @pytest.mark.parametrize(
     ("changes", "word", "sentence"),
     [
-        ({"run_id": "x" * 500}, "run", "this is the syncer of run"),
+        ({"run_id": "x" * 500}, "run", f"not of {'x' * 100}"),
         ({"sizes": SIZES[:2]}, "manifest", "other sizes"),
         ({"learner": -1}, "learner", "no such learner"),
     ],

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from typing import Any
 
@@ -46,14 +47,14 @@ def test_what_no_tape_can_answer_for_is_refused_in_one_line(key: str, quiet: Par
     ("arguments", "message"),
     [
         ({"without": ["stall"]}, "no such fault"),
-        ({"without": [7]}, "the tape has none"),
+        ({"without": [7]}, r"without = .?7.*none$"),
         ({"seeds": 0}, "seeds = 0"),
         ({"from_round": 3, "anchor": "base"}, r"anchor.*round"),
         ({"from_round": 0, "quorum": 1}, "from_round = 0; allowed: 1 to"),
         ({"from_round": 10**6, "quorum": 1}, r"allowed: 1 to .*last round"),
         ({"from_round": 3}, "without a setting"),
         ({"from_round": 3, "quorum": 2}, "without a setting"),
-        ({"from_round": 3, "quorum": 1, "resimulate": True}, "one of the two"),
+        ({"from_round": 3, "quorum": 1, "resimulate": True}, r"from_round .*resimulate"),
         ({"from_round": 3, "quorum": 1, "added": [Fault("kill", 0)]}, "own times"),
         ({"moved": {1: 1.0}}, r"no fault 1;.*none"),
     ],
@@ -67,13 +68,13 @@ def test_other_impossible_questions_are_refused_too(
 
 @pytest.mark.parametrize("seconds", [float("nan"), float("inf"), -1.0, 1e30, 1e4])
 def test_a_fault_cannot_be_moved_to_a_time_outside_the_run(seconds: float, killed: ParentRun, tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match="end of the tape") as refused:
+    with pytest.raises(ConfigError, match=re.escape(f"fault 1 to {seconds:g} s; allowed: 0 to")) as refused:
         wb.what_if(killed.tape, moved={1: seconds}, out=tmp_path / "child")
     assert "\n" not in str(refused.value)
 
 
 def test_a_fault_is_not_removed_and_moved(killed: ParentRun, tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match="one of the two"):
+    with pytest.raises(ConfigError, match=r"fault 1 .*removed.*moved"):
         wb.what_if(killed.tape, without=["kill"], moved={1: 1.0}, out=tmp_path / "child")
 
 

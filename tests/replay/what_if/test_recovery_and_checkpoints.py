@@ -8,9 +8,10 @@ from typing import Any
 import pytest
 
 import workbench as wb
+from tests.messages import assert_mentions
 from tests.replay.runs import SECOND, config_of, live, tape_of
 from tests.replay.what_if.conftest import ParentRun, check
-from workbench.cli.what_if import drawn
+from workbench.cli.what_if import DURATIONS, drawn
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import SYNCER, Kind, process_of
 from workbench.replay.machines import rerun_machines
@@ -144,7 +145,8 @@ def test_durations_of_states_that_the_tape_does_not_have_are_drawn_and_reported(
     check(result, peers)
     assert {"copy", "state", "passed", "taken"} <= result.drawn.keys()
     count = sum(result.drawn.get(kind, 0) for kind in ("adopt", "copy", "state", "passed", "taken"))
-    assert f"{count} of " in drawn(result) and "states copied, handed over and taken up" in drawn(result)
+    (label,) = [label for label, kinds in DURATIONS.items() if "copy" in kinds]
+    assert_mentions(drawn(result), f"{count} of ", label)
 
 
 @pytest.fixture(scope="module")

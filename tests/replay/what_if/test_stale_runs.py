@@ -99,4 +99,6 @@ def test_usefulness_of_contributions_that_were_merged_alone(far: ParentRun) -> N
 
 
 def test_why_names_a_contribution_that_was_kept_for_later(far: ParentRun) -> None:
-    assert any("kept for a later merge" in str(far.tape.wb.why(merge)) for merge in range(15, 25))
+    explanations = [far.tape.wb.why(merge) for merge in range(15, 25)]
+    kept = [why for why in explanations if "later merge" in str(why)]
+    assert kept and all("late" in [missed.reason for missed in why.missed] for why in kept)

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from tests.messages import assert_mentions
 from tests.tape.examples import run_records
 from tests.tape.virtual_runs import Look, Taped, taped
 from workbench.protocol.learner.state import LearnerState
@@ -17,7 +18,7 @@ from workbench.protocol.records import EVALUATOR, SYNCER, Kind, Record, learner_
 from workbench.protocol.settings import values_in_force
 from workbench.protocol.syncer.state import PullState, RoundState, SyncerState
 from workbench.tape import JournalWriter, Recorder, TapeError, open_tape
-from workbench.tape.causality.run_state import LearnerAtMoment, Moment, RoundAtMoment
+from workbench.tape.causality.run_state import STATES, LearnerAtMoment, Moment, RoundAtMoment
 from workbench.tape.ledger.incremental import Ledger
 
 SEEDS = (0, 1, 5, 6, 21, 33)
@@ -210,20 +211,18 @@ def test_a_tape_without_a_configuration_has_moments_too(plain: Any) -> None:
     assert (then.settings, then.ended, then.merges, then.versions) == ({}, "rounds", 4, (2, 2))
     assert then.validation == (4, 2.0)
     lines = repr(then).splitlines()
-    assert lines[0].startswith(f"event {then.event}, {then.time_s:.3f} s from the start of training: 4 merges, ended (")
+    assert_mentions(lines[0], f"event {then.event},", f" {then.time_s:.3f} s", " 4 merges", "ended (")
     assert lines[1] == "fragments at versions 2, 2"
-    assert (
-        lines[2] == "L0: alive, healed; local step 3, global step 4, loss 2 nat, fragments folded up to versions 2, 2"
-    )
+    assert_mentions(lines[2], "L0: alive, healed;", "local step 3,", "global step 4,", "loss 2 nat", "versions 2, 2")
     assert then.to_dict()["learners"][0]["base"] == (2, 2)
     middle: Moment = plain.wb.at(int(plain.wb.events(Kind.FRAGMENT_ARRIVED)["event"].values[0]))
     assert middle.rounds == (RoundAtMoment(0, 0, 0, 1, "OPEN", middle.rounds[0].since_s, {0: "arrived"}),)
-    assert "round 0 of fragment 0 is open: nobody is ready yet; L0 arrived" in repr(middle)
+    assert_mentions(repr(middle), "round 0", "fragment 0", STATES["OPEN"], "L0 arrived")
 
 
 @pytest.mark.parametrize("arguments", [{}, {"event": 1, "time_s": 1.0}])
 def test_a_moment_is_one_event_or_one_time(plain: Any, arguments: dict[str, Any]) -> None:
-    with pytest.raises(TapeError, match="one event or one time"):
+    with pytest.raises(TapeError, match=r"at\(event=.*at\(time_s="):
         plain.wb.at(**arguments)
 
 

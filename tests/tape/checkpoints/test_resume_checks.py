@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from tests.messages import assert_mentions
 from tests.replay.runs import config_of
 from tests.tape.headers import rewrite_header
 from workbench.config import ConfigError, ModelConfig, to_toml
@@ -181,7 +182,8 @@ def test_slots_of_another_size_make_way_for_the_checkpoint(virtual: Path, other:
     cut = choose_checkpoint(resumable(run), None)
     assert cut is not None and cut["snapshot"] == checkpoint_numbers(resumable(run))[-1]
     assert resume_virtual(run, say=messages.append).merges == ROUNDS
-    assert len(messages) == 1 and "the journal was cut" in messages[0] and (run / "tape.ahead-1").is_dir()
+    assert len(messages) == 1 and (run / "tape.ahead-1").is_dir()
+    assert_mentions(messages[0], "journal", "cut", "tape.ahead-1")
 
 
 def test_a_run_that_has_merged_nothing_needs_no_slots(virtual: Path, tmp_path: Path) -> None:

@@ -191,7 +191,7 @@ def test_mode_and_second_writer(tmp_path: Path) -> None:
         with pytest.raises(TapeError, match=f"process {os.getpid()};"):
             JournalWriter(path, HEADER)
     JournalWriter(path, HEADER).close()
-    with pytest.raises(TapeError, match="run 'r', not of 'other'"):
+    with pytest.raises(TapeError, match=r"run 'r'.*'other'"):
         JournalWriter(path, {"run_id": "other"})
 
 

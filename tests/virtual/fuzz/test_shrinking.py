@@ -15,13 +15,12 @@ QUICK = 8
 """First seed that fails because its syncer is killed, and shrinks in seconds."""
 LINE = "        note_step(state, member, record)\n"
 BUG = "        kept = member.last_step; note_step(state, member, record); member.last_step = kept\n"
+BROKEN_INVARIANT = "8: own steps"
 
 
 def test_a_failure_shrinks_to_what_it_needs(capsys: pytest.CaptureFixture[str]) -> None:
     with planted(restart, LINE, BUG):
-        seed = next(
-            seed for seed in range(QUICK, 60) if "own steps are not consecutive" in fuzzer.run_seed(seed).failure
-        )
+        seed = next(seed for seed in range(QUICK, 60) if BROKEN_INVARIANT in fuzzer.run_seed(seed).failure)
         (failure,) = fuzzer.explore(1, seed).failures
         words = shlex.split(failure.command)
         small = random_schedules.parse(words[-1])
@@ -29,5 +28,5 @@ def test_a_failure_shrinks_to_what_it_needs(capsys: pytest.CaptureFixture[str]) 
         assert len(kinds) <= 3, "a syncer restart, and a learner that starts anew once or twice"
         assert "kill_syncer" in kinds and {"kill", "exit", "crash"} & set(kinds)
         assert main(words[1:]) == 1
-        assert "own steps are not consecutive" in capsys.readouterr().out
+        assert BROKEN_INVARIANT in capsys.readouterr().out
     assert main(words[1:]) == 0
