@@ -57,7 +57,7 @@ def check(check_words, tmp_path):
         ('x = 1\n"""See section 4."""', "outside-citation"),
     ],
 )
-def test_refused(check, text, code):
+def test_bad_wording_gets_its_finding_code(check, text, code):
     assert [finding.code for finding in check(text)] == [code]
 
 
@@ -74,7 +74,7 @@ def test_refused(check, text, code):
         "x = '# fmt: skip'",
     ],
 )
-def test_accepted(check, text):
+def test_good_wording_has_no_findings(check, text):
     assert check(text) == []
 
 

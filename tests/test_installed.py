@@ -76,7 +76,7 @@ def test_every_imported_package_is_declared():
     assert undeclared == set()
 
 
-def test_nothing_advises_installing_by_name():
+def test_no_file_advises_installing_by_name():
     """The name on PyPI belongs to another project."""
     advice = re.compile(r"""pip install (-\S+ )*['"]?workbench(?![-/\w])""")
     paths = [

@@ -23,7 +23,7 @@ os.kill(os.getpid(), signal.SIGKILL)
 
 
 @pytest.mark.usefixtures("real_processes")
-def test_what_a_killed_test_run_has_started_ends_with_it() -> None:
+def test_child_processes_end_with_a_killed_test_run() -> None:
     run = subprocess.Popen(
         [sys.executable, "-c", KILLED.format(mark=MARK)],
         stdin=subprocess.PIPE,

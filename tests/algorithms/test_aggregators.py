@@ -58,7 +58,7 @@ DIFFERENCES = hnp.arrays(np.float32, st.tuples(st.integers(1, 6), st.integers(1,
 WEIGHTS = st.lists(st.floats(0.01, 1e9), min_size=6, max_size=6)
 
 
-def test_each_member_has_its_promises_and_its_word() -> None:
+def test_every_merge_rule_of_the_config_has_declared_properties() -> None:
     by_chunks = {"sender_mean", "layerwise"}  # checked against numpy in tests/virtual
     assert set(PROMISES) == set(oracle.AGGREGATORS) == set(CHOICES["merge"]) - set(SAME) - by_chunks
     assert set(AGGREGATORS) == {*COMPILED, *SAME}

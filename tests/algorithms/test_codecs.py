@@ -23,7 +23,7 @@ SMALL = hnp.arrays(
 )
 
 
-def test_table_has_the_words_of_the_configuration() -> None:
+def test_codec_table_matches_the_config_choices() -> None:
     by_chunks = {"chunk_topk", "dct_topk"}  # checked in test_chunks.py
     assert {*CODECS, *PLAIN, *by_chunks} == set(CHOICES["codec"])
 
@@ -98,7 +98,7 @@ def test_payloads_of_another_size_are_refused(codec: str, nbytes: int) -> None:
         decode(0, bytes(nbytes), np.zeros(40, np.float32), codec)
 
 
-def test_what_is_missing_is_named() -> None:
+def test_a_missing_base_and_an_unknown_codec_are_refused() -> None:
     values = np.zeros(4, np.float32)
     with pytest.raises(ValueError, match=r"bf16 .*base.*None"):
         encode(0, values, None, "bf16")

@@ -16,7 +16,7 @@ VALUES = BASE + UPDATE
 
 
 @pytest.mark.parametrize("kind", [*BEFORE_CODEC, *AFTER_CODEC])
-def test_a_poison_changes_what_goes_out_and_not_what_it_was_given(kind: str) -> None:
+def test_corruption_changes_the_output_and_not_the_input(kind: str) -> None:
     given, base = VALUES.copy(), BASE.copy()
     poison = Corruption(kind, 3.0, 5)
     values = corrupt_values(given, base, poison)
@@ -31,7 +31,7 @@ def test_a_poison_changes_what_goes_out_and_not_what_it_was_given(kind: str) -> 
 
 
 @pytest.mark.parametrize(("kind", "is_it"), [("nan", np.isnan), ("inf", np.isinf)])
-def test_one_value_is_no_number(kind: str, is_it: np.ufunc) -> None:
+def test_corruption_makes_one_value_nonfinite(kind: str, is_it: np.ufunc) -> None:
     bad = corrupt_values(VALUES, BASE, Corruption(kind))
     assert is_it(bad).sum() == 1
     assert np.array_equal(bad[~is_it(bad)], VALUES[~is_it(bad)])

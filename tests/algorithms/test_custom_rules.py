@@ -78,7 +78,7 @@ def odd_state(v: Any, w: Any, state: Any) -> Any:
     return v[0], {"lock": object()}
 
 
-def test_a_rule_remembers() -> None:
+def test_a_custom_rule_keeps_state_between_merges() -> None:
     part = custom_part(averaged)
     first, memory = apply_rule(part, V, W, b"")
     second, memory = apply_rule(part, V, W, memory)
@@ -121,7 +121,7 @@ def test_a_rule_that_never_ends_is_ended_at_its_limit(monkeypatch: pytest.Monkey
         assert len(apply_rule(custom_part(summed), V, W, b"")[0]) == 4
 
 
-def test_other_arguments_are_refused_at_once() -> None:
+def test_a_rule_with_another_signature_is_refused() -> None:
     with pytest.raises(ConfigError, match=r"write def bad\(v, w, state, \*, option"):
 
         @merge_rule
@@ -136,7 +136,7 @@ def test_states_come_back_as_they_were() -> None:
     assert again["b"][0] == 3 and np.array_equal(again["b"][1], np.arange(4).reshape(2, 2))
 
 
-def test_memory_outlives_its_process(tmp_path: Path) -> None:
+def test_rule_state_outlives_its_process(tmp_path: Path) -> None:
     settings = MergeSettings(str(custom_part(averaged)), "sgd", 1.0, 0.0)
     zero, folder = [np.zeros(40, np.float32)], tmp_path / "memory"
     alone, here = syncer(zero), syncer(zero, memory=RuleMemory(folder))
@@ -195,12 +195,12 @@ def test_an_optimizer_with_a_state_of_several_arrays_repeats() -> None:
     assert np.allclose(first, theta - 0.5 * np.sign(V[1]), atol=1e-5)
 
 
-def test_memories_are_told_apart() -> None:
+def test_joined_rule_states_split_back_into_their_parts() -> None:
     assert parted(joined(b"a", b"bc")) == (b"a", b"bc") and parted(joined(b"", b"bc")) == (b"", b"bc")
     assert joined(b"a", b"") == b"a" and parted(b"") == (b"", b"")
 
 
-def test_what_an_optimizer_and_a_weight_may_not_be() -> None:
+def test_invalid_results_of_a_custom_optimizer_or_weight_are_refused() -> None:
     with pytest.raises(RuleFailed, match=r"stops, line .*4 values.*not finite"):
         apply_outer(custom_part(stops), V[0], V[1], b"")
     for rule, message in ((below, "below, line .*returned -1"), (by_age, "by_age, line .*ZeroDivisionError")):

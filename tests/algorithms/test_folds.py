@@ -11,7 +11,7 @@ from workbench.config.keys import CHOICES
 VECTORS = hnp.arrays(np.float32, (3, 20), elements=st.floats(-100, 100, width=32))
 
 
-def test_table_has_the_words_of_the_configuration() -> None:
+def test_fold_table_matches_the_config_choices() -> None:
     assert tuple(FOLDS) == CHOICES["fold"]
 
 

@@ -110,7 +110,7 @@ def test_blank_slots_have_the_shapes_of_those_in_memory(tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("real_processes")
-def test_what_a_killed_process_committed_is_there(tmp_path: Path) -> None:
+def test_committed_slots_survive_a_kill(tmp_path: Path) -> None:
     ended = subprocess.run([sys.executable, "-c", WRITE_AND_DIE, str(tmp_path / "c")], check=False)
     assert ended.returncode == -signal.SIGKILL
     slots = mapped_slots(tmp_path / "c", SIZES, 2, 1)

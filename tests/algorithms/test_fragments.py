@@ -29,7 +29,7 @@ def decoder(layers: int) -> list[TensorSpec]:
     ]
 
 
-def test_table_has_the_words_of_the_configuration() -> None:
+def test_fragmentation_table_matches_the_config_choices() -> None:
     assert tuple(FRAGMENTATIONS) == CHOICES["fragmentation"]
 
 

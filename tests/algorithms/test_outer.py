@@ -30,7 +30,7 @@ def step(
     return made.theta_out, made.state_out
 
 
-def test_table_has_the_words_of_the_configuration() -> None:
+def test_outer_optimizer_table_matches_the_config_choices() -> None:
     assert {*OUTER_OPTIMIZERS, "delayed_nesterov", "optax"} == set(CHOICES["outer"])
 
 

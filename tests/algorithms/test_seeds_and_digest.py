@@ -37,7 +37,7 @@ def test_different_names_give_different_seeds(a: list[int | str], b: list[int | 
 
 
 @pytest.mark.parametrize("name", [1.0, None, True, b"x"])
-def test_other_names_are_refused(name: Any) -> None:
+def test_seed_names_of_other_types_are_refused(name: Any) -> None:
     with pytest.raises(TypeError, match=rf"{name!r} .*seed.* {type(name).__name__}$"):
         sub_seed(0, name)
 

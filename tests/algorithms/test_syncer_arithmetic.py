@@ -107,7 +107,7 @@ def test_divisor_is_the_weight_of_the_contributors() -> None:
     assert without.merge(0, 1, rows_of([0, 2], [values[0], values[2]], [1.0, 2.0], [0, 0]), PLAIN).digest == info.digest
 
 
-def test_nothing_is_written_when_all_weights_are_zero() -> None:
+def test_a_merge_with_all_weights_zero_writes_nothing() -> None:
     arithmetic = syncer([np.ones(5)])
     info = arithmetic.merge(0, 1, rows_of([0, 1], vectors(4, 2, 5), [0.0, 0.0], [0, 0]), NESTEROV)
     assert info.used == () and info.digest == 0

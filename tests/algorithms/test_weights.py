@@ -11,7 +11,7 @@ from workbench.config.keys import CHOICES
 COUNTS = st.integers(0, 10**12)
 
 
-def test_table_has_the_words_of_the_configuration() -> None:
+def test_weight_table_matches_the_config_choices() -> None:
     assert tuple(WEIGHTS) == CHOICES["weights"]
 
 

@@ -108,7 +108,7 @@ def test_a_tape_without_a_manifest_has_no_sizes() -> None:
     assert fragment_sizes(tree) is None  # fragment 0 is empty
 
 
-def test_what_a_tape_is_asked_wrongly_is_one_line_that_says_what_it_takes(tape: xr.DataTree) -> None:
+def test_wrong_accessor_arguments_raise_with_the_signature(tape: xr.DataTree) -> None:
     with pytest.raises(TypeError, match=r"^tape\.wb\.behind\(500\): .*; it takes \(at=None\)$"):
         tape.wb.behind(500)
     with pytest.raises(TypeError, match=r"^tape\.wb\.within\(3\): .*'end_s'; it takes \(start_s, end_s\)$"):

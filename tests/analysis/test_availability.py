@@ -100,5 +100,5 @@ def test_a_run_in_virtual_time_keeps_the_bound_until_its_syncer_is_dead() -> Non
     assert waits.merge_availability == pytest.approx(1 - excess[0] / (waits.span_ns * 1e-9))
 
 
-def test_nothing_to_wait_for() -> None:
+def test_merge_availability_of_an_empty_tape_is_nan() -> None:
     assert np.isnan(gaps(tables_of_records([], PLAIN)).merge_availability)

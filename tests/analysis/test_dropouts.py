@@ -6,7 +6,7 @@ from workbench.analysis.tables import tables_of_records
 from workbench.protocol.records import Kind, process_of
 
 
-def test_who_dropped_out_is_named_once_with_the_first_reason() -> None:
+def test_a_lost_learner_is_listed_once_with_its_first_reason() -> None:
     records = [
         joined(0),
         joined(1),

@@ -56,7 +56,7 @@ def test_a_learner_under_a_fault_is_not_expected() -> None:
     assert standings_with(stall, included=(0, 1)) == ["included", "included_unexpected"]
 
 
-def test_one_that_came_within_the_round_was_healing() -> None:
+def test_a_learner_that_rejoined_within_the_round_counts_as_healing() -> None:
     assert standings_with(lost(1, 2), joined(1, 2.5, 2), healed(1, 3)) == ["included", "healing"]
 
 

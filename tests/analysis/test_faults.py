@@ -10,7 +10,7 @@ from workbench.faults.kinds import Fault
 from workbench.protocol.records import SUPERVISOR, SYNCER, Kind, Record, process_of
 
 
-def test_what_came_of_each_fault_by_hand() -> None:
+def test_fault_effects_match_worked_example() -> None:
     merges = [merged(t, t, t, (0, 1) if t in (1, 2, 6) else (0,)) for t in range(1, 9)]
     injected = [
         fault(1, 2.5, "kill", 4.0, effect=1),
@@ -40,7 +40,7 @@ def test_what_came_of_each_fault_by_hand() -> None:
     assert syncer["learner"] is None and syncer["without_merge_s"] == pytest.approx(1.0)
 
 
-def test_who_is_merged_once_more_from_before_a_fault_has_not_recovered() -> None:
+def test_merging_work_from_before_a_fault_is_no_recovery() -> None:
     merges = [merged(t, t, t // 3 + 1, (0, 1) if t < 5 else (0,), t % 3) for t in range(1, 30)]
     refused = rec(Kind.FRAGMENT_DROPPED, 3.5, peer=process_of(1), reason="nonfinite")
     records = [began(0), joined(0), joined(1), *merges, fault(1, 2.5, "nan", effect=1), refused, ended(30)]
@@ -75,7 +75,7 @@ def test_faults_of_a_run_are_all_there() -> None:
     assert slow["effect"]
 
 
-def test_what_the_syncer_reports_by_hand() -> None:
+def test_syncer_incidents_match_worked_example() -> None:
     def starved(learner: int, time_s: float, causes: dict[str, int]) -> Record:
         cause = max(causes, key=lambda name: causes[name])
         detail = {"causes": causes, "remedy": f"against {cause}"}
@@ -116,7 +116,7 @@ def test_what_the_syncer_reports_by_hand() -> None:
     assert incidents.syncer_restarts(tables) == 0
 
 
-def test_what_the_syncer_reports_of_a_run() -> None:
+def test_syncer_incidents_of_a_simulated_run() -> None:
     records = simulated((Fault("kill_syncer", 2 * SECOND, for_ns=SECOND),), CONFIG.set(quorum=3))
     assert incidents.syncer_restarts(tables_of_records(records)) == 1
     left = CONFIG.set({"grace": "none", "virtual.slow": (1.0, 1.0, 3.0)})

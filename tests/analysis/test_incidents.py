@@ -91,7 +91,7 @@ def test_settings_that_changed_are_reported_with_who_and_when() -> None:
     assert rows == [{**expected, "before": None, "after": None}]
 
 
-def test_who_left_for_good_is_never_merged_again() -> None:
+def test_a_permanent_exit_has_no_duration_and_no_recovery_time() -> None:
     effect = fault_effects(tables_of_records(run(fault(1, 5, "exit", 2**62 / 1e9))))[0]
     assert (effect["for_s"], effect["merged_again_s"]) == (None, None)
 

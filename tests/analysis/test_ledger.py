@@ -45,7 +45,7 @@ def test_ordinary_cycles_are_booked_together(fold: str, monkeypatch: pytest.Monk
 
 @pytest.mark.parametrize("fold", ["overwrite", "blend", "delay_corrected"])
 @pytest.mark.parametrize("anchor", ["current", "base"])
-def test_every_book_of_a_run_in_virtual_time_balances_after_every_record(fold: str, anchor: str) -> None:
+def test_ledger_of_a_virtual_run_balances_after_every_record(fold: str, anchor: str) -> None:
     faults = (
         *FAULTS,
         Fault("kill", 3 * SECOND, learner=0, for_ns=SECOND // 2),

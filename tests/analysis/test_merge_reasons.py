@@ -33,7 +33,7 @@ def explained(run: Taped) -> list[Why]:
     return [run.tape.wb.why(merge) for merge in range(run.tape["merges"].sizes["merge"])]
 
 
-def test_who_was_taken_is_what_the_merge_recorded(run: Taped, explained: list[Why]) -> None:
+def test_included_learners_match_the_merge_record(run: Taped, explained: list[Why]) -> None:
     merged = [r for r in run.records if r.kind == Kind.MERGED]
     assert len(merged) == len(explained) > 10
     for r, why in zip(merged, explained, strict=True):
@@ -66,7 +66,7 @@ def members(run: Taped, event: int) -> set[int]:
     return there
 
 
-def test_who_was_missed_has_the_reason_that_the_analyses_know(run: Taped, explained: list[Why]) -> None:
+def test_exclusion_reasons_match_the_participation_analysis(run: Taped, explained: list[Why]) -> None:
     tables = tables_of(run.tape)
     standing = standings(tables, participation_of(tables))
     for why in explained:
@@ -192,7 +192,7 @@ def example_journal() -> list[Record]:
     return records
 
 
-def test_the_sentence_says_who_what_why_and_by_how_much(tmp_path: Path) -> None:
+def test_explanation_gives_each_excluded_learner_with_reason_and_delay(tmp_path: Path) -> None:
     tape = tape_of(example_journal(), tmp_path / "run")
     why = tape.wb.why(0)
     late, behind, down, merge = str(why).split(". ")

@@ -62,7 +62,7 @@ def test_the_close_of_a_round_is_its_commit() -> None:
     assert participation_of(tables_of_records(records)).expected.tolist() == [[False]]
 
 
-def test_nobody_expected_is_no_number() -> None:
+def test_participation_without_expected_learners_is_nan() -> None:
     participation = participation_of(tables_of_records([joined(0), began(), opened(1, 1), merged(1, 2, 1), ended(3)]))
     assert np.isnan(participation.share) and np.isnan(participation.per_learner).all()
 

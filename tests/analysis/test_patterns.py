@@ -35,7 +35,7 @@ def events_by_fragment(run: Taped) -> dict[tuple[int, int], list[tuple[int, str]
 
 
 @pytest.mark.parametrize("pattern", [(SENT, EXCLUDED), (EXCLUDED, SENT), (SENT, EXCLUDED, SENT)])
-def test_what_is_found_is_what_the_records_hold(run: Taped, pattern: tuple[str, ...]) -> None:
+def test_pattern_matches_equal_a_search_of_the_records(run: Taped, pattern: tuple[str, ...]) -> None:
     expected = set()
     for (learner, fragment), events in events_by_fragment(run).items():
         for at in range(len(events) - len(pattern) + 1):
@@ -51,7 +51,7 @@ def test_what_is_found_is_what_the_records_hold(run: Taped, pattern: tuple[str, 
     assert matches["start_s"].attrs["units"] == "s" and bool((matches["end_s"] >= matches["start_s"]).all())
 
 
-def test_some_patterns_are_there_and_one_learner_may_be_asked_for(run: Taped) -> None:
+def test_pattern_matches_can_be_filtered_by_learner(run: Taped) -> None:
     every = find(run.tape, "sent, merged, folded")
     assert every.sizes["match"] > 0
     learner = int(every["learner"][0])
@@ -60,7 +60,7 @@ def test_some_patterns_are_there_and_one_learner_may_be_asked_for(run: Taped) ->
     assert find(run.tape, "died, died, died, died, died, died").sizes["match"] == 0
 
 
-def test_what_stands_for_nothing_is_refused_with_the_words_that_there_are() -> None:
+def test_an_unknown_pattern_word_is_refused_with_the_known_ones() -> None:
     with pytest.raises(ConfigError, match=r"'eaten'.*1 to 8.*stepped, asked, sent"):
         parts_of("sent, eaten")
     with pytest.raises(ConfigError, match="a pattern of 0 words"):

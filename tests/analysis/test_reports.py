@@ -90,7 +90,7 @@ def test_how_a_run_ended(records: list, written: bool, state: str) -> None:
     assert facts(tables_of_records(records, CONFIG), written=written)["state"] == state
 
 
-def test_what_differs_from_the_preset_is_named() -> None:
+def test_report_lists_settings_that_differ_from_the_preset() -> None:
     run_facts = facts(tables_of_records([], CONFIG))
     assert run_facts["changed"]["period"] == [12, 6]
     assert "merge" not in run_facts["changed"]

@@ -28,6 +28,6 @@ def test_the_95th_percentile_is_exact_at_every_number_of_values() -> None:
         assert (values < stats["p95"][0]).sum() * 100 < 95 * count
 
 
-def test_nothing_has_no_spread() -> None:
+def test_spread_of_empty_groups_is_nan() -> None:
     stats = grouped_spread(np.empty(0), np.empty(0, int), 2)
     assert stats["count"].tolist() == [0, 0] and np.isnan(stats["max"]).all()

@@ -58,7 +58,7 @@ def refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Refused:
         (["rounds=many"], ["rounds = 'many'", "whole number"]),
     ],
 )
-def test_keys_that_cannot_work(keys: list[str], parts: list[str], refused: Refused, tmp_path: Path) -> None:
+def test_invalid_settings_are_refused(keys: list[str], parts: list[str], refused: Refused, tmp_path: Path) -> None:
     sets = [word for key in keys for word in ("--set", key)]
     line = refused("train", *sets, "--out", tmp_path / "run")
     assert [part for part in parts if part not in line] == []
@@ -217,7 +217,9 @@ VERBS = pytest.mark.parametrize("verb", ["inspect", "replay"])
         (lambda path: foreign_icechunk(path / "tape"), "lacks format = "),
     ],
 )
-def test_what_is_no_run(verb: str, make: Callable[[Path], None], part: str, refused: Refused, tmp_path: Path) -> None:
+def test_a_path_without_a_run_is_refused(
+    verb: str, make: Callable[[Path], None], part: str, refused: Refused, tmp_path: Path
+) -> None:
     make(tmp_path / "run")
     assert part in refused(verb, tmp_path / "run")
 

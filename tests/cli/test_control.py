@@ -93,7 +93,7 @@ def test_a_poison_is_answered_with_its_kind(run: RememberingRun, capsys: pytest.
         assert capsys.readouterr().out == f"done poison, target 1, kind {kind}\n"
 
 
-def test_what_is_not_live_is_not_offered(run: RememberingRun, capsys: pytest.CaptureFixture[str]) -> None:
+def test_only_live_settings_are_offered(run: RememberingRun, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["control", "run", "set", "foo=1"]) == 2
     offered = set(capsys.readouterr().err.partition("live settings: ")[2].strip().split(", "))
     assert offered == set(LIVE_KEYS) and not offered & {"learners", "period", "seed", "preset", "eval_every"}
@@ -117,7 +117,7 @@ def test_what_is_not_live_is_not_offered(run: RememberingRun, capsys: pytest.Cap
         (["heal", "1", "--for", "2"], ["heal takes no --for", "no flags"]),
     ],
 )
-def test_what_cannot_be_asked_is_one_line(
+def test_invalid_control_requests_exit_with_2_and_one_line(
     run: RememberingRun, words: list[str], parts: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["control", "run", *words]) == 2

@@ -50,7 +50,7 @@ def test_json_holds_the_failures(asked: list[dict[str, Any]], capsys: pytest.Cap
     assert (report["schedules"], report["events"], report["merges"]) == (2, 200, 20)
 
 
-def test_one_seed_tells_its_story(asked: list[dict[str, Any]], capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_single_seed_prints_its_events(asked: list[dict[str, Any]], capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["explore", "--seed", "5"]) == 0
     out = capsys.readouterr().out
     assert "all invariants held: 40 merges" in out

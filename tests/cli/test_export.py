@@ -57,7 +57,9 @@ def test_export_refuses_invalid_arguments(tmp_path: Path, capsys: pytest.Capture
 
 
 @pytest.mark.parametrize(("format", "name"), [("csv", "x"), ("netcdf", "x.nc"), ("perfetto", "x.json.gz")])
-def test_a_place_that_takes_nothing(format: str, name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_export_to_an_unwritable_place_is_refused(
+    format: str, name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """Its mode allows it, the system does not."""
     made = str(run(tmp_path / "run", 2.0))
     assert main(["export", made, "--format", format, "--out", f"/proc/{name}"]) == 2

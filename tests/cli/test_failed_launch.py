@@ -31,7 +31,7 @@ def test_inspect_tells_why_there_is_no_tape(tmp_path: Path, capsys: pytest.Captu
 
 
 @pytest.mark.parametrize("text", ["", "[]", "{}", '{"code": "x", "line": 1}', "\x00"])
-def test_an_outcome_that_is_none_is_none(text: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_invalid_outcome_file_reads_as_none(text: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / OUTCOME_FILE).write_text(text)
     assert read_outcome(tmp_path) is None
     assert main(["inspect", str(tmp_path)]) == 2

@@ -146,7 +146,7 @@ def test_however_a_run_ended_its_outcome_is_reported(
 @pytest.mark.parametrize(
     ("kind", "message"), [("late", "start late L1 for 8 s"), ("cut", "6.2 s before cut L1 for 8 s")]
 )
-def test_what_came_before_rounds_began_is_not_at_a_negative_time(
+def test_incidents_before_training_have_no_negative_time(
     kind: str, message: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     kinds = ("starved", "stalled", "quorums_lost", "own_stops", "own_ends", "settings_changed", "syncer_restarts")
@@ -199,7 +199,7 @@ def test_every_table_fits_a_wide_terminal_and_its_rows_a_narrow_one(
         ("validation", ["nats/byte", "tokens processed", "┤", "to reach a loss", "untrained model"]),
     ],
 )
-def test_every_table_tells_what_it_is_for(
+def test_every_table_has_its_headings(
     table: str, texts: list[str], small_run: Path, terminal: Callable[..., str]
 ) -> None:
     out = terminal(str(small_run), table)
@@ -302,7 +302,9 @@ def test_train_prints_what_inspect_knows(
     assert json.loads(capsys.readouterr().out)["run"]["merges"] == 8
 
 
-def test_the_words_below_the_learners_are_one_paragraph(small_run: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_legend_of_the_learner_table_wraps_as_one_paragraph(
+    small_run: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert main(["inspect", str(small_run)]) == 0
     lines = capsys.readouterr().out.splitlines()
     first = next(i for i, line in enumerate(lines) if line.startswith("step: median"))

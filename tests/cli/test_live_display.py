@@ -79,7 +79,7 @@ def drawn(run_status: Status, width: int = 80, height: int = 24, encoding: str =
     return raw.getvalue().decode(encoding).splitlines()
 
 
-def test_display_says_what_goes_on() -> None:
+def test_display_layout_of_a_healthy_run() -> None:
     assert drawn(status()) == [
         "running        12.3 s of training, merges  40 of 900, round 42",
         "loss        2.500 nats (validation)",
@@ -96,7 +96,7 @@ def test_display_says_what_goes_on() -> None:
 
 
 @pytest.mark.parametrize("width", [40, 80, 120])
-def test_nothing_is_wider_or_higher_than_the_terminal(width: int) -> None:
+def test_display_fits_the_terminal(width: int) -> None:
     run_status = status(200, storage_full="no room " * 30, quorum_lost=True, quorum_lost_since_s=1.0)
     run_status["learners"][150] = learner(150, state="waiting", how="SIGKILL " * 20)
     lines = drawn(run_status, width, 24)
@@ -149,19 +149,19 @@ def test_states_have_a_word_and_a_sign(facts: Status, word: str) -> None:
     assert f"{STATES[word]} {word}" in drawn(status(learners=0) | {"learners": [entry]})[7]
 
 
-def test_who_does_not_step_has_no_rate_and_says_how_it_ended() -> None:
+def test_a_dead_learner_shows_its_exit_and_no_throughput() -> None:
     run_status = status()
     run_status["learners"][1] = learner(1, state="waiting", how="SIGKILL", connected=False, counts=False)
     assert drawn(run_status)[8] == "L1       ✕ down            120                            SIGKILL"
 
 
-def test_of_whom_nothing_is_heard_it_says_for_how_long() -> None:
+def test_a_silent_learner_shows_the_time_since_its_heartbeat() -> None:
     run_status = status()
     run_status["learners"][1] = learner(1, connected=False, counts=False, lost="heartbeat", silent_s=12.3)
     assert drawn(run_status)[8].split(maxsplit=4) == ["L1", "✕", "silent", "120", "no heartbeat for 12 s"]
 
 
-def test_nobody_waits_for_who_has_ended_for_good() -> None:
+def test_quorum_line_does_not_wait_for_an_ended_learner() -> None:
     run_status = status(4)
     run_status["learners"][0] = learner(0, state="ended", connected=False, counts=False)
     run_status["learners"][1] = learner(1, state="starting", connected=False, counts=False)

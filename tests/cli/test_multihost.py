@@ -50,7 +50,7 @@ def test_keys_are_made_and_reported_where_they_go(tmp_path: Path, capsys: pytest
         (["--listen", "tcp://127.0.0.1:0", "--set", "quorum=9"], "quorum = 9"),
     ],
 )
-def test_a_syncer_that_cannot_be_leaves_nothing(
+def test_a_refused_syncer_leaves_no_files(
     words: list[str], line: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["syncer", *words, "--out", str(tmp_path / "run")]) == 2
@@ -92,7 +92,7 @@ OF_MANY = ["--connect", "tcp://127.0.0.1:9", "--learner", "0", "--coordinator"]
         ([*OF_MANY, "tcp://127.0.0.1:9", "--host", "0/4", "--mesh", "data=2,model=2"], "type --mesh data=4,model=2,"),
     ],
 )
-def test_a_learner_that_cannot_be_is_told_at_once(
+def test_invalid_learner_arguments_exit_with_2_and_one_line(
     words: list[str], line: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["learner", *words]) == 2
@@ -144,7 +144,7 @@ def test_the_command_line_of_a_learner_repeats_what_the_run_was_given() -> None:
 
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "*", "[::]"])
-def test_who_listens_everywhere_is_reached_by_name(host: str) -> None:
+def test_a_wildcard_address_is_printed_as_the_host_name(host: str) -> None:
     assert reachable(f"tcp://{host}:5000") == f"tcp://{socket.gethostname()}:5000"
 
 

@@ -55,7 +55,7 @@ def test_a_terminal_without_block_characters_shows_plain_ones(monkeypatch: pytes
     assert raw.getvalue() == b"5.6 > 1.6 #.# ?\n"
 
 
-def test_what_is_cut_is_reported() -> None:
+def test_a_truncated_list_counts_the_omitted_rows() -> None:
     assert output.some([1, 2, 3], 3) == ([1, 2, 3], "")
     assert output.some(list(range(1003)), 2) == ([0, 1], "not shown: 1,001 more (--json has all)")
 
@@ -124,7 +124,7 @@ def test_spreads_in_a_cell() -> None:
     assert formatting.median_p95_max({"count": 0, "median": None, "p95": None, "max": None}) == "none"
 
 
-def test_what_a_function_prints_meanwhile_is_no_part_of_the_result(capsys: pytest.CaptureFixture[str]) -> None:
+def test_prints_of_custom_code_go_to_stderr(capsys: pytest.CaptureFixture[str]) -> None:
     with reporting("merges"):
         print("mine")
     output.print_json({})

@@ -97,7 +97,7 @@ def test_a_bit_exact_replay_writes_the_weights_and_says_so(
     assert "first difference" not in out
 
 
-def test_up_to_a_merge_the_machines_rest(outcome: Choose, capsys: pytest.CaptureFixture[str]) -> None:
+def test_upto_skips_the_rerun_of_the_state_machines(outcome: Choose, capsys: pytest.CaptureFixture[str]) -> None:
     outcome(None)
     assert main(["replay", "run", "--upto", "7", "--workers", "2"]) == 0
     out = capsys.readouterr().out
@@ -145,7 +145,7 @@ def test_machines_that_differ_are_code_1_unless_left_out(
     assert run_json("replay", "run", "--weights-only")["machine_records"] is None
 
 
-def test_nothing_to_compare_is_reported_and_is_code_0(
+def test_a_tape_with_nothing_to_compare_exits_with_0(
     outcome: Choose, capsys: pytest.CaptureFixture[str], run_json: Callable[..., dict[str, Any]]
 ) -> None:
     outcome(None, Machines(records=0, compared=0)).bit_exact = None
@@ -173,7 +173,7 @@ def test_nothing_to_compare_is_reported_and_is_code_0(
         ("weights.npy", ["--out weights.npy", "--out weights.npz"]),
     ],
 )
-def test_where_weights_cannot_go_is_reported_before_the_work(
+def test_an_invalid_out_path_is_refused_before_the_replay(
     name: str, parts: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)

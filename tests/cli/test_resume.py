@@ -38,7 +38,7 @@ def test_a_checkpoint_that_is_not_there_is_named_with_those_that_are(
     assert_mentions(refused(capsys, "resume", str(small_run), "--snapshot", "0"), "allowed:", "from 1")
 
 
-def test_what_is_no_run_is_reported(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_resume_and_checkpoint_refuse_a_missing_run(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     for verb in ("resume", "snapshot"):
         assert str(tmp_path / "none") in refused(capsys, verb, str(tmp_path / "none"))
 
@@ -47,7 +47,7 @@ def test_a_run_that_is_over_takes_no_checkpoint(small_run: Path, capsys: pytest.
     assert "is not running" in refused(capsys, "snapshot", str(small_run))
 
 
-def test_a_text_that_has_moved_is_known_by_its_bytes(
+def test_a_moved_corpus_is_recognized_by_its_content(
     small_run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     run = Path(shutil.copytree(small_run, tmp_path / "run"))

@@ -112,7 +112,7 @@ def test_arithmetic_from_a_round_on_says_where_it_leaves_the_parent(
         (["--set", "grace"], ["--set grace", "no value"]),
     ],
 )
-def test_what_cannot_be_asked_is_one_line_and_exit_code_2(
+def test_an_invalid_what_if_exits_with_2_and_one_line(
     words: list[str], parts: list[str], small_run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["what-if", str(small_run), *words, "--out", str(tmp_path / "child")]) == 2

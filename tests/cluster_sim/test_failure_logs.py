@@ -157,7 +157,7 @@ def test_a_cluster_fails_and_is_repaired_as_its_log(tmp_path) -> None:
     ],
     ids=lambda value: value if value.isascii() and "\n" not in value else "",
 )
-def test_one_line_names_what_is_wrong(text, message, tmp_path) -> None:
+def test_an_invalid_failure_log_is_refused_in_one_line(text, message, tmp_path) -> None:
     (tmp_path / "log.csv").write_text(text)
     with pytest.raises(ConfigError) as caught:
         wb.read_failures(tmp_path / "log.csv")

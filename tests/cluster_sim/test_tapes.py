@@ -171,7 +171,9 @@ def test_outages_of_a_run_as_faults() -> None:
     ("settings", "clock", "line"),
     [({"learners": 2}, "virtual", "learners = 2 under .*allowed: 3, or 1"), ({}, "real", "--until seconds=60")],
 )
-def test_what_cannot_be_trained_under_it(simulated: Path, settings: dict[str, Any], clock: str, line: str) -> None:
+def test_settings_that_do_not_fit_the_simulated_outages_are_refused(
+    simulated: Path, settings: dict[str, Any], clock: str, line: str
+) -> None:
     simulation = read_simulated(simulated)
     with pytest.raises(ConfigError, match=line):
         outages(simulation, config_under(simulation, clock, **settings), clock)

@@ -28,7 +28,7 @@ def test_spread_uses_every_core_and_is_even(learners: int, available: list[int])
 
 
 @pytest.mark.parametrize("text", ["", "all", "0,,1 2", "1-0 2", "-1 2", "0;1", "0 99999999", "1- 2", "²"])
-def test_what_names_no_cores_is_refused(text: str) -> None:
+def test_invalid_core_lists_are_refused(text: str) -> None:
     with pytest.raises(ConfigError, match="allowed: none, spread, apart") as refusal:
         RunConfig(learners=2).set({"machine.cores": text})
     assert (refusal.value.code, refusal.value.key) == ("unknown_word", "machine.cores")

@@ -42,12 +42,14 @@ def keys_and_cause(note: str) -> tuple[list[str], str]:
         ({"virtual.step_s": 1.0, "virtual.loss": 0.1}, (["virtual.packet_loss", "virtual.step_s"], "--clock real")),
     ],
 )
-def test_what_has_no_effect_is_one_line(changes: dict[str, Any], expected: tuple[list[str], str]) -> None:
+def test_ineffective_settings_get_one_note_with_the_cause(
+    changes: dict[str, Any], expected: tuple[list[str], str]
+) -> None:
     (note,) = idle_in(RunConfig().set(changes), "real")
     assert keys_and_cause(note) == expected and "no effect" in note
 
 
-def test_what_acts_is_not_told() -> None:
+def test_effective_settings_get_no_note() -> None:
     acting = {"grace": "fixed", "grace_s": 1.0, "fold": "blend", "fold_alpha": 0.2, "anchor": "base", "anchors_kept": 3}
     assert idle_in(RunConfig().set(acting), "real") == []
     assert all(idle_in(preset(name), clock) == [] for name in PRESETS for clock in ("real", "virtual"))
@@ -72,7 +74,7 @@ def test_a_live_change_is_judged_by_what_is_in_force_after_it() -> None:
 
 
 @given(configs())
-def test_every_configuration_can_be_judged_and_no_key_is_told_twice(config: RunConfig) -> None:
+def test_no_key_is_in_two_notes_for_any_config(config: RunConfig) -> None:
     for clock in ("real", "virtual"):
         notes = idle_notes(flatten(config), SETTINGS, clock)
         keys = [key for note in notes for key in note.split(" ha")[0].split(", ")]

@@ -21,7 +21,7 @@ def test_a_method_comes_from_python_a_file_or_the_command_line(tmp_path: Path) -
     assert from_toml(file.read_text(encoding="utf-8")).quorum == 4
 
 
-def test_what_is_set_beside_a_method_goes_before_it() -> None:
+def test_explicit_settings_override_the_method() -> None:
     config = load(sets=["method=diloco,merge=rda", "rounds=7"])
     assert (config.merge, config.rounds, config.lead) == ("rda", 7, 0)
     assert {"merge", "quorum", "lead"} <= given_keys(sets=["method=diloco"])

@@ -34,7 +34,7 @@ def test_stored_optimizer_makes_the_steps_of_the_object(name: str) -> None:
     assert (theta == direct).all()
 
 
-def test_one_that_holds_a_file_is_refused() -> None:
+def test_an_optimizer_that_holds_an_open_file_is_refused() -> None:
     with open(__file__, encoding="utf-8") as file, pytest.raises(ConfigError, match="an open file"):
 
         def update(updates: Any, state: Any, params: Any = None) -> Any:

@@ -95,7 +95,7 @@ def counts(v: Any, w: Any, state: Any) -> Any:
         (len, "allowed: a function"),
     ],
 )
-def test_what_cannot_travel_is_refused_by_name(function: Callable[..., Any], message: str) -> None:
+def test_a_function_that_cannot_be_stored_is_refused_by_name(function: Callable[..., Any], message: str) -> None:
     with pytest.raises(ConfigError, match=message):
         RunConfig().set(merge=function)
 
@@ -137,7 +137,7 @@ def test_reading_a_configuration_runs_no_file(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["f(g())", "f(1)", "f(**a)", "a.b", "f(a=[1])", "", "f@12"])
-def test_what_names_no_part(text: str) -> None:
+def test_a_malformed_part_name_is_refused(text: str) -> None:
     with pytest.raises(ValueError):
         registry.read_part(text)
 
@@ -172,7 +172,7 @@ class Rule:
         return v[0]
 
 
-def test_what_is_no_function_is_refused_at_its_cell() -> None:
+def test_the_decorator_refuses_anything_but_a_def_function() -> None:
     for other in (Rule(), Rule, "median", lambda v, w, state: v[0]):
         with pytest.raises(ConfigError, match=r"allowed: .*function.* def$"):
             merge_rule(other)  # type: ignore[type-var]

@@ -80,7 +80,7 @@ def test_axe_finds_nothing_serious_in_what_lies_on_top(tape: Tab) -> None:
         tape.page.get_by_role("dialog").wait_for(state="detached")
 
 
-def test_what_is_wrong_in_a_shadow_root_is_found(pages: Served, browser: Any) -> None:
+def test_axe_finds_violations_in_a_shadow_root(pages: Served, browser: Any) -> None:
     tab = Tab(browser)
     tab.page.goto(pages.url(pages.view))
     tab.page.locator("h1").wait_for()

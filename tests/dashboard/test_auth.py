@@ -192,7 +192,7 @@ def test_the_dashboard_behind_its_door_answers_as_the_server_does(processes: int
             server.wait(60)
 
 
-def test_nothing_is_answered_without_token_or_under_another_name(site: Served) -> None:
+def test_requests_without_a_token_or_with_another_host_are_refused(site: Served) -> None:
     good, base = site.url(site.view), f"http://localhost:{site.port}"
     assert code(good) == 200
     for url in (base + "/", base + "/autoload.js", site.url("x" * 32), f"{base}/ws"):
@@ -202,7 +202,7 @@ def test_nothing_is_answered_without_token_or_under_another_name(site: Served) -
     assert code(f"{base}/ws", Origin=base, **UPGRADE) == 403
 
 
-def test_who_leaves_in_the_middle_leaves_no_trace_in_the_log_and_faults_do(caplog: pytest.LogCaptureFixture) -> None:
+def test_client_disconnects_are_not_logged_but_errors_are(caplog: pytest.LogCaptureFixture) -> None:
     async def fail(error: Exception) -> None:
         raise error
 

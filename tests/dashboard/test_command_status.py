@@ -121,7 +121,7 @@ def test_a_killed_syncer_is_seen_to_start_again_though_it_took_its_telemetry_alo
     assert click.seen == "started again (start 2)"
 
 
-def test_what_is_in_force_keeps_its_row_and_its_undo_until_it_is_over() -> None:
+def test_an_active_fault_keeps_its_row_and_undo_until_it_ends() -> None:
     kept, slow = clicked_fault("slow", for_s=0.0)
     kept.note(injected("slow"))
     for _ in range(2 * KEPT):

@@ -58,7 +58,7 @@ def test_a_click_that_goes_wrong_on_its_way_is_refused_and_waits_for_nothing(
     assert "✕ refused: the request failed" in clicks_html([click])
 
 
-def test_what_was_clicked_is_reported_newest_first_and_escaped() -> None:
+def test_command_history_is_newest_first_and_escaped() -> None:
     first, second = commands.stop(), commands.change({"merge": EVIL})
     second.refused = EVIL
     html = clicks_html([first, second])
@@ -67,7 +67,7 @@ def test_what_was_clicked_is_reported_newest_first_and_escaped() -> None:
 
 
 @pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")  # Panel 2's names, which Panel 1.9 does not know
-def test_who_may_only_look_sends_nothing() -> None:
+def test_a_read_only_session_sends_no_commands() -> None:
     sent: list[Any] = []
     site = SimpleNamespace(command_pool=SimpleNamespace(submit=lambda *call: sent.append(call)))
     clicks = CommandHistory()

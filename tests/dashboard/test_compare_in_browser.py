@@ -106,7 +106,7 @@ def test_a_question_that_no_tape_can_answer_is_refused_in_a_sentence(pages: Serv
     tab.close(pages.port)
 
 
-def test_what_is_typed_while_the_fields_are_made_anew_is_sent(browser: Any) -> None:
+def test_input_typed_during_a_redraw_of_the_form_is_sent(browser: Any) -> None:
     page = browser.new_page()
     made = """
         const heard = {}, sent = [], fields = [{ key: "to" }];

@@ -62,7 +62,7 @@ def test_the_numbers_are_of_the_whole_run_and_what_is_gone_is_reported(tmp_path:
     assert TAPE not in links and RUNS in links and not gone.report
 
 
-def test_who_stopped_a_run_and_how_to_go_on_are_reported() -> None:
+def test_a_lost_run_shows_its_cause_and_the_resume_command() -> None:
     cut = FinalResults("cut_off", "", 7, 20)
     cause = "the supervisor is gone"
     assert_mentions(sentence((3, cause), cut), "over", cause, "exit code 3", "7 of 20 merges")
@@ -103,7 +103,7 @@ def test_the_figure_is_drawn_once_more_when_the_run_is_over(monkeypatch: pytest.
         assert len(asked) == count and message in figure.note.object
 
 
-def test_nothing_can_be_pressed_or_sent_when_the_run_is_over() -> None:
+def test_controls_are_disabled_when_the_run_is_over() -> None:
     sent: list[Any] = []
     session: Any = SimpleNamespace(
         may_control=True, site=SimpleNamespace(command_pool=SimpleNamespace(submit=lambda *call: sent.append(call)))

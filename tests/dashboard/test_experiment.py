@@ -31,7 +31,7 @@ def made(**texts: str) -> Experiment:
     return experiment
 
 
-def test_a_form_that_nobody_touched_is_its_beginning() -> None:
+def test_an_untouched_form_gives_its_initial_config() -> None:
     assert made() == Experiment(BASE, {}) and not made().is_sweep
     assert made().command() == "workbench train --preset tiny-4 --set rounds=40"
 
@@ -56,7 +56,7 @@ def test_every_method_can_be_chosen(method: str) -> None:
     assert read(form_of(config)[1], config)[0] == Experiment(config, {})
 
 
-def test_what_is_wrong_is_reported_at_its_field() -> None:
+def test_invalid_experiment_input_is_reported_at_its_field() -> None:
     for texts, at, message in (
         ({"quorum": "many"}, "quorum", "allowed: 1 to 4096"),
         ({"quorum": "9"}, "quorum", "(try quorum = 4)"),

@@ -28,7 +28,7 @@ def test_the_form_of_a_fault_asks_for_its_own_numbers_and_its_usual_values_are_t
     assert set(KINDS) | {"late"} == set(FAULT_KINDS)
 
 
-def test_what_is_no_number_is_refused_in_a_sentence() -> None:
+def test_non_numeric_input_is_refused() -> None:
     for key, text in (("count", "1.5"), ("factor", "much"), ("seed", "-")):
         with pytest.raises(ConfigError, match=f"{key} = .*; allowed: a number"):
             number_of(key, text)

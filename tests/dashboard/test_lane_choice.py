@@ -86,7 +86,7 @@ def test_a_layout_comes_back_from_its_file() -> None:
         (f'{{"format": "{FORMAT}", "page": "live", "theme": {{}}}}', "not a layout .*theme"),
     ],
 )
-def test_what_is_no_layout_is_refused_in_a_sentence(text: str, message: str) -> None:
+def test_an_invalid_layout_is_refused_in_one_line(text: str, message: str) -> None:
     with pytest.raises(ConfigError, match=message) as caught:
         layout_of(text)
     assert "\n" not in str(caught.value)
@@ -104,5 +104,5 @@ def test_a_choice_comes_back_from_an_address(order: Any, pinned: Any, hidden: An
 
 
 @given(st.text(max_size=30))
-def test_what_is_no_choice_is_left_out(text: str) -> None:
+def test_invalid_parts_of_a_lane_choice_are_dropped(text: str) -> None:
     assert choice_in(choice_in(text).text) == choice_in(text)

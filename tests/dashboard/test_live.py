@@ -90,7 +90,7 @@ def test_work_counts_when_it_was_done_and_what_is_not_reported_yet_is_reported()
     assert min(looks.values()) > 20, looks
 
 
-def test_who_is_left_out_of_a_number_stands_below_it() -> None:
+def test_learners_excluded_from_a_metric_are_named_below_it() -> None:
     status: dict[str, Any] = {"learners": [], "merges": 3, "rounds": 9}
     html = live_html(status, RecentMetrics(WindowGoodput(0.5, 123.0, {1: 6.2})))
     assert html.count("without L1: nothing heard for 6 s") == 2
@@ -113,7 +113,7 @@ def test_a_standalone_learner_is_alive_while_it_is_connected() -> None:
     )
 
 
-def test_the_vitals_tell_what_waiting_costs_and_where_time_is_lost() -> None:
+def test_live_metrics_show_the_cost_of_waiting_and_the_learner_that_loses_most() -> None:
     spans, now_s, learners = list(watched(simulated((*FAULTS,), CONFIG)))[-1]
     pace = spans.pace(now_s, 0.0)
     assert pace is not None and pace["merges_per_s"] > 1 and 1 <= pace["learners"] <= 3
@@ -153,7 +153,7 @@ def test_learners_that_were_removed_are_not_expected_for_a_quorum() -> None:
     assert "3 of 3" in live_html(status, RecentMetrics(WindowGoodput(None, None, {})))
 
 
-def test_what_lasts_reaches_from_its_start_or_the_windows_to_now() -> None:
+def test_an_active_span_reaches_from_its_start_or_the_window_edge_to_now() -> None:
     spans, fault_numbers = ActivitySpans(), {"slow": 1, "cut": 2}
     spans.note(joined(0, 0.0))
     for kind, number in fault_numbers.items():
@@ -178,7 +178,7 @@ def test_what_lasts_reaches_from_its_start_or_the_windows_to_now() -> None:
     assert not spans.lasting(64.0, {})
 
 
-def test_what_lasted_before_the_page_came_is_drawn_from_its_left_edge() -> None:
+def test_a_span_older_than_the_page_starts_at_the_left_edge() -> None:
     spans = ActivitySpans()
     learners = [{"learner": 0, "state": "running", "acting": ["slow"]}, {"learner": 1, "state": "failed", "acting": []}]
     spans.on_status(learners, 30.0)

@@ -146,7 +146,7 @@ def _merges_of(run: Run, revision: int) -> list[Any]:
     return [record for record in of_kind(records_of(run.path), Kind.MERGED) if record.setting == revision]
 
 
-def test_what_is_refused_says_why_and_the_field_goes_back(watched: tuple[Tab, Run]) -> None:
+def test_a_refused_setting_shows_the_reason_and_resets_its_field(watched: tuple[Tab, Run]) -> None:
     tab, _ = watched
     page = tab.page
     page.get_by_label("quorum").fill("7")
@@ -324,9 +324,7 @@ def test_a_run_is_stopped_by_two_clicks_and_its_tape_looked_through(
     page.locator(".why", has_text="took L").wait_for()
 
 
-def test_a_run_that_is_killed_while_watched_is_reported_gone_with_a_way_on(
-    pages: Served, browser: Any, root: Path
-) -> None:
+def test_a_run_killed_while_watched_shows_the_resume_command(pages: Served, browser: Any, root: Path) -> None:
     tab, run = started(pages, browser, root)
     try:
         tab.cell(0, "training")

@@ -85,7 +85,7 @@ def look(course: LossHistory, time_s: float, *losses: float | None) -> None:
     course.on_status({"elapsed_s": time_s, "learners": learners})
 
 
-def test_a_course_is_that_of_the_tape_and_of_each_status_since(recording: Recording) -> None:
+def test_loss_history_joins_the_tape_and_later_statuses(recording: Recording) -> None:
     course, (training, evaluations) = LossHistory(), recorded(recording.tape)
     end_s = training[-1].time_s
     for time_s in (end_s - 0.5, end_s + 1.0, end_s + 2.0):
@@ -107,7 +107,7 @@ def test_the_mean_loss_does_not_jump_when_learners_leave_and_is_unknown_without_
     assert all(point.least == point.most for point in course.points), "the band has no width where nothing is known"
 
 
-def test_the_past_of_a_course_is_the_mean_over_learners_as_looks_would_have_found_it(recording: Recording) -> None:
+def test_recorded_loss_history_is_the_mean_over_learners(recording: Recording) -> None:
     steps, points = recording.tape["steps"].dataset, recorded(recording.tape)[0]
     ended_s, loss, learner = steps["end_ns"].values / 1e9, steps["loss"].values, steps["learner"].values
     before_faults = [point for point in points if 1.2 < point.time_s < 1.9]
@@ -117,7 +117,9 @@ def test_the_past_of_a_course_is_the_mean_over_learners_as_looks_would_have_foun
         assert (point.loss, point.least, point.most) == pytest.approx((np.mean(last), min(last), max(last)))
 
 
-def test_a_long_course_is_thinned_but_keeps_its_extremes(recording: Recording, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_long_loss_history_is_downsampled_and_keeps_its_extremes(
+    recording: Recording, monkeypatch: pytest.MonkeyPatch
+) -> None:
     whole = recorded(recording.tape)[0]
     monkeypatch.setattr(loss_curve, "POINTS_MAX", 10)
     thin = recorded(recording.tape)[0]

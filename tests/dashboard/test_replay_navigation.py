@@ -87,7 +87,7 @@ def test_panes_are_hidden_and_come_back() -> None:
     assert not panes.hidden
 
 
-def test_what_is_clicked_in_a_figure_is_an_event_of_it(recording: Recording) -> None:
+def test_a_click_in_a_figure_picks_one_of_its_events(recording: Recording) -> None:
     events = recording.tape["events"].dataset
     process = events["process"].values
     lane = recording.picked("swimlanes", 9.0, process_of(2))

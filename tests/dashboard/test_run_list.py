@@ -40,7 +40,7 @@ def test_a_run_says_its_state_results_settings_and_age(tmp_path: Path) -> None:
     assert f"{goodput_of(DEMO, changed_s(DEMO)):.3f}" == "0.946"
 
 
-def test_what_is_damaged_or_lost_has_a_sign(tmp_path: Path) -> None:
+def test_damaged_and_lost_runs_are_marked(tmp_path: Path) -> None:
     broken = tmp_path / "broken"
     broken.mkdir()
     (broken / "config.toml").write_text("learners = 2\n", encoding="utf-8")

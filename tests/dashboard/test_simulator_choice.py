@@ -33,7 +33,7 @@ def test_an_address_keeps_a_choice(choice: SimulatorInputs) -> None:
     assert choice_in(address_in(address.query("t")).sim) == (choice, [])
 
 
-def test_what_an_address_says_beyond_is_reported() -> None:
+def test_unknown_parts_of_an_address_are_reported() -> None:
     assert choice_in("preset=gone;chips=8;x") == (SimulatorInputs(chips="8"), ["preset=gone", "x"])
 
 
@@ -95,7 +95,7 @@ def test_a_training_is_under_the_same_cluster_with_its_learners(choice: Simulato
         ("learners", "1e9"),
     ],
 )
-def test_what_cannot_be_is_reported_at_its_field(field: str, text: str) -> None:
+def test_invalid_simulator_input_is_reported_at_its_field(field: str, text: str) -> None:
     case, problems = case_of(SimulatorInputs()._replace(**{field: text}))
     assert case is None and list(problems) == [field]
     assert 0 < len(problems[field]) < 90

@@ -45,7 +45,7 @@ def test_the_curve_follows_the_slider_and_the_address_keeps_it(tab: Tab) -> None
     page.get_by_text(EXACT).wait_for()
 
 
-def test_what_is_typed_wrongly_is_reported_at_its_field_and_stays_text(tab: Tab) -> None:
+def test_invalid_input_is_reported_at_its_field_and_stays_text(tab: Tab) -> None:
     page = tab.page
     field = page.get_by_role("textbox", name="chips", exact=True)
     field.fill("<b>9</b>")

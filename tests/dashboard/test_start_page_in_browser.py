@@ -49,7 +49,7 @@ def test_a_run_is_ticked_even_if_the_table_changes_during_the_click(pages: Serve
     tab.close(pages.port)
 
 
-def test_what_cannot_be_shown_is_reported_in_a_sentence_with_a_way_on(pages: Served, browser: Any, root: Path) -> None:
+def test_a_run_that_cannot_be_opened_shows_a_banner_and_a_link(pages: Served, browser: Any, root: Path) -> None:
     broken = root / "broken"
     broken.mkdir()
     (broken / "config.toml").write_text("learners = 2\n", encoding="utf-8")

@@ -148,7 +148,7 @@ def test_shards_are_disjoint_complete_and_balanced(tmp_path: Path) -> None:
     assert corpus.shard(5, 4) is shards[1]
 
 
-def test_what_cannot_be_read_is_passed_over_with_a_line(tmp_path: Path) -> None:
+def test_unusable_files_are_skipped_with_a_warning_each(tmp_path: Path) -> None:
     folder = tmp_path / "text"
     folder.mkdir()
     write_folder(folder, files=4)

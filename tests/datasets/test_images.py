@@ -53,7 +53,7 @@ def test_a_folder_gives_each_image_with_its_class(folder: Path) -> None:
     assert sorted(row["split"] for row in images.manifest).count("heldout") == 6
 
 
-def test_what_is_no_whole_image_is_passed_over_by_name(folder: Path) -> None:
+def test_damaged_and_stray_files_are_skipped_by_name(folder: Path) -> None:
     warnings = opened(build(asked({"model": "vit", "data.source": "path", "data.path": str(folder)}))).warnings
     for name, cause in (("red/cut.png", "damaged"), ("green/notes.txt", "not an image"), ("loose.png", "class")):
         (warning,) = [warning for warning in warnings if warning.startswith(name)]

@@ -53,7 +53,9 @@ def run(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Run:
         (lambda run: run.snapshot(who="\udcff"), "who = "),
     ],
 )
-def test_what_no_message_can_carry_is_refused_in_a_line(run: Run, act: Callable[[Run], Any], complaint: str) -> None:
+def test_values_that_cannot_be_sent_are_refused_in_one_line(
+    run: Run, act: Callable[[Run], Any], complaint: str
+) -> None:
     with pytest.raises(ConfigError, match=f"^{complaint}") as refused:
         act(run)
     assert "\n" not in str(refused.value)

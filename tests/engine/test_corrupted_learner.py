@@ -73,7 +73,7 @@ def poisoned(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return run.path
 
 
-def test_what_is_refused_is_in_no_merge_and_the_others_are_merged_without_it(poisoned: Path) -> None:
+def test_refused_contributions_are_left_out_and_the_others_are_merged(poisoned: Path) -> None:
     records = records_of(poisoned)
     dropped = {r.round: r for r in of_kind(records, Kind.FRAGMENT_DROPPED) if r.reason in ("nonfinite", "guard")}
     assert {r.peer for r in dropped.values()} == {process_of(BAD)}

@@ -225,7 +225,7 @@ def test_checkpoints_in_a_storm_are_whole_or_given_up_in_a_line(ill_treated: dic
         assert fate in there if isinstance(fate, int) else "given up" in fate and "\n" not in fate
 
 
-def test_two_who_add_at_once_add_two(ill_treated: dict[str, Any]) -> None:
+def test_concurrent_add_requests_add_two_learners(ill_treated: dict[str, Any]) -> None:
     assert sorted(ill_treated["added"]) == [[2], [3]]
 
 
@@ -233,13 +233,13 @@ def test_the_last_learner_stays(ill_treated: dict[str, Any]) -> None:
     assert_mentions(ill_treated["last"], "L0", "0 learners", "quorum = 1", "add")
 
 
-def test_whoever_was_killed_beside_the_protocol_leaves_no_trace_in_the_run(ill_treated: dict[str, Any]) -> None:
+def test_killed_auxiliary_processes_do_not_affect_the_run(ill_treated: dict[str, Any]) -> None:
     ends = of_kind(ill_treated["records"], Kind.PROCESS_ENDED)
     assert next(r.reason for r in ends if r.peer == EVALUATOR) == "SIGKILL"
     check(ill_treated["path"])
 
 
-def test_who_stands_in_a_folder_that_is_gone_is_answered_in_a_line(tmp_path: Path) -> None:
+def test_a_deleted_working_directory_gives_a_one_line_error(tmp_path: Path) -> None:
     place = tmp_path / "place"
     place.mkdir()
     words = [

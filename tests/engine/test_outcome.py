@@ -46,7 +46,7 @@ def test_a_supervisor_that_is_gone_is_not_waited_for(folder: RunFolder) -> None:
     assert_mentions(line, "supervisor", str(folder.path), str(folder.logs))
 
 
-def test_who_writes_a_run_is_named_to_whoever_wants_its_folder(folder: RunFolder) -> None:
+def test_a_locked_run_folder_is_refused_with_the_holders_pid(folder: RunFolder) -> None:
     with FileLock(folder.supervisor_lock, "the run"):
         assert holder(folder.supervisor_lock) == str(os.getpid())
         with pytest.raises(ConfigError, match=rf"holds a run.*process {os.getpid()} "):

@@ -125,7 +125,7 @@ def silence_of_a_stalled_syncer(run: Run) -> str:
     return syncer_silence(status)
 
 
-def test_nothing_is_left_of_a_run_that_was_stopped(injected: FaultyRun) -> None:
+def test_a_stopped_run_leaves_no_process_or_runtime_file(injected: FaultyRun) -> None:
     until(lambda: not any(is_alive(pid) for pid in injected.pids), "all processes are gone")
     assert not Path(injected.runtime).exists()
     assert not (injected.path / "control.json").exists()

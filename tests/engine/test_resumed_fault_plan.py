@@ -75,7 +75,7 @@ def test_the_rest_is_what_the_journal_did_not_show(resumed_run: dict[str, Any]) 
     assert [hand.fault.kind for hand in resumed_run["rest"].acting if hand.fault.kind == "slow"] == ["slow"]
 
 
-def test_what_was_due_while_nothing_ran_is_skipped_recorded_and_reported(resumed_run: dict[str, Any]) -> None:
+def test_faults_due_during_downtime_are_skipped_recorded_and_reported(resumed_run: dict[str, Any]) -> None:
     (record,) = planned(resumed_run["records"], DURING_THE_START)
     assert record.detail["skipped"] and not record.detail["effect"]
     skipped = [r for r in of_kind(resumed_run["records"], Kind.FAULT_INJECTED) if r.detail.get("skipped")]

@@ -70,7 +70,7 @@ def test_the_tape_says_who_came_and_who_went(changed: Path) -> None:
     assert sorted(ends) == [(process_of(0), "exit 0"), (process_of(1), "exit 0")]
 
 
-def test_the_books_balance_and_the_removed_are_allocated_no_further(changed: Path) -> None:
+def test_ledger_balances_and_removed_learners_are_no_longer_allocated(changed: Path) -> None:
     records = records_of(changed)
     ledger = Ledger(2, [1, 1, 1])
     for record in records:

@@ -111,7 +111,7 @@ def test_merges_go_on_whoever_is_gone(short: Stormed) -> None:
         assert row["longest_s"] < HANG_FACTOR * row["bound_s"] < math.inf, row
 
 
-def test_who_is_silent_is_declared_lost_and_trains_on_if_it_is_cut_off(short: Stormed) -> None:
+def test_a_silent_learner_is_declared_lost_and_trains_on_if_partitioned(short: Stormed) -> None:
     lost = {(learner_of(r.peer), r.reason) for r in storm_checks.of_kind(short.records, Kind.LEARNER_LOST)}
     assert {(2, "heartbeat"), (3, "heartbeat")} <= lost
     cut = next(r for r in storm_checks.acted(short.records) if r.reason == "cut")

@@ -109,7 +109,7 @@ def taken(telemetry: Telemetry, enough: Callable[[list[TelemetryBatch]], bool]) 
     return batches
 
 
-def test_nothing_is_collected_or_encoded_while_nobody_subscribes(sender: TelemetrySender, clock: Clock) -> None:
+def test_telemetry_does_no_work_without_subscribers(sender: TelemetrySender, clock: Clock) -> None:
     def never() -> dict[str, object]:
         raise AssertionError("nobody asked")
 
@@ -156,9 +156,7 @@ def test_batches_are_at_least_so_far_apart_and_status_comes_four_times_a_second(
         assert lasted / STATUS_EVERY_S - 2 <= sum(b.status is not None for b in received) <= lasted / STATUS_EVERY_S + 1
 
 
-def test_what_waits_is_sent_soon_though_nothing_else_happens(
-    folder: Path, sender: TelemetrySender, clock: Clock
-) -> None:
+def test_pending_records_are_sent_while_the_sender_is_idle(folder: Path, sender: TelemetrySender, clock: Clock) -> None:
     with Telemetry(folder) as telemetry:
         joined(sender, clock, telemetry)
         assert 0 < sender.left_ms <= STATUS_EVERY_S * 1e3 + 0.001
@@ -170,7 +168,9 @@ def test_what_waits_is_sent_soon_though_nothing_else_happens(
         taken(telemetry, lambda batches: any(batch.records for batch in batches))
 
 
-def test_who_sleeps_is_told_how_much_it_missed(folder: Path, sender: TelemetrySender, clock: Clock) -> None:
+def test_a_slow_subscriber_gets_the_count_of_missed_records(
+    folder: Path, sender: TelemetrySender, clock: Clock
+) -> None:
     with Telemetry(folder) as telemetry:
         joined(sender, clock, telemetry)
         sent = 0
@@ -221,7 +221,7 @@ def test_a_stopped_subscriber_costs_neither_time_nor_memory(
     until(lambda: not turn(sender, clock, []), "its end is seen")
 
 
-def test_what_waits_for_a_late_turn_is_bounded_and_counted(folder: Path, sender: TelemetrySender, clock: Clock) -> None:
+def test_pending_records_are_bounded_and_drops_are_counted(folder: Path, sender: TelemetrySender, clock: Clock) -> None:
     with Telemetry(folder) as telemetry:
         joined(sender, clock, telemetry)
         turn(sender, clock, some_records(COLLECTED_MAX + 10))

@@ -51,7 +51,7 @@ READERS = {
 """Modules that read the wall clock, and what for: no other may, and none of them for what decides in a run."""
 
 
-def test_who_reads_the_wall_clock_is_known() -> None:
+def test_only_listed_modules_read_the_wall_clock() -> None:
     readers = set()
     for path in PACKAGE.rglob("*.py"):
         text = path.read_text()

@@ -95,7 +95,7 @@ def test_no_text_of_a_tape_is_a_formula(tape: xr.DataTree, tmp_path: Path) -> No
                 assert number or not cell.startswith(("=", "+", "-", "@", "\t", "\r"))
 
 
-def test_what_lies_beyond_the_vocabulary_is_in_the_details(tmp_path: Path) -> None:
+def test_a_reason_outside_the_vocabulary_is_exported_whole(tmp_path: Path) -> None:
     tape = taped(tmp_path / "run", [rec(Kind.RUN_ENDED, reason="x" * 200)])
     assert int(tape["events"].dataset["reason"][0]) == NO_WORD
     folder = wb.export(tape, "csv", tmp_path / "out")
@@ -105,7 +105,7 @@ def test_what_lies_beyond_the_vocabulary_is_in_the_details(tmp_path: Path) -> No
     assert json.loads(rows_of(folder, "details")[0]["detail"]) == {}
 
 
-def test_what_exists_is_replaced_only_when_asked(tape: xr.DataTree, tmp_path: Path) -> None:
+def test_existing_output_is_replaced_only_with_force(tape: xr.DataTree, tmp_path: Path) -> None:
     taken, folder = tmp_path / "trace.json", tmp_path / "csv"
     taken.write_text("mine")
     folder.mkdir()

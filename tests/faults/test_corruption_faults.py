@@ -48,7 +48,7 @@ def test_a_persistent_fault_acts_on_the_weights_too_once() -> None:
     assert poisons.on_weights() is None
 
 
-def test_what_acts_after_the_codec_leaves_the_weights_alone() -> None:
+def test_payload_corruption_leaves_the_weights_alone() -> None:
     poisons = Corruptions()
     poisons.add(ActiveFault(1, Fault("corrupt", 0, 1, persistent=True, seed=1)))
     assert poisons.on_capture(2, 9) is not None

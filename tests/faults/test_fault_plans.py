@@ -55,7 +55,7 @@ def test_every_kind_can_be_scripted(scenario: Path, kind: str) -> None:
     assert fault.kind == kind and fault.learner == (-1 if kind in (*SYNCER_KINDS, "add") else 0)
 
 
-def test_what_a_kind_has_of_its_own_and_when_it_is_injected(scenario: Path) -> None:
+def test_scenario_reads_the_parameters_and_triggers_of_each_kind(scenario: Path) -> None:
     scenario.write_text(
         '[[fault]]\nkind = "delay"\nat_s = 1\nlearner = 0\ndelay_s = 0.25\njitter_s = 0.1\nseed = 7\n'
         '[[fault]]\nkind = "loss"\nat_round = 40\nlearner = 0\nshare = 0.5\nevery_s = 10\n'
@@ -186,7 +186,7 @@ def test_gaps_are_drawn_from_an_exponential_distribution() -> None:
     assert gaps.mean() == pytest.approx(5.0, rel=0.2) and gaps.std() == pytest.approx(5.0, rel=0.25)
 
 
-def test_the_test_of_the_gaps_finds_what_it_is_for() -> None:
+def test_the_goodness_of_fit_check_rejects_wrong_distributions() -> None:
     assert kolmogorov_smirnov(np.full(200, 5.0), 5.0) > 3.0  # the mean is slept instead of the gap
     drawn = gaps_s(parse_chaos("mtbi=5s", config_of(learners=1, seed=3), 5.0 * 260), 0)[:200]
     assert kolmogorov_smirnov(drawn, 8.0) > 1.0  # another mean

@@ -72,7 +72,7 @@ def test_a_header_that_tells_no_plan_is_refused_in_a_line(facts: dict[str, Any])
         plan_of(facts, CONFIG, "real")
 
 
-def test_what_was_injected_is_done_and_the_rest_keeps_its_time() -> None:
+def test_injected_faults_are_done_and_the_rest_keep_their_times() -> None:
     plan = numbered(FaultPlan((Fault("kill", SECOND, 0, SECOND), Fault("stall", 9 * SECOND, 1, SECOND))))
     rest = rest_of(plan, [began(0.5), injections(plan.faults[0], 4, 1.5)], CONFIG, "real")
     assert (rest.injections, rest.to_come, rest.acting, rest.began_ns) == (4, [plan.faults[1]], [], SECOND // 2)
@@ -89,14 +89,14 @@ def test_a_fault_that_repeats_has_the_times_that_are_left() -> None:
     assert not rest_of(plan, records, CONFIG, "real").to_come
 
 
-def test_one_without_an_end_has_always_one_to_come() -> None:
+def test_an_endlessly_repeating_fault_stays_pending() -> None:
     plan = numbered(FaultPlan((Fault("kill", 0, 0, SECOND, every_ns=SECOND, times=0),)))
     records = [injections(plan.faults[0], number, number) for number in range(1, 6)]
     (left,) = rest_of(plan, records, CONFIG, "virtual").to_come
     assert (left.at_ns, left.times) == (6 * SECOND, 0)
 
 
-def test_what_lasts_and_was_not_over_acts_on_with_what_it_drew() -> None:
+def test_an_active_fault_resumes_with_its_random_draws() -> None:
     loss = Fault("loss", SECOND, 2, 0, share=0.5, seed=11)
     asked = Fault("cut", 2 * SECOND, 1, 5 * SECOND)
     over = Fault("delay", 2 * SECOND, 3, SECOND, delay_ns=5)
@@ -125,7 +125,7 @@ def test_without_its_plan_nothing_is_to_come_and_what_lasted_is_over() -> None:
     assert not rest.to_come and [hand.fault.for_ns for hand in rest.acting] == [1]
 
 
-def test_what_has_passed_while_nothing_ran() -> None:
+def test_has_passed_compares_time_merge_and_round() -> None:
     assert has_passed(Fault("kill", 5, 0), 5, 0, -1) and not has_passed(Fault("kill", 6, 0), 5, 0, -1)
     assert has_passed(Fault("kill", 0, 0, at_merge=3), 0, 3, -1)
     assert not has_passed(Fault("kill", 0, 0, at_merge=4), 9, 3, 9)

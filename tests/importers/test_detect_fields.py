@@ -191,7 +191,7 @@ def test_a_suggested_map_reads_what_was_recognised(tmp_path: Path) -> None:
         (b"", "no"),
     ],
 )
-def test_what_is_no_log_is_refused_with_the_cause(raw: bytes, cause: str, tmp_path: Path) -> None:
+def test_a_file_that_is_no_training_log_is_refused_with_the_cause(raw: bytes, cause: str, tmp_path: Path) -> None:
     (tmp_path / "log").write_bytes(raw)
     with pytest.raises(TapeError, match=cause):
         import_logs([tmp_path / "log"], None, tmp_path / "run")

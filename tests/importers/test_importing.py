@@ -79,7 +79,7 @@ def test_a_tape_of_events_holds_steps_syncs_and_incarnations(tape: xr.DataTree) 
     assert (int(first["start_ns"][0]), int(first["end_ns"][0])) == (0, 500_000_000)  # time counts from the first step
 
 
-def test_the_books_of_an_imported_run_balance(tape: xr.DataTree) -> None:
+def test_ledger_of_an_imported_run_balances(tape: xr.DataTree) -> None:
     ledger = Ledger(3, [1])
     for record in tape.wb.records():
         ledger.apply(record)
@@ -165,7 +165,7 @@ def test_clocks_an_hour_apart_order_nothing(of_ranks: xr.DataTree) -> None:
     assert of_ranks.attrs["imported"]["first_time"] == "2026-01-31T12:00:00+00:00"
 
 
-def test_what_suffices_is_reported_and_the_rest_refused_with_the_reason(
+def test_analyses_work_where_the_log_suffices_and_are_refused_otherwise(
     tape: xr.DataTree, of_ranks: xr.DataTree
 ) -> None:
     part = tape.wb.participation()
@@ -248,7 +248,7 @@ def test_a_late_stamp_of_another_machine_does_not_break_the_order(tmp_path: Path
     assert tape.attrs["imported"]["placed_by_time"] == 0
 
 
-def test_what_a_crash_cut_off_at_the_end_is_counted(tmp_path: Path) -> None:
+def test_a_torn_last_line_is_counted(tmp_path: Path) -> None:
     path = write(tmp_path / "log.jsonl", events())
     path.write_bytes(path.read_bytes() + b'{"t": 8.0, "event": "st')
     report = import_logs([path], map_of(EVENTS_MAP), tmp_path / "run")

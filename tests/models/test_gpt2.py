@@ -63,7 +63,7 @@ def test_windows_of_text_become_as_many_tokens_as_the_context_needs(folder: Path
     )
 
 
-def test_what_is_no_gpt2_is_refused_by_name(folder: Path, tmp_path: Path) -> None:
+def test_a_foreign_or_damaged_checkpoint_is_refused_by_name(folder: Path, tmp_path: Path) -> None:
     other = Path(shutil.copytree(folder, tmp_path / "other"))
     facts = json.loads((other / "config.json").read_text())
     (other / "config.json").write_text(json.dumps({**facts, "model_type": "bert"}))

@@ -57,7 +57,7 @@ def test_metadata_of_another_number_of_fragments_counts_for_nothing() -> None:
 
 
 @pytest.mark.parametrize("fragments", [2, 4])
-def test_a_syncer_that_starts_again_knows_nothing_of_the_stranger(fragments: int) -> None:
+def test_a_restarted_syncer_has_no_trace_of_the_refused_learner(fragments: int) -> None:
     talk = begun(period=4, fragments=3)
     wrong = [0] * fragments
     talk.give(

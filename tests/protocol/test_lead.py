@@ -55,7 +55,7 @@ def test_rounds_that_no_fragment_is_due_at_are_none() -> None:
     assert must_wait(alone.state)
 
 
-def test_who_is_itself_what_a_waited_for_round_lacks_steps_on() -> None:
+def test_a_learner_keeps_stepping_if_the_awaited_round_needs_its_step() -> None:
     alone = at(2, 0)
     alone.state.c_steps = [1, 0]  # round 1 is of fragment 1
     assert not must_wait(alone.state)

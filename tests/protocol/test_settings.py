@@ -99,7 +99,7 @@ def test_each_setting_lands_in_its_class(name: str) -> None:
         {"quorum": 1, "merge": "none"},
     ],
 )
-def test_what_is_not_possible_is_refused_whole(values: dict[str, Any]) -> None:
+def test_an_invalid_change_is_refused_whole(values: dict[str, Any]) -> None:
     config = config_of()
     book, before = settings_book_of(config), settings_book_of(config)
     with pytest.raises(ConfigError):
@@ -146,7 +146,7 @@ def test_a_lead_of_none_is_a_lead() -> None:
 # at the syncer
 
 
-def test_who_asked_when_and_as_which_revision_is_recorded() -> None:
+def test_a_change_is_recorded_with_requester_round_and_revision() -> None:
     talk = begun()
     talk.give(ev.SettingsRequested({"quorum": 2}, "page"), 5 * MS)
     talk.give(ev.SettingsRequested({"grace": "all"}, "notebook"))
@@ -245,7 +245,7 @@ def test_a_change_that_was_lost_is_sent_again_with_the_metadata_that_lacks_it() 
     assert len(talk.to(0, msg.Change)) == 2
 
 
-def test_who_joins_later_is_welcomed_with_the_settings_of_now() -> None:
+def test_a_late_joiner_is_welcomed_with_the_current_settings() -> None:
     talk = begun()
     talk.give(ev.SettingsRequested({"fold_alpha": 0.75}, "page"))
     talk.join(0)

@@ -206,7 +206,7 @@ def test_a_digest_changed_by_hand_names_exactly_that_merge(
         assert_mentions(report.first_difference, f"event {event}:", "merged", "syncer", f"round {record.round},", what)
 
 
-def test_nothing_else_of_a_record_is_read(run: Live) -> None:
+def test_replay_reads_no_other_column(run: Live) -> None:
     assert replayed(run, records=[_scrubbed(record) for record in run.records]).bit_exact
 
 

@@ -19,7 +19,7 @@ FAULTS = (
 )
 
 
-def test_spoilt_learners_begin_anew_and_the_run_replays(corpus_path: Path) -> None:
+def test_corrupted_learners_reset_and_the_run_replays(corpus_path: Path) -> None:
     run = live(config_of(corpus_path, rounds=28, recovery="peer"), FAULTS)
     applied = [(r.process, r.detail["round"]) for r in run.records if r.kind == Kind.FAULT_APPLIED]
     assert applied == [(process_of(0), -2), (process_of(1), -1), (process_of(0), -3), (process_of(1), -1)]

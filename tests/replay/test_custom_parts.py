@@ -134,7 +134,7 @@ def test_custom_rule_replays_bit_for_bit_with_its_memory(run: Live, folder: Path
     assert rerun_machines(open_tape(folder)).equal
 
 
-def test_opening_executes_nothing_and_a_replay_needs_leave(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_opening_executes_nothing_and_a_replay_needs_trust(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(registry, "_sources", {})
     registry._execute.cache_clear()
     tape = open_tape(folder)

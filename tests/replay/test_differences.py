@@ -43,7 +43,7 @@ def test_zero_has_a_sign() -> None:
     assert (findings.match, findings.largest) == ("1e-6", 0.0)
 
 
-def test_what_cannot_be_executed_is_a_sentence_and_diverges() -> None:
+def test_a_step_that_cannot_be_executed_is_a_divergence_with_its_error() -> None:
     findings = DifferenceLog()
     error = findings.impossible(
         ProgramStep(3, Record(Kind.SETTING_APPLIED, process_of(1), 1, 1, 0)), "learner", KeyError("nothing")

@@ -64,6 +64,6 @@ def test_a_seed_gives_one_order_and_another_seed_another() -> None:
 
 
 @pytest.mark.parametrize("order", ["journal", 5])
-def test_what_is_never_ready_waits_in_the_order_of_the_journal(order: Any) -> None:
+def test_steps_that_never_become_ready_stay_in_journal_order(order: Any) -> None:
     done, waiting = executed([0, 1, 0, 1, 2], order, lambda event: 99 if event in (1, 2) else -1)
     assert (sorted(done), waiting) == ([0, 4], [1, 2])

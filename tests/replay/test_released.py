@@ -72,7 +72,7 @@ def test_a_resumed_run_keeps_the_rules_that_it_began_with(released: JournalConte
     assert sum(r.kind == Kind.MERGED and r.process == SYNCER for r in world.records) == config.rounds
 
 
-def test_the_machine_makes_a_released_journal_with_a_spoilt_learner_again(tmp_path: Path) -> None:
+def test_the_machine_reproduces_a_released_journal_with_a_corrupted_learner(tmp_path: Path) -> None:
     """``released/spoilt.xz``: a NaN in L1's weights, never healed; L2 is killed, and takes the state of a peer."""
     path = tmp_path / "journal"
     path.write_bytes(lzma.decompress((Path(__file__).parent / "released" / "spoilt.xz").read_bytes()))

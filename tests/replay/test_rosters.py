@@ -18,7 +18,7 @@ FAULTS = (
 )
 
 
-def test_a_run_with_both_replays_bit_for_bit(corpus_path: Path) -> None:
+def test_a_run_with_an_added_and_a_removed_learner_replays_bit_for_bit(corpus_path: Path) -> None:
     config = config_of(corpus_path, rounds=40)
     run = live(config, FAULTS)
     merged = [r for r in run.records if r.kind == Kind.MERGED]

@@ -126,7 +126,9 @@ def test_a_replay_may_begin_and_end_on_the_way(tape: xr.DataTree) -> None:
 
 
 @pytest.mark.parametrize("workers", [1, 2])
-def test_what_differs_before_its_beginning_is_passed_over(tape: xr.DataTree, run: Live, workers: int) -> None:
+def test_differences_before_the_start_of_a_partial_replay_are_ignored(
+    tape: xr.DataTree, run: Live, workers: int
+) -> None:
     row = tape.wb.events(Kind.MERGED)["event"].values[4]
     damaged = changed(tape, row, "digest", lambda digest: digest ^ 1)
     if workers == 1:

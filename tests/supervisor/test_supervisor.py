@@ -153,7 +153,9 @@ def test_a_run_ends_when_all_have_left_and_the_last_evaluation_is_done() -> None
         (("recorder",), ev.SyncerFinished("rounds"), 60.0, LOST),
     ],
 )
-def test_nobody_holds_up_the_end_of_a_run(hangs: tuple[str, ...], event: Any, seconds: float, code: int) -> None:
+def test_a_hung_process_does_not_hold_up_the_end_of_a_run(
+    hangs: tuple[str, ...], event: Any, seconds: float, code: int
+) -> None:
     office = Office(hangs)
     office.tell(event)
     assert (office.until_over(), office.machine.ending.outcome()[0]) == (seconds, code)

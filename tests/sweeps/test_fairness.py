@@ -139,7 +139,7 @@ def test_plain_averaging_has_no_outer_rate_to_tune() -> None:
 
 
 @pytest.mark.parametrize("tune", [["merge"], ["period"], ["grace_s"], ["rat"], {"inner.rate": [-1, 1]}, 3], ids=str)
-def test_what_cannot_be_tuned_is_refused(tune: Any) -> None:
+def test_invalid_tune_arguments_are_refused(tune: Any) -> None:
     with pytest.raises(ConfigError):
         planned({"merge": ["rda", "mean"]}, tune=tune)
 

@@ -52,7 +52,7 @@ def test_a_sweep_has_settings_and_seeds_as_dimensions(trained: tuple[Path, xr.Da
     assert tape.wb.efficiency()["loss"].values[-1] == results["val_loss"].sel(merge="mean", seed=1)
 
 
-def test_what_is_done_is_not_trained_again(
+def test_finished_runs_are_not_trained_again(
     trained: tuple[Path, xr.Dataset], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     folder, results = trained

@@ -42,7 +42,7 @@ def test_the_same_configuration_is_no_difference(run: Path, tmp_path: Path) -> N
         (None, ["is missing"]),
     ],
 )
-def test_a_difference_is_one_line(run: Path, text: bytes | None, parts: list[str]) -> None:
+def test_a_changed_config_file_is_reported_in_one_line(run: Path, text: bytes | None, parts: list[str]) -> None:
     (run / "config.toml").unlink()
     if text is not None:
         (run / "config.toml").write_bytes(text)

@@ -38,7 +38,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.usefixtures("real_processes")
-def test_a_forked_child_is_told_how_to_start_and_does_not_wait_for_ever(closed: Path, tmp_path: Path) -> None:
+def test_a_forked_child_fails_with_advice_to_spawn_and_does_not_hang(closed: Path, tmp_path: Path) -> None:
     script = tmp_path / "reads.py"
     script.write_text(SCRIPT, encoding="utf-8")
     environment = {**os.environ, "PYTHONPATH": str(Path(__file__).parents[2])}

@@ -23,7 +23,7 @@ def test_a_run_of_its_own_is_recorded() -> None:
     assert marks(tape(None)).values.tolist() == [0] * 5
 
 
-def test_what_lies_before_the_branch_is_the_parents_what_lies_behind_it_is_simulated() -> None:
+def test_events_are_marked_recorded_before_the_branch_and_simulated_after_it() -> None:
     event_marks = marks(tape({"shared_events": 3, "recomputed": False}))
     assert event_marks.values.tolist() == [0, 0, 0, 1, 1]
     assert event_marks.attrs["flag_meanings"] == "recorded re_simulated recomputed"

@@ -92,7 +92,7 @@ def test_a_crashed_run_is_completed_when_opened(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("cut", [1, 7, 19, 30])
-def test_what_a_crash_tore_off_is_reported_and_all_before_it_is_there(cut: int, tmp_path: Path) -> None:
+def test_a_torn_tail_is_reported_and_earlier_records_are_read(cut: int, tmp_path: Path) -> None:
     """opened before and after a writer goes on, and where the tape is new."""
     with JournalWriter(tmp_path / "journal", {"run_id": "r"}) as journal:
         whole = journal.append(RECORDS[:6])

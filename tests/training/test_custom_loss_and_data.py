@@ -106,6 +106,6 @@ def test_a_loss_or_data_that_fail_are_refused_by_name_and_line(tmp_path: Path) -
             train_virtual(config_of(model=unfit, data=data, fragments=1), tmp_path / "run")
 
 
-def test_what_is_no_model_is_refused_in_one_line() -> None:
+def test_a_function_that_gives_no_model_is_refused() -> None:
     with pytest.raises(ConfigError, match=r"waves.*not a model: TypeError"):
         manifest(config_of(model=waves).model)

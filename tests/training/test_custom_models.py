@@ -164,7 +164,7 @@ def counter(rngs):
     ("model", "data", "named"),
     [(DECODER, large_ids, "300"), (third_argument, points, "temperature"), (counter, points, "calls")],
 )
-def test_what_would_train_wrongly_is_refused_by_name(model, data, named, tmp_path):
+def test_a_model_or_data_that_would_train_wrongly_is_refused_by_name(model, data, named, tmp_path):
     with pytest.raises(ConfigError, match=named):
         wb.train_virtual(config_of(model, data=data, fragments=1), tmp_path / "run")
     assert not (tmp_path / "run").exists()

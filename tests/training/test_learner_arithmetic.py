@@ -277,7 +277,7 @@ def test_a_renewed_learner_has_what_it_last_folded_and_a_fresh_opt_state(
 
 
 @pytest.mark.parametrize("part", [WEIGHTS, OPT_STATE, GRADIENT])
-def test_a_state_with_a_spoilt_part_is_no_state(arithmetic: LearnerArithmetic, part: int) -> None:
+def test_a_state_with_a_nonfinite_part_is_unsound(arithmetic: LearnerArithmetic, part: int) -> None:
     def is_sound() -> bool:
         return arithmetic.is_sound(arithmetic.hold().arrays(arithmetic.fragmentation))
 
@@ -347,7 +347,7 @@ def test_copies_that_rest_on_a_replaced_base_are_gone() -> None:
         host.read(0, 6)
 
 
-def test_what_was_read_is_a_copy() -> None:
+def test_a_read_of_the_host_copy_returns_a_copy() -> None:
     host, held = HostCopy(1), tensors(1.0)
     host.publish(0, held, 1)
     values = host.read(0, 1)

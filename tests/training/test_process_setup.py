@@ -196,7 +196,7 @@ def test_an_accelerator_without_its_plugin_is_named(host, kind, options, extra):
         ("tpu", {"machine.devices": "0 1 1"}, "learners"),
     ],
 )
-def test_what_the_host_cannot_give_is_refused_before_anything_is_written(host, tmp_path, kind, changes, key):
+def test_unavailable_devices_are_refused_before_anything_is_written(host, tmp_path, kind, changes, key):
     host(kind, 2)
     with pytest.raises(ConfigError) as refusal:
         launch(tiny(3).set(changes), tmp_path / "run")

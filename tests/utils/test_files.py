@@ -50,7 +50,7 @@ def test_bytes_that_are_no_text_are_named(raw: bytes, cause: str, tmp_path: Path
     "text",
     [f"```toml\n{TEXT}```\n", f"\n```\n{TEXT}\n```", TEXT.replace("= ", "=\u00a0"), TEXT.replace('"mean"', "“mean”")],
 )
-def test_what_is_copied_along_from_a_page_does_no_harm(text: str) -> None:
+def test_toml_pasted_from_a_page_parses(text: str) -> None:
     assert parse_toml(text, "the text") == WANTED
 
 

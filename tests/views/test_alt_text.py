@@ -29,7 +29,7 @@ def test_a_table_holds_what_is_drawn_and_says_what_it_leaves_out() -> None:
     assert "<td>0</td><td>0</td>" in table and "<td>99</td><td>99</td>" in table
 
 
-def test_a_picture_is_told_by_its_rows() -> None:
+def test_an_image_gets_a_table_of_its_rows() -> None:
     plot = figure()
     plot.image([np.array([[1.0, 3.0], [np.nan, np.nan], [np.nan, 7.0]])], x=0, y=0, dw=2, dh=3)
     table = figure_table_html(plot, ["L0", "L1", "L2"])

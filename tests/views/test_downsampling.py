@@ -25,7 +25,7 @@ def test_stretches_put_together_are_the_values(values: list[int]) -> None:
     assert (value[1:] != value[:-1]).all()
 
 
-def test_what_only_rises_is_thinned_evenly() -> None:
+def test_a_monotonic_series_is_thinned_evenly() -> None:
     assert evenly(5).tolist() == [0, 1, 2, 3, 4] and evenly(0).tolist() == []
     assert evenly(101, 11).tolist() == list(range(0, 101, 10))
 

@@ -65,7 +65,7 @@ def points(figure: Any) -> int:
 
 
 @pytest.mark.parametrize("name", FIGURES)
-def test_all_have_one_signature(name: str) -> None:
+def test_all_figures_have_one_signature(name: str) -> None:
     given = inspect.signature(getattr(views, name)).parameters
     first, *rest = given.values()
     assert first.name == "source" and first.default is first.empty
@@ -120,7 +120,7 @@ def test_a_dataset_draws_what_the_run_does(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", sorted(set(FIGURES) - set(FROM_DATASETS)))
-def test_what_needs_a_whole_tape_says_so(name: str) -> None:
+def test_figures_that_need_a_tape_refuse_a_dataset(name: str) -> None:
     with pytest.raises(ConfigError, match=rf"type wb.views.{name}\(tape\)"):
         getattr(views, name)(xr.Dataset())
 
@@ -194,7 +194,7 @@ def test_goodput_and_badput_fill_the_whole() -> None:
     assert np.allclose(top[top > 0], 1.0)
 
 
-def test_who_is_not_in_a_merge_is_hatched_not_only_coloured() -> None:
+def test_excluded_learners_are_hatched_not_only_coloured() -> None:
     figure = drawn(views.contributions(faulty()))
     hatched = [renderer for renderer in figure.renderers if getattr(renderer.glyph, "hatch_pattern", None) == "/"]
     assert len(hatched) >= 1
@@ -220,7 +220,7 @@ def test_waits_longer_than_the_bound_stand_out() -> None:
         (lambda: views.save({}, "page.txt"), "type page.html"),
     ],
 )
-def test_what_cannot_be_drawn_is_refused_with_what_can(call: Any, message: str) -> None:
+def test_invalid_figure_arguments_are_refused_with_the_choices(call: Any, message: str) -> None:
     with pytest.raises(ConfigError, match=re.escape(message)):
         call()
 

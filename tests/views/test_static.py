@@ -49,7 +49,7 @@ def test_the_suffix_chooses_the_format_and_names_stay_text(tmp_path: Path, suffi
         assert {*names, "{heading}"} <= set(texts(content.decode()))
 
 
-def test_what_is_no_figure_is_refused(tmp_path: Path) -> None:
+def test_save_refuses_non_figures_and_unknown_formats(tmp_path: Path) -> None:
     for figure, name in (("text", "a.pdf"), ({}, "a.png"), (views.loss(nothing()), "a.jpg")):
         with pytest.raises(ConfigError):
             views.save(figure, tmp_path / name)

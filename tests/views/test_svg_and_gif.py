@@ -79,7 +79,7 @@ def test_the_grid_says_what_the_cells_of_the_pages_say(tape: xr.DataTree, theme:
     assert (LIGHT if theme == "light" else DARK).ground in svg_text(tape, "grid", theme=theme)
 
 
-def test_a_film_has_its_length_and_its_words_change(tape: xr.DataTree, tmp_path: Path) -> None:
+def test_a_gif_has_its_duration_and_its_captions_change(tape: xr.DataTree, tmp_path: Path) -> None:
     _, whole_s = span_s(tape) or (0.0, 0.0)
     path = views.gif(tape, tmp_path / "grid.gif", end_s=whole_s, speed=whole_s / 2, per_second=10)
     with Image.open(path) as film:
@@ -104,7 +104,7 @@ def test_lanes_name_their_processes_and_the_faults_in_their_time(tape: xr.DataTr
     assert faults.isdisjoint(texts(svg_text(tape, start_s=-2.0, end_s=-1.0)))
 
 
-def test_what_cannot_be_drawn_is_refused_in_a_sentence(tape: xr.DataTree, tmp_path: Path) -> None:
+def test_invalid_gif_and_svg_arguments_are_refused(tape: xr.DataTree, tmp_path: Path) -> None:
     for message, ask in (
         (r"a\.png .*type .*a\.gif", lambda: views.gif(tape, tmp_path / "a.png")),
         ("no time; the run is", lambda: views.gif(tape, tmp_path / "a.gif", start_s=3, end_s=2)),

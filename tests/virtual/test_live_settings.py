@@ -169,7 +169,7 @@ def test_inner_rate_and_local_work_act_on_the_next_step() -> None:
     ],
     ids=str,
 )
-def test_what_cannot_change_is_refused_whole_and_recorded(values: dict[str, Any], parts: list[str]) -> None:
+def test_an_invalid_live_change_is_refused_whole_and_recorded(values: dict[str, Any], parts: list[str]) -> None:
     world = finished(changed(values))
     (refused,) = of_kind(world, Kind.SETTING_REFUSED)
     assert_mentions(refused.reason, *parts)

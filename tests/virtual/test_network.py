@@ -109,7 +109,7 @@ def test_a_narrow_link_holds_up_fragments_and_nothing_else() -> None:
     assert network.delivery_at(0, number, TO_SYNCER, CONTROL, 10_000) == 0
 
 
-def test_nothing_goes_through_a_connection_that_is_closed_or_never_was() -> None:
+def test_a_closed_or_unknown_connection_delivers_nothing() -> None:
     network = network_of()
     connection = network.open(0, 1)
     assert network.open(0, 2).number == connection.number + 1

@@ -124,7 +124,7 @@ def test_grace_costs_no_round() -> None:
     assert picture(MIXED, **NEVER_WAIT).round_s > 1.15 * picture(MIXED, **ADAPTIVE).round_s
 
 
-def test_who_paces_has_the_period_and_others_in_proportion_to_their_speed() -> None:
+def test_the_pacing_learners_have_the_period_and_others_scale_with_their_speed() -> None:
     for keys in (NO_GRACE, ADAPTIVE):
         metrics = picture(MIXED, **keys)
         assert metrics.period[FAST] == pytest.approx(np.full(4, H), rel=0.05)

@@ -109,7 +109,7 @@ def test_a_joiner_counts_for_nothing_before_it_has_sent_work_of_its_own() -> Non
     assert ledger.processed(1) == sum(r.tokens for r in of_learner(world.records, 1, Kind.STEP_ENDED))
 
 
-def test_two_that_come_back_together_get_states_that_are_not_behind_the_syncer() -> None:
+def test_two_learners_that_restart_together_get_states_not_behind_the_syncer() -> None:
     killed = [Fault("kill", 3 * SECOND, learner=m, for_ns=SECOND) for m in (1, 2)]
     world = finished(world_of(config_of({"start_s": 0.1}, learners=4, quorum=2, rounds=120, **SMALL), killed))
     adopted = [r for m in (1, 2) for r in of_learner(world.records, m, Kind.STATE_ADOPTED) if r.reason == "peer"]

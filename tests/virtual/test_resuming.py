@@ -251,7 +251,7 @@ def test_a_resume_can_leave_the_plan_out(faulty_run: Path) -> None:
     assert 2 not in merged[29] and 2 in merged[-1], "its link is whole again"
 
 
-def test_what_came_due_while_nothing_ran_is_skipped_and_reported(lost: Path) -> None:
+def test_faults_due_during_downtime_are_skipped_and_reported(lost: Path) -> None:
     run = lost
     stored = resumable(run)
     due = FaultPlan((Fault("kill", 0, 1, 300 * MS, at_merge=stored.merges), Fault("kill", 0, 2, 300 * MS, at_merge=40)))

@@ -25,7 +25,7 @@ def test_an_added_learner_is_merged_and_a_removed_one_is_not_any_more() -> None:
     assert ends == [(process_of(1), "exit 0")], "it left by itself"
 
 
-def test_the_books_of_both_balance() -> None:
+def test_ledger_balances_with_an_added_and_a_removed_learner() -> None:
     world = finished(world_of(CONFIG, [ADD, REMOVE]))
     ledger = Ledger(3, [1] * 6)
     for record in world.records:
@@ -36,13 +36,13 @@ def test_the_books_of_both_balance() -> None:
 
 
 @pytest.mark.parametrize("fault", [Fault("cut", 2900 * MS, 1, 30 * SECOND), Fault("stall", 2900 * MS, 1, 30 * SECOND)])
-def test_one_that_does_not_hear_of_it_is_killed(fault: Fault) -> None:
+def test_a_removed_learner_that_misses_the_message_is_killed(fault: Fault) -> None:
     world = finished(world_of(CONFIG, [REMOVE, fault]))
     (ended,) = [r for r in of_kind(world, Kind.PROCESS_ENDED) if (r.peer, r.reason) == (process_of(1), "SIGKILL")]
     assert 3 * SECOND + 2 * SECOND <= ended.time_ns <= 6 * SECOND
 
 
-def test_one_that_was_killed_is_not_started_again() -> None:
+def test_a_removed_learner_that_was_killed_is_not_restarted() -> None:
     world = finished(world_of(CONFIG, [Fault("kill", 2 * SECOND, 1, 3 * SECOND), REMOVE]))
     assert [r.value for r in of_kind(world, Kind.PROCESS_STARTED) if r.peer == process_of(1)] == [1.0]
 

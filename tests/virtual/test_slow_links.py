@@ -19,7 +19,7 @@ def near() -> Course:
 
 
 @pytest.mark.parametrize("link", LINKS)
-def test_the_others_merge_as_fast_as_without_it(near: Course, link: str) -> None:
+def test_other_learners_merge_as_fast_as_without_the_slow_link(near: Course, link: str) -> None:
     far = run(config_of(), link)
     assert far.merges_per_s > 0.9 * near.merges_per_s
     assert far.shares[:FAR] == [1.0, 1.0]
@@ -45,7 +45,7 @@ def test_a_slower_learner_replaces_the_far_one(link: str) -> None:
     assert run(config_of(**uneven), link, BUSY_MACHINES).merges_per_s < 0.7 * near.merges_per_s, "by the rules before"
 
 
-def test_by_the_first_rules_it_held_them_up(near: Course) -> None:
+def test_by_the_first_rules_a_slow_link_held_the_others_up(near: Course) -> None:
     """Else these runs would not show the fault."""
     assert run(config_of(), "200 ms", FIRST).merges_per_s < 0.9 * near.merges_per_s
 

@@ -48,7 +48,7 @@ def test_no_gap_between_merges_is_longer_than_its_bound(storm: list[Record]) -> 
     assert storm_checks.excesses(storm, tables_of(storm), CONFIG) == []
 
 
-def test_the_books_balance_and_every_state_is_the_donors(storm: list[Record]) -> None:
+def test_ledger_balances_and_every_state_is_the_donors(storm: list[Record]) -> None:
     storm_checks.ledger_of(storm, CONFIG)
     recoveries = storm_checks.recoveries(storm)
     assert len(recoveries) >= 12

@@ -210,7 +210,7 @@ def test_a_merge_that_is_not_in_the_journal_never_happened(state: RoundState) ->
 
 
 @pytest.mark.parametrize("state", list(RoundState))
-def test_whatever_the_moment_versions_are_made_once_and_none_that_was_seen_is_lost(state: RoundState) -> None:
+def test_a_syncer_kill_in_any_round_state_neither_repeats_nor_loses_a_version(state: RoundState) -> None:
     world, known = injected_in(state, CONFIG.set(quorum=2))
     made = [(r.fragment, r.version) for r in of_kind(world, Kind.MERGED)]
     assert len(made) == len(set(made)) == world.config.rounds
@@ -254,9 +254,7 @@ class Arrivals:
 
 
 @pytest.mark.parametrize(("delay_ms", "taken"), [(0.5, True), (5.0, False)])
-def test_what_a_killed_process_had_sent_arrives_and_counts_unless_its_end_was_known(
-    delay_ms: float, taken: bool
-) -> None:
+def test_messages_of_a_killed_process_count_unless_its_exit_was_known(delay_ms: float, taken: bool) -> None:
     """Step 6 ends at 700 ms and SIGKILL comes 0.2 ms later; the supervisor says so 1 ms after that."""
     start_s = 0.1 - 4 * delay_ms / 1000  # connection, JOIN and WELCOME
     config = config_of({"step_model": "fixed", "start_s": start_s, "delay_s": delay_ms / 1000}, **PLAIN)
@@ -278,7 +276,7 @@ def test_losses_slow_a_run_down_but_do_not_stop_it() -> None:
         assert [r.step for r in steps] == list(range(1, len(steps) + 1))
 
 
-def test_a_thin_link_delays_fragments_and_not_heartbeats() -> None:
+def test_a_narrow_link_delays_fragments_and_not_heartbeats() -> None:
     """4 kB over 20 kB/s take 0.2 s each way: nobody is declared lost, and merges still come."""
     world = finished(world_of(CONFIG.set({"virtual.bandwidth": 20_000.0})))
     assert not [r for r in of_kind(world, Kind.LEARNER_LOST) if r.reason == "heartbeat"]

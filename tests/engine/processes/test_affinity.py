@@ -27,7 +27,7 @@ from workbench.replay.exact import replay
 from workbench.training.process_setup import process_variables, threads_of
 
 
-def test_learners_share_the_cores_unless_something_else_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_learners_share_the_cores_by_default(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("PJRT_NPROC", raising=False)
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(8)))
     monkeypatch.setattr(cgroups, "cpu_quota", lambda: inf)

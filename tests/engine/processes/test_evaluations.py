@@ -51,7 +51,7 @@ def evaluated(merges: int) -> dict[str, Any]:
     return {"evaluated": merges, "versions": [merges], "tokens": merges, "loss": 1.0, "seconds": 9.0}
 
 
-def test_what_falls_due_meanwhile_is_one_more_of_what_is_there_then() -> None:
+def test_evaluations_due_during_another_collapse_into_the_latest() -> None:
     fleet = Fleet()
     evaluations = EvaluationCoordinator(fleet)  # type: ignore[arg-type]
     evaluations.asked(asked(0))

@@ -80,7 +80,7 @@ def test_time_to_the_first_of_several_moments() -> None:
     assert wait_ms(0, 250, 10**12) == 250
 
 
-def test_plan_that_is_none_is_one_line(tmp_path: Path) -> None:
+def test_an_invalid_plan_file_is_refused_in_one_line(tmp_path: Path) -> None:
     assert read_plan(tmp_path) == NO_FAULTS
     (tmp_path / PLAN_FILE).write_text("[1")
     with pytest.raises(ConfigError, match="cannot be read"):

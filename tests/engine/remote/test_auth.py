@@ -148,7 +148,7 @@ def test_a_learners_machine_needs_two_files(tmp_path: Path) -> None:
         server_keys(there)
 
 
-def test_what_others_may_read_is_refused(tmp_path: Path) -> None:
+def test_keys_readable_by_other_users_are_refused(tmp_path: Path) -> None:
     folder = tmp_path / "keys"
     make_key_folder(folder, 1)
     (folder / "learner-0.key").chmod(0o644)
@@ -160,7 +160,7 @@ def test_what_others_may_read_is_refused(tmp_path: Path) -> None:
             read()
 
 
-def test_no_folder_and_no_number_that_can_be(tmp_path: Path) -> None:
+def test_a_missing_key_folder_and_invalid_learner_counts_are_refused(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="workbench keys"):
         server_keys(tmp_path / "none")
     for learners in (0, 10**6):
@@ -168,7 +168,7 @@ def test_no_folder_and_no_number_that_can_be(tmp_path: Path) -> None:
             make_key_folder(tmp_path / "keys", learners)
 
 
-def test_a_key_that_is_none_is_not_shown(tmp_path: Path) -> None:
+def test_an_invalid_key_is_not_echoed(tmp_path: Path) -> None:
     make_key_folder(tmp_path / "keys", 1)
     (tmp_path / "keys" / "learner-0.public").write_bytes(b"secret-stuff")
     with pytest.raises(ConfigError, match="12 characters") as error:

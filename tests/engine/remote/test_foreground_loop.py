@@ -69,7 +69,7 @@ def _signals() -> Any:
         ("superseded", 3, ["another process", "L1"]),
     ],
 )
-def test_foreground_learner_ends_as_it_is_told(
+def test_exit_code_follows_the_end_reason(
     reason: str, code: int, parts: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     driver = Driver(welcome, end(reason))

@@ -77,12 +77,12 @@ def test_the_clock_is_read_from_the_answer_that_came_quickest(monkeypatch: pytes
     assert (reading.origin_ns, reading.way_ns) == (origin_ns + 1000, 2000)
 
 
-def test_a_refusal_comes_as_it_was_said() -> None:
+def test_a_refusal_arrives_verbatim() -> None:
     answer = asked("tcp", lambda question: "seed = 3 at the learner, 4 at the syncer")
     assert answer == HandshakeReply(refusal="seed = 3 at the learner, 4 at the syncer")
 
 
-def test_a_key_that_is_not_on_the_list_is_told_at_once() -> None:
+def test_an_unlisted_key_is_refused_at_once() -> None:
     with pair("curve") as both, serving(both):
         assert both.client is not None
         stranger_keys = ClientKeys(make_keys(), both.client.server)
@@ -97,7 +97,7 @@ def test_keys_on_one_side_only_are_named(transport: str) -> None:
     assert asked(transport, lambda question: FACTS, keys=wrong).trouble == NO_HANDSHAKE
 
 
-def test_nobody_there_is_known_at_once_and_silence_after_the_limit() -> None:
+def test_a_closed_port_fails_at_once_and_a_silent_one_at_the_limit() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         port = silent.getsockname()[1]
         began = time.monotonic()
@@ -106,7 +106,7 @@ def test_nobody_there_is_known_at_once_and_silence_after_the_limit() -> None:
     assert ask(f"tcp://127.0.0.1:{port}", None, QUESTION, 30.0).trouble == NOBODY
 
 
-def test_who_answers_something_else_is_no_syncer() -> None:
+def test_an_unexpected_reply_is_no_handshake() -> None:
     assert handshake._understood([b"\x09\x09"], 0).refusal == handshake.OTHER_VERSION
     for parts in ([b""], [frame(FrameKind.PING)], [frame(FrameKind.FACTS) + b"?"]):
         assert handshake._understood(parts, 0).trouble == NO_HANDSHAKE
@@ -127,7 +127,7 @@ def test_questions_are_bounded_and_count_when_they_are_refused() -> None:
 
 
 @pytest.mark.parametrize("noise", [b"POST /kill HTTP/1.1\r\n\r\n" * 9, b"\xff" * 64, b"\x80\x04\x95" * 400])
-def test_what_has_no_handshake_is_counted(noise: bytes) -> None:
+def test_connections_without_a_handshake_are_counted(noise: bytes) -> None:
     for transport in ("tcp", "curve"):
         with pair(transport) as both:
             host, port = both.syncer.address.removeprefix("tcp://").split(":")

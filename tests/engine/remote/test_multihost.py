@@ -229,7 +229,7 @@ def frames_of_one_with_a_key(hand: ByHand, times: int) -> None:
         context.destroy(2000)
 
 
-def test_garbage_is_counted_said_in_few_lines_and_takes_no_memory(played: Played) -> None:
+def test_garbage_is_counted_logged_briefly_and_takes_no_memory(played: Played) -> None:
     print(f"memory of the syncer grew by {played.growth / 1e6:.1f} MB; refused: {played.refused}")
     assert played.growth < RSS_GROWTH_MAX
     for reason in ("handshake", "version", "learner", "codec", "fragment", "number", "garbled", "size"):
@@ -269,7 +269,7 @@ def test_everybody_leaves_with_the_code_that_fits(played: Played) -> None:
 
 
 @pytest.mark.parametrize("name", REFUSALS)
-def test_what_differs_is_refused_by_the_syncer_with_one_line(played: Played, name: str) -> None:
+def test_a_learner_with_other_settings_is_refused_in_one_line(played: Played, name: str) -> None:
     command = played.commands[name]
     assert played.ends[name] == 2
     assert REFUSALS[name] in command.last and len(command.output.splitlines()) == 1

@@ -61,7 +61,7 @@ def test_added_learner_gets_a_command_line_and_a_key(changed: dict[str, Any]) ->
     assert client_keys(changed["keys"], 1)
 
 
-def test_who_was_not_added_is_told_how_it_can_be(changed: dict[str, Any]) -> None:
+def test_a_learner_that_was_not_added_exits_for_its_missing_key(changed: dict[str, Any]) -> None:
     assert changed["code"] == 2
     assert_mentions(changed["line"], "learner-2.key", "No such file")
 

@@ -82,9 +82,7 @@ class Clock:
         self.now += seconds
 
 
-def test_nobody_within_the_limit_is_one_line_and_takes_the_whole_limit(
-    script: Script, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_an_absent_syncer_fails_after_the_whole_connect_limit(script: Script, monkeypatch: pytest.MonkeyPatch) -> None:
     clock = Clock()
     monkeypatch.setattr(handshake, "time", clock)
     search = SyncerHandshake(ADDRESS, None, 0, NamedTimeout("connect_limit_s", 0.2))
@@ -137,7 +135,7 @@ def test_handshakes_that_come_to_nothing_are_no_matter_of_waiting(script: Script
     assert len(script.questions) == 2 + HANDSHAKES_MAX
 
 
-def test_what_differs_between_the_machines_and_whose_place_is_taken_is_reported(
+def test_version_differences_and_a_replaced_learner_are_reported(
     script: Script, capsys: pytest.CaptureFixture[str]
 ) -> None:
     script.answers = [HandshakeReply(FACTS, 5)]
@@ -164,7 +162,7 @@ def test_what_differs_between_the_machines_and_whose_place_is_taken_is_reported(
         ("data.shards", "file"),
     ],
 )
-def test_what_must_be_alike_is_named_with_both_values_and_a_remedy(key: str, value: object) -> None:
+def test_a_mismatched_setting_is_named_with_both_values_and_a_remedy(key: str, value: object) -> None:
     here, there = claims_of(tiny()), claims_of(tiny().set({key: value}))
     line = first_difference(here, there)
     assert line.startswith(f"{documented_key(key)} = {value} at the learner, {here[key]} at the syncer")
@@ -175,7 +173,7 @@ def test_what_must_be_alike_is_named_with_both_values_and_a_remedy(key: str, val
     ("key", "value"),
     [("quorum", 2), ("codec", "bf16"), ("merge", "mean"), ("eval_every", 9), ("virtual.step_s", 3.0), ("preset", "")],
 )
-def test_what_the_syncer_decides_alone_may_differ(key: str, value: object) -> None:
+def test_syncer_only_settings_may_differ(key: str, value: object) -> None:
     assert first_difference(claims_of(tiny()), claims_of(tiny().set({key: value}))) == ""
 
 
@@ -183,7 +181,7 @@ def test_a_key_that_the_other_release_lacks_is_named() -> None:
     assert "new.key" in first_difference(claims_of(tiny()), {"new.key": "1"})
 
 
-def test_data_is_told_by_its_digest_wherever_it_lies(tmp_path: Path) -> None:
+def test_a_corpus_is_identified_by_digest_and_not_by_path(tmp_path: Path) -> None:
     for name in ("a", "b"):
         (tmp_path / name).mkdir()
         (tmp_path / name / "text.txt").write_text("some text of a run " * 400)

@@ -153,7 +153,7 @@ def test_a_payload_that_the_wire_could_not_take_does_not_fit(tmp_path: Path) -> 
 GOOD, BAD = PayloadCheck(True, True, 2.0, None), PayloadCheck(False, True, 0.0, None)
 
 
-def test_what_follows_a_payload_waits_for_it_and_other_connections_go_on() -> None:
+def test_a_pending_payload_holds_back_only_its_own_connection() -> None:
     passed: list[tuple[int, Any, PayloadCheck]] = []
     inbox = Inbox(lambda *came: passed.append(came))
     first, second = SimpleNamespace(handle=7), SimpleNamespace(handle=8)

@@ -74,7 +74,7 @@ def test_without_faults_everything_passes_as_it_came(wire: Payloads) -> None:
     assert up(wire).passing(0, came) is came
 
 
-def test_what_is_lost_gives_its_block_back_and_others_are_spared(wire: Payloads) -> None:
+def test_a_dropped_message_frees_its_block_and_spares_other_learners(wire: Payloads) -> None:
     end = up(wire, of("cut_up"))
     other = heartbeat(LEARNER + 1)
     assert end.passing(0, [(1, sent(7)), (2, other), (1, metadata()), (1, sent(-1))]) == [(2, other)]

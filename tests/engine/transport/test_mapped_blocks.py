@@ -32,7 +32,7 @@ def _pair(path: Path, slots: int = 3) -> tuple[BlockWriter, BlockReader]:
 
 
 @pytest.mark.parametrize("dtype", [np.float32, np.uint8])
-def test_what_is_written_is_read(tmp_path: Path, dtype: type) -> None:
+def test_a_block_round_trips(tmp_path: Path, dtype: type) -> None:
     writer, reader = _pair(tmp_path)
     array: np.ndarray = np.arange(777).astype(dtype)
     descriptor = writer.write(array)

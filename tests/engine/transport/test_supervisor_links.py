@@ -31,7 +31,7 @@ def test_messages_come_whole_and_in_order() -> None:
     assert b.receive(1.0) is None and b.closed
 
 
-def test_receive_waits_no_longer_than_it_is_told() -> None:
+def test_receive_honors_its_timeout() -> None:
     a, b = both()
     began = time.monotonic()
     assert b.receive(0.05) is None
@@ -42,7 +42,7 @@ def test_receive_waits_no_longer_than_it_is_told() -> None:
 
 
 @pytest.mark.parametrize("data", [struct.pack("<I", 1 << 31), struct.pack("<I", 3) + b"\xc1\xc1\xc1"])
-def test_what_is_no_frame_closes_the_link_and_allocates_nothing(data: bytes) -> None:
+def test_an_invalid_frame_closes_the_link_and_allocates_nothing(data: bytes) -> None:
     ours, theirs = socket.socketpair()
     link = ProcessLink(ours, frame_bytes_max=1 << 16)
     theirs.sendall(data)
@@ -51,7 +51,7 @@ def test_what_is_no_frame_closes_the_link_and_allocates_nothing(data: bytes) -> 
     theirs.close()
 
 
-def test_who_watches_a_link_is_told_once_before_it_closes() -> None:
+def test_on_close_is_called_once_before_the_link_closes() -> None:
     a, b = both()
     closed_fds: list[int] = []
     a.on_close = lambda: closed_fds.append(a.fileno())

@@ -180,7 +180,7 @@ def test_last_words_are_heard_of_a_peer_that_is_found_gone(transport: str) -> No
 
 
 @pytest.mark.parametrize("transport", TRANSPORTS)
-def test_who_closes_waits_until_its_last_words_are_read(transport: str) -> None:
+def test_close_waits_until_pending_messages_are_read(transport: str) -> None:
     with pair(transport) as both:
         number = both.connect()
         assert both.learner.send(number, CONTROL, metadata())
@@ -262,7 +262,7 @@ def test_a_port_in_use_and_both_places_at_once_are_refused() -> None:
         wire.close()
 
 
-def test_nothing_is_left_behind() -> None:
+def test_a_closed_transport_leaves_no_files() -> None:
     folder = RuntimeFolder.create()
     before = {path.name for path in folder.path.iterdir()}
     with pair("mapped") as both:

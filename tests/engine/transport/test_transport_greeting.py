@@ -33,7 +33,7 @@ from workbench.protocol.messages import BULK, CONTROL
         ({"learner": -1}, "learner", "no such learner"),
     ],
 )
-def test_a_learner_that_does_not_belong_here_is_told_why(changes: dict[str, Any], word: str, sentence: str) -> None:
+def test_a_mismatched_learner_is_refused_with_the_reason(changes: dict[str, Any], word: str, sentence: str) -> None:
     with pair("tcp") as both:
         wire = both.another(**changes)
         try:
@@ -57,7 +57,7 @@ def test_mapped_and_chunked_do_not_mix_and_versions_neither() -> None:
         expect(both, "stranger")
 
 
-def test_many_who_greet_by_half_are_forgotten() -> None:
+def test_half_open_connections_are_evicted() -> None:
     with pair("tcp") as both:
         context: zmq.Context[Any] = zmq.Context()
         try:
@@ -77,7 +77,7 @@ def test_many_who_greet_by_half_are_forgotten() -> None:
 
 
 @pytest.mark.parametrize("place", ["folder", "tcp"])
-def test_nobody_there_is_reported_and_never_raised(place: str) -> None:
+def test_an_absent_syncer_is_reported_without_an_exception(place: str) -> None:
     folder = RuntimeFolder.create()
     with socket.create_server(("127.0.0.1", 0)) as closed_soon:
         port = closed_soon.getsockname()[1]

@@ -80,7 +80,7 @@ def test_bytes_that_are_no_frames_do_no_harm(transport: str, channel: int) -> No
 
 @pytest.mark.parametrize("transport", ["mapped", "tcp"])
 @pytest.mark.parametrize("channel", [CONTROL, BULK])
-def test_who_claims_a_gigabyte_is_cut_off(transport: str, channel: int) -> None:
+def test_a_peer_that_announces_a_gigabyte_frame_is_disconnected(transport: str, channel: int) -> None:
     greeting = b"\xff" + bytes(8) + b"\x7f\x03\x00NULL" + bytes(16) + b"\x00" + bytes(31)
     properties = b"\x05READY\x0bSocket-Type\x00\x00\x00\x06DEALER"
     ready = b"\x04" + bytes((len(properties),)) + properties
@@ -120,7 +120,7 @@ def _closed(raw: socket.socket, both: Pair) -> bool:
     return True
 
 
-def test_messages_that_must_not_be_are_dropped() -> None:
+def test_invalid_messages_are_dropped() -> None:
     wrong: dict[str, list[Any]] = {
         "learner": [join(4), join(LEARNER, 8), fragment(0, learner=2)],
         "fragment": [

@@ -125,7 +125,7 @@ def test_a_state_survives_its_connection_and_leaves_no_file() -> None:
         both.syncer.release(came.handle)
 
 
-def test_what_waits_goes_before_the_pieces_of_a_state() -> None:
+def test_queued_fragments_go_before_the_pieces_of_a_state() -> None:
     data = state_of(3, 64 * PIECE_BYTES)
     with pair("tcp") as both:
         number = both.connect()

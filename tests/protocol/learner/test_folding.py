@@ -76,7 +76,7 @@ def test_the_newest_replaces_what_waits() -> None:
 
 
 @pytest.mark.parametrize("version", [0, 1, 2])
-def test_what_is_not_newer_than_the_base_is_ignored(version: int) -> None:
+def test_an_update_not_newer_than_the_base_is_ignored(version: int) -> None:
     alone = Alone().healed()
     alone.hears(alone.update(2, t=4))
     alone.step()
@@ -199,7 +199,7 @@ def test_anew_stays_with_the_newer_update_that_replaces_it() -> None:
     assert alone.did(Fold)[-1].rule == "overwrite" and alone.state.anew_seen == [2]
 
 
-def test_what_was_folded_anew_does_not_make_later_updates_overwrite() -> None:
+def test_a_forced_overwrite_does_not_carry_over_to_later_updates() -> None:
     """An update that was replaced while it waited took the mark of the one before: steps were thrown away."""
     alone = Alone(fold="delay_corrected").healed()
     alone.hears(alone.update(0, anew=1))

@@ -32,7 +32,7 @@ def test_each_channel_carries_each_record_once() -> None:
     assert seqs(box, BULK) == [1, 2, 3, 4]
 
 
-def test_what_is_acknowledged_is_let_go_and_not_carried() -> None:
+def test_acknowledged_records_are_released_and_not_resent() -> None:
     box = filled(4)
     box.acknowledge(2, now=9)
     assert [r.seq for r in box.unacked] == [3, 4] and box.progress_at == 9

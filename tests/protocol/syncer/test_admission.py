@@ -179,7 +179,7 @@ def test_ready_is_clean_and_far_enough_and_only_ready_makes_a_quorum() -> None:
         ("paced", False, [0, 1]),
     ],
 )
-def test_who_is_admitted(rule: str, heard: bool, expected: list[int]) -> None:
+def test_admission_follows_the_eligibility_rule(rule: str, heard: bool, expected: list[int]) -> None:
     """Learner 1 is clean and behind, heard of before or after learner 0 became ready."""
     talk = begun(eligibility=rule, grace="fixed", grace_s=0.2)
     talk.step(0, MS, g=2)

@@ -128,7 +128,7 @@ def test_a_fragment_that_fits_is_used() -> None:
         ({"clock": (0, 0, 0, 99)}, {}, "records"),
     ],
 )
-def test_what_does_not_fit_is_dropped_with_the_reason(
+def test_an_invalid_fragment_is_dropped_with_the_reason(
     changes: dict[str, Any], seen: dict[str, Any], reason: str
 ) -> None:
     talk = pulled(period=4, fragments=2)

@@ -68,7 +68,7 @@ def test_every_time_that_the_syncer_holds_moves() -> None:
     assert talk.round(T).pulls[0].sent_at == sent + gap and talk.state.sync_since == [11 + gap]
 
 
-def test_after_a_stop_of_its_own_the_syncer_takes_what_lies_at_its_door_before_it_calls_a_learner_silent() -> None:
+def test_after_its_own_stall_the_syncer_reads_pending_messages_before_timing_a_learner_out() -> None:
     talk = begun(heartbeat_limit_s=2.0)
     talk.pass_time(1.999, alive=(0,))  # learner 1 is one ms from being lost, and then the syncer is stopped
     talk.now = talk.machine.wake_at + 3 * SECOND
@@ -134,7 +134,7 @@ def test_rounds_begin_at_the_start_limit_with_those_who_are_there() -> None:
     assert [r.detail["missing"] for r in talk.of(Kind.QUORUM_LOST)] == [["L1"]]
 
 
-def test_nobody_there_at_the_start_limit_waits_for_the_first() -> None:
+def test_without_learners_at_the_start_limit_rounds_begin_with_the_first_join() -> None:
     talk = Talk(start_limit_s=1.0).start()
     talk.pass_time(5.0)
     assert not talk.state.began
@@ -142,7 +142,7 @@ def test_nobody_there_at_the_start_limit_waits_for_the_first() -> None:
     assert talk.state.began
 
 
-def test_who_does_not_leave_is_waited_for_no_longer_than_the_heartbeat_limit() -> None:
+def test_the_end_waits_for_a_learner_at_most_the_heartbeat_limit() -> None:
     talk = begun()
     talk.give(ev.StopRequested("asked"))
     talk.pass_time(2.1, alive=(0, 1))

@@ -45,7 +45,7 @@ def test_the_newest_of_a_fragment_waits_and_the_other_is_let_go() -> None:
     assert alone.state.base[0] == 1
 
 
-def test_what_waited_for_another_incarnation_is_let_go() -> None:
+def test_an_early_update_for_another_incarnation_is_released() -> None:
     alone = joining()
     alone.hears(alone.update(0, incarnation=3))
     alone.hears(alone.welcome(incarnation=4))

@@ -161,7 +161,7 @@ def test_the_factor_is_a_live_setting_of_rounds_that_wait_too() -> None:
     assert refusals(talk) == [(3, "norm")]
 
 
-def test_one_alone_is_never_refused_for_its_norm() -> None:
+def test_a_single_learner_is_never_refused_for_its_norm() -> None:
     talk = begun(learners=1, quorum=1)
     for _ in range(4):
         (t,) = talk.state.rounds
@@ -176,7 +176,7 @@ def test_one_alone_is_never_refused_for_its_norm() -> None:
 # cosines
 
 
-def test_who_is_against_the_others_in_three_rounds_running_is_flagged_and_merged() -> None:
+def test_a_learner_opposed_to_the_others_for_three_rounds_is_flagged_and_merged() -> None:
     talk = guarded()
     for _ in range(5):
         whole_round(talk, m1=-0.5)
@@ -192,7 +192,7 @@ def test_a_round_in_which_it_is_not_begins_the_count_anew() -> None:
     assert not any(flags(talk)) and talk.member(1).opposed == 2
 
 
-def test_of_two_nobody_says_which_is_wrong() -> None:
+def test_the_cosine_guard_gives_no_verdict_between_two_learners() -> None:
     talk = begun(learners=2, quorum=2)
     for _ in range(4):
         (t,) = talk.state.rounds
@@ -222,7 +222,7 @@ def test_with_guard_cosine_the_third_is_refused_and_the_others_are_merged_anew()
     assert talk.member(0).opposed == 0, "judged without the one that was refused"
 
 
-def test_nothing_is_left_of_a_round_whose_contributions_are_all_refused() -> None:
+def test_the_cosine_guard_stops_refusing_when_two_contributions_are_left() -> None:
     talk = guarded(guard_cosine=True)
     for _ in range(2):
         whole_round(talk, m0=-0.5, m1=-0.5, m2=-0.5, m3=-0.5)
@@ -252,7 +252,7 @@ def poison(talk: Talk, learner: int) -> int:
     return t
 
 
-def test_who_poisons_often_enough_in_a_row_is_quarantined_until_released() -> None:
+def test_repeated_bad_contributions_quarantine_a_learner_until_released() -> None:
     talk = guarded(quarantine_after=2)
     poison(talk, 2)
     assert not talk.member(2).quarantined

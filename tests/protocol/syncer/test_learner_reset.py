@@ -28,7 +28,7 @@ def spoilt(**keys: Any) -> Alone:
 # the learner
 
 
-def test_a_spoilt_learner_replaces_all_fragments_and_its_opt_state_before_another_step() -> None:
+def test_a_corrupted_learner_replaces_all_fragments_and_its_opt_state_before_another_step() -> None:
     alone = spoilt(recovery="fresh")
     steps = len(alone.did(act.StartStep))
     assert alone.did(act.Adopt)[-1] == act.Adopt(RENEWED)
@@ -117,7 +117,7 @@ def refused_once(**keys: Any) -> Talk:
     return talk
 
 
-def test_nobody_takes_the_state_of_a_learner_whose_last_contribution_was_refused() -> None:
+def test_a_learner_whose_last_contribution_was_refused_is_no_donor() -> None:
     talk = refused_once()
     talk.join(3, number=2)
     for _ in range(2):
@@ -127,7 +127,7 @@ def test_nobody_takes_the_state_of_a_learner_whose_last_contribution_was_refused
     assert talk.of(Kind.STATE_UNAVAILABLE), "rather none than that"
 
 
-def test_one_that_was_merged_since_gives_its_state_again() -> None:
+def test_a_learner_is_a_donor_again_once_it_is_merged() -> None:
     talk = refused_once()
     whole_round(talk)
     assert not talk.member(0).suspect
@@ -135,7 +135,7 @@ def test_one_that_was_merged_since_gives_its_state_again() -> None:
     assert not again.member(0).suspect and not again.member(0).poisonings
 
 
-def test_a_giver_that_finds_itself_spoilt_is_passed_over_at_once() -> None:
+def test_a_donor_that_reports_a_corrupted_state_is_skipped_at_once() -> None:
     talk = begun(learners=3, recovery="peer")
     talk.state.merges = 1
     talk.join(2, number=2)
@@ -220,7 +220,7 @@ def test_another_process_of_it_is_let_in_when_it_is_healed() -> None:
     assert not talk.member(2).quarantined
 
 
-def test_who_was_quarantined_by_somebody_stays_out_until_somebody_lets_it_in() -> None:
+def test_a_manual_quarantine_lasts_until_a_manual_release() -> None:
     talk = guarded(recovery="fresh")
     talk.give(ev.QuarantineRequested(2, True, "cli"))
     renew(talk, 2)

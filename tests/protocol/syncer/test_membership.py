@@ -111,7 +111,7 @@ def test_a_zombie_is_sent_away() -> None:
     assert joins(talk, 0)[-1] == ("process", 2, 2), "and got no incarnation"
 
 
-def test_what_a_zombie_still_sends_is_refused_whole_its_records_too() -> None:
+def test_messages_and_records_of_a_zombie_are_refused() -> None:
     talk = begun()
     zombie = talk.puppets[0]
     talk.join(0, number=2)
@@ -137,7 +137,7 @@ def test_a_message_of_another_connection_is_refused_whatever_its_incarnation() -
     assert len(talk.records) == before and talk.member(0).n == puppet.n - 1
 
 
-def test_what_still_comes_from_a_closed_connection_brings_nobody_back() -> None:
+def test_a_message_from_a_closed_connection_reconnects_no_learner() -> None:
     talk = begun()
     talk.give(ev.Disconnected(talk.puppets[0].connection))
     talk.says(0, talk.puppets[0].heartbeat())
@@ -273,7 +273,7 @@ def test_the_syncer_ends_the_run_and_every_learner_is_told() -> None:
     assert talk.give(ev.Woken(), SECOND) == []
 
 
-def test_who_leaves_by_itself_is_gone_until_another_process_comes() -> None:
+def test_a_learner_that_leaves_is_gone_until_another_process_joins() -> None:
     talk = begun()
     talk.says(0, talk.puppets[0].metadata(leaving=True))
     assert losses(talk) == [(0, "left")] and not talk.of(Kind.RUN_ENDED)
@@ -296,7 +296,7 @@ def test_a_process_without_a_supervisor_says_where_it_runs_and_that_is_recorded(
     assert talk.of(Kind.LEARNER_JOINED)[-1].detail == {}
 
 
-def test_who_joins_while_the_run_ends_is_told_to_leave() -> None:
+def test_a_join_during_the_end_of_the_run_gets_an_end_message() -> None:
     talk = begun()
     talk.give(ev.StopRequested("asked"))
     talk.connections += 1

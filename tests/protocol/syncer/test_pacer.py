@@ -43,7 +43,7 @@ def test_the_pace_is_the_kth_largest_step_of_healed_connected_unquarantined_lear
     assert admission.pace_step(talk.state) == UNSET
 
 
-def test_nothing_else_paces_the_rounds() -> None:
+def test_only_the_quorum_paces_the_rounds() -> None:
     """K learners have to have g >= t: learners that are behind hold no round up, and steps of one alone open none."""
     talk = begun(learners=3, quorum=2)
     talk.step(0, MS, g=9)

@@ -110,7 +110,7 @@ def test_a_merge_that_is_not_in_the_journal_is_none() -> None:
     assert talk.state.versions == [0] and talk.state_of(T) == "OPEN"
 
 
-def test_what_learners_lack_is_sent_when_they_come_back() -> None:
+def test_missing_updates_are_sent_when_learners_rejoin() -> None:
     before = merged_once()
     talk = before.restarted()
     rejoin(talk, 0, 1)

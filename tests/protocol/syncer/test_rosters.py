@@ -68,7 +68,7 @@ def test_a_removed_learner_is_told_to_leave_and_never_taken_in_again() -> None:
     assert learner_of(talk.of(Kind.LEARNER_ADDED)[0].peer) == 3, "its id is nobody else's"
 
 
-def test_what_it_had_sent_is_merged_and_what_it_was_asked_for_is_not_waited_for() -> None:
+def test_a_removed_learners_contribution_is_merged_and_its_pull_is_not_awaited() -> None:
     talk = begun(learners=3, grace="all")
     for learner in range(3):
         talk.step(learner, g=T)
@@ -89,7 +89,7 @@ def test_what_it_had_sent_is_merged_and_what_it_was_asked_for_is_not_waited_for(
         (7, ["no L7", "L0, L1"]),
     ],
 )
-def test_what_cannot_be_is_refused_in_one_line(learner: int, parts: list[str]) -> None:
+def test_an_invalid_removal_is_refused_in_one_line(learner: int, parts: list[str]) -> None:
     talk = begun(quorum=2)
     talk.give(ev.RemoveRequested(learner, "cli"))
     (refusal,) = refusals(talk)

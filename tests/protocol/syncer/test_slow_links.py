@@ -39,7 +39,7 @@ def test_with_k_fragments_the_others_get_four_usual_pulls() -> None:
     assert talk.round(T).left_out == {2: "pull_limit"} and talk.round(T).pulls[2].state == PullState.LIMIT
 
 
-def test_who_usually_comes_too_late_is_not_waited_for() -> None:
+def test_a_learner_that_is_usually_late_is_not_waited_for() -> None:
     talk = pulled(0, 1)
     talk.step(2, 0, g=T)
     talk.member(2).pull_ema = 400.0 * MS

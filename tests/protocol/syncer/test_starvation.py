@@ -99,7 +99,7 @@ def test_a_merge_ends_the_count() -> None:
     assert talk.member(1).rounds_missed == 0 and not talk.of(Kind.LEARNER_STARVED)
 
 
-def test_who_is_lost_healing_or_quarantined_is_not_starved() -> None:
+def test_a_lost_healing_or_quarantined_learner_is_not_starved() -> None:
     talk = begun(learners=4, period=PERIOD)
     talk.exits(1)
     talk.member(2).healed = False

@@ -32,7 +32,7 @@ def test_a_joiner_is_sent_every_fragment() -> None:
     assert updates_to(talk, 0) == [(0, 2), (1, 0), (2, 7)]
 
 
-def test_what_is_on_its_way_is_not_sent_again_for_twice_the_send_average() -> None:
+def test_an_update_in_flight_is_not_resent_for_twice_the_send_average() -> None:
     talk = merged_once(begun())
     talk.member(1).send_ema = 150.0 * MS
     talk.step(1, 100 * MS)

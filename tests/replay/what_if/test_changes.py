@@ -35,7 +35,9 @@ REFUSED: dict[str, Any] = {
 
 
 @pytest.mark.parametrize("key", REFUSED)
-def test_what_no_tape_can_answer_for_is_refused_in_one_line(key: str, quiet: ParentRun, tmp_path: Path) -> None:
+def test_settings_that_a_what_if_cannot_change_are_refused_in_one_line(
+    key: str, quiet: ParentRun, tmp_path: Path
+) -> None:
     with pytest.raises(ConfigError) as refused:
         wb.what_if(quiet.tape, {key: REFUSED[key]}, out=tmp_path / "child")
     assert "\n" not in str(refused.value)
@@ -59,7 +61,7 @@ def test_what_no_tape_can_answer_for_is_refused_in_one_line(key: str, quiet: Par
         ({"moved": {1: 1.0}}, r"no fault 1;.*none"),
     ],
 )
-def test_other_impossible_questions_are_refused_too(
+def test_invalid_what_if_arguments_are_refused(
     arguments: dict[str, Any], message: str, quiet: ParentRun, tmp_path: Path
 ) -> None:
     with pytest.raises(ConfigError, match=message):

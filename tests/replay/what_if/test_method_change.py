@@ -48,7 +48,7 @@ def test_a_twin_merges_when_the_method_itself_does(parent, method, tmp_path):
         {"period": 24},
     ],
 )
-def test_what_the_tape_cannot_tell_is_refused(parent, question, tmp_path):
+def test_a_method_change_that_the_tape_cannot_support_is_refused(parent, question, tmp_path):
     with pytest.raises(wb.ConfigError):
         wb.what_if(parent.path, out=tmp_path / "twin", **question)
     assert not (tmp_path / "twin").exists()

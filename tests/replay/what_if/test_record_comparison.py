@@ -10,7 +10,7 @@ from workbench.replay.what_if.changes import differs
 
 
 @pytest.mark.parametrize("kind", [Kind.STEP_ENDED, Kind.EVALUATED])
-def test_what_a_model_tells_beside_its_loss_is_a_value(kind: Kind) -> None:
+def test_model_metrics_are_compared_as_values_and_not_as_decisions(kind: Kind) -> None:
     recorded = Record(kind, 3, 1, 1, 10, detail={"measures": {"accuracy": 0.5}})
     made = msgspec.structs.replace(recorded, value=2.0, detail={"measures": {"accuracy": 0.6}})
     assert differs(recorded, made) == ""

@@ -62,7 +62,7 @@ def test_a_branch_in_the_answer_to_a_learner_that_asks_to_take_part(corpus_path:
 
 
 @pytest.mark.parametrize("change", [{"lead": 1}, {"learners": 2, "quorum": 1}])
-def test_what_learners_do_makes_another_run_from_the_start(
+def test_a_change_of_learner_behavior_branches_at_the_start(
     quiet: ParentRun, change: dict[str, Any], tmp_path: Path
 ) -> None:
     result = wb.what_if(quiet.tape, change, out=tmp_path / "child")

@@ -205,7 +205,7 @@ def test_clocks_that_fall_and_numbers_that_do_not_rise_are_refused() -> None:
         CausalIndex(ones, np.array([1, 2, 3]), clock[::-1], none, ones)
 
 
-def test_nothing_recorded_has_an_order_too() -> None:
+def test_an_empty_tape_has_a_causal_index_without_events() -> None:
     nothing = np.zeros(0, np.int64)
     index = CausalIndex(nothing, nothing, np.zeros((0, 0), np.int64), nothing, nothing)
     with pytest.raises(TapeError, match=r"no event 0;.* 0 events"):

@@ -147,7 +147,7 @@ REFUSED: dict[str, tuple[Damage, str]] = {
 @pytest.mark.usefixtures("real_processes")
 @pytest.mark.parametrize("clock", ["virtual", "real"])
 @pytest.mark.parametrize("case", REFUSED)
-def test_what_cannot_go_on_stays_as_it_was(
+def test_a_refused_resume_leaves_the_run_folder_unchanged(
     case: str, clock: str, other: Path, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
     run = tmp_path / "run"

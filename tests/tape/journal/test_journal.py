@@ -259,7 +259,7 @@ def test_numpy_numbers_are_taken(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("data", [b"", b"short", b"\0" * 100, b"{'a': 1}" * 30])
-def test_what_is_no_journal_is_refused_in_one_line(tmp_path: Path, data: bytes) -> None:
+def test_a_file_that_is_no_journal_is_refused_in_one_line(tmp_path: Path, data: bytes) -> None:
     path = tmp_path / "journal"
     path.write_bytes(data)
     for attempt in (read_journal, read_header):

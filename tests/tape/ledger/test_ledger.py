@@ -238,7 +238,7 @@ def test_records_that_contradict_the_steps_are_named(records: list[Record], mess
         ledger.check()
 
 
-def test_a_book_that_does_not_balance_is_named() -> None:
+def test_an_unbalanced_account_is_named() -> None:
     ledger = run(steps(1, 2), folded(200))
     ledger.accounts[0].books[0].fates["lost"] += 7
     with pytest.raises(LedgerError, match="L0, fragment 0, 200 tokens processed: 207 tokens are booked"):

@@ -73,7 +73,7 @@ def test_both_axes_are_indexed_each_by_itself(stored: dict[str, tuple[StoredColu
     np.testing.assert_array_equal(column[7, slice(8, 99)], np.asarray(array[...])[7, 8:])
 
 
-def test_a_row_that_is_not_there(stored: dict[str, tuple[StoredColumn, Any]]) -> None:
+def test_a_row_out_of_range_is_refused(stored: dict[str, tuple[StoredColumn, Any]]) -> None:
     column, _ = next(iter(stored.values()))
     for key in (ROWS, np.array([0, ROWS])):
         with pytest.raises(IndexError):

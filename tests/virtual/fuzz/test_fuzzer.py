@@ -89,7 +89,7 @@ def test_a_schedule_is_its_line() -> None:
         assert random_schedules.parse(schedule.text()) == schedule
 
 
-def test_one_seed_is_one_course() -> None:
+def test_the_same_seed_gives_the_same_records() -> None:
     first, second = fuzzer.build(draw(3))[0], fuzzer.build(draw(3))[0]
     first.run()
     second.run()
