@@ -17,8 +17,8 @@ from workbench.protocol.settings import fixed_settings_of, settings_book_of, val
 
 def keys_and_cause(note: str) -> tuple[list[str], str]:
     """Return the keys that a note names, and the setting or flag that keeps them from acting."""
-    subject, _, cause = note.partition(" with ")
-    return [word for word in subject.replace(",", "").split() if word in SETTINGS], cause
+    *keys, last = note.split(", ")
+    return [*keys, last.split()[0]], note.partition(" with ")[2]
 
 
 @pytest.mark.parametrize(

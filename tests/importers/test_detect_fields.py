@@ -188,7 +188,7 @@ def test_a_suggested_map_reads_what_was_recognised(tmp_path: Path) -> None:
         (b"JobID|State|Start\n1|FAILED|2026-01-31\n2|FAILED|2026-01-31\n", r"step .*JobID.*--map MAP"),
         (b"PK\x03\x04rest", "zip"),
         (b"\x89PNG\r\n\x1a\n\0\0\0\rIHDR", "not text"),
-        (b"", "no"),
+        (b"", "no values"),
     ],
 )
 def test_a_file_that_is_no_training_log_is_refused_with_the_cause(raw: bytes, cause: str, tmp_path: Path) -> None:

@@ -6,6 +6,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from tests.messages import assert_mentions
 from tests.virtual.worlds import MS, SECOND
 from workbench.config import ConfigError, VirtualConfig
 from workbench.virtual.network import ConfiguredDurations, read_trace
@@ -91,26 +92,26 @@ def test_a_trace_may_name_learners_and_those_it_does_not_name_get_all(trace: Pat
 
 
 @pytest.mark.parametrize(
-    ("text", "complaint"),
+    ("text", "parts"),
     [
-        ("", "holds no durations"),
-        ("\n \n", "holds no durations"),
-        ("0.1\nfast\n", "line 2: 'fast' is not 'seconds' or 'learner,seconds'"),
-        ("0.1\n\n0,1,2\n", "line 3: '0,1,2' is not"),
-        ("0.1 0.2\n", "line 1: '0.1 0.2' is not"),
-        ("-3,0.1\n", "line 1: '-3,0.1' is not"),
-        ("a,0.1\n", "line 1: 'a,0.1' is not"),
-        ("0.1\n0\n", "line 2: a step of 0.0 s; allowed: 1e-06 to 100000"),
-        ("-1\n", "line 1: a step of -1.0 s"),
-        ("nan\n", "line 1: a step of nan s"),
-        ("inf\n", "line 1: a step of inf s"),
+        ("", ["no durations"]),
+        ("\n \n", ["no durations"]),
+        ("0.1\nfast\n", ["line 2: 'fast'", "'seconds'", "'learner,seconds'"]),
+        ("0.1\n\n0,1,2\n", ["line 3: '0,1,2'", "'learner,seconds'"]),
+        ("0.1 0.2\n", ["line 1: '0.1 0.2'", "'learner,seconds'"]),
+        ("-3,0.1\n", ["line 1: '-3,0.1'", "'learner,seconds'"]),
+        ("a,0.1\n", ["line 1: 'a,0.1'", "'learner,seconds'"]),
+        ("0.1\n0\n", ["line 2:", " 0.0 s; allowed: 1e-06 to 100000"]),
+        ("-1\n", ["line 1:", " -1.0 s"]),
+        ("nan\n", ["line 1:", " nan s"]),
+        ("inf\n", ["line 1:", " inf s"]),
     ],
 )
-def test_a_trace_that_cannot_be_used_is_refused_with_its_line(trace: Path, text: str, complaint: str) -> None:
+def test_a_trace_that_cannot_be_used_is_refused_with_its_line(trace: Path, text: str, parts: list[str]) -> None:
     trace.write_text(text)
     with pytest.raises(ConfigError) as raised:
         read_trace(str(trace))
-    assert complaint in str(raised.value) and str(trace) in str(raised.value)
+    assert_mentions(str(raised.value), str(trace), *parts)
 
 
 def test_a_trace_that_cannot_be_read_is_refused(trace: Path, tmp_path: Path) -> None:
