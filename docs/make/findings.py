@@ -138,8 +138,8 @@ models show. A verdict holds for this size; it does not refute the paper."""
     yield _table(claims_page.CLAIM_HEAD, [*claims_page.claims(study), *_short_claims(results, rates)])
     yield """Losses are validation losses in nats per byte, so lower is better. Gradients are real, time is virtual. ±
 and brackets are 95 % intervals over seeds, and differences are paired by seed. **Better** and **worse** stand only
-where the interval excludes 0; *not shown* means that the seeds do not tell. About one comparison in twenty without a
-true difference will show one. `make science` trains the missing runs and writes this page."""
+where the interval excludes 0; *not shown* means that the difference is not significant. About one comparison in twenty
+without a true difference will show one. `make science` trains the missing runs and writes this page."""
     yield from claims_page.sections(study, figure)
     curves_path = neighbours_page.CURVES if pictures.parent == DOCS else None
     yield from neighbours_page.section(Neighbours(), pictures, curves_path)

@@ -52,9 +52,9 @@ def signature(function: Callable[..., Any], *, method: bool = False) -> str:
 
 
 def commands() -> Iterator[str]:
-    """Verbs of the command with their help."""
-    yield f"# Commands\n\n{MADE} Every verb also has `--help`, `--json` and `--debug`.\n"
-    yield "| verb | |\n|---|---|"
+    """Commands with their help."""
+    yield f"# Commands\n\n{MADE} Every command also has `--help`, `--json` and `--debug`.\n"
+    yield "| command | |\n|---|---|"
     yield from (f"| [`{verb}`](#workbench-{verb}) | {line} |" for verb, line in VERBS.items())
     yield "\n[Runs](../train/runs.md#exit-codes) explains the exit codes."
     for name in VERBS:

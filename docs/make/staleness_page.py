@@ -7,6 +7,7 @@ from statistics import fmean
 
 from docs.make import staleness as study
 from workbench.analysis.statistics import mean_interval
+from workbench.config.aliases import documented_key
 
 
 def sections() -> Iterator[str]:
@@ -30,7 +31,7 @@ the gap. Beyond that, late work raises the share of merged tokens but does not l
     yield """The default is 1 because it beats 0 at one step of latency, and is nowhere shown to be worse with
 the default fold. It also merges more of the slow learners' work, which does not lower the loss here, and may raise it.
 A bound of 2 gains nothing."""
-    settings = ", ".join(f"`{key}={value}`" for key, value in study.AGE_COMMON.items())
+    settings = ", ".join(f"`{documented_key(key)}={value}`" for key, value in study.AGE_COMMON.items())
     yield f"""## How stale is too stale?
 
 The far learners' round trip sets the age of their contributions. Cells are validation losses [nats per byte] over up to

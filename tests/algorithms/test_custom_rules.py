@@ -113,7 +113,7 @@ def never_ends(v: Any, w: Any, state: Any) -> Any:
 
 
 def test_a_rule_that_never_ends_is_ended_at_its_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(time_limit, "LOOK_EVERY_S", 0.02)
+    monkeypatch.setattr(time_limit, "POLL_EVERY_S", 0.02)
     monkeypatch.setattr(time_limit._watch, "limit_s", 0.1)
     for _ in range(2):
         with pytest.raises(RuleFailed, match=r"never_ends, line \d+: .*machine.call_limit_s"):

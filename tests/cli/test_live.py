@@ -43,7 +43,7 @@ class Shown:
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(live, "LOOK_EVERY_S", 0.0)
+    monkeypatch.setattr(live, "POLL_EVERY_S", 0.0)
 
 
 def one_down() -> dict[str, Any]:

@@ -14,7 +14,7 @@ from tests.analysis.runs import FAULTS, simulated
 from tests.analysis.tapes import taped
 from workbench import views
 from workbench.config import ConfigError
-from workbench.views.animation import PICTURES_MAX, GridAnimation, svg_text
+from workbench.views.animation import FRAMES_MAX, GridAnimation, svg_text
 from workbench.views.palette import DARK, LIGHT
 from workbench.views.sources import bands, span_s
 from workbench.views.status import STATES, then_cells
@@ -108,7 +108,7 @@ def test_invalid_gif_and_svg_arguments_are_refused(tape: xr.DataTree, tmp_path: 
     for message, ask in (
         (r"a\.png .*type .*a\.gif", lambda: views.gif(tape, tmp_path / "a.png")),
         ("no time; the run is", lambda: views.gif(tape, tmp_path / "a.gif", start_s=3, end_s=2)),
-        (rf"allowed: {PICTURES_MAX:,}.*speed of \d", lambda: views.gif(tape, tmp_path / "a.gif", speed=1e-4)),
+        (rf"allowed: {FRAMES_MAX:,}.*speed of \d", lambda: views.gif(tape, tmp_path / "a.gif", speed=1e-4)),
         ("speed = 0", lambda: views.gif(tape, tmp_path / "a.gif", speed=0.0)),
         ("what = 'loss'; allowed: lanes, grid", lambda: views.svg(tape, tmp_path / "a.svg", what="loss")),
         ("names no learner 99", lambda: views.svg(tape, tmp_path / "a.svg", learners=[0, 99])),
@@ -117,4 +117,4 @@ def test_invalid_gif_and_svg_arguments_are_refused(tape: xr.DataTree, tmp_path: 
     ):
         with pytest.raises(ConfigError, match=message):
             ask()
-    assert list(tmp_path.iterdir()) == [] and PICTURES_MAX > 1000
+    assert list(tmp_path.iterdir()) == [] and FRAMES_MAX > 1000

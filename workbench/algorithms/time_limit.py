@@ -8,8 +8,8 @@ import threading
 import time
 from collections.abc import Iterator
 
-LOOK_EVERY_S = 1.0
-"""Interval between looks for calls beyond the limit, which end so much later at most [s]."""
+POLL_EVERY_S = 1.0
+"""Interval between checks for calls beyond the limit, which end so much later at most [s]."""
 
 
 class TimeLimitExceeded(BaseException):
@@ -39,7 +39,7 @@ class _Watchdog:
 
     def _watch(self) -> None:
         while True:
-            time.sleep(LOOK_EVERY_S)
+            time.sleep(POLL_EVERY_S)
             with self._lock:
                 now = time.monotonic()
                 for caller in [caller for caller, until in self._until.items() if now > until]:

@@ -224,7 +224,7 @@ def _last_heard(r: MergeRound, event: int, process: int) -> int:
 
 
 def _brought(r: MergeRound, event: int) -> tuple[tuple[str, ...], int]:
-    """Return the process whose message caused a transition: the newest that the syncer had heard of in the
+    """Return the process whose message caused a transition: the newest that the syncer had received in the
     same input.
     """
     own, index = r.own, r.own.index

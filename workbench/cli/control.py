@@ -82,7 +82,7 @@ def run_control(arguments: argparse.Namespace) -> int:
                                random, corrupt or shape on its next --count N (1)
                                contributions; --factor X of scale (10);
                                --persistent: on its own weights too; nan, inf and
-                               bits can strike --part weights, moments or gradient
+                               bits can corrupt --part weights, moments or gradient
                                instead, before each of its next N steps
       heal LEARNER             end its slow, cut, delay, loss and bandwidth
       add                      one more learner (--count N) takes part; where
@@ -217,7 +217,7 @@ def add_stop(parser: options.Parser) -> None:
 
 
 def run_stop(arguments: argparse.Namespace) -> int:
-    """Shut a run of real processes down gracefully: learners leave, the tape is closed."""
+    """Stop a run of real processes gracefully: learners leave, the tape is closed."""
     from workbench.engine.launch import attach
 
     run = attach(arguments.run)

@@ -76,6 +76,6 @@ def run_explore(arguments: argparse.Namespace) -> int:
 
 
 def _print_trace(story: ScheduleTrace, as_json: bool) -> int:
-    """Print the story of one schedule; return 1 if it ends with a broken rule."""
+    """Print the trace of one schedule; return 1 if it ends with a broken rule."""
     output.tell(as_json, {"failure": story.failure, "story": story.text}, [f"{story.text}\n{ORDER}"])
     return 1 if story.failure else 0

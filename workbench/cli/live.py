@@ -252,7 +252,7 @@ def _fitted(text: Text, width: int) -> Text:
     return text
 
 
-LOOK_EVERY_S = 0.25
+POLL_EVERY_S = 0.25
 PLAIN_EVERY_S = 5.0
 
 
@@ -300,7 +300,7 @@ def _follow(run: Run, show: Callable[[dict[str, Any], list[str]], None]) -> None
             latest = new_notices(status)
             show(status, [text for key, text in latest.items() if key not in printed])
             printed.update(latest)
-        time.sleep(LOOK_EVERY_S)
+        time.sleep(POLL_EVERY_S)
 
 
 WRONG, INTERRUPTED = 2, 130

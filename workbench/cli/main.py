@@ -175,10 +175,10 @@ def overview() -> str:
         lines = "".join(f"  {name:<10} {line}\n" for name, line in verbs.items())
         groups += f"{task}:\n{lines}\n"
     return (
-        "usage: workbench VERB [options]\n\n"
+        "usage: workbench COMMAND [options]\n\n"
         "Research workbench for Decoupled DiLoCo.\n\n"
         f"{groups}"
-        "workbench VERB --help lists the options of a verb; --version prints the version.\n"
+        "workbench COMMAND --help lists a command's options; --version prints the version.\n"
         "exit codes: 0 done, 1 finished but a check failed, 2 wrong request, 3 run lost, 130 interrupted"
     )
 

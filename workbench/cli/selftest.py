@@ -31,7 +31,7 @@ from workbench.training.placement import group_of, placement_line
 MEASURE_S = 8.0
 """Duration of each measurement of steps [s]."""
 WAIT_LIMIT_S = 600.0
-LOOK_EVERY_S = 0.25
+POLL_EVERY_S = 0.25
 ON_ACCELERATOR = {
     "model": {"layers": 4, "width": 1024, "heads": 8, "kv_heads": 4, "mlp": 2816, "context": 1024, "dtype": "bf16"},
     "inner.rate": 3e-4,
@@ -140,7 +140,7 @@ def _wait(run: Run, condition: Callable[[], bool], what: str) -> None:
             raise RuntimeError(f"{failures[0]['label']}: {failures[0]['line']}")
         if time.monotonic() > deadline:
             raise TimeoutError(f"waited {WAIT_LIMIT_S:g} s for {what}")
-        time.sleep(LOOK_EVERY_S)
+        time.sleep(POLL_EVERY_S)
 
 
 def _outcome(run: Run) -> Diagnostic:

@@ -7,6 +7,7 @@ figures.
 from __future__ import annotations
 
 import dataclasses
+import inspect
 import math
 import re
 from dataclasses import dataclass, field
@@ -152,6 +153,19 @@ class Cluster:
             limits = (about.get("low", 0.0), about.get("high", math.inf))
             numbers.append(ClusterParameter(spec.name, value, about["unit"], limits, about["about"], source))
         return numbers
+
+
+def _parameters_section() -> str:
+    """Return the numpydoc section on the arguments of `Cluster`, from the declarations of its fields."""
+    lines = ["Parameters", "----------"]
+    for spec in dataclasses.fields(Cluster)[:-1]:
+        about, unit = spec.metadata["about"], spec.metadata["unit"]
+        lines += [f"{spec.name} : {spec.type}", f"    {about} [{unit}]"]
+    lines += ["preset : str", "    Name of the published cluster that these numbers began from; empty for none."]
+    return "\n".join(lines)
+
+
+Cluster.__doc__ = f"{inspect.getdoc(Cluster)}\n\n{_parameters_section()}"
 
 
 class ClusterParameter(NamedTuple):

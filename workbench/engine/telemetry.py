@@ -37,7 +37,7 @@ KEPT_MAX = 1024
 """Most batches that wait at a subscriber."""
 TAKEN_MAX = 256
 CLOSE_MS = 200
-END_LOOK_S = 0.5
+END_POLL_S = 0.5
 
 
 class TelemetryBatch(NamedTuple):
@@ -206,7 +206,7 @@ class Telemetry:
         """Yield batches until the run is over."""
         while True:
             is_running = self._running()
-            batches = self.take(END_LOOK_S)
+            batches = self.take(END_POLL_S)
             yield from batches
             if not (batches or is_running):
                 return

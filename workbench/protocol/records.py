@@ -48,7 +48,7 @@ class Kind(IntEnum):
     # the program of a learner (exact replay reads these and nothing else)
 
     # reason=initial|peer|snapshot|renewed, digest, step (last local step before); from a peer: peer, version=seq of its
-    # STATE_COPIED, cause=STATE_SENT; from a checkpoint: value=its number; renewed (a spoilt state, by the versions last
+    # STATE_COPIED, cause=STATE_SENT; from a checkpoint: value=its number; renewed (a broken state, by the versions last
     # folded, with a fresh opt_state): tokens=thrown away; detail: fragments
     STATE_ADOPTED = 0
     STEP_ENDED = 1  # step, global_step (used by the schedule), steps=1, tokens, value=loss

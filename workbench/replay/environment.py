@@ -51,7 +51,7 @@ def check_training(tape: xr.DataTree, where: str = "") -> None:
 
 
 def admit_parts(tape: xr.DataTree, trust: Any) -> None:
-    """Let the run's own parts be executed, if ``trust`` allows it; see `workbench.config.registry.admit`."""
+    """Let the run's custom parts be executed, if ``trust`` allows it; see `workbench.config.registry.admit`."""
     texts = [str(tape.attrs["config"]), *map(str, tape["settings"].dataset["value"].values.tolist())]
     registry.admit(trust, tape.attrs.get("parts") or {}, texts)
     for note in registry.changed_files(texts):

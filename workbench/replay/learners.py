@@ -140,7 +140,7 @@ class ReplayedLearner:
         return self._incarnation
 
     def on_state_adopted(self, step: ProgramStep, r: Record) -> None:
-        """Take the first weights, opt_state from a peer or a checkpoint, or a state in place of a spoilt one."""
+        """Take the first weights, opt_state from a peer or a checkpoint, or a state in place of a corrupt one."""
         if r.reason == "initial":
             self._begin(step, r.step).load(self.initial)
             self.findings.digests(step, PLACE, "hash of the adopted state", r.digest, self.executor.digest())

@@ -246,7 +246,7 @@ class ParallelReplay(Execution):
         return sum(result.steps for result in done), sum(result.captures for result in done)
 
     def _execute(self, limits: Limits, order: str | int, progress: Progress | None) -> None:
-        """Merge what is there, give idle workers their next steps, and hear what they make."""
+        """Run the merges that are ready, give idle workers their next steps, and collect their results."""
         syncer = [SYNCER] if SYNCER in self.programs.steps else []
         while True:
             if not self.stopped:

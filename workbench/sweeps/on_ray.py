@@ -17,7 +17,7 @@ from workbench.sweeps.training import RunSpec, clear, store_crash, train
 from workbench.sweeps.workers import setup_of
 from workbench.utils.interrupts import first_interrupt
 
-LOOK_S = 0.5
+POLL_EVERY_S = 0.5
 RETRIES = 3
 """Further attempts at a run whose worker or node died."""
 
@@ -39,7 +39,7 @@ def on_ray(
     done: dict[RunSpec, dict[str, Any]] = {}
     with first_interrupt() as interrupted:
         while waiting and not interrupted():
-            for ref in ray.wait(list(waiting), timeout=LOOK_S)[0]:
+            for ref in ray.wait(list(waiting), timeout=POLL_EVERY_S)[0]:
                 order = waiting.pop(ref)
                 clear(Path(order.folder))
                 try:

@@ -192,7 +192,7 @@ def _variables(
 
 
 class _SmallTable:
-    """Columns of a small table, all read at the first look at any of them."""
+    """Columns of a small table, all read at the first access to any of them."""
 
     def __init__(self, columns: dict[str, StoredColumn]) -> None:
         self._columns, self._read = columns, dict[str, np.ndarray[Any, Any]]()

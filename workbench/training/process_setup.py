@@ -115,7 +115,7 @@ def process_variables(
     config : RunConfig
     role : str
         One of `COMPUTING`; any other, such as the syncer's, stays on the CPU.
-    seat : int
+    device_slot : int
         Of a learner; see `group_of`.
     remote : bool
         Whether the run's learners are started standalone or on Ray, so that their number on this host is unknown.

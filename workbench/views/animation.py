@@ -35,7 +35,7 @@ def grid_picture(
     cells: as `workbench.views.status` makes them
     title: stands above it
     width: [pixels]
-    part: progress of a film, 0 to 1, shown as a bar below the grid
+    part: progress of an animation, 0 to 1, shown as a bar below the grid
     """
     columns = max(1, min(len(cells), (width - GAP) // (LEAST + GAP)))
     rows = -(-len(cells) // columns) if cells else 0
@@ -64,21 +64,21 @@ def _cell(learner_cell: LearnerCell, theme: Theme, x: float, y: float, width: fl
     ]
 
 
-FILM_S = 20.0
-"""Longest film at its usual speed [s]."""
-PICTURES_MAX = 1500
+DURATION_MAX_S = 20.0
+"""Longest animation at its usual speed [s]."""
+FRAMES_MAX = 1500
 PER_SECOND = 8.0
 PER_SECOND_MAX = 50.0
 WHAT = ("lanes", "grid")
 
 
 class GridAnimation:
-    """Pictures of the learner grid, from one time of a tape to another. Raises ConfigError: numbers that make no film,
+    """Pictures of the learner grid, from one time of a tape to another. Raises ConfigError: numbers that make no GIF,
     or one with too many pictures.
 
     start_s, end_s: [s from the start of rounds]; the whole run by default
-    speed: seconds of the run in one of the film; by default what makes it `FILM_S` long, and never less than 1
-    per_second: pictures in a second of the film
+    speed: seconds of the run in one of the GIF; by default what makes it `DURATION_MAX_S` long, and never less than 1
+    per_second: frames in a second of the GIF
     theme: ``light`` or ``dark``
     width: [pixels]
     """
@@ -96,15 +96,15 @@ class GridAnimation:
         self._tape, self._theme, self._width = _tape(source), theme_of(theme), width
         self.start_s, self.end_s = _span(self._tape, start_s, end_s)
         length_s = self.end_s - self.start_s
-        self.speed = max(1.0, length_s / FILM_S) if speed is None else speed
+        self.speed = max(1.0, length_s / DURATION_MAX_S) if speed is None else speed
         if not self.speed > 0 or not 0 < per_second <= PER_SECOND_MAX:
             allowed = f"above 0, and above 0 up to {PER_SECOND_MAX:g}"
             raise ConfigError(f"speed = {self.speed:g}, per_second = {per_second:g}; allowed: {allowed}")
         self.every_s = 1.0 / per_second
         self.count = 1 + round(length_s / self.speed * per_second)
-        if self.count > PICTURES_MAX:
-            helps = f"give a speed of {length_s * per_second / (PICTURES_MAX - 1):.3g}"
-            raise ConfigError(f"{self.count:,} pictures are too many for a GIF; allowed: {PICTURES_MAX:,}, {helps}")
+        if self.count > FRAMES_MAX:
+            helps = f"give a speed of {length_s * per_second / (FRAMES_MAX - 1):.3g}"
+            raise ConfigError(f"{self.count:,} pictures are too many for a GIF; allowed: {FRAMES_MAX:,}, {helps}")
         events = self._tape["events"].dataset
         times = np.asarray(tables_of(self._tape).since_began(events["time_ns"].values), float)
         self._until_s = np.maximum.accumulate(times)
@@ -131,7 +131,7 @@ class GridAnimation:
         return [picture._replace(height=height) for picture in drawn]
 
     def colours(self) -> Canvas:
-        """Return a picture with every colour of the film."""
+        """Return a picture with every colour of the animation."""
         cells = [cell(f"L{n}", state, n, 0.0, 1.0, [], "") for n, state in enumerate(STATES)]
         return grid_picture(cells, self._theme, self.picture(self.end_s).title, self._width, 0.5)
 
@@ -152,7 +152,7 @@ def gif(source: FigureSource, path: str | PathLike[str], *, force: bool = False,
     Raises
     ------
     ConfigError
-        Another ending, a name that is taken, or numbers that make no film.
+        Another ending, a name that is taken, or numbers that make no GIF.
     """
     from workbench.views.svg_renderer import write_gif
 

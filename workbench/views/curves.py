@@ -301,7 +301,7 @@ def _drawn(
     return layers
 
 
-LOOKS = 120
+BOUND_SAMPLES = 120
 """Number of times at which B is computed."""
 
 
@@ -330,7 +330,7 @@ def waits(
     run_tables = tables(given, "waits")
     at, wait = _waits(run_tables)
     low, high = span_s(given) or (0.0, 1.0)
-    times_s, began = np.linspace(low, high, LOOKS), run_tables.span_ns[0]
+    times_s, began = np.linspace(low, high, BOUND_SAMPLES), run_tables.span_ns[0]
     fleet = fleet_of(tables_of(run_tables, config))
     bound = np.array([fleet.bound(time_ns) for time_ns in (began + times_s / NS).astype(np.int64).tolist()])
     holds = np.isfinite(bound)

@@ -14,7 +14,7 @@ from workbench.views.palette import BLUE, GREEN, ORANGE, PURPLE, SKY, VERMILLION
 if TYPE_CHECKING:
     from workbench.tape.causality.run_state import LearnerAtMoment, Moment
 
-LOOKS = {
+STATE_STYLES = {
     "training": ("▸", GREEN),
     "starting": ("…", SKY),
     "waiting": ("…", SKY),
@@ -33,9 +33,9 @@ LOOKS = {
     "removed": ("·", "#808080"),
 }
 """Sign and colour of each state; the word always stands beside them."""
-STATES = {word: sign for word, (sign, _) in LOOKS.items()}
+STATES = {word: sign for word, (sign, _) in STATE_STYLES.items()}
 
-COLOURS = {word: colour for word, (_, colour) in LOOKS.items()}
+COLOURS = {word: colour for word, (_, colour) in STATE_STYLES.items()}
 LOST_AS = {"heartbeat": "silent", "ended": "ended", "left": "left", "removed": "removed"}
 """State of a learner without a connection, by the reason for its loss."""
 OVER = ("left", "ended", "removed")

@@ -1,4 +1,4 @@
-"""Pictures made of plain shapes, written as SVG, as pixels or as a film; texts are escaped."""
+"""Pictures made of plain shapes, written as SVG, as pixels or as a GIF; texts are escaped."""
 
 from __future__ import annotations
 

@@ -62,7 +62,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-EVENTS_PER_LOOK = 200
+EVENTS_PER_CHECK = 200
 FAILURES_MAX = 30
 """Errors of a user's functions in a row that end a run, and ten more for each merge: nobody can change them here."""
 INTERRUPTED = "interrupted"
@@ -360,12 +360,12 @@ def _go(
             elif writer.divergence.has_diverged(state):
                 cause = ADVICE
                 world.give(world.syncer, StopRequested(DIVERGED))
-            elif stalls is not None and count % EVENTS_PER_LOOK == 0 and stalls.has_stalled():
+            elif stalls is not None and count % EVENTS_PER_CHECK == 0 and stalls.has_stalled():
                 cause = _what_is_missing(world) or "rounds no longer end in a merge; workbench inspect shows why"
                 world.give(world.syncer, StopRequested(STALLED))
         if len(writer.failures) > FAILURES_MAX + 10 * world.syncer.machine.state.merges:
             raise RunLost(f"no merge succeeds any more: {writer.failures[-1]}")
-        if count % EVENTS_PER_LOOK == 0:
+        if count % EVENTS_PER_CHECK == 0:
             writer.follow()
             if progress is not None:
                 progress(_progress(world))

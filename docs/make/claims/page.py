@@ -10,6 +10,7 @@ from typing import NamedTuple
 from docs.make.claims.runs import CURVE_POINTS, DATA_PARALLEL, DECOUPLED, METHODS, STEP_S, Side, steps_of
 from docs.make.claims.study import SCAVENGED, Study
 from workbench.analysis.statistics import mean_interval
+from workbench.config.aliases import documented_key
 
 NAMES = {DATA_PARALLEL: "data parallel", DECOUPLED: "Decoupled DiLoCo"}
 NOT_MEASURED = "not measured yet"
@@ -246,7 +247,7 @@ the paper they are not: data parallel needs 1.02 and 0.80 of its time."""
 
 
 def _method(study: Study) -> Iterator[str]:
-    settings = " ".join(f"{key}={value}" for key, value in study.size.settings.items())
+    settings = " ".join(f"{documented_key(key)}={value}" for key, value in study.size.settings.items())
     minutes = sum(result["cpu_s"] for result in study.results.values()) / 60
     yield f"""## How these three studies were run
 
@@ -260,7 +261,7 @@ AdamW warms up for a tenth of the steps and decays by a cosine. Rounds follow th
 
 Each side is tuned on one seed that no comparison uses, until every neighbour of its point is worse. Neighbours have
 half or twice the inner learning rate, an outer one 1.41 times lower or higher, or half or twice 1 - momentum with
-the `outer_rate` moved against it. H is not tuned. The other rows on failures take the values of their method.
+the outer learning rate moved against it. H is not tuned. The other rows on failures take the values of their method.
 One seed can mislead the search by as much as seeds differ, and the intervals do not include that."""
     if next(study.missing(), None):
         yield f"The study is not complete: it plans {study.size.seeds} seeds for each of these sides."

@@ -10,7 +10,7 @@ import pytest
 
 from tests.messages import assert_mentions
 from workbench.engine.remote.handshake import NamedTimeout
-from workbench.engine.remote.standalone_learner import AWAY_FOR_S, SAY_EVERY_S, ForegroundLoop
+from workbench.engine.remote.standalone_learner import AWAY_FOR_S, LOG_EVERY_S, ForegroundLoop
 
 
 class Driver:
@@ -118,7 +118,7 @@ def test_without_its_syncer_it_trains_on_for_as_long_as_its_patience(capsys: pyt
     assert "no syncer" not in capsys.readouterr().err, "a syncer that is back at once is not worth a line"
     assert loop._poll_syncer(101.0 + AWAY_FOR_S) == ""
     assert_mentions(capsys.readouterr().err, "no syncer at tcp://far:5 for 2 s", "local step 7")
-    assert loop._poll_syncer(101.0 + AWAY_FOR_S + SAY_EVERY_S / 2) == ""
+    assert loop._poll_syncer(101.0 + AWAY_FOR_S + LOG_EVERY_S / 2) == ""
     assert capsys.readouterr().err == "", "one line in a while"
     assert "the limit is --patience 30" in loop._poll_syncer(131.0)
 

@@ -7,7 +7,7 @@ from collections import Counter
 import zmq
 
 from tests.messages import assert_mentions
-from workbench.engine.transport.syncer_end import MEANINGS, SAY_EVERY_S, FailedHandshakeCounter, RefusalLog
+from workbench.engine.transport.syncer_end import LOG_EVERY_S, MEANINGS, FailedHandshakeCounter, RefusalLog
 
 
 def test_the_first_refusal_is_reported_at_once_the_next_later_and_together() -> None:
@@ -16,9 +16,9 @@ def test_the_first_refusal_is_reported_at_once_the_next_later_and_together() -> 
     assert_mentions(log.line(refused, last, 0.0), "refused", f" 1 {MEANINGS['key']}", last)
     refused["key"] += 1000
     refused["garbled"] += 5
-    assert log.line(refused, "", SAY_EVERY_S / 2) == ""
-    assert log.line(refused, "", SAY_EVERY_S) == f"refused: 5 {MEANINGS['garbled']}, 1000 {MEANINGS['key']}"
-    assert log.line(refused, "", 9 * SAY_EVERY_S) == ""
+    assert log.line(refused, "", LOG_EVERY_S / 2) == ""
+    assert log.line(refused, "", LOG_EVERY_S) == f"refused: 5 {MEANINGS['garbled']}, 1000 {MEANINGS['key']}"
+    assert log.line(refused, "", 9 * LOG_EVERY_S) == ""
 
 
 def test_a_connection_without_a_handshake_is_counted_when_it_ends() -> None:

@@ -281,7 +281,7 @@ def recoveries(tables: Tables) -> list[dict[str, Any]]:
     """Return the states that learners started with, other than the first weights, in order.
 
     ``source`` is ``peer``, ``snapshot`` (opt_state alone), ``own`` (all of itself, after a resume) or ``renewed`` (the
-    versions that it held, since its own numbers were spoilt). ``donor``, ``bytes`` and ``snapshot`` are None where the
+    versions that it held, since its own state was corrupt). ``donor``, ``bytes`` and ``snapshot`` are None where the
     source has none. ``took_s`` counts since the process took part, or was renewed.
     """
     sent = {

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from workbench.protocol.records import FIRST_LEARNER, Kind, Record
 
 WINDOW_S = 10.0
-UNHEARD_S = 2.0
+SILENT_S = 2.0
 """Silence after which a learner is left out of the window, with a note [s]."""
 
 Status = dict[str, Any]
@@ -86,7 +86,7 @@ class GoodputTracker:
                 continue
             until = min(now_s, self._heard_s.get(learner, self.began_s)) if _only_reports_tell(status) else now_s
             low = max(since, self._joined_s.get(learner, 0.0))
-            if now_s - until > UNHEARD_S:
+            if now_s - until > SILENT_S:
                 if _runs(status):
                     unheard[learner] = now_s - until
             elif until > low:

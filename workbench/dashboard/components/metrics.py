@@ -1,4 +1,4 @@
-"""Vitals: the numbers at the top of a page, with definition, formula and unit on hover."""
+"""Metric cards: the numbers at the top of a page, with definition, formula and unit on hover."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import math
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from workbench.analysis.metrics.live_goodput import UNHEARD_S, WINDOW_S, WindowGoodput
+from workbench.analysis.metrics.live_goodput import SILENT_S, WINDOW_S, WindowGoodput
 from workbench.config import RunConfig
 from workbench.config.methods import NO_LIMIT
 from workbench.dashboard.components import style
@@ -22,7 +22,7 @@ Status = dict[str, Any]
 LAST = f"last {WINDOW_S:.0f} s"
 WHEN = (
     "Work counts at the time when it was done, even if it is reported later. A learner without a report for "
-    f"{UNHEARD_S:.0f} s is left out until it reports again."
+    f"{SILENT_S:.0f} s is left out until it reports again."
 )
 LOSS = "Mean of the connected learners' loss in their last step [nats]; below it the loss on the validation set."
 GOODPUT = (
@@ -191,7 +191,7 @@ def _quorum(status: Status) -> str:
 
 
 def metric_cards_at(moment: Moment, tokens: dict[str, float] | None) -> str:
-    """Return the vitals at a moment of a tape; ``tokens`` is None while they are being counted."""
+    """Return the metric cards at a moment of a tape; ``tokens`` is None while they are being counted."""
     learners = [learner for learner in moment.learners if learner.expected]
     loss = [learner.loss for learner in learners if learner.connected and learner.loss == learner.loss]
     alive, reachable = sum(learner.alive for learner in learners), sum(learner.connected for learner in learners)

@@ -1,4 +1,4 @@
-"""Course of the loss of a running run: from its tape, and from its statuses since the tape's end."""
+"""Loss curve of a running run: from its tape, and from its statuses since the tape's end."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from workbench.views.status import losses
 POINTS_MAX = 400
 """Most points of a part of the tape: all but its last `RECENT_S` seconds, and those."""
 RECENT_S = 300.0
-LOOKED_S, LOOKS_MAX = 0.5, 20_000
-"""Least interval between two looks at the losses on a tape [s], which is that of statuses, and most looks."""
+SAMPLE_EVERY_S, TAPE_SAMPLES_MAX = 0.5, 20_000
+"""Least interval between two samples of the losses on a tape [s], which is that of statuses, and most samples."""
 SAMPLES_MAX = 3000
 """Most statuses that are kept; they come twice a second, and a tape is some seconds behind."""
 TREND_S, TREND_POINTS = 60.0, 400
@@ -40,7 +40,7 @@ class LossPoint(NamedTuple):
 
 
 class LossHistory:
-    """Course of the loss of a run."""
+    """Loss curve of a run."""
 
     def __init__(self) -> None:
         self._recorded: list[LossPoint] = []
@@ -90,8 +90,8 @@ def recorded(tape: xr.DataTree) -> tuple[list[LossPoint], list[LossPoint]]:
 
 
 def _within(tables: Tables, low: float, high: float) -> list[LossPoint]:
-    """Return the course between two times [s]; if it has more than `POINTS_MAX` looks, a point spans several."""
-    num_samples = min(math.ceil((high - low) / LOOKED_S), LOOKS_MAX) if high > low else 0
+    """Return the curve between two times [s]; if it has more than `POINTS_MAX` samples, a point spans several."""
+    num_samples = min(math.ceil((high - low) / SAMPLE_EVERY_S), TAPE_SAMPLES_MAX) if high > low else 0
     times = np.linspace(high, low, num_samples, endpoint=False)[::-1]
     last_losses = np.array([_last_losses(tables, m, presence, times) for m, presence in enumerate(presences(tables))])
     each, points = -(-num_samples // POINTS_MAX), list[LossPoint]()

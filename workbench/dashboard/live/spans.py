@@ -27,7 +27,7 @@ Status = dict[str, Any]
 def silent_learners_note(unheard: dict[int, float]) -> str:
     """Return a note about the learners that a number leaves out.
 
-    >>> silent_learners_note({1: 6.2}), unheard_words({1: 6.2, 2: 3.0}), unheard_words({})
+    >>> silent_learners_note({1: 6.2}), silent_learners_note({1: 6.2, 2: 3.0}), silent_learners_note({})
     ('without L1: nothing heard for 6 s', 'without L1, L2: nothing heard for 6 s', '')
     """
     if not unheard:

@@ -81,7 +81,7 @@ class StormThread:
             time.sleep(TICK_S)
 
 
-LOOK_EVERY_S, CALM_S = 0.2, 0.5
+POLL_EVERY_S, CALM_S = 0.2, 0.5
 """Interval between polls of the run [s]: just after a click, and otherwise."""
 EVENTS_KEPT = 40
 RETRY_S = 0.5
@@ -248,12 +248,12 @@ class RunWatcher:
         asked_s = 0.0
         with self.run.telemetry() as telemetry:
             while self._should_watch():
-                batches = telemetry.take(LOOK_EVERY_S)
+                batches = telemetry.take(POLL_EVERY_S)
                 with self.lock:
                     for batch in batches:
                         self._note(batch.records)
                     self.missed = telemetry.missed
-                if time.monotonic() - asked_s >= (LOOK_EVERY_S if self.commands.are_new else CALM_S):
+                if time.monotonic() - asked_s >= (POLL_EVERY_S if self.commands.are_new else CALM_S):
                     asked_s = time.monotonic()
                     self._ask()
 

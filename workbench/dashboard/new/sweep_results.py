@@ -28,7 +28,7 @@ from workbench.tape import TapeError
 from workbench.tape.run_folder import RunFolder
 from workbench.views.markup import html, join, table_cell
 
-LOOK_MS = 2000
+POLL_EVERY_MS = 2000
 STRONGEST = 35
 """Strength of the colour of the best cell [percent]."""
 LinkBuilder = Callable[[list[str]], str]
@@ -127,7 +127,7 @@ class SweepResults:
 
     def follow(self, folder: Path) -> None:
         self._folder, self._plan, self._warnings = folder, None, None
-        self._timer = self._timer or self._session.host.every(self._refresh, LOOK_MS)
+        self._timer = self._timer or self._session.host.every(self._refresh, POLL_EVERY_MS)
         self._session.host.soon(self._refresh)
 
     async def _refresh(self) -> None:

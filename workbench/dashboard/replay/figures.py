@@ -1,4 +1,4 @@
-"""Figures of tapes with a cursor: lanes with causal past and future, courses of the run, several runs on one axis."""
+"""Figures of tapes with a cursor: lanes with causal past and future, curves of the run, several runs on one axis."""
 
 from __future__ import annotations
 

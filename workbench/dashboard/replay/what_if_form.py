@@ -46,7 +46,7 @@ KEYS = (
 NOTHING = "nothing"
 CURSOR, START = "the cursor", "the start"
 """Places from which a change may act."""
-LOOK_MS = 500
+POLL_EVERY_MS = 500
 SEEDS_MAX = 5
 
 
@@ -126,7 +126,7 @@ class ForkForm:
                 self._results.object = style.banner_html(str(error), bad=True)
                 return
             if self._callback is None:
-                self._callback = self._session.host.every(self._poll_jobs, LOOK_MS)
+                self._callback = self._session.host.every(self._poll_jobs, POLL_EVERY_MS)
             self._poll_jobs()
 
     def _check(self) -> list[WhatIfRequest]:

@@ -38,7 +38,7 @@ from workbench.training.learner_arithmetic import IncomingFragment, LearnerArith
 OWN_HANDLES = 1 << 48
 """First handle of outgoing copies; those of received payloads are lower."""
 POLL_MAX_MS = 250
-LOOK_EVERY_S = 0.05
+POLL_EVERY_S = 0.05
 """Interval at which a sleeping thread checks whether to go on [s]."""
 SOURCE_LIMIT_S = 2.0
 """Most time that a new codec's source may take after its name [s]."""
@@ -381,7 +381,7 @@ def load_codec_source(codec: str, run: Path) -> None:
         registry.trust(registry.stored(run))
         if registry.known(codec) or time.monotonic() > until:
             return
-        time.sleep(LOOK_EVERY_S)
+        time.sleep(POLL_EVERY_S)
 
 
 def stretch(began_ns: int, factor: Callable[[], float], in_a_hurry: Callable[[], bool]) -> int:
@@ -397,5 +397,5 @@ def stretch(began_ns: int, factor: Callable[[], float], in_a_hurry: Callable[[],
         left_s = (ended_ns - began_ns) * (factor() - 1.0) / 1e9 - (time.monotonic_ns() - ended_ns) / 1e9
         if left_s <= 0.0:
             break
-        time.sleep(min(left_s, LOOK_EVERY_S))
+        time.sleep(min(left_s, POLL_EVERY_S))
     return time.monotonic_ns() - ended_ns

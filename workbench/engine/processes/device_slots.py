@@ -1,4 +1,4 @@
-"""Seats of the learners that a supervisor starts on its own host: a seat stands for a group of accelerators."""
+"""Device slots of the learners that a supervisor starts on its own host: a slot is a group of accelerators."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from workbench.training.placement import group_of
 
 
 class DeviceSlots:
-    """A learner of the start has the seat of its number; an added one takes the lowest that is vacant, and keeps it."""
+    """A learner of the start has the slot of its number; an added one takes the lowest that is vacant, and keeps it."""
 
     def __init__(self, config: RunConfig, learners: Sequence[ManagedProcess]) -> None:
         self._config, self._learners = config, learners

@@ -25,7 +25,7 @@ from workbench.utils.logs import NO_PREFIX
 logger = logging.getLogger(__name__)
 
 POLL_S, POLL_ORPHANED_S = 5.0, 0.5
-"""Interval between looks at the log with a syncer, and without [s]. One that still answers may have been fenced."""
+"""Interval between reads of the log with a syncer, and without [s]. One that still answers may have been fenced."""
 ASK_S = 5.0
 """Time for one address to answer before the log is consulted again [s]."""
 

@@ -54,7 +54,7 @@ ANSWER_LIMIT_S = 2.0
 ANSWER_LEAST_S = 0.2
 """Least wait for an answer, however short the limit [s]."""
 BACKOFF_FIRST_S, BACKOFF_MAX_S = 0.25, 5.0
-SAY_EVERY_S = 5.0
+LOG_EVERY_S = 5.0
 HANDSHAKES_MAX = 3
 """Failed handshakes in a row after which waiting is pointless."""
 NOBODY = "nothing answers there"
@@ -181,7 +181,7 @@ class SyncerHandshake:
         """Have the syncer compare the claims; `NoAnswer` if none comes in time, `ConfigError` if it refuses."""
         began = time.monotonic()
         until = began + self.limit.seconds
-        logged_at, pause, handshakes = began - SAY_EVERY_S, BACKOFF_FIRST_S, 0
+        logged_at, pause, handshakes = began - LOG_EVERY_S, BACKOFF_FIRST_S, 0
         while True:
             wait_s = min(ANSWER_LIMIT_S, max(ANSWER_LEAST_S, until - time.monotonic()))
             answer = ask(self.address, self.keys, RunInfoRequest(self.learner, dict(claims)), wait_s)
@@ -200,7 +200,7 @@ class SyncerHandshake:
                     f"found no syncer at {self.address} within {self.limit} ({answer.trouble}): "
                     "its run may be over; start the syncer first, or give its address with --connect"
                 )
-            if now - logged_at >= SAY_EVERY_S:
+            if now - logged_at >= LOG_EVERY_S:
                 logged_at = now
                 self._log(f"waits for the syncer at {self.address}, {now - began:.0f} s ({answer.trouble})")
             time.sleep(pause)

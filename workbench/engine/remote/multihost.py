@@ -54,7 +54,7 @@ TRY_EVERY_S = 0.25
 VERSIONS = ("jaxlib", "code")
 """Parts of the fingerprint that all hosts of a learner must share."""
 POLL_MS = 250
-SAY_EVERY_S = 5.0
+LOG_EVERY_S = 5.0
 BEAT_MS, SILENCE_MS = 2_000, 20_000
 """Interval of ZeroMQ's heartbeats, and silence after which a host counts as gone [ms]."""
 DOUBT_S = 1.0
@@ -264,7 +264,7 @@ class LeaderHost:
                     f"{waiting} of {self.count} did not come to {self.address} within {limit}; start the learner there "
                     f"with --host {min(missing)}/{self.count}"
                 )
-            if now - logged_at >= SAY_EVERY_S:
+            if now - logged_at >= LOG_EVERY_S:
                 logged_at = now
                 _log(f"L{self._claims['--learner']} waits for {waiting} at {self.address}")
             poller.poll(POLL_MS)
@@ -394,7 +394,7 @@ class FollowerHost:
                     f"no host 0 answers at {self.address} within {limit}; start the learner there with --host "
                     f"0/{self.count}, and with keys on all hosts or on none"
                 )
-            if now - logged_at >= SAY_EVERY_S:
+            if now - logged_at >= LOG_EVERY_S:
                 logged_at = now
                 _log(f"{self.label} waits for the others at {self.address}")
         if answer.refusal:

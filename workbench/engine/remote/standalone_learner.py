@@ -63,7 +63,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("workbench.engine.remote.standalone_learner")  # with python -m, __name__ is __main__
 
-SAY_EVERY_S = 10.0
+LOG_EVERY_S = 10.0
 AWAY_FOR_S = 2.0
 """Absence of a syncer after which its return is reported [s]."""
 SUPERSEDED = "superseded"
@@ -392,7 +392,7 @@ class ForegroundLoop:
             self.away = False
             return ""
         if not self.away:
-            self.away, self.since, self.logged_at = True, now, now - SAY_EVERY_S + AWAY_FOR_S
+            self.away, self.since, self.logged_at = True, now, now - LOG_EVERY_S + AWAY_FOR_S
         gone_s, why = now - self.since, self.driver.wire.refusal
         reason = f" ({why})" if why else ""
         if not self.incarnation and gone_s >= self.first_limit.seconds:
@@ -405,7 +405,7 @@ class ForegroundLoop:
                 f"has had no syncer at {self.address} for {gone_s:.0f} s{reason}, the limit is --patience "
                 f"{self.patience_s:g}; local steps up to {self.state.n} were made, the last are not merged"
             )
-        if now - self.logged_at >= SAY_EVERY_S:
+        if now - self.logged_at >= LOG_EVERY_S:
             self.logged_at = now
             doing = f"trains on, at local step {self.state.n}" if self.incarnation else "waits"
             self._log(f"has had no syncer at {self.address} for {gone_s:.0f} s{reason}: it {doing}")

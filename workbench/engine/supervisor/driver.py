@@ -415,7 +415,7 @@ class SupervisorDriver:
             self._note_overdue(status)
 
     def _note_overdue(self, status: dict[str, Any]) -> None:
-        """Mark the learners that people should have started by now, and that are not there."""
+        """Mark the learners that the user should have started by now, and that are not there."""
         is_due = status["began"] or time.monotonic() - self._listens_since_s >= self.config.start_limit_s
         for learner in self.learners:
             seen = status["learners"].get(str(learner.learner))

@@ -54,7 +54,7 @@ KEY_REFUSED = (
     "the syncer's key check refused this process: its public key is not on the syncer's list, "
     "or the server key is another's"
 )
-LOOK_EVERY_MS = 20
+POLL_EVERY_MS = 20
 REASON_MAX = 300
 
 
@@ -139,7 +139,7 @@ class ConnectionAttempt:
             with suppress(ChannelFull, PeerUnreachable):
                 transmit(control, (frame(FrameKind.GOODBYE),))
         while self.number >= 0 and not self.gone and time.monotonic() < until:
-            control.poll(min(limit_ms, LOOK_EVERY_MS))
+            control.poll(min(limit_ms, POLL_EVERY_MS))
             while (part := receive(control, nowhere)) is not None:
                 self.gone = self.gone or bytes(part.head[1:2]) == bytes((FrameKind.GOODBYE,))
             self.check_channels()

@@ -99,7 +99,7 @@ def measured(fd: int) -> dict[str, float]:
 HANDSHAKE_EVENTS = (
     zmq.EVENT_ACCEPTED | zmq.EVENT_DISCONNECTED | zmq.EVENT_HANDSHAKE_SUCCEEDED | zmq.EVENT_HANDSHAKE_FAILED_AUTH
 )
-SAY_EVERY_S = 10.0
+LOG_EVERY_S = 10.0
 LAST_CHARACTERS_MAX = 300
 
 MEANINGS = {
@@ -161,7 +161,7 @@ class FailedHandshakeCounter:
 
 
 class RefusalLog:
-    """Log of refused connections: the first at once, then one line every `SAY_EVERY_S`."""
+    """Log of refused connections: the first at once, then one line every `LOG_EVERY_S`."""
 
     def __init__(self) -> None:
         self._logged: Counter[str] = Counter()
@@ -177,7 +177,7 @@ class RefusalLog:
         }
         if not new:
             return ""
-        self._next_at = now + SAY_EVERY_S
+        self._next_at = now + LOG_EVERY_S
         self._logged = Counter(refused)
         counts = ", ".join(f"{count} {MEANINGS.get(reason, reason)}" for reason, count in sorted(new.items()))
         suffix = f"; the last: {last:.{LAST_CHARACTERS_MAX}}" if REASONS_WITH_DETAIL & new.keys() and last else ""

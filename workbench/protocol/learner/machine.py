@@ -177,7 +177,7 @@ def _note(core: LearnerCore, message: msg.SyncerMessage) -> None:
     """Handle the fields that every message of the syncer has."""
     state = core.state
     state.last_heard = core.now
-    if not isinstance(message, msg.Update):  # an UPDATE has no effect before the next boundary, which hears its clock
+    if not isinstance(message, msg.Update):  # an UPDATE has no effect before the next boundary, which merges its clock
         core.merge_clock(message.clock)
     state.outbox.acknowledge(message.acked, core.now)
     if state.copies:

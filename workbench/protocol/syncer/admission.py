@@ -74,7 +74,7 @@ def why_not(state: SyncerState, member: Member, round_: Round, now: int) -> str:
 
 
 def fresh(state: SyncerState, member: Member, round_: Round) -> bool:
-    """Admit ready learners, and clean ones heard of since the first learner became ready."""
+    """Admit ready learners, and clean ones whose METADATA arrived since the first learner became ready."""
     return member.g >= round_.t or 0 <= round_.first_ready_at <= member.metadata_at
 
 
@@ -84,7 +84,7 @@ def step(state: SyncerState, member: Member, round_: Round) -> bool:
 
 
 def paced(state: SyncerState, member: Member, round_: Round) -> bool:
-    """Admit clean learners heard of since the previous merge of the fragment."""
+    """Admit clean learners whose METADATA arrived since the previous merge of the fragment."""
     return member.metadata_at > state.merged_at[round_.p]
 
 

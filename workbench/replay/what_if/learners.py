@@ -224,7 +224,7 @@ class RecomputedLearner:
         self._count(r)
 
     def on_state_adopted(self, step: ProgramStep, r: Record) -> dict[str, Any]:
-        """Take the first weights, opt_state from a peer or a checkpoint, or a state in place of a spoilt one."""
+        """Take the first weights, opt_state from a peer or a checkpoint, or a state in place of a corrupt one."""
         none = [0] * self._numbers.config.fragments
         if r.reason == "initial":
             self._begin(r, {"c_steps": none, "c_tokens": none, "total_tokens": 0})

@@ -2,7 +2,7 @@
 
 Event e of process p, with number seq, is in the causal past of f exactly if ``clock[f, p] >= seq`` and f is not e. On
 one process clocks never fall, so a past is a prefix of every process and a future a suffix. Clocks hold more than the
-recorded causes: every message that a process heard counts, METADATA and heartbeats too.
+recorded causes: every message that a process received counts, METADATA and heartbeats too.
 """
 
 from __future__ import annotations

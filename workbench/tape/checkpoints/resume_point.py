@@ -103,7 +103,7 @@ def _is_let_go(folder: RunFolder) -> bool:
 
 
 def admit_parts(run: ResumableRun, trust: Any) -> None:
-    """Let the run's own parts be executed, if ``trust`` allows it; see `workbench.config.registry.admit`."""
+    """Let the run's custom parts be executed, if ``trust`` allows it; see `workbench.config.registry.admit`."""
     changes = [record.detail.get("values") for record in run.records if record.kind == Kind.SETTING_CHANGED]
     values = [str(value) for change in changes if isinstance(change, dict) for value in change.values()]
     registry.admit(trust, registry.stored(run.folder.path), [str(run.header["config"]), *values])

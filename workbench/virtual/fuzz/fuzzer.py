@@ -1,4 +1,4 @@
-"""Fuzzer (``workbench explore``): many random schedules under all invariants, and the story of one that fails.
+"""Fuzzer (``workbench explore``): many random schedules under all invariants, and the trace of one that fails.
 
 A failing schedule is shrunk, and the report holds one command that runs the small one again.
 """
@@ -269,7 +269,7 @@ class ScheduleFailure(NamedTuple):
 
     seed: int
     message: str  # invariant and values
-    command: str  # runs the shrunk schedule again and prints its story
+    command: str  # runs the shrunk schedule again and prints its trace
 
 
 class ExploreReport(NamedTuple):
@@ -325,7 +325,7 @@ class ScheduleTrace(NamedTuple):
 
 
 def trace_schedule(schedule: Schedule) -> ScheduleTrace:
-    """Run one schedule and return its story: membership, faults, and the last records before the end."""
+    """Run one schedule and return its trace: membership, faults, and the last records before the end."""
     world, watch = build(schedule)
     failure = play(world, schedule)
     lines = [schedule.text(), ""]

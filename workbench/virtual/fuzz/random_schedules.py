@@ -27,7 +27,7 @@ def draw(seed: int, without: Collection[str] = ()) -> Schedule:
     - ``guards``: guards besides the one against NaN and infinity, with contributions for them;
     - ``roster``: learners that are added and removed;
     - ``links``: slow links;
-    - ``spoilt``: bad numbers in learners' own weights, moments and gradients;
+    - ``spoilt``: non-finite values and flipped bits in learners' params, opt_state and grads;
     - ``crashes``: processes that end by themselves, also before their first step, and kinds of fault that are new in
       the table;
     - ``stale``: early pulls and late merges, with far and slow learners, and the pace by arrivals.
