@@ -448,7 +448,7 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "ADDED_MAX": "engine.run.ADDED_MAX",
         "CUTS": "engine.fault_actions.CUTS",
         "END_LIMIT_S": "engine.run.END_LIMIT_S",
-        "LOOK_EVERY_S": "engine.run.LOOK_EVERY_S",
+        "LOOK_EVERY_S": "engine.run.POLL_EVERY_S",
         "OWNER_LIMIT_S": "engine.run.OWNER_LIMIT_S",
         "RunEnded": "engine.run.RunEnded",
         "SNAPSHOT_LIMIT_S": "engine.run.CHECKPOINT_LIMIT_S",

@@ -71,9 +71,9 @@ def add_what_if(parser: options.Parser) -> None:
 def run_what_if(arguments: argparse.Namespace) -> int:
     """Ask how a recorded run would have gone with a change.
     The answer is a new run, which inspect, compare and replay can read.
-    A change of arithmetic (merge, weights, outer optimiser, fold, learning rate) keeps
-    the recorded schedule and recomputes the training: the answer is exact. A change
-    of quorum, grace, lead or faults changes the schedule: the recorded run is
+    A change of arithmetic (merge, weights, outer optimiser, fold, learning rate)
+    keeps the recorded schedule and recomputes the training: the answer is exact. A
+    change of quorum, grace, lead or faults changes the schedule: the run is
     followed until the first decision that differs, and simulated from there on with
     the recorded durations. --set method=diloco makes a virtual twin: that method
     runs from the start on the recorded step times, links and failures.

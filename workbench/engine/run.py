@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-LOOK_EVERY_S = 0.1
+POLL_EVERY_S = 0.1
 END_LIMIT_S = 120.0
 OWNER_LIMIT_S = 10.0
 CHECKPOINT_LIMIT_S = 600.0
@@ -270,7 +270,7 @@ class Run(FaultActions):
                 logger.warning("%s; the run goes on with the last merged weights", failed)
             if until is not None and time.monotonic() > until:
                 raise TimeoutError(f"{self.path} did not get there within {timeout_s:g} s; see {self.folder.logs}")
-            time.sleep(LOOK_EVERY_S)
+            time.sleep(POLL_EVERY_S)
         self._reap()
         code, line = self.outcome()
         if code != 0 or rounds is not None:
@@ -286,7 +286,7 @@ class Run(FaultActions):
         return int(status["merges"]), status.get("rule_failed", ""), status.get("model_note", "")
 
     def stop(self, timeout_s: float = END_LIMIT_S) -> None:
-        """End the run in order and wait for that; a run that is over stays over.
+        """Shut the run down gracefully and wait for that; a run that is over stays over.
 
         Parameters
         ----------
@@ -301,7 +301,7 @@ class Run(FaultActions):
                     asked = bool(control.ask(self.path, {"verb": "stop", "reason": "stopped"}))
                 except ConfigError:
                     asked = False
-            time.sleep(LOOK_EVERY_S / 2)
+            time.sleep(POLL_EVERY_S / 2)
         if self.running:
             raise TimeoutError(f"{self.path} did not end within {timeout_s:g} s; see {self.folder.logs}")
         self._reap()
@@ -319,7 +319,7 @@ class Run(FaultActions):
         return control.ask(self.path, request, timeout_s)
 
     def give_up(self) -> None:
-        """Cancel a run that does not listen yet: it ends in order."""
+        """Cancel a run that does not listen yet: it shuts down gracefully."""
         if self._supervisor is not None:
             self._supervisor.terminate()
 

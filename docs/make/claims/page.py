@@ -260,8 +260,9 @@ The model reads Python's standard library as bytes: `{settings}`.
 AdamW warms up for a tenth of the steps and decays by a cosine. Rounds follow the paper's rules, without late merges.
 
 Each side is tuned on one seed that no comparison uses, until every neighbour of its point is worse. Neighbours have
-half or twice the inner learning rate, an outer one 1.41 times lower or higher, or half or twice 1 - momentum with
-the outer learning rate moved against it. H is not tuned. The other rows on failures take the values of their method.
+half or twice the inner learning rate, an outer one 1.41 times lower or higher, or half or twice 1 - momentum.
+A change of momentum moves the outer learning rate the other way. H is not tuned.
+The other rows on failures take the values of their method.
 One seed can mislead the search by as much as seeds differ, and the intervals do not include that."""
     if next(study.missing(), None):
         yield f"The study is not complete: it plans {study.size.seeds} seeds for each of these sides."
