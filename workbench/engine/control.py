@@ -57,6 +57,7 @@ class ControlServer:
         accepted = []
         for request in client.read():
             token = request.pop("token", "")
+            # Constant-time comparison, of bytes: `compare_digest` raises for a str that is not ASCII.
             if not isinstance(token, str) or not hmac.compare_digest(token.encode(), self.token.encode()):
                 client.send({"error": "the control token does not fit this run"})
                 client.close()
@@ -80,13 +81,14 @@ def address_of(run: Path) -> ControlAddress:
         raise ConfigError(f"{run} is not running")
     if address.host not in ("", socket.gethostname()) and not os.path.exists(address.socket):
         raise ConfigError(f"{run} was started on {address.host}, and takes commands only there (SLURM: srun --overlap)")
+    # A killed supervisor leaves its control file behind, but the kernel drops its lock.
     if not held(RunFolder(run).supervisor_lock):
         raise ConfigError(f"{run} is not running: its supervisor, process {address.pid}, is gone")
     return address
 
 
 def sendable(value: Any, name: str = "request") -> Any:
-    """Return a request in plain types: numbers of numpy become Python's.
+    """Return a request in types that msgpack can encode: numpy scalars become Python numbers.
 
     `ConfigError` for a type or size that no request can have; ``name`` is the value's name there.
     """

@@ -48,9 +48,7 @@ PATIENCE_S = 3600.0
 
 
 class Microbenchmark(NamedTuple):
-    """Speed [bytes/s] of the fastest turn of a thing, that of ``numpy.copyto`` by turns with it, and its duration
-    [s].
-    """
+    """Throughput of an operation and of ``numpy.copyto`` [bytes/s], and the operation's duration [s]; best of N."""
 
     bytes_per_s: float
     copy_bytes_per_s: float
@@ -85,9 +83,7 @@ def merging(config: RunConfig) -> Microbenchmark:
 
 
 def wire() -> Microbenchmark:
-    """Measure a fragment of `PARAMETERS` parameters from a learner's array to where the syncer reads it, on this
-    machine.
-    """
+    """Measure the transfer of a fragment of `PARAMETERS` parameters from a learner to the syncer, on one machine."""
     folder = RuntimeFolder.create()
     try:
         with (
@@ -108,7 +104,7 @@ def wire() -> Microbenchmark:
                 learner.poll(0)
 
             for _ in range(6):
-                send()  # each slot is touched for the first time
+                send()  # warm-up: the first write to a slot pays for its page faults
             return _by_turns(send, 2 * values.nbytes)
     finally:
         folder.remove()
@@ -123,7 +119,7 @@ def _until(ask: Callable[[], list[Any]]) -> list[Any]:
 
 
 def _by_turns(what: Callable[[], None], moved_bytes: int) -> Microbenchmark:
-    """Return the fastest of some turns of ``what``, which moves this many bytes, and of a plain copy."""
+    """Time ``what``, which moves ``moved_bytes``, interleaved with a plain copy; keep the best of `TURNS` runs."""
     source, target = aligned((PARAMETERS,)), aligned((PARAMETERS,))
     source[:] = target[:] = 1.0
     what()
@@ -135,7 +131,7 @@ def _by_turns(what: Callable[[], None], moved_bytes: int) -> Microbenchmark:
 class StepMeasurements(NamedTuple):
     """Result of one process: monotonic time of the begin and of the end of each step [ns], tokens of one step.
 
-    ``peak_bytes`` is the most memory that the process ever had resident.
+    ``peak_bytes`` is the peak resident set size of the process.
     """
 
     ends_ns: list[int]
@@ -154,11 +150,11 @@ class StepMeasurements(NamedTuple):
 
 
 class ReferenceFailed(RuntimeError):
-    """A process of the reference ended early."""
+    """A process of the step benchmark exited or timed out."""
 
 
 class ReferenceWorkers(AbstractContextManager["ReferenceWorkers"]):
-    """Processes that make steps on request, by default as many as the configuration has learners.
+    """Processes that run training steps on request, by default one for each learner of the configuration.
 
     `ReferenceFailed` has the last line of a process that ended.
     """
@@ -280,7 +276,7 @@ def _make(toml: str, learner: int) -> LearnerArithmetic:
 
 
 def peak_bytes(pid: int | str = "self") -> int:
-    """Return the most memory that a process ever had resident (VmHWM) [bytes]; 0 if the system does not say.
+    """Return the peak resident set size (VmHWM) of a process [bytes]; 0 if the system does not report it.
 
     Memory shared with the parent of a fork counts.
     """

@@ -68,6 +68,7 @@ def find(run: Path, request: ResumeRequest) -> tuple[ResumableRun, dict[str, Any
     if stored.header.get("clock") != "real":
         raise ConfigError(f"{run} is a run in virtual time; its processes are not real")
     check_cores(stored.config)
+    # `rest_for`, `load_initial` and `recorded_frozen` are called for their checks alone: they raise for damaged files.
     rest_for(stored, request.faults)
     cut = choose_checkpoint(stored, request.snapshot)
     load_initial(stored.folder.path, fragmentation_of_header(stored.header, stored.config.fragments).sizes)
@@ -192,7 +193,7 @@ def standby(
 
 
 def _state_of(folder: RunFolder) -> tuple[int, int]:
-    """Return a value that changes with every other writer's entry in the journal."""
+    """Return the journal's size and mtime, which show whether another process has appended to it."""
     if not folder.journal.exists():
         return 0, 0
     journal_stat = folder.journal.stat()
@@ -203,8 +204,10 @@ def _begin(stored: ResumableRun, request: ResumeRequest, detach: bool, mirrored:
     """Write the instructions for the supervisor of a resumed run, start it, and wait until it listens."""
     folder = RunFolder(stored.folder.path.resolve())
     log_notes(logger, [set_tape_aside(stored), put_back(folder, stored.header["config"])])
+    # Left by the previous supervisor: `Run` would take them for the outcome and the address of the new one.
     for left in (OUTCOME_FILE, CONTROL_FILE):
         (folder.path / left).unlink(missing_ok=True)
+    # Pending faults reach the supervisor through `ResumeInfo.rest`; the old plan would inject all of them again.
     save(folder.path / PLAN_FILE, NO_FAULTS)
     save(folder.path / RESUME_FILE, request)
     registry.store(folder.path, map(str, request.settings.values()))

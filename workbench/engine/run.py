@@ -52,6 +52,14 @@ class Run(FaultActions):
     The supervisor records every fault and its end.
     All actions raise `ConfigError` if the request cannot work, or if the target is gone (which is recorded too).
 
+    Parameters
+    ----------
+    folder : RunFolder
+        Folder of the run. `launch`, `resume` and `attach` call this constructor; it starts nothing itself.
+    supervisor : subprocess.Popen or None
+        The supervisor, if this process started it: leaving the ``with`` block then stops the run. None for an
+        attached run, which goes on.
+
     Attributes
     ----------
     path : Path
@@ -144,6 +152,7 @@ class Run(FaultActions):
         """
         given = resolve_options(asked({**(changes or {}), **values}), self._part)
         wanted = {key: live_value(key, value) for key, value in given.items()}
+        # Before the request: it only names a custom part, and the syncer loads the source from the run's folder.
         registry.store(self.path, map(str, wanted.values()))
         answer = self._ask({"verb": "set", "values": wanted, "who": who})
         log_notes(logger, answer.get("notes", []))
@@ -296,6 +305,7 @@ class Run(FaultActions):
         until = time.monotonic() + timeout_s
         asked = False
         while self.running and time.monotonic() < until:
+            # Retried, because a supervisor that is still starting does not listen yet.
             if not asked:
                 try:
                     asked = bool(control.ask(self.path, {"verb": "stop", "reason": "stopped"}))
@@ -307,7 +317,7 @@ class Run(FaultActions):
         self._reap()
 
     def _reap(self) -> None:
-        """Release the ended supervisor, and wait until its remaining processes have closed the tape."""
+        """Reap the supervisor, then wait for syncer and recorder, which outlive a killed one to close the tape."""
         if self._supervisor is not None:
             self._supervisor.wait(timeout=OWNER_LIMIT_S)
             if self._supervisor.stdin is not None:

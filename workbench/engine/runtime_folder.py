@@ -1,4 +1,4 @@
-"""Short private folder of a run in memory for sockets and blocks, removed with its owner.
+"""A run's private folder on tmpfs for sockets and shared memory; it is removed when its owner is gone.
 
 Paths of unix sockets may have about 100 characters, and fragments should never touch a disk. So these files are in a
 folder of their own, outside the run folder.
@@ -18,8 +18,9 @@ from workbench.tape.run_folder import FileLock, held
 
 PREFIX = "wb-"
 OWNER_FILE = "owner.json"
-"""File that the owner locks. A process number means nothing in another container, which may share the folder's memory;
-the kernel drops the lock with its owner, in whatever container that is."""
+"""File that the owner holds a `flock` on. A pid would not do: containers can share /dev/shm but not their pid
+namespace. The kernel drops the lock when its owner dies, in whatever container."""
+# `sun_path` of a Unix socket has 108 bytes on Linux and 104 on macOS, with the closing NUL.
 SOCKET_PATH_MAX = 107 if sys.platform == "linux" else 103
 MAKING_LIMIT_S = 60.0
 NAME_MAX = 40
@@ -44,6 +45,7 @@ class RuntimeFolder:
         """Make a folder for this process; `OSError` if no place can be written where socket paths stay short enough."""
         tried = []
         for root in roots():
+            # ROOT/PREFIXxxxxxxxx/NAME: `mkdtemp` adds 8 characters.
             if len(os.fsencode(root)) + 1 + len(PREFIX) + 8 + 1 + NAME_MAX > SOCKET_PATH_MAX:
                 tried.append(f"{root} is too long a path")
                 continue
@@ -51,7 +53,7 @@ class RuntimeFolder:
                 path = Path(tempfile.mkdtemp(prefix=PREFIX, dir=root))
                 draft = path / f"{OWNER_FILE}.new"
                 lock = FileLock(draft, f"the folder {path}")
-                draft.rename(path / OWNER_FILE)  # nobody sees it free
+                draft.rename(path / OWNER_FILE)  # locked first, or a concurrent `sweep` would remove the folder
                 return cls(path, lock)
             except (OSError, TapeError) as error:
                 tried.append(f"{root}: {getattr(error, 'strerror', None) or error}")
@@ -75,7 +77,7 @@ class RuntimeFolder:
 
 
 def _is_abandoned(path: Path) -> bool:
-    """Return whether a folder's owner is gone; an old folder without an owner was left while it was made."""
+    """Return whether a folder's owner is gone; an old folder without an owner file is from a crash in `create`."""
     try:
         info = path.lstat()
     except OSError:

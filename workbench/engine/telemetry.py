@@ -25,7 +25,7 @@ from workbench.protocol.records import Record
 SOCKET_NAME = "telemetry"
 BATCH_EVERY_S = 0.05
 LATEST_S = 0.2
-"""Longest delay of a batch, which waits for a turn with another cause because a turn costs more than the batch [s]."""
+"""Longest delay of a batch [s]. It waits for the syncer's loop to wake anyway: a wake-up costs more than the batch."""
 STATUS_EVERY_S = 0.25
 RECORDS_A_BATCH = 512
 COLLECTED_MAX = 16 * RECORDS_A_BATCH
@@ -91,6 +91,7 @@ class TelemetrySender:
         self._encode = msgspec.msgpack.Encoder(enc_hook=_plain).encode
         self.subscribed = False
         self._context: zmq.Context[Any] = zmq.Context(io_threads=1)
+        # Unlike PUB, XPUB reports subscriptions, so that nothing is encoded while nobody listens.
         self._socket = self._context.socket(zmq.XPUB)
         self._socket.linger = 0
         self._socket.sndhwm = SENDING_MAX
@@ -131,6 +132,7 @@ class TelemetrySender:
     def _check_subscribers(self) -> None:
         """Check for the first subscriber, and for the end of the last."""
         while self._socket.poll(0):
+            # XPUB delivers 0x01 for the first subscriber, and 0x00 when the last one has left.
             self.subscribed = self._socket.recv(zmq.NOBLOCK).startswith(b"\x01")
             self._status_at = -math.inf
         if not self.subscribed:
@@ -205,6 +207,7 @@ class Telemetry:
     def __iter__(self) -> Iterator[TelemetryBatch]:
         """Yield batches until the run is over."""
         while True:
+            # Checked before `take`, so that batches sent just before the end are still yielded.
             is_running = self._running()
             batches = self.take(END_POLL_S)
             yield from batches

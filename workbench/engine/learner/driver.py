@@ -41,7 +41,7 @@ POLL_MAX_MS = 250
 POLL_EVERY_S = 0.05
 """Interval at which a sleeping thread checks whether to go on [s]."""
 SOURCE_LIMIT_S = 2.0
-"""Most time that a new codec's source may take after its name [s]."""
+"""Longest wait for the source file of a custom codec, which may arrive after the PULL that names it [s]."""
 
 
 class NetworkWorkQueue:
@@ -58,7 +58,7 @@ class NetworkWorkQueue:
 class LearnerDriver:
     """Driver that passes events to the machine and carries out its actions in order.
 
-    ``wire`` belongs to the thread that calls `turn`. ``arithmetic`` has the run's first weights, its step compiled. The
+    ``wire`` belongs to the thread that calls `turn`. ``arithmetic`` has the initial weights and a compiled step. The
     run began at the monotonic time ``origin_ns``. ``checkpoint_dir`` is None if this process cannot read it. The
     training thread stays on ``step_cores``, or on those of the thread that calls `begin`.
 
@@ -112,7 +112,7 @@ class LearnerDriver:
         self._flush()
 
     def halt(self) -> None:
-        """Stop training after the present step, without a word to the syncer; ``arithmetic`` is the caller's then."""
+        """Stop training after the current step, without notifying the syncer; the caller then owns ``arithmetic``."""
         self._halted = True
         self._jobs.put(None)
         self._arrivals.put(None)
@@ -160,6 +160,7 @@ class LearnerDriver:
             raise self._error
 
     def _arrived(self, event: Any) -> None:
+        # A PULL reads params, which may wait for the device; the network thread must go on sending heartbeats.
         if self.arithmetic.trainer.in_host_memory:
             self.give(event)
         else:
@@ -320,7 +321,7 @@ class LearnerDriver:
             return self._jobs.get()
 
     def _wake_network(self) -> None:
-        """Wake the network thread for new work while the device computes, since both need Python's lock."""
+        """Wake the network thread. Called while the device computes or no job waits, as both threads need the GIL."""
         if self._out.needs_wake:
             self._out.needs_wake = False
             self.wire.wake()
@@ -387,8 +388,8 @@ def load_codec_source(codec: str, run: Path) -> None:
 def stretch(began_ns: int, factor: Callable[[], float], in_a_hurry: Callable[[], bool]) -> int:
     """Make a step last ``factor()`` times as long; return the time that was added [ns].
 
-    It began at ``began_ns`` (of `time.monotonic_ns`) and ends now. The factor is looked at again while sleeping, since
-    the fault may end. ``in_a_hurry`` says whether the process is about to leave.
+    It began at ``began_ns`` (of `time.monotonic_ns`) and ends now. The factor is re-read while sleeping, since the
+    fault may end. ``in_a_hurry`` says whether the process is about to leave.
     """
     if factor() <= 1.0:
         return 0

@@ -181,7 +181,7 @@ class LearnerProcess:
                 self._do(message)
 
     def _watch(self) -> None:
-        """Let a turn end when the supervisor sends something."""
+        """Add the supervisor's link to the wire's poller, so that its messages wake the loop."""
         fd = self.link.fileno()
         if not self.link.closed:
             self.driver.wire.watch(fd)
@@ -203,6 +203,7 @@ class LearnerProcess:
                 self.driver.inject(acting)
         elif "exit" in message:
             logger.info("%s ends itself, as fault %s demands", self.label, message["exit"], extra=NO_PREFIX)
+            # No linger and no GOODBYE: the fault imitates a crash.
             self.driver.wire.close(0)
             raise SystemExit(EXIT_CODE)
 
@@ -216,7 +217,7 @@ class LearnerProcess:
         return 3
 
     def _leave(self) -> int:
-        """Send the last messages; a process that was told to go by a signal is replaced."""
+        """Flush the last messages; return the exit code, non-zero after a preemption so that the learner restarts."""
         self.driver.turn()
         self.driver.wire.close()
         state = self.driver.machine.state

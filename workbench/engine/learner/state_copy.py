@@ -38,7 +38,7 @@ class SerializedState(NamedTuple):
 
 
 class StateCopier:
-    """Converter of one state after the other; its thread starts with the first.
+    """Serialiser of states in a background thread, so that training does not pause; it starts with the first state.
 
     ``is_sound`` checks a state for NaN and infinity, ``stage`` stores bytes where their reader finds them
     (`LearnerWire.stage`). ``done`` receives the finished copy, ``failed`` the error, both called from the thread.
@@ -80,7 +80,7 @@ class StateCopier:
 
 
 class StateProvider:
-    """Execution of the machine's orders about states, in the training thread.
+    """Loader of params and opt_state from a peer or a checkpoint (`Adopt`); it runs in the training thread.
 
     ``state`` has the counters that were restored with the process. ``checkpoint_dir`` is None if out of reach.
     """
@@ -99,7 +99,7 @@ class StateProvider:
             return self._from_peer(order, data) if order.source == "peer" else self._from_checkpoint(order)
         except (ValueError, CheckpointDamaged) as error:
             if order.source == "own":
-                raise  # the counters are not those of the first weights: another process begins
+                raise  # the restored counters do not match the initial weights; the next process joins afresh
             logger.warning("the state from a %s cannot be used: %s", order.source, error, extra=NO_PREFIX)
             return NOT_WHOLE
 

@@ -36,7 +36,7 @@ SCAN_EVERY_S = 1.0
 RETRY_S = 2.0
 """Pause after a failed transfer of a bundle [s]."""
 CLOSE_PATIENCE_S = 90.0
-"""Time for which a run that is over waits for a store that fails [s]."""
+"""Longest time for which a finished run retries a failing object store [s]."""
 
 
 def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
@@ -53,7 +53,7 @@ def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
 
 
 class MirrorProcess:
-    """Driver of the lease machine: its own thread works on the log, and one more moves bundles."""
+    """Driver of the lease machine; bundles move in another thread, so that transfers never delay a renewal."""
 
     def __init__(self, link: ProcessLink, folder: RunFolder, settings: MirrorSettings, standby: bool) -> None:
         self._link, self._folder, self._settings, self._standby = link, folder, settings, standby
@@ -79,6 +79,8 @@ class MirrorProcess:
                 lease = self._lease = self._lease or self._open()
                 busy = self._turn(lease)
             except (TapeError, OSError) as error:
+                # Errors of the store are retried. Others end a standby, which needs an intact local copy to take over.
+                # takeover.
                 if self._standby and not isinstance(error, StoreError):
                     return LOST, str(error)
                 busy = False
@@ -201,6 +203,7 @@ class MirrorProcess:
                 return
             job.result()
             self._note("files", None)
+            # The mirror may have advanced during the download; take over only with what was last committed.
             if fetched == goal:
                 if won:
                     self._standby = False

@@ -32,7 +32,7 @@ BEAT_S, SILENT_S = 0.2, 1.0
 """Interval of the supervisor's heartbeats, and the syncer's silence after which they stop [s]."""
 RESTART_S, CRASHES_MAX = 1.0, 5
 HURRY_S = 2.0
-"""Time for the last upload of a run whose owner has gone [s]."""
+"""Time for the last upload after the process that launched the run has died [s]."""
 
 
 class MirrorSettings(msgspec.Struct, frozen=True):
@@ -139,9 +139,10 @@ class MirrorCoordinator:
         self._driver.start_process(self.process)
 
     def _beat(self) -> None:
-        """Tell the process all that it needs to know, again and again, so that one that was restarted knows it too."""
+        """Send a heartbeat with the full state, not a delta, so that a restarted mirror process needs nothing else."""
         driver, ending = self._driver, self._driver.machine.ending
         driver.after(BEAT_S, self._beat)
+        # A hung syncer must stop the renewals of the lease although its host is up, so that a standby takes over.
         hangs = driver.syncer.state == "running" and driver.status_at_s >= 0
         hangs = hangs and time.monotonic() - driver.status_at_s > SILENT_S and not ending.finished
         listening = driver.listening if driver.standalone and driver.address else None
@@ -161,6 +162,7 @@ class MirrorCoordinator:
     def on_message(self, message: dict[str, Any]) -> None:
         if "report" in message:
             self._report = message["report"]
+            # A process that has read or written the log has started properly: reset the count of crashes.
             self._crashes *= not self._report["term"]
         elif "taken_over" in message:
             self.standby = False

@@ -80,6 +80,7 @@ def _once_abandoned(mirror: Mirror) -> Mirror:
     """Wait until the lease has run out; refuse a run whose syncer renews it."""
     if mirror.entry.contents.state == "held":
         logger.info("waiting %g s for the lease of %s to run out", mirror.entry.lease_s, mirror.url)
+        # Clocks of two hosts are never compared, so expiry shows only by watching the log for a whole lease time.
         lease = Lease("", mirror.entry.lease_s, mirror.number, mirror.entry, standby=True)
         while not lease.expired:
             time.sleep(lease.poll_s)

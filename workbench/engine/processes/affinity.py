@@ -16,11 +16,11 @@ from workbench.utils.formatting import byte_size
 LEARNER_BYTES = 110_000_000
 """Memory of a learner beside what it shares with the others and what grows with the model (measured, jaxlib 0.10)."""
 BYTES_PER_PARAMETER = 40
-"""Of a learner: params, opt_state, grads, copies for the syncer, and the activations of a small batch."""
+"""A learner's memory per parameter: params, opt_state, grads, copies for the syncer, activations of a small batch."""
 SLOWER_MAX = 8
-"""Learners for each core from which on the user is warned that the run will be slow."""
+"""Warning threshold for CPU oversubscription, in learners per core."""
 FILLED_MAX = 0.8
-"""Share of the free memory from which on the user is warned that the run needs too much."""
+"""Warning threshold for a run's memory, as a fraction of the free memory."""
 
 
 def place_of(config: RunConfig, learner: int) -> tuple[int, ...]:
@@ -70,7 +70,7 @@ def check_cores(config: RunConfig) -> None:
 
 
 def parameters_of(model: ModelConfig) -> int:
-    """Return the parameters of a built-in model, without loading JAX."""
+    """Return the parameter count of a built-in model, without loading JAX."""
     if model.kind == "gpt2":
         facts = facts_of(model.pretrained)
         width = facts["n_embd"]
@@ -86,7 +86,7 @@ def parameters_of(model: ModelConfig) -> int:
 
 
 def memory_needed(config: RunConfig) -> int:
-    """Return the memory of all learners and their rows [bytes]; that of a custom model `training.memory` checks."""
+    """Estimate the memory of all learners and their gossip rows [bytes]; `training.memory` checks custom models."""
     params = 0 if config.model.own else parameters_of(config.model)
     per_parameter = BYTES_PER_PARAMETER + 4 * config.inner.gradient_delay
     nbytes = config.learners * (LEARNER_BYTES + per_parameter * params)

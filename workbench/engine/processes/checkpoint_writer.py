@@ -50,14 +50,14 @@ class CheckpointParts:
         return self._folder / f"{PREFIX}{self.number}-{name}"
 
     def write_block(self, name: str, nbytes: int, write: Callable[[np.ndarray], Any]) -> None:
-        """Let ``write`` put bytes (nbytes,) to where the writer finds them."""
+        """Let ``write`` fill a new mapped file (nbytes,), which the checkpoint writer will read."""
         try:
             self.parts[name] = BlockWriter(self._path(name), 1, nbytes).fill(nbytes, write)
         except OSError as error:
             self.fault = f"there is no room for it: {error.strerror or error}"
 
     def link(self, name: str, descriptor: BlockDescriptor) -> bool:
-        """Keep a learner's file under a name that survives the learner; return False if it is gone already."""
+        """Hard-link a learner's file, so that it survives the learner without a copy; return False if it is gone."""
         path = self._path(name)
         try:
             os.link(self._folder / descriptor.file, path)
@@ -76,6 +76,7 @@ class CheckpointCollector:
 
     def __init__(self, arithmetic: SyncerArithmetic, wire: Any, folder: Path, wake: Callable[[], None]) -> None:
         self._arithmetic, self._wire, self._folder, self._wake = arithmetic, wire, folder, wake
+        # One worker, so that a checkpoint's jobs run in order: copy, hand over to the writer, remove.
         self._thread = ThreadPoolExecutor(1, "snapshot")
         self._taking: CheckpointParts | None = None
         self._ready: deque[dict[str, Any]] = deque()

@@ -39,10 +39,10 @@ def start(module: str, *words: str, log: Path, **options: Any) -> subprocess.Pop
 
 
 def fork(main: Callable[[], int], tied: bool = True, kept: int = -1) -> int:
-    """Return the pid of a new process that does this and ends; if ``tied``, it dies with this one.
+    """Fork a child that runs ``main`` and exits; return its pid. If ``tied``, it dies with this process.
 
-    If a file descriptor is ``kept``, no other is: locks and connections of this process would last as long as the new
-    one.
+    With ``kept``, the child closes all other file descriptors above stderr. Otherwise it would keep this process's
+    locks and connections open for as long as it lives.
     """
     parent, pid = os.getpid(), os.fork()
     if pid == 0:
@@ -51,7 +51,7 @@ def fork(main: Callable[[], int], tied: bool = True, kept: int = -1) -> int:
             if tied:
                 die_with_parent(parent)
             if kept >= 0:
-                gc.freeze()  # no inherited object may close a number that is used again
+                gc.freeze()  # else collecting an inherited object could close a reused file descriptor
                 os.closerange(3, kept)
                 os.closerange(kept + 1, os.sysconf("SC_OPEN_MAX"))
             return main()
@@ -84,7 +84,7 @@ def name_process(name: str) -> None:
 
 def default_signals() -> None:
     """Ignore Ctrl-C and SIGUSR1, which the supervisor handles; let SIGTERM end this process."""
-    # A fork inherits the number of the supervisor's wake-up socket, which is closed here and may be reused.
+    # A fork inherits the supervisor's wake-up fd, which is closed here: signals would be written to whatever reuses it.
     signal.set_wakeup_fd(-1)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGUSR1, signal.SIG_IGN)
@@ -110,7 +110,7 @@ def settle(nice: int, cores: Sequence[int]) -> None:
 
 
 def stay_on(cores: Sequence[int]) -> None:
-    """Pin the calling thread, and those that it starts, to these cores; release them if none are given."""
+    """Pin the calling thread, and those that it starts, to these cores; without cores, do nothing."""
     if cores and hasattr(os, "sched_setaffinity"):
         os.sched_setaffinity(0, cores)
 
@@ -128,7 +128,7 @@ def move_aside(beside: Sequence[int]) -> tuple[int, ...]:
 
 
 def orders(link: ProcessLink) -> Iterator[dict[str, Any]]:
-    """Yield the messages of the process that gives the orders, until it says ``close`` or is gone."""
+    """Yield the parent's messages until it sends ``close`` or is gone; a timeout or EOF yields an empty one."""
     while not link.closed:
         message = link.receive(3600.0) or {}
         if "close" in message:
@@ -137,7 +137,7 @@ def orders(link: ProcessLink) -> Iterator[dict[str, Any]]:
 
 
 def wait_for(what: Callable[[], Any], limit_s: float, every_s: float = 0.05) -> bool:
-    """Return whether something has become true before the limit [s]."""
+    """Poll ``what`` until it is true; return False after ``limit_s`` seconds."""
     until = time.monotonic() + limit_s
     while not what():
         if time.monotonic() > until:

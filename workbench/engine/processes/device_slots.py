@@ -12,7 +12,7 @@ from workbench.training.placement import group_of
 
 
 class DeviceSlots:
-    """A learner of the start has the slot of its number; an added one takes the lowest that is vacant, and keeps it."""
+    """Initial learner m has slot m; an added learner takes the lowest vacant slot, and keeps it across restarts."""
 
     def __init__(self, config: RunConfig, learners: Sequence[ManagedProcess]) -> None:
         self._config, self._learners = config, learners

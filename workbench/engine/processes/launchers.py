@@ -1,8 +1,8 @@
 """Processes of a run, and how they start: as forks of a process that has imported their libraries.
 
-So a child starts in a fraction of the time of an interpreter with JAX, and shares the memory of its imports. The
-parent touches no device: a fork after that would hang. The supervisor is such a parent. A process that may have used a
-device has a new interpreter do it (`begin`).
+So a child starts in a fraction of the time that importing JAX takes, and shares the imports copy-on-write. The parent
+must not have initialised a JAX backend: a fork after that would hang. The supervisor is such a parent. A process that
+may have initialised one starts a fresh interpreter to fork from (`begin`).
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ ORDER_LIMIT_S = 10.0
 
 
 def preload() -> None:
-    """Import what the processes need; garbage collection leaves it alone, so that forks share its memory."""
+    """Import what the processes need, and freeze it: the garbage collector would dirty copy-on-write pages."""
     gc.disable()  # until all is loaded: nothing of it is garbage
     for module in PRELOADED:
         import_module(module)
@@ -85,6 +85,7 @@ def preload_with_corpus(run: Path) -> None:
     receiver, sender = fork.Pipe(duplex=False)
     reader = fork.Process(target=_read_corpus, args=(run, sender, os.getpid()))
     reader.start()
+    # Close the parent's copy, or the pipe would give no EOF when the reader fails.
     sender.close()
     try:
         preload()
@@ -104,7 +105,7 @@ def _read_corpus(run: Path, sender: Connection, parent: int) -> None:
         data = read_config(run).data
         corpus = open_text(data, run)
         if corpus.train.size + corpus.heldout.size <= DIGESTED_BYTES_MAX:
-            _ = corpus.train.digests, corpus.heldout.digests
+            _ = corpus.train.digests, corpus.heldout.digests  # cached, and pickled with the corpus
         sender.send((data, corpus))
 
 
@@ -135,7 +136,7 @@ class ProcessSpec(NamedTuple):
 
 
 def live(order: ProcessSpec, link: ProcessLink) -> int:
-    """Live as this process; return its exit code."""
+    """Set up this process as ``order`` says and run its role's ``main``; return the exit code."""
     child.default_signals()
     child.name_process(f"wb-{order.label}")
     child.log_to(Path(order.log))
@@ -165,6 +166,7 @@ class LocalLauncher:
         self._children[managed.pid] = managed
 
     def signal(self, managed: ManagedProcess, name: str) -> None:
+        # A reaped process has pid 0, and `os.kill(0, ...)` would signal the whole process group.
         if managed.pid in self._children:
             os.kill(managed.pid, signal.Signals[name])
 
@@ -191,9 +193,9 @@ def _live_on(sock: socket.socket, order: ProcessSpec) -> int:
 
 
 def begin(orders: Sequence[ProcessSpec], log: Path) -> tuple[subprocess.Popen[bytes], list[ProcessLink]]:
-    """Start processes by an interpreter of their own, which costs the time of its imports; return links to them.
+    """Start a fresh interpreter that imports the libraries and forks the processes; return it and links to them.
 
-    The first of them is that interpreter, and the others end with it.
+    The interpreter itself becomes the first process, and the others die with it.
     """
     links, ends = zip(*(pair() for _ in orders), strict=True)
     descriptors = [end.fileno() for end in ends]
@@ -206,7 +208,7 @@ def begin(orders: Sequence[ProcessSpec], log: Path) -> tuple[subprocess.Popen[by
 
 
 def main() -> int:
-    """Live as the first of the processes whose sockets are on the command line, after the parent's pid."""
+    """Entry point of `begin`: ``PARENT_PID FD...``. Fork a process for each further FD, and run the first here."""
     parent, own, *others = map(int, sys.argv[1:])
     child.die_with_parent(parent)
     preload()
@@ -217,7 +219,7 @@ def main() -> int:
 
 
 def _live_by_message(fd: int) -> int:
-    """Live as the first message says."""
+    """Read a `ProcessSpec` from the socket ``fd``, and run it."""
     link = ProcessLink(socket.socket(fileno=fd))
     order = link.receive(ORDER_LIMIT_S)
     return 0 if order is None else live(ProcessSpec(**order), link)

@@ -1,4 +1,4 @@
-"""Preparation of a run: its data is checked, its first weights are made, its journal gets its header.
+"""Preparation of a run: its data is checked, its initial weights are made, its journal gets its header.
 
 For a resume its committed fragments are checked, or those of a checkpoint are put in their place. This is a process of
 its own, because it loads model code and a device, which supervisor and syncer do without.

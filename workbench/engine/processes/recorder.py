@@ -54,6 +54,7 @@ def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
 def close(link: ProcessLink, recorder: Any, folder: RunFolder, tensorboard: TensorBoardFollower) -> int:
     """Complete and close the tape once the journal has no writer."""
     if link.closed:
+        # Without a supervisor, nobody else would kill a recorder that hangs while it closes the tape.
         guard = threading.Timer(ORPHAN_LIMIT_S, os._exit, (3,))
         guard.daemon = True
         guard.start()

@@ -1,7 +1,7 @@
 """Access over tcp: CURVE keys, one pair for each process, and the list of admitted clients.
 
-CURVE alone admits every client that knows the syncer's public key, and public keys are public. So the syncer answers
-ZeroMQ's question (ZAP, RFC 27) for each handshake from its list. Keys are in files of mode 0600, and in no
+CURVE alone admits every client that knows the syncer's public key, and public keys are public. So the syncer runs a ZAP
+handler (RFC 27) that checks each handshake against an allowlist. Keys are in files of mode 0600, and in no
 configuration, log or tape.
 
 A run's keys are in one private folder: ``syncer.key`` and ``learner-M.key`` hold pairs, ``syncer.public`` and
@@ -34,7 +34,7 @@ ZAP_ADDRESS = "inproc://zeromq.zap.01"
 ZAP_DOMAIN = b"workbench"
 KEY_CHARACTERS = 40
 KEYS = "keys"
-"""Folder in that of a run whose learners live on a cluster."""
+"""Subfolder of a run with the keys for its learners on a Ray cluster."""
 SYNCER_NAME = "syncer"
 LEARNERS_MAX = 4096
 KEY_BYTES_MAX = 256
@@ -116,6 +116,7 @@ def checked_key(key: bytes, where: str) -> bytes:
 def host_and_port(address: str) -> tuple[str, int]:
     """Return host and port of ``tcp://HOST:PORT``; `ConfigError` if it has another form."""
     host, _, port = address.removeprefix("tcp://").rpartition(":")
+    # Not 65535: the bulk channel takes the next port.
     if not address.startswith("tcp://") or not host or not port.isdecimal() or int(port) > 65534:
         raise ConfigError(f"address {address!r}; expected tcp://HOST:PORT with a port of at most 65534")
     if ":" in host.removeprefix("[").removesuffix("]") and not (host[0] == "[" and host[-1] == "]"):
@@ -155,10 +156,10 @@ def secure_client(socket: zmq.Socket[Any], keys: ClientKeys) -> None:
 
 
 class CurveAuthenticator:
-    """Answers to the handshakes of a context's sockets, from a list of public keys.
+    """ZAP handler for the sockets of a context, with an allowlist of public keys.
 
-    It must exist before the first socket is bound: without it every client is admitted. `answer` when ``socket`` is
-    readable. ``refused`` counts handshakes turned away, the last of them from ``last_address``.
+    It must exist before the first socket is bound: without it every client is admitted. Call `answer` when ``socket``
+    is readable. ``refused`` counts handshakes turned away, the last of them from ``last_address``.
     """
 
     def __init__(self, context: zmq.Context[Any], clients: Iterable[bytes]) -> None:

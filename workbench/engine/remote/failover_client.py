@@ -25,7 +25,7 @@ from workbench.utils.logs import NO_PREFIX
 logger = logging.getLogger(__name__)
 
 POLL_S, POLL_ORPHANED_S = 5.0, 0.5
-"""Interval between reads of the log with a syncer, and without [s]. One that still answers may have been fenced."""
+"""Poll interval of the log with a syncer, and without [s]. A syncer that still answers may have been fenced."""
 ASK_S = 5.0
 """Time for one address to answer before the log is consulted again [s]."""
 
@@ -43,6 +43,7 @@ class MirrorFollower:
             self._log = MirrorLog(Bucket(url, create=True))
             self._log.bucket.children()
         except StoreError as error:
+            # An outage is left to the polling thread, which retries; wrong credentials would never work.
             if not error.transient:
                 raise ConfigError(str(error)) from error
         self.url, self.error = url, ""
@@ -62,6 +63,7 @@ class MirrorFollower:
     def refresh(self) -> None:
         try:
             newest = self._log.newest(self._newest[0])
+            # Two threads call this, and the slower one must not put back an older entry.
             self._newest, self.error = max(newest, self._newest, key=lambda pair: pair[0]), ""
         except TapeError as error:
             self.error = str(error)
@@ -97,6 +99,7 @@ class MirrorFollower:
             if entry is not None and entry.term >= least_term and entry.contents.address:
                 if entry.contents.state == "ended" and successor:
                     raise NoAnswer(f"the run at {self.url} has ended without this learner")
+                # The address may be that of a dead syncer; the log will name its successor.
                 with suppress(NoAnswer):
                     return self._ask(entry, claims, limit)
             if time.monotonic() >= until or interrupted():

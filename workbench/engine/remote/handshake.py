@@ -1,6 +1,6 @@
 """Handshake of a standalone learner: it finds its syncer, and checks that both agree.
 
-Both sides write their settings as texts by key (*claims*), and the syncer compares them. Settings that may differ
+Both sides write their settings as strings by key (*claims*), and the syncer compares them. Settings that may differ
 between machines are left out: the path of the corpus, the syncer's own decisions, virtual time.
 """
 
@@ -65,14 +65,14 @@ NO_HANDSHAKE = (
 OTHER_VERSION = "the syncer speaks another version of the wire: use the same release on both sides"
 REFUSAL_CHARACTERS_MAX = 1000
 READINGS = 8
-"""Readings of the syncer's clock; the one with the shortest round trip counts."""
+"""Samples of the syncer's clock; the one with the shortest round-trip time is used."""
 DATA, WEIGHTS = "data manifest", "initial weights"
 """Claims that are not keys: digests of the corpus and of the initial weights."""
 CLAIMS_MAX, CLAIM_CHARACTERS_MAX = 256, 2000
 
 
 class NoAnswer(OSError):
-    """End of a wait for an answer."""
+    """Timeout of a wait for the syncer or for another host."""
 
 
 class HandshakeReply(NamedTuple):
@@ -93,8 +93,8 @@ class HandshakeReply(NamedTuple):
 def ask(address: str, keys: ClientKeys | None, question: RunInfoRequest, timeout_s: float) -> HandshakeReply:
     """Ask the syncer at ``tcp://HOST:PORT``; wait at most ``timeout_s`` for its answer.
 
-    The question is sent several times. Half of an answer's way counts for the clock, and the first way includes the
-    making of the connection.
+    The clock offset is estimated as in NTP, with an error of half the round-trip time. The first round trip includes
+    the connection setup, so the request is repeated and the fastest reply is kept.
     """
     context = make_context()
     socket = make_socket(context, zmq.DEALER, CONTROL)
@@ -169,7 +169,7 @@ def first_limit(connect_limit_s: float, patience_s: float) -> NamedTimeout:
 
 
 class SyncerHandshake:
-    """Repeated questions until a syncer answers: then ``facts`` and ``origin_ns`` are set."""
+    """Handshake that retries with exponential back-off until a syncer answers; it sets ``facts`` and ``origin_ns``."""
 
     def __init__(self, address: str, keys: ClientKeys | None, learner: int, limit: NamedTimeout) -> None:
         self.address, self.keys, self.learner, self.limit = address, keys, learner, limit

@@ -1,8 +1,8 @@
 """Hosts of one learner: they find each other, agree, and go down together.
 
-The first host speaks for the learner. It sends the others their orders, encrypted with the learner's own key; the sums
-over the devices are JAX's affair. When one host is gone the others end, and the syncer sees one learner less.
-JAX's own service, which joins the devices, has the next port.
+Host 0 is the leader and alone talks to the syncer. It broadcasts commands to the followers, encrypted with the
+learner's own key; the collectives between devices are left to JAX. When one host is gone the others exit, and the
+syncer sees one learner less. The coordination service of `jax.distributed` listens on the next port.
 """
 
 from __future__ import annotations
@@ -58,11 +58,11 @@ LOG_EVERY_S = 5.0
 BEAT_MS, SILENCE_MS = 2_000, 20_000
 """Interval of ZeroMQ's heartbeats, and silence after which a host counts as gone [ms]."""
 DOUBT_S = 1.0
-"""Time after the end of any connection in which all hosts are asked whether it was theirs [s]."""
+"""Time for which all hosts are pinged after a disconnect event, which does not name the peer [s]."""
 PART_S = 2.0
-"""Most time that the others have to end before the first host does [s]."""
+"""Longest wait of the leader for the followers to exit [s]."""
 LAST_WORD_S = 4.0
-"""Time in which a host whose step failed may still hear from the first one what has happened [s]."""
+"""Time for which a follower whose step failed waits for the leader's `HostExit`, which has the cause [s]."""
 GREETING_BYTES_MAX = 1 << 20
 LOST = 3
 
@@ -77,7 +77,7 @@ def check_service(address: str) -> None:
 
 
 def start_jax(number: int, count: int, address: str, mesh: str, limit: NamedTimeout) -> None:
-    """Join the devices of all hosts, of which this is one; the process must not have used its own.
+    """Initialise `jax.distributed` as process ``number`` of ``count``; no JAX backend may be initialised yet.
 
     `ConfigError` if this host does not reach the service.
     """
@@ -103,9 +103,9 @@ def start_jax(number: int, count: int, address: str, mesh: str, limit: NamedTime
 
 
 def open_relay_port(host: str, port: int) -> int:
-    """Return a port of this machine that leads to the service, and stays open when host 0 is gone.
+    """Return the local port of a TCP proxy to the coordination service, which stays open when host 0 is gone.
 
-    JAX aborts a process whose connection ends, before it could say what has happened.
+    JAX aborts a process whose connection to the service closes, before it could report the cause.
     """
     listener = socket.create_server(("127.0.0.1", 0))
     open_ends = []
@@ -118,6 +118,7 @@ def open_relay_port(host: str, port: int) -> int:
     def serve() -> None:
         while True:
             near = listener.accept()[0]
+            # The reference keeps the socket from being closed by garbage collection when its threads end.
             open_ends.append(near)
             with suppress(OSError):
                 far = socket.create_connection((host, port))
@@ -129,7 +130,7 @@ def open_relay_port(host: str, port: int) -> int:
 
 
 def _sum_over(own_address: str) -> None:
-    """Have CPU devices exchange sums over this address: JAX takes that of the host's name, which is often loopback."""
+    """Bind Gloo's CPU collectives to this address: by default JAX resolves the hostname, often to loopback."""
     from jax._src import distributed, xla_bridge  # there is no public way
     from jax._src.lib import _jax
 
@@ -183,7 +184,7 @@ class GreetingReply(msgspec.Struct, frozen=True, tag="answer"):
 
 
 class Ping(msgspec.Struct, frozen=True, tag="ping"):
-    """Nothing but a question whether there is a connection."""
+    """Liveness probe: sending it fails if the host is gone."""
 
 
 class HostExit(msgspec.Struct, frozen=True, tag="end"):
@@ -217,7 +218,7 @@ def host_claims(config: RunConfig, learner: int, count: int) -> dict[str, str]:
 
 
 class LeaderHost:
-    """The host that speaks for a learner of ``count`` hosts, at ``tcp://HOST:PORT``.
+    """Host 0 of a learner of ``count`` hosts, listening at ``tcp://HOST:PORT``.
 
     ``keys`` are the learner's, which all its hosts have; ``claims`` come from `host_claims`. `ConfigError` if the
     address, or the next port, cannot be had.
@@ -226,6 +227,7 @@ class LeaderHost:
     def __init__(self, count: int, address: str, keys: ClientKeys | None, claims: Mapping[str, str]) -> None:
         self.count, self.address, self._claims = count, address, claims
         self.hosts: dict[bytes, HostGreeting] = {}
+        # ZeroMQ sockets are not thread-safe, and the training thread broadcasts while the main thread polls.
         self._lock = threading.Lock()
         self._context = make_context()
         self._socket = _socket(self._context, zmq.ROUTER)
@@ -304,7 +306,7 @@ class LeaderHost:
                 self._socket.send_multipart([identity, data], copy=False)
 
     def poll(self, wait_s: float = 0.0) -> str:
-        """Pass on notices to this process; return a line if a host is gone, waiting so long for that to show."""
+        """Raise followers' signals in this process; return a message if a host is found gone within ``wait_s``."""
         until = time.monotonic() + wait_s
         while True:
             with self._lock:
@@ -359,7 +361,7 @@ class LeaderHost:
 
 
 class FollowerHost:
-    """A host that computes what the first one, at ``address``, says."""
+    """A host that executes the commands of the leader at ``address``."""
 
     def __init__(self, learner: int, number: int, count: int, address: str, keys: ClientKeys | None) -> None:
         self.number, self.count, self.address = number, count, address
@@ -386,7 +388,7 @@ class FollowerHost:
             events = self._monitor.events()
             if zmq.EVENT_HANDSHAKE_FAILED_AUTH in events:
                 raise ConfigError(f"host 0 at {self.address} has another key; all hosts need this learner's")
-            if zmq.EVENT_DISCONNECTED in events:  # the next one there has not heard it
+            if zmq.EVENT_DISCONNECTED in events:  # a restarted leader has not seen the greeting
                 self._socket.send(greeting)
             now = time.monotonic()
             if now - began >= limit.seconds:

@@ -73,7 +73,7 @@ class RemoteLearnerHandle(NamedTuple):
 
 
 class RayLauncher:
-    """Launcher for learners on the cluster; their numbers as processes mean nothing here, so their ``pid`` stays 0."""
+    """Launcher for learners on the cluster; their pids mean nothing on this host, so ``pid`` stays 0."""
 
     def __init__(self, driver: SupervisorDriver, elastic: bool) -> None:
         self._driver, self._log = driver, driver.folder.logs / "ray.log"
@@ -93,7 +93,7 @@ class RayLauncher:
         self.link.send({"learner": managed.learner, "start": arguments})
 
     def signal(self, managed: ManagedProcess, name: str) -> None:
-        """Signal a learner, or end its search for a place."""
+        """Signal a learner; SIGKILL also cancels an actor that is still pending."""
         self.link.send({"learner": managed.learner, "signal": int(signal.Signals[name])})
 
     def on_message(self, message: dict[str, Any]) -> None:
@@ -119,7 +119,7 @@ class RayLauncher:
 
 
 class NodeSlot:
-    """Place of a learner on a node: an actor with its process, and with what that needs of the run's folder."""
+    """Ray actor that runs one learner as a subprocess, with a copy of the files that it needs of the run's folder."""
 
     def begin(
         self, files: dict[str, bytes], shared: dict[str, bytes], arguments: dict[str, Any], versions: dict[str, str]
@@ -176,6 +176,7 @@ class NodeSlot:
             self.process.send_signal(number)
         if not self.link.closed:
             select.select([self.link], [], [], TURN_S)
+        # Polled before the link is read, so that the last messages of a process are passed on before its end.
         code = self.process.poll()
         news, self.news = [*self.news, *({"said": message} for message in self.link.read())], []
         output = self._new_output()
@@ -201,7 +202,7 @@ def state_files(run: Path, learner: int, checkpoint: int | None) -> list[Path]:
 
 
 class RayIncarnation:
-    """One incarnation of a learner, from the search for a place to its end; ``parts`` are its custom parts."""
+    """One incarnation of a learner, from its pending actor to its exit; ``parts`` are its custom parts."""
 
     def __init__(self, actor: Any, answer: Any, log: Path, parts: set[Path]) -> None:
         self.actor = actor
@@ -246,7 +247,7 @@ class RayLearners:
 
     @cached_property
     def _shared(self) -> Any:
-        """First weights, frozen tensors, the tokenizer, and the corpus if it travels."""
+        """Reference in Ray's object store to initial weights, frozen tensors, tokenizer, and a small corpus."""
         files = {str(initial_path(Path())): initial_path(self.run), **travelling_corpus(read_config(self.run))}
         files |= stored_data_files(self.run)
         if frozen_path(self.run).exists():
@@ -276,6 +277,7 @@ class RayLearners:
 
     def _turn(self, learner: int, incarnation: RayIncarnation) -> None:
         """Pass on what has come from the node, and what is to go there."""
+        # Signals travel with `NodeSlot.turn`, which a pending actor never runs.
         if not incarnation.placed and signal.SIGKILL in incarnation.signals:
             self.ray.kill(incarnation.actor)
         if not self.ray.wait([incarnation.answer], timeout=0)[0]:

@@ -35,7 +35,7 @@ MUST_MATCH = {
 }
 """Facts that all nodes must share, and what to do where one differs."""
 TEXT_BYTES_MAX = 100_000_000
-"""Largest custom corpus that travels to the nodes [bytes]."""
+"""Largest custom corpus that is copied to the nodes [bytes]."""
 CORPUS = "text"
 """Folder for it in the run's folder on a node."""
 
@@ -156,7 +156,7 @@ def travelling_corpus(config: RunConfig) -> dict[str, Path]:
 
 
 def facts_here(toml: str, sources: Mapping[str, str]) -> dict[str, str]:
-    """Return what decides the bits of a run's weights on this machine."""
+    """Return this machine's fingerprint and a digest of its corpus files, which bitwise results depend on."""
     registry.trust(sources)
     try:
         # Names and sizes only: hashing or tokenizing could take hours. Each learner proves its content when it starts.
@@ -198,7 +198,7 @@ def check_places(ray: Any, config: RunConfig) -> str:
 def main() -> int:
     """Answer for the settings on stdin: `RayClusterInfo` as JSON, or why the run cannot start."""
 
-    def there(toml: str, sources: Mapping[str, str]) -> dict[str, str]:  # nested: it travels as it stands here
+    def there(toml: str, sources: Mapping[str, str]) -> dict[str, str]:  # nested, so that Ray pickles it by value
         try:
             from workbench.engine.remote.ray_nodes import facts_here
         except ImportError:

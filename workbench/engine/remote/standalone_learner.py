@@ -1,8 +1,8 @@
 """Standalone learner: one foreground process without a supervisor and without a run folder.
 
 The command is ``python -m workbench.engine.remote.standalone_learner FD``, where the file FD holds a `JoinSettings`.
-``workbench learner`` turns into this process, so that environment settings which only act at the start of a process do
-act. JAX is loaded once the syncer has agreed to the configuration. Initial weights and corpus are made here and
+``workbench learner`` execs this module, so that environment variables which are read only at process start take
+effect. JAX is loaded once the syncer has agreed to the configuration. Initial weights and corpus are made here and
 compared by digest.
 """
 
@@ -73,7 +73,7 @@ LINGER_MS = 5000
 
 DONE, WRONG, LOST = 0, 2, 3
 SHOWS_WITHIN_S = 2.0
-"""Time within which a host that made a sum fail shows as gone [s]."""
+"""Time after a failed collective within which the host that caused it is detected as gone [s]."""
 
 
 class JoinSettings(msgspec.Struct, frozen=True):
@@ -104,6 +104,7 @@ def become(joining: JoinSettings) -> NoReturn:
         file.seek(0)
         os.set_inheritable(file.fileno(), True)
         environment = child_environment()
+        # `execve` discards what Python has buffered.
         sys.stdout.flush()
         sys.stderr.flush()
         os.execve(
@@ -145,7 +146,7 @@ def main() -> int:
 
 
 def compute(joining: JoinSettings) -> tuple[int, str]:
-    """Take part in the steps of a learner for which another host speaks; return exit code and last line."""
+    """Run as a follower host of a multi-host learner; return exit code and last line."""
     from workbench.engine.remote.multihost import FollowerHost, host_claims, start_jax
 
     config, where = from_toml(joining.config), (joining.host, joining.hosts, joining.coordinator)
@@ -196,7 +197,7 @@ class StandaloneLearner:
         except (ConfigError, NoAnswer) as error:
             code, line = WRONG if isinstance(error, ConfigError) else LOST, str(error)
         except Exception:
-            line = self.hosts.poll(SHOWS_WITHIN_S)  # a sum fails when one of its hosts is gone
+            line = self.hosts.poll(SHOWS_WITHIN_S)  # a collective fails when one of its hosts is gone
             if not line:
                 raise
         finally:
@@ -205,6 +206,8 @@ class StandaloneLearner:
 
     def _take_part(self) -> tuple[int, str]:
         """Find the syncer, agree, prepare, train until the learner leaves."""
+        # Agreed in three stages, cheapest first, so that a wrong setting is refused before the corpus is read and the
+        # step is compiled.
         claims = claims_of(self.config)
         if self.joining.address.startswith("tcp://"):
             self.finding.agree(claims)
@@ -219,6 +222,7 @@ class StandaloneLearner:
         arithmetic, claim = self._arithmetic(corpus)
         self._agree(claims := claims | claim)
         self.finding.compare_fingerprint(fingerprint())
+        # After compiling, so that XLA's threads stay on the step's cores; before the wire starts its own threads.
         step_cores = child.move_aside(beside)
         with tempfile.TemporaryDirectory(prefix="workbench-learner-") as scratch:
             return self._serve_syncers(arithmetic, claims, step_cores, Path(scratch))
@@ -271,6 +275,7 @@ class StandaloneLearner:
             except (NoAnswer, ConfigError) as error:
                 code, line = 128 + staying.signal if staying.signal else LOST, str(error)
                 break
+            # The successor resumes from its own weights, and this learner joins it as a new process would.
             arithmetic.load(initial_weights(self.config))
             limit = patience
         return code, f"{line}; {self._save(arithmetic)}" if staying.orphaned else line

@@ -17,11 +17,11 @@ if TYPE_CHECKING:
     from workbench.engine.supervisor.driver import SupervisorDriver
 
 CHECKPOINT_WRITERS_MAX = 2
-"""Checkpoint writers that may die with a checkpoint before it is abandoned."""
+"""Crashes of the checkpoint writer after which the checkpoint that it was writing is abandoned."""
 
 
 class EvaluationCoordinator:
-    """One evaluation at a time; all requests in the meantime become a single one, of the versions at its start.
+    """One evaluation at a time; requests in the meantime are coalesced into one, of the versions at its start.
 
     So an evaluator that is slower than the merges skips some, and the last evaluation uses the last merge.
     """
@@ -59,6 +59,7 @@ class EvaluationCoordinator:
                 tokens=message["tokens"],
                 detail={key: message[key] for key in ("versions", "seconds", "accuracy") if key in message},
             )
+        # Ask the syncer for its current versions: the slots of those requested earlier may have been overwritten.
         if self.waits or "missed" in message:
             self.waits = self.driver.send_to_syncer({"evaluate_now": True})
         elif fast:
@@ -71,7 +72,7 @@ class EvaluationCoordinator:
         self.driver.dispatch(EvaluationStatus(pending, float(self.last.get("seconds", 0.0))))
 
     def again(self) -> None:
-        """Ask a restarted syncer again to wait for the evaluation in progress."""
+        """Repeat a pending request for an evaluation to a restarted syncer, which does not know of it."""
         if self.waits:
             self.driver.send_to_syncer({"evaluate_now": True})
 
@@ -99,7 +100,7 @@ class CheckpointCoordinator:
         self.driver.send_to_syncer(message)
 
     def ended(self) -> None:
-        """Give the checkpoints of a dead checkpoint writer to the next one, unless they ended several."""
+        """Retry the checkpoints of a dead writer; abandon those with which `CHECKPOINT_WRITERS_MAX` writers died."""
         self._deaths.update(self._orders.keys())
         for number, message in list(self._orders.items()):
             if self._deaths[number] < CHECKPOINT_WRITERS_MAX:
@@ -110,7 +111,7 @@ class CheckpointCoordinator:
 
 
 class StartBarrier:
-    """Start barrier: the first learners start together, and later ones, once those are ``away``, as they come."""
+    """Barrier at which the initial learners wait for each other; once it is open (``away``), others start at once."""
 
     def __init__(self, driver: SupervisorDriver) -> None:
         self._driver = driver
@@ -167,6 +168,6 @@ class ResumeInfo(msgspec.Struct, frozen=True):
         return self.numbers.get(str(managed.process), 0)
 
     def own_part(self, learner: ManagedProcess) -> int | None:
-        """Return the checkpoint that a learner's process goes on from: the first one, if it has a part there."""
+        """Return the checkpoint that a learner restores, or None: only its first process after the resume does."""
         first = learner.number == self.number(learner) + 1
         return self.cut["snapshot"] if self.cut and first and str(learner.learner) in self.cut["parts"] else None

@@ -181,7 +181,7 @@ class SupervisorDriver:
     # starts and ends
 
     def begin(self) -> None:
-        """Prepare the run, and load the programs meanwhile, which all later processes share."""
+        """Prepare the run; meanwhile load the kernels and trace the train step, which all later forks inherit."""
         self.start(self.machine.preparer)
         if self.mirror is not None and self.mirror.standby:
             self.mirror.start()
@@ -247,6 +247,7 @@ class SupervisorDriver:
     def _continue_from(self, resumed: ResumeInfo) -> None:
         """Continue the run's time, its process numbers and its records after a resume."""
         self.resumed, self.resumes = resumed, True
+        # The run's clock goes on from its last record, so the downtime counts neither for faults nor on the tape.
         self.origin_ns = time.monotonic_ns() - resumed.time_ns
         self.machine.numbers = {int(process): number for process, number in resumed.numbers.items()}
         for managed in (self.syncer, *self.learners):

@@ -72,6 +72,7 @@ def main() -> int:
     except OSError as error:
         code, line = LOST, _error_message(error, run)
     finally:
+        # Before the lock is released: `Run.outcome` takes a free lock without this file for a crash.
         save(run / OUTCOME_FILE, {"code": code, "line": line})
         lock.release()
     if line:
@@ -87,7 +88,7 @@ def _error_message(error: OSError, run: Path) -> str:
 
 
 class SupervisorProcess:
-    """One run, from the cleaning up after dead runs to the last process; if ``owned`` it ends with stdin."""
+    """Event loop of one run's supervisor; if ``owned``, the run ends at EOF on stdin."""
 
     def __init__(self, run: Path, owned: bool) -> None:
         self.folder = RunFolder(run)
@@ -185,7 +186,7 @@ class RequestRefused(ValueError):
 
 
 class SyncerRequest(NamedTuple):
-    """Message for the syncer, which decides, and the function that picks the client's facts from its answer."""
+    """Request that is forwarded to the syncer; ``facts`` extracts the client's reply from the syncer's answer."""
 
     message: dict[str, Any]
     facts: Callable[[dict[str, Any]], dict[str, Any]]
@@ -198,7 +199,7 @@ class RequestHandler:
         self.driver = driver
 
     def take(self, request: dict[str, Any], client: ProcessLink) -> None:
-        """Carry out a request and answer, if it is for the syncer when that has decided."""
+        """Carry out a request and reply; the reply to a `SyncerRequest` follows when the syncer has answered."""
         verb = request.get("verb")
         try:
             if verb not in VERBS:
@@ -261,6 +262,7 @@ class RequestHandler:
             raise RequestRefused(
                 f"{target.label} is {target.state}; only what has ended, failed, or waits for its start can be revived"
             )
+        # Resets the back-off and the count of failed starts, so that a failed process gets all its tries again.
         self.driver.dispatch(ev.ProcessHealthy(target))
         self.driver.start(target)
         return {"done": "revive", "target": target.label}

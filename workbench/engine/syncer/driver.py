@@ -45,7 +45,7 @@ class _InboxEntry:
 
 
 class Inbox:
-    """Queue for each connection: messages after a payload that is being checked wait for it.
+    """FIFO for each connection: payloads are checked asynchronously, and later messages must not overtake them.
 
     ``pass_on(connection, message, check)`` takes the messages in order.
     """
@@ -194,7 +194,7 @@ class SyncerDriver:
             self._do_all(self.machine.handle(now, event))
 
     def _check_payload(self, message: Any) -> PayloadCheck | None:
-        """Return facts that the machine cannot see: whether a payload is finite and fits, and its norm.
+        """Check a payload for the machine, which holds no arrays: whether it is finite and fits, and its norm.
 
         None if the mergers deliver them later.
         """
@@ -266,7 +266,7 @@ class SyncerDriver:
             self.wire.send(action.connection, action.channel, message)
             return
         if not self._send_update(action, message):
-            # a link that takes nothing is gone: the learner comes back on another
+            # The send queue is full or the peer is gone. The learner reconnects, and missing versions are sent again.
             self.wire.disconnect(action.connection)
             self.events.append(ev.Disconnected(action.connection))
 
@@ -280,7 +280,7 @@ class SyncerDriver:
         return bool(self.wire.send(*where, self.arithmetic.theta(message.fragment)))
 
     def _journal(self, records: list[Record]) -> None:
-        """Write records after the input that they follow from, in one write; wait while there is no room."""
+        """Append the buffered inputs and then their records, in one write; retry while the disk is full."""
         items: list[Record | Input] = [*self.inputs, *records]
         self.inputs = []
         # Nothing may be sent before this write, so a full disk pauses the whole syncer.

@@ -1,8 +1,8 @@
 """Checks and merges of contributions: in the syncer's own process, or in several beside it.
 
 Of N processes, number p mod N has fragment p: its contributions, its outer state, its merges. Clock, machine and
-journal stay with the syncer, and the committed fragments lie in a file that all of them map. So no bit depends on N,
-and a process that dies takes nothing along.
+journal stay with the syncer, and the committed fragments lie in a file that all of them map. So results are bitwise
+independent of N, and a process that dies loses no committed state.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ def mapped_arithmetic(folder: RunFolder, config: RunConfig, fragmentation: Fragm
 
 
 class Merger:
-    """Contributions to fragments of one process; between an order and its result no other uses the arithmetic."""
+    """Decoded contributions to one process's fragments; a merge has exclusive use of the arithmetic until it ends."""
 
     def __init__(self, arithmetic: SyncerArithmetic) -> None:
         self.arithmetic = arithmetic
@@ -86,14 +86,14 @@ class Merger:
 
 
 QUICK_S = 2e-3
-"""Time for which the syncer may leave its messages unread [s]."""
+"""Longest merge that may run on the syncer's main thread, which reads no messages meanwhile [s]."""
 
 
 class MergeThread(Merger):
     """Merging within the syncer's process: a thread carries out one order at a time.
 
-    After a merge that took less than `QUICK_S`, the next of the same fragment and rules is done at once, without the
-    way to the thread and back. A user's function always runs in the thread: its next call may take any time.
+    After a merge that took less than `QUICK_S`, the next of the same fragment and rules runs inline, which saves two
+    thread switches. A user's function always runs in the thread: its next call may take any time.
     """
 
     def begin(self, wire: Any) -> None:
@@ -153,7 +153,7 @@ class MergeThread(Merger):
 
 
 class MergeProcesses:
-    """Several processes, forked from this one, which must have no other thread yet.
+    """Merge processes, forked from the syncer before it starts any thread: a fork would inherit their locks.
 
     They die with the syncer, and it ends when one of them does: the supervisor then starts all of them again, and they
     continue from the committed fragments. ``merger`` has its arithmetic in a mapped file, and each process a copy of
@@ -184,10 +184,11 @@ class MergeProcesses:
         return self._links[fragment % len(self._links)]
 
     def check_payload(self, message: Fragment, payload: Any) -> PayloadCheck | None:
-        """Have a contribution checked; `take` returns what was found."""
+        """Send a contribution to its merge process for checking; `take` returns the result."""
         handle, size = message.handle, self._slot_bytes
         place = self._wire.place(handle)
         if place is None:
+            # It came in chunks and is in this process's heap, which the merge process cannot read.
             size = payload.nbytes
             self._copies[handle] = copy = BlockWriter(self._runtime / f"{COPY}{handle}", 1, size)
             place = copy.write(payload, 0)

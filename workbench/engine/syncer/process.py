@@ -113,8 +113,7 @@ FIRST_CHECKPOINT_RETRY_S = 30.0
 ORPHAN_LIMIT_S = 4.0
 """Time for a syncer without a supervisor to end the run [s]."""
 CLOSE_LIMIT_S = 3600.0
-"""Time for which a syncer that has ended the run waits for its supervisor's last message, after the last evaluation
-[s]."""
+"""Longest wait for the supervisor's ``close`` after the end of the run; it follows the last evaluation [s]."""
 
 
 def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
@@ -230,6 +229,7 @@ class SyncerProcess:
         """Run until the run is over and the supervisor has sent its last message."""
         self.driver.begin(self.reason, self.uncommitted, self.cut, self.aborted)
         if self.replacements:
+            # Open rounds keep the merge rule that they opened with, which may be the one that crashed the syncer.
             self.driver.give(ev.SettingsRequested(self.replacements, "resume", abort_rounds=True))
         self.wire.watch(self.link.fileno())
         self.link.send({"up": self.wire.address if self.wire.across else ""})
@@ -252,6 +252,7 @@ class SyncerProcess:
         self.wire.close()
         self.link.send({"closed": True})
         if self.orphaned:
+            # The supervisor would have removed it; on tmpfs it would go on taking memory.
             shutil.rmtree(self.runtime, ignore_errors=True)
         return 0
 
@@ -325,7 +326,7 @@ class SyncerProcess:
             self.close_asked = True
 
     def _missing_part(self, values: dict[str, Any]) -> str | None:
-        """Return why this process cannot apply settings (a function fails, memory lacks), None if it can."""
+        """Return why settings cannot be applied (a custom part does not load, too little memory), else None."""
         try:
             registry.trust(registry.stored(self.folder.path))
             load_parts(values)
@@ -343,7 +344,7 @@ class SyncerProcess:
         return self.reception.make_room(self.wire, self.driver.machine.state)
 
     def _report_progress(self) -> None:
-        """Report what faults wait for: merges done, and the latest opened round."""
+        """Report the merge count and the latest opened round, which trigger ``at_merge`` and ``at_round`` faults."""
         state = self.driver.machine.state
         now = (state.merges, state.opened_t)
         if self.reported is not None and now != self.reported:

@@ -13,11 +13,11 @@ from workbench.protocol.syncer.guards import ROUNDS_RUNNING
 from workbench.protocol.syncer.state import SyncerState
 
 LASTS_S = 10.0
-"""Time over which a speed is averaged [s]."""
+"""Time constant of the moving average of a throughput [s]."""
 
 
 class ThroughputMeter:
-    """Bytes a second in one direction, as a mean in which older bytes count less.
+    """Throughput in one direction [B/s], as an exponential moving average.
 
     Examples
     --------
@@ -40,6 +40,7 @@ class ThroughputMeter:
 
     def per_s(self, now_s: float) -> float:
         """Return the mean of the last `LASTS_S` seconds, or of those since the first bytes."""
+        # Bias correction: the integral of the decay since the first bytes, which tends to `LASTS_S`.
         whole = LASTS_S * -math.expm1(-(now_s - self._began_s) / LASTS_S)
         return self._left(now_s) / whole if whole > 0.0 else 0.0
 
@@ -66,7 +67,7 @@ class LinkUsage:
 
 
 RATE_FACTOR = 0.2
-"""Weight of a new sample in the average of tokens per second."""
+"""Weight of a new sample in the exponential moving average of tokens per second."""
 
 
 @dataclass(slots=True)
@@ -85,7 +86,7 @@ class LearnerStatus:
 
 
 STATUS_KEYS = ("starved", "loss", "tokens_per_s", "stepped", "starts", "where")
-"""Notes that are part of the status."""
+"""Fields of `LearnerStatus` that are copied into the status."""
 
 
 class StatusTracker:
@@ -106,7 +107,7 @@ class StatusTracker:
         """Whether the run was resumed and has had no quorum since."""
         self.storage_full = ""
         self.rule_failed = ""
-        """Reason that the merge rule gave nothing at the last merge, empty if it did."""
+        """Error of the merge rule at the last merge, empty if it succeeded."""
         self.refused: str | None = None
         self._last_end: dict[int, int] = {}
         self.checkpoints: list[dict[str, Any]] = []
@@ -202,7 +203,7 @@ class StatusTracker:
             notes.tokens_per_s += (RATE_FACTOR if notes.tokens_per_s else 1.0) * (rate - notes.tokens_per_s)
 
     def tokens_merged(self) -> int:
-        """Return the merged tokens of the run: those of its fragments, by size."""
+        """Return the merged tokens of the run: the mean over its fragments, weighted by their sizes."""
         return sum(n * size for n, size in zip(self.merged_tokens, self.sizes, strict=True)) // sum(self.sizes)
 
     def gathers(self, state: SyncerState, now: int) -> bool:

@@ -64,8 +64,8 @@ class BlockWriter:
     """The single writer of a block file: at most `SLOTS_MAX` ``slots`` for payloads of up to ``size`` bytes.
 
     The file is made anew with mode 0600; one that is there is replaced, and its readers keep what they have mapped. All
-    is reserved here (`OSError` if there is no room), because a write to memory that does not exist would kill the
-    process.
+    pages are allocated here (`OSError` if there is no room): on a full tmpfs, a write to a sparse mapping would kill
+    the process with SIGBUS.
     """
 
     def __init__(self, path: Path, slots: int, size: int) -> None:
@@ -118,6 +118,7 @@ class BlockReader:
     """
 
     def __init__(self, path: Path, size: int, slots_max: int = SLOTS_MAX) -> None:
+        # The name comes from a peer: follow no symlink, and do not block on a FIFO.
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK)
         try:
             self.slots = _checked_slots(fd, path, size, slots_max)
@@ -156,6 +157,7 @@ class BlockReader:
 
 def _checked_slots(fd: int, path: Path, size: int, slots_max: int) -> int:
     info = os.fstat(fd)
+    # The mask tests file type and permissions at once: a regular file, without access for group and others.
     if info.st_uid != os.getuid() or info.st_mode & 0o170077 != 0o100000:
         raise BlockError(f"{path} is not a private file of user {os.getuid()}")
     head = os.pread(fd, 24, 0)

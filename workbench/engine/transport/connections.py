@@ -80,7 +80,7 @@ class OpenConnection:
 
 
 class PendingConnections:
-    """Half-open connections: the HELLO has come on only one of two channels. The oldest makes room for the newest."""
+    """Half-open connections, with a HELLO on only one of two channels; beyond `PENDING_MAX` the oldest is evicted."""
 
     def __init__(self) -> None:
         self._waiting: OrderedDict[bytes, tuple[Hello, set[int]]] = OrderedDict()
@@ -105,7 +105,7 @@ class PendingConnections:
 class KeepAliveSchedule:
     """Schedule of keep-alive probes to all peers: for a second after a connection ended, with growing intervals.
 
-    ZeroMQ reports the end of a connection a moment before it can tell the peer, and never names it by itself.
+    ZeroMQ's disconnect event does not name the peer, and a send to that peer starts to fail only a moment later.
     """
 
     def __init__(self) -> None:
@@ -178,6 +178,7 @@ class Connections:
     def read(self, channel: int) -> None:
         """Read a channel; invalid input never raises."""
         socket = self._sockets[channel]
+        # Bounded, so that a flood on one channel starves neither the other channel nor the machine's timers.
         for _ in range(FRAMES_A_POLL):
             part = receive(socket, self._place if channel == BULK else nowhere)
             if part is None:
@@ -238,7 +239,7 @@ class Connections:
             self._open(part.identity, hello)
 
     def _refusal_reason(self, hello: Hello) -> tuple[str, str] | None:
-        """Return word and sentence for the error in a HELLO."""
+        """Return a counter's key and a message if the HELLO must be refused, else None."""
         if hello.run_id != self._run_id:
             return "run", f"this is the syncer of run {self._run_id}, not of {hello.run_id[:100]}"
         if hello.sizes != self._sizes_digest:
@@ -324,6 +325,7 @@ class Connections:
         before = [link.queue.progress for link in waiting]
         for link in waiting:
             self.pump(link)
+        # A ROUTER cannot be polled for room in one peer's queue, so a full one is retried with exponential back-off.
         stuck = bool(waiting) and before == [link.queue.progress for link in waiting]
         self._retry_ms = min(2 * self._retry_ms, RETRY_MS[1]) if stuck else RETRY_MS[0]
 
@@ -353,6 +355,7 @@ class Connections:
 
     def _reaches(self, link: OpenConnection, channel: int) -> bool:
         try:
+            # A full queue shows that the peer is still connected.
             with suppress(ChannelFull):
                 transmit(self._sockets[channel], (link.identity, frame(FrameKind.PING)))
         except PeerUnreachable:

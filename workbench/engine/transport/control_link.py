@@ -1,6 +1,6 @@
 """Framed msgpack messages over a connected stream socket, for a supervisor, its own processes and its clients.
 
-A frame is four bytes of length and a msgpack table. Sizes are checked before anything is allocated. A peer that does
+A frame is four bytes of length and a msgpack map. Sizes are checked before anything is allocated. A peer that does
 not read is disconnected when too much waits for it.
 """
 
@@ -49,7 +49,7 @@ class ProcessLink:
         return bool(self._outgoing) and not self.closed
 
     def send(self, message: dict[str, Any]) -> bool:
-        """Send a table, or queue it; return False if the other end is gone."""
+        """Send a message, or queue it; return False if the other end is gone."""
         if self.closed:
             return False
         data = _encode(message)

@@ -134,7 +134,7 @@ class RunInfo(msgspec.Struct, frozen=True):
 
 
 class FreeSlot(msgspec.Struct, frozen=True, gc=False):
-    """Note that the reader no longer needs the slot, or with a name the file of a state."""
+    """Release of a shared-memory slot by its reader; with ``file``, release of that state file."""
 
     slot: int
     generation: int
@@ -149,7 +149,7 @@ class Chunked(msgspec.Struct, tag="chunked", frozen=True, gc=False):
 
 
 class Chunk(msgspec.Struct, frozen=True, gc=False):
-    """Number of the following piece."""
+    """Header of one chunk: its transfer, and its offset and length in the payload [bytes]."""
 
     transfer: int
     offset: int
@@ -191,6 +191,7 @@ def frame(kind: FrameKind, body: Any = None) -> bytes:
 def message_frame(message: LearnerMessage, kind: FrameKind = FrameKind.MESSAGE) -> bytes:
     """Build the first part of a learner's message; records that do not fit wait for the next."""
     head = frame(kind, message)
+    # Nothing is lost: a learner sends its records again until they are acknowledged.
     while len(head) > HEADER_BYTES_MAX and message.records:
         message = msgspec.structs.replace(message, records=message.records[: len(message.records) // 2])
         head = frame(kind, message)
@@ -231,7 +232,7 @@ def sizes_digest(sizes: Sequence[int]) -> int:
 
 CHANNELS = 2
 COUNT_MAX = 1 << 53
-"""Largest count, time or version that is exact in every number format on the way."""
+"""Bound on counts, times and versions: integers below it are exact in float64."""
 CLOCK_MAX = 1 << 16
 WORD_MAX = 256
 IDENTITY_MAX = 64

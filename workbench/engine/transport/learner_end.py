@@ -138,6 +138,7 @@ class ConnectionAttempt:
         if self.number >= 0 and limit_ms:
             with suppress(ChannelFull, PeerUnreachable):
                 transmit(control, (frame(FrameKind.GOODBYE),))
+        # The syncer answers GOODBYE once it has read that far. Closing earlier would discard unsent frames (linger 0).
         while self.number >= 0 and not self.gone and time.monotonic() < until:
             control.poll(min(limit_ms, POLL_EVERY_MS))
             while (part := receive(control, nowhere)) is not None:
@@ -155,7 +156,7 @@ class ConnectionAttempt:
 Payload = np.ndarray | BlockDescriptor
 FRAMES_A_POLL = 512
 PATIENCE_S = 5.0
-"""Time for which a further `LearnerWire.connect` leaves one in progress alone [s]."""
+"""Age below which `LearnerWire.connect` does not restart a connection attempt in progress [s]."""
 
 
 class LearnerWire:
@@ -206,6 +207,8 @@ class LearnerWire:
         self._start()
 
     def _start(self) -> None:
+        # New for each connection: a ROUTER ignores a second peer with the identity of one that it still holds. The
+        # prefix avoids a leading zero byte, which ZeroMQ reserves.
         identity = b"L" + secrets.token_bytes(12)
         self._queue = SendQueue(256)
         self._receiver = Receiver(
@@ -265,6 +268,7 @@ class LearnerWire:
         """Return received messages after waiting at most ``timeout_ms``; invalid input never raises."""
         messages: list[tuple[int, SyncerMessage]] = []
         self._pump()
+        # Poll for POLLOUT only while frames are queued: an idle socket is always writable, and the loop would spin.
         unsent = self._attempt.sockets[BULK] if self._attempt is not None and len(self._queue) else None
         readable = self._waits.wait(0 if self._opened or self._closed else timeout_ms, unsent)
         if self._attempt is None:

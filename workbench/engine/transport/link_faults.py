@@ -27,7 +27,7 @@ from workbench.protocol.messages import (
 )
 
 HELD_MAX = 256
-"""Most fragments of one learner that wait at the end of a narrow link; a sender would queue no more either."""
+"""Most messages of one learner that wait on a bandwidth-limited link; a sender's queue holds no more either."""
 
 
 class LinkFaultUpdate(msgspec.Struct, frozen=True):
@@ -127,12 +127,13 @@ class LinkFilter:
             if self._is_full(now, learner, connection, message):
                 return
             at += self._through(now, learner, message, bytes_per_s)
+        # Jitter must not reorder a channel: it is FIFO, like TCP, and checkpoint markers rely on that.
         at = self._last[connection, channel] = max(at, self._last.get((connection, channel), 0))
         self._order += 1
         heappush(self._held, _DelayedMessage(at, self._order, connection, learner, message))
 
     def _through(self, now: int, learner: int, message: Any, bytes_per_s: float) -> int:
-        """Return the time until the last byte of a message has passed a narrow link [ns]."""
+        """Return the time until the last byte of a message has passed a bandwidth-limited link [ns]."""
         nbytes = self.wire.payload(message.handle).nbytes if self._has_payload(message) else 0
         begin = max(now, self._free.get(learner, 0))
         self._free[learner] = begin + int(nbytes / bytes_per_s * 1e9)
@@ -167,7 +168,7 @@ class LinkFilter:
 
 
 class SendPacer:
-    """The sender's end of narrow links: an UPDATE counts as handed over once its last byte has left.
+    """The sender's end of bandwidth-limited links: an UPDATE counts as handed over once its last byte has left.
 
     Without this back-pressure the syncer would send faster than the link, and PULLs would wait behind a long queue.
     """

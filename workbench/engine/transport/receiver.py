@@ -179,6 +179,7 @@ class Receiver:
         fits = reference.nbytes == expected and (not isinstance(message, Fragment) or message.nbytes == expected)
         if isinstance(reference, BlockDescriptor):
             try:
+                # Mapped even if the size is wrong: only its release gives the slot back to the sender.
                 message.handle = self._mapped(message, reference)
                 if not fits:
                     self._payloads.release(message.handle)

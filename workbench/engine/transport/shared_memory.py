@@ -26,7 +26,7 @@ class MappedCaptures:
     """Captures that the syncer reads in place; a slot is reused when the syncer has released it.
 
     Each connection has a file of its own, so nothing that the syncer still reads of an ended one is ever overwritten.
-    There is none across machines, where no capture has room.
+    Across machines there is no file, and `put` always returns None.
     """
 
     def __init__(self, path: Path | None, slots: int, size: int) -> None:
@@ -46,6 +46,7 @@ class MappedCaptures:
         if slot is None or payload.nbytes > self._size or self._path is None:
             return None
         if self._writer is None:
+            # tmpfs is full: the payload goes over the socket in chunks instead.
             with suppress(OSError):
                 self._writer = BlockWriter(self._path, self._slots, self._size)
         if self._writer is None:
@@ -65,6 +66,7 @@ class MappedCaptures:
 
     def free(self, freed: FreeSlot) -> None:
         """Note that the syncer released a slot."""
+        # With the generation, a stale FREE cannot release a slot that has been written again.
         if self._used.get(freed.slot) == freed.generation:
             del self._used[freed.slot]
 
@@ -132,6 +134,7 @@ class StateBlocks:
                 return None
             self._serial += 1
             path = self._path.with_name(f"{self._path.name}{MARK}{self._serial}")
+        # Outside the lock: the copy is as large as the model, and the network thread needs the lock for `free`.
         try:
             writer = BlockWriter(path, 1, data.nbytes)
         except OSError:
@@ -145,7 +148,7 @@ class StateBlocks:
             if not self._closed:
                 self._writers[name] = writer
                 return
-        writer.close()
+        writer.close()  # the connection ended during the copy
 
     def free(self, name: str) -> None:
         """Remove a file that is no longer needed."""

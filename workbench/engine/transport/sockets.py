@@ -164,7 +164,7 @@ def receive(socket: Socket, place: Callable[[bytes, Buffer], memoryview | None])
 
 
 class SocketMonitor:
-    """Monitor for ended connections of a socket; a ROUTER's owner finds out whose by asking all peers."""
+    """Monitor of a socket's connection events; they name no peer, so a ROUTER's owner has to probe all of them."""
 
     def __init__(self, socket: Socket, events: int) -> None:
         self._watched = socket
@@ -226,7 +226,7 @@ def transmit(socket: Socket, parts: Sequence[Any], zero_copy: bool = False) -> A
 
 
 class WaitSet:
-    """Everything that one thread waits for."""
+    """Poller over ZeroMQ sockets and file descriptors, with a self-pipe through which other threads wake it."""
 
     def __init__(self) -> None:
         self._poller = zmq.Poller()
@@ -282,6 +282,7 @@ class WaitSet:
 
     def close(self) -> None:
         """Close the ends of `wake`."""
+        # Invalidated first, so that a later `wake` cannot write to a reused file descriptor.
         end, self._end = self._end, -1
         os.close(end)
         os.close(self._fd)
@@ -295,6 +296,7 @@ class WaitSet:
 
 
 def wait_ms(now: int, most_ms: int, *deadlines_ns: int) -> int:
-    """Return the whole milliseconds from ``now`` [ns] to the first of some times [ns]; negative ones never come."""
+    """Return the poll timeout [ms] from ``now`` to the earliest deadline [ns]; negative deadlines are unset."""
     until = min((at_ns - now for at_ns in deadlines_ns if at_ns >= 0), default=most_ms * 1_000_000)
+    # Rounded up: a poll that returns before the deadline would make the loop spin.
     return max(0, min(most_ms, -(-until // 1_000_000)))

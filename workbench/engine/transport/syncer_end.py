@@ -69,14 +69,14 @@ from workbench.protocol.messages import BULK, CONTROL, LearnerMessage, PeerState
 TCP_INFO = getattr(socket, "TCP_INFO", None)
 INFO_BYTES = 168
 RTT, RESENT, SENT, SPEED = (68, "I"), (100, "I"), (156, "I"), (160, "Q")
-"""Places and types in Linux's `tcp_info`: round trip [us], segments sent again, and sent, speed of delivery [B/s]."""
+"""Offsets and formats in Linux's `tcp_info`: RTT [us], retransmitted and sent segments, delivery rate [B/s]."""
 
 
 def measured(fd: int) -> dict[str, float]:
     """Return the kernel's measurements of a TCP connection, empty where there are none.
 
-    ``rtt_s`` is the round trip, ``resent`` the share of the segments sent from here that were sent again,
-    ``speed_per_s`` the speed at which the last burst from here was delivered [B/s].
+    ``rtt_s`` is the round-trip time, ``resent`` the fraction of outgoing segments that were retransmitted,
+    ``speed_per_s`` the delivery rate of the last outgoing burst [B/s].
     """
     if fd < 0 or TCP_INFO is None:
         return {}
@@ -226,6 +226,7 @@ class SyncerWire:
         self.refused: Counter[str] = self._connections.refused
 
     def _open_sockets(self, place: str, keys: ServerKeys | None) -> list[Socket]:
+        # Before the sockets are bound: without a ZAP handler, ZeroMQ admits every CURVE client.
         self._gate = CurveAuthenticator(self._context, keys.clients) if keys is not None else None
         if self._gate is not None:
             self._waits.add(self._gate.socket)
@@ -250,6 +251,7 @@ class SyncerWire:
         """Return received messages after waiting at most ``timeout_ms``; invalid input never raises."""
         connections = self._connections
         connections.pump_all()
+        # The caller has yet to collect these, so do not block.
         if connections.closed or connections.handed:
             timeout_ms = 0
         readable = self._waits.wait(min(timeout_ms, self._probing.left_ms, connections.until_retry_ms))

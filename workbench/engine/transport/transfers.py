@@ -39,7 +39,7 @@ class BufferPool:
 
 
 class StagedBuffer:
-    """Bytes that must not change until ZeroMQ has sent them to all peers."""
+    """Buffer of zero-copy sends, which must not change until ZeroMQ has sent it to all peers."""
 
     def __init__(self, buffer: np.ndarray) -> None:
         self.buffer = buffer
@@ -147,9 +147,10 @@ class SendQueue:
                 self._drop_first()
                 if head.done is not None:
                     through.append(head.done)
+            # Last, so that a state transfer, which is as large as the model, does not hold up fragments.
             self._pump_lane(send)
         except ChannelFull:
-            pass
+            pass  # back-pressure: the next call goes on from the stored offsets
         return through
 
     def _pump_lane(self, send: Sender) -> None:
