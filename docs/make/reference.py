@@ -188,7 +188,7 @@ def settings() -> Iterator[str]:
 {MADE} Use a key in `--set KEY=VALUE`, in a TOML file (`--config`), or as an argument: `wb.launch(learners=8)`.
 `workbench train --keys` prints the values in force and where each comes from.
 The key is also the attribute: `config.inner.learning_rate`. An alias works wherever its key does. Some settings are
-*stored* under an older key, which works too: `config.toml`, tapes, `--json`, error messages and the dimensions of a
+*stored* under an older key, which works too: `config.toml`, tapes, `--json` and the dimensions of a
 sweep use that one.
 
 *Live* says when a change acts in a run that is under way (`workbench control RUN set KEY=VALUE`, `run.set`).
@@ -213,7 +213,12 @@ def _setting(key: str, value: Any) -> str:
         other, *acting = setting.acts_with
         other = documented_key(other)
         acting = ["none" if value is None else value for value in acting]
-        meaning += f"; only with {other} = {' or '.join(acting)}" if acting else f"; only with {other} above 0"
+        if acting == [""]:
+            meaning += f"; only without {other}"
+        elif acting:
+            meaning += f"; only with {other} = {' or '.join(acting)}"
+        else:
+            meaning += f"; only with {other} above 0"
     cells = [
         f"`{documented_key(key)}`",
         f"`{default}`" if default else "",

@@ -59,7 +59,7 @@ def test_every_verb_has_help_that_fits_a_terminal(
 @pytest.mark.parametrize(
     ("words", "parts"),
     [
-        (["trian"], ["unknown verb 'trian'", "nearest: train", "allowed: ", "replay"]),
+        (["trian"], ["'trian'", "nearest: train", "allowed: ", "replay"]),
         (["train", "--sed", "3"], ["unrecognized arguments", "workbench train --help"]),
         (["train", "--preset", "huge"], ["preset = 'huge'", "tiny-4, small-8"]),
         (["train", "--set", "learnrs=3"], ["nearest: learners"]),

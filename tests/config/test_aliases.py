@@ -10,7 +10,7 @@ import pytest
 
 import workbench as wb
 from workbench.cli.control import settings_of
-from workbench.config.aliases import ALIASES
+from workbench.config.aliases import ALIASES, SEVERAL_MEANINGS, documented_key
 from workbench.config.keys import SETTINGS, options_of, value_of
 from workbench.config.load import asked, load, origins
 from workbench.faults.scenario import fault_of, parse_chaos
@@ -32,7 +32,22 @@ def by_every_route(values: dict[str, Any], folder: Path) -> wb.RunConfig:
 def test_every_alias_names_a_setting_and_hides_none() -> None:
     for key, aliases in ALIASES.items():
         for alias in aliases:
-            assert alias not in SETTINGS and key in asked({alias: SETTINGS[key].default})
+            name = documented_key(key) if alias in SEVERAL_MEANINGS else alias
+            assert name not in SETTINGS and key in asked({name: SETTINGS[key].default})
+
+
+@pytest.mark.parametrize("group", ["model", "data"])
+def test_a_custom_part_and_its_options_have_the_documented_key(group: str, tmp_path: Path) -> None:
+    script = tmp_path / "parts.py"
+    script.write_text("def part(*arguments, width=8):\n    return width\n")
+    config = load(sets=[f"{group}.custom={script}:part {group}.custom.width=16"])
+    assert config == load(sets=[f"{group}.own={script}:part", f"{group}.own.width=16"])
+    stored_part = getattr(load(sets=[f"{group}={script}:part"]), group).own
+    assert config == by_every_route({f"{group}.custom": stored_part, f"{group}.custom.width": 16}, tmp_path)
+    assert options_of("custom", getattr(config, group).custom) == {"custom.width": 16}
+    with pytest.raises(wb.ConfigError) as caught:
+        load(custom=f"{script}:part")
+    assert caught.value.code == "unknown_key"
 
 
 @pytest.mark.parametrize(

@@ -92,7 +92,7 @@ def test_set_reads_the_type_of_its_key(text: str, key: str, value: object) -> No
         ("learnrs=3", ["'learnrs'", "nearest: learners", "all keys: workbench train --keys"]),
         ("width=3", ["'width'", "nearest: model.width"]),
         ("model.widht=3", ["nearest: model.width", "allowed: model.layers, model.width"]),
-        ("model=3", ["model.own", "FILE.py:NAME"]),
+        ("model=3", ["model.custom", "FILE.py:NAME"]),
         ("inner=3", ["group", "inner.learning_rate"]),
         ("learners=1.5", ["learners = '1.5'", "whole number", "1 to 4096"]),
         ("grace_s=1,000", ["1 or 1000"]),

@@ -301,10 +301,11 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "news": "new_notices",
         "LOOK_EVERY_S": "POLL_EVERY_S",
     },
-    "cli.output": {"Columns": "ColumnSpecs", "number": "utils.formatting.number"},
-    "cli.overview": {"availability": "views.summary_table.availability"},
+    "cli.output": {"Columns": "ColumnSpecs", "number": "utils.formatting.number", "tell": "print_result"},
+    "cli.overview": {"availability": "views.summary_table.availability", "vitals": "summary_lines"},
     "cli.selftest": {"LOOK_EVERY_S": "POLL_EVERY_S"},
     "cli.tables": {"MEASURES": "METRICS", "UNLIKE": "views.summary_table.UNLIKE"},
+    "cli.train": {"tell": "print_summary"},
     "cli.what_if": {"UNHEARD": "NO_INPUTS_NOTE"},
     "cluster_sim.failure_logs": {
         "Array": "cluster_sim.failure_logs.outages.Array",

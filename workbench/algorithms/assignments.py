@@ -93,7 +93,7 @@ def _checked(values: Any, ctx: WorkContext) -> Assignment:
     if not (1 <= batch <= SIZE_MAX and 1 <= accumulation <= SIZE_MAX):
         raise ValueError(f"a batch of {batch} x {accumulation}; allowed: 1 to {SIZE_MAX} each")
     if not ctx.batch_unit and batch != ctx.batch:
-        raise ValueError("a batch of data.own has the size that its function gives it; change the accumulation")
+        raise ValueError("a batch of data.custom has the size that its function gives it; change the accumulation")
     if ctx.batch_unit and batch % ctx.batch_unit:
         raise ValueError(f"a batch of {batch}; inner.mesh needs a multiple of {ctx.batch_unit}")
     if not (0 <= given.deadline_s <= FACTOR_MAX and 0 < given.slowdown <= FACTOR_MAX and abs(instance) <= SIZE_MAX):

@@ -64,7 +64,7 @@ def run_compare(arguments: argparse.Namespace) -> int:
     from workbench.analysis.compare.comparison import compare
 
     comparison = compare(*arguments.runs, axis=arguments.axis, reach=reach)
-    output.tell(arguments.json, comparison.to_json(), shown(comparison))
+    output.print_result(arguments.json, comparison.to_json(), shown(comparison))
     return 0
 
 

@@ -105,7 +105,7 @@ def run_control(arguments: argparse.Namespace) -> int:
     else:
         parts = [", ".join(f"{key} {value}" for key, value in answer.items() if key != "start")]
         parts += [f"start it, on any machine, with its key: {line}" for line in answer.get("start", [])]
-    output.tell(arguments.json, answer, parts)
+    output.print_result(arguments.json, answer, parts)
     return 0
 
 
@@ -205,7 +205,7 @@ def run_checkpoint(arguments: argparse.Namespace) -> int:
     number = run.snapshot(who="cli")
     path = run.folder.snapshots / str(number)
     data = {"run": str(run.path), "snapshot": number, "path": str(path)}
-    output.tell(arguments.json, data, [f"checkpoint {number} of {run.path} lies in {path}"])
+    output.print_result(arguments.json, data, [f"checkpoint {number} of {run.path} lies in {path}"])
     return 0
 
 
@@ -224,5 +224,5 @@ def run_stop(arguments: argparse.Namespace) -> int:
     run.stop()
     code, line = run.outcome()
     ended = f"{run.path} has ended" + (f": {line}" if line else "")
-    output.tell(arguments.json, {"run": str(run.path), "code": code, "line": line}, [ended])
+    output.print_result(arguments.json, {"run": str(run.path), "code": code, "line": line}, [ended])
     return code

@@ -201,7 +201,7 @@ def run_doctor(arguments: argparse.Namespace) -> int:
     findings += tested
     broken = any(finding.broken for finding in findings)
     checks = [finding._asdict() for finding in findings]
-    output.tell(arguments.json, {"ok": not broken, "checks": checks}, _drawn(findings))
+    output.print_result(arguments.json, {"ok": not broken, "checks": checks}, _drawn(findings))
     return 1 if broken else 0
 
 
@@ -276,7 +276,7 @@ def run_bench(arguments: argparse.Namespace) -> int:
     benchmark = measure(options.config_of(arguments), arguments.seconds)
     if arguments.out is not None:
         arguments.out.write_text(json.dumps(benchmark, indent=2) + "\n", encoding="utf-8")
-    output.tell(arguments.json, benchmark, _speeds(benchmark))
+    output.print_result(arguments.json, benchmark, _speeds(benchmark))
     return 0
 
 

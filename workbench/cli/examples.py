@@ -39,7 +39,7 @@ def run_examples(arguments: argparse.Namespace) -> int:
         "  panel serve apps/dashboard.py",
         "  jupyter lab notebooks    # after pip install jupyterlab",
     ]
-    output.tell(arguments.json, {"folder": str(folder), "written": written, "kept": kept}, lines)
+    output.print_result(arguments.json, {"folder": str(folder), "written": written, "kept": kept}, lines)
     return 0
 
 

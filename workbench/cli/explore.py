@@ -59,7 +59,7 @@ def run_explore(arguments: argparse.Namespace) -> int:
             progress=report,
         )
     numbers = {name: getattr(result, name) for name in ("schedules", "events", "merges")}
-    output.tell(
+    output.print_result(
         arguments.json,
         numbers
         | {
@@ -77,5 +77,5 @@ def run_explore(arguments: argparse.Namespace) -> int:
 
 def _print_trace(story: ScheduleTrace, as_json: bool) -> int:
     """Print the trace of one schedule; return 1 if it ends with a broken rule."""
-    output.tell(as_json, {"failure": story.failure, "story": story.text}, [f"{story.text}\n{ORDER}"])
+    output.print_result(as_json, {"failure": story.failure, "story": story.text}, [f"{story.text}\n{ORDER}"])
     return 1 if story.failure else 0

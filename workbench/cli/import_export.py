@@ -70,7 +70,7 @@ def run_import(arguments: argparse.Namespace) -> int:
             lambda share, what: report(int(100 * share), 100, f"% {what}"),
         )
     data = {**imported._asdict(), "path": str(imported.path)}
-    output.tell(arguments.json, data, _imported(imported, recognised=arguments.map is None))
+    output.print_result(arguments.json, data, _imported(imported, recognised=arguments.map is None))
     return 0
 
 
@@ -148,7 +148,7 @@ def run_export(arguments: argparse.Namespace) -> int:
     size = sum(file.stat().st_size for file in files)
     data = {"format": arguments.format, "out": str(path), "files": len(files), "bytes": size}
     what = plural(len(files), "file") if path.is_dir() else "one file"
-    output.tell(arguments.json, data, [f"{path}: {what}, {size:,} bytes"])
+    output.print_result(arguments.json, data, [f"{path}: {what}, {size:,} bytes"])
     return 0
 
 

@@ -66,7 +66,7 @@ def run_inspect(arguments: argparse.Namespace) -> int:
     data = {"path": str(path), "table": table or "overview", **report}
     if arguments.json and rows is not None:
         data["rows"] = rows.to_dict()
-    output.tell(arguments.json, data, _shown(path, table, report, rows))
+    output.print_result(arguments.json, data, _shown(path, table, report, rows))
     books = report if table == "ledger" else report.get("ledger", {})
     return 0 if books.get("balanced", True) else 1
 
@@ -115,7 +115,7 @@ def run_evaluate(arguments: argparse.Namespace) -> int:
     columns = [curve[name].values.tolist() for name in ("merges", "tokens_processed", "loss")]
     rows = [(count(merges), count(tokens), f"{loss:.4f}") for merges, tokens, loss in zip(*columns, strict=True)]
     drawn = output.aligned("", (">merges", ">tokens processed", ">loss [nats]"), rows)
-    output.tell(arguments.json, to_json(curve), [drawn])
+    output.print_result(arguments.json, to_json(curve), [drawn])
     return 0
 
 

@@ -152,7 +152,7 @@ def parser_of(name: str) -> Parser:
     from workbench.errors import ConfigError
 
     if name not in VERBS:
-        raise ConfigError(f"unknown verb {name!r}{nearest(name, VERBS)}; allowed: {', '.join(VERBS)}")
+        raise ConfigError(f"unknown command {name!r}{nearest(name, VERBS)}; allowed: {', '.join(VERBS)}")
     word = name.replace("-", "_")
     module = importlib.import_module(f"workbench.cli.{HOMES.get(name, word)}")
     run = getattr(module, f"run_{word}")

@@ -39,7 +39,7 @@ def run_syncer(arguments: argparse.Namespace) -> int:
     With --standby URL the settings are the mirrored run's; give the same keys.
     """
     from workbench.cli.live import see_through
-    from workbench.cli.train import tell
+    from workbench.cli.train import print_summary
     from workbench.engine.launch import launch
     from workbench.engine.mirror.supervision import LEASE_S, check_apart, new_mirror
     from workbench.engine.remote.auth import check_listening, make_key_folder, new_listening, server_keys
@@ -61,12 +61,12 @@ def run_syncer(arguments: argparse.Namespace) -> int:
     listening = new_listening(arguments.listen, arguments.keys, flags_of(arguments))
     run = launch(config, out, detach=True, listening=listening, **mirror)
     code, more = see_through(run, lambda: print_joining(run, listening, config.learners))
-    return tell(out, code, more, arguments.json, arguments.strict) if more else code
+    return print_summary(out, code, more, arguments.json, arguments.strict) if more else code
 
 
 def _stand_by(arguments: argparse.Namespace) -> int:
     from workbench.cli.live import see_through
-    from workbench.cli.train import tell
+    from workbench.cli.train import print_summary
     from workbench.engine.resume import standby
 
     for flag in ("preset", "config", "sets", "until", "mirror", *options.FOR_A_SETTING):
@@ -77,7 +77,7 @@ def _stand_by(arguments: argparse.Namespace) -> int:
     run = standby(arguments.standby, listening, arguments.out, arguments.lease, arguments.trust, arguments.data)
     print(f"standing by for {run.status()['mirror']['url']}", file=sys.stderr, flush=True)
     code, more = see_through(run, lambda: print_joining(run, listening, 0))
-    return tell(run.path, code, more, arguments.json, arguments.strict) if more else code
+    return print_summary(run.path, code, more, arguments.json, arguments.strict) if more else code
 
 
 def listening_of(arguments: argparse.Namespace) -> Listening:
@@ -257,7 +257,7 @@ def run_keys(arguments: argparse.Namespace) -> int:
     from workbench.engine.remote.auth import make_key_folder
 
     new_keys = make_key_folder(arguments.folder, arguments.learners)
-    output.tell(
+    output.print_result(
         arguments.json, {"folder": str(arguments.folder), "made": new_keys}, lines_of(arguments.folder, new_keys)
     )
     return 0

@@ -95,8 +95,8 @@ def in_plain_characters(error: UnicodeError) -> tuple[str, int]:
     return "".join(PLAIN.get(letter, "?") for letter in error.object[error.start : error.end]), error.end
 
 
-def tell(as_json: bool, data: Any, parts: Iterable[Any]) -> None:
-    """Print the result of a verb: ``data`` as JSON, or ``parts``, of which plain text is never folded."""
+def print_result(as_json: bool, data: Any, parts: Iterable[Any]) -> None:
+    """Print the result of a command: ``data`` as JSON, or ``parts``, of which plain text is never folded."""
     if as_json:
         print_json(data)
         return

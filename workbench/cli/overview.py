@@ -79,7 +79,7 @@ def overview(report: Report, width: int) -> Iterator[Any]:
     if run["journal_head"]:
         yield Text(f"journal head {run['journal_head']}", style="dim")
     yield ""
-    yield pairs("", list(vitals(report)))
+    yield pairs("", list(summary_lines(report)))
     yield ""
     yield verdict(report["ledger"])
     yield fates(report["ledger"], width)
@@ -123,7 +123,7 @@ def settings(config: Report) -> str:
     )
 
 
-def vitals(report: Report) -> Iterator[tuple[str, str]]:
+def summary_lines(report: Report) -> Iterator[tuple[str, str]]:
     """Yield the summary of a run as labels and lines; the loss has a sparkline."""
     rows = summary_rows(report)
     loss_row = rows.pop("val_loss")

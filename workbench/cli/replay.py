@@ -109,7 +109,7 @@ def _replay(arguments: argparse.Namespace, file: Path | None) -> int:
     rows += _chain_rows(chain)
     rows += [] if file is None else [(_which(arguments.upto), arguments.out)]
     head = [f"journal head {chain.head}"] if chain else []  # outside the table, which would break it over two lines
-    output.tell(arguments.json, data, [output.pairs("replay", rows), *head])
+    output.print_result(arguments.json, data, [output.pairs("replay", rows), *head])
     differs = result.bit_exact is False or (machines is not None and not machines.equal)
     return 1 if differs or (chain is not None and chain.is_broken) else 0
 
@@ -204,5 +204,5 @@ def run_audit(arguments: argparse.Namespace) -> int:
     ]
     if len(audited.wrong) > WRONG_SHOWN:
         rows.append(("", f"and {len(audited.wrong) - WRONG_SHOWN} more (--json)"))
-    output.tell(arguments.json, audited.to_json(), [output.pairs("audit", rows)])
+    output.print_result(arguments.json, audited.to_json(), [output.pairs("audit", rows)])
     return 1 if audited.wrong else 0

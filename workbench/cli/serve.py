@@ -41,7 +41,7 @@ def run_serve(arguments: argparse.Namespace) -> int:
     control, view = pages.url(access.control), pages.url(access.view)
     lines = [f"with controls:  {control}", f"read-only:      {view}", *pages.elsewhere(access.control)]
     lines.append("Ctrl-C ends the pages; runs continue.")
-    output.tell(arguments.json, {"control": control, "view": view, "port": pages.port}, lines)
+    output.print_result(arguments.json, {"control": control, "view": view, "port": pages.port}, lines)
     sys.stdout.flush()
     pages.run()
     return 0

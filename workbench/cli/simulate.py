@@ -183,11 +183,11 @@ def _write_tape(cluster: Cluster, numbers: dict[str, Any], arguments: argparse.N
     overview_report = REPORTS["overview"](tape)
     parts = [
         *overview.header(str(path), overview_report["run"]),
-        output.pairs("", [*overview.vitals(overview_report)]),
+        output.pairs("", [*overview.summary_lines(overview_report)]),
         f"\nwhat happened:    workbench inspect {typed(path)}",
         f"train under this: workbench train --under {typed(path)}",
     ]
-    output.tell(arguments.json, {**summary(tape), "tape": str(path)}, parts)
+    output.print_result(arguments.json, {**summary(tape), "tape": str(path)}, parts)
     return 0
 
 
@@ -215,7 +215,7 @@ def _simulate(
     if not int(simulation.seeds.sum()):
         raise KeyboardInterrupt("interrupted before the first run was done")
     rows = _cells(simulation)
-    output.tell(arguments.json, rows if log is None else {"log": log, "cells": rows}, _drawn(simulation, rows))
+    output.print_result(arguments.json, rows if log is None else {"log": log, "cells": rows}, _drawn(simulation, rows))
     if simulation.attrs["interrupted"]:
         raise KeyboardInterrupt(f"interrupted after {plural(int(simulation.seeds.sum()), 'run')}")
     return 0
@@ -278,7 +278,7 @@ def _plan(cluster: Cluster, numbers: dict[str, Any], arguments: argparse.Namespa
     rows = _cells(recommendation.curve)
     names = ("learners", "goodput", "single", "bandwidth_gbit_s", "worth", "sentence")
     data = {**{name: getattr(recommendation, name) for name in names}, "curve": rows}
-    output.tell(arguments.json, data, [*_drawn(recommendation.curve, rows), f"\n{recommendation.sentence}"])
+    output.print_result(arguments.json, data, [*_drawn(recommendation.curve, rows), f"\n{recommendation.sentence}"])
     return 0
 
 
@@ -302,7 +302,7 @@ def _compare_published(cluster: Cluster, arguments: argparse.Namespace) -> int:
         parts += [output.aligned(f"{name} by chips, simulated / published [%]", heads, lines), ""]
     bounds = f"reproduced: at most {published.WORST_POINTS:g} and {published.RMS_POINTS:g}"
     parts.append(f"{off.size} cells: at most {worst:.1f} points off, {rms:.2f} RMS ({bounds})")
-    output.tell(arguments.json, [row._asdict() for row in rows], parts)
+    output.print_result(arguments.json, [row._asdict() for row in rows], parts)
     if len(rows) < len(published.GOODPUT) * len(published.CHIPS):
         raise KeyboardInterrupt("interrupted; the other systems are missing")
     return 0 if worst <= published.WORST_POINTS and rms <= published.RMS_POINTS else 1
@@ -326,5 +326,5 @@ def _list_numbers(cluster: Cluster, as_json: bool) -> int:
         rows.append([number.name, amount, number.unit, f"{number.about} ({limits}). Source: {number.source}"])
     heads = ["number", ">value", "unit", "what it is (range) and where it comes from"]
     drawn = output.aligned(f"cluster {cluster.preset}", heads, rows)
-    output.tell(as_json, [number._asdict() for number in numbers], [drawn])
+    output.print_result(as_json, [number._asdict() for number in numbers], [drawn])
     return 0

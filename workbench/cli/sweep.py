@@ -59,7 +59,7 @@ def run_sweep(arguments: argparse.Namespace) -> int:
             for answer in answers
         ],
     }
-    output.tell(arguments.json, data, [*_table(results), *(f"\n{answer}" for answer in answers)])
+    output.print_result(arguments.json, data, [*_table(results), *(f"\n{answer}" for answer in answers)])
     # sweeps of learning rates go past the edge on purpose
     return 0 if results["outcome"].isin(["finished", "diverged"]).all() else 1
 

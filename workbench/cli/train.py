@@ -98,7 +98,7 @@ def run_train(arguments: argparse.Namespace) -> int:
         code, more = see_through(run)
     else:
         code, more = _virtual(config, out, plan.faults)
-    return tell(out, code, more, arguments.json, arguments.strict) if more else code
+    return print_summary(out, code, more, arguments.json, arguments.strict) if more else code
 
 
 def _tell_keys(arguments: argparse.Namespace, config: RunConfig) -> int:
@@ -177,7 +177,7 @@ def _alone(config: RunConfig) -> list[str]:
     ]
 
 
-def tell(out: Path, code: int, more: dict[str, Any], as_json: bool, strict: bool = False) -> int:
+def print_summary(out: Path, code: int, more: dict[str, Any], as_json: bool, strict: bool = False) -> int:
     """Print the summary of a run that is over and return its exit code.
 
     That is 1 if the token ledger does not balance, or if the run was ``strict`` and a learner dropped out.
@@ -192,7 +192,7 @@ def tell(out: Path, code: int, more: dict[str, Any], as_json: bool, strict: bool
     gone = dropouts(tables_of(tape), config_of(tape).learners) if strict else []
     if strict:
         results["dropped_out"] = gone
-    output.tell(as_json, results, shown(tape, results))
+    output.print_result(as_json, results, shown(tape, results))
     if gone:
         print(f"workbench: {dropouts_text(gone)}", file=sys.stderr)
     return code or (0 if is_balanced(results) and not gone else 1)
@@ -260,7 +260,7 @@ def shown(tape: xr.DataTree, results: dict[str, Any]) -> Iterator[Any]:
     report, path = REPORTS["overview"](tape), results["tape"]
     more = [("wall time", seconds(results["wall_s"])), ("weights", f"hash {results['digest']}")]
     yield from overview.header(path, report["run"])
-    yield output.pairs("", [*overview.vitals(report), *more])
+    yield output.pairs("", [*overview.summary_lines(report), *more])
     yield verdict(report["ledger"])
     yield from overview.incidents(report)
     yield f"\nwhat happened: workbench inspect {typed(path)}"
@@ -270,7 +270,7 @@ def shown(tape: xr.DataTree, results: dict[str, Any]) -> Iterator[Any]:
 def add_resume(parser: options.Parser) -> None:
     parser.shared("run or URL")
     parser.add_argument("--checkpoint", "--snapshot", dest="snapshot", metavar="N", type=int, help="resume from it")
-    parser.flag("--no-faults", "drop planned faults that have not struck yet, and end lasting ones")
+    parser.flag("--no-faults", "drop planned faults that are still due, and end lasting ones")
     parser.several("--set KEY=VALUE", "change a live setting first, such as a rule that crashes", dest="sets")
     parser.flag("--out FOLDER", "with a URL: folder of the run on this host (default: a new one in runs/)", Path)
     parser.flag("--listen ADDRESS", "with a URL: start no learners, and wait for them at tcp://HOST:PORT")
@@ -284,8 +284,8 @@ def run_resume(arguments: argparse.Namespace) -> int:
     with the optimiser state of its newest checkpoint. If the weights on disk are
     damaged, or with --checkpoint N, it goes back to a checkpoint. Later events stay
     on the tape, and their tokens count as rolled back. The same tape continues, and
-    replays as one run. Planned faults (--faults, --chaos) that have not struck yet
-    still will. The run's clock stands still while nothing runs.
+    replays as one run. Planned faults (--faults, --chaos) that are still due will
+    be injected. The run's clock stands still while nothing runs.
     With the URL of a mirror, the run continues on this host once its lease has run
     out: from its last merge if it was stopped, else from its newest checkpoint.
     """
@@ -310,7 +310,7 @@ def run_resume(arguments: argparse.Namespace) -> int:
         listening = listening_of(arguments) if arguments.listen else None
         run = resume(path, checkpoint, True, faults, trust, arguments.data, arguments.out, listening, **settings)
         code, more = see_through(run, lambda: print_joining(run, listening, 0) if listening else None)
-        return tell(run.path, code, more, arguments.json, arguments.strict) if more else code
+        return print_summary(run.path, code, more, arguments.json, arguments.strict) if more else code
     path = Path(path)
     if arguments.data is not None:
         move_corpus(path, arguments.data)
@@ -326,7 +326,7 @@ def run_resume(arguments: argparse.Namespace) -> int:
             planned_merges(stored.config),
             lambda progress: resume_virtual(path, checkpoint, progress, faults, _say, trust, settings),
         )
-    return tell(path, code, more, arguments.json, arguments.strict) if more else code
+    return print_summary(path, code, more, arguments.json, arguments.strict) if more else code
 
 
 def _say(line: str) -> None:

@@ -110,7 +110,7 @@ def run_what_if(arguments: argparse.Namespace) -> int:
             trust=arguments.trust,
             progress=report,
         )
-    output.tell(arguments.json, answer.to_json(), shown(answer, str(path)))
+    output.print_result(arguments.json, answer.to_json(), shown(answer, str(path)))
     return 1 if answer.unlike else 0
 
 

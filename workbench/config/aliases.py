@@ -47,6 +47,7 @@ WORD_ALIASES: Mapping[str, str] = {"images": "pictures", "packet_loss": "loss"}
 """Other names of choices and of fault kinds."""
 
 SEVERAL_MEANINGS: Mapping[str, str] = {
+    "custom": "model.custom or data.custom",
     "momentum": "outer_momentum (the syncer's) or inner.beta1 (the learners')",
     "steps": "rounds (merges of the whole run) or sync_interval (steps between two rounds of a fragment)",
 }
@@ -82,6 +83,9 @@ def documented_keys(keys: Iterable[str]) -> str:
 
 usual_name = documented_key  # released name
 
+_SLOT_OF_NAME = {documented_key(key): key for key, setting in _DECLARATIONS.items() if setting.slot and setting.name}
+"""Stored keys of slots by their documented spelling, below which their options are typed: ``model.custom.width``."""
+
 
 def known_key(name: str, keys: Collection[str]) -> str:
     """Return the key for a name, or the name itself if there is none; refuse one that may mean two keys.
@@ -99,8 +103,11 @@ def known_key(name: str, keys: Collection[str]) -> str:
     plain = name.lower().replace("-", "_")
     if plain in SEVERAL_MEANINGS:
         raise ConfigError(f"{name} may mean {SEVERAL_MEANINGS[plain]}; type one of them", code="unknown_key", key=name)
-    if name.rpartition(".")[0] in SLOT_KEYS:
+    slot, _, option = name.rpartition(".")
+    if slot in SLOT_KEYS:
         return name
+    if slot in _SLOT_OF_NAME:
+        return f"{_SLOT_OF_NAME[slot]}.{option}"
     flat = plain.replace(".", "_")
     for spelling in (plain, flat, plain.replace("_", ".", 1), _KEY_OF_ALIAS.get(flat, "")):
         if spelling in keys:
@@ -143,8 +150,8 @@ def _end_of_setting(text: str, keys: Collection[str]) -> re.Match[str] | None:
     candidates: list[re.Match[str] | None] = []
     for separator in _SEPARATOR.finditer(text):
         candidates.append(separator)
-        name = separator["name"]
-        if known_key(name, keys) in keys or name.rpartition(".")[0] in keys:
+        key = known_key(separator["name"], keys)
+        if key in keys or key.rpartition(".")[0] in keys:
             break
     else:
         candidates.append(None)

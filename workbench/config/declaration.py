@@ -32,7 +32,7 @@ class Setting:
     why_not: str = ""
     acts_with: tuple[Any, ...] = ()  # another key, and its values that this one needs for an effect; none: any but 0
     clock: str = ""  # ``real`` or ``virtual`` if it only has an effect with that clock
-    per_machine: bool = False  # a learner that was started by hand may have its own value
+    per_machine: bool = False  # a standalone learner may have another value than the syncer
     # Documented spelling within its group, if that is not the field's name, which is what runs store. It is a key,
     # an argument and an attribute too.
     name: str = ""

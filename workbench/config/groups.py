@@ -63,7 +63,9 @@ class ModelConfig:
         "checkpoint whose weights, architecture and tokenizer are taken: a Llama, Mistral, Qwen or GPT-2 as "
         "hf:OWNER/NAME or a folder, a run, or a run's safetensors export",
     )
-    own: str = setting("", "a model of your own, as FILE.py:NAME; the sizes above have no effect then", slot="models")
+    own: str = setting(
+        "", "a custom model, as FILE.py:NAME; the sizes above have no effect then", slot="models", name="custom"
+    )
     rope_base: float = setting(10_000.0, "base of the rotary position embedding (RoPE)", 1, 1e12, acts_with=DECODER)
     norm_eps: float = setting(1e-6, "epsilon of RMSNorm", 0, 1)
     tie_embeddings: bool = setting(False, "the embedding is also the output head", acts_with=DECODER)
@@ -166,14 +168,14 @@ class DataConfig:
     holdout_every: int = setting(20, "one n-th of the text is held out for validation", 2, 10**6)
     holdout: str = setting(
         "tails",
-        "what is held out of a folder of your own: tails, the last part of each file; files, whole ones by hash of "
+        "the validation set of a custom corpus: tails, the last part of each file; files, whole ones by hash of "
         "their names",
         choices=("tails", "files"),
         acts_with=CUSTOM_DATA,
     )
     files: str = setting(
         "text",
-        "files of a folder of your own that are trained on: text; all, whatever they hold; or images, with a folder "
+        "files of a custom corpus that are trained on: text; all, whatever they hold; or images, with a folder "
         "for each class",
         choices=("text", "all", "pictures"),
         acts_with=CUSTOM_DATA,
@@ -184,7 +186,7 @@ class DataConfig:
     streams: int = setting(
         1, "learners whose sequences make up one batch; above 1 for a data-parallel baseline", 1, 4096
     )
-    own: str = setting("", "batches of your own, as FILE.py:NAME: a function (seed, learner, n)", slot="data")
+    own: str = setting("", "custom batches, as FILE.py:NAME: a function (seed, learner, n)", slot="data", name="custom")
     tokenizer: str = setting(
         "", "hf:OWNER/NAME, a tokenizer.json, or a folder with one; empty: text is read as bytes", per_machine=True
     )
@@ -392,7 +394,7 @@ class MachineConfig:
     )
     call_limit_s: float = setting(
         60.0,
-        "longest call of a function of your own, such as a merge rule; after it the merge is skipped [s]; 0: any",
+        "longest call of a custom function, such as a merge rule; after it the merge is skipped [s]; 0: any",
         0,
         1e5,
         clock="real",

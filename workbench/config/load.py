@@ -228,8 +228,8 @@ def key_of(group: str, value: Any) -> str:
         return "model.pretrained" if group == "model" else "data.path"
     more = "hf:OWNER/NAME, a run, a folder with published weights" if group == "model" else "a file, folder or glob"
     raise ConfigError(
-        f"{group} = {value!r:.100} does not exist; allowed: {', '.join(CHOICES[word])} ({word}), {more}, or a function "
-        f"of your own as FILE.py:NAME ({group}.own)",
+        f"{group} = {value!r:.100} does not exist; allowed: {', '.join(CHOICES[word])} ({word}), {more}, or a custom "
+        f"function as FILE.py:NAME ({group}.custom)",
         code="unknown_word",
         key=word,
     )

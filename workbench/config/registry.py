@@ -160,16 +160,17 @@ def complete(folder: str, key: str, value: Any) -> str:
     if not value and not members(folder):
         return ""
     refuse_file_name(key, value)
-    allowed = f"allowed: {', '.join([*members(folder), 'a function of your own as FILE.py:NAME'])}"
+    allowed = f"allowed: {', '.join([*members(folder), 'a custom function as FILE.py:NAME'])}"
+    unknown = f"{documented_key(key)} = {value!r:.100} is unknown; {allowed}"
     try:
         part = read_part(value)
     except ValueError:
-        raise ConfigError(f"{key} = {value!r:.100} is unknown; {allowed}", code="unknown_word", key=key) from None
+        raise ConfigError(unknown, code="unknown_word", key=key) from None
     if part.digest:
         return str(part)
     name = word_of(part.name, tuple(members(folder)))
     if name not in members(folder):
-        raise ConfigError(f"{key} = {value!r:.100} is unknown; {allowed}", code="unknown_word", key=key)
+        raise ConfigError(unknown, code="unknown_word", key=key)
     return str(PartSpec(name, members(folder)[name]).changed(part.options))
 
 

@@ -89,6 +89,6 @@ def _installed() -> list[SourceFile]:
     if not files:
         raise ConfigError(
             f"data.source = 'stdlib' found no .py files in {root}; expected the standard library as files; "
-            "give a text of your own (--data PATH)"
+            "give a custom corpus (--data PATH)"
         )
     return sorted(files)

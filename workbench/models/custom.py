@@ -1,4 +1,4 @@
-"""Custom models (``model.own``): their manifest, initial weights and loss."""
+"""Custom models (``model.custom``): their manifest, initial weights and loss."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ class CustomModel(NamedTuple):
 
 @lru_cache(maxsize=16)
 def custom_model(config: ModelConfig) -> CustomModel:
-    """Load the model of ``model.own``; `ConfigError` if its function does not return one."""
+    """Load the model of ``model.custom``; `ConfigError` if its function does not return one."""
     part = read_part(config.own)
     factory = partial(function_of("models", part), **part.options)
     try:

@@ -112,7 +112,7 @@ def check_pretrained(run: RunConfig, names: Iterable[str]) -> None:
                 key=key,
             )
     if config.own and not settings.get("model.own"):
-        raise ConfigError(f"{config.pretrained} is not a custom model; load its weights in the init of model.own")
+        raise ConfigError(f"{config.pretrained} is not a custom model; load its weights in the init of model.custom")
     _check_tokenizer(run.data.tokenizer, settings.get("data.tokenizer", ""))
     if not config.own:
         _check_all_used(PretrainedCheckpoint(config), names)

@@ -1,4 +1,4 @@
-"""Batches of a user's function (``data.own``), and the tokens in them."""
+"""Batches of a user's function (``data.custom``), and the tokens in them."""
 
 from __future__ import annotations
 

@@ -113,6 +113,6 @@ def with_pretrained(given: Mapping[str, Any]) -> dict[str, Any]:
         settings["model.vocab"] = defaults["model.vocab"]
     if "model.own" not in given and not registry.known(settings.get("model.own", "")):
         raise ConfigError(
-            f"{name} is a custom model, and stored code is not executed; add --set model.own=FILE.py:NAME"
+            f"{name} is a custom model, and stored code is not executed; add --set model.custom=FILE.py:NAME"
         )
     return settings

@@ -30,8 +30,9 @@ def joint_settings(values: Mapping[str, Any]) -> dict[str, Any]:
     if global_batch % batch and global_batch > batch:
         if values["data.own"]:
             raise ConfigError(
-                f"data_parallel takes as many batches of data.own from each learner, but global_batch = {global_batch} "
-                f"leaves a remainder; allowed: multiples of {batch}, or method = elastic_data_parallel",
+                f"data_parallel takes as many batches of data.custom from each learner, "
+                f"but global_batch = {global_batch} leaves a remainder; "
+                f"allowed: multiples of {batch}, or method = elastic_data_parallel",
                 code="conflict",
                 key="global_batch",
             )
