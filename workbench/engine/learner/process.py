@@ -190,10 +190,11 @@ class LearnerProcess:
     def _serve(self) -> None:
         for message in self.link.read(self.driver.wire.ready()):
             self._do(message)
-        poisons = self.driver.poisons
-        for number in (*self.driver.links.used_up(), *poisons.used_up):
+        for number in self.driver.links.used_up():
             self.link.send({"used_up": number})
-        poisons.used_up.clear()
+        used_up = self.driver.poisons.used_up
+        while used_up:  # one at a time, because the training thread may append meanwhile
+            self.link.send({"used_up": used_up.pop(0)})
 
     def _do(self, message: dict[str, Any]) -> None:
         if "acting" in message:

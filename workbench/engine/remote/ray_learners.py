@@ -49,7 +49,7 @@ from workbench.training.environment import fingerprint
 from workbench.training.frozen_file import frozen_path
 from workbench.training.placement import check_accelerator
 from workbench.training.process_setup import LEARNER, process_variables
-from workbench.utils.files import write_private
+from workbench.utils.files import private, write_private
 
 if TYPE_CHECKING:
     from workbench.engine.supervisor.driver import SupervisorDriver
@@ -290,7 +290,7 @@ class RayLearners:
             line = str(cause or ("no place on the Ray cluster" if waited else "its node of the Ray cluster is gone"))
             messages, output = [{"said": {"failed": line}}, {"ended": "exit 2" if cause else GONE}], b""
         incarnation.placed = True
-        with open(incarnation.log, "ab") as log:
+        with open(incarnation.log, "ab", opener=private) as log:
             log.write(output)
         for message in messages:
             self.link.send({"learner": learner, **message})

@@ -9,6 +9,7 @@ import shutil
 import threading
 import time
 from collections.abc import Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -232,6 +233,8 @@ class SyncerProcess:
             # Open rounds keep the merge rule that they opened with, which may be the one that crashed the syncer.
             self.driver.give(ev.SettingsRequested(self.replacements, "resume", abort_rounds=True))
         self.wire.watch(self.link.fileno())
+        # A closed descriptor in the poller would end every wait at once.
+        self.link.on_close = partial(self.wire.unwatch, self.link.fileno())
         self.link.send({"up": self.wire.address if self.wire.across else ""})
         while not (self.driver.finished or self.close_asked):
             self.driver.turn(self.telemetry.left_ms)
@@ -376,8 +379,6 @@ class SyncerProcess:
         guard = threading.Timer(ORPHAN_LIMIT_S, os._exit, (3,))
         guard.daemon = True
         guard.start()
-        if self.link.fileno() >= 0:
-            self.wire.unwatch(self.link.fileno())
         if self.mirrored and self.reception is not None:
             self.close_asked = True  # a graceful shutdown would send away the learners that a standby needs
         else:
