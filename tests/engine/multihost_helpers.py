@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 import subprocess
@@ -132,6 +133,13 @@ class ByHand:
     def merged(self, more: int) -> None:
         """Wait for ``more`` further merges."""
         self.run.wait(rounds=self.run.status()["merges"] + more, timeout_s=GUARD_S)
+
+    def replay(self) -> dict[str, Any]:
+        """Return the report of a replay in a new process: only there can XLA still make a mesh's CPU devices."""
+        command = Command(self.place, "replay", "replay", str(self.run_path), "--json")
+        self.commands.append(command)
+        assert command.ended() == 0, command.out.read_text() + command.output
+        return json.loads(command.out.read_text())
 
     def close(self) -> None:
         """End what is left."""

@@ -248,4 +248,4 @@ def test_a_standalone_learner_over_two_hosts_has_the_frozen_tensors(port, tmp_pa
         hand.merged(3)
     finally:
         hand.close()
-    assert main(["replay", str(hand.run_path)]) == 0
+    assert hand.replay()["bit_exact"]

@@ -16,7 +16,6 @@ from workbench.config import ConfigError
 from workbench.engine.remote.auth import client_keys, make_key_folder
 from workbench.engine.remote.handshake import NamedTimeout, NoAnswer
 from workbench.engine.remote.multihost import FollowerHost, LeaderHost, host_claims, open_relay_port
-from workbench.replay.exact import replay
 
 SOON = NamedTimeout("connect_limit_s", 0.3)
 LATER = NamedTimeout("connect_limit_s", 60.0)
@@ -118,5 +117,4 @@ def test_a_learner_is_lost_with_one_of_its_hosts_and_the_others_train_on(port: i
         hand.merged(3)
     finally:
         hand.close()
-    report = replay(hand.run_path)
-    assert report.bit_exact, report.first_difference
+    assert hand.replay()["bit_exact"]
