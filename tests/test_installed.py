@@ -68,9 +68,10 @@ def test_every_imported_package_is_declared():
             elif isinstance(node, ast.ImportFrom):
                 modules.add(str(node.module).partition(".")[0])
     providers = packages_distributions()
+    stdlib = {*sys.stdlib_module_names, "annotationlib", "compression"}  # the last two since Python 3.14
     undeclared = {
         module
-        for module in modules - {"workbench", "annotationlib", *sys.stdlib_module_names}  # annotationlib: Python 3.14
+        for module in modules - {"workbench", *stdlib}
         if declared.isdisjoint(map(canonicalize_name, providers.get(module, [module])))
     }
     assert undeclared == set()

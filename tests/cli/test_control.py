@@ -11,6 +11,7 @@ import pytest
 from tests.cli.test_live_display import learner, status
 from tests.messages import assert_mentions
 from workbench.cli.main import main
+from workbench.config.aliases import documented_key
 from workbench.engine import launch
 from workbench.protocol.settings import LIVE_KEYS
 
@@ -96,7 +97,8 @@ def test_a_poison_is_answered_with_its_kind(run: RememberingRun, capsys: pytest.
 def test_only_live_settings_are_offered(run: RememberingRun, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["control", "run", "set", "foo=1"]) == 2
     offered = set(capsys.readouterr().err.partition("live settings: ")[2].strip().split(", "))
-    assert offered == set(LIVE_KEYS) and not offered & {"learners", "period", "seed", "preset", "eval_every"}
+    assert offered == set(map(documented_key, LIVE_KEYS))
+    assert not offered & {"learners", "sync_interval", "seed", "preset", "eval_every"}
 
 
 @pytest.mark.parametrize(
