@@ -114,11 +114,16 @@ class Losses(NamedTuple):
     tokens: float
     calm: list[float]
     storm: list[float]
+    calm_final: list[float]
+    """Of the runs without faults at their ends, after more tokens."""
 
-    @property
-    def difference(self) -> float:
-        """Between the two means."""
-        return abs(float(np.mean(self.storm) - np.mean(self.calm)))
+    def assert_storm_within_spread(self) -> None:
+        """Assert that the storm's loss lies between those without faults at equal tokens and at the end.
+
+        It may be lower at equal tokens: merges in a storm hold fewer tokens, so more outer steps were made by then.
+        """
+        assert np.mean(self.storm) <= np.mean(self.calm) + self.spread, self
+        assert np.mean(self.storm) >= np.mean(self.calm_final) - self.spread, self
 
     @property
     def spread(self) -> float:
@@ -137,4 +142,4 @@ def losses_at_equal_tokens(calm: list[list[Record]], storm: list[list[Record]]) 
         [float(np.interp(tokens, [r.tokens for r in course], [r.value for r in course])) for course in runs]
         for runs in courses
     )
-    return Losses(tokens, without, within)
+    return Losses(tokens, without, within, [course[-1].value for course in courses[0]])

@@ -174,4 +174,4 @@ def test_at_equal_merged_tokens_a_storm_costs_no_more_loss_than_another_seed(pai
         [pair.calm.records for pair in pairs], [pair.storm.records for pair in pairs]
     )
     print(loss_gap)
-    assert loss_gap.difference <= loss_gap.spread
+    loss_gap.assert_storm_within_spread()

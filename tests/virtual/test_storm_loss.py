@@ -36,7 +36,7 @@ def trained(folder: Path, config: RunConfig, plan: FaultPlan) -> list[Record]:
 
 @pytest.mark.slow
 @pytest.mark.timeout(3600)
-def test_at_equal_merged_tokens_the_loss_is_within_the_spread_of_runs_without_faults(tmp_path: Path) -> None:
+def test_at_equal_merged_tokens_a_storm_costs_no_more_loss_than_another_seed(tmp_path: Path) -> None:
     calm, stormy = [], []
     for seed in range(PAIRS):
         config = wb.preset("storm").set({**SHORT, "seed": seed})
@@ -44,4 +44,4 @@ def test_at_equal_merged_tokens_the_loss_is_within_the_spread_of_runs_without_fa
         stormy.append(trained(tmp_path / f"storm-{seed}", config, load_faults(storm_checks.STORM, config)))
     loss_gap = storm_checks.losses_at_equal_tokens(calm, stormy)
     print(loss_gap)
-    assert loss_gap.difference <= loss_gap.spread
+    loss_gap.assert_storm_within_spread()
