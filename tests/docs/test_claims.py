@@ -97,7 +97,10 @@ def test_real_runs_have_the_planned_tokens_and_time(tmp_path) -> None:
     for side in study.sides():
         result = study.results[Run(side, (), 0).key]
         assert result["val_loss"] < math.log(256) - 1
-        assert result["time_s"] == pytest.approx(128 * 9 * (0.625 if side.scavenged else 1), rel=0.05)
+        steps = 128 * (0.625 if side.scavenged else 1)
+        if side.scavenged and side.method == DECOUPLED:
+            steps += 12 * 2 / 4  # 12 extra learners miss a step each as they join and as they leave; 4 make up for it
+        assert result["time_s"] == pytest.approx(steps * STEP_S, rel=0.02)
         assert result["tokens"] == pytest.approx(2**16, rel=0.02) if side.scavenged else result["tokens"] < 0.9 * 2**16
 
 
