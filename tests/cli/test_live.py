@@ -104,11 +104,15 @@ RAISES = """
     import sys
 
     if "workbench.engine.supervisor.process" in sys.orig_argv:
+        from workbench.engine.transport.learner_end import LearnerWire
         from workbench.training.learner_arithmetic import LearnerArithmetic
 
         step = LearnerArithmetic.step
 
         def raising(self, n, *rest, **named):
+            if self.learner == 1:
+                # The hardest case: the process dies before any message with its steps has left.
+                LearnerWire.send = lambda *message: None
             if self.learner == 1 and n == 3:
                 raise RuntimeError("planned in step 3")
             return step(self, n, *rest, **named)
@@ -142,9 +146,9 @@ def test_a_learner_that_raises_is_shown_with_its_log_and_the_run_goes_on(tmp_pat
             running.wait(rounds=merges, timeout_s=GUARD_S)
         finally:
             running.stop()
-        out, _ = process.communicate(timeout=GUARD_S)
+        out, err = process.communicate(timeout=GUARD_S)
     assert re.fullmatch(rf"L1 failed \(start \d\): RuntimeError: planned in step 3; {re.escape(str(log))}", line)
     assert "RuntimeError: planned in step 3" in log.read_text()
-    assert process.returncode == 0
+    assert process.returncode == 0, err
     assert json.loads(out)["merges"] >= merges, "the others went on, and stdout is JSON alone"
     assert open_tape(run).wb.closed

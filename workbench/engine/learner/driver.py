@@ -63,7 +63,7 @@ class LearnerDriver:
     training thread stays on ``step_cores``, or on those of the thread that calls `begin`.
 
     ``links`` applies link faults to received messages, ``poisons`` holds numeric faults that wait for this process.
-    ``left`` is the reason that the machine has left, empty before.
+    ``left`` is the reason that the machine has left, empty before. ``has_stepped`` is true after the first step.
     """
 
     def __init__(
@@ -77,6 +77,7 @@ class LearnerDriver:
     ) -> None:
         self.machine, self.wire, self.arithmetic, self.origin_ns = machine, wire, arithmetic, origin_ns
         self.left = ""
+        self.has_stepped = False
         self._signal = 0
         self._halted = False
         self._step_cores = step_cores
@@ -338,6 +339,7 @@ class LearnerDriver:
         done = self.arithmetic.step(
             order.step, order.global_step, order.rate_scale, batch, order.accumulation, self._wake_network
         )
+        self.has_stepped = True
         timing = last_as_ordered(order, start + self.origin_ns, self.links.slow_factor, self._is_ending)
         counted = (done.loss, done.tokens, done.batch, done.accumulation)
         self.give(ev.StepEnded(*counted, start, timing.injected_ns, done.measures, timing.progress, timing.time_factor))

@@ -142,6 +142,16 @@ class LearnerProcess:
             self.driver.links.take(table)
 
     def run(self) -> int:
+        """Train until the learner leaves; return the exit code."""
+        try:
+            return self._train()
+        except Exception:
+            # Steps whose records were not sent yet die with this process, and it would count as one that never started.
+            if self.driver.has_stepped:
+                self.link.send({"stepped": True})
+            raise
+
+    def _train(self) -> int:
         driver, state = self.driver, self.driver.machine.state
         self._await_the_others()
         for notice in child.NOTICES:

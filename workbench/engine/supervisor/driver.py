@@ -332,6 +332,8 @@ class SupervisorDriver:
         elif "failed" in message or "refused" in message:
             managed.line = str(message.get("failed") or message.get("refused"))
             managed.line_of = managed.number
+        elif "stepped" in message:
+            self.dispatch(ev.ProcessHealthy(managed))
         elif "prepared" in message:
             self._prepared(message)
         elif "ready" in message:
