@@ -9,6 +9,7 @@ from rich.text import Text
 
 from workbench.cli.output import REST, aligned, pairs, some, sparkline, table
 from workbench.cli.tables import fates, verdict
+from workbench.config.aliases import documented_key
 from workbench.config.validate import idle_beside
 from workbench.protocol.divergence import FAILED
 from workbench.utils.formatting import (
@@ -73,7 +74,7 @@ def state(run: Report) -> tuple[str, str]:
 def overview(report: Report, width: int) -> Iterator[Any]:
     run = report["run"]
     yield Text(settings(run["config"]), style="dim")
-    rest = [f"{key} {value}" for key, (_, value) in run["changed"].items() if key not in run["config"]]
+    rest = [f"{documented_key(key)} {value}" for key, (_, value) in run["changed"].items() if key not in run["config"]]
     if rest:
         yield Text(f"changed from {run['preset'] or 'the defaults'}: {', '.join(rest)}", style="dim")
     if run["journal_head"]:

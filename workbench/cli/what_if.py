@@ -14,6 +14,7 @@ from rich.text import Text
 
 from workbench.cli import options, output
 from workbench.config import from_toml
+from workbench.config.aliases import documented_key
 from workbench.config.load import parse_sets
 from workbench.errors import ConfigError
 from workbench.utils.files import typed
@@ -167,7 +168,7 @@ def _facts(answer: WhatIf) -> Iterator[tuple[str, Any]]:
     branched = answer.branch_event is not None
     exact = ARITHMETIC.format(" from the branch on" if branched else "")
     yield "class", exact if answer.kind == "arithmetic" else SCHEDULE
-    changes = ", ".join(f"{key} = {value}" for key, value in answer.changes.items())
+    changes = ", ".join(f"{documented_key(key)} = {value}" for key, value in answer.changes.items())
     gone, new = "; ".join(answer.without), "; ".join(answer.added)
     parts = (changes, gone and f"without {gone}", new and f"with {new}")
     since = "" if answer.from_round is None else f", from round {answer.from_round} on"
@@ -204,7 +205,7 @@ def _changed_again(answer: WhatIf) -> Iterator[str]:
     own = [at for at, (_, _, who) in enumerate(rows) if who == WHO]
     for key, value, _ in rows[max(own, default=-1) + 1 :]:
         if key in answer.changes:
-            yield f"{key} = {json.loads(value)}"
+            yield f"{documented_key(key)} = {json.loads(value)}"
 
 
 def _branch(answer: WhatIf) -> Iterator[tuple[str, str]]:

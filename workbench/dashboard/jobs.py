@@ -11,6 +11,8 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from workbench.config.aliases import documented_key
+
 NICE = 5
 """Added to the server's own: behind learners, beside their evaluator, since somebody waits for the answer."""
 OUTPUT_MAX = 4000
@@ -48,7 +50,7 @@ class WhatIfRequest(NamedTuple):
 
     @property
     def name(self) -> str:
-        changes = [f"{key} = {value}" for key, value in self.changes]
+        changes = [f"{documented_key(key)} = {value}" for key, value in self.changes]
         return ", ".join([*changes, *(f"without {fault}" for fault in self.without)]) or "nothing changed"
 
     def arguments(self) -> list[str]:

@@ -18,7 +18,7 @@ from workbench.analysis.metrics.faults import fault_effects
 from workbench.analysis.run_summary import FINISHED, RUNNING, facts, processes_started, step_times
 from workbench.analysis.tables import Tables, tables_of
 from workbench.config import flatten
-from workbench.config.aliases import usual_name
+from workbench.config.aliases import documented_key
 from workbench.config.emulation import emulated
 from workbench.utils import formatting
 from workbench.views import incident_text, markup
@@ -41,7 +41,7 @@ NO_INPUTS_NOTE = "; the tape does not say what learners had heard later"
 
 
 def what_if_card(answer: WhatIf) -> str:
-    changed = [f"{key} = {value}" for key, value in answer.changes.items()]
+    changed = [f"{documented_key(key)} = {value}" for key, value in answer.changes.items()]
     changed += [f"without {fault}" for fault in answer.without] + [f"with {fault}" for fault in answer.added]
     unlike = f"{answer.unlike:,} events came out otherwise" if answer.unlike else "came out again, bit for bit"
     lines = [
@@ -166,7 +166,7 @@ def _value(key: str, value: Any) -> str:
         return ""
     if key == WITHOUT:
         return f"without {', '.join(value) if isinstance(value, list | tuple) else value}"
-    return value if isinstance(value, str) and value[:1].isalpha() else f"{usual_name(key)} {value}"
+    return value if isinstance(value, str) and value[:1].isalpha() else f"{documented_key(key)} {value}"
 
 
 def verdict(comparison: Comparison, names: Sequence[str]) -> str:
@@ -206,11 +206,11 @@ def _change(comparison: Comparison) -> str:
         if key == WITHOUT and not before:
             changes.append(f"leaving out the {value_text(after)}")
         elif switch := re.fullmatch(rf"{re.escape(str(before))}, ([^,]+) from round (\d+)", str(after)):
-            changes.append(f"switching {usual_name(key)} to {switch[1]} at round {switch[2]}")
+            changes.append(f"switching {documented_key(key)} to {switch[1]} at round {switch[2]}")
         elif key == WITHOUT or " from round " in f"{before}{after}":
             return ""
         elif key not in (*SEEDS, *NAMES_ONLY, "clock"):
-            changes.append(f"setting {usual_name(key)} to {value_text(after)}")
+            changes.append(f"setting {documented_key(key)} to {value_text(after)}")
     subject = " and ".join(changes)
     return subject[:1].upper() + subject[1:]
 
@@ -289,7 +289,7 @@ def tape_card(tape: xr.DataTree) -> str:
 
 def _lines(tape: xr.DataTree, run: dict[str, Any]) -> list[tuple[str, str]]:
     evaluated, config, injected = validation.report(tape), run["config"], fault_effects(tables_of(tape))
-    changed = ", ".join(f"{key} = {now}" for key, (_, now) in run["changed"].items() if key != "preset")
+    changed = ", ".join(f"{documented_key(key)} = {now}" for key, (_, now) in run["changed"].items() if key != "preset")
     rule = f"merge {config['merge']}, outer {config['outer']}, quorum {config['quorum']}, grace {config['grace']}"
     losses = [f"{evaluated[name]:.3f}" for name in ("first", "last") if evaluated.get(name) is not None]
     faults = [f"{incident_text.named(fault)} at {fault['time_s']:.1f} s" for fault in injected]

@@ -6,6 +6,8 @@ import math
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from workbench.config.aliases import documented_key
+
 REASONS = {
     # why a contribution is not merged, or a learner is left out
     "not_ready": "it had not reached the round's step",
@@ -91,10 +93,10 @@ def labels(learners: Sequence[int]) -> str:
 def values(changed: Mapping[str, Any]) -> str:
     """Return settings with their values.
 
-    >>> values({"quorum": 2, "lead": None})
-    'quorum = 2, lead = none'
+    >>> values({"quorum": 2, "lead": None, "outer_rate": 0.7})
+    'quorum = 2, lead = none, outer_learning_rate = 0.7'
     """
-    return ", ".join(f"{key} = {'none' if value is None else value}" for key, value in changed.items())
+    return ", ".join(f"{documented_key(key)} = {'none' if value is None else value}" for key, value in changed.items())
 
 
 def change(detail: Mapping[str, Any]) -> str:

@@ -9,6 +9,7 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis.tables import NS, tables_of
+from workbench.config.aliases import documented_key
 from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind, Record, label_of, same
 from workbench.replay.program import COLUMNS_READ
 
@@ -70,7 +71,7 @@ RUNS = ("the first run", "the second run")
 
 
 def setting_title(key: str) -> str:
-    return TITLES.get(key, key)
+    return TITLES.get(key, documented_key(key))
 
 
 def _did(kind: Any) -> str:

@@ -7,6 +7,7 @@ from typing import Any
 
 from workbench.analysis.presence import acted
 from workbench.config import PRESETS, RunConfig, diff, preset
+from workbench.config.aliases import documented_key
 from workbench.protocol.records import Kind, Record, label_of
 from workbench.views import tape_text
 from workbench.views.status import fault_name
@@ -191,6 +192,6 @@ def preset_words(config: RunConfig) -> str:
     if config.preset not in PRESETS:
         return f"preset {config.preset}" if config.preset else ""
     changed = diff(preset(config.preset), config)
-    named = [f"{key} = {new_value}" for key, (_, new_value) in changed.items() if key != "seed"]
+    named = [f"{documented_key(key)} = {new_value}" for key, (_, new_value) in changed.items() if key != "seed"]
     more = [f"{len(named) - NAMED_MAX} more changed"] if len(named) > NAMED_MAX else []
     return ", ".join([f"preset {config.preset}", *named[:NAMED_MAX], *more])

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
+from workbench.config.aliases import documented_key
 from workbench.dashboard.components.event_text import missed_by
 from workbench.faults.kinds import (
     CONTRIBUTION,
@@ -446,7 +447,7 @@ def change(values: dict[str, Any], before: dict[str, Any] | None = None) -> Cont
         place = f"from round {record.round:,}" if record.round >= 0 else f"from step {record.step:,}"
         return f"{label_of(record.process)} acts on it {place}"
 
-    what = "set " + ", ".join(f"{key} = {value}" for key, value in values.items())
+    what = "set " + ", ".join(f"{documented_key(key)} = {value}" for key, value in values.items())
     inverse = partial(change, before, values) if before else None
     return ControlCommand(what, {"verb": "set", "values": values, "who": "page"}, [EffectStage(applied)], inverse)
 

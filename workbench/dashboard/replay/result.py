@@ -11,6 +11,7 @@ import numpy as np
 from workbench.analysis.metrics.faults import fault_effects
 from workbench.analysis.reports import imported, overview
 from workbench.analysis.tables import tables_of
+from workbench.config.aliases import documented_key
 from workbench.dashboard.components import style
 from workbench.dashboard.components.layouts import Panes
 from workbench.dashboard.replay.recording import Recording
@@ -157,7 +158,7 @@ def _remedies(report: Report) -> Iterator[tuple[str, str, Report]]:
 def _ask(settings: Report) -> str:
     """Return buttons that put the changeable settings of a remedy into the what-if form."""
     return join(
-        style.do("ask", "what if?", f"what if? The run with {key} = {value}", key=key, to=value)
+        style.do("ask", "what if?", f"what if? The run with {documented_key(key)} = {value}", key=key, to=value)
         for key, value in settings.items()
         if key in KEYS
     )

@@ -19,7 +19,7 @@ from workbench.analysis.metrics.rounds import pace
 from workbench.analysis.run_summary import SHOWN, facts
 from workbench.analysis.tables import tables_of
 from workbench.config import RunConfig, from_toml
-from workbench.config.aliases import known_key
+from workbench.config.aliases import documented_key, known_key
 from workbench.config.keys import flatten, parse, shown
 from workbench.config.load import TYPED
 from workbench.config.methods import planned_merges
@@ -234,7 +234,7 @@ def differing(settings: Sequence[Mapping[str, Any]]) -> list[str]:
     for run in texts:  # the rarest values first, so that a shortened row still tells a what-if from its parent
         keys = [key for key in order if key in run and run[key] != usual[key]]
         sharing = {key: values[key][run[key]] for key in keys}
-        rows.append(", ".join(f"{key} {run[key]}" for key in sorted(keys, key=sharing.__getitem__)))
+        rows.append(", ".join(f"{documented_key(key)} {run[key]}" for key in sorted(keys, key=sharing.__getitem__)))
     return rows
 
 
