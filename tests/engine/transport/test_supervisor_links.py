@@ -68,3 +68,11 @@ def test_a_peer_that_is_gone_is_found_out() -> None:
     while a.send({"text": "x" * 1000}):
         pass
     assert a.closed
+
+
+def test_last_messages_of_a_peer_that_is_gone_are_read_after_a_failed_send() -> None:
+    supervisor, child = both()
+    assert supervisor.send({"records": []}) and child.send({"failed": "the port is in use"})
+    child.close()
+    assert not supervisor.send({"records": []}) and not supervisor.waiting
+    assert supervisor.read() == [{"failed": "the port is in use"}] and supervisor.closed

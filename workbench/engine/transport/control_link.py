@@ -57,20 +57,29 @@ class ProcessLink:
         if len(self._outgoing) > WAITING_BYTES_MAX:
             self.close()
             return False
-        self.flush()
-        return not self.closed
+        return self.flush()
 
-    def flush(self) -> None:
-        """Send as much as the other end takes now."""
+    def flush(self) -> bool:
+        """Send as much as the other end takes now; return False if it is gone."""
         while self._outgoing and not self.closed:
             try:
                 sent = self.sock.send(self._outgoing)
             except (BlockingIOError, InterruptedError):
-                return
+                break
             except OSError:
-                self.close()
-                return
+                self._outgoing.clear()
+                # Its last message may say why it ended. Then `read` returns that, and closes this end.
+                if not self._has_unread_bytes():
+                    self.close()
+                return False
             del self._outgoing[:sent]
+        return not self.closed
+
+    def _has_unread_bytes(self) -> bool:
+        try:
+            return bool(self.sock.recv(1, socket.MSG_PEEK))
+        except OSError:
+            return False
 
     def read(self, ready: Sequence[int] | None = None) -> list[dict[str, Any]]:
         """Return complete messages; set `closed` at the end of the stream.
