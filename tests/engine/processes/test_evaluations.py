@@ -68,6 +68,19 @@ def test_evaluations_due_during_another_collapse_into_the_latest() -> None:
     assert [row["steps"] for row in fleet.recorded] == [0, 17]
 
 
+def test_the_same_versions_are_not_evaluated_again() -> None:
+    """The syncer's own request at the end of a run may cross the supervisor's request for its current versions."""
+    fleet = Fleet()
+    evaluations = EvaluationCoordinator(fleet)  # type: ignore[arg-type]
+    evaluations.on_message({"up": True})
+    evaluations.asked(asked(17))
+    evaluations.asked(asked(17))
+    evaluations.on_message(evaluated(17))
+    evaluations.asked(asked(17))
+    assert (fleet.asked, fleet.to_syncer) == ([asked(17)], [])
+    assert fleet.messages[-1] == EvaluationStatus(False, 9.0)
+
+
 def test_another_follows_at_once_where_the_loss_falls_fast() -> None:
     fleet = Fleet()
     evaluations = EvaluationCoordinator(fleet)  # type: ignore[arg-type]

@@ -34,7 +34,9 @@ class EvaluationCoordinator:
         self.last: dict[str, Any] = {}
 
     def asked(self, message: dict[str, Any]) -> None:
-        if self.asked_for is None:
+        if message["versions"] == (self.asked_for or self.last).get("versions"):
+            self.waits = False  # the syncer's own request has crossed an ``evaluate_now``
+        elif self.asked_for is None:
             self.asked_for, self.waits = message, False
             self._send()
         else:
