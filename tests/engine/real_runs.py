@@ -106,12 +106,14 @@ class Journal:
 
 
 def kill_everything(run: Run) -> None:
-    """SIGKILL to the supervisor, then to whatever is left of the run."""
+    """SIGKILL to all processes of a run, none of which gets to act on the end of another."""
     status: dict[str, Any] = run.status()
     supervisor = run._supervisor
     assert supervisor is not None
-    supervisor.send_signal(signal.SIGKILL)
+    # The supervisor dies last: without it the syncer would end the run in order, and the learners' pids would vanish.
+    supervisor.send_signal(signal.SIGSTOP)
     for pid in status["processes"]:
         os.kill(pid, signal.SIGKILL)
+    supervisor.send_signal(signal.SIGKILL)
     run.stop()
     until(lambda: not any(is_alive(pid) for pid in status["processes"]), "nothing of it is left")

@@ -345,7 +345,9 @@ def test_a_learner_whose_syncer_is_gone_for_good_trains_on_and_ends(tmp_path: Pa
     try:
         learner = hand.learner(0, "alone", "--patience", "3", "--json")
         hand.stepping(0, 1)
-        for pid in (address_of(hand.run_path).pid, hand.run.status()["syncer"]["pid"]):
+        supervisor_pid, syncer_pid = address_of(hand.run_path).pid, hand.run.status()["syncer"]["pid"]
+        os.kill(supervisor_pid, signal.SIGSTOP)  # it must not restart the syncer, nor the syncer see it gone
+        for pid in (syncer_pid, supervisor_pid):
             os.kill(pid, signal.SIGKILL)
         began = time.monotonic()
         assert learner.ended() == 3
