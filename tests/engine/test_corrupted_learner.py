@@ -52,6 +52,9 @@ def poisoned(tmp_path_factory: pytest.TempPathFactory) -> Path:
         eligibility="paced",
         lead=4,
         quarantine_after=3,
+        # A poisoned contribution that comes after its round is dropped as late, and no guard sees it.
+        pull_limit_min_s=60.0,
+        heartbeat_limit_s=60.0,
         **{"inner.batch": 8, "model.width": 32, "fragments": 2, "period": 8},
     )
     with launch(config, tmp_path_factory.mktemp("runs") / "poisoned") as run:

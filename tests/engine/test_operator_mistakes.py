@@ -185,7 +185,7 @@ def ill_treated(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
             facts["added"] = [future.result() for future in [both.submit(run.add), both.submit(run.add)]]
         evaluations = len(of_kind(records_of(path), Kind.EVALUATED))
         for number in range(4):
-            run.kill(number % 2, down_s=0.1)
+            kill_once_started(run, number % 2, start=1 + number // 2)
             facts.setdefault("stormy", []).append(outcome_of(run))
         until(lambda: len(of_kind(records_of(path), Kind.EVALUATED)) > evaluations, "another evaluation")
         for learner in (1, 2, 3):
@@ -196,6 +196,17 @@ def ill_treated(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
         further(run, 3)
     facts["records"] = records_of(path)
     return facts
+
+
+def kill_once_started(run: Run, learner: int, start: int) -> None:
+    """Kill a given start of a learner: checkpoints may take less time than it is down."""
+
+    def has_started() -> bool:
+        entry = run.status()["learners"][learner]
+        return bool(entry["number"] == start and entry["pid"])
+
+    until(has_started, f"start {start} of L{learner} exists")
+    run.kill(learner, down_s=0.1)
 
 
 def outcome_of(run: Run) -> int | str:

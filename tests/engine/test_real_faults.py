@@ -30,6 +30,10 @@ def slowed_steps(records: list[Record]) -> list[Record]:
     return [r for r in of_kind(records, Kind.STEP_ENDED) if r.process == process_of(2) and r.detail["injected_ns"]]
 
 
+def applied_faults(records: list[Record], learner: int) -> list[Record]:
+    return [r for r in of_kind(records, Kind.FAULT_APPLIED) if r.process == process_of(learner)]
+
+
 @pytest.fixture(scope="module")
 def injected(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Three learners under one fault after the other, nobody quarantined for it; then stopped in order."""
@@ -49,6 +53,8 @@ def injected(tmp_path_factory: pytest.TempPathFactory) -> Path:
         run.poison(1, "scale", factor=4.0)
         spent = (("random", 0), ("flip", 2), ("scale", 1))
         until(lambda: all(journal.ended(*fault) for fault in spent), "all are used up")
+        # The flip of its own weights follows with its next step, and the cut would keep that record from the journal.
+        until(lambda: len(applied_faults(journal.records(), 2)) == 2, "both flips are recorded")
         run.cut(2, direction="up")
         run.kill(2, down_s=0.1)
         until(lambda: run.status()["learners"][2]["number"] == 2, "another process is there")

@@ -19,12 +19,14 @@ from workbench.cli.train import is_balanced
 from workbench.config import ConfigError
 from workbench.engine import control
 from workbench.engine.launch import Run, attach, launch
+from workbench.protocol.events import LeaveRequested
+from workbench.protocol.learner import input_log
 from workbench.protocol.records import SYNCER, Kind, learner_of, process_of
 from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
 from workbench.tape import open_tape
 from workbench.tape.errors import TapeError
-from workbench.tape.journal.file import JournalWriter
+from workbench.tape.journal.file import JournalWriter, read_journal
 from workbench.views.status import SILENT_S, syncer_silence
 
 pytestmark = pytest.mark.usefixtures("real_processes")
@@ -65,6 +67,8 @@ def injected(tmp_path_factory: pytest.TempPathFactory) -> FaultyRun:
         merged(run, 5)
         run.kill(2, down_s=0.1)
         until(lambda: learner_is_back(run, 1, 2) and learner_is_back(run, 2, 2), "both learners step again")
+        journal = Journal(path)
+        until(lambda: journal.has_merged(1, Kind.LEARNER_JOINED, 2.0), "it has a version of every fragment")
         terminated_pid = run.status()["learners"][1]["pid"]
         os.kill(terminated_pid, signal.SIGTERM)
         until(lambda: learner_is_back(run, 1, 3), "the learner that was told to go is replaced")
@@ -81,7 +85,7 @@ def injected(tmp_path_factory: pytest.TempPathFactory) -> FaultyRun:
         assert run.set(SWITCHED) == 1
         with pytest.raises(ConfigError, match="fragments cannot change"):
             run.set(fragments=2)
-        merged(run, 5)
+        until(lambda: sum(r.reason == "median" for r in of_kind(journal.records(), Kind.MERGED)) >= 3, "medians")
         pids = [control.address_of(path).pid, *run.status()["processes"]]
         runtime = control.address_of(path).runtime
         run.stop()
@@ -157,8 +161,18 @@ def test_a_learner_that_is_preempted_hands_in_its_work_and_the_tape_says_why(inj
     (ended,) = [r for r in of_kind(records, Kind.PROCESS_ENDED) if r.reason == "exit 143"]
     assert (left.peer, left.detail) == (ended.peer, {"who": "SIGTERM"}) and left.peer == process_of(1)
     assert_mentions(ended.detail["line"], "SIGTERM", "handed in")
-    merged = [r for r in of_kind(records[: records.index(left)], Kind.MERGED) if 1 in r.detail["learners"]]
-    assert {r.fragment for r in merged[-3:]} == {0, 1, 2}
+    inputs = [row for row in read_journal(injected.path / "journal").inputs if row.process == left.peer]
+    (notice_ns,) = [row.time_ns for row in inputs if isinstance(input_log.stored(row.data), LeaveRequested)]
+    before_notice = [r for r in records if r.process == left.peer and r.time_ns <= notice_ns]
+    step = of_kind(before_notice, Kind.STEP_ENDED)[-1].step
+    # A fragment that was folded after that step holds no work of the learner's own.
+    without_work = {r.fragment for r in of_kind(before_notice, Kind.UPDATE_FOLDED) if r.step == step}
+    handed_in = {
+        r.fragment
+        for r in of_kind(records[: records.index(left)], Kind.MERGED)
+        if dict(zip(r.detail["learners"], r.detail["steps_captured"], strict=True)).get(1, -1) >= step
+    }
+    assert handed_in | without_work == {0, 1, 2}
 
 
 def test_a_killed_syncer_loses_no_merge(injected: FaultyRun) -> None:

@@ -283,7 +283,7 @@ def test_frames_that_are_no_batch_are_counted_not_raised(folder: Path) -> None:
 def test_a_subscriber_of_a_real_run_sees_the_journal_and_outlives_the_syncer(tmp_path: Path) -> None:
     with launch(tiny(learners=2), tmp_path / "run") as run:
         telemetry = run.telemetry()
-        run.wait(rounds=3, timeout_s=GUARD_S)
+        run.wait(rounds=4, timeout_s=GUARD_S)
         batches = taken(telemetry, lambda received: sum(len(batch.records) for batch in received) > 100)
         assert telemetry.missed == 0
         run.kill("syncer", down_s=0.01)

@@ -11,6 +11,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from tests.engine.transport.transport_helpers import until
 from workbench.engine.transport.blocks import PAGE, BlockDescriptor, BlockError, BlockReader, BlockWriter, file_bytes
 
 SIZE = 4000
@@ -127,19 +128,20 @@ def test_a_writer_killed_in_mid_write_never_shows_torn_data(tmp_path: Path) -> N
     try:
         assert process.stdout.readline() == b"ready\n"
         reader = BlockReader(tmp_path / "b", size, 1)
-        whole = torn = 0
         out = np.zeros(size // 4, np.float32)
-        for turn in range(400):
+
+        def read_whole() -> bool:
             generation = _generation(tmp_path / "b")
-            if reader.read(BlockDescriptor("b", 0, generation, size), out):
-                whole += 1
-                assert out[0] == generation and (out == out[0]).all()
-            else:
-                torn += 1
-            if turn == 200:
-                process.send_signal(signal.SIGKILL)
-                process.wait()
-        assert torn > 0
+            is_whole = reader.read(BlockDescriptor("b", 0, generation, size), out)
+            assert not is_whole or (out == generation).all()
+            return is_whole
+
+        for _ in range(200):
+            read_whole()
+        until(lambda: not read_whole())  # on a busy machine the writer may have stood still so far
+        process.send_signal(signal.SIGKILL)
+        process.wait()
+        read_whole()
     finally:
         process.kill()
         process.wait()
