@@ -10,6 +10,7 @@ import shutil
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
+from time import monotonic, sleep
 from typing import Any
 
 from workbench.config import RunConfig, from_toml, registry
@@ -19,6 +20,10 @@ from workbench.protocol.records import Kind
 from workbench.tape.errors import FULL, TapeError, no_room
 from workbench.utils.files import private, typed
 from workbench.utils.paths import local_path
+
+READER_LIMIT_S = 10.0
+"""Longest wait of a writer for readers that ask whether its lock is held [s]."""
+READER_POLL_S = 0.001
 
 
 class FileLock:
@@ -36,7 +41,7 @@ class FileLock:
                 raise no_room(path) from error
             raise
         try:
-            fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            _lock_for_writing(self._fd)
         except OSError as error:
             if error.errno not in (errno.EWOULDBLOCK, errno.EACCES):
                 os.close(self._fd)
@@ -64,6 +69,20 @@ class FileLock:
 
     def __exit__(self, *_: object) -> None:
         self.release()
+
+
+def _lock_for_writing(fd: int) -> None:
+    """Take an exclusive lock; raise the `OSError` of `flock`, at once if another writer holds it."""
+    until = monotonic() + READER_LIMIT_S
+    while monotonic() < until:
+        with suppress(BlockingIOError):
+            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            return
+        # `held` takes a shared lock for a moment. Only a writer refuses us a shared one too.
+        fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        fcntl.flock(fd, fcntl.LOCK_UN)
+        sleep(READER_POLL_S)
+    fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
 
 def holder(path: Path) -> str:
