@@ -17,11 +17,13 @@ import psutil
 import pytest
 
 import workbench as wb
+from tests.engine.real_runs import Journal
 from tests.reference_libraries import needs_reference, tensorboard_scalars, transformers_outputs
 from workbench.cli.main import main
 from workbench.config import from_toml
 from workbench.config.hf.hub import file_of
 from workbench.datasets import DataLoader, open_text
+from workbench.protocol.records import Kind
 
 GCIDE = Path("/usr/share/dictd/gcide.dict.dz")
 SMOLLM2 = "hf:HuggingFaceTB/SmolLM2-135M"
@@ -51,9 +53,11 @@ def corpus(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return path
 
 
-def wait_until_merged(run: wb.Run, learner: int) -> None:
-    while learner not in (status := run.status())["last_merge"]["learners"]:
-        run.wait(rounds=status["merges"] + 1)
+def wait_until_merged(run: wb.Run, learner: int, start: int) -> None:
+    """Wait for a merge with this start of a learner; the status may still show one of the start before."""
+    journal = Journal(run.path)
+    while not journal.has_merged(learner, Kind.LEARNER_JOINED, start):
+        run.wait(rounds=run.status()["merges"] + 1)
 
 
 @pytest.fixture(scope="module", params=JOBS)
@@ -63,10 +67,9 @@ def job(request: pytest.FixtureRequest, corpus: Path, tmp_path_factory: pytest.T
     settings = {**COMMON, **request.param, "data": str(corpus), "data.tokenizer": SMOLLM2, "inner.warmup": 4}
     with wb.launch(out=out, rounds=10_000, period=4, fragments=4, tensorboard=True, **settings) as run:
         run.wait(rounds=8)
-        wait_until_merged(run, 1)
+        wait_until_merged(run, 1, start=1)
         run.kill(1)
-        run.wait(rounds=run.status()["merges"] + 3)  # rounds in flight may still hold its work
-        wait_until_merged(run, 1)
+        wait_until_merged(run, 1, start=2)
         run.wait(rounds=24)
         assert wb.load_weights(out).merges >= 24  # while the syncer writes
     return out
