@@ -8,6 +8,7 @@ import socket
 import subprocess
 import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -57,11 +58,23 @@ def test_a_refused_syncer_leaves_no_files(
     assert line in capsys.readouterr().err and not (tmp_path / "run").exists()
 
 
+def free_port_pair() -> int:
+    """Return the first of two free ports, below those that the kernel gives to other tests' connections."""
+    for port in range(20_000, 30_000, 2):
+        with (
+            suppress(OSError),
+            socket.create_server(("127.0.0.1", port)),
+            socket.create_server(("127.0.0.1", port + 1)),
+        ):
+            return port
+    raise AssertionError("no two free ports")
+
+
 @pytest.mark.usefixtures("real_processes")
 @pytest.mark.parametrize("offset", [0, 1])
 def test_a_port_in_use_is_named(offset: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as held:
-        port = held.getsockname()[1] - offset
+    port = free_port_pair()
+    with socket.create_server(("127.0.0.1", port + offset)):
         code = main(["syncer", "--listen", f"tcp://127.0.0.1:{port}", "--out", str(tmp_path / "run")])
         assert code == 2
         error = capsys.readouterr().err
