@@ -203,6 +203,21 @@ def test_readers_beside_a_writer_see_whole_commits_only(tmp_path: Path) -> None:
     assert open_tape(tmp_path).wb.records() == steps
 
 
+def test_a_tape_opened_between_its_last_commit_and_its_compaction_stays_readable(tmp_path, monkeypatch):
+    rows = GROUPS["events"].chunk + 1  # a single chunk would not be rewritten
+    steps = [Record(Kind.STEP_ENDED, 3, 0, seq, seq, step=seq, clock=(0, 0, 0, seq)) for seq in range(1, rows + 1)]
+    rechunk, trees = store.rechunk, []
+
+    def open_and_rechunk(*arguments):
+        trees.append(open_tape(tmp_path))
+        rechunk(*arguments)
+
+    monkeypatch.setattr(store, "rechunk", open_and_rechunk)
+    written(tmp_path, steps)
+    (tree,) = trees
+    assert tree.wb.closed and tree.wb.records() == steps
+
+
 def test_another_runs_tape_is_not_written(tmp_path: Path) -> None:
     folder = written(tmp_path / "run", RECORDS)
     (folder / "journal").unlink()

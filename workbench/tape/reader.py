@@ -104,7 +104,7 @@ def _opened(folder: RunFolder) -> xr.DataTree:
             _complete(folder)
         except StorageFull:
             return _in_memory(folder)
-    return _with_torn_bytes(_tree(store.open_repository(folder.tape), folder.tape), folder, written)
+    return _with_torn_bytes(_tree(store.open_repository(folder.tape), folder.tape, written), folder, written)
 
 
 def _with_torn_bytes(tree: xr.DataTree, folder: RunFolder, written: bool = False) -> xr.DataTree:
@@ -161,13 +161,14 @@ def _in_memory(folder: RunFolder) -> xr.DataTree:
     return _with_torn_bytes(_tree(recorder.repository, folder.path), folder)
 
 
-def _tree(repository: Any, path: Path) -> xr.DataTree:
+def _tree(repository: Any, path: Path, written: bool = False) -> xr.DataTree:
     with reading(path):
         zarr_store = store.read_store(repository)
         tables = list(dict.fromkeys(group.where for group in GROUPS.values()))
         attrs, *titles = attributes_of(zarr_store, ["", *tables])
         columns = open_columns(zarr_store, check_root(attrs, path)["rows"], path)
-        eager = not attrs["closed"] and sum(column.nbytes for column in columns.values()) <= EAGER_BYTES
+        may_change = written or not attrs["closed"]  # the recorder compacts a tape after it has marked it closed
+        eager = may_change and sum(column.nbytes for column in columns.values()) <= EAGER_BYTES
         data = dict(zip(columns, read(list(columns.values())), strict=True)) if eager else {}
         variables = {where: _variables(where, columns, data, path) for where in tables}
         datasets: dict[str, xr.Dataset] = {"/": xr.Dataset(attrs=attrs)}
