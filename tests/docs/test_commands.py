@@ -28,6 +28,7 @@ from tests.docs.short_presets import ENDLESS, SMALL, shorten
 from tests.engine.real_runs import until
 from workbench.cli.main import main, parser_of
 from workbench.config.methods import PRESETS
+from workbench.tape import TapeError
 from workbench.utils.files import write_toml
 
 PARSED = {
@@ -122,12 +123,12 @@ class Workspace:
                 self.run(self.makers[run])
 
     def start(self, run: str, words: list[str]) -> None:
-        """Let a run train beside the test, and wait for its first merges."""
+        """Let a run train beside the test, and wait until commands can act on it."""
         if run in self.live:
             self.live.pop(run).wait(120)  # it was stopped, and is resumed now
         command = [sys.executable, "-m", "tests.docs.short_presets", self.text, str(ENDLESS), *words]
         self.live[run] = subprocess.Popen(command, stdout=subprocess.DEVNULL)
-        until(lambda: _merges(run) >= STARTED, f"{run} merges")
+        until(lambda: _is_under_way(run), f"{run} is under way")
 
     def close(self) -> None:
         """End what still trains."""
@@ -139,12 +140,16 @@ class Workspace:
         self.live.clear()
 
 
-def _merges(run: str) -> int:
+def _is_under_way(run: str) -> bool:
+    """Return whether a run has merges, a tape, and a process for each learner; these come in any order."""
     try:
         with wb.attach(run) as attached:
-            return int(attached.status()["merges"])
-    except wb.ConfigError:
-        return -1
+            status = attached.status()
+        if status["merges"] < STARTED or not all(learner["pid"] for learner in status["learners"]):
+            return False
+        return bool(wb.open_tape(run)["merges"].sizes["merge"])
+    except (wb.ConfigError, TapeError):
+        return False
 
 
 def check(words: list[str]) -> None:
