@@ -77,6 +77,17 @@ def command_sheet(tab: Tab) -> None:
     tab.page.keyboard.press("Escape")
 
 
+def test_the_palette_opens_in_the_frame_in_which_another_dialog_was_closed(tab: Tab) -> None:
+    page = tab.page
+    page.keyboard.press("?")
+    page.get_by_role("dialog", name="Keys of this page").evaluate("""dialog => {
+      dialog.close();
+      document.body.dispatchEvent(new KeyboardEvent("keydown", { key: "k", ctrlKey: true, bubbles: true }));
+    }""")
+    assert page.get_by_role("dialog", name="Commands").count() == 1
+    page.keyboard.press("Escape")
+
+
 def test_lanes_are_sorted_pinned_and_hidden(tab: Tab) -> None:
     page = tab.page
     until(lambda: page.evaluate(LANES) == ["syncer", "L0", "L1", "L2", "L3"], "all lanes stand in order")

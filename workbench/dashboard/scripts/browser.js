@@ -47,7 +47,7 @@ function connect(model, cell) {
   system.addEventListener("change", wear);
 
   const dialog = (title, fill) => {
-    const before = dialogs.querySelector("dialog.wb");
+    const before = dialogs.querySelector("dialog.wb[open]");  // a closed one stays until the next frame
     if (before) { before.close(); return; }
     const box = document.createElement("dialog"), head = document.createElement("h2");
     const close = document.createElement("button");
