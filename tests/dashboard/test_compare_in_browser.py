@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shutil
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -106,23 +107,37 @@ def test_a_question_that_no_tape_can_answer_is_refused_in_a_sentence(pages: Serv
     tab.close(pages.port)
 
 
-def test_input_typed_during_a_redraw_of_the_form_is_sent(browser: Any) -> None:
+@pytest.fixture
+def form_page(browser: Any) -> Iterator[Any]:
+    """A page with a form and no server: ``heard.fields()`` redraws the form, and ``sent`` holds its messages."""
     page = browser.new_page()
     made = """
         const heard = {}, sent = [], fields = [{ key: "to" }];
         const model = {
-          fields, values: { to: "" }, problems: {}, notes: {}, action: "", more: "",
+          fields, values: { to: "" }, problems: {}, notes: {}, action: "compute", more: "",
           on: (name, call) => { heard[name] = call; }, send_msg: data => sent.push(data),
         };
         render({ model, el: document.body });
         Object.assign(window, { heard, sent });
     """
     page.set_content(f'<body><script type="module">{script("make", "fields")}{made}</script></body>')
-    page.get_by_role("textbox", name="to", exact=True).press_sequentially("many")
-    page.evaluate("heard.fields()")
-    page.wait_for_function("sent.length > 0")
-    assert page.evaluate("sent") == [{"values": {"to": "many"}}]
+    yield page
     page.close()
+
+
+def test_input_typed_during_a_redraw_of_the_form_is_sent(form_page: Any) -> None:
+    form_page.get_by_role("textbox", name="to", exact=True).press_sequentially("many")
+    form_page.evaluate("heard.fields()")
+    form_page.wait_for_function("sent.length > 0")
+    assert form_page.evaluate("sent") == [{"values": {"to": "many"}}]
+
+
+def test_a_click_during_a_redraw_of_the_form_submits_it(form_page: Any) -> None:
+    form_page.get_by_role("button", name="compute").hover()
+    form_page.mouse.down()
+    form_page.evaluate("heard.fields()")
+    form_page.mouse.up()
+    assert form_page.evaluate("sent") == [{"values": {"to": ""}, "go": True}]
 
 
 def test_runs_are_chosen_from_a_list_and_one_that_is_gone_is_reported(pages: Served, browser: Any, root: Path) -> None:

@@ -68,7 +68,10 @@ export function render({ model, el }) {
   const name = () => { go.textContent = model.action; };
   const build = () => {
     const kept = values(), at = el.getRootNode().activeElement, held = at && at.name;
-    main.replaceChildren(); rest.replaceChildren();  // a field that is typed in says "change" as it goes
+    // The button stays: one that leaves the document while it is held gets no click.
+    if (model.action && !go.parentNode) main.append(go);
+    for (const { box } of made.values()) box.remove();  // a field that is typed in says "change" as it goes
+    rest.replaceChildren();
     made.clear();
     for (const field of model.fields) {
       const box = make("div", "field"), label = make("label", "", field.label || field.key), note = make("span", "note");
@@ -84,14 +87,14 @@ export function render({ model, el }) {
       input.addEventListener("input", () => { mark(); clearTimeout(waiting); waiting = setTimeout(say, 150); });
       input.addEventListener("change", () => say());
       box.append(label, input, note, about);
-      (field.folded ? groupOf(field.group || "") : main).append(box);
+      if (field.folded) groupOf(field.group || "").append(box);
+      else main.insertBefore(box, go.parentNode ? go : null);
       made.set(field.key, { box, input, note, field });
       input.value = kept[field.key] ?? model.values[field.key] ?? "";
       if (field.choices && input.selectedIndex < 0) input.value = model.values[field.key] ?? field.choices[0];
       if (!(field.key in kept)) known[field.key] = input.value;
       if (input.name === held) input.focus();
     }
-    if (model.action) main.append(go);
     name();
     head.textContent = model.more; fold.hidden = !rest.children.length;
     fill(false);
