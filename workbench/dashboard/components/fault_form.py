@@ -37,7 +37,7 @@ class StormForm:
         self._kinds: Any = pn.widgets.CheckBoxGroup(
             name="kinds", options=list(STORMY), value=list(storm.kinds), inline=True, margin=4
         )
-        self._kinds.param.watch(lambda _: self._turn(self._rate.at), "value")
+        self._kinds.param.watch(lambda _: self._turn(int(storm.rate)), "value")  # the dial lags by a tick
         self.update()
 
     def panel(self) -> Any:
