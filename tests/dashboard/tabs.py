@@ -96,8 +96,18 @@ class Tab:
 
     def drawn(self, title: str) -> None:
         """Wait for the figure with this title to show its lines on the screen."""
-        frame = self.page.get_by_role("img", name=f"figure: {title}")
-        until(lambda: coloured_width(frame.screenshot()) > DRAWN_FROM, f"{title} has lines")
+        from playwright.sync_api import Error
+
+        def has_lines() -> bool:
+            frame = self.page.get_by_role("img", name=f"figure: {title}").element_handle()
+            try:
+                return coloured_width(frame.screenshot()) > DRAWN_FROM
+            except Error:
+                if frame.evaluate("frame => frame.isConnected"):
+                    raise
+                return False  # a newer figure has taken its place, as each run of a sweep brings one
+
+        until(has_lines, f"{title} has lines")
 
     def run_row(self, name: str) -> Any:
         """Return a row of the table of runs."""

@@ -93,6 +93,7 @@ def test_scrubber_and_parameters_follow_each_other(notebook: Notebook, pictures:
 
 def test_a_run_is_steered_from_a_cell(notebook: Notebook, folder: Path, pictures: Path | None) -> None:
     output = notebook.run(DASHBOARD)
+    output.locator('.cell[data-learner="0"][data-state="training"]').wait_for()  # times count from when both are there
     output.locator('.cell[data-learner="1"][data-state="training"] .act').click()
     output.get_by_text("on the tape at").wait_for()
     output.get_by_label("merge", exact=True).select_option("mean")

@@ -115,7 +115,10 @@ def test_a_server_that_is_started_again_is_noticed_and_no_click_counts_twice(
     gone = time.monotonic()
     tab.page.get_by_text("The server of this page does not answer").first.wait_for()
     print(f"a server that is gone is said after {time.monotonic() - gone:.1f} s")
+    tab.page.evaluate("window.workbenchLeave.isOld = true")
     with served(root, first):  # the page loads itself again
+        # Bokeh may reconnect first: then the notice goes, and a whole page stands there that is about to be reloaded.
+        tab.page.wait_for_function("window.workbenchLeave && !window.workbenchLeave.isOld")
         tab.page.get_by_text("The server of this page does not answer").first.wait_for(state="detached")
         tab.cell(0, "training")
         tab.field("quorum", "2")
