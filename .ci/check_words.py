@@ -14,7 +14,7 @@ from wording import docstrings, names, packed_lines
 from wording.source import Finding, SourceFile
 
 ROOT = Path(__file__).resolve().parent.parent
-FOLDERS = ("workbench", "workbench_loop", "loops", "tests", "docs", "apps", "data", ".ci")
+FOLDERS = ("workbench", "workbench_loop", "tests", "docs", "apps", "data", ".ci")
 
 
 def findings(root: Path) -> Iterator[Finding]:

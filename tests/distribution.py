@@ -28,7 +28,7 @@ def bound(requirement, operator):
 
 def copy_source(folder):
     """Copy what a build reads, because it writes into its source. The lock stays behind."""
-    for name in ("workbench", "workbench_loop", "loops", "notebooks", "apps", "data"):
+    for name in ("workbench", "workbench_loop", "notebooks", "apps", "data"):
         shutil.copytree(ROOT / name, folder / name, symlinks=True, ignore=shutil.ignore_patterns(*IGNORED))
     for name in ("pyproject.toml", "README.md", ".gitignore"):
         shutil.copy(ROOT / name, folder)

@@ -1,4 +1,4 @@
-"""One training loop on the GPT of ``loops/train_torch.py``, under the workbench or its peers; it needs PyTorch.
+"""One training loop on the GPT of ``apps/loops/train_torch.py``, under the workbench or its peers; it needs PyTorch.
 
 ``workbench`` joins a run. ``torchft`` starts a lighthouse and two replicas under torchft's DiLoCo, and restarts one
 that is killed. ``diloco`` is that method written out, and ``bare`` one learner without any. All draw the batches of a
@@ -18,7 +18,7 @@ import numpy as np
 import torch
 
 ROOT = Path(__file__).parents[2]
-sys.path += [str(ROOT / "loops"), str(ROOT / "workbench/examples/client")]
+sys.path += [str(ROOT / "apps/loops"), str(ROOT / "workbench/examples/client")]
 
 from train_torch import CONTEXT, GPT, read_rows  # noqa: E402
 

@@ -14,8 +14,11 @@ ROOT = Path(__file__).parents[2]
 def test_examples_are_copied_and_edits_are_kept(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     folder = tmp_path / "my examples"
     assert main(["examples", str(folder)]) == 0
-    for source in [*ROOT.glob("notebooks/*.ipynb"), *ROOT.glob("apps/*.py"), *ROOT.glob("loops/*.py")]:
+    for source in [*ROOT.glob("notebooks/*.ipynb"), *ROOT.glob("apps/*.py")]:
         assert (folder / source.relative_to(ROOT)).read_bytes() == source.read_bytes()
+    for name in ("train_hf.py", "train_jax.py", "train_nnx.py", "train_numpy.py", "train_torch.py"):
+        assert (folder / "loops" / name).read_bytes() == (ROOT / "apps/loops" / name).read_bytes()
+    assert not (folder / "apps/loops").exists()
     for source in ROOT.glob("workbench_loop/*.py"):
         assert (folder / "loops" / source.relative_to(ROOT)).read_bytes() == source.read_bytes()
     assert wb.open_tape(folder / "data/demo-tape").wb.records() == wb.open_tape(ROOT / "data/demo-tape").wb.records()

@@ -16,7 +16,7 @@ from workbench_loop import wire
 
 ROOT = Path(__file__).parents[2]
 CLIENT_PATH = ROOT / "workbench/examples/client"
-LOOPS = ROOT / "loops"
+LOOPS = ROOT / "apps/loops"
 SCRIPTS = Path(__file__).with_name("scripts")
 
 

@@ -18,10 +18,10 @@ CONTENTS = (
     ("notebooks", "*.ipynb", "notebooks"),
     ("apps", "*.py", "apps"),
     ("demo-tape", "**/*", "data/demo-tape"),
-    ("loops", "*.py", "loops"),
+    ("apps/loops", "*.py", "loops"),
     ("client/workbench_loop", "*.py", "loops/workbench_loop"),  # so that the loops also run alone, in any Python
 )
-"""Source folder, pattern and destination. Destinations are those of a checkout, so the manual's commands work."""
+"""Source folder, pattern and destination. The manual's commands name the destinations."""
 
 
 def add_examples(parser: options.Parser) -> None:
