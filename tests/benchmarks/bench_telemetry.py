@@ -1,7 +1,7 @@
 """Cost of a telemetry subscriber for a run: tokens a second with one over those without.
 
-Run as ``python -m tests.benchmarks.bench_telemetry [PAIRS [WINDOW_S]]``.  In one run of two learners a process at the
-niceness of a page subscribes and leaves by turns; within a pair now the one, now the other comes first.  Beside the
+Run as ``python -m tests.benchmarks.bench_telemetry [PAIRS [WINDOW_S]]``.  In one run of two learners a process
+subscribes, as a page does, and leaves by turns; within a pair now the one, now the other comes first.  Beside the
 ratio stands the syncer's time on the processor, which a busy machine disturbs less.
 """
 
@@ -107,7 +107,6 @@ def _by_turns(run: Run, pairs: int, window_s: float) -> Measured:
 
 def _subscriber(pipe: Connection, runtime: str) -> None:
     """Subscribe, drain and leave as the pipe says."""
-    os.nice(10)
     pipe.send("here")
     shown = missed = 0
     telemetry: Telemetry | None = None

@@ -75,7 +75,6 @@ def _pages(arguments: argparse.Namespace) -> Pages:
     site = Site(
         RunDirectories([*folders, *demo_folder()]), new_access(last.view, last.control, hosts), trust=arguments.trust
     )
-    site.be_nice()
     site.get_ready()
     site.guard(arguments.alert)
     try:

@@ -1,4 +1,4 @@
-"""Long work requested by a page (what-ifs, sweeps), each in a low-priority process of its own."""
+"""Long work requested by a page (what-ifs, sweeps), each in a process of its own that yields to the pages."""
 
 from __future__ import annotations
 
@@ -12,9 +12,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from workbench.config.aliases import documented_key
+from workbench.host.priority import BATCH_NICE
 
-NICE = 5
-"""Added to the server's own: behind learners, beside their evaluator, since somebody waits for the answer."""
 OUTPUT_MAX = 4000
 """Longest output that is kept [characters]."""
 PROGRESS = re.compile(r"merges (\d+)/(\d+|\?) ?(.*)")
@@ -75,7 +74,7 @@ class Job:
             "import os, sys; os.nice(int(sys.argv[1])); "
             "from workbench.cli.main import main; sys.exit(main(sys.argv[2:]))"
         )
-        self._command = [sys.executable, "-c", program, str(NICE), *arguments, "--json"]
+        self._command = [sys.executable, "-c", program, str(BATCH_NICE), *arguments, "--json"]
         self._process: subprocess.Popen[str] | None = None
 
     def run(self) -> None:

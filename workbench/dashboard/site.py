@@ -31,7 +31,6 @@ if TYPE_CHECKING:
     from workbench.engine.run import Run
     from workbench.views.status import Alert
 
-PAGE_NICE = 10
 RECORDINGS_MAX = 4
 """Most tapes that are kept open."""
 GUARD_EVERY_S = 10.0
@@ -52,7 +51,7 @@ class Site:
 
     tiny: what "start a tiny run here" starts
     trust: whether pages may execute the commands and custom parts that runs have stored
-    command_pool: starts runs and sends clicks to them. Its threads have normal priority, which a started run inherits.
+    command_pool: starts runs and sends clicks to them
     what_if_pool: computes what-ifs, and compares them with their parents
     tape_pool, figure_pool, ledger_pool: read tapes, draw their figures, and count their tokens: one at a time each
     estimate_pool, simulation_pool: simulate clusters, roughly and exactly
@@ -250,14 +249,6 @@ class Site:
             self._recordings[key] = Recording(path)
         return self._recordings[key]
 
-    def be_nice(self) -> None:
-        """Lower the priority of the pages below the learners'; threads that start runs keep the usual one."""
-        barrier = threading.Barrier(3)
-        for _ in range(2):  # a thread inherits its priority from the one that starts it
-            self.command_pool.submit(barrier.wait)
-        barrier.wait()
-        os.nice(max(0, PAGE_NICE - os.nice(0)))
-
     def get_ready(self) -> None:
         """Load the drawing libraries, and what the form of experiments needs, in the background."""
         for name in ("replay.figures", "new.page"):
@@ -299,7 +290,6 @@ _FIRST_SESSION = threading.Lock()
 def _site_of(process: int) -> Site:
     """Return the site of one server process: a site has threads, which do not survive a fork."""
     site = Site(RunDirectories([*panel_serve.run_folders(), *demo_folder()]), access_of_environment())
-    site.be_nice()
     site.get_ready()
     site.guard(os.environ.get("WORKBENCH_ALERT", ""))
     return site

@@ -28,6 +28,7 @@ from workbench.engine.processes import child
 from workbench.engine.run_files import read_config
 from workbench.engine.transport.control_link import ProcessLink, pair
 from workbench.errors import ConfigError
+from workbench.host.priority import BATCH_NICE
 from workbench.supervisor.events import ManagedProcess
 from workbench.training.process_setup import apply_variables
 from workbench.training.script.process import pass_on_signal
@@ -47,13 +48,13 @@ class ProcessRole(NamedTuple):
 ROLES = {
     "prepare": ProcessRole("workbench.engine.processes.prepare"),
     "syncer": ProcessRole("workbench.engine.syncer.process", orderly=True),
-    "learner": ProcessRole("workbench.engine.learner.process", 5),
-    "reference": ProcessRole("workbench.engine.microbenchmarks", 5),
-    "recorder": ProcessRole("workbench.engine.processes.recorder", 10, orderly=True),
-    "keeper": ProcessRole("workbench.engine.processes.checkpoint_writer", 10),
-    "mirror": ProcessRole("workbench.engine.mirror.process", 5),
-    "evaluator": ProcessRole("workbench.engine.processes.evaluator", 15),
-    "finisher": ProcessRole("workbench.engine.processes.finisher", 5),
+    "learner": ProcessRole("workbench.engine.learner.process", BATCH_NICE),
+    "reference": ProcessRole("workbench.engine.microbenchmarks", BATCH_NICE),
+    "recorder": ProcessRole("workbench.engine.processes.recorder", orderly=True),
+    "keeper": ProcessRole("workbench.engine.processes.checkpoint_writer"),
+    "mirror": ProcessRole("workbench.engine.mirror.process"),
+    "evaluator": ProcessRole("workbench.engine.processes.evaluator", BATCH_NICE),
+    "finisher": ProcessRole("workbench.engine.processes.finisher", BATCH_NICE),
 }
 PRELOADED = (
     "jax",
