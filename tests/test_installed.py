@@ -50,8 +50,8 @@ def test_the_lock_lies_within_the_ranges():
         assert {version in requirement.specifier for version in locked_versions(name)} == {True}, name
 
 
-@pytest.mark.parametrize("name", JAX_FAMILY)
-def test_jax_and_its_companions_end_at_the_locked_version(name):
+@pytest.mark.parametrize("name", [*JAX_FAMILY, "xarray", "zarr"])
+def test_packages_whose_internals_are_used_end_at_the_locked_version(name):
     assert Version(bound(requirements()[name], "<=")) == max(locked_versions(name))
 
 

@@ -374,3 +374,29 @@ def test_a_selection_keeps_the_numbers_of_merges():
         assert merges["merge"].values.tolist() == numbers.tolist() and numbers[0] > 0
     merge = tape["merges"].dataset.sel(later).sel(merge=numbers[1])
     assert int(merge["event"]) == int(tape["merges"]["event"][numbers[1]])
+
+
+@pytest.mark.parametrize("decoder", ["decode_times", "decode_cf", "mask_and_scale", "decode_timedelta"])
+def test_a_decoder_keyword_changes_nothing(tape, decoder):
+    steps = xr.open_dataset(DEMO, engine=TapeBackend, group="steps", **{decoder: False})
+    tree = xr.open_datatree(DEMO, engine=TapeBackend, **{decoder: False})
+    xr.testing.assert_identical(steps["loss"], tape["steps"]["loss"])
+    xr.testing.assert_identical(tree["steps"]["loss"], tape["steps"]["loss"])
+
+
+def test_an_unknown_keyword_is_refused():
+    with pytest.raises(TypeError, match="decode_time"):
+        xr.open_dataset(DEMO, engine=TapeBackend, group="steps", decode_time=False)
+
+
+def test_align_and_concat_go_by_position_after_isel_and_by_local_step_after_sel(tape):
+    loss = tape["steps"]["loss"]
+    rows = np.flatnonzero(loss["learner"].values == 0)
+    by_position = [loss.isel(step=part).reset_coords(drop=True) for part in (rows[:5], rows[5:10])]
+    assert xr.align(*by_position, join="exact")[1].values.tolist() == by_position[1].values.tolist()
+    assert xr.concat(by_position, "part", join="outer")["step"].values.tolist() == [1, 2, 3, 4, 5]
+
+    by_label = [loss.sel(learner=0, step=part).reset_coords(drop=True) for part in (slice(1, 5), slice(6, 10))]
+    with pytest.raises(xr.AlignmentError):
+        xr.align(*by_label, join="exact")
+    assert xr.concat(by_label, "part", join="outer")["step"].values.tolist() == list(range(1, 11))

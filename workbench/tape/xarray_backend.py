@@ -15,12 +15,15 @@ from xarray.backends import BackendEntrypoint
 
 from workbench.tape.errors import TapeError
 
+DECODERS = ("mask_and_scale", "decode_times", "decode_timedelta", "use_cftime", "concat_characters", "decode_coords")
+"""xarray's keywords for CF decoding, which generic code passes to every backend. A tape holds nothing to decode."""
+
 
 class TapeBackend(BackendEntrypoint):
     """Opens what `workbench.open_tape` opens. Only a run folder is recognised without ``engine="workbench"``."""
 
     description = "Open the tape of a workbench run"
-    open_dataset_parameters = ("filename_or_obj", "drop_variables", "group")
+    open_dataset_parameters = ("filename_or_obj", "drop_variables", "group", *DECODERS)
     supports_groups = True
 
     def guess_can_open(self, filename_or_obj: Any) -> bool:
@@ -32,10 +35,17 @@ class TapeBackend(BackendEntrypoint):
         return (run / "config.toml").is_file() and ((run / "journal").is_file() or (run / "tape").is_dir())
 
     def open_datatree(
-        self, filename_or_obj: Any, *, drop_variables: str | Iterable[str] | None = None, group: str | None = None
+        self,
+        filename_or_obj: Any,
+        *,
+        drop_variables: str | Iterable[str] | None = None,
+        group: str | None = None,
+        **decoders: Any,
     ) -> xr.DataTree:
         from workbench.tape.reader import open_tape
 
+        if unknown := sorted(decoders.keys() - set(DECODERS)):
+            raise TypeError(f"unexpected keyword arguments for a tape: {', '.join(unknown)}")
         tape: xr.DataTree = open_tape(fspath(filename_or_obj))
         if drop_variables is not None:
             names = [drop_variables] if isinstance(drop_variables, str) else list(drop_variables)
@@ -51,9 +61,14 @@ class TapeBackend(BackendEntrypoint):
         return {node.path: node.to_dataset() for node in self.open_datatree(filename_or_obj, **options).subtree}
 
     def open_dataset(
-        self, filename_or_obj: Any, *, drop_variables: str | Iterable[str] | None = None, group: str | None = None
+        self,
+        filename_or_obj: Any,
+        *,
+        drop_variables: str | Iterable[str] | None = None,
+        group: str | None = None,
+        **decoders: Any,
     ) -> xr.Dataset:
-        tree = self.open_datatree(filename_or_obj, drop_variables=drop_variables, group=group)
+        tree = self.open_datatree(filename_or_obj, drop_variables=drop_variables, group=group, **decoders)
         if tree.children:
             raise TapeError(
                 f"a tape is a tree of tables; use xarray.open_datatree, or give a group: {', '.join(tree.children)}"
