@@ -16,6 +16,7 @@ from unittest.mock import patch
 import xarray as xr
 
 import workbench as wb
+import workbench_loop
 from workbench.cli.main import VERBS, parser_of
 from workbench.cluster_sim.sweeps import simulate
 from workbench.config import RunConfig, flatten, keys
@@ -157,6 +158,7 @@ def api() -> Iterator[str]:
     yield f"""# Public names
 
 {MADE} `help(wb.launch)` says more about each.
+A name is [public](compatibility.md#what-is-public) if this page or [Tables](tables.md) lists it.
 
 | `import workbench as wb` | |
 |---|---|"""
@@ -178,6 +180,11 @@ def api() -> Iterator[str]:
     for name in wb.views.__all__:
         if callable(value := getattr(wb.views, name)):
             yield f"| `wb.views.{name}{signature(value)}` | {sentence(value)} |"
+    yield "\n## In a training script\n\n| `import workbench_loop as wl` | |\n|---|---|"
+    for name in workbench_loop.__all__:
+        value = getattr(workbench_loop, name)
+        called = "" if isinstance(value, type) else signature(value)
+        yield f"| `wl.{name}{called}` | {sentence(value)} |"
 
 
 LIVE = {"": "no", "policy": "at once", "merge": "from the next round on", "learner": "at each learner's next step"}

@@ -1,18 +1,19 @@
 """Freeze a release: ``PYTHONPATH=RELEASED PJRT_NPROC=1 python tests/released/freeze.py COMMIT EMPTY_FOLDER``.
 
 It writes the release's runs, answers and public surface to ``tests/released/COMMIT``, for `test_frozen.py`.
-With ``--few`` only `FEW` runs are made: enough for a release whose formats and rules equal those of the one before.
+Every stored format gets a sample. After ``--few`` name the methods that changed since the last frozen release: then
+only those and the runs of `FEW` are trained. Remove EMPTY_FOLDER afterwards, or the stored script would run in it.
 """
 
 from __future__ import annotations
 
+import argparse
 import dataclasses
 import json
 import linecache
 import lzma
 import os
 import shutil
-import sys
 import tarfile
 import tempfile
 from pathlib import Path
@@ -70,9 +71,12 @@ RESUMED = (
     "published_model",
     "saved_twice",
     "articles",
+    "frozen_tensors",
+    "update_codec",
+    "script",
 )
 """Runs that keep their checkpoints."""
-FEW = ("imported_rule", "published_model")
+FEW = ("imported_rule", "published_model", "frozen_tensors", "update_codec")
 FAULTS = """
 fault = [
     { kind = "kill", learner = 1, at_s = 1.0, down_s = 0.5 },
@@ -125,9 +129,11 @@ def train_runs(small, few):
         "published_model": relocatable(load(**published)),
         "saved_twice": relocatable(load(**{**published, "data.path": "inputs/saved-twice"})),
         "articles": load(**{**text, "data.path": "inputs/articles"}),
+        "frozen_tensors": load(**small, snapshot_every=4).set({"model.frozen": "embedding,*.mlp.*"}),
+        "update_codec": load(**small, snapshot_every=4, update_codec="int4"),
     }
-    if few:
-        configs = {name: configs[name] for name in FEW}
+    if few is not None:
+        configs = {name: configs[name] for name in (*FEW, *few)}
     for name, config in configs.items():
         wb.train_virtual(config, name)
     faulty = load(**small).set(rounds=24, quorum=1, codec="int4", fold="delay_corrected", snapshot_every=8)
@@ -143,19 +149,16 @@ def train_runs(small, few):
 
 
 def import_paths(surface):
-    """Return the modules of the release that is imported, and the arguments of each name that users import."""
+    """Return the arguments of each name that the manual, the notebooks, the apps and stored code import.
+
+    Other modules and names are private, and are not frozen.
+    """
     import imports
 
     import workbench as wb
 
-    root = Path(wb.__file__).parents[1]
-    modules = imports.module_names(root)
-    pairs = imports.documented_imports(root) | imports.stored_imports(".")
-    return {
-        "modules": modules,
-        "exported": sorted(f"{module}:{name}" for module, name in imports.exported_names(modules)),
-        "imported": {f"{module}:{name}": surface.arguments_at(module, name) for module, name in pairs},
-    }
+    pairs = imports.documented_imports(Path(wb.__file__).parents[1]) | imports.stored_imports(".")
+    return {"imported": {f"{module}:{name}": surface.arguments_at(module, name) for module, name in pairs}}
 
 
 def public_surface(surface):
@@ -173,11 +176,14 @@ def public_surface(surface):
 
 def freeze(commit, folder, few):
     import make_runs
+    import samples
     import surface
+
+    import workbench as wb
 
     os.chdir(folder)
     os.environ["XDG_CACHE_HOME"] = str(folder / "cache")
-    runs = train_runs(make_runs.SMALL, few)
+    runs = train_runs(make_runs.SMALL, few) + samples.write(make_runs.SMALL)
     for path in Path("cache/workbench").iterdir():
         if path.name != "data":  # the token cache has a format; compiled programs are for one machine
             shutil.rmtree(path)
@@ -188,6 +194,8 @@ def freeze(commit, folder, few):
     with tempfile.TemporaryDirectory() as scratch:
         what_if = make_runs.ask("what-if", "faults", "--set", "merge=mean", "--out", f"{scratch}/answer")
     frozen = {
+        "version": wb.__version__,
+        "samples": {name: read() for name, read in samples.READERS.items()},
         "surface": public_surface(surface),
         "imports": import_paths(surface),
         "replay": {run: make_runs.ask("replay", run, "--trust") for run in runs},
@@ -198,4 +206,9 @@ def freeze(commit, folder, few):
 
 
 if __name__ == "__main__":
-    freeze(sys.argv[1], Path(sys.argv[2]).resolve(), "--few" in sys.argv[3:])
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("commit")
+    parser.add_argument("folder", type=Path)
+    parser.add_argument("--few", nargs="*", metavar="METHOD")
+    arguments = parser.parse_args()
+    freeze(arguments.commit, arguments.folder.resolve(), arguments.few)

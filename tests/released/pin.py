@@ -1,7 +1,7 @@
 """Pin today's behaviour: ``PJRT_NPROC=1 python -m tests.released.pin``.
 
-It records the ``config.toml`` of each preset with each method, and the digests of each method under faults, for
-`test_pinned.py`. A refactoring leaves them equal. Run it again only for a change that is meant to alter them.
+It records the ``config.toml`` of each preset with each method, and the schedule and final weights of each method under
+faults, for `test_pinned.py`. A refactoring leaves them equal. Run it again only if a change is meant to alter them.
 """
 
 import json
@@ -9,14 +9,17 @@ import lzma
 import tempfile
 from pathlib import Path
 
+import numpy as np
 import xxhash
 
 import workbench as wb
+from tests.released.comparisons import flat
 from workbench.config import load, to_toml
 from workbench.config.methods import METHODS
 from workbench.training.environment import fingerprint
 
 PINNED = Path(__file__).with_name("pinned.json.xz")
+PINNED_WEIGHTS = Path(__file__).with_name("pinned_weights.npz")
 SETTINGS = {
     "data.source": "workbench_manual",
     "model.layers": 1,
@@ -50,18 +53,26 @@ def config_text(preset, method):
         return f'refused = "{error.code}"'
 
 
-def digests(method, folder, changes=None):
-    """Train a method, with some ``changes``, under faults; return the digests of its schedule and final weights."""
+def train(method, folder, changes=None):
+    """Train a method, with some ``changes``, under faults; return the run's folder."""
     config = load(**SETTINGS).set(method=method).set(changes)
     faults = FAULTS if config.learners > 1 else FAULTS.replace("= 2, at", "= 0, at").replace("= 1, at", "= 0, at")
     (folder / "faults.toml").write_text(faults, encoding="utf-8")
     wb.train_virtual(config, folder / "run", faults=folder / "faults.toml")
-    records = wb.open_tape(folder / "run").wb.records()
+    return folder / "run"
+
+
+def final_weights(run):
+    return flat(wb.load_weights(run).params)
+
+
+def digests(run):
+    """Return the digests of a run's schedule and final weights."""
+    records = wb.open_tape(run).wb.records()
     schedule = [(int(record.kind), record.process, record.time_ns, record.round, record.peer) for record in records]
-    weights = wb.load_weights(folder / "run").params
     return {
         "schedule": xxhash.xxh3_64_hexdigest(json.dumps(schedule).encode()),
-        "weights": xxhash.xxh3_64_hexdigest(b"".join(weights[name].tobytes() for name in sorted(weights))),
+        "weights": xxhash.xxh3_64_hexdigest(final_weights(run).tobytes()),
     }
 
 
@@ -72,13 +83,18 @@ def environment():
 
 def pin():
     pinned = {"configs": {}, "digests": {}, "earlier": {}}
+    weights = {}
     for method in METHODS:
         pinned["configs"][method] = {preset: config_text(preset, method) for preset in wb.presets()}
-        with tempfile.TemporaryDirectory() as folder:
-            pinned["digests"][method] = digests(method, Path(folder))
-        if earlier := METHODS[method].earlier:
+        variants = {"digests": None}
+        if METHODS[method].earlier:
+            variants["earlier"] = METHODS[method].earlier
+        for table, changes in variants.items():
             with tempfile.TemporaryDirectory() as folder:
-                pinned["earlier"][method] = digests(method, Path(folder), earlier)
+                run = train(method, Path(folder), changes)
+                pinned[table][method] = digests(run)
+                weights[f"{table}.{method}"] = final_weights(run)
+    np.savez_compressed(PINNED_WEIGHTS, **weights)
     pinned["environment"] = environment()
     PINNED.write_bytes(lzma.compress(json.dumps(pinned, sort_keys=True).encode()))
 

@@ -4,42 +4,32 @@ from __future__ import annotations
 
 import importlib
 import json
-import lzma
 import os
 import shutil
-import tarfile
+from unittest import mock
 
 import numpy as np
 import pytest
 
 import workbench as wb
 from tests.released import surface
-from tests.released.freeze import HERE, RESUMED, public_surface
+from tests.released.comparisons import assert_weights_agree, flat, require_recorded_environment, unlike
+from tests.released.freeze import RESUMED, public_surface
 from tests.released.make_runs import ask
-from tests.released.test_stored_runs import unlike
+from tests.released.releases import FROZEN
 from workbench.config import registry
+from workbench.config.script_trust import trust_command
+from workbench.engine.run_files import read_config
 from workbench.replay.machines import rerun_machines
-from workbench.training.environment import fingerprint
+from workbench.replay.report import ReplayReport
 from workbench.virtual.train import resume_virtual
 
-FROZEN = {path.parent.name: json.loads(lzma.decompress(path.read_bytes())) for path in HERE.glob("*/frozen.json.xz")}
 RUNS = [(commit, run) for commit in sorted(FROZEN) for run in FROZEN[commit]["replay"]]
 RECENT = [commit for commit in sorted(FROZEN) if "imports" in FROZEN[commit]]
 """Releases that were frozen with their import paths, a mirror, a token cache and an export."""
 
 
-@pytest.fixture(autouse=True)
-def among_its_runs(commit, tmp_path_factory, monkeypatch):
-    folder = tmp_path_factory.getbasetemp() / commit
-    if not folder.exists():
-        with tarfile.open(HERE / commit / "runs.tar.xz") as archive:
-            archive.extractall(folder, filter="data")
-    monkeypatch.chdir(folder)
-
-
-def in_its_environment(run):
-    stored, here = wb.open_tape(run).attrs["fingerprint"], fingerprint()
-    return all(here.get(name) == value for name, value in stored.items() if name != "code")
+pytestmark = pytest.mark.usefixtures("among_its_runs")
 
 
 @pytest.mark.parametrize("commit", sorted(FROZEN))
@@ -68,7 +58,13 @@ def test_the_frozen_what_if_keeps_the_schedule_and_so_lists_no_durations(commit,
 def test_a_run_replays_as_recorded(commit, run):
     recorded = FROZEN[commit]["replay"][run]
     assert recorded["code"] == 0
-    assert list(unlike(recorded["json"], ask("replay", run, "--trust")["json"], in_its_environment(run))) == []
+    with mock.patch.object(ReplayReport, "to_json", autospec=True, side_effect=ReplayReport.to_json) as to_json:
+        answer = ask("replay", run, "--trust")["json"]
+    (report,) = to_json.call_args.args  # it has the weights, of which the command prints only a digest
+    assert list(unlike(recorded["json"], answer, bits=False)) == []
+    assert_weights_agree(flat(report.weights()), flat(wb.load_weights(run, trust=True).params))
+    require_recorded_environment(run)
+    assert list(unlike(recorded["json"], answer, bits=True)) == []
 
 
 @pytest.mark.parametrize(("commit", "run"), [(commit, run) for commit, run in RUNS if run in RESUMED])
@@ -77,14 +73,18 @@ def test_a_run_that_was_cut_off_resumes(commit, run, tmp_path):
     shutil.rmtree(copy / "tape")
     os.truncate(copy / "journal", (copy / "journal").stat().st_size * 7 // 8)
     registry.trust(registry.stored(copy))
+    trust_command(read_config(copy).script)
     resume_virtual(copy, 1)
     tape = wb.open_tape(copy)
     assert tape.wb.summary()["merges"] > wb.open_tape(run).wb.summary()["merges"]
-    assert wb.replay(tape, trust=True).report.bit_exact or not in_its_environment(run)
     assert rerun_machines(tape).equal
+    report = wb.replay(tape, trust=True).report
+    assert_weights_agree(flat(report.weights()), flat(wb.load_weights(copy, trust=True).params))
+    require_recorded_environment(run)
+    assert report.bit_exact, report.first_difference
 
 
-@pytest.mark.parametrize("commit", RECENT)
+@pytest.mark.parametrize("commit", [commit for commit in RECENT if "modules" in FROZEN[commit]["imports"]])
 def test_modules_and_exported_names_can_be_imported(commit):
     frozen = FROZEN[commit]["imports"]
     modules = {name: importlib.import_module(name) for name in frozen["modules"]}
@@ -122,5 +122,5 @@ def test_a_token_cache_serves_its_run_without_tokenizing_again(commit, tmp_path,
     token_files = sorted(cache.rglob("*.bin"))
     assert token_files
     report = wb.replay("published_model").report
-    assert report.bit_exact or not in_its_environment("published_model")
+    assert_weights_agree(flat(report.weights()), flat(wb.load_weights("published_model").params))
     assert sorted(cache.rglob("*.bin")) == token_files

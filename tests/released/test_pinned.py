@@ -4,9 +4,11 @@ import json
 import lzma
 import tomllib
 
+import numpy as np
 import pytest
 
 from tests.released import pin
+from tests.released.comparisons import assert_weights_agree, require_recorded_environment
 from tests.released.surface import missing
 from workbench.config.methods import METHODS
 
@@ -19,17 +21,25 @@ def test_each_preset_with_a_method_keeps_its_settings(method):
         assert missing(tomllib.loads(text), tomllib.loads(pin.config_text(preset, method)), preset) == []
 
 
-def assert_as_pinned(digests, pinned):
-    assert digests["schedule"] == pinned["schedule"]
-    if pin.environment() == PINNED["environment"]:
-        assert digests["weights"] == pinned["weights"]
+def test_every_method_is_pinned():
+    assert PINNED["digests"].keys() == METHODS.keys()
+    assert PINNED["earlier"].keys() == {name for name, method in METHODS.items() if method.earlier}
+
+
+def assert_as_pinned(run, table, method):
+    digests = pin.digests(run)
+    assert digests["schedule"] == PINNED[table][method]["schedule"]
+    with np.load(pin.PINNED_WEIGHTS) as weights:
+        assert_weights_agree(pin.final_weights(run), weights[f"{table}.{method}"])
+    require_recorded_environment(PINNED["environment"])
+    assert digests["weights"] == PINNED[table][method]["weights"]
 
 
 @pytest.mark.parametrize("method", PINNED["digests"])
 def test_a_method_under_faults_keeps_its_schedule_and_weights(method, tmp_path):
-    assert_as_pinned(pin.digests(method, tmp_path), PINNED["digests"][method])
+    assert_as_pinned(pin.train(method, tmp_path), "digests", method)
 
 
 @pytest.mark.parametrize("method", PINNED["earlier"])
 def test_the_settings_of_an_earlier_release_give_its_schedule_and_weights(method, tmp_path):
-    assert_as_pinned(pin.digests(method, tmp_path, METHODS[method].earlier), PINNED["earlier"][method])
+    assert_as_pinned(pin.train(method, tmp_path, METHODS[method].earlier), "earlier", method)

@@ -1,0 +1,76 @@
+"""Comparisons with recorded results: values on every machine, and bits in the environment that recorded them."""
+
+import math
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import numpy as np
+import pytest
+
+import workbench as wb
+from workbench.training.environment import fingerprint
+
+WEIGHTS_TOLERANCE = 1e-5
+"""Largest absolute difference of a param."""
+ANSWER_TOLERANCE = 1e-5
+"""Largest difference of a loss or a norm in another environment, relative or absolute."""
+BITS = ("bit_exact", "final_digest", "first_difference", "difference", "match", "largest_relative_difference")
+"""Keys of answers that hang off the environment."""
+CORRECTED = ("eval_batches", "merged_again_s", "merges_missed", "time_s", "reached", "curves")
+"""Keys whose values were wrong.
+
+A default; a learner that counted as back with the first merge of what it had sent before the fault; the time of an
+evaluation instead of its weights; and losses between evaluations on straight lines.
+"""
+
+
+def environment_changes(recorded):
+    """Return the names of the entries in which this process differs from a fingerprint, or from that of a run."""
+    if not isinstance(recorded, Mapping):
+        recorded = wb.open_tape(recorded).attrs["fingerprint"]
+    here = fingerprint()
+    return sorted(name for name, value in recorded.items() if name != "code" and here.get(name) != value)
+
+
+def require_recorded_environment(recorded):
+    """End a test as skipped where it cannot compare bits. Call it after every check that holds on any machine."""
+    if changes := environment_changes(recorded):
+        pytest.skip(f"values agree, but bits were not compared: they were recorded with other {', '.join(changes)}")
+
+
+def flat(params):
+    """Return all params as one vector, in the order of their names."""
+    return np.concatenate([params[name].ravel() for name in sorted(params)])
+
+
+def assert_weights_agree(actual, recorded):
+    print("DIST", np.abs(actual - recorded).max(), np.sqrt(np.mean((actual - recorded) ** 2)))
+    np.testing.assert_allclose(actual, recorded, rtol=0, atol=WEIGHTS_TOLERANCE, equal_nan=False)
+
+
+def unlike(old: Any, new: Any, bits: bool, where: str = "") -> Iterator[str]:
+    """Places at which an answer is not what it was; more keys are no harm, and sentences may say it otherwise."""
+    if isinstance(old, Mapping) and isinstance(new, Mapping):
+        for key, value in old.items():
+            if key not in new:
+                yield f"{where}/{key} is gone"
+            elif where.endswith("/dims") and new[key] >= value:
+                continue  # more causes of lost time, for example
+            elif key != "environment" and key not in CORRECTED and (bits or key not in BITS):
+                yield from unlike(value, new[key], bits, f"{where}/{key}")
+    elif isinstance(old, list) and isinstance(new, list):
+        if len(old) == len(new):
+            for number, (item, other) in enumerate(zip(old, new, strict=True)):
+                yield from unlike(item, other, bits, f"{where}/{number}")
+            return
+        left = iter(new)
+        if not all(any(not list(unlike(item, other, bits)) for other in left) for item in old):
+            yield f"{where}: {len(old)} have become {len(new)}, not only with more between them"
+    elif isinstance(old, float) and isinstance(new, int | float) and not isinstance(new, bool):
+        tolerance = ANSWER_TOLERANCE
+        if not math.isclose(old, new, rel_tol=1e-6 if bits else tolerance, abs_tol=1e-9 if bits else tolerance):
+            yield f"{where}: {old} has become {new}"
+    elif isinstance(old, str) and isinstance(new, str) and " " in old:
+        return
+    elif old != new:
+        yield f"{where}: {old!r} has become {new!r}"
