@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from hypothesis import settings
 
-from tests import process_cleanup, tiers
+from tests import process_cleanup, skips, tiers, xla_optimizations
 from workbench.host.cores import compiled
 
 ROOT = Path(__file__).parents[1]
@@ -30,6 +30,7 @@ os.environ["XDG_CACHE_HOME"] = str(CACHE)
 os.environ.setdefault("JAX_COMPILATION_CACHE_DIR", str(compiled()))  # where learners keep it too
 os.environ.setdefault("JAX_PERSISTENT_CACHE_MIN_COMPILE_TIME_SECS", "0")
 os.environ.setdefault("JAX_PERSISTENT_CACHE_MIN_ENTRY_SIZE_BYTES", "-1")
+os.environ.setdefault(xla_optimizations.VARIABLE, "1")
 
 # What tests start imports this very package, and `paced/sitecustomize.py` first.
 os.environ["PYTHONPATH"] = os.pathsep.join(
@@ -47,6 +48,10 @@ settings.load_profile("workbench")
 _watcher = process_cleanup.watch()
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    config.pluginmanager.register(skips)
+
+
 def pytest_unconfigure() -> None:
     """Let the watcher end what is left."""
     assert _watcher.stdin is not None
@@ -62,12 +67,20 @@ def pytest_collection() -> Generator[None, Any, Any]:
         return (yield)
     finally:
         gc.freeze()
+        gc.set_threshold(50_000)  # tracing and records make many objects, and few cycles
         gc.enable()
 
 
 @pytest.fixture(scope="session")
 def real_processes() -> None:
     """Put a test into the tier ``processes``, in which it may start real runs and other interpreters."""
+
+
+@pytest.fixture(scope="module")
+def optimized_xla() -> Generator[None]:
+    """Compile as users do, for the rest of a file; see `xla_optimizations`."""
+    with xla_optimizations.optimized():
+        yield
 
 
 @pytest.hookimpl(tryfirst=True)  # before -m selects by the markers
