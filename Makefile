@@ -84,7 +84,7 @@ test-all: $(STAMP)
 	@$(MAKE) --no-print-directory --keep-going --jobs=1 test test-rest test-slow
 
 test-install: $(STAMP)
-	$(PYTEST) --numprocesses auto --maxprocesses 3 --dist loadgroup -m slow $(INSTALL_TESTS)
+	$(PYTEST) --numprocesses 3 --dist loadgroup -m slow $(INSTALL_TESTS)
 
 test-ray: $(STAMP)
 	$(PY) -m pip -qq --disable-pip-version-check install --constraint requirements.lock ray==$(RAY_VERSION)

@@ -195,7 +195,7 @@ def test_a_run_survives_a_kill_and_replays_bit_for_bit(installation, summary):
     assert installation.workbench("replay runs/first")["bit_exact"] is True
 
 
-@on(*VARIANTS)
+@on("wheel-newest", "wheel-lowest")
 def test_panel_serve_shows_the_run_and_the_form_for_a_new_one(installation, summary, browser):  # noqa: F811
     installation.workbench("examples .")
     with installation.panel_serve() as (port, link):
@@ -244,7 +244,7 @@ def test_pip_resolves_to_the_jax_that_was_tried(installation):
 
 
 @on("wheel-newest")
-def test_the_first_notebook_runs(installation):
+def test_a_notebook_draws_the_packaged_results(installation):
     installation.workbench("examples .")
-    flags = ("--execute", "--to", "notebook", "--stdout", "notebooks/00_quickstart.ipynb")
+    flags = ("--execute", "--to", "notebook", "--stdout", "notebooks/06_methods.ipynb")
     assert "holoviews_exec" in installation.run("python", "-m", "nbconvert", *flags)

@@ -15,7 +15,7 @@ from workbench.engine.launch import launch
 ROOT = Path(__file__).parents[1]
 
 
-@pytest.mark.parametrize("entry", [*tiers.LONG, *tiers.REPRESENTATIVES, *tiers.OUTSIDE_CI, *tiers.LONGEST_FILES])
+@pytest.mark.parametrize("entry", [*tiers.LONG, *tiers.REPRESENTATIVES, *tiers.LONGEST_FILES])
 def test_an_entry_of_a_table_exists(entry):
     path, _, test = entry.partition("::")
     assert (ROOT / path).exists()
@@ -36,14 +36,11 @@ def test_an_entry_of_a_table_exists(entry):
         ("a/test_long.py::test_x_and_y", [], "quick", {"quick"}),
         ("b/test_any.py::test_x", [], "long", {"long"}),
         ("b/test_slow.py::test_x", [], "slow", {"slow"}),
-        ("c/test_any.py::test_x", ["browser"], "slow", {"browser", "slow"}),
-        ("c/test_any.py::test_x", [], "quick", {"quick"}),
     ],
 )
 def test_fixtures_and_tables_set_the_markers(node_id, fixtures, tier, markers, monkeypatch):
     monkeypatch.setattr(tiers, "LONG", ("a/test_long.py::test_x", "b"))
     monkeypatch.setattr(tiers, "REPRESENTATIVES", ("a/test_long.py::test_x[1]", "b/test_slow.py"))
-    monkeypatch.setattr(tiers, "OUTSIDE_CI", ("c",))
     added = set()
     item = SimpleNamespace(
         nodeid=node_id, fixturenames=fixtures, add_marker=added.add, get_closest_marker=lambda name: name in node_id

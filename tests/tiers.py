@@ -1,7 +1,7 @@
 """Tiers of the tests: which tests `make test` runs, and which ones `make test-rest` or `make test-slow`.
 
 A test's tier follows from the fixtures that it requests, directly or through other fixtures.  All other tests
-are quick, unless `LONG` lists them or they are marked ``slow``.  `OUTSIDE_CI` makes expensive tests slow.
+are quick, unless `LONG` lists them or they are marked ``slow``.
 
 An entry of a table is a folder, a file, a test or one case of a test, written as pytest prints it.  To tune
 the tables, read the durations that each target of the Makefile writes to ``build/test-reports``.
@@ -102,42 +102,6 @@ REPRESENTATIVES = (
 )
 """Tests that `make test` runs although their tier is an expensive one."""
 
-OUTSIDE_CI = (
-    # Further pages and settings of the dashboard
-    "tests/dashboard/test_accessibility_in_browser.py",
-    "tests/dashboard/test_compare_in_browser.py",
-    "tests/dashboard/test_exports_in_browser.py",
-    "tests/dashboard/test_failures_in_browser.py",
-    "tests/dashboard/test_jupyter_in_browser.py",
-    "tests/dashboard/test_live_consistency_in_browser.py",
-    # Further methods, faults and hosts in real processes
-    "tests/engine/processes/test_evaluations.py",
-    "tests/engine/remote/test_multihost_roster.py",
-    "tests/engine/test_device_routes.py",
-    "tests/engine/test_long_steps.py",
-    "tests/engine/test_operator_mistakes.py",
-    "tests/engine/test_real_methods.py",
-    "tests/engine/test_resumed_fault_plan.py",
-    "tests/engine/test_storm.py",
-    "tests/replay/what_if/test_multihost_parent.py",
-    # Further models and their options
-    "tests/docs/test_custom_models.py",
-    "tests/models/test_options_on_a_mesh.py",
-    "tests/replay/test_standalone_child.py",
-    "tests/training/test_accelerated_step.py",
-    "tests/training/test_model_kinds.py",
-    # Further schedules and studies
-    "tests/replay/what_if/test_recovery_and_checkpoints.py",
-    "tests/sweeps/test_failed_cells.py",
-    "tests/virtual/fuzz/test_injected_bugs.py",
-    "tests/virtual/test_paper_goodput.py",
-    *(
-        f"tests/notebooks/test_notebooks.py::test_notebook_runs_to_its_end_and_answers_its_question[{name}]"
-        for name in ("02_grace_window", "03_merge_rules", "04_stale_work")
-    ),
-)
-"""Tests for which the hour of `.ci/run` has no room, so `make test-slow` runs them. Quick tests of these files stay."""
-
 LONGEST_FILES = ("tests/notebooks/test_notebooks.py", "tests/docs/test_commands.py")
 """Files that keep one worker busy for many minutes, so they start first."""
 
@@ -156,8 +120,6 @@ def assign_tier(item: pytest.Item) -> str:
         markers.add("long")
     if not markers or ("slow" not in markers and is_listed(item.nodeid, REPRESENTATIVES)):
         markers.add("quick")
-    elif is_listed(item.nodeid, OUTSIDE_CI):
-        markers.add("slow")
     for marker in markers:
         item.add_marker(marker)
     return min(markers, key=TIERS.index)

@@ -12,6 +12,14 @@ from tests.dashboard.serving import Served, served
 from tests.dashboard.tabs import ARGUMENTS, CHROMIUM
 
 
+@pytest.fixture(scope="package", autouse=True)
+def leisurely_learners() -> Iterator[None]:
+    """Slow the steps of watched runs, which go on while pages load, and would take a core from the browser."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("STEP_S", "0.1")
+        yield
+
+
 @pytest.fixture(scope="package")
 def browser() -> Iterator[Any]:
     """Headless Chromium; where there is none the tests of pages in a browser are skipped with what to install."""

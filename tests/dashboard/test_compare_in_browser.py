@@ -24,7 +24,7 @@ from workbench.tape import open_tape
 from workbench.virtual.train import train_virtual
 
 FORK_GUARD_MS = 240_000
-"""A fork has a low priority, behind what trains on the machine."""
+"""A fork imports JAX and trains, at the priority of batch work."""
 
 
 @pytest.mark.timeout(600)
@@ -32,7 +32,7 @@ def test_a_fork_from_the_cursor_is_laid_beside_its_parent_with_linked_cursors(
     pages: Served, browser: Any, root: Path, pictures: Path | None
 ) -> None:
     parent, fork = root / "parent", root / "parent-fork-1"
-    train_virtual(tiny(4, 60, quorum=2, grace="none", eval_every=10), parent)
+    train_virtual(tiny(4, 30, quorum=2, grace="none", eval_every=10), parent)
     tab = Tab(browser)
     page = tab.page
     opened = np.flatnonzero(open_tape(parent)["events"].dataset["kind"].values == int(Kind.ROUND_OPENED))

@@ -9,16 +9,17 @@ from workbench.config.methods import PRESETS
 
 ENDLESS = 10**6
 SMALL = {
-    "rounds": 64,
+    "rounds": 24,
     "eval_every": 20,
     "eval_batches": 1,
-    "inner.batch": 4,
+    "inner.batch": 2,
     "machine.threads": 1,
+    "model.context": 16,
     "model.layers": 1,
-    "model.width": 32,
+    "model.width": 16,
     "model.heads": 2,
     "model.kv_heads": 1,
-    "model.mlp": 64,
+    "model.mlp": 32,
 }
 """Settings of a model of which a step takes a millisecond."""
 
@@ -26,7 +27,7 @@ SMALL = {
 def shorten(text: str, rounds: int) -> None:
     """Let every preset train a small model on a small text."""
     for preset in PRESETS.values():
-        preset |= SMALL | {"rounds": rounds, "model.context": 32, "data.source": "path", "data.path": text}
+        preset |= SMALL | {"rounds": rounds, "data.source": "path", "data.path": text}
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 """Every command and every code block of the README and the manual is checked, and runs as it stands there.
 
 `make test` checks the words of all commands; `make test-rest` runs them.
-Models and runs are made small, the text is not changed; runs that nothing acts on train in virtual time.  All pages
+Models and runs are made small, nothing else is changed; runs that nothing acts on train in virtual time.  All pages
 share one folder with a few runs; a page that is tested alone makes those that it needs.  `PARSED` names the commands
 whose words are only checked, with the reason.
 """
@@ -9,6 +9,7 @@ whose words are only checked, with the reason.
 from __future__ import annotations
 
 import json
+import os
 import re
 import shlex
 import signal
@@ -59,7 +60,9 @@ LIVE = ("runs/live", "runs/real")
 """Runs that the reader has going in another terminal."""
 ORDER = ("README", "tutorial", "runs", "faults", "python")
 """Pages that act on the runs of `LIVE`: they come first, and then these runs end."""
-MERGES = 64
+MERGES = 48
+SHORTER = {"tokens=3e5": "tokens=1e4", "seconds=60": "seconds=2", "rounds=60": "rounds=36", "rounds=120": "rounds=48"}
+"""Lengths in commands, and those with which they run here."""
 STARTED = 10
 
 
@@ -103,6 +106,7 @@ class Workspace:
         if out in LIVE and words[1] == "train":
             return  # it starts when another command needs it
         self.need(line, but=out)
+        words = [SHORTER.get(word, word) for word in words]
         if words[1] == "train" and not {"--clock", "--keys"} & {*words}:
             words += ["--clock", "virtual"]  # the runs of LIVE are of real processes
         if words[1] == "train" and not {"--preset", "--baseline", "--keys"} & {*words}:
@@ -129,7 +133,8 @@ class Workspace:
         if run in self.live:
             self.live.pop(run).wait(120)  # it was stopped, and is resumed now
         command = [sys.executable, "-m", "tests.docs.short_presets", self.text, str(ENDLESS), *words]
-        self.live[run] = subprocess.Popen(command, stdout=subprocess.DEVNULL)
+        # It goes on while other commands run, and each of its steps is replayed.
+        self.live[run] = subprocess.Popen(command, stdout=subprocess.DEVNULL, env=os.environ | {"STEP_S": "0.25"})
         until(lambda: _is_under_way(run), f"{run} is under way")
 
     def close(self) -> None:

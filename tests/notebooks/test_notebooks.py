@@ -35,6 +35,9 @@ ANSWERS = {
 }
 REAL = ("00_quickstart", "05_custom_parts")
 """Notebooks that start real processes."""
+STUDIES = ("02_grace_window", "03_merge_rules", "04_stale_work")
+"""Notebooks whose answers take many runs. CI executes them with `FEWER_RUNS`, and `make test-slow` as they are."""
+FEWER_RUNS = {"seeds=3": "seeds=2", "range(3)": "range(2)", "rounds=48": "rounds=12", "20_000": "2_000"}
 
 
 @pytest.fixture(scope="module", params=NOTEBOOKS, ids=lambda path: path.stem)
@@ -44,7 +47,7 @@ def notebook(request: pytest.FixtureRequest) -> Path:
 
 
 @pytest.fixture(scope="module")
-def kernel(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[NotebookClient, Path]]:
+def kernel(tmp_path_factory: pytest.TempPathFactory, optimized_xla: None) -> Iterator[tuple[NotebookClient, Path]]:
     """A kernel, and the empty folder that it works in."""
     folder = tmp_path_factory.mktemp("notebooks")
     client = NotebookClient(nbformat.v4.new_notebook(), timeout=int(10 * LIMIT_S), kernel_name="python3")
@@ -88,7 +91,22 @@ def test_notebook_uses_only_the_public_api(notebook: Path) -> None:
 
 
 @pytest.mark.timeout(12 * LIMIT_S)
-def test_notebook_runs_to_its_end_and_answers_its_question(notebook: Path, kernel: tuple[NotebookClient, Path]) -> None:
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=pytest.mark.slow if name in STUDIES else ()) for name in ANSWERS]
+)
+def test_notebook_runs_to_its_end_and_answers_its_question(name: str, kernel: tuple[NotebookClient, Path]) -> None:
+    output = execute(name, kernel, {})
+    assert [words for words in ANSWERS[name] if words not in output] == []
+
+
+@pytest.mark.parametrize("name", STUDIES)
+def test_a_study_with_fewer_runs_reaches_its_verdicts(name: str, kernel: tuple[NotebookClient, Path]) -> None:
+    assert len(re.findall("is better than|no significant difference", execute(name, kernel, FEWER_RUNS))) >= 2
+
+
+def execute(name: str, kernel: tuple[NotebookClient, Path], replacements: dict[str, str]) -> str:
+    """Run a notebook with replacements in its source; check that it leaves nothing behind, and return its output."""
+    notebook = NOTEBOOKS[0].with_stem(name)
     client, folder = kernel
     made = client.nb = nbformat.read(notebook, as_version=4)
     made.cells.insert(0, nbformat.v4.new_code_cell("%reset -f"))
@@ -96,16 +114,18 @@ def test_notebook_runs_to_its_end_and_answers_its_question(notebook: Path, kerne
     client.reset_execution_trackers()
     start = time.perf_counter()
     for index, cell in enumerate(made.cells):
+        for old, new in replacements.items():
+            cell.source = cell.source.replace(old, new)
         client.execute_cell(cell, index)
     print(f"{notebook.stem}: {time.perf_counter() - start:.0f} s (on two free cores: under {LIMIT_S:.0f} s)")
     output = "\n".join(_texts(made))
-    assert [words for words in ANSWERS[notebook.stem] if words not in output] == []
     assert list(folder.iterdir()) == []
     runs = set(re.findall(r"<Run (\S+),", output))
     assert len(runs) == (notebook.stem in REAL)
     for run in runs:
         assert not Path(run).exists()
         assert [pid for pid in os.listdir("/proc") if pid.isdigit() and run in _command_line(pid)] == []
+    return output
 
 
 def _texts(made: Any) -> list[str]:

@@ -7,6 +7,7 @@ The environment variable STEP_S sets another pace [s].
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 import time
@@ -30,10 +31,15 @@ def pace() -> None:
     LearnerArithmetic.step = paced  # type: ignore[method-assign]
 
 
+gc.set_threshold(50_000)  # these processes are short-lived, and spend their time on imports, which leave no garbage
+
 PACED = [
     "workbench.engine.supervisor.process",
     "workbench.engine.remote.standalone_learner",
     os.environ.get("PACED", ""),
 ]
 if sys.orig_argv[2:3] and sys.orig_argv[2] in PACED:
+    gc.disable()
     pace()
+    gc.freeze()
+    gc.enable()
