@@ -601,7 +601,12 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
     },
     "protocol.learner.state_copy": {"renewed": "on_renewed"},
     "protocol.messages": {"Noted": "LoggedInput"},
-    "protocol.records": {"ForeignProcess": "AuxiliaryProcess", "merged": "merge_clocks", "ticked": "tick_clock"},
+    "protocol.records": {
+        "DETAILS": "_compat.released_details.DETAILS",
+        "ForeignProcess": "AuxiliaryProcess",
+        "merged": "merge_clocks",
+        "ticked": "tick_clock",
+    },
     "protocol.rules": {"SNAPSHOTS_WAIT": "CHECKPOINTS_WAIT"},
     "protocol.settings": {"SettingsBook": "VersionedSettings"},
     "protocol.syncer.admission": {"PULLS": "PULL_LIMIT_FACTOR"},

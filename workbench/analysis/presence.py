@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Any
 
 import numpy as np
 
 from workbench.analysis.spans import EMPTY, intersect, union
 from workbench.analysis.tables import Array, Tables, once
 from workbench.faults.kinds import ENDING_KINDS, MILD_KINDS
+from workbench.protocol.details import Detail
 from workbench.protocol.records import FIRST_LEARNER, Kind
 
 FOREVER = 2**62
@@ -228,7 +228,7 @@ def ends(tables: Tables) -> dict[int, int]:
     return revived | {int(detail["fault"]): int(times[e]) for e, detail in tables.details_of(Kind.FAULT_ENDED).items()}
 
 
-def acted(detail: dict[str, Any]) -> bool:
+def acted(detail: Detail) -> bool:
     """Return whether a fault with this detail had a target."""
     effect = detail.get("effect", True)
     return bool(effect) and not str(effect).startswith(("none", "without"))

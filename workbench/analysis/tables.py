@@ -21,6 +21,7 @@ from workbench.config import RunConfig
 from workbench.config.derived import loss_unit
 from workbench.config.load import from_toml
 from workbench.datasets import ValidationSet, yardstick_of
+from workbench.protocol.details import Detail
 from workbench.protocol.records import FIRST_LEARNER, Kind, Record
 from workbench.tape import open_tape
 from workbench.tape.journal.file import JournalContents
@@ -128,14 +129,14 @@ class Tables(dict[str, Columns]):
         """Return the indices into ``events`` of the given kinds, in journal order."""
         return self.events.of(*kinds)
 
-    def details_of(self, *kinds: Kind) -> dict[int, dict[str, Any]]:
+    def details_of(self, *kinds: Kind) -> dict[int, Detail]:
         """Return the remaining details of the events of the given kinds, by event."""
         return dict(self.details.of(self.events_of(*kinds)))
 
     def details_with(self, kind: Kind, key: str) -> Iterator[tuple[int, Any]]:
         """Yield the events of a frequent kind whose details have a key, with its value, a slice at a time."""
         for events in self.events.parts_of(kind):
-            yield from ((event, detail[key]) for event, detail in self.details.of(events).items() if key in detail)
+            yield from ((event, detail.get(key)) for event, detail in self.details.of(events).items() if key in detail)
 
     @cached_property
     def left_out(self) -> dict[int, dict[int, str]]:

@@ -20,6 +20,7 @@ from workbench.engine.run import Run
 from workbench.engine.run_files import CONTROL_FILE, PLAN_FILE, save
 from workbench.errors import ConfigError
 from workbench.faults.kinds import NO_FAULTS
+from workbench.protocol.details import CheckpointCut
 from workbench.tape.checkpoints.resume_point import (
     ResumableRun,
     admit_parts,
@@ -60,7 +61,7 @@ class ResumeRequest(msgspec.Struct, frozen=True):
     unusable: dict[int, str] = {}
 
 
-def find(run: Path | ResumableRun, request: ResumeRequest) -> tuple[ResumableRun, dict[str, Any] | None]:
+def find(run: Path | ResumableRun, request: ResumeRequest) -> tuple[ResumableRun, CheckpointCut | None]:
     """Return the run, and the checkpoint that it must return to (None: nothing is lost).
 
     This checks everything that can be known, and changes nothing in the folder. `ConfigError` says why a run cannot be

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Iterable
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from workbench.algorithms import rng
 from workbench.algorithms.corruption import AFTER_CODEC, Corruption
@@ -25,6 +25,7 @@ from workbench.faults.kinds import (
     Fault,
     FaultParameter,
 )
+from workbench.protocol.details import Detail
 from workbench.protocol.events import FaultActed
 
 __all__ = ["TO_LEARNER", "TO_SYNCER", "ActiveFault", "ActiveFaults", "Corruptions", "batches_under", "seeded"]
@@ -119,7 +120,7 @@ class Corruptions:
 
 
 def _event(poison: Corruption, fragment: int, round_: int) -> FaultActed:
-    detail: dict[str, Any] = {"round": round_, "factor": poison.factor, "seed": poison.seed}
+    detail: Detail = {"round": round_, "factor": poison.factor, "seed": poison.seed}
     return FaultActed(poison.kind, fragment, detail)
 
 

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
-from workbench.protocol.records import SYNCER, Record, label_of, learner_of, process_of
+from workbench.protocol.details import Detail
+from workbench.protocol.records import SYNCER, Record, RecordColumns, label_of, learner_of, process_of
 
 TO_SYNCER = 0
 TO_LEARNER = 1
@@ -185,7 +186,7 @@ COUNTED_KINDS = _kinds(lambda row: COUNT in row.parameters)
 SCENARIO = "scenario"
 """Author of faults from a scenario."""
 FOREVER_NS = 2**62
-LINK_VALUES = ("delay_ns", "jitter_ns", "share", "bytes_per_s")
+LINK_VALUES: Final = ("delay_ns", "jitter_ns", "share", "bytes_per_s")
 """Fields of `Fault` that are recorded for the kinds that have them."""
 
 
@@ -256,12 +257,12 @@ def until_ns(fault: Fault, now: int, effect: bool) -> int:
     return FOREVER_NS if fault.kind in (*ENDING_KINDS, *LASTING_KINDS) else now
 
 
-def injected(fault: Fault, number: int, now: int, effect: bool, skipped: bool = False) -> dict[str, Any]:
+def injected(fault: Fault, number: int, now: int, effect: bool, skipped: bool = False) -> RecordColumns:
     """Return the columns of the FAULT_INJECTED record of a fault that is injected now.
 
     ``number`` is its number in the run; it is ``skipped`` if it came due while nothing ran.
     """
-    detail: dict[str, Any] = {
+    detail: Detail = {
         "fault": number,
         "until_ns": until_ns(fault, now, effect),
         "factor": fault.factor,
@@ -269,7 +270,9 @@ def injected(fault: Fault, number: int, now: int, effect: bool, skipped: bool = 
         "effect": int(effect),
     }
     own = {parameter.field for parameter in FAULTS[fault.kind].parameters}
-    detail |= {name: getattr(fault, name) for name in LINK_VALUES if name in own}
+    for name in LINK_VALUES:
+        if name in own:
+            detail[name] = getattr(fault, name)
     if fault.kind in NUMBER_KINDS:
         detail["persistent"] = int(fault.persistent)
         if fault.part != CONTRIBUTION:
@@ -284,7 +287,7 @@ def injected(fault: Fault, number: int, now: int, effect: bool, skipped: bool = 
 def injected_fault(record: Record) -> Fault:
     """Return the fault of a FAULT_INJECTED record, without its seed, which is not recorded."""
     names = ("factor", "count", *LINK_VALUES)
-    more: dict[str, Any] = {name: record.detail[name] for name in names if name in record.detail}
+    more: dict[str, Any] = {name: value for name, value in record.detail.items() if name in names}
     return Fault(
         record.reason,
         record.time_ns,
@@ -296,9 +299,9 @@ def injected_fault(record: Record) -> Fault:
     )
 
 
-def ended(fault: Fault, number: int, began: int, now: int, why: str) -> dict[str, Any]:
+def ended(fault: Fault, number: int, began: int, now: int, why: str) -> RecordColumns:
     """Return the columns of the FAULT_ENDED record of a fault; ``why`` is over, healed or used_up."""
-    detail = {"fault": number, "why": why, "began_ns": began}
+    detail: Detail = {"fault": number, "why": why, "began_ns": began}
     return {"peer": target_of(fault), "reason": fault.kind, "value": (now - began) / 1e9, "detail": detail}
 
 

@@ -9,12 +9,22 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Unpack
 
 import numpy as np
 
 from workbench.importers.ordering import LogHistory, ReplicaSteps, Sync
-from workbench.protocol.records import EVALUATOR, FIRST_LEARNER, SUPERVISOR, SYNCER, Kind, Record, process_of
+from workbench.protocol.details import Detail
+from workbench.protocol.records import (
+    EVALUATOR,
+    FIRST_LEARNER,
+    SUPERVISOR,
+    SYNCER,
+    Kind,
+    Record,
+    RecordColumns,
+    process_of,
+)
 from workbench.tape.store.batches import StepColumns
 
 LEFT = "left"
@@ -187,7 +197,7 @@ class _RecordBuilder:
                 max(self.ends_ns[place], line.time_ns - self.origin),
                 value=line.val_loss,
                 peer=process_of(place),
-                step=line.step,
+                step=-1 if line.step is None else line.step,
                 steps=self.merges,
                 tokens=self.merged_tokens,
                 detail={"versions": [self.merges], "seconds": 0.0},
@@ -230,7 +240,7 @@ class _RecordBuilder:
         for place in participants:
             self._merge_clock(SYNCER, process_of(place))
         counted = [self._counted(place) for place in participants]
-        detail = {
+        detail: Detail = {
             "learners": participants,
             "steps_captured": [self._last_step(place) for place in participants],
             "c_steps": [steps for steps, _ in counted],
@@ -295,10 +305,17 @@ class _RecordBuilder:
     def _merge_clock(self, process: int, other: int) -> None:
         self.clocks[process] = list(map(max, self.clocks[process], self.clocks[other]))
 
-    def _record(self, kind: Kind, process: int, time_ns: int, **columns: Any) -> Record:
+    def _record(
+        self,
+        kind: Kind,
+        process: int,
+        time_ns: int,
+        cause: tuple[int, int] | None = None,
+        **columns: Unpack[RecordColumns],
+    ) -> Record:
         """Write the next record of a process."""
         clock = self.clocks[process]
         clock[process] += 1
         place = process - FIRST_LEARNER
         incarnation = self.incarnation[place] + 1 if place >= 0 else 0
-        return Record(kind, process, incarnation, clock[process], time_ns, clock=tuple(clock), **columns)
+        return Record(kind, process, incarnation, clock[process], time_ns, clock=tuple(clock), cause=cause, **columns)

@@ -6,8 +6,10 @@ from typing import Any
 
 import msgspec
 
+from workbench.protocol.details import Detail
 from workbench.protocol.messages import Message
 from workbench.protocol.records import Record
+from workbench.utils.unvalidated import Unvalidated
 
 
 class Connected(msgspec.Struct, tag="connected", gc=False):
@@ -91,7 +93,7 @@ class FaultActed(msgspec.Struct, tag="fault_acted", gc=False):
 
     reason: str
     fragment: int
-    detail: dict[str, Any]
+    detail: Unvalidated[Detail]
 
 
 class LeaveRequested(msgspec.Struct, tag="leave_asked", gc=False):

@@ -10,7 +10,9 @@ from typing import Any
 
 import msgspec
 
+from workbench.protocol.details import Detail
 from workbench.protocol.records import Record
+from workbench.utils.unvalidated import Unvalidated
 
 CONTROL = 0
 BULK = 1
@@ -68,7 +70,7 @@ class Join(FromLearner, tag="join", gc=False):
     base: list[int]
     has_state: bool
     healed: bool
-    identity: dict[str, Any] = {}
+    identity: Unvalidated[Detail] = {}
     awaiting: bool = False  # whether it has only the run's first weights, because a peer's state was promised
     restored: int = -1  # checkpoint of its counters, from which it asks to continue
 

@@ -1,7 +1,7 @@
 """Journal records: the events of each process, which are journalled before they may affect others; vector clocks.
 
 A record is one row of ``/events`` on the tape. All kinds have the same columns; `Kind` names the ones that each fills.
-``detail`` has data of one kind only, which the recorder writes to a table for that kind.
+``detail`` has data of one kind only, which the recorder writes to a table for that kind; `details` declares it.
 
 Every process numbers its records, keeps them until they are acknowledged, and sends them before or with every message
 (docs/design/protocol.md, "Log before effect").
@@ -10,9 +10,12 @@ Every process numbers its records, keeps them until they are acknowledged, and s
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Any
+from typing import Any, TypedDict, Unpack
 
 import msgspec
+
+from workbench.protocol.details import Detail
+from workbench.utils.unvalidated import Unvalidated
 
 SYNCER = 0
 SUPERVISOR = 1
@@ -185,7 +188,26 @@ class Record(msgspec.Struct, array_like=True, frozen=True, gc=False):
     digest: int = 0  # xxh3-64 of the data, 0 without data
     setting: int = -1  # settings revision
     epoch: int = 0  # increases when a resume returns to a checkpoint
-    detail: dict[str, Any] = {}  # data of this kind only, see `DETAILS`
+    detail: Unvalidated[Detail] = {}  # data of this kind only
+
+
+class RecordColumns(TypedDict, total=False):
+    """Columns of a `Record` that depend on its kind, as keyword arguments."""
+
+    peer: int
+    fragment: int
+    round: int
+    version: int
+    base_version: int
+    step: int
+    global_step: int
+    steps: int
+    tokens: int
+    value: float
+    reason: str
+    digest: int
+    setting: int
+    detail: Detail
 
 
 def same(a: Any, b: Any) -> bool:
@@ -242,96 +264,6 @@ LEARNER_PROGRAM = (
 )
 SYNCER_PROGRAM = (Kind.MERGED, Kind.SNAPSHOT_RECORDED, Kind.RESTORED)
 """Kinds that exact replay reads."""
-
-
-DETAILS: dict[Kind, dict[str, str]] = {
-    Kind.STEP_ENDED: {
-        "batch": "sequences",
-        "accumulation": "1",
-        "start_ns": "ns",
-        "end_ns": "ns",
-        "injected_ns": "ns",
-        "waited_ns": "ns",
-        "measures": "what the model tells beside its loss, by name, if it tells anything; tensors: see audit_every",
-        "progress": "share of the step that was done by its deadline, if not all",
-        "time_factor": "by which the work policy's slowdown and deadline changed its time, if it is not 1",
-    },
-    Kind.UPDATE_FOLDED: {
-        "reference": "local step n of the copy that a delay-corrected fold keeps, -1: the base",
-        "included": "1 if UPDATE names a contribution of this interval",
-        "anew": "1",
-        "carry": "1 if the reference was buffered: an overwrite becomes delay-corrected",
-        "rebased": "1 if a fold followed the reference: a delay-corrected fold becomes an overwrite",
-    },
-    Kind.FAULT_APPLIED: {
-        "round": "of the contribution; -1: own weights, -2: moments, -3: gradient, -4: result of the next step",
-        "factor": "1",
-        "seed": "1",
-    },
-    Kind.FRAGMENT_ARRIVED: {"bytes": "bytes", "captured_ns": "ns", "buffered_ns": "ns", "age": "versions"},
-    Kind.FRAGMENT_DROPPED: {"bytes": "bytes", "captured_ns": "ns", "buffered_ns": "ns", "age": "versions"},
-    Kind.FRAGMENT_BUFFERED: {"bytes": "bytes", "captured_ns": "ns"},
-    Kind.MERGED: {
-        "learners": "ids, ascending",
-        "steps_captured": "local step n of each contribution",
-        "c_steps": "1",
-        "c_tokens": "tokens",
-        "weights": "1",
-        "base_versions": "1",
-        "norms": "1",
-        "cosines": "1",
-        "digests": "xxh3-64 of each contribution as decoded",
-        "norm": "1",
-        "outer_digest": "xxh3-64 of the outer state",
-        "weights_rule": "weight rule",
-        "fresh_outer": "whether the outer state was forgotten before",
-        "outer": "outer optimiser",
-        "outer_rate": "1",
-        "outer_momentum": "1",
-        "first_ready_ns": "ns",
-        "quorum_ns": "ns",
-        "grace_ns": "ns",
-        "pull_ns": "ns",
-        "merge_ns": "ns",
-        "resultant": "mean resultant length of the contributions' directions, 0 to 1, if the rule averages directions",
-        "pulled_for": "round of each contribution's PULL, if one was buffered",
-        "anchor": "base, if a contribution is stale",
-        "correct": "correction, if there is one",
-        "scale": "factor of a staleness discount on the outer gradient, if it is not 1",
-        "rate_scale": "factor of a live change on the inner learning rate, if gradients are merged and it is not 1",
-        "shaped": "True if an optax optimiser gets shaped tensors",
-        "mixing": "under gossip: matrices for params and for outer gradients, pull, whether momentum is mixed",
-        "consensus_distance": "under gossip: root mean square distance of the learners' new params to their mean",
-        "rows_digest": "under gossip: xxh3-64 of the learners' own params and outer states",
-        "mixed_norms": "under gossip: norm of each learner's outer gradient after the mixing",
-        "update_bytes": "with an update codec: bytes of the difference to this version",
-        "whole_bytes": "with an update codec: bytes of the whole fragment",
-        "update_error": "with an update codec: norm of the remainder over that of the difference before the codec",
-        "remainder_digest": "with an update codec: xxh3-64 of the packed memory, which holds the remainder",
-        "link_bytes": "under an emulated topology: bytes sent by each learner, blocking and in the background",
-        "progress": "learner and share of its step, for those that missed a deadline",
-        "flagged": "ids of those who are against the others in 3 rounds running and more, if there are any",
-    },
-    Kind.UPDATE_SENT: {"bytes": "bytes of the differences; absent if the whole fragment was sent"},
-    Kind.FAULT_INJECTED: {
-        "fault": "number of the fault in the run",
-        "until_ns": "ns",
-        "factor": "1",
-        "count": "messages",
-        "effect": "0 if its target was gone",
-        "delay_ns": "ns",
-        "jitter_ns": "ns",
-        "share": "1",
-        "bytes_per_s": "bytes/s",
-        "persistent": "1 if the learner's own weights are poisoned too",
-        "part": "weights, moments, gradient or result, where a numeric fault acts on these",
-        "planned": "number in the plan of the run, from 1",
-        "skipped": "1 if it came due while nothing ran",
-    },
-    Kind.FAULT_ENDED: {"fault": "number of the fault in the run", "began_ns": "ns", "why": "word"},
-    Kind.EVALUATED: {"versions": "per fragment", "seconds": "s", "accuracy": "%, of a model that tells classes"},
-}
-"""Keys of ``detail`` by kind, with their units."""
 
 
 EMA_FACTOR = 0.125
@@ -392,7 +324,7 @@ class AuxiliaryProcess:
         self.clock = clock
         self.unsent = []
 
-    def record(self, now: int, kind: Kind, **columns: Any) -> None:
+    def record(self, now: int, kind: Kind, **columns: Unpack[RecordColumns]) -> None:
         self.seq += 1
         self.clock = tick_clock(self.clock, self.process, self.seq)
         record = Record(kind, self.process, self.incarnation, self.seq, now, self.clock, epoch=self.epoch, **columns)

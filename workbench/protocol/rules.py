@@ -11,8 +11,9 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Final
 
+from workbench.protocol.details import Detail
 from workbench.protocol.records import SYNCER, Kind, Record
 
 FIRST = 0
@@ -123,7 +124,7 @@ def with_late_merges(revision: int) -> int:
     return max(revision, LATE_MERGES)
 
 
-def detail_of(revision: int) -> dict[str, Any]:
+def detail_of(revision: int) -> Detail:
     """Return the detail of a SYNCER_STARTED record. It lacks `FIRST`, as the tapes of that revision do."""
     return {} if revision == FIRST else {"rules": revision}
 

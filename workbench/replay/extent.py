@@ -202,7 +202,7 @@ def merge_table_differences(tape: xr.DataTree, merges: Sequence[ProgramStep], fi
     differences = []
     for name in ("digest", "outer_digest", "round", "fragment", "version"):
         records = (merge.record for merge in merges[:rows])
-        recorded = [r.detail[name] if name == "outer_digest" else getattr(r, name) for r in records]
+        recorded = [r.detail["outer_digest"] if name == "outer_digest" else getattr(r, name) for r in records]
         in_events = np.array(recorded, table[name].dtype)
         in_table = table[name].variable[first : first + rows].values
         differing = np.flatnonzero(in_table != in_events)

@@ -16,6 +16,7 @@ import xarray as xr
 
 from workbench.config import RunConfig, from_toml
 from workbench.protocol.actions import Action, Append, Send
+from workbench.protocol.details import CheckpointCut
 from workbench.protocol.events import Received, SyncerInput
 from workbench.protocol.learner import state_copy
 from workbench.protocol.learner.input_log import Begun, JournalledLearner, first_number, read, stored
@@ -131,7 +132,7 @@ class SyncerRerun:
             self.number = 0
             self.started(r.time_ns, self.machine.start(r.time_ns, r.reason, uncommitted, cut, aborted))
 
-    def restored(self, event: int, cut: dict[str, Any] | None) -> tuple[dict[str, Any] | None, restart.RecoveredSyncer]:
+    def restored(self, event: int, cut: CheckpointCut | None) -> tuple[CheckpointCut | None, restart.RecoveredSyncer]:
         """Return the syncer that starts at an event, and the cut to which it returns."""
         return cut, restart.restore(self.fixed, settings_book_of(self.config), self.recorded[:event], cut)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from workbench.algorithms.corruption import Corruption
 from workbench.protocol.records import FIRST_LEARNER, LEARNER_PROGRAM, SYNCER, SYNCER_PROGRAM, Kind, Record, label_of
@@ -170,7 +170,7 @@ def _is_program_step(record: Record) -> bool:
 
 def _step(event: int, record: Record) -> ProgramStep:
     for keys in _OWN_KEYS[Kind(record.kind)]:
-        value = record.detail
+        value: object = record.detail
         for key in keys:
             if not isinstance(value, dict) or key not in value:
                 raise TapeError(
@@ -184,7 +184,7 @@ def _step(event: int, record: Record) -> ProgramStep:
         return ProgramStep(event, record, Corruption(record.reason, d["factor"], d["seed"]))
     if record.kind != Kind.MERGED:
         return ProgramStep(event, record)
-    names = ("learners", "steps_captured", "c_steps", "c_tokens", "weights", "base_versions", "digests")
+    names: Final = ("learners", "steps_captured", "c_steps", "c_tokens", "weights", "base_versions", "digests")
     try:
         rows = zip(*(d[name] for name in names), strict=True)
         return ProgramStep(event, record, None, tuple(RecordedContribution(*row) for row in rows))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import numpy as np
 
@@ -17,6 +17,7 @@ from workbench.algorithms.merging import MergeRow
 from workbench.algorithms.syncer_arithmetic import MergeSettings, SyncerArithmetic
 from workbench.config import RunConfig
 from workbench.config.combinations import has_rows
+from workbench.protocol.details import MergeDetail
 from workbench.protocol.records import SYNCER, Kind, Record, label_of, learner_of, process_of
 from workbench.replay.program import Programs, ProgramStep, RecordedContribution, pulled_for
 from workbench.replay.report import UNFIT, DifferenceLog
@@ -289,7 +290,7 @@ class ReplayedSyncer:
 
     def _merge(self, step: ProgramStep) -> None:
         """Merge, commit, and compare contributions, weights and results."""
-        r, d = step.record, step.record.detail
+        r, d = step.record, cast("MergeDetail", step.record.detail)
         p = r.fragment
         if r.version != self.versions[p] + 1:
             why = f"version {r.version} cannot follow version {self.versions[p]}"

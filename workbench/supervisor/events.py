@@ -12,8 +12,9 @@ from typing import Any, Literal, NamedTuple
 from workbench.faults.active import ActiveFault
 from workbench.faults.kinds import Fault
 from workbench.faults.plan import RemainingPlan
+from workbench.protocol.details import Detail
 from workbench.protocol.learner.state import LearnerState
-from workbench.protocol.records import Kind
+from workbench.protocol.records import Kind, RecordColumns
 from workbench.protocol.settings import SECOND
 
 BACKOFF_FIRST_NS = SECOND // 2
@@ -163,7 +164,7 @@ class ProcessStarted(NamedTuple):
 
     managed: ManagedProcess
     number: int
-    detail: dict[str, Any] | None
+    detail: Detail | None
 
 
 class ProcessHealthy(NamedTuple):
@@ -238,7 +239,7 @@ class RecordEvent(NamedTuple):
     """Record an event of the supervisor."""
 
     kind: Kind
-    columns: dict[str, Any]
+    columns: RecordColumns
 
 
 class StartProcess(NamedTuple):

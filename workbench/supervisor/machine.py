@@ -7,12 +7,13 @@ It owns no process, socket or clock. `workbench.engine.supervisor.driver` carrie
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Literal
+from typing import Any, Literal, Unpack
 
 from workbench.faults.injector import FaultInjector
 from workbench.faults.kinds import Fault
+from workbench.protocol.details import Detail
 from workbench.protocol.divergence import ADVICE, DIVERGED
-from workbench.protocol.records import EVALUATOR, SYNCER, Kind, label_of, process_of
+from workbench.protocol.records import EVALUATOR, SYNCER, Kind, RecordColumns, label_of, process_of
 from workbench.protocol.same_data import SAME_DATA, SAME_DATA_ADVICE
 from workbench.protocol.settings import SECOND
 from workbench.supervisor import events as ev
@@ -54,7 +55,7 @@ class RestartPolicy:
         managed.state, managed.restart_at, managed.stops = "starting", NOT_PLANNED, 0
         managed.ready = managed.steady = False
 
-    def started(self, managed: ManagedProcess, number: int, detail: dict[str, Any] | None) -> None:
+    def started(self, managed: ManagedProcess, number: int, detail: Detail | None) -> None:
         """Handle a process that exists, whoever started it."""
         core = self._core
         if managed.number != number:
@@ -66,7 +67,7 @@ class RestartPolicy:
                 ev.SignalProcess(managed, "SIGKILL")
             )  # it was asked for before the end, and there is nothing to join
         if detail is not None and managed.process >= 0:
-            core.record(Kind.PROCESS_STARTED, peer=managed.process, value=float(number), detail=dict(detail))
+            core.record(Kind.PROCESS_STARTED, peer=managed.process, value=float(number), detail=detail.copy())
 
     def expect_end(self, managed: ManagedProcess, restart_at: int) -> None:
         """Plan the restart of a process that is ended on purpose, which is no failure; a syncer is always restarted."""
@@ -82,7 +83,7 @@ class RestartPolicy:
             core.ending.advance()
             return
         if managed.process >= 0:
-            detail = {"line": managed.line[:LINE_MAX]} if managed.line and managed.line_of == number else {}
+            detail: Detail = {"line": managed.line[:LINE_MAX]} if managed.line and managed.line_of == number else {}
             core.record(Kind.PROCESS_ENDED, peer=managed.process, value=float(number), reason=how, detail=detail)
         if number != managed.number:
             return
@@ -368,7 +369,7 @@ class Supervisor:
     def do(self, action: Any) -> None:
         self._out.append(action)
 
-    def record(self, kind: Kind, **columns: Any) -> None:
+    def record(self, kind: Kind, **columns: Unpack[RecordColumns]) -> None:
         self.do(ev.RecordEvent(kind, columns))
 
     def wake_at(self, at_ns: int | None, event: Any) -> None:

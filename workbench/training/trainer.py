@@ -12,6 +12,7 @@ from workbench.algorithms.corruption import Corruption
 from workbench.algorithms.fragments import Fragmentation, FragmentLayout
 from workbench.config import InnerConfig, RunConfig
 from workbench.datasets import Corpus
+from workbench.protocol.details import ScoresDetail
 
 
 class StepResult(NamedTuple):
@@ -35,7 +36,7 @@ class ValidationScores(NamedTuple):
     accuracy: float | None = None
 
     @property
-    def detail(self) -> dict[str, float]:
+    def detail(self) -> ScoresDetail:
         """Numbers that the record of an evaluation has beside the loss."""
         return {} if self.accuracy is None else {"accuracy": self.accuracy}
 

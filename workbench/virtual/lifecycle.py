@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from workbench.faults.kinds import SCENARIO, Fault
 from workbench.faults.plan import RemainingPlan
 from workbench.protocol import events as ev
+from workbench.protocol.details import CheckpointCut
 from workbench.protocol.events import AddRequested, RemoveRequested, StopRequested
 from workbench.protocol.learner import state_copy
 from workbench.protocol.records import Kind
@@ -70,7 +71,7 @@ def start_syncer(
     world: World,
     reason: str,
     uncommitted: tuple[tuple[int, int, int], ...],
-    cut: dict[str, Any] | None = None,
+    cut: CheckpointCut | None = None,
     aborted: tuple[tuple[int, int], ...] = (),
 ) -> None:
     """Start the syncer's machine, and send it the others' records."""

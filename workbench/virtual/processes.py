@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from workbench.faults.active import Corruptions
 from workbench.protocol.actions import StartStep
+from workbench.protocol.details import Detail
 from workbench.protocol.learner import input_log
 from workbench.protocol.learner import machine as learner_module
 from workbench.protocol.learner import state as learner_state
@@ -104,12 +105,15 @@ class EvaluationHistory:
         self.evaluated_at, self._evaluated_round = merges, state.rounds_done
         self.last_loss = scores.loss
         tokens = sum(size * merged for size, merged in zip(self._sizes, self.merged_tokens, strict=True))
+        detail: Detail = {"versions": list(state.versions), "seconds": 0.0}
+        if scores.accuracy is not None:
+            detail["accuracy"] = scores.accuracy
         self.process.record(
             world.now,
             Kind.EVALUATED,
             value=scores.loss,
             steps=merges,
             tokens=tokens // sum(self._sizes),
-            detail={"versions": list(state.versions), "seconds": 0.0, **scores.detail},
+            detail=detail,
         )
         world.report(self.process)

@@ -23,6 +23,7 @@ from workbench.faults.kinds import NO_FAULTS, FaultPlan
 from workbench.faults.plan import REAL, facts_of, numbered, plan_clock, skipped_line
 from workbench.faults.scenario import FaultPlanLike
 from workbench.models.custom import constants_note
+from workbench.protocol.details import Detail
 from workbench.protocol.divergence import ADVICE, DIVERGED, FAILED, STALLED, DivergenceDetector
 from workbench.protocol.events import SettingsRequested, StopRequested
 from workbench.protocol.learner.input_log import InputRow
@@ -276,7 +277,7 @@ def _world(
     earlier: RunHistory | None = None,
 ) -> World:
     """Return the world of a run, whose records go to its journal."""
-    identity = {
+    identity: Detail = {
         "host": socket.gethostname(),
         "pid": os.getpid(),
         "fingerprint": fingerprint(model=numbers.config.model),

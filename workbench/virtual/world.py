@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from copy import deepcopy
 from heapq import heappop, heappush
-from typing import Any, Protocol
+from typing import Any, Protocol, Unpack
 
 import msgspec
 
@@ -18,9 +18,10 @@ from workbench.faults.active import ActiveFaults, Corruptions
 from workbench.faults.kinds import NO_FAULTS, FaultPlan
 from workbench.protocol import actions as act
 from workbench.protocol import events as ev
+from workbench.protocol.details import Detail
 from workbench.protocol.learner import input_log
 from workbench.protocol.messages import LoggedInput
-from workbench.protocol.records import SUPERVISOR, SYNCER, AuxiliaryProcess, Kind, Record, learner_of
+from workbench.protocol.records import SUPERVISOR, SYNCER, AuxiliaryProcess, Kind, Record, RecordColumns, learner_of
 from workbench.protocol.settings import FixedSettings, fixed_settings_of, settings_book_of
 from workbench.protocol.syncer import machine as syncer
 from workbench.protocol.syncer import restart
@@ -71,7 +72,7 @@ class World:
         journal: Journal | None = None,
         observer: Observer | None = None,
         sizes: Sequence[int] = (),
-        identity: dict[str, Any] | None = None,
+        identity: Detail | None = None,
         durations: Durations | None = None,
         history: Sequence[Record] = (),
         plan_from_rounds: bool = False,
@@ -275,7 +276,7 @@ class World:
             for number in numbers:
                 self.dispatch(supervisor_events.FaultEnded(number, "used_up"))
 
-    def record_supervisor_event(self, kind: Kind, **columns: Any) -> None:
+    def record_supervisor_event(self, kind: Kind, **columns: Unpack[RecordColumns]) -> None:
         """Make a record of the supervisor and send it to the syncer."""
         self.supervisor_records.record(self.now, kind, **columns)
         self.at(self.now + REPORT_NS, self.report, (self.supervisor_records,))

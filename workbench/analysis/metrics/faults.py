@@ -13,6 +13,7 @@ from workbench.analysis.metrics.incidents import DEADLY
 from workbench.analysis.presence import acted, ends, faults
 from workbench.analysis.tables import NS, Array, Tables, TableSource, once, tables_of, variable
 from workbench.faults.kinds import COUNTED_KINDS, NUMBER_KINDS
+from workbench.protocol.details import Detail
 from workbench.protocol.records import Kind, learner_of
 from workbench.protocol.syncer.guards import REFUSED
 
@@ -130,7 +131,7 @@ class _Injection(NamedTuple):
     process: int
     start_ns: int
     until_ns: int
-    detail: dict[str, Any]
+    detail: Detail
     next_ns: int
     left_ns: int
 

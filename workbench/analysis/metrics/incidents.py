@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from workbench.analysis.metrics.confounders import confounders
 from workbench.analysis.metrics.rounds import around
 from workbench.analysis.tables import NS, Tables
+from workbench.protocol.details import Detail, PassedOverCheckpoint
 from workbench.protocol.records import RENEWED, Kind, label_of, learner_of, process_of
 from workbench.protocol.syncer.checkpoint_notices import fallback_line, why_given_up, why_without
 from workbench.protocol.syncer.guards import POISON
@@ -38,7 +39,7 @@ class _EventRow(NamedTuple):
     setting: int
     epoch: int
     time_ns: int
-    detail: dict[str, Any]
+    detail: Detail
 
     @property
     def learner(self) -> int:
@@ -359,7 +360,7 @@ def checkpoints_taken(tables: Tables) -> dict[str, Any]:
                 "learner": None,
                 "reason": f"checkpoint {row['snapshot']} was not used: {row['reason']}",
             }
-            for row in (event.detail.get("cut") or {}).get("passed_over", ())
+            for row in _passed_over(event.detail)
         ]
     return {
         "complete": len(complete),
@@ -373,10 +374,19 @@ def checkpoints_taken(tables: Tables) -> dict[str, Any]:
     }
 
 
+def _passed_over(detail: Detail) -> list[PassedOverCheckpoint]:
+    cut = detail.get("cut")
+    return cut.get("passed_over", []) if cut else []
+
+
 def resumes(tables: Tables) -> list[dict[str, Any]]:
     """Return the resumes of the run in order, and the checkpoint that each returned to (None: nothing lost)."""
     return [
-        {"time_s": event.time_s, "epoch": event.epoch, "snapshot": (event.detail.get("cut") or {}).get("snapshot")}
+        {
+            "time_s": event.time_s,
+            "epoch": event.epoch,
+            "snapshot": cut.get("snapshot") if (cut := event.detail.get("cut")) else None,
+        }
         for event in _events(tables, Kind.SYNCER_STARTED)
         if event.reason == "resume"
     ]

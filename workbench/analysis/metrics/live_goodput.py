@@ -114,7 +114,8 @@ def _work_within(steps: Iterable[StepSpan], since_s: float, until_s: float) -> t
 def _step(record: Record, before_s: float) -> StepSpan:
     """Return a step; ``before_s`` is the end of the one before it, and waiting fills the gap between them."""
     start_s, end_s = record.detail["start_ns"] / 1e9, record.detail["end_ns"] / 1e9
-    injected_s, waited_s = (max(0, int(record.detail.get(name, 0))) / 1e9 for name in ("injected_ns", "waited_ns"))
+    injected_s = max(0, int(record.detail.get("injected_ns", 0))) / 1e9
+    waited_s = max(0, int(record.detail.get("waited_ns", 0))) / 1e9
     waited_s = max(0.0, waited_s - max(0.0, start_s - before_s))
     useful_s = max(0.0, end_s - start_s - injected_s - waited_s) if math.isfinite(record.value) else 0.0
     return StepSpan(start_s, end_s, waited_s, injected_s, useful_s, record.tokens)

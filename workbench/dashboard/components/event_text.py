@@ -10,13 +10,14 @@ from workbench.config import PRESETS, RunConfig, diff
 from workbench.config.aliases import documented_key
 from workbench.config.load import starting_point
 from workbench.config.script_trust import value_as_text
+from workbench.protocol.details import Detail
 from workbench.protocol.records import Kind, Record, label_of
 from workbench.views import tape_text
 from workbench.views.status import fault_name
 from workbench.views.tape_text import because
 
 
-def asked_for(detail: dict[str, Any]) -> str:
+def asked_for(detail: Detail) -> str:
     """Return a requested change in words.
 
     >>> asked_for({"values": {}, "shares": [[0, 2], [1, 1]]})
@@ -41,7 +42,7 @@ ROSTER_WORDS = {
 """Words for requests that are stored with the settings but change none, for false and true."""
 
 
-def missed_by(detail: dict[str, Any]) -> str:
+def missed_by(detail: Detail) -> str:
     """Return why a fault with this detail had no effect; "" for one that had.
 
     >>> missed_by({"effect": 1}), missed_by({"effect": 0}), missed_by({"effect": 0, "skipped": 1})

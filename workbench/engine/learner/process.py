@@ -32,6 +32,7 @@ from workbench.errors import ConfigError
 from workbench.faults.active import batches_under
 from workbench.faults.kinds import Fault
 from workbench.host.cores import compiled
+from workbench.protocol.details import Detail
 from workbench.protocol.learner.input_log import JournalledLearner
 from workbench.protocol.learner.state import new_state
 from workbench.protocol.learner.state_copy import restore
@@ -75,7 +76,7 @@ def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
         raise
 
 
-def identity(config: RunConfig) -> dict[str, Any]:
+def identity(config: RunConfig) -> Detail:
     """Return host, pid and fingerprint of this process, which the syncer's machine cannot know."""
     return {"host": socket.gethostname(), "pid": os.getpid(), "fingerprint": fingerprint(model=config.model)}
 

@@ -28,6 +28,7 @@ from workbench.errors import ConfigError
 from workbench.faults.plan import REAL, facts_of
 from workbench.host.cores import compiled
 from workbench.models.custom import constants_note
+from workbench.protocol.details import CheckpointCut
 from workbench.tape.checkpoints.resume_point import ResumableRun, rest_for, slots_of, with_passed_over
 from workbench.tape.errors import TapeError, is_full, no_room
 from workbench.tape.journal.file import JournalWriter
@@ -103,7 +104,7 @@ def prepare_resume(folder: RunFolder, request: ResumeRequest) -> dict[str, Any]:
     }
 
 
-def put_in_place(run: ResumableRun, cut: dict[str, Any] | None, faults: bool = True) -> ResumeInfo:
+def put_in_place(run: ResumableRun, cut: CheckpointCut | None, faults: bool = True) -> ResumeInfo:
     """Replace the committed fragments by those of the checkpoint, if there is one; return the starting point."""
     sweep(run.folder.snapshots)
     if cut is not None:

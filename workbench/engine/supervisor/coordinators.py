@@ -9,9 +9,11 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from workbench.faults.plan import RemainingPlan
+from workbench.protocol.details import CheckpointCut
 from workbench.protocol.records import EVALUATOR, Kind
 from workbench.protocol.syncer.budget import falls_fast
 from workbench.supervisor.events import REMOVED, EvaluationStatus, ManagedProcess, ProcessHealthy
+from workbench.utils.unvalidated import Unvalidated
 
 if TYPE_CHECKING:
     from workbench.engine.supervisor.driver import SupervisorDriver
@@ -154,7 +156,7 @@ class ResumeInfo(msgspec.Struct, frozen=True):
     ``round`` is the last that was opened.
     """
 
-    cut: dict[str, Any] | None
+    cut: Unvalidated[CheckpointCut] | None
     epoch: int
     time_ns: int
     clock: list[int]

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 from sched import scheduler
 from threading import Thread
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Unpack
 
 import msgspec
 
@@ -31,7 +31,8 @@ from workbench.engine.supervisor.scripts import SCRIPT_MESSAGES, ScriptCoordinat
 from workbench.engine.transport.control_link import ProcessLink
 from workbench.engine.transport.link_faults import fault_table
 from workbench.faults.kinds import SCENARIO, FaultPlan
-from workbench.protocol.records import EVALUATOR, FOREVER, SUPERVISOR, AuxiliaryProcess, Kind
+from workbench.protocol.details import Detail
+from workbench.protocol.records import EVALUATOR, FOREVER, SUPERVISOR, AuxiliaryProcess, Kind, RecordColumns
 from workbench.supervisor import events as ev
 from workbench.supervisor.events import REMOVED, ManagedProcess
 from workbench.supervisor.machine import LOST, Supervisor
@@ -171,7 +172,7 @@ class SupervisorDriver:
             self.answers[self._ticket] = answered
         return sent
 
-    def record(self, process: int, kind: Kind, **columns: Any) -> None:
+    def record(self, process: int, kind: Kind, **columns: Unpack[RecordColumns]) -> None:
         """Record an event of the supervisor or the evaluator; the syncer journals it."""
         self._auxiliary[process].record(self.now(), kind, **columns)
         self._report(process)
@@ -266,7 +267,7 @@ class SupervisorDriver:
             auxiliary.begin_again(resumed.known.get(str(number), 0), resumed.epoch, tuple(resumed.clock))
         self.dispatch(ev.RunResumed(resumed.rest, resumed.merges, resumed.round))
 
-    def started(self, managed: ManagedProcess, detail: dict[str, Any]) -> None:
+    def started(self, managed: ManagedProcess, detail: Detail) -> None:
         """Record a process that exists, with its host and pid in ``detail``."""
         if managed.pid:  # a learner on another machine sends its fingerprint to the syncer
             cores = place_of(self.config, managed.learner)

@@ -23,6 +23,7 @@ from workbench.engine.transport.sockets import wait_ms
 from workbench.faults.active import TO_SYNCER
 from workbench.protocol import actions as act
 from workbench.protocol import events as ev
+from workbench.protocol.details import CheckpointCut
 from workbench.protocol.divergence import DIVERGED, DivergenceDetector
 from workbench.protocol.learner import input_log
 from workbench.protocol.messages import Fragment, LoggedInput, Update
@@ -144,7 +145,7 @@ class SyncerDriver:
         self,
         reason: str,
         uncommitted: list[tuple[int, int, int]],
-        cut: dict[str, Any] | None = None,
+        cut: CheckpointCut | None = None,
         aborted: Sequence[tuple[int, int]] = (),
     ) -> None:
         """Carry out the first actions of this process."""

@@ -34,6 +34,7 @@ from workbench.engine.transport.frames import RunInfo, RunInfoRequest
 from workbench.engine.transport.syncer_end import RefusalLog, SyncerWire
 from workbench.errors import ConfigError
 from workbench.protocol import events as ev
+from workbench.protocol.details import CheckpointCut
 from workbench.protocol.records import Record
 from workbench.protocol.settings import SECOND, fixed_settings_of, live_value, settings_book_of, values_in_force
 from workbench.protocol.syncer import machine as syncer
@@ -146,7 +147,7 @@ class SyncerProcess:
         self.link, self.folder, self.runtime = link, folder, runtime
         self.config: RunConfig = read_config(folder.path)
         limit_calls(self.config.machine.call_limit_s)
-        self.cut: dict[str, Any] | None = arguments["cut"]
+        self.cut: CheckpointCut | None = arguments["cut"]
         header, history = read_header(folder.journal), self._open_journal()
         fragmentation = fragmentation_of_header(header, self.config.fragments)
         self.sizes = fragmentation.sizes

@@ -27,6 +27,7 @@ from workbench.algorithms.codecs import CODECS
 from workbench.algorithms.custom_codecs import bytes_max, names_codec
 from workbench.algorithms.digest import digest
 from workbench.engine.transport.blocks import BlockDescriptor
+from workbench.protocol.details import Detail
 from workbench.protocol.messages import (
     Begin,
     CopyAsked,
@@ -336,7 +337,7 @@ def _state(message: StateCopy | PeerState, sizes: Sequence[int]) -> None:
     _digest(message.digest)
 
 
-def _identity(identity: dict[str, Any]) -> None:
+def _identity(identity: Detail) -> None:
     """Check the identity of a process: a few words and numbers, and its fingerprint."""
     if len(identity) > IDENTITY_MAX:
         raise FrameError("number")

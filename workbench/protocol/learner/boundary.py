@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import math
-from typing import Any
 
 from workbench.algorithms.batch_shares import share_at
 from workbench.protocol.actions import Adopt, Leave, Publish, Release, StartStep
+from workbench.protocol.details import Detail
 from workbench.protocol.events import Adopted, StepEnded
 from workbench.protocol.learner import due_copies, folding, host_copies, state_copy
 from workbench.protocol.learner.state import LearnerCore, LearnerState, PendingLeave, PublishedCounters
@@ -45,7 +45,7 @@ def _count(core: LearnerCore, event: StepEnded) -> None:
     state_copy.note_unsound(core, math.isfinite(event.loss))
     if state.spoilt:  # then it gets no PULLs
         state.healed = False
-    detail: dict[str, Any] = {
+    detail: Detail = {
         "batch": event.batch,
         "accumulation": event.accumulation,
         "start_ns": event.start_ns,
@@ -344,23 +344,38 @@ def on_adopted(core: LearnerCore, event: Adopted) -> None:
 def _note_adopted(core: LearnerCore, order: Adopt, cause: tuple[int, int] | None, digest: int) -> None:
     """Record an adopted state by its source; fragments of a peer hold nothing of the learner's own."""
     state = core.state
-    columns: dict[str, Any] = {"cause": cause, "step": state.n, "digest": digest}
     if order.source == RENEWED:
         state_copy.on_renewed(core, digest)
     elif order.source == "own":
         state.restored = UNSET
-        core.record(Kind.RESTORED, value=float(order.snapshot), **columns)
+        core.record(Kind.RESTORED, cause, value=float(order.snapshot), step=state.n, digest=digest)
         core.send_metadata()
     elif order.source == "initial":
-        core.record(Kind.STATE_ADOPTED, reason="initial", **columns)
+        core.record(Kind.STATE_ADOPTED, cause, reason="initial", step=state.n, digest=digest)
     elif order.source == "snapshot":
-        columns |= {"value": float(order.snapshot), "detail": {"fragments": []}}
-        core.record(Kind.STATE_ADOPTED, reason="snapshot", **columns)
+        core.record(
+            Kind.STATE_ADOPTED,
+            cause,
+            reason="snapshot",
+            value=float(order.snapshot),
+            detail={"fragments": []},
+            step=state.n,
+            digest=digest,
+        )
     else:
         donor, copied = state.adopting_from
         tokens = sum(state.c_tokens[p] for p in order.fragments)
-        columns |= {"peer": donor, "version": copied, "tokens": tokens, "detail": {"fragments": list(order.fragments)}}
-        core.record(Kind.STATE_ADOPTED, reason="peer", **columns)
+        core.record(
+            Kind.STATE_ADOPTED,
+            cause,
+            reason="peer",
+            peer=donor,
+            version=copied,
+            tokens=tokens,
+            detail={"fragments": list(order.fragments)},
+            step=state.n,
+            digest=digest,
+        )
         for p in order.fragments:
             state.c_steps[p] = state.c_tokens[p] = 0
             state.due.pop(p, None)

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-
 from workbench.protocol.actions import Capture, Fold, ForgetCapture, Publish, Release
+from workbench.protocol.details import Detail
 from workbench.protocol.events import Captured
 from workbench.protocol.learner import due_copies, host_copies, state_copy
 from workbench.protocol.learner.state import CapturedCopy, LearnerCore, PendingUpdate
@@ -153,7 +152,7 @@ def _fold(core: LearnerCore, p: int, update: PendingUpdate) -> None:
         forget(core, p, copy)
 
 
-def _marks(core: LearnerCore, p: int, update: PendingUpdate, reference: CapturedCopy | None) -> dict[str, int]:
+def _marks(core: LearnerCore, p: int, update: PendingUpdate, reference: CapturedCopy | None) -> Detail:
     """Return the facts about a fold's reference that change its rule, as its record has them."""
     if reference is None or not core.state.flags.adapts_fold_to_reference:
         return {}
@@ -162,9 +161,7 @@ def _marks(core: LearnerCore, p: int, update: PendingUpdate, reference: Captured
     return {"carry": 1} if update.carry else {}
 
 
-def rule_of(
-    settings: LearnerSettings, base: int, anew: int, marks: Mapping[str, int] | None = None
-) -> tuple[str, float]:
+def rule_of(settings: LearnerSettings, base: int, anew: int, marks: Detail | None = None) -> tuple[str, float]:
     """Return fold rule and alpha: without a base, or if a new fold was requested, it is always an overwrite."""
     rule, marks = settings.fold, marks or {}
     if base < 0 or anew:
@@ -295,7 +292,7 @@ def _refuse(core: LearnerCore, p: int, copy: CapturedCopy, reason: str, line: st
     )
 
 
-def _deferral(copy: CapturedCopy) -> dict[str, int]:
+def _deferral(copy: CapturedCopy) -> Detail:
     return {"deferred_ns": copy.deferred_ns} if copy.deferred_ns else {}
 
 

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Unpack
 
 import msgspec
 
 from workbench.protocol.actions import Action, Adopt, Send
+from workbench.protocol.details import Detail
 from workbench.protocol.messages import (
     BULK,
     CONTROL,
@@ -20,9 +21,10 @@ from workbench.protocol.messages import (
     Pull,
     Update,
 )
-from workbench.protocol.records import NEVER, UNSET, Kind, Record, merge_clocks, process_of, tick_clock
+from workbench.protocol.records import NEVER, UNSET, Kind, Record, RecordColumns, merge_clocks, process_of, tick_clock
 from workbench.protocol.rules import RuleFlags, flags_of
 from workbench.protocol.settings import FixedSettings, LearnerSettings
+from workbench.utils.unvalidated import Unvalidated
 
 
 class PendingUpdate(msgspec.Struct, gc=False):
@@ -181,7 +183,7 @@ class LearnerState(msgspec.Struct):
     anew_seen: list[int]
     published: PublishedCounters
     outbox: Outbox
-    identity: dict[str, Any] = {}  # host, pid and fingerprint of a process without a supervisor
+    identity: Unvalidated[Detail] = {}  # host, pid and fingerprint of a process without a supervisor
     revision: int = 0
     rules: int = 0  # revision of the protocol's rules, from the syncer
     incarnation: int = 0
@@ -288,7 +290,7 @@ class LearnerCore:
         self.now = 0
         self.out: list[Action] = []
 
-    def record(self, kind: Kind, cause: tuple[int, int] | None = None, **columns: Any) -> int:
+    def record(self, kind: Kind, cause: tuple[int, int] | None = None, **columns: Unpack[RecordColumns]) -> int:
         """Make the learner's next record; return its seq."""
         state = self.state
         state.seq += 1

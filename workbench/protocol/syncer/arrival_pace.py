@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from workbench.protocol.details import Detail
 from workbench.protocol.records import Kind, process_of
 from workbench.protocol.syncer import early_pulls, late_contributions, merging
 from workbench.protocol.syncer.state import Member, Round, RoundState, SyncerCore, SyncerState
@@ -52,7 +53,7 @@ def advance(core: SyncerCore, round_: Round) -> bool:
     round_.left_out = dict.fromkeys(training, "not_its_turn")
     # The records of an ordinary round, so that metrics and figures read both kinds alike.
     core.record(Kind.QUORUM_REACHED, round=t, fragment=p)
-    detail = {"admitted": sorted(round_.here), "left_out": dict(round_.left_out)}
+    detail: Detail = {"admitted": sorted(round_.here), "left_out": dict(round_.left_out)}
     core.record(Kind.GRACE_ENDED, round=t, fragment=p, reason="all_admitted", detail=detail)
     merging.merge(core, round_)
     return True

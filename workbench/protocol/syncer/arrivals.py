@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from workbench.protocol import messages as msg
 from workbench.protocol.actions import Release
+from workbench.protocol.details import Detail
 from workbench.protocol.events import Received
 from workbench.protocol.records import CODEC, RENEWED, SYNCER, UNSET, Kind, Record, entry, process_of
 from workbench.protocol.syncer import (
@@ -302,8 +301,13 @@ def _sample_pull(core: SyncerCore, member: Member, answer: msg.Fragment | msg.Re
         member.sample_pull(round_trip_ns)
 
 
-def _arrival_detail(message: msg.Fragment) -> dict[str, Any]:
-    return {"bytes": message.nbytes} | {key: getattr(message, key) for key in ("captured_ns", "codec", "incarnation")}
+def _arrival_detail(message: msg.Fragment) -> Detail:
+    return {
+        "bytes": message.nbytes,
+        "captured_ns": message.captured_ns,
+        "codec": message.codec,
+        "incarnation": message.incarnation,
+    }
 
 
 def _drop(core: SyncerCore, message: msg.Fragment, reason: str, refused: bool = False, line: str = "") -> None:

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
-
+from workbench.protocol.details import Detail
 from workbench.protocol.records import Kind, Record, label_of
 from workbench.protocol.syncer.checkpoints import LIMITS_MAX
 
 
-def why_given_up(reason: str, detail: Mapping[str, Any]) -> str:
+def why_given_up(reason: str, detail: Detail) -> str:
     """Return why a checkpoint was abandoned, with the setting that bears on it.
 
     >>> why_given_up("unanswered", {"missing": ["L1"]})
@@ -28,7 +26,7 @@ def why_given_up(reason: str, detail: Mapping[str, Any]) -> str:
     return f"{line}; free some space, or keep fewer (checkpoints_kept)" if is_full else line
 
 
-def why_without(detail: Mapping[str, Any]) -> str:
+def why_without(detail: Detail) -> str:
     """Return which learners a complete checkpoint has left out, and why; "" for none.
 
     >>> why_without({"late": {"L1": "silent"}, "limit_s": 30.0})
@@ -44,7 +42,7 @@ def why_without(detail: Mapping[str, Any]) -> str:
     return "; ".join(f"{label} {causes[cause]}" for label, cause in detail.get("late", {}).items())
 
 
-def fallback_line(label: str, detail: Mapping[str, Any]) -> str:
+def fallback_line(label: str, detail: Detail) -> str:
     """Return what a learner starts with in place of its part of a checkpoint.
 
     >>> fallback_line("L0", {"checkpoint": 2, "cause": "damaged", "instead": 1})

@@ -10,9 +10,10 @@ leaves the checkpoint too.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, cast
 
 from workbench.protocol.actions import DropCheckpoint, KeepCheckpointPart, Release, TakeCheckpoint, WriteCheckpoint
+from workbench.protocol.details import AbandonedDetail, Detail
 from workbench.protocol.events import CheckpointPartProgressed, CheckpointRequested, CheckpointWritten
 from workbench.protocol.messages import BULK, CONTROL, Fragment, Mark, Marker, Metadata, StateCopy
 from workbench.protocol.records import FOREVER, UNSET, Kind, label_of, process_of
@@ -104,7 +105,7 @@ def _start(core: SyncerCore) -> None:
             core.send(member, Marker, bulk=channel == BULK, snapshot=number, channel=channel, origin=seq, last=last)
 
 
-def manifest_of(state: SyncerState) -> dict[str, Any]:
+def manifest_of(state: SyncerState) -> Detail:
     """Return the syncer's part of the manifest: versions, and the last recorded step of each learner."""
     return {
         "versions": list(state.versions),
@@ -247,7 +248,7 @@ def on_written(core: SyncerCore, event: CheckpointWritten) -> None:
         abandon(core, event.reason)
         return
     manifest = whole_manifest(core, checkpoint)
-    detail = {
+    detail: Detail = {
         "versions": manifest["versions"],
         "steps": manifest["steps"],
         "parts": {m: part["step"] for m, part in manifest["learners"].items()},
@@ -271,12 +272,14 @@ def make_newest(state: SyncerState, number: int, parts: dict[str, int]) -> None:
     state.stored_parts = stored
 
 
-def abandon(core: SyncerCore, reason: str, detail: dict[str, Any] | None = None) -> None:
+def abandon(core: SyncerCore, reason: str, detail: AbandonedDetail | None = None) -> None:
     """Abandon the checkpoint; the previous one stays the newest."""
     checkpoint = core.state.snapshot
     if checkpoint is None:
         return
-    core.record(Kind.SNAPSHOT_ABANDONED, value=float(checkpoint.number), reason=reason, detail=detail or {})
+    core.record(
+        Kind.SNAPSHOT_ABANDONED, value=float(checkpoint.number), reason=reason, detail=cast("Detail", detail or {})
+    )
     core.out.append(DropCheckpoint(checkpoint.number))
     _over(core, checkpoint)
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from statistics import median
-from typing import Any
 
 from workbench.protocol.actions import Release
+from workbench.protocol.details import Detail
 from workbench.protocol.events import MergeDone, QuarantineRequested
 from workbench.protocol.messages import Join, Message, Metadata
 from workbench.protocol.records import CODEC, UNSET, Kind, label_of, process_of
@@ -124,7 +124,7 @@ def count_merge(
     return [learner for learner in learners if members[learner].opposed >= ROUNDS_RUNNING]
 
 
-def count_refusal(member: Member, reason: str, detail: dict[str, Any]) -> None:
+def count_refusal(member: Member, reason: str, detail: Detail) -> None:
     """Count a refusal as recorded in a journal."""
     member.poisonings += reason in POISON
     member.suspect |= reason in POISON
@@ -138,7 +138,7 @@ def _against(learners: Sequence[int], cosines: Sequence[float]) -> list[tuple[in
     return [(m, cosine) for m, cosine in zip(learners, cosines, strict=True) if cosine < COSINE_LEAST]
 
 
-def _refuse(core: SyncerCore, round_: Round, learner: int, measured: dict[str, Any]) -> None:
+def _refuse(core: SyncerCore, round_: Round, learner: int, measured: Detail) -> None:
     """Refuse a contribution that has arrived; its learner folds the fragment anew."""
     contribution = round_.here.pop(learner)
     core.record(
@@ -235,7 +235,7 @@ def quarantine_asked(core: SyncerCore, event: QuarantineRequested) -> None:
     elif member.quarantined == event.quarantined:
         why_not = f"{label} is quarantined already" if event.quarantined else f"{label} is not quarantined"
     if why_not or member is None:
-        detail = {"values": {"quarantined": event.quarantined}, "who": event.who}
+        detail: Detail = {"values": {"quarantined": event.quarantined}, "who": event.who}
         core.record(Kind.SETTING_REFUSED, reason=why_not, detail=detail)
     else:
         _quarantine(core, member, event.quarantined, event.who, "asked for" if event.quarantined else "")
@@ -308,7 +308,7 @@ def judge_quorum(core: SyncerCore, late: bool = False) -> None:
         present = {m.learner for m in possible}
         missing = [label_of(process_of(m)) for m in expected_learners(state) if m not in present]
         kept_out = [label_of(process_of(m)) for m in quarantined_learners(state)]
-        detail = {"missing": missing}
+        detail: Detail = {"missing": missing}
         if kept_out:
             detail["quarantined"] = kept_out
         why = "quarantined" if kept_out else ""

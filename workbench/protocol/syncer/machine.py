@@ -13,6 +13,7 @@ from typing import Any
 from workbench.errors import ConfigError
 from workbench.protocol import events as ev
 from workbench.protocol.actions import Action
+from workbench.protocol.details import CheckpointCut
 from workbench.protocol.messages import Beat
 from workbench.protocol.records import NEVER, UNSET, Kind, process_of
 from workbench.protocol.rules import NEWEST, detail_of
@@ -86,7 +87,7 @@ class SyncerMachine:
         now: int,
         reason: str = "new",
         uncommitted: Sequence[tuple[int, int, int]] = (),
-        cut: dict[str, Any] | None = None,
+        cut: CheckpointCut | None = None,
         aborted: Sequence[tuple[int, int]] = (),
     ) -> list[Action]:
         """Return the first actions of a process.

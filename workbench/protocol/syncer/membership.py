@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from workbench.protocol.actions import Fail
+from workbench.protocol.details import Detail
 from workbench.protocol.events import AddRequested, RemoveRequested
 from workbench.protocol.messages import Join, Metadata, Welcome
 from workbench.protocol.records import UNSET, Kind, label_of, process_of
@@ -127,7 +126,7 @@ def _admit(
         steps=missing_steps,
         tokens=missing_tokens,
         reason=reason,
-        detail={} if join is None else dict(join.identity),
+        detail={} if join is None else join.identity.copy(),
     )
     # Share and assignment come before the WELCOME, which carries them.
     share_with(core, member)
@@ -378,7 +377,7 @@ def _share_out(core: SyncerCore, present: list[int], but: Member | None = None) 
         return
     state.shares = shares
     state.book.apply({}, state.fixed)  # only raises the revision: learners ignore a CHANGE with one that they know
-    detail: dict[str, Any] = {"values": {}, "who": SHARING, "shares": [list(pair) for pair in shares.items()]}
+    detail: Detail = {"values": {}, "who": SHARING, "shares": [list(pair) for pair in shares.items()]}
     if takes_turns(state):
         detail["in_turn"] = True
     state.changed_seq = core.record(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import cast
 
 from workbench.algorithms.custom_parts import RuleFailed, discount_of, weight_rule
 from workbench.algorithms.rng import sub_seed
@@ -10,6 +10,7 @@ from workbench.algorithms.topology import TopologyContext, exchange_of
 from workbench.config.combinations import STAR
 from workbench.config.schema import WITH_MOMENTUM
 from workbench.protocol.actions import Commit, Merge, Release
+from workbench.protocol.details import Detail, MergeDetail
 from workbench.protocol.events import CommitDone, MergeDone
 from workbench.protocol.records import CODEC, DECLINED, RULE, UNSET, Kind
 from workbench.protocol.syncer import admission, early_pulls, guards, late_contributions, updates, work
@@ -78,10 +79,10 @@ def _order_weighed(core: SyncerCore, round_: Round) -> None:
     )
 
 
-def _options(core: SyncerCore, round_: Round, used: list[Contribution]) -> dict[str, Any]:
+def _options(core: SyncerCore, round_: Round, used: list[Contribution]) -> Detail:
     """Return the settings of a merge that its record has only where they act."""
     state, settings = core.state, round_.settings
-    options: dict[str, Any] = {} if settings.correct == "none" else {"correct": settings.correct}
+    options: Detail = {} if settings.correct == "none" else {"correct": settings.correct}
     if not state.flags.passes_merge_options:
         return options
     if any(c.base_version < state.versions[round_.p] for c in used):
@@ -95,13 +96,13 @@ def _options(core: SyncerCore, round_: Round, used: list[Contribution]) -> dict[
         options["rate_scale"] = state.book.learner.rate_scale
     cut_short = [[m, state.members[m].progress] for m in round_.merging if state.members[m].progress < 1.0]
     if cut_short:
-        options["progress"] = cut_short
+        cast("MergeDetail", options)["progress"] = cut_short
     if state.fixed.topology != STAR:
         options |= _exchange(core, round_, used)
     return options
 
 
-def _exchange(core: SyncerCore, round_: Round, used: list[Contribution]) -> dict[str, Any]:
+def _exchange(core: SyncerCore, round_: Round, used: list[Contribution]) -> Detail:
     """Return the mixing of an emulated topology, if it has one, and the bytes on its logical links."""
     state, version = core.state, core.state.versions[round_.p] + 1
     rows = [
@@ -110,7 +111,7 @@ def _exchange(core: SyncerCore, round_: Round, used: list[Contribution]) -> dict
     ]
     ctx = TopologyContext.of(rows, round_.p, version, sub_seed(state.fixed.seed, "topology", round_.p, version))
     mixing, traffic = exchange_of(state.fixed.topology, ctx)
-    options: dict[str, Any] = {"link_bytes": [list(sent) for sent in zip(*traffic, strict=True)]}
+    options: Detail = {"link_bytes": [list(sent) for sent in zip(*traffic, strict=True)]}
     if mixing is not None:
         options["mixing"] = [mixing.params.tolist(), mixing.gradients.tolist(), mixing.pull, mixing.with_momentum]
     return options
@@ -138,6 +139,7 @@ def merge_done(core: SyncerCore, done: MergeDone) -> None:
         core.state.members, round_.p, round_.merging, [c.steps for c in used], done.norms, done.cosines
     )
     detail = _detail(core, round_, used, done)
+    metrics = cast("Detail", done.measures)  # from `algorithms`, which cannot import that type
     if done.resultant is not None:
         detail["resultant"] = done.resultant
     if flagged:
@@ -154,16 +156,16 @@ def merge_done(core: SyncerCore, done: MergeDone) -> None:
         digest=done.digest,
         setting=round_.revision,
         reason=round_.settings.merge,
-        detail=detail | done.measures,
+        detail=detail | metrics,
     )
-    if "update_bytes" in done.measures:
-        updates.note_difference(core.state, round_.p, version, done.measures)
+    if "update_bytes" in metrics:
+        updates.note_difference(core.state, round_.p, version, metrics)
     work.assign_after(core, round_, done)
     core.out.append(Commit(round_.t, round_.p, version))
 
 
-def _detail(core: SyncerCore, round_: Round, used: list[Contribution], done: MergeDone) -> dict[str, Any]:
-    """Return the details of a merge's record, see `records.DETAILS`."""
+def _detail(core: SyncerCore, round_: Round, used: list[Contribution], done: MergeDone) -> Detail:
+    """Return the details of a merge's record, see `details.MergeDetail`."""
     settings = round_.settings
     reservations = [core.state.members[learner].reserved.get(round_.p) for learner in round_.merging]
     pulled_for = [reservation.round if reservation else round_.t for reservation in reservations]
@@ -225,7 +227,7 @@ def commit_done(core: SyncerCore, done: CommitDone) -> None:
 
 def skip(core: SyncerCore, round_: Round, reason: str, line: str = "") -> None:
     """Close a round without a merge, and notify its learners. ``line`` adds details to the reason."""
-    detail = {"line": line} if line else {}
+    detail: Detail = {"line": line} if line else {}
     core.record(Kind.ROUND_SKIPPED, round=round_.t, fragment=round_.p, reason=reason, steps=1, detail=detail)
     admission.count_left_out(core, round_)
     _close(core, round_)

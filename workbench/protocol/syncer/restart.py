@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
 
 import msgspec
 
+from workbench.protocol.details import CheckpointCut
 from workbench.protocol.records import (
     DECLINED,
     FIRST_LEARNER,
@@ -24,6 +24,7 @@ from workbench.protocol.syncer import budget, checkpoints, guards, unrecorded_st
 from workbench.protocol.syncer.arrivals import folded_anew, note_step
 from workbench.protocol.syncer.machine import new_state
 from workbench.protocol.syncer.state import Contribution, Reservation, SyncerState, counted, new_member
+from workbench.utils.unvalidated import Unvalidated
 
 
 class MergedFragment(msgspec.Struct, frozen=True):
@@ -61,7 +62,7 @@ RESTORED_OF_MEMBERS = ("last_merged", "last_merged_step", "anew", "quarantined",
 """Parts of the state that a return to a checkpoint restores; process numbers and the journal remain as they are."""
 
 
-Cuts = dict[int, dict[str, Any] | None]
+Cuts = dict[int, Unvalidated[CheckpointCut] | None]
 """Cuts of the complete checkpoints that were not rolled back, by number; None for one that was forgotten."""
 
 
@@ -90,7 +91,7 @@ class CheckpointForgotten(LookupError):
 
 
 def restore(
-    fixed: FixedSettings, book: VersionedSettings, records: Iterable[Record], cut: dict[str, Any] | None = None
+    fixed: FixedSettings, book: VersionedSettings, records: Iterable[Record], cut: CheckpointCut | None = None
 ) -> RecoveredSyncer:
     """Rebuild versions, rounds, members and settings from the records of a journal.
 
@@ -126,7 +127,7 @@ def advance(restoring: RecoveryState, records: Iterable[Record]) -> None:
         _apply_buffer(state, record)
 
 
-def finish(restoring: RecoveryState, cut: dict[str, Any] | None = None) -> RecoveredSyncer:
+def finish(restoring: RecoveryState, cut: CheckpointCut | None = None) -> RecoveredSyncer:
     """Return the syncer that starts after the last record, or from a ``cut``. This uses up ``restoring``."""
     state = restoring.state
     if cut is not None:
@@ -140,7 +141,7 @@ def finish(restoring: RecoveryState, cut: dict[str, Any] | None = None) -> Recov
     return RecoveredSyncer(state, uncommitted, sorted(state.rounds), restoring.aborted, restoring.fragments)
 
 
-def cut_of(records: Iterable[Record], checkpoint: int = -1) -> dict[str, Any] | None:
+def cut_of(records: Iterable[Record], checkpoint: int = -1) -> CheckpointCut | None:
     """Return the cut of a checkpoint that a resume can return to, by default the newest; None without one.
 
     It has ``snapshot``, ``versions``, ``steps`` (local step of every learner), ``parts`` and ``open`` (local step, and
@@ -152,7 +153,7 @@ def cut_of(records: Iterable[Record], checkpoint: int = -1) -> dict[str, Any] | 
     return chosen_cut(cuts, checkpoint)
 
 
-def chosen_cut(cuts: Cuts, checkpoint: int = -1) -> dict[str, Any] | None:
+def chosen_cut(cuts: Cuts, checkpoint: int = -1) -> CheckpointCut | None:
     """Return the cut of a checkpoint, by default of the newest; None without one."""
     return cuts.get(max(cuts, default=-1) if checkpoint < 0 else checkpoint)
 
@@ -160,15 +161,22 @@ def chosen_cut(cuts: Cuts, checkpoint: int = -1) -> dict[str, Any] | None:
 def _note_cut(cuts: Cuts, record: Record) -> None:
     if record.kind == Kind.SNAPSHOT_COMPLETED:
         number = int(record.value)
-        detail = {name: record.detail[name] for name in ("versions", "steps", "parts", "open")}
-        cuts[number] = {"snapshot": number, **detail, "digest": record.digest}
+        detail = record.detail
+        cuts[number] = {
+            "snapshot": number,
+            "versions": detail["versions"],
+            "steps": detail["steps"],
+            "parts": detail["parts"],
+            "open": detail["open"],
+            "digest": record.digest,
+        }
     elif record.kind == Kind.SYNCER_STARTED and record.detail.get("cut"):
         # The run went back, so later checkpoints belong to a history that was rolled back.
         for number in [number for number in cuts if number > record.detail["cut"]["snapshot"]]:
             del cuts[number]
 
 
-def _go_back(restoring: RecoveryState, cut: dict[str, Any], epoch: int) -> None:
+def _go_back(restoring: RecoveryState, cut: CheckpointCut, epoch: int) -> None:
     """Restore everything in a checkpoint."""
     state, kept = restoring.state, restoring.kept.get(cut["snapshot"])
     if kept is None:
@@ -329,7 +337,7 @@ def _apply_setting(state: SyncerState, record: Record) -> None:
         state.book.apply(values, state.fixed, len(guards.expected_learners(state)))
         state.changed_seq = record.seq
         if "shares" in record.detail:
-            state.shares = dict(record.detail["shares"])
+            state.shares = {pair[0]: pair[1] for pair in record.detail["shares"]}
         work.restore(state, record)
 
 

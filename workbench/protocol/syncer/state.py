@@ -4,16 +4,29 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import IntEnum
-from typing import Any
+from typing import Any, Unpack
 
 import msgspec
 
 from workbench.algorithms.assignments import Assignment
 from workbench.protocol.actions import Action, Append, Send
+from workbench.protocol.details import Detail
 from workbench.protocol.messages import BULK, CONTROL, End, Message
-from workbench.protocol.records import EMA_FACTOR, NEVER, SYNCER, UNSET, Kind, Record, ema, merge_clocks, tick_clock
+from workbench.protocol.records import (
+    EMA_FACTOR,
+    NEVER,
+    SYNCER,
+    UNSET,
+    Kind,
+    Record,
+    RecordColumns,
+    ema,
+    merge_clocks,
+    tick_clock,
+)
 from workbench.protocol.rules import RuleFlags, flags_of
 from workbench.protocol.settings import FixedSettings, MergeSettings, VersionedSettings
+from workbench.utils.unvalidated import Unvalidated
 
 
 class RoundState(IntEnum):
@@ -77,7 +90,7 @@ class Reservation(msgspec.Struct):
     contribution: Contribution | None = None
     arrived_seq: int = UNSET  # record of the arrival, whose cause and detail are the next two
     cause: tuple[int, int] | None = None
-    detail: dict[str, Any] = {}
+    detail: Unvalidated[Detail] = {}
     taken: bool = False  # whether a round is merging it
 
     @property
@@ -110,7 +123,7 @@ class Round(msgspec.Struct):
     stuck_since: int = UNSET  # when it lost its quorum; the time limit of unanswered PULLs starts then
     enough_at: int = UNSET  # when K fragments had arrived
     kept_bases: list[int] = []  # versions that its merge keeps for reservations
-    options: dict[str, Any] = {}  # settings of its merge that are recorded only where they act
+    options: Unvalidated[Detail] = {}  # settings of its merge that are recorded only where they act
 
 
 RECENT_STEPS = 50
@@ -428,7 +441,7 @@ class CheckpointInProgress(msgspec.Struct):
     number: int
     seq: int  # record of the syncer's own state
     started_at: int  # [ns]
-    manifest: dict[str, Any]  # the syncer's part, from `checkpoints.manifest_of`
+    manifest: Unvalidated[Detail]  # the syncer's part, from `checkpoints.manifest_of`
     parts: dict[int, CheckpointParticipant] = {}  # participants that are not lost
     # headers of messages from before their channel's MARKER that came after the syncer's state
     in_flight: list[dict[str, Any]] = []
@@ -451,7 +464,7 @@ class SyncerCore:
         self.now = 0
         self.out: list[Action] = []
 
-    def record(self, kind: Kind, cause: tuple[int, int] | None = None, **columns: Any) -> int:
+    def record(self, kind: Kind, cause: tuple[int, int] | None = None, **columns: Unpack[RecordColumns]) -> int:
         """Make the syncer's next record, written before any later action; return its seq."""
         state = self.state
         state.seq += 1

@@ -7,6 +7,7 @@ versions. Without a peer, the joiner's opt_state comes from the newest checkpoin
 from __future__ import annotations
 
 from workbench.protocol.actions import Release
+from workbench.protocol.details import Detail
 from workbench.protocol.messages import Beat, Begin, CopyAsked, Join, PeerState, StateCopy, StateUnusable
 from workbench.protocol.records import FOREVER, UNSET, Kind, process_of
 from workbench.protocol.syncer.state import Member, StateTransfer, SyncerCore, SyncerState
@@ -53,7 +54,7 @@ def part_unusable(core: SyncerCore, member: Member, message: StateUnusable) -> N
         return
     member.unusable_parts.append(message.number)
     member.source = _without_peer(core, member.learner)
-    detail = {
+    detail: Detail = {
         "checkpoint": message.number,
         "cause": "absent" if message.absent else "damaged",
         "instead": checkpoint_for(core.state, member),

@@ -8,14 +8,17 @@ further failover.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from typing import Final
 
+from workbench.protocol.details import Detail
 from workbench.protocol.learner.state import LearnerState
 from workbench.protocol.records import Record
 from workbench.protocol.syncer.state import Member
 
-FIRST_NUMBER, STEPS_MADE, TOKENS_MADE = REPORT = ("first_number", "steps_made", "tokens_made")
+FIRST_NUMBER: Final = "first_number"
+STEPS_MADE: Final = "steps_made"
+TOKENS_MADE: Final = "tokens_made"
+REPORT = (FIRST_NUMBER, STEPS_MADE, TOKENS_MADE)
 """Keys in the identity of a JOIN: the process number of the first incarnation, and the totals of all earlier ones."""
 
 
@@ -35,7 +38,7 @@ def count_step(member: Member, record: Record) -> None:
     member.accounted[member.first_number] = (steps + 1, tokens + record.tokens)
 
 
-def take_report(member: Member, process_number: int, identity: Mapping[str, Any]) -> tuple[int, int]:
+def take_report(member: Member, process_number: int, identity: Detail) -> tuple[int, int]:
     """Begin to count for a new incarnation; return the steps and tokens of its earlier ones that the journal lacks."""
     member.first_number = identity.get(FIRST_NUMBER, process_number)
     steps, tokens = member.accounted.get(member.first_number, (0, 0))

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
-
 from workbench.algorithms.recent_differences import worth_keeping
+from workbench.protocol.details import Detail
 from workbench.protocol.messages import Notice, Update
 from workbench.protocol.records import UNSET, Kind, ema, process_of
 from workbench.protocol.settings import SECOND
@@ -15,7 +13,7 @@ DIFFERENCE_TRIES = 3
 """Sendings of one version as differences, after which a learner gets it whole: it may decode them to other bits."""
 
 
-def note_difference(state: SyncerState, p: int, version: int, metrics: Mapping[str, Any]) -> None:
+def note_difference(state: SyncerState, p: int, version: int, metrics: Detail) -> None:
     """Keep the size of the compressed difference to a new version, from the ``metrics`` of its merge."""
     by_fragment = state.difference_bytes or {}
     sizes = by_fragment.get(p, {}) | {version: metrics["update_bytes"]}

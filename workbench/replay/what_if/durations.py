@@ -90,7 +90,7 @@ def spans_of(records: list[Record], kinds: tuple[str, ...]) -> SpansByLearner:
         if r.kind == Kind.FAULT_INJECTED and r.reason in kinds and r.detail.get("effect"):
             until = max(r.detail.get("until_ns", r.time_ns), r.time_ns + round(r.value * SECOND))
             learner = max(-1, learner_of(r.peer))
-            spans[learner].append((r.time_ns, ended.get(r.detail.get("fault"), until)))
+            spans[learner].append((r.time_ns, ended.get(r.detail.get("fault", -1), until)))
     return spans
 
 

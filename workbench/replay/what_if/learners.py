@@ -18,7 +18,7 @@ from workbench.protocol.learner.folding import counters_after, rule_of
 from workbench.protocol.learner.state import DueCopy
 from workbench.protocol.learner.state_copy import due_copies_in
 from workbench.protocol.messages import StateCopy
-from workbench.protocol.records import RENEWED, Kind, Record, first_unlike, learner_of
+from workbench.protocol.records import RENEWED, Kind, Record, RecordColumns, first_unlike, learner_of
 from workbench.protocol.settings import LearnerSettings
 from workbench.replay.learners import ReplayedCapture, ReplayedCaptures, adopt_copied, state_bytes
 from workbench.replay.program import METHODS, Programs, ProgramStep
@@ -192,7 +192,7 @@ class RecomputedLearner:
         self._first_handle = first_handle
         # From a checkpoint on, the program repeats an earlier change of settings, whose own record starts nothing.
         self._place = {step.event: place for place, step in enumerate(steps) if step.event >= steps[0].event}
-        self._values: dict[int, dict[str, Any]] = {}
+        self._values: dict[int, RecordColumns] = {}
         self.handles: dict[int, int] = {}  # payloads by the seq of the record of their capture
         fragments = numbers.config.fragments
         self.settings, self.changed = settings[0], settings[0]  # the latter with the added change
@@ -212,7 +212,9 @@ class RecomputedLearner:
             if isinstance(step, SettingsChangeStep):
                 self.settings = self.changed
             else:
-                self._values[step.event] = getattr(self, METHODS[step.record.kind])(step, step.record) or {}
+                self._values[step.event] = (
+                    getattr(self, METHODS[step.record.kind])(step, step.record) or RecordColumns()
+                )
         values = self._values.pop(event, {})
         if record.kind == Kind.SNAPSHOT_RECORDED:  # the program may begin here, with the restoring of its state
             return record
@@ -246,7 +248,7 @@ class RecomputedLearner:
         self._counted.clear()
         self._count(r)
 
-    def on_state_adopted(self, step: ProgramStep, r: Record) -> dict[str, Any]:
+    def on_state_adopted(self, step: ProgramStep, r: Record) -> RecordColumns:
         """Take the first weights, opt_state from a peer or a checkpoint, or a state in place of a corrupt one."""
         none = [0] * self._numbers.config.fragments
         if r.reason == "initial":
@@ -265,7 +267,7 @@ class RecomputedLearner:
         self._count(r)
         return {"digest": digest, "tokens": tokens}
 
-    def on_restored(self, step: ProgramStep, r: Record) -> dict[str, Any]:
+    def on_restored(self, step: ProgramStep, r: Record) -> RecordColumns:
         """Restore the learner from a checkpoint: arrays, counters, and copies without a fate."""
         number = int(r.value)
         digest, is_complete = self._numbers.adopt_state(self.learner, Adopt("own", snapshot=number))
@@ -285,7 +287,7 @@ class RecomputedLearner:
 
     on_snapshot_recorded = on_state_copied
 
-    def on_step_ended(self, step: ProgramStep, r: Record) -> dict[str, Any]:
+    def on_step_ended(self, step: ProgramStep, r: Record) -> RecordColumns:
         d, scale = r.detail, self.settings.rate_scale
         done = self._numbers.step(self.learner, StartStep(r.step, r.global_step, d["batch"], d["accumulation"], scale))
         self._n = r.step
@@ -295,7 +297,7 @@ class RecomputedLearner:
         self._count(r)
         return {"value": done.loss, "detail": {"measures": done.measures} if done.measures else {}}
 
-    def on_update_folded(self, step: ProgramStep, r: Record) -> dict[str, Any]:
+    def on_update_folded(self, step: ProgramStep, r: Record) -> RecordColumns:
         p, executor = r.fragment, self._numbers.learners[self.learner]
         rule, alpha = rule_of(self.settings, r.base_version, int(r.detail.get("anew", 0)), r.detail)
         before = (self._c_steps[p], self._c_tokens[p])
@@ -319,14 +321,15 @@ class RecomputedLearner:
         """Note the fate of a copy whose record was lost with the process."""
         self._copies.decide(r)
 
-    def on_fragment_captured(self, step: ProgramStep, r: Record) -> dict[str, Any]:
+    def on_fragment_captured(self, step: ProgramStep, r: Record) -> RecordColumns:
         p = r.fragment
         self._numbers.learners[self.learner].publish_fragment(p)
         captured = self._numbers.capture(self.learner, p, r.step, r.reason, step.poison)
         if captured.trouble:
             raise ConfigError(f"codec = {r.reason} cannot take what this run would send: {captured.trouble}")
         self.keep_payload(step.event, self._numbers.payloads.pop(captured.handle))
-        counted, total = {"steps": self._c_steps[p], "tokens": self._c_tokens[p]}, self._total
+        counted: RecordColumns = {"steps": self._c_steps[p], "tokens": self._c_tokens[p]}
+        total = self._total
         if r.step < self._n:  # it was due before the checkpoint from which this process began
             total = self._restored_due[p].total_tokens
             counted["steps"] -= self._n - r.step
@@ -337,7 +340,7 @@ class RecomputedLearner:
     def on_contribution_acknowledged(self, step: ProgramStep, r: Record) -> None:
         self._copies.decide(r)
 
-    def on_setting_applied(self, step: ProgramStep, r: Record) -> dict[str, Any]:
+    def on_setting_applied(self, step: ProgramStep, r: Record) -> RecordColumns:
         self.settings = self._by_revision.get(self._renumbered.setting(r), self.settings)
         share = {key: value for key, value in r.detail["values"].items() if key in ("accumulation", "turns")}
         return {"detail": {"values": {**self.settings.as_values(), **share}}}

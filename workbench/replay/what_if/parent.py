@@ -15,6 +15,7 @@ import xarray as xr
 
 from workbench.config import RunConfig, from_toml
 from workbench.errors import ConfigError
+from workbench.protocol.details import CheckpointCut
 from workbench.protocol.learner.input_log import Begun, stored
 from workbench.protocol.records import SYNCER, Kind, Record, learner_of
 from workbench.protocol.settings import SECOND
@@ -32,7 +33,7 @@ class RecordedResume(NamedTuple):
     event: int  # of the syncer's start
     at_ns: int  # last time before the resume
     again_ns: int  # time of the resume
-    cut: dict[str, Any] | None  # of the checkpoint to which the run returned; None if it continued from the last merge
+    cut: CheckpointCut | None  # of the checkpoint to which the run returned; None if it continued from the last merge
 
     @property
     def snapshot(self) -> int:

@@ -18,6 +18,7 @@ from workbench.faults.kinds import FaultPlan
 from workbench.protocol import actions as act
 from workbench.protocol import events as ev
 from workbench.protocol.actions import Adopt, CopyState, Send, StartStep
+from workbench.protocol.details import CheckpointCut
 from workbench.protocol.learner.input_log import JournalledLearner
 from workbench.protocol.messages import Fragment, Join, Metadata, StateCopy
 from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind, Record, first_unlike, learner_of, process_of
@@ -132,7 +133,7 @@ class ScheduleReplay(SyncerRerun):
         self._journal([], self._note(now, actions))
         self._checkpoints(now, actions)
 
-    def restored(self, event: int, cut: dict[str, Any] | None) -> tuple[dict[str, Any] | None, restart.RecoveredSyncer]:
+    def restored(self, event: int, cut: CheckpointCut | None) -> tuple[CheckpointCut | None, restart.RecoveredSyncer]:
         """Return a restarted syncer, from the new journal and the slots or a checkpoint."""
         cut = restart.cut_of(self.records, cut["snapshot"]) if cut else None
         state = self.machine.state

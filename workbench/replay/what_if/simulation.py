@@ -12,6 +12,7 @@ from typing import Any
 
 from workbench.faults.kinds import NO_FAULTS, SCENARIO, FaultPlan
 from workbench.protocol import events as ev
+from workbench.protocol.details import Detail
 from workbench.protocol.divergence import FAILED
 from workbench.protocol.events import StopRequested
 from workbench.protocol.records import Kind
@@ -114,7 +115,8 @@ def world_of(
     plan: FaultPlan = NO_FAULTS,
 ) -> World:
     """Return a new world with the durations of a tape, which hold the time that a limited bandwidth takes."""
-    config, sizes, identity = numbers.config, numbers.fragmentation.sizes, {"fingerprint": fingerprint}
+    config, sizes = numbers.config, numbers.fragmentation.sizes
+    identity: Detail = {"fingerprint": dict(fingerprint)}
     if config.virtual.bandwidth:
         config = config.set({"virtual.bandwidth": 0.0})
     return World(config, numbers, plan, journal, sizes=sizes, identity=identity, durations=times)

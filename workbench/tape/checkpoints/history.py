@@ -10,6 +10,7 @@ import msgspec
 
 from workbench.config import RunConfig
 from workbench.faults.plan import FaultHistory
+from workbench.protocol.details import CheckpointCut
 from workbench.protocol.records import SYNCER, Kind, Record
 from workbench.protocol.settings import fixed_settings_of, settings_book_of
 from workbench.protocol.syncer import restart
@@ -72,7 +73,7 @@ class RunHistory(msgspec.Struct):
             if not isinstance(value, int | float) and str(value) not in self.changed_values:
                 self.changed_values.append(str(value))
 
-    def recovered(self, cut: dict[str, Any] | None = None) -> restart.RecoveredSyncer:
+    def recovered(self, cut: CheckpointCut | None = None) -> restart.RecoveredSyncer:
         """Return the syncer that starts after the last record, or from a ``cut``; the history stays as it is."""
         return restart.finish(deepcopy(self.syncer), cut)
 

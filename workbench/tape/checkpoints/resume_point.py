@@ -26,6 +26,7 @@ from workbench.datasets.corpus import differences
 from workbench.errors import ConfigError
 from workbench.faults.kinds import NO_FAULTS
 from workbench.faults.plan import RemainingPlan, plan_clock, plan_of, rest_of, without
+from workbench.protocol.details import CheckpointCut, PassedOverCheckpoint
 from workbench.protocol.settings import live_value, values_in_force
 from workbench.protocol.syncer.guards import expected_learners
 from workbench.tape.checkpoints.history import RunHistory
@@ -96,7 +97,7 @@ class ResumableRun:
         """Whether no process has appended to the journal since it was read."""
         return _stamp_of(self.folder) == self.stamp
 
-    def cut_of(self, checkpoint: int) -> dict[str, Any]:
+    def cut_of(self, checkpoint: int) -> CheckpointCut:
         """Return the cut of one of `checkpoint_numbers`, and let ``history`` reach back to it."""
         if checkpoint not in self.history.syncer.kept:
             self.history = read_history(self.folder, checkpoint).history
@@ -163,7 +164,7 @@ def admit_parts(run: ResumableRun, trust: Any) -> None:
     registry.admit(trust, sources, [str(run.header["config"]), *run.history.changed_values, *in_checkpoints])
 
 
-def replacements(run: ResumableRun, cut: dict[str, Any] | None, settings: Mapping[str, Any]) -> dict[str, Any]:
+def replacements(run: ResumableRun, cut: CheckpointCut | None, settings: Mapping[str, Any]) -> dict[str, Any]:
     """Return live settings for a resume to change, as the syncer takes them; `ConfigError` if it would refuse one."""
     if not settings:
         return {}
@@ -235,30 +236,32 @@ def checkpoint_numbers(run: ResumableRun) -> list[int]:
     return [number for number in available if number in run.history.syncer.cuts and number not in run.unusable]
 
 
-def resume_notes(run: ResumableRun, cut: dict[str, Any] | None, is_asked_for: bool) -> list[str]:
+def resume_notes(run: ResumableRun, cut: CheckpointCut | None, is_asked_for: bool) -> list[str]:
     """Return a line for each checkpoint that is not used, and for each damaged history."""
     instead = _instead(run, cut)
     unusable = [f"checkpoint {number} is not used: {why}; {instead}" for number, why in sorted(run.unusable.items())]
     return [*run.notes, *unusable, "" if is_asked_for else passed_over(run, cut)]
 
 
-def with_passed_over(cut: dict[str, Any] | None, unusable: Mapping[int, str]) -> dict[str, Any] | None:
+def with_passed_over(cut: CheckpointCut | None, unusable: Mapping[int, str]) -> CheckpointCut | None:
     """Return a cut for the journal, with the newer checkpoints that could not be used and why, if there are any."""
     if cut is None:
         return None
-    newer = [{"snapshot": n, "reason": why} for n, why in sorted(unusable.items()) if n > cut["snapshot"]]
+    newer: list[PassedOverCheckpoint] = [
+        {"snapshot": n, "reason": why} for n, why in sorted(unusable.items()) if n > cut["snapshot"]
+    ]
     return {**cut, "passed_over": newer} if newer else cut
 
 
-def _used(run: ResumableRun, cut: dict[str, Any] | None) -> int:
+def _used(run: ResumableRun, cut: CheckpointCut | None) -> int:
     return max(checkpoint_numbers(run), default=0) if cut is None else int(cut["snapshot"])
 
 
-def _instead(run: ResumableRun, cut: dict[str, Any] | None) -> str:
+def _instead(run: ResumableRun, cut: CheckpointCut | None) -> str:
     return f"checkpoint {used} is used" if (used := _used(run, cut)) else "there is no other"
 
 
-def passed_over(run: ResumableRun, cut: dict[str, Any] | None) -> str:
+def passed_over(run: ResumableRun, cut: CheckpointCut | None) -> str:
     """Name the checkpoints that are newer than the one that a resume begins with, and not whole; "" for none.
 
     Everything returns to the checkpoint of ``cut``; without it, only the opt_state comes from the newest checkpoint.
@@ -272,7 +275,7 @@ def passed_over(run: ResumableRun, cut: dict[str, Any] | None) -> str:
     return f"{which} {'were' if len(half) > 1 else 'was'} not written to the end; {_instead(run, cut)}"
 
 
-def cut_for(run: ResumableRun, checkpoint: int | None, intact: bool) -> dict[str, Any] | None:
+def cut_for(run: ResumableRun, checkpoint: int | None, intact: bool) -> CheckpointCut | None:
     """Return the cut that a resume returns to, None if it continues from the committed fragments.
 
     These are ``intact`` if the journal names them. ``checkpoint`` is the requested one, if any. A `ConfigError` says
@@ -319,7 +322,7 @@ def rest_for(run: ResumableRun, faults: bool = True) -> RemainingPlan:
     return rest if faults else without(rest)
 
 
-def choose_checkpoint(run: ResumableRun, checkpoint: int | None) -> dict[str, Any] | None:
+def choose_checkpoint(run: ResumableRun, checkpoint: int | None) -> CheckpointCut | None:
     """Return the checkpoint that a resume returns to, None if nothing is lost; the folder stays unchanged.
 
     Unless one is asked for, a damaged checkpoint gives way to the one before (`resume_notes` says so). A `ConfigError`
@@ -377,7 +380,7 @@ def _holds(slots: FragmentSlots, version: int, expected: int) -> bool:
     return not expected or digest(slots.theta[slot]) == expected
 
 
-def damage_of(run: ResumableRun, cut: dict[str, Any]) -> str:
+def damage_of(run: ResumableRun, cut: CheckpointCut) -> str:
     """Return why a checkpoint is damaged, or not the one that the journal names; "" if it is intact."""
     try:
         _check_parts(run, cut)
@@ -386,7 +389,7 @@ def damage_of(run: ResumableRun, cut: dict[str, Any]) -> str:
     return ""
 
 
-def _check_parts(run: ResumableRun, cut: dict[str, Any]) -> None:
+def _check_parts(run: ResumableRun, cut: CheckpointCut) -> None:
     from workbench.training.states import learner_state, syncer_part  # loads model code
 
     folder, number = run.folder.snapshots, cut["snapshot"]

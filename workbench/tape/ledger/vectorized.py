@@ -15,12 +15,13 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import numpy as np
 import xarray as xr
 from msgspec.structs import replace
 
+from workbench.protocol.details import Detail
 from workbench.protocol.records import FIRST_LEARNER, Kind, Record
 from workbench.tape.ledger.book import BLENDED, OVERWRITTEN, LedgerError
 from workbench.tape.ledger.book import MERGED as FATE_MERGED
@@ -61,7 +62,7 @@ class LedgerTables(NamedTuple):
 
     events: SlicedEvents
     of: Callable[..., Array]
-    details: Mapping[int, dict[str, Any]]
+    details: Mapping[int, Detail]
     contributions: Columns
     merges: Array
     folds: Columns
@@ -170,12 +171,12 @@ def moving_records(movements: LedgerTables, wanted: Array) -> Iterator[tuple[int
     folds = movements.folds
     is_wanted = np.isin(folds["event"], wanted)
     folded = zip(folds["event"][is_wanted].tolist(), folds["reference"][is_wanted].tolist(), strict=True)
-    known: dict[int, dict[str, Any]] = {
+    known: dict[int, Detail] = {
         **movements.details,
         **_merge_details(movements.contributions, movements.merges, wanted),
         **{event: {"reference": reference} for event, reference in folded},
     }
-    nothing: dict[str, Any] = {}
+    nothing: Detail = {}
     for event, kind, process, *rest in _rows(movements.events, wanted):
         peer, fragment, round_, version, base, step, tokens, value, reason = rest
         record = Record(
@@ -205,15 +206,16 @@ def _rows(events: SlicedEvents, wanted: Array) -> Iterator[tuple[Any, ...]]:
         yield from zip(part.tolist(), *(events[name][part].tolist() for name in _FIELDS), strict=True)
 
 
-def _merge_details(contributions: Columns, merges: Array, wanted: Array) -> dict[int, dict[str, Any]]:
+def _merge_details(contributions: Columns, merges: Array, wanted: Array) -> dict[int, Detail]:
     rows = np.lexsort((contributions["learner"], contributions["merge"]))
     numbers = np.flatnonzero(np.isin(merges, wanted))
     starts, stops = (np.searchsorted(contributions["merge"][rows], numbers, side) for side in ("left", "right"))
     columns = {key: contributions[name][rows].tolist() for key, name in _LISTS.items()}
-    return {
+    details = {
         event: {key: values[start:stop] for key, values in columns.items()}
         for event, start, stop in zip(merges[numbers].tolist(), starts.tolist(), stops.tolist(), strict=True)
     }
+    return cast("dict[int, Detail]", details)
 
 
 OF_PEER = (Kind.LEARNER_JOINED, Kind.LEARNER_LOST, Kind.PROCESS_ENDED)

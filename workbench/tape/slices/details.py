@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache
 from itertools import pairwise
-from typing import Any
 
 import numpy as np
 
+from workbench.protocol.details import Detail
 from workbench.tape.slices.columns import Ints, SlicedTable
 from workbench.tape.slices.extents import Extent
 from workbench.tape.store.to_records import LazyDetails
@@ -19,7 +19,7 @@ RARE_EVENTS, RARE_KINDS = 256, 32
 """An answer for up to so many events of a slice stays in memory, and so many answers for each slice: reports ask for
 the same rare kinds again and again."""
 
-DetailsOf = Callable[[Ints], Mapping[int, dict[str, Any]]]
+DetailsOf = Callable[[Ints], Mapping[int, Detail]]
 """Function that returns the details of some events, ascending, by event."""
 
 
@@ -37,11 +37,11 @@ class SlicedDetails:
         data = np.asarray(self._table.sources["data"][start : max(int((offsets + lengths).max()), start)])
         return LazyDetails({"event": events, "offset": offsets - start, "bytes": lengths}, data.tobytes())
 
-    def _decode(self, number: int, events: bytes) -> tuple[dict[int, dict[str, Any]], dict[int, str]]:
+    def _decode(self, number: int, events: bytes) -> tuple[dict[int, Detail], dict[int, str]]:
         stored, numbers = self._in_slice(number), np.frombuffer(events, np.int64)
         return stored.of(numbers), stored.long_reasons(numbers)
 
-    def _parts(self, events: Ints) -> Iterator[tuple[dict[int, dict[str, Any]], dict[int, str]]]:
+    def _parts(self, events: Ints) -> Iterator[tuple[dict[int, Detail], dict[int, str]]]:
         """Yield details and long reasons of some events, slice by slice."""
         if not len(events):
             return
@@ -51,7 +51,7 @@ class SlicedDetails:
                 decode = self._of_few if stop - start <= RARE_EVENTS else self._decode
                 yield decode(number, events[start:stop].astype(np.int64).tobytes())
 
-    def of(self, events: Ints) -> dict[int, dict[str, Any]]:
+    def of(self, events: Ints) -> dict[int, Detail]:
         """Return the details of some events, ascending, by event; without those that have none."""
         return {event: detail for details, _ in self._parts(events) for event, detail in details.items()}
 

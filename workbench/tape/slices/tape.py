@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 import xarray as xr
 
+from workbench.protocol.details import Detail
 from workbench.protocol.records import Kind
 from workbench.tape.slices.columns import SlicedTable
 from workbench.tape.slices.details import SlicedDetails
@@ -39,7 +40,7 @@ class SlicedTape:
         self._stored = partial(decode_extent, stored_extents)
         self._tables: dict[str, SlicedTable] = {}
         self._extents: dict[str, Extent] = {}
-        self._details_by_kind: dict[Kind, dict[int, dict[str, Any]]] = {}
+        self._details_by_kind: dict[Kind, dict[int, Detail]] = {}
 
     @cached_property
     def events(self) -> SlicedEvents:
@@ -70,11 +71,11 @@ class SlicedTape:
     def details(self) -> SlicedDetails:
         return SlicedDetails(self["details"], self.extent("details"))
 
-    def detail(self, event: int) -> dict[str, Any]:
+    def detail(self, event: int) -> Detail:
         """Return the details of one event beyond its columns."""
         return self.details.of(np.array([event])).get(event, {})
 
-    def details_of(self, kind: Kind) -> dict[int, dict[str, Any]]:
+    def details_of(self, kind: Kind) -> dict[int, Detail]:
         """Return the details of all events of a rare kind by event; they are kept."""
         if kind not in self._details_by_kind:
             self._details_by_kind[kind] = self.details.of(self.events.of(kind))

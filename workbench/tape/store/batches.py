@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 import msgspec
 import numpy as np
 
+from workbench.protocol.details import Detail
 from workbench.protocol.records import Kind, Record
 from workbench.tape.schema import EVENTS, NO_WORD, WORD_LENGTH_MAX, WORDS_MAX
 from workbench.tape.store.seq_index import SeqIndex
@@ -69,7 +70,12 @@ class StepColumns(NamedTuple):
         names = list(self.columns)
         for clock, *values in zip(self.clock.tolist(), *(self.columns[name].tolist() for name in names), strict=True):
             fields = dict(zip(names, values, strict=True))
-            detail = {"start_ns": fields.pop("start_ns"), "end_ns": fields["time_ns"], "injected_ns": 0, "waited_ns": 0}
+            detail: Detail = {
+                "start_ns": fields.pop("start_ns"),
+                "end_ns": fields["time_ns"],
+                "injected_ns": 0,
+                "waited_ns": 0,
+            }
             yield Record(int(Kind.STEP_ENDED), **fields, clock=tuple(clock), steps=1, detail=detail)
 
     def encoded(self) -> bytes:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from itertools import chain
 from operator import itemgetter
 from typing import Any
@@ -196,7 +196,7 @@ def add_steps(table: TableBuffer, batch: RecordBatch) -> Leftover:
     return {int(where[i]): left for i, left in rest.items()}
 
 
-def _step_metrics(details: list[dict[str, Any]]) -> tuple[dict[str, Any], list[dict[str, Any]]]:
+def _step_metrics(details: list[Mapping[str, Any]]) -> tuple[dict[str, Any], list[Mapping[str, Any]]]:
     """Return the columns of `STEP_METRICS`, and the details without those ``measures`` that the columns hold whole."""
     columns = {name: np.full(len(details), np.nan) for name in STEP_METRICS}
     rest = list(details)
@@ -212,7 +212,7 @@ def _step_metrics(details: list[dict[str, Any]]) -> tuple[dict[str, Any], list[d
     return columns, rest
 
 
-def _step_details(table: TableBuffer, details: list[dict[str, Any]]) -> tuple[dict[str, Any], Leftover]:
+def _step_details(table: TableBuffer, details: list[Mapping[str, Any]]) -> tuple[dict[str, Any], Leftover]:
     """Return the columns of all details, at once if all have the same keys and these are known, else one by one."""
     keys = [key for key in STEP_COLUMNS if key in details[0]]
     try:
@@ -237,7 +237,7 @@ def _step_details(table: TableBuffer, details: list[dict[str, Any]]) -> tuple[di
     return columns, rest
 
 
-ExtraDetails = tuple[dict[str, Any], list[str]]
+ExtraDetails = tuple[Mapping[str, Any], list[str]]
 """Remaining detail, and keys that the tables hold but the detail does not."""
 
 
@@ -314,7 +314,9 @@ def fits(variable: VariableSpec, value: Any) -> bool:
     return low <= value <= high and value != variable.fill
 
 
-def split(table: TableBuffer, detail: dict[str, Any], names: Collection[str]) -> tuple[dict[str, Any], dict[str, Any]]:
+def split(
+    table: TableBuffer, detail: Mapping[str, Any], names: Collection[str]
+) -> tuple[dict[str, Any], dict[str, Any]]:
     """Split a detail into the values of the columns with these names, and the rest."""
     columns = {k: v for k, v in detail.items() if k in names and fits(table.columns[k].variable, v)}
     return columns, {key: value for key, value in detail.items() if key not in columns}

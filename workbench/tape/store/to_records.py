@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 import numpy as np
 import xarray as xr
 
+from workbench.protocol.details import Detail
 from workbench.protocol.records import Kind, Record
 from workbench.tape.errors import TapeError, first_line
 from workbench.tape.journal.file import Input
@@ -16,6 +17,7 @@ from workbench.tape.schema import EVENTS, GROUPS, NO_WORD
 from workbench.tape.store.ranges import rows_between, rows_where
 from workbench.tape.store.row_builders import EVAL_COLUMNS, FOLD_COLUMNS, STEP_COLUMNS, STEP_METRICS
 from workbench.tape.store.tables import ARRIVAL_COLUMNS, LIST_COLUMNS, MERGE_COLUMNS
+from workbench.utils.unvalidated import Unvalidated
 
 DetailsByEvent = dict[int, dict[str, Any]]
 
@@ -83,14 +85,14 @@ def records(tree: xr.DataTree, first: int = 0, stop: int | None = None) -> list[
             detail.update(rest)
             cause = lost_cause or cause
             reason = lost_reason if reason_code == NO_WORD and lost_reason is not None else reason
-        result.append(_record(lists, row, cause, reason, detail))
+        result.append(_record(lists, row, cause, reason, cast("Detail", detail)))
     return result
 
 
 _PLAIN = [name for name in Record.__struct_fields__ if name not in ("clock", "cause", "reason", "detail")]
 
 
-def _record(lists: dict[str, list[Any]], row: int, cause: Any, reason: str, detail: dict[str, Any]) -> Record:
+def _record(lists: dict[str, list[Any]], row: int, cause: Any, reason: str, detail: Detail) -> Record:
     clock = lists["clock"][row]
     while clock and clock[-1] < 0:
         clock.pop()
@@ -130,7 +132,7 @@ class ByteSlices:
 
 ARRAY_32 = b"\xdd"
 """Beginning of a MessagePack array, before its length in four bytes."""
-_decoder = msgspec.msgpack.Decoder(list[tuple[dict[str, Any], list[str], tuple[int, int] | None, str | None]])
+_decoder = msgspec.msgpack.Decoder(list[tuple[Unvalidated[Detail], list[str], tuple[int, int] | None, str | None]])
 
 
 class LazyDetails:
@@ -140,7 +142,7 @@ class LazyDetails:
         self.events, self._slices = np.asarray(table["event"]), ByteSlices(table, data)
         self._decoded, self._known = np.empty(len(self.events), object), np.zeros(len(self.events), bool)
 
-    def rows(self, rows: np.ndarray[Any, Any]) -> list[tuple[dict[str, Any], list[str], Any, Any]]:
+    def rows(self, rows: np.ndarray[Any, Any]) -> list[tuple[Detail, list[str], Any, Any]]:
         """Return detail, absent keys, cause and reason of some rows, as /details holds them."""
         new = rows[~self._known[rows]]
         pieces = self._slices.of(new)
@@ -154,7 +156,7 @@ class LazyDetails:
         self._known[new] = True
         return list(self._decoded[rows])
 
-    def of(self, events: np.ndarray[Any, Any]) -> dict[int, dict[str, Any]]:
+    def of(self, events: np.ndarray[Any, Any]) -> dict[int, Detail]:
         """Return the details of some events, ascending, by event; without those that have none."""
         return {event: row[0] for event, row in self._rows_of(events)}
 

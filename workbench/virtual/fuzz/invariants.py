@@ -242,7 +242,7 @@ class InvariantChecker:
         if over:
             broken("11 (section): a peer's parameters over fragments that the syncer has sent", (process, over, base))
 
-    def _resumed(self, record: Any) -> None:
+    def _resumed(self, record: Record) -> None:
         """Note that all processes are new, and that merges after a cut are undone."""
         self.bases = {}
         self.own_steps = {}

@@ -1,0 +1,288 @@
+"""Keys of a record's ``detail``: a TypedDict for each family of kinds, and `Detail` with the keys of all.
+
+Any key may be absent: imported tapes and those of earlier releases have fewer. Keys are stored: add, never rename.
+Times are on the run's clock.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NotRequired, TypedDict
+
+
+class StepDetail(TypedDict, total=False):
+    """Detail of STEP_ENDED."""
+
+    batch: int  # sequences per micro-batch
+    accumulation: int  # micro-batches
+    start_ns: int
+    end_ns: int
+    injected_ns: int  # added by a fault
+    waited_ns: int  # before the step
+    measures: dict[str, Any]  # the model's metrics beside its loss, by name; tensors: see audit_every
+    progress: float  # share of the step that was done by its deadline, if not all
+    time_factor: float  # by which the work policy's slowdown and deadline changed its time, if it is not 1
+
+
+class FoldDetail(TypedDict, total=False):
+    """Detail of UPDATE_FOLDED."""
+
+    reference: int  # local step n of the copy that a delay-corrected fold keeps, -1: the base
+    included: int  # 1 if the UPDATE names a contribution of this interval
+    anew: int  # number of the syncer's request to fold anew, 0 without one
+    carry: int  # 1 if the reference was buffered: an overwrite becomes delay-corrected
+    rebased: int  # 1 if a fold followed the reference: a delay-corrected fold becomes an overwrite
+
+
+class FragmentDetail(TypedDict, total=False):
+    """Detail of the FRAGMENT kinds, PULL_REFUSED and UPDATE_SENT."""
+
+    bytes: int  # of the payload; UPDATE_SENT: of the differences, absent if the whole fragment was sent
+    deferred_ns: int  # time for which the learner held back its answer to the PULL
+    captured_ns: int
+    buffered_ns: int
+    codec: str
+    incarnation: int  # of the learner
+    age: int  # versions since its base
+    line: str  # error of a custom codec
+
+
+class GuardDetail(TypedDict, total=False):
+    """Detail of a FRAGMENT_DROPPED by a guard."""
+
+    guard: str  # norm or cosine
+    norm: float
+    others: float  # median norm of the round's other contributions
+    own: float  # median norm of the learner's earlier ones
+    cosine: float  # to the mean of the others
+    rounds: int  # in a row in which it was against the others
+
+
+class RoundDetail(TypedDict, total=False):
+    """Detail of GRACE_ENDED and ROUND_SKIPPED."""
+
+    admitted: list[int]  # learners
+    left_out: dict[int, str]  # reason by learner
+    line: str  # error of the custom part for which the round was skipped
+
+
+class _MergeKeys(TypedDict, total=False):
+    # one entry for each contribution
+    learners: list[int]  # ascending
+    steps_captured: list[int]  # local step n
+    c_steps: list[int]
+    c_tokens: list[int]
+    weights: list[float]
+    base_versions: list[int]
+    norms: list[float]
+    cosines: list[float]
+    digests: list[int]  # xxh3-64, as decoded
+    pulled_for: list[int]  # round of the PULL, if a contribution was buffered
+
+    norm: float  # of the outer gradient
+    outer_digest: int  # xxh3-64 of the outer state
+    weights_rule: str
+    fresh_outer: bool  # whether the outer state was forgotten before
+    outer: str  # outer optimiser
+    outer_rate: float
+    outer_momentum: float
+    first_ready_ns: int
+    quorum_ns: int
+    grace_ns: int  # end of the grace window
+    pull_ns: int  # end of the pulls
+    merge_ns: int  # end of the merge
+
+    # only where they act
+    resultant: float  # mean resultant length of the directions, 0 to 1, if the rule averages directions
+    anchor: str  # base, if a contribution is stale
+    correct: str  # correction
+    scale: float  # factor of a staleness discount on the outer gradient
+    rate_scale: float  # factor of a live change on the inner learning rate, if gradients are merged
+    shaped: bool  # an optax optimiser gets shaped tensors
+    flagged: list[int]  # learners that are against the others in 3 rounds running and more
+    link_bytes: list[list[int]]  # under an emulated topology: sent by each learner, blocking and in the background
+
+    # under gossip
+    mixing: list[Any]  # matrices for params and for outer gradients, pull, whether momentum is mixed
+    consensus_distance: float  # root mean square distance of the learners' new params to their mean
+    rows_digest: int  # xxh3-64 of the learners' own params and outer states
+    mixed_norms: list[float]  # of each learner's outer gradient after the mixing
+
+    # with an update codec
+    update_bytes: int  # of the difference to this version
+    whole_bytes: int  # of the whole fragment
+    update_error: float  # norm of the remainder over that of the difference before the codec
+    remainder_digest: int  # xxh3-64 of the packed memory, which holds the remainder
+
+
+class MergeDetail(_MergeKeys, total=False):
+    """Detail of MERGED."""
+
+    progress: list[list[float]]  # learner and share of its step, for those that missed a deadline
+
+
+class StateDetail(TypedDict, total=False):
+    """Detail of the STATE kinds."""
+
+    fragments: list[int]  # ADOPTED: those that were replaced
+    base: list[int]  # COPIED: version by fragment
+    bytes: int  # LEFT, SENT
+    joiner: int  # ASKED: process
+    stamp: list[int]  # ASKED: version by fragment
+    donor: int  # SENT: process
+    checkpoint: int  # UNAVAILABLE: the one whose part failed
+    cause: str  # UNAVAILABLE: damaged or absent
+    instead: int  # UNAVAILABLE: another checkpoint, -1: none
+
+
+class CheckpointDetail(TypedDict, total=False):
+    """Detail of SNAPSHOT_RECORDED and SNAPSHOT_COMPLETED; learners are keys as text."""
+
+    base: list[int]  # at a learner: version by fragment
+    versions: list[int]  # by fragment
+    merges: int
+    round: int  # all earlier ones are closed
+    steps: dict[str, int]  # last local step by learner
+    contributed: dict[str, list[int]]  # last merged local step by learner and fragment
+    parts: dict[str, int]  # local step of each learner's part
+    open: dict[str, list[int]]  # unmerged tokens by learner and fragment
+    late: dict[str, str]  # silent, slow or stop, by the label of a learner that was left out
+    limit_s: float  # which these missed
+
+
+class _AbandonedKeys(TypedDict, total=False):
+    missing: list[str]  # labels of the learners that did not answer
+    damaged: str  # label of the learner whose state did not come whole
+
+
+class AbandonedDetail(_AbandonedKeys, total=False):
+    """Detail of SNAPSHOT_ABANDONED."""
+
+    fault: str  # what is inconsistent
+
+
+class PassedOverCheckpoint(TypedDict):
+    """Checkpoint that a resume passed over."""
+
+    snapshot: int
+    reason: str
+
+
+class CheckpointCut(TypedDict):
+    """Complete checkpoint to which a run can go back; see `CheckpointDetail`."""
+
+    snapshot: int  # its number
+    versions: list[int]
+    steps: dict[str, int]
+    parts: dict[str, int]
+    open: dict[str, list[int]]
+    digest: int  # of the syncer's part
+    passed_over: NotRequired[list[PassedOverCheckpoint]]  # newer ones
+
+
+class SyncerStartDetail(TypedDict, total=False):
+    """Detail of SYNCER_STARTED."""
+
+    rules: int  # revision of the protocol's rules; absent: 0
+    cut: CheckpointCut  # where a resume goes back to
+
+
+class ProcessDetail(TypedDict, total=False):
+    """Detail of PROCESS_STARTED, PROCESS_ENDED, and the LEARNER_JOINED of a process on another machine."""
+
+    host: str
+    pid: int
+    fingerprint: dict[str, str]
+    device: str  # a learner's accelerators
+    line: str  # ENDED: its error
+    previous_step: int  # JOINED: local step that the process had reached before
+
+    # JOINED after a failover, see `syncer.unrecorded_steps`
+    first_number: int
+    steps_made: int
+    tokens_made: int
+
+
+class MembershipDetail(TypedDict, total=False):
+    """Detail of LEARNER_ADDED, LEARNER_LOST, LEARNER_STARVED and QUORUM_LOST."""
+
+    who: str  # or what asked to add or remove it
+    causes: dict[str, int]  # STARVED: missed rounds by cause
+    remedy: str  # STARVED
+    missing: list[str]  # QUORUM_LOST: labels
+    quarantined: list[str]  # QUORUM_LOST: labels
+
+
+class SettingDetail(TypedDict, total=False):
+    """Detail of the SETTING kinds."""
+
+    values: dict[str, Any]  # by the key of the setting
+    who: str
+    shares: list[list[int]]  # learner and its micro-batches of a constant global batch
+    in_turn: bool  # the learners take turns at that batch
+    assignments: list[list[Any]]  # of the work policy: learner, then the fields of its `Assignment`
+    line: str  # error of the work policy
+
+
+class FaultDetail(TypedDict, total=False):
+    """Detail of FAULT_INJECTED and FAULT_ENDED."""
+
+    fault: int  # its number in the run
+    until_ns: int
+    factor: float
+    count: int  # messages
+    effect: int  # 0 if its target was gone
+    delay_ns: int
+    jitter_ns: int
+    share: float
+    bytes_per_s: float
+    persistent: int  # 1 if the learner's own weights are poisoned too
+    part: str  # weights, moments, gradient or result, where a numeric fault acts on these
+    planned: int  # number in the plan of the run, from 1
+    skipped: int  # 1 if it came due while nothing ran
+    began_ns: int  # ENDED
+    why: str  # ENDED: over, healed or used_up
+
+
+class PoisonDetail(TypedDict, total=False):
+    """Detail of FAULT_APPLIED."""
+
+    round: int  # of the contribution; -1: own weights, -2: moments, -3: gradient, -4: result of the next step
+    factor: float
+    seed: int
+
+
+class ScoresDetail(TypedDict, total=False):
+    """Results of an evaluation beside its loss."""
+
+    accuracy: float  # of a model that tells classes [%]
+
+
+class EvaluationDetail(ScoresDetail, total=False):
+    """Detail of EVALUATED."""
+
+    versions: list[int]  # by fragment
+    seconds: float  # that it took
+
+
+class Detail(
+    StepDetail,
+    FoldDetail,
+    FragmentDetail,
+    GuardDetail,
+    RoundDetail,
+    _MergeKeys,
+    StateDetail,
+    CheckpointDetail,
+    _AbandonedKeys,
+    SyncerStartDetail,
+    ProcessDetail,
+    MembershipDetail,
+    SettingDetail,
+    FaultDetail,
+    PoisonDetail,
+    EvaluationDetail,
+):
+    """Detail of a record of any kind.
+
+    Two stored keys have a second type, which this lacks: ``progress`` of `MergeDetail`, ``fault`` of `AbandonedDetail`.
+    """
