@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import argparse
+from collections.abc import Mapping
 from inspect import signature
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from workbench.cli import options, output
 from workbench.errors import ConfigError
 
 if TYPE_CHECKING:
     from workbench.engine.run import Run
+    from workbench.supervisor.status import RunStatus
 
 ACTIONS = (
     "status",
@@ -101,7 +103,8 @@ def run_control(arguments: argparse.Namespace) -> int:
 
     answer = act(attach(arguments.run), arguments)
     if arguments.action == "status":
-        parts: list[Any] = [live.render_status(answer, output.console().width, len(answer["learners"]) + 16)]
+        status = cast("RunStatus", answer)
+        parts: list[Any] = [live.render_status(status, output.console().width, len(status["learners"]) + 16)]
     else:
         parts = [", ".join(f"{key} {value}" for key, value in answer.items() if key != "start")]
         parts += [f"start it, on any machine, with its key: {line}" for line in answer.get("start", [])]
@@ -109,7 +112,7 @@ def run_control(arguments: argparse.Namespace) -> int:
     return 0
 
 
-def act(run: Run, arguments: argparse.Namespace) -> dict[str, Any]:
+def act(run: Run, arguments: argparse.Namespace) -> Mapping[str, Any]:
     action, words, given = arguments.action, arguments.what, flags_of(arguments)
     if action in ("status", "stop") and words:
         raise ConfigError(f"{action} takes no {words[0]!r} (see workbench control --help)")

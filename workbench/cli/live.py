@@ -24,6 +24,7 @@ from workbench.cli import output
 from workbench.config.budgets import has_total
 from workbench.errors import ConfigError
 from workbench.faults.plan import skipped_line
+from workbench.supervisor.status import LearnerProcessStatus, RunStatus
 from workbench.utils.files import typed
 from workbench.views.checkpoint_text import checkpoint_age_text, checkpoint_ages
 from workbench.views.status import (
@@ -62,7 +63,7 @@ COLOURS = {
     "left": "dim",
 }
 
-Status = dict[str, Any]
+Status = RunStatus
 
 
 class HeadingLine(NamedTuple):
@@ -113,7 +114,7 @@ def _quorum(status: Status) -> HeadingLine:
         return HeadingLine("quorum", "the syncer is starting")
     available, missing = quorum_of(status)
     if status.get("quorum_lost"):
-        since_s = status["elapsed_s"] - status["quorum_lost_since_s"]
+        since_s = status["elapsed_s"] - (status["quorum_lost_since_s"] or 0.0)
         lost = f"LOST: {available} of {status['quorum']} there{missing} since {since_s:.1f} s"
         return HeadingLine("quorum", lost, f"bold {BAD}")
     if status.get("gathers"):
@@ -161,7 +162,7 @@ def learner_lines(status: Status, width: int, most: int) -> list[Text]:
     return lines
 
 
-def _learner_line(learner: Status, labels: int, now_s: float) -> Text:
+def _learner_line(learner: LearnerProcessStatus, labels: int, now_s: float) -> Text:
     state = state_of(learner)
     style = COLOURS.get(state, BAD)
     text = Text(f"{learner['label']:<{labels}}  ")
@@ -179,7 +180,7 @@ def _learner_line(learner: Status, labels: int, now_s: float) -> Text:
     return text.append(f"  {note}", style=DIM) if note else text
 
 
-def note_of(learner: Status, state: str) -> str:
+def note_of(learner: LearnerProcessStatus, state: str) -> str:
     starts = max(learner["number"], learner.get("starts", 0))
     if state in ("down", "failed", "ended", "removed"):
         return learner.get("how", "")
@@ -276,7 +277,7 @@ def _redraw(run: Run) -> None:
     console = output.progress_console()
     with Live(console=console, auto_refresh=False, transient=True) as screen:
 
-        def show(status: dict[str, Any], notices: list[str]) -> None:
+        def show(status: Status, notices: list[str]) -> None:
             for text in notices:
                 console.print(Text(text, style="red"), soft_wrap=True)
             screen.update(render_status(status, console.size.width, console.size.height), refresh=True)
@@ -287,7 +288,7 @@ def _redraw(run: Run) -> None:
 def _print_lines(run: Run) -> None:
     printed_at, seen = 0.0, None
 
-    def show(status: dict[str, Any], notices: list[str]) -> None:
+    def show(status: Status, notices: list[str]) -> None:
         nonlocal printed_at, seen
         for text in notices:
             print(text, file=sys.stderr, flush=True)
@@ -299,7 +300,7 @@ def _print_lines(run: Run) -> None:
     _follow(run, show)
 
 
-def _follow(run: Run, show: Callable[[dict[str, Any], list[str]], None]) -> None:
+def _follow(run: Run, show: Callable[[Status, list[str]], None]) -> None:
     """Watch a run until it is over; each piece of news is printed once."""
     printed: set[tuple[str, int]] = set()
     while run.running:

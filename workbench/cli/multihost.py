@@ -17,6 +17,7 @@ from workbench.utils.paths import scheme_of
 
 if TYPE_CHECKING:
     from workbench.engine.remote.auth import Listening
+    from workbench.engine.run import Run
 
 PATIENCE_MAX_S = 1e7
 HOSTS_MAX = 4096
@@ -81,7 +82,9 @@ def _stand_by(arguments: argparse.Namespace) -> int:
             raise ConfigError(f"--{name} does not go with --standby URL, which takes everything from that run")
     listening = listening_of(arguments)
     run = standby(arguments.standby, listening, arguments.out, arguments.lease, arguments.trust, arguments.data)
-    print(f"standing by for {run.status()['mirror']['url']}", file=sys.stderr, flush=True)
+    mirror = run.status()["mirror"]
+    assert mirror is not None
+    print(f"standing by for {mirror['url']}", file=sys.stderr, flush=True)
     code, more = see_through(run, lambda: print_joining(run, listening, 0))
     return print_summary(run.path, code, more, arguments.json, arguments.strict) if more else code
 
@@ -108,7 +111,7 @@ def with_codec(config: RunConfig, arguments: argparse.Namespace) -> tuple[RunCon
     )
 
 
-def print_joining(run: Any, listening: Any, learners: int) -> None:
+def print_joining(run: Run, listening: Any, learners: int) -> None:
     """Print the address and the command line of each learner, once the syncer listens."""
     from workbench.engine.remote.auth import joining_line
 
@@ -117,18 +120,20 @@ def print_joining(run: Any, listening: Any, learners: int) -> None:
         try:
             status = run.status()
         except ConfigError:
-            status = {}
-        address, mirror = status.get("address"), status.get("mirror") or {}
+            address, mirror = None, None
+        else:
+            address, mirror = status.get("address"), status.get("mirror")
         if address:
-            how = "start each learner with its line:" if learners else f"learners find it through {mirror['url']}"
+            url = mirror["url"] if mirror else ""
+            how = "start each learner with its line:" if learners else f"learners find it through {url}"
             print(f"the syncer listens at {address}; {how}", file=sys.stderr, flush=True)
             for m in range(learners):
-                print(f"  {joining_line(listening, address, m, mirror.get('url', ''))}", file=sys.stderr, flush=True)
+                print(f"  {joining_line(listening, address, m, url)}", file=sys.stderr, flush=True)
             return
         if mirror and mirror["error"] != error:
             error = mirror["error"]
             print(error or "the mirror works again", file=sys.stderr, flush=True)
-        time.sleep(0.25 if mirror.get("standby") else 0.05)
+        time.sleep(0.25 if mirror and mirror.get("standby") else 0.05)
 
 
 def flags_of(arguments: argparse.Namespace) -> list[str]:

@@ -18,6 +18,7 @@ from workbench.engine.processes import child
 from workbench.engine.run_files import CONTROL_FILE
 from workbench.errors import ConfigError
 from workbench.protocol.settings import live_value
+from workbench.supervisor.status import RunStatus
 from workbench.tape.run_folder import RunFolder, held, read_outcome
 from workbench.utils.logs import log_notes
 
@@ -92,11 +93,11 @@ class Run(FaultActions):
             return False
         return True
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> RunStatus:
         """Return the present state: phase, merges, last merge, and state, step, loss and versions behind of each
         learner.
         """
-        status: dict[str, Any] = self._ask({"verb": "status"})["status"]
+        status: RunStatus = self._ask({"verb": "status"})["status"]
         return status
 
     def telemetry(self) -> Telemetry:

@@ -21,6 +21,8 @@ import zmq
 
 from workbench.engine.transport.sockets import bind
 from workbench.protocol.records import Record
+from workbench.protocol.syncer_status import SyncerStatus
+from workbench.utils.unvalidated import Unvalidated
 
 SOCKET_NAME = "telemetry"
 BATCH_EVERY_S = 0.05
@@ -60,7 +62,7 @@ class TelemetryBatch(NamedTuple):
     sequence: int
     first: int
     records: list[Record]
-    status: dict[str, Any] | None
+    status: SyncerStatus | None
     missed: int
 
 
@@ -68,7 +70,7 @@ class _TelemetryFrame(msgspec.Struct, array_like=True, frozen=True):
     sequence: int
     first: int
     records: list[Record]
-    status: dict[str, Any] | None = None
+    status: Unvalidated[SyncerStatus] | None = None
 
 
 def _plain(value: Any) -> Any:
@@ -113,7 +115,7 @@ class TelemetrySender:
         due = self._batch_at + LATEST_S if self._waiting else self._status_at + STATUS_EVERY_S
         return max(0.0, (due - self._clock()) * 1e3)
 
-    def turn(self, status: Callable[[], dict[str, Any]]) -> None:
+    def turn(self, status: Callable[[], SyncerStatus]) -> None:
         """Send a batch if it is time; ``status`` is called when it is sent."""
         now = self._clock()
         if now - self._batch_at < BATCH_EVERY_S:
@@ -123,7 +125,7 @@ class TelemetrySender:
         if self.subscribed:
             self._due(now, status)
 
-    def _due(self, now: float, status: Callable[[], dict[str, Any]]) -> None:
+    def _due(self, now: float, status: Callable[[], SyncerStatus]) -> None:
         with_status = now - self._status_at >= STATUS_EVERY_S
         if with_status:
             self._status_at = now
@@ -138,7 +140,7 @@ class TelemetrySender:
         if not self.subscribed:
             self._waiting.clear()
 
-    def _send(self, status: dict[str, Any] | None) -> None:
+    def _send(self, status: SyncerStatus | None) -> None:
         records, self._waiting = self._waiting, []
         first = self._next - len(records)
         for start in range(0, max(len(records), status is not None), RECORDS_A_BATCH):

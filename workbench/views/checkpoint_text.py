@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
-
+from workbench.supervisor.status import RunStatus
 from workbench.utils import formatting
 
 
-def checkpoint_ages(status: Mapping[str, Any]) -> str:
+def checkpoint_ages(status: RunStatus) -> str:
     """Return number and age of the newest checkpoint, local and mirrored; "" if the status has none of this.
 
     >>> local = {"number": 3, "age_s": 42.3, "saving": None, "without": ["L1"]}
@@ -29,7 +27,7 @@ def checkpoint_ages(status: Mapping[str, Any]) -> str:
     return text
 
 
-def checkpoint_age_text(status: Mapping[str, Any]) -> str:
+def checkpoint_age_text(status: RunStatus) -> str:
     """Return `checkpoint_ages` as a phrase of its own.
 
     >>> checkpoint_age_text({"checkpoint": {"number": None, "age_s": None, "saving": 1, "without": []}})

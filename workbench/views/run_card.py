@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from workbench.config.budgets import merges_text
 from workbench.engine.run import Run
 from workbench.engine.run_files import CONTROL_FILE
 from workbench.errors import ConfigError
+from workbench.supervisor.status import LearnerProcessStatus, RunStatus
 from workbench.utils import formatting
 from workbench.views import markup
 from workbench.views import status as states
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
 
 STEPPING = ("training", "slow", "stalled", "syncing", "quarantined")
 
-Status = dict[str, Any]
+Status = RunStatus
 
 
 def run_card(run: Run) -> str:
@@ -74,7 +75,7 @@ def _quorum(status: Status) -> str:
     return f"✕ LOST: {text}{release}" if status.get("quorum_lost") else text
 
 
-def _learner(learner: Status) -> markup.TableRow:
+def _learner(learner: LearnerProcessStatus) -> markup.TableRow:
     state = states.state_of(learner)
     seen = learner if state in STEPPING else {"step": learner.get("step")}
     numbers = (

@@ -7,6 +7,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from workbench.protocol.records import label_of
+from workbench.protocol.syncer_status import LinkStatus, StarvedStatus
+from workbench.supervisor.status import LearnerCondition, LearnerProcessStatus, RunStatus
 from workbench.utils import formatting
 from workbench.views import tape_text
 from workbench.views.palette import BLUE, GREEN, ORANGE, PURPLE, SKY, VERMILLION
@@ -44,7 +46,7 @@ FOR_GOOD = ("left", "ended", "removed", "failed", "quarantined")
 """States that end only on request: such learners are not waited for."""
 
 
-def since(status: dict[str, Any], digits: int = 1) -> str:
+def since(status: RunStatus, digits: int = 1) -> str:
     """Return how long a run has lasted, as text: from the start of rounds, or before that from its own start.
 
     >>> since({"elapsed_s": 12.5, "began_s": 2.5}), since({"elapsed_s": 1.0})
@@ -56,7 +58,7 @@ def since(status: dict[str, Any], digits: int = 1) -> str:
     return f"{max(0.0, status['elapsed_s'] - origin_s):.{digits}f} s of training"
 
 
-def absent(learners: Sequence[dict[str, Any]]) -> tuple[list[int], dict[str, list[int]]]:
+def absent(learners: Sequence[LearnerProcessStatus]) -> tuple[list[int], dict[str, list[int]]]:
     """Return the learners that may still come by themselves, and the other absent ones by state.
 
     >>> absent([{"learner": 0, "state": "ended"}, {"learner": 1, "state": "starting"}])
@@ -72,7 +74,7 @@ def absent(learners: Sequence[dict[str, Any]]) -> tuple[list[int], dict[str, lis
     return waited_for, gone
 
 
-def troubles(status: dict[str, Any]) -> list[tuple[str, str]]:
+def troubles(status: RunStatus) -> list[tuple[str, str]]:
     """Return what holds a run up, by name."""
     candidates = [("in no merge", left_out(status)), ("syncer", syncer_silence(status))]
     candidates += [("storage", status.get("storage_full", "")), ("merge rule", status.get("rule_failed", ""))]
@@ -84,7 +86,7 @@ MIRROR_LAG_S = 15.0
 """Lag of a mirror that is shown even without an error [s]."""
 
 
-def mirror_lag(status: dict[str, Any]) -> str:
+def mirror_lag(status: RunStatus) -> str:
     """Return how far the mirror is behind and why; empty if it keeps up.
 
     >>> mirror_lag({"mirror": {"lag_s": 42.2, "error": "the mirror s3://b/run cannot be used: it cannot be reached"}})
@@ -97,7 +99,7 @@ def mirror_lag(status: dict[str, Any]) -> str:
     return f"{mirror['lag_s']:.0f} s behind" + (f": {cause}" if cause else "")
 
 
-def last_merge(status: dict[str, Any]) -> str:
+def last_merge(status: RunStatus) -> str:
     last = status.get("last_merge")
     if not last:
         return "none yet"
@@ -105,7 +107,7 @@ def last_merge(status: dict[str, Any]) -> str:
     return f"{ago_s:4.1f} s ago, step {last['round']:,}, fragment {last['fragment']}, of {who}"
 
 
-def quorum_of(status: dict[str, Any]) -> tuple[int, str]:
+def quorum_of(status: RunStatus) -> tuple[int, str]:
     """Return how many learners count for the quorum, and who else does not.
 
     >>> quorum_of({"learners": [{"learner": 0, "state": "ended"}, {"learner": 1, "state": "starting"}]})
@@ -121,7 +123,7 @@ def quorum_of(status: dict[str, Any]) -> tuple[int, str]:
     return present, missing
 
 
-def remaining(learners: Sequence[dict[str, Any]]) -> int:
+def remaining(learners: Sequence[LearnerProcessStatus]) -> int:
     """Return the number of learners in the run, without removed ones.
 
     >>> remaining([{"learner": 0, "state": "removed"}, {"learner": 1, "state": "failed"}])
@@ -130,7 +132,7 @@ def remaining(learners: Sequence[dict[str, Any]]) -> int:
     return sum(state_of(learner) != "removed" for learner in learners)
 
 
-def kept_out(status: dict[str, Any]) -> list[int]:
+def kept_out(status: RunStatus) -> list[int]:
     """Return the quarantined learners that the quorum needs: nothing merges until one is released.
 
     >>> kept_out({"quorum_lost": True, "learners": [{"learner": 0}, {"learner": 1, "quarantined": True}]})
@@ -140,36 +142,36 @@ def kept_out(status: dict[str, Any]) -> list[int]:
     return [learner["learner"] for learner in learners if learner.get("quarantined")]
 
 
-def left_out(status: dict[str, Any]) -> str:
+def left_out(status: RunStatus) -> str:
     """Return a note about learners that no merge takes, with what would help, "" if there is none.
 
     >>> starved = {"cause": "pull_limit", "remedy": "overlap = 7", "rounds": 24}
     >>> left_out({"learners": [{"learner": 0}, {"learner": 2, "starved": starved}]})
     'L2 (timed out; try overlap = 7)'
     """
-    starved = {learner["learner"]: learner["starved"] for learner in status["learners"] if learner.get("starved")}
+    starved = {learner["learner"]: row for learner in status["learners"] if (row := learner.get("starved"))}
     return ", ".join(f"L{m} ({tape_text.word(row['cause'])}{_helps(row)})" for m, row in starved.items())
 
 
-def _helps(starved: dict[str, Any]) -> str:
+def _helps(starved: StarvedStatus) -> str:
     return f"; try {starved['remedy']}" if starved["remedy"] else ""
 
 
-def losses(learners: Sequence[dict[str, Any]]) -> list[float]:
+def losses(learners: Sequence[LearnerProcessStatus]) -> list[float]:
     """Return the last losses of the learners that train as usual: not of one that is new, quarantined or not there."""
     there = (
         learner
         for learner in learners
         if learner.get("connected") and learner.get("healed", True) and not learner.get("quarantined")
     )
-    return [learner["loss"] for learner in there if learner.get("loss") is not None and math.isfinite(learner["loss"])]
+    return [loss for learner in there if (loss := learner.get("loss")) is not None and math.isfinite(loss)]
 
 
 BEHIND, NAMED = 1.0, 2
 """Versions behind the median from which a learner is named; most learners that are named."""
 
 
-def troubled(learners: Sequence[dict[str, Any]]) -> str:
+def troubled(learners: Sequence[LearnerProcessStatus]) -> str:
     """Return who is gone, held up or behind, the worst first; "" if nobody is.
 
     >>> fine = {"state": "running", "connected": True, "healed": True, "behind": 0.2}
@@ -201,7 +203,7 @@ def fault_name(kind: str, process: int) -> str:
 SILENT_S = 2.0
 
 
-def syncer_silence(status: dict[str, Any]) -> str:
+def syncer_silence(status: RunStatus) -> str:
     """Return a note about a syncer that has not reported for a while, "" if it has.
 
     >>> syncer_silence({"syncer": {"state": "stopped", "silent_s": 7.4}})
@@ -209,18 +211,18 @@ def syncer_silence(status: dict[str, Any]) -> str:
     >>> syncer_silence({"syncer": {"state": "running", "silent_s": 0.3}})
     ''
     """
-    syncer = status.get("syncer") or {}
-    silent_s = float(syncer.get("silent_s") or 0.0)
+    syncer = status.get("syncer")
+    silent_s = float(syncer.get("silent_s") or 0.0) if syncer else 0.0
     if silent_s < SILENT_S:
         return ""
     return f"{syncer['state']}, silent for {silent_s:.0f} s: merges and learners are shown as of then"
 
 
-def silence(learner: dict[str, Any]) -> str:
+def silence(learner: LearnerProcessStatus) -> str:
     return f"no heartbeat for {learner.get('silent_s') or 0.0:.0f} s"
 
 
-def state_of(learner: dict[str, Any]) -> str:
+def state_of(learner: LearnerCondition) -> str:
     """Return the word for a learner's state, from its process and its connection."""
     process = learner["state"]
     if process in ("failed", "ended", "removed", "stopped", "starting", "lost", "left", "silent"):
@@ -245,7 +247,7 @@ LearnerCell = dict[str, Any]
 GONE = ("down", "failed", "ended", "removed", "lost", "left")
 
 
-def live_cell(learner: dict[str, Any]) -> LearnerCell:
+def live_cell(learner: LearnerProcessStatus) -> LearnerCell:
     state = state_of(learner)
     starts = max(learner.get("number") or 0, learner.get("starts") or 0)
     acting = [kind.replace("_", " ") for kind in learner.get("acting", ())]
@@ -265,20 +267,21 @@ def live_cell(learner: dict[str, Any]) -> LearnerCell:
     return cell(str(learner["label"]), state, learner.get("step"), learner.get("behind"), learner.get("loss"), notes)
 
 
-def link_words(link: dict[str, float]) -> str:
+def link_words(link: LinkStatus) -> str:
     """Return what passes over a learner's link both ways, of what the run needs, and its round trip.
 
     >>> passes, needed = {"up_per_s": 2e5, "down_per_s": 3e5}, {"up_needed_per_s": 1e6, "down_needed_per_s": 1e6}
     >>> link_words({**passes, **needed, "rtt_s": 0.08})
     '0.5 of 2 MB/s, 80 ms'
     """
-    passing, needed = (link[f"up{what}_per_s"] + link[f"down{what}_per_s"] for what in ("", "_needed"))
+    passing = link["up_per_s"] + link["down_per_s"]
+    needed = link["up_needed_per_s"] + link["down_needed_per_s"]
     scale, unit = formatting.speed_unit(needed)
     round_trip = f", {link['rtt_s'] * 1e3:.3g} ms" if "rtt_s" in link else ""
     return f"{passing / scale:,.3g} of {needed / scale:,.3g} {unit}{round_trip}"
 
 
-def ended_cell(learner: dict[str, Any]) -> LearnerCell:
+def ended_cell(learner: LearnerProcessStatus) -> LearnerCell:
     """Return the cell of a learner of a run that is over."""
     kept = state_of(learner) if learner["state"] in ("removed", "left", "failed") else "ended"
     return {**live_cell(learner), "word": kept, "sign": STATES[kept], "colour": COLOURS[kept]}
@@ -378,7 +381,7 @@ class AlertTracker:
         self._lowest = math.inf
         self._gone_s: dict[int, float] = {}
 
-    def on_status(self, status: dict[str, Any], *, why: str = "", free: int = FREE_LEAST) -> list[Alert]:
+    def on_status(self, status: RunStatus, *, why: str = "", free: int = FREE_LEAST) -> list[Alert]:
         """Return the present alerts.
 
         status: of the run
@@ -403,7 +406,7 @@ class AlertTracker:
                 alerts.append(Alert("starved", m, f"L{m} is in no merge{under}: {why}{_helps(starved)}"))
         return [*alerts, *_storage_alerts(status, free), *_checkpoint_alerts(status)]
 
-    def _stalled(self, status: dict[str, Any], now_s: float, why: str) -> list[Alert]:
+    def _stalled(self, status: RunStatus, now_s: float, why: str) -> list[Alert]:
         if (done := status["merges"] + status.get("declined", 0)) != self._merges:
             self._merges, self._merged_s = done, now_s
         if now_s - self._merged_s < STALLED_S:
@@ -411,11 +414,11 @@ class AlertTracker:
         at_s = self._merged_s - (status.get("began_s") or 0.0)
         return [Alert("stalled", -1, f"no merge since the one at {at_s:.0f} s{f': {why}' if why else ''}")]
 
-    def _diverging(self, status: dict[str, Any]) -> list[Alert]:
+    def _diverging(self, status: RunStatus) -> list[Alert]:
         reported = [
-            learner["loss"]
+            loss
             for learner in status["learners"]
-            if learner.get("connected") and learner.get("loss") is not None
+            if learner.get("connected") and (loss := learner.get("loss")) is not None
         ]
         if reported and not losses(status["learners"]) and not any(map(math.isfinite, reported)):
             return [Alert("diverging", -1, "the training loss is NaN")]
@@ -428,30 +431,31 @@ class AlertTracker:
         return [Alert("diverging", -1, f"the validation loss is {loss:.3f}, and was {self._lowest:.3f}")]
 
 
-def _storage_alerts(status: dict[str, Any], free: int) -> list[Alert]:
+def _storage_alerts(status: RunStatus, free: int) -> list[Alert]:
     alerts = []
     if status.get("storage_full"):  # a quota or a full /dev/shm leaves ``free`` high
         alerts.append(Alert("full", -1, f"the run waits: {status['storage_full']}"))
     elif free < FREE_LEAST:
         alerts.append(Alert("disk", -1, f"{formatting.byte_size(free, 'GB')} are left on the disk of the run"))
-    if (lag := mirror_lag(status)) and status["mirror"]["lag_s"] > MIRROR_LAG_S:  # not for one failed request
+    mirror = status.get("mirror")
+    if (lag := mirror_lag(status)) and mirror and mirror["lag_s"] > MIRROR_LAG_S:  # not for one failed request
         alerts.append(Alert("mirror", -1, f"the mirror is {lag}"))
     return alerts
 
 
-def _checkpoint_alerts(status: dict[str, Any]) -> list[Alert]:
+def _checkpoint_alerts(status: RunStatus) -> list[Alert]:
     """Return an alert if the last checkpoint failed, or the newest one, here or in the mirror, is overdue."""
     checkpoint, mirror = status.get("checkpoint") or {}, status.get("mirror")
     if checkpoint.get("failed"):
         return [Alert("checkpoint", -1, checkpoint["failed"])]
-    if checkpoint.get("due_s") is None:
+    if (due_s := checkpoint.get("due_s")) is None:
         return []
-    limit_s = 2 * checkpoint["due_s"] + CHECKPOINT_SLACK_S
+    limit_s = 2 * due_s + CHECKPOINT_SLACK_S
     if checkpoint["unprotected_s"] > limit_s:
         return [Alert("checkpoint", -1, f"no checkpoint for {formatting.seconds(checkpoint['unprotected_s'])}")]
     if mirror and not mirror.get("standby"):
         age_s = mirror.get("checkpoint_age_s")
-        age_s = status["elapsed_s"] - status["began_s"] if age_s is None else age_s
+        age_s = status["elapsed_s"] - (status["began_s"] or 0.0) if age_s is None else age_s
         if age_s > limit_s:
             return [Alert("checkpoint", -1, f"no checkpoint has reached the mirror for {formatting.seconds(age_s)}")]
     return []

@@ -8,15 +8,16 @@ from __future__ import annotations
 import math
 from collections import defaultdict, deque
 from collections.abc import Iterable, Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from workbench.protocol.records import FIRST_LEARNER, Kind, Record
+from workbench.supervisor.status import LearnerProcessStatus
 
 WINDOW_S = 10.0
 SILENT_S = 2.0
 """Silence after which a learner is left out of the window, with a note [s]."""
 
-Status = dict[str, Any]
+Status = LearnerProcessStatus
 
 
 class WindowGoodput(NamedTuple):

@@ -21,6 +21,7 @@ from workbench.faults.kinds import (
 )
 from workbench.faults.scenario import fault_of, keys_of
 from workbench.protocol.records import SYNCER, Kind, Record, label_of, process_of
+from workbench.supervisor.status import RunStatus
 from workbench.views.tape_text import because, word
 
 ControlReply = dict[str, Any]
@@ -166,7 +167,7 @@ SEEN_LIMIT_S = 30.0
 QUICK_S = 10.0
 """Time after a click in which its effect is polled quickly [s]."""
 
-Status = dict[str, Any]
+Status = RunStatus
 
 
 class ControlCommand:
@@ -314,8 +315,8 @@ class ControlCommand:
 
 def _syncers(status: Status) -> int:
     """Return the number of the syncer's process; -1 while none runs."""
-    syncer = status.get("syncer") or {}
-    return int(syncer["number"]) if syncer.get("state") == "running" else -1
+    syncer = status.get("syncer")
+    return int(syncer["number"]) if syncer and syncer.get("state") == "running" else -1
 
 
 class CommandHistory:

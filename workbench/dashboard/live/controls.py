@@ -27,6 +27,7 @@ from workbench.dashboard.live.steering import (
 )
 from workbench.dashboard.live.watcher import RunWatcher
 from workbench.dashboard.session import Session
+from workbench.supervisor.status import LearnerProcessStatus
 from workbench.views.markup import data_table, html, join
 from workbench.views.status import state_of
 
@@ -148,7 +149,7 @@ class Controls:
         self._show_learner()
         self._fault_form.choose(learner, self._why_no_fault())
 
-    def chosen_status(self) -> dict[str, Any] | None:
+    def chosen_status(self) -> LearnerProcessStatus | None:
         """Return the chosen learner's part of the status; None before the run has one."""
         learners = self._watcher.status["learners"] if self._watcher.status is not None else []
         return learners[self.learner] if self.learner < len(learners) else None
@@ -212,7 +213,7 @@ class Controls:
         self._clicks.object = clicks_html(list(watcher.commands.kept), may_control=self.may_control)
         self._settings_form.update(watcher.settings)
         for select in self._selects:
-            select.update(watcher.settings, (watcher.status or {}).get("revision", -1))
+            select.update(watcher.settings, watcher.status.get("revision", -1) if watcher.status else -1)
         self._storm.update()
         self._show_effects(watcher.history.effects(), watcher.history.began_s or 0.0)
 

@@ -206,7 +206,9 @@ class LiveView:
     def _paced(self) -> None:
         """Tick: rarely without clicks or changes of state, never for a closed tab."""
         began_s = time.monotonic()
-        states = [state_of(learner) for learner in (self.watcher.status or {}).get("learners", ())]
+        states = (
+            [state_of(learner) for learner in self.watcher.status.get("learners", ())] if self.watcher.status else []
+        )
         is_urgent = self.watcher.commands.are_new or states != self._ticked_states
         calm_s = 0.0 if is_urgent else CALM_S - TICK_MS / 2e3
         if not self.session.host.connected or began_s < max(self._due_s, self._ticked_s + calm_s):

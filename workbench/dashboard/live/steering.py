@@ -13,6 +13,7 @@ from workbench.dashboard.jobs import page_words
 from workbench.dashboard.live import commands
 from workbench.dashboard.live.commands import ControlCommand
 from workbench.faults.kinds import LASTING_KINDS
+from workbench.supervisor.status import LearnerProcessStatus
 from workbench.utils import formatting
 from workbench.views.markup import html, join
 from workbench.views.page_parts import ButtonRank
@@ -44,13 +45,13 @@ ACTIONS = {
 }
 
 
-def actions_for(learner: Mapping[str, Any]) -> list[str]:
+def actions_for(learner: LearnerProcessStatus) -> list[str]:
     """Return the names of the actions that apply to a learner of a status: faults that it lacks, and their undoing.
 
     >>> actions_for({"state": "running", "connected": True, "healed": True, "acting": ["slow"]})
     ['kill', 'cut', 'heal']
     """
-    state, acting = state_of(dict(learner)), learner.get("acting", ())
+    state, acting = state_of(learner), learner.get("acting", ())
     if state in ("removed", "left", "lost"):
         return []
     heal = ["heal"] if any(kind in LASTING_KINDS for kind in acting) else []
@@ -66,7 +67,7 @@ def action_button(name: str, learner: int) -> str:
     return style.do("act", text, f"{text}: {action.meaning}", rank=action.rank, name=name, learner=learner)
 
 
-def actions_html(learner: Mapping[str, Any], *, may_control: bool) -> str:
+def actions_html(learner: LearnerProcessStatus, *, may_control: bool) -> str:
     """Return the state of the chosen learner with the buttons that apply to it."""
     number = learner["learner"]
     buttons = [action_button(name, number) for name in actions_for(learner)] if may_control else []
@@ -74,7 +75,7 @@ def actions_html(learner: Mapping[str, Any], *, may_control: bool) -> str:
         '<h2 class="chosen">L{} <span class="quiet">{}</span></h2><div class="dos acts">{}</div>'
         '<p class="quiet small">Click a name to choose another.</p>',
         number,
-        state_of(dict(learner)),
+        state_of(learner),
         join(buttons),
     )
 

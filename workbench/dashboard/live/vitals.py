@@ -13,6 +13,8 @@ from workbench.config.budgets import merges_text
 from workbench.config.methods import NO_LIMIT
 from workbench.dashboard.components import style
 from workbench.dashboard.live.merge_log import MergeStats
+from workbench.protocol.syncer_status import CheckpointStatus
+from workbench.supervisor.status import RunStatus
 from workbench.utils import formatting
 from workbench.views import tape_text
 from workbench.views.markup import html, join, table_cell, table_row
@@ -29,7 +31,7 @@ from workbench.views.status import (
 )
 from workbench.views.summary_table import quantity
 
-Status = dict[str, Any]
+Status = RunStatus
 
 LAST = f"last {WINDOW_S:.0f} s"
 WHEN = (
@@ -115,8 +117,8 @@ def seconds_left(status: Status, now: RecentMetrics, config: RunConfig) -> float
     is_triggered = bool(status.get("declined"))  # then the pace of merges says nothing about the rounds that are left
     if now.merges is not None and config.rounds != NO_LIMIT and not is_triggered:
         estimates.append((config.rounds - status["merges"]) / now.merges.merges_per_s)
-    if config.until.seconds and status.get("began_s") is not None:
-        estimates.append(config.until.seconds - (status["elapsed_s"] - status["began_s"]))
+    if config.until.seconds and (began_s := status.get("began_s")) is not None:
+        estimates.append(config.until.seconds - (status["elapsed_s"] - began_s))
     if config.until.tokens:
         if now.tokens_processed is None or not now.shares.tokens_per_s:
             return math.inf
@@ -206,7 +208,7 @@ def _quorum_card(status: Status) -> str:
     return _card("quorum", number, _quorum_note(status), bad=bool(status.get("quorum_lost")))
 
 
-def _checkpoint_card(checkpoint: Status) -> str:
+def _checkpoint_card(checkpoint: CheckpointStatus) -> str:
     notes = [
         "" if checkpoint["number"] is None else f"number {checkpoint['number']}",
         f"without {', '.join(checkpoint['without'])}" if checkpoint.get("without") else "",
@@ -219,6 +221,7 @@ def _checkpoint_card(checkpoint: Status) -> str:
 
 def _mirror_card(status: Status) -> str:
     mirror, checkpoint = status["mirror"], "no checkpoint yet"
+    assert mirror is not None
     if mirror["checkpoint"] is not None:
         age_s = mirror.get("checkpoint_age_s")
         checkpoint = f"checkpoint {mirror['checkpoint']}{'' if age_s is None else f', {formatting.about(age_s)} old'}"

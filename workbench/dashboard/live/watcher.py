@@ -24,6 +24,7 @@ from workbench.errors import ConfigError
 from workbench.faults.scenario import RATE_MAX, STORM_KINDS, Storm, StormFault
 from workbench.protocol.records import DECLINED, Kind, Record
 from workbench.protocol.settings import settings_book_of
+from workbench.supervisor.status import RunStatus
 from workbench.tape import TapeError
 from workbench.tape.journal.file import read_journal
 from workbench.views.status import OVER, UNANSWERED_S, Alert, AlertTracker, state_of
@@ -83,7 +84,7 @@ WARNINGS_EVERY_S = 10.0
 CHUNK_BYTES = 256 << 10
 """Part of the journal that is read at once, which bounds memory and the time for which the lock is held."""
 
-Status = dict[str, Any]
+Status = RunStatus
 
 
 class RunWatcher:

@@ -15,6 +15,7 @@ from workbench.engine.run_files import stored
 from workbench.errors import ConfigError
 from workbench.supervisor import events as ev
 from workbench.supervisor.machine import AGAINST, DONE, LOST
+from workbench.supervisor.status import MirrorStatus
 from workbench.tape.mirror.bucket import PROBES, Bucket, folder_of, mirror_url
 from workbench.tape.mirror.copies import open_mirror
 from workbench.tape.mirror.log import LOG, MirrorLog
@@ -209,14 +210,16 @@ class MirrorCoordinator:
         known = self._cuts_s | {int(number): cut_s for number, cut_s in cuts_s.items()}
         self._cuts_s = {number: cut_s for number, cut_s in known.items() if number >= (self._report["checkpoint"] or 0)}
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> MirrorStatus:
         """Return the URL, the ages of the newest mirrored event and checkpoint [s], its number, and any error."""
-        report = dict(self._report)
-        cut_s = self._cuts_s.get(report["checkpoint"])
+        report = self._report
+        cut_s = None if report["checkpoint"] is None else self._cuts_s.get(report["checkpoint"])
         return {
             "url": self._url,
             "standby": self.standby,
-            "lag_s": time.monotonic() - report.pop("synced_at"),
+            "lag_s": time.monotonic() - report["synced_at"],
             "checkpoint_age_s": None if cut_s is None else max(self._driver.now() / 1e9 - cut_s, 0.0),
-            **report,
+            "error": report["error"],
+            "checkpoint": report["checkpoint"],
+            "term": report["term"],
         }

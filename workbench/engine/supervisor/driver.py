@@ -33,6 +33,7 @@ from workbench.engine.transport.link_faults import fault_table
 from workbench.faults.kinds import SCENARIO, FaultPlan
 from workbench.protocol.details import Detail
 from workbench.protocol.records import EVALUATOR, FOREVER, SUPERVISOR, AuxiliaryProcess, Kind, RecordColumns
+from workbench.protocol.syncer_status import SyncerStatus
 from workbench.supervisor import events as ev
 from workbench.supervisor.events import REMOVED, ManagedProcess
 from workbench.supervisor.machine import LOST, Supervisor
@@ -78,7 +79,7 @@ class SupervisorDriver:
         self.skipped_files = ""
         self.model_note = ""
         self.fingerprint: dict[str, str] = {}
-        self.status: dict[str, Any] = {}
+        self.status: SyncerStatus = {}
         self.status_at_s = -1.0
         self._listens_since_s = math.inf
         self.answers: dict[int, Callable[[dict[str, Any]], Any]] = {}
@@ -424,7 +425,7 @@ class SupervisorDriver:
         if self.syncer.number == number and self.syncer.alive:
             self.dispatch(ev.ProcessHealthy(self.syncer))
 
-    def _status(self, status: dict[str, Any]) -> None:
+    def _status(self, status: SyncerStatus) -> None:
         if status["merges"] > self.status.get("merges", 0):
             self.dispatch(ev.ProcessHealthy(self.syncer))
         self.status, self.status_at_s = status, time.monotonic()
@@ -456,7 +457,7 @@ class SupervisorDriver:
             self.record(SUPERVISOR, Kind.STORAGE_FREED, value=(self.now() - self._full_since_ns) / 1e9)
             self._full_since_ns = None
 
-    def _note_overdue(self, status: dict[str, Any]) -> None:
+    def _note_overdue(self, status: SyncerStatus) -> None:
         """Mark the learners that the user should have started by now, and that are not there."""
         is_due = status["began"] or time.monotonic() - self._listens_since_s >= self.config.start_limit_s
         for learner in self.learners:

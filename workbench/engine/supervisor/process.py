@@ -32,9 +32,11 @@ from workbench.errors import STORAGE_FULL, ConfigError
 from workbench.faults.kinds import ROSTER_KINDS
 from workbench.faults.scenario import check_for_script, fault_of
 from workbench.protocol.records import label_of, process_of
+from workbench.protocol.syncer_status import TrainingStatus
 from workbench.supervisor import events as ev
 from workbench.supervisor.events import ManagedProcess, ShutdownRequested
 from workbench.supervisor.machine import LOST, WRONG
+from workbench.supervisor.status import LearnerProcessStatus, RunStatus, SyncerProcessStatus
 from workbench.tape.errors import FULL, TapeError, no_room
 from workbench.tape.run_folder import OUTCOME_FILE, FileLock, RunFolder
 from workbench.utils.files import typed
@@ -330,7 +332,7 @@ def _phase(driver: SupervisorDriver) -> str:
     return "running" if driver.status.get("began") and not driver.status.get("gathers") else "starting"
 
 
-def _syncer(driver: SupervisorDriver) -> dict[str, Any]:
+def _syncer(driver: SupervisorDriver) -> SyncerProcessStatus:
     syncer = driver.syncer
     return {
         "state": "stopped" if syncer.alive and (syncer.stops or child.is_stopped(syncer.pid)) else syncer.state,
@@ -342,10 +344,10 @@ def _syncer(driver: SupervisorDriver) -> dict[str, Any]:
     }
 
 
-def status_of(driver: SupervisorDriver) -> dict[str, Any]:
+def status_of(driver: SupervisorDriver) -> RunStatus:
     """Return the state of the run for people and programs."""
     seen = driver.status.get("learners", {})
-    learners = []
+    learners: list[LearnerProcessStatus] = []
     for managed in driver.learners:
         facts = seen.get(str(managed.learner), {})
         halted = managed.alive and (managed.stops or child.is_stopped(managed.pid))
@@ -367,7 +369,9 @@ def status_of(driver: SupervisorDriver) -> dict[str, Any]:
                 "log": str(driver.folder.logs / f"{managed.label}.log"),
             }
         )
-    rest = {key: value for key, value in driver.status.items() if key != "learners"}
+    reported = driver.status.copy()
+    reported.pop("learners", None)
+    rest: TrainingStatus = reported
     return {
         **rest,
         "merges": driver.status.get("merges", 0),

@@ -44,6 +44,7 @@ from workbench.protocol.syncer.guards import expected_learners
 from workbench.protocol.syncer.membership import next_learner
 from workbench.protocol.syncer.state import SyncerState
 from workbench.protocol.syncer.status import StatusTracker
+from workbench.protocol.syncer_status import SyncerStatus
 from workbench.tape.checkpoints.history import RunHistory
 from workbench.tape.checkpoints.history_file import catch_up, read_history
 from workbench.tape.errors import StorageFull, TapeError, is_full, no_room
@@ -418,7 +419,7 @@ class SyncerProcess:
             logger.warning("syncer: %s", line, extra=NO_PREFIX)
         self.link.send({"status": self._status()})
 
-    def _status(self) -> dict[str, Any]:
+    def _status(self) -> SyncerStatus:
         status = self.book.status(self.driver.machine.state, self.driver.now())
         for learner, link_stats in self.wire.measured().items():
             if str(learner) in status["learners"]:

@@ -67,6 +67,7 @@ from workbench.engine.transport.transfers import QueuedFrame, StagedBuffer, Upda
 from workbench.errors import ConfigError
 from workbench.host.cores import usable_cores
 from workbench.protocol.messages import BULK, CONTROL, LearnerMessage, PeerState, SyncerMessage, Update
+from workbench.protocol.syncer_status import LinkStatus
 
 TCP_INFO = getattr(socket, "TCP_INFO", None)
 INFO_BYTES = 168
@@ -74,7 +75,7 @@ RTT, RESENT, SENT, SPEED = (68, "I"), (100, "I"), (156, "I"), (160, "Q")
 """Offsets and formats in Linux's `tcp_info`: RTT [us], retransmitted and sent segments, delivery rate [B/s]."""
 
 
-def measured(fd: int) -> dict[str, float]:
+def measured(fd: int) -> LinkStatus:
     """Return the kernel's measurements of a TCP connection, empty where there are none.
 
     ``rtt_s`` is the round-trip time, ``resent`` the fraction of outgoing segments that were retransmitted,
@@ -298,7 +299,7 @@ class SyncerWire:
         """Return the process at the other end; `KeyError` if the connection is closed."""
         return self._connections.numbers[connection].peer
 
-    def measured(self) -> dict[int, dict[str, float]]:
+    def measured(self) -> dict[int, LinkStatus]:
         """Return what the kernel measures on the links of learners on other machines (`measured`)."""
         links = self._connections.numbers.values() if self.across else ()
         return {link.peer.learner: measured(link.fd) for link in links}

@@ -22,7 +22,17 @@ from workbench.protocol.records import (
 from workbench.protocol.syncer.checkpoint_notices import notice_of, why_given_up
 from workbench.protocol.syncer.guards import ROUNDS_RUNNING, expected_learners
 from workbench.protocol.syncer.state import SyncerState
+from workbench.protocol.syncer_status import (
+    CheckpointResult,
+    CheckpointStatus,
+    LinkStatus,
+    MemberStatus,
+    MergeStatus,
+    StarvedStatus,
+    SyncerStatus,
+)
 from workbench.protocol.traffic import update_bytes
+from workbench.utils.unvalidated import Unvalidated
 
 LASTS_S = 10.0
 """Time constant of the moving average of a throughput [s]."""
@@ -65,7 +75,7 @@ class LinkUsage(msgspec.Struct):
     up: ThroughputMeter = msgspec.field(default_factory=ThroughputMeter)
     down: ThroughputMeter = msgspec.field(default_factory=ThroughputMeter)
 
-    def to_status(self, now_s: float, needed: LinkUsage) -> dict[str, float]:
+    def to_status(self, now_s: float, needed: LinkUsage) -> LinkStatus:
         """Return what passes, and what would pass if the learner were in every merge [B/s]."""
         return {
             "up_per_s": self.up.per_s(now_s),
@@ -89,7 +99,7 @@ class LearnerStatus(msgspec.Struct):
     number: int = 0
     stepped: int = 0
     starts: int = 0
-    starved: dict[str, Any] | None = None
+    starved: Unvalidated[StarvedStatus] | None = None
     where: str = ""
 
 
@@ -109,7 +119,7 @@ class StatusTracker(msgspec.Struct):
     """Bytes of the last contribution to each fragment."""
     needed: LinkUsage = msgspec.field(default_factory=LinkUsage)
     learners: dict[int, LearnerStatus] = {}
-    last_merge: dict[str, Any] = {}
+    last_merge: Unvalidated[MergeStatus] = {}
     window_s: float | None = None
     began_s: float | None = None
     lost_since_s: float = -1.0
@@ -120,7 +130,7 @@ class StatusTracker(msgspec.Struct):
     """Error of the merge rule at the last merge, empty if it succeeded."""
     refused: str | None = None
     _last_end: dict[int, int] = {}
-    checkpoints: list[dict[str, Any]] = []
+    checkpoints: list[Unvalidated[CheckpointResult]] = []
     """Results of the last checkpoints: number, and why it was abandoned."""
     tickets: list[tuple[int, int]] = []
     """Requests for checkpoints: number of the last checkpoint that had begun then, and ticket."""
@@ -160,8 +170,11 @@ class StatusTracker(msgspec.Struct):
                 for learner in record.detail["learners"]:
                     self._of(learner).starved = None
             elif record.kind == Kind.LEARNER_STARVED:
-                detail = {"cause": record.reason, "remedy": record.detail.get("remedy", ""), "rounds": record.steps}
-                self._of(learner_of(record.peer)).starved = detail
+                self._of(learner_of(record.peer)).starved = {
+                    "cause": record.reason,
+                    "remedy": record.detail.get("remedy", ""),
+                    "rounds": record.steps,
+                }
             elif record.kind == Kind.FRAGMENT_ARRIVED:
                 self.coded[record.fragment] = record.detail["bytes"]
                 self._of(learner_of(record.peer)).link.up.add(record.time_ns / 1e9, record.detail["bytes"])
@@ -205,9 +218,10 @@ class StatusTracker(msgspec.Struct):
             self._note_result(number, why_given_up(record.reason, record.detail))
 
     def _note_result(self, number: int, why_not: str | None) -> None:
-        self.checkpoints = [*self.checkpoints, {"snapshot": number, "why_not": why_not}][-RECENT_CHECKPOINTS:]
+        result: CheckpointResult = {"snapshot": number, "why_not": why_not}
+        self.checkpoints = [*self.checkpoints, result][-RECENT_CHECKPOINTS:]
 
-    def checkpoint_status(self, state: SyncerState, now: int, autosave_s: float = 0.0) -> dict[str, Any]:
+    def checkpoint_status(self, state: SyncerState, now: int, autosave_s: float = 0.0) -> CheckpointStatus:
         """Return how well the run is protected at a time of the syncer's clock [ns] (docs/train/runs.md)."""
         now_s, number = now / 1e9, state.snapshot_done
         running_s = 0.0 if self.began_s is None else max(now_s - self.began_s, 0.0)
@@ -277,7 +291,7 @@ class StatusTracker(msgspec.Struct):
         resumed = self.resumed and now < state.start_until
         return (resumed or not state.began) and state.quorum_lost and not kept_out
 
-    def status(self, state: SyncerState, now: int) -> dict[str, Any]:
+    def status(self, state: SyncerState, now: int) -> SyncerStatus:
         """Return the status at a time of the syncer's clock [ns]."""
         gathers = self.gathers(state, now)
         lost = state.quorum_lost and not (gathers or state.ending)
@@ -305,7 +319,7 @@ class StatusTracker(msgspec.Struct):
             "learners": {str(m): self._learner(state, m, now) for m in state.members},
         }
 
-    def _learner(self, state: SyncerState, learner: int, now: int) -> dict[str, Any]:
+    def _learner(self, state: SyncerState, learner: int, now: int) -> MemberStatus:
         member, notes = state.members[learner], self._of(learner)
         total = sum(self.sizes)
         behind = sum(
@@ -324,7 +338,12 @@ class StatusTracker(msgspec.Struct):
             "step": member.n,
             "g": member.g,
             "behind": behind / total,
-            **{name: getattr(notes, name) for name in STATUS_KEYS},
+            "starved": notes.starved,
+            "loss": notes.loss,
+            "tokens_per_s": notes.tokens_per_s,
+            "stepped": notes.stepped,
+            "starts": notes.starts,
+            "where": notes.where,
             "link": notes.link.to_status(now / 1e9, self.needed),
         }
 
