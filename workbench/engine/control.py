@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from workbench.config.keys import INT_MAX, shown
+from workbench.engine.control_messages import ControlAnswer, ControlRequest
 from workbench.engine.run_files import CONTROL_FILE, ControlAddress, save, stored
 from workbench.engine.transport.control_link import ProcessLink
 from workbench.errors import ConfigError
@@ -23,6 +24,9 @@ TEXT_MAX = 1000
 """Longest text in a request; some are stored on the tape."""
 CLIENTS_MAX = 32
 ANSWER_LIMIT_S = 10.0
+
+ClientLink = ProcessLink[ControlAnswer, ControlRequest]
+"""The supervisor's end of a client's connection."""
 
 
 class ControlServer:
@@ -37,10 +41,10 @@ class ControlServer:
         os.chmod(path, 0o600)
         self.listener.listen(8)
         self.listener.setblocking(False)
-        self.clients: list[ProcessLink] = []
+        self.clients: list[ClientLink] = []
         save(run / CONTROL_FILE, ControlAddress(str(path), self.token, os.getpid(), str(runtime), socket.gethostname()))
 
-    def accept(self) -> ProcessLink | None:
+    def accept(self) -> ClientLink | None:
         try:
             sock, _ = self.listener.accept()
         except OSError:
@@ -48,11 +52,11 @@ class ControlServer:
         if len(self.clients) >= CLIENTS_MAX:
             sock.close()
             return None
-        client = ProcessLink(sock, REQUEST_BYTES_MAX)
+        client: ClientLink = ProcessLink(sock, REQUEST_BYTES_MAX)
         self.clients.append(client)
         return client
 
-    def requests(self, client: ProcessLink) -> list[dict[str, Any]]:
+    def requests(self, client: ClientLink) -> list[ControlRequest]:
         """Return the requests of a client with the right token; others are disconnected."""
         accepted = []
         for request in client.read():
@@ -118,7 +122,7 @@ def sendable(value: Any, name: str = "request") -> Any:
     raise ConfigError(f"{name} = {shown(value)} {wrong}; allowed: {allowed}")
 
 
-def ask(run: Path, request: dict[str, Any], timeout_s: float = ANSWER_LIMIT_S) -> dict[str, Any]:
+def ask(run: Path, request: ControlRequest, timeout_s: float = ANSWER_LIMIT_S) -> ControlAnswer:
     """Send a request to the supervisor of a run; return its answer.
 
     `ConfigError` if the run is not running, a value cannot be sent, or the supervisor refuses the request.
@@ -131,7 +135,8 @@ def ask(run: Path, request: dict[str, Any], timeout_s: float = ANSWER_LIMIT_S) -
     except OSError as error:
         sock.close()
         raise ConfigError(f"{run} does not answer at {address.socket}: {error.strerror}") from error
-    with closing(ProcessLink(sock)) as link:
+    link: ProcessLink[ControlRequest, ControlAnswer] = ProcessLink(sock)
+    with closing(link):
         link.send({**request, "token": address.token})
         answer = link.receive(timeout_s)
     if answer is None:

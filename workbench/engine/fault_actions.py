@@ -6,6 +6,7 @@ import re
 from abc import ABC, abstractmethod
 from typing import Any
 
+from workbench.engine.control_messages import ControlAnswer, ControlRequest
 from workbench.errors import ConfigError
 from workbench.faults.kinds import CONTRIBUTION, NUMBER_KINDS
 
@@ -32,7 +33,7 @@ class FaultActions(ABC):
     """Faults on request: each method asks the supervisor, which injects the fault and records it."""
 
     @abstractmethod
-    def _ask(self, request: dict[str, Any]) -> dict[str, Any]:
+    def _ask(self, request: ControlRequest) -> ControlAnswer:
         """Send a request to the supervisor, and return its answer."""
 
     def inject(self, kind: str, learner: ProcessTarget = -1, **values: Any) -> int:

@@ -16,7 +16,7 @@ from contextlib import AbstractContextManager, closing
 from pathlib import Path
 from statistics import median
 from timeit import timeit
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypedDict, final
 
 import numpy as np
 
@@ -26,6 +26,7 @@ from workbench.algorithms.merging import MergeRow, MergeSettings
 from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.config import RunConfig, from_toml, to_toml
 from workbench.engine.processes.affinity import check_cores, place_of
+from workbench.engine.processes.arguments import ProcessArguments
 from workbench.engine.processes.launchers import ProcessSpec, begin
 from workbench.engine.runtime_folder import RuntimeFolder
 from workbench.engine.transport.control_link import ProcessLink
@@ -34,6 +35,7 @@ from workbench.engine.transport.syncer_end import SyncerWire
 from workbench.errors import ConfigError
 from workbench.protocol.messages import BULK, Fragment
 from workbench.protocol.records import label_of, process_of
+from workbench.supervisor.messages import FailedMessage, ReadyMessage
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.process_setup import LEARNER, process_variables
 
@@ -149,6 +151,25 @@ class StepMeasurements(NamedTuple):
         return (len(self.ends_ns) - 1) * self.tokens / spent_s
 
 
+class MeasureMessage(TypedDict):
+    """Order to step for a time."""
+
+    seconds: float
+
+
+@final
+class MeasuredMessage(TypedDict):
+    """Answer with the fields of `StepMeasurements`."""
+
+    ends_ns: list[int]
+    tokens: int
+    peak_bytes: int
+    pid: int
+
+
+FromReference = ReadyMessage | MeasuredMessage | FailedMessage
+
+
 class ReferenceFailed(RuntimeError):
     """A process of the step benchmark exited or timed out."""
 
@@ -174,6 +195,7 @@ class ReferenceWorkers(AbstractContextManager["ReferenceWorkers"]):
             )
             for learner in range(config.learners if learners is None else learners)
         ]
+        self._links: list[ProcessLink[MeasureMessage, FromReference]]
         self._process, self._links = begin(self._orders, self._log)
         try:
             self._answers(START_LIMIT_S)
@@ -184,9 +206,9 @@ class ReferenceWorkers(AbstractContextManager["ReferenceWorkers"]):
     def measure(self, seconds: float) -> list[StepMeasurements]:
         for link in self._links:
             link.send({"seconds": seconds})
-        return [StepMeasurements(**answer) for answer in self._answers(seconds + GRACE_S)]
+        return [StepMeasurements(**answer) for answer in self._answers(seconds + GRACE_S) if "ends_ns" in answer]
 
-    def _answers(self, limit_s: float) -> list[dict[str, Any]]:
+    def _answers(self, limit_s: float) -> list[ReadyMessage | MeasuredMessage]:
         answers = []
         for link, order in zip(self._links, self._orders, strict=True):
             began = time.monotonic()
@@ -244,7 +266,7 @@ def rates_of(measured: list[StepMeasurements]) -> StepThroughput:
     )
 
 
-def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
+def main(link: ProcessLink[FromReference, MeasureMessage], arguments: ProcessArguments) -> int:
     """Step as ``arguments["learner"]`` of ``arguments["config"]`` (TOML) for the time in each request."""
     try:
         arithmetic = _make(arguments["config"], arguments["learner"])

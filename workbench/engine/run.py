@@ -13,6 +13,7 @@ from workbench.config import registry
 from workbench.config.keys import flatten, resolve_options
 from workbench.config.load import asked, from_toml
 from workbench.engine import control
+from workbench.engine.control_messages import ControlAnswer, ControlRequest
 from workbench.engine.fault_actions import FaultActions, ProcessTarget, number_of
 from workbench.engine.processes import child
 from workbench.engine.run_files import CONTROL_FILE
@@ -97,8 +98,7 @@ class Run(FaultActions):
         """Return the present state: phase, merges, last merge, and state, step, loss and versions behind of each
         learner.
         """
-        status: RunStatus = self._ask({"verb": "status"})["status"]
-        return status
+        return self._ask({"verb": "status"})["status"]
 
     def telemetry(self) -> Telemetry:
         """Subscribe to events from now on: records as they are journalled, status four times a second.
@@ -335,7 +335,7 @@ class Run(FaultActions):
                 self._supervisor.stdin.close()
         child.wait_for(lambda: not (held(self.folder.journal_lock) or held(self.folder.tape_lock)), END_LIMIT_S)
 
-    def _ask(self, request: dict[str, Any], timeout_s: float = control.ANSWER_LIMIT_S) -> dict[str, Any]:
+    def _ask(self, request: ControlRequest, timeout_s: float = control.ANSWER_LIMIT_S) -> ControlAnswer:
         self.await_control()
         return control.ask(self.path, request, timeout_s)
 

@@ -80,6 +80,12 @@ class CheckpointResult(TypedDict):
     why_not: str | None  # None if it is complete
 
 
+class CheckpointAnswer(CheckpointResult):
+    """End of a checkpoint that was requested."""
+
+    answer: int  # ticket of the request
+
+
 class TrainingStatus(TypedDict, total=False):
     """Keys that the supervisor passes on into the status of the run."""
 

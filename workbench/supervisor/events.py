@@ -16,6 +16,7 @@ from workbench.protocol.details import Detail
 from workbench.protocol.learner.state import LearnerState
 from workbench.protocol.records import Kind, RecordColumns
 from workbench.protocol.settings import SECOND
+from workbench.supervisor.messages import ToProcess
 
 BACKOFF_FIRST_NS = SECOND // 2
 BACKOFF_MAX_NS = 30 * SECOND
@@ -70,7 +71,7 @@ class ManagedProcess:
     pid: int = 0  # for the driver, like link, the connection to its process
     link: Any = None
 
-    def send(self, message: dict[str, Any]) -> bool:
+    def send(self, message: ToProcess) -> bool:
         """Send a message; return False if there is no process to read it."""
         return self.link is not None and self.link.send(message)
 

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from workbench.config.aliases import documented_key
 from workbench.dashboard.components.event_text import missed_by
+from workbench.engine.control_messages import ControlAnswer, ControlRequest
 from workbench.faults.kinds import (
     CONTRIBUTION,
     COUNTED_KINDS,
@@ -24,7 +25,7 @@ from workbench.protocol.records import SYNCER, Kind, Record, label_of, process_o
 from workbench.supervisor.status import RunStatus
 from workbench.views.tape_text import because, word
 
-ControlReply = dict[str, Any]
+ControlReply = ControlAnswer
 EffectMatcher = Callable[[Record, ControlReply], str]
 """Function that returns the text of a record that shows a stage, "" for other records."""
 
@@ -187,7 +188,7 @@ class ControlCommand:
     def __init__(
         self,
         what: str,
-        request: Status,
+        request: ControlRequest,
         stages: Sequence[EffectStage],
         inverse: Callable[[], ControlCommand] | None = None,
     ) -> None:
@@ -242,8 +243,8 @@ class ControlCommand:
 
     def answered(self, answer: ControlReply) -> None:
         self.answered_s = time.monotonic()
-        labels = {"revision": "revision", "round": "round of step"}
-        places = [f"{label} {answer[key]}" for key, label in labels.items() if answer.get(key, -1) >= 0]
+        numbers = {"revision": answer.get("revision", -1), "round of step": answer.get("round", -1)}
+        places = [f"{label} {number}" for label, number in numbers.items() if number >= 0]
         self.acknowledged = ", ".join([f"after {self.answered_s - self._began_s:.2f} s", *places])
         self._answer = answer
         if answer.get("healed") == 0:

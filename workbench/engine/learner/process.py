@@ -11,7 +11,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 
@@ -23,6 +22,7 @@ from workbench.config import RunConfig
 from workbench.datasets import Corpus, corpus_of
 from workbench.engine.learner.driver import LearnerDriver
 from workbench.engine.processes import child
+from workbench.engine.processes.arguments import ProcessArguments
 from workbench.engine.remote.auth import client_keys
 from workbench.engine.run_files import read_config, read_plan
 from workbench.engine.transport.control_link import ProcessLink
@@ -40,6 +40,7 @@ from workbench.protocol.records import label_of, process_of
 from workbench.protocol.settings import fixed_settings_of, learner_settings_of
 from workbench.protocol.syncer.budget import REACHED
 from workbench.supervisor.events import exit_code
+from workbench.supervisor.messages import FromLearner, ToLearner
 from workbench.training.attention import check_kernel, kernel_note
 from workbench.training.checkpoint_files import load_initial, read_manifest
 from workbench.training.environment import fingerprint
@@ -59,7 +60,7 @@ EXIT_CODE = 1
 """Exit code of a process that a fault tells to end itself."""
 
 
-def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
+def main(link: ProcessLink[FromLearner, ToLearner], arguments: ProcessArguments) -> int:
     """Train as ``arguments["learner"]``, its process number ``arguments["number"]``."""
     try:
         return LearnerProcess(link, arguments).run()
@@ -127,7 +128,7 @@ class LearnerProcess:
     those of the process), and for a learner of another machine than the syncer's ``keys`` (their folder).
     """
 
-    def __init__(self, link: ProcessLink, arguments: dict[str, Any]) -> None:
+    def __init__(self, link: ProcessLink[FromLearner, ToLearner], arguments: ProcessArguments) -> None:
         self.link = link
         self.run_folder = Path(arguments["run"])
         self.config: RunConfig = read_config(self.run_folder)
@@ -227,7 +228,7 @@ class LearnerProcess:
         while used_up:  # one at a time, because the training thread may append meanwhile
             self.link.send({"used_up": used_up.pop(0)})
 
-    def _do(self, message: dict[str, Any]) -> None:
+    def _do(self, message: ToLearner) -> None:
         if "acting" in message:
             self.driver.links.take(message["acting"])
         elif "poison" in message:

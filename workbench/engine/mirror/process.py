@@ -13,11 +13,13 @@ import msgspec
 
 from workbench.config import registry
 from workbench.engine.mirror.supervision import MIRROR_FILE, MirrorSettings
+from workbench.engine.processes.arguments import ProcessArguments
 from workbench.engine.run_files import read_config, stored
 from workbench.engine.transport.control_link import ProcessLink
 from workbench.errors import ConfigError
 from workbench.supervisor.lease import PARTS, CreateEntry, Lease, LeaseState, MirrorContents, ReadEntry
 from workbench.supervisor.machine import DONE, LOST, WRONG
+from workbench.supervisor.messages import FromMirror, MirrorBeatMessage, MirrorReport
 from workbench.tape.errors import TapeError
 from workbench.tape.mirror import bundles
 from workbench.tape.mirror.bucket import Bucket, StoreError
@@ -39,7 +41,7 @@ CLOSE_PATIENCE_S = 90.0
 """Longest time for which a finished run retries a failing object store [s]."""
 
 
-def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
+def main(link: ProcessLink[FromMirror, MirrorBeatMessage], arguments: ProcessArguments) -> int:
     """Mirror the run ``arguments["run"]``; with ``arguments["standby"]`` wait for its lease first."""
     folder = RunFolder(Path(arguments["run"]))
     settings = stored(folder.path / MIRROR_FILE, MirrorSettings)
@@ -55,12 +57,18 @@ def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
 class MirrorProcess:
     """Driver of the lease machine; bundles move in another thread, so that transfers never delay a renewal."""
 
-    def __init__(self, link: ProcessLink, folder: RunFolder, settings: MirrorSettings, standby: bool) -> None:
+    def __init__(
+        self,
+        link: ProcessLink[FromMirror, MirrorBeatMessage],
+        folder: RunFolder,
+        settings: MirrorSettings,
+        standby: bool,
+    ) -> None:
         self._link, self._folder, self._settings, self._standby = link, folder, settings, standby
         self._kept = read_config(folder.path).snapshots_kept
-        self._orders: dict[str, Any] = {"alive": False, "address": "", "instance": ""}
+        self._orders: MirrorBeatMessage = {"alive": False, "address": "", "instance": ""}
         self._errors = {"log": "", "files": ""}
-        self._reported: dict[str, Any] = {}
+        self._reported: MirrorReport | None = None
         self._failing_since = self._synced_at = time.monotonic()
         self._scans: deque[tuple[int, float]] = deque()  # length of the journal, and when it had that length
         self._scan_at = self._retry_at = 0.0
@@ -244,7 +252,7 @@ class MirrorProcess:
 
     def _report(self) -> None:
         lease = self._lease
-        report = {
+        report: MirrorReport = {
             "synced_at": self._synced_at,
             "error": self._errors["log"] or self._errors["files"],
             "checkpoint": max(lease.contents.checkpoints, default=None) if lease else None,

@@ -6,7 +6,7 @@ import os
 import secrets
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -14,7 +14,9 @@ from workbench.engine.remote.auth import reachable
 from workbench.engine.run_files import stored
 from workbench.errors import ConfigError
 from workbench.supervisor import events as ev
+from workbench.supervisor.lease import LeaseState
 from workbench.supervisor.machine import AGAINST, DONE, LOST
+from workbench.supervisor.messages import FromMirror, MirrorBeatMessage, MirrorReport
 from workbench.supervisor.status import MirrorStatus
 from workbench.tape.mirror.bucket import PROBES, Bucket, folder_of, mirror_url
 from workbench.tape.mirror.copies import open_mirror
@@ -123,7 +125,7 @@ class MirrorCoordinator:
         self._driver, self._url = driver, settings.url
         self.standby = settings.standby
         self.process = ev.ManagedProcess("mirror", "mirror")
-        self._report: dict[str, Any] = {"synced_at": time.monotonic(), "error": "", "checkpoint": None, "term": 0}
+        self._report: MirrorReport = {"synced_at": time.monotonic(), "error": "", "checkpoint": None, "term": 0}
         self._cuts_s: dict[int, float] = {}  # of the checkpoints from the newest mirrored one on, by the run's clock
         self._crashes = 0
         self._finished = False
@@ -148,14 +150,14 @@ class MirrorCoordinator:
         hangs = driver.syncer.state == "running" and driver.status_at_s >= 0
         hangs = hangs and time.monotonic() - driver.status_at_s > SILENT_S and not ending.finished
         listening = driver.listening if driver.standalone and driver.address else None
-        message = {
+        message: MirrorBeatMessage = {
             "alive": not hangs,
             "address": reachable(driver.address) if listening else "",
             "instance": listening.instance if listening else "",
         }
         if ending.over:
             in_order = ending.finished not in ("", "lost") and not driver.syncer.alive
-            state = "ended" if in_order and ending.finished not in EVICTIONS else "released"
+            state: LeaseState = "ended" if in_order and ending.finished not in EVICTIONS else "released"
             # Also of a lost run whose disk is still there: a resume checks these weights against the journal.
             at_rest = not driver.syncer.alive and driver.recorder.state == "ended" and driver.folder.slots.exists()
             message |= {"close": state, "final": at_rest and not ending.hurry}
@@ -163,7 +165,7 @@ class MirrorCoordinator:
             message["evicted"] = True
         self.process.send(message)
 
-    def on_message(self, message: dict[str, Any]) -> None:
+    def on_message(self, message: FromMirror) -> None:
         if "report" in message:
             self._report = message["report"]
             # A process that has read or written the log has started properly: reset the count of crashes.

@@ -18,11 +18,13 @@ import numpy as np
 
 from workbench.algorithms.syncer_arithmetic import OuterState, SyncerArithmetic
 from workbench.engine.processes import child
+from workbench.engine.processes.arguments import ProcessArguments
 from workbench.engine.run_files import read_config
 from workbench.engine.transport.blocks import BlockDescriptor, BlockError, BlockReader, BlockWriter
 from workbench.engine.transport.control_link import ProcessLink
 from workbench.protocol.actions import KeepCheckpointPart, TakeCheckpoint, WriteCheckpoint
 from workbench.protocol.events import CheckpointWritten
+from workbench.supervisor.messages import ToWriter, WriteMessage, WrittenMessage
 from workbench.tape.checkpoints.history_file import history_to_store
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoint_files import SYNCER, learner_part, sweep, write_checkpoint
@@ -82,7 +84,7 @@ class CheckpointCollector:
         # One worker, so that a checkpoint's jobs run in order: copy, hand over to the writer, remove.
         self._thread = ThreadPoolExecutor(1, "snapshot")
         self._taking: CheckpointParts | None = None
-        self._ready: deque[dict[str, Any]] = deque()
+        self._ready: deque[WriteMessage] = deque()
         self._failed: deque[CheckpointWritten | BaseException] = deque()
         for stale in folder.glob(f"{PREFIX}*"):  # left by a syncer that was killed
             stale.unlink(missing_ok=True)
@@ -114,7 +116,7 @@ class CheckpointCollector:
 
     # their results
 
-    def orders(self) -> list[dict[str, Any]]:
+    def orders(self) -> list[WriteMessage]:
         return [self._ready.popleft() for _ in range(len(self._ready))]
 
     def failed(self) -> list[CheckpointWritten]:
@@ -162,7 +164,7 @@ class CheckpointCollector:
         self._ready.append({"write_snapshot": order.snapshot, "manifest": manifest, "parts": checkpoint.parts})
 
 
-def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
+def main(link: ProcessLink[WrittenMessage, ToWriter], arguments: ProcessArguments) -> int:
     """Write checkpoints of the run ``arguments["run"]`` until told to close."""
     folder, runtime = Path(arguments["run"]) / FOLDER, Path(arguments["runtime"])
     config = read_config(folder.parent)

@@ -19,7 +19,7 @@ from typing import Any
 
 import psutil
 
-from workbench.engine.transport.control_link import ProcessLink
+from workbench.engine.transport.control_link import Incoming, Outgoing, ProcessLink
 from workbench.utils.environ import child_environment
 from workbench.utils.files import private
 
@@ -127,10 +127,12 @@ def move_aside(beside: Sequence[int]) -> tuple[int, ...]:
     return left
 
 
-def orders(link: ProcessLink) -> Iterator[dict[str, Any]]:
-    """Yield the parent's messages until it sends ``close`` or is gone; a timeout or EOF yields an empty one."""
+def orders(link: ProcessLink[Outgoing, Incoming]) -> Iterator[Incoming]:
+    """Yield the parent's messages until it sends ``close`` or is gone."""
     while not link.closed:
-        message = link.receive(3600.0) or {}
+        message = link.receive(3600.0)
+        if message is None:
+            continue
         if "close" in message:
             return
         yield message

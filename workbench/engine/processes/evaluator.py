@@ -5,17 +5,18 @@ from __future__ import annotations
 import time
 from functools import cached_property
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 
 from workbench.algorithms.fragment_slots import FragmentSlots, read_slots
 from workbench.datasets import corpus_of
 from workbench.engine.processes import child
+from workbench.engine.processes.arguments import ProcessArguments
 from workbench.engine.run_files import read_config
 from workbench.engine.transport.control_link import ProcessLink
 from workbench.errors import ConfigError
 from workbench.host.cores import compiled
+from workbench.supervisor.messages import EvaluatedMessage, EvaluateMessage, FromEvaluator, MissedMessage, ToEvaluator
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoint_files import load_initial
 from workbench.training.initial_weights import fragmentation_of
@@ -25,7 +26,7 @@ from workbench.training.script.errors import ScriptError
 from workbench.training.trainer import Program
 
 
-def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
+def main(link: ProcessLink[FromEvaluator, ToEvaluator], arguments: ProcessArguments) -> int:
     """Answer requests for evaluations of the run ``arguments["run"]`` until told to close."""
     try:
         evaluator = Evaluator(Path(arguments["run"]))
@@ -66,7 +67,7 @@ class Evaluator:
         if "_program" in vars(self):
             self._program.close()
 
-    def answer(self, request: dict[str, Any]) -> dict[str, Any]:
+    def answer(self, request: EvaluateMessage) -> EvaluatedMessage | MissedMessage:
         """Return the loss of the requested versions, or ``missed`` if one of them was overwritten."""
         began = time.monotonic()
         weights = self.weights(request["versions"])

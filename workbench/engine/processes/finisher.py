@@ -6,12 +6,13 @@ A learner of this machine stays for that. If there is none, this is the module o
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
 
 from workbench.datasets import corpus_of
+from workbench.engine.processes.arguments import ProcessArguments
 from workbench.engine.run_files import read_config
 from workbench.engine.transport.control_link import ProcessLink
 from workbench.errors import ConfigError
+from workbench.supervisor.messages import FromLearner, ToLearner
 from workbench.tape.checkpoints.weights import stored_weights
 from workbench.tape.errors import TapeError
 from workbench.training.script.program import ScriptProgram
@@ -19,12 +20,12 @@ from workbench.training.script.start import as_fragments
 from workbench.training.trainer import Trainer
 
 
-def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
+def main(link: ProcessLink[FromLearner, ToLearner], arguments: ProcessArguments) -> int:
     """Finish the script of the run ``arguments["run"]`` in a new copy."""
     return finish_script(link, Path(arguments["run"]), None)
 
 
-def finish_script(link: ProcessLink, run: Path, trainer: Trainer | None) -> int:
+def finish_script(link: ProcessLink[FromLearner, ToLearner], run: Path, trainer: Trainer | None) -> int:
     """Give a trainer's copy, or a new one, the weights of a run that is over; return the exit code."""
     link.send({"finish_begun": True})
     try:

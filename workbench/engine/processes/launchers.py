@@ -20,11 +20,12 @@ from functools import partial
 from importlib import import_module
 from multiprocessing.connection import Connection
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from workbench.config import RunConfig
 from workbench.datasets.corpus import keep_corpus, open_text
 from workbench.engine.processes import child
+from workbench.engine.processes.arguments import ProcessArguments
 from workbench.engine.run_files import read_config
 from workbench.engine.transport.control_link import ProcessLink, pair
 from workbench.errors import ConfigError
@@ -136,7 +137,7 @@ class ProcessSpec(NamedTuple):
     log: str
     cores: Sequence[int]
     environment: dict[str, str]
-    arguments: dict[str, Any]
+    arguments: ProcessArguments
 
 
 def live(order: ProcessSpec, link: ProcessLink) -> int:
@@ -159,7 +160,7 @@ class LocalLauncher:
         self._children: dict[int, ManagedProcess] = {}
 
     def start(
-        self, managed: ManagedProcess, arguments: dict[str, Any], environment: dict[str, str], cores: Sequence[int]
+        self, managed: ManagedProcess, arguments: ProcessArguments, environment: dict[str, str], cores: Sequence[int]
     ) -> None:
         managed.link, child_end = pair()
         log = str(self.logs / f"{managed.label}.log")
@@ -230,7 +231,7 @@ def main() -> int:
 
 def _live_by_message(fd: int) -> int:
     """Read a `ProcessSpec` from the socket ``fd``, and run it."""
-    link = ProcessLink(socket.socket(fileno=fd))
+    link: ProcessLink = ProcessLink(socket.socket(fileno=fd))
     order = link.receive(ORDER_LIMIT_S)
     return 0 if order is None else live(ProcessSpec(**order), link)
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from contextlib import closing
 from pathlib import Path
-from typing import Any
 
 import msgspec
 
@@ -17,6 +16,7 @@ from workbench.algorithms.syncer_arithmetic import load_parts
 from workbench.config import flatten
 from workbench.datasets import corpus_of
 from workbench.engine.processes import child
+from workbench.engine.processes.arguments import ProcessArguments
 from workbench.engine.processes.recorder import StandbyRecorder
 from workbench.engine.remote.auth import LISTENING_FILE
 from workbench.engine.resume import RESUME_FILE, ResumeRequest, find
@@ -29,6 +29,7 @@ from workbench.faults.plan import REAL, facts_of
 from workbench.host.cores import compiled
 from workbench.models.custom import constants_note
 from workbench.protocol.details import CheckpointCut
+from workbench.supervisor.messages import FromPreparer, PreparedMessage, ToPreparer
 from workbench.tape.checkpoints.resume_point import ResumableRun, rest_for, slots_of, with_passed_over
 from workbench.tape.errors import TapeError, is_full, no_room
 from workbench.tape.journal.file import JournalWriter
@@ -51,7 +52,7 @@ from workbench.training.programs import new_program
 from workbench.training.states import syncer_part
 
 
-def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
+def main(link: ProcessLink[FromPreparer, ToPreparer], arguments: ProcessArguments) -> int:
     """Prepare the run folder ``arguments["run"]``; report facts for the supervisor, or the error."""
     folder = RunFolder(Path(arguments["run"]))
     if arguments["standby"] and not _await_takeover(link, folder):
@@ -74,7 +75,7 @@ def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
     return 0
 
 
-def _await_takeover(link: ProcessLink, folder: RunFolder) -> bool:
+def _await_takeover(link: ProcessLink[FromPreparer, ToPreparer], folder: RunFolder) -> bool:
     """Wait until a standby has won the lease, with the slow imports done; return False if the supervisor is gone.
 
     Meanwhile the tape follows the downloaded journal, so that the recorder does not begin with the run's first record.
@@ -83,14 +84,14 @@ def _await_takeover(link: ProcessLink, folder: RunFolder) -> bool:
 
     with closing(StandbyRecorder(folder)) as recorder:
         while not link.closed:
-            message = link.receive(recorder.pause_s) or {}
-            if "go" in message or "close" in message:
+            message = link.receive(recorder.pause_s)
+            if message is not None and ("go" in message or "close" in message):
                 return "go" in message
             recorder.follow()
     return False
 
 
-def prepare_resume(folder: RunFolder, request: ResumeRequest) -> dict[str, Any]:
+def prepare_resume(folder: RunFolder, request: ResumeRequest) -> PreparedMessage:
     """Check a run that is resumed, and set its starting point."""
     run, cut = find(folder.path, request)
     cut = with_passed_over(cut, request.unusable | run.unusable)
@@ -125,7 +126,7 @@ def put_in_place(run: ResumableRun, cut: CheckpointCut | None, faults: bool = Tr
     )
 
 
-def prepare(folder: RunFolder) -> dict[str, Any]:
+def prepare(folder: RunFolder) -> PreparedMessage:
     """Write checkpoint 0 and a journal with only its header."""
     config = read_config(folder.path)
     load_parts(flatten(config))

@@ -10,7 +10,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from workbench.engine.processes import child
+from workbench.engine.processes.arguments import ProcessArguments
 from workbench.engine.transport.control_link import ProcessLink
+from workbench.supervisor.messages import CloseMessage, FromRecorder
 from workbench.tape.errors import StorageFull, TapeError
 from workbench.tape.run_folder import RunFolder, held
 from workbench.trackers.tensorboard import TensorBoardFollower
@@ -28,7 +30,7 @@ STANDBY_SLICE_BYTES = 1 << 20
 """A takeover waits for the slice that is being recorded."""
 
 
-def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
+def main(link: ProcessLink[FromRecorder, CloseMessage], arguments: ProcessArguments) -> int:
     """Follow the journal of ``arguments["run"]`` until told to close, or until the supervisor is gone."""
     from workbench.tape.recorder import Recorder
 
@@ -57,7 +59,9 @@ def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
     return close(link, recorder, folder, tensorboard)
 
 
-def close(link: ProcessLink, recorder: Any, folder: RunFolder, tensorboard: TensorBoardFollower) -> int:
+def close(
+    link: ProcessLink[FromRecorder, CloseMessage], recorder: Any, folder: RunFolder, tensorboard: TensorBoardFollower
+) -> int:
     """Complete and close the tape once the journal has no writer."""
     if link.closed:
         # Without a supervisor, nobody else would kill a recorder that hangs while it closes the tape.

@@ -25,9 +25,11 @@ from workbench.config import registry, to_toml
 from workbench.datasets import corpus_of
 from workbench.datasets.prepare import stored_data_files
 from workbench.engine.processes import child
+from workbench.engine.processes.arguments import ProcessArguments
 from workbench.engine.processes.launchers import ProcessSpec, begin
 from workbench.engine.remote.auth import KEYS, SYNCER_NAME, client_keys, learner_name
 from workbench.engine.remote.handshake import SyncerHandshake, data_claim, first_limit
+from workbench.engine.remote.ray_messages import FromCluster, ToCluster
 from workbench.engine.remote.ray_nodes import (
     CORPUS,
     alive,
@@ -43,6 +45,7 @@ from workbench.engine.transport.control_link import ProcessLink, pair
 from workbench.errors import ConfigError
 from workbench.protocol.records import label_of, process_of
 from workbench.supervisor.events import ManagedProcess
+from workbench.supervisor.messages import ToLearner
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoint_files import MANIFEST, initial_path, learner_part, list_checkpoints
 from workbench.training.environment import fingerprint
@@ -67,10 +70,10 @@ GONE = "SIGKILL"
 class RemoteLearnerHandle(NamedTuple):
     """One incarnation of a learner on the cluster, as the supervisor reaches it."""
 
-    link: ProcessLink
+    link: ProcessLink[ToCluster, FromCluster]
     learner: int
 
-    def send(self, message: dict[str, Any]) -> bool:
+    def send(self, message: ToLearner) -> bool:
         return self.link.send({"learner": self.learner, "told": message})
 
 
@@ -79,6 +82,7 @@ class RayLauncher:
 
     def __init__(self, driver: SupervisorDriver, elastic: bool) -> None:
         self._driver, self._log = driver, driver.folder.logs / "ray.log"
+        self.link: ProcessLink[ToCluster, FromCluster]
         self.link, child_end = pair()
         with child_end:
             words = (str(child_end.fileno()), str(os.getpid()), *(["--elastic"] if elastic else []))
@@ -90,7 +94,7 @@ class RayLauncher:
         """Line for a run that has lost the cluster."""
         return f"the Ray cluster is gone; start it again, then workbench resume goes on with the run; see {self._log}"
 
-    def start(self, managed: ManagedProcess, arguments: dict[str, Any]) -> None:
+    def start(self, managed: ManagedProcess, arguments: ProcessArguments) -> None:
         managed.link = RemoteLearnerHandle(self.link, managed.learner)
         self.link.send({"learner": managed.learner, "start": arguments})
 
@@ -98,7 +102,7 @@ class RayLauncher:
         """Signal a learner; SIGKILL also cancels an actor that is still pending."""
         self.link.send({"learner": managed.learner, "signal": int(signal.Signals[name])})
 
-    def on_message(self, message: dict[str, Any]) -> None:
+    def on_message(self, message: FromCluster) -> None:
         """Handle what a learner has said or what became of it, or that a node has joined the cluster."""
         if "joined" in message:
             self._driver.ask_syncer({"add": True, "who": "ray"}, lambda answer: None)
@@ -124,7 +128,7 @@ class NodeSlot:
     """Ray actor that runs one learner as a subprocess, with a copy of the files that it needs of the run's folder."""
 
     def begin(
-        self, files: dict[str, bytes], shared: dict[str, bytes], arguments: dict[str, Any], versions: dict[str, str]
+        self, files: dict[str, bytes], shared: dict[str, bytes], arguments: ProcessArguments, versions: dict[str, str]
     ) -> None:
         """Start the learner with its own files and those of all learners, each by its path in the run's folder.
 
@@ -163,7 +167,7 @@ class NodeSlot:
             script_log.symlink_to(self.log)
         order = ProcessSpec("learner", label, str(self.log), (), variables, arguments)
         self.process, (self.link,) = begin([order], self.log)
-        self.news: list[dict[str, Any]] = [{"started": {"host": socket.gethostname(), "pid": self.process.pid}}]
+        self.news: list[FromCluster] = [{"started": {"host": socket.gethostname(), "pid": self.process.pid}}]
 
     def _write(self, files: dict[str, bytes]) -> None:
         for name, content in files.items():
@@ -171,8 +175,8 @@ class NodeSlot:
             write_private(self.run / name, content)
 
     def turn(
-        self, messages: list[dict[str, Any]], signals: list[int], files: dict[str, bytes]
-    ) -> tuple[list[dict[str, Any]], bytes]:
+        self, messages: list[ToLearner], signals: list[int], files: dict[str, bytes]
+    ) -> tuple[list[FromCluster], bytes]:
         """Pass on messages, signals and new files; return what has become of the learner, what it says and has
         printed since.
         """
@@ -186,7 +190,8 @@ class NodeSlot:
             select.select([self.link], [], [], TURN_S)
         # Polled before the link is read, so that the last messages of a process are passed on before its end.
         code = self.process.poll()
-        news, self.news = [*self.news, *({"said": message} for message in self.link.read())], []
+        news, self.news = self.news, []
+        news.extend({"said": message} for message in self.link.read())
         output = self._new_output()
         if code is not None:
             news.append({"ended": child.how_ended(code)})
@@ -217,7 +222,7 @@ class RayIncarnation:
         self.answer = answer
         self.log = log
         self.parts = parts
-        self.messages: list[dict[str, Any]] = []
+        self.messages: list[ToLearner] = []
         self.signals: list[int] = []
         self.placed = False
 
@@ -227,7 +232,7 @@ class RayLearners:
     for a place.
     """
 
-    def __init__(self, ray: Any, link: ProcessLink, elastic: bool) -> None:
+    def __init__(self, ray: Any, link: ProcessLink[FromCluster, ToCluster], elastic: bool) -> None:
         self.ray, self.link, self.elastic = ray, link, elastic
         self.incarnations: dict[int, RayIncarnation] = {}
         self.nodes = alive(ray)
@@ -245,7 +250,7 @@ class RayLearners:
             self.link.flush()
         return 0
 
-    def _take(self, learner: int, message: dict[str, Any]) -> None:
+    def _take(self, learner: int, message: ToCluster) -> None:
         if "start" in message:
             self._start(learner, message["start"])
         elif learner in self.incarnations and "signal" in message:
@@ -268,7 +273,7 @@ class RayLearners:
         """Return the sources of custom parts; a codec may be set while the run goes on."""
         return {path.relative_to(self.run) for path in (self.run / registry.FOLDER).glob("*.py")}
 
-    def _start(self, learner: int, arguments: dict[str, Any]) -> None:
+    def _start(self, learner: int, arguments: ProcessArguments) -> None:
         self.run = Path(arguments["run"])
         keys = [Path(KEYS, f"{learner_name(learner)}.key"), Path(KEYS, f"{SYNCER_NAME}.public")]
         parts = self._custom_parts()
@@ -292,6 +297,7 @@ class RayLearners:
             self.ray.kill(incarnation.actor)
         if not self.ray.wait([incarnation.answer], timeout=0)[0]:
             return
+        messages: list[FromCluster]
         try:
             messages, output = self.ray.get(incarnation.answer) or ([], b"")
         except self.ray.exceptions.RayError as error:
@@ -325,7 +331,7 @@ class RayLearners:
 
 def main() -> int:
     """Serve the supervisor ``PARENT`` on the socket ``FD``."""
-    link = ProcessLink(socket.socket(fileno=int(sys.argv[1])))
+    link: ProcessLink[FromCluster, ToCluster] = ProcessLink(socket.socket(fileno=int(sys.argv[1])))
     child.die_with_parent(int(sys.argv[2]))
     child.name_process("wb-ray")
     try:

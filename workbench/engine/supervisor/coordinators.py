@@ -9,10 +9,11 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from workbench.faults.plan import RemainingPlan
-from workbench.protocol.details import CheckpointCut
+from workbench.protocol.details import CheckpointCut, Detail
 from workbench.protocol.records import EVALUATOR, Kind
 from workbench.protocol.syncer.budget import falls_fast
 from workbench.supervisor.events import REMOVED, EvaluationStatus, ManagedProcess, ProcessHealthy
+from workbench.supervisor.messages import EvaluatedMessage, EvaluateMessage, FromProcess, WriteMessage, WrittenMessage
 from workbench.utils.unvalidated import Unvalidated
 
 if TYPE_CHECKING:
@@ -30,13 +31,14 @@ class EvaluationCoordinator:
 
     def __init__(self, driver: SupervisorDriver) -> None:
         self.driver = driver
-        self.asked_for: dict[str, Any] | None = None
+        self.asked_for: EvaluateMessage | None = None
         self.waits = False
         self.up = False
-        self.last: dict[str, Any] = {}
+        self.last: EvaluatedMessage | None = None
 
-    def asked(self, message: dict[str, Any]) -> None:
-        if message["versions"] == (self.asked_for or self.last).get("versions"):
+    def asked(self, message: EvaluateMessage) -> None:
+        newest = self.asked_for or self.last
+        if newest and message["versions"] == newest["versions"]:
             self.waits = False  # the syncer's own request has crossed an ``evaluate_now``
         elif self.asked_for is None:
             self.asked_for, self.waits = message, False
@@ -45,7 +47,7 @@ class EvaluationCoordinator:
             self.waits = True
         self._report_status()
 
-    def on_message(self, message: dict[str, Any]) -> None:
+    def on_message(self, message: FromProcess) -> None:
         if "up" in message:
             self.up = True
             self._send()
@@ -53,15 +55,18 @@ class EvaluationCoordinator:
         self.asked_for, fast = None, False
         if "evaluated" in message:
             self.driver.dispatch(ProcessHealthy(self.driver.evaluator))
-            fast = falls_fast(self.last.get("loss"), message["loss"])
+            fast = falls_fast(self.last["loss"] if self.last else None, message["loss"])
             self.last = message
+            detail: Detail = {"versions": message["versions"], "seconds": message["seconds"]}
+            if "accuracy" in message:
+                detail["accuracy"] = message["accuracy"]
             self.driver.record(
                 EVALUATOR,
                 Kind.EVALUATED,
                 value=message["loss"],
                 steps=message["evaluated"],
                 tokens=message["tokens"],
-                detail={key: message[key] for key in ("versions", "seconds", "accuracy") if key in message},
+                detail=detail,
             )
         # Ask the syncer for its current versions: the slots of those requested earlier may have been overwritten.
         if self.waits or "missed" in message:
@@ -73,7 +78,7 @@ class EvaluationCoordinator:
     def _report_status(self) -> None:
         """Tell the machine whether the end of the run has to wait."""
         pending = self.asked_for is not None or self.waits
-        self.driver.dispatch(EvaluationStatus(pending, float(self.last.get("seconds", 0.0))))
+        self.driver.dispatch(EvaluationStatus(pending, self.last["seconds"] if self.last else 0.0))
 
     def again(self) -> None:
         """Repeat a pending request for an evaluation to a restarted syncer, which does not know of it."""
@@ -90,15 +95,15 @@ class CheckpointCoordinator:
 
     def __init__(self, driver: SupervisorDriver) -> None:
         self.driver, self.checkpoint_writer = driver, driver.machine.checkpoint_writer
-        self._orders: dict[int, dict[str, Any]] = {}
+        self._orders: dict[int, WriteMessage] = {}
         self._deaths: Counter[int] = Counter()
 
-    def write(self, message: dict[str, Any]) -> None:
+    def write(self, message: WriteMessage) -> None:
         self._orders[message["write_snapshot"]] = message
         self.driver.start(self.checkpoint_writer)  # unless it is there
         self.checkpoint_writer.send(message)
 
-    def written(self, message: dict[str, Any]) -> None:
+    def written(self, message: WrittenMessage) -> None:
         """Tell the syncer that a checkpoint is on disk, or why not."""
         del self._orders[message["snapshot_written"]]
         self.driver.send_to_syncer(message)

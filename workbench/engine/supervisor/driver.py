@@ -9,17 +9,19 @@ from collections.abc import Callable
 from pathlib import Path
 from sched import scheduler
 from threading import Thread
-from typing import TYPE_CHECKING, Any, Unpack
+from typing import TYPE_CHECKING, Any, Unpack, cast
 
 import msgspec
 
 from workbench.config import RunConfig
 from workbench.engine.mirror.supervision import EVICTIONS, MIRROR_FILE, MirrorCoordinator, MirrorSettings
 from workbench.engine.processes.affinity import beside_steps, place_of
+from workbench.engine.processes.arguments import ProcessArguments
 from workbench.engine.processes.child import thread_exists
 from workbench.engine.processes.device_slots import DeviceSlots
 from workbench.engine.processes.launchers import LocalLauncher, load_programs
 from workbench.engine.remote.auth import read_listening
+from workbench.engine.remote.ray_messages import FromCluster
 from workbench.engine.run_files import stored
 from workbench.engine.supervisor.coordinators import (
     CheckpointCoordinator,
@@ -37,6 +39,15 @@ from workbench.protocol.syncer_status import SyncerStatus
 from workbench.supervisor import events as ev
 from workbench.supervisor.events import REMOVED, ManagedProcess
 from workbench.supervisor.machine import LOST, Supervisor
+from workbench.supervisor.messages import (
+    FromMirror,
+    FromProcess,
+    FromSyncer,
+    PreparedMessage,
+    SyncerAnswer,
+    TicketedMessage,
+    ToSyncer,
+)
 from workbench.tape.run_folder import RunFolder
 from workbench.training.placement import group_of, name_of
 from workbench.training.process_setup import LEARNER, process_variables
@@ -82,7 +93,7 @@ class SupervisorDriver:
         self.status: SyncerStatus = {}
         self.status_at_s = -1.0
         self._listens_since_s = math.inf
-        self.answers: dict[int, Callable[[dict[str, Any]], Any]] = {}
+        self.answers: dict[int, Callable[[SyncerAnswer], Any]] = {}
         self._ticket = 0
         self.listening = read_listening(folder.path)
         self.address = ""
@@ -151,8 +162,9 @@ class SupervisorDriver:
                 if learner < len(self.learners):
                     self.learners[learner].send({"acting": fault_table(learner, acting)})
             case ev.ChangeRoster(fault=fault):
-                asked = {"add": True} if fault.kind == "add" else {"remove": fault.learner}
-                self.ask_syncer({**asked, "who": SCENARIO}, lambda answer: None)
+                asked: TicketedMessage = {"add": True} if fault.kind == "add" else {"remove": fault.learner}
+                asked["who"] = SCENARIO
+                self.ask_syncer(asked, lambda answer: None)
             case ev.StopSyncer():
                 self._stop_syncer()
             case ev.CloseJournal():
@@ -163,13 +175,15 @@ class SupervisorDriver:
     def _ray_launcher_for(self, managed: ManagedProcess) -> RayLauncher | None:
         return self.ray_launcher if managed.learner >= 0 else None
 
-    def send_to_syncer(self, message: dict[str, Any]) -> bool:
+    def send_to_syncer(self, message: ToSyncer) -> bool:
         return self.syncer.send(message)
 
-    def ask_syncer(self, message: dict[str, Any], answered: Callable[[dict[str, Any]], Any]) -> bool:
+    def ask_syncer(self, message: TicketedMessage, answered: Callable[[SyncerAnswer], Any]) -> bool:
         """Send the syncer a request; return whether there is one to answer it."""
         self._ticket += 1
-        if sent := self.send_to_syncer({**message, "ticket": self._ticket}):
+        ticketed = message.copy()
+        ticketed["ticket"] = self._ticket
+        if sent := self.send_to_syncer(ticketed):
             self.answers[self._ticket] = answered
         return sent
 
@@ -215,7 +229,7 @@ class SupervisorDriver:
         device_slot = self.device_slots.of(managed.learner) if managed.learner >= 0 else 0
         return process_variables(self.config, managed.role, device_slot, remote=self.listening is not None)
 
-    def _arguments(self, managed: ManagedProcess) -> dict[str, Any]:
+    def _arguments(self, managed: ManagedProcess) -> ProcessArguments:
         acting, resumed = self.machine.injector.acting, self.resumed
         known = acting.learners if managed is self.syncer else [managed.learner]
         return {
@@ -236,7 +250,7 @@ class SupervisorDriver:
             "restore": resumed.own_part(managed) if resumed is not None and managed.learner >= 0 else None,
         }
 
-    def _prepared(self, answer: dict[str, Any]) -> None:
+    def _prepared(self, answer: PreparedMessage) -> None:
         self.run_id, self.fingerprint = answer["run_id"], answer["prepared"]
         self.skipped_files = answer["skipped_files"]
         self.model_note = answer.get("model_note", "")
@@ -334,23 +348,23 @@ class SupervisorDriver:
 
     # messages of the processes
 
-    def on_message(self, managed: ManagedProcess | None, message: dict[str, Any], link: Any) -> None:
-        """Handle a message of a process, or of the cluster."""
+    def on_message(self, managed: ManagedProcess | None, message: FromProcess, link: Any) -> None:
+        """Handle a message of a process, or of the cluster. The sender's role decides which messages it can be."""
         if managed is None:
             if self.ray_launcher is not None:
-                self.ray_launcher.on_message(message)
+                self.ray_launcher.on_message(cast("FromCluster", message))
         elif managed.link is not link:  # from an earlier incarnation of this process
             return
         elif self.mirror is not None and managed is self.mirror.process:
-            self.mirror.on_message(message)
-        elif "used_up" in message:
-            self.dispatch(ev.FaultEnded(message["used_up"], "used_up"))
+            self.mirror.on_message(cast("FromMirror", message))
         elif "failed" in message or "refused" in message:
             managed.line = str(message.get("failed") or message.get("refused"))
             managed.line_of = managed.number
             self.scripts.on_message(managed, message)
         elif not SCRIPT_MESSAGES.isdisjoint(message):
             self.scripts.on_message(managed, message)
+        elif "used_up" in message:
+            self.dispatch(ev.FaultEnded(message["used_up"], "used_up"))
         elif "stepped" in message:
             self.dispatch(ev.ProcessHealthy(managed))
         elif "prepared" in message:
@@ -358,21 +372,22 @@ class SupervisorDriver:
         elif "ready" in message:
             self.start_barrier.ready(managed)
         elif managed is self.syncer:
-            self._on_syncer_message(message)
+            self._on_syncer_message(cast("FromSyncer", message))
         elif managed is self.evaluator:
             self.evaluations.on_message(message)
-        elif managed is self.machine.checkpoint_writer:
+        elif managed is self.machine.checkpoint_writer and "snapshot_written" in message:
             self.checkpoints.written(message)
         elif managed is self.recorder and "recorded" in message:
             managed.state = "done"
         elif managed is self.recorder and "up" in message and self.machine.ending.closing:
             managed.send({"close": True})  # the run is ending, and its predecessor died meanwhile
 
-    def _on_syncer_message(self, message: dict[str, Any]) -> None:
+    def _on_syncer_message(self, message: FromSyncer) -> None:
         if "status" in message:
             self._status(message["status"])
         elif "progress" in message:
-            self.dispatch(ev.SyncerProgressed(*message["progress"]))
+            merges, round_ = message["progress"]
+            self.dispatch(ev.SyncerProgressed(merges, round_))
         elif "known" in message:
             auxiliary = self._auxiliary[message["known"]]
             auxiliary.unsent = [record for record in auxiliary.unsent if record.seq > message["seq"]]
@@ -392,7 +407,7 @@ class SupervisorDriver:
         elif "closed" in message:
             self.syncer.state = "done"
 
-    def _follow(self, reply: dict[str, Any]) -> None:
+    def _follow(self, reply: SyncerAnswer | SyncerStatus) -> None:
         """Start and end learners as the syncer's answer or status says."""
         if "added" in reply:
             self.dispatch(ev.RosterChanged(tuple(reply["added"]), tuple(reply["removed"])))

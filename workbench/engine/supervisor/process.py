@@ -16,12 +16,13 @@ import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, get_args
 
 from workbench.config import registry
 from workbench.config.derived import loss_unit
 from workbench.config.methods import planned_merges
-from workbench.engine.control import ControlServer
+from workbench.engine.control import ClientLink, ControlServer
+from workbench.engine.control_messages import ControlAnswer, ControlRequest, ControlVerb
 from workbench.engine.processes import child
 from workbench.engine.processes.launchers import preload_with_corpus
 from workbench.engine.run_files import read_config, read_plan, save
@@ -36,6 +37,7 @@ from workbench.protocol.syncer_status import TrainingStatus
 from workbench.supervisor import events as ev
 from workbench.supervisor.events import ManagedProcess, ShutdownRequested
 from workbench.supervisor.machine import LOST, WRONG
+from workbench.supervisor.messages import SyncerAnswer, TicketedMessage
 from workbench.supervisor.status import LearnerProcessStatus, RunStatus, SyncerProcessStatus
 from workbench.tape.errors import FULL, TapeError, no_room
 from workbench.tape.run_folder import OUTCOME_FILE, FileLock, RunFolder
@@ -45,7 +47,7 @@ from workbench.utils.logs import NO_PREFIX
 logger = logging.getLogger("workbench.engine.supervisor.process")  # with python -m, __name__ is __main__
 
 TURN_S = 0.5
-VERBS = ("status", "fault", "heal", "set", "add", "remove", "release", "revive", "snapshot", "stop")
+VERBS = get_args(ControlVerb)
 """Requests, each a method of `RequestHandler`."""
 
 
@@ -178,7 +180,7 @@ class SupervisorProcess:
         if client is not None:
             self._register(client, partial(self._serve, client))
 
-    def _serve(self, client: ProcessLink) -> None:
+    def _serve(self, client: ClientLink) -> None:
         for request in self.control.requests(client):
             self.requests.take(request, client)
 
@@ -190,8 +192,8 @@ class RequestRefused(ValueError):
 class SyncerRequest(NamedTuple):
     """Request that is forwarded to the syncer; ``facts`` extracts the client's reply from the syncer's answer."""
 
-    message: dict[str, Any]
-    facts: Callable[[dict[str, Any]], dict[str, Any]]
+    message: TicketedMessage
+    facts: Callable[[SyncerAnswer], ControlAnswer]
 
 
 class RequestHandler:
@@ -200,7 +202,7 @@ class RequestHandler:
     def __init__(self, driver: SupervisorDriver) -> None:
         self.driver = driver
 
-    def take(self, request: dict[str, Any], client: ProcessLink) -> None:
+    def take(self, request: ControlRequest, client: ClientLink) -> None:
         """Carry out a request and reply; the reply to a `SyncerRequest` follows when the syncer has answered."""
         verb = request.get("verb")
         try:
@@ -214,24 +216,25 @@ class RequestHandler:
         except RequestRefused as error:
             client.send({"error": str(error)})
 
-    def _ask_syncer(self, asked: SyncerRequest, request: dict[str, Any], client: ProcessLink) -> None:
-        def answered(answer: dict[str, Any]) -> None:
+    def _ask_syncer(self, asked: SyncerRequest, request: ControlRequest, client: ClientLink) -> None:
+        def answered(answer: SyncerAnswer) -> None:
             if answer["why_not"] is None:
                 client.send({"done": request["verb"], **asked.facts(answer)})
             else:
                 which = f"checkpoint {answer['snapshot']} was given up: " if "snapshot" in answer else ""
-                cause: dict[str, Any] = {name: answer[name] for name in ("code", "key") if name in answer}
+                cause: ControlAnswer = {"code": answer["code"], "key": answer["key"]} if "code" in answer else {}
                 if any(os.strerror(number) in answer["why_not"] for number in FULL):
                     cause["code"] = STORAGE_FULL
                 client.send({"error": f"{which}{answer['why_not']}", **cause})
 
-        if not self.driver.ask_syncer({**asked.message, "who": str(request.get("who", "control"))}, answered):
+        asked.message["who"] = str(request.get("who", "control"))
+        if not self.driver.ask_syncer(asked.message, answered):
             raise RequestRefused("the syncer is not running at the moment; try again")
 
-    def _status(self, request: dict[str, Any]) -> dict[str, Any]:
+    def _status(self, request: ControlRequest) -> ControlAnswer:
         return {"status": status_of(self.driver)}
 
-    def _fault(self, request: dict[str, Any]) -> dict[str, Any]:
+    def _fault(self, request: ControlRequest) -> ControlAnswer:
         try:
             fault = fault_of(request.get("fault"), "fault", len(self.driver.learners), now=True)
             check_for_script([fault], self.driver.config)
@@ -252,7 +255,7 @@ class RequestHandler:
             raise RequestRefused(f"{target.label} is {target.state}: there is no process for a {fault.kind}")
         return {"done": fault.kind, "target": target.label, "fault": injector.injections}
 
-    def _heal(self, request: dict[str, Any]) -> dict[str, Any]:
+    def _heal(self, request: ControlRequest) -> ControlAnswer:
         target = self._target(request)
         if target.learner < 0:
             raise RequestRefused("target = 'syncer'; allowed: a learner, whose link and whose steps are healed")
@@ -260,7 +263,7 @@ class RequestHandler:
         self.driver.dispatch(ev.HealRequested(target.learner))
         return {"done": "heal", "target": target.label, "healed": healed}
 
-    def _revive(self, request: dict[str, Any]) -> dict[str, Any]:
+    def _revive(self, request: ControlRequest) -> ControlAnswer:
         target = self._target(request)
         if target.alive or target.state == "starting":
             raise RequestRefused(
@@ -271,7 +274,7 @@ class RequestHandler:
         self.driver.start(target)
         return {"done": "revive", "target": target.label}
 
-    def _target(self, request: dict[str, Any]) -> ManagedProcess:
+    def _target(self, request: ControlRequest) -> ManagedProcess:
         """Return the process that a request names, if it is within reach."""
         if request.get("target") == "syncer":
             return self.driver.syncer
@@ -280,23 +283,23 @@ class RequestHandler:
             raise RequestRefused(out_of_reach)
         return learner
 
-    def _learner(self, request: dict[str, Any]) -> ManagedProcess:
+    def _learner(self, request: ControlRequest) -> ManagedProcess:
         target, last = request.get("target"), len(self.driver.learners) - 1
         if isinstance(target, bool) or not isinstance(target, int) or not 0 <= target <= last:
             raise RequestRefused(f"target = {target!r}; allowed: a learner 0 to {last}")
         return self.driver.learners[target]
 
-    def _release(self, request: dict[str, Any]) -> SyncerRequest:
+    def _release(self, request: ControlRequest) -> SyncerRequest:
         learner = self._learner(request)
         return SyncerRequest({"release": learner.learner}, lambda answer: {"target": learner.label})
 
-    def _add(self, request: dict[str, Any]) -> SyncerRequest:
+    def _add(self, request: ControlRequest) -> SyncerRequest:
         self._refuse_at_the_end()
         if self.driver.listening is None and not self.driver.device_slots.has_room():
             raise RequestRefused("every TPU chip has a learner, and serves one process; remove a learner first")
         return SyncerRequest({"add": True}, lambda answer: {"learner": answer["added"][-1]})
 
-    def _remove(self, request: dict[str, Any]) -> SyncerRequest:
+    def _remove(self, request: ControlRequest) -> SyncerRequest:
         target = request.get("target")
         if type(target) is not int or target < 0:  # the syncer knows who is there, and says so
             raise RequestRefused(f"target = {target!r}; allowed: a learner of the run")
@@ -307,19 +310,20 @@ class RequestHandler:
         if self.driver.machine.ending.finished:
             raise RequestRefused("the run is ending; learners can no longer be added or removed")
 
-    def _set(self, request: dict[str, Any]) -> SyncerRequest:
+    def _set(self, request: ControlRequest) -> SyncerRequest:
         values = request.get("values")
         if not isinstance(values, dict) or not values or not all(isinstance(key, str) for key in values):
             raise RequestRefused(f"values = {values!r}; allowed: a table of live settings")
         return SyncerRequest(
-            {"settings": values}, lambda answer: {key: answer[key] for key in ("revision", "round", "notes")}
+            {"settings": values},
+            lambda answer: {"revision": answer["revision"], "round": answer["round"], "notes": answer["notes"]},
         )
 
-    def _snapshot(self, request: dict[str, Any]) -> SyncerRequest:
+    def _snapshot(self, request: ControlRequest) -> SyncerRequest:
         who = str(request.get("who", "control"))
         return SyncerRequest({"snapshot": who}, lambda answer: {"snapshot": answer["snapshot"]})
 
-    def _stop(self, request: dict[str, Any]) -> dict[str, Any]:
+    def _stop(self, request: ControlRequest) -> ControlAnswer:
         self.driver.dispatch(ev.ShutdownRequested(str(request.get("reason", "stopped"))))
         return {"done": "stop"}
 
@@ -372,6 +376,7 @@ def status_of(driver: SupervisorDriver) -> RunStatus:
     reported = driver.status.copy()
     reported.pop("learners", None)
     rest: TrainingStatus = reported
+    evaluation = driver.evaluations.last
     return {
         **rest,
         "merges": driver.status.get("merges", 0),
@@ -385,8 +390,8 @@ def status_of(driver: SupervisorDriver) -> RunStatus:
         "skipped_files": driver.skipped_files,
         "model_note": driver.model_note,
         "script_finishing": driver.scripts.is_finishing,
-        "val_loss": driver.evaluations.last.get("loss"),
-        "val_merges": driver.evaluations.last.get("evaluated"),
+        "val_loss": None if evaluation is None else evaluation["loss"],
+        "val_merges": None if evaluation is None else evaluation["evaluated"],
         "loss_unit": loss_unit(driver.config.model, driver.config.data, driver.config.script),
         "syncer": _syncer(driver),
         "processes": [m.pid for m in (driver.syncer, driver.recorder, driver.evaluator, *driver.learners) if m.pid],

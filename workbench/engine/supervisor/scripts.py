@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from workbench.protocol.syncer.budget import REACHED
 from workbench.supervisor.events import REMOVED, ManagedProcess, RunAborted
 from workbench.supervisor.machine import AGAINST, DONE, WRONG
+from workbench.supervisor.messages import FromProcess, SyncerAnswer
 from workbench.training.script import errors
 
 if TYPE_CHECKING:
@@ -28,7 +29,7 @@ class ScriptCoordinator:
         self._has_begun = False  # whether the finisher may have left its loop, so that no other must
         self._failures: dict[str, str] = {}  # code of the last one, by the label of its process
 
-    def on_message(self, managed: ManagedProcess, message: dict[str, Any]) -> None:
+    def on_message(self, managed: ManagedProcess, message: FromProcess) -> None:
         if "finish_begun" in message:
             self._has_begun = True
         elif "finish_failed" in message:
@@ -62,7 +63,7 @@ class ScriptCoordinator:
         if not self._driver.ask_syncer({"remove": learner.learner, "who": WHO}, partial(self._answered, learner)):
             self._abort(learner.line)
 
-    def _answered(self, learner: ManagedProcess, answer: dict[str, Any]) -> None:
+    def _answered(self, learner: ManagedProcess, answer: SyncerAnswer) -> None:
         if answer["why_not"] is not None and not self._driver.machine.ending.finished:
             self._abort(learner.line)
 

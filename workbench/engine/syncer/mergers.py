@@ -29,6 +29,7 @@ from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, DecodedContrib
 from workbench.config import RunConfig, registry
 from workbench.config.combinations import has_rows
 from workbench.engine.processes import child
+from workbench.engine.syncer.merger_messages import FromMerger, ToMerger
 from workbench.engine.transport.blocks import BlockDescriptor, BlockError, BlockReader, BlockWriter
 from workbench.engine.transport.control_link import ProcessLink, pair
 from workbench.host.cores import usable_cores
@@ -198,11 +199,12 @@ class MergeProcesses:
 
     def __init__(self, merger: Merger, count: int, slot_bytes: int, run: Path, runtime: Path) -> None:
         self._arithmetic, self._slot_bytes, self._runtime = merger.arithmetic, slot_bytes, runtime
-        self._owners: dict[int, ProcessLink] = {}
+        self._owners: dict[int, ProcessLink[ToMerger, FromMerger]] = {}
         self._copies: dict[int, BlockWriter] = {}
         for stale in runtime.glob(f"{COPY}*"):  # of a syncer that was killed
             stale.unlink(missing_ok=True)
-        self._links, self._pids = [], []
+        self._links: list[ProcessLink[ToMerger, FromMerger]] = []
+        self._pids = []
         for number in range(count):
             link, child_end = pair()
             self._links.append(link)
@@ -215,7 +217,7 @@ class MergeProcesses:
         for link in self._links:
             wire.watch(link.fileno())
 
-    def _of(self, fragment: int) -> ProcessLink:
+    def _of(self, fragment: int) -> ProcessLink[ToMerger, FromMerger]:
         return self._links[fragment % len(self._links)]
 
     def check_payload(self, message: Fragment, payload: Any) -> PayloadCheck | None:
@@ -272,7 +274,7 @@ class MergeProcesses:
 def _serve(number: int, sock: socket.socket, merger: Merger, run: Path, runtime: Path) -> int:
     """Carry out what the syncer orders, in its order, until it closes the connection."""
     child.name_process(f"wb-merge-{number}")
-    link = ProcessLink(sock)
+    link: ProcessLink[FromMerger, ToMerger] = ProcessLink(sock)
     for request in child.orders(link):
         if "look" in request:
             message = msgspec.convert(request["look"], Fragment)

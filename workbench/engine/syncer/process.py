@@ -23,6 +23,7 @@ from workbench.config import RunConfig, registry
 from workbench.config.script_limits import check_changes
 from workbench.config.validate import idle_notes
 from workbench.engine.mirror.supervision import is_mirrored
+from workbench.engine.processes.arguments import ProcessArguments
 from workbench.engine.remote.auth import Listening, client_keys, make_key_folder, read_listening, server_keys
 from workbench.engine.remote.handshake import claims_of_header, first_difference
 from workbench.engine.run_files import read_config
@@ -45,6 +46,7 @@ from workbench.protocol.syncer.membership import next_learner
 from workbench.protocol.syncer.state import SyncerState
 from workbench.protocol.syncer.status import StatusTracker
 from workbench.protocol.syncer_status import SyncerStatus
+from workbench.supervisor.messages import FromSyncer, SyncerAnswer, ToSyncer
 from workbench.tape.checkpoints.history import RunHistory
 from workbench.tape.checkpoints.history_file import catch_up, read_history
 from workbench.tape.errors import StorageFull, TapeError, is_full, no_room
@@ -121,7 +123,7 @@ CLOSE_LIMIT_S = 3600.0
 """Longest wait for the supervisor's ``close`` after the end of the run; it follows the last evaluation [s]."""
 
 
-def main(link: ProcessLink, arguments: dict[str, Any]) -> int:
+def main(link: ProcessLink[FromSyncer, ToSyncer], arguments: ProcessArguments) -> int:
     """Serve the run ``arguments["run"]`` until it is over."""
     try:
         process = SyncerProcess(link, RunFolder(Path(arguments["run"])), Path(arguments["runtime"]), arguments)
@@ -144,7 +146,9 @@ class SyncerProcess:
     ``settings`` (what that resume replaces).
     """
 
-    def __init__(self, link: ProcessLink, folder: RunFolder, runtime: Path, arguments: dict[str, Any]) -> None:
+    def __init__(
+        self, link: ProcessLink[FromSyncer, ToSyncer], folder: RunFolder, runtime: Path, arguments: ProcessArguments
+    ) -> None:
         self.link, self.folder, self.runtime = link, folder, runtime
         self.config: RunConfig = read_config(folder.path)
         limit_calls(self.config.machine.call_limit_s)
@@ -188,7 +192,7 @@ class SyncerProcess:
         self.reported: tuple[int, int] | None = None
         self.status_at = 0.0
         self.known: dict[int, int] = {}
-        self.asked_late: list[dict[str, Any]] = []
+        self.asked_late: list[ToSyncer] = []
         self.refusal_log = RefusalLog()
 
     def _open_wire(self, header: dict[str, Any], address: str, state: SyncerState) -> SyncerWire:
@@ -280,7 +284,7 @@ class SyncerProcess:
         for order in self.driver.checkpoints.orders():
             self.link.send(order)
         for answer in self.book.settled():
-            self.link.send(answer)
+            self.link.send({"answer": answer["answer"], "snapshot": answer["snapshot"], "why_not": answer["why_not"]})
         self._report_progress()
         self._autosave()
         if self.driver.committed or self.evaluated_at < 0:
@@ -292,7 +296,7 @@ class SyncerProcess:
             self.status_at = now
             self._report()
 
-    def _answer(self, message: dict[str, Any]) -> None:
+    def _answer(self, message: ToSyncer) -> None:
         give, state = self.driver.give, self.driver.machine.state
         if "records" in message:
             give(ev.RecordsReceived(message["process"], msgspec.convert(message["records"], list[Record])))
@@ -302,7 +306,11 @@ class SyncerProcess:
             if self.book.refused is None:
                 give(ev.SettingsRequested(message["settings"], message["who"]))
             notes = idle_notes(values_in_force(self.config, state.book), message["settings"], "real")
-            answer = {"revision": state.book.revision, "round": state.next_t, "why_not": self.book.refused}
+            answer: SyncerAnswer = {
+                "revision": state.book.revision,
+                "round": state.next_t,
+                "why_not": self.book.refused,
+            }
             if self.book.refused is not None and (error := syncer.refusal_of(state, message["settings"])):
                 answer |= {"why_not": str(error), "code": error.code, "key": error.key}
             self.link.send({"answer": message["ticket"], **answer, "notes": notes})
@@ -321,8 +329,8 @@ class SyncerProcess:
             who = message["who"]
             if self.book.refused is None:
                 give(ev.AddRequested(who) if "add" in message else ev.RemoveRequested(message["remove"], who))
-            roster = {"added": list(state.added), "removed": list(state.removed)}
-            self.link.send({"answer": message["ticket"], "why_not": self.book.refused, **roster})
+            answer = {"why_not": self.book.refused, "added": list(state.added), "removed": list(state.removed)}
+            self.link.send({"answer": message["ticket"], **answer})
         elif "stop" in message:
             give(ev.StopRequested(message["stop"], message["save_within_ns"]))
         elif "acting" in message:

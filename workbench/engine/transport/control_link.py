@@ -10,8 +10,8 @@ import select
 import socket
 import struct
 import time
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Generic, TypeVar, cast
 
 import msgspec
 
@@ -23,11 +23,15 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(dict[str, Any]).decode
 
 
-class ProcessLink:
+Outgoing = TypeVar("Outgoing", bound=Mapping[str, object])
+Incoming = TypeVar("Incoming", bound=Mapping[str, object])
+
+
+class ProcessLink(Generic[Outgoing, Incoming]):
     """One end of a pair; it owns its socket, and only blocks in `receive`, with a timeout.
 
     ``closed`` is set when the other end is gone, or sent an invalid frame. ``on_close`` is called once before the
-    socket is closed, so that pollers can forget it.
+    socket is closed, so that pollers can forget it. The types of the messages are not checked at run time.
     """
 
     def __init__(self, sock: socket.socket, frame_bytes_max: int = FRAME_BYTES_MAX) -> None:
@@ -48,7 +52,7 @@ class ProcessLink:
         """Whether something waits to be sent."""
         return bool(self._outgoing) and not self.closed
 
-    def send(self, message: dict[str, Any]) -> bool:
+    def send(self, message: Outgoing) -> bool:
         """Send a message, or queue it; return False if the other end is gone."""
         if self.closed:
             return False
@@ -81,7 +85,7 @@ class ProcessLink:
         except OSError:
             return False
 
-    def read(self, ready: Sequence[int] | None = None) -> list[dict[str, Any]]:
+    def read(self, ready: Sequence[int] | None = None) -> list[Incoming]:
         """Return complete messages; set `closed` at the end of the stream.
 
         With the file descriptors that are ``ready``, the socket is only read if it is one of them.
@@ -99,7 +103,7 @@ class ProcessLink:
             self._incoming += data
         return self._frames()
 
-    def _frames(self) -> list[dict[str, Any]]:
+    def _frames(self) -> list[Incoming]:
         messages = []
         while len(self._incoming) >= LENGTH.size:
             (length,) = LENGTH.unpack_from(self._incoming)
@@ -115,13 +119,13 @@ class ProcessLink:
                 self._drop()
                 break
             del self._incoming[:end]
-        return messages
+        return cast("list[Incoming]", messages)
 
     def _drop(self) -> None:
         self._incoming.clear()
         self.close()
 
-    def receive(self, timeout_s: float) -> dict[str, Any] | None:
+    def receive(self, timeout_s: float) -> Incoming | None:
         """Wait for the next message; return None after ``timeout_s`` seconds or at the end of the stream."""
         until = time.monotonic() + timeout_s
         while True:

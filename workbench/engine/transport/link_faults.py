@@ -27,6 +27,7 @@ from workbench.protocol.messages import (
     Update,
     records_ahead,
 )
+from workbench.supervisor.messages import FaultTable
 
 HELD_MAX = 256
 """Most messages of one learner that wait on a bandwidth-limited link; a sender's queue holds no more either."""
@@ -39,13 +40,13 @@ class LinkFaultUpdate(msgspec.Struct, frozen=True):
     acting: list[tuple[int, Fault]]
 
 
-def fault_table(learner: int, acting: Iterable[ActiveFault]) -> dict[str, Any]:
+def fault_table(learner: int, acting: Iterable[ActiveFault]) -> FaultTable:
     """Return the table that is sent to a process."""
-    table: dict[str, Any] = msgspec.to_builtins(LinkFaultUpdate(learner, [(a.number, a.fault) for a in acting]))
+    table: FaultTable = msgspec.to_builtins(LinkFaultUpdate(learner, [(a.number, a.fault) for a in acting]))
     return table
 
 
-def acting_of(table: dict[str, Any]) -> list[ActiveFault]:
+def acting_of(table: FaultTable) -> list[ActiveFault]:
     """Return the faults in a table of `fault_table`."""
     return [ActiveFault(number, fault) for number, fault in msgspec.convert(table, LinkFaultUpdate).acting]
 
@@ -87,7 +88,7 @@ class LinkFilter:
         self._free: dict[int, int] = {}
         self._background: dict[int, _BackgroundPart] = {}  # by learner
 
-    def take(self, table: dict[str, Any]) -> None:
+    def take(self, table: FaultTable) -> None:
         """Set the faults that act on a learner from now on."""
         self.faults.set(table["learner"], acting_of(table))
 

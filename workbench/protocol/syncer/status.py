@@ -23,6 +23,7 @@ from workbench.protocol.syncer.checkpoint_notices import notice_of, why_given_up
 from workbench.protocol.syncer.guards import ROUNDS_RUNNING, expected_learners
 from workbench.protocol.syncer.state import SyncerState
 from workbench.protocol.syncer_status import (
+    CheckpointAnswer,
     CheckpointResult,
     CheckpointStatus,
     LinkStatus,
@@ -243,9 +244,10 @@ class StatusTracker(msgspec.Struct):
             "notices": {str(seq): line for seq, line in self.checkpoint_notices.items()},
         }
 
-    def settled(self) -> list[dict[str, Any]]:
+    def settled(self) -> list[CheckpointAnswer]:
         """Return answers to requests for checkpoints: the result of the first one that began afterwards."""
-        answers, left = [], []
+        answers: list[CheckpointAnswer] = []
+        left = []
         for serial, ticket in self.tickets:
             fate = next((f for f in self.checkpoints if f["snapshot"] > serial), None)
             if fate is None:

@@ -1,0 +1,30 @@
+"""Arguments with which a process is started."""
+
+from __future__ import annotations
+
+from typing import Any, TypedDict
+
+from workbench.protocol.details import CheckpointCut
+from workbench.supervisor.messages import FaultTable
+
+
+class ProcessArguments(TypedDict, total=False):
+    """Second argument of a role's ``main``; the finisher gets only ``run``."""
+
+    run: str  # path of the run's folder
+    runtime: str  # path of the folder with sockets and blocks
+    run_id: str
+    address: str  # where a learner finds the syncer
+    listen: str  # where the syncer listens for other machines, else ""
+    learner: int  # -1 for other roles
+    number: int  # of this start
+    origin_ns: int  # monotonic time of the run's begin
+    acting: list[FaultTable]  # faults that act already
+    beside: list[int]  # cores for a learner's threads that do not step
+    resume: bool  # the syncer begins the epoch of a resumed run
+    standby: bool
+    settings: dict[str, Any]  # live settings that the resume replaces
+    cut: CheckpointCut | None  # where the resume goes back to
+    restore: int | None  # checkpoint whose part a learner restores
+    keys: str  # on a Ray node: path of the learner's keys
+    config: str  # for the step benchmark: TOML

@@ -1,0 +1,30 @@
+"""Messages between the supervisor and its process for a Ray cluster."""
+
+from __future__ import annotations
+
+from typing import TypedDict
+
+from workbench.engine.processes.arguments import ProcessArguments
+from workbench.protocol.details import Detail
+from workbench.supervisor.messages import FromLearner, ToLearner
+
+# The messages that are passed on; their keys are not allowed as names.
+_ToLearnerKey = TypedDict("_ToLearnerKey", {"told": ToLearner}, total=False)  # noqa: UP013
+_FromLearnerKey = TypedDict("_FromLearnerKey", {"said": FromLearner}, total=False)  # noqa: UP013
+
+
+class ToCluster(_ToLearnerKey, total=False):
+    """Order with ``learner`` and one other key."""
+
+    learner: int
+    start: ProcessArguments
+    signal: int
+
+
+class FromCluster(_FromLearnerKey, total=False):
+    """Report with ``learner`` and one other key, or with ``joined`` alone."""
+
+    learner: int
+    started: Detail  # host and pid
+    ended: str  # how: exit 0, SIGKILL
+    joined: bool  # a node has joined the cluster
