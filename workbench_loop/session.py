@@ -16,6 +16,7 @@ from typing import Any, NoReturn
 import numpy as np
 
 from workbench_loop import provenance, wire
+from workbench_loop.heads import MessageHead
 from workbench_loop.sampling import sub_seed
 from workbench_loop.state import ALL_ROWS, LoopRefusal, ScriptState, pack_opt_state, split_rows, unpack_opt_state
 
@@ -115,11 +116,11 @@ class RunSession:
             loss, tokens = loss_sum / self._rank_count, round(token_sum)
         self._steps += 1
         digested = batch is not None and self._steps <= DIGESTED_STEPS
-        head = {"kind": "stepped", "loss": loss, "tokens": tokens, "measures": _finite(measures)}
+        head: MessageHead = {"kind": "stepped", "loss": loss, "tokens": tokens, "measures": _finite(measures)}
         head["batch_digest"] = provenance.batch_digest(batch) if digested else None
         self._reply(head, self._read(self._read_after_step))
 
-    def next_step(self) -> dict[str, Any] | None:
+    def next_step(self) -> MessageHead | None:
         """Answer orders; return that of the next step with this rank's seed, or None if the run is over."""
         while True:
             order = self._receive()
@@ -135,7 +136,8 @@ class RunSession:
                 return None
 
     def _answer(self, order: wire.WireMessage) -> None:
-        kind, done = order.head["kind"], {"kind": "done"}
+        kind = order.head["kind"]
+        done: MessageHead = {"kind": "done"}
         if kind == "read":
             self._reply(done, self._read(order.head["read"]))
         elif kind == "read_local":
@@ -152,7 +154,7 @@ class RunSession:
         else:
             raise LoopRefusal("other_version", f"this copy of workbench_loop is too old for the order {kind!r}")
 
-    def _scores(self, seed: int) -> dict[str, Any]:
+    def _scores(self, seed: int) -> MessageHead:
         if self._evaluate is None:
             raise LoopRefusal("no_evaluate", "the run needs a validation loss; call join with evaluate=")
         result = self.state.evaluate(self._evaluate, self._seed(seed))
@@ -210,7 +212,7 @@ class RunSession:
 
     def _reply(
         self,
-        head: Mapping[str, Any],
+        head: MessageHead,
         params: Mapping[str, np.ndarray] | None = None,
         opt_state: Sequence[np.ndarray] = (),
     ) -> None:

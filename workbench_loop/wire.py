@@ -39,6 +39,8 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from workbench_loop.heads import MessageHead
+
 VERSION = 1
 ADDRESS_VARIABLE = "WORKBENCH_LOOP"
 """Environment variable with the path of the socket. A script without it runs alone."""
@@ -56,7 +58,7 @@ _LENGTH = struct.Struct("<I")
 class WireMessage(NamedTuple):
     """An order or a reply. Its arrays are read-only views, valid until the receiver sends its next message."""
 
-    head: dict[str, Any]
+    head: MessageHead
     params: dict[str, np.ndarray]
     opt_state: list[np.ndarray]
 
@@ -72,7 +74,7 @@ class ScriptChannel:
 
     def send(
         self,
-        head: Mapping[str, Any],
+        head: MessageHead,
         params: Mapping[str, np.ndarray] | None = None,
         opt_state: Sequence[np.ndarray] = (),
     ) -> None:
@@ -177,7 +179,7 @@ def views_of(memory: Any, places: Sequence[Any]) -> list[np.ndarray]:
     return views
 
 
-def message_of(head: dict[str, Any], names: Sequence[str], arrays: list[np.ndarray]) -> WireMessage:
+def message_of(head: MessageHead, names: Sequence[str], arrays: list[np.ndarray]) -> WireMessage:
     """Return the message whose first arrays are the named params."""
     return WireMessage(head, dict(zip(names, arrays)), arrays[len(names) :])
 

@@ -16,7 +16,7 @@ import weakref
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import Any, NamedTuple, NoReturn
+from typing import NamedTuple, NoReturn
 
 import numpy as np
 import psutil
@@ -28,6 +28,7 @@ from workbench.training.script import errors, reaper
 from workbench.training.script.environment import script_environment
 from workbench.utils.files import private
 from workbench_loop import wire
+from workbench_loop.heads import MessageHead
 
 POLL_S = 0.25
 EXIT_LIMIT_S = 30.0
@@ -71,7 +72,7 @@ class ScriptProcess:
     def __init__(self, script: ScriptConfig, place: CopyPlace, threads: int | None) -> None:
         require_trusted(script)
         self.place, self._script = place, script
-        self.joined: dict[str, Any] = {}
+        self.joined: MessageHead = {}
         self._failure: errors.ScriptError | None = None
         self._cleanup, self._log_removal = ExitStack(), ExitStack()
         self._cleanup.enter_context(self._log_removal)
@@ -84,7 +85,7 @@ class ScriptProcess:
 
     def ask(
         self,
-        order: Mapping[str, Any],
+        order: MessageHead,
         params: Mapping[str, np.ndarray] | None = None,
         opt_state: Sequence[np.ndarray] = (),
         limit: str = "step_limit_s",

@@ -33,6 +33,7 @@ from workbench.training.script.start import (
 )
 from workbench.training.script.trainer import ScriptTrainer
 from workbench.training.trainer import Trainer, ValidationScores
+from workbench_loop.heads import MessageHead
 
 logger = logging.getLogger(__name__)
 
@@ -123,7 +124,7 @@ class ScriptProgram:
             raise ConfigError("the script has no validation loss: its join got no evaluate=", code="conflict")
         if self._evaluator is None:
             self._evaluator = self._start("evaluator", 0)
-        order = {"kind": "evaluate", "seed": EVALUATION_SEED}
+        order: MessageHead = {"kind": "evaluate", "seed": EVALUATION_SEED}
         params = tensors_by_name(self.fragmentation, weights)
         evaluated = self._evaluator.ask(order, params, limit="startup_limit_s").head
         return ValidationScores(evaluated["loss"], evaluated["measures"].get("accuracy"))
@@ -170,5 +171,5 @@ class ScriptProgram:
         return process
 
 
-def _tensors(process: ScriptProcess, order: dict[str, Any]) -> dict[str, np.ndarray]:
+def _tensors(process: ScriptProcess, order: MessageHead) -> dict[str, np.ndarray]:
     return {name: values.copy() for name, values in process.ask(order, limit="startup_limit_s").params.items()}

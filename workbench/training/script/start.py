@@ -23,6 +23,7 @@ from workbench.models.recognition import kind_of, layer_of
 from workbench.training.checkpoint_files import initial_path, load_initial
 from workbench.training.frozen_file import load_frozen
 from workbench.utils.files import write_private
+from workbench_loop.heads import MessageHead
 
 FORMAT = 1
 
@@ -60,7 +61,7 @@ class ScriptDescription(msgspec.Struct, frozen=True):
             specs.append(TensorSpec(name, shape, "float32", kind, layer_of(name)))
         return fragment(split_tables(specs, fragments) if rule == "balanced" else specs, fragments, rule)
 
-    def tensor_difference(self, joined: Mapping[str, Any]) -> str:
+    def tensor_difference(self, joined: MessageHead) -> str:
         """Return how the tensors of another copy differ, "" if they do not."""
         shapes = {name: tuple(shape) for name, shape in joined["tensors"].items()}
         for name in sorted(self.tensors.keys() | shapes.keys()):

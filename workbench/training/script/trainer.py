@@ -18,6 +18,7 @@ from workbench.errors import ConfigError
 from workbench.protocol.same_data import BATCH_DIGEST, DIGESTED_STEPS
 from workbench.training.script.process import ScriptProcess
 from workbench.training.trainer import StepResult
+from workbench_loop.heads import MessageHead
 
 
 class BoundaryParams:
@@ -103,7 +104,7 @@ class ScriptTrainer:
     def step(
         self, n: int, g: int, rate_scale: float, sequences: int, accumulation: int, meanwhile: Callable[[], object]
     ) -> StepResult:
-        order = {
+        order: MessageHead = {
             "kind": "step",
             "learner": self._learner,
             "learners": self._config.learners,
@@ -121,7 +122,7 @@ class ScriptTrainer:
             self._boundary = boundary = BoundaryParams(self.process, self._lock)
             self.params = {name: ScriptTensor(boundary, name, names) for names in self._names for name in names}
             self._written, self.has_stepped = {}, True
-        measures = stepped["measures"]
+        measures: dict[str, Any] = stepped["measures"]
         if stepped["batch_digest"] is not None and n <= DIGESTED_STEPS:
             measures[BATCH_DIGEST] = [digest(stepped["batch_digest"].encode()) >> 16]  # 48 bits fit a float
         return StepResult(stepped["loss"], stepped["tokens"], sequences, accumulation, measures)

@@ -1,0 +1,69 @@
+"""Keys of the heads of messages; `wire` says which kinds have which."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Literal, TypedDict
+
+MessageKind = Literal[
+    "step",
+    "read",
+    "read_local",
+    "get_opt_state",
+    "set_opt_state",
+    "evaluate",
+    "finish",
+    "exit",
+    "joined",
+    "stepped",
+    "evaluated",
+    "done",
+    "refused",
+]
+
+
+class OrderKeys(TypedDict, total=False):
+    """Keys that the learner process fills."""
+
+    learner: int
+    learners: int  # at the start of the run
+    n: int  # local step
+    global_step: int
+    seed: int  # of this step or evaluation
+    run_seed: int
+    rate_scale: float  # factor on the script's learning rate
+    read: Sequence[str]  # names of the params for the reply
+
+
+class JoinedKeys(TypedDict, total=False):
+    """Keys with which a script introduces itself."""
+
+    wire: int  # `wire.VERSION`
+    framework: str
+    tensors: dict[str, list[int]]  # shapes of all that is merged
+    statistics: list[str]  # those of them that no optimiser trains
+    tied: dict[str, str]  # first name of a tensor, by its further names
+    local: Mapping[str, Sequence[list[int] | str]]  # shape and type of frozen tensors and buffers
+    frozen_digest: str  # their checksum
+    evaluates: bool
+    reads_rate_scale: bool
+    ranks: int
+    versions: dict[str, str]  # by library
+    modules: dict[str, str]  # SHA-256 of the script's own files, by path
+
+
+class ReplyKeys(TypedDict, total=False):
+    """Keys of the script's other replies."""
+
+    loss: float
+    tokens: int
+    measures: dict[str, float]
+    batch_digest: str | None  # of the first steps only
+    code: str  # of a refusal
+    message: str
+
+
+class MessageHead(OrderKeys, JoinedKeys, ReplyKeys, total=False):
+    """Head of an order or a reply."""
+
+    kind: MessageKind
