@@ -12,9 +12,11 @@ from typing import Any, Literal, NamedTuple
 from workbench.faults.active import ActiveFault
 from workbench.faults.kinds import Fault
 from workbench.faults.plan import RemainingPlan
+from workbench.protocol.details import Detail
 from workbench.protocol.learner.state import LearnerState
-from workbench.protocol.records import Kind
+from workbench.protocol.records import Kind, RecordColumns
 from workbench.protocol.settings import SECOND
+from workbench.supervisor.messages import ToProcess
 
 BACKOFF_FIRST_NS = SECOND // 2
 BACKOFF_MAX_NS = 30 * SECOND
@@ -69,7 +71,7 @@ class ManagedProcess:
     pid: int = 0  # for the driver, like link, the connection to its process
     link: Any = None
 
-    def send(self, message: dict[str, Any]) -> bool:
+    def send(self, message: ToProcess) -> bool:
         """Send a message; return False if there is no process to read it."""
         return self.link is not None and self.link.send(message)
 
@@ -163,7 +165,7 @@ class ProcessStarted(NamedTuple):
 
     managed: ManagedProcess
     number: int
-    detail: dict[str, Any] | None
+    detail: Detail | None
 
 
 class ProcessHealthy(NamedTuple):
@@ -238,7 +240,7 @@ class RecordEvent(NamedTuple):
     """Record an event of the supervisor."""
 
     kind: Kind
-    columns: dict[str, Any]
+    columns: RecordColumns
 
 
 class StartProcess(NamedTuple):
