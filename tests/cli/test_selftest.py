@@ -26,7 +26,6 @@ def report(monkeypatch, tmp_path, capsys):
     return run
 
 
-@pytest.mark.slow
 def test_selftest_trains_kills_replays_and_measures(report, tmp_path):
     code, checks = report(tiny(2, eval_every=10))
     assert code == 0 and checks["replay"]["value"] == "bit for bit"

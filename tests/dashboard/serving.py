@@ -70,6 +70,7 @@ def panel_served(root: Path, *flags: str) -> Iterator[tuple[int, Path]]:
         try:
             until(lambda: "running at" in log.read_text(), "panel serve listens")
             yield int(re.findall(r"running at: http://[\w.]+:(\d+)", log.read_text())[0]), log
+            assert os.getpriority(os.PRIO_PROCESS, server.pid) == os.nice(0), "pages must outrank batch work"
         finally:
             server.terminate()
 

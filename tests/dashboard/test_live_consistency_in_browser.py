@@ -18,7 +18,7 @@ from tests.dashboard.live_page import DATA, assert_lines_are_drawn
 from tests.dashboard.serving import Served, panel_served, served
 from tests.dashboard.tabs import Tab
 from tests.dashboard.timelines import CONTROLS, CONTROLS_MAX
-from tests.engine.real_runs import GUARD_S, of_kind, records_of, tiny, until
+from tests.engine.real_runs import GUARD_S, NOTICES_SILENCE, of_kind, records_of, tiny, until
 from workbench.engine.launch import Run, launch
 from workbench.protocol.records import Kind
 from workbench.tape.notes import write_note
@@ -30,7 +30,7 @@ CURVE = f"() => ({DATA})().loss.t"
 
 @pytest.fixture(scope="module")
 def run(root: Path) -> Iterator[Run]:
-    with launch(tiny(LEARNERS, quorum=1, period=12), root / "reported") as launched:
+    with launch(tiny(LEARNERS, quorum=1, period=12, **NOTICES_SILENCE), root / "reported") as launched:
         launched.wait(rounds=3, timeout_s=120)
         yield launched
         launched.stop()

@@ -82,7 +82,6 @@ def test_data_parallel_reads_the_sequences_of_all_learners_in_each_step(corpus):
     assert sequences(1) == sequences(2) == sequences(8)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("method", [DATA_PARALLEL, design.PAPER])
 def test_a_run_under_failures_has_the_planned_time(method, corpus):
     side = Side("short", method, 2, 64, 96, (), {}, faults="chips", budget="time")
@@ -119,7 +118,6 @@ def test_all_contributions_of_the_staleness_study_have_eleven_steps_and_one_weig
     assert {(*merge.detail["c_steps"], *merge.detail["weights"]) for merge in merges} == {(11,) * 4 + (1,) * 4}
 
 
-@pytest.mark.slow
 def test_one_process_with_a_shrinking_batch_stands_for_elastic_data_parallel(corpus):
     """A quarter of the sequences is missing from step 9 of 16 on."""
     elastic = config_of(Side("short", "elastic_data_parallel", 4, 256, 16, (), {}), corpus)

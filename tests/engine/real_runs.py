@@ -28,12 +28,16 @@ TINY = {
     "model.context": 16,
     "inner.batch": 2,
 }
+PATIENT = {"heartbeat_limit_s": 20.0, "start_limit_s": GUARD_S}
+"""Limits under which a busy machine is not taken for a silent learner."""
+NOTICES_SILENCE = {"heartbeat_limit_s": RunConfig().heartbeat_limit_s}
+"""The default limit, for tests whose subject is silence."""
 
 
 def tiny(learners: int = 3, rounds: int = 10**6, **values: object) -> RunConfig:
     """A model of which a step takes milliseconds."""
     given = {"learners": learners, "rounds": rounds, "period": 6, "fragments": 3, "eval_every": 0, "eval_batches": 2}
-    return RunConfig().set({**given, **TINY, **values})
+    return RunConfig().set({**given, **TINY, **PATIENT, **values})
 
 
 def until(condition: Callable[[], bool], what: str, guard_s: float = GUARD_S) -> None:

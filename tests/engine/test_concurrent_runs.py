@@ -22,7 +22,7 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
     """
     folder = tmp_path_factory.mktemp("runs")
     shared = tiny(2, seed=1).set({"machine.syncers": 2})
-    patient = tiny(2, seed=2, heartbeat_limit_s=60.0)  # a busy machine is no silent learner
+    patient = tiny(2, seed=2)
     with launch(shared, folder / "struck") as injected, launch(patient, folder / "calm") as calm:
         injected.wait(rounds=5, timeout_s=GUARD_S)
         calm.wait(rounds=5, timeout_s=GUARD_S)

@@ -124,7 +124,6 @@ def test_every_process_of_a_route_gets_its_device(kind, route, tmp_path):
         host.check([CALLER])
 
 
-@pytest.mark.slow
 def test_a_learner_whose_chip_is_taken_makes_the_run_fail(tmp_path):
     host = Host(tmp_path, "tpu")
     fake_accelerators.hold(tmp_path, "1")

@@ -13,7 +13,7 @@ from workbench.protocol.records import Kind
 
 @pytest.mark.usefixtures("real_processes")
 def test_stale_quantised_contributions_are_merged_and_replay(tmp_path: Path) -> None:
-    with wb.launch(tiny(2, codec="int4", max_staleness=0, heartbeat_limit_s=20.0), tmp_path / "run") as run:
+    with wb.launch(tiny(2, codec="int4", max_staleness=0), tmp_path / "run") as run:
         run.wait(rounds=6, timeout_s=GUARD_S)
         run.set(max_staleness=64, weights="discounted")
         run.delay(1, delay_s=0.3)

@@ -7,7 +7,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from tests.engine.real_runs import GUARD_S, Journal, of_kind, records_of, steps_between, tiny, until
+from tests.engine.real_runs import GUARD_S, NOTICES_SILENCE, Journal, of_kind, records_of, steps_between, tiny, until
 from tests.paced.sitecustomize import STEP_S
 from workbench.analysis.metrics.participation import participation_of, windows
 from workbench.analysis.tables import tables_of
@@ -39,7 +39,7 @@ def applied_faults(records: list[Record], learner: int) -> list[Record]:
 def injected(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Three learners under one fault after the other, nobody quarantined for it; then stopped in order."""
     path = tmp_path_factory.mktemp("runs") / "struck"
-    with launch(tiny(period=12, quarantine_after=0), path, faults=PLAN) as run:
+    with launch(tiny(period=12, quarantine_after=0, **NOTICES_SILENCE), path, faults=PLAN) as run:
         run.wait(rounds=20, timeout_s=GUARD_S)
         run.cut(1, CUT_S)
         run.slow(2, SLOW_FACTOR)
@@ -160,7 +160,7 @@ def test_a_learner_under_a_fault_is_not_expected(injected: Path, records: list[R
 
 
 def test_a_late_learner_joins_rounds_that_began_without_it(tmp_path: Path) -> None:
-    config = tiny(learners=2, start_limit_s=1.0, quorum=2, heartbeat_limit_s=60.0)  # each joins once
+    config = tiny(learners=2, start_limit_s=1.0, quorum=2)
     late = FaultPlan((Fault("late", 0, 1, for_ns=8 * 10**9),))
     with launch(config, tmp_path / "run", faults=late) as run:
         run.wait(rounds=1, timeout_s=GUARD_S)
@@ -182,7 +182,6 @@ def test_a_late_learner_joins_rounds_that_began_without_it(tmp_path: Path) -> No
     assert rerun_machines(tmp_path / "run").equal
 
 
-@pytest.mark.slow
 def test_a_narrow_link_holds_the_syncer_back_and_the_run_replays(tmp_path: Path) -> None:
     bytes_per_s = 1e5
     plan = FaultPlan((Fault("bandwidth", 0, 2, at_merge=1, for_ns=FOREVER_NS, bytes_per_s=bytes_per_s),))

@@ -76,7 +76,6 @@ def optax_loop(config):
     return params
 
 
-@pytest.mark.slow
 def test_data_parallel_merges_rarely_and_equals_the_elastic_method_and_optax(tmp_path):
     config = tiny(learners=3, rounds=43, period=1, fragments=1, overlap=0, eval_every=50)
     config = config.set({"inner.schedule": "constant"})
@@ -94,7 +93,6 @@ def test_data_parallel_merges_rarely_and_equals_the_elastic_method_and_optax(tmp
         assert distance < 1e-4
 
 
-@pytest.mark.slow
 def test_streaming_diloco_ends_with_the_weights_of_virtual_time(tmp_path):
     config = tiny(learners=2, rounds=24).set({"machine.threads": 1}, method="streaming_diloco")
     with launch(config, tmp_path / "real") as run:

@@ -10,10 +10,12 @@ import textwrap
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import psutil
 import pytest
 
 from tests.engine.real_runs import GUARD_S, Journal, is_alive, of_kind, records_of, tiny, until
 from tests.messages import assert_mentions
+from tests.typed_dicts import mismatches
 from workbench.analysis.run_summary import summary
 from workbench.cli.train import is_balanced
 from workbench.config import ConfigError
@@ -24,6 +26,7 @@ from workbench.protocol.learner import input_log
 from workbench.protocol.records import SYNCER, Kind, learner_of, process_of
 from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
+from workbench.supervisor.status import RunStatus
 from workbench.tape import open_tape
 from workbench.tape.errors import TapeError
 from workbench.tape.journal.file import JournalWriter, read_journal
@@ -43,6 +46,8 @@ class FaultyRun(NamedTuple):
     lost: tuple[int, int]
     refused: str
     silence: str
+    status: RunStatus
+    niceness: dict[str, int]
 
 
 def learner_is_back(run: Run, learner: int, number: int) -> bool:
@@ -86,11 +91,13 @@ def injected(tmp_path_factory: pytest.TempPathFactory) -> FaultyRun:
         with pytest.raises(ConfigError, match="fragments cannot change"):
             run.set(fragments=2)
         until(lambda: sum(r.reason == "median" for r in of_kind(journal.records(), Kind.MERGED)) >= 3, "medians")
-        pids = [control.address_of(path).pid, *run.status()["processes"]]
+        status = run.status()
+        pids = [control.address_of(path).pid, *status["processes"]]
+        niceness = {process.name(): process.nice() - os.nice(0) for process in map(psutil.Process, pids)}
         runtime = control.address_of(path).runtime
         run.stop()
         assert run.outcome() == (0, "")
-    return FaultyRun(path, pids, runtime, (before, after), refused, silence)
+    return FaultyRun(path, pids, runtime, (before, after), refused, silence, status, niceness)
 
 
 def seconds_refused(run: Run) -> str:
@@ -139,6 +146,15 @@ def test_a_stopped_run_leaves_no_process_or_runtime_file(injected: FaultyRun) ->
 
 def test_a_second_supervisor_is_refused_with_the_first_ones_pid(injected: FaultyRun) -> None:
     assert str(injected.pids[0]) in injected.refused
+
+
+def test_the_status_has_the_declared_keys_and_types(injected: FaultyRun) -> None:
+    assert mismatches(injected.status, RunStatus) == []
+
+
+def test_only_learners_and_evaluator_yield_to_other_processes(injected: FaultyRun) -> None:
+    batch = dict.fromkeys(("wb-L0", "wb-L1", "wb-L2", "wb-evaluator"), 5)
+    assert injected.niceness == {"wb-supervisor": 0, "wb-syncer": 0, "wb-recorder": 0, **batch}
 
 
 def test_a_stalled_syncer_is_reported_silent(injected: FaultyRun) -> None:
@@ -283,7 +299,6 @@ def test_run_ends_with_the_script_that_launched_it(tmp_path: Path) -> None:
     assert of_kind(records_of(path), Kind.RUN_ENDED)[0].reason == "owner_gone"
 
 
-@pytest.mark.slow
 def test_learner_that_never_steps_is_given_up_and_can_be_revived(tmp_path: Path) -> None:
     path = tmp_path / "run"
 

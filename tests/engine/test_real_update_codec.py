@@ -85,9 +85,8 @@ def inexact():
     return lambda v, state: v.astype(np.float16).tobytes(), decode
 
 
-@pytest.mark.slow
 def test_a_learner_that_decodes_other_bits_folds_only_whole_fragments(tmp_path):
-    with wb.launch(tiny(1, rounds=6, heartbeat_limit_s=60.0), tmp_path / "run", update_codec=inexact) as run:
+    with wb.launch(tiny(1, rounds=6), tmp_path / "run", update_codec=inexact) as run:
         run.wait(timeout_s=GUARD_S)
     records = Journal(run.path).records()
     assert len(of_kind(records, Kind.MERGED)) == 6 and any(r.detail for r in of_kind(records, Kind.UPDATE_SENT))

@@ -15,7 +15,7 @@ import pytest
 
 import workbench as wb
 from tests import storm_checks
-from tests.engine.real_runs import GUARD_S, Journal, of_kind, records_of, steps_between, tiny, until
+from tests.engine.real_runs import GUARD_S, NOTICES_SILENCE, Journal, of_kind, records_of, steps_between, tiny, until
 from workbench.analysis.reports import REPORTS
 from workbench.analysis.tables import tables_of
 from workbench.config import RunConfig
@@ -68,7 +68,7 @@ def all_over(path: Path, faults: int) -> Callable[[], bool]:
 @pytest.fixture(scope="module")
 def short(tmp_path_factory: pytest.TempPathFactory) -> Stormed:
     path = tmp_path_factory.mktemp("runs") / "storm"
-    config = tiny(learners=4, recovery="peer")
+    config = tiny(learners=4, recovery="peer", **NOTICES_SILENCE)
     with launch(config, path, faults=FaultPlan(KILLS)) as run:
         run.wait(rounds=1, timeout_s=3 * GUARD_S)
         # Not by the plan's clock: B is finite only if the killed learners are back when the other two fall silent.

@@ -16,7 +16,7 @@ from tests.reference_libraries import PYTHON
 from workbench_loop import wire
 from workbench_loop.sampling import batch_indices
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_processes")]
+pytestmark = pytest.mark.usefixtures("real_processes")
 
 REGRESSION = """
     import json, sys, datasets, torch

@@ -144,7 +144,6 @@ def test_rows_of_a_sharded_leaf_are_written_and_keep_its_sharding(tmp_path):
         assert (rows["w[0:3]"].tolist(), script.output()) == ([[1], [0], [1]], (0, "True\n"))
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("real_processes")
 @pytest.mark.parametrize("name", ["train_jax.py", "train_nnx.py"])
 def test_a_joiner_goes_on_as_its_peer(name):

@@ -62,10 +62,10 @@ def distance(left, right):
     [
         pytest.param((sys.executable, LOOPS / "train_jax.py"), id="jax"),
         pytest.param((PYTHON, LOOPS / "train_torch.py"), id="torch", marks=needs_reference),
-        pytest.param((sys.executable, LOOPS / "train_numpy.py"), id="numpy", marks=slow),
+        pytest.param((sys.executable, LOOPS / "train_numpy.py"), id="numpy"),
         pytest.param((sys.executable, LOOPS / "train_nnx.py"), id="nnx", marks=slow),
         pytest.param((PYTHON, LOOPS / "train_hf.py"), id="trainer", marks=slow),
-        pytest.param((PYTHON, FEATURES, "--wrap", "ddp"), id="ddp", marks=[slow, needs_reference]),
+        pytest.param((PYTHON, FEATURES, "--wrap", "ddp"), id="ddp", marks=needs_reference),
         pytest.param((PYTHON, FEATURES, "--wrap", "fsdp2"), id="fsdp2", marks=[slow, needs_reference]),
         pytest.param(
             (PYTHON, FEATURES, "--amp", "--compile", "inductor"), id="compiled", marks=[slow, needs_reference]
@@ -92,9 +92,8 @@ def test_a_killed_learner_takes_its_peers_state_and_the_run_replays(workbench, t
     assert (report["bit_exact"], report["merges_compared"]) == (True, 30), report["first_difference"]
 
 
-@slow
 @needs_reference
-def test_diloco_is_that_of_a_plain_implementation_in_both_clocks(workbench):
+def test_diloco_is_that_of_a_plain_implementation_and_of_torchft_in_both_clocks(workbench):
     script = (PYTHON, GPT_LOOP, "workbench", "--save")
     virtual = workbench(f"train {DILOCO} {OUTER} --clock virtual --out virtual", *script, "virtual.npz")
     real = workbench(f"train {DILOCO} {OUTER} --out real", *script, "real.npz")
@@ -108,18 +107,11 @@ def test_diloco_is_that_of_a_plain_implementation_in_both_clocks(workbench):
     print(f"differs by {off:.1e}; with equal data by {control:.1e}")
     assert off < 1e-6 and control > 1e-2
 
-
-@slow
-def test_diloco_is_that_of_torchft(workbench):
-    python = os.environ.get("TORCHFT_PYTHON", "")
+    python = os.environ.get("TORCHFT_PYTHON", PYTHON)
     require_package(python, "torchft")
-    workbench(f"train {DILOCO} {OUTER} --clock virtual --out run", python, GPT_LOOP, "workbench")
-    off = distance(exported(workbench, "run"), weights_of(ROOT / ".ci/on-loopback", python, GPT_LOOP, "torchft"))
-    print(f"differs by {off:.1e}")
-    assert off < 1e-6
+    assert distance(weights, weights_of(ROOT / ".ci/on-loopback", python, GPT_LOOP, "torchft")) < 1e-6
 
 
-@slow
 @needs_reference
 def test_one_learner_of_local_sgd_is_the_bare_loop(workbench):
     settings = "--method local_sgd --set learners=1 --set sync_interval=5 --set rounds=6"

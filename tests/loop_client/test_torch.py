@@ -29,7 +29,6 @@ def test_torch_state(tracebacks, check):
     assert tracebacks[check] is None, tracebacks[check]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("flags", ["--amp --compile aot_eager", "--wrap ddp", "--wrap fsdp2"])
 def test_a_wrapped_model_is_read_written_and_joined(flags):
     with (
@@ -57,7 +56,6 @@ def test_a_wrapped_model_is_read_written_and_joined(flags):
         assert (peer.output(), joiner.output()) == ((0, "left the loop\n" * ranks), (0, ""))
 
 
-@pytest.mark.slow
 def test_pipeline_stages_are_refused():
     with started(FEATURES, "--wrap", "stages", python=PYTHON) as script:
         assert (script.joined["kind"], script.joined["code"]) == ("refused", "pipeline_stages")

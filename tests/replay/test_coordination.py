@@ -110,7 +110,6 @@ def test_a_summary_that_fails_is_named_and_crashes_no_learner(corpus_path, tmp_p
     assert wb.replay(run.path, trust=True).bit_exact
 
 
-@pytest.mark.slow
 def test_declined_rounds_count_for_evaluations_checkpoints_and_the_end(corpus_path, tmp_path):
     counts = {"rounds": 40, "eval_every": 5, "snapshot_every": 15, "trigger.threshold": 5e-4}
     run = wb.train_virtual(config_of(corpus_path).set(method="fda").set(counts), tmp_path / "run")
@@ -136,7 +135,6 @@ def gossip(corpus_path, tmp_path_factory):
     return wb.train_virtual(config, tmp_path_factory.mktemp("gossip") / "run")
 
 
-@pytest.mark.slow
 def test_a_sweep_and_the_figure_count_the_bytes_on_logical_links(gossip):
     sent = 2 * 4 * gossip.merges * 4 * sum(run_sizes(gossip.tape))  # params and outer gradient of four learners
     assert (numbers_of(gossip.tape)["bytes"], numbers_of(gossip.tape)["bytes_down"]) == (sent, 0)

@@ -62,7 +62,7 @@ def test_other_coordinations_replay_from_a_checkpoint(settings, corpus_path, tmp
     assert check_every_checkpoint(checkpointed.train(corpus_path, tmp_path / "run", settings))[-1] == 3
 
 
-@pytest.mark.slow
+@pytest.mark.usefixtures("real_processes")
 def test_workers_begin_at_a_checkpoint_too(late_run):
     alone, shared = (wb.replay(late_run, since=19, workers=workers).verify() for workers in (1, 2))
     assert (shared.start, shared.steps, shared.final_digest) == (alone.start, alone.steps, alone.final_digest)

@@ -71,9 +71,7 @@ def test_a_run_that_returns_to_a_checkpoint_has_the_remainder_and_ends_with_the_
     assert live(config, snapshots=tmp_path, wanted=[0.95], losses=[(1.3, 0.2, True)]).digest == live(config).digest
 
 
-@pytest.mark.parametrize(
-    "method", ["fedbuff", "streaming_diloco", "fda", pytest.param("elastic_data_parallel", marks=pytest.mark.slow)]
-)
+@pytest.mark.parametrize("method", ["fedbuff", "streaming_diloco", "fda", "elastic_data_parallel"])
 def test_other_methods_with_a_syncer_take_it(method, corpus_path, folded):
     run = live(config_of(corpus_path, rounds=24).set(method=method, update_codec="int8"))
     assert any(r.detail for r in of_kind(run.records, Kind.UPDATE_SENT))
@@ -122,9 +120,7 @@ def test_a_damaged_remainder_sends_a_resume_back_to_a_checkpoint(late_run, tmp_p
     assert not slots_are_whole(resumable(run))
 
 
-@pytest.mark.parametrize(
-    "question", [{"quorum": 3, "from_round": 26}, pytest.param({"without": ["kill"]}, marks=pytest.mark.slow)], ids=str
-)
+@pytest.mark.parametrize("question", [{"quorum": 3, "from_round": 26}, {"without": ["kill"]}], ids=str)
 def test_a_what_if_from_a_checkpoint_is_that_from_the_start(question, late_run, tmp_path):
     answer = both(late_run, tmp_path, **question)
     assert answer.start.checkpoint > 0

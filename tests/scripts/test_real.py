@@ -88,7 +88,6 @@ def test_a_script_that_ends_by_itself_is_removed_and_the_last_one_ends_the_run(t
     assert max(record.value for record in of_kind(records, Kind.PROCESS_STARTED)) == 1
 
 
-@pytest.mark.slow
 def test_a_standby_and_a_resume_refuse_a_command_that_is_not_trusted(tmp_path, monkeypatch):
     mirror, elsewhere = str(tmp_path / "mirror"), tmp_path / "elsewhere"
 
@@ -108,7 +107,6 @@ def test_a_standby_and_a_resume_refuse_a_command_that_is_not_trusted(tmp_path, m
         assert_refused(housekeeping.resume, site, run.path)
 
 
-@pytest.mark.slow
 def test_a_script_that_hangs_is_restarted_and_the_line_is_on_the_tape(tmp_path):
     script = command("--flaw", "hangs", "--only", "L1", "--blind")
     with wb.launch(out=tmp_path / "run", script=script, **SMALL | {"rounds": 10**6, "script.step_limit_s": 2.0}) as run:
@@ -119,7 +117,6 @@ def test_a_script_that_hangs_is_restarted_and_the_line_is_on_the_tape(tmp_path):
     assert "script.step_limit_s" in ended.detail["line"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "named"),
     [
@@ -141,7 +138,6 @@ def test_a_script_that_cannot_train_ends_the_run_with_its_cause(tmp_path, words,
         assert of_kind(records_of(run.path), Kind.RUN_ENDED)[0].reason == SAME_DATA
 
 
-@pytest.mark.slow
 def test_a_mirrored_run_resumes_elsewhere_with_the_opt_state_of_its_checkpoint(tmp_path):
     settings, mirror = DILOCO | {"rounds": 40}, str(tmp_path / "mirror")
     with wb.launch(out=tmp_path / "first", script=command("--unseeded"), mirror=mirror, **settings) as run:
@@ -154,7 +150,6 @@ def test_a_mirrored_run_resumes_elsewhere_with_the_opt_state_of_its_checkpoint(t
     assert wb.replay(resumed.path).bit_exact
 
 
-@pytest.mark.slow
 def test_standalone_learners_train_on_the_syncers_weights_and_other_tensors_are_refused(tmp_path):
     out, settings = tmp_path / "run", [f"--set={key}={value}" for key, value in SMALL.items()]
     settings += ["--keys", str(tmp_path / "keys")]

@@ -192,7 +192,6 @@ def test_a_sweep_that_only_a_budget_ends_counts_its_merges_without_a_total(monke
     assert reports == [(7, None), (7, None)]
 
 
-@pytest.mark.slow
 def test_a_sweep_trains_again_after_an_imported_module_has_changed(real_processes, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     shutil.copy(SCRIPT, tmp_path / "regression.py")

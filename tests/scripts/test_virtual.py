@@ -34,7 +34,6 @@ def test_a_script_learns_and_leaves_no_process(killed):
     assert not copies()
 
 
-@pytest.mark.slow
 def test_a_script_takes_compressed_updates_and_replays(tmp_path):
     settings = SMALL | {"update_codec": "bf16", "fragments": 1}  # a third of this model is smaller than a difference
     run = wb.train_virtual(out=tmp_path / "run", faults=KILL, script=command(), **settings)
@@ -97,12 +96,10 @@ def test_a_what_if_on_the_learning_rate_reaches_the_script(killed, tmp_path):
     np.testing.assert_allclose(rates[0], 0.5 * rates[1], rtol=1e-6)
 
 
-@pytest.mark.slow
 def test_worker_processes_replay_a_script(killed):
     assert wb.replay(killed.path, workers=2).bit_exact
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("method", sorted(filter(takes_script, METHODS)))
 def test_each_method_that_takes_a_script_goes_on_after_a_kill_and_replays(method, tmp_path):
     fragments = {"fragments": 3} if METHODS[method].values.get("fragments", 12) > 3 else {}

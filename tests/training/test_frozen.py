@@ -13,9 +13,7 @@ from flax import nnx
 from safetensors.numpy import load_file
 
 import workbench as wb
-from tests.engine.multihost_helpers import ByHand
 from tests.engine.real_runs import GUARD_S, Journal, of_kind, records_of, tiny, until
-from tests.engine.remote.conftest import port  # noqa: F401 - a fixture
 from tests.models import tiny_llama
 from workbench.algorithms.rng import sub_seed
 from workbench.cli.main import main
@@ -234,18 +232,3 @@ def test_real_processes_with_a_kill_and_a_resume_replay_bit_for_bit(config, tmp_
     program = TrainingProgram(config, open_text(config.data))
     first_loss = wb.open_tape(path)["evals"]["loss"].values[0]
     assert first_loss == pytest.approx(program.scores(initial_weights(config)).loss, rel=1e-5)
-
-
-@pytest.mark.usefixtures("real_processes")
-@pytest.mark.slow
-def test_a_standalone_learner_over_two_hosts_has_the_frozen_tensors(port, tmp_path):  # noqa: F811
-    hand = ByHand(tmp_path, learners=1, lead=12, **{"inner.mesh": "data=2", "model.frozen": SETTINGS["model.frozen"]})
-    try:
-        over = ("--coordinator", f"tcp://127.0.0.1:{port}", "--host")
-        hand.learner(0, "first", *over, "0/2")
-        hand.learner(0, "second", *over, "1/2")
-        hand.stepping(0, 1)
-        hand.merged(3)
-    finally:
-        hand.close()
-    assert hand.replay()["bit_exact"]

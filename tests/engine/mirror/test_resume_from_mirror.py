@@ -30,7 +30,6 @@ def crashes(v, w, state, *, ctx):
 """
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_a_crashing_rule_is_replaced_in_a_resume_from_the_mirror(tmp_path):
     (tmp_path / "rule.py").write_text(RULE)
@@ -51,7 +50,6 @@ def test_a_crashing_rule_is_replaced_in_a_resume_from_the_mirror(tmp_path):
     assert main(["replay", str(mirror), "--trust"]) == 0 and rerun_machines(tape).equal
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_a_run_that_is_lost_with_its_disk_resumes_from_a_timed_checkpoint(tmp_path):
     with object_store(tmp_path) as store:

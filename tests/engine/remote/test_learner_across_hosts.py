@@ -87,9 +87,9 @@ def test_the_way_to_the_service_of_jax_stays_open_without_it() -> None:
 
 
 @pytest.mark.usefixtures("real_processes")
-@pytest.mark.slow
 def test_a_learner_is_lost_with_one_of_its_hosts_and_the_others_train_on(port: int, tmp_path: Path) -> None:
-    hand = ByHand(tmp_path, lead=12, codec="bf16", **{"inner.mesh": "data=2"})
+    # The replay also shows that both hosts had the frozen tensors, which are in no fragment.
+    hand = ByHand(tmp_path, lead=12, codec="bf16", **{"inner.mesh": "data=2", "model.frozen": "embedding,*.mlp.*"})
     over = ("--coordinator", f"tcp://127.0.0.1:{port}", "--host")
     try:
         hand.learner(1, "alone")

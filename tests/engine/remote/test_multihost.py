@@ -22,7 +22,7 @@ import zmq
 from safetensors.numpy import load_file
 
 from tests.engine.multihost_helpers import ByHand, Command
-from tests.engine.real_runs import GUARD_S, of_kind, records_of, tiny, until
+from tests.engine.real_runs import GUARD_S, NOTICES_SILENCE, of_kind, records_of, tiny, until
 from tests.messages import assert_mentions
 from workbench.algorithms.rng import sub_seed
 from workbench.analysis.run_summary import summary
@@ -75,7 +75,8 @@ class Played(NamedTuple):
 def played(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Played]:
     """Two learners by hand; garbage; one killed and started again; one replaced by a second; Ctrl-C; stopped."""
     place = tmp_path_factory.mktemp("hand")
-    hand = ByHand(place, lead=12, codec="bf16")  # who outruns the syncer waits: nothing piles up on a busy machine
+    # Who outruns the syncer waits: nothing piles up on a busy machine.
+    hand = ByHand(place, lead=12, codec="bf16", **NOTICES_SILENCE)
     try:
         statuses = [hand.run.status()]
         others = strangers(hand)
@@ -341,7 +342,7 @@ def test_multihost_run_replays_bit_for_bit_and_the_machine_decides_the_same(play
 
 
 def test_a_learner_whose_syncer_is_gone_for_good_trains_on_and_ends(tmp_path: Path) -> None:
-    hand = ByHand(tmp_path, keys=False)
+    hand = ByHand(tmp_path, keys=False, **NOTICES_SILENCE)
     try:
         learner = hand.learner(0, "alone", "--patience", "3", "--json")
         hand.stepping(0, 1)

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.engine.multihost_helpers import ByHand
-from tests.engine.real_runs import of_kind, records_of, until
+from tests.engine.real_runs import NOTICES_SILENCE, of_kind, records_of, until
 from workbench.protocol.records import Kind, process_of
 
 NEAR, FAR = "10.213.77.1", "10.213.77.2"
@@ -47,7 +47,7 @@ def hosts(real_processes: None) -> Iterator[tuple[str, str]]:
 
 def test_a_run_between_two_hosts_outlives_a_cut_link(hosts: tuple[str, str], tmp_path: Path) -> None:
     here, there = (["ip", "netns", "exec", name] for name in hosts)
-    hand = ByHand(tmp_path, listen=f"tcp://{NEAR}:5601", within=here, lead=12)
+    hand = ByHand(tmp_path, listen=f"tcp://{NEAR}:5601", within=here, lead=12, **NOTICES_SILENCE)
     try:
         stays, goes = hand.learner(0, "stays", within=here), hand.learner(1, "goes", within=there)
         hand.stepping(0, 1)
