@@ -80,6 +80,7 @@ def tuned(tmp_path_factory):
     write_random_checkpoints(configs, GENERATION, tokenizer)
     (root / "text.txt").write_text(" ".join(map(str, range(5000))))
     settings = {**SHORT, "data": str(root / "text.txt"), "model.context": 24, "inner.rate": 1e-2, "inner.warmup": 0}
+    settings |= {"inner.batch": 2}
     cases = {}
     for family in FAMILIES:
         run = wb.train_virtual(out=root / f"{family}-run", model=str(root / family), **settings)

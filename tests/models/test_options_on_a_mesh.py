@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import subprocess
 import sys
 
@@ -16,7 +15,7 @@ import workbench as wb
 
 model = {"layers": 2, "width": 16, "heads": 2, "kv_heads": 2, "mlp": 32, "context": 16, "head_dim": 6,
          "qkv_bias": True, "qk_norm": True, "rope_scaling": "llama3", "rope_original_context": 16}
-config = wb.RunConfig().set(model=model, learners=2, fragments=2, period=4, rounds=4, eval_every=0)
+config = wb.RunConfig().set(model=model, learners=2, fragments=2, period=4, rounds=4, eval_every=0, batch_size=2)
 variants = {
     "sharded": {"inner.mesh": "data=2,model=2", "model.scan": "always", "model.remat": True},
     "plain": {},
@@ -32,8 +31,7 @@ print(json.dumps({"losses": losses, "bit_exact": wb.replay(f"{sys.argv[1]}/shard
 
 @pytest.mark.usefixtures("real_processes")
 def test_a_mesh_scan_remat_and_bf16_give_the_losses_of_the_plain_step(tmp_path):
-    env = {**os.environ, "XLA_FLAGS": "--xla_backend_optimization_level=0"}  # compiles sooner
-    process = subprocess.run([sys.executable, "-c", SCRIPT, str(tmp_path)], capture_output=True, text=True, env=env)
+    process = subprocess.run([sys.executable, "-c", SCRIPT, str(tmp_path)], capture_output=True, text=True)
     assert process.returncode == 0, process.stderr[-2000:]
     report = json.loads(process.stdout.splitlines()[-1])
     losses = report["losses"]

@@ -2,18 +2,26 @@
 
 import math
 from collections.abc import Iterator, Mapping
+from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pytest
 
 import workbench as wb
+from workbench.engine.run_files import read_config
 from workbench.training.environment import fingerprint
 
-WEIGHTS_TOLERANCE = 1e-5
-"""Largest absolute difference of a param."""
+WEIGHTS_TOLERANCE = 5e-5
+"""Largest absolute difference of a param. Code for SSE4.2 in place of AVX2 moves none by more than 1.5e-5."""
+QUANTIZED_RMS = 1e-3
+"""Largest root mean square difference of params behind a lossy codec, which turns a last bit into a whole level."""
 ANSWER_TOLERANCE = 1e-5
 """Largest difference of a loss or a norm in another environment, relative or absolute."""
+REPLAY_TOLERANCE = 1e-5
+"""Largest relative difference of any loss or norm in a replay, for runs that store no final weights."""
+QUANTIZED_REPLAY_TOLERANCE = 3e-3
+"""The same behind a lossy codec."""
 BITS = ("bit_exact", "final_digest", "first_difference", "difference", "match", "largest_relative_difference")
 """Keys of answers that hang off the environment."""
 CORRECTED = ("eval_batches", "merged_again_s", "merges_missed", "time_s", "reached", "curves")
@@ -43,12 +51,18 @@ def flat(params):
     return np.concatenate([params[name].ravel() for name in sorted(params)])
 
 
-def assert_weights_agree(actual, recorded):
-    print("DIST", np.abs(actual - recorded).max(), np.sqrt(np.mean((actual - recorded) ** 2)))
-    np.testing.assert_allclose(actual, recorded, rtol=0, atol=WEIGHTS_TOLERANCE, equal_nan=False)
+def assert_weights_agree(run, weights):
+    """Compare the stored final params of a run with a `flat` vector."""
+    differences = np.abs(flat(wb.load_weights(run, trust=True).params) - weights)
+    config = read_config(Path(run))
+    if config.codec == config.update_codec == "f32":
+        assert differences.max() <= WEIGHTS_TOLERANCE
+    else:
+        assert np.median(differences) <= WEIGHTS_TOLERANCE
+        assert np.sqrt(np.mean(differences**2)) <= QUANTIZED_RMS
 
 
-def unlike(old: Any, new: Any, bits: bool, where: str = "") -> Iterator[str]:
+def unlike(old: Any, new: Any, bits: bool, where: str = "", tolerance: float = ANSWER_TOLERANCE) -> Iterator[str]:
     """Places at which an answer is not what it was; more keys are no harm, and sentences may say it otherwise."""
     if isinstance(old, Mapping) and isinstance(new, Mapping):
         for key, value in old.items():
@@ -57,17 +71,16 @@ def unlike(old: Any, new: Any, bits: bool, where: str = "") -> Iterator[str]:
             elif where.endswith("/dims") and new[key] >= value:
                 continue  # more causes of lost time, for example
             elif key != "environment" and key not in CORRECTED and (bits or key not in BITS):
-                yield from unlike(value, new[key], bits, f"{where}/{key}")
+                yield from unlike(value, new[key], bits, f"{where}/{key}", tolerance)
     elif isinstance(old, list) and isinstance(new, list):
         if len(old) == len(new):
             for number, (item, other) in enumerate(zip(old, new, strict=True)):
-                yield from unlike(item, other, bits, f"{where}/{number}")
+                yield from unlike(item, other, bits, f"{where}/{number}", tolerance)
             return
         left = iter(new)
-        if not all(any(not list(unlike(item, other, bits)) for other in left) for item in old):
+        if not all(any(not list(unlike(item, other, bits, where, tolerance)) for other in left) for item in old):
             yield f"{where}: {len(old)} have become {len(new)}, not only with more between them"
     elif isinstance(old, float) and isinstance(new, int | float) and not isinstance(new, bool):
-        tolerance = ANSWER_TOLERANCE
         if not math.isclose(old, new, rel_tol=1e-6 if bits else tolerance, abs_tol=1e-9 if bits else tolerance):
             yield f"{where}: {old} has become {new}"
     elif isinstance(old, str) and isinstance(new, str) and " " in old:

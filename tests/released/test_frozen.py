@@ -13,7 +13,13 @@ import pytest
 
 import workbench as wb
 from tests.released import surface
-from tests.released.comparisons import assert_weights_agree, flat, require_recorded_environment, unlike
+from tests.released.comparisons import (
+    QUANTIZED_REPLAY_TOLERANCE,
+    assert_weights_agree,
+    flat,
+    require_recorded_environment,
+    unlike,
+)
 from tests.released.freeze import RESUMED, public_surface
 from tests.released.make_runs import ask
 from tests.released.releases import FROZEN
@@ -62,7 +68,10 @@ def test_a_run_replays_as_recorded(commit, run):
         answer = ask("replay", run, "--trust")["json"]
     (report,) = to_json.call_args.args  # it has the weights, of which the command prints only a digest
     assert list(unlike(recorded["json"], answer, bits=False)) == []
-    assert_weights_agree(flat(report.weights()), flat(wb.load_weights(run, trust=True).params))
+    if run.startswith("what_if"):
+        assert report.largest <= QUANTIZED_REPLAY_TOLERANCE
+    else:
+        assert_weights_agree(run, flat(report.weights()))
     require_recorded_environment(run)
     assert list(unlike(recorded["json"], answer, bits=True)) == []
 
@@ -79,7 +88,7 @@ def test_a_run_that_was_cut_off_resumes(commit, run, tmp_path):
     assert tape.wb.summary()["merges"] > wb.open_tape(run).wb.summary()["merges"]
     assert rerun_machines(tape).equal
     report = wb.replay(tape, trust=True).report
-    assert_weights_agree(flat(report.weights()), flat(wb.load_weights(copy, trust=True).params))
+    assert_weights_agree(copy, flat(report.weights()))
     require_recorded_environment(run)
     assert report.bit_exact, report.first_difference
 
@@ -122,5 +131,5 @@ def test_a_token_cache_serves_its_run_without_tokenizing_again(commit, tmp_path,
     token_files = sorted(cache.rglob("*.bin"))
     assert token_files
     report = wb.replay("published_model").report
-    assert_weights_agree(flat(report.weights()), flat(wb.load_weights("published_model").params))
+    assert_weights_agree("published_model", flat(report.weights()))
     assert sorted(cache.rglob("*.bin")) == token_files

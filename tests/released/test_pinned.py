@@ -30,7 +30,7 @@ def assert_as_pinned(run, table, method):
     digests = pin.digests(run)
     assert digests["schedule"] == PINNED[table][method]["schedule"]
     with np.load(pin.PINNED_WEIGHTS) as weights:
-        assert_weights_agree(pin.final_weights(run), weights[f"{table}.{method}"])
+        assert_weights_agree(run, weights[f"{table}.{method}"])
     require_recorded_environment(PINNED["environment"])
     assert digests["weights"] == PINNED[table][method]["weights"]
 

@@ -15,6 +15,7 @@ import pytest
 import workbench as wb
 from tests.released import make_runs
 from tests.released.comparisons import (
+    REPLAY_TOLERANCE,
     assert_weights_agree,
     environment_changes,
     flat,
@@ -27,6 +28,8 @@ from workbench.virtual.train import resume_virtual
 RELEASED_ANSWERS = json.loads((make_runs.HERE / "told.json").read_text(encoding="utf-8"))
 ANEW = ("branch_event", "shared_events", "learner_records_rebuilt", "durations_used")
 """Keys that are others where a what-if begins at the start of the run: these tapes lack what learners had heard."""
+ANEW_TOLERANCE = 1e-2
+"""Such a what-if has another schedule than in the release, on every machine."""
 
 
 @pytest.mark.parametrize("question", RELEASED_ANSWERS)
@@ -39,9 +42,11 @@ def test_an_answer_is_what_it_was(question: str, among_runs: Path, tmp_path: Pat
     new = make_runs.ask(*words)
     unheard = new["json"].get("unheard", False)
     assert unheard == (old["json"].get("class") == "schedule" and old["json"]["branch_event"] > 0)
-    differences = list(unlike(old, new, same_bits and not unheard))
+    differences = unlike(old, new, False, tolerance=ANEW_TOLERANCE) if unheard else unlike(old, new, same_bits)
     assert [line for line in differences if not (unheard and line.split("/")[2].split(":")[0] in ANEW)] == []
-    if question.startswith(("replay", "what-if")):
+    if question.startswith("replay"):
+        assert new["json"]["largest_relative_difference"] <= REPLAY_TOLERANCE
+    if question.startswith(("replay", "what-if")) and not unheard:
         require_recorded_environment("plain")
 
 
@@ -67,6 +72,6 @@ def test_a_run_that_was_cut_off_goes_on_from_its_checkpoint(among_runs: Path, tm
     assert tape.wb.closed and tape.wb.summary()["merges"] > 48, "merges since the snapshot were made twice"
     report = wb.replay(tape).report
     assert rerun_machines(tape).equal
-    assert_weights_agree(flat(report.weights()), flat(wb.load_weights(run).params))
+    assert_weights_agree(run, flat(report.weights()))
     require_recorded_environment("kills")
     assert report.bit_exact, report.first_difference

@@ -12,6 +12,7 @@ from workbench.config.hf.pretrained import facts_of
 from workbench.config.load import load
 
 SHORT = {"learners": 2, "rounds": 6, "period": 6, "fragments": 3, "eval_every": 0, "eval_batches": 2, "inner.batch": 2}
+SHORT |= {"data.source": "workbench_manual"}  # the default corpus takes long to tokenize
 
 
 def orphan(place, parent_config, **settings):

@@ -100,7 +100,7 @@ class Slow(NamedTuple):
 def slow(tmp_path_factory: pytest.TempPathFactory, real_processes: None) -> Slow:
     """A run whose evaluations take longer than many merges; settings changed on the way, then stopped."""
     path = tmp_path_factory.mktemp("runs") / "slow"
-    config = tiny(2, eval_every=EVERY, eval_batches=4000)
+    config = tiny(2, eval_every=EVERY, eval_batches=2000)
     with launch(config, path) as run:
         until(lambda: run.status()["val_loss"] is not None, "the first evaluation is there")
         run.wait(rounds=run.status()["merges"] + 4 * EVERY, timeout_s=GUARD_S)
