@@ -15,7 +15,7 @@ TEST_REPORTS ?= build/test-reports
 PYTEST = $(PY) -m pytest --junitxml="$(TEST_REPORTS)/$@.xml"
 INSTALL_TESTS := tests/test_plain_install.py
 RAY_TESTS := tests/engine/remote/test_on_ray.py tests/sweeps/test_on_ray.py tests/docs/test_findings_on_ray.py
-SIDE_BY_SIDE := --numprocesses auto --maxprocesses 4 --dist loadfile --no-loadscope-reorder
+SIDE_BY_SIDE := --dist loadgroup --no-loadscope-reorder
 LOCK_FLAGS := --universal --python-version 3.11 --no-emit-index-url --no-annotate --no-header
 LOCK_UPGRADE := $(if $(UPGRADE),$(addprefix --upgrade-package=,$(UPGRADE)),--upgrade)
 
@@ -30,7 +30,7 @@ help:
 	@echo "make demo    train tiny-4 in real processes, kill two learners, replay the tape, report"
 	@echo "make test    the quick tests, one real kill-and-replay and one browser test; make quick is the same"
 	@echo "make test-rest  the other tests of CI: processes, browser, notebooks, long ones, the manual's commands"
-	@echo "make test-slow  soaks, storms, searches, downloads, and the other tests that CI has no time for"
+	@echo "make test-slow  soaks, searches, large downloads, and further seeds and variants of tests in CI"
 	@echo "make test-all   test, test-rest and test-slow"
 	@echo "make test-install  the main job after plain installs, with the newest and the lowest versions allowed"
 	@echo "make test-ray   tests on Ray clusters, in a network namespace with only loopback (Linux)"
@@ -69,12 +69,13 @@ demo: $(RUNTIME)
 	$(PY) -m tests.benchmarks.bar $(DEMO)
 
 test: $(STAMP)
-	PYTHONHASHSEED=0 $(PYTEST) $(SIDE_BY_SIDE) -m quick
+	PYTHONHASHSEED=0 $(PYTEST) $(SIDE_BY_SIDE) --numprocesses auto --maxprocesses 4 -m quick
 
 quick: test
 
+# One worker has the clusters and browsers, which often wait. The other two compute meanwhile.
 test-rest: $(STAMP)
-	PYTHONHASHSEED=0 $(PYTEST) $(SIDE_BY_SIDE) -m "not quick and not slow"
+	PYTHONHASHSEED=0 $(PYTEST) $(SIDE_BY_SIDE) --numprocesses 3 -m "not quick and not slow" tests
 
 # One at a time: soaks and storms need the cores for themselves.
 test-slow: $(STAMP)

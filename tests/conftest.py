@@ -20,6 +20,7 @@ from workbench.host.cores import compiled
 ROOT = Path(__file__).parents[1]
 FILES_SHOWN = 25
 SHOWN_FROM_S = 5.0
+COMPUTING_NICE = 5
 
 os.environ.setdefault("JAX_PLATFORMS", "cpu")
 # As learners that share cores have it: what a real run trained is replayed here in its own environment.
@@ -85,15 +86,23 @@ def optimized_xla() -> Generator[None]:
 
 @pytest.hookimpl(tryfirst=True)  # before -m selects by the markers
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark the tiers, and put expensive files first, so that the workers end together."""
+    """Mark tiers and groups, and put expensive groups first, so that the workers end together."""
     rank_of_file: dict[Path, int] = {}
     for item in items:
         tier = tiers.assign_tier(item)
         item.user_properties.append(("tier", tier))
         if tier != "slow":
-            rank = -1 if tiers.is_listed(item.nodeid, tiers.LONGEST_FILES) else tiers.TIERS.index(tier)
+            item.add_marker(pytest.mark.xdist_group(tiers.group_of(item.nodeid, tier)))
+            rank = tiers.TIERS.index(tier)
             rank_of_file[item.path] = min(rank, rank_of_file.get(item.path, rank))
     items.sort(key=lambda item: rank_of_file.get(item.path, 0))  # stable: a file's tests stay together and in order
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Let a worker that only computes yield to the one with the clusters and browsers, which has the most to do."""
+    group = item.get_closest_marker("xdist_group")
+    if item.config.getoption("loadgroup", False) and group and group.args != (tiers.REAL_TIME,):
+        os.nice(max(0, COMPUTING_NICE - os.nice(0)))
 
 
 @pytest.hookimpl(wrapper=True)

@@ -15,7 +15,7 @@ from workbench.engine.launch import launch
 ROOT = Path(__file__).parents[1]
 
 
-@pytest.mark.parametrize("entry", [*tiers.LONG, *tiers.REPRESENTATIVES, *tiers.LONGEST_FILES])
+@pytest.mark.parametrize("entry", [*tiers.LONG, *tiers.REPRESENTATIVES, *tiers.WITHOUT_CLUSTER])
 def test_an_entry_of_a_table_exists(entry):
     path, _, test = entry.partition("::")
     assert (ROOT / path).exists()
@@ -47,6 +47,13 @@ def test_fixtures_and_tables_set_the_markers(node_id, fixtures, tier, markers, m
     )
     assert tiers.assign_tier(item) == tier
     assert added == markers
+
+
+def test_clusters_and_browsers_share_one_worker():
+    for tier in ("processes", "browser", "notebook"):
+        assert tiers.group_of("tests/engine/test_a.py::test_x", tier) == tiers.REAL_TIME
+    assert tiers.group_of("tests/engine/test_a.py::test_x", "long") == "tests/engine/test_a.py"
+    assert tiers.group_of("tests/models/test_a.py::test_x", "processes") == "tests/models/test_a.py"
 
 
 def test_a_quick_test_cannot_launch_a_run(tmp_path):

@@ -22,10 +22,11 @@ MARKER_OF_FIXTURE = {"kernel": "notebook", "browser": "browser", "real_processes
 
 LONG = (
     # Every frozen run, method and built-in part
-    "tests/released/test_frozen.py::test_a_run_replays_as_recorded",
-    "tests/released/test_frozen.py::test_a_run_that_was_cut_off_resumes",
+    "tests/released/test_frozen.py",
     "tests/released/test_pinned.py::test_a_method_under_faults_keeps_its_schedule_and_weights",
+    "tests/released/test_pinned.py::test_the_settings_of_an_earlier_release_give_its_schedule_and_weights",
     "tests/released/test_stored_runs.py",
+    "tests/released/test_surface.py",
     "tests/replay/test_async_methods.py",
     "tests/replay/test_coordination.py",
     "tests/replay/test_loss_gain.py",
@@ -33,53 +34,88 @@ LONG = (
     "tests/virtual/test_compressed_methods.py",
     "tests/virtual/test_related_methods.py",
     # Several trained runs in each test
-    "tests/dashboard/test_studies.py",
-    "tests/replay/test_standalone_child.py",
+    "tests/analysis/compare/test_caveats.py",
+    "tests/analysis/run_sets/test_open_runs.py",
+    "tests/analysis/test_evaluation_points.py",
+    "tests/cli/test_inspect.py",
+    "tests/cli/test_what_if.py",
     "tests/dashboard/test_comparison_html.py",
+    "tests/dashboard/test_studies.py",
+    "tests/datasets/test_leaks.py",
     "tests/docs/test_extending.py",
     "tests/docs/test_findings_runs.py",
     "tests/replay/test_audit.py",
     "tests/replay/test_custom_parts.py",
-    "tests/replay/test_from_checkpoint.py::test_other_coordinations_replay_from_a_checkpoint",
+    "tests/replay/test_from_checkpoint.py",
     "tests/replay/test_global_batch.py",
     "tests/replay/test_gradient_payload.py",
     "tests/replay/test_random_runs.py",
+    "tests/replay/test_recovery.py",
     "tests/replay/test_rules.py",
+    "tests/replay/test_session.py",
+    "tests/replay/test_standalone_child.py",
+    "tests/replay/test_streaming_diloco.py",
     "tests/replay/test_update_codec.py",
     "tests/replay/what_if/test_arithmetic.py",
     "tests/replay/what_if/test_from_checkpoint.py",
     "tests/replay/what_if/test_method_change.py",
+    "tests/replay/what_if/test_real_parent.py",
     "tests/replay/what_if/test_recovery_and_checkpoints.py",
     "tests/replay/what_if/test_schedule.py",
     "tests/replay/what_if/test_stale_runs.py",
-    "tests/scripts/test_virtual.py",
     "tests/scripts/test_failures.py",
+    "tests/scripts/test_virtual.py",
     "tests/sweeps/test_failed_cells.py",
     "tests/sweeps/test_sweep.py",
     "tests/virtual/test_data_parallel_equivalence.py",
     "tests/virtual/test_resuming.py",
     # Models and optimisers that XLA compiles for these tests alone
+    "tests/cli/test_doctor_target.py",
+    "tests/datasets/test_bos.py",
     "tests/datasets/test_runs.py",
     "tests/exporters/test_model_export.py",
+    "tests/inference/test_source_settings.py",
+    "tests/models/test_decoder.py",
+    "tests/models/test_experts.py",
     "tests/models/test_flash_attention.py",
     "tests/models/test_pretrained.py",
     "tests/training/test_accelerated_step.py",
     "tests/training/test_attention.py",
+    "tests/training/test_cpu_options.py",
     "tests/training/test_custom_loss_and_data.py",
     "tests/training/test_custom_models.py",
     "tests/training/test_flax_idioms.py",
     "tests/training/test_frozen.py",
+    "tests/training/test_lowering.py",
     "tests/training/test_model_kinds.py",
     "tests/training/test_optax_inner.py",
     # Many schedules, states or events
     "tests/cluster_sim/test_tapes.py",
     "tests/model_checking/test_search.py",
+    "tests/replay/test_columns.py",
+    "tests/sweeps/test_setting_routes.py",
+    "tests/tape/causality/test_causality.py",
+    "tests/tape/causality/test_state_at.py",
+    "tests/tape/checkpoints/test_resume_checks.py",
+    "tests/tape/test_reader.py",
+    "tests/tape/test_recorder.py",
+    "tests/tape/test_slices.py",
     "tests/virtual/fuzz/test_coordinated_schedules.py",
     "tests/virtual/fuzz/test_fuzzer.py",
     "tests/virtual/fuzz/test_injected_bugs.py",
+    "tests/virtual/fuzz/test_shrinking.py",
+    "tests/virtual/test_concurrent_steps.py",
+    "tests/virtual/test_corruption_recovery.py",
+    "tests/virtual/test_failed_runs.py",
+    "tests/virtual/test_late_merges.py",
     "tests/virtual/test_paper_goodput.py",
+    "tests/virtual/test_published_code.py",
+    "tests/virtual/test_slow_links.py",
     "tests/virtual/test_stops.py",
+    "tests/virtual/test_storm.py",
     # Several files, each with its figures
+    "tests/cli/test_export.py",
+    "tests/views/test_figures.py",
     "tests/views/test_sharing.py",
     # A build of the whole manual
     "tests/docs/test_site.py",
@@ -91,8 +127,9 @@ REPRESENTATIVES = (
     "tests/test_real_run.py",
     "tests/dashboard/test_live_in_browser.py::test_a_killed_learner_is_gone_and_shown_as_down",
     # Samples of LONG
-    "tests/released/test_frozen.py::test_a_run_replays_as_recorded[b06c32c-faults]",
-    "tests/released/test_frozen.py::test_a_run_that_was_cut_off_resumes[b06c32c-faults]",
+    "tests/released/test_frozen.py::test_names_flags_settings_and_tables_stay",
+    "tests/released/test_frozen.py::test_a_run_replays_as_recorded[5bbe941-faults]",
+    "tests/released/test_frozen.py::test_a_run_that_was_cut_off_resumes[5bbe941-faults]",
     "tests/released/test_pinned.py::test_a_method_under_faults_keeps_its_schedule_and_weights[decoupled]",
     "tests/replay/test_every_algorithm.py::test_a_method_goes_on_after_a_loss_and_replays[decoupled]",
     "tests/replay/test_random_runs.py::test_a_random_run_replays_in_journal_order_and_in_another[1]",
@@ -102,8 +139,32 @@ REPRESENTATIVES = (
 )
 """Tests that `make test` runs although their tier is an expensive one."""
 
-LONGEST_FILES = ("tests/notebooks/test_notebooks.py", "tests/docs/test_commands.py")
-"""Files that keep one worker busy for many minutes, so they start first."""
+WITHOUT_CLUSTER = (
+    "tests/cli/test_interrupted_runs.py",
+    "tests/datasets/test_records.py",
+    "tests/docs/test_custom_models.py",
+    "tests/docs/test_site.py",
+    "tests/exporters",
+    "tests/host",
+    "tests/loop_client/test_hugging_face.py",
+    "tests/loop_client/test_jax.py",
+    "tests/loop_client/test_runs.py::test_a_killed_learner_takes_its_peers_state_and_the_run_replays",
+    "tests/loop_client/test_runs.py::test_one_learner_of_local_sgd_is_the_bare_loop",
+    "tests/loop_client/test_torch.py",
+    "tests/models",
+    "tests/replay/test_from_checkpoint.py",
+    "tests/replay/test_hash_seed.py",
+    "tests/replay/test_standalone_child.py",
+    "tests/scripts/test_surfaces.py",
+    "tests/tape",
+    "tests/test_workbench.py",
+    "tests/training/test_mesh.py",
+    "tests/training/test_threads.py",
+)
+"""Tests of the tier ``processes`` that start other interpreters, but no run in real time."""
+
+REAL_TIME = "real-time"
+"""xdist group of the tests with a cluster or a browser. One worker runs them all, so that they never compete."""
 
 
 def is_listed(node_id: str, table: Sequence[str]) -> bool:
@@ -123,6 +184,13 @@ def assign_tier(item: pytest.Item) -> str:
     for marker in markers:
         item.add_marker(marker)
     return min(markers, key=TIERS.index)
+
+
+def group_of(node_id: str, tier: str) -> str:
+    """Return the xdist group of a test: `REAL_TIME`, or its file, whose tests share their recorded runs."""
+    if tier in MARKER_OF_FIXTURE.values() and not is_listed(node_id, WITHOUT_CLUSTER):
+        return REAL_TIME
+    return node_id.partition("::")[0]
 
 
 def fixture_needed_for(command: Sequence[str]) -> str | None:

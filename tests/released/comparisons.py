@@ -54,12 +54,13 @@ def flat(params):
 def assert_weights_agree(run, weights):
     """Compare the stored final params of a run with a `flat` vector."""
     differences = np.abs(flat(wb.load_weights(run, trust=True).params) - weights)
+    message = f"params differ by up to {differences.max():.1e}, and by {np.median(differences):.1e} in the median"
     config = read_config(Path(run))
     if config.codec == config.update_codec == "f32":
-        assert differences.max() <= WEIGHTS_TOLERANCE
+        assert differences.max() <= WEIGHTS_TOLERANCE, message
     else:
-        assert np.median(differences) <= WEIGHTS_TOLERANCE
-        assert np.sqrt(np.mean(differences**2)) <= QUANTIZED_RMS
+        assert np.median(differences) <= WEIGHTS_TOLERANCE, message
+        assert np.sqrt(np.mean(differences**2)) <= QUANTIZED_RMS, message
 
 
 def unlike(old: Any, new: Any, bits: bool, where: str = "", tolerance: float = ANSWER_TOLERANCE) -> Iterator[str]:

@@ -1,4 +1,4 @@
-"""What `freeze.py` recorded of each release, by commit."""
+"""Surface and answers that `freeze.py` recorded of each release, by commit."""
 
 import json
 import lzma

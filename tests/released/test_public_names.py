@@ -1,4 +1,4 @@
-"""What the next release would freeze is either released already or listed in the API reference."""
+"""Every name that the next release would freeze is either released already or listed in the API reference."""
 
 import re
 
@@ -13,7 +13,7 @@ from tests.tapes import DEMO
 LAST_WITH_ALL_PATHS = FROZEN["5bbe941"]
 REFERENCE = "".join((ROOT / "docs/reference" / page).read_text(encoding="utf-8") for page in ("api.md", "tables.md"))
 PREFIXES = {"workbench": "wb.", "workbench.views": "wb.views.", "Run": "run.", "tape.wb": ""}
-"""How the reference writes the owner of a name."""
+"""Prefix of a name in the reference, by its owner."""
 
 
 def is_listed(owner, name):
