@@ -394,7 +394,10 @@ def test_align_and_concat_go_by_position_after_isel_and_by_local_step_after_sel(
     rows = np.flatnonzero(loss["learner"].values == 0)
     by_position = [loss.isel(step=part).reset_coords(drop=True) for part in (rows[:5], rows[5:10])]
     assert xr.align(*by_position, join="exact")[1].values.tolist() == by_position[1].values.tolist()
-    assert xr.concat(by_position, "part", join="outer")["step"].values.tolist() == [1, 2, 3, 4, 5]
+    stacked = xr.concat(by_position, "part", coords="minimal", compat="override")
+    assert stacked["step"].values.tolist() == [1, 2, 3, 4, 5]
+    with pytest.raises(ValueError, match="step"):
+        xr.concat(by_position, "part", coords="different", compat="equals")
 
     by_label = [loss.sel(learner=0, step=part).reset_coords(drop=True) for part in (slice(1, 5), slice(6, 10))]
     with pytest.raises(xr.AlignmentError):
