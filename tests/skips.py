@@ -11,6 +11,7 @@ EXPECTED = (
     rf"values agree, but bits were not compared: they were recorded with other (({OF_THE_MACHINE})(, )?)+",
     r"all tests skipped by \+SKIP option",  # examples in docstrings that need the reader's run
     "older Pythons evaluate annotations at once",
+    "one core cannot be kept apart",
     "there is no accelerator here that JAX uses",
 )
 """Patterns of the reasons for which CI may skip a test."""

@@ -171,11 +171,9 @@ A name is [public](compatibility.md#what-is-public) if this page or [Tables](tab
         elif isinstance(value, type):
             yield f"| `wb.{name}` | {sentence(value)} |"
     yield "\n## A run\n\n| `run = wb.launch(...)` | |\n|---|---|"
-    for name, value in sorted(inspect.getmembers(wb.Run)):
-        if name.startswith("_") or name in ("await_control", "give_up"):
-            continue
-        called = signature(value, method=True) if callable(value) else ""
-        yield f"| `run.{name}{called}` | {sentence(value)} |"
+    yield from _members("run", wb.Run, hidden=("await_control", "give_up"))
+    yield "\n## A configuration\n\n| `config = wb.preset(...)` | |\n|---|---|"
+    yield from _members("config", wb.RunConfig, hidden=tuple(vars(wb.RunConfig())))
     yield "\n## Figures\n\n| `wb.views` | |\n|---|---|"
     for name in wb.views.__all__:
         if callable(value := getattr(wb.views, name)):
@@ -185,6 +183,15 @@ A name is [public](compatibility.md#what-is-public) if this page or [Tables](tab
         value = getattr(workbench_loop, name)
         called = "" if isinstance(value, type) else signature(value)
         yield f"| `wl.{name}{called}` | {sentence(value)} |"
+    yield from _members("learner", workbench_loop.Learner)
+
+
+def _members(variable: str, owner: type, hidden: tuple[str, ...] = ()) -> Iterator[str]:
+    """Yield a row for each public method and property of a class."""
+    for name, value in sorted(inspect.getmembers(owner)):
+        if not name.startswith("_") and name not in hidden:
+            called = signature(value, method=True) if callable(value) else ""
+            yield f"| `{variable}.{name}{called}` | {sentence(value)} |"
 
 
 LIVE = {"": "no", "policy": "at once", "merge": "from the next round on", "learner": "at each learner's next step"}

@@ -35,7 +35,8 @@ ROUTES = {
     "replay workers": [CALLER, ("python", 0, CPU), ("python", 1, CPU)],
 }
 """Name of a process, and its device among two GPUs and among two TPU chips; no other process may take one."""
-IN_MAKE_TEST = {("tpu", "train"), ("cuda", "virtual")}
+ON_TPU_IN_CI = ("train", "by hand", "sweep")
+"""CI takes each route once: these with TPU chips, and the others with GPUs."""
 
 
 class Host:
@@ -109,7 +110,7 @@ def take(host, route):
 @pytest.mark.parametrize(
     ("kind", "route"),
     [
-        pytest.param(kind, route, marks=() if (kind, route) in IN_MAKE_TEST else pytest.mark.slow)
+        pytest.param(kind, route, marks=() if (kind == "tpu") == (route in ON_TPU_IN_CI) else pytest.mark.slow)
         for kind in SELECTOR
         for route in ROUTES
     ],

@@ -23,6 +23,7 @@ from typing import Any
 import numpy as np
 
 import workbench as wb
+import workbench_loop as wl
 from workbench.cli.main import main
 from workbench.protocol.records import Kind
 
@@ -157,6 +158,8 @@ def names(tape: Any) -> dict[str, Any]:
         "Run": members_of(wb.Run),
         "RunConfig": {name: {} for name in members_of(wb.RunConfig())},
         "tape.wb": members_of(tape.wb),
+        "workbench_loop": {name: arguments_of(getattr(wl, name)) for name in wl.__all__ if name != "Learner"},
+        "Learner": members_of(wl.Learner),
     }
 
 

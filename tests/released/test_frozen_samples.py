@@ -34,7 +34,8 @@ def test_a_sample_reads_as_recorded_without_its_corpus(commit, sample, tmp_path,
         tape.with_name("journal").unlink()
     monkeypatch.chdir(tmp_path)
     values = json.loads(json.dumps(samples.READERS[sample]()))
-    assert list(unlike(FROZEN[commit]["samples"][sample], values, bits=True)) == []
+    for name, recorded in FROZEN[commit]["samples"][sample].items():  # one by one, or `CORRECTED` would exempt time_s
+        assert list(unlike(recorded, values[name], bits=True, where=name)) == []
 
 
 def test_the_runs_of_a_sweep_know_their_place(commit):

@@ -6,10 +6,12 @@ import tomllib
 
 import numpy as np
 import pytest
+from packaging.version import Version
 
 from tests.released import pin
 from tests.released.comparisons import assert_weights_agree, require_recorded_environment
 from tests.released.surface import missing
+from tests.test_installed import locked_versions
 from workbench.config.methods import METHODS
 
 PINNED = json.loads(lzma.decompress(pin.PINNED.read_bytes()))
@@ -24,6 +26,12 @@ def test_each_preset_with_a_method_keeps_its_settings(method):
 def test_every_method_is_pinned():
     assert PINNED["digests"].keys() == METHODS.keys()
     assert PINNED["earlier"].keys() == {name for name, method in METHODS.items() if method.earlier}
+
+
+@pytest.mark.parametrize("package", ["jaxlib", "numba", "numpy"])
+def test_the_pins_were_recorded_with_the_locked_libraries(package):
+    """Otherwise no machine would compare their bits."""
+    assert Version(PINNED["environment"][package]) in locked_versions(package)
 
 
 def assert_as_pinned(run, table, method):

@@ -12,7 +12,15 @@ from tests.tapes import DEMO
 
 LAST_WITH_ALL_PATHS = FROZEN["5bbe941"]
 REFERENCE = "".join((ROOT / "docs/reference" / page).read_text(encoding="utf-8") for page in ("api.md", "tables.md"))
-PREFIXES = {"workbench": "wb.", "workbench.views": "wb.views.", "Run": "run.", "tape.wb": ""}
+PREFIXES = {
+    "workbench": "wb.",
+    "workbench.views": "wb.views.",
+    "Run": "run.",
+    "RunConfig": "config.",
+    "tape.wb": "",
+    "workbench_loop": "wl.",
+    "Learner": "learner.",
+}
 """Prefix of a name in the reference, by its owner."""
 
 
@@ -30,7 +38,8 @@ def test_the_reference_tells_public_names_from_private_ones():
 def test_every_new_name_of_the_package_is_in_the_reference():
     released = LAST_WITH_ALL_PATHS["surface"]["names"]
     names = surface.names(wb.open_tape(DEMO))
-    added = [(owner, name) for owner in PREFIXES for name in names[owner] if name not in released[owner]]
+    names["RunConfig"] = names["RunConfig"].keys() - vars(wb.RunConfig()).keys()  # settings have a page of their own
+    added = [(owner, name) for owner in names for name in names[owner] if name not in released[owner]]
     assert [pair for pair in added if not is_listed(*pair)] == []
 
 

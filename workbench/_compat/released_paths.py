@@ -363,7 +363,12 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
     "dashboard.components.style": {"say": "show_banner", "vital": "metric_card", "vitals": "metric_cards"},
     "dashboard.components.widgets": {"Command": "PaletteCommand", "FigureWords": "DescribedFigure"},
     "dashboard.folders": {"FOUND_MAX": "LISTED_RUNS_MAX", "Folders": "RunDirectories", "Kept": "BoundedCache"},
-    "dashboard.jobs": {"Fork": "WhatIfJob", "Question": "WhatIfRequest", "SAID_MAX": "OUTPUT_MAX"},
+    "dashboard.jobs": {
+        "Fork": "WhatIfJob",
+        "NICE": "BATCH_NICE",
+        "Question": "WhatIfRequest",
+        "SAID_MAX": "OUTPUT_MAX",
+    },
     "dashboard.live.commands": {
         "Answer": "ControlReply",
         "Command": "ControlCommand",

@@ -31,6 +31,8 @@ if TYPE_CHECKING:
     from workbench.engine.run import Run
     from workbench.views.status import Alert
 
+PAGE_NICE = 0
+"""Pages outrank batch work (`workbench.host.priority`). Like `Site.be_nice`, this is a name of earlier releases."""
 RECORDINGS_MAX = 4
 """Most tapes that are kept open."""
 GUARD_EVERY_S = 10.0
@@ -248,6 +250,9 @@ class Site:
                 del self._recordings[next(iter(self._recordings))]
             self._recordings[key] = Recording(path)
         return self._recordings[key]
+
+    def be_nice(self) -> None:
+        """Leave the priority as it is; servers that were written for earlier releases call this."""
 
     def get_ready(self) -> None:
         """Load the drawing libraries, and what the form of experiments needs, in the background."""

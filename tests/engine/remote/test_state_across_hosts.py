@@ -80,7 +80,6 @@ def test_two_hosts_start_a_learner_over_a_link_on_which_its_params_take_a_minute
     assert hand.replay()["bit_exact"]
 
 
-@pytest.mark.slow
 def test_a_learner_over_two_hosts_goes_on_from_its_checkpoint_after_a_failover(port, tmp_path):
     url = FolderStore(tmp_path).url("mirror")
     settings = {"learners": 1, "quorum": 1, "snapshot_every": 6, "inner.mesh": "data=2", "inner.donate": "always"}
