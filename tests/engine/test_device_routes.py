@@ -35,8 +35,16 @@ ROUTES = {
     "replay workers": [CALLER, ("python", 0, CPU), ("python", 1, CPU)],
 }
 """Name of a process, and its device among two GPUs and among two TPU chips; no other process may take one."""
-ON_TPU_IN_CI = ("train", "by hand", "sweep")
-"""CI takes each route once: these with TPU chips, and the others with GPUs."""
+KIND_IN_CI = {
+    "train": "tpu",
+    "resume": "rocm",
+    "by hand": "tpu",
+    "virtual": "cuda",
+    "sweep": "tpu",
+    "what-if": "cuda",
+    "replay workers": "mig",
+}
+"""CI takes each route once, and each kind of accelerator at least once."""
 
 
 class Host:
@@ -110,7 +118,7 @@ def take(host, route):
 @pytest.mark.parametrize(
     ("kind", "route"),
     [
-        pytest.param(kind, route, marks=() if (kind == "tpu") == (route in ON_TPU_IN_CI) else pytest.mark.slow)
+        pytest.param(kind, route, marks=() if kind == KIND_IN_CI[route] else pytest.mark.slow)
         for kind in SELECTOR
         for route in ROUTES
     ],
