@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from workbench.config.methods import METHODS
 from workbench.config.methods.noloco import pull_limit as pull_limit
@@ -11,6 +11,9 @@ from workbench.config.methods.salf import allows_deadlines as allows_deadlines
 from workbench.config.requirements import ALWAYS, FIXED, STAR, WHOLE, Requirements, has_rows, refusal, require
 from workbench.config.requirements import ONE_MODEL as ONE_MODEL
 from workbench.host.cores import DATA, parse_mesh
+
+if TYPE_CHECKING:
+    from workbench.config.schema import RunConfig
 
 _PEERS: Requirements = {
     "pace": (("steps",), "peers exchange at the same step"),
@@ -60,3 +63,8 @@ def _check_topology(values: Mapping[str, Any]) -> None:
         require(values, "topology", _SUMS)
     if has_rows(topology):
         require(values, "topology", _ROWS)
+
+
+def needs_simulation(config: RunConfig) -> bool:
+    """Return whether the tape cannot be recomputed: its schedule follows the numbers, or each learner has a model."""
+    return has_rows(config.topology) or config.trigger != ALWAYS or config.work != FIXED

@@ -30,6 +30,8 @@ logger = logging.getLogger(__name__)
 NAMED_MAX = 3
 """Most files that an error names."""
 
+NOT_DETERMINISTIC = "the run's GPU kernels were not deterministic"
+
 NAMES = {"nproc": "threads: nproc", "visible_cores": "threads: visible_cores"}
 """Descriptions of fingerprint entries whose names are unclear."""
 
@@ -79,10 +81,19 @@ def environment_differences(tape: xr.DataTree) -> list[str]:
         if fingerprint.get(name, "") != here.get(name, "")
     ]
     if any(_on_gpu(fingerprint) and not is_deterministic(fingerprint.get("xla_flags", "")) for fingerprint in learners):
-        differing.append("the run's GPU kernels were not deterministic")
+        differing.append(NOT_DETERMINISTIC)
     script = tape.attrs.get("script")
     changed_files = changed_modules(script["modules"], script["cwd"]) if script else []
     return list(dict.fromkeys([*changed_files, *_other_kernels(tape, learners), *differing]))
+
+
+def device_differences(tape: xr.DataTree) -> list[str]:
+    """Return those `environment_differences` that change values by more than the last bits of float32."""
+    prefixes = ["device_kind ", "matmul_precision ", "attention kernel ", NOT_DETERMINISTIC]
+    if from_toml(tape.attrs["config"]).model.dtype == "bf16":  # other kernels round at other places, by up to 4e-3
+        prefixes += ["jaxlib ", "plugin ", "machine ", "cpu_features ", "xla_flags "]
+    differences = (line for line in environment_differences(tape) if not line.startswith("device_kind none there"))
+    return [line for line in differences if line.startswith(tuple(prefixes))]
 
 
 def _other_kernels(tape: xr.DataTree, learners: list[Mapping[str, str]]) -> Iterator[str]:

@@ -6,8 +6,9 @@ So every real run tests the machine: its decisions, not only the sums that follo
 
 from __future__ import annotations
 
-from collections import defaultdict, deque
-from collections.abc import Callable, Iterable, Sequence
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from copy import deepcopy
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -17,10 +18,8 @@ import xarray as xr
 from workbench.config import RunConfig, from_toml
 from workbench.protocol.actions import Action, Append, Send
 from workbench.protocol.details import CheckpointCut
-from workbench.protocol.events import Received, SyncerInput
-from workbench.protocol.learner import state_copy
-from workbench.protocol.learner.input_log import Begun, JournalledLearner, first_number, read, stored
-from workbench.protocol.learner.state import new_state
+from workbench.protocol.events import Received
+from workbench.protocol.learner.input_log import first_number
 from workbench.protocol.messages import StateCopy
 from workbench.protocol.records import (
     FIRST_LEARNER,
@@ -30,21 +29,17 @@ from workbench.protocol.records import (
     first_unlike,
     label_of,
     learner_of,
-    process_of,
 )
 from workbench.protocol.rules import recorded_rules
-from workbench.protocol.settings import fixed_settings_of, learner_settings_of, settings_book_of
+from workbench.protocol.settings import fixed_settings_of, settings_book_of
 from workbench.protocol.syncer import machine as syncer
 from workbench.protocol.syncer import restart
 from workbench.tape import Input, TapeError, open_tape
-from workbench.tape.errors import first_line
+from workbench.tape.checkpoints.machine_states import MachineStates
+from workbench.tape.journal.rerun import MAIL_KEPT, LearnerRerun, decoded_input
 
-_decode = msgspec.msgpack.Decoder(SyncerInput).decode
 _record = msgspec.msgpack.Decoder(Record).decode
 _encode = msgspec.msgpack.Encoder().encode
-
-MAIL_KEPT = 1 << 16
-"""Most messages of the syncer that are kept until their learner receives them."""
 
 
 class MachinesReport(NamedTuple):
@@ -89,32 +84,24 @@ def rerun_machines(run: str | Path | xr.DataTree) -> MachinesReport:
     return rerun.run(inputs)
 
 
-def decoded(decode: Callable[[bytes], Any], data: bytes, what: str, then: str = "run the machines") -> Any:
-    """Decode an input of a machine; `TapeError` if another version has recorded it."""
-    try:
-        return decode(data)
-    except msgspec.DecodeError as error:
-        raise TapeError(
-            f"{what} was recorded by another version ({first_line(error)}); {then} with the version that made the tape"
-        ) from error
-
-
-def decoded_input(item: Input, number: int, then: str = "run the machines") -> Any:
-    """Return an input of the syncer's machine."""
-    return decoded(_decode, item.data, f"input {number} of {label_of(item.process)}", then)
-
-
 class SyncerRerun:
-    """The syncer's machine along the ``recorded`` journal of a run, through all restarts."""
+    """The syncer's machine along the ``recorded`` journal of a run, through all restarts.
 
-    def __init__(self, config: RunConfig, recorded: Sequence[Record]) -> None:
-        self.config, self.recorded = config, recorded
+    It begins at ``origin``, if there is one. Of the records before that, ``recorded`` has only the milestones.
+    """
+
+    def __init__(self, config: RunConfig, recorded: Sequence[Record], origin: MachineStates | None = None) -> None:
+        self.config, self.recorded, self.origin = config, recorded, origin
         self.fixed = fixed_settings_of(config)
         self.starts = [i for i, r in enumerate(recorded) if r.process == SYNCER and r.kind == Kind.SYNCER_STARTED]
         began = syncer.new_state(self.fixed, settings_book_of(config), recorded_rules(recorded))
         self.machine = syncer.SyncerMachine(began)
         self.incarnation = 0  # starts so far
         self.number = 0  # of the last message in this incarnation
+        if origin is not None:
+            self.machine = syncer.SyncerMachine(deepcopy(origin.syncer))
+            self.incarnation = sum(event < len(origin.milestones) for event in self.starts)
+            self.number = origin.sent
 
     def start_up_to(self, incarnation: int) -> None:
         """Start the machine as often as the run had done by an incarnation."""
@@ -134,7 +121,16 @@ class SyncerRerun:
 
     def restored(self, event: int, cut: CheckpointCut | None) -> tuple[CheckpointCut | None, restart.RecoveredSyncer]:
         """Return the syncer that starts at an event, and the cut to which it returns."""
-        return cut, restart.restore(self.fixed, settings_book_of(self.config), self.recorded[:event], cut)
+        return cut, restart.finish(self.recovery_after(self.recorded[:event]), cut)
+
+    def recovery_after(self, records: Sequence[Record]) -> restart.RecoveryState:
+        """Return what a new syncer makes of a journal that begins as ``recorded`` does."""
+        if self.origin is None:
+            recovery = restart.begin(self.fixed, settings_book_of(self.config))
+        else:
+            recovery, records = deepcopy(self.origin.recovery), records[len(self.origin.milestones) :]
+        restart.advance(recovery, records)
+        return recovery
 
     def started(self, now: int, actions: list[Action]) -> None:
         """Take the first actions of a started machine."""
@@ -277,69 +273,3 @@ def _difference(event: int, recorded: Record, recomputed: Record) -> str:
 def _name(record: Record) -> str:
     where = "".join(f", {k} {v}" for k, v in (("round", record.round), ("fragment", record.fragment)) if v >= 0)
     return f"{Kind(record.kind).name.lower()} of {label_of(record.process)}{where}"
-
-
-class LearnerRerun:
-    """A learner's machine through all of its processes.
-
-    ``own`` are the learner's records on the tape, in journal order, which may still grow. ``message`` returns
-    connection and message for the number of a message of the syncer, ``facts`` the learner's counters in a checkpoint.
-    """
-
-    def __init__(
-        self,
-        learner: int,
-        config: RunConfig,
-        own: Sequence[Record],
-        message: Callable[[int], tuple[int, Any]],
-        facts: Callable[[int], dict[str, Any]],
-    ) -> None:
-        self.learner, self.config, self.own = learner, config, own
-        self._message, self._facts = message, facts
-        self.machine: JournalledLearner | None = None
-        self.made: deque[Record] = deque()  # records that `compare` has not taken
-        self._at = 0
-
-    def take(self, item: Input) -> list[Action]:
-        """Handle an input; return what the machine does.
-
-        An input without its record is skipped: the syncer died while writing, and both follow again.
-        """
-        entry = decoded(stored, item.data, f"an input of {label_of(process_of(self.learner))}")
-        following = self._at + len(self.made)
-        if isinstance(entry, Begun):
-            return self._begin(entry, item)
-        if self.machine is None or following >= len(self.own):
-            return []
-        done = self.machine.handle(item.time_ns, read(entry, self.own[following], self._message))
-        self.made += self.machine.made
-        return done
-
-    def _begin(self, begun: Begun, item: Input) -> list[Action]:
-        """Start another process; unsent records of the one before are lost."""
-        self.made.clear()
-        while self._at < len(self.own) and self.own[self._at].incarnation < item.incarnation:
-            self._at += 1
-        settings = fixed_settings_of(self.config), learner_settings_of(self.config)
-        state = new_state(self.learner, begun.number, *settings)
-        if begun.snapshot >= 0:
-            state_copy.restore(state, self._facts(begun.snapshot), begun.snapshot)
-        self.machine = JournalledLearner(state)
-        return self.machine.start(item.time_ns)
-
-    def recorded(self) -> Sequence[Record]:
-        """Return the records of the tape in the places of ``made``, as far as there are any."""
-        return self.own[self._at : self._at + len(self.made)]
-
-    def compare(self) -> tuple[Record, Record] | None:
-        """Take the records that the tape has by now; return the first that differs, as recorded and as made."""
-        while self.made and self._at < len(self.own):
-            recomputed, recorded = _plain(self.made.popleft()), self.own[self._at]
-            self._at += 1
-            if first_unlike(recorded, recomputed):
-                return recorded, recomputed
-        return None
-
-
-def _plain(record: Record) -> Record:
-    return _record(_encode(record))

@@ -154,6 +154,10 @@ class RunFolder:
     memory = _RunPath("memory")
     """Memory of the merge rule."""
     snapshots = _RunPath("snapshots")
+    machines = _RunPath("machines")
+    """States of the protocol's machines, from which a what-if begins."""
+    effects = _RunPath("effects")
+    """Results of `workbench.effect`."""
     logs = _RunPath("logs")
     """Text logs of the processes."""
     journal_lock = _RunPath("journal.lock")

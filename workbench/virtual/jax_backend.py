@@ -24,6 +24,7 @@ from workbench.protocol.events import MergeDone
 from workbench.protocol.messages import Update
 from workbench.protocol.records import RENEWED
 from workbench.tape.checkpoints.history_file import history_to_store
+from workbench.tape.checkpoints.machine_states import store_machine_states
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoint_files import (
     SYNCER,
@@ -351,6 +352,7 @@ class DiskCheckpointStore:
     def write(self, number: int, manifest: Mapping[str, Any], parts: Mapping[str, Arrays]) -> None:
         write_checkpoint(self.folder, number, manifest, parts, history_to_store(RunFolder(self.folder.parent), number))
         thin_out(self.folder, self.kept, self.budget_gb)
+        store_machine_states(RunFolder(self.folder.parent))
 
     def has(self, number: int) -> bool:
         return (self.folder / str(number)).exists()

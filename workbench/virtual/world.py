@@ -88,7 +88,7 @@ class World:
         link = modelled.config
         self.network = Network(self.times, link.loss, link.bandwidth, sub_seed(config.seed, "virtual", "network"))
         self.now = max((record.time_ns for record in history), default=earlier.time_ns if earlier else 0)
-        self._earlier = earlier
+        self.earlier_recovery = earlier.syncer if earlier else None  # of the journal before ``records``
         self.order = 0
         self.events = 0
         self.heap: list[tuple[int, int, Callable[..., None], tuple[Any, ...]]] = []
@@ -233,10 +233,10 @@ class World:
 
     def recovery(self) -> restart.RecoveryState:
         """Return what a new syncer makes of the journal so far."""
-        if self._earlier is None:
+        if self.earlier_recovery is None:
             recovery = restart.begin(self.fixed, settings_book_of(self.config))
         else:
-            recovery = deepcopy(self._earlier.syncer)
+            recovery = deepcopy(self.earlier_recovery)
         restart.advance(recovery, self.records)
         return recovery
 

@@ -6,6 +6,7 @@ The writer starts with the first checkpoint. No other process needs the librarie
 from __future__ import annotations
 
 import os
+import threading
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -26,6 +27,7 @@ from workbench.protocol.actions import KeepCheckpointPart, TakeCheckpoint, Write
 from workbench.protocol.events import CheckpointWritten
 from workbench.supervisor.messages import ToWriter, WriteMessage, WrittenMessage
 from workbench.tape.checkpoints.history_file import history_to_store
+from workbench.tape.checkpoints.machine_states import store_machine_states
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoint_files import SYNCER, learner_part, sweep, write_checkpoint
 from workbench.training.checkpoint_thinning import thin_out
@@ -169,6 +171,7 @@ def main(link: ProcessLink[WrittenMessage, ToWriter], arguments: ProcessArgument
     folder, runtime = Path(arguments["run"]) / FOLDER, Path(arguments["runtime"])
     config = read_config(folder.parent)
     sweep(folder)
+    follower: threading.Thread | None = None
     for message in child.orders(link):
         if "write_snapshot" in message:
             number, digest, reason = message["write_snapshot"], 0, ""
@@ -180,6 +183,10 @@ def main(link: ProcessLink[WrittenMessage, ToWriter], arguments: ProcessArgument
             except (OSError, ValueError, BlockError) as error:
                 reason = f"it could not be written: {getattr(error, 'strerror', None) or error}"
             link.send({"snapshot_written": number, "digest": digest, "reason": reason})
+            if follower is None or not follower.is_alive():
+                # Neither a checkpoint nor the end of the run waits for this: a what-if computes what is missing.
+                follower = threading.Thread(target=store_machine_states, args=(RunFolder(folder.parent),), daemon=True)
+                follower.start()
     return 0
 
 

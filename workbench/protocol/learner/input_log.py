@@ -65,15 +65,25 @@ def first_number(incarnation: int) -> int:
     return (incarnation - 1) << INCARNATION
 
 
+class PendingInputs(msgspec.Struct):
+    """Inputs of a learner's machine that the syncer has not acknowledged."""
+
+    without_record: list[tuple[int, bytes]] = []  # time [ns] and data
+    with_record: list[LoggedInput] = []
+    last_seq: int = 0  # of the learner's newest record
+
+
 class JournalledLearner(LearnerMachine):
     """Learner machine whose inputs go to the journal with its records; ``made`` are those of the last input."""
 
-    def __init__(self, state: LearnerState) -> None:
+    def __init__(self, state: LearnerState, pending: PendingInputs | None = None) -> None:
         super().__init__(state)
         self.made: list[Record] = []
-        self._new: list[tuple[int, bytes]] = []
-        self._kept: list[LoggedInput] = []
-        self._last = 0
+        pending = pending or PendingInputs()
+        self._new, self._kept, self._last = pending.without_record, pending.with_record, pending.last_seq
+
+    def pending_inputs(self) -> PendingInputs:
+        return PendingInputs(self._new, self._kept, self._last)
 
     def start(self, now: int) -> list[act.Action]:
         """Return the first actions of a process: connect to the syncer."""

@@ -17,7 +17,7 @@ import numpy as np
 from workbench.algorithms.codecs import encode
 from workbench.config import RunConfig, diff
 from workbench.config.aliases import documented_key, documented_keys
-from workbench.config.combinations import ALWAYS, FIXED, WHOLE, has_rows
+from workbench.config.combinations import WHOLE, needs_simulation
 from workbench.config.keys import METHOD, SETTINGS, live_keys, setting_of, slot_of
 from workbench.config.methods import horizon_of, method_name
 from workbench.config.script_limits import check_abilities, refuse_ignored
@@ -35,6 +35,7 @@ from workbench.faults.kinds import (
 from workbench.faults.scenario import check_for_script, fault_of
 from workbench.protocol.records import SYNCER, Kind, Record, same
 from workbench.protocol.settings import SECOND
+from workbench.replay.what_if.live_changes import RecordedChange, live_changes_of
 from workbench.replay.what_if.parent import END, SHOWN, ParentRun, RecordedExit, ends_of, ends_without
 
 ARITHMETIC, SCHEDULE = "arithmetic", "schedule"
@@ -135,11 +136,6 @@ def check_script_changes(parent: ParentRun, changes: Changes, added: Sequence[Fa
     if script := parent.header.get("script"):
         check_abilities(changes.config, evaluates=script["evaluates"], reads_rate_scale=script["reads_rate_scale"])
         check_for_script(added, changes.config)
-
-
-def needs_simulation(config: RunConfig) -> bool:
-    """Return whether the tape cannot be recomputed: its schedule follows the numbers, or each learner has a model."""
-    return has_rows(config.topology) or config.trigger != ALWAYS or config.work != FIXED
 
 
 def check_live(values: Mapping[str, Any], from_round: int, last_round: int) -> None:
@@ -321,27 +317,30 @@ def _tied(fault: Fault, scripted: list[Fault]) -> Fault:
     return fault
 
 
-def chosen(injected: Sequence[RecordedFault], without: Sequence[int | str]) -> list[RecordedFault]:
+def chosen(
+    injected: Sequence[RecordedFault], without: Sequence[int | str], live_changes: Sequence[RecordedChange] = ()
+) -> list[RecordedFault]:
     """Return the faults to remove: by number, by kind, or by kind and learner (``kill:2``); `ConfigError` if there are
     none.
 
-    ``end`` and ``end:2`` name processes that ended without a fault; see `ends_without`.
+    ``end`` and ``end:2`` name processes that ended without a fault; see `ends_without`. Like the names of
+    ``live_changes`` they choose no fault.
     """
     by_number: dict[int, RecordedFault] = {}
     for name in without:
-        if str(name).partition(":")[0] == END:
+        if str(name).partition(":")[0] == END or any(change.is_called(name) for change in live_changes):
             continue
         matching = [s for s in injected if _is_called(s, str(name))]
         if not matching:
             raise ConfigError(
-                f"without = {name!r}: the tape has no such fault; allowed: its number, a kind (kill), or a "
-                f"kind at a learner (kill:2); {_known(injected)}"
+                f"without = {name!r}: the tape has no such fault; allowed: its number, a kind (kill), a kind at a "
+                f"learner (kill:2), or a setting that was changed live; {_known([*injected, *live_changes])}"
             )
         by_number.update({s.number: s for s in matching})
     return list(by_number.values())
 
 
-def _known(injected: Sequence[RecordedFault]) -> str:
+def _known(injected: Sequence[RecordedFault | RecordedChange]) -> str:
     more = f" and {len(injected) - SHOWN} more" if len(injected) > SHOWN else ""
     return f"the tape has {'; '.join(s.name for s in injected[:SHOWN]) or 'none'}{more}"
 
@@ -383,7 +382,7 @@ def _first_ns(parent: ParentRun, fault: Fault) -> int:
         opened = (r.time_ns for r in parent.records if r.kind == Kind.ROUND_OPENED and r.round >= fault.at_round)
         return next(opened, parent.ended_ns)
     merged = (r.time_ns for r in parent.records if r.kind == Kind.MERGED)
-    return next(islice(merged, max(0, fault.at_merge - 1), None), parent.ended_ns)
+    return next(islice(merged, max(0, fault.at_merge - 1 - parent.place.merges), None), parent.ended_ns)
 
 
 @dataclass(frozen=True)
@@ -398,6 +397,8 @@ class ChildFaults:
     """Earliest time of each added fault."""
     spared: list[RecordedExit]
     """Process ends that are left out."""
+    undone: Sequence[RecordedChange] = ()
+    """Live changes of settings that are left out."""
 
     @classmethod
     def of(
@@ -405,7 +406,9 @@ class ChildFaults:
     ) -> ChildFaults:
         """Sort the faults of a tape; times count from the start of training. `ConfigError` for impossible ones."""
         injected, began = faults_of(parent), parent.began_ns
-        removed = chosen(injected, without)
+        live_changes = live_changes_of(parent)
+        undone = [change for change in live_changes if any(map(change.is_called, without))]
+        removed = chosen(injected, without, live_changes)
         _check_moved(parent, injected, removed, moved)
         new = [_from(began, fault) for fault in added]
         for s in injected:
@@ -418,34 +421,35 @@ class ChildFaults:
         ends = ends_of(parent, {(s.fault.learner, s.time_ns) for s in injected if s.fault.kind in ENDING_KINDS})
         spared = ends_without(ends, without)
         staying = [end for end in ends if end not in spared]
-        return cls(kept, removed, new, staying, [_first_ns(parent, fault) for fault in new], spared)
+        return cls(kept, removed, new, staying, [_first_ns(parent, fault) for fault in new], spared, undone)
 
     @property
     def is_changed(self) -> bool:
         """Whether anything differs from the tape."""
-        return bool(self.removed or self.added or self.spared)
+        return bool(self.removed or self.added or self.spared or self.undone)
 
     @property
     def gone(self) -> list[str]:
-        """Removed faults and ends in words."""
-        return [s.name for s in self.removed] + [e.name for e in self.spared]
+        """Removed faults, ends and live changes in words."""
+        return [s.name for s in self.removed] + [e.name for e in self.spared] + [c.name for c in self.undone]
 
     @property
     def first_gone(self) -> int | None:
         """Event of the first removed fault or end, if it is the first difference."""
         acted = [(s.time_ns, s.event) for s in self.removed if s.effect] + [(e.first_ns, e.event) for e in self.spared]
+        acted += [(change.time_ns, change.event) for change in self.undone]
         return next((event for time_ns, event in acted if time_ns == self.cut_ns), None)
 
     @property
     def cut_ns(self) -> int | None:
         """Time before which nothing differs from the tape."""
         times = [s.time_ns for s in self.removed if s.effect] + self.added_ns + [e.first_ns for e in self.spared]
-        return min(times, default=None)
+        return min([*times, *(change.time_ns for change in self.undone)], default=None)
 
     @property
     def are_numeric(self) -> bool:
         """Whether only numeric faults were removed, and nothing else changed."""
-        changed = self.added or self.spared
+        changed = self.added or self.spared or self.undone
         return bool(self.removed) and not changed and all(s.fault.kind in NUMBER_KINDS for s in self.removed)
 
 

@@ -41,7 +41,12 @@ CUTS = ("cut", "cut_down")
 
 
 def assemble(
-    parent: ParentRun, replay: ScheduleReplay, cut: BranchState, times: RecordedDurations, journal: Journal, alone: bool
+    parent: ParentRun,
+    replay: ScheduleReplay,
+    cut: BranchState,
+    times: RecordedDurations,
+    journal: Journal | None,
+    alone: bool,
 ) -> World:
     """Make the world of a branch, up to which ``replay`` was run.
 
@@ -65,7 +70,7 @@ class _WorldBuilder:
         times: RecordedDurations,
         numbers: JaxBackend,
         machine: Any,
-        journal: Journal,
+        journal: Journal | None,
     ) -> None:
         self.parent, self.replay, self.cut, self.times, self.numbers = parent, replay, cut, times, numbers
         self.branch, self.now, self.past = cut.branch, cut.branch.time_ns, cut.branch.past_ns
@@ -92,7 +97,7 @@ class _WorldBuilder:
         self._foreign()
         self._faults()
         self._syncer()
-        come_again(self.world, self.parent, self.times, self.now, self.branch.number)
+        come_again(self.world, self.parent, self.times, self.past, self.branch.first_unhandled, undone=self.cut.undone)
         return self.world
 
     def _later(self, at: int, what: Callable[..., None], *arguments: Any) -> None:
@@ -101,10 +106,10 @@ class _WorldBuilder:
 
     def _past(self) -> None:
         world = self.world
-        world.records = list(self.replay.records)
-        world.evaluations.begin_again(world.recovery().fragments)
+        world.earlier_recovery = self.replay.recovery
+        world.evaluations.begin_again(self.replay.recovery.fragments)
         self.times.epoch = self.replay.machine.state.epoch
-        for r in world.records:
+        for r in self.replay.records:
             if r.kind == Kind.SYNCER_STARTED and r.detail.get("cut"):
                 self.times.sent.clear()
                 world.evaluations.evaluated_at = -1
@@ -116,7 +121,7 @@ class _WorldBuilder:
     def _links(self) -> None:
         """Add the connections to the present syncer; those that one of the two ends uses are open."""
         network, members = self.world.network, self.world.syncer.machine.state.members
-        network.count = self.branch.number
+        network.count = self.parent.place.syncer_inputs + self.branch.number - self.parent.first_input
         for number, item in enumerate(self.parent.inputs):
             event = self.parent.decoded(number)
             if not isinstance(event, ev.Received) or not isinstance(event.message, Join):
@@ -404,8 +409,7 @@ class _WorldBuilder:
     def _inputs(self) -> None:
         """Add the messages on their way to the syncer, at the time at which they came."""
         world = self.world
-        first_unhandled = self.branch.number if self.branch.before else self.branch.number + 1
-        for number in range(first_unhandled, len(self.parent.inputs)):
+        for number in range(self.branch.first_unhandled, len(self.parent.inputs)):
             item, event = self.parent.inputs[number], self.parent.decoded(number)
             if item.incarnation != self.replay.incarnation:
                 break

@@ -1,13 +1,13 @@
 """A counterfactual whose arithmetic begins at a checkpoint of its parent.
 
-Up to there the syncer's machine takes the recorded inputs as they are, and no array is touched. The answer is that of
-a recomputation from the start: wherever that would use an array which the checkpoint lacks, `UnusableCheckpoint` is
-raised, and the question is asked again from an earlier one.
+From the parent's origin up to there the syncer's machine takes the recorded inputs as they are, without arrays.
+The values are those of a recomputation from the start: wherever that would use an array which the checkpoint lacks,
+`UnusableCheckpoint` is raised, and the question is asked again from an earlier one.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
 from typing import Any
 
@@ -23,7 +23,7 @@ from workbench.protocol.messages import Fragment, StateCopy
 from workbench.protocol.records import SYNCER, Kind, label_of, learner_of, process_of
 from workbench.protocol.syncer.late_contributions import payload_handles
 from workbench.replay.checkpoint_start import CheckpointStart, encode_again, lacks, programs_from
-from workbench.replay.stored_checkpoints import RecordedCheckpoint, StoredCheckpoints
+from workbench.replay.stored_checkpoints import MISMATCH, RecordedCheckpoint, StoredCheckpoints, UnusableCheckpoint
 from workbench.replay.what_if.parent import BranchPoint, ParentRun
 from workbench.replay.what_if.recompute import LearnerAtBranch, ScheduleReplay
 from workbench.replay.what_if.renumbering import ChangePoint, Renumbering
@@ -139,7 +139,7 @@ class CheckpointBackend(JaxBackend):
             self._install(stored.syncer(snapshot), stored.recorded[snapshot].parts[SYNCER].versions)
 
     def facts(self, snapshot: int, learner: int) -> dict[str, Any]:
-        if snapshot == self._number and not self._is_written:
+        if snapshot <= self._number:
             return self._stored_checkpoints.facts(snapshot, process_of(learner))
         return super().facts(snapshot, learner)
 
@@ -174,17 +174,32 @@ class CheckpointReplay(ScheduleReplay):
         renumbered: Renumbering | None = None,
     ) -> None:
         stored = parent.checkpoints
-        programs = programs_from(parent.tape, config, stored, checkpoint, records=parent.records[checkpoint.event :])
+        records = parent.records[checkpoint.event - parent.omitted :]
+        programs = programs_from(parent.tape, config, stored, checkpoint, records=records)
+        steps = {
+            process: [step._replace(event=step.event - parent.omitted) for step in program_steps]
+            for process, program_steps in programs.steps.items()
+        }
+        programs = programs._replace(steps=steps)
         assert programs.start is not None
         self.start, self._changed_at = programs.start, changed_at
-        if max(self.start.skipped, default=-1) >= changed_at:
+        if max(self.start.skipped, default=-1) - parent.omitted >= changed_at:
             raise lacks("a learner that goes on after the change")
         numbers = CheckpointBackend(config, program, parent.checkpoint_store(), stored, self.start)
+        for number in stored.recorded:  # the machine will not order these again, but a joiner may ask for one
+            if parent.origin is not None and number <= parent.origin.syncer.snapshot_serial:
+                numbers.snapshots.write(number, {}, {})
         super().__init__(parent, config, numbers, stop_ns, asked, renumbered, programs)
         self._executed = {step.event for steps in programs.steps.values() for step in steps}
         for process, part in checkpoint.parts.items():
             if process != SYNCER:
-                self._encode_waiting_copies(process, part.event)
+                self._encode_waiting_copies(process, part.event - parent.omitted)
+
+    def run(self, progress: Callable[[int], None] | None = None) -> BranchPoint | None:
+        branch = super().run(progress)
+        if self.numbers.is_idle:
+            raise UnusableCheckpoint(MISMATCH, "the machines do not make the recorded decisions before it")
+        return branch
 
     def _encode_waiting_copies(self, process: int, before: int) -> None:
         """Make the payloads of a learner's contributions whose fate was open when its part was taken."""
@@ -216,6 +231,8 @@ class CheckpointReplay(ScheduleReplay):
         return {(r.process, r.fragment, r.detail["round"]) for r in faults}
 
     def _is_skipped(self, process: int, seq: int) -> bool:
+        if self.origin is not None and seq <= self.origin.last_seqs.get(process, 0):
+            return True
         event = self.parent.event_of.get((process, seq))
         return event is not None and event not in self._executed
 

@@ -24,6 +24,7 @@ from workbench.replay.learners import ReplayedCapture, ReplayedCaptures, adopt_c
 from workbench.replay.program import METHODS, Programs, ProgramStep
 from workbench.replay.syncer import CopiedState, StateStore
 from workbench.replay.what_if.renumbering import Renumbering, SettingsChangeStep
+from workbench.tape.checkpoints.machine_states import MachineStates
 from workbench.training.states import state_digest
 from workbench.virtual.jax_backend import JaxBackend
 
@@ -83,9 +84,15 @@ class VersionStore:
     """Merged versions that will still be folded or evaluated, by the parent's records and programs."""
 
     def __init__(
-        self, records: Sequence[Record], programs: Mapping[int, list[ProgramStep]], numbers: JaxBackend
+        self,
+        records: Sequence[Record],
+        programs: Mapping[int, list[ProgramStep]],
+        numbers: JaxBackend,
+        origin: MachineStates | None = None,
     ) -> None:
-        self.numbers, self.epoch = numbers, 0
+        self.numbers, self.epoch = numbers, origin.syncer.epoch if origin else 0
+        # Versions up to these were made before the records begin, and so are the parent's.
+        self._inherited = origin.recovery.state.versions if origin else [0] * len(numbers.initial)
         folds = (s.record for steps in programs.values() for s in steps if s.record.kind == Kind.UPDATE_FOLDED)
         evals = (r for r in records if r.kind == Kind.EVALUATED)
         self._folds: Counter[EpochFragmentVersion] = Counter((r.epoch, r.fragment, r.version) for r in folds)
@@ -95,11 +102,14 @@ class VersionStore:
         self._thetas: dict[FragmentVersion, np.ndarray] = {
             (p, 0): flat.copy() for p, flat in enumerate(numbers.initial)
         }
-        self._alike: dict[FragmentVersion, bool] = dict.fromkeys(self._thetas, True)
-        self._tokens: dict[FragmentVersion, int] = dict.fromkeys(self._thetas, 0)
+        self._alike: dict[FragmentVersion, bool] = {}
+        self._tokens = {
+            (p, version): origin.recovery.fragments[p].tokens if origin else 0
+            for p, version in enumerate(self._inherited)
+        }
         merges = (r for r in records if r.kind == Kind.MERGED)
         self._recorded: dict[EpochFragmentVersion, Record] = {(r.epoch, r.fragment, r.version): r for r in merges}
-        self._recorded_tokens: dict[FragmentVersion, int] = dict.fromkeys(self._thetas, 0)
+        self._recorded_tokens = dict(self._tokens)
 
     def theta(self, p: int, version: int) -> np.ndarray:
         """Return a version (size,) for one fold."""
@@ -146,7 +156,7 @@ class VersionStore:
         """Return a new evaluation; the parent's if the weights are equal."""
         names = list(enumerate(record.detail["versions"]))
         self._evals.subtract((self.epoch, *name) for name in names)
-        if all(self._alike.get(name, False) for name in names):
+        if all(self._alike.get((p, version), version <= self._inherited[p]) for p, version in names):
             return record
         scores = self.numbers.program.scores([self._thetas[name] for name in names])
         record = msgspec.structs.replace(record, value=scores.loss, detail={**record.detail, **scores.detail})

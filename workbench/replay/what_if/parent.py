@@ -15,16 +15,31 @@ import xarray as xr
 
 from workbench.config import RunConfig, from_toml
 from workbench.errors import ConfigError
+from workbench.protocol import events as ev
 from workbench.protocol.details import CheckpointCut
 from workbench.protocol.learner.input_log import Begun, stored
 from workbench.protocol.records import SYNCER, Kind, Record, learner_of
 from workbench.protocol.settings import SECOND
 from workbench.replay.environment import check_training
-from workbench.replay.machines import decoded_input
 from workbench.replay.stored_checkpoints import StoredCheckpoints
 from workbench.tape import Input, TapeError, open_tape
+from workbench.tape.checkpoints.machine_states import JournalPlace, MachineStates, states_after
+from workbench.tape.journal.rerun import StoredLearner, decoded_input
+from workbench.tape.run_files import folder_of
+from workbench.tape.run_folder import RunFolder
+from workbench.tape.store import to_records
 from workbench.utils.paths import local_path
 from workbench.virtual.jax_backend import MemoryCheckpointStore
+
+EXOGENOUS = (
+    ev.SettingsRequested,
+    ev.QuarantineRequested,
+    ev.AddRequested,
+    ev.RemoveRequested,
+    ev.CheckpointRequested,
+    ev.StopRequested,
+)
+"""Inputs from outside the run, which are repeated at their time."""
 
 
 class RecordedResume(NamedTuple):
@@ -42,7 +57,11 @@ class RecordedResume(NamedTuple):
 
 @dataclass(frozen=True)
 class ParentRun:
-    """A run as its tape has it."""
+    """A run as its tape has it: whole, or from an ``origin`` on.
+
+    Before an origin, ``records`` has only the milestones, and ``inputs`` only joins and changes of settings.
+    In this package an event is a place in ``records``; from the origin on, the tape's number is `omitted` higher.
+    """
 
     path: str  # folder of the run
     tape: xr.DataTree
@@ -51,6 +70,33 @@ class ParentRun:
     inputs: list[Input]  # of the syncer's machine
     positions: list[int]  # for each input, how many records stand before it
     noted: list[list[Input]]  # for each input, those of learners that came with it
+    origin: MachineStates | None = None
+    is_closed: bool = True  # else the records of the last input may be incomplete
+
+    @property
+    def first_event(self) -> int:
+        """The first record after the origin."""
+        return len(self.origin.milestones) if self.origin else 0
+
+    @property
+    def first_input(self) -> int:
+        """The first input after the origin."""
+        return len(self.origin.requests) if self.origin else 0
+
+    @property
+    def place(self) -> JournalPlace:
+        """Size of the journal before the origin."""
+        return self.origin.place if self.origin else JournalPlace()
+
+    @property
+    def omitted(self) -> int:
+        """Number of the tape's events that ``records`` lacks."""
+        return self.place.events - self.first_event
+
+    def stored_learner(self, process: int, number: int) -> StoredLearner | None:
+        """Return the machine of a learner's process with this number, if it ran at the origin."""
+        learner = self.origin.learners.get(process) if self.origin else None
+        return learner if learner is not None and learner.state.process_number == number else None
 
     @property
     def header(self) -> Mapping[str, Any]:
@@ -126,8 +172,9 @@ class ParentRun:
 
     @cached_property
     def records_of(self) -> dict[int, list[Record]]:
+        """Records after the origin, by process."""
         by_process: dict[int, list[Record]] = defaultdict(list)
-        for record in self.records:
+        for record in self.records[self.first_event :]:
             by_process[record.process].append(record)
         return by_process
 
@@ -139,7 +186,7 @@ class ParentRun:
 
     def inputs_of(self, process: int, number: int) -> list[Input]:
         inputs: list[Input] = []
-        mine = False
+        mine = self.stored_learner(process, number) is not None
         for item in self.of_learners[process]:
             first = stored(item.data)
             mine = first.number == number if isinstance(first, Begun) else mine
@@ -158,6 +205,12 @@ class ParentRun:
         return incarnations_of(self)
 
     @cached_property
+    def commands(self) -> dict[int, Any]:
+        """The syncer's inputs from outside the run, by number."""
+        events = enumerate(map(self.decoded, range(len(self.inputs))))
+        return {number: event for number, event in events if isinstance(event, EXOGENOUS)}
+
+    @cached_property
     def checkpoints(self) -> StoredCheckpoints:
         return StoredCheckpoints(self.tape)
 
@@ -170,23 +223,56 @@ class ParentRun:
         return decoded_input(self.inputs[number], number, "ask")
 
 
-def read_parent(run: str | Path | xr.DataTree, path: str = "") -> ParentRun:
-    """Read everything that a counterfactual needs from a run; ``path`` names the folder of an open tape.
+def open_parent(run: str | Path | xr.DataTree, path: str = "") -> tuple[xr.DataTree, str]:
+    """Return the tape of a training run and its name; ``path`` names the folder of an open tape."""
+    if isinstance(run, xr.DataTree):
+        check_training(run, path)
+        return run, path or str(run.name)
+    tape = open_tape(run)
+    check_training(tape, path or str(run))
+    return tape, str(local_path(run).resolve())
 
+
+def read_parent(
+    run: str | Path | xr.DataTree, path: str = "", after_merges: int = 0, events: int | None = None
+) -> ParentRun:
+    """Read what a counterfactual needs from a run, up to so many ``events``.
+
+    The reading begins at the machines' states ``after_merges``, if the run has a journal that yields them.
     Raises `TapeError` if there is no tape, or it has no training run or no events.
     """
-    tape = run if isinstance(run, xr.DataTree) else open_tape(run)
-    check_training(tape, path or ("" if isinstance(run, xr.DataTree) else str(run)))
-    records, inputs = tape.wb.records(), tape.wb.inputs()
+    tape, path = open_parent(run, path)
+    config, folder = from_toml(tape.attrs["config"]), folder_of(tape)
+    tape_events = tape["events"].dataset.sizes.get("event", 0)
+    origin = states_after(RunFolder(folder), config, after_merges) if folder else None
+    if origin is not None and origin.place.events >= (events or tape_events):
+        origin = None
+    first = origin.place.events if origin else 0
+    records = to_records.records(tape, first, events)
+    inputs, positions = to_records.placed_inputs(tape, first, events)
     if not records or not inputs:
         raise TapeError(f"{tape.name} has no events; expected a run that its syncer has recorded")
+    if origin is not None:
+        if not _continues(origin, records):
+            return read_parent(tape, path, events=events)
+        omitted = first - len(origin.milestones)
+        records = [*origin.milestones.values(), *records]
+        inputs = [*(item for _, item in origin.requests), *inputs]
+        positions = [*(position for position, _ in origin.requests), *(position - omitted for position in positions)]
     numbers = [i for i, item in enumerate(inputs) if item.process == SYNCER]
     noted = [inputs[i + 1 : j] for i, j in pairwise([*numbers, len(inputs)])]
-    positions = tape["inputs"].dataset["event"].values[numbers].tolist()
-    if not isinstance(run, xr.DataTree):
-        path = str(local_path(run).resolve())
-    config = from_toml(tape.attrs["config"])
-    return ParentRun(path or str(tape.name), tape, config, records, [inputs[i] for i in numbers], positions, noted)
+    inputs, positions = [inputs[i] for i in numbers], [positions[i] for i in numbers]
+    is_closed = bool(tape.attrs["closed"]) and events is None
+    return ParentRun(path, tape, config, records, inputs, positions, noted, origin, is_closed)
+
+
+def _continues(origin: MachineStates, records: Sequence[Record]) -> bool:
+    """Return whether records follow the origin, and never return to a checkpoint before it."""
+    first_seqs = {record.process: record.seq for record in reversed(records)}
+    if any(seq != origin.last_seqs.get(process, 0) + 1 for process, seq in first_seqs.items()):
+        return False
+    cuts = (record.detail.get("cut") for record in records if record.kind == Kind.SYNCER_STARTED)
+    return all(cut["snapshot"] > origin.syncer.snapshot_serial for cut in cuts if cut)
 
 
 class BranchPoint(NamedTuple):
@@ -203,6 +289,11 @@ class BranchPoint(NamedTuple):
     def past_ns(self) -> int:
         """Time up to which everything happened as on the tape, exclusive if a fault of that time was removed."""
         return self.time_ns - self.before
+
+    @property
+    def first_unhandled(self) -> int:
+        """Number of the first recorded input that the syncer has not taken."""
+        return self.number if self.before else self.number + 1
 
 
 JOINING_NS = 5_000_000
@@ -372,13 +463,15 @@ def _first_sign_of_end(parent: ParentRun, ended: Record) -> tuple[int, int]:
 
 
 def ends_without(ends: Sequence[RecordedExit], without: Sequence[int | str]) -> list[RecordedExit]:
-    """Return the ends to leave out: all (``end``), or those of a learner (``end:2``); `ConfigError` without any."""
+    """Return the ends to leave out: ``end`` (all), ``end:2`` (L2's) or ``end:2:1`` (its first); else `ConfigError`."""
     chosen: list[RecordedExit] = []
     for name in without:
         kind, _, learner = str(name).partition(":")
         if kind != END:
             continue
+        learner, _, nth = learner.partition(":")
         matching = [e for e in ends if not learner or learner.lstrip("L") == str(e.learner)]
+        matching = [e for number, e in enumerate(matching, 1) if nth in ("", str(number))]
         if not matching:
             known = "; ".join(e.name for e in ends[:SHOWN]) or "none"
             raise ConfigError(

@@ -7,7 +7,9 @@ in a column of the schedule is a branch. From there on the tape no longer says w
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from itertools import takewhile
+from copy import deepcopy
+from functools import cached_property
+from itertools import islice, takewhile
 from typing import Any, NamedTuple
 
 import msgspec
@@ -22,16 +24,18 @@ from workbench.protocol.details import CheckpointCut
 from workbench.protocol.learner.input_log import JournalledLearner
 from workbench.protocol.messages import Fragment, Join, Metadata, StateCopy
 from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind, Record, first_unlike, learner_of, process_of
-from workbench.protocol.settings import learner_settings_of, settings_book_of
+from workbench.protocol.settings import learner_settings_of
 from workbench.protocol.syncer import restart
 from workbench.protocol.syncer.late_contributions import payload_handles
-from workbench.replay.machines import LearnerRerun, SyncerRerun
+from workbench.replay.machines import SyncerRerun
 from workbench.replay.program import Programs, read_programs
 from workbench.replay.what_if.changes import RecordedFault, differs
 from workbench.replay.what_if.learners import RecomputedLearner, TransferredStates, VersionStore
+from workbench.replay.what_if.live_changes import RecordedChange
 from workbench.replay.what_if.parent import BranchPoint, ParentRun, RecordedExit, RecordedIncarnation
 from workbench.replay.what_if.renumbering import ChangePoint, InsertedRecords, Renumbering
 from workbench.tape import Input
+from workbench.tape.journal.rerun import LearnerRerun
 from workbench.virtual.jax_backend import JaxBackend
 
 OWN_HANDLES = 1 << 52
@@ -76,39 +80,43 @@ class ScheduleReplay(SyncerRerun):
         renumbered: Renumbering | None = None,
         programs: Programs | None = None,
     ) -> None:
-        super().__init__(config, parent.records)
+        super().__init__(config, parent.records, parent.origin)
         self.parent, self.numbers = parent, numbers
         self.stop_ns, self.asked, self.renumbered = stop_ns, asked, renumbered or Renumbering()
-        self.log: list[tuple[list[Input], list[Record]]] = []  # the new journal so far
-        self.records: list[Record] = []
+        self.log: list[tuple[list[Input], list[Record]]] = []  # the new journal from the parent's origin on
+        self.records = parent.records[: parent.first_event]
         self.sent: list[SentMessage] = []  # all messages of the syncer, for a simulation from a branch
         self._keeps_sent = renumbered is None  # none continues a renumbered journal
         self.done: list[Any] = []
         self._torn = set(self.starts)  # events before which a kill may have cut the records of an input short
-        if not parent.header["closed"]:
+        if not parent.is_closed:
             self._torn.add(len(parent.records))
         # Recorded inputs keep their handles, so new payloads need a range that no ancestor has used.
-        first_handle = OWN_HANDLES * (parent.generation + 1)
+        first_handle = OWN_HANDLES * (parent.generation + 1) + parent.omitted
         numbers.next_handle = first_handle + len(parent.records)
-        self.free_handle = numbers.next_handle + len(parent.records)  # no recomputation of the tape gets this far
+        # No recomputation of the tape gets this far.
+        self.free_handle = numbers.next_handle + parent.omitted + len(parent.records)
         self.settings = {0: learner_settings_of(config)}  # by revision
+        if parent.origin is not None:
+            self.settings |= parent.origin.learner_settings
+            self.sent = [SentMessage(*undelivered) for undelivered in deepcopy(parent.origin.mail).values()]
         self.orders: dict[int, act.Merge] = {}  # merges in progress, by round
         self.writing: dict[int, tuple[int, act.WriteCheckpoint]] = {}  # checkpoints since a time [ns]
         self.renewed: dict[tuple[int, int], Record] = {}
         read = programs or read_programs(parent.records)
         self.starting_point = read.starting_point
         self.handed_on = TransferredStates(read)
-        self.versions = VersionStore(parent.records, read.steps, numbers)
+        self.versions = VersionStore(parent.records, read.steps, numbers, parent.origin)
         arguments = (parent.records, numbers, self.versions.theta, self.settings, self.handed_on, self.renumbered)
         self.learners = {
             p: RecomputedLearner(p, self.renumbered.program(p, read.steps.get(p, [])), *arguments, first_handle)
-            for p in sorted(parent.records_of)
+            for p in sorted({record.process for record in parent.records})
             if p >= FIRST_LEARNER
         }
 
     def run(self, progress: Callable[[int], None] | None = None) -> BranchPoint | None:
         """Handle all inputs, or those before the branch, and return the branch."""
-        for number, item in enumerate(self.parent.inputs):
+        for number, item in islice(enumerate(self.parent.inputs), self.parent.first_input, None):
             if self.stop_ns is not None and item.time_ns >= self.stop_ns:
                 self.start_up_to(sum(self.recorded[event].time_ns < self.stop_ns for event in self.starts))
                 return BranchPoint(len(self.records), self.stop_ns, number, True, "fault", [])
@@ -125,6 +133,11 @@ class ScheduleReplay(SyncerRerun):
                 progress(self.machine.state.merges)
         self.start_up_to(len(self.starts))
         return None
+
+    @cached_property
+    def recovery(self) -> restart.RecoveryState:
+        """State of a syncer that restarts at the branch, after `run`."""
+        return self.recovery_after(self.records)
 
     # the syncer
 
@@ -144,7 +157,7 @@ class ScheduleReplay(SyncerRerun):
         self.numbers.incomplete.clear()
         self.writing.clear()
         self.orders = {}
-        recovered = restart.restore(self.fixed, settings_book_of(self.config), self.records, cut)
+        recovered = restart.finish(self.recovery_after(self.records), cut)
         if cut is None:
             self.numbers.recover(recovered.state.versions)
         else:
@@ -286,9 +299,11 @@ class ScheduleReplay(SyncerRerun):
         return msgspec.structs.replace(event, message=self.renumbered.message(message, process))
 
     def _event_of(self, record: Record) -> int | None:
-        """Return the event of a learner's record; None if it never entered the journal."""
+        """Return the event of a learner's record; None if it never entered the journal, or before the origin."""
         event = self.parent.event_of.get((record.process, record.seq))
-        return None if event is None or differs(self.parent.records[event], record) else event
+        if event is None or event < self.parent.first_event:
+            return None
+        return None if differs(self.parent.records[event], record) else event
 
     def _renewed(self, record: Record) -> list[Record]:
         """Return a learner's record with new values, behind added ones; one without an event stays as it is."""
@@ -410,6 +425,7 @@ class BranchState(NamedTuple):
     injected: Sequence[RecordedFault]  # faults that were injected before and stay
     ends: Sequence[RecordedExit]  # of processes without a fault
     plan: FaultPlan  # faults that are still to come
+    undone: Sequence[RecordedChange] = ()  # live changes that are not made again
 
 
 def learners_at(
@@ -447,7 +463,8 @@ def present_at(
     joined = member is not None and member.process_number == incarnation.number
     own = parent.records_of[process]
     inputs = parent.inputs_of(process, incarnation.number)
-    if not inputs:
+    stored = parent.stored_learner(process, incarnation.number)
+    if not inputs and stored is None:
         if joined and any(r.incarnation == member.incarnation for r in own):  # type: ignore[union-attr]
             raise MissingInputs
         return None
@@ -465,6 +482,8 @@ def present_at(
         message,
         lambda snapshot: replay.numbers.facts(snapshot, incarnation.learner),
     )
+    if stored is not None:
+        rerun.restore(deepcopy(stored))
     orders: dict[Any, tuple[int, Any]] = {}
     messages: list[Send] = []
     for item in takewhile(lambda item: item.time_ns <= past_ns, inputs):

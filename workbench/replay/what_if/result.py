@@ -24,7 +24,10 @@ from workbench.protocol.records import Kind, Record, label_of, same
 from workbench.replay.starting_point import FROM_THE_START, StartingPoint
 from workbench.replay.what_if.parent import ParentRun
 from workbench.tape import Input, create_run_folder, open_tape
+from workbench.tape.branch import share_past
 from workbench.tape.errors import is_full, no_room
+from workbench.tape.run_files import folder_of
+from workbench.tape.run_folder import RunFolder
 from workbench.training.program import run_header
 from workbench.training.trainer import Program
 from workbench.utils.caveat import Caveat
@@ -94,6 +97,11 @@ class WhatIf:
         Limits of setting the answer's loss against the parent's, each with ``code`` and ``text`` as in a verdict.
     start : StartingPoint
         The parent's checkpoint at which the recomputation began, and those that it could not use.
+    route, reason : str
+        How the answer was made, and why: ``recompute`` (on the recorded schedule), ``branch`` (virtual time from a fork
+        on) or ``simulate`` (virtual time from the start).
+    recomputed_parent : Path or None
+        On another kind of device: the parent as it was computed there, whose numbers ``parent`` then has.
     """
 
     kind: str
@@ -119,6 +127,14 @@ class WhatIf:
     unheard: bool = False
     caveats: tuple[Caveat, ...] = ()
     start: StartingPoint = FROM_THE_START
+    route: str = ""
+    reason: str = ""
+    recomputed_parent: Path | None = None
+
+    @property
+    def exact(self) -> bool:
+        """Whether the answer has the recorded schedule, and was computed on the kind of device that the run used."""
+        return self.kind == "arithmetic" and self.recomputed_parent is None and not self.unlike
 
     def __fspath__(self) -> str:
         """Folder of the first child."""
@@ -148,6 +164,10 @@ class WhatIf:
         return {
             "class": self.kind,
             "asked": self.asked,
+            "route": self.route,
+            "reason": self.reason,
+            "exact": self.exact,
+            "recomputed_parent": None if self.recomputed_parent is None else str(self.recomputed_parent),
             "seeds": self.seeds,
             "seeds_asked": self.seeds_asked,
             "branch_event": self.branch_event,
@@ -299,10 +319,17 @@ def header_of(
 
 
 class RunWriter(TapeWriter):
-    """Journal and tape of a counterfactual, in a new folder; ``header`` is from `header_of`."""
+    """Journal and tape of a counterfactual, in a new folder; ``header`` is from `header_of`.
 
-    def __init__(self, out: Path, config: RunConfig, header: dict[str, Any]) -> None:
-        super().__init__(create_run_folder(out, to_toml(config)), header)
+    They begin with the past of a ``parent`` that was read from an origin on.
+    """
+
+    def __init__(self, out: Path, config: RunConfig, header: dict[str, Any], parent: ParentRun | None = None) -> None:
+        self.folder, shared_bytes = create_run_folder(out, to_toml(config)), 0
+        if parent is not None and parent.origin is not None and (source := folder_of(parent.tape)):
+            shared_bytes = share_past(parent.tape, RunFolder(source), self.folder, header, parent.origin)
+            self._store_parts(parent.records[: parent.first_event])
+        super().__init__(self.folder, header, shared_bytes)
 
     def take(self, log: Sequence[tuple[list[Input], list[Record]]]) -> None:
         for inputs, records in log:

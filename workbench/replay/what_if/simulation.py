@@ -21,22 +21,13 @@ from workbench.protocol.settings import SECOND
 from workbench.protocol.syncer import restart
 from workbench.protocol.syncer.budget import REACHED
 from workbench.replay.what_if.durations import RecordedDurations
-from workbench.replay.what_if.parent import ParentRun, RecordedExit, RecordedResume
+from workbench.replay.what_if.live_changes import RecordedChange
+from workbench.replay.what_if.parent import EXOGENOUS, ParentRun, RecordedExit, RecordedResume
 from workbench.supervisor.events import NEVER
 from workbench.training.environment import fingerprint
 from workbench.virtual import lifecycle
 from workbench.virtual.jax_backend import JaxBackend
 from workbench.virtual.world import Journal, World
-
-EXOGENOUS = (
-    ev.SettingsRequested,
-    ev.QuarantineRequested,
-    ev.AddRequested,
-    ev.RemoveRequested,
-    ev.CheckpointRequested,
-    ev.StopRequested,
-)
-"""Inputs from outside the run, which are repeated at their time."""
 
 
 def comes_again(event: Any) -> bool:
@@ -61,7 +52,8 @@ def resume_again(world: World, loss: RecordedResume, times: RecordedDurations) -
     """Resume the run as recorded: from that checkpoint, the newest one, or the last merge."""
     cut = None
     if loss.cut is not None:
-        cut = restart.cut_of(world.records, loss.snapshot) or restart.cut_of(world.records)
+        cuts = world.recovery().cuts
+        cut = restart.chosen_cut(cuts, loss.snapshot) or restart.chosen_cut(cuts)
     if cut is not None:
         times.epoch += 1
         times.sent.clear()
@@ -69,20 +61,26 @@ def resume_again(world: World, loss: RecordedResume, times: RecordedDurations) -
 
 
 def come_again(
-    world: World, parent: ParentRun, times: RecordedDurations, after_ns: int, first: int = 0, settings: bool = True
+    world: World,
+    parent: ParentRun,
+    times: RecordedDurations,
+    after_ns: int,
+    first: int = 0,
+    settings: bool = True,
+    undone: Sequence[RecordedChange] = (),
 ) -> None:
-    """Repeat external events at their time, from an input on: commands, losses of all processes, resumes."""
+    """Repeat external events at their time: losses of all processes and resumes, and commands from an input on."""
     world.outlasting = (end_again, lifecycle.lose_everything, resume_again)
-    for number in range(first, len(parent.inputs)):
-        item, event = parent.inputs[number], parent.decoded(number)
-        if not settings and isinstance(event, ev.SettingsRequested):
-            continue
-        if comes_again(event) and item.time_ns > after_ns and not _is_idle(parent, number, event):
-            world.at(item.time_ns, world.ask, (event,))
-    for loss in parent.losses:
+    for loss in parent.losses:  # first, since a resume may bring other settings at the same time
         if loss.again_ns > after_ns:
-            world.at(loss.at_ns + 1, lifecycle.lose_everything, (world,))
+            world.at(min(loss.at_ns + 1, loss.again_ns), lifecycle.lose_everything, (world,))
             world.at(loss.again_ns, resume_again, (world, loss, times))
+    left_out = {change.request for change in undone}
+    for number, command in parent.commands.items():
+        if number < first or number in left_out or (not settings and isinstance(command, ev.SettingsRequested)):
+            continue
+        if comes_again(command) and not _is_idle(parent, number, command):
+            world.at(parent.inputs[number].time_ns, world.ask, (command,))
 
 
 def _is_idle(parent: ParentRun, number: int, event: Any) -> bool:
@@ -110,7 +108,7 @@ class Stopped(RuntimeError):
 def world_of(
     numbers: JaxBackend,
     times: RecordedDurations,
-    journal: Journal,
+    journal: Journal | None,
     fingerprint: Mapping[str, str],
     plan: FaultPlan = NO_FAULTS,
 ) -> World:
@@ -128,8 +126,9 @@ def from_start(
     times: RecordedDurations,
     plan: FaultPlan,
     ends: Sequence[RecordedExit],
-    journal: Journal,
+    journal: Journal | None,
     is_twin: bool = False,
+    undone: Sequence[RecordedChange] = (),
 ) -> World:
     """Return a world that starts like the parent: processes, faults and commands at their times.
 
@@ -146,15 +145,21 @@ def from_start(
     if (config.max_staleness, config.early_pull) != (parent.config.max_staleness, parent.config.early_pull):
         rules = with_late_merges(rules)  # under older rules the change would have no effect
     world.syncer.machine.state.rules = NEWEST if is_twin else rules
-    come_again(world, parent, times, -1, settings=not is_twin)
+    come_again(world, parent, times, -1, settings=not is_twin, undone=undone)
     for end in ends:
         world.at(end.time_ns, end_again, (world, end))
     return world
 
 
-def run_to_end(world: World, patience_ns: int, progress: Callable[[int], None] | None = None) -> None:
+def run_to_end(
+    world: World,
+    patience_ns: int,
+    progress: Callable[[int], None] | None = None,
+    until: Callable[[], bool] | None = None,
+) -> None:
     """Run a world to its end; ask it to end if no merge comes for ``patience_ns``.
 
+    ``until`` is called after every event, and leaves the world as it is by returning True.
     Raises `Stopped` if its syncer found an invalid state, or there are no further events.
     """
     count, merges, merged_at = 0, -1, world.now
@@ -162,6 +167,8 @@ def run_to_end(world: World, patience_ns: int, progress: Callable[[int], None] |
         if not world.heap:
             raise Stopped(f"the counterfactual stopped at {world.now / SECOND:.1f} s: there are no further events")
         world.step()
+        if until is not None and until():
+            return
         state = world.syncer.machine.state
         if state.rounds_done != merges:
             merges, merged_at = state.rounds_done, world.now
@@ -179,4 +186,5 @@ def patience_of(parent: ParentRun) -> int:
     """Return the time without a merge after which a counterfactual is ended: well above the parent's longest [ns]."""
     times = [r.time_ns for r in parent.records if r.kind == Kind.MERGED]
     gaps = [b - a for a, b in pairwise(times)]
-    return max(10 * max([*gaps, *times[:1]], default=0), 30 * SECOND)
+    first_ns = min(times, default=0) - parent.place.time_ns
+    return max(10 * max(first_ns, parent.began_ns, *gaps), 30 * SECOND)

@@ -127,6 +127,19 @@ def record_frames(path: Path, offset: int = 0) -> Iterator[tuple[int, list[Recor
 
     Inputs are checked, but not decoded: their frames have no records. Damage is refused as in `read_journal`.
     """
+    for end, kind, payload in _frames(path, offset):
+        yield end, _decode(_records, payload, path) if kind == RECORDS else []
+
+
+def item_frames(path: Path, offset: int = 0) -> Iterator[tuple[int, list[Record] | list[Input]]]:
+    """Yield the same as `record_frames`, with the inputs."""
+    decoders = {RECORDS: _records, INPUTS: _inputs}
+    for end, kind, payload in _frames(path, offset):
+        yield end, _decode(decoders[kind], payload, path) if kind in decoders else []
+
+
+def _frames(path: Path, offset: int) -> Iterator[tuple[int, int, memoryview]]:
+    """Yield end [bytes], kind and payload of each whole frame from ``offset`` on."""
     try:
         with path.open("rb", buffering=1 << 18) as file:
             size = file.seek(0, 2)
@@ -143,7 +156,7 @@ def record_frames(path: Path, offset: int = 0) -> Iterator[tuple[int, list[Recor
                     check_torn(file, path, at, size)
                     return
                 at = end
-                yield at, _decode(_records, parsed[1], path) if parsed[0] == RECORDS else []
+                yield at, parsed[0], parsed[1]
     except OSError as error:
         raise TapeError(f"{path} cannot be read as a journal: {error.strerror}") from error
 

@@ -154,10 +154,10 @@ class TableBuffer:
         """Write the metadata again at the next commit, because the vocabulary may have grown."""
         self._metadata_dirty = True
 
-    def load(self, arrays: Mapping[str, Any], settled: int = 0) -> None:
-        """Restore the state from stored arrays, of which only the chunks that may change are read."""
+    def load(self, arrays: Mapping[str, Any], settled: int = 0, rows: int | None = None) -> None:
+        """Restore the state from stored arrays, or their first ``rows``; only the chunks that may change are read."""
         first = next(iter(arrays.values()))
-        self.rows, self.chunk = int(first.shape[0]), int(first.chunks[0])
+        self.rows, self.chunk = int(first.shape[0]) if rows is None else rows, int(first.chunks[0])
         self._created = self.rows > 0
         self.settled = settled
         base = self._first_kept
@@ -169,7 +169,7 @@ class TableBuffer:
             column.base = base
             column.reserve(self.rows)
             self._capacity = self.rows
-            column.rows(base, self.rows)[...] = np.asarray(array[base:])
+            column.rows(base, self.rows)[...] = np.asarray(array[base : self.rows])
         self._metadata_dirty = False
 
     @property

@@ -1,0 +1,177 @@
+"""The answer to one plan: its runs are written, and set against their parent."""
+
+from __future__ import annotations
+
+from collections import Counter
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+from workbench.datasets.prepare import inherit_data_files
+from workbench.replay.environment import device_differences
+from workbench.replay.starting_point import FROM_THE_START
+from workbench.replay.what_if.assumptions import assumptions
+from workbench.replay.what_if.changes import ARITHMETIC, SCHEDULE, fault_words
+from workbench.replay.what_if.plan import NO_INPUTS, RECOMPUTE, SIMULATE, Plan, route_of
+from workbench.replay.what_if.result import RunWriter, WhatIf, calibrated, header_of, numbers_of, unlike, words_of
+from workbench.replay.what_if.routes import MergeCallback, program_of, reach_fork
+from workbench.replay.what_if.simulation import run_to_end
+from workbench.tape import open_tape
+from workbench.tape.branch import share_checkpoint
+from workbench.tape.run_files import folder_of
+from workbench.tape.run_folder import RunFolder
+from workbench.training.trainer import Program
+from workbench.utils.caveat import Caveat
+
+RECOMPUTED_PARENT = "recomputed-parent"
+"""Folder, within the answer, of the parent as this device computes it."""
+
+
+def answer(plan: Plan, out: Path, seeds: int, complete_runs: list[Path], progress: MergeCallback) -> WhatIf:
+    """Write the runs that answer a plan into ``out``; each is added to ``complete_runs`` when it is whole."""
+    with closing(program_of(plan.parent, plan.config)) as program:
+        children = _Children(plan, program, complete_runs, progress)
+        children.write(out, seeds)
+    if not plan.is_changed or not device_differences(plan.parent.tape):
+        return children.compared(seeds, None)
+    # Another device's rounding may move the loss by more than the change does.
+    control = plan.unchanged()
+    with closing(program_of(plan.parent, control.config)) as program:
+        _Children(control.by_route(*route_of(control)), program, [], progress).write(out / RECOMPUTED_PARENT, 1)
+    return children.compared(seeds, out / RECOMPUTED_PARENT)
+
+
+class _Children:
+    """The runs of an answer, which share one fork."""
+
+    def __init__(self, plan: Plan, program: Program, paths: list[Path], progress: MergeCallback) -> None:
+        self.program, self.paths, self.progress = program, paths, progress
+        self.fork = reach_fork(plan, program, progress)
+        self.plan, self.parent = self.fork.plan, plan.parent
+        self.kind = plan.kind if self.plan.route == RECOMPUTE else SCHEDULE
+        self.used: Counter[str] = Counter()  # durations by kind
+        self.drawn: Counter[str] = Counter()
+
+    def write(self, out: Path, seeds: int) -> None:
+        if self.plan.route == RECOMPUTE:
+            writer = self._writer(out, str(self.parent.header.get("clock", "virtual")), 0)
+            writer.close(self.parent.is_closed)
+            self.paths.append(out)
+            return
+        for seed in range(seeds):
+            path = out if seeds == 1 else out / f"seed-{seed}"
+            self._simulate(path, seed, is_last=seed == seeds - 1)
+            self.paths.append(path)
+
+    def _simulate(self, path: Path, seed: int, is_last: bool) -> None:
+        writer, times = self._writer(path, "virtual", seed), self.fork.durations(self.plan, seed)
+        try:
+            world = self.fork.world(self.plan, self.program, times, writer.append, is_last)
+            run_to_end(world, self.fork.patience_ns, self.progress)
+        except BaseException:
+            writer.release()
+            raise
+        writer.close()
+        self.used += times.asked
+        self.drawn += times.drawn
+
+    def _writer(self, path: Path, clock: str, seed: int) -> RunWriter:
+        """Return the writer of a new run that has everything up to the fork."""
+        config, checkpoint = self.plan.config, self.plan.checkpoint
+        header = header_of(self.parent, config, self.program, clock, self._lineage(seed))
+        writer = RunWriter(path, config, header, self.parent)
+        if source := folder_of(self.parent.tape):
+            inherit_data_files(source, path)
+            if checkpoint is not None:
+                share_checkpoint(RunFolder(source), writer.folder, checkpoint.number)
+        self.program.keep_start(path)
+        if self.fork.replay is not None:
+            writer.take(self.fork.replay.log)
+        return writer
+
+    def _lineage(self, seed: int) -> dict[str, Any]:
+        plan, replay, branch = self.plan, self.fork.replay, self.fork.branch
+        is_renumbered = self.kind == ARITHMETIC and (bool(plan.faults.removed) or plan.turn is not None)
+        recomputed_records = len(replay.records) if replay is not None else 0
+        return {
+            "run_id": self.parent.header["run_id"],
+            "path": self.parent.path,
+            "generation": self.parent.generation + 1,
+            "event": self._fork_event,
+            "class": self.kind,
+            "shared_events": self.parent.omitted + (recomputed_records if branch is None else branch.event),
+            "recomputed": is_renumbered or (plan.turn is None and plan.changes.computes_anew),
+            "changes": dict(plan.changes.values),
+            "from_round": plan.question.from_round,
+            "without": plan.faults.gone,
+            "seed": seed,
+        }
+
+    @property
+    def _fork_event(self) -> int | None:
+        """Event of the tape at which the answer leaves it; for a removed fault the event of its injection."""
+        plan, branch = self.plan, self.fork.branch
+        if plan.route == SIMULATE:
+            return 0
+        if branch is None:
+            return None if plan.turn is None else self.parent.omitted + plan.turn.event
+        gone = plan.faults.first_gone
+        return self.parent.omitted + (gone if branch.before and gone is not None else branch.event)
+
+    def compared(self, seeds: int, recomputed_parent: Path | None) -> WhatIf:
+        """Return the written runs beside the recorded parent, or beside a recomputed one."""
+        plan, parent, fork, event = self.plan, self.parent, self.fork, self._fork_event
+        tapes = [open_tape(path) for path in self.paths]
+        baseline = parent.tape if recomputed_parent is None else open_tape(recomputed_parent)
+        children = [numbers_of(tape) for tape in tapes]
+        caveats: list[Caveat] = []
+        if recomputed_parent is not None:
+            caveats.append(_other_device(device_differences(parent.tape), recomputed_parent))
+        if plan.is_changed:
+            time_s = max(child["time_s"] or 0.0 for child in children)
+            caveats += assumptions(fork.measured, parent.config, plan.changes, plan.faults, time_s)
+            caveats += baseline.wb.what_if_caveats(tapes)
+        tape_events = parent.omitted + len(parent.records)
+        shared_events = tape_events if event is None else event
+        words = ""
+        if shared_events < tape_events:
+            words = words_of(parent.records[shared_events - parent.omitted], shared_events, parent.began_ns)
+        cores = str(parent.header.get("fingerprint", {}).get("visible_cores", ""))
+        has_cores = parent.header.get("clock") == "real" and cores.isdecimal()
+        resimulate = plan.question.resimulate
+        return WhatIf(
+            kind=self.kind,
+            asked=plan.kind,
+            changes=dict(plan.changes.values),
+            without=tuple(plan.faults.gone),
+            added=tuple(fault_words(fault, parent.began_ns) for fault in plan.faults.added),
+            branch_event=event,
+            branch=words,
+            shared_events=shared_events if fork.branch is None else parent.omitted + fork.branch.event,
+            parent=numbers_of(baseline),
+            children=children,
+            runs=list(self.paths),
+            drawn=dict(self.drawn),
+            used=dict(self.used),
+            rebuilt=sum(learner.made for learner in fork.learners.values()),
+            differing=sum(learner.differing for learner in fork.learners.values()),
+            learners_per_core=parent.config.learners / int(cores) if has_cores else None,
+            seeds_asked=seeds,
+            unlike=None if plan.is_changed or resimulate else unlike(parent.records, tapes[0]),
+            calibration=calibrated(parent.records, tapes) if resimulate and not plan.is_changed else None,
+            from_round=plan.question.from_round,
+            unheard=plan.reason == NO_INPUTS,
+            caveats=tuple(caveats),
+            start=FROM_THE_START if fork.replay is None else fork.replay.starting_point,
+            route=plan.route,
+            reason=plan.reason,
+            recomputed_parent=recomputed_parent,
+        )
+
+
+def _other_device(differences: list[str], recomputed_parent: Path) -> Caveat:
+    return Caveat(
+        "other_device",
+        f"this machine computes other values than the run did ({'; '.join(differences)}), so the answer is not exact; "
+        f"it is set against the parent as recomputed here, in {recomputed_parent}",
+    )

@@ -1,0 +1,257 @@
+"""The plan for a question: which route answers it, why, and from which checkpoint."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from typing import Any, TypeVar
+
+import xarray as xr
+
+from workbench.config import RunConfig, from_toml
+from workbench.config.aliases import documented_keys
+from workbench.config.budgets import horizon_of
+from workbench.config.combinations import needs_simulation
+from workbench.errors import ConfigError
+from workbench.faults.kinds import Fault
+from workbench.protocol.records import SYNCER, Kind, Record
+from workbench.protocol.settings import SECOND
+from workbench.replay.machines import Rerun
+from workbench.replay.starting_point import PassedOver
+from workbench.replay.stored_checkpoints import RecordedCheckpoint, StoredCheckpoints
+from workbench.replay.what_if.changes import (
+    DECISION_KEYS,
+    SCHEDULE,
+    START_KEYS,
+    Changes,
+    ChildFaults,
+    changes_of,
+    check_alone,
+    check_live,
+    check_script_changes,
+)
+from workbench.replay.what_if.parent import ParentRun, read_parent
+from workbench.replay.what_if.recompute import MissingInputs
+from workbench.replay.what_if.renumbering import ChangePoint, can_remove, in_force, openings, turn_of
+from workbench.tape.checkpoints.machine_states import merges_at_states
+
+Result = TypeVar("Result")
+
+RECOMPUTE, BRANCH, SIMULATE = "recompute", "branch", "simulate"
+"""Routes: the recorded schedule with new values; the recording up to a fork, then virtual time; virtual time only."""
+
+AFTER_THE_END = "after_the_end"
+"""Code of the error for a fork that nothing follows."""
+NO_INPUTS = "the tape does not say which messages the learners had received at the fork"
+
+
+@dataclass(frozen=True)
+class Question:
+    """Arguments of `workbench.what_if`. A ``paired`` question is an effect's: it is simulated even without a change."""
+
+    values: Mapping[str, Any] = field(default_factory=dict)
+    from_round: int | None = None
+    without: Sequence[int | str] = ()
+    moved: Mapping[int, float] = field(default_factory=dict)
+    added: Sequence[Fault] = ()
+    resimulate: bool = False
+    paired: bool = False
+
+
+@dataclass(frozen=True)
+class Plan:
+    """A question that was checked against its ``parent``, and the ``route`` that answers it for a ``reason``.
+
+    The arithmetic begins at ``checkpoint``, or at the initial weights. The first ``changed_at`` of the parent's records
+    stay as they are.
+    """
+
+    question: Question
+    parent: ParentRun
+    changes: Changes
+    faults: ChildFaults
+    route: str = ""
+    reason: str = ""
+    checkpoint: RecordedCheckpoint | None = None
+    changed_at: int = 0
+
+    @cached_property
+    def turn(self) -> ChangePoint | None:
+        """Place from which a change from a round on acts."""
+        from_round = self.question.from_round
+        return None if from_round is None else turn_of(self.parent, from_round)
+
+    @property
+    def config(self) -> RunConfig:
+        """Configuration at the start; a change from a round on is requested when that round opens."""
+        return self.parent.config if self.turn is not None else self.changes.config
+
+    @property
+    def is_changed(self) -> bool:
+        return bool(self.changes.values) or self.faults.is_changed
+
+    @property
+    def kind(self) -> str:
+        """Class of the question: `ARITHMETIC` or `SCHEDULE`."""
+        if self.question.resimulate or (self.faults.cut_ns is not None and not self.faults.are_numeric):
+            return SCHEDULE
+        return self.changes.kind
+
+    @property
+    def fork_ns(self) -> int:
+        """Time from which the change acts, on the syncer's clock; 0 if it holds for the whole run."""
+        if self.turn is not None:
+            return self.turn.time_ns
+        return 0 if self.changes.values else self.faults.cut_ns or 0
+
+    def by_route(self, route: str, reason: str) -> Plan:
+        return replace(self, route=route, reason=reason)
+
+    def unchanged(self) -> Plan:
+        """Return the plan for the run as it was, by the same route and from the same checkpoint."""
+        changes, faults = changes_of(self.parent.config, {}), ChildFaults.of(self.parent, (), {}, ())
+        return replace(self, question=Question(paired=self.question.paired), changes=changes, faults=faults)
+
+
+def route_of(plan: Plan) -> tuple[str, str]:
+    """Return the route and its reason, as far as they are known before anything is computed."""
+    question, changes, faults = plan.question, plan.changes, plan.faults
+    if question.resimulate:
+        return SIMULATE, "that was asked for"
+    if changes.is_twin:
+        return SIMULATE, "another method shares no decision with the recording"
+    if needs_simulation(plan.parent.config):
+        return SIMULATE, "a run with gossip, a trigger or a work policy cannot keep its recorded schedule"
+    if plan.turn is None and changes.from_start:
+        keys = [key for key in changes.values if key in START_KEYS]
+        return SIMULATE, f"no record shows where a change of {documented_keys(keys)} first matters"
+    if any(fault.kind == "late" for fault in faults.added):
+        return SIMULATE, "a learner starts late"
+    if question.paired and not plan.fork_ns:
+        return SIMULATE, "the change holds for the whole run"
+    if question.paired:
+        return BRANCH, "both arms go on from the recorded state"
+    if plan.kind == SCHEDULE:
+        return BRANCH, "the change can alter who is merged, and when"
+    if not can_remove(plan.parent.records, faults.removed, faults.kept):
+        return BRANCH, "the tape does not show on which values the removed fault acted"
+    return RECOMPUTE, "only values change" if plan.is_changed else "nothing changes"
+
+
+class Planner:
+    """Plans for questions about one tape, of which it reads only what they need.
+
+    ``path`` names the run. ``events`` cuts a growing tape, so that several processes see the same.
+    """
+
+    def __init__(self, tape: xr.DataTree, path: str, events: int | None = None) -> None:
+        self.tape, self._path, self._events = tape, path, events
+        self._config = from_toml(tape.attrs["config"])
+        self._checkpoints = StoredCheckpoints(tape)
+        self._parents: dict[int, ParentRun] = {}  # by the merges before their first input
+
+    @cached_property
+    def outline(self) -> ParentRun:
+        """The shortest reading of the tape; it has all milestones, and so all faults and changes."""
+        return self._parent_for(next(iter(self._checkpoints.on_disk()), None))
+
+    def first(self, question: Question) -> Plan:
+        """Return the best plan; `ConfigError` for a question that this tape cannot answer."""
+        return next(self._from_checkpoints(question), None) or self._plan(question, self._parent_for(None))
+
+    def follow(self, question: Question, attempt: Callable[[Plan], Result]) -> tuple[Result, tuple[PassedOver, ...]]:
+        """Return the result of the first plan that works, and the checkpoints that did not.
+
+        Two things show only in the attempt: that a checkpoint cannot be used, and that the tape lacks inputs.
+        """
+        plans: dict[int, Plan] = {}
+
+        def checkpoints() -> Iterator[RecordedCheckpoint]:
+            for plan in self._from_checkpoints(question):
+                assert plan.checkpoint is not None
+                plans[plan.checkpoint.number] = plan
+                yield plan.checkpoint
+
+        passed_over: tuple[PassedOver, ...] = ()
+        try:
+            result, passed_over = self._checkpoints.first_usable(
+                checkpoints(), lambda checkpoint: attempt(plans.pop(checkpoint.number))
+            )
+            if result is None:
+                result = attempt(self._plan(question, self._parent_for(None)))
+        except MissingInputs:
+            result = attempt(self._plan(question, self._parent_for(None)).by_route(SIMULATE, NO_INPUTS))
+        return result, passed_over
+
+    def _from_checkpoints(self, question: Question) -> Iterator[Plan]:
+        """Yield a plan for each checkpoint that was complete before anything changes, newest first."""
+        # Stored machines have the parent's settings, so a change from the start needs the whole tape.
+        reads_all = bool(question.values) and question.from_round is None
+        plan: Plan | None = None
+        for checkpoint in self._checkpoints.on_disk() if reads_all else self._early_enough(question):
+            parent = self._parent_for(None if reads_all else checkpoint)
+            if plan is None or plan.parent is not parent:
+                plan = self._plan(question, parent)
+                if plan.route == SIMULATE:
+                    return
+                plan = replace(plan, changed_at=_changed_at(plan))
+            completed = (r.value for r in parent.records[: plan.changed_at] if r.kind == Kind.SNAPSHOT_COMPLETED)
+            if checkpoint.number in completed:
+                yield replace(plan, checkpoint=checkpoint)
+
+    def _early_enough(self, question: Question) -> list[RecordedCheckpoint]:
+        """Return the checkpoints on disk that began before the change, by the milestones alone."""
+        if not (on_disk := self._checkpoints.on_disk()):
+            return []
+        faults = ChildFaults.of(self.outline, question.without, question.moved, question.added)
+        cuts = (r for r in self.outline.records if r.kind == Kind.SNAPSHOT_RECORDED and r.process == SYNCER)
+        numbers = {cut.value for cut in cuts if _is_before(cut, question.from_round, faults)}
+        return [checkpoint for checkpoint in on_disk if checkpoint.number in numbers]
+
+    def _parent_for(self, checkpoint: RecordedCheckpoint | None) -> ParentRun:
+        merges = merges_at_states(self._config, sum(checkpoint.parts[SYNCER].versions)) if checkpoint else 0
+        if merges not in self._parents:
+            self._parents = {merges: read_parent(self.tape, self._path, merges, self._events)}
+        return self._parents[merges]
+
+    def _plan(self, question: Question, parent: ParentRun) -> Plan:
+        changes = changes_of(in_force(parent, question.from_round), question.values)
+        check_script_changes(parent, changes, question.added)
+        faults = ChildFaults.of(parent, question.without, question.moved, question.added)
+        if question.from_round is not None:
+            check_live(changes.values, question.from_round, max((t for _, t in openings(parent.records)), default=-1))
+            if changes.values or faults.is_changed or not question.paired:
+                check_alone(changes.values, faults.is_changed, question.resimulate)
+        if faults.added and not changes.values and (faults.cut_ns or 0) >= parent.ended_ns:
+            ended_s = (parent.ended_ns - parent.began_ns) / SECOND
+            raise ConfigError(f"the added faults come after the end of the tape at {ended_s:.2f} s", code=AFTER_THE_END)
+        plan = Plan(question, parent, changes, faults)
+        return plan.by_route(*route_of(plan))
+
+
+def _is_before(cut: Record, from_round: int | None, faults: ChildFaults) -> bool:
+    """Return whether the syncer's record of a checkpoint precedes a change."""
+    if from_round is not None:
+        return bool(cut.detail["round"] < from_round)
+    if any(0 <= f.at_round <= cut.detail["round"] or 0 <= f.at_merge <= cut.detail["merges"] for f in faults.added):
+        return False
+    return faults.is_changed and (faults.cut_ns is None or cut.time_ns < faults.cut_ns)
+
+
+def _changed_at(plan: Plan) -> int:
+    """Return how many records have the parent's values for certain; 0 without a change, which tests all of them."""
+    parent, values = plan.parent, plan.changes.values
+    if plan.turn is not None:
+        return plan.turn.event
+    if not plan.is_changed or not values.keys() <= set(DECISION_KEYS):
+        return 0
+    if horizon_of(plan.config) != horizon_of(parent.config):  # no record of the syncer shows the learning rate
+        return 0
+    ends = [len(parent.records), *(fault.event for fault in plan.faults.removed if fault.effect)]
+    if (cut_ns := plan.faults.cut_ns) is not None:
+        placed = zip(parent.positions, parent.inputs, strict=True)
+        ends.append(next((event for event, item in placed if item.time_ns >= cut_ns), len(parent.records)))
+    if values:
+        ends.append(Rerun(plan.config, parent.records, closed=False).run(parent.inputs).compared)
+    return min(ends)

@@ -1,0 +1,141 @@
+"""The three routes of a plan, up to the point where an answer is written or an arm of an effect is trained."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from workbench.config import RunConfig
+from workbench.datasets import corpus_of
+from workbench.protocol.events import SettingsRequested
+from workbench.replay.environment import check_data, prepare_replay
+from workbench.replay.what_if.changes import ARITHMETIC, plan_of
+from workbench.replay.what_if.durations import RecordedDurations, durations_for
+from workbench.replay.what_if.fork import assemble
+from workbench.replay.what_if.from_checkpoint import CheckpointReplay
+from workbench.replay.what_if.measured import MeasuredRun
+from workbench.replay.what_if.measuring import measure
+from workbench.replay.what_if.parent import BranchPoint, ParentRun
+from workbench.replay.what_if.plan import BRANCH, RECOMPUTE, SIMULATE, Plan
+from workbench.replay.what_if.recompute import WHO, BranchState, LearnerAtBranch, ScheduleReplay, learners_at
+from workbench.replay.what_if.renumbering import InsertedRecords, Renumbering
+from workbench.replay.what_if.simulation import from_start, patience_of
+from workbench.replay.what_if.twin import at_recorded_times
+from workbench.tape.run_files import folder_of
+from workbench.training.frozen_file import check_frozen
+from workbench.training.programs import open_program
+from workbench.training.trainer import Program
+from workbench.virtual.jax_backend import JaxBackend
+from workbench.virtual.world import Journal, World
+
+MergeCallback = Callable[[int], None]
+"""Function that takes the merges done."""
+
+
+def program_of(parent: ParentRun, config: RunConfig) -> Program:
+    """Return the parent's model under a configuration; `ConfigError` if its corpus or frozen tensors have changed."""
+    prepare_replay(parent.tape)
+    corpus = corpus_of(parent.config, folder_of(parent.tape))
+    check_data(parent.tape, corpus)
+    program = open_program(config, corpus, source=folder_of(parent.tape))
+    check_frozen(program.frozen, parent.header)
+    return program
+
+
+@dataclass(frozen=True)
+class Fork:
+    """The end of what a ``plan`` takes from the recording; the plan has the route that was taken.
+
+    `RECOMPUTE` has a ``replay`` of the whole schedule, `BRANCH` one up to the ``branch``, and `SIMULATE` none.
+    """
+
+    plan: Plan
+    replay: ScheduleReplay | None = None
+    branch: BranchPoint | None = None
+    measured: MeasuredRun | None = None
+    learners: dict[int, LearnerAtBranch] = field(default_factory=dict)
+
+    @property
+    def patience_ns(self) -> int:
+        """Time without a merge after which a simulation is ended."""
+        parent = self.plan.parent
+        # Another method may wait out an outage in which the parent went on merging.
+        return patience_of(parent) + (parent.ended_ns if self.plan.changes.is_twin else 0)
+
+    def durations(self, plan: Plan, seed: int) -> RecordedDurations:
+        """Return the time of one simulation of this fork's plan, or of its unchanged counterpart."""
+        assert self.measured is not None
+        epoch = self.replay.machine.state.epoch if self.replay is not None else 0
+        return durations_for(self.measured, plan.parent.config, plan.changes, seed, epoch)
+
+    def world(
+        self, plan: Plan, program: Program, times: RecordedDurations, journal: Journal | None, is_last: bool
+    ) -> World:
+        """Return a world that goes on from here. The last one uses the fork up; the others work on copies."""
+        if self.replay is None or self.branch is None:
+            return _world_from_start(plan, program, times, journal)
+        faults, now = plan.faults, self.branch.time_ns
+        injected = [recorded for recorded in faults.kept if recorded.time_ns < now]
+        later = plan_of(faults.kept, faults.added, now - 1, plan.config.learners)
+        state = BranchState(self.branch, self.learners, injected, faults.ends, later, faults.undone)
+        world = assemble(plan.parent, self.replay, state, times, journal, alone=is_last)
+        if plan.question.paired and plan.changes.values:  # the fork serves both arms, so it lacks the request
+            world.ask(SettingsRequested(dict(plan.changes.values), WHO))
+        return world
+
+
+def reach_fork(
+    plan: Plan, program: Program, progress: MergeCallback | None = None, measured: MeasuredRun | None = None
+) -> Fork:
+    """Recompute the recording as far as it holds; raises what `Planner.follow` handles."""
+    if plan.route == SIMULATE:
+        return Fork(plan, measured=measured or measure(plan.parent))
+    if plan.route == RECOMPUTE and (plan.faults.removed or plan.turn is not None):
+        replay = _replay(plan, program, renumbered=_renumbering(plan))
+        if replay.run(progress) is None:
+            return Fork(plan, replay)
+        # A decision differs after all. No world can go on from renumbered records, so fork at the change instead.
+    if plan.question.paired:
+        replay = _replay(plan, program, stop_ns=plan.fork_ns)
+    else:
+        asked = None if plan.turn is None else (plan.turn, plan.changes.values)
+        replay = _replay(plan, program, stop_ns=plan.faults.cut_ns, asked=asked)
+    branch = replay.run(progress)
+    if branch is None:
+        reason = plan.reason if plan.kind == ARITHMETIC else "no decision comes out otherwise"
+        return Fork(plan.by_route(RECOMPUTE, reason), replay)
+    if plan.route == RECOMPUTE:
+        plan = plan.by_route(BRANCH, "a decision that depends on values comes out otherwise")
+    fork = Fork(plan, replay, branch, measured or measure(plan.parent))
+    offsets = fork.durations(plan, 0).measured.offsets
+    return replace(fork, learners=learners_at(plan.parent, replay, branch, offsets))
+
+
+def _renumbering(plan: Plan) -> Renumbering:
+    parent, inserted = plan.parent, None
+    if plan.turn is not None:
+        inserted = InsertedRecords(parent.records, plan.turn, plan.changes.values)
+    return Renumbering(parent.records, plan.faults.removed, inserted)
+
+
+def _replay(plan: Plan, program: Program, **change: Any) -> ScheduleReplay:
+    if plan.checkpoint is None:
+        return ScheduleReplay(plan.parent, plan.config, _new_backend(plan, program), **change)
+    return CheckpointReplay(plan.parent, plan.config, program, plan.checkpoint, plan.changed_at, **change)
+
+
+def _new_backend(plan: Plan, program: Program) -> JaxBackend:
+    program.close()  # the copies of a script that an earlier attempt or seed has left
+    return JaxBackend(plan.config, program, plan.parent.checkpoint_store())
+
+
+def _world_from_start(plan: Plan, program: Program, times: RecordedDurations, journal: Journal | None) -> World:
+    faults, learners, is_twin = plan.faults, plan.config.learners, plan.changes.is_twin
+    planned = plan_of(at_recorded_times(faults.kept) if is_twin else faults.kept, faults.added, -1, learners)
+    ends = [end for end in faults.ends if end.learner < learners]
+    backend = _new_backend(plan, program)
+    world = from_start(plan.parent, backend, times, planned, ends, journal, is_twin, faults.undone)
+    if plan.turn is not None and plan.changes.values:
+        world.at(plan.turn.time_ns, world.ask, (SettingsRequested(dict(plan.changes.values), WHO),))
+    return world
