@@ -667,11 +667,18 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
     "replay.syncer": {"Copied": "CopiedState", "Key": "ContributionKey", "States": "StateStore"},
     "replay.what_if.changes": {"Struck": "RecordedFault"},
     "replay.what_if.durations": {
-        "Arrived": "MessageTimes",
+        "Arrived": "replay.what_if.messages.MessageTimes",
+        "DISTURBING": "replay.what_if.fault_spans.DISTURBING",
         "KeyedTimes": "RecordedDurations",
         "Measured": "MeasuredDurations",
-        "Posted": "PostedMessage",
-        "Spans": "SpansByLearner",
+        "MessageTimes": "replay.what_if.messages.MessageTimes",
+        "Posted": "replay.what_if.messages.PostedMessage",
+        "PostedMessage": "replay.what_if.messages.PostedMessage",
+        "Spans": "replay.what_if.fault_spans.SpansByLearner",
+        "SpansByLearner": "replay.what_if.fault_spans.SpansByLearner",
+        "overlap": "replay.what_if.fault_spans.overlap",
+        "posted": "replay.what_if.messages.posted",
+        "spans_of": "replay.what_if.fault_spans.spans_of",
     },
     "replay.what_if.learners": {
         "Dated": "EpochFragmentVersion",
@@ -705,7 +712,10 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "Turn": "ChangePoint",
     },
     "replay.what_if.simulation": {"go_on": "run_to_end"},
-    "replay.what_if.twin": {"TwinTimes": "TwinDurations"},
+    "replay.what_if.twin": {
+        "TwinDurations": "replay.what_if.durations.RecordedDurations",
+        "TwinTimes": "replay.what_if.durations.RecordedDurations",
+    },
     "supervisor.events": {
         "Close": "CloseJournal",
         "Due": "FaultDue",

@@ -175,8 +175,6 @@ def _facts(answer: WhatIf) -> Iterator[tuple[str, Any]]:
     parts = (changes, gone and f"without {gone}", new and f"with {new}")
     since = "" if answer.from_round is None else f", from round {answer.from_round} on"
     yield "changed", ("; ".join(part for part in parts if part) or "nothing") + since
-    if "topology" in answer.changes:
-        yield "topology", "changes the bytes, but not the time of a transfer, which stays as recorded"
     if again := ", ".join(_changed_again(answer)):
         yield "changed again", f"during the run, as in the parent: {again}"
     if answer.unlike is not None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -12,6 +13,7 @@ from workbench.faults.active import TO_LEARNER, TO_SYNCER
 from workbench.protocol import actions as act
 from workbench.protocol import events as ev
 from workbench.protocol.messages import Fragment, PeerState, StateCopy, Update
+from workbench.protocol.records import Record
 from workbench.protocol.syncer.late_contributions import payload_handles
 from workbench.supervisor.events import ProcessEnded, ProcessHealthy, exit_code
 from workbench.virtual.backend import CaptureOutput
@@ -140,7 +142,7 @@ def _begin_step(world: World, process: VirtualLearner, order: act.StartStep) -> 
         world.give(process, event)
         world.arithmetic.poison(process.learner, fragment, poison, part)
     world.use_up(process.poisons)
-    step_ns = _step_ns(world, process.learner, order)
+    step_ns = whole_step_ns(world, process.learner, order)
     slow = world.network.acting.slow_factor(process.learner)
     process.progress = order.progress(step_ns * max(slow, 1.0))
     process.time_factor = process.progress * order.slowdown
@@ -148,19 +150,22 @@ def _begin_step(world: World, process: VirtualLearner, order: act.StartStep) -> 
     process.injected_ns = int(step_ns * (slow - 1.0)) if slow > 1.0 else 0
     process.step = _without_lost_slices(world, process.learner, order)
     world.arithmetic.begin_step(process.learner, process.step)
-    process.step_start = world.now + world.times.pause_ns(process.learner, order.step)
+    process.step_start = world.now + min(world.times.pause_ns(process.learner, order.step), step_ns)
     process.step_end = world.now + step_ns + process.injected_ns
     process.token += 1
     world.at(process.step_end, step_ended, (world, process, process.token))
 
 
-def _step_ns(world: World, learner: int, order: act.StartStep) -> int:
-    """Return the time of a whole step without faults; under a work policy it is in proportion to the sequences."""
-    inner = world.config.inner
+def whole_step_ns(world: World, learner: int, order: act.StartStep) -> int:
+    """Return the time of a step without faults and deadline, which is in proportion to its sequences."""
+    config, inner = world.config, world.config.inner
+    batch = inner.batch if config.data.own else order.batch  # a user's batch function has its own size
+    sequences = batch * order.accumulation / (inner.batch * inner.accumulation)
     if world.fixed.work == FIXED:
-        return world.times.step_ns(learner, order.step, order.accumulation / inner.accumulation)
-    sequences = order.batch * order.accumulation / (inner.batch * inner.accumulation)
-    return int(world.times.step_ns(learner, order.step) * sequences * order.slowdown)
+        step_ns = world.times.step_ns(learner, order.step, sequences)
+    else:
+        step_ns = int(world.times.step_ns(learner, order.step) * sequences * order.slowdown)
+    return step_ns + world.times.compile_ns(learner, order.step)
 
 
 def _without_lost_slices(world: World, learner: int, order: act.StartStep) -> act.StartStep:
@@ -216,9 +221,12 @@ def _bytes_up(world: World, message: Any) -> int:
         return 0
     if isinstance(message, Fragment | StateCopy):
         return message.nbytes
-    if world.fixed.trigger == ALWAYS:
-        return CONTROL_BYTES
-    summaries = (record.detail.get("measures", {}).get(SUMMARY, ()) for record in message.records)
+    return CONTROL_BYTES if world.fixed.trigger == ALWAYS else control_bytes(message.records)
+
+
+def control_bytes(records: Iterable[Record]) -> int:
+    """Return the size of a message without a payload, whose records may hold summaries for a trigger."""
+    summaries = (record.detail.get("measures", {}).get(SUMMARY, ()) for record in records)
     return CONTROL_BYTES + NUMBER_BYTES * sum(map(len, summaries))
 
 
@@ -248,7 +256,8 @@ def send_down(world: World, process: VirtualSyncer, action: act.Send) -> None:
         event = ev.UpdateHandedOff(action.connection, message.fragment, message.version)
         free = connection.free_at[TO_LEARNER][action.channel] if connection is not None else 0
         taken = world.times.handed_ns(connection.learner, message.fragment, message.version) if connection else 0
-        world.at(max(world.now, free) + taken, world.give, (process, event))
+        left_at = max(world.now, free)  # a real transport may have buffered it before that
+        world.at(max(world.now, left_at + taken), world.give, (process, event))
     if background_bytes and connection is not None:
         world.network.occupy(world.now, connection, TO_LEARNER, action.channel, background_bytes)
 

@@ -7,9 +7,8 @@ from typing import TYPE_CHECKING
 from workbench.faults.active import TO_SYNCER
 from workbench.protocol import events as ev
 from workbench.protocol.messages import BULK, StateCopy, records_ahead
-from workbench.protocol.settings import SECOND
 from workbench.protocol.syncer.checkpoints import PROGRESS_REPORTS
-from workbench.virtual.network import BackgroundTransfer, VirtualConnection
+from workbench.virtual.network import BackgroundTransfer, VirtualConnection, sending_ns
 
 if TYPE_CHECKING:
     from workbench.virtual.world import World
@@ -33,7 +32,7 @@ def send_in_background(world: World, number: int, message: StateCopy) -> bool:
     ahead, part = records_ahead(message)
     world.at(ahead_at, _deliver_records, (world, ev.Received(number, ahead)))
     starts_at = max(world.now, connection.free_at[TO_SYNCER][BULK])
-    took_ns = int(message.nbytes / bandwidth * SECOND)
+    took_ns = sending_ns(message.nbytes, bandwidth)
     connection.background = BackgroundTransfer(starts_at + took_ns, took_ns)
     _follow(world, connection, connection.background, part, ahead_at - starts_at)
     return True

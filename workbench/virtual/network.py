@@ -41,6 +41,11 @@ class VirtualConnection:
     background: BackgroundTransfer | None = None
 
 
+def sending_ns(nbytes: int, bytes_per_s: float) -> int:
+    """Return the time for which a message occupies a channel; a bandwidth of 0 has no limit."""
+    return int(nbytes / bytes_per_s * SECOND) if bytes_per_s else 0
+
+
 class Network:
     """Delivery times and losses of messages; ``acting`` are the faults of links, and slow-downs of their learners."""
 
@@ -82,15 +87,15 @@ class Network:
         start = self.occupy(now, connection, direction, channel, nbytes)
         delay = self.times.message_ns(learner, direction, message, self.count)
         delay += self.acting.added_ns(learner, direction)
-        at = max(start + delay, connection.last_at[direction][channel])
+        at = max(now, start + delay, connection.last_at[direction][channel])
         connection.last_at[direction][channel] = at
         return at
 
     def occupy(self, now: int, connection: VirtualConnection, direction: int, channel: int, nbytes: int) -> int:
         """Queue bytes on a channel; return when the last of them leaves [ns]."""
         sent_at = max(now, connection.free_at[direction][channel])
-        if bandwidth := self.bytes_per_s(connection, channel):
-            took_ns = int(nbytes / bandwidth * SECOND)
+        if bandwidth := self.bytes_per_s(connection, channel, direction):
+            took_ns = sending_ns(nbytes, bandwidth)
             background = connection.background if (direction, channel) == (TO_SYNCER, BULK) else None
             if background is not None and background.ends_at > sent_at:
                 background.ends_at += took_ns
@@ -98,9 +103,10 @@ class Network:
             connection.free_at[direction][channel] = sent_at
         return sent_at
 
-    def bytes_per_s(self, connection: VirtualConnection, channel: int) -> float:
+    def bytes_per_s(self, connection: VirtualConnection, channel: int, direction: int = TO_SYNCER) -> float:
         """Return the bandwidth of a channel, 0 if it has no limit."""
-        limits = (self.bandwidth, self.acting.bytes_per_s(connection.learner) if channel == BULK else 0.0)
+        injected = self.acting.bytes_per_s(connection.learner) if channel == BULK else 0.0
+        limits = (self.bandwidth, self.times.bytes_per_s(connection.learner, direction), injected)
         return min((limit for limit in limits if limit > 0.0), default=0.0)
 
 
@@ -139,13 +145,21 @@ class Durations:
     def step_ns(self, learner: int, n: int, work: float = 1.0) -> int:
         """Return the time from a boundary to the end of own step ``n``, without injected slow-downs.
 
-        ``work`` is the number of its micro-batches relative to the usual one.
+        ``work`` is the number of its sequences relative to the configured one.
         """
         return 0
 
     def pause_ns(self, learner: int, n: int) -> int:
         """Return the part of that time before the step itself begins."""
         return 0
+
+    def compile_ns(self, learner: int, n: int) -> int:
+        """Return the further time of own step ``n`` if it is the first of its process; called once for each step."""
+        return 0
+
+    def bytes_per_s(self, learner: int, direction: int) -> float:
+        """Return the bandwidth of one direction of a learner's link, 0 if it has no limit of its own."""
+        return 0.0
 
     def delay_ns(self, count: int) -> int:
         """Return the one-way delay of events other than messages, after ``count`` messages."""

@@ -24,6 +24,7 @@ from workbench.protocol.records import Kind
 from workbench.replay.environment import admit_parts, check_data, prepare_replay
 from workbench.replay.machines import Rerun
 from workbench.replay.stored_checkpoints import RecordedCheckpoint, UnusableCheckpoint
+from workbench.replay.what_if.assumptions import assumptions
 from workbench.replay.what_if.changes import (
     ARITHMETIC,
     DECISION_KEYS,
@@ -38,9 +39,11 @@ from workbench.replay.what_if.changes import (
     needs_simulation,
     plan_of,
 )
-from workbench.replay.what_if.durations import MeasuredDurations, RecordedDurations, posted
+from workbench.replay.what_if.durations import RecordedDurations, durations_for
 from workbench.replay.what_if.fork import assemble
 from workbench.replay.what_if.from_checkpoint import CheckpointReplay
+from workbench.replay.what_if.measured import MeasuredRun
+from workbench.replay.what_if.measuring import measure
 from workbench.replay.what_if.parent import BranchPoint, ParentRun, read_parent
 from workbench.replay.what_if.recompute import (
     WHO,
@@ -71,7 +74,7 @@ from workbench.replay.what_if.result import (
     words_of,
 )
 from workbench.replay.what_if.simulation import from_start, patience_of, run_to_end
-from workbench.replay.what_if.twin import TwinDurations, at_recorded_times
+from workbench.replay.what_if.twin import at_recorded_times
 from workbench.tape import open_tape
 from workbench.tape.run_files import folder_of
 from workbench.tape.run_folder import check_free, next_folder
@@ -377,21 +380,12 @@ class _WhatIfQuery:
         self.drawn += times.drawn
 
     def _times(self, seed: int, replay: ScheduleReplay | None = None) -> RecordedDurations:
-        if self.wanted.is_twin:
-            size_ratio = self.parent.config.fragments / self.config.fragments
-            return TwinDurations(self.measured, seed, self.wanted.bytes_ratio, size_ratio, self.wanted.update_shares)
         epoch = replay.machine.state.epoch if replay is not None else 0
-        return RecordedDurations(self.measured, seed, self.wanted.bytes_ratio, epoch, self.wanted.update_shares)
+        return durations_for(self.measured, self.parent.config, self.wanted, seed, epoch)
 
     @cached_property
-    def measured(self) -> list[MeasuredDurations]:
-        """Durations of the tape, by epoch."""
-        mail, arrival_times_ns = posted(self.parent), self.parent.arrival_times_ns
-        parts = enumerate(self.parent.by_epoch)
-        return [
-            MeasuredDurations(part, [sent for sent in mail if sent.epoch == epoch], arrival_times_ns)
-            for epoch, part in parts
-        ]
+    def measured(self) -> MeasuredRun:
+        return measure(self.parent)
 
     def _lineage(self, branch: BranchPoint | None, kind: str, shared: int, seed: int) -> dict[str, Any]:
         kept = kind == ARITHMETIC and (bool(self.faults.removed) or self.turn is not None)  # with the schedule
@@ -426,6 +420,9 @@ class _WhatIfQuery:
         real = parent.header.get("clock") == "real"
         same = not (self.wanted.values or self.faults.is_changed)
         tapes = [open_tape(path) for path in self.complete_runs]
+        children = [numbers_of(tape) for tape in tapes]
+        time_s = max(child["time_s"] or 0.0 for child in children)
+        assumed = assumptions(self.measured if self.used else None, parent.config, self.wanted, self.faults, time_s)
         return WhatIf(
             kind=kind,
             asked=self._asked(),
@@ -436,7 +433,7 @@ class _WhatIfQuery:
             branch=words_of(parent.records[event], event, parent.began_ns) if is_on_tape and event is not None else "",
             shared_events=event if branch is None and event is not None else shared,
             parent=numbers_of(parent.tape),
-            children=[numbers_of(tape) for tape in tapes],
+            children=children,
             runs=list(self.complete_runs),
             drawn=dict(self.drawn),
             used=dict(self.used),
@@ -448,5 +445,5 @@ class _WhatIfQuery:
             calibration=calibrated(parent.records, tapes) if same and self.resimulate else None,
             from_round=self.from_round,
             unheard=self.unheard,
-            caveats=() if same else parent.tape.wb.what_if_caveats(tapes),
+            caveats=() if same else (*assumed, *parent.tape.wb.what_if_caveats(tapes)),
         )

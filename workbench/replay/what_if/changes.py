@@ -73,8 +73,14 @@ class Changes(NamedTuple):
     values: dict[str, Any]  # keys that differ, with their new values
     kind: str  # `ARITHMETIC` or `SCHEDULE`, according to the keys
     from_start: bool  # the answer is simulated from the start of the run
-    bytes_ratio: float = 1.0  # new size of a contribution over the recorded one
-    update_shares: tuple[float, float] = (1.0, 1.0)  # recorded and new size of an update over that of its fragment
+    contribution_shares: tuple[float, float] = (1.0, 1.0)  # recorded and new size over that of the whole fragment
+    update_shares: tuple[float, float] = (1.0, 1.0)  # the same of an update
+
+    @property
+    def bytes_ratio(self) -> float:
+        """New size of a contribution over the recorded one."""
+        recorded, new = self.contribution_shares
+        return new / recorded
 
     @property
     def is_twin(self) -> bool:
@@ -119,15 +125,15 @@ def changes_of(parent: RunConfig, wanted: Mapping[str, Any]) -> Changes:
     has_open_schedule = not config.inner.horizon and not config.script.command
     if "rounds" in wanted and "rounds" in values and has_open_schedule:  # more merges, at the tape's learning rates
         config = config.set({"inner.horizon": horizon_of(parent)})
-    ratio = _payload_bytes(config.codec) / _payload_bytes(parent.codec)
+    sent = _share(parent.codec), _share(config.codec)
     shares = _update_share(parent), _update_share(config)
     if is_twin:
-        return Changes(config, {METHOD: method_name(wanted[METHOD]), **values}, SCHEDULE, True, ratio, shares)
+        return Changes(config, {METHOD: method_name(wanted[METHOD]), **values}, SCHEDULE, True, sent, shares)
     if needs_simulation(parent):
-        return Changes(config, values, SCHEDULE, True, ratio, shares)
-    schedule = any(key in SCHEDULE_KEYS and not (key == "codec" and ratio == 1.0) for key in values)
+        return Changes(config, values, SCHEDULE, True, sent, shares)
+    schedule = any(key in SCHEDULE_KEYS and not (key == "codec" and sent[0] == sent[1]) for key in values)
     kind = SCHEDULE if schedule else ARITHMETIC
-    return Changes(config, values, kind, any(key in START_KEYS for key in values), ratio, shares)
+    return Changes(config, values, kind, any(key in START_KEYS for key in values), sent, shares)
 
 
 def check_script_changes(parent: ParentRun, changes: Changes, added: Sequence[Fault]) -> None:
@@ -186,9 +192,13 @@ def _payload_bytes(codec: str) -> int:
     return int(encode(0, values, np.zeros_like(values), codec).nbytes)
 
 
+def _share(codec: str) -> float:
+    return _payload_bytes(codec) / _payload_bytes(WHOLE)
+
+
 def _update_share(config: RunConfig) -> float:
     """Return the size of one version's UPDATE over that of its fragment, which is sent if that is smaller."""
-    return min(1.0, _payload_bytes(config.update_codec) / _payload_bytes(WHOLE))
+    return min(1.0, _share(config.update_codec))
 
 
 VALUES: dict[Kind, frozenset[str]] = {

@@ -21,7 +21,8 @@ from workbench.protocol.records import EVALUATOR, FOREVER, SUPERVISOR, UNSET, Ki
 from workbench.protocol.settings import learner_settings_of
 from workbench.protocol.syncer.state import RoundState
 from workbench.replay.what_if.changes import RecordedFault
-from workbench.replay.what_if.durations import RecordedDurations, overlap, spans_of
+from workbench.replay.what_if.durations import RecordedDurations
+from workbench.replay.what_if.fault_spans import overlap, spans_of
 from workbench.replay.what_if.parent import ParentRun, RecordedIncarnation
 from workbench.replay.what_if.recompute import BranchState, LearnerAtBranch, ScheduleReplay
 from workbench.replay.what_if.simulation import come_again, end_again, world_of
@@ -128,6 +129,7 @@ class _WorldBuilder:
                 member, present = members.get(asked.learner), self.cut.present.get(asked.learner)
                 known = (member and member.connection, present and present.machine.state.connection)
                 link.open = connection in known and self.down is None
+                link.free_at = self.times.measured.free_at(asked.learner, self.now)
 
     # learners
 
@@ -289,7 +291,7 @@ class _WorldBuilder:
     def _stepping(self, process: VirtualLearner, since: int, order: act.StartStep) -> None:
         process.step = msgspec.structs.replace(order, batch=self._batch(process, order))
         process.step_start = since + self.times.pause_ns(process.learner, order.step)
-        process.step_end = since + self.times.step_ns(process.learner, order.step)
+        process.step_end = since + virtual.whole_step_ns(self.world, process.learner, order)
 
     def _batch(self, process: VirtualLearner, order: act.StartStep) -> int:
         """Return the sequences of a step in progress: a fault may have taken some when it began."""

@@ -1,0 +1,372 @@
+"""Measurement of a tape's durations and links.
+
+It reads times and sizes, never the settings of virtual time, so runs of both clocks take the same path. The records may
+be the tail of a tape, after the rare ones of its past: any cause, and any earlier step, may be missing.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Hashable, Iterator, Mapping, Sequence
+from statistics import median
+from typing import Any
+
+from workbench.errors import ConfigError
+from workbench.faults.active import TO_LEARNER, TO_SYNCER
+from workbench.faults.kinds import ENDING_KINDS
+from workbench.faults.plan import plan_of
+from workbench.protocol.messages import BULK, Update
+from workbench.protocol.records import SYNCER, Kind, Record, learner_of, process_of
+from workbench.protocol.settings import SECOND
+from workbench.replay.what_if.fault_spans import BLOCKING, DISTURBING, FaultSpans, overlap
+from workbench.replay.what_if.links import TimedMessage, departures, estimate_link
+from workbench.replay.what_if.measured import MeasuredDurations, MeasuredRun
+from workbench.replay.what_if.messages import (
+    MessageTimes,
+    PostedMessage,
+    clock_offsets,
+    fragment_bytes,
+    messages_in_mail,
+    messages_in_records,
+    on_syncer_clock,
+    posted,
+    record_at,
+)
+from workbench.replay.what_if.parent import JOINING_NS, ParentRun, standalone_processes
+
+
+def measure(parent: ParentRun, mail: Sequence[PostedMessage] | None = None) -> MeasuredRun:
+    """Measure a parent's time; ``mail`` are the messages that its syncer sent, by default those of `posted`."""
+    mail = posted(parent) if mail is None else mail
+    faults = FaultSpans(parent.records)
+    by_epoch = [
+        _EpochReader(part, faults).read([sent for sent in mail if sent.epoch == epoch], parent.arrival_times_ns)
+        for epoch, part in enumerate(parent.by_epoch)
+    ]
+    # The answer about a real run has a virtual clock, but its merges do not all take the same time.
+    merges_ns = {duration for epoch in by_epoch for duration in epoch.tables["merge"].values()}
+    is_real = parent.header.get("clock") == "real" or (parent.generation > 0 and len(merges_ns) > 1)
+    for epoch in by_epoch if is_real else ():
+        _separate_compilation(epoch)
+    cores = str(parent.header.get("fingerprint", {}).get("visible_cores", ""))
+    is_one_host = is_real and not any(epoch.standalone for epoch in by_epoch)
+    return MeasuredRun(
+        by_epoch,
+        is_real,
+        shares_cores=is_one_host and cores.isdecimal() and int(cores) < parent.config.learners,
+        model_bytes=fragment_bytes(parent).total(),
+        time_s=(parent.ended_ns - parent.began_ns) / SECOND,
+        has_pending_faults=_has_pending_faults(parent),
+    )
+
+
+def _has_pending_faults(parent: ParentRun) -> bool:
+    try:
+        plan = plan_of(parent.header.get("faults") or {}, parent.config, str(parent.header.get("clock")))
+    except ConfigError:
+        return True  # a plan of another version, which may have some
+    if plan.chaos or any(fault.every_ns and not fault.times for fault in plan.faults):
+        return True
+    removed = len((parent.header.get("parent") or {}).get("without", ()))
+    injected = sum(r.kind == Kind.FAULT_INJECTED for r in parent.records)
+    return sum(fault.times for fault in plan.faults) > injected + removed
+
+
+def _separate_compilation(measured: MeasuredDurations) -> None:
+    """Take out of each process's first step what it took beyond a usual one: that time moves with the restart."""
+    steps = measured.tables["step"]
+    for (learner, step), number in measured.first_steps.items():
+        usual_ns = int(median(measured.pool("step", learner))) + measured.tables["pause"][learner, step]
+        measured.compiling_ns[learner, number] = extra_ns = max(0, steps[learner, step] - usual_ns)
+        steps[learner, step] -= extra_ns
+
+
+class _EpochReader:
+    """Reader of the durations in the records of one epoch."""
+
+    def __init__(self, parent: ParentRun, faults: FaultSpans) -> None:
+        self._parent, self._records, self._faults = parent, parent.records, faults
+        self._measured = MeasuredDurations()
+        self._tables, self._offsets = self._measured.tables, self._measured.offsets
+        self._times = MessageTimes(parent)
+        self._arrivals_ns: dict[tuple[str, int, Hashable], int] = {}  # of messages, by kind, learner and key
+        self._works: dict[tuple[int, int], float] = {}  # by learner and local step
+        self._watched = {r.peer for r in parent.records if r.kind == Kind.PROCESS_STARTED}
+
+    def read(self, mail: Sequence[PostedMessage], arrival_times_ns: Mapping[int, int]) -> MeasuredDurations:
+        """Measure everything; ``arrival_times_ns`` of the ``mail`` are by number, and empty if the tape lacks them."""
+        mailed = messages_in_mail(self._parent, mail, arrival_times_ns)
+        messages = [*messages_in_records(self._parent, self._times), *mailed.values()]
+        self._offsets.update(clock_offsets(messages))
+        messages = [on_syncer_clock(message, self._offsets[message.learner]) for message in messages]
+        self._links(messages)
+        self._transfers([*messages, *self._donated_states()], has_arrivals=bool(arrival_times_ns))
+        self._hand_offs(mail, mailed)
+        self._steps()
+        self._unended()
+        self._merges()
+        self._ends()
+        self._starts()
+        self._adoptions()
+        self._states()
+        self._measured.late_ns = int(median(self._tables["late"].values() or [0]))
+        return self._measured
+
+    def _keep(self, kind: str, learner: int, key: Hashable, start: int, stop: int) -> None:
+        """Keep the duration of an operation within a process, unless a fault may have held it up."""
+        if not self._faults.acted(BLOCKING, learner, start, stop):
+            self._tables[kind].setdefault((learner, key), max(0, stop - start))
+
+    # messages
+
+    def _links(self, messages: Sequence[TimedMessage]) -> None:
+        by_link, links = _by_link(messages), self._measured.links
+        estimates = {name: estimate_link(own, self._faults) for name, own in by_link.items()}
+        for (learner, direction), link in estimates.items():
+            reverse = estimates.get((learner, 1 - direction))
+            if link is not None and link.bytes_per_s is None and reverse is not None:
+                link = estimate_link(by_link[learner, direction], self._faults, reverse.bytes_per_s)
+            if link is not None:
+                links[learner, direction] = link
+        self._measured.delay_ns = min((link.latency_ns for link in links.values()), default=self._measured.delay_ns)
+
+    def _transfers(self, messages: Sequence[TimedMessage], has_arrivals: bool) -> None:
+        """Keep what each message took beyond its time in the queue and on the link, which a simulation adds anew."""
+        for (learner, direction), own in _by_link(messages).items():
+            link = self._measured.link(learner, direction)
+            for message, left_ns in departures(own, link, self._faults):
+                if left_ns > message.sent_ns:
+                    self._measured.occupied[learner, direction, message.channel].append((message.sent_ns, left_ns))
+                arrived_ns = message.arrived_ns
+                if arrived_ns is None and direction == TO_LEARNER and not has_arrivals:
+                    arrived_ns = left_ns + link.latency_ns
+                # On a steady link any further time was spent behind messages that no record times, such as heartbeats.
+                if message.kind and arrived_ns is not None:
+                    self._arrivals_ns.setdefault((message.kind, learner, message.key), arrived_ns)
+                    took_ns = link.latency_ns if link.is_steady else arrived_ns - left_ns
+                    self._keep_message(message.kind, message, arrived_ns, took_ns)
+                if message.kind == "update" and (handed_ns := self._handed_ns(message)) is not None:
+                    self._keep_message("handed", message, handed_ns, 0 if link.is_steady else handed_ns - left_ns)
+
+    def _keep_message(self, kind: str, message: TimedMessage, until_ns: int, took_ns: int) -> None:
+        if not self._faults.acted(DISTURBING, message.learner, message.sent_ns, until_ns):
+            self._tables[kind].setdefault((message.learner, message.key), took_ns)
+
+    def _handed_ns(self, update: TimedMessage) -> int | None:
+        """Return when the transport had taken an UPDATE."""
+        key: Any = update.key
+        fragment, version, _ = key
+        times_ns = self._times.handed.get((update.learner, fragment, version), ())
+        return next((time_ns for time_ns in times_ns if time_ns >= update.sent_ns), None)
+
+    def _hand_offs(self, mail: Sequence[PostedMessage], mailed: Mapping[int, TimedMessage]) -> None:
+        for sent_ns, _, learner, message in mail:
+            if isinstance(message, Update) and (update := mailed.get(message.serial)):
+                handed_ns = self._handed_ns(update)
+                if handed_ns is None or self._faults.acted(BLOCKING, learner, sent_ns, handed_ns):
+                    handed_ns = sent_ns + self._measured.link(learner, TO_LEARNER).sending_ns(update.nbytes)
+                self._measured.hand_offs_ns[message.origin] = handed_ns - sent_ns
+
+    def _donated_states(self) -> Iterator[TimedMessage]:
+        """Yield the states for peers. One leaves when it is encoded, and the journal has acknowledged its boundary."""
+        for r in self._records:
+            left = record_at(self._parent, r.cause) if r.kind == Kind.STATE_SENT else None
+            if left is None or (copied := record_at(self._parent, (left.process, left.version))) is None:
+                continue
+            donor = learner_of(left.process)
+            round_trip_ns = self._control_ns(donor, TO_SYNCER) + self._control_ns(donor, TO_LEARNER)
+            sent_ns = min(max(left.time_ns, copied.time_ns + round_trip_ns) + self._offsets[donor], r.time_ns)
+            key = 0, int(r.value)
+            yield TimedMessage(donor, TO_SYNCER, BULK, sent_ns, r.time_ns, "state", key, left.detail["bytes"])
+
+    def _control_ns(self, learner: int, direction: int) -> int:
+        return self._measured.link(learner, direction).control_ns
+
+    # steps
+
+    def _steps(self) -> None:
+        boundaries: dict[int, tuple[int, int]] = {}  # each learner's last: local step and time
+        numbers: dict[int, int] = {}
+        first_steps: dict[int, int] = {}
+        batches: dict[int, int] = defaultdict(lambda: self._parent.config.inner.batch)
+        for r in self._records:
+            learner, peer = learner_of(r.process), learner_of(r.peer)
+            if r.kind == Kind.LEARNER_JOINED:
+                numbers[peer] = int(r.value)
+            elif r.kind == Kind.SETTING_APPLIED:
+                batches[learner] = r.detail["values"].get("batch", batches[learner])
+            elif r.kind in (Kind.STATE_ADOPTED, Kind.RESTORED):
+                boundaries[learner] = r.step, r.time_ns
+                if _begins(r):
+                    first_steps[learner] = r.step + 1
+            elif r.kind == Kind.STATE_UNAVAILABLE and peer in boundaries:
+                heard_ns = r.time_ns + self._control_ns(peer, TO_LEARNER) - self._offsets[peer]
+                boundaries[peer] = boundaries[peer][0], heard_ns
+            elif r.kind == Kind.STEP_ENDED:
+                previous, since_ns = boundaries.get(learner, (-1, 0))
+                self._works[learner, r.step] = self._work(r, batches[learner])
+                self._step(r, since_ns if previous == r.step - 1 else r.detail["start_ns"])
+                if first_steps.get(learner) == r.step:
+                    self._measured.first_steps[learner, r.step] = numbers.get(learner, 1)
+                boundaries[learner] = r.step, r.time_ns
+
+    def _step(self, r: Record, boundary_ns: int) -> None:
+        learner, start_ns = learner_of(r.process), r.detail["start_ns"]
+        stalls = self._faults.of(("stall",), learner)
+        pause_ns = max(0, start_ns - boundary_ns - r.detail["waited_ns"] - overlap(stalls, boundary_ns, start_ns))
+        computing_ns = max(1, r.time_ns - start_ns - r.detail["injected_ns"] - overlap(stalls, start_ns, r.time_ns))
+        self._tables["step"][learner, r.step] = max(1, round((pause_ns + computing_ns) / self._works[learner, r.step]))
+        self._tables["pause"][learner, r.step] = pause_ns
+
+    def _work(self, step: Record, ordered_batch: int) -> float:
+        """Return the factor of a step's sequences and of a work policy on its time, which a simulation applies anew."""
+        config, detail = self._parent.config, step.detail
+        factor = detail.get("time_factor", 1.0)
+        if config.script.command:  # it chooses its own batch
+            return factor
+        batch = detail["batch"]
+        if config.data.own:
+            batch = config.inner.batch
+        elif self._faults.acted(("shrink",), learner_of(step.process), detail["start_ns"], step.time_ns):
+            batch = ordered_batch  # a learner that has lost slices makes fewer sequences in the same time
+        return factor * batch * detail["accumulation"] / (config.inner.batch * config.inner.accumulation)
+
+    def _unended(self) -> None:
+        """Keep the least duration of operations that a kill interrupted: steps, answers to PULLs."""
+        least = self._measured.least
+        at: dict[int, tuple[int, int]] = {}
+        number: dict[int, int] = {}
+        asked: dict[int, dict[int, int]] = defaultdict(dict)
+        for r in sorted(self._records, key=lambda r: r.time_ns):
+            learner, peer = learner_of(r.process), learner_of(r.peer)
+            if r.kind in (Kind.STATE_ADOPTED, Kind.RESTORED, Kind.STEP_ENDED):
+                at[learner] = r.step + 1, r.time_ns
+            elif r.kind in (Kind.PROCESS_STARTED, Kind.LEARNER_JOINED):
+                number[peer] = int(r.value)
+            elif r.kind == Kind.PULL_SENT and not r.steps:  # an early one waits at the learner
+                asked[peer][r.round] = r.time_ns
+            elif r.kind in (Kind.FRAGMENT_CAPTURED, Kind.PULL_REFUSED):
+                asked[learner].clear()  # earlier PULLs were answered or lost
+            elif peer in at and self._ends_it(r):
+                step, since_ns = at.pop(peer)
+                self._measured.cut_off.add((peer, step, number.get(peer, 1)))
+                if self._was_computing(peer, step, since_ns, r.time_ns):
+                    least["step", peer, step] = int((r.time_ns - since_ns) / self._works[peer, step - 1])
+                is_steady = self._measured.link(peer, TO_LEARNER).is_steady
+                for round_, sent_ns in asked.pop(peer, {}).items():
+                    if not is_steady and not self._faults.acted(DISTURBING, peer, sent_ns, r.time_ns):
+                        least["down", peer, round_] = r.time_ns - sent_ns
+
+    def _was_computing(self, learner: int, step: int, since_ns: int, until_ns: int) -> bool:
+        """Return whether a learner spent this time on one step, as far as the tape can tell."""
+        may_have_waited = self._parent.config.lead is not None or (learner, step - 1) not in self._works
+        return not (may_have_waited or self._faults.acted((*DISTURBING, "slow"), learner, since_ns, until_ns))
+
+    def _ends_it(self, r: Record) -> bool:
+        """Return whether this is the end of a process in the middle of its work."""
+        if r.kind == Kind.FAULT_INJECTED:
+            return r.reason in ENDING_KINDS
+        is_standalone = r.kind == Kind.LEARNER_LOST and r.peer not in self._watched
+        return r.reason not in ("ended", "exit 0") and (is_standalone or r.kind == Kind.PROCESS_ENDED)
+
+    # the syncer, processes and states
+
+    def _merges(self) -> None:
+        merged: dict[int, Record] = {}
+        windows: dict[int, float] = {}
+        for r in self._records:
+            if r.kind == Kind.QUORUM_REACHED:
+                windows[r.round] = r.value
+            elif r.kind == Kind.GRACE_ENDED and r.reason == "over" and windows.get(r.round, -1.0) > 0.0:
+                late = round((r.value - windows[r.round]) * SECOND)
+                self._keep("late", -1, r.round, r.time_ns - late, r.time_ns)
+            elif r.kind == Kind.MERGED:
+                merged[r.round] = r
+                self._keep("merge", -1, (r.fragment, r.round), r.detail["pull_ns"], r.detail["merge_ns"])
+            elif r.kind == Kind.MERGE_COMMITTED and not r.reason and r.round in merged:
+                self._keep("commit", -1, (r.fragment, r.round), merged[r.round].time_ns, r.time_ns)
+
+    def _ends(self) -> None:
+        """Keep the times from a kill to its end at the supervisor, and to the loss at the syncer."""
+        injected: dict[int, int] = {}
+        number: dict[int, int] = {}
+        for r in sorted(self._records, key=lambda r: r.time_ns):
+            learner = learner_of(r.peer)
+            if r.kind == Kind.PROCESS_STARTED:
+                number[learner] = int(r.value)
+                injected.pop(learner, None)
+            elif r.kind == Kind.FAULT_INJECTED and r.reason in ENDING_KINDS:
+                injected.setdefault(learner, r.time_ns)
+            elif r.kind in (Kind.PROCESS_ENDED, Kind.LEARNER_LOST) and learner in injected:
+                kind = "ended" if r.kind == Kind.PROCESS_ENDED else "gone"
+                self._tables[kind].setdefault((learner, number.get(learner, 1)), r.time_ns - injected[learner])
+
+    def _starts(self) -> None:
+        """Keep start-up times: from a process's start to its JOIN, less the time to connect and to send that."""
+        measured = self._measured
+        joining_ns: dict[tuple[int, int], int] = {}
+        started_ns: dict[tuple[int, int], int] = {}
+        for r in sorted(self._records, key=lambda r: r.time_ns):
+            learner = learner_of(r.peer)
+            if r.kind == Kind.SYNCER_STARTED:
+                measured.begins.setdefault(SYNCER, r.time_ns)
+            elif r.kind == Kind.PROCESS_STARTED and learner >= 0:
+                measured.begins.setdefault(r.peer, r.time_ns)
+                started_ns[learner, int(r.value)] = r.time_ns
+            elif r.kind == Kind.LEARNER_JOINED and (name := (learner, int(r.value))) in started_ns:
+                since_ns = started_ns.pop(name)
+                message_ns = self._control_ns(learner, TO_SYNCER) + self._faults.added_delay_ns(learner, r.time_ns)
+                if not self._faults.acted(BLOCKING, learner, since_ns, r.time_ns):
+                    joining_ns[name] = max(0, r.time_ns - since_ns - message_ns)
+        measured.delay_ns = min([measured.delay_ns, *(took_ns // 2 for took_ns in joining_ns.values())])
+        for p in standalone_processes(self._records):
+            measured.standalone[p.learner].append(p.number)
+            process = process_of(p.learner)
+            measured.begins[process] = min(p.began_ns, measured.begins.get(process, p.began_ns))
+            joining_ns[p.learner, p.number] = JOINING_NS - self._control_ns(p.learner, TO_SYNCER)
+        for name, took_ns in joining_ns.items():
+            self._tables["start"][name] = max(0, took_ns - 2 * measured.delay_ns)
+
+    def _adoptions(self) -> None:
+        """Keep the times from the arrival of a WELCOME, or of a peer's state, until the learner has adopted a state."""
+        joins: dict[int, Record] = {}
+        for r in self._records:
+            learner = learner_of(r.process)
+            if r.kind == Kind.LEARNER_JOINED:
+                joins[learner_of(r.peer)] = r
+            elif r.kind in (Kind.STATE_ADOPTED, Kind.RESTORED) and learner in joins:
+                join, adopted_ns = joins[learner], r.time_ns + self._offsets[learner]
+                number = int(join.value)
+                if _begins(r):
+                    usual_ns = self._control_ns(learner, TO_LEARNER)
+                    usual_ns += self._faults.added_delay_ns(learner, join.time_ns)
+                    welcomed_ns = self._arrivals_ns.get(("welcome", learner, join.version), join.time_ns + usual_ns)
+                    self._keep("adopt", learner, number, welcomed_ns, adopted_ns)
+                elif r.reason == "peer" and ("passed", learner, number) in self._arrivals_ns:
+                    self._keep("taken", learner, number, self._arrivals_ns["passed", learner, number], adopted_ns)
+
+    def _states(self) -> None:
+        """Keep the times to copy a learner's state, and to write a checkpoint."""
+        parts = self._times.parts
+        for r in self._records:
+            if r.kind == Kind.STATE_LEFT and (copied := record_at(self._parent, (r.process, r.version))):
+                key = (int(copied.kind == Kind.SNAPSHOT_RECORDED), int(r.value))
+                self._keep("copy", learner_of(r.process), key, copied.time_ns, r.time_ns)
+            elif r.kind == Kind.SNAPSHOT_COMPLETED and int(r.value) in parts:
+                self._keep("write", -1, int(r.value), parts[int(r.value)], r.time_ns)
+        last_ns = max((r.time_ns for r in self._records), default=0)
+        for snapshot, arrival_ns in parts.items():
+            if not self._measured.has("write", -1, snapshot):
+                self._measured.least["write", -1, snapshot] = last_ns - arrival_ns
+
+
+def _by_link(messages: Sequence[TimedMessage]) -> dict[tuple[int, int], list[TimedMessage]]:
+    """Return messages by learner and direction, in the order of sending."""
+    by_link = defaultdict(list)
+    for message in sorted(messages, key=lambda message: message.sent_ns):
+        by_link[message.learner, message.direction].append(message)
+    return by_link
+
+
+def _begins(r: Record) -> bool:
+    return r.kind == Kind.RESTORED or (r.kind == Kind.STATE_ADOPTED and r.reason == "initial")
