@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from workbench.cluster_sim.protocol_rounds import simulate_tape
     from workbench.cluster_sim.sweeps import simulate
     from workbench.config import ConfigError, RunConfig, preset, presets
+    from workbench.effects.api import effect
     from workbench.engine.launch import attach, launch
     from workbench.engine.resume import resume
     from workbench.engine.run import Run, RunEnded
@@ -65,6 +66,7 @@ __all__ = [
     "audit",
     "baseline",
     "compare",
+    "effect",
     "efficiency_ratio",
     "evaluate",
     "export",
@@ -103,6 +105,7 @@ _HOMES = {
     "audit": "workbench.replay.audit",
     "baseline": "workbench.analysis.compare.settings",
     "compare": "workbench.analysis.compare.comparison",
+    "effect": "workbench.effects.api",
     "efficiency_ratio": "workbench.analysis.metrics.validation",
     "evaluate": "workbench.analysis.evaluation",
     "export": "workbench.exporters.api",

@@ -37,7 +37,7 @@ ROWS = (
     "time_s",
 )
 """Numbers that are compared."""
-ARITHMETIC = "arithmetic: the schedule of the tape, everything recomputed{}; exact"
+ARITHMETIC = "arithmetic: the schedule of the tape, everything recomputed{}"
 SCHEDULE = "schedule: virtual time from the branch on, with the durations of the tape"
 NO_INPUTS_NOTE = (
     "at the start of the run, which is simulated again: the tape does not say what learners had heard when the change "
@@ -57,7 +57,7 @@ DURATIONS = {
 def add_what_if(parser: options.Parser) -> None:
     without = (
         "remove a fault: its number, a kind (kill), a kind at a learner (kill:2), or the end of a process that no "
-        "fault explains (end:2)"
+        "fault explains (end:2); or a live change, by its setting (grace); with --pairs also: each"
     )
     parser.shared("run")
     parser.several("--set KEY=VALUE", "change one setting", dest="sets")
@@ -65,6 +65,9 @@ def add_what_if(parser: options.Parser) -> None:
     parser.several("--without FAULT", without)
     parser.several("--move N=SECONDS", "move fault N to another time, counted from the start of training")
     parser.flag("--faults FILE", "add faults: a TOML file with [[fault]] tables, or a failure log", Path)
+    parser.flag("--pairs N", "measure the effect, with an interval, on N pairs of arms; 0: show the stored ones", int)
+    parser.flag("--horizon MERGES", "with --pairs: merges after the fork (default: to the end)", int)
+    parser.flag("--on", "with --pairs: train on a Ray cluster (default: here)", ("ray",), "")
     parser.flag("--seeds N", "number of answers, each with other random draws (1)", int, 1)
     parser.flag("--resimulate", "simulate from the start; without a change this tests the model of time")
     parser.shared("--out", "--trust")
@@ -79,7 +82,10 @@ def run_what_if(arguments: argparse.Namespace) -> int:
     followed until the first decision that differs, and simulated from there on with
     the recorded durations. --set method=diloco makes a virtual twin: that method
     runs from the start on the recorded step times, links and failures.
+    With --pairs the answer is no run, but the effect on the validation loss: each
+    pair trains with and without the change, from the fork on and on fresh data.
     """
+    _check_flags(arguments)
     path = arguments.run
     values = parse_sets(arguments.sets)
     moved = all_moved(arguments.move)
@@ -97,6 +103,8 @@ def run_what_if(arguments: argparse.Namespace) -> int:
     added: Sequence[Any] = ()
     if arguments.faults is not None:
         added = options.faults_in(arguments.faults, from_toml(tape.attrs["config"])).faults
+    if arguments.pairs is not None:
+        return _run_effect(arguments, tape, values, moved, added)
     with reporting("merges") as report:
         answer = what_if(
             tape,
@@ -114,6 +122,37 @@ def run_what_if(arguments: argparse.Namespace) -> int:
         )
     output.print_result(arguments.json, answer.to_json(), shown(answer, str(path), "script" in tape.attrs))
     return 1 if answer.unlike else 0
+
+
+def _check_flags(arguments: argparse.Namespace) -> None:
+    if arguments.pairs is None and (arguments.horizon is not None or arguments.on or "each" in arguments.without):
+        raise ConfigError("--horizon, --on and --without each measure an effect; add --pairs 5", code="conflict")
+    if arguments.pairs is not None and (arguments.seeds != 1 or arguments.resimulate or arguments.out):
+        raise ConfigError("--pairs writes no run; leave out --out, --seeds and --resimulate", code="conflict")
+
+
+def _run_effect(
+    arguments: argparse.Namespace, tape: Any, values: dict[str, Any], moved: dict[int, float], added: Sequence[Any]
+) -> int:
+    from workbench.effects.api import effect
+
+    with reporting("pairs") as report:
+        result = effect(
+            tape,
+            values,
+            pairs=arguments.pairs,
+            horizon=arguments.horizon,
+            from_round=arguments.from_round,
+            without=arguments.without,
+            moved=moved,
+            added=added,
+            on=arguments.on,
+            progress=report,
+            trust=arguments.trust,
+        )
+    caveats = (Text(f"caveat: {caveat.text}", style="yellow") for caveat in result.caveats)
+    output.print_result(arguments.json, result.to_json(), [Text(result.sentence), *caveats])
+    return 0
 
 
 def all_moved(texts: Sequence[str]) -> dict[int, float]:
@@ -140,7 +179,12 @@ def shown(answer: WhatIf, run: str, has_script: bool = False) -> Iterator[Any]:
     """Yield the answer: class, change and branch, then the parent's numbers beside it."""
     yield output.pairs(f"what if: {run}", list(_facts(answer)))
     yield Text("times count from the start of training", style="dim")
-    heads = ["", ">parent", ">what if", *([">least", ">most"] if answer.seeds > 1 else [])]
+    heads = [
+        "",
+        ">parent" if answer.recomputed_parent is None else ">parent, recomputed",
+        ">what if",
+        *([">least", ">most"] if answer.seeds > 1 else []),
+    ]
     yield output.aligned("", heads, [[quantity(name).title(), *_cells(answer, name)] for name in ROWS])
     yield from (Text(f"caveat: {caveat.text}", style="yellow") for caveat in answer.caveats)
     if answer.kind == "schedule" and answer.calibration is None:
@@ -168,8 +212,9 @@ def _cells(answer: WhatIf, name: str) -> list[str]:
 
 def _facts(answer: WhatIf) -> Iterator[tuple[str, Any]]:
     branched = answer.branch_event is not None
-    exact = ARITHMETIC.format(" from the branch on" if branched else "")
-    yield "class", exact if answer.kind == "arithmetic" else SCHEDULE
+    arithmetic = ARITHMETIC.format(" from the branch on" if branched else "") + ("; exact" if answer.exact else "")
+    yield "class", arithmetic if answer.kind == "arithmetic" else SCHEDULE
+    yield "route", f"{answer.route}, because {answer.reason}"
     changes = ", ".join(f"{documented_key(key)} = {value}" for key, value in answer.changes.items())
     gone, new = "; ".join(answer.without), "; ".join(answer.added)
     parts = (changes, gone and f"without {gone}", new and f"with {new}")
@@ -188,8 +233,6 @@ def _facts(answer: WhatIf) -> Iterator[tuple[str, Any]]:
     yield from _branch(answer)
     if answer.start.checkpoint or answer.start.passed_over:
         yield "began at", answer.start.text()
-    if answer.asked != answer.kind:
-        yield "turned", "a decision that depends on values changed the schedule at the branch"
     if answer.seeds > 1:
         yield "seeds", answer.seeds
     elif answer.seeds_asked > 1:

@@ -7,7 +7,7 @@ import numpy as np
 from workbench.config import RunConfig
 from workbench.datasets.batches import batch, check_text, heldout, tokenizes_in_step, tokens_of, window_context
 from workbench.datasets.corpus import Corpus
-from workbench.datasets.sampling import EpochSampler, split_evenly
+from workbench.datasets.sampling import EpochSampler, FreshData, data_seed, split_evenly
 
 
 class DataLoader:
@@ -20,14 +20,21 @@ class DataLoader:
         self._context = window_context(config)
         self._sampler = EpochSampler(config)
 
-    def batch(self, learner: int, n: int, sequences: int | None = None, accumulation: int | None = None) -> np.ndarray:
+    def batch(
+        self,
+        learner: int,
+        n: int,
+        sequences: int | None = None,
+        accumulation: int | None = None,
+        fresh_data: FreshData | None = None,
+    ) -> np.ndarray:
         """Return the batch of a learner's own step ``n``, of the configured size unless another is given.
 
         The shape is (sequences, context + 1), or (accumulation, sequences, context + 1) with several micro-batches.
         """
         inner, streams = self._config.inner, self._config.data.streams
         parts = [
-            self._draw(learner * streams + stream, n, rows, accumulation or inner.accumulation)
+            self._draw(learner * streams + stream, n, rows, accumulation or inner.accumulation, fresh_data)
             for stream, rows in enumerate(split_evenly(sequences or inner.batch, streams))
             if rows
         ]
@@ -38,14 +45,19 @@ class DataLoader:
         config = self._config
         return self._encoded(heldout(self._corpus, config.eval_batches, config.eval_batch, self._context))
 
-    def _draw(self, stream: int, n: int, rows: int, accumulation: int) -> np.ndarray:
+    def _draw(self, stream: int, n: int, rows: int, accumulation: int, fresh_data: FreshData | None) -> np.ndarray:
         config, corpus, context = self._config, self._corpus, self._context
         streams = config.learners * config.data.streams
+        learner = stream // config.data.streams
+        seed = data_seed(config, fresh_data, learner, n)
         if not config.data.shuffled:
-            return batch(corpus, config.seed, stream, n, rows, context, config.data.shards, streams, accumulation)
+            return batch(corpus, seed, stream, n, rows, context, config.data.shards, streams, accumulation)
         source = corpus.train if config.data.shards == "iid" else corpus.shard(stream, streams)
         stride = source.stride(context)
-        indices = self._sampler.indices(stream, n, accumulation * rows, -(-source.choices(context) // stride))
+        size = -(-source.choices(context) // stride)
+        if fresh_data is not None and n >= fresh_data.first_step(learner):
+            n = self._sampler.reshuffled_step(stream, n, size, fresh_data.first_step(learner), seed)
+        indices = self._sampler.indices(stream, n, accumulation * rows, size)
         windows = source.windows(indices * stride, context + 1)
         return windows if accumulation == 1 else windows.reshape(accumulation, rows, -1)
 

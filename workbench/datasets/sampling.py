@@ -10,8 +10,11 @@ speed of the first, so nothing repeats until one reaches the start of another.
 
 from __future__ import annotations
 
+import math
 import struct
+from collections.abc import Mapping
 from functools import lru_cache
+from typing import NamedTuple
 
 import numpy as np
 import xxhash
@@ -49,6 +52,21 @@ def split_evenly(total: int, parts: int) -> list[int]:
     return [total // parts + (part < total % parts) for part in range(parts)]
 
 
+class FreshData(NamedTuple):
+    """Other batches than a run's own: those of ``seed``, from a local step of each learner on (by default the first)."""
+
+    seed: int
+    first_steps: Mapping[int, int]
+
+    def first_step(self, learner: int) -> int:
+        return self.first_steps.get(learner, 1)
+
+
+def data_seed(config: RunConfig, fresh_data: FreshData | None, learner: int, n: int) -> int:
+    """Return the seed of a learner's batch and dropout at local step ``n``."""
+    return fresh_data.seed if fresh_data is not None and n >= fresh_data.first_step(learner) else config.seed
+
+
 class EpochSampler:
     """Indices of sequences for each data stream, of which a learner has ``data.streams``."""
 
@@ -62,8 +80,7 @@ class EpochSampler:
 
     def indices(self, stream: int, n: int, rows: int, size: int) -> np.ndarray:
         """Return the sequences, int64 (rows,), that a stream reads at step ``n`` (from 1) out of ``size``."""
-        shares = [share_at(self._micro_batches, self._learners, place, n - 1) for place in range(self._learners)]
-        plan = [max(1, share * stream_rows) for share in shares for stream_rows in self._rows]
+        plan = self._plan(n)
         cohort, slot = divmod(stream, len(plan))
         planned = plan[slot]
         if self._own_files:
@@ -79,6 +96,29 @@ class EpochSampler:
             position = (position + _cursor_start(cohort, excess, size)) % size
             indices.append(permute(position, size, _epoch_key(self._seed, shard, epoch)))
         return np.array(indices, np.int64)
+
+    def reshuffled_step(self, stream: int, n: int, size: int, first_step: int, seed: int) -> int:
+        """Return the step whose sequences a stream reads in place of those of step ``n``, from ``first_step`` on.
+
+        Its unread steps are permuted within each epoch. A new permutation of the sequences would repeat read ones.
+        """
+        # Shares of a global batch rotate, so only steps that lie whole turns apart have the same rows.
+        turn_steps = self._learners // math.gcd(self._micro_batches, self._learners)
+        plans = [self._plan(step + 1) for step in range(turn_steps)]
+        turn_rows = sum(plan[stream % len(plan)] if self._own_files else sum(plan) for plan in plans)
+        turn, within = divmod(n - 1, turn_steps)
+        epoch = turn * turn_rows // size
+        first_turn = max(-(-epoch * size // turn_rows), -(-(first_step - 1 - within) // turn_steps))
+        turns = (epoch + 1) * size // turn_rows - first_turn
+        if not 0 <= turn - first_turn < turns:  # it reaches into the next epoch
+            return n
+        key = sub_seed(seed, "reshuffle", stream, epoch, within)
+        return (first_turn + permute(turn - first_turn, turns, key)) * turn_steps + within + 1
+
+    def _plan(self, n: int) -> list[int]:
+        """Return the planned rows of each stream at step ``n``."""
+        shares = [share_at(self._micro_batches, self._learners, place, n - 1) for place in range(self._learners)]
+        return [max(1, share * stream_rows) for share in shares for stream_rows in self._rows]
 
 
 @lru_cache(maxsize=256)

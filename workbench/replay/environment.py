@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import platform
-from collections.abc import Iterator, Mapping
+from collections.abc import Hashable, Iterator, Mapping
 from typing import Any
 
 import xarray as xr
@@ -118,6 +118,11 @@ def prepare_replay(tape: xr.DataTree) -> None:
     `environment_differences` names the remaining differences.
     """
     prepare_process(from_toml(tape.attrs["config"]), REPLAY, recorded=_fingerprints(tape)[1])
+
+
+def process_setup_of(tape: xr.DataTree) -> Hashable:
+    """Return a value that is equal for runs for which `prepare_replay` sets a process up alike."""
+    return frozenset(frozenset(recorded.items()) for recorded in _fingerprints(tape)[1])
 
 
 def _word(value: Any) -> str:

@@ -11,6 +11,7 @@ import numpy as np
 
 from workbench.config import RunConfig
 from workbench.config.registry import function_of, read_part
+from workbench.datasets.sampling import FreshData, data_seed
 from workbench.errors import ConfigError
 from workbench.models.numerics import numerics_of
 
@@ -24,29 +25,37 @@ class CustomLoader:
 
     def __init__(self, config: RunConfig) -> None:
         self._config, self._part = config, read_part(config.data.own)
-        self._function = partial(function_of("data", self._part), config.seed, **self._part.options)
+        self._function = partial(function_of("data", self._part), **self._part.options)
 
-    def batch(self, learner: int, n: int, sequences: int | None = None, accumulation: int | None = None) -> Any:
+    def batch(
+        self,
+        learner: int,
+        n: int,
+        sequences: int | None = None,
+        accumulation: int | None = None,
+        fresh_data: FreshData | None = None,
+    ) -> Any:
         """Return the batch of local step n; several micro-batches are stacked on a new leading axis.
 
         The function decides the size of a micro-batch, so ``sequences`` has no effect.
         """
         config = self._config
+        seed = data_seed(config, fresh_data, learner, n)
         if not numerics_of(config.model).draws_micro_batches:
-            return self._draw(learner, n)
+            return self._draw(seed, learner, n)
         count = accumulation or config.inner.accumulation
         # A share of a global batch varies from step to step; with a fixed stride no micro-batch comes twice.
         stride = max(count, config.accumulation_max if config.global_batch else config.inner.accumulation)
-        micro_batches = [self._joint(learner, (n - 1) * stride + index + 1) for index in range(count)]
+        micro_batches = [self._joint(seed, learner, (n - 1) * stride + index + 1) for index in range(count)]
         return self._combined(np.stack, micro_batches)
 
     def validation_batches(self) -> list[Any]:
-        return [self._checked(VALIDATION, n) for n in range(1, self._config.eval_batches + 1)]
+        return [self._checked(self._config.seed, VALIDATION, n) for n in range(1, self._config.eval_batches + 1)]
 
-    def _joint(self, learner: int, n: int) -> Any:
+    def _joint(self, seed: int, learner: int, n: int) -> Any:
         """Return a micro-batch; that of a data-parallel baseline has the rows of all learners that it stands for."""
         streams = self._config.data.streams
-        return self._combined(np.concatenate, [self._checked(learner * streams + at, n) for at in range(streams)])
+        return self._combined(np.concatenate, [self._checked(seed, learner * streams + at, n) for at in range(streams)])
 
     def _combined(self, combine: Any, batches: list[Any]) -> Any:
         try:
@@ -54,16 +63,16 @@ class CustomLoader:
         except ValueError as error:
             raise ConfigError(f"{self._part.name}: batches of one step need equal shapes: {error}") from error
 
-    def _draw(self, learner: int, n: int) -> Any:
+    def _draw(self, seed: int, learner: int, n: int) -> Any:
         """Return a copy: the function may refill its buffer for the next batch while the device reads this one."""
-        batch = self._function(learner, n)
+        batch = self._function(seed, learner, n)
         if learner == VALIDATION and not numerics_of(self._config.model).copies_validation_batches:  # as recorded
             return batch
         return jax.tree.map(lambda leaf: leaf.copy() if isinstance(leaf, np.ndarray) else leaf, batch)
 
-    def _checked(self, learner: int, n: int) -> Any:
+    def _checked(self, seed: int, learner: int, n: int) -> Any:
         """Return the function's batch; JAX would read a token beyond a built-in model's embedding without an error."""
-        batch, model = self._draw(learner, n), self._config.model
+        batch, model = self._draw(seed, learner, n), self._config.model
         if model.own or model.kind not in ("decoder", "moe", "gpt2") or not numerics_of(model).checks_token_ids:
             return batch
         if not _is_token_array(batch):

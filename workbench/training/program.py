@@ -22,6 +22,7 @@ from workbench.config import InnerConfig, ModelConfig, RunConfig, to_toml
 from workbench.config.load import settings_toml
 from workbench.config.methods import horizon_of, step_tokens
 from workbench.datasets import Corpus, DataLoader, yardstick_of
+from workbench.datasets.sampling import FreshData, data_seed
 from workbench.host.cores import jax_settings, keep_compiled, made_private
 from workbench.models.building import CustomBatch, Parameters, measured_loss
 from workbench.models.layers import Metrics, matmul_precision
@@ -67,13 +68,16 @@ def scores(model: ModelConfig, parameters: Parameters, batches: Any) -> Validati
     return ValidationScores(loss, sum(right) / len(right) if right else None)
 
 
-def step_input(config: RunConfig, data: Any, learner: int, n: int, accumulation: int) -> Any:
+def step_input(
+    config: RunConfig, data: Any, learner: int, n: int, accumulation: int, fresh_data: FreshData | None = None
+) -> Any:
     """Return a loader's batch as the step takes it: for custom parts with keys that depend on seed, learner and n."""
     if not numerics_of(config.model).passes_dropout_keys:
         return CustomBatch(data) if config.data.own else data
     if not config.model.own and not config.data.own:
         return data
-    seeds = [sub_seed(config.seed, "dropout", learner, n, index) for index in range(accumulation)]
+    seed = data_seed(config, fresh_data, learner, n)
+    seeds = [sub_seed(seed, "dropout", learner, n, index) for index in range(accumulation)]
     key_data = np.array(seeds, "<u8").view("<u4").reshape(accumulation, 2)
     return CustomBatch(data, key_data if accumulation > 1 else key_data[0])
 
@@ -113,6 +117,7 @@ class TrainingProgram:
     """
 
     evaluates = True
+    fresh_data: FreshData | None = None
 
     def __init__(self, config: RunConfig, corpus: Corpus, run: Path | None = None, source: Path | None = None) -> None:
         keep_compiled()
@@ -191,8 +196,10 @@ class TrainingProgram:
 
     def batch(self, learner: int, n: int, sequences: int | None = None, accumulation: int | None = None) -> Any:
         """Return the batch of a learner's local step n, of the configured size unless one is given."""
-        data = self._loader.batch(learner, n, sequences, accumulation)
-        return step_input(self.config, data, learner, n, accumulation or self.config.inner.accumulation)
+        data = self._loader.batch(learner, n, sequences, accumulation, self.fresh_data)
+        return step_input(
+            self.config, data, learner, n, accumulation or self.config.inner.accumulation, self.fresh_data
+        )
 
     def put_batch(self, batch: Any) -> Any:
         """Start the transfer of a batch; on one CPU the step takes it faster than `jax.device_put` does."""

@@ -12,6 +12,7 @@ from workbench.algorithms.corruption import Corruption
 from workbench.algorithms.fragments import Fragmentation, FragmentLayout
 from workbench.config import InnerConfig, RunConfig
 from workbench.datasets import Corpus
+from workbench.datasets.sampling import FreshData
 from workbench.protocol.details import ScoresDetail
 
 
@@ -102,7 +103,7 @@ class Program(Protocol):
     """Model of a run: its tensors, their initial values, their validation loss, and a `Trainer` for each learner.
 
     ``source`` is the folder of a run with the same initial weights, if there is one. ``evaluates`` says whether it has
-    a validation loss.
+    a validation loss. While ``fresh_data`` is set, its trainers draw those batches in place of the run's own.
     """
 
     config: RunConfig
@@ -110,6 +111,7 @@ class Program(Protocol):
     fragmentation: Fragmentation
     source: Path | None
     evaluates: bool
+    fresh_data: FreshData | None
 
     @property
     def frozen(self) -> dict[str, np.ndarray]:

@@ -7,9 +7,17 @@ from typing import Any
 
 from workbench.views import cards, run_card, simulation_card
 
+
+def _effect_card(effect: Any) -> str:
+    from workbench.views.effects import effect_card  # loads HoloViews
+
+    return effect_card(effect)
+
+
 CARDS: dict[str, Callable[[Any], str]] = {
     "Comparison": cards.comparison_card,
     "DataTree": cards.tape_card,
+    "Effect": _effect_card,
     "Plan": simulation_card.plan_card,
     "Replayed": lambda _: cards.waiting_card(),
     "ReplayReport": cards.replay_card,

@@ -37,7 +37,7 @@ if TYPE_CHECKING:  # these load JAX
 VALUE_MAX = 60
 """Longest text of a setting [characters]."""
 CLASSES = {
-    "arithmetic": "arithmetic: the schedule of the tape, recomputed; one exact answer",
+    "arithmetic": "arithmetic: the schedule of the tape, recomputed",
     "schedule": "schedule: virtual time from the branch on; an answer for each seed",
 }
 
@@ -50,7 +50,8 @@ def what_if_card(answer: WhatIf) -> str:
     changed += [f"without {fault}" for fault in answer.without] + [f"with {fault}" for fault in answer.added]
     unlike = f"{answer.unlike:,} events came out otherwise" if answer.unlike else "came out again, bit for bit"
     lines = [
-        ("class", CLASSES.get(answer.kind, answer.kind)),
+        ("class", CLASSES.get(answer.kind, answer.kind) + ("; one exact answer" if answer.exact else "")),
+        ("route", answer.route and f"{answer.route}, because {answer.reason}"),
         ("changed", ", ".join(changed) or "nothing"),
         ("the parent", "" if answer.unlike is None else unlike),
         ("timing model", answer.calibration.text() if answer.calibration is not None else ""),

@@ -19,6 +19,7 @@ from workbench.config.aliases import documented_key
 from workbench.config.learning_rates import LEARNING_RATES
 from workbench.errors import ConfigError
 from workbench.sweeps.pairs import dimension_named
+from workbench.views.effects import difference_figure
 from workbench.views.figure_style import AxisSpec, FigureStyle, axis, chart, dims, line
 from workbench.views.palette import line_colour, line_dash
 from workbench.views.sources import plain_name
@@ -93,6 +94,7 @@ def effect(
 
     Every combination of the other settings is a series. A mean is drawn only where no seed is missing or failed. The
     intervals are those of each mean; `workbench.verdict` pairs the seeds, and may tell values apart whose bars overlap.
+    For a result of `workbench.effect` it draws ``loss_difference``, or another such ``variable``, over the merges.
 
     Parameters
     ----------
@@ -109,6 +111,9 @@ def effect(
     ConfigError
         The runs lack the variable or the setting, or form no grid.
     """
+    if isinstance(source, xr.Dataset) and "loss_difference" in source:
+        curve = "loss_difference" if variable == "val_loss" else variable
+        return difference_figure(source, curve, FigureStyle.of(width, height, theme))
     runs = on_grid(source if isinstance(source, xr.Dataset) else open_runs(source))
     column = _column(runs, variable)
     settings = [str(dim) for dim in column.dims if dim != SEED]

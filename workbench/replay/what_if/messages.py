@@ -10,12 +10,12 @@ from typing import Any, NamedTuple
 from workbench.config.combinations import STAR
 from workbench.faults.active import TO_LEARNER, TO_SYNCER
 from workbench.protocol import messages as msg
-from workbench.protocol.actions import Send
+from workbench.protocol.actions import Action, Send
 from workbench.protocol.events import Received, UpdateHandedOff
 from workbench.protocol.messages import BULK, CONTROL
 from workbench.protocol.records import Kind, Record, learner_of
 from workbench.protocol.settings import SECOND
-from workbench.replay.machines import Rerun
+from workbench.replay.machines import SyncerRerun
 from workbench.replay.what_if.links import TimedMessage
 from workbench.replay.what_if.parent import ParentRun
 from workbench.virtual.actions import CONTROL_BYTES, control_bytes
@@ -33,22 +33,30 @@ class PostedMessage(NamedTuple):
     message: Any
 
 
-class _MessageLoggingRerun(Rerun):
+class _MessageLoggingRerun(SyncerRerun):
     def __init__(self, parent: ParentRun) -> None:
-        super().__init__(parent.config, parent.records, bool(parent.header["closed"]))
+        super().__init__(parent.config, parent.records, parent.origin)
         self.posted: list[PostedMessage] = []
 
-    def _send(self, action: Send) -> None:
-        super()._send(action)
-        core = self.machine.core
-        learner = next((m.learner for m in core.state.members.values() if m.connection == action.connection), -1)
-        self.posted.append(PostedMessage(core.now, core.state.epoch, learner, action.message))
+    def started(self, now: int, actions: list[Action]) -> None:
+        self.note(now, actions)
+
+    def note(self, now: int, actions: list[Action]) -> None:
+        state = self.machine.state
+        for action in actions:
+            if isinstance(action, Send):
+                self.count(action.message)
+                learner = next((m.learner for m in state.members.values() if m.connection == action.connection), -1)
+                self.posted.append(PostedMessage(now, state.epoch, learner, action.message))
 
 
 def posted(parent: ParentRun) -> list[PostedMessage]:
-    """Return all messages of the syncer in order, with their numbers."""
+    """Return the syncer's messages from the parent's origin on, in order, with their numbers."""
     posting = _MessageLoggingRerun(parent)
-    posting.run(parent.inputs)
+    for number in range(parent.first_input, len(parent.inputs)):
+        item = parent.inputs[number]
+        posting.start_up_to(item.incarnation)
+        posting.note(item.time_ns, posting.machine.handle(item.time_ns, parent.decoded(number)))
     return posting.posted
 
 

@@ -146,7 +146,7 @@ class Planner:
     """
 
     def __init__(self, tape: xr.DataTree, path: str, events: int | None = None) -> None:
-        self.tape, self._path, self._events = tape, path, events
+        self.tape, self.path, self.events = tape, path, events
         self._config = from_toml(tape.attrs["config"])
         self._checkpoints = StoredCheckpoints(tape)
         self._parents: dict[int, ParentRun] = {}  # by the merges before their first input
@@ -212,7 +212,7 @@ class Planner:
     def _parent_for(self, checkpoint: RecordedCheckpoint | None) -> ParentRun:
         merges = merges_at_states(self._config, sum(checkpoint.parts[SYNCER].versions)) if checkpoint else 0
         if merges not in self._parents:
-            self._parents = {merges: read_parent(self.tape, self._path, merges, self._events)}
+            self._parents = {merges: read_parent(self.tape, self.path, merges, self.events)}
         return self._parents[merges]
 
     def _plan(self, question: Question, parent: ParentRun) -> Plan:

@@ -1,0 +1,222 @@
+"""`effect`: what a fault or a change cost, with an interval."""
+
+from __future__ import annotations
+
+import logging
+import uuid
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from numbers import Integral
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import xarray as xr
+
+from workbench.analysis.tables import unit_of
+from workbench.config import registry
+from workbench.effects.arms import EffectJob
+from workbench.effects.caveats import caveats_of
+from workbench.effects.design import design_of
+from workbench.effects.differences import differences
+from workbench.effects.on_ray import train_on_ray
+from workbench.effects.result import CAVEAT, Effect
+from workbench.effects.store import Pair, read_pairs, write_pair
+from workbench.effects.workers import train_here
+from workbench.errors import ConfigError
+from workbench.faults.kinds import Fault
+from workbench.replay.environment import admit_parts, process_setup_of
+from workbench.replay.what_if.api import question_of
+from workbench.replay.what_if.changes import ChildFaults
+from workbench.replay.what_if.live_changes import CHANGE, live_changes_of
+from workbench.replay.what_if.measuring import measure
+from workbench.replay.what_if.parent import END, ParentRun, open_parent
+from workbench.replay.what_if.plan import AFTER_THE_END, Plan, Planner, Question
+from workbench.tape.errors import TapeError
+from workbench.tape.run_files import folder_of
+from workbench.utils.formatting import plural
+from workbench.utils.progress import QUIET_S, ProgressCallback, reporting
+
+logger = logging.getLogger(__name__)
+
+EACH = "each"
+PAIRS_MAX = 1000
+
+
+class _Row(NamedTuple):
+    """One change, with the pairs that it has so far."""
+
+    plan: Plan
+    job: EffectJob
+    pairs: dict[int, Pair]
+
+
+def effect(
+    run: str | Path | xr.DataTree,
+    changes: Mapping[str, Any] | None = None,
+    /,
+    *,
+    pairs: int = 5,
+    horizon: int | None = None,
+    from_round: int | None = None,
+    without: Sequence[int | str] | int = (),
+    moved: Mapping[int, float] | None = None,
+    added: Sequence[Fault | Mapping[str, Any]] = (),
+    on: str = "",
+    progress: ProgressCallback | None = None,
+    trust: Any = False,
+    **values: Any,
+) -> Effect:
+    """Measure what a fault or a change costs, with an interval, from the state in which it happens.
+
+    From the fork, each pair trains a changed and an unchanged arm on the same fresh data. Both run in virtual time with
+    the durations of the tape. Pairs are kept in the run's folder, and are not trained again.
+
+    Parameters
+    ----------
+    run : path or xarray.DataTree
+        Run folder or open tape. Of a live run, the tape so far is used.
+    changes, **values, from_round, moved, added, trust
+        As for `workbench.what_if`. Settings without ``from_round`` fork at the start of the run.
+    without : str, or sequence of int or str
+        Faults and live changes to leave out, as for `workbench.what_if`. ``"each"`` leaves out one at a time, and gives
+        the result the dimension ``change``.
+    pairs : int
+        Number of pairs. With 0 nothing is trained, and all stored pairs are returned.
+    horizon : int, optional
+        Merges after the fork; by default up to the end of the tape.
+    on : str
+        ``"ray"`` trains on a Ray cluster; by default all cores or accelerators of this machine are used.
+    progress : callable, optional
+        Called with (pairs done, pairs in all) whenever a pair has been stored.
+
+    Returns
+    -------
+    Effect
+        An `xarray.Dataset` with ``loss_difference`` (pair, merge), changed minus unchanged.
+
+    Raises
+    ------
+    TapeError
+        There is no tape, or it is an import.
+    ConfigError
+        The change is impossible, no merge follows its fork, or the run has no validation set.
+    KeyboardInterrupt
+        On Ctrl-C. Finished pairs are kept.
+
+    Examples
+    --------
+    >>> wb.effect("runs/first", without="kill").sentence  # doctest: +SKIP
+    >>> wb.effect("runs/first", grace="none", from_round=180)["loss_difference"].mean("pair")  # doctest: +SKIP
+    """
+    _check_arguments(pairs, horizon, on)
+    tape, path = open_parent(run)
+    if (folder := folder_of(tape)) is None:
+        raise TapeError(f"{path} is a tape in memory; an effect needs the folder of its run")
+    if not tape.attrs.get("script", {}).get("evaluates", True):
+        line = f"{path} has no validation set, so there is no loss to compare; pass evaluate= to join in the script"
+        raise ConfigError(line, code="no_validation_set")
+    admit_parts(tape, trust)
+    question = replace(question_of(tape, {**(changes or {}), **values}, from_round, without, moved, added), paired=True)
+    planner = Planner(tape, str(folder), None if tape.attrs["closed"] else tape["events"].dataset.sizes["event"])
+    is_each = EACH in question.without
+    rows = _each_row(planner, question, horizon) if is_each else [_row(planner, question, horizon)]
+    with reporting("pairs", progress, QUIET_S) as report:
+        _train_missing(rows, pairs, on, report)
+    return _result(rows, pairs, unit_of(tape), is_each)
+
+
+def _check_arguments(pairs: int, horizon: int | None, on: str) -> None:
+    if not isinstance(pairs, Integral) or not 0 <= pairs <= PAIRS_MAX:
+        raise ConfigError(
+            f"pairs = {pairs!r:.60}; allowed: 1 to {PAIRS_MAX}, or 0 to read the stored ones", key="pairs"
+        )
+    if horizon is not None and (not isinstance(horizon, Integral) or horizon < 1):
+        raise ConfigError(
+            f"horizon = {horizon!r:.60} leaves nothing to compare; allowed: merges, from 1", key="horizon"
+        )
+    if on not in ("", "ray"):
+        raise ConfigError(
+            f"on = {on!r:.60} is not a place to train; allowed: 'ray', or nothing for this machine", key="on"
+        )
+
+
+def _row(planner: Planner, question: Question, horizon: int | None, previous: _Row | None = None) -> _Row:
+    plan = planner.first(question)
+    design = design_of(plan, None if horizon is None else int(horizon))
+    is_measured = previous is not None and previous.plan.parent is plan.parent
+    job = EffectJob(
+        ticket=uuid.uuid4().hex,
+        run=planner.path,
+        events=planner.events,
+        question=question,
+        design=design,
+        route=plan.route,
+        measured=previous.job.measured if previous and is_measured else measure(plan.parent),
+        sources=registry.trusted(),
+    )
+    return _Row(plan, job, read_pairs(Path(job.run), design.key))
+
+
+def _each_row(planner: Planner, question: Question, horizon: int | None) -> list[_Row]:
+    if question != Question(without=(EACH,), paired=True):
+        raise ConfigError(f"without = {EACH!r} leaves out one thing at a time; give no other change", code="conflict")
+    rows: list[_Row] = []
+    for _, name in sorted(_incidents(planner.outline)):
+        try:
+            rows.append(_row(planner, replace(question, without=(name,)), horizon, rows[-1] if rows else None))
+        except ConfigError as error:
+            if error.code != AFTER_THE_END:
+                raise
+            logger.warning("%s", error)
+    if not rows:
+        raise ConfigError("the tape has no fault and no live change before its last merge", code=AFTER_THE_END)
+    return rows
+
+
+def _incidents(parent: ParentRun) -> Iterator[tuple[int, str]]:
+    """Yield time [ns] and name of each fault that acted, each end of a process without a fault, and each live change."""
+    faults = ChildFaults.of(parent, (), {}, ())
+    yield from ((fault.time_ns, str(fault.number)) for fault in faults.kept if fault.effect)
+    ends: Counter[int] = Counter()
+    for end in faults.ends:
+        ends[end.learner] += 1
+        yield end.first_ns, f"{END}:{end.learner}:{ends[end.learner]}"
+    yield from ((change.time_ns, f"{CHANGE}:{change.number}") for change in live_changes_of(parent))
+
+
+def _train_missing(rows: list[_Row], pairs: int, on: str, report: ProgressCallback) -> None:
+    tasks = [(row.job, number) for row in rows for number in range(pairs) if number not in row.pairs]
+    if not tasks:
+        return
+    parent, run = rows[0].plan.parent, Path(rows[0].job.run)
+    pairs_of = {row.job.ticket: row.pairs for row in rows}
+
+    def done() -> int:
+        return sum(number < pairs for row in rows for number in row.pairs)
+
+    def keep(job: EffectJob, number: int, pair: Pair) -> None:
+        write_pair(run, job.design.key, job.design.subject, number, pair)
+        pairs_of[job.ticket][number] = pair
+        report(done(), pairs * len(rows))
+
+    try:
+        if on:
+            checkpoints = {row.plan.checkpoint.number for row in rows if row.plan.checkpoint}
+            train_on_ray(parent.config, run, checkpoints, tasks, keep)
+        else:
+            train_here(parent.config, process_setup_of(parent.tape), tasks, keep)
+    except KeyboardInterrupt:
+        raise KeyboardInterrupt(f"interrupted with {plural(done(), 'finished pair')}; ask again to go on") from None
+
+
+def _result(rows: list[_Row], pairs: int, unit: str, is_each: bool) -> Effect:
+    datasets, attrs = [], {"run": rows[0].job.run}
+    for plan, job, stored in rows:
+        chosen = {number: pair for number, pair in stored.items() if not pairs or number < pairs}
+        datasets.append(differences(job.design, chosen, unit))
+        attrs |= {CAVEAT + caveat.code: caveat.text for caveat in caveats_of(plan, job.measured, chosen)}
+    dataset = datasets[0]
+    if is_each:
+        dataset = xr.concat(datasets, "change", "all", "all", compat="equals", join="outer", fill_value={"outcome": ""})
+    return Effect(dataset.data_vars, dataset.coords, attrs)

@@ -1,0 +1,183 @@
+"""Training of one arm: a what-if's simulation on a pair's own data, without journal or tape."""
+
+from __future__ import annotations
+
+import math
+from contextlib import suppress
+from dataclasses import replace
+from heapq import heapify
+from typing import NamedTuple
+
+import msgspec
+
+from workbench.algorithms.rng import sub_seed
+from workbench.analysis.run_sets.records import LOSS_GROWTH_MAX
+from workbench.config import RunConfig, registry
+from workbench.datasets.sampling import FreshData
+from workbench.effects.design import Design
+from workbench.effects.store import CHANGED, FINISHED, ArmCurve, ArmPoint
+from workbench.errors import ConfigError
+from workbench.protocol.divergence import DIVERGED, STALLED, DivergenceDetector
+from workbench.protocol.events import StopRequested
+from workbench.protocol.records import Kind, Record
+from workbench.protocol.settings import SECOND
+from workbench.protocol.syncer.budget import REACHED
+from workbench.protocol.syncer.guards import expected_learners
+from workbench.replay.stored_checkpoints import UnusableCheckpoint
+from workbench.replay.what_if.measured import MeasuredRun
+from workbench.replay.what_if.plan import SIMULATE, Plan, Planner, Question
+from workbench.replay.what_if.recompute import WHO
+from workbench.replay.what_if.routes import Fork, program_of, reach_fork
+from workbench.replay.what_if.simulation import run_to_end
+from workbench.tape import open_tape
+from workbench.training.trainer import Program
+from workbench.virtual.world import World
+
+
+class EffectJob(NamedTuple):
+    """Everything that a process needs to train the arms of one effect."""
+
+    ticket: str  # differs for each call, so that no process uses what it has read for an earlier one
+    run: str
+    events: int | None  # of a growing tape, as the caller saw it
+    question: Question
+    design: Design
+    route: str
+    measured: MeasuredRun  # one model of time for all arms, whichever checkpoint each can use
+    sources: dict[str, str]  # code that the caller trusts, by digest
+
+
+class ArmTrainer:
+    """Trainer of a job's arms in one process; it recomputes the way to the fork once."""
+
+    def __init__(self, job: EffectJob) -> None:
+        registry.trust(job.sources)
+        self.job = job
+        self._planner = Planner(open_tape(job.run), job.run, job.events)
+        self._programs: dict[RunConfig, Program] = {}
+        self._fork: Fork | None = None
+
+    def train(self, pair: int, arm: str) -> ArmCurve:
+        try:
+            if self._fork is not None:
+                with suppress(UnusableCheckpoint):  # this arm needs something that the others did not
+                    return self._train(self._fork, pair, arm)
+            return self._planner.follow(self.job.question, lambda plan: self._train(self._reach(plan), pair, arm))[0]
+        finally:
+            for program in self._programs.values():
+                program.close()
+
+    def _program(self, plan: Plan, fresh_data: FreshData | None) -> Program:
+        if plan.config not in self._programs:
+            self._programs[plan.config] = program_of(plan.parent, plan.config)
+        self._programs[plan.config].fresh_data = fresh_data
+        return self._programs[plan.config]
+
+    def _reach(self, plan: Plan) -> Fork:
+        measured = self.job.measured if plan.route == self.job.route else None
+        fork = reach_fork(plan, self._program(plan, None), measured=measured)
+        # A script has state that cannot be copied, so each of its arms goes the whole way.
+        self._fork = None if plan.config.script.command and plan.route != SIMULATE else fork
+        return fork
+
+    def _train(self, fork: Fork, pair: int, arm: str) -> ArmCurve:
+        design, parent = self.job.design, fork.plan.parent
+        plan = fork.plan if arm == CHANGED else fork.plan.unchanged()
+        # Below 2**31, since a custom loader may pass it to any generator.
+        data_seed = sub_seed(parent.config.seed, "pair", pair) % 2**31
+        program = self._program(plan, FreshData(data_seed, design.fresh_steps))
+        world = fork.world(plan, program, fork.durations(plan, pair), None, is_last=fork is not self._fork)
+        if not plan.config.until.loss:  # nothing else reads the run's own evaluations
+            world.config = replace(world.config, eval_every=0)
+        _drop_final_stop(world, max((resume.again_ns for resume in parent.losses), default=-1))
+        observer = _ArmObserver(world, design, fork.plan)
+        observer.is_done()
+        run_to_end(world, fork.patience_ns, until=observer.is_done)
+        return ArmCurve(observer.finish(), fork.plan.route, fork.plan.reason, observer.points)
+
+
+def _drop_final_stop(world: World, resumed_ns: int) -> None:
+    """Let an arm outlast the time at which somebody stopped the run: a slower one needs longer for the same merges."""
+    world.heap = [
+        (time_ns, order, call, arguments)
+        for time_ns, order, call, arguments in world.heap
+        if not (time_ns > resumed_ns and call == world.ask and isinstance(arguments[0], StopRequested))
+    ]
+    heapify(world.heap)
+
+
+class _ArmObserver:
+    """Reader of a world's records, which notes a point at the fork and after each merge."""
+
+    def __init__(self, world: World, design: Design, plan: Plan) -> None:
+        self._world, self._design, self._fork_ns = world, design, plan.fork_ns
+        self._divergence = DivergenceDetector()
+        self._has_diverged = False
+        self._sums = ArmPoint()
+        self._read = self._zero_ns = 0
+        self.points: list[ArmPoint] = []
+        records = plan.parent.records
+        self._first_loss = next((record.value for record in records if record.kind == Kind.EVALUATED), 0.0)
+        # The merges at the horizon do not count while a return to a checkpoint will still take them back.
+        undoing = (r for r in plan.parent.losses if r.cut is not None and sum(r.cut["versions"]) < design.last_merge)
+        self._settled_ns = max((resume.again_ns for resume in undoing), default=0)
+
+    def is_done(self) -> bool:
+        """Take the world's new records; return whether the arm has diverged, or has reached its horizon."""
+        world, state, design = self._world, self._world.syncer.machine.state, self._design
+        if self.points and self._read == len(world.records):
+            return False
+        records, self._read = world.records[self._read :], len(world.records)
+        self._divergence.observe(records)
+        self._has_diverged |= self._divergence.has_diverged(state)
+        for record in records:
+            self._count(record)
+        if world.now < self._fork_ns or not state.began:
+            return self._has_diverged
+        if not self.points:
+            self._zero_ns, self._sums = world.now, ArmPoint()
+        merges = sum(state.versions) + state.declined
+        if not self.points or merges != self.points[-1].merges:
+            self._note(merges)
+        is_at_horizon = not design.to_the_end and merges >= design.last_merge and world.now >= self._settled_ns
+        return self._has_diverged or is_at_horizon
+
+    def finish(self) -> str:
+        """Evaluate the last weights, and return the arm's outcome."""
+        if self.points and self.points[-1].loss is None:
+            self._evaluate()
+        if self._has_diverged:
+            return DIVERGED
+        if len(self.points) < 2 or self._world.finished not in ("", *REACHED):
+            return STALLED
+        untrained, last = max(self._first_loss, self.points[0].loss or 0.0), self.points[-1].loss or 0.0
+        return DIVERGED if 0 < LOSS_GROWTH_MAX * untrained < last else FINISHED
+
+    def _count(self, record: Record) -> None:
+        if record.kind == Kind.STEP_ENDED:
+            self._sums.tokens += record.tokens
+        elif record.kind == Kind.MERGED:
+            bases = record.detail["base_versions"]
+            self._sums.contributions += len(bases)
+            self._sums.possible += len(expected_learners(self._world.syncer.machine.state))
+            self._sums.staleness += sum(record.base_version - base for base in bases)
+        elif record.kind == Kind.SETTING_REFUSED and record.detail["who"] == WHO:
+            raise ConfigError(f"the syncer refuses the change at the fork: {record.reason}", code="conflict")
+
+    def _note(self, merges: int) -> None:
+        while self.points and self.points[-1].merges >= merges:  # the run has returned to a checkpoint
+            self.points.pop()
+        every = self._design.eval_every
+        is_due = not self.points or merges // every > self.points[-1].merges // every
+        time_s = (self._world.now - self._zero_ns) / SECOND
+        self.points.append(msgspec.structs.replace(self._sums, merges=merges, time_s=time_s))
+        if is_due or merges == self._design.last_merge:
+            self._evaluate()
+
+    def _evaluate(self) -> None:
+        scores = self._world.arithmetic.evaluate()
+        assert scores is not None, "a run without a validation set was refused"
+        if math.isfinite(scores.loss):
+            self.points[-1].loss = scores.loss
+        else:
+            self._has_diverged = True

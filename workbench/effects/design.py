@@ -1,0 +1,93 @@
+"""Design of one comparison: where its arms fork, how far they train, and when they are evaluated."""
+
+from __future__ import annotations
+
+from dataclasses import fields
+from typing import NamedTuple
+
+from workbench.algorithms.digest import digest
+from workbench.errors import ConfigError
+from workbench.faults.kinds import Fault
+from workbench.protocol.records import SYNCER, Kind
+from workbench.protocol.syncer import restart
+from workbench.protocol.syncer.budget import REACHED
+from workbench.replay.machines import SyncerRerun
+from workbench.replay.what_if.changes import fault_words
+from workbench.replay.what_if.live_changes import settings_words
+from workbench.replay.what_if.plan import AFTER_THE_END, Plan
+
+NAMED_MAX = 3
+"""Most faults that a sentence names."""
+EVALUATIONS_MIN, EVALUATIONS_MAX = 8, 48
+"""Bounds on the evaluations of an arm; between them the run's own ``eval_every`` holds."""
+
+
+class Design(NamedTuple):
+    """Facts that all pairs of an effect share. Merges are counts since the start of the run, with declined rounds."""
+
+    key: str  # names the stored pairs
+    subject: str  # the change in words
+    happened: bool  # the changed arm leaves out the subject, which the run had
+    fork_merge: int
+    last_merge: int
+    to_the_end: bool  # each arm ends as the run did, by its merges or its budget; else at ``last_merge``
+    eval_every: int
+    fresh_steps: dict[int, int]  # by learner, the first local step with a pair's own data; 1 if it is missing
+
+    @property
+    def merges(self) -> list[int]:
+        """Points of comparison, all after the fork."""
+        first = (self.fork_merge // self.eval_every + 1) * self.eval_every
+        return [*range(first, self.last_merge, self.eval_every), self.last_merge]
+
+
+def design_of(plan: Plan, horizon: int | None) -> Design:
+    """Return the design for a plan, ``horizon`` merges long at most; `ConfigError` if no merge follows the fork."""
+    parent, records = plan.parent, plan.parent.records
+    later = (event for event, r in enumerate(records) if r.process == SYNCER and r.time_ns >= plan.fork_ns)
+    fork_event = next(later, len(records))
+    recovery = SyncerRerun(parent.config, records, parent.origin).recovery_after(records[:fork_event])
+    fork_merge = recovery.state.rounds_done
+    # The step after the last recorded one is under way, and has its batch.
+    fresh_steps = {learner: member.last_step + 2 for learner, member in recovery.state.members.items()}
+    restart.advance(recovery, records[fork_event:])
+    tape_merges, subject = recovery.state.rounds_done, _subject(plan)
+    if tape_merges <= fork_merge:
+        raise ConfigError(
+            f"no merge follows {subject}: the tape ends after {tape_merges:,} merges, so there is nothing to compare",
+            code=AFTER_THE_END,
+        )
+    last_merge = tape_merges if horizon is None else min(tape_merges, fork_merge + horizon)
+    ending = next((r.reason for r in reversed(records) if r.kind in (Kind.RUN_ENDED, Kind.SYNCER_STARTED)), "")
+    to_the_end = ending in REACHED and last_merge == tape_merges
+    span = last_merge - fork_merge
+    eval_every = max(-(-span // EVALUATIONS_MAX), min(parent.config.eval_every or span, span // EVALUATIONS_MIN))
+    change = sorted(plan.changes.values.items()), plan.faults.gone, list(map(_given_fields, plan.faults.added))
+    identity = parent.header["run_id"], recovery.state.epoch, change, plan.fork_ns, last_merge, to_the_end
+    happened = bool(plan.faults.gone) and not (plan.changes.values or plan.faults.added)
+    key = f"{digest(repr(identity).encode()):016x}"
+    return Design(key, subject, happened, fork_merge, last_merge, to_the_end, eval_every, fresh_steps)
+
+
+def _subject(plan: Plan) -> str:
+    """Return the change as the subject of a sentence."""
+    faults, values, from_round = plan.faults, plan.changes.values, plan.question.from_round
+    gone = " and ".join(f"the {name}" for name in faults.gone)
+    if len(faults.gone) > NAMED_MAX:
+        gone = f"the {faults.gone[0]} and {len(faults.gone) - 1} more"
+    if not (values or faults.added):
+        return gone or "changing nothing"
+    parts = [f"leaving out {gone}"] if gone else []
+    if len(faults.added) > NAMED_MAX:
+        parts.append(f"adding {len(faults.added)} faults")
+    else:
+        parts += [f"adding the {fault_words(fault, plan.parent.began_ns)}" for fault in faults.added]
+    if values:
+        asked = {key: value for key, value in values.items() if key in plan.question.values} or values
+        parts.append(f"setting {settings_words(asked)}" + (f" from round {from_round} on" if from_round else ""))
+    return " and ".join(parts)
+
+
+def _given_fields(fault: Fault) -> list[tuple[str, object]]:
+    """Return the fields that differ from their defaults, so that a new field leaves stored keys as they are."""
+    return [(f.name, getattr(fault, f.name)) for f in fields(fault) if getattr(fault, f.name) != f.default]

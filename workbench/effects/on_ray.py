@@ -1,0 +1,73 @@
+"""Pairs of an effect on a Ray cluster. Both arms of a pair train on one machine, so that they round alike."""
+
+from __future__ import annotations
+
+import io
+import tarfile
+from collections.abc import Collection, Sequence
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from workbench.config import RunConfig
+from workbench.effects.arms import ArmTrainer, EffectJob
+from workbench.effects.store import ARMS, Pair
+from workbench.effects.workers import PairCallback, PairTask
+from workbench.engine.remote.ray_nodes import load_ray, needs_of, options_of
+from workbench.errors import ConfigError
+from workbench.sweeps.on_ray import RETRIES
+from workbench.tape.run_folder import RunFolder, being_written
+from workbench.training.checkpoint_files import list_checkpoints
+from workbench.training.environment import code_version
+
+
+def train_on_ray(
+    config: RunConfig, run: Path, checkpoints: Collection[int], tasks: Sequence[PairTask], keep: PairCallback
+) -> None:
+    """Train pairs on the cluster of this process, or else on the one that ``ray.init()`` finds or starts.
+
+    Each machine gets a copy of the ``run`` with these ``checkpoints``, and needs the corpus at the run's path.
+    """
+    ray = load_ray()
+    if not ray.is_initialized():
+        ray.init(log_to_driver=False)
+    archive = ray.put(packed(RunFolder(run), checkpoints))
+    # A worker keeps its threads and accelerators until it ends.
+    remote = ray.remote(**options_of(needs_of(config, ray)), max_retries=RETRIES, max_calls=1)(train_on_node)
+    waiting = {remote.remote(archive, code_version(), job, pair): (job, pair) for job, pair in tasks}
+    try:
+        while waiting:
+            (ready,), _ = ray.wait(list(waiting))
+            keep(*waiting.pop(ready), ray.get(ready))
+    except ray.exceptions.RayTaskError as error:
+        raise error.cause from error
+    finally:
+        for reference in waiting:
+            ray.cancel(reference, force=True)
+
+
+def packed(folder: RunFolder, checkpoints: Collection[int]) -> bytes:
+    """Return a tar archive of what an arm reads of a run."""
+    unused = [folder.snapshots / str(n) for n in list_checkpoints(folder.snapshots) if n not in checkpoints]
+    unused += [folder.slots, folder.memory, folder.logs, folder.effects]
+    if being_written(folder.path):  # a copy of a growing tape may be torn; the journal yields it again
+        unused.append(folder.tape)
+
+    def needed(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
+        path = folder.path / member.name
+        is_plain = member.isdir() or member.isfile() or member.islnk()
+        is_draft = path != folder.path and path.name.startswith(".")
+        return member if is_plain and not is_draft and path not in unused else None
+
+    buffer = io.BytesIO()
+    with tarfile.open(fileobj=buffer, mode="w") as archive:
+        archive.add(folder.path, ".", filter=needed)
+    return buffer.getvalue()
+
+
+def train_on_node(archive: bytes, version: str, job: EffectJob, pair: int) -> Pair:
+    if code_version() != version:
+        raise ConfigError("a machine of the Ray cluster has another version of the workbench")
+    with TemporaryDirectory() as run, tarfile.open(fileobj=io.BytesIO(archive)) as files:
+        files.extractall(run, filter="data")
+        trainer = ArmTrainer(job._replace(run=run))
+        return {arm: trainer.train(pair, arm) for arm in ARMS}

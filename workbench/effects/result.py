@@ -1,0 +1,177 @@
+"""Result of `workbench.effect`: a Dataset that shows as its finding."""
+
+from __future__ import annotations
+
+import math
+from typing import Any
+
+import numpy as np
+import xarray as xr
+
+from workbench import display
+from workbench.analysis.statistics import mean_interval
+from workbench.effects.store import ARMS, CHANGED, FINISHED, UNCHANGED
+from workbench.protocol.divergence import FAILED
+from workbench.utils.caveat import Caveat
+from workbench.utils.formatting import plural
+
+WORSE, BETTER, UNDECIDED, NO_DIFFERENCE, PENDING = "worse", "better", "undecided", "no_difference", "pending"
+"""Verdicts on the changed arm, beside the outcomes ``diverged`` and ``stalled`` of either arm."""
+NEGLIGIBLE = 2e-5
+"""Share of the loss below which a difference is one of rounding, however well the pairs agree."""
+NOTICEABLE_TIME = 0.02
+"""Share by which the arms' durations must differ for the sentence to say so."""
+CAVEAT = "caveat_"
+"""Prefix of the attributes that hold caveats, before their code."""
+_READ = ("final_loss_difference", "difference_in_tokens", "difference_in_seconds", "duration_s", "outcome", "loss")
+
+
+class Effect(xr.Dataset):
+    """Paired differences over ``pair`` and ``merge``; docs/analyse/effects.md lists the variables.
+
+    A selection or reduction that lacks what the finding needs shows as any Dataset does.
+
+    Attributes
+    ----------
+    sentence : str
+        The finding with its 95 % interval and its horizon; a line for each ``change``.
+    verdict : str
+        Of the changed arm: ``worse``, ``better``, ``undecided`` or ``no_difference``. It is ``diverged`` or ``stalled``
+        if any arm ended so, and ``pending`` without a pair.
+    interval : (float, float, float)
+        Mean of ``final_loss_difference``, and the ends of its 95 % interval, which are NaN with one pair.
+    caveats : tuple of Caveat
+        Assumptions and doubts, each with ``code`` and ``text``.
+    """
+
+    __slots__ = ()
+
+    @property
+    def rows(self) -> list[Effect]:
+        """The effect of each change, with the pairs and merges that it has."""
+        if "change" not in self.dims:
+            return [self]
+        rows = [self.isel(change=index) for index in range(self.sizes["change"])]
+        return [row._trained.dropna("merge", how="all", subset=["loss"]) for row in rows]
+
+    @property
+    def _trained(self) -> Effect:
+        if "change" in self.dims:
+            raise ValueError("this effect has several changes; choose one, as in effect.isel(change=0)")
+        return self.isel(pair=np.isin(self["outcome"].values, (FINISHED, *FAILED)).all(-1))
+
+    @property
+    def interval(self) -> tuple[float, float, float]:
+        differences = self._trained["final_loss_difference"].values
+        if not np.isfinite(differences).all():
+            return math.nan, math.nan, math.nan
+        return mean_interval(differences.tolist())
+
+    @property
+    def verdict(self) -> str:
+        trained = self._trained
+        if not trained.sizes["pair"]:
+            return PENDING
+        if failures := [outcome for outcome in FAILED if (trained["outcome"] == outcome).any()]:
+            return failures[0]
+        if abs(trained["final_loss_difference"]).max() <= NEGLIGIBLE * abs(trained["loss"]).min():
+            return NO_DIFFERENCE
+        _, low, high = self.interval
+        if not low < high or low <= 0 <= high:  # equal pairs are one sample
+            return UNDECIDED
+        return WORSE if low > 0 else BETTER
+
+    @property
+    def sentence(self) -> str:
+        sentences = (_sentence(row._trained) for row in self.rows)
+        return "\n".join(f"{sentence[0].upper()}{sentence[1:]}." for sentence in sentences)
+
+    @property
+    def caveats(self) -> tuple[Caveat, ...]:
+        named = ((str(name), text) for name, text in self.attrs.items())
+        return tuple(Caveat(name.removeprefix(CAVEAT), text) for name, text in named if name.startswith(CAVEAT))
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the findings and all variables as plain data."""
+        effects = [
+            {"sentence": row.sentence, "verdict": row.verdict, "interval": list(row.interval)}
+            | {str(name): column.values.tolist() for name, column in row.variables.items()}
+            for row in self.rows
+        ]
+        return {"effects": effects, "caveats": [caveat._asdict() for caveat in self.caveats]}
+
+    @property
+    def _is_whole(self) -> bool:
+        has_variables = all(name in self.variables for name in (*_READ, "loss_difference", "change", "horizon"))
+        return has_variables and {"pair", "merge"} <= set(self.dims) and self.sizes.get("arm") == len(ARMS)
+
+    def __repr__(self) -> str:
+        if not self._is_whole:
+            return super().__repr__()
+        return "\n".join([self.sentence, *(f"caveat: {caveat.text}" for caveat in self.caveats)])
+
+    def _repr_html_(self) -> str:
+        return display.html(self) if self._is_whole else super()._repr_html_()
+
+
+def _sentence(effect: Effect) -> str:
+    subject, happened, verdict = effect["change"].item(), bool(effect["happened"]), effect.verdict
+    merges = plural(effect["horizon"].item(), "merge")
+    when = f"by the end, {merges} later" if effect["to_the_end"] else f"so far, {merges} later"
+    if verdict == PENDING:
+        return f"no pair has been trained for {subject}, over {merges}"
+    if verdict in FAILED:
+        return f"{subject} has no average effect {when}: {_failures(effect, happened)}"
+    # The sentence is about its subject. If that happened, it is the unchanged arm that has it.
+    sign, made = (-1, "made") if happened else (1, "would make")
+    mean, low, high = effect.interval
+    unit, timing = effect["loss"].attrs.get("units", "nats"), _timing(effect, sign)
+    if verdict == NO_DIFFERENCE:
+        return f"{subject} {made} no difference to the loss {when}{timing}"
+    if not low < high:
+        moved = "moved" if happened else "would move"
+        return (
+            f"{subject} {moved} the loss by {sign * mean:+.2g} {unit} {when}, in one sample without an interval{timing}"
+        )
+    half = (high - low) / 2
+    digits = max(0, -math.floor(math.log10(max(half, abs(mean) / 1000)))) + 1
+    if verdict == UNDECIDED:
+        size = f"{sign * mean:+.{digits}f} ± {half:.{digits}f} {unit}"
+        return f"{subject} {made} no clear difference to the loss {when} ({size}){timing}"
+    costs, gains = ("cost", "gained") if happened else ("would cost", "would gain")
+    size = f"{abs(mean):.{digits}f} ± {half:.{digits}f} {unit}"
+    return f"{subject} {costs if sign * mean > 0 else gains} {size} {when}{_worth(effect)}{timing}"
+
+
+def _worth(effect: Effect) -> str:
+    tokens, seconds = (float(effect[f"difference_in_{unit}"].values.mean()) for unit in ("tokens", "seconds"))
+    if not math.isfinite(tokens):
+        return ": in some pairs more than all training since then"
+    if tokens * effect.interval[0] <= 0:  # the curves are too rough to convert the difference
+        return ""
+    return f": as much as {_two_digits(abs(tokens))} tokens, or {_two_digits(abs(seconds))} s of training"
+
+
+def _timing(effect: Effect, sign: int) -> str:
+    """Return a clause on the time that the subject added or saved, if any."""
+    changed_s, unchanged_s = (effect["duration_s"].sel(arm=arm).values for arm in ARMS)
+    added_s, low, high = mean_interval((sign * (changed_s - unchanged_s)).tolist())
+    if abs(added_s) <= NOTICEABLE_TIME * unchanged_s.mean() or low <= 0 <= high:
+        return ""
+    took = "took" if sign < 0 else "would take"
+    return f"; getting there {took} {_two_digits(abs(added_s))} s {'longer' if added_s > 0 else 'less'}"
+
+
+def _failures(effect: Effect, happened: bool) -> str:
+    sides = {"with it": UNCHANGED, "without it": CHANGED} if happened else {"with it": CHANGED, "without it": UNCHANGED}
+    clauses = []
+    for side, arm in sides.items():
+        for outcome in FAILED:
+            if count := int((effect["outcome"].sel(arm=arm) == outcome).sum()):
+                clauses.append(f"{side}, training {outcome} in {count} of {plural(effect.sizes['pair'], 'pair')}")
+    return "; ".join(clauses)
+
+
+def _two_digits(value: float) -> str:
+    rounded = float(f"{value:.2g}")
+    return f"{rounded:,.0f}" if rounded >= 10 else f"{rounded:g}"

@@ -1,0 +1,79 @@
+"""Trained pairs beside their run: ``effects/KEY/pair-N.json``, each whole or absent."""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+
+import msgspec
+
+from workbench.tape.errors import TapeError
+from workbench.tape.run_folder import RunFolder
+from workbench.utils.files import write_private
+
+logger = logging.getLogger(__name__)
+
+FORMAT = 1
+CHANGED, UNCHANGED = ARMS = ("changed", "unchanged")
+FINISHED = "finished"
+
+
+class ArmPoint(msgspec.Struct, array_like=True):
+    """An arm after a merge. All but ``merges`` and ``loss`` are sums since the fork."""
+
+    merges: int = 0
+    time_s: float = 0.0
+    tokens: int = 0  # processed
+    contributions: int = 0  # merged
+    possible: int = 0  # learners of the run, over all merges
+    staleness: int = 0  # [versions], over all contributions
+    loss: float | None = None  # validation loss [nat]; None where it was not evaluated, or is not finite
+
+
+class ArmCurve(msgspec.Struct):
+    """One arm from the fork on. Its ``outcome`` is ``finished``, ``diverged`` or ``stalled``."""
+
+    outcome: str
+    route: str
+    reason: str
+    points: list[ArmPoint]
+
+
+Pair = dict[str, ArmCurve]
+"""Both arms by name."""
+
+
+class _PairFile(msgspec.Struct):
+    format: int
+    subject: str = ""  # for a person who opens the file
+    arms: Pair = {}
+
+
+def read_pairs(run: Path, key: str) -> dict[int, Pair]:
+    """Return the stored pairs of a design by number. A damaged one is left out, and so trained again."""
+    pairs = {}
+    for path in (RunFolder(run).effects / key).glob("pair-*.json"):
+        try:
+            number, stored = (
+                int(path.stem.removeprefix("pair-")),
+                msgspec.json.decode(path.read_bytes(), type=_PairFile),
+            )
+        except (OSError, ValueError, msgspec.MsgspecError) as error:
+            logger.warning("%s is left out: %s", path, error)
+            continue
+        if stored.format > FORMAT:
+            raise TapeError(f"{path} has format {stored.format}, newer than {FORMAT}; update the workbench")
+        if stored.arms.keys() == set(ARMS):
+            pairs[number] = stored.arms
+    return pairs
+
+
+def write_pair(run: Path, key: str, subject: str, number: int, pair: Pair) -> None:
+    """Store a pair; if the folder takes none, warn and go on."""
+    effects = RunFolder(run).effects
+    try:
+        for folder in (effects, effects / key):
+            folder.mkdir(mode=0o700, exist_ok=True)
+        write_private(effects / key / f"pair-{number}.json", msgspec.json.encode(_PairFile(FORMAT, subject, pair)))
+    except OSError as error:
+        logger.warning("pair %d is not kept in %s: %s", number, effects, error.strerror)
