@@ -7,7 +7,6 @@ whose target is gone, and marked as skipped.
 
 from __future__ import annotations
 
-import tomllib
 from collections.abc import Iterable, Mapping
 from dataclasses import MISSING, asdict, fields, replace
 from typing import Any, NamedTuple
@@ -21,6 +20,7 @@ from workbench.faults.active import seeded
 from workbench.faults.kinds import LASTING_KINDS, Fault, FaultPlan, injected_fault, kind_and_target
 from workbench.faults.scenario import faults_of_tables, parse_chaos
 from workbench.protocol.records import Kind, Record
+from workbench.utils.files import parse_toml
 
 REAL = "real"
 SKIPPED_NAMED_MAX = 4
@@ -93,7 +93,7 @@ def plan_of(facts: Mapping[str, Any], config: RunConfig, clock: str) -> FaultPla
             return numbered(_from_texts(facts, config, clock))
         listed = msgspec.convert(facts["faults"], list[Fault])
         return numbered(FaultPlan(tuple(listed), str(facts.get("chaos", "")), str(facts.get("scenario", ""))))
-    except (msgspec.ValidationError, tomllib.TOMLDecodeError, ConfigError) as error:
+    except (msgspec.ValidationError, ConfigError) as error:
         raise ConfigError(
             f"the plan of faults in the header cannot be read: {error}; --no-faults resumes without it"
         ) from error
@@ -103,7 +103,7 @@ def _from_texts(facts: Mapping[str, Any], config: RunConfig, clock: str) -> Faul
     scenario, chaos = str(facts.get("scenario", "")), str(facts.get("chaos", ""))
     plan = FaultPlan()
     if scenario:
-        tables = tomllib.loads(scenario).get("fault", [])
+        tables = parse_toml(scenario, "scenario").get("fault", [])
         if not isinstance(tables, list):
             raise ConfigError("scenario: fault is not a list of tables")
         plan += FaultPlan(faults_of_tables(tables, "scenario", config), scenario=scenario)

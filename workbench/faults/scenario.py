@@ -73,6 +73,14 @@ def plan_of(asked: FaultPlanLike, config: RunConfig) -> FaultPlan:
     return FaultPlan(faults, scenario=scenario_of(asked))
 
 
+def faults_from(asked: FaultPlanLike | Sequence[Fault], config: RunConfig) -> tuple[Fault, ...]:
+    """Return the faults of whatever `plan_of` takes; a list may also hold `Fault` objects."""
+    if isinstance(asked, FaultPlan | str | Path):
+        return plan_of(asked, config).faults
+    tables = [entry for entry in asked if not isinstance(entry, Fault)]
+    return (*(entry for entry in asked if isinstance(entry, Fault)), *faults_of_tables(tables, "faults", config))
+
+
 def check_for_script(faults: Iterable[Fault], config: RunConfig) -> None:
     """Refuse faults that would have to act inside the step of the run's training script, if it has one."""
     for fault in faults if config.script.command else ():

@@ -133,7 +133,7 @@ def report(source: TableSource) -> dict[str, Any]:
     has_consensus = has_merges and has_rows(config.topology)
     return {
         "emulated": emulated(flatten(config)),
-        "bytes_sent": int(bytes_at_merges(tables)[-1]) if has_merges else 0,
+        "bytes_sent": bytes_sent(tables),
         "consensus_distance": or_none(consensus(tables)["distance"].values[-1]) if has_consensus else None,
         "declined_rounds": len(declined_rounds(tables)) if config.trigger != ALWAYS else None,
         "sequences": [int(sequences.min()), int(sequences.max())] if is_assigned else None,

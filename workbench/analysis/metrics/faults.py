@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import tomllib
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -16,6 +15,7 @@ from workbench.faults.kinds import COUNTED_KINDS, NUMBER_KINDS
 from workbench.protocol.details import Detail
 from workbench.protocol.records import Kind, learner_of
 from workbench.protocol.syncer.guards import REFUSED
+from workbench.utils.files import parse_toml
 
 PHASES = ("noticed", "restarted", "state", "step", "merge")
 """Phases of a recovery, each named by its end (docs/analyse/metrics.md, "Faults")."""
@@ -287,7 +287,7 @@ def uninjected_faults(tables: Tables, scenario: str, clock: str) -> list[dict[st
         "at_merge": len(tables["merges"]["event"]),
     }
     pending = []
-    for table in tomllib.loads(scenario).get("fault", []):
+    for table in parse_toml(scenario, "scenario").get("fault", []):
         for trigger, reached in come.items():
             if trigger in table and table[trigger] > reached:
                 target = table.get("learner") if not table["kind"].endswith("_syncer") else None

@@ -19,6 +19,7 @@ from workbench.datasets import corpus_of
 from workbench.datasets.prepare import inherit_data_files
 from workbench.errors import ConfigError
 from workbench.faults.kinds import Fault
+from workbench.faults.scenario import FaultPlanLike, faults_from
 from workbench.protocol.events import SettingsRequested
 from workbench.protocol.records import Kind
 from workbench.replay.environment import admit_parts, check_data, prepare_replay
@@ -95,7 +96,7 @@ def what_if(
     from_round: int | None = None,
     without: Sequence[int | str] = (),
     moved: Mapping[int, float] | None = None,
-    added: Sequence[Fault] = (),
+    added: FaultPlanLike | Sequence[Fault] = (),
     resimulate: bool = False,
     out: str | Path | None = None,
     path: str = "",
@@ -132,8 +133,8 @@ def what_if(
         keep processes running that ended without an injected fault.
     moved : mapping of int to float, optional
         Fault by number to the time at which it is injected instead [s from the start of rounds].
-    added : sequence of Fault, optional
-        Faults to add; their times count from the start of rounds.
+    added : path, or sequence of dict or Fault, optional
+        Faults to add, as ``faults`` of `workbench.launch`; their times count from the start of rounds.
     resimulate : bool
         Simulate from the start, whatever is changed. Without a change this tests the timing model: ``calibration``
         compares the merges with the parent's.
@@ -161,6 +162,7 @@ def what_if(
     parent = read_parent(run, path)
     admit_parts(parent.tape, trust)
     wanted = changes_of(in_force(parent, from_round), asked({**(changes or {}), **values}))
+    added = faults_from(added, parent.config)
     check_script_changes(parent, wanted, added)
     if seeds < 1:
         raise ConfigError(f"seeds = {seeds}; allowed: from 1")

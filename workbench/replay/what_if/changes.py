@@ -6,7 +6,6 @@ A change of arithmetic keeps the schedule. So records may differ in `VALUES`; an
 
 from __future__ import annotations
 
-import tomllib
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import islice
@@ -36,6 +35,7 @@ from workbench.faults.scenario import check_for_script, fault_of
 from workbench.protocol.records import SYNCER, Kind, Record, same
 from workbench.protocol.settings import SECOND
 from workbench.replay.what_if.parent import END, SHOWN, ParentRun, RecordedExit, ends_of, ends_without
+from workbench.utils.files import parse_toml
 
 ARITHMETIC, SCHEDULE = "arithmetic", "schedule"
 """Classes of an answer: one exact run on the schedule of the tape, or virtual time from a branch on."""
@@ -305,9 +305,9 @@ def _scripted(parent: ParentRun) -> list[Fault]:
     """Return the faults of the scenario that the run was started with."""
     text = parent.header.get("faults", {}).get("scenario", "")
     try:
-        tables = tomllib.loads(text).get("fault", []) if text else []
+        tables = parse_toml(text, "scenario").get("fault", []) if text else []
         return [fault_of(table, "scenario", parent.config.learners) for table in tables]
-    except (tomllib.TOMLDecodeError, ConfigError):
+    except ConfigError:
         return []  # of another version: its faults keep their time
 
 

@@ -14,7 +14,7 @@ from statistics import median
 from typing import Any, NamedTuple
 
 import xarray as xr
-from msgspec.structs import astuple
+from msgspec.structs import astuple, replace
 
 from workbench import display
 from workbench.algorithms.digest import digest
@@ -249,8 +249,18 @@ def _intervals(merges: Sequence[Record]) -> list[int]:
 def unlike(parent: Sequence[Record], child: xr.DataTree) -> int:
     """Return how many records differ in some column, or exist in only one of the two."""
     child_records = child.wb.records()
-    pairs = zip(map(astuple, parent), map(astuple, child_records), strict=False)
+    pairs = zip(map(_compared, parent), map(_compared, child_records), strict=False)
     return sum(not same(a, b) for a, b in pairs) + abs(len(parent) - len(child_records))
+
+
+_PROVENANCE = {Kind.PROCESS_STARTED: ("host", "pid"), Kind.FAULT_INJECTED: ("planned",)}
+"""Details that say where a process or a fault came from. A simulation has none, and no result depends on them."""
+
+
+def _compared(record: Record) -> tuple[Any, ...]:
+    if ignored := _PROVENANCE.get(Kind(record.kind)):
+        record = replace(record, detail={key: value for key, value in record.detail.items() if key not in ignored})
+    return astuple(record)
 
 
 @contextmanager
