@@ -18,7 +18,7 @@ from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.analysis.coordinates import with_coordinates
 from workbench.analysis.metrics.geometry import RECOMPUTED, against_m, by_merge, merge_coords
 from workbench.analysis.metrics.geometry import geometry_of as recorded_geometry
-from workbench.analysis.metrics.validation import efficiency, first_reach, merges_done
+from workbench.analysis.metrics.validation import efficiency, first_reach, merges_done, skipped_evaluations
 from workbench.analysis.tables import (
     Array,
     RunLike,
@@ -38,6 +38,7 @@ from workbench.replay.exact import opened as to_replay
 from workbench.replay.execution import Progress
 from workbench.replay.report import ReplayDiffers
 from workbench.tape import TapeError, open_tape
+from workbench.tape.causality.rollbacks import is_undone
 from workbench.tape.run_files import EvaluationRow, add_evaluations, folder_of
 from workbench.training.initial_weights import initial_weights
 from workbench.training.programs import open_program
@@ -65,7 +66,8 @@ def evaluate(
         Folder of the run.
     at : int, iterable of int, or "all"
         Numbers of merges after which to measure, 0 for the initial weights; negative ones count from the end;
-        ``"all"`` is every merge. By default, without ``reach``, those of the run's own evaluations.
+        ``"all"`` is every merge. By default, without ``reach``, those of the run's own evaluations, and those
+        that it skipped.
     reach : sequence of float
         Losses [nat]. For each the first merge that reached it is found by bisection.
     like : path, optional
@@ -99,10 +101,11 @@ def evaluate(
     if trust:  # else only a loss that is not stored yet needs the run's code
         admit_parts(tape, trust)
     done = merges_done(tables_of(tape))
-    total = int(done[-1]) if len(done) else 0
+    total = int((~is_undone(tables_of(tape)["merges"]["event"], tables_of(tape).rollbacks)).sum())
     wanted = sorted({_numbered(merges, total) for merges in _asked(at, total)})
     if not wanted and not reach:
-        wanted = sorted(set(tape["evals"].dataset["merges"].values.tolist()))
+        recorded = [merges for merges in tape["evals"].dataset["merges"].values.tolist() if merges <= total]
+        wanted = sorted({*recorded, *skipped_evaluations(tape)})
     config, measured_on = _measured_on(tape, None if like is None else open_tape(Path(like)))
     measure = _MergeEvaluator(folder, tape, config, measured_on, done, progress)
     with closing(measure):

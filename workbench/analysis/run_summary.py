@@ -16,6 +16,7 @@ from workbench.analysis.metrics.incidents import settings_changed
 from workbench.analysis.metrics.ledger import ledger_of, merged_share
 from workbench.analysis.metrics.participation import participation_of
 from workbench.analysis.metrics.staleness import contribution_means, staleness_of
+from workbench.analysis.metrics.validation import evaluated_s, merges_behind
 from workbench.analysis.presence import faults, presences
 from workbench.analysis.statistics import SummaryStatistics, spread
 from workbench.analysis.tables import (
@@ -24,6 +25,7 @@ from workbench.analysis.tables import (
     Tables,
     TableSource,
     accuracies,
+    has_kept_weights,
     or_none,
     tables_of,
     variable,
@@ -68,7 +70,7 @@ def facts(source: TableSource, *, written: bool = False) -> dict[str, Any]:
     """Describe a run: its configuration, how far it came, and whether it ended.
 
     ``written``: a process writes it at present. ``config`` has the keys of `SHOWN`, ``changed`` those that differ from
-    the preset with both values; both are of the start. ``config_last`` is ``config`` after all live changes.
+    the preset with both values; both are of the start. ``config_last`` is ``config`` after the live changes that last.
     ``duration_s`` counts from the start of rounds, which was at ``began_s`` on the
     processes' clocks. ``torn_bytes`` are of records that a crash cut off in mid-write. Of an ``imported`` run no key of
     ``config`` is known. ``merges`` are all on the tape, also the ``merges_rolled_back`` by a resume or a failover.
@@ -78,17 +80,17 @@ def facts(source: TableSource, *, written: bool = False) -> dict[str, Any]:
     attrs = source.attrs if isinstance(source, xr.DataTree) else {}
     began, ended = tables.span_ns
     closed, imported = bool(attrs.get("closed")), bool(attrs.get("imported"))
-    reasons = tables.events["reason"][tables.events_of(Kind.RUN_ENDED)].tolist()
-    if reasons and reasons[-1] in REACHED:
+    if tables.end_reason in REACHED:
         state = FINISHED
-    elif reasons or closed:
+    elif tables.end_event is not None or closed:
         state = STOPPED
     else:
         state = RUNNING if written else CUT_OFF
     base = config if imported else starting_point(config)
     merges = len(tables["merges"]["event"])
     first = {key: None if imported else getattr(config, key) for key in SHOWN}
-    live = {key: value for change in settings_changed(tables) for key, value in change["values"].items()}
+    changes = [change for change in settings_changed(tables) if not change.get("rolled_back")]
+    live = {key: value for change in changes for key, value in change["values"].items()}
     return {
         **{name: str(attrs.get(name, "")) for name in ("run_id", "clock", "code_version", "journal_head")},
         "preset": config.preset,
@@ -96,7 +98,7 @@ def facts(source: TableSource, *, written: bool = False) -> dict[str, Any]:
         "config_last": {key: live.get(key, value) for key, value in first.items()},
         "changed": {key: list(values) for key, values in diff(base, config).items()},
         "state": state,
-        "state_reason": str(reasons[-1]) if reasons else "",
+        "state_reason": tables.end_reason,
         "closed": closed,
         "merges": merges,
         "merges_rolled_back": _merges_rolled_back(tables),
@@ -112,11 +114,10 @@ def facts(source: TableSource, *, written: bool = False) -> dict[str, Any]:
 
 def _merges_rolled_back(tables: Tables) -> int:
     """Return the merges before the last return to a checkpoint that this checkpoint does not hold."""
-    cuts = {event: start["cut"] for event, start in tables.details_of(Kind.SYNCER_STARTED).items() if start.get("cut")}
-    if not cuts:
+    if not tables.rollbacks:
         return 0
-    resumed = max(cuts)
-    return int(np.count_nonzero(tables["merges"]["event"] < resumed) - sum(cuts[resumed]["versions"]))
+    last = tables.rollbacks[-1]
+    return int(np.count_nonzero(tables["merges"]["event"] < last.event) - last.merges)
 
 
 def summary(source: TableSource, config: RunConfig | None = None, sizes: Sequence[int] | None = None) -> dict[str, Any]:
@@ -144,6 +145,7 @@ def summary(source: TableSource, config: RunConfig | None = None, sizes: Sequenc
     """
     tables = tables_of(source, config, sizes)
     order = np.argsort(tables["evals"]["merges"], kind="stable")
+    order = order[has_kept_weights(tables["evals"], tables)[order]]
     losses, right = tables["evals"]["loss"][order].tolist(), accuracies(tables["evals"], tables)[order].tolist()
     first = losses[0] if losses and tables["evals"]["merges"].min() == 0 else None
     began, closed = tables.span_ns
@@ -266,7 +268,8 @@ def _quantities(tables: Tables, start_s: float, end_s: float, *, shares: bool) -
     tokens = float(steps["tokens"][ended].sum())
     yield _QuantityRow("tokens processed", int(ended.sum()), tokens / length, "tokens/s", tokens, "tokens")
     yield _mean("training loss", steps["loss"][ended], "nat")
-    yield _mean("validation loss", events["value"][happened(Kind.EVALUATED)], "nat")
+    weights_s = evaluated_s(tables, merges_behind(tables))
+    yield _mean("validation loss", tables["evals"]["loss"][(weights_s >= start_s) & (weights_s < end_s)], "nat")
     rounds, is_merged = len(happened(Kind.ROUND_OPENED)), inside(tables.merged_ns)
     yield _QuantityRow("rounds opened", rounds, rounds / length, "1/s")
     merges = int(is_merged.sum())

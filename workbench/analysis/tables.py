@@ -24,6 +24,7 @@ from workbench.datasets import ValidationSet, yardstick_of
 from workbench.protocol.details import Detail
 from workbench.protocol.records import FIRST_LEARNER, Kind, Record
 from workbench.tape import open_tape
+from workbench.tape.causality.rollbacks import Rollback, rollbacks_of
 from workbench.tape.journal.file import JournalContents
 from workbench.tape.ledger.vectorized import fragment_sizes
 from workbench.tape.schema import GROUPS as SCHEMA
@@ -89,6 +90,24 @@ class Tables(dict[str, Columns]):
         return list(self._sizes or [1] * max(1, self.fragments))
 
     @cached_property
+    def end_event(self) -> int | None:
+        """Event at which the run ended; None if it has not, or was resumed since."""
+        ended, starts = self.events_of(Kind.RUN_ENDED), self.events_of(Kind.SYNCER_STARTED)
+        if not len(ended) or "resume" in self.events["reason"][starts[starts > ended[-1]]].tolist():
+            return None
+        return int(ended[-1])
+
+    @property
+    def end_reason(self) -> str:
+        """Why the run ended; empty without an `end_event`."""
+        return "" if self.end_event is None else str(self.events["reason"][self.end_event])
+
+    @cached_property
+    def rollbacks(self) -> list[Rollback]:
+        """Returns to a checkpoint, in order."""
+        return rollbacks_of(self.events, self.details_of(Kind.SYNCER_STARTED))
+
+    @cached_property
     def span_ns(self) -> tuple[int, int]:
         """Start of rounds and end of the run [ns], or the last event while it is open.
 
@@ -96,12 +115,11 @@ class Tables(dict[str, Columns]):
         count: from then on rounds in flight are aborted, and learners leave.
         """
         events, time_ns = self.events, self.events["time_ns"]
-        ended = self.events_of(Kind.RUN_ENDED)
-        if not len(ended):
+        if self.end_event is None:
             return events.began_ns, events.highest("processes", 0)
         signs = self.events_of(Kind.ROUND_ABORTED, Kind.LEARNER_LOST)
         signs = signs[np.isin(events["reason"][signs].astype(str), ("run_ended", "ended"))]
-        began = int(time_ns[signs].min(initial=time_ns[ended[-1]]))
+        began = int(time_ns[signs].min(initial=time_ns[self.end_event]))
         return events.began_ns, max(began, events.latest_ns(Kind.MERGE_COMMITTED, Kind.MERGED))
 
     def since_began(self, time_ns: Any) -> Any:
@@ -298,7 +316,7 @@ def _evaluations(tree: xr.DataTree, tables: Tables) -> Mapping[str, Array]:
     digest = "" if measured_on is None else measured_on.digest
     kept = slice(0 if tree.attrs.get("other_yardstick") else None)
     own = {name: recorded[name][kept] for name in EVALUATION} | {"accuracy": accuracies(recorded, tables)[kept]}
-    known = set(own["merges"].tolist())
+    known = set(own["merges"][has_kept_weights(own, tables)].tolist())
     rows = [r for r in tree.attrs.get("evaluations", ()) if r["yardstick"] == digest and r["merges"] not in known]
     event = np.array([merges[row["behind"] - 1] if row["behind"] else 0 for row in rows], np.int64)
     more = {name: np.array([row[name] for row in rows], own[name].dtype) for name in ("merges", "tokens", "loss")}
@@ -307,6 +325,14 @@ def _evaluations(tree: xr.DataTree, tables: Tables) -> Mapping[str, Array]:
     joined = {name: np.r_[own[name], more[name]] for name in own}
     order = np.argsort(joined["merges"], kind="stable") if rows else slice(None)
     return {name: values[order] for name, values in joined.items()}
+
+
+def has_kept_weights(evals: Mapping[str, Array], tables: Tables) -> Array:
+    """Return which evaluations (eval,) are of weights that no rollback has discarded."""
+    is_kept = np.ones(len(evals["merges"]), bool)
+    for rollback in tables.rollbacks:
+        is_kept &= (evals["event"] > rollback.event) | (evals["merges"] <= rollback.merges)
+    return is_kept
 
 
 def accuracies(evals: Mapping[str, Array], tables: Tables) -> Array:

@@ -20,6 +20,7 @@ from workbench.utils.formatting import (
     plural,
     seconds,
 )
+from workbench.views import tape_text
 from workbench.views.incident_text import FAULTS_MAX, effect, heading, injected, injected_at, sentences, uninjected_text
 from workbench.views.summary_table import summary_rows
 from workbench.views.tape_text import first_settings, label, setting_text, word
@@ -134,6 +135,7 @@ def summary_lines(report: Report) -> Iterator[tuple[str, str]]:
         trained = (losses[1:] if len(losses) > 2 else losses)[-SPARK_MAX:]
         spark = sparkline(trained, min(trained), max(trained)) if len(trained) > 1 else ""
         yield loss_row.label, f"{loss_row.line}  {spark}"
+    yield from (("evaluations", note) for note in tape_text.evaluation_notes(report["validation"]))
     yield from ((row.label, row.line) for key, row in rows.items() if key not in SHOWN_ELSEWHERE)
 
 

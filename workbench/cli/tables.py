@@ -366,6 +366,7 @@ def validation(report: Report, width: int) -> Iterator[Any]:
     if report["accuracy"] is not None:
         yield f"accuracy {report['accuracy']:.1f} % of the validation images"
     yield Text(f"measured on {tape_text.validation_set_text(report['yardstick'])}", style="dim")
+    yield from (Text(f"evaluations: {note}", style="yellow") for note in tape_text.evaluation_notes(report))
     first = 1 if report["first"] is not None else 0
     if report["evaluations"] > first + 1:
         merges = series["merges"][first:]

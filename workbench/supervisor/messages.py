@@ -288,6 +288,9 @@ class ClosedMessage(TypedDict):
 
 # evaluations
 
+EVALUATIONS_WAITING_MAX = 8
+"""Most requests that wait for the evaluator; beyond that older ones are skipped."""
+
 
 @final
 class EvaluateNowMessage(TypedDict):

@@ -129,6 +129,11 @@ class _DerivedColumns:
             time_ns = self._read(table, name)
         else:
             time_ns = _at(self._read("events", "time_ns"), self._read(table, "event"))
+        if table == "evals":
+            # A loss stands at the time of its weights. Those of an import are a replica's, which its event names.
+            merged_ns = np.maximum(_at(self._read("events", "time_ns"), self._evaluated_merges()), self._origin_ns)
+            is_imported = self._read("events", "peer")[self._read("evals", "event")] >= 0
+            time_ns = np.where(is_imported, time_ns, merged_ns)
         return np.where(time_ns == -1, np.nan, (time_ns - self._origin_ns) * 1e-9)
 
     def _tokens_processed(self, table: str) -> Array:

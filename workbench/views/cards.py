@@ -28,7 +28,7 @@ from workbench.utils.caveat import Caveat
 from workbench.views import incident_text, markup
 from workbench.views.palette import GREEN, ORANGE, SKY, VERMILLION
 from workbench.views.summary_table import HEADLINE_KEYS, Quantity, comparison_row, quantity
-from workbench.views.tape_text import first_settings, setting_text
+from workbench.views.tape_text import evaluation_notes, first_settings, setting_text
 
 if TYPE_CHECKING:  # these load JAX
     from workbench.replay.report import ReplayReport
@@ -323,6 +323,7 @@ def _lines(tape: xr.DataTree, run: dict[str, Any]) -> list[tuple[str, str]]:
         ("began with", first_settings(run)),
         ("emulated", "; ".join(emulated(flatten(tables_of(tape).config)))),
         ("validation loss", f"{' → '.join(losses)} {evaluated['unit']}" if losses else "no evaluation"),
+        ("evaluations", "; ".join(evaluation_notes(evaluated))),
         ("faults", ", ".join(faults[:FAULTS_NAMED]) + more),
         ("events", f"{events:,}, numbered 0 to {events - 1:,}" if events else "0"),
     ]

@@ -149,6 +149,8 @@ def _left(row: Mapping[str, Any]) -> str:
 def _changed(row: Mapping[str, Any]) -> str:
     who = f", by {row['who']}" if row["who"] else ""
     text = f"{tape_text.change(row)}, changed {formatting.at(row['time_s'])} (revision {row['revision']}{who})"
+    if row.get("rolled_back"):
+        return f"{text}; undone by a return to a checkpoint"
     moved = pace_change(row.get("before"), row.get("after"), row.get("confounders", ()))
     return f"{text}; {moved}" if moved else text
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from workbench.config.aliases import documented_key
@@ -107,6 +107,18 @@ def setting_text(key: str, value: Any, sign: str = " = ") -> str:
     ('rounds = 86 merges', 'sync_interval 6')
     """
     return f"{documented_key(key)}{sign}{value_as_text(value)}{' merges' if key == 'rounds' else ''}"
+
+
+SKIPPED_NAMED_MAX = 8
+
+
+def evaluation_notes(report: Mapping[str, Any]) -> Iterator[str]:
+    """Yield what a run's validation curve lacks, and what is approximate; ``report`` is of `validation.report`."""
+    if skipped := report.get("skipped"):
+        merges = ", ".join(map(str, skipped[:SKIPPED_NAMED_MAX])) + (", …" if skipped[SKIPPED_NAMED_MAX:] else "")
+        yield f"{len(skipped):,} skipped, at merge {merges}; workbench evaluate RUN makes up for that"
+    if approximation := report.get("approximation"):
+        yield f"those made after the run are {approximation}"
 
 
 def first_settings(run: Mapping[str, Any]) -> str:

@@ -14,7 +14,7 @@ import xarray as xr
 from workbench.algorithms.digest import digest
 from workbench.analysis.run_summary import facts, summary
 from workbench.analysis.statistics import in_pairs, mean_difference, mean_interval
-from workbench.analysis.tables import RunLike, config_of, opened, or_none, tables_of, yardstick
+from workbench.analysis.tables import RunLike, Tables, config_of, opened, or_none, tables_of, yardstick
 from workbench.config import RunConfig
 from workbench.config.combinations import FIXED
 from workbench.config.emulation import emulated
@@ -26,6 +26,7 @@ from workbench.config.validate import idle_beside
 from workbench.errors import ConfigError
 from workbench.protocol.divergence import FAILED
 from workbench.protocol.records import Kind
+from workbench.tape.causality.rollbacks import is_undone
 
 RunStatistics = dict[str, Any]
 """Numbers of a run at its end, None if there is no value."""
@@ -103,7 +104,9 @@ NAMES_ONLY = ("preset",)
 """Keys without an effect of their own."""
 
 
-def settings_of(tape: xr.DataTree, config: RunConfig | None = None) -> dict[str, Any] | None:
+def settings_of(
+    tape: xr.DataTree, config: RunConfig | None = None, tables: Tables | None = None
+) -> dict[str, Any] | None:
     """Return all settings of a run by key; None for a tape without them, such as an import.
 
     Besides the configuration these are ``clock``, the planned faults (``faults.chaos``, ``faults.scenario``), and of a
@@ -136,15 +139,19 @@ def _files_digest(script: Mapping[str, Any]) -> str:
 
 
 def _in_force(asked: dict[str, Any], tape: xr.DataTree) -> dict[str, Any]:
-    """Return the configuration with the changes during the run, and the round from which each acted."""
+    """Return the configuration with the changes that no rollback undid, and the round from which each acted."""
     if tape.attrs.get("rows", {}).get("settings") == 0:
         return asked
     rows, events = tape["settings"].dataset, tape["events"].dataset
     opened = np.flatnonzero(events["kind"].values == int(Kind.ROUND_OPENED))
+    rollbacks = tables_of(tape).rollbacks
+    opened = opened[~is_undone(opened, rollbacks)]
     rounds, settings = events["round"].values, dict(asked)
     columns = (rows[name].values.tolist() for name in ("key", "value", "event"))
     for key, text, event in zip(*columns, strict=True):
         if key == "quarantined":  # the state of a learner, which the tape keeps among the settings
+            continue
+        if is_undone(event, rollbacks):
             continue
         later = opened[np.searchsorted(opened, event) :]
         since = f"from round {int(rounds[later[0]])}" if len(later) else "at its end"

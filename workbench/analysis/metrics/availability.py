@@ -241,16 +241,19 @@ def _quarantines(tables: Tables) -> dict[int, Array]:
 
 
 def _policies(tables: Tables) -> list[tuple[int, RunConfig]]:
-    """Return the configuration from each accepted change on."""
+    """Return the configuration from each accepted change on, and from each rollback."""
     keys = ("quorum", "grace", "grace_s", "grace_gamma", "grace_cap_steps", "pull_limit_min_s")
-    config = tables.config
-    result = [(spans.NEVER, config)]
-    for event, detail in tables.details_of(Kind.SETTING_CHANGED).items():
-        changed = {key: value for key, value in detail.get("values", {}).items() if key in keys}
-        if changed:
-            config = config.set(changed)
-            result.append((int(tables.events["time_ns"][event]), config))
-    return result
+    changes = tables.details_of(Kind.SETTING_CHANGED)
+    checkpoints = {rollback.event: rollback.checkpoint_event for rollback in tables.rollbacks} if changes else {}
+    config, by_event = tables.config, dict[int, RunConfig]()
+    for event in sorted([*changes, *checkpoints]):
+        if event in checkpoints:
+            earlier = [then for since, then in by_event.items() if since < checkpoints[event]]
+            config = by_event[event] = earlier[-1] if earlier else tables.config
+        elif changed := {key: value for key, value in changes[event].get("values", {}).items() if key in keys}:
+            config = by_event[event] = config.set(changed)
+    time_ns = tables.events["time_ns"]
+    return [(spans.NEVER, tables.config), *((int(time_ns[event]), then) for event, then in by_event.items())]
 
 
 def _moving_average(values: Array) -> Array:

@@ -17,6 +17,7 @@ from workbench.protocol.details import Detail, PassedOverCheckpoint
 from workbench.protocol.records import RENEWED, Kind, label_of, learner_of, process_of
 from workbench.protocol.syncer.checkpoint_notices import fallback_line, why_given_up, why_without
 from workbench.protocol.syncer.guards import POISON
+from workbench.tape.causality.rollbacks import is_undone
 
 DEADLY = ("kill", "exit", "kill_syncer")
 """Kinds of fault that end a process."""
@@ -202,7 +203,10 @@ def left_by_hand(tables: Tables) -> list[dict[str, Any]]:
 
 
 def settings_changed(tables: Tables) -> list[dict[str, Any]]:
-    """Return accepted changes of live settings in order, with the pace of merging before and after each."""
+    """Return accepted changes of live settings in order, with the pace of merging before and after each.
+
+    One that a return to a checkpoint undid has ``rolled_back``.
+    """
     changed = [
         event
         for event in _events(tables, Kind.SETTING_CHANGED)
@@ -220,6 +224,7 @@ def settings_changed(tables: Tables) -> list[dict[str, Any]]:
                 "who": str(change.detail.get("who", "")),
                 "values": dict(change.detail.get("values", {})),
                 **shares,
+                **({"rolled_back": True} if is_undone(change.event, tables.rollbacks) else {}),
                 "before": before,
                 "after": after,
                 **({"confounders": confounders(tables, change.time_ns, low, high)} if before and after else {}),

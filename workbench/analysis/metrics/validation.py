@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 import numpy as np
 import xarray as xr
 
-from workbench.analysis.metrics.exchanges import bytes_at_merges
+from workbench.analysis.metrics.exchanges import bytes_at_merges, declined_rounds, has_payloads
 from workbench.analysis.statistics import in_pairs, log_ratio
 from workbench.analysis.tables import (
     Array,
@@ -21,6 +21,7 @@ from workbench.analysis.tables import (
     accuracies,
     config_of,
     dataset,
+    has_kept_weights,
     opened,
     or_none,
     tables_of,
@@ -30,6 +31,7 @@ from workbench.analysis.tables import (
 )
 from workbench.errors import ConfigError
 from workbench.protocol.records import Kind
+from workbench.tape.causality.rollbacks import is_undone
 
 AXES = ("tokens_processed", "tokens_merged", "time_s", "merges", "rounds", "bytes_sent")
 """Costs that a loss may be plotted against."""
@@ -57,10 +59,9 @@ def merges_done(tables: Tables) -> Array:
     """
     merges = tables["merges"]
     done = np.arange(1, len(merges["event"]) + 1)
-    for event, detail in (tables.details_of(Kind.SYNCER_STARTED) if merges["epoch"].any() else {}).items():
-        if detail.get("cut"):
-            first = int(np.searchsorted(merges["event"], event))
-            done[first:] = sum(detail["cut"]["versions"]) + np.arange(1, len(done) - first + 1)
+    for rollback in tables.rollbacks:
+        first = int(np.searchsorted(merges["event"], rollback.event))
+        done[first:] = rollback.merges + np.arange(1, len(done) - first + 1)
     return done
 
 
@@ -83,13 +84,36 @@ def merged_s(tables: Tables, behind: Array) -> Array:
     return np.asarray(np.r_[0.0, np.maximum(tables.since_began(tables.merged_ns), 0.0)][behind])
 
 
+def evaluated_s(tables: Tables, behind: Array) -> Array:
+    """Return the time of each evaluation's weights (eval,) [s]: `merged_s`, but for an import the time in its log.
+
+    An imported evaluation names a replica, whose weights moved on with every step.
+    """
+    if (tables.events["peer"][tables.events_of(Kind.EVALUATED)[:1]] >= 0).any():
+        return np.asarray(tables.since_began(tables["evals"]["time_ns"]))
+    return merged_s(tables, behind)
+
+
 def measured(tables: Tables) -> dict[str, Array]:
     """Return the evaluations of a run, which hold for all runs with the same weights.
 
-    ``behind`` counts the rows of /merges up to the evaluated weights.
+    ``behind`` counts the rows of /merges up to the evaluated weights. Weights that were rolled back are left out.
     """
     evals, behind = tables["evals"], merges_behind(tables)
-    return {"loss": evals["loss"], "tokens_merged": evals["tokens"], "merges": evals["merges"], "behind": behind}
+    columns = {"loss": evals["loss"], "tokens_merged": evals["tokens"], "merges": evals["merges"], "behind": behind}
+    is_kept = has_kept_weights(evals, tables)
+    return {name: values[is_kept] for name, values in columns.items()}
+
+
+def costs_at_merges(tables: Tables) -> dict[str, Array]:
+    """Return the tokens processed, rounds opened and bytes sent up to each row of /merges, (merge,)."""
+    opened, merges = tables.events_of(Kind.ROUND_OPENED), tables["merges"]["event"]
+    _, first = np.unique(tables.events["round"][opened], return_index=True)
+    return {
+        "tokens_processed": processed_at_merges(tables),
+        "rounds": total_before(merges, opened[first], np.ones(len(first), int)),
+        "bytes_sent": bytes_at_merges(tables),
+    }
 
 
 def efficiency_of(tables: Tables, evaluations: dict[str, Array] | None = None) -> dict[str, Array]:
@@ -97,16 +121,9 @@ def efficiency_of(tables: Tables, evaluations: dict[str, Array] | None = None) -
 
     `MEANINGS` says up to when costs count.
     """
-    evaluations = evaluations or measured(tables)
-    opened, merges = tables.events_of(Kind.ROUND_OPENED), tables["merges"]["event"]
-    _, first = np.unique(tables.events["round"][opened], return_index=True)
-    costs = {
-        "tokens_processed": processed_at_merges(tables),
-        "rounds": total_before(merges, opened[first], np.ones(len(first), int)),
-        "bytes_sent": bytes_at_merges(tables),
-    }
+    evaluations, costs = evaluations or measured(tables), costs_at_merges(tables)
     evaluations = evaluations | {name: np.r_[0, cost][evaluations["behind"]] for name, cost in costs.items()}
-    evaluations["time_s"] = merged_s(tables, evaluations["behind"])
+    evaluations["time_s"] = evaluated_s(tables, evaluations["behind"])
     return {name: evaluations[name] for name in ("loss", *AXES)}
 
 
@@ -121,7 +138,8 @@ def efficiencies_of(tapes: Sequence[xr.DataTree]) -> list[dict[str, Array]]:
     for first, other in combinations(range(len(tapes)), 2):
         same = common_merges(tapes[first], tapes[other])
         for to, theirs in ((first, own[other]), (other, own[first])):
-            more = (theirs["behind"] <= same) & ~np.isin(theirs["behind"], pooled[to]["behind"])
+            discarded = 1 + np.flatnonzero(is_undone(tables[to]["merges"]["event"], tables[to].rollbacks))
+            more = (theirs["behind"] <= same) & ~np.isin(theirs["behind"], np.r_[pooled[to]["behind"], discarded])
             if more.any():
                 joined = {name: np.r_[values, theirs[name][more]] for name, values in pooled[to].items()}
                 order = np.argsort(joined["merges"], kind="stable")
@@ -146,7 +164,7 @@ def common_merges(run: xr.DataTree, other: xr.DataTree) -> int:
         return -1
     mine, theirs = (tables_of(tape)["merges"] for tape in (run, other))
     length = min(len(mine["digest"]), len(theirs["digest"]))
-    same = mine["epoch"][:length] == 0
+    same = np.ones(length, bool)
     for name in ("digest", "fragment", "epoch"):
         same &= mine[name][:length] == theirs[name][:length]
     return length if same.all() else int(np.argmin(same))
@@ -157,7 +175,8 @@ def curve_of(tables: Tables) -> dict[str, Array]:
 
     ``tokens`` are merged ones; see `MEANINGS` for the others.
     """
-    columns, right = efficiency_of(tables), accuracies(tables["evals"], tables)
+    columns, evals = efficiency_of(tables), tables["evals"]
+    right = accuracies(evals, tables)[has_kept_weights(evals, tables)]
     return {
         "loss": columns["loss"],
         "merges": columns["merges"],
@@ -252,17 +271,47 @@ def validation_curve(source: TableSource) -> xr.Dataset:
         "accuracy": "validation accuracy [%]",
         "tokens": "tokens merged",
         "tokens_processed": "tokens processed before the newest of the merges",
-        "time_s": "end of the evaluation [s]",
+        "ended_s": "end of the evaluation; NaN for one that was made after the run [s]",
     }
-    ended = {"time_s": tables.since_began(tables["evals"]["time_ns"])}
-    return dataset("eval", curve_of(tables) | ended, meanings)
+    evals = tables["evals"]
+    is_recorded = tables.events["kind"][evals["event"]] == Kind.EVALUATED
+    ended_s = np.where(is_recorded, tables.since_began(evals["time_ns"]), np.nan)[has_kept_weights(evals, tables)]
+    return dataset("eval", curve_of(tables) | {"ended_s": ended_s}, meanings).assign_attrs(approximation_mark(source))
+
+
+def approximation_mark(source: TableSource) -> dict[str, str]:
+    """Return ``approximation`` with its cause if some loss is of weights that another environment recomputed."""
+    if not isinstance(source, xr.DataTree):
+        return {}
+    marked = [row for row in source.attrs.get("evaluations", ()) if row.get("approximation")]
+    measured_on = yardstick(source) if marked else None
+    causes = [row["approximation"] for row in marked if measured_on and row["yardstick"] == measured_on.digest]
+    return {"approximation": causes[-1]} if causes else {}
+
+
+def skipped_evaluations(source: TableSource) -> list[int]:
+    """Return the merges at which ``eval_every`` or the end asked for an evaluation that the run does not have.
+
+    One that came late counts, if it came before the next was due. An open tape may still get those after its last.
+    """
+    tables = tables_of(source)
+    every, evaluated = tables.config.eval_every, np.sort(measured(tables)["merges"])
+    if not every or not len(evaluated) or not has_payloads(source):
+        return []
+    merges = tables["merges"]["event"]
+    rounds = np.sort(np.r_[merges, declined_rounds(tables)])  # the schedule counts both
+    merges_by_round = np.r_[0, np.cumsum(np.isin(rounds[~is_undone(rounds, tables.rollbacks)], merges))]
+    due = np.unique(np.r_[merges_by_round[::every], merges_by_round[-1]])
+    skipped = due[np.diff(np.r_[np.searchsorted(evaluated, due), len(evaluated)]) == 0]
+    is_closed = isinstance(source, xr.DataTree) and source.attrs.get("closed")
+    return [merge for merge in skipped.tolist() if is_closed or merge < evaluated[-1]]
 
 
 def efficiency(source: TableSource) -> xr.Dataset:
     """Return the validation loss against tokens processed, tokens merged, time, merges, rounds and bytes, by
     evaluation.
     """
-    return dataset("eval", efficiency_of(tables_of(source)), MEANINGS)
+    return dataset("eval", efficiency_of(tables_of(source)), MEANINGS).assign_attrs(approximation_mark(source))
 
 
 def tokens_to(source: TableSource, loss: float, of: str = "tokens_processed") -> Reach:
@@ -313,7 +362,7 @@ def report(source: TableSource, *, losses: Sequence[float] = ()) -> dict[str, An
     By default these are the lowest `ASKED_MAX` of `LADDER` that the run passed. ``first`` is the loss of the untrained
     model (None without that), ``accuracy`` that of the last weights [%], None of a model that tells no classes.
     ``time_s`` counts to the newest merge in the evaluated weights. ``yardstick`` is the validation set
-    (`workbench.datasets.ValidationSet`), None if it is not known.
+    (`workbench.datasets.ValidationSet`), None if it is not known. ``skipped`` is of `skipped_evaluations`.
     """
     tables, measured_on = tables_of(source), yardstick(source)
     curve = curve_of(tables)
@@ -321,6 +370,8 @@ def report(source: TableSource, *, losses: Sequence[float] = ()) -> dict[str, An
     asked = list(losses) or _passed(LADDER, val_losses) or _passed(TENTHS, val_losses)
     return {
         "evaluations": len(val_losses),
+        "skipped": skipped_evaluations(source),
+        **approximation_mark(source),
         "unit": unit_of(source),
         "accuracy": curve["accuracy"].tolist()[-1] if "accuracy" in curve else None,
         "first": val_losses[0] if val_losses and curve["merges"][0] == 0 else None,

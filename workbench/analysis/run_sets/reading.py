@@ -13,7 +13,7 @@ from workbench.analysis.run_sets.figures import VARIABLES
 from workbench.analysis.run_sets.quick_tables import quick_tables
 from workbench.analysis.run_sets.records import FAILURES, MISSING, UNREADABLE, RunRecord, record_of
 from workbench.analysis.run_sets.sweep_files import RECORD, RESULT, outcome_of, read_json, read_versioned
-from workbench.analysis.run_summary import CUT_OFF, RUNNING
+from workbench.analysis.run_summary import CUT_OFF, RUNNING, STOPPED
 from workbench.datasets.cache import cached_until_changed
 from workbench.errors import ConfigError
 from workbench.tape import TapeError, being_written, open_tape, run_files
@@ -66,6 +66,10 @@ def _is_running(path: Path) -> bool:
 def _of_open_tape(tape: xr.DataTree) -> RunRecord:
     record, path = record_of(tape), run_files.folder_of(tape)
     is_running = record.outcome == CUT_OFF and path is not None and _is_running(path)
+    # A closed tape whose journal is written again: the recorder of a resume has not committed yet.
+    is_resumed = record.outcome == STOPPED and tape.attrs.get("closed") and path is not None and being_written(path)
+    if is_resumed:
+        return record._replace(outcome=RUNNING, failure="")
     return record._replace(outcome=RUNNING) if is_running else record
 
 

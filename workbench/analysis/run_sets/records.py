@@ -23,7 +23,6 @@ from workbench.config.emulation import emulated
 from workbench.config.learning_rates import learning_rates
 from workbench.datasets.batches import tokenizes_in_step
 from workbench.protocol.divergence import DIVERGED, FAILED
-from workbench.protocol.records import Kind
 from workbench.protocol.syncer.budget import REACHED
 
 UNREADABLE, MISSING = "unreadable", "missing"
@@ -81,7 +80,7 @@ def record_of(tape: xr.DataTree, tables: Tables | None = None) -> RunRecord:
         validation_set=validation_set.digest if validation_set else "",
         too_short=still_falling(curve["tokens_processed"], curve["loss"]),
     )
-    if (settings := settings_of(tape, tables.config)) is not None:
+    if (settings := settings_of(tape, tables.config, tables)) is not None:
         config, steps = tables.config, int(tables["steps"]["g"].max(initial=0))
         settings[CHAOS] = settings.pop("faults.chaos")
         record = record._replace(
@@ -96,8 +95,7 @@ def record_of(tape: xr.DataTree, tables: Tables | None = None) -> RunRecord:
 
 def _ending(tape: xr.DataTree, tables: Tables, numbers: dict[str, Any]) -> tuple[str, str]:
     """Return the outcome of a run, and the reason unless it finished."""
-    reasons = tables.events["reason"][tables.events_of(Kind.RUN_ENDED)].tolist()
-    reason, merges = (reasons or [""])[-1], numbers["merges"]
+    reason, merges = tables.end_reason, numbers["merges"]
     first, last, imported = numbers["val_loss_first"], numbers["val_loss_last"], tape.attrs.get("imported") or {}
     if reason in FAILED:
         return reason, f"{reason} at merge {merges}"

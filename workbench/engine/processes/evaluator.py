@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from functools import cached_property
 from pathlib import Path
@@ -12,6 +13,7 @@ from workbench.algorithms.fragment_slots import FragmentSlots, read_slots
 from workbench.datasets import corpus_of
 from workbench.engine.processes import child
 from workbench.engine.processes.arguments import ProcessArguments
+from workbench.engine.processes.evaluation_backlog import EvaluationBacklog
 from workbench.engine.run_files import read_config
 from workbench.engine.transport.control_link import ProcessLink
 from workbench.errors import ConfigError
@@ -34,16 +36,28 @@ def main(link: ProcessLink[FromEvaluator, ToEvaluator], arguments: ProcessArgume
         link.send({"failed": str(error)})
         return 2
     link.send({"up": True})
+    backlog = EvaluationBacklog(evaluator.weights, 4 * sum(evaluator.sizes), time.monotonic)
+    # A link is not thread-safe, so the receiving thread gets one of its own on the same socket.
+    threading.Thread(target=_receive, args=(link.split_reader(), backlog), daemon=True).start()
     try:
-        for message in child.orders(link):
-            if "evaluate" in message:
-                link.send(evaluator.answer(message))
+        while (waiting := backlog.take()) is not None:
+            link.send(evaluator.answer(waiting.request, waiting.weights))
     except ScriptError as error:
         link.send({"failed": str(error), "script_error": error.code})
         return 2
     finally:
         evaluator.close()
     return 0
+
+
+def _receive(link: ProcessLink[FromEvaluator, ToEvaluator], backlog: EvaluationBacklog) -> None:
+    try:
+        for message in child.orders(link):
+            if "evaluate" in message:
+                backlog.put(message)
+    finally:
+        link.close()
+        backlog.close()
 
 
 class Evaluator:
@@ -67,10 +81,12 @@ class Evaluator:
         if "_program" in vars(self):
             self._program.close()
 
-    def answer(self, request: EvaluateMessage) -> EvaluatedMessage | MissedMessage:
-        """Return the loss of the requested versions, or ``missed`` if one of them was overwritten."""
+    def answer(
+        self, request: EvaluateMessage, copied: list[np.ndarray] | None = None
+    ) -> EvaluatedMessage | MissedMessage:
+        """Return the loss of the requested versions, or ``missed`` if one was overwritten and not ``copied``."""
         began = time.monotonic()
-        weights = self.weights(request["versions"])
+        weights = copied or self.weights(request["versions"])
         if weights is None:
             return {"missed": request["evaluate"]}
         scores = self._program.scores(weights)

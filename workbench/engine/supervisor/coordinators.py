@@ -13,7 +13,14 @@ from workbench.protocol.details import CheckpointCut, Detail
 from workbench.protocol.records import EVALUATOR, Kind
 from workbench.protocol.syncer.budget import falls_fast
 from workbench.supervisor.events import REMOVED, EvaluationStatus, ManagedProcess, ProcessHealthy
-from workbench.supervisor.messages import EvaluatedMessage, EvaluateMessage, FromProcess, WriteMessage, WrittenMessage
+from workbench.supervisor.messages import (
+    EVALUATIONS_WAITING_MAX,
+    EvaluatedMessage,
+    EvaluateMessage,
+    FromProcess,
+    WriteMessage,
+    WrittenMessage,
+)
 from workbench.utils.unvalidated import Unvalidated
 
 if TYPE_CHECKING:
@@ -24,36 +31,42 @@ CHECKPOINT_WRITERS_MAX = 2
 
 
 class EvaluationCoordinator:
-    """One evaluation at a time; requests in the meantime are coalesced into one, of the versions at its start.
+    """Passes the syncer's requests to the evaluator, and records its answers.
 
-    So an evaluator that is slower than the merges skips some, and the last evaluation uses the last merge.
+    The evaluator answers in order. If it is far behind it skips some, but never the newest, so an answer settles all
+    earlier requests too.
     """
 
     def __init__(self, driver: SupervisorDriver) -> None:
         self.driver = driver
-        self.asked_for: EvaluateMessage | None = None
-        self.waits = False
-        self.up = False
+        self.pending: list[EvaluateMessage] = []  # kept for an evaluator that starts, or starts again
+        self.waits = False  # for the syncer's answer to ``evaluate_now``
+        self._ready_process: int | None = None  # number of the evaluator's last start that came up
         self.last: EvaluatedMessage | None = None
 
     def asked(self, message: EvaluateMessage) -> None:
-        newest = self.asked_for or self.last
-        if newest and message["versions"] == newest["versions"]:
-            self.waits = False  # the syncer's own request has crossed an ``evaluate_now``
-        elif self.asked_for is None:
-            self.asked_for, self.waits = message, False
-            self._send()
-        else:
-            self.waits = True
+        newest = self.pending[-1] if self.pending else self.last
+        self.waits = False
+        # The versions are the same if the syncer's own request has crossed an ``evaluate_now``.
+        if newest is None or message["versions"] != newest["versions"]:
+            if len(self.pending) == EVALUATIONS_WAITING_MAX:
+                del self.pending[1]  # the first may be of the untrained model
+            self.pending.append(message)
+            if self._ready_process == self.driver.evaluator.number:
+                self.driver.evaluator.send(message)
         self._report_status()
 
     def on_message(self, message: FromProcess) -> None:
         if "up" in message:
-            self.up = True
-            self._send()
+            self._ready_process = self.driver.evaluator.number
+            for request in self.pending:
+                self.driver.evaluator.send(request)
             return
-        self.asked_for, fast = None, False
-        if "evaluated" in message:
+        fast = False
+        if "missed" in message:
+            self._settle(message["missed"])
+        elif "evaluated" in message:
+            self._settle(message["evaluated"])
             self.driver.dispatch(ProcessHealthy(self.driver.evaluator))
             fast = falls_fast(self.last["loss"] if self.last else None, message["loss"])
             self.last = message
@@ -69,15 +82,15 @@ class EvaluationCoordinator:
                 detail=detail,
             )
         # Ask the syncer for its current versions: the slots of those requested earlier may have been overwritten.
-        if self.waits or "missed" in message:
+        if "missed" in message and not self.pending:
             self.waits = self.driver.send_to_syncer({"evaluate_now": True})
-        elif fast:
+        elif fast and not self.pending:
             self.driver.send_to_syncer({"evaluate_soon": True})
         self._report_status()
 
     def _report_status(self) -> None:
         """Tell the machine whether the end of the run has to wait."""
-        pending = self.asked_for is not None or self.waits
+        pending = bool(self.pending) or self.waits
         self.driver.dispatch(EvaluationStatus(pending, self.last["seconds"] if self.last else 0.0))
 
     def again(self) -> None:
@@ -85,9 +98,8 @@ class EvaluationCoordinator:
         if self.waits:
             self.driver.send_to_syncer({"evaluate_now": True})
 
-    def _send(self) -> None:
-        if self.up and self.asked_for is not None:
-            self.driver.evaluator.send(self.asked_for)
+    def _settle(self, merges: int) -> None:
+        self.pending = [request for request in self.pending if request["evaluate"] > merges]
 
 
 class CheckpointCoordinator:

@@ -47,6 +47,12 @@ class ProcessLink(Generic[Outgoing, Incoming]):
         """File descriptor, to be watched."""
         return self.sock.fileno()
 
+    def split_reader(self) -> ProcessLink[Outgoing, Incoming]:
+        """Return a link that takes over the reading, for another thread; this one must only send from now on."""
+        reader: ProcessLink[Outgoing, Incoming] = ProcessLink(self.sock.dup(), self._frame_bytes_max)
+        reader._incoming, self._incoming = self._incoming, bytearray()
+        return reader
+
     @property
     def waiting(self) -> bool:
         """Whether something waits to be sent."""

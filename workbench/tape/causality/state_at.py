@@ -20,6 +20,7 @@ from workbench.protocol.syncer.state import RoundState
 from workbench.tape.causality.index import Ints
 from workbench.tape.causality.queries import index_of
 from workbench.tape.causality.restored_versions import NO_VERSION, restored_versions
+from workbench.tape.causality.rollbacks import is_undone, rollbacks_of
 from workbench.tape.causality.run_state import LearnerAtMoment, Moment, RoundAtMoment
 from workbench.tape.errors import TapeError
 from workbench.tape.ledger.vectorized import totals_at
@@ -351,7 +352,9 @@ class MomentIndex:
             return None
         book, fixed = settings_book_of(self.config), fixed_settings_of(self.config)
         details = self._tape.details_of(Kind.SETTING_CHANGED)
-        for change in self.events.of(Kind.SETTING_CHANGED, stop=event + 1).tolist():
+        changes = self.events.of(Kind.SETTING_CHANGED, stop=event + 1)
+        rollbacks = rollbacks_of(self.events, self._tape.details_of(Kind.SYNCER_STARTED)) if len(changes) else []
+        for change in changes[~is_undone(changes, rollbacks, event)].tolist():
             values = details.get(change, {}).get("values", {})
             if "quarantined" not in values:
                 book.apply(values, fixed)

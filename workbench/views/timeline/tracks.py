@@ -13,6 +13,7 @@ from workbench.analysis.metrics.faults import fault_spans
 from workbench.analysis.metrics.incidents import settings_changed
 from workbench.analysis.metrics.participation import first_opened_ns
 from workbench.analysis.metrics.staleness import behind_of
+from workbench.analysis.metrics.validation import merges_behind
 from workbench.analysis.presence import presences
 from workbench.analysis.tables import NS, Array, Tables, once, tables_of
 from workbench.errors import ConfigError
@@ -289,6 +290,8 @@ def _validation_loss(tape: xr.DataTree, window: Window) -> TrackLine:
         time_s = tables.since_began(evals["time_ns"][rows])
     else:
         merges, (first, stop) = np.clip(evals["merges"], 0, tables.sliced["merges"].count), _merges_in(tables, window)
+        if tables.rollbacks:
+            merges = merges_behind(tables)  # discarded merges keep their rows
         order = np.argsort(merges, kind="stable")
         # The initial weights stand at 0 s, and those after n merges at the row n - 1.
         rows = _thinned(order[covering(merges[order], (first + 1 if window[0] > 0 else 0, stop))])
