@@ -27,7 +27,7 @@ from workbench.analysis.metrics.staleness import (
     staleness_by_learner_and_fragment,
     staleness_over_time,
 )
-from workbench.analysis.metrics.usefulness import usefulness
+from workbench.analysis.metrics.usefulness import loss_gain_by_staleness, usefulness
 from workbench.analysis.metrics.validation import efficiency, tokens_to, validation_curve
 from workbench.analysis.patterns import find
 from workbench.analysis.run_summary import summary, within
@@ -110,6 +110,7 @@ class TapeAnalyses(TapeAccessor):
 
     critical_path = _method(critical_path, needs="rounds")
     find = _method(find)
+    loss_gain_by_staleness = _method(loss_gain_by_staleness, needs="usefulness")
     payload_bytes = _method(payload_bytes)
     tokens_to = _method(tokens_to)
     why = _method(why)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable, Sequence
 from contextlib import closing
 from dataclasses import dataclass
@@ -32,11 +33,11 @@ from workbench.analysis.tables import (
 from workbench.config import RunConfig
 from workbench.datasets import ValidationSet, corpus_of, yardstick_of
 from workbench.errors import ConfigError
+from workbench.replay.approximation import ApproximationCheck
 from workbench.replay.environment import admit_parts, check_training
 from workbench.replay.exact import Replay, Replayed, replay
 from workbench.replay.exact import opened as to_replay
 from workbench.replay.execution import Progress
-from workbench.replay.report import ReplayDiffers
 from workbench.tape import TapeError, open_tape
 from workbench.tape.causality.rollbacks import is_undone
 from workbench.tape.run_files import EvaluationRow, add_evaluations, folder_of
@@ -44,6 +45,8 @@ from workbench.training.initial_weights import initial_weights
 from workbench.training.programs import open_program
 from workbench.training.trainer import Program
 from workbench.utils.paths import local_path
+
+logger = logging.getLogger(__name__)
 
 
 def evaluate(
@@ -80,7 +83,8 @@ def evaluate(
     Returns
     -------
     xarray.Dataset
-        All evaluations of the run on that set, as in ``tape.wb.efficiency()``.
+        All evaluations of the run on that set, as in ``tape.wb.efficiency()``. If another environment than the
+        run's came to slightly other weights, the attribute ``approximation`` names it.
 
     Raises
     ------
@@ -89,7 +93,7 @@ def evaluate(
     TapeError
         There is no tape of a training run, or its folder cannot be written.
     ReplayDiffers
-        The replay differs from the run.
+        The replay differs from the run, in the run's own environment.
 
     Examples
     --------
@@ -184,7 +188,8 @@ class _MergeEvaluator:
         behind = int(np.flatnonzero(self.done == merges)[-1]) + 1 if merges else 0
         weights = self._session.flat_weights(behind - 1) if merges else initial_weights(self.config, self.folder)
         scores = self._program.scores(weights)
-        row = EvaluationRow(behind, merges, self._tokens(behind), scores.loss, self.measured_on.digest, scores.accuracy)
+        tokens, mark = self._tokens(behind), self._session.approximation if merges else ""
+        row = EvaluationRow(behind, merges, tokens, scores.loss, self.measured_on.digest, scores.accuracy, mark)
         add_evaluations(self.folder, str(self.run.attrs["run_id"]), [row], self.measured_on._asdict())
         self.losses[merges] = scores.loss
 
@@ -213,7 +218,8 @@ def _close_in(measure: _MergeEvaluator, loss: float, total: int) -> None:
 
 
 def to_json(curve: xr.Dataset) -> dict[str, Any]:
-    return {str(name): column.values.tolist() for name, column in curve.variables.items()}
+    marks = {name: text for name, text in curve.attrs.items() if name == "approximation"}
+    return {str(name): column.values.tolist() for name, column in curve.variables.items()} | marks
 
 
 BLOCK = 1 << 16
@@ -264,7 +270,7 @@ def geometry(run: RunLike, progress: Progress | None = None, trust: Any = False)
     ConfigError
         The data is not that of the run, or a custom part is not trusted.
     ReplayDiffers
-        The replay differs from the run.
+        The replay differs from the run, in the run's own environment.
     """
     tape, config, text, programs = to_replay(opened(run), trust=trust, data=None)
     recorded = recorded_geometry(tables_of(tape))
@@ -272,12 +278,16 @@ def geometry(run: RunLike, progress: Progress | None = None, trust: Any = False)
     if merges * learners * learners > CELLS_MAX:
         raise TapeError(f"{merges} merges of {learners} learners have {merges * learners**2} pairs; up to {CELLS_MAX}")
     execution = Replay(config, open_program(config, text, source=folder_of(tape)), programs)
-    pairs, columns = _measured(_watched(execution, progress), (merges, learners))
+    gradients, attrs = _watched(execution, progress), {"source": RECOMPUTED}
+    if approximation := ApproximationCheck(tape).require(execution.findings):
+        logger.warning("the geometry is %s", approximation)
+        attrs["approximation"] = approximation
+    pairs, columns = _measured(gradients, (merges, learners))
     data = by_merge(columns, _NAMES)
     data["pair_cosine"] = variable(("merge", "learner", "other"), pairs, "cosine between two outer gradients")
     data["merged_norm"] = variable("merge", recorded["merged_norm"], "norm of the merged outer gradient, recorded")
     coords = {**merge_coords(tape, recorded), "other": np.arange(learners)}
-    result = against_m(xr.Dataset(data, coords, {"source": RECOMPUTED}), ("mean_cosine", "mean_norm_ratio"))
+    result = against_m(xr.Dataset(data, coords, attrs), ("mean_cosine", "mean_norm_ratio"))
     return with_coordinates(result, tape)
 
 
@@ -285,9 +295,6 @@ def _watched(execution: Replay, progress: Progress | None) -> list[MergeGradient
     watched: Any = InstrumentedArithmetic(execution.syncer.arithmetic)
     execution.syncer.arithmetic = watched
     execution.run(progress=progress)
-    if execution.findings.match == "diverged":
-        first = execution.findings.first
-        raise ReplayDiffers(f"the replay has other weights than the run: {first.text() if first else 'unknown'}")
     return watched.seen
 
 

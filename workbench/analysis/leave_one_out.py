@@ -15,6 +15,7 @@ from workbench.algorithms.custom_parts import RuleFailed, discount_of
 from workbench.algorithms.merging import MergeRow, MergeSettings
 from workbench.analysis.tables import config_of, tables_of, yardstick
 from workbench.config.combinations import has_rows
+from workbench.replay.approximation import ApproximationCheck
 from workbench.replay.environment import check_training
 from workbench.replay.exact import opened
 from workbench.replay.execution import Replay
@@ -47,7 +48,7 @@ def merge_losses(
 ) -> dict[int, MergeLosses]:
     """Return the losses of some rows of /merges: stored ones, and the others by one replay, which stores them.
 
-    Raises as `workbench.replay.exact.replay` does, and `ReplayDiffers` if that comes to other weights than the run.
+    Raises as `workbench.replay.exact.replay` does, and `ReplayDiffers` as `ApproximationCheck.require` does.
     """
     validation_set = yardstick(tape)
     file = LossGainFile(folder_of(tape), str(tape.attrs["run_id"]), validation_set.digest if validation_set else "")
@@ -83,6 +84,7 @@ class _LeaveOneOutReplay:
             raise ReplayDiffers(f"the tape contradicts itself: {contradictions[0].text()}")
         self._program = open_program(config, corpus, source=folder_of(tape))
         self._replay = Replay(config, self._program, programs)
+        self._check = ApproximationCheck(tape)
         self._syncer = self._replay.syncer
         self._syncer.before_merge = self._leave_out
         self._histories, self._last = histories, max(histories)
@@ -95,11 +97,10 @@ class _LeaveOneOutReplay:
     def run(self, report: ProgressCallback) -> None:
         def after_merge(done: int, total: int) -> None:
             merge = done - 1
-            if self._replay.findings.match == "diverged":
-                raise self._differs()
+            approximation = self._check.require(self._replay.findings)
             if merge in self._histories:
-                after = self._loss_now()
-                self.measured[merge] = MergeLosses(merge, self._histories[merge], self._before, after, self._without)
+                history, after = self._histories[merge], self._loss_now()
+                self.measured[merge] = MergeLosses(merge, history, self._before, after, self._without, approximation)
             report(done, self._last + 1, "merges")
 
         with closing(self._replay):

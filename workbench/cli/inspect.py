@@ -111,13 +111,14 @@ def run_evaluate(arguments: argparse.Namespace) -> int:
     reach = numbers_in(arguments.reach, REACH)
 
     from workbench.analysis.evaluation import evaluate, to_json
+    from workbench.views.tape_text import evaluation_notes
 
     with reporting("merges replayed") as report:
         curve = evaluate(arguments.run, at, reach=reach, like=arguments.like, progress=report, trust=arguments.trust)
     columns = [curve[name].values.tolist() for name in ("merges", "tokens_processed", "loss")]
     rows = [(count(merges), count(tokens), f"{loss:.4f}") for merges, tokens, loss in zip(*columns, strict=True)]
     drawn = output.aligned("", (">merges", ">tokens processed", ">loss [nats]"), rows)
-    output.print_result(arguments.json, to_json(curve), [drawn])
+    output.print_result(arguments.json, to_json(curve), [drawn, *evaluation_notes(curve.attrs)])
     return 0
 
 

@@ -23,7 +23,8 @@ def weights(tree: xr.DataTree, merge: int | None = None) -> dict[str, np.ndarray
     """Return the global weights just after a merge by tensor name (float32); by default those at the end of the tape.
 
     The final weights are read from the run's folder, if it stores them. Otherwise the first call replays from the
-    nearest checkpoint up to the merge. Later calls continue from there, and go back without recomputing.
+    nearest checkpoint up to the merge. Later calls continue from there, and go back without recomputing. In
+    another environment than the run's they may be approximate; a warning then names it.
 
     Parameters
     ----------
@@ -34,7 +35,7 @@ def weights(tree: xr.DataTree, merge: int | None = None) -> dict[str, np.ndarray
     Raises
     ------
     ReplayDiffers
-        The replay came to other weights than the run.
+        The replay came to other weights than the run, in the run's own environment.
     """
     from workbench.tape.checkpoints.weights import final_params
 

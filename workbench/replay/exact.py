@@ -5,6 +5,7 @@ A run is recomputed only as far as its results are asked for, and from the neare
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -18,6 +19,7 @@ from workbench.algorithms.flat_tensors import with_frozen
 from workbench.config import RunConfig, from_toml
 from workbench.datasets import Corpus, corpus_of
 from workbench.protocol.records import SYNCER, Kind
+from workbench.replay.approximation import ApproximationCheck
 from workbench.replay.environment import (
     admit_parts,
     check_data,
@@ -38,6 +40,8 @@ from workbench.training.frozen_file import initial_digest
 from workbench.training.programs import open_program
 
 __all__ = ["Replay", "ReplayDiffers", "ReplayReport", "Replayed", "replay"]
+
+logger = logging.getLogger(__name__)
 
 KEPT_BYTES = 1 << 30
 """Most bytes of merged fragments that are kept; beyond that the oldest go."""
@@ -164,6 +168,9 @@ class Replayed:
     ----------
     weights_start : StartingPoint or None
         Where the recomputation began that gave the last weights after a merge.
+    approximation : str
+        Empty if the last weights that were returned are the run's. Otherwise it names the other environment that
+        recomputed them, and the largest difference from the tape. It is also logged as a warning.
 
     Examples
     --------
@@ -192,6 +199,8 @@ class Replayed:
         self._side: _Pass | None = None  # for weights, from a checkpoint
         self._report: ReplayReport | None = None
         self.weights_start: StartingPoint | None = None
+        self.approximation = self._final_approximation = ""
+        self._check = ApproximationCheck(tape)
 
     @property
     def report(self) -> ReplayReport:
@@ -202,6 +211,7 @@ class Replayed:
             execution = self._main.execution
             execution.run(self._order, partial(self._done, self._main))
             self._report = report_of(execution, environment_differences(self._tape))
+            self._final_approximation = self._check.mark(execution.findings)
             self.close()
         return self._report
 
@@ -218,7 +228,8 @@ class Replayed:
     def flat_weights(self, merge: int | None = None) -> list[np.ndarray]:
         """Return the global weights just after a merge, by fragment.
 
-        They are recomputed from the nearest checkpoint before it, and compared with the tape from there on.
+        They are recomputed from the nearest checkpoint before it, and compared with the tape from there on. In
+        another environment than the run's they may be an `approximation`.
 
         Parameters
         ----------
@@ -233,16 +244,16 @@ class Replayed:
         Raises
         ------
         ReplayDiffers
-            The replay differs from the tape by more than 1e-6, or could not continue.
+            The replay differs from the tape by more than 1e-6 in the run's own environment, or could not continue.
         TapeError
             There is no such merge.
         """
-        return self.report.final if merge is None else self._weights_after(merge)[0]
+        return self._final_report().final if merge is None else self._weights_after(merge)[0]
 
     def weights(self, merge: int | None = None) -> dict[str, np.ndarray]:
         """Return the global weights just after a merge by tensor name, float32; see `flat_weights`."""
         if merge is None:
-            return dict(self.report.weights())
+            return dict(self._final_report().weights())
         flats, execution = self._weights_after(merge)
         return with_frozen(tensors_by_name(execution.fragmentation, flats), execution.frozen)
 
@@ -275,6 +286,16 @@ class Replayed:
             return self._shortcuts.extents.merges
         return len(self._passes[0].execution.merges)
 
+    def _mark(self, approximation: str) -> None:
+        if approximation and not self.approximation:
+            logger.warning("the weights are %s", approximation)
+        self.approximation = approximation
+
+    def _final_report(self) -> ReplayReport:
+        report = self.report
+        self._mark(self._final_approximation)
+        return report
+
     def _weights_after(self, merge: int) -> tuple[list[np.ndarray], Execution]:
         merge = checked_merge(merge, self._merges)
         having = (begun for begun in self._passes if begun.covers(merge) and begun.kept.weights(merge))
@@ -282,8 +303,7 @@ class Replayed:
         weights = chosen.kept.weights(merge)
         if weights is None:
             raise ReplayDiffers(f"merge {merge} cannot be replayed: {chosen.first_difference()}")
-        if chosen.execution.findings.match == "diverged":
-            raise ReplayDiffers(f"the replay has other weights than the run: {chosen.first_difference()}")
+        self._mark(self._check.require(chosen.execution.findings))
         self.weights_start = chosen.execution.start
         return weights, chosen.execution
 
@@ -365,7 +385,7 @@ def replay(
     Raises
     ------
     TapeError
-        There is no tape, it is damaged, or it lacks what a replay needs.
+        There is no tape, it is damaged, or it lacks what a replay needs; or the chosen range is empty.
     ConfigError
         The data is not that of the run, or a part of its own is not trusted.
     """

@@ -9,7 +9,7 @@ import numpy as np
 import xarray as xr
 
 from workbench.config import RunConfig
-from workbench.protocol.records import SYNCER, label_of
+from workbench.protocol.records import SYNCER, Kind, label_of
 from workbench.replay.checkpoint_start import programs_from
 from workbench.replay.program import Programs, ProgramStep, read_programs
 from workbench.replay.report import Difference
@@ -58,12 +58,26 @@ class Extents:
         return checked_merge(self._upto, self._merge_events.size) + 1
 
     def check_ends(self) -> None:
-        """Raise `TapeError` if ``since`` or ``upto`` is a merge that the tape lacks."""
-        for end in (self._since, self._upto):
-            if end is not None and not isinstance(end, Cut):
-                checked_merge(end, self._merge_events.size)
+        """Raise `TapeError` if ``since`` or ``upto`` is a merge that the tape lacks, or if they are out of order."""
+        ends = [end for end in (self._since, self._upto) if end is not None and not isinstance(end, Cut)]
+        merges = [checked_merge(end, self._merge_events.size) for end in ends]
+        if len(merges) == 2 and merges[0] >= merges[1]:
+            raise TapeError(
+                f"the range is empty: nothing lies after merge {merges[0]} and up to merge {merges[1]}; "
+                "choose a start before the end"
+            )
 
     def of_report(self) -> Extent:
+        """Return what a report executes; raise `TapeError` if ``since`` leaves nothing to compare."""
+        self.check_ends()
+        extent = self._from_nearest_checkpoint()
+        if extent.before is not None and extent.programs.broken is None:
+            steps = (step for program in extent.programs.steps.values() for step in program)
+            if all(extent.before[step.event] for step in steps if step.record.kind in (Kind.STEP_ENDED, Kind.MERGED)):
+                raise TapeError("the range is empty: no inner step and no merge follows its start; start earlier")
+        return extent
+
+    def _from_nearest_checkpoint(self) -> Extent:
         """Return everything after the nearest checkpoint that lies wholly in what is not compared."""
         since, upto = self._since, self._upto
         if since is None or not self.checkpoints:

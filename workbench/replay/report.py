@@ -16,6 +16,7 @@ from workbench.config.registry import own_names
 from workbench.protocol.records import Kind, label_of
 from workbench.replay.program import OutOfOrder, ProgramStep
 from workbench.replay.starting_point import FROM_THE_START, StartingPoint
+from workbench.training.learner_arithmetic import TENSORS
 
 if TYPE_CHECKING:
     from workbench.replay.execution import Execution
@@ -128,7 +129,8 @@ class DifferenceLog:
         """Compare numbers and lists of numbers by name, bit for bit; of a list the first that differs is noted."""
         for name in sorted(recorded.keys() | computed.keys()):
             on_tape, here = (np.ravel(each.get(name, [])).tolist() for each in (recorded, computed))
-            if len(on_tape) != len(here) or any(isinstance(value, str) for value in (*on_tape, *here)):
+            is_digest = name.endswith("digest") or name == TENSORS  # these have no distance from each other
+            if is_digest or len(on_tape) != len(here) or any(isinstance(value, str) for value in (*on_tape, *here)):
                 self.values(step, place, f"{name}{where}", on_tape, here)
                 continue
             pairs = zip(on_tape, here, strict=True)

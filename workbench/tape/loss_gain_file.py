@@ -36,6 +36,7 @@ class MergeLosses(msgspec.Struct, frozen=True):
     before: float | None
     after: float | None
     without: dict[int, float | None]
+    approximation: str = ""  # names the environment that recomputed the weights, if they are not the run's
 
 
 class _FormatNumber(msgspec.Struct):

@@ -137,6 +137,7 @@ class EvaluationRow(msgspec.Struct, frozen=True):
     loss: float
     yardstick: str
     accuracy: float | None = None
+    approximation: str = ""  # names the environment that recomputed the weights, if they are not the run's
 
 
 class _EvaluationsFile(msgspec.Struct):

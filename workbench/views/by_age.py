@@ -8,7 +8,7 @@ import holoviews as hv
 import numpy as np
 import xarray as xr
 
-from workbench.analysis.statistics import ratio_interval
+from workbench.analysis.metrics.usefulness import gains_within_merges, loss_gain_by_staleness
 from workbench.analysis.tables import Array
 from workbench.errors import ConfigError
 from workbench.views.figure_style import AxisSpec, FigureStyle, axis, chart, dims, line
@@ -18,7 +18,6 @@ from workbench.views.sources import FigureSource, dataset, known
 GROUP_WIDTH = 0.8
 """Width of all learners' bars at one staleness [versions]."""
 TICKS_MAX = 16
-MILLION = 1e6
 
 
 def ages(
@@ -87,56 +86,49 @@ def usefulness(
 def loss_gain(
     source: FigureSource, *, width: int | None = None, height: int | None = None, theme: str = "light"
 ) -> hv.Overlay:
-    """Gain in validation loss per token of a contribution over its staleness, with 95 % intervals.
+    """Loss gain of stale contributions minus that of the fresh ones in the same merges, with 95 % intervals.
 
-    Contributions that were merged alone are drawn apart: each gains its whole merge, and one of several only what the
-    others cannot make up for.
+    Each staleness shows its number of merges, n. This is a diagnostic of single merges: the effect of stale work on
+    the whole run can have the opposite sign.
 
     Parameters
     ----------
-    source : tape, run folder, run, or Dataset of ``tape.wb.usefulness(loss=True)``
-        A run is measured at all its merges, unless that was done before.
+    source : tape, run folder, run, or Dataset of ``tape.wb.loss_gain_by_staleness()`` or ``usefulness(loss=True)``
+        A run is measured at all merges that hold fresh and stale work, unless that was done before.
     width, height, theme : optional
         Size [pixels]; ``light`` or ``dark``.
     """
-    if isinstance(source, xr.Dataset) and "loss_gain" not in source:
+    gains, style = _compared_gains(source), FigureStyle.of(width, height, theme)
+    staleness, difference, low, high, merges = (
+        gains[name].values for name in ("staleness", "difference", "low", "high", "merges")
+    )
+    across = AxisSpec("age", "staleness [versions]", 0.5, staleness.max(initial=1) + 0.5)
+    axes = across, axis("loss_gain", "gain, stale minus fresh [nat]", np.r_[0.0, difference, low, high])
+    colour = line_colour(style.theme, 0)
+    corners = np.stack([staleness - 0.04, low, staleness + 0.04, high], 1)[np.isfinite(low)]
+    boxes = hv.Rectangles(corners, ["age", "loss_gain", "right", "top"])
+    points = hv.Scatter((staleness, difference, merges), *dims(*axes, "merges"))
+    layers = [
+        line(np.array([across.low, across.high]), np.zeros(2), axes, "", style.theme.faint, width=1),
+        boxes.opts(color=colour, alpha=0.3, line_alpha=0, backend="bokeh"),
+        points.opts(color=colour, size=7, tools=["hover"], backend="bokeh"),
+    ]
+    ticks = [(int(versions), f"{versions} (n = {count})") for versions, count in zip(staleness, merges, strict=True)]
+    title = f"{'Approximate loss' if 'approximation' in gains.attrs else 'Loss'} gain within merges, 95 % intervals"
+    if not ticks:
+        return chart([], style, title, axes, empty="no measured merge holds both fresh and stale work")
+    return chart(layers, style, title, axes, more={"xticks": ticks[:: 1 + 2 * len(ticks) // TICKS_MAX]})
+
+
+def _compared_gains(source: FigureSource) -> xr.Dataset:
+    run = known(source)
+    if not isinstance(run, xr.Dataset):
+        return loss_gain_by_staleness(run)
+    if "stale_gain" in run:
+        return run
+    if "loss_gain" not in run:
         raise ConfigError("the Dataset has no loss_gain; expected one of tape.wb.usefulness(loss=True)")
-    data = dataset(known(source), "usefulness", "staleness", "tokens", "contributors", "merge", loss=True)
-    measured = np.isfinite(data["loss_gain"].values + data["staleness"].values) & (data["tokens"].values > 0)
-    is_alone = data["contributors"].values == 1
-    groups = {"merged with others": measured & ~is_alone, "merged alone": measured & is_alone}
-    gains = {label: _gain_per_token(data.isel(contribution=rows)) for label, rows in groups.items() if rows.any()}
-    style, (across, ticks) = FigureStyle.of(width, height, theme), _age_axis(data["staleness"].values[measured])
-    heights = np.concatenate([[0.0], *(table[1:4].ravel() for table in gains.values())])
-    axes = across, axis("loss_gain", "gain [nat per million tokens]", heights)
-    zero = line(np.array([across.low, across.high]), np.zeros(2), axes, "", style.theme.faint, width=1)
-    layers = [zero] if gains else []
-    for place, (label, (staleness, gain, low, high, merges)) in enumerate(gains.items()):
-        at, colour = (
-            staleness + 0.16 * (place - (len(gains) - 1) / 2),
-            line_colour(style.theme, list(groups).index(label)),
-        )
-        corners = np.stack([at - 0.04, low, at + 0.04, high], 1)[np.isfinite(low)]
-        boxes = hv.Rectangles(corners, ["age", "loss_gain", "right", "top"], label=label)
-        points = hv.Scatter((at, gain, merges), *dims(*axes, "merges"), label=label)
-        layers.append(boxes.opts(color=colour, alpha=0.3, line_alpha=0, backend="bokeh"))
-        layers.append(points.opts(color=colour, size=7, tools=["hover"], backend="bokeh"))
-    title = "Loss gain per token over staleness, 95 % intervals"
-    return chart(layers, style, title, axes, empty="nothing was merged", more=ticks)
-
-
-def _gain_per_token(data: xr.Dataset) -> Array:
-    """Return staleness, gain per million tokens, its lower and upper limit, and number of merges, (5, staleness).
-
-    The contributions of a merge depend on each other, so a merge is one sample.
-    """
-    columns = []
-    for staleness in np.unique(data["staleness"].values):
-        rows = data["staleness"].values == staleness
-        merge = np.unique(data["merge"].values[rows], return_inverse=True)[1]
-        gains, tokens = (np.bincount(merge, data[name].values[rows]) for name in ("loss_gain", "tokens"))
-        columns.append((staleness, *ratio_interval(gains, tokens / MILLION)[:3], len(gains)))
-    return np.array(columns).T
+    return gains_within_merges(dataset(run, "usefulness", "staleness", "merge"))
 
 
 def _age_axis(age: Array) -> tuple[AxisSpec, dict[str, Any]]:

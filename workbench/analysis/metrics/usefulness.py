@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from pathlib import Path
 from typing import Any
 
@@ -11,10 +12,13 @@ import xarray as xr
 from workbench.analysis.coordinates import CONTRIBUTION
 from workbench.analysis.metrics.geometry import geometry_of
 from workbench.analysis.metrics.staleness import staleness_of
+from workbench.analysis.statistics import mean_interval
 from workbench.analysis.tables import Array, Tables, TableSource, tables_of, variable
 from workbench.errors import ConfigError
 from workbench.protocol.records import Kind
 from workbench.utils.progress import ProgressCallback
+
+logger = logging.getLogger(__name__)
 
 
 def usefulness(
@@ -38,9 +42,11 @@ def usefulness(
     loss : bool
         Whether to add ``loss_gain``: the validation loss after the merge without the contribution, minus that with it.
         Without its only contribution a merge is not made. That takes one replay, and an evaluation for each
-        contribution and merge. Results are kept in ``loss_gains.json`` beside the tape.
+        contribution and merge. Results are kept in ``loss_gains.json`` beside the tape. A gain is a diagnostic of one
+        merge, and shrinks as training goes on; `loss_gain_by_staleness` compares gains within merges.
     sample : int, optional
-        With ``loss``: measure and return only this many merges, drawn at random. A larger sample holds a smaller one.
+        With ``loss``: measure and return only this many merges, drawn at random. Those that hold both fresh and stale
+        work come first. A larger sample holds a smaller one.
     trust, data : optional
         With ``loss``: as for `workbench.replay`. Results that are kept need neither.
     progress : callable, optional
@@ -53,7 +59,8 @@ def usefulness(
         (also as ``age``), ``steps``, ``tokens``, ``weight`` (share of its merge), ``contributors`` (of that merge),
         ``scale`` (factor of a staleness discount on it), ``norm`` and ``cosine`` (NaN if it was merged alone). Norm
         and cosine are those after a correction. With ``loss`` also ``loss_gain`` and ``merge_gain`` (the loss before
-        the merge minus that after it) [nat]; above 0 is good, and NaN stands for a loss that is not finite.
+        the merge minus that after it) [nat]; above 0 is good, and NaN stands for a loss that is not finite. If
+        another environment than the run's came to slightly other weights, the attribute ``approximation`` names it.
 
     Raises
     ------
@@ -62,7 +69,7 @@ def usefulness(
     ConfigError
         ``sample`` is no positive number, the corpus is not that of the run, or a custom part is not trusted.
     ReplayDiffers
-        The replay differs from the run.
+        The replay differs from the run, in the run's own environment.
 
     Examples
     --------
@@ -73,16 +80,109 @@ def usefulness(
         if sample is not None:
             raise ConfigError(f"sample = {sample!r} chooses the merges whose loss is measured; add loss=True")
         return _recorded(tables_of(source))
+    return _with_gains(source, sample, trust, data, progress, only_mixed=False)
+
+
+def loss_gain_by_staleness(
+    source: TableSource,
+    *,
+    sample: int | None = None,
+    trust: Any = False,
+    data: str | Path | None = None,
+    progress: ProgressCallback | None = None,
+) -> xr.Dataset:
+    """Compare the loss gain of stale contributions with that of the fresh ones in the same merges.
+
+    This is a diagnostic of single merges. The effect of stale work on the whole run can have the opposite sign.
+
+    Parameters
+    ----------
+    source : tape
+        Left out in a call of ``tape.wb``.
+    sample : int, optional
+        Measure only this many of the merges that hold both fresh and stale work.
+    trust, data, progress : optional
+        As for ``tape.wb.usefulness(loss=True)``, whose kept results and errors it shares.
+
+    Returns
+    -------
+    xarray.Dataset
+        Along ``staleness`` [versions], from 1: the number of ``merges`` compared; the mean ``stale_gain`` and
+        ``fresh_gain`` of a contribution in them [nat]; their ``difference``, with a 95 % interval from ``low`` to
+        ``high`` (NaN for one merge). It is empty if no merge holds both.
+    """
+    return gains_within_merges(_with_gains(source, sample, trust, data, progress, only_mixed=True))
+
+
+def gains_within_merges(worth: xr.Dataset) -> xr.Dataset:
+    """Return `loss_gain_by_staleness` for contributions of `usefulness`.
+
+    The contributions of a merge depend on each other, so a merge is one sample.
+    """
+    merge, staleness, gain = (worth[name].values for name in ("merge", "staleness", "loss_gain"))
+
+    def mean_by_merge(versions: float) -> tuple[Array, Array]:
+        rows = (staleness == versions) & np.isfinite(gain)
+        merges, places = np.unique(merge[rows], return_inverse=True)
+        return merges, np.bincount(places, gain[rows]) / np.bincount(places)
+
+    fresh_merges, fresh_gains = mean_by_merge(0)
+    table = []
+    for versions in np.unique(staleness[staleness > 0]):
+        stale_merges, stale_gains = mean_by_merge(versions)
+        stale, fresh = (
+            stale_gains[np.isin(stale_merges, fresh_merges)],
+            fresh_gains[np.isin(fresh_merges, stale_merges)],
+        )
+        if len(stale):
+            table.append((versions, len(stale), stale.mean(), fresh.mean(), *mean_interval((stale - fresh).tolist())))
+    levels, counts, *columns = np.array(table, float).reshape(-1, 2 + len(_COMPARED)).T
+    gains = {
+        name: variable("staleness", column, _COMPARED[name]) for name, column in zip(_COMPARED, columns, strict=True)
+    }
+    return xr.Dataset(
+        {"merges": variable("staleness", counts.astype(int), "merges that hold such work and fresh work"), **gains},
+        {"staleness": variable("staleness", levels.astype(int), "merges of the fragment since the base [versions]")},
+        {name: text for name, text in worth.attrs.items() if name == "approximation"},
+    )
+
+
+_COMPARED = {
+    "stale_gain": "mean loss gain of a contribution of this staleness [nat]",
+    "fresh_gain": "mean loss gain of a fresh contribution in the same merges [nat]",
+    "difference": "stale minus fresh [nat]",
+    "low": "lower limit of the difference, 95 % [nat]",
+    "high": "upper limit of the difference, 95 % [nat]",
+}
+
+
+def _with_gains(
+    source: TableSource,
+    sample: int | None,
+    trust: Any,
+    data: str | Path | None,
+    progress: ProgressCallback | None,
+    *,
+    only_mixed: bool,
+) -> xr.Dataset:
+    """Return the contributions of a sample of merges with their gains; mixed merges hold fresh and stale work."""
     if not isinstance(source, xr.DataTree):
         raise ConfigError("loss=True replays the run, so it needs its tape, and not only tables")
     from workbench.analysis.leave_one_out import check_measurable, merge_losses  # it loads JAX
 
     check_measurable(source)
     tables = tables_of(source)
-    merges = _sampled(len(tables["merges"]["event"]), sample)
-    losses = merge_losses(source, merges.tolist(), trust, data, progress)
     recorded = _recorded(tables)
-    rows = recorded.isel(contribution=np.isin(recorded["merge"].values, merges))
+    merge_of, staleness = recorded["merge"].values, recorded["staleness"].values
+    mixed = np.intersect1d(merge_of[staleness == 0], merge_of[staleness > 0])
+    merges = _sampled(len(tables["merges"]["event"]), sample, mixed)
+    if only_mixed:
+        merges = np.intersect1d(merges, mixed)
+    losses = merge_losses(source, merges.tolist(), trust, data, progress)
+    rows = recorded.isel(contribution=np.isin(merge_of, merges))
+    if marks := [losses[merge].approximation for merge in sorted(losses) if losses[merge].approximation]:
+        logger.warning("the loss gains are %s", marks[-1])
+        rows = rows.assign_attrs(approximation=marks[-1])
     cells = zip(rows["merge"].values.tolist(), rows["learner"].values.tolist(), strict=True)
     measured = [(losses[merge].before, losses[merge].after, losses[merge].without[m]) for merge, m in cells]
     before, after, without = np.array(measured, float).reshape(-1, 3).T
@@ -92,13 +192,14 @@ def usefulness(
     )
 
 
-def _sampled(total: int, sample: int | None) -> Array:
-    """Return rows of /merges. Every n-th would meet only some fragments, which take turns."""
+def _sampled(total: int, sample: int | None, preferred: Array) -> Array:
+    """Return rows of /merges, ``preferred`` ones first. Every n-th would meet only some fragments, which take turns."""
     if sample is None:
         return np.arange(total)
     if isinstance(sample, bool) or not isinstance(sample, int | np.integer) or sample < 1:
         raise ConfigError(f"sample = {sample!r}; allowed: a number of merges from 1, or None for all {total}")
-    return np.sort(np.argsort(np.random.default_rng(0).random(total))[:sample])
+    ranks = np.random.default_rng(0).random(total) - np.isin(np.arange(total), preferred)
+    return np.sort(np.argsort(ranks)[:sample])
 
 
 def _recorded(tables: Tables) -> xr.Dataset:
