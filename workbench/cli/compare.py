@@ -225,10 +225,14 @@ def _losses(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
         return
     loss, decisive = comparison.curves["loss"].values, comparison.curves["told"].values
     measured = (comparison.curves["least"] == comparison.curves["most"]).values
+    shared = comparison.curves["shared"].values
     rows = [
         (
             formatting.count(int(points[i])) if comparison.axis != "time_s" else f"{points[i]:.2f}",
-            *(_loss(loss[:, i], measured[run, i], decisive[run, i], run) for run in range(len(letters))),
+            *(
+                "as A" if shared[run, i] else _loss(loss[:, i], measured[run, i], decisive[run, i], run)
+                for run in range(len(letters))
+            ),
         )
         for i in output.spread_out(len(points), POINTS_MAX)
     ]

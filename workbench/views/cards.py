@@ -13,7 +13,12 @@ import xarray as xr
 from workbench.analysis.compare.comparison import Comparison
 from workbench.analysis.compare.contest import Contest
 from workbench.analysis.compare.divergence import setting_title
-from workbench.analysis.compare.settings import NAMES_ONLY, SEEDS, WITHOUT, naming
+from workbench.analysis.compare.forks import BEFORE_FORK
+from workbench.analysis.compare.injected_faults import (
+    ADDED,
+    WITHOUT,
+)
+from workbench.analysis.compare.settings import NAMES_ONLY, SEEDS, naming
 from workbench.analysis.merge_reasons import Why
 from workbench.analysis.metrics import goodput, participation, validation
 from workbench.analysis.metrics.faults import fault_effects
@@ -165,20 +170,28 @@ def names_of(comparison: Comparison, names: Sequence[str]) -> list[str]:
     """Return a name for each run: the values of the settings that differ, else the last part of its own name."""
     varied = naming(comparison.settings, [run["method"] for run in comparison.runs]) or comparison.settings
     own = [DIGEST.sub("", name.rpartition("/")[2]) for name in names]
+    if varied.keys() & {WITHOUT, ADDED}:  # a what-if with other faults is always virtual
+        varied = {key: values for key, values in varied.items() if key != "clock"}
     if len(varied) > KEYS_MAX:
         return own
     labels = [
-        DIGEST.sub("", ", ".join(filter(None, (_value(key, values[number]) for key, values in varied.items()))))
+        DIGEST.sub("", ", ".join(filter(None, (_value(key, values, number) for key, values in varied.items()))))
         for number in range(len(own))
     ]
     return [text if text and len(text) <= NAME_MAX else name for text, name in zip(labels, own, strict=True)]
 
 
-def _value(key: str, value: Any) -> str:
+def _value(key: str, values: Sequence[Any], number: int) -> str:
+    """Return the part of a run's name for one setting, given the values of all runs."""
+    value = values[number]
+    if key in (WITHOUT, ADDED):
+        listed, unlisted = ("without", "with") if key == WITHOUT else ("with", "without")
+        every = dict.fromkeys(name for names in values for name in names or ())
+        varying = [name for name in every if not all(name in (names or ()) for names in values)]
+        own = [name for name in varying if name in (value or ())]
+        return f"{listed if own else unlisted} {', '.join(own or varying)}"
     if value is None or value == "":
         return ""
-    if key == WITHOUT:
-        return f"without {', '.join(value) if isinstance(value, list | tuple) else value}"
     return value if isinstance(value, str) and value[:1].isalpha() else f"{documented_key(key)} {value}"
 
 
@@ -200,6 +213,8 @@ def verdict(comparison: Comparison, names: Sequence[str]) -> str:
     sets = {None if validation_set is None else validation_set["digest"] for validation_set in comparison.yardsticks}
     if len(sets) > 1:
         return "Not comparable: their losses were measured on different validation sets."
+    if any(caveat.code == BEFORE_FORK for caveat in comparison.caveats):
+        return "Not comparable: a run has no validation loss from after the fork."
     unsure = " Whether their validation set is the same was not recorded." if None in sets else ""
     if comparison.contest is not None and any(row["n"] > 1 for row in comparison.groups):
         return _over_seeds(names, comparison, comparison.contest) + unsure
@@ -221,22 +236,29 @@ def _change(comparison: Comparison) -> str:
     parent, child = comparison.runs[:2]
     if len(comparison.runs) > 2 or child["parent"] != parent["label"]:
         return ""
-    removed = comparison.settings.get(WITHOUT, (None, None))[1] or ()
-    kept = [fault for fault in parent["faults"] if fault in child["faults"]]
-    if kept != child["faults"] or len(kept) + len(removed) != len(parent["faults"]):
-        return ""  # faults were added or moved, which no setting shows
+    removed, added = (_new_faults(comparison, key) for key in (WITHOUT, ADDED))
+    if len(child["faults"]) != len(parent["faults"]) - len(removed) + len(added):
+        return ""  # one of the runs ended before a fault, for example
     changes = []
     for key, (before, after) in comparison.settings.items():
-        if key == WITHOUT and not before:
-            changes.append(f"leaving out the {value_text(after)}")
+        if key == WITHOUT and removed:
+            changes.append(f"leaving out the {value_text(removed)}")
+        elif key == ADDED and added:
+            changes.append(f"adding a {value_text(added)}")
         elif switch := re.fullmatch(rf"{re.escape(str(before))}, ([^,]+) from round (\d+)", str(after)):
             changes.append(f"switching {documented_key(key)} to {switch[1]} at round {switch[2]}")
-        elif key == WITHOUT or " from round " in f"{before}{after}":
+        elif key in (WITHOUT, ADDED) or " from round " in f"{before}{after}":
             return ""
         elif key not in (*SEEDS, *NAMES_ONLY, "clock"):
             changes.append(f"setting {documented_key(key)} to {value_text(after)}")
     subject = " and ".join(changes)
     return subject[:1].upper() + subject[1:]
+
+
+def _new_faults(comparison: Comparison, key: str) -> list[str]:
+    """Return the faults that the second of two runs lists under a key, and the first does not."""
+    before, after = comparison.settings.get(key, (None, None))
+    return [name for name in after or () if name not in (before or ())]
 
 
 def _over_seeds(names: Sequence[str], comparison: Comparison, contest: Contest) -> str:
@@ -257,10 +279,16 @@ def _over_seeds(names: Sequence[str], comparison: Comparison, contest: Contest) 
 
 
 def _of_single_runs(comparison: Comparison, names: Sequence[str], change: str) -> str:
-    """Compare the last losses if the runs processed equally many tokens, else those at the last place that tells."""
+    """Compare the last losses of what-ifs and of runs with equally many tokens, else at the last place that tells.
+
+    For a what-if that place may lie just after the fork, where the change has had no time to act.
+    """
     last = [run["val_loss_last"] for run in comparison.figures]
     if comparison.held["tokens"]["equal"] and None not in last:
         loss, where = np.array(last, float), "at the end, after equally many tokens"
+    elif None not in last and any(run["parent"] for run in comparison.runs):
+        tokens = [run["tokens_processed"] for run in comparison.figures]
+        loss, where = np.array(last, float), f"at the end, after {min(tokens):,.0f} to {max(tokens):,.0f} tokens"
     else:
         curves = comparison.curves
         there = np.flatnonzero(curves["told"].values.all(0) & np.isfinite(curves["loss"].values).all(0))

@@ -9,7 +9,10 @@ from typing import Any
 import numpy as np
 import xarray as xr
 
-from workbench.analysis.compare.settings import SCRIPT_FILES, SEEDS, WITHIN, WITHOUT
+from workbench.analysis.compare.injected_faults import (
+    WITHOUT,
+)
+from workbench.analysis.compare.settings import SCRIPT_FILES, SEEDS, WITHIN
 from workbench.analysis.run_sets.curves import COSTS, CURVES
 from workbench.analysis.run_sets.grid import DERIVED, INCIDENTAL, SWEPT
 from workbench.analysis.run_sets.records import FAILURES, MISSING
@@ -30,6 +33,7 @@ GRAVEST_FIRST = (
     "failed_seeds",
     "missing_seeds",
     "unfinished",
+    "before_fork",
     "validation_sets",
     "incomparable",
     "confounded",
@@ -41,6 +45,7 @@ GRAVEST_FIRST = (
     "untuned",
     "grid_edge",
     "emulated",
+    "approximate",
 )
 """All codes."""
 
@@ -242,6 +247,8 @@ def tuning_caveats(sides: Sides, chosen: Collection[str] = ()) -> Iterator[Cavea
 def _best_at_edge(runs: xr.Dataset, rate: str, whose: str) -> Iterator[Caveat]:
     """Yield a caveat if the best or chosen value of a swept learning rate is the lowest or highest of its grid."""
     best = runs[rate].values.ravel()
+    if best.dtype.kind in "US":  # a rate that changed during a run is a history in words, which has no order
+        return
     if rate in runs.dims:
         losses = runs["val_loss"].mean([dim for dim in runs["val_loss"].dims if dim != rate], skipna=False)
         edges = runs[rate].attrs.get("grid_edges", [min(best), max(best)])

@@ -16,6 +16,10 @@ from workbench import display
 from workbench.analysis.compare.caveats import in_order
 from workbench.analysis.compare.contest import Contest, contest_caveats, contest_of
 from workbench.analysis.compare.divergence import Divergence, first_divergence, incomparable
+from workbench.analysis.compare.forks import fork_place
+from workbench.analysis.compare.injected_faults import (
+    with_injected_faults,
+)
 from workbench.analysis.compare.settings import (
     NOT_DATA_PARALLEL,
     SEEDS,
@@ -32,7 +36,14 @@ from workbench.analysis.compare.settings import (
     observations,
     settings_of,
 )
-from workbench.analysis.metrics.validation import MEANINGS, bracket, check_axis, efficiencies_of, first_reach
+from workbench.analysis.metrics.validation import (
+    MEANINGS,
+    approximation_mark,
+    bracket,
+    check_axis,
+    efficiencies_of,
+    first_reach,
+)
 from workbench.analysis.statistics import PAIRED
 from workbench.analysis.tables import (
     Array,
@@ -201,7 +212,8 @@ def compare(
         raise ConfigError(f"{len(given)} runs to compare; allowed: {RUNS_MIN} to {RUNS_MAX}")
     tapes = on_one_validation_set([opened(run) for run in given])
     labels = _labels(given, tapes)
-    settings, figures = [settings_of(tape) for tape in tapes], figures_of(tapes)
+    settings = with_injected_faults([settings_of(tape) for tape in tapes], tapes.__getitem__)
+    figures = figures_of(tapes)
     seeds = [(run.get("seed"), run.get("what-if seed")) if run is not None else ("unknown",) for run in settings]
     counted, repeats, copies = zip(*(observations(tapes, group, seeds) for group in groups_of(settings)), strict=True)
     alone = [[number] for numbers in repeats for number in numbers]
@@ -249,6 +261,9 @@ def _caveats(
 ) -> Iterator[Caveat]:
     for caution in comparison.cautions[: len(comparison.failed)]:
         yield Caveat("failed_seeds", caution)
+    for label, tape in zip(comparison.labels, tapes, strict=True):
+        for mark in approximation_mark(tape).values():
+            yield Caveat("approximate", f"the losses of {label} that were measured after the run are {mark}")
     if NOT_DATA_PARALLEL in comparison.cautions:
         yield Caveat("not_data_parallel", NOT_DATA_PARALLEL)
     of_contest = contest_caveats(comparison.contest, comparison.groups, tapes, settings) if comparison.contest else []
@@ -309,7 +324,8 @@ def curves(tapes: Sequence[xr.DataTree], labels: Sequence[str], axis: str) -> xr
     """Return losses at common points of an axis: all evaluations that lie between evaluations of every run.
 
     Between two evaluations of a run the logarithm of the loss is interpolated. ``least`` and ``most`` are the losses
-    measured around a point, both equal to ``loss`` if it was measured there.
+    measured around a point, both equal to ``loss`` if it was measured there. Up to its fork from the first run, a
+    run is ``shared``, and no difference is ``told``.
     """
     efficiencies = efficiencies_of(tapes)
     points = common_points([columns[axis] for columns in efficiencies])
@@ -317,6 +333,8 @@ def curves(tapes: Sequence[xr.DataTree], labels: Sequence[str], axis: str) -> xr
         np.stack(each) for each in zip(*(at_points(run, axis, points) for run in efficiencies), strict=True)
     )
     decisive = ((least == most) & (least[0] == most[0])) | (least > most[0]) | (most < least[0])
+    forks = np.array([-np.inf, *(fork_place(tapes[0], tape, axis) for tape in tapes[1:])])
+    is_shared = points <= forks[:, None]
     both = ("run", "point")
     return xr.Dataset(
         {
@@ -324,7 +342,8 @@ def curves(tapes: Sequence[xr.DataTree], labels: Sequence[str], axis: str) -> xr
             "difference": variable(both, loss - loss[0], f"validation loss less that of {labels[0]} [nats]"),
             "least": variable(both, least, "lower of the losses measured around it [nats]"),
             "most": variable(both, most, "higher of the losses measured around it [nats]"),
-            "told": variable(both, decisive, "whether the evaluations tell the difference"),
+            "told": variable(both, decisive & ~is_shared, "whether the evaluations tell the difference"),
+            "shared": variable(both, is_shared, "whether it is still one run with the first"),
         },
         coords={"run": list(labels), axis: variable("point", points, MEANINGS[axis])},
     )

@@ -4,11 +4,16 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
+from statistics import fmean
 from typing import Any, NamedTuple
 
 import xarray as xr
 
 from workbench.analysis.compare.caveats import caveats_between, in_order, no_effect, seed_noise, tuning_caveats
+from workbench.analysis.compare.forks import fork_caveats
+from workbench.analysis.compare.injected_faults import (
+    with_injected_faults,
+)
 from workbench.analysis.compare.settings import LEVEL, NAMES_ONLY, SEEDS, differing, methods_of, naming
 from workbench.analysis.run_sets.dataset import texts_of
 from workbench.analysis.run_sets.figures import number
@@ -40,7 +45,8 @@ class Contest(NamedTuple):
 
 class _SideRun(NamedTuple):
     record: RunRecord
-    place: SweepPlace | None
+    place: SweepPlace
+    tape: xr.DataTree
 
 
 def contest_of(groups: Sequence[Mapping[str, Any]], losses: Sequence[Any], seeds: Sequence[Any]) -> Contest | None:
@@ -69,15 +75,25 @@ def contest_caveats(
     for index in (contest.best, contest.runner_up):
         runs = groups[index]["runs"]
         grids = _rates_tried(index, group_settings, means)
-        sides["+".join(chr(ord("A") + run) for run in runs)] = [_side_run(tapes[run], grids) for run in runs]
+        sides["+".join(chr(ord("A") + run) for run in runs)] = [
+            _with_grids(_side_run(tapes[run]), grids) for run in runs
+        ]
     return list(_caveats(sides, contest.difference))
 
 
 def what_if_caveats(parent: xr.DataTree, children: Sequence[xr.DataTree]) -> tuple[Caveat, ...]:
     """Return the caveats of setting the answers to a what-if against their parent."""
-    sides = {"the parent": [_side_run(parent, {})], "the what-if": [_side_run(child, {}) for child in children]}
+    sides = {"the parent": [_side_run(parent)], "the what-if": [_side_run(child) for child in children]}
     before, after = ([number(run.record.figures, VARIABLE) for run in runs] for runs in sides.values())
+    grids = _rates_tried(0, _settings(sides), [fmean(before), fmean(after)])
+    sides = {name: [_with_grids(run, grids) for run in runs] for name, runs in sides.items()}
     return in_order(*_caveats(sides, mean_difference(after, before, paired=False)))
+
+
+def _settings(sides: Mapping[str, Sequence[_SideRun]]) -> list[dict[str, Any] | None]:
+    """Return the settings of each side."""
+    firsts = [runs[0] for runs in sides.values()]
+    return with_injected_faults([run.record.settings for run in firsts], lambda side: firsts[side].tape)
 
 
 def _rates_tried(index: int, settings: Sequence[dict[str, Any] | None], means: Sequence[Any]) -> dict[str, bool]:
@@ -100,16 +116,19 @@ def _rates_tried(index: int, settings: Sequence[dict[str, Any] | None], means: S
     }
 
 
-def _side_run(tape: xr.DataTree, grids: Mapping[str, bool]) -> _SideRun:
+def _side_run(tape: xr.DataTree) -> _SideRun:
+    return _SideRun(read_record(tape), read_place(folder_of(tape)) or SweepPlace({}, 0, [], []), tape)
+
+
+def _with_grids(run: _SideRun, grids: Mapping[str, bool]) -> _SideRun:
     """Return a run whose learning rates count as tuned if its sweep tuned them, or if the comparison has a grid."""
-    place = read_place(folder_of(tape)) or SweepPlace({}, 0, [], [])
-    at_edge = [rate for rate, is_at_edge in grids.items() if is_at_edge]
-    return _SideRun(read_record(tape), place._replace(tuned=[*place.tuned, *grids], at_edge=[*place.at_edge, *at_edge]))
+    place, at_edge = run.place, [rate for rate, is_at_edge in grids.items() if is_at_edge]
+    return run._replace(place=place._replace(tuned=[*place.tuned, *grids], at_edge=[*place.at_edge, *at_edge]))
 
 
 def _caveats(runs: Mapping[str, Sequence[_SideRun]], difference: ConfidenceInterval) -> Iterator[Caveat]:
-    first, second = (side[0].record for side in runs.values())
-    settings = [first.settings, second.settings]
+    first, settings = next(iter(runs.values()))[0].record, _settings(runs)
+    yield from fork_caveats({name: side[0].tape for name, side in runs.items()})
     changed = [key for key in differing(settings) if key not in (*SEEDS, *NAMES_ONLY)]
     sides = {name: _dataset(side, first, changed) for name, side in runs.items()}
     yield from caveats_between(sides, VARIABLE)
@@ -123,7 +142,7 @@ def _caveats(runs: Mapping[str, Sequence[_SideRun]], difference: ConfidenceInter
     if configured - set(LEARNING_RATES):
         yield from tuning_caveats(sides)
     elif configured:  # the learning rates are what is compared
-        best = next(iter(sides))
+        best = min(sides, key=lambda name: sides[name][VARIABLE].fillna(math.inf).values.mean())
         yield from (caveat for caveat in tuning_caveats({best: sides[best]}) if caveat.code == "grid_edge")
 
 

@@ -62,6 +62,7 @@ OF_KIND = {
 TITLES = {
     "faults.chaos": "faults drawn (chaos)",
     "faults.scenario": "faults planned (scenario)",
+    "faults.added": "faults added",
     "what-if without": "faults left out (what-if)",
     "what-if seed": "seed of the what-if",
 }

@@ -12,6 +12,12 @@ import numpy as np
 import xarray as xr
 
 from workbench.algorithms.digest import digest
+from workbench.analysis.compare.injected_faults import (
+    ADDED,
+    WHAT_IF_SEED,
+    WITHOUT,
+    requested_faults,
+)
 from workbench.analysis.run_summary import facts, summary
 from workbench.analysis.statistics import in_pairs, mean_difference, mean_interval
 from workbench.analysis.tables import RunLike, Tables, config_of, opened, or_none, tables_of, yardstick
@@ -94,10 +100,8 @@ def _three(values: Sequence[float]) -> dict[str, Any]:
     return dict(zip_longest(("mean", "low", "high"), map(or_none, values)))
 
 
-SEEDS = ("seed", "what-if seed")
+SEEDS = ("seed", WHAT_IF_SEED)
 """Keys in which runs of one group may differ."""
-WITHOUT = "what-if without"
-"""Key of the faults that a counterfactual left out."""
 SCRIPT_FILES = "script files"
 """Key of the digest of a training script's own files: after an edit the same command is another experiment."""
 NAMES_ONLY = ("preset",)
@@ -111,17 +115,22 @@ def settings_of(
 
     Besides the configuration these are ``clock``, the planned faults (``faults.chaos``, ``faults.scenario``), and of a
     counterfactual the removed faults and its own seed. A key that changed during the run, or in a counterfactual from a
-    round on, has its values in order as text: ``2, 3 from round 99``. ``config`` is the tape's, if it is at hand.
+    round on, has its values in order as text: ``2, 3 from round 99``. `ADDED` has the faults beyond the plan.
+
+    ``config`` and ``tables`` are the tape's, if they are at hand. To compare what-ifs, pass the settings of all runs
+    through `with_injected_faults`.
     """
     if not tape.attrs.get("config") or tape.attrs.get("imported"):
         return None
     faults, lineage = (tape.attrs.get(name) or {} for name in ("faults", "parent"))
+    added = requested_faults(tape, tables_of(tape) if tables is None else tables)
     return {
         **_in_force(_as_compared(config or config_of(tape)), tape),
         "clock": str(tape.attrs.get("clock", "")),
         **{f"faults.{name}": str(faults.get(name, "")) for name in ("chaos", "scenario")},
         **({"faults.under": faults["under"]} if faults.get("under") else {}),
         **({SCRIPT_FILES: _files_digest(tape.attrs["script"])} if tape.attrs.get("script") else {}),
+        **({ADDED: added} if added else {}),
         **({WITHOUT: lineage["without"]} if lineage.get("without") else {}),
         **({SEEDS[1]: lineage["seed"]} if "seed" in lineage else {}),
     }

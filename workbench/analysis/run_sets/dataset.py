@@ -13,6 +13,9 @@ from typing import Any
 import numpy as np
 import xarray as xr
 
+from workbench.analysis.compare.injected_faults import (
+    with_injected_faults,
+)
 from workbench.analysis.run_sets.curves import curves_of
 from workbench.analysis.run_sets.figures import MISNAMED, TEXTS, VARIABLES, attributes_of, number
 from workbench.analysis.run_sets.finding import RunSource, folder_in, runs_in
@@ -87,7 +90,7 @@ def open_runs(source: Any, *, reach: float | Iterable[float] | None = None, tabl
     records = _on_one_validation_set(runs, records)
     places = [read_place(folder_in(run)) for run in runs.values()]
     if not is_sweep:
-        rows, swept = rows_of([record.settings for record in records], places)
+        rows, swept = rows_of(_settings(list(runs.values()), records), places)
         layout = layout_of(list(runs), rows, swept)
     unit = " or ".join(dict.fromkeys(record.unit for record in records if record.unit)) or "nats"
     results = _results(list(runs), records, places, layout, unit)
@@ -104,6 +107,16 @@ def open_runs(source: Any, *, reach: float | Iterable[float] | None = None, tabl
     ]
     endings = results[[RUN, "outcome", "failure", "incomparable"]]
     return endings.assign(padded(tables, table, layout, list(map(str, endings.variables))))
+
+
+def _settings(runs: Sequence[RunSource], records: Sequence[RunRecord]) -> list[dict[str, Any] | None]:
+    def open_run(position: int) -> xr.DataTree | None:
+        try:
+            return opened(runs[position])
+        except TapeError:  # a sweep keeps the record of a run whose tape was removed
+            return None
+
+    return with_injected_faults([record.settings for record in records], open_run)
 
 
 def _targets(reach: Any) -> list[float] | None:

@@ -13,7 +13,11 @@ from itertools import islice
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from workbench.analysis.compare.settings import WITHOUT, settings_of
+from workbench.analysis.compare.injected_faults import (
+    ADDED,
+    WITHOUT,
+)
+from workbench.analysis.compare.settings import settings_of
 from workbench.analysis.metrics.goodput import time_shares
 from workbench.analysis.metrics.rounds import pace
 from workbench.analysis.run_summary import SHOWN, facts
@@ -95,7 +99,8 @@ def _changes(path: Path, changed_s: float, closed: bool) -> dict[str, str]:
         tape = open_tape(path)
         in_force = settings_of(tape) or {}
         changes = {key: in_force[key] for key in tape["settings"].dataset["key"].values.tolist() if key in in_force}
-        return changes | ({"without": ", ".join(in_force[WITHOUT])} if WITHOUT in in_force else {})
+        faults = {"without": WITHOUT, "with": ADDED} if tape.attrs.get("parent") else {}
+        return changes | {word: ", ".join(in_force[key]) for word, key in faults.items() if key in in_force}
 
     # A running run is written to all the time, so it is read once a minute.
     return _once("changes", path, changed_s if closed else changed_s // 60, read) or {}
