@@ -105,19 +105,20 @@ def run_evaluate(arguments: argparse.Namespace) -> int:
     page; the tape itself does not change. --reach finds the merge that first
     reached a loss. --like measures on the validation set of another run, so that
     the losses of both can be compared. Without an option the merges at which the
-    run evaluated itself are measured again.
+    run evaluated itself are measured, and those that its evaluator skipped.
     """
     at = "all" if arguments.at == "all" else merges_in(arguments.at)
     reach = numbers_in(arguments.reach, REACH)
 
     from workbench.analysis.evaluation import evaluate, to_json
+    from workbench.views.tape_text import evaluation_notes
 
     with reporting("merges replayed") as report:
         curve = evaluate(arguments.run, at, reach=reach, like=arguments.like, progress=report, trust=arguments.trust)
     columns = [curve[name].values.tolist() for name in ("merges", "tokens_processed", "loss")]
     rows = [(count(merges), count(tokens), f"{loss:.4f}") for merges, tokens, loss in zip(*columns, strict=True)]
     drawn = output.aligned("", (">merges", ">tokens processed", ">loss [nats]"), rows)
-    output.print_result(arguments.json, to_json(curve), [drawn])
+    output.print_result(arguments.json, to_json(curve), [drawn, *evaluation_notes(curve.attrs)])
     return 0
 
 

@@ -53,7 +53,7 @@ def split_evenly(total: int, parts: int) -> list[int]:
 
 
 class FreshData(NamedTuple):
-    """Other batches than a run's own: those of ``seed``, from a local step of each learner on (by default the first)."""
+    """Other batches than a run's own: those of ``seed``, from a local step of each learner on (by default 1)."""
 
     seed: int
     first_steps: Mapping[int, int]

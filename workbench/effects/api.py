@@ -25,6 +25,7 @@ from workbench.effects.store import Pair, read_pairs, write_pair
 from workbench.effects.workers import train_here
 from workbench.errors import ConfigError
 from workbench.faults.kinds import Fault
+from workbench.faults.scenario import FaultPlanLike
 from workbench.replay.environment import admit_parts, process_setup_of
 from workbench.replay.what_if.api import question_of
 from workbench.replay.what_if.changes import ChildFaults
@@ -61,7 +62,7 @@ def effect(
     from_round: int | None = None,
     without: Sequence[int | str] | int = (),
     moved: Mapping[int, float] | None = None,
-    added: Sequence[Fault | Mapping[str, Any]] = (),
+    added: FaultPlanLike | Sequence[Fault] = (),
     on: str = "",
     progress: ProgressCallback | None = None,
     trust: Any = False,
@@ -175,7 +176,7 @@ def _each_row(planner: Planner, question: Question, horizon: int | None) -> list
 
 
 def _incidents(parent: ParentRun) -> Iterator[tuple[int, str]]:
-    """Yield time [ns] and name of each fault that acted, each end of a process without a fault, and each live change."""
+    """Yield time [ns] and name of each fault that acted, each other end of a process, and each live change."""
     faults = ChildFaults.of(parent, (), {}, ())
     yield from ((fault.time_ns, str(fault.number)) for fault in faults.kept if fault.effect)
     ends: Counter[int] = Counter()

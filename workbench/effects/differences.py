@@ -77,7 +77,7 @@ class _Arm:
         return self.loss_at(np.minimum(reached, merges))
 
     def spent_since(self, loss: float, name: str) -> float:
-        """Return the tokens or time since the arm last had a loss above its final one; NaN if that was before the fork."""
+        """Return the tokens or time since the arm last had this loss; NaN if that was before the fork."""
         losses = self.loss_at(self.merges)
         if not len(above := np.flatnonzero(losses >= loss)):
             return math.nan
@@ -132,7 +132,7 @@ def _of_pair(pair: Pair, merges: Array) -> dict[str, Any]:
 
 
 def _worth(changed: _Arm, unchanged: _Arm, name: str) -> float:
-    """Return the final difference in tokens or time: what the better arm spent to get from the other's loss to its own."""
+    """Return the tokens or time in which the better arm got from the other's final loss to its own, with a sign."""
     difference = changed.final_loss - unchanged.final_loss
     if not difference or not math.isfinite(difference):
         return difference

@@ -10,9 +10,11 @@ from typing import Any
 
 import xarray as xr
 
+from workbench.config import from_toml
 from workbench.config.load import asked
 from workbench.errors import ConfigError
 from workbench.faults.kinds import Fault
+from workbench.faults.scenario import FaultPlanLike, faults_from
 from workbench.replay.environment import admit_parts
 from workbench.replay.stored_checkpoints import UnusableCheckpoint
 from workbench.replay.what_if.answer import answer
@@ -37,7 +39,7 @@ def what_if(
     from_round: int | None = None,
     without: Sequence[int | str] | int = (),
     moved: Mapping[int, float] | None = None,
-    added: Sequence[Fault] = (),
+    added: FaultPlanLike | Sequence[Fault] = (),
     resimulate: bool = False,
     out: str | Path | None = None,
     path: str = "",
@@ -76,8 +78,8 @@ def what_if(
         that it changed (``"grace"``) or by its number (``"change:1"``).
     moved : mapping of int to float, optional
         Fault by number to the time at which it is injected instead [s from the start of rounds].
-    added : sequence of Fault, optional
-        Faults to add; their times count from the start of rounds.
+    added : path, or sequence of dict or Fault, optional
+        Faults to add, as ``faults`` of `workbench.launch`; their times count from the start of rounds.
     resimulate : bool
         Simulate from the start, whatever is changed. Without a change this tests the timing model: ``calibration``
         compares the merges with the parent's.
@@ -133,8 +135,9 @@ def question_of(
     from_round: int | None,
     without: Sequence[int | str] | int,
     moved: Mapping[int, float] | None,
-    added: Sequence[Fault],
+    added: FaultPlanLike | Sequence[Fault],
 ) -> Question:
     """Return the question for the arguments of `what_if`."""
     names = (without,) if isinstance(without, str | int) else tuple(without)
-    return Question(asked(values), from_round, names, dict(moved or {}), added)
+    faults = tuple(faults_from(added, from_toml(tape.attrs["config"])))
+    return Question(asked(values), from_round, names, dict(moved or {}), faults)
