@@ -45,8 +45,10 @@ def test_two_nodes_train_what_this_machine_would_although_one_dies(tmp_path: Pat
         away = wb.sweep(settings, seeds=1, out=tmp_path / "away", on="ray", **asked)
         loss.join()
         assert not second.any_processes_alive()
+        run = str(away["run"].values.ravel()[0])
+        effect = wb.effect(run, outer_rate=0.1, from_round=4, pairs=1, on="ray")
         ray.shutdown()
     here = wb.sweep(settings, seeds=1, out=tmp_path / "here", **asked)
     assert (away["outcome"] == "finished").all() and (away["val_loss"] == here["val_loss"]).all()
-    tape = wb.open_tape(str(away["run"].values.ravel()[0]))
-    assert tape.wb.summary()["merges"] == 8
+    assert wb.open_tape(run).wb.summary()["merges"] == 8
+    assert effect.equals(wb.effect(str(here["run"].values.ravel()[0]), outer_rate=0.1, from_round=4, pairs=1))

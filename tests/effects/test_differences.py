@@ -1,0 +1,81 @@
+"""Differences, verdicts and figures of arms whose curves are known."""
+
+import holoviews as hv
+import numpy as np
+import pytest
+import xarray as xr
+
+import workbench as wb
+from workbench.effects.design import Design
+from workbench.effects.differences import differences
+from workbench.effects.result import Effect
+from workbench.effects.store import ArmCurve, ArmPoint
+
+DESIGN = Design("key", "the <kill>", True, fork_merge=10, last_merge=30, to_the_end=True, eval_every=5, fresh_steps={})
+
+
+def arm(slope, tokens=100, merge_s=1.0, outcome="finished"):
+    """The loss falls from 3 by ``slope`` with each merge."""
+    points = [
+        ArmPoint(10 + n, n * merge_s, n * tokens, 3 * n, 4 * n, n, None if n % 5 else 3 - slope * n) for n in range(21)
+    ]
+    return ArmCurve(outcome, "branch", "", points)
+
+
+def effect_of(*changed, design=DESIGN):
+    pairs = {number: {"changed": curve, "unchanged": arm(0.01)} for number, curve in enumerate(changed)}
+    dataset = differences(design, pairs, "nats")
+    return Effect(dataset.data_vars, dataset.coords)
+
+
+def test_twice_the_progress_from_twice_the_tokens_in_four_times_the_time():
+    last = effect_of(arm(0.02, tokens=200, merge_s=4.0)).sel(pair=0, merge=30, arm="changed")
+    expected = {
+        "loss_difference": -0.2,
+        "loss_difference_at_equal_tokens": 0.0,
+        "loss_difference_at_equal_time": 0.1,
+        "difference_in_tokens": -2000,
+        "difference_in_seconds": -40,
+        "participation": 0.75,
+        "staleness": 1 / 3,
+    }
+    assert {name: last[name].item() for name in expected} == pytest.approx(expected)
+
+
+@pytest.mark.parametrize(
+    ("slopes", "verdict"),
+    [
+        ((0.020, 0.021, 0.022), "better"),
+        ((0.001, 0.002, 0.003), "worse"),
+        ((0.009, 0.011, 0.012), "undecided"),
+        ((0.02, 0.02), "undecided"),
+        ((0.02,), "undecided"),
+        ((0.01 + 1e-8, 0.01 + 1.01e-8), "no_difference"),
+        ((), "pending"),
+    ],
+)
+def test_verdicts_and_the_horizon_in_every_sentence(slopes, verdict):
+    for to_the_end in (True, False):
+        effect = effect_of(*map(arm, slopes), design=DESIGN._replace(to_the_end=to_the_end))
+        assert effect.verdict == verdict
+        assert "20 merges" in effect.sentence
+        assert ("so far" in effect.sentence) == (bool(slopes) and not to_the_end)
+
+
+def test_one_diverged_arm_is_not_averaged_away():
+    effect = effect_of(arm(0.02), arm(0.021), arm(0.02, outcome="diverged"))
+    assert effect.verdict == "diverged" and np.isnan(effect.interval).all()
+    assert effect["loss_difference"].mean("pair")[-1] == np.inf
+
+
+def test_the_band_ends_in_the_interval_of_the_cost_and_names_stay_text():
+    effect = effect_of(arm(0.020), arm(0.021), arm(0.022))
+    assert effect.interval == pytest.approx((-0.22, -0.22 - 0.04968, -0.22 + 0.04968), abs=1e-4)
+    (band,) = wb.views.effect(effect).traverse(specs=[hv.Area])
+    assert band.array()[-1].tolist() == pytest.approx([30, -effect.interval[2], -effect.interval[1]])
+    assert "<kill>" not in effect._repr_html_()
+
+
+def test_a_reduction_shows_as_a_dataset():
+    mean = effect_of(arm(0.02), arm(0.03)).mean("pair")
+    assert repr(mean) == xr.Dataset.__repr__(mean)

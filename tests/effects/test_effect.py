@@ -1,0 +1,197 @@
+"""`wb.effect` on small runs, held against fresh runs and against its own arms."""
+
+import json
+import os
+import shutil
+import sys
+from pathlib import Path
+
+import numpy as np
+import pytest
+import xarray as xr
+
+import workbench as wb
+from tests.replay.runs import SECOND, config_of, live, tape_of
+from workbench.cli.main import main
+from workbench.config import registry
+from workbench.effects import arms, workers
+from workbench.faults.kinds import Fault
+
+KILL = Fault("kill", 16 * SECOND // 10, learner=1, for_ns=SECOND)
+TOGGLE = (2.03, {"outer_rate": 0.1})
+SCRIPT = Path(__file__).parents[1] / "scripts" / "regression.py"
+
+
+@pytest.fixture(autouse=True)
+def in_this_process(monkeypatch):
+    monkeypatch.setattr(workers, "usable_cores", lambda: 1)
+    yield
+    workers.close_idle_workers()
+
+
+@pytest.fixture(scope="module")
+def config(tmp_path_factory):
+    corpus = tmp_path_factory.mktemp("corpus") / "counting.bin"
+    corpus.write_bytes(np.arange(20_000).astype(np.uint8).tobytes())
+    return config_of(corpus, rounds=32, eval_every=4, snapshot_every=12, snapshots_kept=0)
+
+
+@pytest.fixture(scope="module")
+def recorded(config, tmp_path_factory):
+    folder = tmp_path_factory.mktemp("recorded")
+    snapshots = folder / "files" / "snapshots"
+    tape_of(live(config, [KILL], [TOGGLE], snapshots), folder / "run")
+    snapshots.rename(folder / "run" / "snapshots")
+    return folder / "run"
+
+
+@pytest.fixture
+def run(recorded, tmp_path):
+    return shutil.copytree(recorded, tmp_path / "run")
+
+
+def test_on_the_recorded_data_the_arms_are_the_run_and_a_fresh_run_without_the_toggle(
+    run, config, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(arms, "FreshData", lambda *_: None)
+    effect = wb.effect(run, without="outer_learning_rate", pairs=1).isel(pair=0)
+    fresh = tape_of(live(config, [KILL], snapshots=tmp_path / "files" / "snapshots"), tmp_path / "fresh")
+    for arm, tape in (("unchanged", wb.open_tape(run)), ("changed", fresh)):
+        merges, losses = (tape["evals"][name].values[-3:] for name in ("merges", "loss"))
+        assert effect["loss"].sel(arm=arm, merge=merges).values.tolist() == losses.tolist()
+        included = tape["merges"]["included"].values[effect["fork_merge"].item() :]
+        assert effect["participation"].sel(arm=arm)[-1] == pytest.approx(included.mean())
+    assert effect["merge"].min() > effect["fork_merge"]
+
+
+@pytest.mark.parametrize("question", [{}, {"merge": "rda", "from_round": 18}])
+def test_no_change_gives_exactly_zero_on_data_that_differs_between_pairs(run, question):
+    effect = wb.effect(run, pairs=2, **question)
+    for name in (name for name in effect if "difference" in name):
+        assert not effect[name].values.any(), name
+    assert effect.verdict == "no_difference" and not effect.caveats
+    assert len(set(effect["loss"].sel(arm="unchanged", merge=32).values)) == 2
+
+
+def test_a_change_in_the_last_digits_is_no_difference(run):
+    assert wb.effect(run, outer_learning_rate=0.500001, pairs=2).verdict == "no_difference"
+
+
+def test_each_gives_a_row_for_every_fault_and_live_change(run):
+    each = wb.effect(run, without="each", pairs=3)
+    kill, toggle = each.rows
+    assert (each.sizes["change"], toggle.verdict) == (2, "better")
+    assert (toggle["difference_in_tokens"] < 0).all() and (toggle["difference_in_seconds"] < 0).all()
+    tokens = kill["tokens_processed"].isel(merge=-1)
+    assert (tokens.sel(arm="changed") > tokens.sel(arm="unchanged")).all()
+    xr.testing.assert_equal(wb.effect(run, without="kill", pairs=0), kill)
+    assert len(each.sentence.splitlines()) == 2 and "<img" in each._repr_html_()
+
+
+def test_ctrl_c_keeps_finished_pairs_and_more_pairs_add_to_them(run):
+    def interrupt(done, total):
+        raise KeyboardInterrupt
+
+    assert wb.effect(run, without="kill", pairs=0).verdict == "pending"
+    with pytest.raises(KeyboardInterrupt):
+        wb.effect(run, without="kill", progress=interrupt)
+    first, reports = wb.effect(run, without="kill", pairs=0), []
+    assert (first.sizes["pair"], first.verdict) == (1, "undecided")
+    more = wb.effect(run, without=[1], pairs=3, progress=lambda *counts: reports.append(counts))
+    assert reports == [(2, 3), (3, 3)]
+    xr.testing.assert_equal(more.isel(pair=[0]), first)
+    next(run.glob("effects/*/pair-2.json")).write_text("{")
+    xr.testing.assert_equal(wb.effect(run, without="kill", pairs=3), more)
+
+
+def test_a_horizon_and_an_unfinished_tape_are_the_beginning_of_the_whole_effect(run):
+    question = {"merge": "mean", "from_round": 20, "pairs": 1}
+    whole, short = wb.effect(run, **question), wb.effect(run, horizon=4, **question)
+    shutil.rmtree(run / "tape")
+    os.truncate(run / "journal", (run / "journal").stat().st_size * 7 // 8)
+    unfinished = wb.effect(run, **question)
+    assert [bool(effect["to_the_end"]) for effect in (whole, short, unfinished)] == [True, False, False]
+    assert short["horizon"] == 4 < unfinished["horizon"] < whole["horizon"]
+    for effect in (short, unfinished):
+        np.testing.assert_array_equal(effect["loss"][..., :4], whole["loss"][..., :4])
+
+
+def test_a_diverged_arm_is_reported_and_spoils_every_mean(run):
+    effect = wb.effect(run, outer_learning_rate=10.0, outer_momentum=0.99, pairs=2)
+    assert effect.verdict == "diverged"
+    assert effect["outcome"].values.tolist() == [["diverged", "finished"]] * 2
+    assert effect["final_loss_difference"].mean() == np.inf
+
+
+def test_an_arm_without_a_quorum_is_reported_as_stalled(run):
+    gone = [{"kind": "cut", "learner": learner, "at_s": 2.5, "for_s": 1e5} for learner in range(3)]
+    assert wb.effect(run, added=gone, pairs=1)["outcome"].values.tolist() == [["stalled", "finished"]]
+
+
+def halved(v, w, state):
+    return 0.5 * (w @ v), state
+
+
+def test_workers_train_what_this_process_does_and_stay_warm(run, monkeypatch):
+    question = {"merge": halved, "from_round": 20}
+    here = wb.effect(run, pairs=2, **question)
+    shutil.rmtree(run / "effects")
+    monkeypatch.setattr(workers, "usable_cores", lambda: 2)
+    wb.effect(run, pairs=1, **question)
+    ((first, _),) = workers._idle.values()
+    xr.testing.assert_equal(wb.effect(run, pairs=2, **question), here)
+    assert [pool for pool, _ in workers._idle.values()] == [first]
+
+
+def ramps(seed, learner, n):
+    return (np.random.default_rng([learner + 1, n]).integers(0, 256, (2, 1)) + np.arange(17)) % 256
+
+
+def one_token(seed, learner, n):
+    return np.full((2, 17), seed % 256)
+
+
+@pytest.mark.parametrize(("batches", "code"), [(ramps, "same_data"), (one_token, "unlike_recording")])
+def test_custom_batches_that_misuse_the_seed_are_noticed_and_need_trust(config, tmp_path, monkeypatch, batches, code):
+    run = wb.train_virtual(config.set(rounds=16, checkpoint_every=0), tmp_path / "run", data=batches).path
+    monkeypatch.setattr(registry, "_sources", {})
+    with pytest.raises(wb.ConfigError, match="trust"):
+        wb.effect(run, merge="mean")
+    assert code in dict(wb.effect(run, outer_learning_rate=0.1, pairs=2, trust=True).caveats)
+
+
+def test_the_arms_of_a_script_share_their_data(tmp_path):
+    settings = {"learners": 2, "fragments": 3, "sync_interval": 3, "rounds": 12}
+    run = wb.train_virtual(out=tmp_path / "run", script=[sys.executable, str(SCRIPT)], **settings).path
+    effect = wb.effect(run, merge="rda", from_round=4, pairs=2)
+    assert not effect["loss_difference"].values.any()
+    assert len(set(effect["loss"].sel(arm="unchanged", merge=12).values)) == 2
+    tape = wb.open_tape(run)
+    tape.attrs["script"]["evaluates"] = False
+    with pytest.raises(wb.ConfigError) as refusal:
+        wb.effect(tape, merge="mean")
+    assert refusal.value.code == "no_validation_set"
+
+
+def test_the_command_prints_the_stored_effect(run, capsys):
+    assert main(["what-if", str(run), "--without", "kill", "--pairs", "2", "--horizon", "6", "--json"]) == 0
+    (printed,) = json.loads(capsys.readouterr().out)["effects"]
+    stored = wb.effect(run, without="kill", horizon=6, pairs=0)
+    assert printed["loss_difference"] == stored["loss_difference"].values.tolist()
+
+
+@pytest.mark.parametrize(
+    "flags",
+    [
+        "--pairs 2 --set merge=mean --from-round 500",
+        "--pairs 2 --without kill --horizon 0",
+        "--pairs -1 --without kill",
+        "--pairs 2 --without grace",
+        "--pairs 2 --without each --set merge=mean",
+        "--pairs 2 --without kill --seeds 2",
+        "--without each",
+    ],
+)
+def test_a_bad_question_is_refused_in_one_line(run, flags, capsys):
+    assert main(["what-if", str(run), *flags.split()]) == 2
+    assert len(capsys.readouterr().err.splitlines()) == 1 and not (run / "effects").exists()
