@@ -21,13 +21,13 @@ from workbench.tape.run_folder import RunFolder
 
 FAULTS = [
     Fault("kill", SECOND // 2, learner=1, for_ns=SECOND // 2),
-    Fault("kill_syncer", 3 * SECOND, for_ns=SECOND // 4),
-    Fault("slow", 3 * SECOND, learner=2, for_ns=5 * SECOND, factor=2.0),
-    Fault("kill", 7 * SECOND, learner=0, for_ns=SECOND // 2),
-    Fault("flip", 15 * SECOND // 2, learner=1),
-    Fault("kill_syncer", 8 * SECOND, for_ns=SECOND // 4),
+    Fault("kill_syncer", 4 * SECOND, for_ns=SECOND // 4),
+    Fault("slow", 3 * SECOND, learner=2, for_ns=7 * SECOND, factor=2.0),
+    Fault("kill", 9 * SECOND, learner=0, for_ns=SECOND // 2),
+    Fault("flip", 19 * SECOND // 2, learner=1),
+    Fault("kill_syncer", 10 * SECOND, for_ns=SECOND // 4),
 ]
-LIVE_CHANGES = [(0.7, {"inner.rate": 0.003}), (7.2, {"grace": "none"})]
+LIVE_CHANGES = [(0.7, {"inner.rate": 0.003}), (9.2, {"grace": "none"})]
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -40,21 +40,21 @@ def short_lead():
 def eventful(corpus_path, tmp_path_factory):
     """Faults, live changes and a rollback before the stored states, and more of them after the last checkpoint."""
     folder = tmp_path_factory.mktemp("eventful")
-    config = config_of(corpus_path, rounds=76, eval_every=6, max_staleness=2, codec="topk", snapshots_kept=0)
+    config = config_of(corpus_path, rounds=80, eval_every=6, max_staleness=2, codec="topk", snapshots_kept=0)
     config = config.set(checkpoint_every=10)
     snapshots = folder / "files" / "snapshots"
-    tape_of(live(config, FAULTS, LIVE_CHANGES, snapshots, losses=[(2.1, 0.2, True)]), folder / "run")
+    tape_of(live(config, FAULTS, LIVE_CHANGES, snapshots, losses=[(2.8, 0.2, True)]), folder / "run")
     snapshots.rename(folder / "run" / "snapshots")
     return folder / "run"
 
 
 QUESTIONS = {
-    "arithmetic": {"outer_rate": 0.3, "from_round": 56},
-    "schedule": {"quorum": 2, "from_round": 56, "seeds": 2},
+    "arithmetic": {"outer_rate": 0.3, "from_round": 72},
+    "schedule": {"quorum": 2, "from_round": 72, "seeds": 2},
     "without a kill": {"without": "kill:0"},
     "without a numeric fault": {"without": "flip"},
     "without a live change": {"without": "grace"},
-    "a fault at a merge": {"added": [{"kind": "stall", "learner": 1, "at_merge": 56, "for_s": 0.3}]},
+    "a fault at a merge": {"added": [{"kind": "stall", "learner": 1, "at_merge": 66, "for_s": 0.3}]},
 }
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import pickle
 from collections import defaultdict
 from collections.abc import Callable, Hashable
 from typing import Any
@@ -24,7 +25,7 @@ from workbench.replay.what_if.changes import RecordedFault
 from workbench.replay.what_if.durations import RecordedDurations
 from workbench.replay.what_if.fault_spans import overlap, spans_of
 from workbench.replay.what_if.parent import ParentRun, RecordedIncarnation
-from workbench.replay.what_if.recompute import BranchState, LearnerAtBranch, ScheduleReplay
+from workbench.replay.what_if.recompute import BranchState, LearnerAtBranch, ScheduleReplay, SentMessage
 from workbench.replay.what_if.simulation import come_again, end_again, world_of
 from workbench.supervisor import events as supervisor_events
 from workbench.supervisor.events import NEVER
@@ -229,9 +230,9 @@ class _WorldBuilder:
         link = self.world.network.connections.get(state.connection)
         if link is None:
             return
-        pending = {id(action) for action in self.branch.actions}
+        pending = {SentMessage(self.now, send).serial for send in self.branch.actions if isinstance(send, act.Send)}
         connection_messages = [
-            s for s in self.replay.sent if s.send.connection == state.connection and id(s.send) not in pending
+            s for s in self.replay.sent if s.send.connection == state.connection and s.serial not in pending
         ]
         last = [UNSET, UNSET]
         for s in connection_messages:
@@ -486,4 +487,5 @@ def _copied(numbers: JaxBackend, machine: Any, cut: BranchState) -> tuple[JaxBac
     """Return copies that share nothing mutable; corpus and compiled functions are shared."""
     shared = (numbers.program, numbers.config, numbers.fragmentation)
     memo: dict[int, Any] = {id(item): item for item in shared}
-    return copy.deepcopy((numbers, machine, cut), memo)
+    machine, cut = pickle.loads(pickle.dumps((machine, cut)))  # many small objects, for which deepcopy is far slower
+    return copy.deepcopy(numbers, memo), machine, cut
