@@ -30,6 +30,8 @@ LONG = (
     "tests/replay/test_async_methods.py",
     "tests/replay/test_coordination.py",
     "tests/replay/test_loss_gain.py",
+    "tests/replay/what_if/test_comparisons.py",
+    "tests/replay/test_rolled_back_runs.py",
     "tests/replay/test_every_algorithm.py",
     "tests/virtual/test_compressed_methods.py",
     "tests/virtual/test_related_methods.py",

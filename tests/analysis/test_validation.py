@@ -34,7 +34,8 @@ def test_tokens_are_those_before_the_newest_merge_in_the_weights() -> None:
         "tokens_processed": [0, 20, 30],
         "time_s": [0.0, pytest.approx(1.1), pytest.approx(2.1)],
     }
-    assert validation.validation_curve(tables)["time_s"].values.tolist() == [0.0, 3.0, 4.0]
+    assert validation.validation_curve(tables)["time_s"].values.tolist() == curve["time_s"].tolist()
+    assert validation.validation_curve(tables)["ended_s"].values.tolist() == [0.0, 3.0, 4.0]
 
 
 def test_a_loss_is_reached_the_first_time_that_it_is_passed() -> None:

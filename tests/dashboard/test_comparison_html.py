@@ -54,7 +54,7 @@ def test_settings_of_every_run_are_reported_in_words(tmp_path: Path) -> None:
     cells = [re.findall(r"<td[^>]*>(.*?)</td>", row) for row in html.split("<tr>")]
     assert ["quorum", "1", "2", "1"] in cells and ["faults left out (what-if)", "–", "–", "kill:1"] in cells
     assert "from_round" not in html and ">live<" not in html
-    assert linked(a, b).titles == ["quorum 1", "quorum 2"] and linked(a, c).titles == ["a", "without kill:1"]
+    assert linked(a, b).titles == ["quorum 1", "quorum 2"] and linked(a, c).titles == ["with kill:1", "without kill:1"]
     assert_mentions(verdict_of(linked(a, b)), "quorum 1 has", "lower", "than quorum 2 by", " 0.500 nats per byte")
 
 

@@ -14,9 +14,12 @@ from tests.replay.runs import SECOND, config_of, live, tape_of
 from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.analysis import leave_one_out
 from workbench.analysis.statistics import ratio_interval
+from workbench.analysis.tables import has_kept_weights, tables_of
 from workbench.config import load, registry, to_toml
 from workbench.faults.kinds import Fault
-from workbench.replay.report import ReplayDiffers
+from workbench.replay import environment
+from workbench.replay.program import ProgramStep
+from workbench.replay.report import DifferenceLog, ReplayDiffers
 from workbench.tape import loss_gain_file
 from workbench.training.initial_weights import initial_weights
 from workbench.views.figure_style import rendered
@@ -151,7 +154,8 @@ def test_a_run_that_went_back_to_a_checkpoint_agrees_with_its_evaluations(corpus
     kept = np.r_[gain[: resumed_at - rolled_back], gain[resumed_at:]]
     losses = tape["evals"]["loss"].values
     assert kept.sum() == pytest.approx(losses[0] - losses[-1], abs=1e-5)
-    np.testing.assert_array_equal(tape["evals"]["tokens_processed"], tape.wb.efficiency()["tokens_processed"])
+    is_kept = has_kept_weights(tables_of(tape)["evals"], tables_of(tape))
+    np.testing.assert_array_equal(tape["evals"]["tokens_processed"][is_kept], tape.wb.efficiency()["tokens_processed"])
 
 
 def test_a_sample_is_part_of_the_whole_and_is_kept(runs, folder, monkeypatch):
@@ -233,6 +237,36 @@ def test_a_replay_that_differs_gives_and_keeps_nothing(folder, monkeypatch):
     assert not (folder / "loss_gains.json").exists()
 
 
+def test_another_environment_gives_marked_approximations(runs, folder, monkeypatch):
+    exact_gains, exact = worth_of(runs["mean"][1], sample=2), wb.replay(folder)
+    exact_weights = np.concatenate(exact.flat_weights(5))
+    assert not exact.approximation and "approximation" not in exact_gains.attrs
+    merge, here = SyncerArithmetic.merge, environment.fingerprint()
+
+    def rounded_otherwise(self, p, version, rows, settings):
+        return merge(self, p, version, rows, settings._replace(scale=0.999))
+
+    monkeypatch.setattr(SyncerArithmetic, "merge", rounded_otherwise)
+    with pytest.raises(ReplayDiffers):
+        wb.replay(folder).weights(5)
+    monkeypatch.setattr(environment, "fingerprint", lambda: {**here, "device_kind": "H100"})
+    session, gains = wb.replay(folder), worth_of(folder, sample=2)
+    assert 0 < np.abs(np.concatenate(session.flat_weights(5)) - exact_weights).max() < 1e-3
+    np.testing.assert_allclose(gains.loss_gain, exact_gains.loss_gain, atol=1e-4)
+    results = [gains, wb.evaluate(folder, 6), wb.geometry(folder)]
+    forbid_replay(monkeypatch)
+    results += [worth_of(folder, sample=2), wb.open_tape(folder).wb.validation_curve()]  # from their files
+    assert all("H100" in mark for mark in (session.approximation, *(part.attrs["approximation"] for part in results)))
+
+
+@pytest.mark.parametrize("name", ["rows_digest", "remainder_digest", "tensors"])
+def test_a_digest_differs_without_a_distance(runs, name):
+    findings, step = DifferenceLog(), ProgramStep(0, runs["mean"][0].records[0])
+    for other in (5, 2**63 + 1):  # the second is the same float
+        findings.measures(step, "merge", "", {name: 2**63}, {name: other})
+    assert (findings.count, findings.largest) == (2, 0.0)
+
+
 def smoothed(v, w, state):
     merged = w @ v if state is None else 0.5 * (w @ v + state)
     return merged, merged
@@ -277,20 +311,22 @@ def test_the_interval_of_a_ratio_with_equal_denominators_is_that_of_a_mean():
     assert np.isnan(ratio_interval(gains[:1], np.ones(1)).low)
 
 
-def test_the_figure_has_gain_per_token_by_staleness_with_intervals_over_merges(runs):
+def test_stale_work_is_compared_with_the_fresh_work_of_its_own_merges(runs):
     folder = runs["late, discounted, alone"][1]
-    figure, rows = wb.views.loss_gain(folder), worth_of(folder).to_dataframe()
-    for label, part in (
-        ("Merged_with_others", rows.query("contributors > 1")),
-        ("Merged_alone", rows.query("contributors == 1")),
-    ):
-        sums = part.groupby("staleness")[["loss_gain", "tokens"]].sum()
-        points = getattr(figure.Scatter, label)
-        assert points.dimension_values(0).round().tolist() == sums.index.tolist()
-        np.testing.assert_allclose(points.dimension_values(1), 1e6 * sums.loss_gain / sums.tokens)
-    fresh = rows.query("contributors > 1 and staleness == 0").groupby("merge")[["loss_gain", "tokens"]].sum()
-    interval = ratio_interval(fresh.loss_gain.values, fresh.tokens.values / 1e6)
-    assert figure.Rectangles.Merged_with_others.array()[0, [1, 3]] == pytest.approx([interval.low, interval.high])
+    by_merge = worth_of(folder).to_dataframe().pivot_table("loss_gain", "merge", "staleness")
+    pairs = (by_merge[1] - by_merge[0]).dropna()
+    interval = stats.t.interval(0.95, len(pairs) - 1, pairs.mean(), stats.sem(pairs))
+    gains = wb.open_tape(folder).wb.loss_gain_by_staleness().sel(staleness=1)
+    assert 2 < gains["merges"] == len(pairs) < by_merge[0].count()
+    assert [float(gains[name]) for name in ("difference", "low", "high")] == pytest.approx([pairs.mean(), *interval])
+    sampled = worth_of(folder, sample=3).to_dataframe().groupby("merge")["staleness"]
+    assert sampled.min().tolist() == [0, 0, 0] and (sampled.max() > 0).all()
+
+    assert wb.open_tape(runs["mean"][1]).wb.loss_gain_by_staleness().sizes == {"staleness": 0}
+    assert rendered(wb.views.loss_gain(runs["mean"][1]))
+    figure = wb.views.loss_gain(worth_of(folder))
+    assert figure.Scatter.I.array()[0] == pytest.approx([1, pairs.mean(), len(pairs)])
+    assert figure.Rectangles.I.array()[0, [1, 3]] == pytest.approx(interval)
     assert rendered(figure)
     with pytest.raises(wb.ConfigError, match="loss=True"):
         wb.views.loss_gain(wb.open_tape(folder).wb.usefulness())

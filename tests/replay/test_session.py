@@ -121,9 +121,10 @@ def begins_at(cut: Cut, report: ReplayReport, tape: xr.DataTree, run: Live) -> N
 def test_a_replay_may_begin_and_end_on_the_way(tape: xr.DataTree) -> None:
     piece = replay(tape, since=5, upto=9).report
     assert piece.bit_exact and 0 < piece.merges_compared <= 4
-    nothing = replay(tape, since=9, upto=5).report
-    assert nothing.bit_exact is None and nothing.merges_compared == 0
-    assert "chosen" in nothing.verdict, "the part is empty, not the tape"
+    everything = tape.wb.cut(time_ns=2**62)
+    for since, upto in ((9, 5), (5, 5), (-1, 5), (everything, None), (everything, 5)):
+        with pytest.raises(TapeError, match="empty"):
+            replay(tape, since=since, upto=upto).verify()
 
 
 @pytest.mark.parametrize("workers", [1, 2])
@@ -144,6 +145,9 @@ def test_the_command_compares_what_lies_behind_a_merge(folder: Path, capsys: pyt
     assert "behind merge 7" in capsys.readouterr().out
     assert main(["replay", str(folder), "--from", "99"]) == 2
     assert "no merge 99" in capsys.readouterr().err
+    assert main(["replay", str(folder), "--from", "9", "--upto", "5"]) == 2
+    (line,) = capsys.readouterr().err.splitlines()
+    assert "empty" in line
 
 
 def test_the_command_writes_the_weights_after_a_merge(folder: Path, tape: xr.DataTree, tmp_path: Path) -> None:

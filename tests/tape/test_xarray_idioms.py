@@ -50,6 +50,7 @@ def raw():
             if name not in frames[table]:
                 frames[table][name] = events[name].to_numpy()[frames[table].event]
     steps["step"], steps["time_s"] = steps.n, (steps.end_ns - origin_ns) / 1e9
+    frames["evals"]["time_s"] = np.r_[0, frames["merges"].time_s][frames["evals"].merges]
     frames["evals"]["tokens_processed"] = np.r_[0, frames["merges"].tokens_processed][frames["evals"].merges]
     return SimpleNamespace(**frames)
 

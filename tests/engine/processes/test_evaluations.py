@@ -1,4 +1,4 @@
-"""The evaluator beside a run that is faster: it skips, says what it evaluated, and ends with the last merge."""
+"""The evaluator beside a run that is faster: requests wait, the oldest give way, and the last merge is evaluated."""
 
 from __future__ import annotations
 
@@ -11,11 +11,13 @@ from typing import Any, NamedTuple
 import numpy as np
 import pytest
 
+import workbench as wb
 from tests.engine.real_runs import GUARD_S, of_kind, records_of, tiny, until
 from tests.messages import assert_mentions
 from workbench.analysis.reports import REPORTS
 from workbench.analysis.run_summary import summary
 from workbench.engine.launch import launch
+from workbench.engine.processes.evaluation_backlog import COPIED_BYTES_MAX, WAIT_MAX_S, EvaluationBacklog
 from workbench.engine.supervisor.coordinators import EvaluationCoordinator
 from workbench.protocol.records import Kind
 from workbench.supervisor.events import EvaluationStatus
@@ -33,7 +35,7 @@ class Fleet(SimpleNamespace):
         self.recorded: list[dict[str, Any]] = []
         self.messages: list[Any] = []
         super().__init__(
-            evaluator=SimpleNamespace(send=self.asked.append),
+            evaluator=SimpleNamespace(send=self.asked.append, number=1),
             record=lambda process, kind, **columns: self.recorded.append(columns),
             dispatch=self.messages.append,
         )
@@ -51,21 +53,41 @@ def evaluated(merges: int) -> dict[str, Any]:
     return {"evaluated": merges, "versions": [merges], "tokens": merges, "loss": 1.0, "seconds": 9.0}
 
 
-def test_evaluations_due_during_another_collapse_into_the_latest() -> None:
+def test_the_end_waits_for_all_requests_and_a_new_evaluator_gets_the_open_ones() -> None:
     fleet = Fleet()
     evaluations = EvaluationCoordinator(fleet)  # type: ignore[arg-type]
     evaluations.asked(asked(0))
     evaluations.on_message({"up": True})
     for merges in (5, 10, 15):
         evaluations.asked(asked(merges))
-    assert fleet.asked == [asked(0)]
     evaluations.on_message(evaluated(0))
-    assert fleet.to_syncer == [{"evaluate_now": True}], "three that were due are one"
+    evaluations.on_message({"missed": 5})
+    assert (fleet.to_syncer, fleet.messages[-1]) == ([], EvaluationStatus(True, 9.0))
+    fleet.evaluator.number = 2
+    evaluations.asked(asked(16))
+    evaluations.on_message({"up": True})
+    assert [request["evaluate"] for request in fleet.asked] == [0, 5, 10, 15, 10, 15, 16]
+    evaluations.on_message({"missed": 16})
+    assert (fleet.to_syncer, fleet.messages[-1]) == ([{"evaluate_now": True}], EvaluationStatus(True, 9.0))
     evaluations.asked(asked(17))
     evaluations.on_message(evaluated(17))
     assert fleet.to_syncer == [{"evaluate_now": True}]
     assert fleet.messages[-1] == EvaluationStatus(False, 9.0), "the end of the run need not wait"
     assert [row["steps"] for row in fleet.recorded] == [0, 17]
+
+
+def test_requests_wait_with_their_weights_within_limits_of_number_age_and_memory() -> None:
+    now_s = [0.0]
+    backlog = EvaluationBacklog(lambda versions: [np.array(versions)], COPIED_BYTES_MAX // 4, lambda: now_s[0])
+    for merges in range(10):
+        backlog.put(asked(merges))
+    taken = [backlog.take() for _ in range(3)]
+    assert [(waiting.request["evaluate"], waiting.weights) for waiting in taken] == [(0, [0]), (3, [3]), (4, None)]
+    now_s[0] = WAIT_MAX_S + 1
+    assert backlog.take().request == asked(9)
+    backlog.put(asked(10))
+    backlog.close()
+    assert backlog.take() is None
 
 
 def test_the_same_versions_are_not_evaluated_again() -> None:
@@ -100,7 +122,7 @@ class Slow(NamedTuple):
 def slow(tmp_path_factory: pytest.TempPathFactory, real_processes: None) -> Slow:
     """A run whose evaluations take longer than many merges; settings changed on the way, then stopped."""
     path = tmp_path_factory.mktemp("runs") / "slow"
-    config = tiny(2, eval_every=EVERY, eval_batches=2000)
+    config = tiny(2, eval_every=EVERY, eval_batches=500)
     with launch(config, path) as run:
         until(lambda: run.status()["val_loss"] is not None, "the first evaluation is there")
         run.wait(rounds=run.status()["merges"] + 4 * EVERY, timeout_s=GUARD_S)
@@ -111,7 +133,7 @@ def slow(tmp_path_factory: pytest.TempPathFactory, real_processes: None) -> Slow
     return Slow(path, stderr.getvalue().splitlines())
 
 
-def test_a_slow_evaluator_skips_and_the_last_evaluation_is_of_the_last_merge(slow: Slow) -> None:
+def test_a_slow_evaluator_ends_with_the_last_merge_and_skips_none_in_silence(slow: Slow) -> None:
     records = records_of(slow.path)
     evals = of_kind(records, Kind.EVALUATED)
     merges = [record.steps for record in evals]
@@ -119,13 +141,16 @@ def test_a_slow_evaluator_skips_and_the_last_evaluation_is_of_the_last_merge(slo
     print("evaluations after", merges, "of", total, "merges, each", [f"{r.detail['seconds']:.1f} s" for r in evals])
     assert merges[0] == 0 and merges[-1] == total, "round 0 first, the last merge last, also after a stop"
     assert merges == sorted(set(merges))
-    assert len(merges) < 2 + total // EVERY, "some were skipped"
     assert [sum(record.detail["versions"]) for record in evals] == merges, "each names the versions that it is of"
     tape = open_tape(slow.path)
     assert np.asarray(tape["evals"].dataset["versions"]).sum(1).tolist() == merges
     metrics = summary(tape)
     assert (metrics["val_loss_first"], metrics["val_loss_last"]) == (evals[0].value, evals[-1].value)
     assert REPORTS["validation"](tape)["curve"]["merges"] == merges
+    lacking = [due for due in range(0, total, EVERY) if not set(range(due, min(due + EVERY, total))) & set(merges)]
+    assert REPORTS["validation"](tape)["skipped"] == lacking
+    merged_s = np.r_[0, tape["merges"]["time_s"].values]
+    np.testing.assert_allclose(tape["evals"]["time_s"], merged_s[merges])
 
 
 def test_changes_say_who_asked_and_what_has_no_effect(slow: Slow) -> None:
@@ -136,3 +161,20 @@ def test_changes_say_who_asked_and_what_has_no_effect(slow: Slow) -> None:
     ]
     (note,) = slow.stderr_lines
     assert_mentions(note, "workbench: grace_s ", "no effect", "grace = adaptive")
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("real_processes")
+def test_evaluations_start_again_at_the_checkpoint_of_a_rollback(tmp_path: Path) -> None:
+    with launch(tiny(2, eval_every=EVERY), tmp_path / "run") as run:
+        run.wait(rounds=1, timeout_s=GUARD_S)
+        run.snapshot()
+        run.wait(rounds=run.status()["merges"] + 2 * EVERY, timeout_s=GUARD_S)
+        run.stop()
+    with wb.resume(tmp_path / "run", snapshot=1) as run:
+        until(lambda: run.status()["val_loss"] is not None, "the first evaluation is there")
+        run.stop()
+    records = records_of(tmp_path / "run")
+    resumed = next(event for event, record in enumerate(records) if record.detail.get("cut"))
+    first = of_kind(records[resumed:], Kind.EVALUATED)[0]
+    assert first.detail["versions"] == records[resumed].detail["cut"]["versions"]

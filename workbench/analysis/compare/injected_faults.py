@@ -156,15 +156,15 @@ def with_injected_faults(
         return list(settings)
     runs = {position: _RunFaults.of(tape) for position in known if (tape := open_run(position)) is not None}
     earlier: list[tuple[_RunFaults, Settings]] = []
-    for position in sorted(runs, key=lambda position: _generation(runs[position])):
+    for position in sorted(runs, key=lambda position: _distance_from_plan(runs[position])):
         if runs[position].lineage and (keys := _fault_keys(runs[position], earlier)) is not None:
             known[position] = {key: value for key, value in known[position].items() if not _is_fault_key(key)} | keys
         earlier.append((runs[position], {key: value for key, value in known[position].items() if _is_fault_key(key)}))
     return [known.get(position) for position in range(len(settings))]
 
 
-def _generation(run: _RunFaults) -> int:
-    return int(run.lineage.get("generation", bool(run.lineage)))
+def _distance_from_plan(run: _RunFaults) -> tuple[int, int]:
+    return int(run.lineage.get("generation", bool(run.lineage))), len(run.lineage.get("without", ()))
 
 
 def _is_fault_key(key: str) -> bool:
@@ -185,6 +185,10 @@ def _fault_keys(run: _RunFaults, earlier: Sequence[tuple[_RunFaults, Settings]])
             return keys
         if of_relative is None and other.plan == run.plan:
             of_relative = _changed(keys, removed, added)
+            if not run.is_child_of(other):
+                of_relative = _cancelled(
+                    of_relative, [fault for fault in other.faults if fault.numbered_name in removed]
+                )
     return of_relative
 
 
@@ -194,6 +198,19 @@ def _changed(keys: Settings, removed: Sequence[str], added: Sequence[InjectedFau
     new = [fault.description for fault in added if fault.name not in left_out]
     still_out = [name for bare, name in left_out.items() if all(fault.name != bare for fault in added)]
     lists = {WITHOUT: list(dict.fromkeys([*still_out, *removed])), ADDED: [*keys.get(ADDED, ()), *new]}
+    return _with_lists(keys, lists)
+
+
+def _cancelled(keys: Settings, lacking: Sequence[InjectedFault]) -> Settings:
+    """Return the keys without those ``lacking`` faults that only a relative added: they were never left out."""
+    foreign = [fault for fault in lacking if fault.description in keys.get(ADDED, ())]
+    names = {name for fault in foreign for name in (fault.description, fault.numbered_name)}
+    lists = {key: [name for name in keys.get(key, ()) if name not in names] for key in (WITHOUT, ADDED)}
+    return _with_lists(keys, lists)
+
+
+def _with_lists(keys: Settings, lists: Settings) -> Settings:
+    """Replace lists of faults; an empty one has no key."""
     return {key: value for key, value in (keys | lists).items() if key not in lists or value}
 
 

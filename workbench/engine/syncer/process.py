@@ -182,8 +182,7 @@ class SyncerProcess:
             self.driver.links.take(table)
         again = "resume" if arguments["resume"] else "restart"
         self.reason = again if history.events else "new"
-        # An evaluation ahead of the weights is of merges that were rolled back; then the schedule starts afresh.
-        self.evaluated_at = history.evaluated_at if history.evaluated_at <= state.merges else -1
+        self.evaluated_at = history.last_evaluation(state.merges)
         self.declined_before = 0  # rounds that were declined before the last evaluation
         self.replacements: dict[str, Any] = arguments["settings"]
         self.mirrored = is_mirrored(folder.path)

@@ -300,6 +300,9 @@ class MomentIndex:
         commits = [events.last(Kind.MERGE_COMMITTED, stop, fragment=p) for p in range(self.fragments)]
         versions = self.learners.held.at(SYNCER, stop, commits)
         faults, ended = self.faults(event), events.last(Kind.RUN_ENDED, stop, process=SYNCER)
+        starts = events.of(Kind.SYNCER_STARTED, stop=stop)
+        if ended >= 0 and "resume" in events["reason"][starts[starts > ended]].tolist():
+            ended = -1
         book = self.settings(event)
         return Moment(
             event=event,

@@ -73,6 +73,13 @@ class RunHistory(msgspec.Struct):
             if not isinstance(value, int | float) and str(value) not in self.changed_values:
                 self.changed_values.append(str(value))
 
+    def last_evaluation(self, merges: int) -> int:
+        """Return the merges at the last evaluation, for a syncer that starts with so many; -1 if one is due at once.
+
+        An evaluation ahead of that syncer is of weights that were rolled back.
+        """
+        return self.evaluated_at if self.evaluated_at <= merges else -1
+
     def recovered(self, cut: CheckpointCut | None = None) -> restart.RecoveredSyncer:
         """Return the syncer that starts after the last record, or from a ``cut``; the history stays as it is."""
         return restart.finish(deepcopy(self.syncer), cut)

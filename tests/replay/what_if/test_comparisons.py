@@ -1,0 +1,113 @@
+"""What-ifs beside their relatives: the faults that they really had, and no comparison before the fork."""
+
+import numpy as np
+import pytest
+
+import workbench as wb
+from tests.replay.runs import config_of
+from workbench.analysis.compare.comparison import curves
+from workbench.analysis.compare.injected_faults import ADDED, WITHOUT
+from workbench.analysis.metrics.validation import AXES, common_merges
+from workbench.analysis.reports import overview
+from workbench.views import cards
+
+KILL = {"kind": "kill", "learner": 1, "at_s": 1, "down_s": 0.5}
+PASTED = '```toml\n[[fault]]\nkind = "kill"\nlearner =\u00a01\nat_merge = 8\ndown_s = 0.5\n```\n'
+"""A scenario as copied from a web page. Its fault is tied to a merge, so another schedule moves it in time."""
+
+
+@pytest.fixture(scope="module")
+def runs(corpus_path, tmp_path_factory):
+    folder, config = tmp_path_factory.mktemp("family"), config_of(corpus_path, rounds=20, eval_every=4)
+    (folder / "kill.toml").write_text(PASTED, encoding="utf-8")
+    tapes = {
+        "calm": wb.train_virtual(config, folder / "calm").tape,
+        "killed": wb.train_virtual(config, folder / "killed", faults=folder / "kill.toml").tape,
+    }
+    for name, parent, question in (
+        ("added", "calm", {"added": [KILL]}),
+        ("longer", "calm", {"added": [KILL | {"down_s": 0.8}]}),
+        ("spared", "killed", {"without": ["kill"]}),
+        ("spared_mean", "spared", {"merge": "mean"}),
+        ("moved", "killed", {"moved": {1: 0.3}}),
+        ("hasty", "killed", {"grace": "none"}),
+    ):
+        tapes[name] = wb.what_if(folder / parent, out=folder / name, **question).tape
+    return tapes
+
+
+def codes(result):
+    return {caveat.code for caveat in result.caveats}
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "keys"),
+    [
+        ("calm", "added", {ADDED}),
+        ("added", "longer", {ADDED}),
+        ("killed", "spared", {WITHOUT}),
+        ("killed", "spared_mean", {WITHOUT, "merge"}),
+        ("spared_mean", "spared", {"merge"}),
+        ("calm", "spared_mean", {"merge"}),
+        ("killed", "moved", {WITHOUT, ADDED}),
+        ("killed", "hasty", {"grace"}),
+        ("spared", "hasty", {WITHOUT, "grace"}),
+    ],
+)
+def test_runs_differ_in_the_faults_that_they_had(runs, first, second, keys):
+    comparison = wb.compare(runs[first], runs[second])
+    assert set(comparison.settings) == keys
+    assert [group["runs"] for group in comparison.groups] == [[0], [1]]
+
+
+def test_a_verdict_is_confounded_only_by_faults_that_differ(runs):
+    assert "confounded" in codes(wb.verdict([runs["killed"], runs["spared_mean"]]))
+    assert "confounded" not in codes(wb.verdict([runs["spared"], runs["spared_mean"]]))
+    assert "confounded" not in codes(wb.verdict([runs["calm"], runs["added"]]))
+    assert wb.open_runs([runs["calm"], runs["added"]])["goodput"].dims == (ADDED, "seed")
+
+
+def test_a_pasted_scenario_is_read_again_from_the_tape(runs):
+    report = overview(runs["killed"])
+    assert ([fault["kind"] for fault in report["faults"]], report["faults_unstruck"]) == (["kill"], [])
+
+
+@pytest.mark.parametrize("axis", AXES)
+def test_no_difference_is_told_up_to_the_fork(runs, axis):
+    pair = [runs["killed"], runs["spared"]]
+    evaluations, compared = pair[0].wb.efficiency(), curves(pair, ["a", "b"], axis)
+    before = compared[axis].values <= evaluations[axis].values[evaluations["merges"].values == 8]
+    assert common_merges(*pair) >= 8 and before.sum() > 2
+    assert compared["shared"].values[1, before].all() and not compared["told"].values[1, before].any()
+    assert not compared["shared"].values[1, -1]
+
+
+def test_the_verdict_of_a_what_if_is_of_the_ends(runs):
+    comparison = wb.compare(runs["killed"], runs["spared"])
+    names = cards.names_of(comparison, ["a", "b"])
+    assert [name.split()[:2] for name in names] == [["with", "kill"], ["without", "kill"]]
+    comparison.held["tokens"]["equal"] = False
+    comparison.figures[1]["val_loss_last"] = comparison.figures[0]["val_loss_last"] - 0.25
+    assert " 0.250 " in cards.verdict(comparison, names)
+
+
+def test_a_run_without_a_loss_after_the_fork_is_not_compared(runs):
+    early = runs["killed"].copy()
+    evals = early["evals"].to_dataset()
+    early["evals"] = evals.isel(eval=np.flatnonzero(evals["merges"].values <= 8))
+    assert "before_fork" in codes(wb.compare(early, runs["spared"]))
+    assert "before_fork" in dict(early.wb.what_if_caveats([runs["spared"]]))
+    assert "before_fork" not in codes(wb.compare(runs["killed"], runs["spared"]))
+
+
+@pytest.mark.parametrize("from_round", [None, 8])
+def test_all_surfaces_agree_on_the_edge_of_a_grid(runs, tmp_path, from_round):
+    answer = wb.what_if(runs["calm"], outer_learning_rate=0.25, from_round=from_round, out=tmp_path / "rate")
+    results = (answer, wb.compare(runs["calm"], answer), wb.verdict([runs["calm"], answer]))
+    assert ["grid_edge" in codes(result) for result in results] == [from_round is None] * 3
+
+
+def test_a_simulated_what_if_without_a_change_has_no_other_records(corpus_path, tmp_path):
+    config = config_of(corpus_path).set(method="noloco").set({"rounds": 4, "virtual.step_model": "fixed"})
+    run = wb.train_virtual(config, tmp_path / "run", faults=[{"kind": "flip", "learner": 1, "at_s": 0.234}])
+    assert wb.what_if(run.path, out=tmp_path / "same").unlike == 0
