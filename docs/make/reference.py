@@ -24,6 +24,7 @@ from workbench.config.aliases import documented_key
 from workbench.config.keys import SETTINGS, allowed
 from workbench.config.methods import COORDINATION, METHODS, Fidelity, SameAs
 from workbench.config.registry import PACKAGE, least_quorum, members
+from workbench.effects.result import Effect
 from workbench.faults.kinds import FAULTS, PARTS, FaultParameter
 from workbench.tape.coordinates import TABLE_COORDINATES
 from workbench.tape.schema import GROUPS
@@ -174,6 +175,8 @@ A name is [public](compatibility.md#what-is-public) if this page or [Tables](tab
     yield from _members("run", wb.Run, hidden=("await_control", "give_up"))
     yield "\n## A configuration\n\n| `config = wb.preset(...)` | |\n|---|---|"
     yield from _members("config", wb.RunConfig, hidden=tuple(vars(wb.RunConfig())))
+    yield "\n## An effect\n\n| `effect = wb.effect(...)`, an `xarray.Dataset` | |\n|---|---|"
+    yield from _members("effect", Effect, hidden=tuple(dir(xr.Dataset)))
     yield "\n## Figures\n\n| `wb.views` | |\n|---|---|"
     for name in wb.views.__all__:
         if callable(value := getattr(wb.views, name)):

@@ -1,4 +1,4 @@
-"""Readers, a late what-if, resume, syncer restart and takeover of a run of 90,000 merges, over those of a run of 9,000.
+"""Readers, late questions, resume, syncer restart and takeover of a run of 90,000 merges, over those of a run of 9,000.
 
     python -m tests.benchmarks age
     python -m tests.benchmarks.bench_age FOLDER [SHORT LONG]   # keeps the runs there for the next time
@@ -32,6 +32,7 @@ from workbench.engine.resume import standby
 from workbench.protocol.records import Kind
 from workbench.supervisor.lease import CHECKPOINT, SETUP, LeaseEntry, MirrorContents
 from workbench.tape.checkpoints.history_file import history_to_store, stored_history
+from workbench.tape.checkpoints.machine_states import store_machine_states
 from workbench.tape.checkpoints.resume_point import resumable
 from workbench.tape.journal.file import record_frames
 from workbench.tape.mirror import bundles
@@ -128,23 +129,27 @@ def lost_run(path: Path, merges: int) -> RunFolder:
     newest = list_checkpoints(folder.snapshots)[-1]
     if stored_history(folder, newest) is None:
         (folder.snapshots / str(newest) / HISTORY).write_bytes(history_to_store(folder, newest))
+    store_machine_states(folder)
     return folder
 
 
 def costs_of(source: RunFolder, work: Path) -> dict[str, Cost]:
     folder = RunFolder(Path(shutil.copytree(source.path, work / "run")))
     folder.slots.unlink(missing_ok=True)  # both return to their checkpoint, which takes twice the memory of going on
-    costs = {"late what-if": late_what_if(folder, work / "answer"), "reading of journal and tape": reading(folder)}
+    costs = late_questions(folder) | {"reading of journal and tape": reading(folder)}
     costs |= resume_and_restart(folder)
     costs["takeover"] = takeover(source, work)
     shutil.rmtree(work)
     return costs
 
 
-def late_what_if(folder: RunFolder, out: Path) -> Cost:
-    command = [sys.executable, "-m", "tests.benchmarks.late_what_if", str(folder.path), str(out)]
-    cpu_s, peak_mb = json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout)
-    return Cost(cpu_s, {"its process": peak_mb})
+def late_questions(folder: RunFolder) -> dict[str, Cost]:
+    costs = {}
+    for question in ("what-if", "effect"):
+        command = [sys.executable, "-m", "tests.benchmarks.late_what_if", question, str(folder.path)]
+        cpu_s, peak_mb = json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout)
+        costs[f"late {question}"] = Cost(cpu_s, {"its largest process": peak_mb})
+    return costs
 
 
 def reading(folder: RunFolder) -> Cost:

@@ -1,68 +1,74 @@
-"""The example tape's what-if beside an earlier version: ``python -m tests.benchmarks what_if``, in a clone with it.
+"""An effect beside the virtual training of its arms: ``python -m tests.benchmarks what_if``.
 
-Both versions take turns in new processes, with warm caches, and must merge the same bits. Time is processor time.
+Both are measured in warm processes with one thread each. The virtual run has the merges and evaluations of one arm.
 """
 
 from __future__ import annotations
 
-import os
-import resource
-import subprocess
-import sys
 import tempfile
+import time
 from pathlib import Path
 from statistics import median
 
-from tests.benchmarks.bench_earlier import checked_out
-from tests.benchmarks.rows import Row, print_rows
-from workbench.tape import open_tape
+import psutil
 
-EARLIER = "2ec32ecf"
-RATIO_MAX = 0.5
-PAIRS = 3
-HERE = Path(__file__).parents[2]
+import workbench as wb
+from tests.benchmarks.rows import Row
+from workbench.host.cores import usable_cores
+from workbench.host.worker_pool import parallel_map
+
+SETTINGS = {
+    "model.layers": 1,
+    "model.width": 32,
+    "model.heads": 2,
+    "model.kv_heads": 1,
+    "model.mlp": 64,
+    "model.seq_len": 16,
+    "data.source": "workbench_manual",
+    "learners": 4,
+    "fragments": 4,
+    "sync_interval": 12,
+    "eval_every": 10,
+    "eval_batches": 4,
+    "eval_batch": 64,
+    "machine.threads": 1,
+}
+FORK, ARM_MERGES, PAIRS = 60, 100, 5
+ROUNDS_PER_MERGE = 3
+BUDGET, BUSY_SHARE = 1.25, 0.8
 
 
-def cpu_s(tree: Path, *arguments: str) -> float:
-    """Return the processor time of a new Python with these arguments, on the version in ``tree``."""
-    before = resource.getrusage(resource.RUSAGE_CHILDREN)
-    environment = {**os.environ, "PYTHONPATH": str(tree)}
-    subprocess.run([sys.executable, *arguments], cwd=tree, env=environment, check=True, capture_output=True)
-    after = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
+def cpu_s() -> float:
+    """Return the processor time of this process and its workers."""
+    return sum(sum(process.cpu_times()[:2]) for process in (psutil.Process(), *psutil.Process().children()))
 
 
-def what_if(tree: Path, tape: Path) -> tuple[float, list[tuple[int, str]]]:
-    """Return the processor time of the command [s], and the digest and value of each record of its answer."""
-    with tempfile.TemporaryDirectory() as folder:
-        seconds = cpu_s(tree, "-m", "workbench", "what-if", str(tape), "--set", "merge=mean", "--out", f"{folder}/run")
-        return seconds, [(record.digest, repr(record.value)) for record in open_tape(f"{folder}/run").wb.records()]
-
-
-def compare(earlier: Path, pairs: int) -> list[Row]:
-    """Return this version's time, and that of its imports alone, over the time of the version in ``earlier``."""
-    tape, times, ratios, imports = earlier / "data" / "demo-tape", [], [], []
-    for pair in range(pairs):
-        made = {tree: what_if(tree, tape) for tree in ((HERE, earlier) if pair % 2 else (earlier, HERE))}
-        (own_s, own_records), (earlier_s, earlier_records) = made[HERE], made[earlier]
-        assert own_records == earlier_records, "the answers differ"
-        times.append(own_s)
-        ratios.append(own_s / earlier_s)
-        imports.append(cpu_s(HERE, "-c", "import os, workbench.replay.what_if.api; os._exit(0)") / earlier_s)
-    ratio = median(ratios)
-    return [
-        Row("what-if on the example tape", median(times), "s", None, True),
-        Row(f"  over {EARLIER} (at most)", ratio, "ratio", RATIO_MAX, ratio <= RATIO_MAX),
-        Row(f"  its imports alone, over {EARLIER}", median(imports), "ratio", None, True),
-    ]
+def virtual_arm_s(folder: Path) -> float:
+    """Return the processor time of a virtual run of one arm's length, after a short one."""
+    config = wb.RunConfig().set(SETTINGS)
+    wb.train_virtual(config, folder / "warm", rounds=8)
+    began = time.process_time()
+    wb.train_virtual(config, folder / "arm", rounds=ARM_MERGES)
+    return time.process_time() - began
 
 
 def run() -> list[Row]:
-    """Fill the caches of both versions, then compare them."""
-    with checked_out(EARLIER) as earlier:
-        compare(earlier, 1)
-        return compare(earlier, PAIRS)
-
-
-if __name__ == "__main__":
-    print_rows(run())
+    cores = min(usable_cores(), 2 * PAIRS)
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name)
+        # As many at once as the effect trains, since hyperthreads slow each other down.
+        arm_s = median(parallel_map(virtual_arm_s, [folder / str(core) for core in range(cores)], cores))
+        config = wb.RunConfig().set(SETTINGS, rounds=FORK + ARM_MERGES, checkpoint_every=50)
+        parent = wb.train_virtual(config, folder / "parent").path
+        question = {"merge": "mean", "from_round": ROUNDS_PER_MERGE * (FORK + 1), "pairs": PAIRS}
+        wb.effect(parent, horizon=4, **question)
+        cpu_before, began = cpu_s(), time.monotonic()
+        effect = wb.effect(parent, **question)
+        effect_s, wall_s = cpu_s() - cpu_before, time.monotonic() - began
+    ratio = effect_s / (2 * PAIRS * arm_s * effect["horizon"].item() / ARM_MERGES)
+    busy = effect_s / wall_s / cores
+    return [
+        Row(f"effect of {PAIRS} pairs over {effect['horizon'].item()} merges", wall_s, "s", None, True),
+        Row("  processor time over that of its arms as virtual runs", ratio, "ratio", BUDGET, ratio <= BUDGET),
+        Row(f"  use of {cores} cores", busy, "ratio", BUSY_SHARE, busy >= BUSY_SHARE),
+    ]

@@ -116,8 +116,12 @@ def test_a_horizon_and_an_unfinished_tape_are_the_beginning_of_the_whole_effect(
         np.testing.assert_array_equal(effect["loss"][..., :4], whole["loss"][..., :4])
 
 
+def magnified(v, w, state):
+    return 1e4 * (w @ v), state
+
+
 def test_a_diverged_arm_is_reported_and_spoils_every_mean(run):
-    effect = wb.effect(run, {"inner.learning_rate": 10.0}, from_round=22, pairs=2)
+    effect = wb.effect(run, merge=magnified, from_round=22, pairs=2)
     assert effect.verdict == "diverged"
     assert effect["outcome"].values.tolist() == [["diverged", "finished"]] * 2
     assert effect["final_loss_difference"].mean() == np.inf

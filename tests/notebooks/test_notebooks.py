@@ -26,7 +26,7 @@ ANSWERS = {
     "01_reading_a_tape": ("it was killed at 6.0 s", "✓ bit-exact", "Finding: the kill cost ", "without: 48 merges"),
     "02_grace_window": ("grace_s 0.1 is better than 0.0", "no significant difference between grace_s 0.1 and 0.3"),
     "03_merge_rules": ("kills: rda is better than mean", "corruption: no significant difference"),
-    "04_stale_work": ("no significant difference between max_staleness", "loss_gain"),
+    "04_stale_work": ("Setting max_staleness = 0 would", "stale_gain"),
     "05_custom_parts": ("✓ bit-exact", "rda: training loss "),
     "06_methods": ("Finding: slow links: muloco* ends lowest",),
     "07_million_chips": ("Take 8 learners: 89%",),
@@ -38,6 +38,7 @@ REAL = ("00_quickstart", "05_custom_parts")
 STUDIES = ("02_grace_window", "03_merge_rules", "04_stale_work")
 """Notebooks whose answers take many runs. CI executes them with `FEWER_RUNS`, and `make test-slow` as they are."""
 FEWER_RUNS = {"seeds=3": "seeds=2", "range(3)": "range(2)", "rounds=48": "rounds=12", "20_000": "2_000"}
+FEWER_RUNS |= {"rounds=160": "rounds=24", "pairs=5": "pairs=2"}
 
 
 @pytest.fixture(scope="module", params=NOTEBOOKS, ids=lambda path: path.stem)
@@ -101,7 +102,14 @@ def test_notebook_runs_to_its_end_and_answers_its_question(name: str, kernel: tu
 
 @pytest.mark.parametrize("name", STUDIES)
 def test_a_study_with_fewer_runs_reaches_its_verdicts(name: str, kernel: tuple[NotebookClient, Path]) -> None:
-    assert len(re.findall("is better than|no significant difference", execute(name, kernel, FEWER_RUNS))) >= 2
+    assert (
+        len(
+            re.findall(
+                "is better than|no significant difference|merges later|stale_gain", execute(name, kernel, FEWER_RUNS)
+            )
+        )
+        >= 2
+    )
 
 
 def execute(name: str, kernel: tuple[NotebookClient, Path], replacements: dict[str, str]) -> str:

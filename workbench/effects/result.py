@@ -30,18 +30,6 @@ class Effect(xr.Dataset):
     """Paired differences over ``pair`` and ``merge``; docs/analyse/effects.md lists the variables.
 
     A selection or reduction that lacks what the finding needs shows as any Dataset does.
-
-    Attributes
-    ----------
-    sentence : str
-        The finding with its 95 % interval and its horizon; a line for each ``change``.
-    verdict : str
-        Of the changed arm: ``worse``, ``better``, ``undecided`` or ``no_difference``. It is ``diverged`` or ``stalled``
-        if any arm ended so, and ``pending`` without a pair.
-    interval : (float, float, float)
-        Mean of ``final_loss_difference``, and the ends of its 95 % interval, which are NaN with one pair.
-    caveats : tuple of Caveat
-        Assumptions and doubts, each with ``code`` and ``text``.
     """
 
     __slots__ = ()
@@ -62,6 +50,7 @@ class Effect(xr.Dataset):
 
     @property
     def interval(self) -> tuple[float, float, float]:
+        """Mean of ``final_loss_difference``, and the ends of its 95 % interval, which are NaN with one pair."""
         differences = self._trained["final_loss_difference"].values
         if not np.isfinite(differences).all():
             return math.nan, math.nan, math.nan
@@ -69,6 +58,10 @@ class Effect(xr.Dataset):
 
     @property
     def verdict(self) -> str:
+        """Result for the changed arm: ``worse``, ``better``, ``undecided`` or ``no_difference``.
+
+        It is ``diverged`` or ``stalled`` if any arm ended so, and ``pending`` without a pair.
+        """
         trained = self._trained
         if not trained.sizes["pair"]:
             return PENDING
@@ -83,11 +76,13 @@ class Effect(xr.Dataset):
 
     @property
     def sentence(self) -> str:
+        """The finding with its 95 % interval and its horizon; a line for each ``change``."""
         sentences = (_sentence(row._trained) for row in self.rows)
         return "\n".join(f"{sentence[0].upper()}{sentence[1:]}." for sentence in sentences)
 
     @property
     def caveats(self) -> tuple[Caveat, ...]:
+        """Assumptions and doubts, each with ``code`` and ``text``."""
         named = ((str(name), text) for name, text in self.attrs.items())
         return tuple(Caveat(name.removeprefix(CAVEAT), text) for name, text in named if name.startswith(CAVEAT))
 

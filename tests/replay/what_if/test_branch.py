@@ -16,7 +16,7 @@ from workbench.replay.what_if import routes
 from workbench.replay.what_if.measuring import measure
 from workbench.replay.what_if.parent import read_parent
 from workbench.tape.checkpoints import machine_states
-from workbench.tape.recorder import rebuild_tape
+from workbench.tape.recorder import Recorder, rebuild_tape
 from workbench.tape.run_folder import RunFolder
 
 FAULTS = [
@@ -75,9 +75,9 @@ def test_the_answer_is_that_from_the_whole_tape(name, eventful, tmp_path, monkey
 def test_a_branch_links_its_past_and_outlives_its_parent(eventful, tmp_path):
     parent = shutil.copytree(eventful, tmp_path / "parent")
     files = {path: path.read_bytes() for path in (parent / "tape").rglob("*") if path.is_file()}
-    branch = wb.what_if(parent, without="kill:0", out=tmp_path / "branch")
+    with mock.patch.object(Recorder, "_new", side_effect=AssertionError("the tape is built anew")):
+        branch = wb.what_if(parent, without="kill:0", out=tmp_path / "branch")
     assert files == {path: path.read_bytes() for path in (parent / "tape").rglob("*") if path.is_file()}
-    assert any(path.stat().st_nlink == 2 for path in (branch.path / "tape" / "chunks").iterdir())
     shutil.rmtree(parent)
 
     rebuilt = shutil.copytree(branch.path, tmp_path / "rebuilt")
