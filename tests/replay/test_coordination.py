@@ -64,8 +64,9 @@ def test_custom_functions_in_all_three_slots(corpus_path, tmp_path):
     merges, model_bytes = tape["merges"].dataset, 4 * sum(run_sizes(tape))
     assert run.merges + report["declined_rounds"] == config.rounds > run.merges > 1
     assert report["sequences"] == [2, 4]
-    assert report["bytes_sent"] == int(merges["included"].sum()) * model_bytes + 4 * summaries_in(tape)
-    assert report["bytes_sent"] == tape.wb.efficiency()["bytes_sent"][-1]
+    records, exchanged = tape.wb.records(), int(merges["included"].sum()) * model_bytes
+    assert report["bytes_sent"] == exchanged + 4 * summaries_in(records) == wb.open_runs([tape])["bytes"].item()
+    assert tape.wb.efficiency()["bytes_sent"][-1] == exchanged + 4 * summaries_in(records[: int(merges["event"][-1])])
     assert report["consensus_distance"] == tape.wb.consensus()["distance"][-1] > 0
     assert len(report["emulated"]) == 1
     assert wb.replay(run.path, trust=True).bit_exact
@@ -75,10 +76,8 @@ def run_sizes(tape):
     return [np.prod(entry["shape"]) for entry in tape.attrs["manifest"].values()]
 
 
-def summaries_in(tape):
-    records = tape.wb.records()
-    last_merge = max(index for index, record in enumerate(records) if record.kind == Kind.MERGED)
-    return sum("drift_summary" in record.detail.get("measures", {}) for record in records[:last_merge])
+def summaries_in(records):
+    return sum("drift_summary" in record.detail.get("measures", {}) for record in records)
 
 
 def fails_later(ctx):

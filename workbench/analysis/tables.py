@@ -99,7 +99,7 @@ class Tables(dict[str, Columns]):
 
     @property
     def end_reason(self) -> str:
-        """Why the run ended; empty without an `end_event`."""
+        """Reason of the run's end; empty without an `end_event`."""
         return "" if self.end_event is None else str(self.events["reason"][self.end_event])
 
     @cached_property

@@ -1,4 +1,4 @@
-"""What-ifs beside their relatives: the faults that they really had, and no comparison before the fork."""
+"""Comparisons of related runs: by the faults that they really had, and never before the fork."""
 
 import numpy as np
 import pytest

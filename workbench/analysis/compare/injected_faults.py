@@ -113,7 +113,7 @@ def requested_faults(tape: xr.DataTree, tables: Tables) -> list[str]:
 
 
 class _RunFaults(NamedTuple):
-    """What the comparison needs of one tape."""
+    """The faults of one tape, with its plan, lineage and extent."""
 
     run_id: str
     lineage: Mapping[str, Any]
