@@ -1,7 +1,8 @@
 """Make the demo tape anew: ``python data/make_demo_tape.py``; a few seconds.
 
 It trains in virtual time with real gradients, under the faults of ``demo-tape.toml``, and keeps what the pages need:
-the configuration and the tape.  The times are the same on every machine; the last bits of losses and norms may differ.
+the configuration, the tape and one checkpoint. The times are the same on every machine; the last bits of losses and
+norms may differ.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import shutil
 import tempfile
 from pathlib import Path
+from unittest import mock
 
 from workbench import preset
 from workbench.faults.scenario import load_faults
@@ -41,8 +43,9 @@ SETTINGS = {
     "data.source": "workbench_manual",
     "max_staleness": 2,
     "early_pull": False,  # the demo explains why learners miss merges
+    "checkpoint_every": 53,  # once: the partitioned learner is back, and the kill is a second away
 }
-KEPT = ("config.toml", "tape")
+KEPT = ("config.toml", "tape", "snapshots")
 
 
 def main() -> None:
@@ -50,11 +53,14 @@ def main() -> None:
     config = preset("tiny-4").set(**SETTINGS)
     with tempfile.TemporaryDirectory() as scratch:
         made = Path(scratch) / TAPE.name
-        run = train_virtual(config, made, load_faults(HERE / "demo-tape.toml", config))
+        with mock.patch("socket.gethostname", return_value="localhost"):  # a tape records the name of its machine
+            run = train_virtual(config, made, load_faults(HERE / "demo-tape.toml", config))
         shutil.rmtree(TAPE, ignore_errors=True)
         TAPE.mkdir()
         for name in KEPT:
             shutil.move(made / name, TAPE / name)
+    for marker in TAPE.glob("snapshots/*/*/commit_success.txt"):
+        marker.write_text("Checkpoint commit was successful\n", encoding="utf-8")  # Orbax adds the absolute path
     size = sum(path.stat().st_size for path in TAPE.rglob("*") if path.is_file())
     print(f"{TAPE}: {run.merges} merges in {run.virtual_s:.1f} s of virtual time, {size:,} bytes")
 

@@ -3,6 +3,7 @@
 import ast
 import os
 import re
+import shutil
 import sys
 import zipfile
 from importlib.metadata import packages_distributions
@@ -27,7 +28,11 @@ def locked_versions(name):
 
 @pytest.mark.usefixtures("real_processes")
 def test_the_wheel_holds_every_file_of_the_package(tmp_path):
-    wheel = build_wheel(copy_source(tmp_path))
+    effects = copy_source(tmp_path) / "data" / "demo-tape" / "effects"
+    effects.mkdir(exist_ok=True)
+    (effects / "measured.json").touch()
+    wheel = build_wheel(tmp_path)
+    shutil.rmtree(effects)
     expected = {
         str(Path(folder, name).relative_to(tmp_path))
         for package in ("workbench", "workbench_loop")
@@ -38,6 +43,7 @@ def test_the_wheel_holds_every_file_of_the_package(tmp_path):
     assert {"workbench_loop/wire.py", "workbench/examples/client/workbench_loop/wire.py"} <= expected
     with zipfile.ZipFile(wheel) as archive:
         assert expected - set(archive.namelist()) == set()
+        assert [name for name in archive.namelist() if "demo-tape/effects" in name] == []
 
 
 def test_every_dependency_has_a_lower_bound():

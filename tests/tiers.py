@@ -38,6 +38,7 @@ LONG = (
     "tests/analysis/run_sets/test_open_runs.py",
     "tests/analysis/test_evaluation_points.py",
     "tests/cli/test_inspect.py",
+    "tests/dashboard/test_demo.py::test_a_what_if_about_the_kill_starts_at_the_checkpoint",
     "tests/cli/test_what_if.py",
     "tests/dashboard/test_comparison_html.py",
     "tests/dashboard/test_studies.py",

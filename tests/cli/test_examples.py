@@ -22,6 +22,7 @@ def test_examples_are_copied_and_edits_are_kept(tmp_path: Path, capsys: pytest.C
     for source in ROOT.glob("workbench_loop/*.py"):
         assert (folder / "loops" / source.relative_to(ROOT)).read_bytes() == source.read_bytes()
     assert wb.open_tape(folder / "data/demo-tape").wb.records() == wb.open_tape(ROOT / "data/demo-tape").wb.records()
+    assert (folder / "data/demo-tape/snapshots/1/manifest.json").is_file()
 
     (folder / "apps/dashboard.py").write_text("edited")
     (folder / "notebooks/00_quickstart.ipynb").unlink()

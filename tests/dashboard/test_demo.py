@@ -5,9 +5,11 @@ import tomllib
 import numpy as np
 import pytest
 
+import workbench as wb
 from workbench.dashboard.folders import DEMO, demo_folder
 from workbench.dashboard.replay.recording import Recording
 from workbench.protocol.records import Kind
+from workbench.training.checkpoint_files import DRAFT
 
 BYTES_MAX = 2_000_000
 
@@ -18,13 +20,19 @@ def recording() -> Recording:
 
 
 def test_the_demo_tape_is_small_whole_and_holds_the_faults_of_its_scenario(recording: Recording) -> None:
-    files = [path for path in DEMO.rglob("*") if path.is_file()]
+    files = [path for path in DEMO.rglob("*") if path.is_file() and DEMO / "effects" not in path.parents]
     assert demo_folder() == [DEMO] and sum(path.stat().st_size for path in files) < BYTES_MAX
+    assert [path for path in files if DRAFT.encode() in path.read_bytes()] == [], "a path of the machine that made it"
     assert recording.tape.wb.closed
     scenario = tomllib.loads((DEMO.parent / "demo-tape.toml").read_text(encoding="utf-8"))
     injected = recording.places("fault")
     assert [recording.record(event).reason for event in injected] == [fault["kind"] for fault in scenario["fault"]]
     assert len(recording.places("exclusion")) > 10
+
+
+def test_a_what_if_about_the_kill_starts_at_the_checkpoint(tmp_path) -> None:
+    start = wb.what_if(DEMO, without="kill", out=tmp_path / "answer").start
+    assert (start.checkpoint, start.merges, start.passed_over) == (1, 53, ())
 
 
 def test_timelines_never_put_an_effect_before_its_cause(recording: Recording) -> None:

@@ -17,7 +17,9 @@ EXAMPLES = Path(__file__).parents[1] / "examples"
 CONTENTS = (
     ("notebooks", "*.ipynb", "notebooks"),
     ("apps", "*.py", "apps"),
-    ("demo-tape", "**/*", "data/demo-tape"),
+    ("demo-tape", "config.toml", "data/demo-tape"),  # by name: effects that were measured on it are kept there too
+    ("demo-tape", "tape/**/*", "data/demo-tape"),
+    ("demo-tape", "snapshots/**/*", "data/demo-tape"),
     ("apps/loops", "*.py", "loops"),
     ("client/workbench_loop", "*.py", "loops/workbench_loop"),  # so that the loops also run alone, in any Python
 )
