@@ -87,7 +87,7 @@ def run(pairs: int = PAIRS, window_s: float = WINDOW_S) -> list[Row]:
         their ratio and its interval, and the ratio of the processor time that a step takes of the threads that step,
         which a busy machine disturbs less; then the peak memory of a learner of this model and of a tiny one.
     """
-    config = preset("tiny-4").set(learners=1, rounds=10**6, eval_every=0)
+    config = preset("tiny-4").set(learners=1, rounds=10**6, eval_every=0, checkpoint_every=0)
     rows, peak = [], 0
     with tempfile.TemporaryDirectory() as name:
         for place in PLACES:

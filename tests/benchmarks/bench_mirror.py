@@ -31,7 +31,9 @@ LIMIT_S = 900.0
 
 
 def run(pairs: int = PAIRS, window_s: float = WINDOW_S, uploads: int = UPLOADS) -> list[Row]:
-    config = preset("llama-20m").set({"rounds": 10**6, "eval_every": 0, "inner.batch": 1, "snapshots_kept": 1})
+    config = preset("llama-20m").set(
+        {"inner.batch": 1}, rounds=10**6, eval_every=0, checkpoint_every=0, checkpoints_kept=1
+    )
     on: list[Window] = []
     off: list[Window] = []
     with tempfile.TemporaryDirectory() as name, object_store(Path(name)) as store:

@@ -121,7 +121,7 @@ def _limited(name: str, took: list[float], limit_s: float) -> Row:
 def _kills(root: Path, browser: Any) -> list[Row]:
     """Time from the request to kill a learner until its cell on the live page says that it is down."""
     root.mkdir()
-    config = preset("tiny-4").set(learners=2, rounds=10**6, eval_every=0)
+    config = preset("tiny-4").set(learners=2, rounds=10**6, eval_every=0, checkpoint_every=0)
     took = []
     with launch(config, root / "run") as run, served(root) as address:
         run.wait(rounds=1)
@@ -142,7 +142,7 @@ def _kills(root: Path, browser: Any) -> list[Row]:
 def _live(root: Path, browser: Any, pairs: int, window_s: float) -> list[Row]:
     """Open and close the live page by turns."""
     root.mkdir()
-    config = preset("tiny-4").set(learners=2, rounds=10**6, eval_every=0)
+    config = preset("tiny-4").set(learners=2, rounds=10**6, eval_every=0, checkpoint_every=0)
     windows: dict[bool, list[Window]] = {True: [], False: []}
     shares: list[float] = []
     with launch(config, root / "run") as run, served(root) as address:

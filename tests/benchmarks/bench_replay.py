@@ -34,7 +34,7 @@ def run(rounds: int = 60, repeats: int = 3) -> list[Row]:
         Steps a second of both, summed over the learners, and the median of their ratios; the machines' records a
         second.
     """
-    config = preset("tiny-4").set(rounds=rounds, eval_every=0)
+    config = preset("tiny-4").set(rounds=rounds, eval_every=0, checkpoint_every=0)
     ratios, live, replayed, records, shared, started = [], [], [], [], [], []
     with tempfile.TemporaryDirectory() as name:
         _turn(config.set(rounds=config.fragments), Path(name) / "warm")

@@ -38,7 +38,7 @@ def run(pairs: int = PAIRS, window_s: float = WINDOW_S) -> list[Row]:
     list of Row
         The ratio and its interval, records shown and not shown, the syncer's processor time with and without.
     """
-    config = preset("tiny-4").set(learners=LEARNERS, rounds=10**6, eval_every=0)
+    config = preset("tiny-4").set(learners=LEARNERS, rounds=10**6, eval_every=0, checkpoint_every=0)
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name) / "run"
         with launch(config, folder) as run:

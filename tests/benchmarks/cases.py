@@ -81,7 +81,7 @@ def chosen(mode: str, label: str = "") -> Iterator[Case]:
 def config_of(case: Case, steps: int, seed: int) -> RunConfig:
     """Configuration of a case: as many rounds as fall due in ``steps`` global steps, the last period whole."""
     base = RunConfig(**PRESETS["tiny-4"], preset="tiny-4", seed=seed)
-    fixed = {"virtual.step_model": "fixed", "inner.horizon": steps, "eval_every": 0}
+    fixed = {"virtual.step_model": "fixed", "inner.horizon": steps, "eval_every": 0, "snapshot_every": 0}
     config = base.set({**fixed, **case.changes})
     rounds = max(1, round(steps * config.fragments / config.period))
     return config.set(rounds=rounds, eval_every=max(1, rounds // EVALUATIONS))

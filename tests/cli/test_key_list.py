@@ -35,6 +35,7 @@ def test_each_value_says_where_it_comes_from(tmp_path: Path, capsys: pytest.Capt
         "preset": "command line",
         "learners": str(file),
         "rounds": "preset tiny-4",
+        "snapshot_every": "preset tiny-4",
         "seed": "command line",
         "inner.batch": "command line",
     }

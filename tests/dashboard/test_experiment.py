@@ -56,6 +56,13 @@ def test_every_method_can_be_chosen(method: str) -> None:
     assert read(form_of(config)[1], config)[0] == Experiment(config, {})
 
 
+def test_the_code_of_an_experiment_gives_its_checkpoints() -> None:
+    assert Experiment(BASE.set(checkpoint_every=0), {}).changed == {"rounds": 40, "snapshot_every": 0}
+    assert made(method="diloco").changed["snapshot_every"] == 10
+    sweep = Experiment(BASE.set(method="diloco"), {"outer_rate": [0.3, 0.5]})
+    assert [config.checkpoint_every for config in sweep.configs()] == [0, 0]
+
+
 def test_invalid_experiment_input_is_reported_at_its_field() -> None:
     for texts, at, message in (
         ({"quorum": "many"}, "quorum", "allowed: 1 to 4096"),

@@ -11,6 +11,7 @@ ENDLESS = 10**6
 SMALL = {
     "rounds": 24,
     "eval_every": 20,
+    "snapshot_every": 0,  # an endless run of such steps would do little else
     "eval_batches": 1,
     "inner.batch": 2,
     "machine.threads": 1,

@@ -71,6 +71,12 @@ CORRECTED_DEFAULTS = ("/workbench.views/staleness/measure/default",)
 """Defaults that gave a wrong result: this figure drew the merge lag under the name of staleness."""
 WIDENED_DEFAULTS = {"attention": ("xla", "auto")}
 """Defaults of settings, as (released, present), that give the same bits on a CPU; a stored run keeps its own value."""
+ADDED_CHECKPOINTS = {
+    "/tiny-4/snapshot_every": (0, 120),
+    "/small-8/snapshot_every": (0, 120),
+    "/llama-20m/snapshot_every": (0, 600),
+}
+"""Intervals of the presets that were released without checkpoints, as (released, present)."""
 NEVER_S = 1e6
 SMALL = {
     "data.source": "path",
@@ -104,6 +110,8 @@ def missing(old: Any, new: Any, where: str = "") -> list[str]:
     if isinstance(old, list) and isinstance(new, list):
         return [f"{where}: {item!r} is gone" for item in old if item not in new]
     if where.endswith(CORRECTED_DEFAULTS) or (old, new) == WIDENED_DEFAULTS.get(where.replace(".", "/").split("/")[-1]):
+        return []
+    if (old, new) == ADDED_CHECKPOINTS.get(where.removeprefix("/presets")):
         return []
     return [] if old == new and type(old) is type(new) else [f"{where}: {old!r} has become {new!r}"]
 

@@ -10,9 +10,9 @@ from packaging.version import Version
 
 from tests.released import pin
 from tests.released.comparisons import assert_weights_agree, require_recorded_environment
-from tests.released.surface import missing
+from tests.released.surface import ADDED_CHECKPOINTS, missing
 from tests.test_installed import locked_versions
-from workbench.config.methods import METHODS
+from workbench.config.methods import METHODS, PRESETS
 
 PINNED = json.loads(lzma.decompress(pin.PINNED.read_bytes()))
 
@@ -20,7 +20,11 @@ PINNED = json.loads(lzma.decompress(pin.PINNED.read_bytes()))
 @pytest.mark.parametrize("method", PINNED["configs"])
 def test_each_preset_with_a_method_keeps_its_settings(method):
     for preset, text in PINNED["configs"][method].items():
-        assert missing(tomllib.loads(text), tomllib.loads(pin.config_text(preset, method)), preset) == []
+        pinned = tomllib.loads(text)
+        if pinned.get("snapshot_every") == 0 and (added := ADDED_CHECKPOINTS.get(f"/{preset}/snapshot_every")):
+            # A method converts the interval to its own merges, as it does the length of the run.
+            pinned["snapshot_every"] = round(added[1] * pinned["rounds"] / PRESETS[preset]["rounds"])
+        assert missing(pinned, tomllib.loads(pin.config_text(preset, method)), preset) == []
 
 
 def test_every_method_is_pinned():

@@ -47,7 +47,8 @@ class Course(NamedTuple):
 def config_of(step_s: float = 0.035, jitter: float = 0.3, **keys: Any) -> RunConfig:
     """Three learners of the preset tiny-4 with K = 2."""
     virtual = {"virtual.step_s": step_s, "virtual.jitter": jitter, "virtual.start_s": 0.1}
-    return preset("tiny-4").set({"learners": 3, "quorum": 2, "rounds": 160, "eval_every": 0, **virtual, **keys})
+    base = preset("tiny-4").set(checkpoint_every=0)
+    return base.set({"learners": 3, "quorum": 2, "rounds": 160, "eval_every": 0, **virtual, **keys})
 
 
 def run(config: RunConfig, link: str = "", rules: int = NEWEST, from_s: float = 0.0) -> Course:

@@ -46,7 +46,7 @@ def selftest_config(preset: str | None) -> RunConfig:
     overrides = ON_ACCELERATOR if devices else {}
     config = load(preset) if preset else load("tiny-4").set(overrides)
     learners = 1 if len(devices) == 1 and devices[0].platform == TPU else 2
-    return config.set(learners=learners, quorum=1, rounds=10**6)
+    return config.set(learners=learners, quorum=1, rounds=10**6, checkpoint_every=0)
 
 
 def selftest(config: RunConfig, parent: Path) -> list[Diagnostic]:

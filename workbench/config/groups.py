@@ -448,7 +448,7 @@ class MachineConfig:
     )
     autosave_s: float = setting(
         600.0,
-        "time between two checkpoints if neither checkpoint_every nor checkpoint_every_s is set [s]; 0: none",
+        "time between two checkpoints unless checkpoint_every or checkpoint_every_s replaces it [s]; 0: none",
         0,
         1e7,
         clock="real",

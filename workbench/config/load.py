@@ -14,6 +14,7 @@ from typing import Any
 
 from workbench.config.aliases import documented_key, each_setting, known_key, with_known_keys, word_of
 from workbench.config.attention import XLA, depends_on_device
+from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY
 from workbench.config.chosen_method import ChosenMethod
 from workbench.config.data_paths import missing_paths
 from workbench.config.derived import HUB, SCRIPT_DEFAULTS, completed, implied_changes, needs_completing
@@ -374,6 +375,8 @@ def starting_point(config: RunConfig) -> RunConfig:
     changes: dict[str, Any] = dict(SCRIPT_DEFAULTS) if config.script.command else {}
     if config.model.attention == XLA and not depends_on_device(config.model):
         changes["model.attention"] = XLA  # the default of earlier releases, and here the same as today's
+    if base.snapshot_every and not config.snapshot_every:
+        changes[CHECKPOINT_EVERY] = 0  # as in the presets of earlier releases, and in sweeps
     return replace(base, changes) if changes else base
 
 

@@ -24,8 +24,8 @@ _ACCELERATED: dict[str, Any] = {
 }
 
 PRESETS: dict[str, dict[str, Any]] = {
-    "tiny-4": {"learners": 4, "rounds": 900},
-    "small-8": {"learners": 8, "rounds": 600},
+    "tiny-4": {"learners": 4, "rounds": 900, "snapshot_every": 120},
+    "small-8": {"learners": 8, "rounds": 600, "snapshot_every": 120},
     "storm": {
         "learners": 8,
         "rounds": 5000,
@@ -40,6 +40,7 @@ PRESETS: dict[str, dict[str, Any]] = {
         **_LLAMA,
         "learners": 2,
         "rounds": 2000,
+        "snapshot_every": 600,
         "eval_every": 100,
         "eval_batches": 8,
         "inner": {"batch": 4, "rate": 2e-3},

@@ -23,6 +23,7 @@ from workbench.analysis.run_sets.records import FAILURES, RunRecord, record_of
 from workbench.analysis.run_sets.sweep_files import CHAOS, CRASHED, OUTDATED, RECORD, RESULT, read_json, write_versioned
 from workbench.config import RunConfig, flatten, from_toml, load, registry
 from workbench.config.aliases import documented_key, known_key
+from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY, has_preset_checkpoints
 from workbench.config.chosen_method import DEFAULT_METHOD
 from workbench.config.keys import GROUPS, METHOD, SETTINGS, options_of, slot_of
 from workbench.config.load import TYPED, asked, from_a_file, settings_toml
@@ -89,7 +90,10 @@ def base_of(config: RunConfig | None, fixed: Mapping[str, Any], axes: Sequence[S
     """Return the configuration that all runs share; options of a part that is swept are left to `cells_of`."""
     options = _options_of_swept_parts(fixed, axes)
     shared = {key: value for key, value in fixed.items() if key not in options}
-    return load(**shared) if config is None else config.set(asked(shared))
+    base = load(**shared) if config is None else config.set(asked(shared))
+    if has_preset_checkpoints(base) and CHECKPOINT_EVERY not in asked(shared):
+        return base.set({CHECKPOINT_EVERY: 0})  # they would take many times the space of the tapes
+    return base
 
 
 def _options_of_swept_parts(fixed: Mapping[str, Any], axes: Sequence[SweepAxis]) -> dict[str, Any]:

@@ -22,6 +22,7 @@ from workbench.analysis.run_summary import facts, summary
 from workbench.analysis.statistics import in_pairs, mean_difference, mean_interval
 from workbench.analysis.tables import RunLike, Tables, config_of, opened, or_none, tables_of, yardstick
 from workbench.config import RunConfig
+from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY, has_preset_checkpoints
 from workbench.config.combinations import FIXED
 from workbench.config.emulation import emulated
 from workbench.config.keys import COMMAND
@@ -217,7 +218,8 @@ def naming(varied: Mapping[str, list[Any]], methods: Sequence[str]) -> dict[str,
     if len(names) < 2 or len(set(methods)) < 2 or not all(methods):
         return names
     # A sweep converts the settings that count merges, because methods merge at different intervals.
-    implied = {"rounds", "eval_every", "first_round", *(key for method in methods for key in METHODS[method].values)}
+    implied = {"rounds", "eval_every", "first_round", CHECKPOINT_EVERY}
+    implied |= {key for method in methods for key in METHODS[method].values}
     kept = {"method": list(methods)} | {key: values for key, values in names.items() if key not in implied}
     # Two runs of one method may still differ in a setting that only another method defines.
     return kept | {key: values for key, values in names.items() if _tells_apart(values, kept)}
@@ -433,5 +435,6 @@ def baseline(run: RunLike) -> RunConfig:
             "inner.horizon": horizon_of(config),
             "rounds": steps,
             "eval_every": max(1, round(every)) if config.eval_every else 0,
+            CHECKPOINT_EVERY: 0 if has_preset_checkpoints(config) else config.snapshot_every,  # it has no preset
         }
     )

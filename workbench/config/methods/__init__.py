@@ -21,7 +21,7 @@ from workbench.config.methods._catalog import METHODS, SYNONYMS, method_name, re
 from workbench.config.methods._infer import method_of
 from workbench.config.methods._layers import SettingLayers, changed_by_method, described_settings, is_whole, layers_of
 from workbench.config.methods._stored import chosen_method_toml, is_stored_key, split_chosen_method
-from workbench.config.methods._switch import apply_changes, changed, current_method, note_given
+from workbench.config.methods._switch import apply_changes, changed, current_method, note_given, user_count
 from workbench.config.methods.data_parallel import is_joint, joint_settings
 from workbench.config.presets import LARGE_MODEL_TIMEOUTS, PRESETS
 
@@ -50,6 +50,7 @@ __all__ = [
     "note_given",
     "resolved",
     "split_chosen_method",
+    "user_count",
 ]
 __all__ += [  # of `budgets` and `presets`, released under this path
     "ENDS",

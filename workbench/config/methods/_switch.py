@@ -75,7 +75,7 @@ def apply_changes(
     after = _with_method(name, user_values, {**overrides.get(name, {}), **given})
     replaced = {key: value for key, value in user_values.items() if value != after[key]}
 
-    counts = {key: _user_count(key, before, old) for key in COUNTED_KEYS if key not in given}
+    counts = {key: user_count(key, before, old) for key in COUNTED_KEYS if key not in given}
     counts = {key: count for key, count in counts.items() if 0 < before[key] < NO_LIMIT}
     after |= {key: _merges_for(key, count, after) for key, count in counts.items()}
 
@@ -144,7 +144,7 @@ def _outlasts(chosen: ChosenMethod, key: str, value: Any, plain: Any) -> bool:
     return not (was_restored or is_option or is_hand_over or is_earlier)
 
 
-def _user_count(key: str, values: Mapping[str, Any], chosen: ChosenMethod) -> MergeCount:
+def user_count(key: str, values: Mapping[str, Any], chosen: ChosenMethod) -> MergeCount:
     """Return a number of merges as the user gave it, so that rounding errors do not add up over switches."""
     stored = chosen.counts.get(key)
     if stored is not None and _merges_for(key, stored, values) == values[key]:

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from workbench.config import PRESETS, RunConfig, diff
 from workbench.config.aliases import documented_key
+from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY, has_preset_checkpoints, preset_interval
 from workbench.config.keys import CHOICES, COMMAND, METHOD, SETTINGS, flatten, parse
 from workbench.config.load import starting_point
 from workbench.config.methods import METHODS, method_of
@@ -121,7 +122,11 @@ class Experiment(NamedTuple):
     @property
     def changed(self) -> dict[str, Any]:
         """Settings that differ from the preset."""
-        changes = diff(starting_point(self.config), self.config)
+        # A command must also say that the preset's checkpoints are off, which the description of a run passes over.
+        base = starting_point(self.config).set({CHECKPOINT_EVERY: preset_interval(self.config)})
+        changes = diff(base, self.config)
+        if self.is_sweep and has_preset_checkpoints(self.config):
+            changes.pop(CHECKPOINT_EVERY, None)  # converted by a method; a sweep would take it as asked for
         return {key: value for key, (_, value) in changes.items() if key != "preset"}
 
     @property

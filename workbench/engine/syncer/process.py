@@ -20,6 +20,7 @@ from workbench.algorithms.fragments import Fragmentation
 from workbench.algorithms.syncer_arithmetic import SyncerArithmetic, load_parts
 from workbench.algorithms.time_limit import limit_calls
 from workbench.config import RunConfig, registry
+from workbench.config.checkpoint_schedule import autosave_interval_s
 from workbench.config.script_limits import check_changes
 from workbench.config.validate import idle_notes
 from workbench.engine.mirror.supervision import is_mirrored
@@ -381,8 +382,7 @@ class SyncerProcess:
         config, state = self.config, self.driver.machine.state
         if not state.began or state.ending or state.finished or state.snapshot_wanted or state.snapshot is not None:
             return
-        every_s = 0.0 if config.snapshot_every or config.snapshot_every_s else config.machine.autosave_s
-        wait_s = every_s or math.inf
+        wait_s = autosave_interval_s(config) or math.inf
         if self.mirrored and state.snapshot_done < 0 and state.merges:
             # Without a checkpoint nobody could take over. One that failed is tried again after a pause.
             wait_s = min(wait_s, FIRST_CHECKPOINT_RETRY_S) if state.snapshot_serial else 0.0
@@ -433,7 +433,7 @@ class SyncerProcess:
         for learner, link_stats in self.wire.measured().items():
             if str(learner) in status["learners"]:
                 status["learners"][str(learner)]["link"] |= link_stats
-        autosave_s = self.config.machine.autosave_s
+        autosave_s = autosave_interval_s(self.config)
         checkpoint = self.book.checkpoint_status(self.driver.machine.state, self.driver.now(), autosave_s)
         return {**status, "checkpoint": checkpoint, "refused": dict(self.wire.refused)}
 

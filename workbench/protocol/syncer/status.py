@@ -357,9 +357,7 @@ def _most_recent(by_number: dict[int, Any]) -> dict[int, Any]:
 def _checkpoint_interval_s(state: SyncerState, running_s: float, autosave_s: float) -> float | None:
     """Return the time between two checkpoints, by the mean rate of merges if these are counted; None without one."""
     fixed = state.fixed
-    if not (fixed.snapshot_every_ns or fixed.snapshot_every_merges):
-        return autosave_s or None
-    intervals_s = [fixed.snapshot_every_ns / 1e9] if fixed.snapshot_every_ns else []
+    intervals_s = [interval_s for interval_s in (fixed.snapshot_every_ns / 1e9, autosave_s) if interval_s]
     if fixed.snapshot_every_merges:
         intervals_s.append(fixed.snapshot_every_merges * running_s / max(state.rounds_done, 1))
-    return min(intervals_s)
+    return min(intervals_s, default=None)

@@ -1,0 +1,34 @@
+"""The checkpoints that small presets count in merges, so that a what-if can start near its fork.
+
+No user asked for these. So they replace no timed checkpoint, and runs that are made by the hundred go without them.
+"""
+
+from __future__ import annotations
+
+from workbench.config.keys import flatten
+from workbench.config.methods import current_method, user_count
+from workbench.config.presets import PRESETS
+from workbench.config.schema import RunConfig
+
+CHECKPOINT_EVERY = "snapshot_every"
+
+
+def preset_interval(config: RunConfig) -> int:
+    """Return the merges between two checkpoints in the preset of a configuration; 0 if that counts none."""
+    return int(PRESETS.get(config.preset, {}).get(CHECKPOINT_EVERY, 0))
+
+
+def has_preset_checkpoints(config: RunConfig) -> bool:
+    """Return whether ``checkpoint_every`` is the preset's, which a method may have converted to its own merges."""
+    values = flatten(config)
+    count = user_count(CHECKPOINT_EVERY, values, current_method(values, config.chosen_method))
+    return 0 < preset_interval(config) == count.merges
+
+
+def autosave_interval_s(config: RunConfig) -> float:
+    """Return the time after which real processes save a checkpoint unasked [s]; 0 if a schedule replaces that.
+
+    With a larger model or a longer sync interval, the merges that a small preset counts can take hours.
+    """
+    is_replaced = config.snapshot_every_s or (config.snapshot_every and not preset_interval(config))
+    return 0.0 if is_replaced else config.machine.autosave_s
