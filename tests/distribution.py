@@ -12,7 +12,7 @@ from packaging.utils import canonicalize_name
 ROOT = Path(__file__).parents[1]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
 JAX_FAMILY = ("jax", "jaxlib", "flax", "optax", "orbax-checkpoint")
-IGNORED = ("__pycache__", ".ipynb_checkpoints", "runs")
+IGNORED = ("__pycache__", ".ipynb_checkpoints", "runs", "loss_gains.json")
 
 
 def requirements(*extras):
