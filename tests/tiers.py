@@ -59,6 +59,7 @@ LONG = (
     "tests/replay/what_if/test_arithmetic.py",
     "tests/replay/what_if/test_from_checkpoint.py",
     "tests/replay/what_if/test_method_change.py",
+    "tests/replay/what_if/test_model_of_time.py",
     "tests/replay/what_if/test_real_parent.py",
     "tests/replay/what_if/test_recovery_and_checkpoints.py",
     "tests/replay/what_if/test_schedule.py",

@@ -52,6 +52,7 @@ PARSED = {
     "workbench control runs/real release": "needs a quarantined learner; tests/virtual has some",
     "panel serve": "serves until Ctrl-C",
     "python -m tests.benchmarks": "takes minutes",
+    "python -m tests.replay.what_if.oracle": "takes minutes; tests/replay/what_if/test_model_of_time.py runs a part",
     "pip install": "is for a shell",
     "make": "its targets do what other tests do",
     ". .venv/bin/activate": "is for a shell",

@@ -30,11 +30,25 @@ ANEW = ("branch_event", "shared_events", "learner_records_rebuilt", "durations_u
 """Keys that are others where a what-if begins at the start of the run: these tapes lack what learners had heard."""
 ANEW_TOLERANCE = 1e-2
 """Such a what-if has another schedule than in the release, on every machine."""
+CORRECTED = {"what-if moved": {"goodput": 0.9201, "tokens_merged": 3408.0, "tokens_processed": 4752.0}}
+"""Figures of a run trained with the change, where the release's were wrong.
+
+It took a learner's wait for a dead syncer as part of its start, and moved that wait with the kill."""
+
+
+def correct(answer: dict, figures: dict[str, float]) -> None:
+    """Put the right figures into a release's answer; the other schedule also needs other draws."""
+    answer["child"] |= figures
+    answer["children"][0] |= figures
+    answer["interval"] |= {name: [value] * 3 for name, value in figures.items()}
+    del answer["durations_drawn"]
 
 
 @pytest.mark.parametrize("question", RELEASED_ANSWERS)
 def test_an_answer_is_what_it_was(question: str, among_runs: Path, tmp_path: Path) -> None:
     old = json.loads(json.dumps(RELEASED_ANSWERS[question]).replace("answer-", f"{tmp_path}/answer-"))
+    if question in CORRECTED:
+        correct(old["json"], CORRECTED[question])
     same_bits = not environment_changes("plain")
     if question.startswith("replay") and not same_bits:
         del old["code"]  # 1 where bits differ

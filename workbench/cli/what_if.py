@@ -150,12 +150,6 @@ def shown(answer: WhatIf, run: str, has_script: bool = False) -> Iterator[Any]:
             style="dim",
         )
         yield f"  workbench what-if {typed(run)} --resimulate"
-    if answer.learners_per_core is not None and answer.kind == "schedule":
-        yield Text(
-            f"learners per core: {answer.learners_per_core:g}; on fewer cores than learners the speed of one depends "
-            "on the others, which durations of a tape do not show",
-            style="dim",
-        )
     yield f"\nwhat happened: workbench inspect {typed(answer.path)}"
     yield f"bit for bit:   workbench replay {typed(answer.path)}{' --trust' if has_script else ''}"
 

@@ -307,7 +307,8 @@ class _WhatIfQuery:
         return self.wanted.kind
 
     def _is_new_from_start(self) -> bool:
-        late = any(fault.kind == "late" for fault in self.faults.added)
+        changed = (*self.faults.added, *(removed.fault for removed in self.faults.removed))
+        late = any(fault.kind == "late" for fault in changed)
         is_asked = self.resimulate or (self.from_round is None and self.wanted.from_start)
         return is_asked or self.unheard or late or needs_simulation(self.parent.config)
 

@@ -211,6 +211,10 @@ class RecordedDurations(Durations):
 
     def _pool(self, kind: str, learner: int) -> list[int]:
         """Return the durations to draw from, at least one."""
+        if kind == "start":  # first processes start all at once and with cold caches, unlike later ones
+            starts = (item for measured in self.by_epoch for item in measured.tables[kind].items())
+            if restarts := [duration for (_, number), duration in starts if number != 1]:
+                return restarts
         for measured in self._epochs:
             if own := measured.pool(kind, learner):
                 return own

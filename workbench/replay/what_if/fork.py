@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import math
 from collections import defaultdict
 from collections.abc import Callable, Hashable
 from typing import Any
@@ -304,11 +305,11 @@ class _WorldBuilder:
         if process.step is None:
             return
         world, step_ns = self.world, process.step_end - process.step_start
-        factor = world.network.acting.slow_factor(process.learner)
+        factor = math.prod(s.fault.factor for s in self.cut.injected if _slows(s, process))
         process.injected_ns = int(step_ns * (factor - 1.0)) if factor > 1.0 else 0
         spans = [(s.time_ns, s.time_ns + s.fault.for_ns) for s in self.cut.injected if _stalls(s, process.learner)]
         run, stood = step_ns + process.injected_ns, overlap(spans, process.step_start, self.now)
-        process.step_end = process.step_start + run + stood
+        process.step_end = max(process.step_start + run + stood, self.now)
         process.token += 1
         if process.stops:
             process.step_left = process.step_end - self.now
@@ -472,6 +473,12 @@ def _wake(world: World, process: VirtualLearner) -> None:
 
 def _stalls(s: RecordedFault, learner: int) -> bool:
     return s.fault.kind == "stall" and s.fault.learner == learner and s.effect
+
+
+def _slows(s: RecordedFault, process: VirtualLearner) -> bool:
+    """Return whether a slow-down acted when a learner's present step began."""
+    acted = s.effect and 0 <= process.step_start - s.time_ns < (s.fault.for_ns or FOREVER)
+    return acted and s.fault.kind == "slow" and s.fault.learner == process.learner
 
 
 def _is_down(s: RecordedFault, now: int) -> bool:

@@ -310,6 +310,8 @@ class _EpochReader:
             learner = learner_of(r.peer)
             if r.kind == Kind.SYNCER_STARTED:
                 measured.begins.setdefault(SYNCER, r.time_ns)
+            elif r.kind == Kind.FAULT_INJECTED and r.reason == "late":  # injected in place of the start
+                measured.begins.setdefault(r.peer, r.time_ns)
             elif r.kind == Kind.PROCESS_STARTED and learner >= 0:
                 measured.begins.setdefault(r.peer, r.time_ns)
                 started_ns[learner, int(r.value)] = r.time_ns

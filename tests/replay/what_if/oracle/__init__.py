@@ -1,0 +1,1 @@
+"""What-ifs set against fresh runs with the same change (docs/results/what-if-errors.md)."""

@@ -1,0 +1,200 @@
+"""Seeded pairs of a virtual run and a change. The first ones cover every setting and every kind of fault once."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from random import Random
+from typing import Any, NamedTuple
+
+from tests.replay.runs import SECOND, config_of
+from workbench.config import ConfigError, RunConfig
+from workbench.faults.kinds import FAULTS, Fault
+from workbench.faults.scenario import fault_of
+
+LEARNERS = 3
+COMMON = {"learners": LEARNERS, "rounds": 48, "period": 8, "fragments": 4, "heartbeat_limit_s": 10.0}
+
+
+class ParentDesign(NamedTuple):
+    """Settings and faults of a parent; the faults' times count from launch."""
+
+    settings: Mapping[str, Any]
+    faults: tuple[Fault, ...] = ()
+
+
+PARENTS = {
+    "calm": ParentDesign({"eval_every": 8}),
+    "uneven": ParentDesign({"virtual.slow": (1.0, 1.2, 1.7), "virtual.step_model": "heavy", "virtual.jitter": 0.2}),
+    "far": ParentDesign({"virtual.far_s": (0.0, 0.2, 1.1)}),
+    "narrow": ParentDesign({"virtual.bandwidth": 4e4, "quorum": 2}),
+    "compressed": ParentDesign(
+        {"virtual.bandwidth": 6e4, "virtual.far_s": (0.0, 0.05, 0.3), "codec": "int4", "update_codec": "int8"}
+    ),
+    "noisy": ParentDesign({"virtual.bandwidth": 2e5, "virtual.delay_s": 0.02, "virtual.delay_jitter": 0.2}),
+    "faulty": ParentDesign(
+        {"quorum": 2, "snapshot_every": 16},
+        (
+            Fault("nan", 2 * SECOND, learner=0, count=2),
+            Fault("kill", 3 * SECOND, learner=1, for_ns=SECOND),
+            Fault("slow", 5 * SECOND, learner=2, for_ns=2 * SECOND, factor=2.0),
+            Fault("stall", 7 * SECOND, learner=0, for_ns=SECOND),
+        ),
+    ),
+    "throttled": ParentDesign(
+        {},
+        (
+            Fault("delay", 0, learner=1, delay_ns=SECOND // 10),
+            Fault("bandwidth", 3 * SECOND, learner=2, for_ns=4 * SECOND, bytes_per_s=3e4),
+        ),
+    ),
+    "global_batch": ParentDesign({"global_batch": 12}, (Fault("kill", 6 * SECOND, learner=2, for_ns=4 * SECOND),)),
+    "diloco": ParentDesign(
+        {"method": "diloco", "virtual.bandwidth": 1e5, "virtual.far_s": (0.0, 0.0, 0.1), "merge": "mean"}
+    ),
+    "fedbuff": ParentDesign({"method": "fedbuff", "virtual.slow": (1.0, 1.3, 2.0), "virtual.bandwidth": 5e5}),
+}
+
+
+class Choices(NamedTuple):
+    """Values to draw for a setting, other settings that it needs to act, and the parents on which it can."""
+
+    values: tuple[Any, ...]
+    beside: Mapping[str, Any] = {}
+    parents: tuple[str, ...] = tuple(PARENTS)
+
+
+LINKED = ("far", "narrow", "compressed", "noisy", "throttled", "diloco")
+TWIN = {"method": "decoupled"}
+SETTING_CHOICES = {
+    "learners": Choices((2,)),
+    "rounds": Choices((30, 72)),
+    "quorum": Choices((1, 2, 3)),
+    "eligibility": Choices(("step", "paced")),
+    "grace": Choices(("none", "all")),
+    "grace_s": Choices((0.03, 0.3), {"grace": "fixed"}),
+    "grace_gamma": Choices((0.2, 1.0)),
+    "grace_cap_steps": Choices((0.3, 4.0)),
+    "lead": Choices((0, 2, 6)),
+    "anchor": Choices(("base",)),
+    "anchors_kept": Choices((4,), {"anchor": "base"}),
+    "merge": Choices(("mean", "rda_all")),
+    "weights": Choices(("uniform", "tokens")),
+    "outer": Choices(("sgd", "heavy_ball")),
+    "outer_rate": Choices((0.2, 0.8)),
+    "outer_momentum": Choices((0.0, 0.8)),
+    "fold": Choices(("blend", "delay_corrected")),
+    "fold_alpha": Choices((0.2,), {"fold": "blend"}),
+    "fold_at": Choices(("due",)),
+    "codec": Choices(("f32", "bf16", "int4", "topk"), parents=LINKED),
+    "update_codec": Choices(("f32", "bf16", "int4"), parents=LINKED),
+    "guard_nonfinite": Choices((False,), parents=("faulty",)),
+    "guard_norm": Choices((0.0, 3.0)),
+    "guard_cosine": Choices((True,)),
+    "quarantine_after": Choices((1,), parents=("faulty",)),
+    "global_batch": Choices((0, 8, 18)),
+    "accumulation_max": Choices((2,), parents=("global_batch",)),
+    "heartbeat_s": Choices((0.1, 1.0)),
+    "heartbeat_limit_s": Choices((0.8,), {"heartbeat_s": 0.2}, ("faulty",)),
+    "pull_limit_min_s": Choices((0.02, 2.0), parents=LINKED),
+    "start_limit_s": Choices((0.6,), parents=("far", "compressed")),
+    "inner.rate": Choices((0.003,)),
+    "until.tokens": Choices((5000,)),
+    "until.seconds": Choices((6.0,)),
+    "until.loss": Choices((4.5,), parents=("calm",)),
+    "until.epochs": Choices((0.3,)),
+    "max_staleness": Choices((0, 3), parents=LINKED),
+    "early_pull": Choices((False,), parents=LINKED),
+    "correct": Choices(("heloco",)),
+    "dynamic_steps": Choices((True,), parents=("fedbuff",)),
+    "topology": Choices(("ring", "all_gather", "pairs"), {"weights": "uniform", "outer": "sgd"}, ("diloco",)),
+    "trigger": Choices(("variance",)),
+    "work": Choices(("pipeline",)),
+    "capture_at": Choices(("due",)),
+    "method": Choices(("diloco", "streaming_diloco", "fedasync", "noloco", "decoupled_paper")),
+    "period": Choices((4, 12), TWIN),
+    "fragments": Choices((2, 8), TWIN, LINKED),
+    "overlap": Choices((1, 4), TWIN),
+    "fragmentation": Choices(("tensor", "strided"), TWIN, LINKED),
+    "pace": Choices(("arrivals",), {"method": "fedbuff"}),
+    "inner.optimizer": Choices(("sgd",), TWIN),
+    "inner.payload": Choices(("gradient",), {"method": "elastic_data_parallel"}),
+    "inner.gradient_delay": Choices((1,), TWIN),
+    "inner.scale_at": Choices(("learner",), {"method": "demo"}),
+}
+FAULT_VALUES = {
+    "for_s": (1.0, 3.0),
+    "down_s": (0.5, 2.0),
+    "start_s": (2.0,),
+    "count": (1, 2),
+    "bytes_per_s": (2e4, 1e5),
+}
+"""Values to draw for the parameters of faults; the others keep their defaults."""
+FORMS = ("without", "moved", "from_round")
+SUBJECTS = (*SETTING_CHOICES, *FAULTS, *FORMS)
+REPEATED = (*FORMS, "codec", "update_codec", "global_batch", "method", "quorum", "kill")
+"""Subjects of the pairs that follow: those that lean most on the model of time."""
+
+
+class RunAndChange(NamedTuple):
+    """A parent by name, and a question as `workbench.what_if` takes it."""
+
+    subject: str
+    parent: str
+    settings: Mapping[str, Any] = {}
+    added: tuple[Fault, ...] = ()
+    without: tuple[int, ...] = ()
+    moved: Mapping[int, float] = {}
+    from_round: int | None = None
+
+
+def parent_config(name: str, corpus: Path, seed: int) -> RunConfig:
+    return config_of(corpus, seed=seed, **COMMON).set(dict(PARENTS[name].settings))
+
+
+def draw_pairs(count: int, seed: int) -> list[RunAndChange]:
+    subjects = [*SUBJECTS, *REPEATED * count][:count]
+    return [
+        _draw(subject, Random(f"{seed} {subject} {subjects[:i].count(subject)}")) for i, subject in enumerate(subjects)
+    ]
+
+
+def _draw(subject: str, rng: Random) -> RunAndChange:
+    if subject in SETTING_CHOICES:
+        return _draw_setting(subject, rng)
+    if subject in FAULTS:
+        return RunAndChange(subject, rng.choice(list(PARENTS)), added=(_draw_fault(subject, rng),))
+    if subject == "from_round":
+        pair = _draw_setting(rng.choice(("codec", "global_batch", "quorum", "grace", "max_staleness")), rng)
+        return pair._replace(subject=subject, from_round=rng.randint(8, 16))
+    parent = rng.choice([name for name, design in PARENTS.items() if design.faults])
+    number = rng.randint(1, len(PARENTS[parent].faults))
+    if subject == "without":
+        return RunAndChange(subject, parent, without=(number,))
+    return RunAndChange(subject, parent, moved={number: round(rng.uniform(1, 6), 3)})
+
+
+def _draw_setting(key: str, rng: Random) -> RunAndChange:
+    """Draw among the values and parents with which a run can be trained, and differs from its parent."""
+    choices = SETTING_CHOICES[key]
+    candidates = [(parent, value) for parent in choices.parents for value in choices.values]
+    rng.shuffle(candidates)
+    for parent, value in candidates:
+        config, settings = parent_config(parent, Path("corpus"), 0), {**choices.beside, key: value}
+        try:
+            if config.set(settings) != config:
+                return RunAndChange(key, parent, settings)
+        except ConfigError:
+            continue
+    raise AssertionError(f"no parent can be trained with another {key}")
+
+
+def _draw_fault(kind: str, rng: Random) -> Fault:
+    row = FAULTS[kind]
+    table: dict[str, Any] = {"kind": kind}
+    table |= {p.key: rng.choice(FAULT_VALUES[p.key]) for p in row.parameters if p.key in FAULT_VALUES}
+    if row.targets == "learner":
+        table["learner"] = rng.randrange(LEARNERS)
+    if kind != "late":
+        table["at_s"] = round(rng.uniform(1, 6), 3)
+    return fault_of(table, "the oracle", LEARNERS)
