@@ -1,4 +1,4 @@
-"""What an answer assumes where its parent's tape cannot tell (docs/analyse/replay.md, "The model of time")."""
+"""Assumptions of an answer where its parent's tape cannot tell (docs/analyse/replay.md, "The model of time")."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a tape says about time: plain numbers, which `measuring` reads and `durations` uses."""
+"""Durations and links of a tape: plain numbers, which `measuring` reads and `durations` uses."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""What-ifs set against fresh runs with the same change (docs/results/what-if-errors.md)."""
+"""Comparison of what-ifs with fresh runs that have the same change (docs/results/what-if-errors.md)."""
