@@ -116,6 +116,21 @@ def test_a_horizon_and_an_unfinished_tape_are_the_beginning_of_the_whole_effect(
         np.testing.assert_array_equal(effect["loss"][..., :4], whole["loss"][..., :4])
 
 
+def test_a_later_toggle_and_a_fault_beyond_the_horizon_are_named(run):
+    late = [{"kind": "kill", "learner": 0, "at_s": 500}]
+    effect = wb.effect(run, outer_learning_rate=0.9, added=late, pairs=1)
+    assert {"changed_again", "after_the_horizon"} <= dict(effect.caveats).keys()
+
+
+def test_a_change_acts_after_a_rollback_and_downtime_is_no_training(config, tmp_path):
+    snapshots, run = tmp_path / "files" / "snapshots", tmp_path / "run"
+    tape_of(live(config, snapshots=snapshots, losses=[(2.2, 100, True)]), run)
+    snapshots.rename(run / "snapshots")
+    after = wb.effect(run, outer_learning_rate=0.1, from_round=13, pairs=1)
+    assert after["fork_merge"] == 12 and after["final_loss_difference"].item() > 0.1
+    assert wb.effect(run, outer_learning_rate=0.1, from_round=4, pairs=1)["duration_s"].max() < 10
+
+
 def magnified(v, w, state):
     return 1e4 * (w @ v), state
 
@@ -194,6 +209,7 @@ def test_the_command_prints_the_stored_effect(run, capsys):
         "--pairs 2 --without each --set merge=mean",
         "--pairs 2 --without kill --seeds 2",
         "--without each",
+        "--pairs 2 --set method=diloco --horizon 8",
     ],
 )
 def test_a_bad_question_is_refused_in_one_line(run, flags, capsys):

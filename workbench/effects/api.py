@@ -7,10 +7,10 @@ import uuid
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
-from numbers import Integral
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import numpy as np
 import xarray as xr
 
 from workbench.analysis.tables import unit_of
@@ -32,7 +32,7 @@ from workbench.replay.what_if.changes import ChildFaults
 from workbench.replay.what_if.live_changes import CHANGE, live_changes_of
 from workbench.replay.what_if.measuring import measure
 from workbench.replay.what_if.parent import END, ParentRun, open_parent
-from workbench.replay.what_if.plan import AFTER_THE_END, Plan, Planner, Question
+from workbench.replay.what_if.plan import AFTER_THE_END, Planner, WhatIfPlan, WhatIfQuestion
 from workbench.tape.errors import TapeError
 from workbench.tape.run_files import folder_of
 from workbench.utils.formatting import plural
@@ -47,7 +47,7 @@ PAIRS_MAX = 1000
 class _Row(NamedTuple):
     """One change, with the pairs that it has so far."""
 
-    plan: Plan
+    plan: WhatIfPlan
     job: EffectJob
     pairs: dict[int, Pair]
 
@@ -128,11 +128,11 @@ def effect(
 
 
 def _check_arguments(pairs: int, horizon: int | None, on: str) -> None:
-    if not isinstance(pairs, Integral) or not 0 <= pairs <= PAIRS_MAX:
+    if not isinstance(pairs, int | np.integer) or not 0 <= pairs <= PAIRS_MAX:
         raise ConfigError(
             f"pairs = {pairs!r:.60}; allowed: 1 to {PAIRS_MAX}, or 0 to read the stored ones", key="pairs"
         )
-    if horizon is not None and (not isinstance(horizon, Integral) or horizon < 1):
+    if horizon is not None and (not isinstance(horizon, int | np.integer) or horizon < 1):
         raise ConfigError(
             f"horizon = {horizon!r:.60} leaves nothing to compare; allowed: merges, from 1", key="horizon"
         )
@@ -142,7 +142,7 @@ def _check_arguments(pairs: int, horizon: int | None, on: str) -> None:
         )
 
 
-def _row(planner: Planner, question: Question, horizon: int | None, previous: _Row | None = None) -> _Row:
+def _row(planner: Planner, question: WhatIfQuestion, horizon: int | None, previous: _Row | None = None) -> _Row:
     plan = planner.first(question)
     design = design_of(plan, None if horizon is None else int(horizon))
     is_measured = previous is not None and previous.plan.parent is plan.parent
@@ -159,8 +159,8 @@ def _row(planner: Planner, question: Question, horizon: int | None, previous: _R
     return _Row(plan, job, read_pairs(Path(job.run), design.key))
 
 
-def _each_row(planner: Planner, question: Question, horizon: int | None) -> list[_Row]:
-    if question != Question(without=(EACH,), paired=True):
+def _each_row(planner: Planner, question: WhatIfQuestion, horizon: int | None) -> list[_Row]:
+    if question != WhatIfQuestion(without=(EACH,), paired=True):
         raise ConfigError(f"without = {EACH!r} leaves out one thing at a time; give no other change", code="conflict")
     rows: list[_Row] = []
     for _, name in sorted(_incidents(planner.outline)):
@@ -208,7 +208,10 @@ def _train_missing(rows: list[_Row], pairs: int, on: str, report: ProgressCallba
         else:
             train_here(parent.config, process_setup_of(parent.tape), tasks, keep)
     except KeyboardInterrupt:
-        raise KeyboardInterrupt(f"interrupted with {plural(done(), 'finished pair')}; ask again to go on") from None
+        design = rows[0].job.design
+        # By default the horizon of a live run grows, and other horizons have other pairs.
+        again = "again" if parent.is_closed else f"with horizon = {design.last_merge - design.fork_merge}"
+        raise KeyboardInterrupt(f"interrupted with {plural(done(), 'finished pair')}; ask {again} to go on") from None
 
 
 def _result(rows: list[_Row], pairs: int, unit: str, is_each: bool) -> Effect:

@@ -24,8 +24,9 @@ from workbench.protocol.settings import SECOND
 from workbench.protocol.syncer.budget import REACHED
 from workbench.protocol.syncer.guards import expected_learners
 from workbench.replay.stored_checkpoints import UnusableCheckpoint
+from workbench.replay.what_if.fault_spans import overlap
 from workbench.replay.what_if.measured import MeasuredRun
-from workbench.replay.what_if.plan import SIMULATE, Plan, Planner, Question
+from workbench.replay.what_if.plan import SIMULATE, Planner, WhatIfPlan, WhatIfQuestion
 from workbench.replay.what_if.recompute import WHO
 from workbench.replay.what_if.routes import Fork, program_of, reach_fork
 from workbench.replay.what_if.simulation import run_to_end
@@ -40,7 +41,7 @@ class EffectJob(NamedTuple):
     ticket: str  # differs for each call, so that no process uses what it has read for an earlier one
     run: str
     events: int | None  # of a growing tape, as the caller saw it
-    question: Question
+    question: WhatIfQuestion
     design: Design
     route: str
     measured: MeasuredRun  # one model of time for all arms, whichever checkpoint each can use
@@ -67,13 +68,13 @@ class ArmTrainer:
             for program in self._programs.values():
                 program.close()
 
-    def _program(self, plan: Plan, fresh_data: FreshData | None) -> Program:
+    def _program(self, plan: WhatIfPlan, fresh_data: FreshData | None) -> Program:
         if plan.config not in self._programs:
             self._programs[plan.config] = program_of(plan.parent, plan.config)
         self._programs[plan.config].fresh_data = fresh_data
         return self._programs[plan.config]
 
-    def _reach(self, plan: Plan) -> Fork:
+    def _reach(self, plan: WhatIfPlan) -> Fork:
         measured = self.job.measured if plan.route == self.job.route else None
         fork = reach_fork(plan, self._program(plan, None), measured=measured)
         # A script has state that cannot be copied, so each of its arms goes the whole way.
@@ -109,7 +110,7 @@ def _drop_final_stop(world: World, resumed_ns: int) -> None:
 class _ArmObserver:
     """Reader of a world's records, which notes a point at the fork and after each merge."""
 
-    def __init__(self, world: World, design: Design, plan: Plan) -> None:
+    def __init__(self, world: World, design: Design, plan: WhatIfPlan) -> None:
         self._world, self._design, self._fork_ns = world, design, plan.fork_ns
         self._divergence = DivergenceDetector()
         self._has_diverged = False
@@ -118,6 +119,7 @@ class _ArmObserver:
         self.points: list[ArmPoint] = []
         records = plan.parent.records
         self._first_loss = next((record.value for record in records if record.kind == Kind.EVALUATED), 0.0)
+        self._downtimes_ns = [(resume.at_ns, resume.again_ns) for resume in plan.parent.losses]
         # The merges at the horizon do not count while a return to a checkpoint will still take them back.
         undoing = (r for r in plan.parent.losses if r.cut is not None and sum(r.cut["versions"]) < design.last_merge)
         self._settled_ns = max((resume.again_ns for resume in undoing), default=0)
@@ -139,7 +141,7 @@ class _ArmObserver:
         merges = sum(state.versions) + state.declined
         if not self.points or merges != self.points[-1].merges:
             self._note(merges)
-        is_at_horizon = not design.to_the_end and merges >= design.last_merge and world.now >= self._settled_ns
+        is_at_horizon = not design.to_the_end and merges >= design.last_merge and world.now > self._settled_ns
         return self._has_diverged or is_at_horizon
 
     def finish(self) -> str:
@@ -169,7 +171,8 @@ class _ArmObserver:
             self.points.pop()
         every = self._design.eval_every
         is_due = not self.points or merges // every > self.points[-1].merges // every
-        time_s = (self._world.now - self._zero_ns) / SECOND
+        now = self._world.now
+        time_s = (now - self._zero_ns - overlap(self._downtimes_ns, self._zero_ns, now)) / SECOND
         self.points.append(msgspec.structs.replace(self._sums, merges=merges, time_s=time_s))
         if is_due or merges == self._design.last_merge:
             self._evaluate()

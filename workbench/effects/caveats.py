@@ -7,20 +7,23 @@ from collections.abc import Iterator, Mapping
 import numpy as np
 
 from workbench.config.combinations import ALWAYS
+from workbench.effects.design import has_other_merges
 from workbench.effects.store import FINISHED, UNCHANGED, ArmCurve, Pair
+from workbench.protocol.divergence import FAILED
 from workbench.protocol.records import Kind
 from workbench.replay.what_if.assumptions import assumptions
+from workbench.replay.what_if.live_changes import live_changes_of
 from workbench.replay.what_if.measured import MeasuredRun
-from workbench.replay.what_if.plan import SIMULATE, Plan
+from workbench.replay.what_if.plan import SIMULATE, WhatIfPlan
 from workbench.utils.caveat import Caveat
 
 LOSS_GAP_MAX = 0.1
 """Share of the recorded loss by which all unchanged arms may miss it, beyond their own spread."""
 
 
-def caveats_of(plan: Plan, measured: MeasuredRun, pairs: Mapping[int, Pair]) -> Iterator[Caveat]:
+def caveats_of(plan: WhatIfPlan, measured: MeasuredRun, pairs: Mapping[int, Pair]) -> Iterator[Caveat]:
     """Yield what the arms assume, and what is doubtful about them."""
-    parent, config = plan.parent, plan.changes.config
+    parent = plan.parent
     arms = [arm for pair in pairs.values() for arm in pair.values()]
     controls = [pair[UNCHANGED] for pair in pairs.values() if pair[UNCHANGED].outcome == FINISHED]
     fork_s = max(0, plan.fork_ns - parent.began_ns) / 1e9
@@ -29,7 +32,7 @@ def caveats_of(plan: Plan, measured: MeasuredRun, pairs: Mapping[int, Pair]) -> 
         yield from assumptions(measured, parent.config, plan.changes, plan.faults, time_s)
     if plan.fork_ns and (reasons := [arm.reason for arm in arms if arm.route == SIMULATE]):
         yield Caveat("simulated_past", f"the arms fork from a simulated past, not the recorded one: {reasons[0]}")
-    if config.period * parent.config.fragments != parent.config.period * config.fragments:
+    if has_other_merges(plan):
         yield Caveat(
             "other_merges",
             "the arms make other numbers of steps for each merge; compare their curves at equal tokens or equal time",
@@ -40,11 +43,28 @@ def caveats_of(plan: Plan, measured: MeasuredRun, pairs: Mapping[int, Pair]) -> 
             "all pairs came out the same, so they are one sample: the batches ignore the seed, or the horizon ends "
             "before new ones are merged",
         )
+    if arms:
+        downtime_ns = sum(r.again_ns - r.at_ns for r in parent.losses if r.again_ns > plan.fork_ns)
+        yield from _course_of_the_run(plan, parent.began_ns + int(time_s * 1e9) + downtime_ns)
     if controls:
         yield from _against_the_recording(plan, controls)
 
 
-def _against_the_recording(plan: Plan, controls: list[ArmCurve]) -> Iterator[Caveat]:
+def _course_of_the_run(plan: WhatIfPlan, ended_ns: int) -> Iterator[Caveat]:
+    """Yield where arms that ended at this time did not get all of the change, or all of its consequences."""
+    faults, values = plan.faults, {} if plan.changes.is_twin else plan.changes.values
+    kept = (change for change in live_changes_of(plan.parent) if change not in faults.undone)
+    if later := [c for c in kept if plan.fork_ns <= c.time_ns < ended_ns and c.values.keys() & values.keys()]:
+        yield Caveat("changed_again", f"the setting holds only until the run's own {later[0].name}")
+    times_ns = [*faults.added_ns, *(f.time_ns for f in faults.removed), *(c.time_ns for c in faults.undone)]
+    if count := sum(time_ns > ended_ns for time_ns in times_ns):
+        yield Caveat("after_the_horizon", f"the arms end before {count} of the faults and changes in the question")
+    ending = next((r.reason for r in reversed(plan.parent.records) if r.kind == Kind.RUN_ENDED), "")
+    if ending in FAILED:
+        yield Caveat("run_failed", f"the run {ending} after its last merge; the arms end before that")
+
+
+def _against_the_recording(plan: WhatIfPlan, controls: list[ArmCurve]) -> Iterator[Caveat]:
     """Yield a caveat if the unchanged arms are no samples of the recorded run, at the last merge that all evaluated."""
     recorded = {record.steps: record.value for record in plan.parent.records if record.kind == Kind.EVALUATED}
     curves = [{point.merges: point.loss for point in arm.points[1:] if point.loss is not None} for arm in controls]

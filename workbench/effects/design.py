@@ -14,8 +14,10 @@ from workbench.protocol.syncer.budget import REACHED
 from workbench.replay.machines import SyncerRerun
 from workbench.replay.what_if.changes import fault_words
 from workbench.replay.what_if.live_changes import settings_words
-from workbench.replay.what_if.plan import AFTER_THE_END, Plan
+from workbench.replay.what_if.plan import AFTER_THE_END, WhatIfPlan
 
+REVISION = 1
+"""Rises when a correction changes the values of pairs, so that old and new ones are never mixed."""
 NAMED_MAX = 3
 """Most faults that a sentence names."""
 EVALUATIONS_MIN, EVALUATIONS_MAX = 8, 48
@@ -41,20 +43,22 @@ class Design(NamedTuple):
         return [*range(first, self.last_merge, self.eval_every), self.last_merge]
 
 
-def design_of(plan: Plan, horizon: int | None) -> Design:
+def design_of(plan: WhatIfPlan, horizon: int | None) -> Design:
     """Return the design for a plan, ``horizon`` merges long at most; `ConfigError` if no merge follows the fork."""
     parent, records = plan.parent, plan.parent.records
     later = (event for event, r in enumerate(records) if r.process == SYNCER and r.time_ns >= plan.fork_ns)
     fork_event = next(later, len(records))
+    fork_event = next((resume.event + 1 for resume in parent.losses if resume.again_ns == plan.fork_ns), fork_event)
     recovery = SyncerRerun(parent.config, records, parent.origin).recovery_after(records[:fork_event])
-    fork_merge = recovery.state.rounds_done
+    fork_merge, open_rounds = recovery.state.rounds_done, len(recovery.state.rounds)
     # The step after the last recorded one is under way, and has its batch.
     fresh_steps = {learner: member.last_step + 2 for learner, member in recovery.state.members.items()}
     restart.advance(recovery, records[fork_event:])
     tape_merges, subject = recovery.state.rounds_done, _subject(plan)
     if tape_merges <= fork_merge:
         raise ConfigError(
-            f"no merge follows {subject}: the tape ends after {tape_merges:,} merges, so there is nothing to compare",
+            f"no merge follows {subject}: the tape ends after {tape_merges:,} merges, so there is nothing to compare; "
+            "a plain what-if shows how the run would have gone on",
             code=AFTER_THE_END,
         )
     last_merge = tape_merges if horizon is None else min(tape_merges, fork_merge + horizon)
@@ -62,14 +66,26 @@ def design_of(plan: Plan, horizon: int | None) -> Design:
     to_the_end = ending in REACHED and last_merge == tape_merges
     span = last_merge - fork_merge
     eval_every = max(-(-span // EVALUATIONS_MAX), min(parent.config.eval_every or span, span // EVALUATIONS_MIN))
+    if plan.turn is not None and span <= open_rounds:
+        line = f"the arms would end with the rounds that are open before {subject}; allowed: a longer horizon"
+        raise ConfigError(line, code=AFTER_THE_END, key="horizon")
+    if has_other_merges(plan) and not to_the_end:
+        line = f"{subject} changes the steps for each merge, so only a finished run can be compared, at its end"
+        raise ConfigError(line, code="conflict", key="horizon")
     change = sorted(plan.changes.values.items()), plan.faults.gone, list(map(_given_fields, plan.faults.added))
-    identity = parent.header["run_id"], recovery.state.epoch, change, plan.fork_ns, last_merge, to_the_end
+    identity = REVISION, parent.header["run_id"], recovery.state.epoch, change, plan.fork_ns, last_merge, to_the_end
     happened = bool(plan.faults.gone) and not (plan.changes.values or plan.faults.added)
     key = f"{digest(repr(identity).encode()):016x}"
     return Design(key, subject, happened, fork_merge, last_merge, to_the_end, eval_every, fresh_steps)
 
 
-def _subject(plan: Plan) -> str:
+def has_other_merges(plan: WhatIfPlan) -> bool:
+    """Return whether the changed arm makes another number of steps for each merge."""
+    config, recorded = plan.changes.config, plan.parent.config
+    return config.period * recorded.fragments != recorded.period * config.fragments
+
+
+def _subject(plan: WhatIfPlan) -> str:
     """Return the change as the subject of a sentence."""
     faults, values, from_round = plan.faults, plan.changes.values, plan.question.from_round
     gone = " and ".join(f"the {name}" for name in faults.gone)

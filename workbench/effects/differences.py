@@ -31,6 +31,7 @@ VARIABLES: dict[str, tuple[tuple[str, ...], str]] = {
     "time_s": (ARM_CURVES, "time since the fork [s]"),
     "staleness": (ARM_CURVES, "mean staleness of the contributions merged since the fork [versions]"),
     "participation": (ARM_CURVES, "contributions over merges x learners, since the fork"),
+    "last_merge": (OF_ARMS, "merges at the end of the arm"),
     "duration_s": (OF_ARMS, "time from the fork to the arm's last merge [s]"),
     "outcome": (OF_ARMS, "finished, diverged or stalled"),
 }
@@ -118,6 +119,7 @@ def _of_pair(pair: Pair, merges: Array) -> dict[str, Any]:
         "time_s": [arm.at("time_s", merges) for arm in arms],
         "staleness": [arm.at("staleness", merges) / arm.at("contributions", merges) for arm in arms],
         "participation": [arm.at("contributions", merges) / arm.at("possible", merges) for arm in arms],
+        "last_merge": [arm.merges[-1] for arm in arms],
         "duration_s": [arm.columns["time_s"][-1] for arm in arms],
         "outcome": [arm.outcome for arm in arms],
         "loss_difference": changed.loss_at(merges) - unchanged.loss_at(merges),

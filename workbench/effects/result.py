@@ -23,7 +23,15 @@ NOTICEABLE_TIME = 0.02
 """Share by which the arms' durations must differ for the sentence to say so."""
 CAVEAT = "caveat_"
 """Prefix of the attributes that hold caveats, before their code."""
-_READ = ("final_loss_difference", "difference_in_tokens", "difference_in_seconds", "duration_s", "outcome", "loss")
+_READ = (
+    "final_loss_difference",
+    "difference_in_tokens",
+    "difference_in_seconds",
+    "duration_s",
+    "last_merge",
+    "outcome",
+    "loss",
+)
 
 
 class Effect(xr.Dataset):
@@ -46,6 +54,8 @@ class Effect(xr.Dataset):
     def _trained(self) -> Effect:
         if "change" in self.dims:
             raise ValueError("this effect has several changes; choose one, as in effect.isel(change=0)")
+        if "pair" not in self.dims:
+            return self.expand_dims("pair")._trained
         return self.isel(pair=np.isin(self["outcome"].values, (FINISHED, *FAILED)).all(-1))
 
     @property
@@ -98,7 +108,9 @@ class Effect(xr.Dataset):
     @property
     def _is_whole(self) -> bool:
         has_variables = all(name in self.variables for name in (*_READ, "loss_difference", "change", "horizon"))
-        return has_variables and {"pair", "merge"} <= set(self.dims) and self.sizes.get("arm") == len(ARMS)
+        if not has_variables or not {"pair", "merge"} <= set(self.dims) or self.sizes.get("arm") != len(ARMS):
+            return False
+        return bool(np.isin(self["fork_merge"] + self["horizon"], self["merge"]).all())
 
     def __repr__(self) -> str:
         if not self._is_whole:
@@ -119,6 +131,9 @@ def _sentence(effect: Effect) -> str:
         return f"{subject} has no average effect {when}: {_failures(effect, happened)}"
     # The sentence is about its subject. If that happened, it is the unchanged arm that has it.
     sign, made = (-1, "made") if happened else (1, "would make")
+    with_it, without_it = (effect["last_merge"].mean("pair") - effect["fork_merge"]).values[::sign]
+    if abs(with_it - without_it) >= 1:  # a budget has ended an arm
+        when = f"{when.partition(',')[0]}, after {with_it:,.0f} merges with it and {without_it:,.0f} without"
     mean, low, high = effect.interval
     unit, timing = effect["loss"].attrs.get("units", "nats"), _timing(effect, sign)
     if verdict == NO_DIFFERENCE:
@@ -154,7 +169,7 @@ def _timing(effect: Effect, sign: int) -> str:
     if abs(added_s) <= NOTICEABLE_TIME * unchanged_s.mean() or low <= 0 <= high:
         return ""
     took = "took" if sign < 0 else "would take"
-    return f"; getting there {took} {_two_digits(abs(added_s))} s {'longer' if added_s > 0 else 'less'}"
+    return f"; that {took} {_two_digits(abs(added_s))} s {'longer' if added_s > 0 else 'less'}"
 
 
 def _failures(effect: Effect, happened: bool) -> str:

@@ -18,6 +18,7 @@ from workbench.replay.what_if.parent import read_parent
 from workbench.tape.checkpoints import machine_states
 from workbench.tape.recorder import Recorder, rebuild_tape
 from workbench.tape.run_folder import RunFolder
+from workbench.virtual.train import resume_virtual
 
 FAULTS = [
     Fault("kill", SECOND // 2, learner=1, for_ns=SECOND // 2),
@@ -90,6 +91,8 @@ def test_a_branch_links_its_past_and_outlives_its_parent(eventful, tmp_path):
             tape[name].to_dataset().drop_vars(["reason", "codec"], errors="ignore") for tape in (linked, expected)
         )
         xr.testing.assert_equal(*tables)
+    with pytest.raises(wb.ConfigError):  # its checkpoint is from before the change
+        resume_virtual(branch.path)
     assert wb.replay(linked).verify().bit_exact
     assert wb.what_if(branch.path, without="grace", out=tmp_path / "twig").start == branch.start
 

@@ -5,23 +5,23 @@ import pytest
 import workbench as wb
 from tests.replay.what_if.conftest import check, train_parent
 from workbench.replay import environment
-from workbench.replay.what_if.plan import Planner, Question
+from workbench.replay.what_if.plan import Planner, WhatIfQuestion
 from workbench.training.jax_trainer import JaxTrainer
 
 
 @pytest.mark.parametrize(
     ("question", "route"),
     [
-        (Question(), "recompute"),
-        (Question({"merge": "mean"}), "recompute"),
-        (Question({"merge": "mean"}, from_round=20), "recompute"),
-        (Question({"merge": "mean"}, from_round=20, paired=True), "branch"),
-        (Question({"merge": "mean"}, paired=True), "simulate"),
-        (Question({"quorum": 3}), "branch"),
-        (Question(without=["kill"]), "branch"),
-        (Question({"learners": 2}), "simulate"),
-        (Question({"method": "diloco"}), "simulate"),
-        (Question(resimulate=True), "simulate"),
+        (WhatIfQuestion(), "recompute"),
+        (WhatIfQuestion({"merge": "mean"}), "recompute"),
+        (WhatIfQuestion({"merge": "mean"}, from_round=20), "recompute"),
+        (WhatIfQuestion({"merge": "mean"}, from_round=20, paired=True), "branch"),
+        (WhatIfQuestion({"merge": "mean"}, paired=True), "simulate"),
+        (WhatIfQuestion({"quorum": 3}), "branch"),
+        (WhatIfQuestion(without=["kill"]), "branch"),
+        (WhatIfQuestion({"learners": 2}), "simulate"),
+        (WhatIfQuestion({"method": "diloco"}), "simulate"),
+        (WhatIfQuestion(resimulate=True), "simulate"),
     ],
 )
 def test_the_route_is_known_before_anything_is_computed(killed, question, route):

@@ -12,7 +12,7 @@ from workbench.replay.environment import device_differences
 from workbench.replay.starting_point import FROM_THE_START
 from workbench.replay.what_if.assumptions import assumptions
 from workbench.replay.what_if.changes import ARITHMETIC, SCHEDULE, fault_words
-from workbench.replay.what_if.plan import NO_INPUTS, RECOMPUTE, SIMULATE, Plan, route_of
+from workbench.replay.what_if.plan import NO_INPUTS, RECOMPUTE, SIMULATE, WhatIfPlan, route_of
 from workbench.replay.what_if.result import RunWriter, WhatIf, calibrated, header_of, numbers_of, unlike, words_of
 from workbench.replay.what_if.routes import MergeCallback, program_of, reach_fork
 from workbench.replay.what_if.simulation import run_to_end
@@ -27,7 +27,7 @@ RECOMPUTED_PARENT = "recomputed-parent"
 """Folder, within the answer, of the parent as this device computes it."""
 
 
-def answer(plan: Plan, out: Path, seeds: int, complete_runs: list[Path], progress: MergeCallback) -> WhatIf:
+def answer(plan: WhatIfPlan, out: Path, seeds: int, complete_runs: list[Path], progress: MergeCallback) -> WhatIf:
     """Write the runs that answer a plan into ``out``; each is added to ``complete_runs`` when it is whole."""
     with closing(program_of(plan.parent, plan.config)) as program:
         children = _Children(plan, program, complete_runs, progress)
@@ -44,7 +44,7 @@ def answer(plan: Plan, out: Path, seeds: int, complete_runs: list[Path], progres
 class _Children:
     """The runs of an answer, which share one fork."""
 
-    def __init__(self, plan: Plan, program: Program, paths: list[Path], progress: MergeCallback) -> None:
+    def __init__(self, plan: WhatIfPlan, program: Program, paths: list[Path], progress: MergeCallback) -> None:
         self.program, self.paths, self.progress = program, paths, progress
         self.fork = reach_fork(plan, program, progress)
         self.plan, self.parent = self.fork.plan, plan.parent

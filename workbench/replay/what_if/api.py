@@ -19,7 +19,7 @@ from workbench.replay.environment import admit_parts
 from workbench.replay.stored_checkpoints import UnusableCheckpoint
 from workbench.replay.what_if.answer import answer
 from workbench.replay.what_if.parent import open_parent
-from workbench.replay.what_if.plan import Plan, Planner, Question
+from workbench.replay.what_if.plan import Planner, WhatIfPlan, WhatIfQuestion
 from workbench.replay.what_if.recompute import MissingInputs
 from workbench.replay.what_if.result import WhatIf, answering, remove_begun
 from workbench.tape.run_folder import check_free, next_folder
@@ -116,7 +116,7 @@ def what_if(
         if progress is not None:
             progress(merges, total)
 
-    def attempt(plan: Plan) -> WhatIf:
+    def attempt(plan: WhatIfPlan) -> WhatIf:
         try:
             return answer(plan, folder, seeds, complete_runs, lambda merges: report(merges, plan.changes.config.rounds))
         except (UnusableCheckpoint, MissingInputs):  # the next plan needs an empty folder
@@ -136,8 +136,8 @@ def question_of(
     without: Sequence[int | str] | int,
     moved: Mapping[int, float] | None,
     added: FaultPlanLike | Sequence[Fault],
-) -> Question:
+) -> WhatIfQuestion:
     """Return the question for the arguments of `what_if`."""
     names = (without,) if isinstance(without, str | int) else tuple(without)
     faults = tuple(faults_from(added, from_toml(tape.attrs["config"])))
-    return Question(asked(values), from_round, names, dict(moved or {}), faults)
+    return WhatIfQuestion(asked(values), from_round, names, dict(moved or {}), faults)

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import copy
-import pickle
 import math
+import pickle
 from collections import defaultdict
 from collections.abc import Callable, Hashable
 from typing import Any

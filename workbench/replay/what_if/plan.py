@@ -47,7 +47,7 @@ NO_INPUTS = "the tape does not say which messages the learners had received at t
 
 
 @dataclass(frozen=True)
-class Question:
+class WhatIfQuestion:
     """Arguments of `workbench.what_if`. A ``paired`` question is an effect's: it is simulated even without a change."""
 
     values: Mapping[str, Any] = field(default_factory=dict)
@@ -60,14 +60,14 @@ class Question:
 
 
 @dataclass(frozen=True)
-class Plan:
+class WhatIfPlan:
     """A question that was checked against its ``parent``, and the ``route`` that answers it for a ``reason``.
 
     The arithmetic begins at ``checkpoint``, or at the initial weights. The first ``changed_at`` of the parent's records
     stay as they are.
     """
 
-    question: Question
+    question: WhatIfQuestion
     parent: ParentRun
     changes: Changes
     faults: ChildFaults
@@ -105,16 +105,16 @@ class Plan:
             return self.turn.time_ns
         return 0 if self.changes.values else self.faults.cut_ns or 0
 
-    def by_route(self, route: str, reason: str) -> Plan:
+    def by_route(self, route: str, reason: str) -> WhatIfPlan:
         return replace(self, route=route, reason=reason)
 
-    def unchanged(self) -> Plan:
+    def unchanged(self) -> WhatIfPlan:
         """Return the plan for the run as it was, by the same route and from the same checkpoint."""
         changes, faults = changes_of(self.parent.config, {}), ChildFaults.of(self.parent, (), {}, ())
-        return replace(self, question=Question(paired=self.question.paired), changes=changes, faults=faults)
+        return replace(self, question=WhatIfQuestion(paired=self.question.paired), changes=changes, faults=faults)
 
 
-def route_of(plan: Plan) -> tuple[str, str]:
+def route_of(plan: WhatIfPlan) -> tuple[str, str]:
     """Return the route and its reason, as far as they are known before anything is computed."""
     question, changes, faults = plan.question, plan.changes, plan.faults
     if question.resimulate:
@@ -126,8 +126,8 @@ def route_of(plan: Plan) -> tuple[str, str]:
     if plan.turn is None and changes.from_start:
         keys = [key for key in changes.values if key in START_KEYS]
         return SIMULATE, f"no record shows where a change of {documented_keys(keys)} first matters"
-    if any(fault.kind == "late" for fault in faults.added):
-        return SIMULATE, "a learner starts late"
+    if any(fault.kind == "late" for fault in (*faults.added, *(removed.fault for removed in faults.removed))):
+        return SIMULATE, "a learner starts at another time"
     if question.paired and not plan.fork_ns:
         return SIMULATE, "the change holds for the whole run"
     if question.paired:
@@ -156,16 +156,18 @@ class Planner:
         """The shortest reading of the tape; it has all milestones, and so all faults and changes."""
         return self._parent_for(next(iter(self._checkpoints.on_disk()), None))
 
-    def first(self, question: Question) -> Plan:
+    def first(self, question: WhatIfQuestion) -> WhatIfPlan:
         """Return the best plan; `ConfigError` for a question that this tape cannot answer."""
         return next(self._from_checkpoints(question), None) or self._plan(question, self._parent_for(None))
 
-    def follow(self, question: Question, attempt: Callable[[Plan], Result]) -> tuple[Result, tuple[PassedOver, ...]]:
+    def follow(
+        self, question: WhatIfQuestion, attempt: Callable[[WhatIfPlan], Result]
+    ) -> tuple[Result, tuple[PassedOver, ...]]:
         """Return the result of the first plan that works, and the checkpoints that did not.
 
         Two things show only in the attempt: that a checkpoint cannot be used, and that the tape lacks inputs.
         """
-        plans: dict[int, Plan] = {}
+        plans: dict[int, WhatIfPlan] = {}
 
         def checkpoints() -> Iterator[RecordedCheckpoint]:
             for plan in self._from_checkpoints(question):
@@ -184,11 +186,11 @@ class Planner:
             result = attempt(self._plan(question, self._parent_for(None)).by_route(SIMULATE, NO_INPUTS))
         return result, passed_over
 
-    def _from_checkpoints(self, question: Question) -> Iterator[Plan]:
+    def _from_checkpoints(self, question: WhatIfQuestion) -> Iterator[WhatIfPlan]:
         """Yield a plan for each checkpoint that was complete before anything changes, newest first."""
         # Stored machines have the parent's settings, so a change from the start needs the whole tape.
         reads_all = bool(question.values) and question.from_round is None
-        plan: Plan | None = None
+        plan: WhatIfPlan | None = None
         for checkpoint in self._checkpoints.on_disk() if reads_all else self._early_enough(question):
             parent = self._parent_for(None if reads_all else checkpoint)
             if plan is None or plan.parent is not parent:
@@ -200,7 +202,7 @@ class Planner:
             if checkpoint.number in completed:
                 yield replace(plan, checkpoint=checkpoint)
 
-    def _early_enough(self, question: Question) -> list[RecordedCheckpoint]:
+    def _early_enough(self, question: WhatIfQuestion) -> list[RecordedCheckpoint]:
         """Return the checkpoints on disk that began before the change, by the milestones alone."""
         if not (on_disk := self._checkpoints.on_disk()):
             return []
@@ -215,7 +217,7 @@ class Planner:
             self._parents = {merges: read_parent(self.tape, self.path, merges, self.events)}
         return self._parents[merges]
 
-    def _plan(self, question: Question, parent: ParentRun) -> Plan:
+    def _plan(self, question: WhatIfQuestion, parent: ParentRun) -> WhatIfPlan:
         changes = changes_of(in_force(parent, question.from_round), question.values)
         check_script_changes(parent, changes, question.added)
         faults = ChildFaults.of(parent, question.without, question.moved, question.added)
@@ -226,7 +228,7 @@ class Planner:
         if faults.added and not changes.values and (faults.cut_ns or 0) >= parent.ended_ns:
             ended_s = (parent.ended_ns - parent.began_ns) / SECOND
             raise ConfigError(f"the added faults come after the end of the tape at {ended_s:.2f} s", code=AFTER_THE_END)
-        plan = Plan(question, parent, changes, faults)
+        plan = WhatIfPlan(question, parent, changes, faults)
         return plan.by_route(*route_of(plan))
 
 
@@ -239,7 +241,7 @@ def _is_before(cut: Record, from_round: int | None, faults: ChildFaults) -> bool
     return faults.is_changed and (faults.cut_ns is None or cut.time_ns < faults.cut_ns)
 
 
-def _changed_at(plan: Plan) -> int:
+def _changed_at(plan: WhatIfPlan) -> int:
     """Return how many records have the parent's values for certain; 0 without a change, which tests all of them."""
     parent, values = plan.parent, plan.changes.values
     if plan.turn is not None:

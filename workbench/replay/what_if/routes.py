@@ -17,7 +17,7 @@ from workbench.replay.what_if.from_checkpoint import CheckpointReplay
 from workbench.replay.what_if.measured import MeasuredRun
 from workbench.replay.what_if.measuring import measure
 from workbench.replay.what_if.parent import BranchPoint, ParentRun
-from workbench.replay.what_if.plan import BRANCH, RECOMPUTE, SIMULATE, Plan
+from workbench.replay.what_if.plan import BRANCH, RECOMPUTE, SIMULATE, WhatIfPlan
 from workbench.replay.what_if.recompute import WHO, BranchState, LearnerAtBranch, ScheduleReplay, learners_at
 from workbench.replay.what_if.renumbering import InsertedRecords, Renumbering
 from workbench.replay.what_if.simulation import from_start, patience_of
@@ -50,7 +50,7 @@ class Fork:
     `RECOMPUTE` has a ``replay`` of the whole schedule, `BRANCH` one up to the ``branch``, and `SIMULATE` none.
     """
 
-    plan: Plan
+    plan: WhatIfPlan
     replay: ScheduleReplay | None = None
     branch: BranchPoint | None = None
     measured: MeasuredRun | None = None
@@ -63,14 +63,14 @@ class Fork:
         # Another method may wait out an outage in which the parent went on merging.
         return patience_of(parent) + (parent.ended_ns if self.plan.changes.is_twin else 0)
 
-    def durations(self, plan: Plan, seed: int) -> RecordedDurations:
+    def durations(self, plan: WhatIfPlan, seed: int) -> RecordedDurations:
         """Return the time of one simulation of this fork's plan, or of its unchanged counterpart."""
         assert self.measured is not None
         epoch = self.replay.machine.state.epoch if self.replay is not None else 0
         return durations_for(self.measured, plan.parent.config, plan.changes, seed, epoch)
 
     def world(
-        self, plan: Plan, program: Program, times: RecordedDurations, journal: Journal | None, is_last: bool
+        self, plan: WhatIfPlan, program: Program, times: RecordedDurations, journal: Journal | None, is_last: bool
     ) -> World:
         """Return a world that goes on from here. The last one uses the fork up; the others work on copies."""
         if self.replay is None or self.branch is None:
@@ -81,12 +81,16 @@ class Fork:
         state = BranchState(self.branch, self.learners, injected, faults.ends, later, faults.undone)
         world = assemble(plan.parent, self.replay, state, times, journal, alone=is_last)
         if plan.question.paired and plan.changes.values:  # the fork serves both arms, so it lacks the request
-            world.ask(SettingsRequested(dict(plan.changes.values), WHO))
+            request = SettingsRequested(dict(plan.changes.values), WHO)
+            if now < plan.fork_ns or any(resume.again_ns == now for resume in plan.parent.losses):
+                world.at(plan.fork_ns, world.ask, (request,))  # behind the resume, which would take it back
+            else:
+                world.ask(request)  # before the input that opens the round
         return world
 
 
 def reach_fork(
-    plan: Plan, program: Program, progress: MergeCallback | None = None, measured: MeasuredRun | None = None
+    plan: WhatIfPlan, program: Program, progress: MergeCallback | None = None, measured: MeasuredRun | None = None
 ) -> Fork:
     """Recompute the recording as far as it holds; raises what `Planner.follow` handles."""
     if plan.route == SIMULATE:
@@ -112,25 +116,25 @@ def reach_fork(
     return replace(fork, learners=learners_at(plan.parent, replay, branch, offsets))
 
 
-def _renumbering(plan: Plan) -> Renumbering:
+def _renumbering(plan: WhatIfPlan) -> Renumbering:
     parent, inserted = plan.parent, None
     if plan.turn is not None:
         inserted = InsertedRecords(parent.records, plan.turn, plan.changes.values)
     return Renumbering(parent.records, plan.faults.removed, inserted)
 
 
-def _replay(plan: Plan, program: Program, **change: Any) -> ScheduleReplay:
+def _replay(plan: WhatIfPlan, program: Program, **change: Any) -> ScheduleReplay:
     if plan.checkpoint is None:
         return ScheduleReplay(plan.parent, plan.config, _new_backend(plan, program), **change)
     return CheckpointReplay(plan.parent, plan.config, program, plan.checkpoint, plan.changed_at, **change)
 
 
-def _new_backend(plan: Plan, program: Program) -> JaxBackend:
+def _new_backend(plan: WhatIfPlan, program: Program) -> JaxBackend:
     program.close()  # the copies of a script that an earlier attempt or seed has left
     return JaxBackend(plan.config, program, plan.parent.checkpoint_store())
 
 
-def _world_from_start(plan: Plan, program: Program, times: RecordedDurations, journal: Journal | None) -> World:
+def _world_from_start(plan: WhatIfPlan, program: Program, times: RecordedDurations, journal: Journal | None) -> World:
     faults, learners, is_twin = plan.faults, plan.config.learners, plan.changes.is_twin
     planned = plan_of(at_recorded_times(faults.kept) if is_twin else faults.kept, faults.added, -1, learners)
     ends = [end for end in faults.ends if end.learner < learners]

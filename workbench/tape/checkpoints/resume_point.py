@@ -281,6 +281,8 @@ def cut_for(run: ResumableRun, checkpoint: int | None, intact: bool) -> Checkpoi
     These are ``intact`` if the journal names them. ``checkpoint`` is the requested one, if any. A `ConfigError` says
     that it does not exist, that there is nothing to continue from, or nothing left to do.
     """
+    if run.header.get("parent") and not intact:  # its only checkpoint is its parent's, from before the change
+        raise ConfigError(f"{run.folder.path} cannot be resumed: it is the answer to a what-if; ask that again")
     numbers = checkpoint_numbers(run)
     if checkpoint is None and intact:
         if spent := run.history.spent_budget:

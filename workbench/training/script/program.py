@@ -16,6 +16,7 @@ from workbench.algorithms.flat_tensors import tensors_by_name
 from workbench.config import InnerConfig, RunConfig
 from workbench.config.script_limits import check_abilities
 from workbench.datasets import Corpus, ValidationSet
+from workbench.datasets.sampling import FreshData
 from workbench.errors import ConfigError
 from workbench.protocol.records import label_of, process_of
 from workbench.training.checkpoint_files import save_initial
@@ -51,6 +52,7 @@ class ScriptProgram:
     """
 
     concurrent_steps = 0
+    fresh_data: FreshData | None = None
 
     def __init__(
         self,
@@ -151,7 +153,14 @@ class ScriptProgram:
             process.close()
 
     def _trainer(self, label: str, learner: int, inner: InnerConfig) -> ScriptTrainer:
-        return ScriptTrainer(self.config, inner, self.fragmentation, learner, partial(self._start, label, learner))
+        return ScriptTrainer(
+            self.config,
+            inner,
+            self.fragmentation,
+            learner,
+            partial(self._start, label, learner),
+            lambda: self.fresh_data,
+        )
 
     def _start(self, label: str, learner: int) -> ScriptProcess:
         """Return a new copy that has the run's tensors; warn once of other files and versions than the run's."""

@@ -14,6 +14,7 @@ from workbench.algorithms.digest import digest
 from workbench.algorithms.fragments import Fragmentation, FragmentLayout
 from workbench.algorithms.rng import sub_seed
 from workbench.config import InnerConfig, RunConfig
+from workbench.datasets.sampling import FreshData, data_seed
 from workbench.errors import ConfigError
 from workbench.protocol.same_data import BATCH_DIGEST, DIGESTED_STEPS
 from workbench.training.script.process import ScriptProcess
@@ -77,7 +78,9 @@ class ScriptTrainer:
         fragmentation: Fragmentation,
         learner: int,
         start: Callable[[], ScriptProcess],
+        fresh_data: Callable[[], FreshData | None] = lambda: None,
     ) -> None:
+        self._fresh_data = fresh_data
         self._config, self._inner, self._fragmentation = config, inner, fragmentation
         self._learner, self._start = learner, start
         self._names = [fragmentation.layout(p).names for p in range(fragmentation.fragments)]
@@ -104,14 +107,15 @@ class ScriptTrainer:
     def step(
         self, n: int, g: int, rate_scale: float, sequences: int, accumulation: int, meanwhile: Callable[[], object]
     ) -> StepResult:
+        seed = data_seed(self._config, self._fresh_data(), self._learner, n)
         order: MessageHead = {
             "kind": "step",
             "learner": self._learner,
             "learners": self._config.learners,
             "n": n,
             "global_step": g,
-            "seed": sub_seed(self._config.seed, "script", self._learner, n) % 2**32,
-            "run_seed": self._config.seed,
+            "seed": sub_seed(seed, "script", self._learner, n) % 2**32,
+            "run_seed": seed,
             "rate_scale": rate_scale * self._inner.rate,  # with a script, that setting is a factor
         }
         meanwhile()
@@ -158,7 +162,9 @@ class ScriptTrainer:
 
     def __deepcopy__(self, memo: dict[int, Any]) -> ScriptTrainer:
         """Start another copy with the same params and opt_state; other state of the script begins anew."""
-        twin = ScriptTrainer(self._config, self._inner, self._fragmentation, self._learner, self._start)
+        twin = ScriptTrainer(
+            self._config, self._inner, self._fragmentation, self._learner, self._start, self._fresh_data
+        )
         twin.set_opt_state(self.opt_state())
         twin.write({name: np.asarray(tensor) for name, tensor in self.params.items()})
         return twin
