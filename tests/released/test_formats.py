@@ -1,0 +1,33 @@
+"""Samples of stored machine states and of an effect's pair, both in format 1."""
+
+import shutil
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from workbench.config import from_toml
+from workbench.effects.store import read_pairs
+from workbench.tape.checkpoints.machine_states import states_after
+from workbench.tape.run_folder import RunFolder
+
+SAMPLES = Path(__file__).parent / "formats"
+
+
+@pytest.mark.usefixtures("among_its_runs")
+@pytest.mark.parametrize("commit", ["b495f1af"])
+def test_stored_machine_states_lead_to_those_that_the_journal_yields(commit, tmp_path):
+    folder = RunFolder(shutil.copytree("update_codec", tmp_path / "run"))
+    config = from_toml(folder.config.read_text())
+    from_journal = states_after(folder, config, 9)
+    (folder.machines / "9").unlink()
+    shutil.copy(SAMPLES / "machine-states-1", folder.machines / "6")
+    assert from_journal.place.merges == 9
+    assert msgspec.msgpack.encode(states_after(folder, config, 9)) == msgspec.msgpack.encode(from_journal)
+
+
+def test_a_stored_pair_keeps_its_values(tmp_path):
+    (tmp_path / "effects" / "key").mkdir(parents=True)
+    shutil.copy(SAMPLES / "effect-pair-1.json", tmp_path / "effects" / "key" / "pair-0.json")
+    last = read_pairs(tmp_path, "key")[0]["changed"].points[-1]
+    assert (last.merges, last.time_s, last.tokens, last.loss) == (86, 13.661962678, 23424, 2.467352867126465)
