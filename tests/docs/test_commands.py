@@ -29,6 +29,7 @@ from tests.docs.short_presets import ENDLESS, SMALL, shorten
 from tests.engine.real_runs import until
 from workbench.cli.main import main, parser_of
 from workbench.config.methods import PRESETS
+from workbench.effects.workers import close_idle_workers
 from workbench.tape import TapeError
 from workbench.utils.files import write_toml
 
@@ -192,6 +193,7 @@ def workspace(tmp_path_factory: pytest.TempPathFactory, real_processes: None) ->
         space = Workspace(folder, str(folder / "my-texts"))
         yield space
         space.close()
+        close_idle_workers()
         PRESETS.update(kept)
 
 

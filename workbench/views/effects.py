@@ -39,7 +39,7 @@ def difference_figure(source: xr.Dataset, variable: str, style: FigureStyle) -> 
     merges = np.concatenate([[], *(at for at, _, _ in curves)])
     shown = np.concatenate([[0.0], *(values.ravel() for _, *arrays in curves for values in arrays)])
     unit = source[variable].attrs.get("units", "nats")
-    axes = axis("merges", "merges", merges, room=0.02), axis("difference", f"with minus without [{unit}]", shown)
+    axes = axis("merges", "merges", merges, room=0.02), axis("difference", f"cost [{unit}]", shown)
     layers: list[hv.Element] = []
     if rows:
         layers.append(line(np.array([merges.min(), merges.max()]), np.zeros(2), axes, "", style.theme.text, width=1))
@@ -52,7 +52,7 @@ def difference_figure(source: xr.Dataset, variable: str, style: FigureStyle) -> 
         if len(rows) == 1:
             layers += [line(at, pair, axes, "", colour, width=0.75, alpha=0.4) for pair in pairs]
         layers.append(line(at, mean, axes, label, colour, line_dash=line_dash(style.theme, number), tools=["hover"]))
-    title = f"Cost in validation loss{CURVES[variable]} (95 % band)"
+    title = f"Validation loss with minus without{CURVES[variable]} (95 % band)"
     return chart(layers, style, title, axes, empty="no pair has been trained", legend=len(rows) > 1)
 
 
