@@ -189,7 +189,7 @@ class WhatIf:
             "interval": {name: list(spread) if spread else None for name, spread in self.interval.items()},
             "children": self.children,
             "durations_used": self.used,
-            "durations_drawn": self.drawn,
+            "durations_drawn": dict.fromkeys(self.used, 0) | self.drawn if self.drawn else {},
             "learner_records_rebuilt": self.rebuilt,
             "learner_records_differing": self.differing,
             "learners_per_core": self.learners_per_core,
