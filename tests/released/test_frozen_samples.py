@@ -34,7 +34,7 @@ def test_a_sample_reads_as_recorded_without_its_corpus(commit, sample, tmp_path,
         tape.with_name("journal").unlink()
     monkeypatch.chdir(tmp_path)
     values = json.loads(json.dumps(samples.READERS[sample]()))
-    if (commit, sample) == ("5bbe941", "evaluations"):  # its time_s was the end of an evaluation, where there was one
+    if commit in ("5bbe941", "b495f1af") and sample == "evaluations":  # their time_s was the end of an evaluation
         values["time_s"] = np.where(np.isnan(values["ended_s"]), values["time_s"], values["ended_s"]).tolist()
     for name, recorded in FROZEN[commit]["samples"][sample].items():  # one by one, or `CORRECTED` would exempt time_s
         assert list(unlike(recorded, values[name], bits=True, where=name)) == []
