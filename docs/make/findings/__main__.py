@@ -11,7 +11,7 @@ from docs.make.findings.design import STUDIES
 from docs.make.findings.page import publish, write_page
 from docs.make.findings.results import RESULTS, Results
 from docs.make.findings.sides import Side
-from docs.make.findings.training import train, train_again
+from docs.make.findings.training import retrain, train, train_again
 
 COMPARED = ("val_loss", "tokens", "merges")
 
@@ -23,6 +23,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--out", type=Path, default=Path("runs/findings"), help="folder of the runs")
     parser.add_argument("--on", choices=("ray",), default="", help="train on a Ray cluster")
     parser.add_argument("--check", metavar="SIDE", nargs="+", help="train the first seed of these sides again")
+    parser.add_argument("--retrain", action="store_true", help="replace stored runs, but keep their hyperparameters")
     return parser
 
 
@@ -46,8 +47,10 @@ def main(argv: list[str] | None = None) -> int:
         if arguments.check:
             are_equal = [_check(results, sides[name], arguments.out, arguments.on) for name in arguments.check]
             return 0 if all(are_equal) else 1
-        for side in sides.values():
-            train(results, side, arguments.out, arguments.on)
+        for name in arguments.studies or STUDIES:
+            if arguments.retrain:
+                retrain(results, STUDIES[name], arguments.out, arguments.on)
+            train(results, STUDIES[name], arguments.out, arguments.on)
     except wb.ConfigError as error:
         parser.error(str(error))
     except KeyboardInterrupt:

@@ -6,9 +6,10 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
+from docs.make.findings import fashion_mnist
 from docs.make.findings.sides import DATA_PARALLEL, INNER, MOMENTUM, OUTER, THRESHOLD, Budget, Hyperparameters, Side
 
-PAPER = "decoupled_paper"
+PAPER, ELASTIC = "decoupled_paper", "elastic_data_parallel"
 RATES, RATES_AND_MOMENTUM = (INNER, OUTER), (INNER, OUTER, MOMENTUM)
 LARGE_BATCH, SMALL_BATCH = 4096, 1024
 """Tokens a step, beyond and near the model's critical batch size."""
@@ -61,6 +62,59 @@ DETUNED_ELASTIC = [
 TOKEN_SCALE = [healthy(1, steps) for steps in sorted((48, 192, 768, *LENGTHS))]
 """Data parallel at enough lengths to read off the tokens that it needs for a loss."""
 
+# The main result at a second size
+
+LARGER_MODEL = {"model.layers": 4, "model.width": 96, "model.mlp": 272}
+PAPERS_SYNC = {"sync_interval": 24, "fragments": 24}
+LARGER_STEPS, LARGER_BATCH = 2 * STEPS, LARGE_BATCH // 2
+"""The rule for the batch: keep the tokens of a run and the tokens between two syncs, so twice the H halves it."""
+
+
+def larger(learners: int) -> Side:
+    """Return `failing` with eight times the parameters, and with the paper's H and P."""
+    side = failing(learners, LARGER_STEPS, LARGER_BATCH)
+    side = replace(side, name=f"{side.name}, larger model")
+    settings = {**LARGER_MODEL, "eval_every": LARGER_STEPS // 8}
+    if learners == 1:
+        return replace(side, start={INNER: 0.01}, settings=settings)
+    return replace(side, tuned=RATES, start={INNER: 0.01, OUTER: 0.707, MOMENTUM: 0.5}, settings=settings | PAPERS_SYNC)
+
+
+# Other kinds of models
+
+EXPERTS = {"model.kind": "moe", "model.experts": 8, "model.moe_top_k": 2, "model.mlp": 96}
+"""Two experts are as large as the MLP of the dense model."""
+IMAGES = {"model.kind": "vit", "data.path": str(fashion_mnist.FOLDER), "data.image_size": 28, "model.patch": 7}
+"""An image has as many patches as a sequence of text has tokens."""
+
+
+def with_experts(learners: int) -> Side:
+    """Return a mixture of experts at the length where the dense model reaches parity, with its hyperparameters."""
+    return variant(healthy(learners, LENGTHS[-1]), "experts", (), EXPERTS)
+
+
+def with_images(learners: int) -> Side:
+    side = variant(healthy(learners), "images", (INNER,) if learners == 1 else RATES, IMAGES)
+    return replace(side, start={INNER: 0.01} if learners == 1 else {INNER: 0.01, OUTER: 0.707, MOMENTUM: 0.5})
+
+
+# Scavenging
+
+SCAVENGING_LEARNERS, SCAVENGING_BATCH = 4, 2048
+SCAVENGED = (0, 1, 3)
+"""Further learners, as multiples of those that stay."""
+LIMITED_LINKS = {"transfer_steps": 1.0, "state_limit_s": 600.0, "heartbeat_limit_s": 90.0}
+
+
+def scavenging(method: str, scavenged: int) -> Side:
+    """Return a method with further learners for half of the tokens; it keeps the hyperparameters of the run without."""
+    if scavenged:
+        return variant(scavenging(method, 0), f"scavenged={scavenged}", (), {"scavenged": scavenged})
+    start = {INNER: 0.02, OUTER: 0.5} if method == PAPER else {INNER: 0.02}
+    sizes = SCAVENGING_LEARNERS, SCAVENGING_BATCH, STEPS
+    return Side(f"{method}, limited links", method, *sizes, tuple(start), start, settings=LIMITED_LINKS)
+
+
 # Merge rules, codecs and grace: variants of the main study's sides
 
 RULE_LEARNERS = (8, 16)
@@ -87,6 +141,12 @@ def bf16_tuned_as(up: str, down: str) -> Side:
     return replace(reference, name=f"{reference.name}, tuned as {up}", tuned=(), start=with_codecs(up, down))
 
 
+def without_feedback(codec: str) -> Side:
+    """Return a codec without error feedback under the failures of 1.2M chips, with the hyperparameters of `bf16`."""
+    settings = {"codec": codec} if codec == "bf16" else {"codec": codec, "codec.feedback": False}
+    return variant(with_codecs(*CODECS[0]), f"failures, {codec} without feedback", (), settings, faults="chips")
+
+
 MIXED_SPEEDS = {"virtual.slow": (1.22,) * (LEARNERS // 2), "virtual.jitter": 0.1}
 """Half of the learners are 18 % slower, as in the paper."""
 WAITING: Mapping[str, Mapping[str, Any]] = {
@@ -98,6 +158,14 @@ WAITING: Mapping[str, Mapping[str, Any]] = {
 
 def with_mixed_speeds(waiting: str) -> Side:
     return variant(healthy(LEARNERS), f"mixed speeds, {waiting}", RATES, {**MIXED_SPEEDS, **WAITING[waiting]})
+
+
+def at_papers_pace(waiting: str) -> Side:
+    """Return `with_mixed_speeds` with a fragment for each step, and at K = 1 a round for any learner's step."""
+    settings: dict[str, Any] = {"fragments": 12}
+    if "quorum" not in WAITING[waiting]:
+        settings["pace"] = "any_step"
+    return variant(with_mixed_speeds(waiting), "the paper's pace", RATES, settings)
 
 
 # Staleness: a small batch, at which two further learners are worth much
@@ -196,6 +264,12 @@ STUDIES: Mapping[str, list[Side]] = {
     "few-bits": [side(*pair) for side in (with_codecs, bf16_tuned_as) for pair in CODECS[3:]],
     "rules": [*(with_rule(m, merge) for m in RULE_LEARNERS for merge in ("rda", "mean")), with_rule(16, "rda_all")],
     "grace": list(map(with_mixed_speeds, WAITING)),
+    "papers-pace": list(map(at_papers_pace, WAITING)),
+    "second-size": [larger(1), larger(LEARNERS)],
+    "scavenging": [scavenging(method, scavenged) for method in (PAPER, ELASTIC) for scavenged in SCAVENGED],
+    "no-feedback": [without_feedback(up) for up, down in CODECS if down == "bf16"],
+    "experts": [with_experts(1), with_experts(LEARNERS)],
+    "images": [with_images(1), with_images(LEARNERS)],
     "far-learners": [lagging(lag, max_staleness) for lag in LAGS for max_staleness in (0, 1)],
     "methods": [neighbour(method, scenario) for scenario in LINKS for method in NEIGHBOURS],
 }

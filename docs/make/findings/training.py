@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import math
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -10,51 +13,90 @@ import numpy as np
 import xarray as xr
 
 import workbench as wb
+from docs.make.findings import fashion_mnist
 from docs.make.findings.results import Result, Results, run_key
-from docs.make.findings.sides import CURVE_POINTS, PARAMS, STUDY, TUNING_SEED, Hyperparameters, Side
+from docs.make.findings.sides import CURVE_POINTS, STUDY, TUNING_SEED, Hyperparameters, Side
 
 STORED_KEYS = {"inner.learning_rate": "inner.rate", "outer_learning_rate": "outer_rate"}
 """Keys under which a sweep returns tuned values."""
 CURVE_EVAL_EVERY = 8
 """Merges between the evaluations of a side whose curve is shown, which is every 24 steps."""
 
+Arms = Sequence[tuple[Side, Hyperparameters]]
 
-def sweep_arguments(results: Results, side: Side, hyperparameters: Hyperparameters, seeds: list[int]) -> dict[str, Any]:
-    """Return the arguments beside `STUDY` that train a side; with ``kills``, those of the first seed."""
-    faults = results.kills[str(seeds[0])] if side.faults == "kills" else []
-    arguments = {"arms": {side.name: {**side.arm(hyperparameters), "faults": faults}}, "seeds": seeds, "tune": False}
-    return arguments | ({"eval_every": CURVE_EVAL_EVERY} if side.budget == "time" else {})
+
+def sweep_arguments(results: Results, arms: Arms, seeds: Sequence[int]) -> dict[str, Any]:
+    """Return the arguments beside `STUDY` that train some sides; those with ``kills`` get the first seed's."""
+    tables = {}
+    for side, hyperparameters in arms:
+        tables[side.name] = side.arm(hyperparameters)
+        if side.faults == "kills":
+            tables[side.name]["faults"] = results.kills[str(seeds[0])]
+        if side.budget == "time":
+            tables[side.name].setdefault("eval_every", CURVE_EVAL_EVERY)
+    return {"arms": tables, "seeds": list(seeds), "tune": False}
 
 
 def _swept(out: Path, on: str, **arguments: Any) -> xr.Dataset:
+    if any(arm.get("data.path") == str(fashion_mnist.FOLDER) for arm in arguments["arms"].values()):
+        fashion_mnist.write_images()
     runs = wb.sweep(STUDY, out=out, on=on, **arguments)
     if runs.attrs["interrupted"]:
         raise KeyboardInterrupt
     if (runs["outcome"] == "crashed").any():
         raise RuntimeError(f"a run crashed; see traceback.txt in {out}")
-    return runs.isel(arm=0)
+    return runs
 
 
-def train(results: Results, side: Side, out: Path, on: str = "") -> None:
-    """Tune and train a side that the results lack, after the side that it starts from; its tapes stay in ``out``."""
-    if results.of(side):
-        return
-    if isinstance(side.start, Side):
-        train(results, side.start, out, on)
-    values = dict(results.start(side) or {})
-    if side.tuned:
-        seeds = [TUNING_SEED if side.faults == "kills" else side.seeds[0]]
-        tuned = _swept(out, on, **sweep_arguments(results, side, values, seeds) | {"tune": list(side.tuned)})
-        values |= {key: tuned[f"tuned {STORED_KEYS.get(key, key)}"].item() for key in side.tuned}
-    batches = [[seed] for seed in side.seeds] if side.faults == "kills" else [list(side.seeds)]
-    runs = xr.concat([_swept(out, on, **sweep_arguments(results, side, values, seeds)) for seeds in batches], "seed")
-    results.keep(side, {run_key(values, seed): result_of(side, runs.sel(seed=seed)) for seed in side.seeds})
+def train(results: Results, sides: Sequence[Side], out: Path, on: str = "") -> None:
+    """Tune and train the sides that the results lack, after those that they start from; tapes stay in ``out``."""
+    lacking = [side for side in sides if not results.of(side)]
+    if starts := [side.start for side in lacking if isinstance(side.start, Side)]:
+        train(results, starts, out, on)
+    for group in _sweeps_of(side for side in lacking if not results.of(side)):
+        arms: Arms = [(side, results.start(side) or {}) for side in group]
+        _train_seeds(results, _tuned(results, arms, out, on) if group[0].tuned else arms, out, on)
+
+
+def retrain(results: Results, sides: Sequence[Side], out: Path, on: str = "") -> None:
+    """Replace the stored runs of these sides by those of today's code, with the stored hyperparameters."""
+    for group in _sweeps_of(replace(side, tuned=()) for side in sides if results.of(side)):
+        _train_seeds(results, [(side, results.best(side) or {}) for side in group], out, on)
 
 
 def train_again(results: Results, side: Side, out: Path, on: str = "") -> Result:
     """Train the first seed of a stored side with its stored hyperparameters, and return its numbers."""
-    arguments = sweep_arguments(results, side, results.best(side) or {}, [side.seeds[0]])
-    return result_of(side, _swept(out, on, **arguments).isel(seed=0))
+    arguments = sweep_arguments(results, [(side, results.best(side) or {})], side.seeds[:1])
+    return result_of(side, _swept(out, on, **arguments).isel(arm=0, seed=0))
+
+
+def _sweeps_of(sides: Iterable[Side]) -> list[list[Side]]:
+    """Group the sides that can be the arms of one sweep."""
+    groups = defaultdict[Any, dict[str, Side]](dict)
+    for side in sides:
+        groups[side.tuned, side.seeds, side.faults == "kills"][side.name] = side
+    return [list(group.values()) for group in groups.values()]
+
+
+def _tuned(results: Results, arms: Arms, out: Path, on: str) -> Arms:
+    first = arms[0][0]
+    seeds = [TUNING_SEED] if first.faults == "kills" else first.seeds
+    runs = _swept(out, on, **sweep_arguments(results, arms, seeds) | {"tune": list(first.tuned)}).isel(seed=0)
+    best = {key: runs[f"tuned {STORED_KEYS.get(key, key)}"] for key in first.tuned}
+    return [(side, {**start, **{key: best[key].sel(arm=side.name).item() for key in best}}) for side, start in arms]
+
+
+def _train_seeds(results: Results, arms: Arms, out: Path, on: str) -> None:
+    first = arms[0][0]
+    batches = [(seed,) for seed in first.seeds] if first.faults == "kills" else [first.seeds]
+    runs = xr.concat([_swept(out, on, **sweep_arguments(results, arms, seeds)) for seeds in batches], "seed")
+    for side, hyperparameters in arms:
+        by_seed = {seed: result_of(side, runs.sel(arm=side.name, seed=seed)) for seed in side.seeds}
+        results.keep(side, {run_key(hyperparameters, seed): result for seed, result in by_seed.items()})
+
+
+def _param_count(tape: xr.DataTree) -> int:
+    return sum(math.prod(tensor["shape"]) for tensor in tape.attrs["manifest"].values())
 
 
 def _initial_bytes(tape: xr.DataTree) -> int:
@@ -62,7 +104,7 @@ def _initial_bytes(tape: xr.DataTree) -> int:
     events = tape["events"]
     codes = dict(zip(events["kind"].flag_meanings.lower().split(), events["kind"].flag_values, strict=True))
     fragments = events["fragment"].values[(events["kind"] == codes["update_sent"]) & (events["version"] == 0)]
-    return 4 * PARAMS * len(fragments) // len(set(fragments))
+    return 4 * _param_count(tape) * len(fragments) // len(set(fragments))
 
 
 def result_of(side: Side, run: xr.Dataset) -> Result:
@@ -86,6 +128,12 @@ def result_of(side: Side, run: xr.Dataset) -> Result:
         "stale_share": round(float(np.mean(staleness > 0)), 3),
         "bytes": [sent],
     }
+    if any(key.startswith("model.") for key in side.settings):
+        result["params"] = _param_count(tape)
+    if side.settings.get("model.kind") == "vit":
+        result["accuracy"] = round(tape.wb.summary()["accuracy"], 2)
+    if "scavenged" in side.settings:
+        result["scavenged_steps"] = int((tape["steps"]["learner"] >= side.learners).sum())
     if side.budget == "tokens":
         return result
     times_s = side.steps * side.step_s * np.arange(1, CURVE_POINTS) / CURVE_POINTS
