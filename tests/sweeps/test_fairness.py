@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import json
 import math
 from pathlib import Path
@@ -102,6 +103,50 @@ def test_tuning_finds_the_optimum_of_each_side_and_reverses_the_verdict(trained:
     untuned = wb.sweep(rules, seeds=2)
     assert wb.verdict(untuned, between=("rda", "mean")).better == "rda"
     assert codes(untuned, "rda", "mean") == {"untuned"}
+
+
+@pytest.mark.parametrize(
+    ("name", "tune", "expected"),
+    [
+        ("period", None, []),
+        ("sync_interval", None, [{"period": "sync_interval"}]),
+        ("h", ["inner.learning_rate"], [{"period": "h", "tuned inner.rate": "tuned inner.learning_rate"}]),
+        ("period", {"inner": {"lr": [0.001, 0.003, 0.009]}}, [{"tuned inner.rate": "tuned inner.lr"}]),
+    ],
+)
+def test_a_sweep_shows_the_renaming_to_the_typed_names(
+    trained: Any, caplog: Any, name: str, tune: Any, expected: list[dict[str, str]]
+) -> None:
+    results = wb.sweep({name: [12]}, seeds=1, tune=tune)
+    assert [ast.literal_eval(record.args[0]) for record in caplog.records if record.funcName == "sweep"] == expected
+    assert results.rename(*expected)["val_loss"].sel({name: 12}).item() == surface(trained[-1])["val_loss"]
+
+
+@pytest.mark.parametrize(
+    ("key", "name", "values", "code"),
+    [
+        ("period", "sync_interval", [12, 24], "unequal_tokens"),
+        ("inner.rate", "inner.learning_rate", [0.003, 0.006], "grid_edge"),
+        ("inner.rate", "lr", [0.003, 0.006], "grid_edge"),
+    ],
+)
+def test_renamed_results_get_the_same_verdict(trained: Any, key: str, name: str, values: list[Any], code: str) -> None:
+    results = wb.sweep({name: values}, seeds=2)
+    expected = wb.verdict(results, key=name)
+    assert expected.key == key and code in dict(expected.caveats)
+    renamed = results.rename({key: name})
+    for runs in (renamed, wb.open_runs(renamed)):
+        answer = wb.verdict(runs, key=name)
+        assert (answer.key, answer.difference, answer.caveats) == (name, expected.difference, expected.caveats)
+
+
+def test_results_combine_with_those_that_a_release_saved(trained: Any) -> None:
+    losses = wb.sweep({"sync_interval": [12, 24]}, seeds=1)["val_loss"]
+    assert losses["period"].attrs["long_name"] == "sync_interval"
+    saved = xr.DataArray([[1.0], [1.0]], {"period": [24, 36], "seed": [0]})
+    assert (losses - saved).item() == losses.sel(period=24).item() - 1
+    assert xr.concat([losses, saved], "period")["period"].values.tolist() == [12, 24, 24, 36]
+    assert losses.to_dataframe().columns.tolist() == ["val_loss"]
 
 
 def test_a_grid_that_only_diverges_grows_downward(trained: Any) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from workbench.cli import options, output
-from workbench.config.aliases import each_setting, known_key
+from workbench.config.aliases import documented_key, each_setting, known_key
 from workbench.config.keys import METHOD, parse
 from workbench.config.load import NAMED_BY, SCRIPT, TYPED
 from workbench.errors import ConfigError
@@ -27,17 +27,17 @@ STUDY_OPTIONS = ("search", "margin")
 
 def add_sweep(parser: options.Parser) -> None:
     parser.flag("file FILE", "TOML file of the sweep, or a study of the paper, such as paper/failures", Path)
-    parser.flag("--seeds N", "runs of each combination (that of FILE, else 5)", int)
+    parser.flag("--seeds N", "number of seeds for each configuration (default: as in FILE, or 5)", int)
     parser.several("--between A,B", "say which of two values is better (default: rank all values)")
-    parser.flag("--by NAME", "number that decides (val_loss)", default="val_loss")
+    parser.flag("--by NAME", "metric by which configurations are compared (default: val_loss)", default="val_loss")
     parser.flag(
         "--out FOLDER", "folder of the runs (runs/sweep; for a study runs/paper-NAME)", Path, Path("runs/sweep")
     )
     parser.flag("--chaos SPEC", "random faults in all runs, as in mtbi=40s,kinds=kill,stall", default="")
     parser.flag("--on", "train on a Ray cluster (default: here)", ("ray",), "")
-    parser.flag("--tune", "first tune the inner and outer learning rate of each combination, on other seeds")
-    parser.flag("--no-tune", "do not tune, although FILE says so")
-    parser.several("--arm NAME", "train only this arm of FILE", dest="arms")
+    parser.flag("--tune", "first tune the inner and outer learning rate of each configuration, on separate seeds")
+    parser.flag("--no-tune", "skip the tuning that FILE asks for")
+    parser.several("--arm NAME", "train only this arm, a named configuration in FILE", dest="arms")
     parser.flag("--preset NAME", "model, data and inner optimiser of all runs, as for workbench train")
     parser.flag("--model NAME", "kind of model, or hf:OWNER/NAME, a folder, a run or FILE.py:NAME")
     parser.flag("--data PATH", "files, folders or globs of the corpus; may be repeated", action="append")
@@ -46,16 +46,18 @@ def add_sweep(parser: options.Parser) -> None:
 
 
 def run_sweep(arguments: argparse.Namespace) -> int:
-    """Train settings x seeds in virtual time, and say which is better.
-    FILE is TOML: settings of all runs, and below [sweep] lists of those that vary:
+    """Train configurations with several seeds in virtual time, and compare them.
+    FILE is a TOML file. It begins with the settings that all runs share, and its
+    table [sweep] lists the values of each setting that varies:
         preset = "tiny-4"
         seeds = 5
         [sweep]
         merge = ["rda", "mean"]
-    It uses all cores. Finished runs are kept: after Ctrl-C the same command
-    continues, and more values or seeds train only the new runs.
-    The paper's studies have names: paper/failures, paper/parity, paper/merge-rules,
-    paper/codecs, paper/grace, paper/scavenging, paper/staleness.
+    A sweep uses all cores. Finished runs are kept, so the same command continues
+    after Ctrl-C, and trains only the new runs if you add values or seeds.
+    In place of FILE you can name one of the paper's studies: paper/failures,
+    paper/parity, paper/merge-rules, paper/codecs, paper/grace, paper/scavenging or
+    paper/staleness.
     """
     from workbench.sweeps.sweep import planned
     from workbench.sweeps.verdicts import findings, verdict, verdicts
@@ -147,7 +149,7 @@ def _pair(text: str, axes: list[SweepAxis]) -> tuple[str, tuple[Any, Any]]:
     if len(matches) > 1:
         raise ConfigError(f"--between {text} fits several settings; name one, as in --between {matches[0][0]}={text}")
     if not matches:
-        axes_text = "; ".join(f"{axis.key}: {', '.join(map(str, axis.labels))}" for axis in axes)
+        axes_text = "; ".join(f"{documented_key(axis.key)}: {', '.join(map(str, axis.labels))}" for axis in axes)
         raise ConfigError(f"--between {text} names no two values of one setting; the sweep has {axes_text}")
     return matches[0]
 
@@ -185,11 +187,14 @@ def _table(results: xr.Dataset) -> list[Any]:
         heads.pop()
         for row in rows:
             settings = ", ".join(
-                f"{head} = {cell}" for head, cell in zip(heads, row, strict=False) if head in results.dims
+                f"{documented_key(head)} = {cell}"
+                for head, cell in zip(heads, row, strict=False)
+                if head in results.dims
             )
             if failure := row.pop():
                 failures.append(f"{settings or 'runs'}: {failure}")
-    return [output.aligned(title, [head if head in results.dims else f">{head}" for head in heads], rows), *failures]
+    names = [documented_key(head) if head in results.dims else f">{head}" for head in heads]
+    return [output.aligned(title, names, rows), *failures]
 
 
 def _beside_the_paper(results: xr.Dataset) -> list[Any]:

@@ -62,6 +62,7 @@ from workbench.sweeps.training import (
     base_of,
     cells_of,
     file_name,
+    full_key,
     order_of,
     refusal_of,
     result_of,
@@ -75,6 +76,7 @@ from workbench.sweeps.tuning import (
     TuneSpec,
     searches_of,
     tune_sides,
+    typed_keys,
     used_keys,
     with_tuned_values,
 )
@@ -151,7 +153,9 @@ def sweep(
     xarray.Dataset
         ``val_loss`` and other numbers, the ``outcome`` and the folder of each ``run``; dimensions are the settings and
         ``seed``. Numbers of a failed run are NaN, also those of a run that Ctrl-C left out (then the attribute
-        ``interrupted`` is 1). ``wb.open_runs(results)`` adds the curves of the loss.
+        ``interrupted`` is 1). ``wb.open_runs(results)`` adds the curves of the loss. A dimension has the stored key
+        of its setting, such as ``period`` for ``sync_interval``. If you typed another name, a note shows the
+        ``results.rename(...)`` that restores it.
 
     Raises
     ------
@@ -165,7 +169,19 @@ def sweep(
     """
     options: dict[str, Any] = {"tune": tune, "arms": arms, "search": search, "margin": margin}
     plan = planned(settings, seeds=seeds, config=config, chaos=chaos, trust=trust, **options, **fixed)
-    return plan.run(out, progress, on)
+    results = plan.run(out, progress, on)
+    if names := _typed_names(plan.spec, results):
+        logger.info("the results use the settings' stored keys; for the names you typed, call .rename(%s)", str(names))
+    return results
+
+
+def _typed_names(spec: SweepSpec, results: xr.Dataset) -> dict[str, str]:
+    """Return the typed name of each dimension and tuned value that has another name in the results."""
+    # The typed name is no further coordinate, because that would break `rename` to it, `concat` with saved results and
+    # the columns of `to_pandas`. With an index it would also break `stack`, and arithmetic with saved results.
+    names = {full_key(name): name for name in spec.settings}
+    names |= {TUNED + full_key(name): TUNED + name for name in typed_keys(spec.tune)}
+    return {key: name for key, name in names.items() if key in results and name not in results}
 
 
 class SweepPlan(NamedTuple):

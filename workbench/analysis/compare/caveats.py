@@ -16,6 +16,7 @@ from workbench.analysis.compare.injected_faults import (
 from workbench.analysis.compare.settings import SCRIPT_FILES, SEEDS, WITHIN
 from workbench.analysis.run_sets.curves import COSTS, CURVES
 from workbench.analysis.run_sets.grid import DERIVED, INCIDENTAL, SWEPT
+from workbench.analysis.run_sets.labels import renamed_settings
 from workbench.analysis.run_sets.records import FAILURES, MISSING
 from workbench.analysis.run_sets.sweep_files import CHAOS, FINISHED
 from workbench.analysis.statistics import ConfidenceInterval
@@ -84,6 +85,8 @@ def caveats_of(
 
     Their texts call the values by ``names``, if there are any.
     """
+    if stored_keys := renamed_settings(sweep):
+        sweep, key = sweep.rename(stored_keys), stored_keys.get(key, key)
     sides = {name: sweep.sel({key: value}) for name, value in zip(names or between, between, strict=True)}
     caveats = [*no_effect(sides, variable, key), *_confounded(sides, key), *caveats_between(sides, variable)]
     if variable in OF_LOSS and key in LEARNING_RATES:
@@ -163,7 +166,8 @@ def no_effect(sides: Sides, variable: str, key: str) -> Iterator[Caveat]:
         yield Caveat("no_effect", "; ".join(notes))
     elif np.array_equal(first[variable].values, second[variable].values):
         yield Caveat(
-            "no_effect", f"{documented_key(key)} had no effect: {variable} is the same on both sides for every seed"
+            "no_effect",
+            f"{documented_key(key)} had no effect: {variable} is the same in both configurations for every seed",
         )
 
 
@@ -189,7 +193,10 @@ def _confounded(sides: Sides, key: str) -> Iterator[Caveat]:
         if _is_setting(name) and name not in expected and ((first[name] != second[name]) & has_pair).any()
     ]
     if differing:
-        text = f"the sides also differ in {documented_keys(differing)}, so {documented_key(key)} may not be the cause"
+        text = (
+            f"the configurations also differ in {documented_keys(differing)}, so {documented_key(key)} may not be "
+            "the cause"
+        )
         yield Caveat("confounded", text)
 
 
@@ -232,9 +239,9 @@ def _other_inputs(sides: Sides) -> Iterator[Caveat]:
     differences = "; ".join(named) if inputs[0] != inputs[1] else ""
     if first and second and first != second:
         which = f" ({differences})" if differences else ""
-        yield Caveat("validation_sets", f"the two sides were evaluated on different validation sets{which}")
+        yield Caveat("validation_sets", f"the two configurations were evaluated on different validation sets{which}")
     elif differences:
-        yield Caveat("incomparable", f"the two sides have different data ({differences})")
+        yield Caveat("incomparable", f"the two configurations have different data ({differences})")
 
 
 def _chosen_per_side(sweep: xr.Dataset, rate: str, key: str) -> bool:
@@ -246,7 +253,9 @@ def tuning_caveats(sides: Sides, chosen: Collection[str] = ()) -> Iterator[Cavea
     """Yield what is amiss with the learning rates; those in ``chosen`` were picked for each side from a grid."""
     rates = {rate for side in sides.values() for text in _texts(side, "untuned") for rate in text.split()}
     if untuned := documented_keys(sorted(rates - set(chosen))):
-        yield Caveat("untuned", f"not tuned for each side: {untuned}; a sweep with tune=True (--tune) does that")
+        yield Caveat(
+            "untuned", f"not tuned for each configuration: {untuned}; a sweep with tune=True (--tune) does that"
+        )
     for value, side in sides.items():
         for tuned in sorted({tuned for text in _texts(side, "at_edge") for tuned in text.split()}):
             yield Caveat("grid_edge", f"the best {documented_key(tuned)} of {value} is at the edge of its grid")
@@ -267,4 +276,7 @@ def _best_at_edge(runs: xr.Dataset, rate: str, whose: str) -> Iterator[Caveat]:
     else:
         edges = runs[rate].attrs.get("grid_edges", [])
     if len(set(edges)) > 1 and (at_edge := [value for value in best.tolist() if value in edges]):
-        yield Caveat("grid_edge", f"the best {rate}{whose}, {at_edge[0]}, is at the edge of its grid; widen the grid")
+        yield Caveat(
+            "grid_edge",
+            f"the best {documented_key(rate)}{whose}, {at_edge[0]}, is at the edge of its grid; widen the grid",
+        )

@@ -221,9 +221,9 @@ def _basis(gaps: Sequence[Gap], wording: Wording) -> str:
         return ""
     fewest, most = min(gap.seeds for gap in gaps), max(gap.seeds for gap in gaps)
     if most == 1:
-        return "An interval needs two seeds of each side."
+        return "An interval needs two seeds of each configuration."
     count = f"{most}" if fewest == most else f"{fewest} to {most}"
     are_paired = all(gap.difference.method == PAIRED for gap in gaps if gap.seeds > 1)
-    seeds = f"{count} paired seeds" if are_paired else f"at least {fewest} seeds of each side"
+    seeds = f"{count} paired seeds" if are_paired else f"at least {fewest} seeds of each configuration"
     together = f", for all {wording.pairs} comparisons at once" if wording.pairs > 1 else ""
     return f"± gives the {100 * wording.level:.4g} % interval over {seeds}{together}."
